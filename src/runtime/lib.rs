@@ -19,4 +19,4 @@ pub mod job;
 pub mod migration;
 pub mod shrink;
 
-use dotfill_storage::{compat, db, pages, text};
+use dotfill_storage::{compat, db, pages, sort, text};

@@ -45,7 +45,7 @@ mod status;
 mod way;
 
 use dotfill_runtime::{function, job, migration};
-use dotfill_storage::{compat, db, pages, text};
+use dotfill_storage::{compat, db, pages, sort, text};
 
 pub use check::{Checked, check, ways_back_in_the_way};
 pub use deploy::{Share, divide, has_later_writes};

@@ -26,6 +26,8 @@ use crate::runner::log::capture;
 use crate::runner::replicated::Route;
 use crate::statement::ledger::Ledger;
 
+type Body<'b> = Box<dyn FnOnce(&Connection, &mut Ledger) -> Result<()> + 'b>;
+
 /// A job that works on a SQL file.
 pub(super) struct Runner<'r, 'a> {
     pub job: &'r mut Job<'a>,
@@ -105,15 +107,24 @@ impl<'r, 'a> Runner<'r, 'a> {
         &mut self,
         body: impl FnOnce(&Connection, &mut Ledger) -> Result<T>,
     ) -> Result<Committed<T>> {
+        let mut value = None;
+        let done = self.transact_boxed(Box::new(|conn, ledger| {
+            body(conn, ledger).map(|made| value = Some(made))
+        }))?;
+        Ok(done.map(|()| value.expect("what was committed has a value")))
+    }
+
+    /// Compiled once, and not for each body.
+    fn transact_boxed(&mut self, body: Body<'_>) -> Result<Committed<()>> {
         let mut ledger = self.ledger.clone();
         let mut marks = None;
         let done = self.job.session.transact_interruptible(|conn| {
-            let value = body(conn, &mut ledger)?;
+            body(conn, &mut ledger)?;
             if ledger != self.ledger {
                 ledger.save(conn)?;
                 marks = Some(RowStates::all(conn, &ledger)?);
             }
-            Ok(value)
+            Ok(())
         })?;
         self.ledger = ledger;
         self.marks = marks.unwrap_or_else(|| std::mem::take(&mut self.marks));

@@ -17,4 +17,5 @@ mod words;
 pub mod compat;
 pub mod db;
 pub mod pages;
+pub mod sort;
 pub mod text;

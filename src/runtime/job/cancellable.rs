@@ -19,6 +19,7 @@ const LOOK: Duration = Duration::from_millis(1);
 
 /// Work that the job does between two polls.
 type Meanwhile<'m, E> = &'m mut dyn FnMut(&mut E) -> Result<()>;
+type Work<'w> = Box<dyn FnOnce(&ReadProgress<'_>) -> Result<()> + Send + 'w>;
 
 /// Runs `work` on another thread. If the job must stop, sets `leave`, which ends the work early.
 pub fn run_cancellable<'a, E: AsMut<Job<'a>>, T: Send>(
@@ -27,6 +28,19 @@ pub fn run_cancellable<'a, E: AsMut<Job<'a>>, T: Send>(
     meanwhile: Meanwhile<'_, E>,
     work: impl FnOnce(&ReadProgress<'_>) -> Result<T> + Send,
 ) -> Result<T> {
+    // The thread and its polling are compiled once for each engine.
+    let mut value = None;
+    let work: Work<'_> = Box::new(|progress| work(progress).map(|made| value = Some(made)));
+    run_and_poll(job, leave, meanwhile, work)?;
+    Ok(value.expect("the work has succeeded"))
+}
+
+fn run_and_poll<'a, E: AsMut<Job<'a>>>(
+    job: &mut E,
+    leave: &Arc<AtomicBool>,
+    meanwhile: Meanwhile<'_, E>,
+    work: Work<'_>,
+) -> Result<()> {
     if let Some(stop) = job.as_mut().pace.asked_to_stop() {
         return Err(RunError::Stopped(stop));
     }

@@ -68,6 +68,13 @@ impl Readers {
 
     /// Does work of any length. If that fails, its connection is not used again.
     pub fn read_long<T>(&self, work: impl FnOnce(&mut Connection) -> Result<T>) -> Result<T> {
+        let mut conn = self.take_connection()?;
+        let done = work(&mut conn)?;
+        self.return_connection(conn);
+        Ok(done)
+    }
+
+    fn take_connection(&self) -> Result<Connection> {
         if self.writer.get().is_some_and(|writer| *writer != std::thread::current().id()) {
             threads::yield_to_others();
         }
@@ -75,10 +82,11 @@ impl Readers {
         let open = || {
             reader(&self.db).and_then(|conn| self.functions.load_collations(&conn).map(|()| conn))
         };
-        let mut conn = idle.map_or_else(open, Ok)?;
-        let done = work(&mut conn)?;
+        Ok(idle.map_or_else(open, Ok)?)
+    }
+
+    fn return_connection(&self, conn: Connection) {
         self.idle.lock().push(conn);
-        Ok(done)
     }
 
     /// Hands out the ranges of a table; returns the end of the last one.

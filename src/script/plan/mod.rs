@@ -44,6 +44,7 @@ use crate::job::progress::listen;
 use crate::job::report::planned::{ScriptPlan, StatementPlan, Warning};
 use crate::migration::Migration;
 use crate::migration::script::{Action, Temporary};
+use crate::sort::SortFew;
 use crate::statement::analyse::counts;
 use crate::statement::analyse::rehearse::{Step, copy_schema};
 use crate::statement::analyse::schema_edits::SchemaEdits;
@@ -145,7 +146,7 @@ fn plan_each(
                 // One statement can give the same warning for each table that it writes.
                 let mut seen = std::collections::BTreeSet::new();
                 plan.warnings.retain(|warning| seen.insert((warning.line, warning.to_string())));
-                plan.warnings.sort_by_key(|warning| warning.line);
+                plan.warnings.sort_few_by_key(|warning| warning.line);
                 plan.warnings.retain(crate::statement::warning::is_not_allowed(migration));
                 Ok(literal!(ScriptPlan {
                     migration: migration.id.to_string(),

@@ -19,6 +19,7 @@ use super::usage::{TableId, Usage};
 use super::{Candidate, WHAT};
 use crate::db::quote::{ident, list};
 use crate::db::{self, Cells, DbError, KeyKind, ScanKey, ScanTerm, Table};
+use crate::sort::SortFew;
 
 /// The most that is read of one table under the write lock.
 const SMALL_ROWS_MAX: usize = 2000;
@@ -71,7 +72,7 @@ fn lasting<'u>(usage: &'u Usage, candidate: &Candidate) -> Vec<(TableId, &'u str
     let named = all.into_iter().filter_map(|id| Some((id, usage.table(id).after.as_deref()?)));
     let mut named: Vec<_> = named.filter(|(_, name)| !name.starts_with("sqlite_")).collect();
     // A table whose ids others refer to comes before those.
-    named.sort_by_key(|(id, _)| usage.writers(*id).next().map(|(at, _)| at));
+    named.sort_few_by_key(|(id, _)| usage.writers(*id).next().map(|(at, _)| at));
     named
 }
 

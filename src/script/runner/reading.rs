@@ -93,10 +93,7 @@ impl Reading {
         work: impl FnOnce(&Connection) -> Result<T>,
     ) -> Result<T> {
         let what = "begin a snapshot";
-        self.equipment.equip(conn)?;
-        let flags = [Arc::clone(&self.cancel), Arc::clone(&self.leave)];
-        let ends = move || flags.iter().any(|flag| flag.load(Ordering::Relaxed));
-        interrupt::when(conn, INSTRUCTIONS, ends)?;
+        self.prepare(conn)?;
         let done = conn
             .unchecked_transaction()
             .doing(what)
@@ -104,5 +101,12 @@ impl Reading {
             .and_then(|snapshot| work(&snapshot));
         interrupt::never(conn)?;
         done
+    }
+
+    fn prepare(&self, conn: &mut Connection) -> Result<()> {
+        self.equipment.equip(conn)?;
+        let flags = [Arc::clone(&self.cancel), Arc::clone(&self.leave)];
+        let ends = move || flags.iter().any(|flag| flag.load(Ordering::Relaxed));
+        Ok(interrupt::when(conn, INSTRUCTIONS, ends)?)
     }
 }

@@ -13,10 +13,18 @@ pub fn when(
     instructions: i32,
     must_end: impl FnMut() -> bool + Send + 'static,
 ) -> Result<(), DbError> {
-    conn.progress_handler(instructions, Some(must_end)).doing(WHAT)
+    set(conn, instructions, Some(Box::new(must_end)))
 }
 
 /// Lets the statements of `conn` run to their end again.
 pub fn never(conn: &mut Connection) -> Result<(), DbError> {
-    conn.progress_handler(0, None::<fn() -> bool>).doing(WHAT)
+    set(conn, 0, None)
+}
+
+fn set(
+    conn: &mut Connection,
+    instructions: i32,
+    must_end: Option<Box<dyn FnMut() -> bool + Send>>,
+) -> Result<(), DbError> {
+    conn.progress_handler(instructions, must_end).doing(WHAT)
 }

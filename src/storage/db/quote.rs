@@ -39,7 +39,12 @@ pub fn visible(text: &str, keep: &[char]) -> String {
 
 /// Items joined with commas.
 pub fn list<I: IntoIterator<Item = String>>(items: I) -> String {
-    items.into_iter().collect::<Vec<_>>().join(", ")
+    join_list(&mut items.into_iter())
+}
+
+/// Compiled once, and not for each kind of iterator.
+fn join_list(items: &mut dyn Iterator<Item = String>) -> String {
+    items.collect::<Vec<_>>().join(", ")
 }
 
 /// Conditions joined with AND.
@@ -50,9 +55,13 @@ pub fn all<I: IntoIterator<Item = String>>(conditions: I) -> String {
 /// Terms joined with an associative `operator`. `SQLite` allows an expression a depth of 1,000 and a table 2,000 columns, so
 /// many terms are put in groups.
 pub fn chain(terms: impl IntoIterator<Item = String>, operator: &str) -> String {
+    join_chain(&mut terms.into_iter(), operator)
+}
+
+fn join_chain(terms: &mut dyn Iterator<Item = String>, operator: &str) -> String {
     const FLAT_MAX: usize = 256;
     const GROUP: usize = 64;
-    let terms: Vec<String> = terms.into_iter().collect();
+    let terms: Vec<String> = terms.collect();
     if terms.len() <= FLAT_MAX {
         return terms.join(operator);
     }

@@ -1,7 +1,7 @@
 //! A statement in one call: prepared once for each connection, and named when it fails.
 
 use rusqlite::types::{FromSql, Type};
-use rusqlite::{Connection, Params, Row};
+use rusqlite::{Connection, Params, Row, Rows, Statement};
 use serde::de::DeserializeOwned;
 
 use super::{Datum, DbError, Doing};
@@ -19,7 +19,7 @@ pub trait Sql {
 
     /// Whether there is such a row.
     fn has(&self, what: &str, sql: &str, values: impl Params) -> Result<bool, DbError> {
-        self.connection().prepare_cached(sql).and_then(|mut s| s.exists(values)).doing(what)
+        Ok(self.first(what, sql, values, |_| Ok(()))?.is_some())
     }
 
     /// The first column of the only row.
@@ -86,10 +86,27 @@ pub fn each_row(
     values: impl Params,
     more: &mut dyn FnMut(&Row<'_>) -> rusqlite::Result<bool>,
 ) -> Result<(), DbError> {
-    let mut statement = conn.prepare_cached(sql).doing(what)?;
-    let mut rows = statement.query(values).doing(what)?;
-    while let Some(row) = rows.next().doing(what)?
-        && more(row).doing(what)?
+    let mut values = Some(values);
+    with_statement(conn, what, sql, &mut |statement| {
+        read_rows(statement.query(values.take().expect("it is called once"))?, more)
+    })
+}
+
+fn with_statement(
+    conn: &Connection,
+    what: &str,
+    sql: &str,
+    work: &mut dyn FnMut(&mut Statement<'_>) -> rusqlite::Result<()>,
+) -> Result<(), DbError> {
+    conn.prepare_cached(sql).and_then(|mut statement| work(&mut statement)).doing(what)
+}
+
+fn read_rows(
+    mut rows: Rows<'_>,
+    more: &mut dyn FnMut(&Row<'_>) -> rusqlite::Result<bool>,
+) -> rusqlite::Result<()> {
+    while let Some(row) = rows.next()?
+        && more(row)?
     {}
     Ok(())
 }

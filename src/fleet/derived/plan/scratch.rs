@@ -22,6 +22,7 @@ use crate::db::{
     scratch, used_bytes,
 };
 use crate::job::error::Result;
+use crate::sort::SortFew;
 
 /// How many stretches of rows are sampled.
 const STRETCHES: u64 = 8;
@@ -91,7 +92,7 @@ impl Scratch {
         let began = Instant::now();
         let done = work(&mut self.conn)?;
         let seconds = began.elapsed().as_secs_f64();
-        let wal = std::fs::metadata(beside(&self.path, "-wal")).map_or(0, |meta| meta.len());
+        let wal = crate::db::file_bytes(&beside(&self.path, "-wal"));
         let grown = used_bytes(&self.conn)?.saturating_sub(used);
         Ok((done, Measured { grown, wal, seconds }))
     }
@@ -101,7 +102,7 @@ impl Scratch {
         let what = "copy the table's schema into the plan's sample";
         for name in tables {
             let mut made = Objects::of(original).kinds(&["table", "index"]).on_table(name).all()?;
-            made.sort_by_key(|object| object.kind != "table");
+            made.sort_few_by_key(|object| object.kind != "table");
             for object in made {
                 let Some(sql) = object.sql else { continue };
                 if object.kind == "table" {

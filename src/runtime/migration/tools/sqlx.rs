@@ -12,6 +12,7 @@ use super::{
 use crate::db::quote::text;
 use crate::db::{DbError, Sql};
 use crate::migration::MigrationError;
+use crate::sort::SortFew;
 
 pub(super) const TOOL: Tool = Tool {
     name: "sqlx",
@@ -98,7 +99,7 @@ fn list(folder: &Folder) -> Result<Vec<Entry>, MigrationError> {
         );
         entries.push((version, Entry { checksums, ..entry }.ending_in(".sql")));
     }
-    entries.sort_by_key(|(version, _)| *version);
+    entries.sort_few_by_key(|(version, _)| *version);
     Ok(entries.into_iter().map(|(_, entry)| entry).collect())
 }
 

@@ -26,6 +26,7 @@ use crate::job::lasting::set_views;
 use crate::job::options::RunOptions;
 use crate::migration::script::{Action, ParsedSql, Statement, Temporary, Upkeep};
 use crate::migration::{Migration, MigrationError};
+use crate::sort::SortFew;
 use crate::statement::connection::Equipment;
 use crate::statement::ledger::Ledger;
 use crate::text::clauses::Body;
@@ -84,7 +85,7 @@ fn copy_objects(
 ) -> Result<(), DbError> {
     let what = "copy the schema";
     let mut all = Objects::of(conn).not_prefixed("sqlite_").all()?;
-    all.sort_by_key(|object| {
+    all.sort_few_by_key(|object| {
         (object.kind != "table", object.root_page != 0, object.kind == "trigger")
     });
     let mut objects: Vec<_> =

@@ -9,6 +9,7 @@ use super::values::Values;
 use crate::db::quote::{ident, list};
 use crate::db::sql_tokens::{Token, as_token};
 use crate::db::{DbError, Sql};
+use crate::sort::SortFew;
 
 const WHAT: &str = "compare the results of two versions of SQLite";
 const EXPRESSION_ENDS: &str = ", ; set where when then else";
@@ -109,7 +110,7 @@ impl<'s> Comparison<'s> {
 fn to_sql(expression: &[Token], imitations: &[Imitation<'_>]) -> String {
     let mut outer_first: Vec<_> = imitations.iter().collect();
     outer_first.retain(|one| one.part.iter().all(|token| expression.contains(token)));
-    outer_first.sort_by_key(|one| std::cmp::Reverse(one.part.len()));
+    outer_first.sort_few_by_key(|one| std::cmp::Reverse(one.part.len()));
     let mut sql = Vec::new();
     for (at, token) in expression.iter().enumerate() {
         for one in outer_first.iter().filter(|one| one.part.first() == Some(token)) {

@@ -8,6 +8,7 @@ use crate::db::Table;
 use crate::job::state::ChangeRow;
 use crate::lineage::index_types::{CopyId, ObjectId, StepId};
 use crate::lineage::{Role, RowAccess, Use};
+use crate::sort::SortFew;
 use crate::statement::analyse::Verb;
 use crate::statement::analyse::rebuild::REBUILD;
 use crate::statement::analyse::rehearse::Step;
@@ -18,7 +19,7 @@ pub(super) fn list_counters(file: PlannedFile<'_>, state: &State) -> Vec<Stateme
     let (plan, mut all) = (file.plan, Vec::<StatementCounters>::new());
     // A statement counts the rows of its table, and not the entries of a search index on that.
     let mut copies: Vec<_> = plan.copies.iter_enumerated().collect();
-    copies.sort_by_key(|(_, copy)| copy.is_refilled());
+    copies.sort_few_by_key(|(_, copy)| copy.is_refilled());
     for &(at, copy) in &copies {
         let object = &plan.objects[copy.object];
         for id in writers_of(plan, copy) {
