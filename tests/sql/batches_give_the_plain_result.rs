@@ -335,10 +335,10 @@ fn a_purge_of_long_chains_ends_beside_a_writer() {
     let conn = connect(&scene.db);
     let writes = &AtomicU64::new(0);
     let began = Instant::now();
-    // The writer leaves more for each round than the last one may take.
+    // The writer changes every row, which is more than even the widest last round computes in time.
     let writer = AfterCommit(parking_lot::Mutex::new(move || {
         assert!(began.elapsed() < Duration::from_mins(2), "the run does not end");
-        conn.execute_batch("UPDATE s SET n = n + 1 WHERE id < 600").unwrap();
+        conn.execute_batch("UPDATE s SET n = n + 1").unwrap();
         writes.fetch_add(1, Ordering::Relaxed);
     }));
     let error = engine::run(&scene.db, &scene.migration(), &scene.options, &writer).unwrap_err();
