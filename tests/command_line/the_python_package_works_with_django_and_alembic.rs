@@ -60,6 +60,13 @@ fn one_migration_of_rails() {
 }
 
 #[test]
+fn a_write_between_the_batches_of_two_loops() {
+    unittest(
+        "test_alembic.Alembic.test_two_loops_keep_a_write_between_batches_that_the_second_cannot_follow",
+    );
+}
+
+#[test]
 fn random_deploys() {
     unittest("test_random_deploys");
 }

@@ -132,7 +132,9 @@ class Loops:
             with self.subTest(kind=name, way=way):
                 self.play(name, way)
 
-    def pause_in_second_loop(self: Any, second: Loop, *later: object, is_one_migration: bool = False) -> BaseProcess:
+    def pause_in_second_loop(
+        self: Any, second: Loop, *later: object, is_one_migration: bool = False, awaits_pause: bool = False
+    ) -> BaseProcess:
         """Starts a deploy of `FIRST` and `second`, and writes behind both. It pauses while `gate` has a row."""
         self.write_both(*TABLES, "CREATE TABLE gate AS SELECT 1 AS is_closed")
         loops = [self.each(FIRST), self.each(second)]
@@ -142,6 +144,9 @@ class Loops:
         limits = {"batch_rows_max": 3, "pause_when": "SELECT count(*) FROM gate, item WHERE name GLOB 'b*'"}
         process = self.start(*self.UP, OPTIONS=json.dumps({**limits, "rows_per_second": 20}))
         self.wait_until("SELECT 1 FROM item WHERE name GLOB 'b*'", process)
+        while awaits_pause and "paused" not in (self.folder / "log").read_text():
+            self.assertTrue(process.is_alive())
+            time.sleep(0.01)
         self.write_both("UPDATE item SET old = 'edited' WHERE id = 1")
         self.write_both("INSERT INTO item (name, price, old) VALUES ('new', 1, 'added')")
         return process
@@ -165,6 +170,11 @@ class Loops:
     def test_two_loops_part_if_the_first_would_see_what_the_second_writes(self: Any) -> None:
         second = Loop([*SECOND.statements, "UPDATE item SET old = 'gone' WHERE id <> $id"], SECOND.where)
         self.assertIn(UNDONE, self.open_gate(self.pause_in_second_loop(second)))
+
+    def test_two_loops_keep_a_write_between_batches_that_the_second_cannot_follow(self: Any) -> None:
+        second = Loop([*SECOND.statements, COPY], SECOND.where)
+        self.assertIn(UNDONE, self.open_gate(self.pause_in_second_loop(second, awaits_pause=True)))
+        self.assertEqual(self.rows("SELECT name FROM item WHERE id = 1"), [("baedited",)])
 
     def test_two_loops_part_before_a_plain_loop(self: Any) -> None:
         self.assertIn(UNDONE, self.open_gate(self.pause_in_second_loop(SECOND, self.LOOP)))

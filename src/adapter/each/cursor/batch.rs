@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{BATCH, Cursor, DIRTY, FRONTIER};
-use crate::adapter::each::notes::{Miss, name_text};
+use crate::adapter::each::notes::{Miss, key_text, name_text};
 use crate::adapter::protocol::Batch;
 use crate::db::keys::side_keys;
 use crate::db::quote::list;
@@ -22,7 +22,7 @@ pub(in crate::adapter::each) enum Pass {
 
 impl Cursor {
     /// A batch of at most `rows` rows. The last has no limit. The loops in `undone` first restore those
-    /// columns in dirty rows. Unless the condition `may_visit` holds, it has no rows and ends no loop.
+    /// columns in dirty rows. Unless the condition `may_visit` holds, it changes nothing.
     pub fn batch(
         &self,
         pass: Pass,
@@ -38,12 +38,7 @@ impl Cursor {
 
         let mut before = Vec::new();
         if repeats {
-            let (keys, dirty) = (list(self.table.keys_of(&self.table.sql())), self.existing(DIRTY));
-            let taken = format!("({keys}) IN (SELECT * FROM {dirty} ORDER BY rowid LIMIT {rows})");
-            for (cursor, written) in undone {
-                let visited = format!("{taken} AND {}", cursor.is_passed(&self.table.sql()));
-                before.extend(cursor.notes.undo_visits(&self.table, &visited, written));
-            }
+            before.extend(self.undo_dirty(&limit, undone));
         }
         if pass != Pass::Repeat {
             before.extend(self.advance(&limit));
@@ -82,6 +77,36 @@ impl Cursor {
             ends_loop: is_last,
             key: self.adapter_key,
         }
+    }
+
+    /// Has each of `loops`, the latest first, undo its visits of the next `rows` dirty rows.
+    ///
+    /// A loop would take a cell that a later loop has left for the application's, and forget its former
+    /// value. So each statement evaluates `rows` again, and a row that a later loop misses is missed.
+    fn undo_dirty(&self, rows: &str, loops: &[(&Self, &BTreeSet<String>)]) -> Vec<String> {
+        let table = self.table.sql();
+        let name = name_text(&self.table);
+        let key = key_text(&self.table, &table);
+        let taken = format!(
+            "({}) IN (SELECT * FROM {} ORDER BY rowid LIMIT (SELECT {rows}))",
+            list(self.table.keys_of(&table)),
+            self.existing(DIRTY)
+        );
+
+        let mut statements = Vec::new();
+        for (at, (cursor, written)) in loops.iter().enumerate() {
+            let visited = format!("{taken} AND {}", cursor.is_passed(&table));
+            if let Some((later, _)) = loops[..at].last() {
+                statements.push(format!(
+                    "{} FROM {table} WHERE {visited} \
+                     AND {key} IN (SELECT row_key FROM {} WHERE table_name = {name})",
+                    cursor.notes.miss(&name, &key, Miss::Visited),
+                    later.notes.missed
+                ));
+            }
+            statements.extend(cursor.notes.undo_visits(&self.table, &visited, written));
+        }
+        statements
     }
 
     /// Puts the next `rows` keys into the batch, and moves the cursor behind them.
