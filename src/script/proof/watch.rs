@@ -6,8 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use parking_lot::{Mutex, MutexGuard};
 use rusqlite::Connection;
 
-use super::WHAT;
-use crate::db::{DbError, Doing};
+use crate::db::{DbError, interrupt};
 
 /// Instructions of `SQLite` between two looks at the flags.
 const INSTRUCTIONS: u16 = 5000;
@@ -94,7 +93,7 @@ impl Watch {
     /// Has the statements of another connection end with the proof.
     pub(super) fn end_with(&self, conn: &mut Connection) -> Result<(), DbError> {
         let leave = Arc::clone(&self.leave);
-        conn.progress_handler(INSTRUCTIONS.into(), Some(move || leave.load(Relaxed))).doing(WHAT)
+        interrupt::when(conn, INSTRUCTIONS.into(), move || leave.load(Relaxed))
     }
 
     /// Has the statements of the scratch database count, pause and end.
@@ -104,6 +103,6 @@ impl Watch {
             watch.instructions.fetch_add(INSTRUCTIONS.into(), Relaxed);
             watch.wait()
         };
-        conn.progress_handler(INSTRUCTIONS.into(), Some(look)).doing(WHAT)
+        interrupt::when(conn, INSTRUCTIONS.into(), look)
     }
 }
