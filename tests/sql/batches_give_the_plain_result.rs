@@ -325,6 +325,14 @@ fn a_cut_over_for_mixed_values_is_rolled_back_as_in_place() {
 
 #[test]
 fn a_purge_of_long_chains_ends_beside_a_writer() {
+    // Whether it catches up with these depends on the machine.
+    purge_chains_beside("UPDATE s SET n = n + 1 WHERE id <= 600");
+    // Every row is more than even the widest last round computes in time.
+    assert!(!purge_chains_beside("UPDATE s SET n = n + 1"));
+}
+
+/// Checks that the purge keeps each `write`, and returns whether it has ended without the lock.
+fn purge_chains_beside(write: &str) -> bool {
     let schema = "CREATE TABLE s (id INTEGER PRIMARY KEY, series, n, previous INT REFERENCES s);
         CREATE INDEX s_previous ON s (previous);
         WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 8000)
@@ -335,18 +343,20 @@ fn a_purge_of_long_chains_ends_beside_a_writer() {
     let conn = connect(&scene.db);
     let writes = &AtomicU64::new(0);
     let began = Instant::now();
-    // The writer changes every row, which is more than even the widest last round computes in time.
     let writer = AfterCommit(parking_lot::Mutex::new(move || {
         assert!(began.elapsed() < Duration::from_mins(2), "the run does not end");
-        conn.execute_batch("UPDATE s SET n = n + 1").unwrap();
+        conn.execute_batch(write).unwrap();
         writes.fetch_add(1, Ordering::Relaxed);
     }));
-    let error = engine::run(&scene.db, &scene.migration(), &scene.options, &writer).unwrap_err();
+    let ran = engine::run(&scene.db, &scene.migration(), &scene.options, &writer);
     let writes = writes.load(Ordering::Relaxed);
-    assert!(error.to_string().contains("cannot catch up"), "{error}");
-    assert_eq!(scene.read("SELECT count(*) || '|' || max(n) FROM s"), format!("8000|{writes}"));
+    if let Err(error) = &ran {
+        assert!(error.to_string().contains("cannot catch up"), "{error}");
+        assert_eq!(scene.read("SELECT count(*) || '|' || max(n) FROM s"), format!("8000|{writes}"));
 
-    scene.options.sql.max_lock = Some(Duration::from_mins(1));
-    scene.run();
+        scene.options.sql.max_lock = Some(Duration::from_mins(1));
+        scene.run();
+    }
     assert_eq!(scene.read("SELECT count(*) || '|' || max(n) FROM s"), format!("4000|{writes}"));
+    ran.is_ok()
 }
