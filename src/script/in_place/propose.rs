@@ -70,6 +70,7 @@ impl Evaluation<'_> {
             number += 1;
             let key = match key_width {
                 0 => Key::Integer(number),
+                1 if let ValueRef::Integer(rowid) = row.value(row.len() - 1) => Key::Integer(rowid),
                 _ => Key::of((row.len() - key_width..row.len()).map(|at| row.value(at))),
             };
             if last.as_ref() == Some(&key) {
@@ -204,7 +205,8 @@ fn cut_short(piece: Piece, range: Range) -> Piece {
     Piece { range: Some(first), rest: Some(rest), ..piece }
 }
 
-#[inline]
+#[expect(clippy::inline_always, reason = "its value would pass through memory")]
+#[inline(always)]
 fn push(query: &Query, row: &db::Cells, key: Key, into: &mut Proposals) {
     let mut bounds = [into.bytes.len(); 4];
     let mut column = 0;

@@ -100,9 +100,10 @@ pub fn take<'b>(bytes: &mut &'b [u8]) -> Option<ValueRef<'b>> {
 
 /// Binds encoded values from parameter `first` on; returns the number of the next parameter.
 pub fn bind(statement: &mut Statement<'_>, first: usize, bytes: &[u8]) -> rusqlite::Result<usize> {
-    values(bytes).try_fold(first, |at, value| {
-        statement
-            .raw_bind_parameter(at, rusqlite::types::ToSqlOutput::Borrowed(value))
-            .map(|()| at + 1)
-    })
+    let mut at = first;
+    for value in values(bytes) {
+        statement.raw_bind_parameter(at, rusqlite::types::ToSqlOutput::Borrowed(value))?;
+        at += 1;
+    }
+    Ok(at)
 }

@@ -76,7 +76,8 @@ impl PackedRows {
     }
 
     /// Row number `at`.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "its value would pass through memory")]
+    #[inline(always)]
     pub fn get(&self, at: usize) -> PackedRow<'_> {
         let span = &self.spans[at];
         PackedRow { key: self.key(span), value: value_at(&self.bytes, span.value) }
@@ -128,6 +129,7 @@ impl PackedRows {
         result
     }
 
+    #[inline]
     fn key(&self, span: &Span) -> &[u8] {
         &self.bytes[span.key..span.value]
     }

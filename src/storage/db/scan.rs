@@ -116,9 +116,13 @@ impl ScannedRow<'_> {
     }
 
     /// Appends the values at `places`, in the encoding of [`encode`].
-    #[inline]
-    pub fn encode(&self, mut places: Range<usize>, out: &mut Vec<u8>) -> rusqlite::Result<()> {
-        places.try_for_each(|at| self.get(at).map(|value| encode(value, out)))
+    #[expect(clippy::inline_always, reason = "its value would pass through memory")]
+    #[inline(always)]
+    pub fn encode(&self, places: Range<usize>, out: &mut Vec<u8>) -> rusqlite::Result<()> {
+        for at in places {
+            encode(self.get(at)?, out);
+        }
+        Ok(())
     }
 }
 

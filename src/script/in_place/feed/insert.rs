@@ -229,7 +229,11 @@ impl Insert {
 #[inline]
 fn encode_given(proposed: &[ValueRef<'_>], given: &[Given], out: &mut Vec<u8>) -> bool {
     out.clear();
-    given.iter().all(|(at, affinity)| {
-        proposed.get(*at).is_some_and(|value| encode_as_stored(*value, *affinity, out))
-    })
+    for (at, affinity) in given {
+        let Some(value) = proposed.get(*at) else { return false };
+        if !encode_as_stored(*value, *affinity, out) {
+            return false;
+        }
+    }
+    true
 }

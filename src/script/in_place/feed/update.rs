@@ -59,7 +59,8 @@ impl FedProposals {
     }
 
     /// The new value of a row's column, by its number among those that are set.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "its value would pass through memory")]
+    #[inline(always)]
     fn proposed(&mut self, rowid: ValueRef<'_>, column: ValueRef<'_>) -> Option<Fed> {
         let ([_, _, start, end], ValueRef::Integer(column)) = (self.find(rowid)?, column) else {
             return None;
