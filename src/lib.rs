@@ -41,7 +41,7 @@
 //! earlier releases. Their paths keep working.
 //!
 //! This crate owns the interface, the program, the manual and `ensure`. The engines are in the crates `dotfill-storage`,
-//! `dotfill-runtime`, `dotfill-script` and `dotfill-fleet`, which are internal.
+//! `dotfill-runtime`, `dotfill-analysis`, `dotfill-script` and `dotfill-fleet`, which are internal.
 #![cfg_attr(
     not(feature = "cli"),
     allow(dead_code, unused_imports, reason = "parts of the engine are only called by commands")

@@ -13,6 +13,7 @@
 #[macro_use]
 extern crate dotfill_storage;
 
+pub mod connection;
 pub mod exchange;
 pub mod function;
 pub mod job;

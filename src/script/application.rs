@@ -8,6 +8,8 @@ use rusqlite::Connection;
 
 pub(super) use self::late_blobs::watch_late_blobs;
 use super::way::{Decision, Way};
+use crate::analyse::rehearse::{Step, place, refused};
+use crate::analyse::{Refusal, nested_json};
 use crate::db::application::Definition;
 use crate::db::application::entries::Written;
 use crate::db::application::values::Values;
@@ -22,9 +24,7 @@ use crate::job::options::RunOptions;
 use crate::job::report::planned::Warning;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl, ParsedSql, Upkeep};
-use crate::statement::analyse::rehearse::{Step, place, refused};
-use crate::statement::analyse::{Refusal, nested_json};
-use crate::statement::warning::{Concern, RunWarning};
+use crate::warning::{Concern, RunWarning};
 
 /// Refuses what the application could not use, or adds warnings to the steps if the options allow
 /// it. `scratch` has the schema that the steps leave, and `before` is the one that they find.
@@ -141,7 +141,7 @@ fn quoted_json<'d>(
 
 /// The warnings of all steps, each with its place in the file.
 pub(super) fn warnings(migration: &Migration, steps: &[Step]) -> Vec<RunWarning> {
-    let allowed = crate::statement::warning::allowed(migration);
+    let allowed = crate::warning::allowed(migration);
     let letter_case = Concern::LetterCase.as_str();
     let is_due =
         |warning: &&Warning| warning.name != letter_case || !allowed.contains(&letter_case);

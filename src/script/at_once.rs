@@ -20,6 +20,8 @@ use super::locked::statement;
 use super::rollback::rowids;
 use super::way::{Recorded, Way};
 use super::{application, locked, review};
+use crate::analyse::rehearse::Step;
+use crate::analyse::settings;
 use crate::db::locks::LockWatch;
 use crate::db::schema::Objects;
 use crate::db::written::WriteMeter;
@@ -40,8 +42,6 @@ use crate::migration::Migration;
 use crate::runner::log::capture;
 use crate::runner::log::orphans;
 use crate::runner::replicated::Surveys;
-use crate::statement::analyse::rehearse::Step;
-use crate::statement::analyse::settings;
 use crate::statement::history;
 use crate::statement::ledger::Ledger;
 

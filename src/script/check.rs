@@ -30,17 +30,15 @@ use crate::runner::conflicts::checks::lost;
 use crate::runner::conflicts::needs::{self, check_is_free};
 use crate::runner::replicated::{Surveys, check_sources, list_surveyed};
 
-use crate::statement::analyse::attached::check_is_other;
-use crate::statement::analyse::references::{check_dangling, check_independent_of_keys};
-use crate::statement::analyse::rehearse::{
-    Step, copy_schema, place, refused, rehearse, statements,
-};
-use crate::statement::analyse::{Refusal, Verb};
-use crate::statement::connection::Equipment;
+use crate::analyse::attached::check_is_other;
+use crate::analyse::references::{check_dangling, check_independent_of_keys};
+use crate::analyse::rehearse::{Step, copy_schema, place, refused, rehearse, statements};
+use crate::analyse::{Refusal, Verb};
+use crate::connection::Equipment;
 use crate::statement::history::members::StoredGroup;
 use crate::statement::ledger::Ledger;
 use crate::statement::ledger::phase::has_no_effect;
-use crate::statement::warning::{Concern, RunWarning};
+use crate::warning::{Concern, RunWarning};
 
 /// What the check before a run has found out.
 #[derive(Default)]
@@ -66,10 +64,9 @@ pub fn check(
         let (_, steps, decision) =
             judge_with_losses(&snapshot, &mut None, migration, options, surveys)?;
         let mut warnings = super::application::warnings(migration, &steps);
-        let allowed = crate::statement::warning::allowed(migration);
+        let allowed = crate::warning::allowed(migration);
         let states = if options.sql.in_place { intermediate_states(&steps) } else { Vec::new() };
-        for warning in
-            states.into_iter().take(1).chain(crate::statement::warning::unclosed_comment(migration))
+        for warning in states.into_iter().take(1).chain(crate::warning::unclosed_comment(migration))
         {
             if !allowed.contains(&warning.name.as_str()) {
                 let place = format!("{}:{}", migration.path.display(), warning.line);
@@ -148,7 +145,7 @@ pub(super) fn judge_with_losses(
     listen(&mut before, Some(&options.cancel))?;
 
     let losses = review::losses(&before, &steps)?;
-    for warning in losses.into_iter().filter(crate::statement::warning::is_not_allowed(migration)) {
+    for warning in losses.into_iter().filter(crate::warning::is_not_allowed(migration)) {
         if let Some(step) = steps.iter_mut().find(|step| step.statement.line == warning.line) {
             step.warnings.push(warning);
         }
@@ -189,7 +186,7 @@ fn judge_knowing(
     };
     listen(schema, Some(&options.cancel))?;
     let before = Definition::all(schema)?;
-    let mut steps = rehearse(schema, migration, &ledger, options)?;
+    let mut steps = rehearse(schema, migration, ledger.start(), options)?;
     crate::reversible::check_reversible(conn, migration, &ledger, &steps)?;
     let closable = ids_of_folder(conn, options)?;
     let may_end = |other: &String| closable.contains(other) || is_way_back(&migration.text);

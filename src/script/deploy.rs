@@ -19,6 +19,8 @@ use super::check::judge;
 use super::cutover::{copied_tables, has_written_copies};
 use super::group::{self, Division};
 use super::way::Way;
+use crate::analyse::Verb;
+use crate::analyse::rehearse::statements;
 use crate::db::locks::LockWatch;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Position, Range, Sql};
@@ -29,8 +31,6 @@ use crate::migration::script::{Action, ParsedSql};
 use crate::rollback::rollback_obstacle;
 use crate::runner::log::block::{Block, Shape, Tables};
 use crate::runner::log::schema_undo::{Inverse, is_written};
-use crate::statement::analyse::Verb;
-use crate::statement::analyse::rehearse::statements;
 use crate::statement::ledger::Ledger;
 use crate::text::clauses::Body;
 

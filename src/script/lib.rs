@@ -7,8 +7,8 @@
 //! replays; that cannot restore what the file has dropped. A [`reversible`] run keeps the former tables instead, and its rollback
 //! is a migration of its own.
 //!
-//! The lease, the pace, pauses and limits are those of [`crate::job::Job`]. The crate may use `dotfill-storage` and
-//! `dotfill-runtime`, and not the engine for replicated data.
+//! The lease, the pace, pauses and limits are those of [`crate::job::Job`]. The crate may use `dotfill-storage`,
+//! `dotfill-runtime` and `dotfill-analysis`, and not the engine for replicated data.
 //!
 //! This crate is internal to dotfill, and any release may change it. Applications use the crate `dotfill`.
 #![allow(
@@ -30,7 +30,6 @@ mod deploy;
 mod end;
 pub mod group;
 mod in_place;
-mod lineage;
 mod locked;
 mod plan;
 mod proof;
@@ -44,9 +43,11 @@ pub mod statement;
 mod status;
 mod way;
 
-use dotfill_runtime::{function, job, migration};
+use dotfill_analysis::{analyse, lineage, warning};
+use dotfill_runtime::{connection, function, job, migration};
 use dotfill_storage::{compat, db, pages, sort, text};
 
+pub use analyse::references::children_with_actions;
 pub use check::{Checked, check, ways_back_in_the_way};
 pub use deploy::{Share, divide, has_later_writes};
 pub use end::{accepts_rollback, close, forget, why_only_forget};
@@ -62,13 +63,12 @@ pub use runner::conflicts::left::{LeftRow, rows_left};
 pub use runner::conflicts::needs::is_unfinished_purge;
 pub use runner::log::kept::has_kept_records;
 pub use runner::replicated::{derive, local_share, release_forgotten};
-pub use statement::analyse::references::children_with_actions;
 pub use statement::ledger::phase::has_begun_in_place;
 pub use statement::ledger::phase::{
     has_no_effect, is_prepared, not_finished, repeats, shown_phase,
 };
-pub use statement::warning::Concern;
 pub use status::WayStatus;
 pub use status::stage_in_words;
 pub use status::{alter_rows, has_switched, why_unproven};
+pub use warning::Concern;
 pub use way::describe_way;

@@ -9,6 +9,9 @@ use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
+use crate::analyse::Verb;
+use crate::analyse::query::Rows;
+use crate::analyse::rehearse::{copy_schema, rehearse};
 use crate::cutover;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::{self, DbError};
@@ -23,9 +26,6 @@ use crate::rollback::rowids;
 use crate::runner::Runner;
 use crate::runner::conflicts::needs::is_unfinished_purge;
 use crate::runner::log::block::Block;
-use crate::statement::analyse::Verb;
-use crate::statement::analyse::query::Rows;
-use crate::statement::analyse::rehearse::{copy_schema, rehearse};
 use crate::statement::ledger::Ledger;
 
 /// How long a migration waits for a running purge before it asks that to stop.
@@ -199,7 +199,7 @@ fn count_matching(runner: &Runner<'_, '_>) -> Option<RowsMatching> {
     let mut options = job.options.clone();
     options.cancel = AtomicBool::new(false).into();
     let mut scratch = copy_schema(job.conn(), &ledger.equipment(&options)).ok()?;
-    let steps = rehearse(&mut scratch, job.migration, ledger, &options).ok()?;
+    let steps = rehearse(&mut scratch, job.migration, ledger.start(), &options).ok()?;
     let mut matching = RowsMatching::default();
     deadline::within(job.conn(), Some(COUNT_TIME_MAX), &options.cancel, || {
         for (at, step) in steps.iter().enumerate() {

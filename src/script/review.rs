@@ -11,6 +11,11 @@ use rusqlite::Connection;
 use self::shape::{Shape, children, dependents};
 use self::table::{Change, Finding, subject};
 use self::versions::{Version, freed_name};
+use crate::analyse::creation::Creation;
+use crate::analyse::rehearse::{How, Step, run_to_end, statements};
+use crate::analyse::schema_edits::SchemaEdits;
+use crate::analyse::{attached, settings};
+use crate::connection::enforce_foreign_keys;
 use crate::db::explain::bytecode;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Table};
@@ -18,12 +23,7 @@ use crate::job::report::planned::Warning;
 use crate::locked::afterwards::{blocking_name, vacuum_alternative};
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl, Upkeep};
-use crate::statement::analyse::creation::Creation;
-use crate::statement::analyse::rehearse::{How, Step, run_to_end, statements};
-use crate::statement::analyse::schema_edits::SchemaEdits;
-use crate::statement::analyse::{attached, settings};
-use crate::statement::connection::enforce_foreign_keys;
-use crate::statement::warning::Concern;
+use crate::warning::Concern;
 
 /// The warnings of [`review`] that `run` gives too: the result lacks rows, or what protects them.
 const LOSSES: [Concern; 4] =

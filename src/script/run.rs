@@ -16,6 +16,7 @@ use super::rollback::rowids;
 use super::runner::Runner;
 use super::way::{self, Decision, Fallback, Occasion, Pending, Way};
 use super::{cutover, end, repeating};
+use crate::analyse::rehearse::{How, Step, copy_schema, rehearse, statements};
 use crate::db::application::Definition;
 use crate::db::{self, DbError, Sql};
 use crate::job::error::{Result, RunError};
@@ -40,7 +41,6 @@ use crate::runner::log::orphans;
 use crate::runner::log::schema_undo::Inverse;
 use crate::runner::log::sets::describe_deleted_sets;
 use crate::runner::replicated;
-use crate::statement::analyse::rehearse::{How, Step, copy_schema, rehearse, statements};
 use crate::statement::history::members;
 use crate::statement::ledger::Ledger;
 
@@ -49,7 +49,7 @@ impl Runner<'_, '_> {
     fn run_statements(&mut self, checked: Option<Decision>) -> Result<()> {
         let (migration, ledger) = (self.job.migration, &self.ledger);
         let mut scratch = copy_schema(self.job.conn(), &ledger.equipment(self.job.options))?;
-        let mut steps = rehearse(&mut scratch, migration, ledger, self.job.options)?;
+        let mut steps = rehearse(&mut scratch, migration, ledger.start(), self.job.options)?;
         self.job.guard_matching(&Definition::all(&scratch)?);
         check_intact(self.job.conn(), migration, ledger)?;
         let is_way_back = crate::reversible::is_way_back(&migration.text);

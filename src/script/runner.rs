@@ -60,7 +60,7 @@ impl<'r, 'a> Runner<'r, 'a> {
         let conn = job.session.conn_mut();
         equipment.equip(conn)?;
         write_log::hide_own_writes(conn, &ledger)?;
-        crate::statement::analyse::settings::delete_securely(conn, job.migration)?;
+        crate::analyse::settings::delete_securely(conn, job.migration)?;
         // The application's triggers fire unless they are skipped, and other migrations see these writes as the application's.
         job.session.set_fire_triggers(false, false)?;
         if equipment.skips_triggers {

@@ -4,14 +4,14 @@ use rusqlite::Connection;
 use serde::Serialize;
 
 use super::cutover;
+use crate::analyse::Verb;
+use crate::analyse::rehearse::statements;
 use crate::db::DbError;
 use crate::job::monitor::Progress;
 use crate::job::report::CopyProof;
 use crate::job::state::Phase;
 use crate::migration::Migration;
 use crate::reversible::WayBackStatus;
-use crate::statement::analyse::Verb;
-use crate::statement::analyse::rehearse::statements;
 use crate::statement::ledger::Ledger;
 use crate::statement::ledger::proof::{Outcome, Record};
 use crate::way::Way;

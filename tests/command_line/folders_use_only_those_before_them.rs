@@ -33,7 +33,7 @@ fn module_of(file: &Path) -> Vec<String> {
     names.filter(|name| name != "mod").collect()
 }
 
-const INNER_CRATES: [&str; 4] = ["storage", "runtime", "script", "fleet"];
+const INNER_CRATES: [&str; 5] = ["storage", "runtime", "analysis", "script", "fleet"];
 
 fn has_module(folder: &Path, name: &str) -> bool {
     folder.join(name).join("mod.rs").exists() || folder.join(name).with_extension("rs").exists()
@@ -46,7 +46,9 @@ fn is_of_lower_crate(src: &Path, path: &[String]) -> bool {
         _ => (src.to_owned(), &path[0]),
     };
     !has_module(&root, name)
-        && ["storage", "runtime", "fleet"].iter().any(|lower| has_module(&src.join(lower), name))
+        && ["storage", "runtime", "analysis", "fleet"]
+            .iter()
+            .any(|lower| has_module(&src.join(lower), name))
 }
 
 /// The text of a source file without its comment lines and its unit tests.

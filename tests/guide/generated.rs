@@ -108,6 +108,6 @@ fn the_warnings_are_those_of_the_program() {
     let names = page.lines().filter_map(|row| row.strip_prefix('|')?.split('|').next());
     let listed: BTreeSet<&str> =
         names.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();
-    let known = variants("src/script/statement/warning.rs", "Concern");
+    let known = variants("src/analysis/warning.rs", "Concern");
     assert_eq!(listed, known.iter().map(|variant| variant.value.as_str()).collect());
 }

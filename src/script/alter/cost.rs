@@ -7,6 +7,7 @@ use rusqlite::Connection;
 
 use super::model::is_key;
 use super::{Change, ChangeKind};
+use crate::analyse::rehearse::AlterCost;
 use crate::cutover::with_wal;
 use crate::db::crdt::crsqlite::{CrTable, stamp};
 use crate::db::free_space::in_mib;
@@ -16,7 +17,6 @@ use crate::db::{self, DbError, Table, size};
 use crate::job::disk::space_for_rows;
 use crate::job::options::{RunOptions, SqlOptions};
 use crate::migration::script::{Ddl, ParsedSql};
-use crate::statement::analyse::rehearse::AlterCost;
 
 /// A clock row and its index entry without the column's name, about.
 const CLOCK_ROW_BYTES: u64 = 36;

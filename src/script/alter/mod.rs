@@ -23,6 +23,7 @@ use self::model::{Model, Variant};
 pub(crate) use self::numbering::forget;
 pub(crate) use self::switch::LockedStep;
 use self::switch::Switch;
+use crate::analyse::rehearse::Step;
 use crate::cutover::{self, Outcome, Shortcuts, Survey};
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::quote::ident;
@@ -30,7 +31,6 @@ use crate::job::error::{Result, RunError};
 use crate::migration::script::Ddl;
 use crate::runner::Runner;
 use crate::runner::conflicts::drain::Drain;
-use crate::statement::analyse::rehearse::Step;
 use crate::statement::ledger::Ledger;
 
 /// Why an alter that stamps values has no online way. A copy cannot know the `db_version` of its

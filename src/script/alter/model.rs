@@ -9,6 +9,7 @@ use rusqlite::Connection;
 use super::assumption::Assumption;
 use super::numbering::Numbering;
 use super::{Change, ChangeKind, original_name};
+use crate::analyse::rehearse::{Step, copy_schema, rehearse, statements};
 use crate::db::crdt::crsqlite::{CrTable, commit, follow, stamp};
 use crate::db::quote::ident;
 use crate::db::{DbError, KeyKind, Table};
@@ -16,7 +17,6 @@ use crate::job::error::{Result, RunError};
 use crate::migration::Migration;
 use crate::migration::script::Ddl;
 use crate::runner::{Runner, replicated};
-use crate::statement::analyse::rehearse::{Step, copy_schema, rehearse, statements};
 use crate::statement::ledger::Ledger;
 
 /// Later jobs go through all key numbers up to the highest, so these must not be much sparser than
@@ -155,7 +155,7 @@ impl<'c> Model<'c> {
         });
         let mut ledger = Ledger::new(runner.job.conn())?;
         ledger.foreign_keys = runner.ledger.foreign_keys;
-        let mut steps = rehearse(scratch, &file, &ledger, runner.job.options)?;
+        let mut steps = rehearse(scratch, &file, ledger.start(), runner.job.options)?;
         for (step, (change, _)) in steps.iter_mut().zip(&self.statements) {
             step.position = change.position;
             step.statement.line = change.line;

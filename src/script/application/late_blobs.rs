@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use rusqlite::Connection;
 use rusqlite::functions::FunctionFlags;
 
+use crate::analyse::rehearse::{Step, place};
 use crate::db::application::entries::Cause;
 use crate::db::application::values::{is_blob_sql, read_blob_tests};
 use crate::db::quote::ident;
@@ -20,7 +21,6 @@ use crate::job::application::Mismatch;
 use crate::job::error::Result;
 use crate::runner::Runner;
 use crate::runner::log::capture::drop_temporary;
-use crate::statement::analyse::rehearse::{Step, place};
 use crate::way::{Decision, Way};
 
 const WHAT: &str = "look for a BLOB that a statement matches";

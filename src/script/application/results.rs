@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 
+use crate::analyse::rehearse::Step;
 use crate::db::DbError;
 use crate::db::application::Definition;
 use crate::db::application::entries::Cause;
@@ -9,7 +10,6 @@ use crate::db::application::values::Values;
 use crate::db::sql_tokens::{Token, tokens};
 use crate::job::application::{Application, Mismatch};
 use crate::migration::script::{Action, Ddl, ParsedSql};
-use crate::statement::analyse::rehearse::Step;
 
 /// Returns each warning with the position of its step. A definition is warned of only once.
 /// `schema` has the definitions before and after them.

@@ -15,12 +15,12 @@ use super::state::{self, CopyProgress, Rollback, Scope, State, UnchangedIndexes,
 use super::tables::CutoverTables;
 use super::verify::drift;
 use super::{clean_up, copy, pace};
+use crate::analyse::rehearse::Step;
+use crate::connection::{Equipment, read_clock, set_instant};
 use crate::db::Sql;
 use crate::job::error::Result;
 use crate::runner::Runner;
 use crate::runner::conflicts::needs::check_is_free;
-use crate::statement::analyse::rehearse::Step;
-use crate::statement::connection::{Equipment, read_clock, set_instant};
 
 /// A run catches up with fewer images than these, however small the tables are.
 const SHORT_BACKLOG: u64 = 20_000;

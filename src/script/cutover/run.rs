@@ -22,13 +22,13 @@ use super::tables::writer::CopyWriter;
 use super::verify::answers::Answers;
 use super::verify::{self, confirm, drift, integrity, prove};
 use super::{clean_up, copy};
+use crate::analyse::rehearse::{Step, place};
 use crate::job::diagnosis::{Class, Effect};
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor;
 use crate::lineage::index_types::StepId;
 use crate::proof::Memory;
 use crate::runner::Runner;
-use crate::statement::analyse::rehearse::{Step, place};
 use crate::statement::ledger::proof::{self, Record};
 
 /// How often the stages run for a later instant, and how often after a failure that has vanished.

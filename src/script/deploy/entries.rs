@@ -2,11 +2,11 @@
 
 use rusqlite::Connection;
 
+use crate::analyse::Verb;
 use crate::cutover::Updates;
 use crate::db::{self, DbError, Doing, Table};
 use crate::migration::script::Statement;
 use crate::runner::log::block::{Block, Shape, Tables, fingerprint, read_rows};
-use crate::statement::analyse::Verb;
 use crate::statement::key::values;
 
 const WHAT: &str = "divide the undo log";

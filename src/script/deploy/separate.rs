@@ -10,6 +10,8 @@
 use rusqlite::Connection;
 
 use super::entries::divide_entries;
+use crate::analyse::Verb;
+use crate::analyse::rehearse::statements;
 use crate::cutover::{self, Moved};
 use crate::db::{DbError, Doing, Sql};
 use crate::group::{ColumnName, Columns};
@@ -23,8 +25,6 @@ use crate::migration::script::{Action, Ddl, Statement};
 use crate::rollback::look_at_later_writes;
 use crate::runner::Runner;
 use crate::runner::log::block::{Block, Shape};
-use crate::statement::analyse::Verb;
-use crate::statement::analyse::rehearse::statements;
 use crate::statement::history;
 use crate::statement::ledger::cutover::prefix;
 use crate::statement::ledger::{Ledger, Record, UNDO_COLUMNS};

@@ -14,13 +14,13 @@
 use rusqlite::Connection;
 
 use super::usage::Risk;
+use crate::analyse::rehearse::statements;
 use crate::compat::Release;
 use crate::db::schema::Objects;
 use crate::job::diagnosis::{Class, Effect};
 use crate::job::error::{Result, RunError};
 use crate::job::options::{RunOptions, SqlOptions};
 use crate::migration::Migration;
-use crate::statement::analyse::rehearse::statements;
 
 /// Why migrations cannot take effect together.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -6,6 +6,9 @@ use rusqlite::Connection;
 
 use super::tracker::{Tracker, names};
 use super::usage::Usage;
+use crate::analyse::creation::Creation;
+use crate::analyse::rehearse::{copy_schema, rehearse, run_to_end, statements};
+use crate::analyse::settings;
 use crate::db::DbError;
 use crate::db::quote::ident;
 use crate::job::error::{Result, RunError};
@@ -13,9 +16,6 @@ use crate::job::options::RunOptions;
 use crate::migration::script::{Action, Ddl, Statement};
 use crate::migration::{Change, Migration};
 use crate::sort::SortFew;
-use crate::statement::analyse::creation::Creation;
-use crate::statement::analyse::rehearse::{copy_schema, rehearse, run_to_end, statements};
-use crate::statement::analyse::settings;
 use crate::statement::ledger::Ledger;
 
 /// What the pending files use.
@@ -78,7 +78,7 @@ pub(super) fn rehearse_file(
     ledger: &Ledger,
     options: &RunOptions,
 ) -> Result<()> {
-    rehearse(scratch, file, ledger, options)?;
+    rehearse(scratch, file, ledger.start(), options)?;
     add_derived_columns(scratch, file);
     Ok(())
 }
@@ -107,7 +107,7 @@ fn follow(
         if statement.rolled_back().is_some() {
             continue;
         }
-        let statement = settings::resolve(statement, ledger, options);
+        let statement = settings::resolve(statement, ledger.start(), options);
         settings::set_up(scratch, &statement)?;
         tracker.note(&mut usage, scratch, &statement.text);
 

@@ -13,6 +13,10 @@ use super::propose::{Evaluation, PIECE_BYTES};
 use super::verify::verifying;
 use super::write::{Source, Writer};
 use super::{recheck, staged, stragglers};
+use crate::analyse::constants::constants;
+use crate::analyse::rehearse::{Step, copy_schema, refused, run_to_end};
+use crate::analyse::{Batched, Reads, Refusal, Verb, analyse};
+use crate::connection::enforce_foreign_keys;
 use crate::db::{Datum, DbError, Doing, Position, Range, Splitter, Sql, Table};
 use crate::function;
 use crate::job::error::Result;
@@ -25,10 +29,6 @@ use crate::runner::conflicts::rules::{Pass, RowStates};
 use crate::runner::conflicts::write_log;
 use crate::runner::log::capture;
 use crate::runner::reading::Reading;
-use crate::statement::analyse::constants::constants;
-use crate::statement::analyse::rehearse::{Step, copy_schema, refused, run_to_end};
-use crate::statement::analyse::{Batched, Reads, Refusal, Verb, analyse};
-use crate::statement::connection::enforce_foreign_keys;
 use crate::statement::key::Key;
 use crate::statement::ledger::{Current, Ledger};
 
@@ -58,7 +58,7 @@ pub fn run(
     advise: Advise,
 ) -> Result<()> {
     let step = &steps[0];
-    crate::statement::analyse::settings::set_up(runner.job.conn(), &step.statement)?;
+    crate::analyse::settings::set_up(runner.job.conn(), &step.statement)?;
     let pins = Pins::of(runner.job.conn(), &runner.ledger, steps, rehearsed)?;
     let batched = begin(runner, steps, rehearsed, create, pins.needs_snapshot())?;
     batched.query.calls.register(runner.job.conn()).doing("register functions")?;
@@ -216,7 +216,7 @@ pub(super) fn with_constants(
     }
     let scratch = copy_schema(runner.job.conn(), &runner.ledger.equipment(runner.job.options))?;
     let (sql, calls) =
-        crate::statement::analyse::calls::find(&scratch, &runner.job.options.functions, &step.sql)
+        crate::analyse::calls::find(&scratch, &runner.job.options.functions, &step.sql)
             .map_err(|refusal| refused(runner.job.migration, &step.statement, refusal))?;
     let tokens = sql.tokens();
     let constants = constants(&scratch, &tokens, with);
@@ -304,7 +304,7 @@ struct Walk<'w> {
     keeps_undo: bool,
     /// If the statement calls the user's functions.
     supply: Option<Supply>,
-    /// See [`Query::called_value`](crate::statement::analyse::query::Query::called_value).
+    /// See [`Query::called_value`](crate::analyse::query::Query::called_value).
     called_value: Option<usize>,
     /// The rows of the next range, and their limit.
     grain: AtomicU64,

@@ -5,6 +5,8 @@ use std::time::Duration;
 use rusqlite::Connection;
 
 use super::unindexed::is_indexed;
+use crate::analyse::rehearse::Step;
+use crate::analyse::{Batched, Verb};
 use crate::db::foreign_keys::{Action, ForeignKey};
 use crate::db::quote::{ident, list};
 use crate::db::schema::Objects;
@@ -12,8 +14,6 @@ use crate::db::{self, DbError, Sql};
 use crate::job::options::RunOptions;
 use crate::locked::{deadline, estimate};
 use crate::migration::script::ParsedSql;
-use crate::statement::analyse::rehearse::Step;
-use crate::statement::analyse::{Batched, Verb};
 use crate::text::clauses::Body;
 
 /// A shorter lock is not worth a word.

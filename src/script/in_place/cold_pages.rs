@@ -11,6 +11,7 @@ use rusqlite::Connection;
 use super::proposal::Proposals;
 use super::staged::read_frame;
 use super::write::Source;
+use crate::analyse::{Batched, Verb};
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::{DbError, Table};
 use crate::job::error::Result;
@@ -18,7 +19,6 @@ use crate::job::ordered::{Cut, ordered};
 use crate::runner::Runner;
 use crate::runner::prefetch::Prefetch;
 use crate::runner::reading::Reading;
-use crate::statement::analyse::{Batched, Verb};
 use crate::statement::key::{Key, values};
 
 /// The rows of one snapshot, which must be short even if each page comes from the disk.

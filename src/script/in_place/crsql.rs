@@ -12,6 +12,8 @@ use rusqlite::Connection;
 use self::changes::UnitWay;
 use self::online::UnitInSwitch;
 use crate::alter::{self, Altered, Cost};
+use crate::analyse::rehearse::{Step, place, run_to_end};
+use crate::analyse::settings;
 use crate::cutover::{Prepared, State};
 use crate::db::crdt::crsqlite::column::{create_triggers, drop_triggers};
 use crate::db::crdt::crsqlite::{CrTable, damage};
@@ -33,10 +35,8 @@ use crate::runner::conflicts::write_log;
 use crate::runner::log::capture;
 use crate::runner::log::schema_undo::Inverse;
 use crate::runner::replicated::{self, ReplicatedTables, Unit};
-use crate::statement::analyse::rehearse::{Step, place, run_to_end};
-use crate::statement::analyse::settings;
 use crate::statement::ledger::Ledger;
-use crate::statement::warning::Concern;
+use crate::warning::Concern;
 
 /// Marks the units that run online, and warns of each other one that is expected to exceed
 /// `--max-lock`. Refuses the file before its first write if one has no chance to keep to a limit

@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use super::purge::count_matches;
+use crate::analyse::{Batched, Verb};
 use crate::job::monitor::Deleted;
 use crate::locked::deadline;
 use crate::runner::Runner;
-use crate::statement::analyse::{Batched, Verb};
 
 /// The rows that are left are counted once, after this time, and for at most a tenth of it.
 const COUNT_AFTER: Duration = Duration::from_millis(1500);

@@ -8,6 +8,8 @@
 use std::time::Duration;
 
 use super::cascade::Cascade;
+use crate::analyse::Verb;
+use crate::analyse::rehearse::{Step, place};
 use crate::compat::Release;
 use crate::db;
 use crate::job::error::{Result, RunError};
@@ -15,9 +17,7 @@ use crate::job::options::RunOptions;
 use crate::locked::{self, Limit};
 use crate::migration::Migration;
 use crate::runner::Runner;
-use crate::statement::analyse::Verb;
-use crate::statement::analyse::rehearse::{Step, place};
-use crate::statement::warning::Concern;
+use crate::warning::Concern;
 
 /// Fewer dependent rows are not worth a word.
 const ROWS_MIN: u32 = 5000;

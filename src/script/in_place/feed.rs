@@ -17,10 +17,10 @@ use self::insert::Insert;
 pub use self::update::Update;
 use super::proposal::Piece;
 use super::write::Source;
+use crate::analyse::{Batched, Verb};
 use crate::db::DbError;
 use crate::runner::log::block::dense;
 use crate::runner::log::sets::read_set_endings;
-use crate::statement::analyse::{Batched, Verb};
 
 /// The most columns of a statement that is fed: `SQLite` limits arguments and parameters.
 const COLUMNS_MAX: usize = 99;

@@ -11,6 +11,11 @@ use super::recheck::matching;
 use super::stragglers::store_picked;
 use super::verify::verifying;
 use super::write::{Source, Writer};
+use crate::analyse::constants::with_one_instant;
+use crate::analyse::creation::Creation;
+use crate::analyse::rehearse::{How, Step, copy_schema, place, prepared, refused, statements};
+use crate::analyse::{Batched, Refusal, analyse};
+use crate::connection::enforce_foreign_keys;
 use crate::db::application::quoted_text::with_strict_names;
 use crate::db::{self, DbError, Pick, Sql};
 use crate::job::error::{Result, RunError};
@@ -21,13 +26,6 @@ use crate::runner::Runner;
 use crate::runner::conflicts::left::shown;
 use crate::runner::conflicts::rules::RowStates;
 use crate::runner::reading::Reading;
-use crate::statement::analyse::constants::with_one_instant;
-use crate::statement::analyse::creation::Creation;
-use crate::statement::analyse::rehearse::{
-    How, Step, copy_schema, place, prepared, refused, statements,
-};
-use crate::statement::analyse::{Batched, Refusal, analyse};
-use crate::statement::connection::enforce_foreign_keys;
 use crate::statement::key::Key;
 use crate::statement::ledger::Ledger;
 use crate::text::clauses::{Body, Clauses};
@@ -95,9 +93,9 @@ pub(crate) fn check_settled(
     keys: &[(Key, Vec<u8>)],
 ) -> Result<()> {
     let batched = writer.batched;
-    let driver = batched.driver().filter(|_| {
-        runner.ledger.follows && batched.verb == crate::statement::analyse::Verb::Update
-    });
+    let driver = batched
+        .driver()
+        .filter(|_| runner.ledger.follows && batched.verb == crate::analyse::Verb::Update);
     let Some(marks) = driver.and_then(|driver| RowStates::of(&runner.marks, &driver.name)) else {
         return Ok(());
     };
@@ -180,7 +178,8 @@ pub(super) fn analyse_again(
     position: usize,
 ) -> Result<Option<Step>> {
     let (migration, options) = (runner.job.migration, runner.job.options);
-    let statement = prepared(scratch, (statements(migration), position), &runner.ledger, options)?;
+    let statement =
+        prepared(scratch, (statements(migration), position), runner.ledger.start(), options)?;
     let text = Creation::of(&statement.text)
         .map_or_else(|| statement.text.clone(), |creation| creation.fill);
     let sql = with_one_instant(&with_strict_names(scratch, &text));

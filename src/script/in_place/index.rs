@@ -1,5 +1,6 @@
 //! `CREATE INDEX` and `DROP INDEX` of a file that runs in place, where the statement would hold the write lock for long.
 
+use crate::analyse::rehearse::{Step, place};
 use crate::job::btree::{self, NewIndex, Writers};
 use crate::job::error::{Result, RunError};
 use crate::locked;
@@ -8,7 +9,6 @@ use crate::migration::script::Ddl;
 use crate::runner::Runner;
 use crate::runner::conflicts::rules::RowStates;
 use crate::runner::conflicts::write_log;
-use crate::statement::analyse::rehearse::{Step, place};
 
 /// Runs the first of `steps` if it creates an index that is to be built online. Returns whether it has.
 pub(super) fn build_online(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<bool> {

@@ -8,6 +8,9 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
+use crate::analyse::Verb;
+use crate::analyse::query::Rows;
+use crate::analyse::rehearse::Step;
 use crate::db::Sql;
 use crate::job::error::Result;
 use crate::job::state::{ChangeRow, Phase};
@@ -15,9 +18,6 @@ use crate::locked::statement::start_counter;
 use crate::locked::{self, deadline};
 use crate::runner::Runner;
 use crate::runner::reading::Reading;
-use crate::statement::analyse::Verb;
-use crate::statement::analyse::query::Rows;
-use crate::statement::analyse::rehearse::Step;
 
 /// How long the search may take. Without an index, the batches read the table instead.
 const SEARCH_TIME_MAX: Duration = Duration::from_millis(100);

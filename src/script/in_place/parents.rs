@@ -7,11 +7,11 @@ use rusqlite::types::ToSqlOutput;
 use rusqlite::{Connection, params_from_iter};
 
 use super::proposal::{Proposal, Proposals};
+use crate::analyse::Batched;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{all, ident};
 use crate::db::replace::unique_keys;
 use crate::db::{DbError, Sql, Table};
-use crate::statement::analyse::Batched;
 use crate::statement::key::values;
 
 /// The foreign keys of a statement's table whose values it proposes, and whose parents it does not write itself.

@@ -14,15 +14,15 @@ use rusqlite::Connection;
 
 use super::proposal::{Piece, Proposals, Verdict};
 use super::propose::Evaluation;
+use crate::analyse::query::{Query, Rows};
+use crate::analyse::rehearse::Step;
+use crate::analyse::{Batched, Verb};
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::error::Result;
 use crate::migration::script::Ddl;
 use crate::runner::Runner;
 use crate::runner::conflicts::rules::RowStates;
 use crate::runner::log::block::{compress, decompress};
-use crate::statement::analyse::query::{Query, Rows};
-use crate::statement::analyse::rehearse::Step;
-use crate::statement::analyse::{Batched, Verb};
 use crate::statement::key::Key;
 use crate::statement::ledger::Ledger;
 

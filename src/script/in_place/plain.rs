@@ -3,6 +3,8 @@
 use std::time::Instant;
 
 use super::subqueries;
+use crate::analyse::rehearse::{How, Step};
+use crate::analyse::settings;
 use crate::db;
 use crate::job::btree::{self, LargeIndexes};
 use crate::job::diagnosis::Effect;
@@ -17,8 +19,6 @@ use crate::runner::conflicts::rules::RowStates;
 use crate::runner::conflicts::write_log;
 use crate::runner::log::capture;
 use crate::runner::replicated::{self, Route};
-use crate::statement::analyse::rehearse::{How, Step};
-use crate::statement::analyse::settings;
 
 /// How many of the first `steps` share a transaction. An index takes long, so it gets its own, unless it belongs to a
 /// table that has just been replaced: the application must not see that table without its constraints.

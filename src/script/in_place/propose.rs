@@ -9,11 +9,11 @@ use rusqlite::types::ValueRef;
 use rusqlite::{Connection, params_from_iter};
 
 use super::proposal::{Piece, Proposal, Proposals, Verdict};
+use crate::analyse::query::{Query, Rows};
+use crate::connection::register_once;
 use crate::db::violation::RowError;
 use crate::db::{self, Affinity, Datum, DbError, Doing, Pick, Range};
 use crate::function;
-use crate::statement::analyse::query::{Query, Rows};
-use crate::statement::connection::register_once;
 use crate::statement::key::{Key, take};
 
 /// The size at which a range is cut short, in bytes. One row may have more.

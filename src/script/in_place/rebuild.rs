@@ -2,6 +2,9 @@
 
 use rusqlite::Connection;
 
+use crate::analyse::Refusal;
+use crate::analyse::rebuild::Part;
+use crate::analyse::rehearse::{Step, place, refused};
 use crate::cutover::{self, Outcome, Survey};
 use crate::db::Table;
 use crate::job::error::{Result, RunError};
@@ -11,9 +14,6 @@ use crate::migration::Migration;
 use crate::runner::Runner;
 use crate::runner::conflicts::drain::Drain;
 use crate::runner::conflicts::write_log;
-use crate::statement::analyse::Refusal;
-use crate::statement::analyse::rebuild::Part;
-use crate::statement::analyse::rehearse::{Step, place, refused};
 use crate::statement::ledger::Ledger;
 
 /// The steps of the rebuild that begins with the first of `steps`, its copy, and the later steps.

@@ -13,11 +13,11 @@ use rusqlite::Connection;
 
 use super::proposal::{Piece, Proposals, Verdict};
 use super::propose::Evaluation;
+use crate::analyse::query::{Query, Rows};
+use crate::analyse::{Batched, Verb};
 use crate::db::quote::all;
 use crate::db::{DbError, Pick, Range};
 use crate::runner::conflicts::rules::RowStates;
-use crate::statement::analyse::query::{Query, Rows};
-use crate::statement::analyse::{Batched, Verb};
 use crate::statement::key::Key;
 
 pub(super) const NO_LONGER: &str =

@@ -3,6 +3,8 @@
 //! In place, the column holds both forms until the statement ends, and what the application writes meanwhile keeps the old
 //! form. Nothing tells the two apart afterwards, and the statement cannot be run again for the rest.
 
+use crate::analyse::Verb;
+use crate::analyse::rehearse::{Step, place, statements};
 use crate::db::quote::{ident, list};
 use crate::job::error::Result;
 use crate::job::report::planned::Warning;
@@ -11,10 +13,8 @@ use crate::migration::script::{Action, Ddl};
 use crate::runner::Runner;
 use crate::runner::conflicts::rules::RowStates;
 use crate::runner::replicated::Route;
-use crate::statement::analyse::Verb;
-use crate::statement::analyse::rehearse::{Step, place, statements};
-use crate::statement::warning::{self, Concern};
 use crate::text::clauses::Body;
+use crate::warning::{self, Concern};
 
 /// The warning for `step` if it runs in place, unless the file allows that.
 pub fn warning(migration: &Migration, step: &Step) -> Option<Warning> {

@@ -20,6 +20,8 @@ use super::proposal::{Piece, Proposal, Proposals, Verdict};
 use super::propose::{Evaluation, PIECE_BYTES};
 use super::recheck;
 use super::write::Writer;
+use crate::analyse::query::Rows;
+use crate::analyse::rehearse::place;
 use crate::db::expr::row_error;
 use crate::db::mapped::SpillWriter;
 use crate::db::violation::RowError;
@@ -32,8 +34,6 @@ use crate::runner::conflicts::left::{LeftRow, shown};
 use crate::runner::conflicts::rules::{RowState, RowStates};
 use crate::runner::log::block::{compress, decompress};
 use crate::runner::reading::Reading;
-use crate::statement::analyse::query::Rows;
-use crate::statement::analyse::rehearse::place;
 use crate::statement::key::{Key, take};
 
 /// The proposals of one stored row, unless they are large.

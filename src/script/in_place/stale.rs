@@ -8,6 +8,8 @@
 use rusqlite::Connection;
 
 use super::overtaken::Judge;
+use crate::analyse::Batched;
+use crate::analyse::rehearse::Step;
 use crate::db::quote::{ident, shown};
 use crate::db::{DbError, Sql};
 use crate::job::error::Result;
@@ -15,8 +17,6 @@ use crate::runner::Runner;
 use crate::runner::conflicts::left::{self, LeftRow};
 use crate::runner::conflicts::rules::{RowState, RowStates};
 use crate::runner::conflicts::write_log::label;
-use crate::statement::analyse::Batched;
-use crate::statement::analyse::rehearse::Step;
 use crate::statement::key::Key;
 use crate::statement::ledger::Ledger;
 

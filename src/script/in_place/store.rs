@@ -15,6 +15,8 @@ use super::proposal::{Piece, Verdict};
 use super::vanished::Replaceable;
 use super::write::Source;
 use super::{recheck, stragglers};
+use crate::analyse::rehearse::Step;
+use crate::analyse::{Batched, Verb};
 use crate::db::violation::RowError;
 use crate::db::{DbError, Doing};
 use crate::job::budget::TransactionBudget;
@@ -25,8 +27,6 @@ use crate::runner::conflicts::rules::{Frontier, Pass, RowState, RowStates};
 use crate::runner::conflicts::write_log::label;
 use crate::runner::log::capture::{Capture, Event, SideEffect, take_events};
 use crate::runner::log::later::ConcurrentUpdates;
-use crate::statement::analyse::rehearse::Step;
-use crate::statement::analyse::{Batched, Verb};
 use crate::statement::key::{Key, bind};
 use crate::statement::ledger::Ledger;
 

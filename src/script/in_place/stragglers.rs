@@ -10,6 +10,7 @@ use super::proposal::{Piece, Verdict};
 use super::propose::Evaluation;
 use super::recheck::{matching, others_seen};
 use super::write::{Source, Writer};
+use crate::analyse::Batched;
 use crate::db::{DbError, Pick, Range};
 use crate::job::budget::TransactionBudget;
 use crate::job::error::Result;
@@ -17,7 +18,6 @@ use crate::runner::Runner;
 use crate::runner::conflicts::left::{LeftRow, shown};
 use crate::runner::conflicts::rules::RowStates;
 use crate::runner::reading::Reading;
-use crate::statement::analyse::Batched;
 use crate::statement::key::Key;
 
 /// The rows that are picked at once.

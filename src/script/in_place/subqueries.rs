@@ -5,6 +5,8 @@ use std::time::Instant;
 use rusqlite::Connection;
 
 use super::batches::with_constants;
+use crate::analyse::constants::uncorrelated;
+use crate::analyse::rehearse::Step;
 use crate::db::Sql;
 use crate::db::effects::is_application_trigger;
 use crate::db::explain::query_plan;
@@ -13,8 +15,6 @@ use crate::db::schema::Objects;
 use crate::job::error::Result;
 use crate::migration::script::{Action, Ddl};
 use crate::runner::Runner;
-use crate::statement::analyse::constants::uncorrelated;
-use crate::statement::analyse::rehearse::Step;
 use crate::text::clauses::Body;
 use crate::text::tokens::Tokens;
 

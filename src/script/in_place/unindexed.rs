@@ -2,15 +2,15 @@
 
 use rusqlite::Connection;
 
+use crate::analyse::references::changes_parents;
+use crate::analyse::rehearse::Step;
 use crate::db::explain::{PlanLine, query_plan};
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{all, ident, list};
 use crate::db::{self, DbError};
 use crate::job::options::RunOptions;
 use crate::locked::estimate;
-use crate::statement::analyse::references::changes_parents;
-use crate::statement::analyse::rehearse::Step;
-use crate::statement::warning::Concern;
+use crate::warning::Concern;
 
 /// No table of a smaller database takes long to read.
 const DATABASE_BYTES_MIN: u64 = 64 << 10;

@@ -8,12 +8,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use rusqlite::Connection;
 
 use super::proposal::{Piece, Verdict};
+use crate::analyse::{Batched, Verb};
 use crate::db::quote::chain;
 use crate::db::replace::{Collisions, removes_unnoticed};
 use crate::db::{DbError, Doing, Sql, Table};
 use crate::runner::conflicts::write_log::{WriteLog, label};
 use crate::runner::log::block::{Shape, read_rows};
-use crate::statement::analyse::{Batched, Verb};
 use crate::statement::key::Key;
 
 const WHAT: &str = "look for replaced rows";

@@ -18,6 +18,7 @@ use rusqlite::types::ValueRef;
 
 use self::changed::{Changed, Compared};
 use super::write::Writer;
+use crate::analyse::{Batched, Verb};
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::{self, DbError, Doing};
 use crate::job::error::{Result, RunError};
@@ -33,7 +34,6 @@ use crate::runner::conflicts::left::shown;
 use crate::runner::conflicts::rules::RowStates;
 use crate::runner::log::block::{Block, Entry, Tables};
 use crate::runner::reading::Reading;
-use crate::statement::analyse::{Batched, Verb};
 use crate::statement::key::{Key, values};
 use crate::statement::ledger::phase::not_finished;
 use crate::statement::ledger::{Ledger, Record};

@@ -16,6 +16,8 @@ use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
+use crate::analyse::rehearse::{How, Step};
+use crate::analyse::{Verb, counts, settings};
 use crate::compat::Release;
 use crate::db::explain::query_plan;
 use crate::db::quote::{ident, list};
@@ -30,8 +32,6 @@ use crate::locked::statement::{failure, note_unrecorded};
 use crate::migration::script::{Action, ParsedSql, Temporary};
 use crate::runner::Runner;
 use crate::runner::reading::Reading;
-use crate::statement::analyse::rehearse::{How, Step};
-use crate::statement::analyse::{Verb, counts, settings};
 use crate::statement::ledger::{Current, Ledger};
 use crate::text::clauses::Body;
 

@@ -8,6 +8,8 @@ use rusqlite::Connection;
 use super::deadline::{self, Timer};
 use super::statement::failure;
 use super::{Limit, Locked, long};
+use crate::analyse::rehearse::{Step, place, run_to_end};
+use crate::analyse::settings;
 use crate::db::free_space::{NEGLIGIBLE_BYTES, in_mib};
 use crate::db::locks::LockWatch;
 use crate::db::quote::{ident, shown};
@@ -22,8 +24,6 @@ use crate::migration::script::Upkeep;
 use crate::reversible::keeping_statistics;
 use crate::runner::Runner;
 use crate::runner::reading::Reading;
-use crate::statement::analyse::rehearse::{Step, place, run_to_end};
-use crate::statement::analyse::settings;
 
 /// The pages that one transaction of `incremental_vacuum` frees.
 const PAGES_PER_STEP: u64 = 128;

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use rusqlite::{Connection, OpenFlags};
 
+use crate::analyse::rehearse::Step;
 use crate::db::quote::{ident, list};
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql, Table};
 use crate::migration::script::{Action, Ddl, ParsedSql, Upkeep};
-use crate::statement::analyse::rehearse::Step;
 
 // Assumed costs in seconds, on the slow side of a server with an SSD.
 const STATEMENT: f64 = 100e-6;

@@ -2,9 +2,9 @@
 
 use rusqlite::Connection;
 
+use crate::analyse::rehearse::Step;
 use crate::db::quote::{all, list, shown};
 use crate::db::{self, DbError, Position, Sql, Table};
-use crate::statement::analyse::rehearse::Step;
 use crate::text::message::table_row;
 use crate::text::tokens::Span;
 

@@ -13,6 +13,8 @@ use std::time::Duration;
 use rusqlite::Connection;
 
 use super::{Limit, Locked, deadline, estimate, sufficient};
+use crate::analyse::Verb;
+use crate::analyse::rehearse::{Step, place};
 use crate::compat::Release;
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, busy_handler};
@@ -23,10 +25,8 @@ use crate::job::report::planned::Warning;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl, Temporary, Upkeep};
 use crate::runner::Runner;
-use crate::statement::analyse::Verb;
-use crate::statement::analyse::rehearse::{Step, place};
-use crate::statement::warning::Concern;
 use crate::text::clauses::Body;
+use crate::warning::Concern;
 
 /// A statement that is expected to exceed the limit.
 pub struct LongLock {

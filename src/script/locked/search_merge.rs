@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use super::deadline::Timer;
 use super::{Limit, Locked, long, warn_of_overrun};
+use crate::analyse::rehearse::Step;
 use crate::job::diagnosis::Effect;
 use crate::job::error::Result;
 use crate::job::search_merge::SearchMerge;
 use crate::runner::Runner;
-use crate::statement::analyse::rehearse::Step;
 
 /// Merges the segments of `table`, or continues the merge that an earlier run of `step` has begun.
 pub(super) fn run(runner: &mut Runner<'_, '_>, step: &Step, table: &str) -> Result<()> {

@@ -2,6 +2,11 @@
 
 use rusqlite::Connection;
 
+use crate::analyse::counts::{self, Counts};
+use crate::analyse::creation::Creation;
+use crate::analyse::references::check_dangling;
+use crate::analyse::rehearse::{Step, place, run_to_end};
+use crate::analyse::{Refusal, attached, queries, rolled_back, settings, strict};
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Range, Sql};
@@ -15,11 +20,6 @@ use crate::runner::conflicts::virtual_tables;
 use crate::runner::conflicts::write_log::label;
 use crate::runner::log::capture::{self, Capture};
 use crate::runner::log::schema_undo::Inverse;
-use crate::statement::analyse::counts::{self, Counts};
-use crate::statement::analyse::creation::Creation;
-use crate::statement::analyse::references::check_dangling;
-use crate::statement::analyse::rehearse::{Step, place, run_to_end};
-use crate::statement::analyse::{Refusal, attached, queries, rolled_back, settings, strict};
 use crate::statement::ledger::Ledger;
 
 /// Stops before `step` drops writes that the file has not seen, or a table to which rows refer.

@@ -2,13 +2,13 @@
 
 use rusqlite::Connection;
 
+use crate::analyse::rehearse::copy_schema;
+use crate::analyse::{Batched, Verb};
+use crate::connection::Equipment;
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing};
 use crate::job::options::RunOptions;
-use crate::statement::analyse::rehearse::copy_schema;
-use crate::statement::analyse::{Batched, Verb};
-use crate::statement::connection::Equipment;
 
 /// The indexes on one column that turn a scan, which is repeated for each row, into a search.
 pub(super) fn advise_indexes(

@@ -12,6 +12,8 @@ use std::time::Duration;
 use rusqlite::Connection;
 
 use self::estimate::Estimate;
+use crate::analyse::Verb;
+use crate::analyse::rehearse::Step;
 use crate::check::judge;
 use crate::compat::Release;
 use crate::cutover::Survey;
@@ -23,10 +25,8 @@ use crate::job::error::Result;
 use crate::job::journal::is_small_and_idle;
 use crate::job::report::planned::Warning;
 use crate::job::throttle::Tuning;
-use crate::statement::analyse::Verb;
-use crate::statement::analyse::rehearse::Step;
 use crate::statement::ledger::way::Cause;
-use crate::statement::warning::Concern;
+use crate::warning::Concern;
 use crate::way::{Decision, Fallback, Pending, Reason, Way};
 
 /// Batches must write this multiple of a copy. The copy must also fit this often into the budget

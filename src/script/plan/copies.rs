@@ -5,13 +5,13 @@ use std::time::Instant;
 use super::sample::Sample;
 use super::trial::scaled;
 use super::written::{built_indexes, by_copy, by_search_copy};
+use crate::analyse::rehearse::Step;
 use crate::cutover::Survey;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql, Table};
 use crate::job::report::planned::StatementPlan;
 use crate::locked::estimate::ratio;
 use crate::migration::script::Ddl;
-use crate::statement::analyse::rehearse::Step;
 
 /// How many times as long as `SQLite` in memory a cut-over takes to copy rows, and to build their indexes. It also
 /// verifies both, and writes them to the disk.

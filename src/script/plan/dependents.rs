@@ -8,13 +8,13 @@ use rusqlite::Connection;
 use super::sample::Sample;
 use super::trial::scaled;
 use super::written::built_indexes;
+use crate::analyse::{Batched, Verb};
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Table, size};
 use crate::in_place::cascade::Cascade;
 use crate::job::options::RunOptions;
 use crate::locked::estimate::ratio;
 use crate::runner::log::block::compress;
-use crate::statement::analyse::{Batched, Verb};
 
 /// What the undo log takes for a row whose reference changes: its key, the old value and a fingerprint.
 const UPDATE_BYTES: u64 = 8;

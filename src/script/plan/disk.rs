@@ -11,6 +11,7 @@ use rusqlite::Connection;
 use super::sample::Sample;
 use super::trial::scaled;
 use super::written::built_indexes;
+use crate::analyse::rehearse::Step;
 use crate::cutover::Survey;
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Table, size};
@@ -21,7 +22,6 @@ use crate::job::report::planned::StatementPlan;
 use crate::job::wal;
 use crate::locked::estimate::{self, ratio};
 use crate::migration::script::Upkeep;
-use crate::statement::analyse::rehearse::Step;
 use crate::statement::ledger::Ledger;
 use crate::way::Decision;
 

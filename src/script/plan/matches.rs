@@ -8,11 +8,11 @@ use std::time::Duration;
 use rusqlite::Connection;
 
 use super::sample::{Sample, TimeLimit};
+use crate::analyse::Batched;
+use crate::analyse::query::Rows;
+use crate::analyse::rehearse::Step;
 use crate::db::{self, DbError, Table};
 use crate::migration::script::{Ddl, ParsedSql};
-use crate::statement::analyse::Batched;
-use crate::statement::analyse::query::Rows;
-use crate::statement::analyse::rehearse::Step;
 use crate::statement::key::Key;
 
 /// With so many matches, the sample suffices.

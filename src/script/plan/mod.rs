@@ -31,6 +31,10 @@ use super::locked::estimate;
 use super::plan::sample::{Extent, Sample};
 use super::review;
 use super::way::{Decision, Pending, Way};
+use crate::analyse::counts;
+use crate::analyse::rehearse::{Step, copy_schema};
+use crate::analyse::schema_edits::SchemaEdits;
+use crate::analyse::{attached, settings};
 use crate::db::crdt::reader;
 use crate::db::effects::describe_writes;
 use crate::db::expr::row_error;
@@ -45,12 +49,8 @@ use crate::job::report::planned::{ScriptPlan, StatementPlan, Warning};
 use crate::migration::Migration;
 use crate::migration::script::{Action, Temporary};
 use crate::sort::SortFew;
-use crate::statement::analyse::counts;
-use crate::statement::analyse::rehearse::{Step, copy_schema};
-use crate::statement::analyse::schema_edits::SchemaEdits;
-use crate::statement::analyse::{attached, settings};
 use crate::statement::ledger::Ledger;
-use crate::statement::warning::Concern;
+use crate::warning::Concern;
 
 /// The assumed lock of a batch in which a full-text table merges a part of its index.
 const MERGE_SECONDS: f64 = 0.025;
@@ -139,7 +139,7 @@ fn plan_each(
             plans.push(planned.and_then(|mut plan| {
                 tried.describe(&decision, &mut plan)?;
                 plan.warnings.extend(reviewed);
-                plan.warnings.extend(crate::statement::warning::unclosed_comment(migration));
+                plan.warnings.extend(crate::warning::unclosed_comment(migration));
                 // Later files would find other tables than the database has now.
                 plan.is_faster_with_atomic =
                     is_first && faster::is_faster_as_cut_over(conn, migration, options, &plan);
@@ -147,7 +147,7 @@ fn plan_each(
                 let mut seen = std::collections::BTreeSet::new();
                 plan.warnings.retain(|warning| seen.insert((warning.line, warning.to_string())));
                 plan.warnings.sort_few_by_key(|warning| warning.line);
-                plan.warnings.retain(crate::statement::warning::is_not_allowed(migration));
+                plan.warnings.retain(crate::warning::is_not_allowed(migration));
                 Ok(literal!(ScriptPlan {
                     migration: migration.id.to_string(),
                     database: db.display().to_string(),

@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 use rusqlite::{Connection, params_from_iter};
 
 use self::unseen::Unseen;
+use crate::analyse::rehearse::{How, Step, copy_schema};
+use crate::connection::Equipment;
 use crate::db::keys::parameters;
 use crate::db::quote::{ident, list};
 use crate::db::schema::Objects;
@@ -18,8 +20,6 @@ use crate::db::{self, Datum, DbError, Doing, KeyKind, Splitter, Sql, Table};
 use crate::locked::deadline;
 use crate::locked::estimate::ratio;
 use crate::migration::script::ParsedSql;
-use crate::statement::analyse::rehearse::{How, Step, copy_schema};
-use crate::statement::connection::Equipment;
 use crate::statement::key::Key;
 use crate::statement::ledger::AddedColumn;
 
@@ -133,7 +133,7 @@ impl Sample {
             unseen: Unseen::default(),
             scales: HashMap::new(),
         };
-        crate::statement::connection::enforce_foreign_keys(&sample.conn, false)?;
+        crate::connection::enforce_foreign_keys(&sample.conn, false)?;
         db::fire_triggers(&sample.conn, false)?;
         let (mut changed, mut looked_up): (Vec<String>, Vec<String>) = Default::default();
         for step in steps {

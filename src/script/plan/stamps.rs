@@ -10,6 +10,7 @@ use rusqlite::{Connection, params_from_iter};
 
 use super::sample::Sample;
 use super::trial::scaled;
+use crate::analyse::rehearse::Step;
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::keys::given;
 use crate::db::quote::{ident, list};
@@ -18,7 +19,6 @@ use crate::job::report::planned::FleetCost;
 use crate::migration::script::Ddl;
 use crate::migration::script::crsql::Control;
 use crate::runner::replicated::{RECORD_BYTES, Stamping};
-use crate::statement::analyse::rehearse::Step;
 
 const WHAT: &str = "count the change records of a schema change";
 

@@ -5,6 +5,8 @@ use super::disk::Footprint;
 use super::matches::Live;
 use super::sample::Sample;
 use super::trial::{Counted, scaled, try_batched, try_plain};
+use crate::analyse::rehearse::{How, Step};
+use crate::analyse::{counts, settings};
 use crate::db::expr::row_error;
 use crate::db::{self, DbError, used_bytes};
 use crate::in_place::cascade::{Cascade, Search};
@@ -13,8 +15,6 @@ use crate::job::options::RunOptions;
 use crate::job::report::planned::{FleetCost, SampleRow, StatementPlan, Warning};
 use crate::migration::script::Statement;
 use crate::runner::replicated;
-use crate::statement::analyse::rehearse::{How, Step};
-use crate::statement::analyse::{counts, settings};
 
 /// Tries step number `at`. Returns the seconds that computing its rows takes without storing them, and its disk in place.
 pub(super) fn try_step(

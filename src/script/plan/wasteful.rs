@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 use super::sample::{Extent, Sample};
 use super::trial::{Counted, try_batched};
 use super::written::indexes;
+use crate::analyse::rehearse::{Step, place};
+use crate::analyse::{Batched, Verb};
 use crate::db::{self, Access, KeyKind, threads};
 use crate::in_place::batches::Work;
 use crate::job::error::Result;
@@ -15,8 +17,6 @@ use crate::job::report::planned::StatementPlan;
 use crate::job::state::ChangeRow;
 use crate::runner::Runner;
 use crate::runner::replicated::Route;
-use crate::statement::analyse::rehearse::{Step, place};
-use crate::statement::analyse::{Batched, Verb};
 
 /// With fewer rows, the estimate costs about as much as the statement.
 const ROWS_MIN: u64 = 10_000;

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
+use crate::analyse::rehearse::{Step, place};
 use crate::check::intermediate_states;
+use crate::connection::Equipment;
 use crate::cutover::Survey;
 use crate::in_place::rewrites;
 use crate::job::btree::Method;
@@ -15,9 +17,7 @@ use crate::locked;
 use crate::locked::long::LongLock;
 use crate::migration::Migration;
 use crate::runner::replicated;
-use crate::statement::analyse::rehearse::{Step, place};
-use crate::statement::connection::Equipment;
-use crate::statement::warning::Concern;
+use crate::warning::Concern;
 use crate::way::{Decision, Reason};
 
 /// The time of a cut-over whose rows are computed once and placed as pages, as a share of the

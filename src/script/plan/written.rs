@@ -17,6 +17,8 @@ use rusqlite::Connection;
 use super::dependents::Dependent;
 use super::disk::Footprint;
 use super::sample::Sample;
+use crate::analyse::rehearse::Step;
+use crate::analyse::{Batched, Verb};
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::db::{DbError, KeyKind, Sql, Table};
@@ -25,10 +27,8 @@ use crate::job::report::planned::Warning;
 use crate::job::throttle::Tuning;
 use crate::migration::script::Upkeep;
 use crate::runner::log::block::Block;
-use crate::statement::analyse::rehearse::Step;
-use crate::statement::analyse::{Batched, Verb};
 use crate::statement::key::Key;
-use crate::statement::warning::Concern;
+use crate::warning::Concern;
 
 /// What the writer takes for a row in one b-tree, and for a page that it dirties. They give the size of a batch.
 const ROW_SECONDS: f64 = 1e-6;

@@ -7,9 +7,9 @@ use rusqlite::Connection;
 use super::scratch::Source;
 use super::usage::{StepUsage, TableId};
 use super::{Ids, Proof, plain};
+use crate::analyse::rehearse::Step;
 use crate::db::{self, DbError};
 use crate::migration::script::Ddl;
-use crate::statement::analyse::rehearse::Step;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Cost {

@@ -61,12 +61,12 @@ use self::scratch::Source;
 use self::usage::{TableId, Usage};
 use self::watch::SnapshotGuard;
 pub use self::watch::Watch;
+use crate::analyse::rehearse::Step;
+use crate::connection::Equipment;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Overlay, Snapshot, Sql};
 use crate::function::{FunctionError, Remembered};
 use crate::job::error::{Result, RunError};
-use crate::statement::analyse::rehearse::Step;
-use crate::statement::connection::Equipment;
 
 const WHAT: &str = "prove the copies";
 

@@ -12,14 +12,14 @@ use super::unindexed::BulkWrite;
 use super::usage::{StepUsage, TableId, Usage};
 use super::watch::Watch;
 use super::{File, Halt, NarrowedStep, WHAT, narrowed};
+use crate::analyse::creation::Creation;
+use crate::analyse::lookups::LookupIndexes;
+use crate::analyse::rehearse::{Step, run_to_end};
+use crate::analyse::settings;
 use crate::db::{self, DbError, Doing, Overlay};
 use crate::job::error::RunError;
 use crate::job::thresholds::thresholds;
 use crate::migration::script::{Action, Ddl, ParsedSql};
-use crate::statement::analyse::creation::Creation;
-use crate::statement::analyse::lookups::LookupIndexes;
-use crate::statement::analyse::rehearse::{Step, run_to_end};
-use crate::statement::analyse::settings;
 
 /// The page cache in KiB. A sorter takes as much again, so a statement that sorts gets half.
 pub(super) const CACHE_KIB: u32 = 56 << 10;

@@ -9,9 +9,9 @@ use rusqlite::Connection;
 
 use super::usage::{TableId, Usage};
 use super::{File, Halt, Measured, WHAT};
+use crate::analyse::rehearse::copy_schema_to;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Overlay, Sql};
-use crate::statement::analyse::rehearse::copy_schema_to;
 
 /// A table whose rows the file needs.
 pub(super) struct Source {

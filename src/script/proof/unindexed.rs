@@ -10,10 +10,10 @@ use super::WHAT;
 use super::layout::Layout;
 use super::plain::{CACHE_KIB, execute};
 use super::usage::{COPIES_RECORD, Instruction};
+use crate::analyse::keyless::without_keys;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, KeyKind, Sql};
 use crate::job::btree::schema::{Object, replace};
-use crate::statement::analyse::keyless::without_keys;
 
 /// The threads that sort beside the one that reads and writes.
 const SORTER_THREADS: u64 = 1;

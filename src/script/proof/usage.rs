@@ -13,12 +13,12 @@ use super::parts::Outline;
 use super::plain::{Parts, execute};
 use super::unindexed::BulkWrite;
 use super::{File, WHAT};
+use crate::analyse::rehearse::Step;
+use crate::analyse::settings;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::error::Result;
 use crate::migration::script::Ddl;
-use crate::statement::analyse::rehearse::Step;
-use crate::statement::analyse::settings;
 use crate::text::tokens::Tokens;
 
 /// A table, whatever its name is at one statement. It indexes [`Usage::tables`].

@@ -9,12 +9,12 @@ use super::down::Down;
 use super::follow::{Stop, Stops};
 use super::is_same;
 use super::log::{DELETE, INSERT, Log, UPDATE, is_unchanged};
+use crate::analyse::rehearse::statements;
 use crate::db::application::Definition;
 use crate::db::foreign_keys::{Action, ForeignKey};
 use crate::db::quote::{all, chain, ident, text};
 use crate::db::{DbError, Sql};
 use crate::migration::script::{self, Ddl, ParsedSql};
-use crate::statement::analyse::rehearse::statements;
 use crate::text::clauses::Body;
 
 /// What the trigger on the log of new table number `new` does about changed triggers.

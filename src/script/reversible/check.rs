@@ -4,12 +4,12 @@ use rusqlite::Connection;
 
 use super::log::{COLUMNS_MAX, Log};
 use super::schema::{definitions, is_virtual};
+use crate::analyse::Refusal;
+use crate::analyse::rehearse::{Step, refused};
 use crate::db::quote::ident;
 use crate::db::{DbError, KeyKind, Table};
 use crate::job::error::Result;
 use crate::migration::Migration;
-use crate::statement::analyse::Refusal;
-use crate::statement::analyse::rehearse::{Step, refused};
 use crate::statement::ledger::Ledger;
 
 /// Refuses `steps`, which are the ledger's next statements, if the file is reversible and they could not be undone.

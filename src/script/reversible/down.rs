@@ -11,6 +11,8 @@ use super::loss::Loss;
 use super::references::Enforcement;
 use super::schema::{self, definitions, is_ordinary_table, is_virtual};
 use super::{Names, blocked, is_same, kept_of};
+use crate::analyse::rehearse::{Step, copy_schema, place, rehearse, statements};
+use crate::connection::Equipment;
 use crate::db::application::Definition;
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
@@ -20,8 +22,6 @@ use crate::job::options::RunOptions;
 use crate::job::state::MigrationRow;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl};
-use crate::statement::analyse::rehearse::{Step, copy_schema, place, rehearse, statements};
-use crate::statement::connection::Equipment;
 use crate::statement::ledger::Ledger;
 use crate::statement::ledger::way_back::{Kept, OldTable, Successor};
 
@@ -369,7 +369,7 @@ pub(super) fn rehearse_plainly(
     });
     let mut unbegun = ledger.clone();
     unbegun.done = Ledger::default().done;
-    rehearse(scratch, &file, &unbegun, options)
+    rehearse(scratch, &file, unbegun.start(), options)
 }
 
 /// The logs of a file, unless one of them may lack a write.

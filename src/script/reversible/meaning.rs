@@ -9,10 +9,10 @@ use super::down::{Down, NewTable, Pairing};
 use super::flow::{Origin, Value, origin};
 use super::is_same;
 use super::log::Log;
+use crate::analyse::rehearse::statements;
 use crate::db::DbError;
 use crate::db::foreign_keys::{Action, ForeignKey};
 use crate::migration::script::{self, Ddl};
-use crate::statement::analyse::rehearse::statements;
 
 /// A stored column of a table after the file.
 pub(super) struct Meaning<'m> {

@@ -9,13 +9,13 @@ use super::is_same;
 use super::log::Log;
 use super::rewind::rewind;
 use super::schema::{definitions, was_renumbered};
+use crate::analyse::rehearse::{Step, copy_schema_to, run_to_end};
+use crate::analyse::settings;
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
 use crate::job::Job;
 use crate::job::error::Result;
 use crate::migration::script::Action;
-use crate::statement::analyse::rehearse::{Step, copy_schema_to, run_to_end};
-use crate::statement::analyse::settings;
 
 pub(super) const WHAT: &str = "compare the former rows with those of the down file";
 

@@ -11,12 +11,12 @@ use super::loss::{Loss, MADE, Match, ORPHANED};
 use super::redefine::Redefinitions;
 use super::references::Reference;
 use super::schema::definitions;
+use crate::analyse::rehearse::{Step, statements};
 use crate::db::application::Definition;
 use crate::db::quote::{all, ident, list};
 use crate::db::{DbError, Table};
 use crate::migration::script::MARKER;
 use crate::migration::{Migration, MigrationError};
-use crate::statement::analyse::rehearse::{Step, statements};
 
 /// Its first line.
 const HEADER: &str = "-- dotfill way back 1\n";

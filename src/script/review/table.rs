@@ -2,13 +2,13 @@
 
 use super::shape::{Index, Shape};
 use super::versions::freed_name;
+use crate::analyse::rehearse::Step;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{ident, list};
 use crate::migration::script::{Action, Ddl};
-use crate::statement::analyse::rehearse::Step;
-use crate::statement::warning::Concern;
 use crate::text::clauses::{Body, RowByRow, selects};
 use crate::text::tokens::Tokens;
+use crate::warning::Concern;
 
 /// A warning, with the statement that it is about.
 pub(super) type Finding<'s> = (&'s Step, Concern, String, String);

@@ -3,8 +3,8 @@
 
 use super::shape::Shape;
 use super::table::{Change, Finding};
+use crate::analyse::rehearse::Step;
 use crate::migration::script::Ddl;
-use crate::statement::analyse::rehearse::Step;
 
 /// A table as it was when step number `end` dropped or renamed it.
 pub(super) struct Version {

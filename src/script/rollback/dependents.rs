@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use rusqlite::Connection;
 
+use crate::analyse::Verb;
 use crate::db::quote::ident;
 use crate::db::{self, DbError};
 use crate::job::sharing::{Claim, Hold};
@@ -14,7 +15,6 @@ use crate::migration::script::{Action, Ddl, ParsedSql, Statement};
 use crate::runner::log::block::Shape;
 use crate::runner::log::later::LaterFile;
 use crate::runner::log::schema_undo::Inverse;
-use crate::statement::analyse::Verb;
 use crate::statement::ledger::Ledger;
 
 /// The latest file that depends on the one whose undo log has these `shapes` and `inverses`.

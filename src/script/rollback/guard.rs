@@ -5,12 +5,12 @@
 
 use rusqlite::Connection;
 
+use crate::analyse::Verb;
 use crate::db::effects::application_triggers;
 use crate::db::quote::{ident, text};
 use crate::db::{self, DbError, Doing};
 use crate::runner::log::block::Block;
 use crate::runner::log::capture::{drop_temporary, is_filled_by_triggers};
-use crate::statement::analyse::Verb;
 use crate::text::tokens::Tokens;
 
 /// How the error of a guard begins, if the rows that depend on the inserted one are the application's.

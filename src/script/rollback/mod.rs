@@ -13,6 +13,7 @@ pub(super) mod rowids;
 use rusqlite::Connection;
 
 use self::restore::ROLLBACK;
+use crate::analyse::Verb;
 use crate::cutover::{INSERTED, Moved};
 use crate::db::{self, DbError, Sql};
 use crate::job::Job;
@@ -27,7 +28,6 @@ use crate::runner::conflicts::needs::find_conflicts;
 use crate::runner::log::block::{Block, Shape, Tables};
 use crate::runner::log::orphans::forget_missing_parents;
 use crate::runner::log::schema_undo::Inverse;
-use crate::statement::analyse::Verb;
 use crate::statement::ledger::Ledger;
 
 /// The rows that stay which the result names; `--left` lists all.

@@ -19,6 +19,7 @@ use super::replaced::replacements;
 use super::restore::{Cycles, ROLLBACK, Restorer};
 use crate::alter;
 use crate::compat::rollback::is_lenient;
+use crate::connection::set_foreign_keys;
 use crate::cutover::{Moved, Prepared};
 use crate::db::quote::{ident, shown};
 use crate::db::{DbError, Sql};
@@ -34,7 +35,6 @@ use crate::runner::log::kept::KEPT;
 use crate::runner::log::schema_undo::{Applied, Inverse};
 use crate::runner::log::sets::describe_lost_sets;
 use crate::runner::replicated::Route;
-use crate::statement::connection::set_foreign_keys;
 use crate::statement::ledger::{Ledger, Record};
 
 /// How often entries that wait for others are tried again, while that helps.

@@ -20,6 +20,7 @@ use self::row::Row;
 use self::statements::{StatementCache, Statements};
 use super::copies::Copies;
 use super::guard::DEPENDED_ON;
+use crate::analyse::Verb;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{ident, list};
 use crate::db::violation::RowError;
@@ -30,7 +31,6 @@ use crate::runner::log::block::{Block, Entry, Shape, Tables};
 use crate::runner::log::likeness::Recogniser;
 use crate::runner::log::orphans::parent_key_text;
 use crate::runner::log::sets::RestorableSets;
-use crate::statement::analyse::Verb;
 use crate::statement::key::{Key, values};
 use crate::statement::ledger::Ledger;
 

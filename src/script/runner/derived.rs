@@ -5,6 +5,8 @@ use rusqlite::Connection;
 
 use super::Runner;
 use super::log::block::{Block, Shape};
+use crate::analyse::Verb;
+use crate::analyse::rehearse::statements;
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::keys::{row_keys, side_keys};
 use crate::db::quote::list;
@@ -15,8 +17,6 @@ use crate::job::state::{ChangeRow, MigrationRow, NoteKind, is_noted, side_table}
 use crate::job::track;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Statement};
-use crate::statement::analyse::Verb;
-use crate::statement::analyse::rehearse::statements;
 use crate::statement::ledger::Ledger;
 
 const WHAT: &str = "mark rows to be derived again";

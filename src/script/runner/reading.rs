@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rusqlite::Connection;
 
 use super::Runner;
+use crate::connection::Equipment;
 use crate::db::{Doing, interrupt};
 use crate::function::{AskOptions, Calls, Resolver};
 use crate::job::Job;
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError};
 use crate::job::readers::Readers;
-use crate::statement::connection::Equipment;
 
 /// Instructions of `SQLite` between two looks at the flags that end a reader.
 const INSTRUCTIONS: i32 = 10_000;

@@ -37,6 +37,8 @@ pub(crate) use self::sources::{check as check_sources, list_surveyed, release_ta
 pub(crate) use self::surveys::Surveys;
 pub(crate) use self::tables::ReplicatedTables;
 pub(crate) use self::trial::{clock_definitions, has_extension};
+use crate::analyse::rehearse::Step;
+use crate::analyse::{Batched, Refusal, Verb};
 use crate::db::cluster::agent_of;
 use crate::db::crdt::crsqlite::{CrTable, misfit};
 use crate::db::crdt::environment;
@@ -46,8 +48,6 @@ use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::job::report::planned::FleetCost;
 use crate::job::session::Committed;
-use crate::statement::analyse::rehearse::Step;
-use crate::statement::analyse::{Batched, Refusal, Verb};
 use crate::statement::ledger::Ledger;
 
 /// The fields of a change record besides its table, key, column and value: versions, site, sequence and time.

@@ -38,9 +38,11 @@ use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 
 use self::digests::Digests;
-use self::forms::{TableEnd, Verb, WriteLog};
+use self::forms::{TableEnd, WriteLog};
 use self::way::{Cause, Recorded, Way};
-use super::connection::Equipment;
+use crate::analyse::Verb;
+use crate::analyse::rehearse::Start;
+use crate::connection::Equipment;
 use crate::db::witness;
 use crate::db::{self, DbError, Doing, KeyKind, Sql, SqliteVersion, Table};
 use crate::job::application::sqlite_version;
@@ -556,6 +558,17 @@ impl Ledger {
             has_clock_tables: self.is_altering,
             skips_triggers: options.user_triggers_skipped
                 || self.skips_triggers && !options.user_triggers_allowed,
+        }
+    }
+
+    /// Where the rehearsal of the remaining statements begins.
+    pub fn start(&self) -> Start {
+        Start {
+            position: self.done.len(),
+            has_begun: self.current.is_some(),
+            foreign_keys: self.foreign_keys,
+            double_quoted_text: self.double_quoted_text,
+            sqlite: self.sqlite,
         }
     }
 

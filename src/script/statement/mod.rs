@@ -1,8 +1,5 @@
-//! What every way needs to know of a file: what its statements read and write, and what the database keeps of them.
+//! What the database keeps of a file: its ledger, its row in a tool's history, and the keys of rows.
 
-pub(super) mod analyse;
-pub(super) mod connection;
 pub mod history;
 pub(super) mod key;
 pub(super) mod ledger;
-pub(super) mod warning;

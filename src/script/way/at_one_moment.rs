@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use super::{Reason, Way, has_run_locked};
+use crate::analyse::counts;
+use crate::analyse::rehearse::{Step, place};
 use crate::cutover::{self, Outcome, Survey};
 use crate::db;
 use crate::job::diagnosis::{Class, Effect, Kind};
@@ -10,8 +12,6 @@ use crate::job::error::{Result, RunError, Stop};
 use crate::locked::{self, Limit, Locked, long};
 use crate::migration::script::Action;
 use crate::runner::Runner;
-use crate::statement::analyse::counts;
-use crate::statement::analyse::rehearse::{Step, place};
 
 /// Runs `steps`, which have no online way, under the lock. `warning` is given before that.
 pub(crate) fn run_locked(

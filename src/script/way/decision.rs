@@ -1,8 +1,8 @@
 //! How a file runs, as one value: `plan` describes it, and `run` carries it out.
 
+use crate::analyse::rehearse::Step;
 use crate::cutover::Survey;
 use crate::in_place::cascade::Cascade;
-use crate::statement::analyse::rehearse::Step;
 use crate::statement::ledger::way::{Cause, Recorded, Way};
 
 /// The way of a file, with its plan and the reason for it.

@@ -1,11 +1,11 @@
 //! Which statements are known to be safe in place.
 
 use super::{Pending, Reason};
+use crate::analyse::doubts::Doubt;
+use crate::analyse::references::has_affected_children;
+use crate::analyse::rehearse::Step;
 use crate::db::quote::ident;
 use crate::migration::script::{Action, Ddl, Temporary};
-use crate::statement::analyse::doubts::Doubt;
-use crate::statement::analyse::references::has_affected_children;
-use crate::statement::analyse::rehearse::Step;
 
 impl Pending<'_> {
     /// The first statement that is not known to be safe in place, by its text and the schema.

@@ -3,13 +3,13 @@
 use rusqlite::Connection;
 
 use super::{Fallback, Recorded, Way};
+use crate::analyse::rehearse::Step;
 use crate::cutover::{self, Outcome, Survey};
 use crate::db::DbError;
 use crate::job::allowance::Allowance;
 use crate::job::error::{Result, RunError, Stop};
 use crate::locked;
 use crate::runner::Runner;
-use crate::statement::analyse::rehearse::Step;
 use crate::statement::ledger::Ledger;
 use crate::statement::ledger::way::Cause;
 

@@ -8,6 +8,7 @@
 //! disk for twice the copies, and for an `UPDATE` of the parent's key.
 
 use super::{Decision, Fallback, Pending, Reason};
+use crate::analyse::Verb;
 use crate::compat::Release;
 use crate::db::quote::ident;
 use crate::in_place::cascade::Cascade;
@@ -16,7 +17,6 @@ use crate::job::disk::space_for_rows;
 use crate::job::error::Result;
 use crate::job::journal::is_small_and_idle;
 use crate::migration::script::Ddl;
-use crate::statement::analyse::Verb;
 use crate::statement::ledger::way::Cause;
 
 impl Pending<'_> {

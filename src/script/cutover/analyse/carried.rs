@@ -4,12 +4,12 @@ use rusqlite::Connection;
 
 use super::plan::Plan;
 use super::survey::Survey;
+use crate::analyse::rehearse::Step;
 use crate::db::{DbError, Table};
 use crate::job::state::ChangeRow;
 use crate::migration::Migration;
 use crate::reversible::file_undone_by;
 use crate::runner::derived::list_followed;
-use crate::statement::analyse::rehearse::Step;
 use crate::statement::ledger::Ledger;
 use crate::statement::ledger::forms::Carried;
 

@@ -7,11 +7,11 @@ use rusqlite::Connection;
 
 use super::flow::Flow;
 use super::plan::{CopyPlan, Plan};
+use crate::analyse::fallible::index_may_fail;
+use crate::analyse::rehearse::Step;
 use crate::db::DbError;
 use crate::lineage::index_types::SourceId;
 use crate::lineage::{Anchor, Cause, Facts, Node, Part, Reach, Risk, Role, Use};
-use crate::statement::analyse::fallible::index_may_fail;
-use crate::statement::analyse::rehearse::Step;
 
 /// An operation that runs only to see whether it fails.
 #[derive(Debug)]

@@ -6,12 +6,12 @@
 use std::collections::BTreeSet;
 
 use super::plan::{Obstacle, Plan, PlanInput};
+use crate::analyse::fallible::index_may_fail;
 use crate::cutover::special::autoincrement;
 use crate::cutover::special::dangling::Reference;
 use crate::db::{COLUMNS_MAX, KeyKind};
 use crate::lineage::index_types::{ObjectId, StepId};
 use crate::lineage::{self, Kind, Operation, Role, RowAccess, Use};
-use crate::statement::analyse::fallible::index_may_fail;
 
 impl Plan {
     pub(crate) fn is_small(&self, object: ObjectId) -> bool {

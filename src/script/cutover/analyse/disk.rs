@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use rusqlite::Connection;
 
 use super::plan::Plan;
+use crate::analyse::Verb;
+use crate::analyse::rehearse::Step;
 use crate::db::free_space::in_mib;
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Sql, Table};
 use crate::job::disk::space_for_rows;
-use crate::statement::analyse::Verb;
-use crate::statement::analyse::rehearse::Step;
 
 const WHAT: &str = "measure the tables";
 /// The rows by which the columns of a table are weighed.

@@ -1,10 +1,10 @@
 //! A plan together with the statements to which it refers.
 
 use super::plan::{CopyPlan, Plan};
+use crate::analyse::rehearse::{Step, place};
 use crate::lineage::Use;
 use crate::lineage::index_types::StepId;
 use crate::migration::Migration;
-use crate::statement::analyse::rehearse::{Step, place};
 
 #[derive(Clone, Copy)]
 pub(crate) struct PlannedFile<'f> {

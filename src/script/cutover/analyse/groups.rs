@@ -6,10 +6,10 @@
 use std::collections::{BTreeSet, HashMap};
 
 use super::plan::Plan;
+use crate::analyse::rehearse::Step;
 use crate::lineage::index_types::ObjectId;
 use crate::lineage::{Kind, Operation, Role};
 use crate::migration::script::ParsedSql;
-use crate::statement::analyse::rehearse::Step;
 
 /// The beginnings of the names by which SQL can read a table without naming it.
 const CATALOGS: [&str; 3] = ["sqlite_", "pragma_", "dbstat"];

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use super::plan::{Obstacle, Plan};
+use crate::analyse::rehearse::Step;
 use crate::db::quote::ident;
 use crate::lineage::index_types::{ObjectId, StepId};
 use crate::lineage::{Kind, Operation, Role};
-use crate::statement::analyse::rehearse::Step;
 
 /// The pragmas whose tables read the rows of the application's tables.
 const CHECKS: [&str; 3] =

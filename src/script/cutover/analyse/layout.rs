@@ -9,6 +9,8 @@ use rusqlite::Connection;
 
 use super::flow::{Flow, Slicing};
 use super::plan::{CopyLayout, CopyPlan, Plan, Prebuilt};
+use crate::analyse::rehearse::copy_schema;
+use crate::connection::Equipment;
 use crate::cutover::special::inherited_indexes::Inheritance;
 use crate::cutover::special::{assigned_ids, search_index};
 use crate::cutover::tables::storage::Storage;
@@ -20,8 +22,6 @@ use crate::job::error::Result;
 use crate::lineage::index_types::{ObjectId, StepId};
 use crate::lineage::{Facts, Kind, Operation, Role, TableShape, Use};
 use crate::migration::script::ParsedSql;
-use crate::statement::analyse::rehearse::copy_schema;
-use crate::statement::connection::Equipment;
 
 impl Plan {
     pub(crate) fn add_copies(

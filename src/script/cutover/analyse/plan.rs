@@ -11,6 +11,8 @@ use super::checks::Check;
 use super::flow::Flow;
 use super::groups::Groups;
 use super::variant::Variant;
+use crate::analyse::rehearse::{Step, copy_schema};
+use crate::connection::Equipment;
 use crate::cutover::shortcut::Shortcuts;
 use crate::cutover::special::assigned_ids;
 use crate::cutover::special::dangling::Reference;
@@ -32,8 +34,6 @@ use crate::lineage::{
     TableShape, Trace, TraceOptions, Use,
 };
 use crate::migration::script::{ParsedSql, Temporary};
-use crate::statement::analyse::rehearse::{Step, copy_schema};
-use crate::statement::connection::Equipment;
 use crate::text::tokens::Tokens;
 
 /// The most rows of a table that a statement may go through in the switch.

@@ -7,11 +7,11 @@
 
 use super::plan::{Obstacle, Plan, PlanInput};
 use super::variant::Variant;
+use crate::analyse::rehearse::Step;
 use crate::cutover::shortcut::Shortcuts;
 use crate::job::error::Result;
 use crate::lineage::index_types::{ObjectId, StepId};
 use crate::lineage::{Facts, Kind, Object, Operation, Role, why_not_copied};
-use crate::statement::analyse::rehearse::Step;
 
 impl Plan {
     /// That variant, if it removes the obstacle of this plan. Otherwise this plan, with the obstacle that remains.

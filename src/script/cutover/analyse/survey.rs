@@ -7,6 +7,8 @@ use std::sync::Arc;
 use rusqlite::Connection;
 
 use super::plan::{Plan, PlanInput, SMALL_ROWS_MAX};
+use crate::analyse::rehearse::Step;
+use crate::connection::Equipment;
 use crate::cutover::analyse::file::PlannedFile;
 use crate::cutover::copy;
 use crate::cutover::shortcut::{self, Shortcuts};
@@ -26,8 +28,6 @@ use crate::lineage::{Facts, Role};
 use crate::migration::Migration;
 use crate::proof::{Cost, File, Proof};
 use crate::runner::conflicts::needs;
-use crate::statement::analyse::rehearse::Step;
-use crate::statement::connection::Equipment;
 use crate::statement::ledger::Ledger;
 use crate::statement::ledger::forms::Carried;
 

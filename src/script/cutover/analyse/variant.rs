@@ -1,13 +1,13 @@
 //! The variants in which a file can be planned, and the search for one that catches up.
 
 use super::plan::{Plan, PlanInput};
+use crate::analyse::rehearse::Step;
 use crate::cutover::shortcut::Shortcuts;
 use crate::cutover::special::few_changes::Narrowed;
 use crate::cutover::special::indexed_writes::{self, IndexedWrites};
 use crate::cutover::special::row_counts;
 use crate::job::error::Result;
 use crate::lineage::{Facts, IdPolicy, Node, Seed};
-use crate::statement::analyse::rehearse::Step;
 
 /// How a plan differs from the usual one.
 #[derive(Default)]

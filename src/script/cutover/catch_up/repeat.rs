@@ -4,12 +4,12 @@ use std::time::{Duration, Instant};
 
 use super::CatchUp;
 use super::last_round::{Bounds, LAST_IMAGES};
+use crate::analyse::doubts::Doubt;
 use crate::cutover::{pace, state};
 use crate::job::awaited::Awaited;
 use crate::job::error::Result;
 use crate::job::state::lease::Fence;
 use crate::runner::Runner;
-use crate::statement::analyse::doubts::Doubt;
 
 /// How often all rows are computed again, and how often the switch is tried, before the cut-over gives up.
 const WHOLE_ROUNDS_MAX: u32 = 3;

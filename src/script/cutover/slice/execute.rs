@@ -7,6 +7,9 @@ use rusqlite::config::DbConfig;
 
 use super::failure::name_statement;
 use super::{Slice, SliceRunner, WHAT};
+use crate::analyse::lookups::LookupIndexes;
+use crate::analyse::rehearse::run_to_end;
+use crate::analyse::settings;
 use crate::cutover::special::{assigned_ids, autoincrement};
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing};
@@ -15,9 +18,6 @@ use crate::job::error::{Result, RunError};
 use crate::lineage::index_types::{ObjectId, StepId};
 use crate::lineage::{Operation, Role, Use};
 use crate::migration::script::{Ddl, ParsedSql};
-use crate::statement::analyse::lookups::LookupIndexes;
-use crate::statement::analyse::rehearse::run_to_end;
-use crate::statement::analyse::settings;
 
 /// A statement's failure.
 struct Failed(RunError);

@@ -31,6 +31,8 @@ use super::special::assigned_ids::{KeptIds, SliceIds};
 use super::special::inherited_indexes::SliceCheck;
 use super::special::utf16;
 use super::tables::CutoverTables;
+use crate::analyse::rehearse::Step;
+use crate::connection::Equipment;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::function::Remembered;
 use crate::job::Job;
@@ -40,8 +42,6 @@ use crate::job::readers::Readers;
 use crate::job::thresholds::thresholds;
 use crate::lineage::index_types::StepId;
 use crate::migration::Migration;
-use crate::statement::analyse::rehearse::Step;
-use crate::statement::connection::Equipment;
 
 pub(crate) const WHAT: &str = "compute a slice of the rows";
 

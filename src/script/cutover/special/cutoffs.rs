@@ -5,6 +5,10 @@
 
 use rusqlite::Connection;
 
+use crate::analyse::Verb;
+use crate::analyse::constants::with_literal_instant;
+use crate::analyse::rehearse::Step;
+use crate::connection::read_clock;
 use crate::cutover::slice::SliceRunner;
 use crate::cutover::special::instant;
 use crate::cutover::tables::write_log::Images;
@@ -12,10 +16,6 @@ use crate::db::Sql;
 use crate::db::quote::ident;
 use crate::job::error::Result;
 use crate::migration::script::{Ddl, ParsedSql};
-use crate::statement::analyse::Verb;
-use crate::statement::analyse::constants::with_literal_instant;
-use crate::statement::analyse::rehearse::Step;
-use crate::statement::connection::read_clock;
 use crate::text::clauses::Body;
 use crate::text::select::{Membership, Select, normalize};
 

@@ -5,6 +5,8 @@
 
 use rusqlite::Connection;
 
+use crate::analyse::references::{Dangling, refers};
+use crate::analyse::rehearse::{Step, place};
 use crate::cutover::analyse::file::PlannedFile;
 use crate::cutover::analyse::matching::indexed_by;
 use crate::cutover::analyse::plan::Plan;
@@ -18,8 +20,6 @@ use crate::job::btree::{self, NewIndex, Writers};
 use crate::job::error::{Result, RunError};
 use crate::job::thresholds::thresholds;
 use crate::lineage::index_types::{CopyId, StepId};
-use crate::statement::analyse::references::{Dangling, refers};
-use crate::statement::analyse::rehearse::{Step, place};
 
 const WHAT: &str = "look for rows that refer to a dropped table";
 

@@ -12,6 +12,8 @@ use std::collections::HashMap;
 
 use rusqlite::Connection;
 
+use crate::analyse::rehearse::Step;
+use crate::connection::{Equipment, read_clock, set_instant};
 use crate::cutover::analyse::file::PlannedFile;
 use crate::cutover::analyse::plan::CopyPlan;
 use crate::cutover::setback::Setback;
@@ -26,8 +28,6 @@ use crate::db::DbError;
 use crate::job::error::Result;
 use crate::lineage::Use;
 use crate::lineage::index_types::StepId;
-use crate::statement::analyse::rehearse::Step;
-use crate::statement::connection::{Equipment, read_clock, set_instant};
 
 /// Why such a file has no online way beside this application.
 pub(crate) const OUTDATED: &str =

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use rusqlite::Connection;
 
+use crate::analyse::rehearse::Step;
 use crate::cutover::analyse::plan::{CopyPlan, Plan};
 use crate::cutover::tables::write_log::Images;
 use crate::db::quote::ident;
@@ -12,7 +13,6 @@ use crate::db::{COLLATIONS, DbError, ROWID, Sql};
 use crate::lineage::index_types::{SourceId, StepId};
 use crate::lineage::{Source, Use};
 use crate::migration::script::{Ddl, ParsedSql};
-use crate::statement::analyse::rehearse::Step;
 use crate::text::clauses::Body;
 use crate::text::select::{Select, join_terms};
 

@@ -5,6 +5,8 @@
 
 use rusqlite::Connection;
 
+use crate::analyse::Verb;
+use crate::analyse::rehearse::Step;
 use crate::cutover::setback::Setback;
 use crate::cutover::tables::CutoverTables;
 use crate::db::effects::TableWrites;
@@ -12,8 +14,6 @@ use crate::db::quote::{all, ident};
 use crate::db::{DbError, Sql, Table};
 use crate::job::error::Result;
 use crate::runner::conflicts::write_log::{WriteLog, label};
-use crate::statement::analyse::Verb;
-use crate::statement::analyse::rehearse::Step;
 use crate::statement::ledger::Ledger;
 
 const WHAT: &str = "look for the application's rows in the copy";

@@ -2,11 +2,11 @@
 
 use rusqlite::Connection;
 
+use crate::analyse::rehearse::Step;
 use crate::cutover::analyse::plan::Plan;
 use crate::db::{DbError, KeyKind};
 use crate::lineage::{Kind, Object, Role};
 use crate::reversible::{Former, Keeper, Touched};
-use crate::statement::analyse::rehearse::Step;
 use crate::statement::ledger::Ledger;
 use crate::statement::ledger::cutover::prefix;
 

@@ -16,6 +16,7 @@ use super::catch_up::{CatchUp, repeat};
 use super::pace;
 use super::special::instant;
 use super::special::spared_rows::SparedRows;
+use crate::connection::read_clock;
 use crate::db::{self, Doing, Sql};
 use crate::job::error::Result;
 use crate::lineage::index_types::StepId;
@@ -23,7 +24,6 @@ use crate::locked::statement;
 use crate::reversible::Gate;
 use crate::runner::Runner;
 use crate::runner::log::capture;
-use crate::statement::connection::read_clock;
 use crate::statement::ledger::Ledger;
 
 const WHAT: &str = "switch to the copies";

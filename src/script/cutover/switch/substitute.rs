@@ -2,12 +2,12 @@
 
 use rusqlite::Connection;
 
+use crate::analyse::rehearse::Step;
 use crate::cutover::tables::storage::retire;
 use crate::job::btree::schema::{self, Object};
 use crate::job::btree::twin::unsound;
 use crate::job::error::Result;
 use crate::runner::Runner;
-use crate::statement::analyse::rehearse::Step;
 use crate::statement::ledger::Ledger;
 
 /// What the cut-over has done beforehand, so that its substitute need not go through any rows.

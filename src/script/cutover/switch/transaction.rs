@@ -12,6 +12,9 @@ use rusqlite::Connection;
 use super::WHAT;
 use super::hiding::Hiding;
 use super::substitute::{Prepared, Substitute};
+use crate::analyse::counts::Counts;
+use crate::analyse::rehearse::{Step, run_to_end, statements};
+use crate::analyse::settings;
 use crate::cutover::analyse::file::PlannedFile;
 use crate::cutover::analyse::layout::stored_index;
 use crate::cutover::analyse::plan::CopyLayout;
@@ -36,9 +39,6 @@ use crate::locked::statement;
 use crate::migration::script::Temporary;
 use crate::reversible::SwitchBack;
 use crate::runner::derived::CarriedTriggers;
-use crate::statement::analyse::counts::Counts;
-use crate::statement::analyse::rehearse::{Step, run_to_end, statements};
-use crate::statement::analyse::settings;
 use crate::statement::ledger::Ledger;
 
 pub(super) struct Switch<'s> {

@@ -15,6 +15,7 @@ use std::path::Path;
 
 use rusqlite::{Connection, params_from_iter};
 
+use crate::analyse::rehearse::statements;
 use crate::cutover::tables::rows;
 use crate::db::keys::parameters;
 use crate::db::quote::{ident, list};
@@ -26,7 +27,6 @@ use crate::migration::script::group::{Joining, Roster};
 use crate::migration::script::{Action, Statement};
 use crate::runner::log::block::{Block, Fingerprint, Shape, fingerprint, read_rows};
 use crate::runner::log::emptied::Defaults;
-use crate::statement::analyse::rehearse::statements;
 use crate::statement::key::{Key, values};
 use crate::statement::ledger::Ledger;
 use crate::text::clauses::Body;

@@ -4,6 +4,7 @@ use rusqlite::types::ValueRef;
 use rusqlite::{Connection, params_from_iter};
 
 use super::WHAT;
+use crate::analyse::query::guards;
 use crate::cutover::analyse::plan::{CopyLayout, CopyPlan, Plan};
 use crate::cutover::tables::appends::Appends;
 use crate::cutover::tables::rows::{self, RowBuffer};
@@ -11,7 +12,6 @@ use crate::db::crdt::crsqlite::CrTable;
 use crate::db::quote::list;
 use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
 use crate::runner::log::block::fingerprint;
-use crate::statement::analyse::query::guards;
 
 /// The table `(k1, .., whole, written)` that has two fingerprints for each row of a copy: of all its columns, and of those
 /// that the file may have updated. If the file changes hidden rowids, the declared key follows as `d1, ..`.

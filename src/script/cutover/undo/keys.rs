@@ -9,11 +9,11 @@ use rusqlite::{Connection, params_from_iter};
 
 use super::WHAT;
 use super::emptied::has_fingerprint;
+use crate::analyse::Verb;
 use crate::cutover::state::Pass;
 use crate::db::quote::{all, ident};
 use crate::db::{DbError, Doing, KeyKind, Range, Sql, Table};
 use crate::runner::log::block::{Shape, read_rows, vacant_key};
-use crate::statement::analyse::Verb;
 use crate::statement::key::Key;
 
 /// Where the row of an entry is now.

@@ -40,6 +40,8 @@ pub(crate) use self::successors::check_successors;
 use super::analyse::file::PlannedFile;
 use super::state::{Pass, Undo};
 use super::tables::CutoverTables;
+use crate::analyse::Verb;
+use crate::analyse::query::guards;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, KeyKind, Position, Sql, Table};
 use crate::job::btree::schema::Object;
@@ -52,8 +54,6 @@ use crate::runner::log::block::Shape;
 use crate::runner::log::later::LaterUpdates;
 use crate::runner::log::schema_undo::Inverse;
 use crate::sort::SortFew;
-use crate::statement::analyse::Verb;
-use crate::statement::analyse::query::guards;
 use crate::statement::ledger::Ledger;
 
 const WHAT: &str = "record what a cut-over has changed";

@@ -11,6 +11,7 @@ use rusqlite::Connection;
 use super::cells::Updates;
 use super::fingerprints::number;
 use super::{WHAT, check_usable};
+use crate::analyse::Verb;
 use crate::cutover::analyse::plan::SMALL_ROWS_MAX;
 use crate::cutover::state::{Pass, Undo};
 use crate::cutover::tables::rows::RowBuffer;
@@ -19,7 +20,6 @@ use crate::db::quote::{all, ident, list};
 use crate::db::{self, DbError, Sql, Table};
 use crate::job::error::Result;
 use crate::runner::log::later::LaterUpdates;
-use crate::statement::analyse::Verb;
 use crate::statement::ledger::Ledger;
 
 /// A table in which a row may have the key that another had before, and to which rows refer.

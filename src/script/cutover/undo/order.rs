@@ -6,10 +6,10 @@
 
 use rusqlite::Connection;
 
+use crate::analyse::Verb;
 use crate::cutover::analyse::plan::{CopyPlan, Plan};
 use crate::cutover::state::Pass;
 use crate::db::{DbError, Sql};
-use crate::statement::analyse::Verb;
 
 const WHAT: &str = "order the undo log";
 

@@ -9,6 +9,7 @@ use super::emptied::{Emptied, Stored};
 use super::fingerprints::{number, of_number};
 use super::keys::{Place, is_as_stored};
 use super::renumbering::Renumbering;
+use crate::analyse::Verb;
 use crate::cutover::state::Pass;
 use crate::cutover::tables::rows::{self, RowBuffer};
 use crate::db::quote::{ident, list};
@@ -16,7 +17,6 @@ use crate::db::{self, DbError, Position, Range, Splitter, Table};
 use crate::runner::log::block::{Block, Shape};
 use crate::runner::log::emptied::Defaults;
 use crate::runner::log::later::LaterUpdates;
-use crate::statement::analyse::Verb;
 use crate::statement::key::Key;
 
 /// The rows that one record of the undo log covers at most.

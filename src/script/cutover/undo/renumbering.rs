@@ -12,6 +12,7 @@ use super::fingerprints::number;
 use super::keys::Place;
 use super::moved::undo_of;
 use super::{WHAT, is_renumbered, refuse_renumbered};
+use crate::analyse::Verb;
 use crate::cutover::state::Pass;
 use crate::db::crdt::reader;
 use crate::db::quote::{ident, list};
@@ -20,7 +21,6 @@ use crate::job::btree;
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::Result;
 use crate::runner::Runner;
-use crate::statement::analyse::Verb;
 use crate::statement::ledger::Ledger;
 
 /// The runs that one transaction stores.

@@ -9,6 +9,7 @@ use super::keys::Place;
 use super::moved::undo_of;
 use super::renumbering::Renumbering;
 use super::{Moved, WHAT, check_usable};
+use crate::analyse::Verb;
 use crate::cutover::analyse::flow::IdOrigin;
 use crate::cutover::analyse::plan::{CopyPlan, Plan};
 use crate::cutover::state::Pass;
@@ -22,7 +23,6 @@ use crate::runner::conflicts::left::LeftRow;
 use crate::runner::log::block::{Shape, Tables};
 use crate::runner::log::emptied::Defaults;
 use crate::runner::log::later::LaterUpdates;
-use crate::statement::analyse::Verb;
 use crate::statement::ledger::Ledger;
 
 /// The position under which the list of left rows has those that were inserted since the switch.

@@ -13,6 +13,8 @@ use rusqlite::{Connection, params_from_iter};
 
 use super::moved::undo_of;
 use super::{WHAT, check_usable};
+use crate::analyse::Verb;
+use crate::analyse::rehearse::statements;
 use crate::cutover::state::Pass;
 use crate::db::effects::application_triggers;
 use crate::db::foreign_keys::{self, ForeignKey};
@@ -27,8 +29,6 @@ use crate::migration::Migration;
 use crate::migration::script::Action;
 use crate::runner::Runner;
 use crate::runner::log::block::Block;
-use crate::statement::analyse::Verb;
-use crate::statement::analyse::rehearse::statements;
 use crate::statement::key::Key;
 use crate::text::clauses::Body;
 use crate::text::parsed::ParsedSql;

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use super::supervisor::Supervisor;
+use crate::analyse::rehearse::{Step, place};
 use crate::cutover::analyse::file::PlannedFile;
 use crate::cutover::analyse::plan::Obstacle;
 use crate::cutover::analyse::survey::Survey;
@@ -19,7 +20,6 @@ use crate::job::{Job, monitor};
 use crate::migration::Migration;
 use crate::proof::{Candidate, File, Ids, Method, Proof, Resources, Watch};
 use crate::runner::Runner;
-use crate::statement::analyse::rehearse::{Step, place};
 
 /// Whether `error` is the failure of a slice, and the file is known to succeed on all rows.
 pub(crate) fn is_refuted(

@@ -1,11 +1,11 @@
 //! The usage of a statement that changes the schema.
 
 use super::{Noting, all_columns, names, reach};
+use crate::analyse::references::children_with_actions;
 use crate::db::Table;
 use crate::db::schema::Object;
 use crate::group::usage::{ColumnName, Columns, Tables};
 use crate::migration::script::{Ddl, ParsedSql};
-use crate::statement::analyse::references::children_with_actions;
 
 impl Noting<'_> {
     pub(super) fn define(&mut self, ddl: &Ddl) {

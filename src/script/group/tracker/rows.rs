@@ -1,12 +1,12 @@
 //! The usage of a statement that reads or writes rows.
 
 use super::{Noting, all_columns, is_inner_table, names, reach};
+use crate::analyse;
 use crate::db::effects::{Effects, Writes};
 use crate::db::explain::bytecode;
 use crate::db::schema::Object;
 use crate::group::usage::{ColumnName, Columns, Tables};
 use crate::migration::script::ParsedSql;
-use crate::statement::analyse;
 use crate::text::tokens::{Span, Tokens};
 
 /// What a statement reads and writes, with its triggers and the actions of foreign keys.

@@ -3,6 +3,8 @@
 use rusqlite::Connection;
 
 use crate::alter::{Change, ChangeKind, NEEDS_STAMPS};
+use crate::analyse::rehearse::Step;
+use crate::analyse::{Verb, queries};
 use crate::db::crdt::crsqlite::{CrTable, check_triggers, damage};
 use crate::db::quote::ident;
 use crate::db::{DbError, Table};
@@ -10,8 +12,6 @@ use crate::job::options::RunOptions;
 use crate::migration::script::crsql::Control;
 use crate::migration::script::{Action, Ddl};
 use crate::runner::replicated::{ReplicatedTables, Unit};
-use crate::statement::analyse::rehearse::Step;
-use crate::statement::analyse::{Verb, queries};
 
 /// How a unit runs.
 pub(super) enum UnitWay {

@@ -6,6 +6,8 @@ use rusqlite::Connection;
 
 use super::changes::{self, UnitWay};
 use crate::alter::{self, Change, Cost, LockedStep};
+use crate::analyse::Refusal;
+use crate::analyse::rehearse::refused;
 use crate::cutover::Prepared;
 use crate::db::DbError;
 use crate::job::error::Result;
@@ -15,8 +17,6 @@ use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl};
 use crate::runner::conflicts::virtual_tables;
 use crate::runner::replicated::{Unit, why_needed};
-use crate::statement::analyse::Refusal;
-use crate::statement::analyse::rehearse::refused;
 use crate::statement::ledger::Ledger;
 
 /// Under the lock, `unit` would take the time `needed`.

@@ -6,6 +6,7 @@ use rusqlite::Connection;
 use super::changes::{self, UnitWay};
 use super::online::UnitInSwitch;
 use crate::alter::{self, Altered, Change, ChangeKind, Cost};
+use crate::analyse::rehearse::{AlterCost, Step};
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::{self, DbError};
 use crate::job::error::Result;
@@ -14,7 +15,6 @@ use crate::locked;
 use crate::migration::script::Ddl;
 use crate::runner::Runner;
 use crate::runner::replicated::Unit;
-use crate::statement::analyse::rehearse::{AlterCost, Step};
 use crate::statement::ledger::Ledger;
 
 /// Whether `group`, which shares a transaction, has a drop that would exceed `--max-lock`.

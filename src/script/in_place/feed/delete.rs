@@ -6,10 +6,10 @@ use std::time::Instant;
 use rusqlite::Connection;
 
 use super::Written;
+use crate::analyse::Verb;
 use crate::db::{DbError, Doing, KeyKind, Sql, Table};
 use crate::in_place::proposal::Proposals;
 use crate::runner::log::block::{Block, Entry, Fingerprint, Shape, read_rows};
-use crate::statement::analyse::Verb;
 use crate::statement::key::Key;
 
 /// The most rows that are deleted between two looks at the clock.

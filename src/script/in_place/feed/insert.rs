@@ -9,12 +9,12 @@ use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
 use super::{COLUMNS_MAX, Written};
+use crate::analyse::{Batched, Verb};
 use crate::db::quote::list;
 use crate::db::{Affinity, DbError, Doing, KeyKind, Table};
 use crate::in_place::proposal::Proposals;
 use crate::in_place::propose::encode_as_stored;
 use crate::runner::log::block::{Block, Fingerprint, Shape, fingerprint, read_rows};
-use crate::statement::analyse::{Batched, Verb};
 use crate::statement::key::{Key, bind, values};
 use crate::text::clauses::Body;
 

@@ -9,6 +9,9 @@ use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Error};
 
 use super::{COLUMNS_MAX, Written};
+use crate::analyse::Verb;
+use crate::analyse::query::Query;
+use crate::connection::register_once;
 use crate::db::feed::Fed;
 use crate::db::quote::{ident, list};
 use crate::db::{DbError, KeyKind, Sql, Table};
@@ -16,9 +19,6 @@ use crate::in_place::proposal::Proposals;
 use crate::runner::log::block::{Block, Shape, Tables, fingerprint};
 use crate::runner::log::emptied::Defaults;
 use crate::runner::log::likeness::Describer;
-use crate::statement::analyse::Verb;
-use crate::statement::analyse::query::Query;
-use crate::statement::connection::register_once;
 use crate::statement::key::{Key, take, values};
 use crate::statement::ledger::AddedColumn;
 

@@ -12,6 +12,7 @@ use super::plan::{Purge, Sweep};
 use super::selection::fill_batch;
 use super::ties::Tied;
 use super::verdicts::{Verdicts, select_keys, take_steps};
+use crate::analyse::Verb;
 use crate::db::violation::RowError;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::in_place::feed::Delete;
@@ -26,7 +27,6 @@ use crate::runner::conflicts::rules::{Frontier, Pass, RowStates};
 use crate::runner::log::block::Block;
 use crate::runner::log::capture::{Capture, Event, take_events};
 use crate::runner::log::later::ConcurrentUpdates;
-use crate::statement::analyse::Verb;
 use crate::statement::key::Key;
 use crate::statement::ledger::Ledger;
 

@@ -16,13 +16,13 @@ use super::groups::Groups;
 use super::plan::{Purge, Sweep};
 use super::selection::Selection;
 use super::ties::Link;
+use crate::analyse::rehearse::{Step, place};
+use crate::analyse::{Batched, Reads, Verb};
 use crate::db::Sql;
 use crate::db::explain::query_plan;
 use crate::db::quote::{ident, list};
 use crate::job::journal::is_small_and_idle;
 use crate::runner::Runner;
-use crate::statement::analyse::rehearse::{Step, place};
-use crate::statement::analyse::{Batched, Reads, Verb};
 
 /// The most rows of a group that cannot be divided, and the most children of one row in one table.
 const GROUP_ROWS_MAX: u64 = 10_000;

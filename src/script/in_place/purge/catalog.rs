@@ -3,12 +3,12 @@
 
 use rusqlite::Connection;
 
+use crate::analyse::query::is_aggregate;
 use crate::db::explain::query_plan;
 use crate::db::quote::ident;
 use crate::db::replace::unique_keys;
 use crate::db::{self, Affinity, Table};
 use crate::migration::script::ParsedSql;
-use crate::statement::analyse::query::is_aggregate;
 use crate::text::clauses::{Clauses, aggregates};
 use crate::text::select::{ColumnName, Select, Source, normalize, unqualify};
 use crate::text::tokens::Tokens;

@@ -7,11 +7,11 @@ use rusqlite::Connection;
 
 use super::plan::{Purge, Sweep};
 use super::selection::create_batch;
+use crate::analyse::rehearse::copy_schema;
 use crate::db::explain::query_plan;
 use crate::db::quote::ident;
 use crate::db::{DbError, Table};
 use crate::runner::Runner;
-use crate::statement::analyse::rehearse::copy_schema;
 
 /// The instructions of `SQLite` that the statements may take for any number of keys, and for each key.
 const STEPS_FREE: u64 = 10_000;

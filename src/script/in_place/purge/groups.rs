@@ -5,9 +5,9 @@
 
 use super::catalog::{Catalog, DEPTH_MAX, has_term};
 use super::selection::Selection;
+use crate::analyse::Batched;
 use crate::db::quote::ident;
 use crate::migration::script::ParsedSql;
-use crate::statement::analyse::Batched;
 use crate::text::clauses::Body;
 use crate::text::select::{
     ColumnName, Membership, Select, Source, join_terms, normalize, parse_call, split_list,

@@ -5,13 +5,13 @@ use rusqlite::Connection;
 
 use super::batch::{Batch, Work};
 use super::selection::BATCH;
+use crate::analyse::constants::with_literal_instant;
+use crate::analyse::rehearse::place;
 use crate::db::quote::list;
 use crate::db::{DbError, Sql, Table};
 use crate::migration::script::ParsedSql;
 use crate::runner::Runner;
 use crate::runner::replicated::{Route, literal, require_if_written};
-use crate::statement::analyse::constants::with_literal_instant;
-use crate::statement::analyse::rehearse::place;
 
 /// Whether the batches go through an agent that can evaluate their queries. Warns if it cannot.
 pub(super) fn are_possible(runner: &Runner<'_, '_>, work: &Work<'_>) -> Result<bool, DbError> {

@@ -28,6 +28,8 @@ use super::batches::{self, Advise};
 use super::verify::verifying_all;
 use super::write::{Source, Writer};
 use super::{calls, staged, stragglers};
+use crate::analyse::rehearse::{How, Step};
+use crate::analyse::{Verb, settings};
 use crate::db::DbError;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
@@ -38,8 +40,6 @@ use crate::runner::Runner;
 use crate::runner::log::capture;
 use crate::runner::reading::Reading;
 use crate::runner::replicated;
-use crate::statement::analyse::rehearse::{How, Step};
-use crate::statement::analyse::{Verb, settings};
 use crate::statement::ledger::Current;
 use crate::statement::ledger::forms::Picks;
 

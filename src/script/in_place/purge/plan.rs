@@ -11,12 +11,12 @@ use super::groups::Groups;
 use super::newest::furthest_first;
 use super::selection::Selection;
 use super::ties::{Link, Tie, Tied};
+use crate::analyse::query::Rows;
+use crate::analyse::rehearse::{How, Step};
+use crate::analyse::{Batched, Reads, Verb};
 use crate::db::Sql;
 use crate::db::foreign_keys::{Action, ForeignKey};
 use crate::migration::script::ParsedSql;
-use crate::statement::analyse::query::Rows;
-use crate::statement::analyse::rehearse::{How, Step};
-use crate::statement::analyse::{Batched, Reads, Verb};
 use crate::text::clauses::Body;
 use crate::text::select::{Membership, Select, join_terms, normalize, parse_exists};
 

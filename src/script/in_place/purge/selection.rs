@@ -3,11 +3,11 @@
 use rusqlite::Connection;
 
 use super::catalog::Catalog;
+use crate::analyse::Batched;
 use crate::db::keys::parameters;
 use crate::db::quote::{ident, list};
 use crate::db::{DbError, Doing, Sql, Table};
 use crate::migration::script::ParsedSql;
-use crate::statement::analyse::Batched;
 use crate::statement::key::Key;
 use crate::text::clauses::Body;
 use crate::text::parsed::Call;

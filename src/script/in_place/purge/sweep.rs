@@ -14,6 +14,8 @@ use super::progress::Progress;
 use super::selection::create_batch;
 use super::verdicts::Verdicts;
 use super::{guards, narrow};
+use crate::analyse::Verb;
+use crate::analyse::rehearse::place;
 use crate::db::effects::Effects;
 use crate::db::expr::row_error;
 use crate::db::quote::list;
@@ -35,8 +37,6 @@ use crate::runner::conflicts::write_log::label;
 use crate::runner::log::capture::Capture;
 use crate::runner::log::later::ConcurrentUpdates;
 use crate::runner::replicated::{Route, records_per_row};
-use crate::statement::analyse::Verb;
-use crate::statement::analyse::rehearse::place;
 use crate::statement::ledger::forms::Picks;
 
 /// How often one group must exceed `--max-lock`, since the machine may only have been busy.

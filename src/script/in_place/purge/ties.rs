@@ -6,14 +6,14 @@
 use super::catalog::{Catalog, DEPTH_MAX};
 use super::groups::Groups;
 use super::selection::{Selection, in_batch};
+use crate::analyse::order::assigns_ids;
+use crate::analyse::rehearse::Step;
+use crate::analyse::{Batched, Verb};
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::ident;
 use crate::db::{self, Table};
 use crate::migration::script::ParsedSql;
 use crate::sort::SortFew;
-use crate::statement::analyse::order::assigns_ids;
-use crate::statement::analyse::rehearse::Step;
-use crate::statement::analyse::{Batched, Verb};
 use crate::text::clauses::Body;
 use crate::text::select::{
     ColumnName, Membership, Select, Source, join_terms, normalize, parse_exists, split_list,

@@ -12,6 +12,8 @@ use rusqlite::{Connection, StatementStatus};
 use super::plan::{Purge, Sweep};
 use super::selection::fill_batch;
 use super::{narrow, newest};
+use crate::analyse::Batched;
+use crate::analyse::query::with_definitions;
 use crate::db::quote::chain;
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql, Table};
@@ -23,8 +25,6 @@ use crate::runner::Runner;
 use crate::runner::conflicts::rules::RowStates;
 use crate::runner::conflicts::write_log::label;
 use crate::runner::reading::Reading;
-use crate::statement::analyse::Batched;
-use crate::statement::analyse::query::with_definitions;
 use crate::statement::key::Key;
 use crate::statement::ledger::forms::LastNotes;
 

@@ -9,9 +9,9 @@ use std::hash::{BuildHasher, RandomState};
 use rusqlite::Connection;
 
 use super::{block_of, differing, folded};
+use crate::analyse::Verb;
 use crate::db::DbError;
 use crate::runner::log::block::{Block, Entry, Tables};
-use crate::statement::analyse::Verb;
 use crate::statement::key::Key;
 use crate::statement::ledger::Ledger;
 

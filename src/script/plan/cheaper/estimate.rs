@@ -5,6 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::analyse::Verb;
+use crate::analyse::rehearse::{How, Step, run_to_end};
 use crate::cutover::Survey;
 use crate::db::locks::LockWatch;
 use crate::db::{self, DbError, Doing, Sql, size};
@@ -16,8 +18,6 @@ use crate::locked::estimate::ratio;
 use crate::plan::sample::{Extent, Sample, TimeLimit};
 use crate::plan::trial::{Counted, scaled, try_batched};
 use crate::plan::written::by_copy;
-use crate::statement::analyse::Verb;
-use crate::statement::analyse::rehearse::{How, Step, run_to_end};
 use crate::way::Pending;
 
 /// Batches are wasteful beyond this multiple of their tables, and these bytes. The plain statement

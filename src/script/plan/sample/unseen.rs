@@ -5,12 +5,12 @@
 use rusqlite::{Connection, params_from_iter};
 
 use super::WHAT;
+use crate::analyse::Verb;
+use crate::analyse::rehearse::Step;
 use crate::db::quote::{ident, list};
 use crate::db::{DbError, Sql, Table};
 use crate::migration::script::Ddl;
 use crate::plan::disk::Footprint;
-use crate::statement::analyse::Verb;
-use crate::statement::analyse::rehearse::Step;
 use crate::statement::key::Key;
 
 #[derive(Default)]

@@ -55,11 +55,11 @@ use self::template::{Part, Template};
 use super::plain::Parts;
 use super::usage::{StepUsage, TableId};
 use super::{Halt, Proof};
+use crate::analyse::keyless::without_keys;
+use crate::analyse::rehearse::Step;
 use crate::db::KeyKind;
 use crate::job::thresholds::thresholds;
 use crate::migration::script::ParsedSql;
-use crate::statement::analyse::keyless::without_keys;
-use crate::statement::analyse::rehearse::Step;
 
 /// Each `ALTER TABLE` parses the schema several times. Beyond this product of statements and bytes
 /// of schema, that takes a part longer than its rows, which matters unless the parts are few.

@@ -13,14 +13,14 @@ use super::outline::KeyChecks;
 use super::program::{Program, Tree, TreeKey};
 use super::row_wise::{self, Change, NewRowids};
 use super::{Checked, require};
+use crate::analyse::rehearse::Step;
+use crate::analyse::settings;
 use crate::db::{DbError, Doing, Sql};
 use crate::job::thresholds::thresholds;
 use crate::migration::script::Ddl;
 use crate::proof::plain::{Parts, execute};
 use crate::proof::usage::{Instruction, StepUsage, TableId, explain};
 use crate::proof::{Halt, Proof, WHAT};
-use crate::statement::analyse::rehearse::Step;
-use crate::statement::analyse::settings;
 
 /// Following the registers of a longer statement would take too much time and memory.
 const INSTRUCTIONS_MAX: usize = 5000;

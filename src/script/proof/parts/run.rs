@@ -9,6 +9,7 @@ use rusqlite::Connection;
 
 use super::Division;
 use super::template::Part;
+use crate::analyse::settings;
 use crate::db::{self, ShiftedClock};
 use crate::job::error::RunError;
 use crate::job::unordered::share;
@@ -17,7 +18,6 @@ use crate::proof::plain::{execute, noting_ids};
 use crate::proof::subject::{PlainRows, References, Source, Subject};
 use crate::proof::usage::Usage;
 use crate::proof::{Candidate, File, Halt, Watch, kept};
-use crate::statement::analyse::settings;
 
 /// What the threads share.
 pub(in crate::proof) struct PartRunner<'r> {

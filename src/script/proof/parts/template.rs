@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rusqlite::Connection;
 
+use crate::analyse::keyless::without_keys;
+use crate::connection::Equipment;
 use crate::db::crdt::crsqlite;
 use crate::db::{
     self, DbError, Doing, KeyKind, Overlay, Piece, Range, ReadShared, Splitter, Sql, Table,
@@ -18,8 +20,6 @@ use crate::pages::{self, Leaves, PageSource, PageStore};
 use crate::proof::scratch::Source;
 use crate::proof::usage::TableId;
 use crate::proof::{Halt, Proof, WHAT};
-use crate::statement::analyse::keyless::without_keys;
-use crate::statement::connection::Equipment;
 
 /// The page cache of a part, and the memory for the pages that leave it. A part that needs more
 /// fails as if its disk were full.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use rusqlite::Connection;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::analyse::rehearse::{copy_schema, rehearse};
 use crate::db::{self, Datum, Position, Range, Sql};
 use crate::function::AskOptions;
 use crate::job::options::RunOptions;
@@ -16,7 +17,6 @@ use crate::proof::layout::Layout;
 use crate::proof::{
     Candidate, CopiedTable, File, Halt, Ids, Memory, Method, Proof, Resources, Rewrites, Verdict,
 };
-use crate::statement::analyse::rehearse::{copy_schema, rehearse};
 use crate::statement::ledger::Ledger;
 
 const SCHEMA: &str = "PRAGMA page_size = 512; PRAGMA synchronous = OFF; PRAGMA journal_mode = WAL;
@@ -76,7 +76,7 @@ fn prove_with(kind: &str, sql: &str, copied: &str, harm: Option<Harm>) -> Result
         (&ledger.equipment(&options), &options.functions.remembering(AskOptions::default()));
     let migration = Migration::parse(sql, Path::new("m.sql")).expect(sql);
     let mut schema = copy_schema(&live, equipment).expect("a schema");
-    let steps = &rehearse(&mut schema, &migration, &ledger, &options).expect(sql);
+    let steps = &rehearse(&mut schema, &migration, ledger.start(), &options).expect(sql);
 
     let (table, stored_in) = (result_table(&plain).to_owned(), "copy".to_owned());
     let copies = vec![CopiedTable { table, stored_in, kept: None }];

@@ -10,6 +10,9 @@ use super::gate::Note;
 use super::marks::Marks;
 use super::written::Written;
 use super::{Subject, WHAT, cause_of};
+use crate::analyse::lookups::LookupIndexes;
+use crate::analyse::rehearse::{Step, copy_schema, statements};
+use crate::analyse::settings;
 use crate::db::quote::{all, ident, list};
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Sql, Table};
@@ -24,9 +27,6 @@ use crate::reversible::log::Log;
 use crate::reversible::schema::{definitions, is_ordinary_table};
 use crate::reversible::scratch::{Scratch, loaded_columns};
 use crate::reversible::{is_same, migration, redefine};
-use crate::statement::analyse::lookups::LookupIndexes;
-use crate::statement::analyse::rehearse::{Step, copy_schema, statements};
-use crate::statement::analyse::settings;
 
 /// What the private database gets of the tables that the files use.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -8,6 +8,7 @@ use rusqlite::Connection;
 
 use super::{Replay, last_record};
 use crate::alter::{self, Altered, Assumption, Change, ChangeKind, LockedStep};
+use crate::analyse::rehearse::statements;
 use crate::cutover::Prepared;
 use crate::db::crdt::crsqlite::{CrTable, follow, misfit};
 use crate::db::crdt::environment;
@@ -21,7 +22,6 @@ use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl, ParsedSql};
 use crate::runner::log::schema_undo::Inverse;
 use crate::runner::{Runner, replicated};
-use crate::statement::analyse::rehearse::statements;
 use crate::statement::ledger::Ledger;
 
 /// How often the copies begin again because the application has written a column and reset it.

@@ -5,6 +5,8 @@ use std::time::Instant;
 use rusqlite::Connection;
 
 use super::{Limit, RETRIES, Replay, Waiting, save};
+use crate::analyse::Verb;
+use crate::connection::set_foreign_keys;
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::quote::ident;
 use crate::db::violation::RowError;
@@ -15,8 +17,6 @@ use crate::rollback::restore::{Restored, Stay};
 use crate::runner::Runner;
 use crate::runner::log::block::{Block, Entry};
 use crate::runner::log::kept::KEPT;
-use crate::statement::analyse::Verb;
-use crate::statement::connection::set_foreign_keys;
 use crate::statement::ledger::{Ledger, Record};
 use crate::text::message::table_row;
 

@@ -13,11 +13,11 @@ use rusqlite::{Connection, params_from_iter};
 
 use super::row::Row;
 use super::{Restored, Restorer, WHAT};
+use crate::analyse::Verb;
+use crate::connection::set_foreign_keys;
 use crate::db::quote::{ident, list};
 use crate::db::{DbError, Doing, Sql, Table};
 use crate::runner::log::block::{Block, Entry};
-use crate::statement::analyse::Verb;
-use crate::statement::connection::set_foreign_keys;
 use crate::statement::key::Key;
 use crate::statement::ledger::Ledger;
 

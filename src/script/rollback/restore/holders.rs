@@ -3,11 +3,11 @@
 use rusqlite::{Connection, params_from_iter};
 
 use super::WHAT;
+use crate::analyse::Verb;
 use crate::db::quote::{all, ident, list};
 use crate::db::{Datum, DbError, Sql, Table};
 use crate::job::btree::twin::Index;
 use crate::runner::log::block::Shape;
-use crate::statement::analyse::Verb;
 use crate::statement::key::{Key, values};
 use crate::text::tokens::Tokens;
 

@@ -14,11 +14,11 @@ use rusqlite::{Connection, params_from_iter};
 use super::row::Row;
 use super::statements::Statements;
 use super::{Restorer, WHAT};
+use crate::analyse::Verb;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, KeyKind, Sql, Table};
 use crate::runner::log::block::{Block, Entry, Shape, Tables};
-use crate::statement::analyse::Verb;
 use crate::statement::key::Key;
 use crate::statement::ledger::Ledger;
 

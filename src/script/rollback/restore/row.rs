@@ -4,6 +4,7 @@ use rusqlite::{Connection, params_from_iter};
 
 use super::statements::Statements;
 use super::{Restored, Stay, WHAT};
+use crate::analyse::Verb;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
@@ -11,7 +12,6 @@ use crate::rollback::copies::Copies;
 use crate::runner::log::block::{Entry, Shape, fingerprint, is_vacant};
 use crate::runner::log::emptied::Defaults;
 use crate::runner::log::row_query::RowQuery;
-use crate::statement::analyse::Verb;
 use crate::statement::key::{Key, bind, values};
 
 const CHANGED: &str = "it has changed since";

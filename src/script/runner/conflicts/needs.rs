@@ -4,13 +4,13 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
+use crate::analyse::rehearse::{Step, statements};
 use crate::db::DbError;
 use crate::job::error::Result;
 use crate::job::sharing::{self, Claim, Hold, Need, Needs};
 use crate::job::state::{ChangeRow, MigrationRow, Phase};
 use crate::migration::Migration;
 use crate::migration::script::{Action, Script, Statement};
-use crate::statement::analyse::rehearse::{Step, statements};
 use crate::statement::ledger::Ledger;
 
 /// All that `steps` need.

@@ -20,10 +20,10 @@ use rusqlite::{Connection, params_from_iter};
 use serde::{Deserialize, Serialize};
 
 use super::write_log::{WriteLog, label};
+use crate::analyse::rehearse::Step;
+use crate::analyse::{Batched, Verb};
 use crate::db::keys::parameters;
 use crate::db::{self, Datum, DbError, Position, Range, ScanKey, Sql, Table};
-use crate::statement::analyse::rehearse::Step;
-use crate::statement::analyse::{Batched, Verb};
 use crate::statement::key::Key;
 use crate::statement::ledger::Ledger;
 

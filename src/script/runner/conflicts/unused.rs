@@ -9,12 +9,12 @@ use rusqlite::Connection;
 
 use super::rules::RowStates;
 use super::write_log::label;
+use crate::analyse::rehearse::{How, Step, statements};
+use crate::analyse::{Batched, Verb};
 use crate::db::DbError;
 use crate::db::replace::Collisions;
 use crate::migration::script::Ddl;
 use crate::runner::Runner;
-use crate::statement::analyse::rehearse::{How, Step, statements};
-use crate::statement::analyse::{Batched, Verb};
 
 /// The longest file that is examined. The work for each statement grows with the file.
 const STATEMENTS_MAX: usize = 32;

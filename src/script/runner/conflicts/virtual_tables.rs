@@ -6,13 +6,13 @@
 use rusqlite::Connection;
 use xxhash_rust::xxh3::xxh3_128;
 
+use crate::analyse::rehearse::{Step, place};
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::db::{self, DbError};
 use crate::job::error::{Result, RunError};
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl};
-use crate::statement::analyse::rehearse::{Step, place};
 use crate::statement::ledger::Ledger;
 use crate::text::clauses::Body;
 

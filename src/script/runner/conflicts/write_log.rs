@@ -14,13 +14,13 @@
 use rusqlite::Connection;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 
+use crate::analyse::rehearse::Step;
+use crate::analyse::{Reads, Verb};
 use crate::db::quote::{ident, list};
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql, Table};
 use crate::job::track::{self, Triggers};
 use crate::migration::script::Ddl;
-use crate::statement::analyse::rehearse::Step;
-use crate::statement::analyse::{Reads, Verb};
 use crate::statement::ledger::Ledger;
 pub(crate) use crate::statement::ledger::forms::WriteLog;
 
@@ -72,7 +72,7 @@ pub fn wanted(steps: &[Step]) -> Vec<(String, bool)> {
         }
         let is_dropped =
             |name: &&String| dropped.iter().any(|other| other.eq_ignore_ascii_case(name));
-        if let crate::statement::analyse::rehearse::How::Plain { reads, .. } = &step.how {
+        if let crate::analyse::rehearse::How::Plain { reads, .. } = &step.how {
             wanted.extend(reads.keys().filter(is_dropped).map(|name| (name.clone(), true)));
         }
         let Some(batched) = step.batched() else { continue };

@@ -35,9 +35,9 @@ use rusqlite::types::ValueRef;
 
 use super::emptied::Defaults;
 use super::likeness::Likeness;
+use crate::analyse::Verb;
 use crate::db::quote::{ident, list};
 use crate::db::{self, Datum, DbError, Doing, Position, Table};
-use crate::statement::analyse::Verb;
 use crate::statement::key::{Key, take, values};
 pub use crate::statement::ledger::forms::Shape;
 

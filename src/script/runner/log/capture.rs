@@ -15,14 +15,14 @@ use rusqlite::{Connection, Error, params_from_iter};
 pub(crate) use self::side_effects::{SideEffect, is_filled_by_triggers};
 use super::block::{Block, Shape, Tables};
 use super::likeness::Describer;
+use crate::analyse::Verb;
+use crate::analyse::query::{declared, guards};
+use crate::connection::{ARGUMENTS_MAX, pack_sql, packed, register_once};
 use crate::db::effects::Writes;
 use crate::db::quote::{ident, list};
 use crate::db::replace::Collisions;
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql, Table};
-use crate::statement::analyse::Verb;
-use crate::statement::analyse::query::{declared, guards};
-use crate::statement::connection::{ARGUMENTS_MAX, pack_sql, packed, register_once};
 use crate::statement::key::{Key, values};
 use crate::statement::ledger::AddedColumn;
 

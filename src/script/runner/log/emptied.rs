@@ -7,9 +7,9 @@ use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
 use super::block::{Block, Shape, Tables, fingerprint, read_rows};
+use crate::analyse::Verb;
 use crate::db::effects::application_triggers;
 use crate::db::{self, Affinity, Datum, DbError, Doing, Table};
-use crate::statement::analyse::Verb;
 use crate::statement::key::{Key, values};
 use crate::text::tokens::Tokens;
 

@@ -9,8 +9,8 @@ use rusqlite::{Connection, params_from_iter};
 
 use super::block::{Block, Tables, fingerprint};
 use super::schema_undo::Inverse;
+use crate::analyse::Verb;
 use crate::db::{self, DbError, Position, Range, Sql, Table};
-use crate::statement::analyse::Verb;
 use crate::statement::ledger::Ledger;
 use crate::statement::ledger::forms::TableEnd;
 

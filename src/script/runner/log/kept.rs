@@ -8,9 +8,9 @@ use rusqlite::Connection;
 
 use super::block::{Block, Entry};
 use super::schema_undo::Inverse;
+use crate::analyse::Verb;
 use crate::db::{self, DbError, Sql};
 use crate::migration::script::Rename;
-use crate::statement::analyse::Verb;
 use crate::statement::key::values;
 use crate::statement::ledger::Ledger;
 

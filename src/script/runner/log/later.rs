@@ -7,6 +7,7 @@ use std::path::Path;
 use rusqlite::Connection;
 
 use super::emptied::assignments;
+use crate::analyse::rehearse::statements;
 use crate::db::{DbError, Sql};
 use crate::job::claim::held_by;
 use crate::job::state::lease::ROWS_EVENT;
@@ -15,7 +16,6 @@ use crate::migration::Migration;
 use crate::migration::script::{Action, Statement};
 use crate::runner::conflicts::write_log::label;
 use crate::sort::SortFew;
-use crate::statement::analyse::rehearse::statements;
 use crate::statement::ledger::Ledger;
 
 pub(crate) struct LaterFile {

@@ -16,10 +16,10 @@ pub(crate) use self::describe::Describer;
 use super::block::{Block, Entry, Fingerprint, Shape, fingerprint, read_rows};
 use super::later::LaterUpdates;
 use super::row_query::RowQuery;
+use crate::analyse::Verb;
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
 use crate::migration::script::ParsedSql;
-use crate::statement::analyse::Verb;
 use crate::statement::key::{Key, take, values};
 use crate::statement::ledger::Ledger;
 

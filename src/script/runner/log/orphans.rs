@@ -9,6 +9,8 @@ use std::collections::{BTreeSet, HashSet};
 use rusqlite::{Connection, params_from_iter};
 
 use super::block::Block;
+use crate::analyse::Verb;
+use crate::analyse::rehearse::Step;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{all, ident, list};
 use crate::db::{self, Datum, DbError, Position, Sql};
@@ -17,8 +19,6 @@ use crate::migration::script::{Ddl, Rename};
 use crate::runner::Runner;
 use crate::runner::conflicts::left::LeftRow;
 use crate::runner::reading::Reading;
-use crate::statement::analyse::Verb;
-use crate::statement::analyse::rehearse::Step;
 use crate::statement::ledger::Ledger;
 use crate::statement::ledger::forms::MissingParents;
 

@@ -267,7 +267,7 @@ fn execute(conn: &Connection, sql: &str) -> rusqlite::Result<()> {
 fn rename_as_legacy(conn: &Connection, sql: &str, from: &str) -> Result<bool, DbError> {
     let what = "roll back a change of the schema";
     // Only with foreign keys on do the references of children follow.
-    crate::statement::connection::set_foreign_keys(conn, true)?;
+    crate::connection::set_foreign_keys(conn, true)?;
     conn.pragma_update(None, "legacy_alter_table", true).doing(what)?;
     let renamed = conn.execute(sql, []);
     conn.pragma_update(None, "legacy_alter_table", false).doing(what)?;

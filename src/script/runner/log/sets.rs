@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 
 use rusqlite::{Connection, params_from_iter};
 
+use crate::analyse::rehearse::Step;
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::db::{DbError, Position, Sql, Table};
 use crate::job::lasting::{LASTING, LIFE, RESTORED, SetNames, WATCH, set_views};
 use crate::migration::script::{Ddl, ParsedSql};
-use crate::statement::analyse::rehearse::Step;
 
 /// Returns the definitions of the triggers that end a finished set when a row of `objects` is deleted.
 pub(crate) fn read_set_endings(conn: &Connection, objects: &str) -> Result<Vec<String>, DbError> {

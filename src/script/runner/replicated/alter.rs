@@ -7,6 +7,7 @@ use rusqlite::Connection;
 
 use super::check::unknown_layout;
 use super::{ReplicatedTables, sources};
+use crate::analyse::rehearse::Step;
 use crate::db::crdt::crsqlite::column::{create_triggers, drop_triggers};
 use crate::db::crdt::crsqlite::{CrTable, check_triggers, follow, misfit};
 use crate::db::crdt::environment;
@@ -15,7 +16,6 @@ use crate::db::{DbError, Doing, Table};
 use crate::migration::script::crsql::{Control, ControlCall};
 use crate::migration::script::{Ddl, Rename};
 use crate::runner::log::schema_undo::{Applied, Inverse};
-use crate::statement::analyse::rehearse::Step;
 
 /// A rough upper bound on what the extension needs for each cell of a table that it goes through.
 const MICROSECONDS_PER_CELL: u64 = 5;

@@ -4,6 +4,8 @@ use rusqlite::Connection;
 
 use super::once::{Claim, ForeignClaims};
 use super::{ReplicatedTables, Stamping, cost, derive, records_per_row, trial, way};
+use crate::analyse::rehearse::{Step, refused};
+use crate::analyse::{Batched, Refusal};
 use crate::db::crdt::crsqlite::damage::{self, Damage, UNIQUE_STOPS_MERGES};
 use crate::db::crdt::crsqlite::{CrTable, misfit};
 use crate::db::crdt::{Environment, environment};
@@ -15,9 +17,7 @@ use crate::job::report::planned::Warning;
 use crate::migration::Migration;
 use crate::migration::script::Ddl;
 use crate::migration::script::crsql::Control;
-use crate::statement::analyse::rehearse::{Step, refused};
-use crate::statement::analyse::{Batched, Refusal};
-use crate::statement::warning::{self, Concern};
+use crate::warning::{self, Concern};
 
 /// What a key and a value are taken to need where no sample has measured them.
 const ASSUMED_BYTES: u64 = 8;

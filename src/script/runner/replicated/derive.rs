@@ -14,6 +14,8 @@ use sqlite3_parser::lexer::sql::Parser;
 use sqlite3_parser::{Bump, FallibleIterator};
 
 use self::fill::Fill;
+use crate::analyse::rehearse::{refused, statements};
+use crate::analyse::{Batched, Refusal};
 use crate::db::crdt::crsqlite::column::declared_column;
 use crate::db::quote::ident;
 use crate::db::{DbError, Table, expr};
@@ -24,8 +26,6 @@ use crate::migration::script::crsql::Control;
 use crate::migration::script::directive::{DERIVE, REPEAT};
 use crate::migration::script::{Action, Ddl, Statement, is_stored_sql};
 use crate::migration::translated::{self, TranslatedChange};
-use crate::statement::analyse::rehearse::{refused, statements};
-use crate::statement::analyse::{Batched, Refusal};
 use crate::text::clauses::{Assignment, Body};
 
 /// Translates the SQL `file`; returns the stored translation if the database has begun with one.

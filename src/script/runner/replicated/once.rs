@@ -15,6 +15,7 @@ use rusqlite::{Connection, Transaction, TransactionBehavior};
 
 use super::ReplicatedTables;
 use super::second_run::is_safe_to_repeat;
+use crate::analyse::rehearse::Step;
 use crate::db::cluster::{Cluster, TABLES};
 use crate::db::crdt::crsqlite::{CrTable, Publisher, misfit};
 use crate::db::crdt::environment;
@@ -23,7 +24,6 @@ use crate::job::Job;
 use crate::job::options::RunOptions;
 use crate::job::state::Phase;
 use crate::migration::Migration;
-use crate::statement::analyse::rehearse::Step;
 use crate::statement::ledger::Ledger;
 
 const WHAT: &str = "read which replica has run the file";

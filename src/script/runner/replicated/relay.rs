@@ -13,13 +13,13 @@ use rusqlite::Connection;
 use rusqlite::functions::FunctionFlags;
 use rusqlite::types::ValueRef;
 
+use crate::connection::register_once;
 use crate::db::cluster::Agent;
 use crate::db::quote::{chain, ident, list, text};
 use crate::db::{self, Datum, DbError, Doing, Sql, Table};
 use crate::job::error::{Result, RunError};
 use crate::job::session::{Committed, Session};
 use crate::job::state::lease::Fence;
-use crate::statement::connection::register_once;
 use crate::statement::ledger::Ledger;
 
 const WHAT: &str = "prepare a transaction for the agent";

@@ -2,6 +2,8 @@
 
 use rusqlite::Connection;
 
+use crate::analyse::rehearse::{Step, copy_schema, rehearse};
+use crate::analyse::{self, Reads};
 use crate::db::effects::Effects;
 use crate::db::quote::ident;
 use crate::group::{ColumnName, Columns};
@@ -9,8 +11,6 @@ use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
 use crate::migration::script::{Action, ParsedSql, Temporary};
-use crate::statement::analyse::rehearse::{Step, copy_schema, rehearse};
-use crate::statement::analyse::{self, Reads};
 use crate::statement::ledger::Ledger;
 use crate::text::clauses::{Assignment, Body};
 use crate::text::tokens::{Span, Tokens};
@@ -21,7 +21,7 @@ pub(super) fn is_safe_to_repeat(conn: &Connection, file: &Migration, options: &R
     let judge = || -> Result<bool> {
         let ledger = Ledger::new(conn)?;
         let mut scratch = copy_schema(conn, &ledger.equipment(options))?;
-        let mut steps = rehearse(&mut scratch, file, &ledger, options)?;
+        let mut steps = rehearse(&mut scratch, file, ledger.start(), options)?;
         steps.retain(|step| step.statement.action == Action::Rows);
         Ok((0..steps.len()).all(|at| is_safe(&mut scratch, &steps[at], &steps[at + 1..])))
     };

@@ -10,6 +10,8 @@
 use rusqlite::Connection;
 
 use super::Surveys;
+use crate::analyse::Refusal;
+use crate::analyse::rehearse::{Step, refused, statements};
 use crate::db::crdt::crsqlite::{CrTable, misfit};
 use crate::db::crdt::environment;
 use crate::db::quote::ident;
@@ -20,10 +22,8 @@ use crate::job::publication;
 use crate::job::state::{ChangeRow, Phase, Strategy, drop_rule, is_noted, needs_sources};
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl};
-use crate::statement::analyse::Refusal;
-use crate::statement::analyse::rehearse::{Step, refused, statements};
 use crate::statement::ledger::Ledger;
-use crate::statement::warning::Concern;
+use crate::warning::Concern;
 
 /// A name that a file takes away.
 #[derive(Clone, Copy)]

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use rusqlite::Connection;
 
+use crate::analyse::rehearse::Step;
 use crate::db::DbError;
 use crate::db::crdt::crsqlite::damage::clocked_tables;
 use crate::migration::script::Statement;
 use crate::migration::script::crsql::Control;
-use crate::statement::analyse::rehearse::Step;
 
 /// The replicated tables, by their names in lower case.
 #[derive(Debug, Default)]

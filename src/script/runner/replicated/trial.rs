@@ -4,6 +4,9 @@
 use rusqlite::Connection;
 
 use super::{ReplicatedTables, begins_unit};
+use crate::analyse::Refusal;
+use crate::analyse::creation::Creation;
+use crate::analyse::rehearse::{Step, refused, run_to_end};
 use crate::db::crdt::crsqlite::{finalize, load_extension, set_timestamp};
 use crate::db::quote::{ident, text};
 use crate::db::schema::Objects;
@@ -12,9 +15,6 @@ use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
 use crate::migration::script::crsql::Control;
-use crate::statement::analyse::Refusal;
-use crate::statement::analyse::creation::Creation;
-use crate::statement::analyse::rehearse::{Step, refused, run_to_end};
 
 const WHAT: &str = "try the file with cr-sqlite";
 

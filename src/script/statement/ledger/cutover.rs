@@ -27,7 +27,7 @@
 //! | `wrote<i>_now` | the rowids that those rows have after a `VACUUM`: see `cutover/undo/renumbering.rs` |
 //! | `anchor<k>` | an empty index of a table without a key: see [`super::anchors`] |
 //!
-//! [`facts`] has the format of the member `sizes`. The hash in `connection/seeded.rs` is part of the
+//! [`crate::lineage::facts`] has the format of the member `sizes`. The hash in `runtime/connection/seeded.rs` is part of the
 //! format: a later run must compute the random values that the copies have. `digest` covers the seed
 //! and the driving tables, so copies that were made without a seed, as in versions 1 and 2, begin again.
 //! It also covers the columns of the logs, so a roll-up begins again if its log lacks those of its `WHERE`.
@@ -38,17 +38,16 @@
 //! Versions 1 to 4 have no `has_pages`, `why_rows` or `rows_repeated`. Their copies have only rows, to which a run
 //! that continues may add pages.
 
-mod facts;
 mod flags;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::facts::{DriverChoice, Facts};
 pub use self::flags::{Rollback, Scope, Work};
 pub(crate) use self::flags::{UnchangedIndexes, Verification};
 use super::forms::{Inverse, Shape};
+use crate::lineage::Facts;
 
 pub const VERSION: u32 = 5;
 

@@ -4,17 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-words! {
-    /// What a statement does to rows.
-    pub enum Verb {
-        /// `UPDATE`.
-        Update = "update",
-        /// `DELETE`.
-        Delete = "delete",
-        /// `INSERT .. SELECT` or `CREATE TABLE .. AS`.
-        Insert = "insert",
-    }
-}
+use crate::analyse::Verb;
 
 /// A table whose writes are recorded.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

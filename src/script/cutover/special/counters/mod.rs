@@ -15,6 +15,7 @@ use typed_index_collections::TiVec;
 use self::statements::emptied_table;
 pub use self::tally::{Counts, Passed, Tally};
 use super::autoincrement;
+use crate::analyse::rehearse;
 use crate::cutover::analyse::file::PlannedFile;
 use crate::cutover::slice::Slice;
 use crate::cutover::state::{self, CopyProgress, State};
@@ -30,7 +31,6 @@ use crate::lineage::index_types::{CopyId, StepId};
 use crate::locked;
 use crate::migration::script::Action;
 use crate::runner::Runner;
-use crate::statement::analyse::rehearse;
 use crate::statement::ledger::Ledger;
 
 /// The counters of all statements that copies stand for, as they were last committed.

@@ -1,6 +1,9 @@
 //! Decides which statements have counters, and which of those follow from the number of rows of a table.
 
 use super::StatementCounters;
+use crate::analyse::Verb;
+use crate::analyse::rebuild::REBUILD;
+use crate::analyse::rehearse::Step;
 use crate::cutover::analyse::file::PlannedFile;
 use crate::cutover::analyse::plan::{CopyPlan, Plan};
 use crate::cutover::state::State;
@@ -9,9 +12,6 @@ use crate::job::state::ChangeRow;
 use crate::lineage::index_types::{CopyId, ObjectId, StepId};
 use crate::lineage::{Role, RowAccess, Use};
 use crate::sort::SortFew;
-use crate::statement::analyse::Verb;
-use crate::statement::analyse::rebuild::REBUILD;
-use crate::statement::analyse::rehearse::Step;
 use crate::text::clauses::{Body, Filter};
 
 /// A row of counters for each statement that a copy computes.

@@ -3,6 +3,7 @@
 use rusqlite::Connection;
 use typed_index_collections::TiVec;
 
+use crate::analyse::Verb;
 use crate::cutover::analyse::file::PlannedFile;
 use crate::cutover::analyse::plan::CopyPlan;
 use crate::cutover::slice::Slice;
@@ -11,7 +12,6 @@ use crate::cutover::state::CopyProgress;
 use crate::cutover::tables::skipped::Heading;
 use crate::db::{DbError, Range};
 use crate::lineage::index_types::StepId;
-use crate::statement::analyse::Verb;
 
 /// What the slices of a range have counted.
 #[derive(Default)]

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use rusqlite::Connection;
 
 use super::{Narrowed, select, within};
+use crate::analyse::rehearse::Step;
 use crate::cutover::analyse::plan::Plan;
 use crate::cutover::catch_up::{CatchUp, repeat};
 use crate::cutover::pace;
@@ -27,7 +28,6 @@ use crate::lineage::index_types::{SourceId, StepId};
 use crate::migration::script::ParsedSql;
 use crate::proof::{NarrowedStep, with_sorted_sets};
 use crate::runner::Runner;
-use crate::statement::analyse::rehearse::Step;
 
 const WHAT: &str = "find the rows that a statement changes";
 const TOO_MANY: &str = "the file changes more than fits into the switch";

@@ -9,6 +9,9 @@ use std::collections::BTreeSet;
 use rusqlite::Connection;
 
 use super::{Duplicates, Narrowed, select};
+use crate::analyse::counts;
+use crate::analyse::fallible::index_may_fail;
+use crate::analyse::rehearse::Step;
 use crate::cutover::analyse::plan::{Plan, PlanInput};
 use crate::cutover::shortcut::Shortcuts;
 use crate::cutover::tables::storage::Storage;
@@ -20,9 +23,6 @@ use crate::job::error::Result;
 use crate::lineage::index_types::ObjectId;
 use crate::lineage::{Column, Operation, Role, TableShape, Use};
 use crate::migration::script::ParsedSql;
-use crate::statement::analyse::counts;
-use crate::statement::analyse::fallible::index_may_fail;
-use crate::statement::analyse::rehearse::Step;
 use crate::text::clauses::Body;
 use crate::text::tokens::{Span, Tokens};
 

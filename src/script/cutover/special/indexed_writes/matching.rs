@@ -7,6 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use rusqlite::Connection;
 
 use super::{Budget, IndexedWrites};
+use crate::analyse::lookups::Compiled;
+use crate::analyse::rehearse::{Step, copy_schema};
+use crate::analyse::{counts, settings};
 use crate::cutover::analyse::plan::{Plan, PlanInput};
 use crate::db::Sql;
 use crate::db::quote::ident;
@@ -14,9 +17,6 @@ use crate::db::schema::Objects;
 use crate::job::options::SqlOptions;
 use crate::lineage::{Column, Facts, Operation, Role, RowAccess, Source};
 use crate::migration::script::ParsedSql;
-use crate::statement::analyse::lookups::Compiled;
-use crate::statement::analyse::rehearse::{Step, copy_schema};
-use crate::statement::analyse::{counts, settings};
 
 /// The most rows that one constant selects, and that all statements write.
 const ROWS_MAX: u64 = 1000;

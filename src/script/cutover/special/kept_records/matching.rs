@@ -11,6 +11,8 @@
 use rusqlite::Connection;
 
 use super::conditions::{self, Hop};
+use crate::analyse::fallible::index_may_fail;
+use crate::analyse::rehearse::Step;
 use crate::cutover::analyse::plan::{CopyPlan, Plan, PlanInput};
 use crate::cutover::tables::storage::Storage;
 use crate::db::quote::ident;
@@ -19,8 +21,6 @@ use crate::job::btree::twin::Index;
 use crate::lineage::index_types::ObjectId;
 use crate::lineage::{Column, Operation, Role, TableShape, Use};
 use crate::migration::script::{Action, Ddl, ParsedSql};
-use crate::statement::analyse::fallible::index_may_fail;
-use crate::statement::analyse::rehearse::Step;
 use crate::text::clauses::{Body, Filter, RowByRow};
 use crate::text::tokens::{Span, Tokens};
 

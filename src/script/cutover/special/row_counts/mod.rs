@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use rusqlite::Connection;
 
 use self::ranges::RangeCounts;
+use crate::analyse::rehearse::Step;
 use crate::cutover::analyse::plan::Plan;
 use crate::cutover::pace;
 use crate::cutover::slice::SliceRunner;
@@ -22,7 +23,6 @@ use crate::job::error::Result;
 use crate::lineage::index_types::{SourceId, StepId};
 use crate::lineage::{Object, Role};
 use crate::migration::script::{Action, ParsedSql};
-use crate::statement::analyse::rehearse::Step;
 use crate::text::tokens::{Span, Tokens};
 
 /// The tokens `count(*) FROM table` at the end of a query whose other columns are literals.

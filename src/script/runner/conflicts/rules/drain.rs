@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use rusqlite::{Connection, params_from_iter};
 
 use super::{Frontier, Hold, Pass, RowState, RowStates};
+use crate::analyse::Verb;
 use crate::db::{self, DbError, Range, Sql};
-use crate::statement::analyse::Verb;
 use crate::statement::key::Key;
 
 /// One write of the application.

@@ -9,14 +9,14 @@ use std::collections::{HashMap, HashSet};
 use rusqlite::Connection;
 
 use super::{Capture, Event, create_trigger};
+use crate::analyse::Verb;
+use crate::analyse::query::guards;
 use crate::db::effects::{Effects, TableWrites, Writes, application_triggers};
 use crate::db::quote::{ident, list};
 use crate::db::{DbError, Table};
 #[cfg(doc)]
 use crate::runner::log::block::Shape;
 use crate::runner::log::sets::read_set_endings;
-use crate::statement::analyse::Verb;
-use crate::statement::analyse::query::guards;
 use crate::statement::key::Key;
 use crate::text::tokens::Tokens;
 

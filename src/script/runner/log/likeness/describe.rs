@@ -10,9 +10,9 @@ use rusqlite::Connection;
 use super::{
     COMMON, END_ROWS_MAX, Likeness, RARE, hash_cells, last_rows, read_cells, reuses_ids, rowid,
 };
+use crate::analyse::Verb;
 use crate::db::{DbError, Table};
 use crate::runner::log::block::{Block, Entry, Fingerprint, Shape, fingerprint};
-use crate::statement::analyse::Verb;
 use crate::statement::key::Key;
 use crate::statement::ledger::AddedColumn;
 

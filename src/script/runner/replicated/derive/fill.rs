@@ -4,12 +4,12 @@ use rusqlite::Connection;
 
 use super::condition::{Cell, Emptiness};
 use super::refuse;
+use crate::analyse::Refusal;
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::quote::{ident, text};
 use crate::db::{Affinity, Column, Datum, Sql, Table, default_value, expr};
 use crate::migration::script::{ParsedSql, Statement};
 use crate::migration::translated::{TranslatedChange, are_safe_constraints};
-use crate::statement::analyse::Refusal;
 
 pub(super) const UNSAFE_CONSTRAINTS: &str = "a derived column can only have a type, a literal \
     DEFAULT, NOT NULL with that default, and one of SQLite's collations";

@@ -1,0 +1,111 @@
+//! Gives a connection the settings that a file's pragmas and the run's options leave for one statement.
+
+use rusqlite::Connection;
+use rusqlite::config::DbConfig;
+
+use super::rehearse::Start;
+use crate::db::quote::ident;
+use crate::db::schema::Objects;
+use crate::db::{DbError, Doing};
+use crate::job::options::RunOptions;
+use crate::migration::Migration;
+use crate::migration::script::{Action, Ddl, Statement};
+
+const WHAT: &str = "configure the connection";
+
+/// `statement` with the settings that the run, or the run that began the file, gives to the file's beginning.
+pub fn resolve(statement: &Statement, start: Start, options: &RunOptions) -> Statement {
+    let mut statement = statement.clone();
+    if !statement.settings.sets_foreign_keys {
+        statement.foreign_keys = options.sql.foreign_keys.or(start.foreign_keys).unwrap_or(true);
+    }
+    statement
+}
+
+/// The switches that a statement needs. Unlike their pragmas, they also work inside a transaction.
+fn switches(statement: &Statement) -> [(DbConfig, bool); 3] {
+    // DROP TABLE never cascades.
+    let drops =
+        matches!(&statement.action, Action::Schema(Ddl::Drop { kind, .. }) if kind == "table");
+    [
+        (DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, statement.foreign_keys && !drops),
+        (DbConfig::SQLITE_DBCONFIG_LEGACY_ALTER_TABLE, statement.legacy_alter_table),
+        (DbConfig::SQLITE_DBCONFIG_WRITABLE_SCHEMA, statement.settings.writable_schema),
+    ]
+}
+
+/// Sets `conn` up for `statement`, inside or outside of a transaction. Deferred foreign keys need a transaction, and
+/// stay deferred until it ends.
+pub fn set_up(conn: &Connection, statement: &Statement) -> Result<(), DbError> {
+    for (switch, is_on) in switches(statement) {
+        conn.set_db_config(switch, is_on).doing(WHAT)?;
+    }
+    for (name, value, _) in &statement.settings.pragmas {
+        conn.pragma_update(None, name, value).doing(WHAT)?;
+    }
+    if statement.settings.defers_foreign_keys && !conn.is_autocommit() {
+        conn.pragma_update(None, "defer_foreign_keys", true).doing(WHAT)?;
+    }
+    Ok(())
+}
+
+/// Does `work` with the settings of `statement`, and then restores those that dotfill's own statements expect.
+pub fn with<T, E: From<DbError>>(
+    conn: &Connection,
+    statement: &Statement,
+    work: impl FnOnce() -> Result<T, E>,
+) -> Result<T, E> {
+    let before = switches(statement).into_iter();
+    let before = before.map(|(switch, _)| Ok((switch, conn.db_config(switch).doing(WHAT)?)));
+    let before = before.collect::<Result<Vec<_>, DbError>>()?;
+    let done = set_up(conn, statement).map_err(E::from).and_then(|()| work());
+    for (switch, was_on) in before {
+        conn.set_db_config(switch, was_on).doing(WHAT)?;
+    }
+    let restored = restore(conn, statement);
+    let value = done?;
+    restored?;
+    Ok(value)
+}
+
+/// Resets the pragmas that `statement` has set, and that would affect dotfill's own statements.
+pub fn restore(conn: &Connection, statement: &Statement) -> Result<(), DbError> {
+    conn.set_db_config(DbConfig::SQLITE_DBCONFIG_WRITABLE_SCHEMA, false).doing(WHAT)?;
+    let mut pragmas = statement.settings.pragmas.iter();
+    pragmas.try_for_each(|(name, _, default)| conn.pragma_update(None, name, default)).doing(WHAT)
+}
+
+/// Checks the deferred foreign keys if `statement` ends a member of a group, as its commit would.
+pub fn end_member(conn: &Connection, statement: &Statement) -> Result<(), DbError> {
+    if statement.settings.ends_member {
+        crate::db::foreign_keys::settle_deferred(conn).doing("check foreign keys")?;
+    }
+    Ok(())
+}
+
+/// Makes `conn` overwrite what it deletes if the file asks for that anywhere: the undo log and copies of tables hold
+/// the same values, and are deleted later.
+pub fn delete_securely(conn: &Connection, migration: &Migration) -> Result<(), DbError> {
+    if super::rehearse::statements(migration).iter().any(|one| one.settings.secure_delete) {
+        conn.pragma_update(None, "secure_delete", true).doing(WHAT)?;
+    }
+    Ok(())
+}
+
+/// Drops the temporary objects that a file has left, as closing its connection would.
+pub fn drop_temporary_objects(conn: &Connection) -> Result<(), DbError> {
+    let what = "drop temporary tables";
+    let objects =
+        Objects::temporary(conn).kinds(&["table", "view", "trigger"]).of_application().all()?;
+    let objects: Vec<_> = objects.into_iter().map(|object| (object.kind, object.name)).collect();
+    if objects.is_empty() {
+        return Ok(());
+    }
+    let enforced = conn.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY).doing(what)?;
+    conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, false).doing(what)?;
+    let dropped = objects.iter().try_for_each(|(kind, name)| {
+        conn.execute_batch(&format!("DROP {kind} IF EXISTS temp.{}", ident(name)))
+    });
+    conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, enforced).doing(what)?;
+    dropped.doing(what)
+}

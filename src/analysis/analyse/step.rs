@@ -1,0 +1,294 @@
+//! A statement that `SQLite` has judged, with what it reads and writes and the ways in which it can run.
+
+use std::time::Duration;
+
+use rusqlite::Connection;
+
+use super::creation::Creation;
+use super::doubts::Doubt;
+use super::query::Rows;
+use super::rebuild::{Part, REBUILD};
+use super::references::Dangling;
+use super::rolled_back::Trial;
+use super::{Batched, Reads, Refusal};
+use crate::db::effects::{Effects, TableWrites};
+use crate::db::quote::ident;
+use crate::db::{DbError, Table};
+use crate::job::state::ChangeRow;
+use crate::migration::script::{Action, Ddl, ParsedSql, Statement, Temporary, Upkeep};
+use crate::text::clauses::Body;
+
+/// One statement, as it will run.
+#[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
+pub struct Step {
+    /// Its position in the file, from 0.
+    pub position: usize,
+    /// With the settings of this run.
+    pub statement: Statement,
+    /// Its text, with one instant in place of the clock.
+    pub sql: ParsedSql,
+    pub how: How,
+    /// False for a change of the schema that `IF EXISTS` or `IF NOT EXISTS` makes void.
+    pub is_effective: bool,
+    /// Why it runs only if the file is one transaction.
+    pub not_in_place: Option<Refusal>,
+    /// It may repair a deferred foreign key that an earlier statement violates; in place, that one would fail.
+    pub prefers_one_transaction: bool,
+    /// Why its batches may not give the result of the whole statement.
+    pub doubts: Vec<Doubt>,
+    /// Whether it calls the user's functions.
+    pub calls_functions: bool,
+    /// Whether it compares values with the present time: see [`super::present`].
+    pub compares_now: bool,
+    /// Whether it reads an attached database. [`Self::reads`] has only the names of those tables.
+    pub reads_attached: bool,
+    /// Whether [`crate::in_place::virtual_rows`] divides it, although it is plain.
+    pub walks_virtual_table: bool,
+    /// If the file rolls it back, what it does until then.
+    pub trial: Option<Box<Trial>>,
+    /// The foreign keys that still refer to the table that it drops when the file ends.
+    pub dangling: Vec<Dangling>,
+    /// The names that both a temporary and an ordinary object have after it.
+    pub hides: Vec<String>,
+    /// Its part in a rebuild, if the file runs in place.
+    pub rebuild: Option<Part>,
+    /// Set if it is part of an online alter. The first step of that has all of its cost.
+    pub online_alter: Option<AlterCost>,
+    /// If it begins an alter that needs the lock, for how long.
+    pub alter_lock: Duration,
+    /// What the user should know before it runs.
+    pub warnings: Vec<crate::job::report::planned::Warning>,
+}
+
+/// What an online alter needs, about.
+#[derive(Clone, Debug, Default)]
+pub struct AlterCost {
+    /// The tables that it copies, including cr-sqlite's.
+    pub copies: Vec<String>,
+    pub time: Duration,
+    pub copy_bytes: u64,
+    pub temporary_bytes: u64,
+}
+
+/// How a statement runs in place.
+#[derive(Clone, Debug)]
+pub enum How {
+    /// In batches, after `create` has made its table.
+    Batched { batched: Box<Batched>, create: Option<String> },
+    /// As written, in one transaction.
+    Plain { effects: Effects, reads: Reads },
+    /// By [`crate::locked::afterwards`].
+    Afterwards,
+}
+
+impl Default for How {
+    fn default() -> Self {
+        Self::Plain { effects: Effects::default(), reads: Reads::new() }
+    }
+}
+
+impl Step {
+    pub fn new(position: usize, statement: Statement, sql: ParsedSql, how: How) -> Self {
+        Self {
+            position,
+            statement,
+            sql,
+            how,
+            is_effective: true,
+            not_in_place: None,
+            prefers_one_transaction: false,
+            doubts: Vec::new(),
+            calls_functions: false,
+            compares_now: false,
+            reads_attached: false,
+            walks_virtual_table: false,
+            trial: None,
+            dangling: Vec::new(),
+            hides: Vec::new(),
+            rebuild: None,
+            online_alter: None,
+            alter_lock: Duration::ZERO,
+            warnings: Vec::new(),
+        }
+    }
+
+    pub fn batched(&self) -> Option<&Batched> {
+        if let How::Batched { batched, .. } = &self.how { Some(batched) } else { None }
+    }
+
+    /// The table that it fills, if the application must not see that table half filled.
+    pub fn refilled_table(&self) -> Option<&str> {
+        self.doubts.iter().find_map(|doubt| match doubt {
+            Doubt::Refills(table) => Some(table.as_str()),
+            Doubt::AddsParents(_) | Doubt::RemovesParents(_) => None,
+        })
+    }
+
+    /// The step that runs for it: itself, unless the file rolls it back.
+    pub fn as_run(&self) -> &Self {
+        self.trial.as_ref().map_or(self, |trial| &trial.step)
+    }
+
+    pub fn attaches(&self) -> bool {
+        matches!(self.statement.action, Action::Attach(_))
+    }
+
+    /// Its change of the database's schema; `None` for a temporary object, and for `CREATE TABLE .. AS`.
+    pub fn ddl(&self) -> Option<&Ddl> {
+        match &self.statement.action {
+            Action::Schema(ddl) if self.statement.temporary != Temporary::Target => Some(ddl),
+            _ => None,
+        }
+    }
+
+    /// As [`Self::ddl`], including `CREATE TABLE .. AS`.
+    pub fn schema_change(&self) -> Option<Ddl> {
+        if self.statement.action != Action::Rows || self.statement.temporary == Temporary::Target {
+            return self.ddl().cloned();
+        }
+        let name = Creation::of(&self.sql)?.table;
+        Some(Ddl::Create { kind: "table".to_owned(), name })
+    }
+
+    /// The name that it gives to a table, an index, a view or a trigger, also a temporary one.
+    pub fn given_name(&self) -> Option<String> {
+        match &self.statement.action {
+            Action::Schema(Ddl::Create { name, .. } | Ddl::RenameTable { to: name, .. }) => {
+                Some(name.clone())
+            }
+            Action::Rows => Creation::of(&self.sql).map(|creation| creation.table),
+            _ => None,
+        }
+    }
+
+    pub fn upkeep(&self) -> Option<&Upkeep> {
+        if let Action::Afterwards(upkeep) = &self.statement.action { Some(upkeep) } else { None }
+    }
+
+    /// The FTS5 table that it optimizes in steps.
+    pub fn merged_search_index(&self) -> Option<&str> {
+        if let Upkeep::MergeSearchIndex(table) = self.upkeep()? { Some(table) } else { None }
+    }
+
+    /// `SQLite`'s `message` about a row, with what it omits if a new constraint has failed.
+    pub fn explain_failure(&self, message: String) -> String {
+        if message != "constraint failed" || !matches!(self.ddl(), Some(Ddl::Alter { .. })) {
+            return message;
+        }
+        let tokens = self.sql.tokens();
+        if let Some(check) = tokens.find(tokens.all(), "check") {
+            return format!("CHECK constraint failed: {}", tokens.text(tokens.inside(check + 1)));
+        }
+        let set = tokens.find(1..tokens.all().end, "set");
+        set.map_or(message, |set| format!("{} is NULL", tokens.name(set - 1)))
+    }
+
+    pub fn begins_with(&self, keyword: &str) -> bool {
+        self.sql.get(..keyword.len()).is_some_and(|word| word.eq_ignore_ascii_case(keyword))
+    }
+
+    /// The table that it drops.
+    pub fn dropped_table(&self) -> Option<&str> {
+        match self.ddl()? {
+            Ddl::Drop { kind, name } if kind == "table" => Some(name),
+            _ => None,
+        }
+    }
+
+    /// The table of a `CREATE INDEX`.
+    pub fn indexed_table(&self) -> Option<String> {
+        let is_index = matches!(self.ddl(), Some(Ddl::Create { kind, .. }) if kind == "index");
+        is_index.then(|| self.sql.owning_table())?
+    }
+
+    /// The row of counters of a statement that runs in batches, with the rows that its table has now.
+    pub fn counters(&self, conn: &Connection, id: &str) -> Result<Option<ChangeRow>, DbError> {
+        let Some(batched) = self.batched() else { return Ok(None) };
+        let (table, verb, driver) = match &self.rebuild {
+            Some(part) if part.copies => (&part.table, REBUILD, Some(&part.table)),
+            _ => (
+                &batched.clauses.table,
+                batched.verb.as_str(),
+                batched.driver().map(|driver| &driver.name),
+            ),
+        };
+        let driver = driver.and_then(|name| Table::read_to_index(conn, name).ok());
+        let rows_total = driver.map_or(Ok(0), |driver| driver.count_rows(conn))?;
+        Ok(Some(ChangeRow {
+            rows_total,
+            ..ChangeRow::for_statement(id, self.position, table, verb)
+        }))
+    }
+
+    /// What it writes.
+    pub fn effects(&self) -> Option<&Effects> {
+        match &self.how {
+            How::Batched { batched, .. } => Some(&batched.effects),
+            How::Plain { effects, .. } => Some(effects),
+            How::Afterwards => None,
+        }
+    }
+
+    /// What it reads to compute rows.
+    pub fn reads(&self) -> Reads {
+        match &self.how {
+            How::Batched { batched, .. } => batched.reads(),
+            How::Plain { reads, .. } => reads.clone(),
+            How::Afterwards => Reads::new(),
+        }
+    }
+
+    /// What it may write to each table, also through triggers.
+    pub fn writes(&self) -> impl Iterator<Item = (&String, &TableWrites)> {
+        let effects = self.effects().into_iter();
+        effects.flat_map(|all| all.direct.iter().chain(all.triggers.values().flatten()))
+    }
+
+    pub fn written_tables(&self) -> impl Iterator<Item = &str> {
+        self.writes().map(|(name, _)| name.as_str())
+    }
+
+    /// Whether it may change the rows or the definition of `table`.
+    pub fn changes(&self, table: &str) -> bool {
+        self.written_tables().any(|name| name.eq_ignore_ascii_case(table))
+            || self
+                .ddl()
+                .and_then(Ddl::changed_table)
+                .is_some_and(|name| name.eq_ignore_ascii_case(table))
+    }
+
+    /// Whether it writes `sqlite_schema`, which only the locked way does.
+    pub fn is_locked_only(&self) -> bool {
+        self.statement.settings.writable_schema
+            && self.statement.action == Action::Rows
+            && ["sqlite_schema", "sqlite_master"]
+                .contains(&self.sql.clauses().table.to_ascii_lowercase().as_str())
+    }
+
+    /// Its text as one statement for this build of `SQLite`, which has no `ORDER BY` and `LIMIT` on `UPDATE` and `DELETE`.
+    pub fn whole_sql(&self) -> ParsedSql {
+        self.without_limit().map_or_else(|| self.sql.clone(), ParsedSql::new)
+    }
+
+    fn without_limit(&self) -> Option<String> {
+        let batched = self.batched().filter(|batched| batched.query.is_ordered())?;
+        let (Body::Update { filter, .. } | Body::Delete(filter)) = &batched.clauses.body else {
+            return None;
+        };
+        let (table, tokens) = (batched.driver()?, self.sql.tokens());
+        let end = tokens.find(tokens.all(), "where returning order limit")?;
+        let key =
+            table.scan.qualified(&ident(batched.clauses.alias.as_ref().unwrap_or(&table.name)));
+        let chosen = batched.query.keys_only().sql(Rows::All, false);
+        // With a FROM clause, the condition also pairs the rows.
+        let is_join = matches!(batched.clauses.body, Body::Update { from: Some(_), .. });
+        let pairs = filter.condition.as_deref().filter(|_| is_join).unwrap_or("1");
+        let sql = format!(
+            "{} WHERE ({pairs}) AND ({}) IN ({chosen})",
+            tokens.text(0..end),
+            key.columns()
+        );
+        Some(crate::function::restore_names(&sql))
+    }
+}

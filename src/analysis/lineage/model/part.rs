@@ -1,0 +1,354 @@
+//! Rows that derive from one source table, and the other source rows that they depend on.
+//!
+//! # Invariant
+//! Each row of a [`Part`] derives from one row of the root's table, its *witness*. The row's values that have a lineage over
+//! the root are functions of that witness. If a database has the witness and every row that the nodes reach from it, the file
+//! computes the row correctly there.
+
+use std::collections::BTreeSet;
+
+use super::super::error::{Opaque, TraceError};
+use super::sorting::SortKey;
+use super::table::{Source, Sources};
+use super::value::Value;
+use crate::lineage::index_types::SourceId;
+
+/// The most nodes of one part. A chain of statements can double them at each step.
+const NODES_MAX: usize = 64;
+
+/// The longest chain of nodes. Each nests a subquery, and `SQLite` limits the depth of an expression.
+const DEPTH_MAX: usize = 12;
+
+/// From where a node is reached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Anchor {
+    /// It is the root.
+    Root,
+    Node(usize),
+    /// Every row of the part depends on it.
+    Everywhere,
+}
+
+/// An equality between an expression over the anchor's row and one over the node's row.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Key {
+    pub from: String,
+    pub to: String,
+    pub collation: String,
+    pub is_null_equal: bool,
+    /// Whether an index may be built on either expression.
+    pub is_safe: bool,
+}
+
+/// Whether a comparison finds two NULLs equal, as `IS` and `GROUP BY` do.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Nulls {
+    Equal,
+    Distinct,
+}
+
+/// What matters of the rows that a node reaches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reach {
+    Rows,
+    /// Any one of the rows with the same key: see [`super::alike`].
+    One,
+    /// Only that they exist, as for a foreign key.
+    Existence,
+    /// As `Existence`, for a table that refers to itself: the rows that these refer to are reached too.
+    Ancestors,
+    /// The values of all rows on the path from the anchor to the root of its tree.
+    Path,
+    /// Only whether there is any.
+    Any,
+    /// If such a row exists, the part cannot be computed in slices.
+    Veto,
+}
+
+/// Rows of one source table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Node {
+    pub source: SourceId,
+    pub anchor: Anchor,
+    pub keys: Vec<Key>,
+    /// Conditions that a row must meet to matter.
+    pub filter: Vec<String>,
+    pub reach: Reach,
+}
+
+/// How the root of one part is reached from another part.
+#[derive(Clone, Debug)]
+pub struct Link {
+    keys: Vec<(usize, Key)>,
+    /// Whether a key converts values, so that different ones may match the same.
+    converts: bool,
+    pub filter: Vec<String>,
+    pub reach: Reach,
+}
+
+impl Default for Link {
+    fn default() -> Self {
+        Self { keys: Vec::new(), converts: false, filter: Vec::new(), reach: Reach::Rows }
+    }
+}
+
+impl Link {
+    /// The link from the rows of node number `at`, which are rows of `source`, to themselves.
+    pub fn to_same_row(at: usize, source: &Source) -> Self {
+        Self {
+            keys: source.own_key().into_iter().map(|key| (at, key)).collect(),
+            ..Self::default()
+        }
+    }
+
+    pub fn has_keys(&self) -> bool {
+        !self.keys.is_empty()
+    }
+
+    /// Whether it leads from the root to the rows that share some values with it.
+    pub fn is_group(&self) -> bool {
+        self.has_keys() && self.keys.iter().all(|(node, key)| *node == 0 && key.from == key.to)
+    }
+
+    /// Narrows the link to rows whose value `to`, of the other part, equals `from`. An equality that cannot be traced is
+    /// left out, which only reaches more rows.
+    pub fn require(&mut self, from: &Value, to: &Value, collation: &str, nulls: Nulls) {
+        let is_null_equal = nulls == Nulls::Equal;
+        let (Some(from), Some(to)) = (&from.lineage, &to.lineage) else { return };
+        if to.node != Some(0)
+            || !from.compares_with(to)
+            || is_null_equal && (from.may_be_missing || to.may_be_missing)
+            || !crate::db::COLLATIONS.contains(&collation)
+        {
+            return;
+        }
+        let is_safe = from.is_safe && to.is_safe;
+        let is_null_equal = is_null_equal && !from.is_not_null && !to.is_not_null;
+        match from.node {
+            Some(node) => {
+                self.converts |= from.class != to.class;
+                let (from, to, collation) = (from.sql.clone(), to.sql.clone(), collation.into());
+                self.keys.push((node, Key { from, to, collation, is_null_equal, is_safe }));
+            }
+            None if is_safe => {
+                self.filter.push(format!("({} COLLATE {collation} IS {})", to.sql, from.sql));
+            }
+            None => {}
+        }
+    }
+
+    /// The node that most keys start from, and those keys.
+    fn anchored(&self) -> (Anchor, Vec<Key>) {
+        let count = |node: &usize| self.keys.iter().filter(|(other, _)| other == node).count();
+        let Some(node) = self.keys.iter().map(|(node, _)| *node).rev().max_by_key(count) else {
+            return (Anchor::Everywhere, Vec::new());
+        };
+        let mut keys: Vec<Key> = Vec::new();
+        for (_, key) in self.keys.iter().filter(|(other, _)| *other == node) {
+            keys.extend((!keys.contains(key)).then(|| key.clone()));
+        }
+        (Anchor::Node(node), keys)
+    }
+}
+
+/// Some of the rows of a table or a query.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Part {
+    /// The source rows that one row needs. Each node comes after its anchor, so the root is the first, if there is one.
+    pub nodes: Vec<Node>,
+    /// One value for each column. The part of a table has one more for a hidden rowid.
+    pub values: Vec<Value>,
+    /// Conditions that every witness meets.
+    pub filter: Vec<String>,
+    /// Whether each row that meets `filter` is sure to give a row.
+    pub is_exact: bool,
+    /// The operations that have given its rows values which differ each time, such as `random()`.
+    pub volatile: BTreeSet<usize>,
+    /// Expressions over the root row. If there are any, all witnesses with the same values give the same rows, and one is
+    /// enough for that.
+    pub alike: Vec<String>,
+    /// What the last `ORDER BY` has sorted its rows by.
+    pub sorted_by: Vec<SortKey>,
+}
+
+impl Part {
+    /// All rows of a source table.
+    pub fn of_source(source: SourceId, values: Vec<Value>) -> Self {
+        let (keys, filter) = (Vec::new(), Vec::new());
+        let root = Node { source, anchor: Anchor::Root, keys, filter, reach: Reach::Rows };
+        Self { nodes: vec![root], values, is_exact: true, ..Self::default() }
+    }
+
+    /// Rows that each depend on all rows of `parts`.
+    pub fn of_all<'p>(
+        sources: &Sources,
+        parts: impl IntoIterator<Item = &'p Self>,
+        values: Vec<Value>,
+    ) -> Result<Self, TraceError> {
+        let mut all = Self { values, ..Self::default() };
+        for part in parts {
+            all.depend_on(sources, part, &Link::default())?;
+        }
+        Ok(all)
+    }
+
+    /// Rows without values that depend on every row of the sources that `parts` use, whatever their filters are.
+    pub fn of_whole_sources(parts: &[Self]) -> Self {
+        let node = |source| Node {
+            source,
+            anchor: Anchor::Everywhere,
+            keys: Vec::new(),
+            filter: Vec::new(),
+            reach: Reach::Rows,
+        };
+        Self { nodes: sources_of(parts).into_iter().map(node).collect(), ..Self::default() }
+    }
+
+    /// The source table of the root node; `None` for constant rows, and for rows that depend on whole tables.
+    pub fn root(&self) -> Option<SourceId> {
+        self.nodes.first().filter(|node| node.anchor == Anchor::Root).map(|node| node.source)
+    }
+
+    /// Whether every slice that has a witness computes the same rows for it, whatever else it has.
+    pub fn needs_only_its_root(&self) -> bool {
+        self.root().is_some()
+            && self.nodes.len() == 1
+            && self.volatile.is_empty()
+            && self.alike.is_empty()
+    }
+
+    pub fn is_not_null(&self, value: &Value) -> bool {
+        let is_filtered = |sql: &str| self.filter.contains(&format!("({sql} IS NOT NULL)"));
+        value.lineage.as_ref().is_some_and(|lineage| lineage.is_not_null)
+            || value.rooted().is_some_and(|lineage| is_filtered(&lineage.sql))
+    }
+
+    /// The node of the witnesses that give NULL for the rowid `id`, if there may be any. `SQLite` assigns an id for those.
+    pub fn veto_of_id(&self, id: &Value) -> Option<Node> {
+        let id = id.rooted().filter(|_| !self.is_not_null(id))?;
+        Some(Node {
+            source: self.root()?,
+            anchor: Anchor::Everywhere,
+            keys: Vec::new(),
+            filter: [&self.filter[..], &[format!("({} IS NULL)", id.sql)]].concat(),
+            reach: Reach::Veto,
+        })
+    }
+
+    /// Makes this part depend on the rows of `other` that `link` reaches. Returns where the nodes of `other` are now.
+    pub fn depend_on(
+        &mut self,
+        sources: &Sources,
+        other: &Self,
+        link: &Link,
+    ) -> Result<Vec<usize>, TraceError> {
+        let mut places: Vec<usize> = Vec::new();
+        self.volatile.extend(&other.volatile);
+        for mut node in other.nodes.iter().cloned() {
+            match node.anchor {
+                Anchor::Root => {
+                    (node.anchor, node.keys) = link.anchored();
+                    node.filter = [other.filter.as_slice(), &link.filter].concat();
+                    let is_one = link.reach == Reach::Rows
+                        && !link.converts
+                        && other.needs_one_witness(&node.keys);
+                    node.reach = if is_one { Reach::One } else { link.reach };
+                }
+                Anchor::Node(anchor) => node.anchor = Anchor::Node(places[anchor]),
+                Anchor::Everywhere => {}
+            }
+            places.push(self.add(sources, node)?);
+        }
+        Ok(places)
+    }
+
+    /// Adds a node, unless another one reaches its rows. Returns its place.
+    pub fn add(&mut self, sources: &Sources, node: Node) -> Result<usize, TraceError> {
+        if let Anchor::Node(at) = node.anchor
+            && self.nodes[at].source == node.source
+        {
+            let anchor = &self.nodes[at];
+            let is_same_group = node.keys.iter().all(|key| key.from == key.to)
+                && (&anchor.keys, &anchor.filter, anchor.reach)
+                    == (&node.keys, &node.filter, node.reach);
+            if is_same_group || sources[node.source].is_same_row(&node.keys) {
+                return Ok(at);
+            }
+        }
+        if let Some(at) =
+            self.own_witness(&node).or_else(|| self.nodes.iter().position(|other| *other == node))
+        {
+            return Ok(at);
+        }
+        let above = |anchor: &Anchor| match anchor {
+            Anchor::Node(at) => Some(self.nodes[*at].anchor),
+            Anchor::Root | Anchor::Everywhere => None,
+        };
+        let depth = std::iter::successors(Some(node.anchor), above).count();
+        if self.nodes.len() == NODES_MAX || depth > DEPTH_MAX {
+            return Err(Opaque("it depends on other rows in too many ways"));
+        }
+        self.nodes.push(node);
+        Ok(self.nodes.len() - 1)
+    }
+}
+
+/// Makes each row of `parts` depend on the rows that have the same values in `columns`.
+pub(crate) fn link_group(
+    sources: &Sources,
+    parts: &mut [Part],
+    columns: &[usize],
+    nulls: Nulls,
+) -> Result<(), TraceError> {
+    let before = parts.to_vec();
+    for part in parts {
+        for other in &before {
+            let mut link = Link::default();
+            for &at in columns {
+                let collation = before[0].values[at].collation.name();
+                let nulls =
+                    if part.is_not_null(&part.values[at]) { Nulls::Distinct } else { nulls };
+                link.require(&part.values[at], &other.values[at], collation, nulls);
+            }
+            part.depend_on(sources, other, &link)?;
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn sources_of(parts: &[Part]) -> BTreeSet<SourceId> {
+    parts.iter().flat_map(|part| &part.nodes).map(|node| node.source).collect()
+}
+
+/// Makes rows depend on those with the same `key`. Returns whether that links a row to others.
+pub(crate) fn link_equal(
+    sources: &Sources,
+    parts: &mut [Part],
+    key: &dyn Fn(&Part) -> Vec<Value>,
+) -> Result<bool, TraceError> {
+    let is_given = |part: &&mut Part| !key(part).iter().any(|value| value.is_assigned);
+    let colliding: Vec<&mut Part> = parts.iter_mut().filter(is_given).collect();
+    let mut grouped: Vec<Part> =
+        colliding.iter().map(|part| Part { values: key(part), ..(**part).clone() }).collect();
+    let columns: Vec<usize> = (0..grouped.first().map_or(0, |part| part.values.len())).collect();
+    // The rows may reach those with their key already, for another reason. That links them all the same.
+    let root_alone = |part: &Part| Part {
+        nodes: part.nodes[..usize::from(part.root().is_some())].to_vec(),
+        values: part.values.iter().map(|one| one.moved(|at| (at == 0).then_some(0))).collect(),
+        ..part.clone()
+    };
+    let mut roots: Vec<Part> = grouped.iter().map(root_alone).collect();
+    let mut grows = false;
+    for all in [&mut roots, &mut grouped] {
+        let before: Vec<usize> = all.iter().map(|part| part.nodes.len()).collect();
+        link_group(sources, all, &columns, Nulls::Distinct)?;
+        grows |=
+            all.iter().zip(before).flat_map(|(part, before)| &part.nodes[before..]).any(|node| {
+                node.anchor != Anchor::Everywhere || !node.keys.is_empty() || node.filter.is_empty()
+            });
+    }
+    for (part, grouped) in colliding.into_iter().zip(grouped) {
+        part.nodes = grouped.nodes;
+    }
+    Ok(grows)
+}

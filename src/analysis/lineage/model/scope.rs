@@ -1,0 +1,183 @@
+//! The rows of a query, and the names by which its expressions refer to them.
+
+use sqlite3_parser::ast::{Expr, UnaryOperator};
+
+use super::super::syntax::{operands, unquoted};
+use super::expression::lineage_of;
+use super::part::Part;
+use super::value::{Collation, Lineage, Value};
+use crate::db::ROWID;
+use crate::lineage::index_types::ObjectId;
+
+/// The rows of a table or a query.
+#[derive(Clone, Debug, Default)]
+pub struct Relation {
+    pub names: Vec<String>,
+    pub parts: Vec<Part>,
+    /// `None` unless these are the rows of a stored table.
+    pub object: Option<ObjectId>,
+    pub has_rowid: bool,
+}
+
+impl Relation {
+    pub fn new(names: Vec<String>, parts: Vec<Part>) -> Self {
+        Self { names, parts, ..Self::default() }
+    }
+}
+
+/// The result columns of one arm of a query.
+#[derive(Default)]
+pub struct ResultColumns {
+    pub names: Vec<String>,
+    pub values: Vec<Value>,
+}
+
+/// One table of a `FROM` clause.
+#[derive(Clone, Debug, Default)]
+pub struct Binding {
+    /// Empty for the row of a trigger, whose names are `new.x` and `old.x`.
+    pub alias: String,
+    pub names: Vec<String>,
+    /// One for each name; then one for the rowid, if it has one.
+    pub values: Vec<Value>,
+    /// The columns that `USING` has merged into earlier ones.
+    pub merged: Vec<String>,
+    pub object: Option<ObjectId>,
+    pub relative: Relative,
+    /// Further names of its last value, which `*` leaves out.
+    pub hidden: &'static [&'static str],
+}
+
+/// How the rows of a table relate to the row that a statement writes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Relative {
+    #[default]
+    Other,
+    /// They are all rows that share some values with it.
+    Group,
+    Own,
+}
+
+impl Binding {
+    pub fn position(&self, name: &str) -> Option<usize> {
+        self.names.iter().position(|other| other.eq_ignore_ascii_case(name))
+    }
+
+    fn find(&self, table: Option<&str>, name: &str) -> Option<usize> {
+        match table {
+            Some(table) if self.alias.is_empty() => self.position(&format!("{table}.{name}")),
+            Some(table) if !table.eq_ignore_ascii_case(&self.alias) => None,
+            _ => self.position(name).or_else(|| {
+                let is_rowid =
+                    ROWID.iter().chain(self.hidden).any(|one| one.eq_ignore_ascii_case(name));
+                (is_rowid && self.values.len() > self.names.len()).then_some(self.names.len())
+            }),
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Scope<'s> {
+    pub bindings: Vec<Binding>,
+    /// The aliases of result columns.
+    pub aliases: Vec<(String, Value)>,
+    pub outer: Option<&'s Scope<'s>>,
+}
+
+/// What a name stands for.
+pub enum Found<'f> {
+    Column(&'f Binding, usize),
+    Alias(&'f Value),
+}
+
+impl Scope<'_> {
+    /// `None` if `expr` is no name; `Some(None)` if it is an unknown one.
+    #[expect(clippy::option_option, reason = "see above")]
+    pub fn resolve(&self, expr: &Expr<'_>) -> Option<Option<Found<'_>>> {
+        let (table, name) = match expr {
+            Expr::Id(id) => (None, id.0),
+            Expr::Name(name) => (None, name.0),
+            Expr::Qualified(table, name) | Expr::DoublyQualified(_, table, name) => {
+                (Some(unquoted(table.0)), name.0)
+            }
+            _ => return None,
+        };
+        let found = self.find(table.as_deref(), &unquoted(name));
+        let is_boolean = ["true", "false"].iter().any(|word| word.eq_ignore_ascii_case(name));
+        (found.is_some() || !is_boolean).then_some(found)
+    }
+
+    fn find(&self, table: Option<&str>, name: &str) -> Option<Found<'_>> {
+        let columns = self.bindings.iter().filter_map(|one| Some((one, one.find(table, name)?)));
+        // A column wins over the rowid of another table.
+        let column = columns.min_by_key(|(binding, at)| *at == binding.names.len());
+        let alias = || {
+            let is_named = |(alias, _): &&(String, Value)| alias.eq_ignore_ascii_case(name);
+            self.aliases.iter().find(is_named).filter(|_| table.is_none())
+        };
+        column
+            .map(|(binding, at)| Found::Column(binding, at))
+            .or_else(|| alias().map(|(_, value)| Found::Alias(value)))
+            .or_else(|| self.outer?.find(table, name))
+    }
+
+    /// The number of the column that `expr` names, if that belongs to binding number `table`.
+    pub fn column_of(&self, table: usize, expr: &Expr<'_>) -> Option<usize> {
+        let Found::Column(binding, at) = self.resolve(expr)?? else { return None };
+        std::ptr::eq(binding, self.bindings.get(table)?).then_some(at)
+    }
+
+    /// Whether it is inside a query of the row that a statement writes.
+    pub fn has_own_row(&self) -> bool {
+        self.bindings.iter().any(|one| one.relative == Relative::Own)
+            || self.outer.is_some_and(Scope::has_own_row)
+    }
+
+    /// Whether an aggregate of `arguments` is sure to combine the rows of this query. It combines those of an outer query
+    /// if it reads only that one's columns.
+    pub fn owns_aggregate(&self, arguments: Vec<&Expr<'_>>) -> bool {
+        let (mut waiting, mut is_constant) = (arguments, true);
+        while let Some(expr) = waiting.pop() {
+            let found = self.resolve(expr);
+            if let Some(Some(Found::Column(binding, _))) = found
+                && self.bindings.iter().any(|own| std::ptr::eq(own, binding))
+            {
+                return true;
+            }
+            let is_query =
+                matches!(expr, Expr::Exists(_) | Expr::Subquery(_) | Expr::InSelect { .. });
+            is_constant &= found.is_none() && !is_query;
+            waiting.extend(operands(expr));
+        }
+        is_constant || self.outer.is_none()
+    }
+
+    /// What is known of the value of `expr`.
+    pub fn value(&self, expr: &Expr<'_>) -> Value {
+        match (self.resolve(expr), expr) {
+            (Some(Some(Found::Column(binding, at))), _) => binding.values[at].clone(),
+            (Some(Some(Found::Alias(value))), _) => value.clone(),
+            (Some(None), _) => Value::default(),
+            (None, Expr::Parenthesized(inner)) if inner.len() == 1 => self.value(&inner[0]),
+            (None, Expr::Collate(inner, name)) => {
+                let (mut value, name) = (self.value(inner), unquoted(name).to_ascii_uppercase());
+                value.lineage.iter_mut().for_each(|lineage| lineage.is_pure = false);
+                Value { collation: Collation::Explicit(name), ..value }
+            }
+            (None, _) => {
+                let operands: Vec<Value> =
+                    operands(expr).into_iter().map(|one| self.value(one)).collect();
+                let inherits =
+                    matches!(expr, Expr::Cast { .. } | Expr::Unary(UnaryOperator::Positive, _));
+                let mut collations = operands.iter().map(|operand| &operand.collation);
+                let collation =
+                    collations.find(|one| inherits || matches!(one, Collation::Explicit(_)));
+                let collation = collation.cloned().unwrap_or_default();
+                // The text of a lineage has no COLLATE.
+                let is_pure = !matches!(collation, Collation::Explicit(_));
+                let lineage = lineage_of(expr, &operands).map(|one| Lineage { is_pure, ..one });
+                Value { lineage, collation, ..Value::default() }
+            }
+        }
+    }
+}
