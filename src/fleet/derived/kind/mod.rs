@@ -252,12 +252,14 @@ pub trait Ship: StoreSorted {
         ownership: Ownership,
         pick: Pick<'_>,
     ) -> Result<String, DbError>;
-    /// Adds the selected rows to `found`. If that becomes full, returns the position of the last row added.
+    /// Adds the rows of that `sql` to `found`. If that becomes full, returns the position of the last row added.
     fn export(
         &self,
-        rows: rusqlite::Rows<'_>,
+        conn: &Connection,
+        sql: &str,
+        pick: Pick<'_>,
         found: &mut Exported,
-    ) -> rusqlite::Result<Option<Position>>;
+    ) -> Result<Option<Position>, DbError>;
     /// Returns the function that writes a shipped value by its key. It yields `None` for a row that does not exist here.
     fn applier<'c>(
         &'c self,

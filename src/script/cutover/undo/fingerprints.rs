@@ -135,6 +135,9 @@ impl Fingerprints {
             let mut hash = |columns: &[usize]| {
                 joined.clear();
                 for run in columns.chunk_by(|at, next| at + 1 == *next) {
+                    if run.len() == columns.len() {
+                        return ValueRef::Integer(number(cells(run[0], run.len())));
+                    }
                     joined.extend_from_slice(cells(run[0], run.len()));
                 }
                 ValueRef::Integer(number(&joined))

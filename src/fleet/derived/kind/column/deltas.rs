@@ -12,7 +12,7 @@ use super::owner::Filter;
 use crate::db::crdt::Layout;
 use crate::db::keys::row_keys;
 use crate::db::quote::list;
-use crate::db::{DbError, Doing, Pick, Position, Sql, expr, is_row_error};
+use crate::db::{DbError, Doing, Pick, Position, Sql, expr, is_row_error, scan_values};
 use crate::derived::kind::deltas::{
     Applied, AppliedCount, Exported, ForRow, Overwrite, Ownership, Receiving, Verdict, key,
     refused_value, size,
@@ -52,21 +52,30 @@ impl Ship for Target {
 
     fn export(
         &self,
-        mut rows: rusqlite::Rows<'_>,
+        conn: &Connection,
+        sql: &str,
+        pick: Pick<'_>,
         found: &mut Exported,
-    ) -> rusqlite::Result<Option<Position>> {
+    ) -> Result<Option<Position>, DbError> {
         let keys = self.table.key.len();
-        while let Some(row) = rows.next()? {
-            let verdict = Verdict::from_code(row.get_ref(keys)?);
-            let (first, value) = (row.get_ref(0)?, row.get_ref(keys + 1)?);
-            // The key is gone through twice, and most have one column. The others are before one that there is.
-            let key = |i| if i == 0 { first } else { row.get_ref(i).unwrap_or(ValueRef::Null) };
-            found.add((0..keys).map(key), verdict, value, CELL_BYTES + size(value));
-            if found.is_full() {
-                return Position::from_row(row, keys).map(Some);
-            }
-        }
-        Ok(None)
+        let mut full_at = None;
+        scan_values(
+            conn,
+            ("read rows to export", sql),
+            params_from_iter(pick.parameters()),
+            &mut |row| {
+                let verdict = Verdict::from_code(row.get(keys)?);
+                let (first, value) = (row.get(0)?, row.get(keys + 1)?);
+                // The key is gone through twice, and most have one column. The others are before one that there is.
+                let key = |i| if i == 0 { first } else { row.get(i).unwrap_or(ValueRef::Null) };
+                found.add((0..keys).map(key), verdict, value, CELL_BYTES + size(value));
+                if found.is_full() {
+                    full_at = Some(Position((0..keys).map(key).map(Into::into).collect()));
+                }
+                Ok(full_at.is_none())
+            },
+        )?;
+        Ok(full_at)
     }
 
     fn applier<'c>(

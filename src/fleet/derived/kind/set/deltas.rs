@@ -21,7 +21,7 @@ use super::view::ViewStage;
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::keys::same;
 use crate::db::quote::{all, ident};
-use crate::db::{Datum, DbError, Doing, Pick, Position, Sql, decode_all, encode, encode_row};
+use crate::db::{Datum, DbError, Doing, Pick, Position, Sql, decode_all, encode, scan_values};
 use crate::derived::kind::deltas::{
     Applied, AppliedCount, Exported, ForRow, Overwrite, Ownership, Receiving, Verdict, key,
     refused_value, size,
@@ -86,32 +86,42 @@ impl Ship for SetTarget {
 
     fn export(
         &self,
-        mut rows: rusqlite::Rows<'_>,
+        conn: &Connection,
+        sql: &str,
+        pick: Pick<'_>,
         found: &mut Exported,
-    ) -> rusqlite::Result<Option<Position>> {
+    ) -> Result<Option<Position>, DbError> {
         let keys = self.table.key.len();
         let (mut object, mut dots, mut key) =
             (ObjectAdds::default(), self.dots.clone(), Vec::new());
-        while let Some(row) = rows.next()? {
-            key.clear();
-            encode_row(row, keys, &mut key)?;
-            if key != object.key {
-                if let Some(at) = object.end(found) {
-                    return Ok(Some(at));
+        let mut full_at = None;
+        scan_values(
+            conn,
+            ("read rows to export", sql),
+            params_from_iter(pick.parameters()),
+            &mut |row| {
+                key.clear();
+                row.encode(0..keys, &mut key)?;
+                if key != object.key {
+                    full_at = object.end(found);
+                    if full_at.is_some() {
+                        return Ok(false);
+                    }
+                    dots.encoded_object(keys, &key);
+                    std::mem::swap(&mut object.key, &mut key);
+                    object.is_noted = row.get(keys)? != ValueRef::Integer(0);
                 }
-                dots.encoded_object(keys, &key);
-                std::mem::swap(&mut object.key, &mut key);
-                object.is_noted = row.get(keys)?;
-            }
-            let (element, dot) = (row.get_ref(keys + 1)?, row.get_ref(keys + 2)?);
-            let dot = Dot::stored(dot).filter(|_| !object.is_noted);
-            match dot.and_then(|dot| dots.element(element).life_of(dot)) {
-                Some(Life::FIRST) => object.push(element),
-                Some(life) => object.push(join_life(element.into(), life).as_ref()),
-                None => {}
-            }
-        }
-        Ok(object.end(found))
+                let (element, dot) = (row.get(keys + 1)?, row.get(keys + 2)?);
+                let dot = Dot::stored(dot).filter(|_| !object.is_noted);
+                match dot.and_then(|dot| dots.element(element).life_of(dot)) {
+                    Some(Life::FIRST) => object.push(element),
+                    Some(life) => object.push(join_life(element.into(), life).as_ref()),
+                    None => {}
+                }
+                Ok(true)
+            },
+        )?;
+        Ok(full_at.or_else(|| object.end(found)))
     }
 
     fn applier<'c>(

@@ -1,6 +1,6 @@
 //! Reading managed values by key, each range in a snapshot that ends with it.
 
-use rusqlite::{Connection, params_from_iter};
+use rusqlite::Connection;
 
 use crate::db::{Datum, DbError, Doing, Pick, Position, Range, is_row_error};
 use crate::derived::kind::Subject;
@@ -87,9 +87,6 @@ impl<'a> ExportReader<'a> {
         pick: Pick<'_>,
         found: &mut Exported,
     ) -> Result<Option<Position>, DbError> {
-        let what = "read rows to export";
-        let mut statement = self.conn.prepare_cached(sql).doing(what)?;
-        let rows = statement.query(params_from_iter(pick.parameters())).doing(what)?;
-        self.subject.require_ship(self.conn)?.export(rows, found).doing(what)
+        self.subject.require_ship(self.conn)?.export(self.conn, sql, pick, found)
     }
 }
