@@ -157,7 +157,7 @@ impl Locks {
     }
 
     /// Tells one read from a later one with that mark. The salt changes when the WAL restarts.
-    fn snapshot(&self, at: usize) -> Option<(u32, u32)> {
+    pub fn snapshot(&self, at: usize) -> Option<(u32, u32)> {
         self.read(SALT).zip(self.value(at))
     }
 

@@ -8,7 +8,8 @@
 //! 1. It leaves the marks free for as long as it last held them, so that every waiter gets one.
 //! 2. It locks the free marks, and waits for the transactions that hold the others. After
 //!    [`DRAIN`] it lets new ones begin while it waits. A mark that is held for all of [`PATIENCE`]
-//!    belongs to a long read, and is ignored until that ends.
+//!    belongs to a long read, and is ignored until that ends. It then holds new transactions back
+//!    again, and waits as long for those that have begun meanwhile.
 //! 3. It takes the write lock, and releases the marks after that lock, or after [`HOLD_MAX`].
 //!
 //! # Invariants
@@ -190,15 +191,22 @@ impl ReadMarks {
         }
         let mut waited = Duration::ZERO;
         let mut always_held = [true; MARKS];
+        let mut first_snapshots = [None; MARKS];
         loop {
             let began = Instant::now();
             let mut locks = self.locks()?;
             let held = locks.pause(HOLD_MAX);
-            always_held = std::array::from_fn(|mark| always_held[mark] && held[mark]);
+            always_held = std::array::from_fn(|mark| {
+                // The next transaction may take the same mark between two looks.
+                always_held[mark] && held[mark] && {
+                    let snapshot = locks.snapshot(mark);
+                    *first_snapshots[mark].get_or_insert(snapshot) == snapshot
+                }
+            });
             if waited >= PATIENCE {
                 locks.ignore(always_held);
             }
-            if !held.contains(&true) || waited >= PATIENCE + DRAIN {
+            if !held.contains(&true) || waited >= 2 * PATIENCE {
                 return Ok(true);
             }
             if (DRAIN..PATIENCE).contains(&waited) {
