@@ -5,7 +5,6 @@ that for a transaction of 100 ms, and for one that shares the snapshot of a long
 any transaction.
 """
 
-import os
 import sqlite3
 import time
 
@@ -24,8 +23,7 @@ JOBS = [
     ("CREATE INDEX by_hits ON events(hits, token)", "--online-indexes"),
 ]
 #: Their seconds. Some are open when dotfill stops waiting for the read.
-#: A few such histories fail, so the gate omits them.
-WRITES_BESIDE_A_READ = (0, 0.06, 0.06, 0.06) if os.environ.get("DOTFILL_TEST_LONG") == "1" else ()
+WRITES_BESIDE_A_READ = (0, 0.06, 0.06, 0.06)
 SUMS = "SELECT count(*), sum(hits), sum(price), (SELECT n FROM visits) FROM events NOT INDEXED"
 
 

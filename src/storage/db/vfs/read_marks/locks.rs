@@ -40,8 +40,19 @@ struct Mark {
     held: Level,
     /// A pause shares the mark of another process, so that no new reader can update its value.
     paused: Level,
-    /// Its snapshot, while a long read of another process holds it.
-    ignored: Option<(u32, u32)>,
+    /// The newest frame with which a transaction may have joined that process's holders.
+    joined: Option<u32>,
+    /// Its snapshots, while a long read of another process holds it.
+    ignored: Option<Snapshots>,
+}
+
+/// Tells the holders of a mark from later ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Snapshots {
+    /// It changes when the WAL restarts.
+    salt: Option<u32>,
+    oldest: Option<u32>,
+    newest: Option<u32>,
 }
 
 struct Pause {
@@ -53,13 +64,21 @@ pub(super) struct Locks {
     file: File,
     marks: [Mark; MARKS],
     pause: Option<Pause>,
+    /// Another process's mark, from which the last attempt could not divert new readers.
+    undiverted: Option<usize>,
     /// When every reader that has waited for the last pause has tried again.
     gap_end: Instant,
 }
 
 impl Locks {
     pub fn new(file: File) -> Self {
-        Self { file, marks: Default::default(), pause: None, gap_end: Instant::now() }
+        Self {
+            file,
+            marks: Default::default(),
+            pause: None,
+            undiverted: None,
+            gap_end: Instant::now(),
+        }
     }
 
     /// Changes how one of our connections holds a mark. Returns false if another prevents that.
@@ -88,37 +107,52 @@ impl Locks {
                 }
             }
         }
-        if self.marks.iter().any(|mark| mark.paused != Level::Exclusive) {
-            self.divert_new_readers();
+        let undiverted = self.undiverted.take();
+        // With no mark of ours, new readers always join, and waiting for them would not end.
+        if (1..MARKS).any(|at| self.is_ours(at)) && !(1..MARKS).all(|at| self.is_ours(at)) {
+            let joinable = self.joinable();
+            if joinable.is_some() {
+                self.divert_new_readers();
+                self.undiverted = self.joinable();
+            }
+            for at in undiverted.into_iter().chain(joinable) {
+                self.marks[at].joined = self.read(LAST_FRAME);
+            }
         }
         std::array::from_fn(|at| {
-            let is_foreign = self.marks[at].paused != Level::Exclusive;
-            if !is_foreign || self.marks[at].ignored != self.snapshot(at) {
+            let is_foreign = !self.is_ours(at);
+            if !is_foreign || self.marks[at].ignored != Some(self.snapshots(at)) {
                 self.marks[at].ignored = None;
             }
             is_foreign && self.marks[at].ignored.is_none()
         })
     }
 
-    /// A reader that cannot update a mark shares the last of those with the newest frame. If another
-    /// process holds that one, this updates one of ours, as a reader would.
+    fn is_ours(&self, at: usize) -> bool {
+        self.marks[at].paused == Level::Exclusive
+    }
+
+    /// A reader that cannot update a mark shares the last of those with the newest frame. Returns
+    /// that one if another process holds it.
+    fn joinable(&self) -> Option<usize> {
+        let last_frame = self.read(LAST_FRAME)?;
+        (1..MARKS)
+            .max_by_key(|at| self.value(*at).filter(|frame| *frame <= last_frame))
+            .filter(|at| !self.is_ours(*at))
+    }
+
+    /// Updates one of our marks, as a reader would. A later mark with the same frame still wins.
     fn divert_new_readers(&self) {
-        let Some(last_frame) = self.read(LAST_FRAME) else { return };
-        let is_ours = |at: usize| self.marks[at].paused == Level::Exclusive;
-        let chosen =
-            (1..MARKS).max_by_key(|at| self.value(*at).filter(|frame| *frame <= last_frame));
-        let unused = (1..MARKS).rfind(|at| is_ours(*at) && self.marks[*at].holders == 0);
-        if let Some(at) = unused.filter(|_| !chosen.is_some_and(is_ours)) {
+        let unused = (1..MARKS).rfind(|at| self.is_ours(*at) && self.marks[*at].holders == 0);
+        if let Some((at, last_frame)) = unused.zip(self.read(LAST_FRAME)) {
             // Every value is safe. After a failure, the writer only waits longer.
             _ = self.file.write_at(&last_frame.to_ne_bytes(), (MARK_VALUES + 4 * at) as u64);
         }
     }
 
-    /// Stops waiting for these marks, until their holders release them.
-    pub fn ignore(&mut self, marks: [bool; MARKS]) {
-        for at in (0..MARKS).filter(|at| marks[*at]) {
-            self.marks[at].ignored = self.snapshot(at);
-        }
+    /// Stops waiting for this mark, until its holders change.
+    pub fn ignore(&mut self, at: usize) {
+        self.marks[at].ignored = Some(self.snapshots(at));
     }
 
     /// Lets the pause last for `limit` from now. Returns false if there is none.
@@ -156,9 +190,8 @@ impl Locks {
         self.read(COMMIT_COUNT)
     }
 
-    /// Tells one read from a later one with that mark. The salt changes when the WAL restarts.
-    pub fn snapshot(&self, at: usize) -> Option<(u32, u32)> {
-        self.read(SALT).zip(self.value(at))
+    pub fn snapshots(&self, at: usize) -> Snapshots {
+        Snapshots { salt: self.read(SALT), oldest: self.value(at), newest: self.marks[at].joined }
     }
 
     /// A number that stays the same while a mark is held. The first mark has no frame of its own.
@@ -221,6 +254,27 @@ mod tests {
         let lock = describe_lock(MARK_BYTES + at, level);
         // SAFETY: the descriptor is open, and this command reads one `flock`.
         unsafe { libc::fcntl(file.as_raw_fd(), libc::F_OFD_SETLK, &raw const lock) == 0 }
+    }
+
+    #[test]
+    fn a_long_read_is_awaited_again_only_if_a_newer_snapshot_can_have_joined_it() {
+        for (at, is_joinable) in [(1, false), (MARKS - 1, true)] {
+            let other = tempfile::NamedTempFile::new().expect("a file");
+            other.as_file().set_len(136).expect("a header");
+            let write = |offset: usize, frame: u32| {
+                other.as_file().write_at(&frame.to_ne_bytes(), offset as u64).expect("a write");
+            };
+            write(LAST_FRAME, 7);
+            write(MARK_VALUES + 4 * at, 7);
+            assert!(lock_as_other(other.as_file(), at, Level::Shared));
+            let mut locks = Locks::new(other.reopen().expect("a descriptor"));
+            assert!(locks.pause(PATIENCE)[at]);
+            for (frame, is_awaited) in [(7, false), (8, is_joinable), (9, false)] {
+                locks.ignore(at);
+                write(LAST_FRAME, frame);
+                assert_eq!(locks.pause(PATIENCE)[at], is_awaited, "mark {at}, frame {frame}");
+            }
+        }
     }
 
     proptest! {

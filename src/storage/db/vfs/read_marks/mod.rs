@@ -7,9 +7,9 @@
 //! # Operations
 //! 1. It leaves the marks free for as long as it last held them, so that every waiter gets one.
 //! 2. It locks the free marks, and waits for the transactions that hold the others. After
-//!    [`DRAIN`] it lets new ones begin while it waits. A mark that is held for all of [`PATIENCE`]
-//!    belongs to a long read, and is ignored until that ends. It then holds new transactions back
-//!    again, and waits as long for those that have begun meanwhile.
+//!    [`DRAIN`] it lets new ones begin, and after [`PATIENCE`] it holds them back again. A mark that
+//!    is held for all of [`PATIENCE`], and that no newer snapshot can have joined, belongs to a long
+//!    read. It is ignored until that ends.
 //! 3. It takes the write lock, and releases the marks after that lock, or after [`HOLD_MAX`].
 //!
 //! # Invariants
@@ -44,6 +44,8 @@ const FIRST_MARK: c_int = 3;
 const DRAIN: Duration = Duration::from_millis(25);
 /// How long the writer waits for a transaction. It also exceeds a waiter's sleep after a pause.
 const PATIENCE: Duration = Duration::from_millis(100);
+/// When the writer stops waiting: after a long read, a transaction beside it, and one that joined that.
+const WAIT_MAX: Duration = PATIENCE.saturating_mul(4);
 /// When readers continue although the write lock is still held.
 const HOLD_MAX: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_micros(100);
@@ -190,23 +192,20 @@ impl ReadMarks {
             return Ok(false);
         }
         let mut waited = Duration::ZERO;
-        let mut always_held = [true; MARKS];
-        let mut first_snapshots = [None; MARKS];
+        let mut first_seen = [(None, waited); MARKS];
         loop {
             let began = Instant::now();
             let mut locks = self.locks()?;
             let held = locks.pause(HOLD_MAX);
-            always_held = std::array::from_fn(|mark| {
-                // The next transaction may take the same mark between two looks.
-                always_held[mark] && held[mark] && {
-                    let snapshot = locks.snapshot(mark);
-                    *first_snapshots[mark].get_or_insert(snapshot) == snapshot
+            for (mark, (seen, since)) in first_seen.iter_mut().enumerate() {
+                let snapshots = held[mark].then(|| locks.snapshots(mark));
+                if snapshots.is_none() || snapshots != *seen {
+                    (*seen, *since) = (snapshots, waited);
+                } else if waited >= *since + PATIENCE {
+                    locks.ignore(mark);
                 }
-            });
-            if waited >= PATIENCE {
-                locks.ignore(always_held);
             }
-            if !held.contains(&true) || waited >= 2 * PATIENCE {
+            if !held.contains(&true) || waited >= WAIT_MAX {
                 return Ok(true);
             }
             if (DRAIN..PATIENCE).contains(&waited) {
