@@ -82,17 +82,3 @@ impl rusqlite::ToSql for CopyId {
         self.0.to_sql()
     }
 }
-
-impl<T> std::ops::Index<CopyId> for Vec<T> {
-    type Output = T;
-
-    fn index(&self, id: CopyId) -> &T {
-        &self[id.0]
-    }
-}
-
-impl<T> std::ops::IndexMut<CopyId> for Vec<T> {
-    fn index_mut(&mut self, id: CopyId) -> &mut T {
-        &mut self[id.0]
-    }
-}

@@ -73,7 +73,7 @@ fn fill_by_ranges(
         return Ok(Memory::default());
     }
     let job = &*runner.job;
-    let why = why_rows(job.conn(), slices.file(), &progress, job.options, job.pace.tuning())?;
+    let why = why_rows(job.conn(), slices.file(), &progress.raw, job.options, job.pace.tuning())?;
     let format = why.is_none().then(|| Format::of(job.conn())).transpose()?;
     state::update(runner, |state| {
         let has_pages = state.copies.iter().any(|copy| copy.has_pages);

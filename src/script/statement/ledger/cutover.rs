@@ -43,11 +43,13 @@ mod flags;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use typed_index_collections::TiVec;
 
 pub use self::flags::{Rollback, Scope, Work};
 pub(crate) use self::flags::{UnchangedIndexes, Verification};
 use super::forms::{Inverse, Shape};
 use crate::lineage::Facts;
+use crate::lineage::index_types::CopyId;
 
 pub const VERSION: u32 = 5;
 
@@ -106,7 +108,7 @@ pub struct State {
     pub takes_shortcut: bool,
     /// The tables that no other migration may change meanwhile.
     pub tables: Vec<String>,
-    pub copies: Vec<CopyProgress>,
+    pub copies: TiVec<CopyId, CopyProgress>,
     /// The copies whose assigned ids may differ from those of the file in one go: see `cutover/special/assigned_ids`. `None` stands
     /// for all of them, as earlier releases have not recorded it.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -43,8 +43,7 @@ pub(super) fn list_counters(file: PlannedFile<'_>, state: &State) -> Vec<Stateme
                 &copy.name,
                 verb.unwrap_or(REBUILD),
             );
-            let rows_total =
-                state.copies.get(usize::from(at)).map_or(0, |progress| progress.rows_total);
+            let rows_total = state.copies.get(at).map_or(0, |progress| progress.rows_total);
             if all.iter().all(|other| other.row.position != step.position) {
                 let follows_copy = writes_every_row(plan, file.steps, copy.object, step.position);
                 all.push(StatementCounters {
