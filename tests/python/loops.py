@@ -176,6 +176,22 @@ class Loops:
         self.assertIn(UNDONE, self.open_gate(self.pause_in_second_loop(second, awaits_pause=True)))
         self.assertEqual(self.rows("SELECT name FROM item WHERE id = 1"), [("baedited",)])
 
+    def test_two_loops_keep_a_write_if_a_constraint_refuses_the_undo_of_the_second(self: Any) -> None:
+        between = f"a{1:040}"
+        self.write_both(f"CREATE UNIQUE INDEX taken ON item(name) WHERE name = '{between}'")
+        second = Loop(SECOND.statements, f"{SECOND.where} AND price <> -1")
+        process = self.pause_in_second_loop(second, awaits_pause=True)
+        self.rows(f"INSERT INTO item (name, price) VALUES ('{between}', -1)")
+        self.rows("DELETE FROM gate")
+        table = re.findall(r"the rows of table (\w+) with the cause", self.finish(process, self.BLOCKED))[-1]
+        self.assertIn(("item", "1", "not undone", "name", between), self.rows(f"SELECT * FROM {table}"))
+
+        self.rows("DELETE FROM item WHERE price = -1")
+        self.rows(f"UPDATE item SET name = '{between}' WHERE id = 1")
+        self.rows(f"DELETE FROM {table}")
+        self.python(*self.UP, OPTIONS=FAST)
+        self.assertEqual(self.rows("SELECT name FROM item WHERE id = 1"), [("baedited",)])
+
     def test_two_loops_part_before_a_plain_loop(self: Any) -> None:
         self.assertIn(UNDONE, self.open_gate(self.pause_in_second_loop(SECOND, self.LOOP)))
 
