@@ -16,6 +16,7 @@ pub mod panic;
 mod plain;
 mod records;
 mod replica;
+mod rows;
 mod shell;
 pub mod steal;
 pub mod tool;
@@ -30,6 +31,7 @@ pub use merge::{apply, apply_to_restored, merge, merge_both_ways, try_apply};
 pub use plain::{PlainDb, plain_db};
 pub use records::{ChangeRecord, Records, versions};
 pub use replica::{Client, Clock, Replica};
+pub use rows::row_lines;
 pub use shell::sqlite_shell;
 pub use unprivileged::{unprivileged, without_read_override};
 

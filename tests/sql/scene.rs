@@ -10,6 +10,8 @@ use dotfill::monitor::{Monitor, Progress, Quiet};
 use rusqlite::Connection;
 use tempfile::TempDir;
 
+use crate::common::row_lines;
+
 /// `t(id, n, note)` with the keys 10, 20, .. 1000, and `n` from 1 to 100.
 pub const HUNDRED: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY, n INTEGER, note TEXT);
     WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 100)
@@ -62,9 +64,7 @@ pub fn contents(db: &Path) -> Contents {
     for object in rows(objects) {
         let mut lines = vec![object[2].to_string().replace([' ', '"'], "")];
         if object[0].to_string() == "'table'" {
-            lines.extend(
-                rows(&format!("SELECT * FROM {}", object[1])).iter().map(|row| format!("{row:?}")),
-            );
+            lines.extend(row_lines(&conn, &format!("SELECT * FROM {}", object[1])));
             lines[1..].sort();
         }
         // A trigger may have the name of a table.

@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use rusqlite::Connection;
-use rusqlite::types::Value;
 use xxhash_rust::xxh3::xxh3_64;
+
+use crate::common::row_lines;
 
 const SHAPES: [&str; 6] = [
     "CREATE TABLE @ (k, v)",
@@ -140,12 +141,8 @@ pub fn contents(conn: &Connection) -> Vec<(String, u64)> {
     let tables = list.query_map([], |row| <(String, String)>::try_from(row)).unwrap();
     let hash = |(name, sql): (String, String)| {
         let rowid = if sql.contains("WITHOUT ROWID") { "" } else { "rowid, " };
-        let mut select = conn.prepare(&format!("SELECT {rowid}* FROM {name}")).unwrap();
-        let columns = select.column_count();
-        let rows =
-            select.query_map([], |row| (0..columns).map(|at| row.get(at)).collect()).unwrap();
-        let rows: Vec<Vec<Value>> = rows.map(Result::unwrap).collect();
-        (sql, xxh3_64(format!("{rows:?}").as_bytes()))
+        let rows = row_lines(conn, &format!("SELECT {rowid}* FROM {name}"));
+        (sql, xxh3_64(rows.join("\n").as_bytes()))
     };
     tables.map(Result::unwrap).map(hash).collect()
 }
