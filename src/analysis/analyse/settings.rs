@@ -55,9 +55,7 @@ pub fn with<T, E: From<DbError>>(
     statement: &Statement,
     work: impl FnOnce() -> Result<T, E>,
 ) -> Result<T, E> {
-    let before = switches(statement).into_iter();
-    let before = before.map(|(switch, _)| Ok((switch, conn.db_config(switch).doing(WHAT)?)));
-    let before = before.collect::<Result<Vec<_>, DbError>>()?;
+    let before = read_switches(conn, statement)?;
     let done = set_up(conn, statement).map_err(E::from).and_then(|()| work());
     for (switch, was_on) in before {
         conn.set_db_config(switch, was_on).doing(WHAT)?;
@@ -66,6 +64,14 @@ pub fn with<T, E: From<DbError>>(
     let value = done?;
     restored?;
     Ok(value)
+}
+
+fn read_switches(
+    conn: &Connection,
+    statement: &Statement,
+) -> Result<Vec<(DbConfig, bool)>, DbError> {
+    let read = |(switch, _)| Ok((switch, conn.db_config(switch).doing(WHAT)?));
+    switches(statement).into_iter().map(read).collect()
 }
 
 /// Resets the pragmas that `statement` has set, and that would affect dotfill's own statements.

@@ -100,6 +100,17 @@ fn interrupting<T>(
     must_end: &(dyn Fn() -> bool + Sync),
     work: impl FnOnce() -> T,
 ) -> T {
+    let mut value = None;
+    run_and_interrupt(conn, must_end, Box::new(|| value = Some(work())));
+    value.expect("the work has run")
+}
+
+/// Compiled once, and not for each kind of work.
+fn run_and_interrupt(
+    conn: &Connection,
+    must_end: &(dyn Fn() -> bool + Sync),
+    work: Box<dyn FnOnce() + '_>,
+) {
     let handle = conn.get_interrupt_handle();
     std::thread::scope(|scope| {
         let (working, ended) = mpsc::channel::<()>();
@@ -111,10 +122,9 @@ fn interrupting<T>(
                 }
             }
         });
-        let done = work();
+        work();
         drop(working);
-        done
-    })
+    });
 }
 
 /// Does `work`, which only reads. Once `cancel` is set, its statements fail and the result is [`RunError::Interrupted`].

@@ -13,8 +13,11 @@ pub trait Sql {
 
     /// Changes rows; returns how many.
     fn run(&self, what: &str, sql: &str, values: impl Params) -> Result<u64, DbError> {
-        let prepared = self.connection().prepare_cached(sql);
-        Ok(prepared.and_then(|mut s| s.execute(values)).doing(what)? as u64)
+        let (mut values, mut changed) = (Some(values), 0);
+        with_statement(self.connection(), what, sql, &mut |statement| {
+            statement.execute(values.take().expect("it is called once")).map(|rows| changed = rows)
+        })?;
+        Ok(changed as u64)
     }
 
     /// Whether there is such a row.

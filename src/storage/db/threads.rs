@@ -60,10 +60,16 @@ pub fn spawn<'scope, T: Send + 'scope>(
     work: impl FnOnce() -> T + Send + 'scope,
 ) -> Result<ScopedJoinHandle<'scope, T>, DbError> {
     // Boxed, so that starting a thread is not compiled anew for each caller.
-    let work: Box<dyn FnOnce() -> T + Send + 'scope> = Box::new(inheriting(work));
+    spawn_boxed(scope, Box::new(work))
+}
+
+fn spawn_boxed<'scope, T: Send + 'scope>(
+    scope: &'scope Scope<'scope, '_>,
+    work: Box<dyn FnOnce() -> T + Send + 'scope>,
+) -> Result<ScopedJoinHandle<'scope, T>, DbError> {
     Builder::new()
         .name(WORKER.to_owned())
-        .spawn_scoped(scope, work)
+        .spawn_scoped(scope, inheriting(work))
         .map_err(|source| DbError::Thread { source })
 }
 
