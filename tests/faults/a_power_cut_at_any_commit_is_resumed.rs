@@ -9,8 +9,8 @@ use dotfill::engine::{self, RunOptions};
 use dotfill::migration::Migration;
 use dotfill::monitor::Quiet;
 use rusqlite::Connection;
-use rusqlite::types::Value;
 
+use crate::common::row_lines;
 use crate::power_cut::{Kept, after_cut};
 use crate::scene::words;
 use crate::shim::record;
@@ -23,14 +23,9 @@ const SCHEMA: &str = "PRAGMA page_size = 1024; PRAGMA journal_mode = WAL;
 /// The application's schema and rows, once the database has proved sound.
 fn contents(db: &Path) -> BTreeMap<String, String> {
     let client = Connection::open(db).unwrap();
-    let rows = |sql: &str| {
-        let mut statement = client.prepare(sql).unwrap();
-        let width = statement.column_count();
-        let rows = statement.query_map([], |row| (0..width).map(|at| row.get(at)).collect());
-        format!("{:?}", rows.unwrap().collect::<Result<Vec<Vec<Value>>, _>>().unwrap())
-    };
+    let rows = |sql: &str| row_lines(&client, sql).join("\n");
     assert_eq!(rows("PRAGMA integrity_check"), rows("SELECT 'ok'"));
-    assert_eq!(rows("PRAGMA foreign_key_check"), "[]");
+    assert_eq!(rows("PRAGMA foreign_key_check"), "");
     let own = "FROM sqlite_schema WHERE name NOT GLOB '*_dotfill*'";
     // The inner tables of a search index depend on how it was built.
     let tables = format!("SELECT name {own} AND type = 'table' AND name NOT GLOB 'search_*'");

@@ -7,7 +7,7 @@ use std::thread::scope;
 use std::time::Duration;
 
 use crate::cases::Case;
-use crate::common::{Client, eventually};
+use crate::common::{Client, eventually, row_lines};
 use crate::scene::Scene;
 use crate::shim::Fault;
 
@@ -52,12 +52,12 @@ fn rows(place: &Path) -> Vec<String> {
     let client = Client::open(&place.join("t.db"));
     let verdict: String = client.value("PRAGMA integrity_check", []);
     assert_eq!(verdict, "ok", "{}", place.display());
-    let mut all = client.rows("SELECT * FROM t ORDER BY id", []);
+    let mut all = row_lines(&client, "SELECT * FROM t ORDER BY id");
     let is_set = "SELECT count(*) FROM sqlite_schema WHERE name = 'visible'";
     if client.value::<i64>(is_set, []) == 1 {
-        all.extend(client.rows("SELECT * FROM visible ORDER BY 1, 2", []));
+        all.extend(row_lines(&client, "SELECT * FROM visible ORDER BY 1, 2"));
     }
-    all.iter().map(|row| format!("{row:?}")).collect()
+    all
 }
 
 #[track_caller]

@@ -7,7 +7,7 @@ use rusqlite::types::Value;
 use tempfile::TempDir;
 
 use crate::cases::{Before, Case, Tables};
-use crate::common::{Client, Output, dotfill, eventually, start};
+use crate::common::{Client, Output, dotfill, eventually, row_lines, start};
 use crate::shim::{Ended, Fault, call};
 
 const MIGRATION: &str = "id = \"m\"
@@ -259,7 +259,8 @@ impl Scene {
         let client = Client::open(&place.join("t.db"));
         let verdict: String = client.value("PRAGMA integrity_check", []);
         assert_eq!(verdict, "ok", "{}", place.display());
-        let mut dump = rows(&client, "SELECT type, name, sql FROM sqlite_schema ORDER BY 1, 2");
+        let mut dump =
+            row_lines(&client, "SELECT type, name, sql FROM sqlite_schema ORDER BY 1, 2");
         let tables = client.rows(
             "SELECT name FROM sqlite_schema WHERE type = 'table' AND sql NOT LIKE 'CREATE VIRTUAL%'
                AND name NOT LIKE 'sqlite%'
@@ -272,14 +273,14 @@ impl Scene {
                 || !name.starts_with("_dotfill_")
                 || name == "_dotfill_migrations";
             if is_compared {
-                dump.extend(rows(&client, &self.select(&client, name)));
+                dump.extend(row_lines(&client, &self.select(&client, name)));
             }
         }
         if self.case.replicated() {
-            dump.extend(rows(&client, self.case.records()));
+            dump.extend(row_lines(&client, self.case.records()));
             let doubled = "SELECT 'doubled', site_id, db_version, seq FROM t__crsql_clock
                            WHERE db_version > 0 GROUP BY site_id, db_version, seq HAVING count(*) > 1";
-            dump.extend(rows(&client, doubled));
+            dump.extend(row_lines(&client, doubled));
         }
         dump.extend(files(place));
         dump
@@ -391,10 +392,6 @@ fn copy(from: &Path, to: &Path) {
             fs::copy(entry.path(), to).unwrap();
         }
     }
-}
-
-fn rows(client: &Client, sql: &str) -> Vec<String> {
-    client.rows(sql, []).iter().map(|row| format!("{row:?}")).collect()
 }
 
 /// The files of a copy: those of the database by name, the others with their content.
