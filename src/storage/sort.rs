@@ -1,4 +1,4 @@
-//! Sorts short lists, such as those of tables or triggers.
+//! Sorts and collects short lists, such as those of tables or triggers.
 //!
 //! The standard library compiles several kilobytes of loops for each call of its sort. This one is
 //! compiled once. It allocates, so rows are sorted with the standard library.
@@ -22,6 +22,17 @@ impl<T> SortFew<T> for [T] {
         }
     }
 }
+
+pub trait CollectFew: Iterator + Sized {
+    /// Like [`Iterator::collect`], which compiles a sort for each kind of `BTreeSet`, and for each call that makes a `BTreeMap`.
+    fn collect_few<C: Default + Extend<Self::Item>>(self) -> C {
+        let mut all = C::default();
+        all.extend(self);
+        all
+    }
+}
+
+impl<I: Iterator> CollectFew for I {}
 
 /// For each of `count` items, its position in the sorted list.
 fn ranks(count: usize, compare: &mut dyn FnMut(usize, usize) -> Ordering) -> Vec<usize> {

@@ -13,6 +13,10 @@ pub fn of<'r>(runner: &'r Runner<'_, '_>) -> &'r State {
 pub(crate) fn update(runner: &mut Runner<'_, '_>, change: impl FnOnce(&mut State)) -> Result<()> {
     let mut state = of(runner).clone();
     change(&mut state);
+    store(runner, state)
+}
+
+fn store(runner: &mut Runner<'_, '_>, mut state: State) -> Result<()> {
     // Since `begin`, only this run has changed the schema that its session accepts.
     state.filled.version = runner.job.session.schema_version();
     if state != *of(runner) {

@@ -19,7 +19,7 @@ use super::usage::{TableId, Usage};
 use super::{Candidate, WHAT};
 use crate::db::quote::{ident, list};
 use crate::db::{self, Cells, DbError, KeyKind, ScanKey, ScanTerm, Table};
-use crate::sort::SortFew;
+use crate::sort::{CollectFew, SortFew};
 
 /// The most that is read of one table under the write lock.
 const SMALL_ROWS_MAX: usize = 2000;
@@ -134,7 +134,7 @@ impl Coverage {
         let left_out =
             candidate.left_out_steps.union(rewritten).flat_map(|at| &usage.steps[*at].writes);
         let copied = candidate.copies.iter().filter_map(|copy| usage.find(&copy.table));
-        let inexact = usage.downstream(left_out.copied().chain(copied).collect());
+        let inexact = usage.downstream(left_out.copied().chain(copied).collect_few());
         for (id, name) in all.iter().copied().filter(|(_, name)| candidate.copy_of(name).is_none())
         {
             let small = results

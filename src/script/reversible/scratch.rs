@@ -16,6 +16,7 @@ use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
 use crate::job::Job;
 use crate::job::error::Result;
 use crate::migration::script::Action;
+use crate::sort::CollectFew;
 
 pub(super) const WHAT: &str = "compare the former rows with those of the down file";
 
@@ -100,7 +101,7 @@ impl<'s> Scratch<'s> {
         let down = self.down;
         let compared = down.old.iter().filter(|one| down.is_compared(one));
         let needed: BTreeSet<usize> =
-            compared.flat_map(|one| [one.carrier, down.keeper_of(one)]).flatten().collect();
+            compared.flat_map(|one| [one.carrier, down.keeper_of(one)]).flatten().collect_few();
         let all = down.new.iter().enumerate();
         let is_needed = move |(at, new): &(usize, &NewTable)| {
             new.read.is_some()

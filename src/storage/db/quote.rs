@@ -39,12 +39,13 @@ pub fn visible(text: &str, keep: &[char]) -> String {
 
 /// Items joined with commas.
 pub fn list<I: IntoIterator<Item = String>>(items: I) -> String {
-    join_list(&mut items.into_iter())
+    let mut items = items.into_iter();
+    join_list(&mut || items.next())
 }
 
-/// Compiled once, and not for each kind of iterator.
-fn join_list(items: &mut dyn Iterator<Item = String>) -> String {
-    items.collect::<Vec<_>>().join(", ")
+/// Compiled once, and not for each kind of iterator. A `dyn Iterator` would compile `nth` and other methods for each.
+fn join_list(next: &mut dyn FnMut() -> Option<String>) -> String {
+    std::iter::from_fn(next).collect::<Vec<_>>().join(", ")
 }
 
 /// Conditions joined with AND.
@@ -55,13 +56,14 @@ pub fn all<I: IntoIterator<Item = String>>(conditions: I) -> String {
 /// Terms joined with an associative `operator`. `SQLite` allows an expression a depth of 1,000 and a table 2,000 columns, so
 /// many terms are put in groups.
 pub fn chain(terms: impl IntoIterator<Item = String>, operator: &str) -> String {
-    join_chain(&mut terms.into_iter(), operator)
+    let mut terms = terms.into_iter();
+    join_chain(&mut || terms.next(), operator)
 }
 
-fn join_chain(terms: &mut dyn Iterator<Item = String>, operator: &str) -> String {
+fn join_chain(next: &mut dyn FnMut() -> Option<String>, operator: &str) -> String {
     const FLAT_MAX: usize = 256;
     const GROUP: usize = 64;
-    let terms: Vec<String> = terms.collect();
+    let terms: Vec<String> = std::iter::from_fn(next).collect();
     if terms.len() <= FLAT_MAX {
         return terms.join(operator);
     }

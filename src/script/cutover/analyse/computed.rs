@@ -12,6 +12,7 @@ use crate::cutover::special::dangling::Reference;
 use crate::db::{COLUMNS_MAX, KeyKind};
 use crate::lineage::index_types::{ObjectId, StepId};
 use crate::lineage::{self, Kind, Operation, Role, RowAccess, Use};
+use crate::sort::CollectFew;
 
 impl Plan {
     pub(crate) fn is_small(&self, object: ObjectId) -> bool {
@@ -61,7 +62,7 @@ impl Plan {
         &PlanInput { steps, waits, is_reversible, .. }: &PlanInput<'_>,
     ) -> bool {
         let needed: BTreeSet<&Use> =
-            self.computed.iter().flat_map(|at| &self.objects[*at].uses).collect();
+            self.computed.iter().flat_map(|at| &self.objects[*at].uses).collect_few();
         let mut found: Vec<ObjectId> = Vec::new();
         for (at, operation) in self.operations.iter().enumerate() {
             match &operation.role {
@@ -108,7 +109,7 @@ impl Plan {
 
     pub(crate) fn find_obstacle(&self) -> Option<Obstacle> {
         let needed: BTreeSet<&Use> =
-            self.copies.iter().flat_map(|copy| &self.objects[copy.object].uses).collect();
+            self.copies.iter().flat_map(|copy| &self.objects[copy.object].uses).collect_few();
         self.operations.iter().enumerate().find_map(|(at, operation)| {
             let Role::Rows(rows) = &operation.role else { return None };
             let changes = |later: &Operation| match &later.role {

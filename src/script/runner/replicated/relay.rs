@@ -120,6 +120,18 @@ impl Relay {
             Err::<(), _>(RunError::TooMuch)
         });
         let Some((value, record, journal)) = made else { return rolled_back.map(|_| None) };
+        let sent = self.send(session, (id, ledger), record, journal)?;
+        Ok(sent.map(|done| done.map(|()| value)))
+    }
+
+    /// Has the agent run `journal`, if this job still holds the lease and `record` is still the last of its undo log.
+    fn send(
+        &mut self,
+        session: &mut Session<'_>,
+        (id, ledger): (&str, &Ledger),
+        record: i64,
+        journal: Vec<String>,
+    ) -> Result<Option<Committed<()>>> {
         let (token, log) = (session.token(), ledger.table("undo"));
         let is_ours =
             format!("(SELECT token FROM _dotfill_lease WHERE migration = {}) = {token}", text(id));
@@ -148,7 +160,7 @@ impl Relay {
                 let stop = sent.and_then(|()| session.fence())? == Fence::StopRequested;
                 self.overtaken = 0;
                 return Ok(Some(Committed {
-                    value,
+                    value: (),
                     hold: began.elapsed(),
                     waited: std::time::Duration::ZERO,
                     foreign_commits: 1,

@@ -9,7 +9,7 @@ use super::values::Values;
 use crate::db::quote::{ident, list};
 use crate::db::sql_tokens::{Token, as_token};
 use crate::db::{DbError, Sql};
-use crate::sort::SortFew;
+use crate::sort::{CollectFew, SortFew};
 
 const WHAT: &str = "compare the results of two versions of SQLite";
 const EXPRESSION_ENDS: &str = ", ; set where when then else";
@@ -79,7 +79,7 @@ impl<'s> Comparison<'s> {
             let tables = [table, self.table].map(as_token);
             let related = values
                 .origins()
-                .find_related(tables.iter().map(String::as_str).collect::<Names<'_>>());
+                .find_related(tables.iter().map(String::as_str).collect_few::<Names<'_>>());
             let mut assigned = values.origins().find_assigned(&name, &related);
             assigned.retain(|value| value.len() > 1 && value.iter().any(|(it, _)| *it == name));
             match assigned[..] {

@@ -25,6 +25,7 @@ use rusqlite::Connection;
 
 use super::Position;
 use crate::db::DbError;
+use crate::sort::CollectFew;
 
 const COMPLETE: char = '=';
 const HASHED: char = '+';
@@ -120,7 +121,7 @@ impl Present {
         let earlier = earlier.without(&self.members);
         let sites = earlier.0.keys().chain(self.outsiders.0.keys());
         let writing = sites.filter(|site| earlier.of(site) != self.outsiders.of(site));
-        let writing = Position(writing.map(|site| (site.clone(), earlier.of(site))).collect());
+        let writing = Position(writing.map(|site| (site.clone(), earlier.of(site))).collect_few());
 
         let lists_all = earlier.is_short() || writing.0.len() > WRITING_MAX;
         let mut listed = if lists_all { earlier } else { writing };
