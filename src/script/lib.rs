@@ -41,6 +41,8 @@ mod run;
 mod runner;
 pub mod statement;
 mod status;
+#[doc(hidden)]
+pub mod units;
 mod way;
 
 use dotfill_analysis::{analyse, lineage, warning};

@@ -27,8 +27,6 @@ mod risks;
 mod search;
 mod seed;
 mod syntax;
-#[cfg(test)]
-mod tests;
 mod volatile;
 mod write;
 

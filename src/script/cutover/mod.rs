@@ -23,7 +23,7 @@
 //!
 //! Until the switch no table of the application is written, and no constraint of the file can make its statements fail.
 
-mod analyse;
+pub(crate) mod analyse;
 mod begin;
 mod catch_up;
 mod clean_up;
@@ -33,12 +33,12 @@ mod related;
 mod run;
 mod setback;
 mod shortcut;
-mod slice;
-mod special;
+pub(crate) mod slice;
+pub(crate) mod special;
 mod state;
 mod switch;
-mod tables;
-mod undo;
+pub(crate) mod tables;
+pub(crate) mod undo;
 mod verify;
 
 pub(crate) use self::state::prefix;

@@ -32,14 +32,14 @@ mod fixed_cells;
 mod ids;
 mod judge;
 mod kept;
-mod layout;
-mod narrowed;
-mod parts;
-mod plain;
+pub(crate) mod layout;
+pub(crate) mod narrowed;
+pub(crate) mod parts;
+pub(crate) mod plain;
 mod scratch;
 mod subject;
-mod unindexed;
-mod usage;
+pub(crate) mod unindexed;
+pub(crate) mod usage;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,11 +52,12 @@ pub use self::cost::Cost;
 pub(crate) use self::cost::Measured;
 use self::coverage::{Coverage, Results};
 pub use self::decide::Method;
-pub(crate) use self::decide::Resources;
+pub use self::decide::Resources;
 pub use self::differences::Difference;
 pub(crate) use self::differences::Differences;
 pub(crate) use self::narrowed::{NarrowedStep, with_sorted_sets};
-pub(crate) use self::parts::{CopyMaker, Memory, PartMaker, Rewrites};
+pub(crate) use self::parts::{CopyMaker, PartMaker};
+pub use self::parts::{Memory, Rewrites};
 use self::scratch::Source;
 use self::usage::{TableId, Usage};
 use self::watch::SnapshotGuard;
@@ -80,14 +81,14 @@ pub struct File<'f> {
 
 /// What a cut-over claims to be the file's result.
 #[derive(Default)]
-pub(crate) struct Candidate {
+pub struct Candidate {
     pub copies: Vec<CopiedTable>,
     /// The numbers of the steps that write rows, and that the switch does not run.
     pub left_out_steps: BTreeSet<usize>,
     pub measured: Measured,
 }
 
-pub(crate) struct CopiedTable {
+pub struct CopiedTable {
     /// Its name after the file.
     pub table: String,
     /// The table of the application's database that has its rows until the switch.
@@ -97,7 +98,7 @@ pub(crate) struct CopiedTable {
 
 /// The key and the indexed columns of a copy that takes over indexes of its source. Both must have the same values there.
 #[derive(Clone, Debug)]
-pub(crate) struct KeptColumns {
+pub struct KeptColumns {
     pub source: String,
     /// Their names in the source and in the copy, in the order of the copy's columns.
     pub columns: Vec<(String, String)>,
@@ -112,7 +113,7 @@ impl Candidate {
 
 /// Whether the ids that `SQLite` assigns must be those of the file in one go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ids {
+pub enum Ids {
     Exact,
     MayDiffer,
 }
@@ -135,7 +136,7 @@ pub enum Verdict {
 }
 
 /// Why a proof has ended without a verdict.
-pub(crate) enum Halt {
+pub enum Halt {
     /// The reason, as a clause.
     Undecided(String),
     /// The file fails on the snapshot.

@@ -21,7 +21,7 @@ const PARTITION_KEY_MAX: usize = 4;
 
 /// Who chooses the rowids of a result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum IdOrigin {
+pub enum IdOrigin {
     /// The file's statements give every rowid, or the table has none.
     Given,
     /// `SQLite` assigns every rowid.
@@ -32,7 +32,7 @@ pub(crate) enum IdOrigin {
 
 /// Which root rows a slice has.
 #[derive(Clone, Copy)]
-pub(crate) enum Selection<'s> {
+pub enum Selection<'s> {
     /// A range of the table of one root.
     Range(usize, &'s Range),
     /// Those with the values in [`VALUES`].
@@ -43,14 +43,14 @@ pub(crate) enum Selection<'s> {
 
 /// Whether a result may be computed in slices.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Slicing {
+pub enum Slicing {
     Allowed,
     /// It shares random values or new ids with other rows, so all must be computed together.
     Forbidden,
 }
 
 /// A search for rows of a source, which an index on `terms` makes fast.
-pub(crate) struct Lookup {
+pub struct Lookup {
     pub source: SourceId,
     pub terms: Vec<String>,
     /// Whether a copy by ranges makes it too, and not only catching up.
@@ -331,7 +331,7 @@ impl Flow {
 }
 
 /// A query for the rows of a result that some source rows affect.
-pub(crate) enum Dependents {
+pub enum Dependents {
     /// It selects their values of the partition key.
     Values(String),
     /// If it selects anything, they affect all.

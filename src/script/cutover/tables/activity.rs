@@ -8,11 +8,11 @@ use crate::db::{self, DbError, Doing, Sql};
 const WHAT: &str = "record the progress of a cut-over";
 
 /// The table. A cut-over that an earlier release has begun gets it when it continues.
-pub(crate) struct Activity(String);
+pub struct Activity(String);
 
 /// How far a stage is.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct StageProgress {
+pub struct StageProgress {
     pub is_proving: bool,
     pub rows_done: u64,
     pub rows_total: u64,
@@ -21,7 +21,7 @@ pub(crate) struct StageProgress {
 
 /// The work whose progress the row shows.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ProgressOf {
+pub enum ProgressOf {
     Stage,
     Proof,
 }

@@ -15,14 +15,14 @@ pub(crate) const WHAT: &str = "exchange a table with its copy";
 
 /// What a new twin consists of.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Twin {
+pub enum Twin {
     TableOnly,
     WithIndexes,
 }
 
 /// How a table and its indexes store their rows.
 #[derive(Clone, Debug)]
-pub(crate) struct Storage {
+pub struct Storage {
     /// What follows the name in the `CREATE TABLE` of a twin.
     body: String,
     has_rowid: bool,
@@ -162,7 +162,7 @@ impl Storage {
 }
 
 /// An index that moves to another table when its own is retired.
-pub(crate) struct Heir {
+pub struct Heir {
     /// Its row of `sqlite_schema`, which stays the same if the file renames its table.
     pub rowid: i64,
     pub becomes: NewIndex,

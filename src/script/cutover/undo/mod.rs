@@ -18,7 +18,7 @@
 
 mod cells;
 mod emptied;
-mod fingerprints;
+pub(crate) mod fingerprints;
 mod keys;
 mod moved;
 mod order;

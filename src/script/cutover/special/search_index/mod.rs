@@ -7,7 +7,7 @@
 mod build;
 mod exchange;
 mod finder;
-mod levels;
+pub(crate) mod levels;
 
 use std::time::Instant;
 
