@@ -35,6 +35,11 @@ pub use rows::row_lines;
 pub use shell::sqlite_shell;
 pub use unprivileged::{unprivileged, without_read_override};
 
+/// A temporary folder for a test that syncs often. It is on the disk only if the system has no other.
+pub fn folder_in_memory() -> tempfile::TempDir {
+    tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a folder")
+}
+
 /// Whether this is `tools/test --long`.
 pub fn is_long_run() -> bool {
     std::env::var_os("DOTFILL_TEST_LONG").is_some()

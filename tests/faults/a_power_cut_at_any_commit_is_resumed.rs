@@ -51,7 +51,7 @@ fn check(sql: &str, way: Way) {
     let mut options = RunOptions::default();
     options.sql.atomic = way == Way::Atomic;
     let flag = if options.sql.atomic { "--atomic" } else { "" };
-    let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
+    let folder = crate::common::folder_in_memory();
     let root = folder.path().canonicalize().unwrap();
     let (live, plain, cut) = (root.join("live"), root.join("plain.db"), root.join("cut.db"));
     fs::create_dir(&live).unwrap();

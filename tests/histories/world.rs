@@ -62,7 +62,7 @@ pub fn play(setup: Setup, steps: &[Step]) -> Checked<Tally> {
 
 impl World {
     fn create(setup: Setup) -> Self {
-        let folder = TempDir::new_in("/dev/shm").or_else(|_| TempDir::new()).unwrap();
+        let folder = crate::common::folder_in_memory();
         let migration = setup.form.format_migration(setup.policy);
         std::fs::write(folder.path().join("tags.toml"), migration).unwrap();
         let nodes = [("a", Role::Server), ("b", Role::Server), ("laptop", Role::Laptop)];

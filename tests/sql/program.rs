@@ -32,7 +32,7 @@ impl Ended {
 
 impl Program {
     pub fn new(schema: &str) -> Self {
-        let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
+        let folder = crate::common::folder_in_memory();
         let program = Self { folder };
         program.ask(schema);
         program

@@ -63,7 +63,7 @@ impl Deploy {
 fn check(seed: u64) -> u64 {
     let (deploy, mut dice) = (Deploy::new(seed), Dice(!seed));
     let about = format!("seed {seed}:\n{}\n{:#?}", deploy.schema, deploy.files);
-    let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
+    let folder = crate::common::folder_in_memory();
     let [live, model] = ["live.db", "model.db"].map(|name| folder.path().join(name));
     connect(&live).execute_batch(&deploy.schema).unwrap();
     std::fs::copy(&live, &model).unwrap();
@@ -138,7 +138,7 @@ fn a_kill_at_any_commit_of_a_failing_deploy_is_resumed() {
 
     let mut interrupted = std::collections::BTreeSet::new();
     for commits in 1..200 {
-        let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
+        let folder = crate::common::folder_in_memory();
         let [live, model] = ["live.db", "model.db"].map(|name| folder.path().join(name));
         connect(&live).execute_batch(&deploy.schema).unwrap();
         std::fs::copy(&live, &model).unwrap();

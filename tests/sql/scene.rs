@@ -127,9 +127,7 @@ impl<F: FnMut() + Send> Monitor for AfterCommit<F> {
 
 impl Scene {
     pub fn new(schema: &str, sql: &str) -> Self {
-        // In memory if possible: each run syncs several times.
-        let folder =
-            tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a folder");
+        let folder = crate::common::folder_in_memory();
         let (db, file) = (folder.path().join("a.db"), folder.path().join("m.sql"));
         connect(&db).execute_batch(&format!("PRAGMA journal_mode = WAL; {schema}")).expect(schema);
         let mut scene = Self { folder, db, file, options: RunOptions::default() };
