@@ -27,6 +27,8 @@ pub use crate::runner::conflicts::drain::Drain;
 pub use crate::runner::log::block::{Block, Shape};
 pub use crate::runner::prefetch::Prefetch;
 pub use crate::runner::replicated::second_run::is_safe_to_repeat;
+pub use crate::statement::key::Key;
+pub use crate::statement::ledger::Ledger;
 pub use crate::statement::ledger::cutover::{
     Rollback, Scope, State, UnchangedIndexes, Verification, Work,
 };

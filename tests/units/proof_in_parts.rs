@@ -4,10 +4,9 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use dotfill_script::statement::ledger::Ledger;
 use dotfill_script::units::{
-    Candidate, CopiedTable, File, Halt, Ids, Layout, Memory, Method, Proof, Resources, Rewrites,
-    Span, Verdict,
+    Candidate, CopiedTable, File, Halt, Ids, Layout, Ledger, Memory, Method, Proof, Resources,
+    Rewrites, Span, Verdict,
 };
 use rusqlite::Connection;
 use xxhash_rust::xxh3::xxh3_64_with_seed;

@@ -1,7 +1,6 @@
 //! The stored form of a block of the undo log.
 
-use dotfill_script::statement::key::Key;
-use dotfill_script::units::{Block, Shape};
+use dotfill_script::units::{Block, Key, Shape};
 
 use crate::analyse::Verb;
 use crate::db;

@@ -42,7 +42,7 @@ pub struct Facts {
     /// The joins that another table than the largest drives: see `cutover/analyse/drivers.rs`.
     pub drivers: BTreeSet<DriverChoice>,
     /// For each query that may read a whole table, whether it has found a row.
-    searches: BTreeMap<String, bool>,
+    pub searches: BTreeMap<String, bool>,
 }
 
 /// Says that one table drives its joins with another, in place of that one. The text is its stored
