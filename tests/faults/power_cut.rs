@@ -37,7 +37,8 @@ pub fn after_cut(name: &str, mut bytes: Vec<u8>, done: &[Recorded], mut kept: Ke
         while start < one.offset + one.data.len() {
             let end = (start + 1).next_multiple_of(SECTOR).min(one.offset + one.data.len());
             if is_kept() {
-                bytes.resize(bytes.len().max(end), 0);
+                // Unoptimised, `resize` would write one byte at a time.
+                bytes.extend_from_slice(&vec![0; end.saturating_sub(bytes.len())]);
                 bytes[start..end].copy_from_slice(&one.data[start - one.offset..end - one.offset]);
             }
             start = end;
