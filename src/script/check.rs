@@ -45,7 +45,7 @@ use crate::warning::{Concern, RunWarning};
 pub struct Checked {
     pub warnings: Vec<RunWarning>,
     /// The way, whose slow parts the run need not find out again.
-    pub decision: Option<Decision>,
+    pub(super) decision: Option<Decision>,
 }
 
 /// Refuses a file that cannot run on this database, or cannot continue there. Writes nothing.
@@ -155,7 +155,7 @@ pub(super) fn judge_with_losses(
 
 /// Where a file stands, the statements that are left, and their way. `schema` is an empty database with the schema that earlier files
 /// will leave, if there are any; afterwards it has the schema that this file leaves.
-pub fn judge(
+pub(super) fn judge(
     conn: &Connection,
     schema: &mut Option<Connection>,
     migration: &Migration,

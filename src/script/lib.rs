@@ -41,8 +41,6 @@ mod run;
 mod runner;
 pub mod statement;
 mod status;
-#[doc(hidden)]
-pub mod units;
 mod way;
 
 use dotfill_analysis::{analyse, lineage, warning};

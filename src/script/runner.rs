@@ -29,7 +29,7 @@ use crate::statement::ledger::Ledger;
 type Body<'b> = Box<dyn FnOnce(&Connection, &mut Ledger) -> Result<()> + 'b>;
 
 /// A job that works on a SQL file.
-pub struct Runner<'r, 'a> {
+pub(super) struct Runner<'r, 'a> {
     pub job: &'r mut Job<'a>,
     /// As it was last committed.
     pub ledger: Ledger,

@@ -9,8 +9,8 @@ mod preferred;
 use rusqlite::Connection;
 
 pub(crate) use self::at_one_moment::{cut_over_or_lock, run_locked};
-pub(crate) use self::decision::Reason;
-pub use self::decision::{Decision, Fallback};
+pub use self::decision::Fallback;
+pub(crate) use self::decision::{Decision, Reason};
 pub(crate) use self::in_place::why_not_in_place;
 pub(crate) use self::optional::{finish_cheaper_copy, inherited_way, try_cut_over};
 use super::cutover::{self, Shortcuts, Survey};

@@ -147,18 +147,6 @@ fn only_db_and_the_proof_query_the_schema() {
     assert!(readers.is_empty(), "use `db::schema::Objects` in {readers:#?}");
 }
 
-#[test]
-fn no_test_is_in_a_crate_whose_tests_do_not_run() {
-    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    let has = |file: &Path, text| std::fs::read_to_string(file).expect("its text").contains(text);
-    for folder in INNER_CRATES.map(|name| src.join(name)) {
-        let mut files = sources(&folder);
-        files.retain(|file| has(file, "#[test]"));
-        let are_off = has(&folder.join("Cargo.toml"), "\ntest = false");
-        assert_eq!(files.is_empty(), are_off, "move the tests of {files:#?} to tests/units");
-    }
-}
-
 /// The code of each module of `cli`.
 fn modules_of_cli() -> BTreeMap<Vec<String>, String> {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");

@@ -42,7 +42,7 @@ pub struct Facts {
     /// The joins that another table than the largest drives: see `cutover/analyse/drivers.rs`.
     pub drivers: BTreeSet<DriverChoice>,
     /// For each query that may read a whole table, whether it has found a row.
-    pub searches: BTreeMap<String, bool>,
+    searches: BTreeMap<String, bool>,
 }
 
 /// Says that one table drives its joins with another, in place of that one. The text is its stored
@@ -125,5 +125,40 @@ impl From<Facts> for Entries {
             entries.insert(sql, number);
         }
         entries
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stored_text_survives_reading_and_writing() {
+        let text = [
+            r#"{"SELECT 1 FROM t LIMIT 1 OFFSET 2000":2001"#,
+            r#""SELECT 1 WHERE a <> b":4294967296"#,
+            r#""SELECT 1 is a table":7"#,
+            r#""_dotfill_driver \"a\" for \"b\"":4294967296"#,
+            r#""_dotfill_refills":4294967296"#,
+            r#""_dotfill_seed1":4973013808902676"#,
+            r#""_dotfill_seed2":8390752304415120"#,
+            r#""_dotfill_seed3":8197113408643564"#,
+            r#""t":6}"#,
+        ]
+        .join(",");
+        let facts: Facts = serde_json::from_str(&text).expect("JSON");
+        let expected = Facts {
+            sizes: [("SELECT 1 is a table".to_owned(), 7), ("t".to_owned(), 6)].into(),
+            seed: Some([4_973_013_808_902_676, 8_390_752_304_415_120, 8_197_113_408_643_564]),
+            has_refills: true,
+            drivers: [DriverChoice::new("\"a\"", "\"b\"")].into(),
+            searches: [
+                ("SELECT 1 FROM t LIMIT 1 OFFSET 2000".to_owned(), true),
+                ("SELECT 1 WHERE a <> b".to_owned(), false),
+            ]
+            .into(),
+        };
+        assert_eq!(facts, expected);
+        assert_eq!(serde_json::to_string(&facts).expect("JSON"), text);
     }
 }

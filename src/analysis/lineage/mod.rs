@@ -27,6 +27,8 @@ mod risks;
 mod search;
 mod seed;
 mod syntax;
+#[cfg(test)]
+mod tests;
 mod volatile;
 mod write;
 

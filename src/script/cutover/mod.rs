@@ -23,7 +23,7 @@
 //!
 //! Until the switch no table of the application is written, and no constraint of the file can make its statements fail.
 
-pub(crate) mod analyse;
+mod analyse;
 mod begin;
 mod catch_up;
 mod clean_up;
@@ -33,12 +33,12 @@ mod related;
 mod run;
 mod setback;
 mod shortcut;
-pub(crate) mod slice;
-pub(crate) mod special;
+mod slice;
+mod special;
 mod state;
 mod switch;
-pub(crate) mod tables;
-pub(crate) mod undo;
+mod tables;
+mod undo;
 mod verify;
 
 pub(crate) use self::state::prefix;

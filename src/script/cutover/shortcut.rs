@@ -9,7 +9,7 @@ use crate::statement::ledger::Ledger;
 
 /// Whether a plan may take a shortcut.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Shortcuts {
+pub(crate) enum Shortcuts {
     ForLargeTables,
     /// An earlier run has taken one.
     Begun,

@@ -34,7 +34,7 @@ pub enum Search {
 }
 
 /// What the rows of a statement write by foreign key actions and triggers.
-pub struct Cascade {
+pub(crate) struct Cascade {
     /// The number of the statement among the steps.
     pub at: usize,
     pub verb: Verb,
@@ -52,7 +52,7 @@ pub struct Cascade {
 
 /// The rows of one table that a chain of foreign keys, or a statement in a trigger, writes.
 #[derive(Default)]
-pub struct Branch {
+pub(crate) struct Branch {
     pub table: String,
     pub deletes: bool,
     /// Its rows for all counted rows of the statement, and for the slowest.

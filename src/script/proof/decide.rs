@@ -31,7 +31,7 @@ const READ_INSTRUCTIONS: u64 = 2;
 
 /// What a proof may use.
 #[derive(Clone, Copy)]
-pub struct Resources<'r> {
+pub(crate) struct Resources<'r> {
     pub readers: &'r Readers,
     pub threads: usize,
     /// The temporary disk.

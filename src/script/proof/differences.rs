@@ -12,7 +12,7 @@ use crate::job::error::Result;
 const COLUMNS_SHOWN: usize = 8;
 const VALUE_CHARS: usize = 200;
 
-pub struct Differences {
+pub(crate) struct Differences {
     conn: Connection,
     tables: Vec<Described>,
 }

@@ -11,7 +11,7 @@ use crate::sort::SortFew;
 const ENTRIES: &str = "temp._dotfill_entries";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Layout {
+pub(super) struct Layout {
     /// The stored columns; then the hidden rowid, if there is one.
     pub columns: Vec<String>,
     pub key_kind: KeyKind,

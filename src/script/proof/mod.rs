@@ -32,14 +32,14 @@ mod fixed_cells;
 mod ids;
 mod judge;
 mod kept;
-pub(crate) mod layout;
-pub(crate) mod narrowed;
-pub(crate) mod parts;
-pub(crate) mod plain;
+mod layout;
+mod narrowed;
+mod parts;
+mod plain;
 mod scratch;
 mod subject;
-pub(crate) mod unindexed;
-pub(crate) mod usage;
+mod unindexed;
+mod usage;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,12 +52,11 @@ pub use self::cost::Cost;
 pub(crate) use self::cost::Measured;
 use self::coverage::{Coverage, Results};
 pub use self::decide::Method;
-pub use self::decide::Resources;
+pub(crate) use self::decide::Resources;
 pub use self::differences::Difference;
 pub(crate) use self::differences::Differences;
 pub(crate) use self::narrowed::{NarrowedStep, with_sorted_sets};
-pub(crate) use self::parts::{CopyMaker, PartMaker};
-pub use self::parts::{Memory, Rewrites};
+pub(crate) use self::parts::{CopyMaker, Memory, PartMaker, Rewrites};
 use self::scratch::Source;
 use self::usage::{TableId, Usage};
 use self::watch::SnapshotGuard;
@@ -81,14 +80,14 @@ pub struct File<'f> {
 
 /// What a cut-over claims to be the file's result.
 #[derive(Default)]
-pub struct Candidate {
+pub(crate) struct Candidate {
     pub copies: Vec<CopiedTable>,
     /// The numbers of the steps that write rows, and that the switch does not run.
     pub left_out_steps: BTreeSet<usize>,
     pub measured: Measured,
 }
 
-pub struct CopiedTable {
+pub(crate) struct CopiedTable {
     /// Its name after the file.
     pub table: String,
     /// The table of the application's database that has its rows until the switch.
@@ -98,7 +97,7 @@ pub struct CopiedTable {
 
 /// The key and the indexed columns of a copy that takes over indexes of its source. Both must have the same values there.
 #[derive(Clone, Debug)]
-pub struct KeptColumns {
+pub(crate) struct KeptColumns {
     pub source: String,
     /// Their names in the source and in the copy, in the order of the copy's columns.
     pub columns: Vec<(String, String)>,
@@ -113,7 +112,7 @@ impl Candidate {
 
 /// Whether the ids that `SQLite` assigns must be those of the file in one go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ids {
+pub(crate) enum Ids {
     Exact,
     MayDiffer,
 }
@@ -136,7 +135,7 @@ pub enum Verdict {
 }
 
 /// Why a proof has ended without a verdict.
-pub enum Halt {
+pub(crate) enum Halt {
     /// The reason, as a clause.
     Undecided(String),
     /// The file fails on the snapshot.

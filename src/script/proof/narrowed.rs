@@ -19,7 +19,7 @@ use crate::migration::script::ParsedSql;
 pub(super) const CACHE_KIB: u32 = 8 << 10;
 
 /// What the switch runs in place of an `UPDATE` or a `DELETE`.
-pub struct NarrowedStep {
+pub(crate) struct NarrowedStep {
     pub sql: ParsedSql,
     /// The SQL for the rowid of its table.
     pub rowid: String,
@@ -27,7 +27,7 @@ pub struct NarrowedStep {
 
 impl NarrowedStep {
     /// Runs the author's statement. Returns whether this one would have written the same rows and values.
-    pub fn run_both(&self, conn: &Connection, plain: &ParsedSql) -> Result<bool, DbError> {
+    pub(super) fn run_both(&self, conn: &Connection, plain: &ParsedSql) -> Result<bool, DbError> {
         conn.execute_batch("SAVEPOINT narrowed").doing(WHAT)?;
         let narrowed = self.run(conn, &self.sql)?;
         conn.execute_batch("ROLLBACK TO narrowed; RELEASE narrowed").doing(WHAT)?;
@@ -63,7 +63,7 @@ pub(crate) fn with_sorted_sets(sql: &ParsedSql) -> String {
 
 /// Whether `sql` creates a unique index on plain columns that have no duplicate. At the end of a file, building that index
 /// would show no more.
-pub fn is_unique_already(conn: &Connection, sql: &ParsedSql) -> bool {
+pub(super) fn is_unique_already(conn: &Connection, sql: &ParsedSql) -> bool {
     let tokens = sql.tokens();
     let on = tokens.skip(3, "if not exists") + 1;
     if tokens.skip(0, "create unique index") != 3 || !tokens.is(on, "on") || !tokens.is(on + 2, "(")
@@ -83,4 +83,45 @@ pub fn is_unique_already(conn: &Connection, sql: &ParsedSql) -> bool {
         // The statement itself reports an error.
         !sql.has_any("where") && matches!(conn.has(WHAT, &duplicates, []), Ok(false))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn database() -> Connection {
+        let conn = Connection::open_in_memory().expect("a database");
+        let schema = "CREATE TABLE t (a, b COLLATE NOCASE, c); BEGIN;
+            INSERT INTO t VALUES ('x', 'x', NULL), ('X', 'X', NULL), ('y', 'y', 1)";
+        conn.execute_batch(schema).expect("rows");
+        conn
+    }
+
+    #[test]
+    fn other_rows_and_other_values_are_noticed() {
+        let plain = ParsedSql::new("UPDATE t SET c = 7 WHERE b = 'x' -- two".to_owned());
+        for (sql, is_same) in [
+            ("UPDATE t SET c = 7 WHERE rowid < 3", true),
+            ("UPDATE t SET c = 7 WHERE rowid < 2", false),
+            ("UPDATE t SET c = 7", false),
+            ("UPDATE t SET c = 7.0 WHERE rowid < 3", false),
+        ] {
+            let step =
+                NarrowedStep { sql: ParsedSql::new(sql.to_owned()), rowid: "rowid".to_owned() };
+            let conn = database();
+            assert_eq!(step.run_both(&conn, &plain).expect(sql), is_same, "{sql}");
+            assert_eq!(conn.value::<i64>("", "SELECT sum(c) FROM t", []).expect(sql), 15);
+        }
+    }
+
+    #[test]
+    fn an_index_that_would_fail_is_not_left_out() {
+        for terms in
+            ["a", "b", "c", "a, b", "b, c", "a COLLATE NOCASE", "lower(a)", "1", "NULL IS NULL"]
+        {
+            let (conn, sql) = (database(), format!("CREATE UNIQUE INDEX i ON t ({terms})"));
+            let is_left_out = is_unique_already(&conn, &ParsedSql::new(sql.clone()));
+            assert_eq!(is_left_out, conn.execute_batch(&sql).is_ok(), "{terms}");
+        }
+    }
 }

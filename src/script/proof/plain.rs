@@ -53,7 +53,7 @@ impl Parts {
 }
 
 /// Runs a statement. A function that only the application has fails where it is called.
-pub fn execute(conn: &Connection, sql: &str) -> Result<(), DbError> {
+pub(super) fn execute(conn: &Connection, sql: &str) -> Result<(), DbError> {
     db::absent::naming_functions(conn, || run_to_end(conn, sql)).doing(WHAT)
 }
 

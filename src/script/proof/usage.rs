@@ -371,7 +371,7 @@ fn is_rowid(conn: &Connection, table: &Entry, column: &str) -> Result<bool, DbEr
     Ok(column == "ROWID" || conn.has(WHAT, sql, (&table.name, table.schema(), column))?)
 }
 
-pub struct Instruction {
+pub(super) struct Instruction {
     address: i64,
     pub opcode: String,
     pub operands: [i64; 3],
@@ -389,7 +389,7 @@ impl Instruction {
 
 /// A table that the authorizer has named.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub struct Access {
+pub(super) struct Access {
     database: Option<i64>,
     table: String,
     /// The column that is read; `None` for a write.
@@ -397,7 +397,7 @@ pub struct Access {
 }
 
 /// The bytecode of `sql` and of its triggers, and what the authorizer hears while they are compiled.
-pub fn explain(
+pub(super) fn explain(
     conn: &mut Connection,
     sql: &str,
 ) -> Result<(Vec<Instruction>, BTreeSet<Access>), DbError> {

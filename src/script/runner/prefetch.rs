@@ -7,6 +7,9 @@
 //! The queries do not cover what triggers write, a purge's archive table, cr-sqlite's clock rows,
 //! full-text indexes or rollbacks.
 
+#[cfg(test)]
+mod tests;
+
 use rusqlite::types::{Null, ToSqlOutput, ValueRef};
 use rusqlite::{Connection, params_from_iter};
 
@@ -30,8 +33,8 @@ const PICKED: &str = "_dotfill_picked";
 /// The queries for one kind of write. Their parameters are the key of the row, unless it is
 /// inserted, and then its new values.
 #[derive(Debug, Default)]
-pub struct Prefetch {
-    pub queries: Vec<String>,
+pub(crate) struct Prefetch {
+    queries: Vec<String>,
 }
 
 impl Prefetch {

@@ -11,7 +11,7 @@ mod check;
 mod derive;
 mod once;
 mod relay;
-pub(crate) mod second_run;
+mod second_run;
 mod share;
 mod sources;
 mod surveys;

@@ -71,7 +71,7 @@ pub(crate) const UNDO_COLUMNS: &str = "id INTEGER PRIMARY KEY, position INTEGER,
 /// Where a file stands.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
-pub struct Ledger {
+pub(crate) struct Ledger {
     #[serde(skip)]
     pub n: i64,
     version: u32,
@@ -181,7 +181,7 @@ pub struct Created {
 
 /// A column that the file has added, by its latest names.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct AddedColumn {
+pub(crate) struct AddedColumn {
     table: String,
     column: String,
 }

@@ -6,7 +6,7 @@ use crate::in_place::cascade::Cascade;
 use crate::statement::ledger::way::{Cause, Recorded, Way};
 
 /// The way of a file, with its plan and the reason for it.
-pub enum Decision {
+pub(crate) enum Decision {
     /// The statements run one after another, in batches. `cascades` are the large ones, if they
     /// were counted.
     InPlace { reason: Reason, cascades: Vec<Cascade> },
@@ -35,7 +35,7 @@ pub enum Fallback {
 }
 
 /// What has decided the way of a file.
-pub struct Reason {
+pub(crate) struct Reason {
     pub cause: Cause,
     /// The line of the deciding statement, unless an option or an earlier run has decided.
     pub line: Option<usize>,

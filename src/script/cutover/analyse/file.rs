@@ -7,7 +7,7 @@ use crate::lineage::index_types::StepId;
 use crate::migration::Migration;
 
 #[derive(Clone, Copy)]
-pub struct PlannedFile<'f> {
+pub(crate) struct PlannedFile<'f> {
     pub plan: &'f Plan,
     pub steps: &'f [Step],
     pub migration: &'f Migration,

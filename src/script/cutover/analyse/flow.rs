@@ -21,7 +21,7 @@ const PARTITION_KEY_MAX: usize = 4;
 
 /// Who chooses the rowids of a result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum IdOrigin {
+pub(crate) enum IdOrigin {
     /// The file's statements give every rowid, or the table has none.
     Given,
     /// `SQLite` assigns every rowid.
@@ -32,7 +32,7 @@ pub enum IdOrigin {
 
 /// Which root rows a slice has.
 #[derive(Clone, Copy)]
-pub enum Selection<'s> {
+pub(crate) enum Selection<'s> {
     /// A range of the table of one root.
     Range(usize, &'s Range),
     /// Those with the values in [`VALUES`].
@@ -43,14 +43,14 @@ pub enum Selection<'s> {
 
 /// Whether a result may be computed in slices.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Slicing {
+pub(crate) enum Slicing {
     Allowed,
     /// It shares random values or new ids with other rows, so all must be computed together.
     Forbidden,
 }
 
 /// A search for rows of a source, which an index on `terms` makes fast.
-pub struct Lookup {
+pub(crate) struct Lookup {
     pub source: SourceId,
     pub terms: Vec<String>,
     /// Whether a copy by ranges makes it too, and not only catching up.
@@ -331,7 +331,7 @@ impl Flow {
 }
 
 /// A query for the rows of a result that some source rows affect.
-pub enum Dependents {
+pub(crate) enum Dependents {
     /// It selects their values of the partition key.
     Values(String),
     /// If it selects anything, they affect all.

@@ -9,7 +9,7 @@ use crate::lineage::{Key, Node, Reach, Source};
 
 /// The direction in which a key is followed.
 #[derive(Clone, Copy)]
-pub enum Direction {
+pub(crate) enum Direction {
     /// Away from the root, to load a slice.
     Forward,
     /// Towards the root, to find what a write affects.
@@ -28,7 +28,7 @@ impl Direction {
 
 /// `table` where its expressions `own` equal, by `keys`, the expressions `other` of some row of `rows`. The text follows
 /// `FROM`, and more conditions may follow it with `AND`.
-pub fn matching(
+pub(super) fn matching(
     table: &str,
     source: &Source,
     keys: &[Key],
@@ -159,4 +159,56 @@ pub(crate) fn indexed_by(conn: &Connection, table: &str, index: &str, condition:
 pub(crate) fn filter(node: &Node, prefix: &str) -> String {
     all(std::iter::once("1".to_owned())
         .chain(node.filter.iter().map(|sql| format!("{prefix}({sql})"))))
+}
+
+#[cfg(test)]
+mod tests {
+    use rusqlite::StatementStatus;
+
+    use super::*;
+    use crate::db::Table;
+    use crate::job::thresholds::thresholds;
+
+    #[test]
+    fn a_table_is_read_at_most_once_for_all_values_of_an_expression() {
+        for key in [
+            "(id INTEGER PRIMARY KEY, v)",
+            "(id PRIMARY KEY NOT NULL, v)",
+            "(id, v, PRIMARY KEY (id DESC)) WITHOUT ROWID",
+        ] {
+            let conn = Connection::open_in_memory().expect("a database");
+            conn.execute_batch(&format!(
+                "CREATE TABLE t {key};
+                 WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c WHERE i < 500)
+                 INSERT INTO t SELECT i, 'a' || nullif(i % 250, 0) FROM c"
+            ))
+            .expect(key);
+            let keys = [Key {
+                from: "lower(v)".to_owned(),
+                to: "upper(v)".to_owned(),
+                collation: "NOCASE".to_owned(),
+                is_null_equal: true,
+                is_safe: false,
+            }];
+            let search = |rows: u64, has_expression_index: bool| {
+                let table = Table::read(&conn, "t").expect(key);
+                let source = Source {
+                    table,
+                    columns: Vec::new(),
+                    unique_keys: Vec::new(),
+                    has_expression_index,
+                    rows,
+                };
+                let from = matching("t", &source, &keys, Direction::Forward, "t WHERE id > 400");
+                let mut count = conn.prepare(&format!("SELECT count(*) FROM {from}")).expect(&from);
+                assert_eq!(count.query_row([], |row| row.get(0)), Ok(200), "{from}");
+                count.get_status(StatementStatus::FullscanStep)
+            };
+            assert!(search(thresholds().shared_rows, false) < 2000, "{key}");
+            assert!(search(thresholds().shared_rows + 1, false) < 2000, "{key}");
+            conn.execute_batch("CREATE INDEX by_word ON t (upper(v) COLLATE NOCASE)").expect(key);
+            assert!(search(thresholds().shared_rows, true) < 2000, "{key}");
+            assert!(search(thresholds().shared_rows + 1, true) < 400, "{key}");
+        }
+    }
 }

@@ -42,7 +42,7 @@ pub(crate) const SMALL_ROWS_MAX: u64 = crate::job::thresholds::Thresholds::USUAL
 
 /// A table that the file leaves, and that is built beside the application's.
 #[derive(Clone, Debug)]
-pub struct CopyPlan {
+pub(crate) struct CopyPlan {
     pub object: ObjectId,
     /// Its name after the file.
     pub name: String,
@@ -52,7 +52,7 @@ pub struct CopyPlan {
     pub layout: CopyLayout,
     /// The numbers of the columns that are stored, those of the key first.
     pub columns: Vec<usize>,
-    pub flow: Flow,
+    pub(crate) flow: Flow,
     pub(crate) inheritance: Inheritance,
     /// Set if it stays empty, because its table keeps its records.
     pub kept: Option<KeptRecords>,
@@ -82,7 +82,7 @@ impl CopyPlan {
 }
 
 #[derive(Clone, Debug)]
-pub enum CopyLayout {
+pub(crate) enum CopyLayout {
     Table(Storage),
     Search(Search),
 }
@@ -97,7 +97,7 @@ pub(crate) struct Prebuilt {
 
 /// A row of the application's `sqlite_schema`.
 #[derive(Clone, Debug)]
-pub struct SchemaEntry {
+pub(crate) struct SchemaEntry {
     pub kind: String,
     pub name: String,
     pub table: String,
@@ -147,7 +147,7 @@ pub struct Plan {
 
 /// What a plan is made from.
 #[expect(clippy::struct_excessive_bools, reason = "independent options")]
-pub struct PlanInput<'i> {
+pub(crate) struct PlanInput<'i> {
     pub live: &'i Connection,
     /// An empty database with the schema that the steps find, if that is not the one of `live`.
     pub schema: Option<&'i Connection>,

@@ -20,7 +20,7 @@ use crate::text::message::table_row;
 
 /// A row for which a statement fails.
 #[derive(Clone, Debug)]
-pub struct RowFailure {
+pub(crate) struct RowFailure {
     /// File and line.
     pub at: String,
     pub table: String,

@@ -13,7 +13,7 @@ use crate::job::throttle::Clock;
 
 /// The source rows of a slice.
 #[derive(Clone, Copy)]
-pub enum SliceInput<'i> {
+pub(crate) enum SliceInput<'i> {
     /// The rows that a copy reaches from some roots. The rows have the values of the partition key, if that selects them.
     Part(&'i CopyPlan, Selection<'i>, &'i RowBuffer),
     /// The same for one flow of a check.
@@ -58,7 +58,7 @@ impl<'i> SliceInput<'i> {
 
 /// What ends a slice early, apart from a signal.
 #[derive(Clone, Default)]
-pub struct SliceLimit {
+pub(crate) struct SliceLimit {
     /// A clock, and the monotonic time on it at which the limit is over.
     deadline: Option<(Arc<dyn Clock>, Duration)>,
     pub leave: Arc<AtomicBool>,

@@ -5,12 +5,14 @@
 pub(super) mod blame;
 mod execute;
 pub(super) mod failure;
-pub(crate) mod input;
+pub(super) mod input;
 mod load;
 mod orphans;
 pub(super) mod partitions;
 pub(super) mod range;
 mod table;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -45,7 +47,7 @@ pub(crate) const WHAT: &str = "compute a slice of the rows";
 
 /// Computes slices. It never writes the application's database, and any thread may use it.
 #[derive(Clone)]
-pub struct SliceRunner<'w> {
+pub(crate) struct SliceRunner<'w> {
     pub plan: &'w Plan,
     pub steps: &'w [Step],
     pub kept_ids: &'w KeptIds,
@@ -67,7 +69,7 @@ pub struct SliceRunner<'w> {
 }
 
 /// A private database with some source rows, in which the file runs.
-pub struct Slice {
+pub(crate) struct Slice {
     pub conn: Connection,
     /// For each step, the rows that it has written.
     pub written: TiVec<StepId, u64>,
@@ -92,7 +94,7 @@ enum Statements {
 
 /// How many rows a private database will hold, which decides the size of its cache.
 #[derive(Clone, Copy)]
-pub enum Capacity {
+pub(crate) enum Capacity {
     SomeRows,
     WholeTables,
 }

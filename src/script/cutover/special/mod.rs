@@ -32,6 +32,6 @@ pub(super) mod instant;
 pub(super) mod kept_records;
 pub(super) mod roll_ups;
 pub(super) mod row_counts;
-pub(crate) mod search_index;
+pub(super) mod search_index;
 pub(super) mod spared_rows;
 pub(super) mod utf16;

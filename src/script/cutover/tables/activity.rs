@@ -8,11 +8,11 @@ use crate::db::{self, DbError, Doing, Sql};
 const WHAT: &str = "record the progress of a cut-over";
 
 /// The table. A cut-over that an earlier release has begun gets it when it continues.
-pub struct Activity(String);
+pub(crate) struct Activity(String);
 
 /// How far a stage is.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct StageProgress {
+pub(crate) struct StageProgress {
     pub is_proving: bool,
     pub rows_done: u64,
     pub rows_total: u64,
@@ -21,7 +21,7 @@ pub struct StageProgress {
 
 /// The work whose progress the row shows.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum ProgressOf {
+pub(crate) enum ProgressOf {
     Stage,
     Proof,
 }

@@ -23,7 +23,7 @@ pub(crate) const WHAT: &str = "write the copy of a table";
 pub(crate) type CopyTables<'p> = TiVec<CopyId, CopyTable<'p>>;
 
 #[derive(Clone, Debug)]
-pub struct CopyTable<'p> {
+pub(crate) struct CopyTable<'p> {
     pub copy: &'p CopyPlan,
     pub name: String,
     /// How many values its key has.

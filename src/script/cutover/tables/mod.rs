@@ -1,15 +1,15 @@
 //! The tables, triggers and indexes that a cut-over keeps in the application's database.
 
 pub(super) mod activity;
-pub(crate) mod appends;
+pub(super) mod appends;
 pub(super) mod copy_table;
-pub(crate) mod rows;
+pub(super) mod rows;
 pub(super) mod skipped;
 pub(super) mod storage;
-pub(crate) mod unique;
+pub(super) mod unique;
 pub(super) mod unique_search;
-pub(crate) mod unreached;
-pub(crate) mod write_log;
+pub(super) mod unreached;
+pub(super) mod write_log;
 pub(super) mod writer;
 
 use rusqlite::Connection;
@@ -34,7 +34,7 @@ use crate::lineage::index_types::CopyId;
 use crate::statement::ledger::Ledger;
 
 /// The names and definitions of those objects, which follow from the plan.
-pub struct CutoverTables<'p> {
+pub(crate) struct CutoverTables<'p> {
     /// The beginning of all their names.
     pub prefix: String,
     pub copies: CopyTables<'p>,

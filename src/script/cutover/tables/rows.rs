@@ -15,7 +15,7 @@ use crate::statement::key::values;
 const STATEMENT_ROWS: usize = 64;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct RowBuffer {
+pub(crate) struct RowBuffer {
     bytes: Vec<u8>,
     ends: Vec<usize>,
 }
@@ -135,7 +135,7 @@ pub fn hash(conn: &Connection, sql: &str) -> Result<u128, DbError> {
 
 /// What is done to one row of a copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RowChange {
+pub(crate) enum RowChange {
     /// Deletes the row with this key.
     Delete(Vec<u8>),
     /// A NULL in place of its rowid lets `SQLite` choose one.

@@ -24,7 +24,7 @@ pub struct Skipped {
 
 /// The statement under which the skipped rows of a copy are listed.
 #[derive(Clone, Copy)]
-pub struct Heading {
+pub(crate) struct Heading {
     pub position: usize,
     pub line: usize,
     /// The number of its row of counters.
@@ -32,7 +32,7 @@ pub struct Heading {
 }
 
 /// Ties each skipped row to its entry in the ledger's list. Its table exists once a row is skipped.
-pub struct SkippedRows {
+pub(crate) struct SkippedRows {
     name: String,
     left: String,
 }

@@ -15,14 +15,14 @@ pub(crate) const WHAT: &str = "exchange a table with its copy";
 
 /// What a new twin consists of.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Twin {
+pub(crate) enum Twin {
     TableOnly,
     WithIndexes,
 }
 
 /// How a table and its indexes store their rows.
 #[derive(Clone, Debug)]
-pub struct Storage {
+pub(crate) struct Storage {
     /// What follows the name in the `CREATE TABLE` of a twin.
     body: String,
     has_rowid: bool,
@@ -162,7 +162,7 @@ impl Storage {
 }
 
 /// An index that moves to another table when its own is retired.
-pub struct Heir {
+pub(crate) struct Heir {
     /// Its row of `sqlite_schema`, which stays the same if the file renames its table.
     pub rowid: i64,
     pub becomes: NewIndex,

@@ -19,7 +19,7 @@ pub(super) const WHAT: &str = "look for duplicates";
 
 /// A unique index, and the non-unique twin that has its entries until the switch.
 #[derive(Clone, Debug)]
-pub struct UniqueIndex<'p> {
+pub(crate) struct UniqueIndex<'p> {
     pub index: &'p Index,
     /// The definition of its table, and the table that has the rows now.
     pub table: &'p Table,
@@ -123,7 +123,7 @@ impl UniqueIndex<'_> {
 
 /// Values that may be duplicates: of the unique index with a number from 0 on, or of the partition key of the copy with a number
 /// from -1 down, one of whose rows has the key of another.
-pub struct Suspects(pub String);
+pub(crate) struct Suspects(pub String);
 
 impl Suspects {
     pub fn create(&self) -> String {
@@ -175,7 +175,7 @@ impl Suspects {
 }
 
 /// All unique indexes that a cut-over must check, and the values that may violate them.
-pub struct UniqueIndexes<'p> {
+pub(crate) struct UniqueIndexes<'p> {
     pub indexes: Vec<UniqueIndex<'p>>,
     pub suspects: Suspects,
 }

@@ -21,7 +21,7 @@ pub(crate) type Unreached = BTreeMap<CopyId, ReadOrder>;
 
 /// When the ranges of one copy were read, compared with the images of its source.
 #[derive(Debug, Default)]
-pub struct ReadOrder {
+pub(crate) struct ReadOrder {
     /// The images up to this number were logged before any row after this position was read.
     marks: Vec<(i64, Option<Position>)>,
     /// No row after this position was read.

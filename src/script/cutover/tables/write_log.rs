@@ -26,7 +26,7 @@ const WHAT: &str = "read the application's writes";
 const DIRTY_MAX: usize = 1 << 20;
 
 #[derive(Clone, Debug)]
-pub struct SourceLog<'p> {
+pub(crate) struct SourceLog<'p> {
     pub number: SourceId,
     pub source: &'p Source,
     pub name: String,
@@ -37,7 +37,7 @@ pub struct SourceLog<'p> {
 
 /// The images of a log up to the one with the number `last`.
 #[derive(Clone, Copy)]
-pub struct Images<'l> {
+pub(crate) struct Images<'l> {
     pub log: &'l SourceLog<'l>,
     pub last: i64,
 }

@@ -18,7 +18,7 @@
 
 mod cells;
 mod emptied;
-pub(crate) mod fingerprints;
+mod fingerprints;
 mod keys;
 mod moved;
 mod order;

@@ -425,3 +425,6 @@ fn refuse_unproven(slices: &SliceRunner<'_>, Record { outcome, reason, .. }: &Re
 fn unproven(job: &Job<'_>, problem: String) -> RunError {
     RunError::unproven(job.id(), problem)
 }
+
+#[cfg(test)]
+mod tests;

@@ -28,7 +28,7 @@ const PART_BYTES: u64 = 640 << 10;
 const PARTS_MIN: u64 = 32;
 
 /// Makes the parts of all copies of one file. Any thread may use it.
-pub struct PartMaker<'p> {
+pub(crate) struct PartMaker<'p> {
     file: &'p File<'p>,
     candidate: &'p Candidate,
     usage: Usage,
@@ -50,7 +50,7 @@ struct Reading {
 }
 
 /// Makes the parts of one copy.
-pub struct CopyMaker<'m> {
+pub(crate) struct CopyMaker<'m> {
     maker: &'m PartMaker<'m>,
     table: &'m str,
     source: TableId,
@@ -93,7 +93,7 @@ impl ColumnHash {
 }
 
 /// A part in which the file has run.
-pub struct MadePart {
+pub(crate) struct MadePart {
     /// Its database, after the file.
     pub conn: Connection,
     pub source_rows: u64,

@@ -33,25 +33,25 @@ pub struct Memory {
     /// The name, the root page and the definition of each b-tree that the parts could read.
     pub(super) trees: Vec<SharedTree>,
     /// By the name of the table after the file.
-    pub copies: BTreeMap<String, CopyMemory>,
+    pub(super) copies: BTreeMap<String, CopyMemory>,
 }
 
 pub(super) type SharedTree = (String, i64, Option<String>);
 
 /// The memory of one copy.
 #[derive(Debug, Default)]
-pub struct CopyMemory {
+pub(crate) struct CopyMemory {
     /// The name of its source before the file.
     pub(super) source: String,
     /// By the key after which they begin.
-    pub spans: BTreeMap<SortKey, Span>,
+    pub(super) spans: BTreeMap<SortKey, Span>,
     /// The hash of each page that a part has looked up; `None` if parts have seen several.
     pub(super) pages: HashMap<u32, Option<u128>>,
     listed_pages: usize,
 }
 
 #[derive(Debug, Default)]
-pub struct Span {
+pub(super) struct Span {
     pub after: Option<Position>,
     /// There is at least one, and the last ends where the span does.
     pub chunks: Vec<Chunk>,
@@ -63,7 +63,7 @@ pub struct Span {
 }
 
 #[derive(Debug)]
-pub struct Chunk {
+pub(super) struct Chunk {
     /// Its last position. It begins after the previous chunk.
     pub through: Position,
     /// The checksums by [`hash_row`], in the source and in the result.
@@ -188,7 +188,7 @@ impl CopyMemory {
 
 impl Memory {
     /// Keeps the memory of the copy of `table`, unless a range of it was not made by a part.
-    pub fn keep(&mut self, table: &str, copy: CopyMemory) {
+    pub(crate) fn keep(&mut self, table: &str, copy: CopyMemory) {
         if copy.is_complete() {
             self.copies.insert(table.to_owned(), copy);
         }

@@ -31,7 +31,7 @@
 
 mod changed;
 mod maker;
-pub(crate) mod memory;
+mod memory;
 mod opcodes;
 mod outline;
 mod program;
@@ -39,12 +39,14 @@ mod rehearsal;
 mod row_wise;
 mod run;
 mod template;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) use self::changed::Recall;
 pub(crate) use self::maker::{CopyMaker, PartMaker};
-pub use self::memory::Memory;
+pub(crate) use self::memory::Memory;
 pub(super) use self::outline::Outline;
 use self::rehearsal::{Origin, PartStep, Rehearsal};
 pub(super) use self::run::PartRunner;
@@ -73,7 +75,7 @@ fn require(holds: bool, otherwise: &str) -> Checked<()> {
 }
 
 /// By the number of a step, the statement that writes its rows in place of the author's.
-pub type Rewrites = BTreeMap<usize, ParsedSql>;
+pub(crate) type Rewrites = BTreeMap<usize, ParsedSql>;
 
 /// How a file runs in parts.
 pub(super) struct Division<'d> {

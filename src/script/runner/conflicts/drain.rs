@@ -21,7 +21,7 @@ const REQUIRED_NOTES_MAX: u64 = 1 << 16;
 
 /// Drains the notes of all tables of a file.
 #[derive(Clone, Debug, Default)]
-pub struct Drain {
+pub(crate) struct Drain {
     pub(super) unused: UnusedColumns,
     /// The last drain, counted from the end of the one before it.
     pub backlog: Backlog,
@@ -78,10 +78,33 @@ impl Drain {
     }
 
     /// Records that so many notes are `waiting`, and returns how many of them must be taken now.
-    pub fn required_notes(&mut self, waiting: u64) -> u64 {
+    fn required_notes(&mut self, waiting: u64) -> u64 {
         let arrivals = waiting.saturating_sub(self.backlog.left);
         let steady = std::mem::replace(&mut self.arrivals, arrivals).min(arrivals);
         let outrunning = if self.backlog.left > 0 { 2 * steady } else { 0 };
         outrunning.clamp(STEP_NOTES, REQUIRED_NOTES_MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The notes that each transaction takes if it has no time, and so many arrive before it.
+    fn take_without_time(arrivals: &[u64]) -> Vec<u64> {
+        let mut drain = Drain::default();
+        let take = |new: &u64| {
+            let waiting = drain.backlog.left + new;
+            let taken = drain.required_notes(waiting).min(waiting);
+            drain.backlog.left = waiting - taken;
+            taken
+        };
+        arrivals.iter().map(take).collect()
+    }
+
+    #[test]
+    fn a_steady_writer_is_outrun_and_a_burst_is_spread() {
+        assert_eq!(take_without_time(&[1000; 4]), [128, 1872, 128, 1872]);
+        assert_eq!(take_without_time(&[5, 90_000, 5, 90_000]), [5, 128, 128, 128]);
     }
 }

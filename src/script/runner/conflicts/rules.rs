@@ -31,7 +31,7 @@ use crate::statement::ledger::Ledger;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
-pub struct RowState {
+pub(crate) struct RowState {
     #[serde(skip_serializing_if = "is_default")]
     pub is_inserted: bool,
     /// No row has this key any more.
@@ -105,7 +105,7 @@ impl RowState {
 
 /// How far a statement has read its driver.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Frontier {
+pub(crate) enum Frontier {
     /// Up to this row; none yet for `None`.
     Through(Option<Position>),
     /// All rows, in a snapshot whose last note was this.
@@ -198,7 +198,7 @@ impl Pass {
 
 /// The marks of one table.
 #[derive(Clone, Debug)]
-pub struct RowStates {
+pub(crate) struct RowStates {
     pub write_log: WriteLog,
     pub table: Table,
     scan: ScanKey,

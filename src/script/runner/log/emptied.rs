@@ -15,7 +15,7 @@ use crate::text::tokens::Tokens;
 
 /// The declared defaults of some columns.
 #[derive(Clone, Debug)]
-pub struct Defaults(Vec<Datum>);
+pub(crate) struct Defaults(Vec<Datum>);
 
 impl Defaults {
     pub fn of(table: &Table, columns: &[String]) -> Self {

@@ -18,7 +18,7 @@ use crate::runner::conflicts::write_log::label;
 use crate::sort::SortFew;
 use crate::statement::ledger::Ledger;
 
-pub struct LaterFile {
+pub(crate) struct LaterFile {
     pub id: String,
     pub repeats: bool,
     /// Those that have begun.
@@ -27,7 +27,7 @@ pub struct LaterFile {
 
 /// The columns that later files have updated, each after its table. A change there is no sign of a new row.
 #[derive(Debug, Default)]
-pub struct LaterUpdates(Vec<(String, String)>);
+pub(crate) struct LaterUpdates(Vec<(String, String)>);
 
 impl LaterUpdates {
     pub fn has(&self, table: &str, column: &str) -> bool {

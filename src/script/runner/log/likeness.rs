@@ -99,7 +99,7 @@ pub(crate) fn reuses_ids(conn: &Connection, table: &Table) -> Result<bool, DbErr
 
 /// What the descriptions of the rows of one shape have in common.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Likeness {
+pub(crate) struct Likeness {
     pub shape: usize,
     /// The columns outside the key that only the application changes.
     pub others: Vec<String>,

@@ -79,7 +79,7 @@ fn register(conn: &Connection) -> rusqlite::Result<()> {
 
 /// The way to the agent.
 #[derive(Debug)]
-pub struct Relay {
+pub(crate) struct Relay {
     agent: Agent,
     /// The version of the schema for which the triggers were made.
     journalled: Option<i64>,

@@ -45,7 +45,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use typed_index_collections::TiVec;
 
-pub use self::flags::{Rollback, Scope, UnchangedIndexes, Verification, Work};
+pub use self::flags::{Rollback, Scope, Work};
+pub(crate) use self::flags::{UnchangedIndexes, Verification};
 use super::forms::{Inverse, Shape};
 use crate::lineage::Facts;
 use crate::lineage::index_types::CopyId;
@@ -150,7 +151,7 @@ pub struct State {
 
 /// What shows that the application has dropped a column and added it again, which empties it without triggers.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Filled {
+pub(crate) struct Filled {
     /// The last version of the schema that a run has accepted. No column was emptied then.
     pub version: i64,
     /// For each tracked table, the last column in which a value other than its default was seen.
@@ -159,7 +160,7 @@ pub struct Filled {
 
 /// How far one copy is.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct CopyProgress {
+pub(crate) struct CopyProgress {
     /// Whether it is computed range by range, and not whole.
     pub by_ranges: bool,
     /// The position up to which it is copied, as text.

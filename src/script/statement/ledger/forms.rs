@@ -8,7 +8,7 @@ use crate::analyse::Verb;
 
 /// A table whose writes are recorded.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct WriteLog {
+pub(crate) struct WriteLog {
     /// `<n>_<w>`, in the names of its tables and triggers.
     pub suffix: String,
     pub table: String,
@@ -32,7 +32,7 @@ pub struct Shape {
 /// What undoes one statement.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Inverse {
+pub(crate) enum Inverse {
     /// Drops an index, a view or a trigger; a table only if it is empty.
     Drop {
         kind: String,
@@ -50,7 +50,7 @@ pub enum Inverse {
 
 /// The last rows of a table that a cut-over has updated without a copy. A rollback lists any other row there as inserted.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct TableEnd {
+pub(crate) struct TableEnd {
     pub table: String,
     /// The quoted columns of its declared key.
     pub key: Vec<String>,
@@ -65,7 +65,7 @@ pub(crate) type LastNotes = std::collections::BTreeMap<String, i64>;
 
 /// The keys that a purge has picked.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Picks {
+pub(crate) struct Picks {
     /// The digests of its statements.
     pub digests: Vec<String>,
     /// For each of them, whether it would be evaluated whole. Its counters then have its own rows, not those of its table.

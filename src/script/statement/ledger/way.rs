@@ -33,7 +33,7 @@ words! {
 /// The way of a file, and what has decided it. `line` and `reason` are only shown.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(from = "Stored")]
-pub struct Recorded {
+pub(crate) struct Recorded {
     pub way: Way,
     pub line: Option<usize>,
     pub reason: String,

@@ -39,7 +39,7 @@ pub(crate) const RULES: u32 = 3;
 
 /// What the way back from a file needs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Kept {
+pub(crate) struct Kept {
     pub version: u32,
     /// The size of the former rows, about.
     pub bytes: u64,
@@ -67,7 +67,7 @@ pub struct Kept {
 
 /// A table before the file.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct OldTable {
+pub(crate) struct OldTable {
     pub name: String,
     /// The table of ours that has its former rows; `None` if the file has left them in its successor.
     pub rows: Option<String>,
@@ -79,7 +79,7 @@ pub struct OldTable {
 
 /// The names that a table and its columns have after some statements.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Successor {
+pub(crate) struct Successor {
     pub table: String,
     /// The earlier and the later name of each column that is not dropped.
     pub columns: BTreeMap<String, String>,

@@ -15,7 +15,7 @@ use crate::lineage::index_types::ObjectId;
 use crate::lineage::{Operation, Use};
 
 /// Follows the ids that `SQLite` assigns while the file runs in one slice.
-pub struct SliceIds {
+pub(crate) struct SliceIds {
     /// Whether the slice has only some of the rows of a copy.
     is_part: bool,
     /// The table in which only some rows keep their rowids, and the ids that `SQLite` has assigned to the others.

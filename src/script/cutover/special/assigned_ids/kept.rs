@@ -50,7 +50,7 @@ struct Found {
 
 /// The table `(numbering, row, id)`. The empty `row` has the highest id; it is written last, when all others exist.
 #[derive(Default)]
-pub struct KeptIds {
+pub(crate) struct KeptIds {
     /// `None` if the file keeps no ids, or keeps them only in memory.
     pub table: Option<String>,
     known: Mutex<Known>,

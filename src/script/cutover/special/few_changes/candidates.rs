@@ -36,7 +36,7 @@ const TOO_MANY: &str = "the file changes more than fits into the switch";
 const BYTES_MAX: u64 = 2 << 20;
 
 /// The rowids of the candidates of each narrowed statement.
-pub struct Candidates<'p> {
+pub(crate) struct Candidates<'p> {
     plan: &'p Plan,
     prefix: String,
     statements: Vec<(&'p Narrowed, Mutex<BTreeSet<i64>>)>,

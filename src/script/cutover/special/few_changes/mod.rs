@@ -27,7 +27,7 @@ use crate::sort::CollectFew;
 
 /// A statement that the switch runs on the candidates of its table.
 #[derive(Clone, Debug)]
-pub struct Narrowed {
+pub(crate) struct Narrowed {
     pub step: StepId,
     pub source: SourceId,
     /// The text before `WHERE`, and after it.

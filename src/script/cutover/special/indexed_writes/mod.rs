@@ -21,7 +21,7 @@ use crate::locked::deadline;
 
 /// The statements on large tables that the switch runs as they are written.
 #[derive(Clone, Debug, Default)]
-pub struct IndexedWrites {
+pub(crate) struct IndexedWrites {
     pub steps: BTreeSet<StepId>,
     /// The names before the file of the tables that they write.
     pub tables: BTreeSet<String>,

@@ -65,7 +65,7 @@ impl Plan {
 }
 
 /// The indexes that the copies inherit in this run.
-pub struct InheritedIndexes<'p> {
+pub(crate) struct InheritedIndexes<'p> {
     choice: UnchangedIndexes,
     transfers: Vec<Transfer<'p>>,
 }
@@ -193,7 +193,7 @@ impl<'p> InheritedIndexes<'p> {
 
 /// Checks that the file leaves the indexed columns of a slice unchanged.
 #[derive(Clone, Copy)]
-pub struct SliceCheck {
+pub(crate) struct SliceCheck {
     is_needed: bool,
 }
 

@@ -29,7 +29,7 @@ const SAMPLE_ROWS: u64 = 2000;
 
 /// How the rows of a table that keeps its records are checked. The conditions are SQL over the former table.
 #[derive(Clone, Debug)]
-pub struct KeptRecords {
+pub(crate) struct KeptRecords {
     pub(super) former: ObjectId,
     /// That the file would store another value in a row.
     pub(super) changes: String,

@@ -28,7 +28,7 @@ use crate::text::tokens::{Span, Tokens};
 
 /// The tokens `count(*) FROM table` at the end of a query whose other columns are literals.
 #[derive(Clone, Debug)]
-pub struct CountQuery {
+pub(crate) struct CountQuery {
     pub step: StepId,
     pub source: SourceId,
     span: Span,
@@ -98,7 +98,7 @@ fn replace_queries(
 }
 
 /// The numbers of rows of the counted tables.
-pub struct RowCounts<'p> {
+pub(crate) struct RowCounts<'p> {
     queries: &'p [CountQuery],
     tables: BTreeMap<SourceId, Mutex<RangeCounts>>,
 }

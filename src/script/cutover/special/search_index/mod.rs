@@ -7,7 +7,7 @@
 mod build;
 mod exchange;
 mod finder;
-pub(crate) mod levels;
+mod levels;
 
 use std::time::Instant;
 

@@ -22,7 +22,7 @@ struct Note {
 
 /// How many notes were taken, and how many of them have written a mark.
 #[derive(Default)]
-pub struct Drained {
+pub(crate) struct Drained {
     pub notes: u64,
     pub marks: u64,
 }

@@ -4,12 +4,16 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dotfill_script::units::{
-    CutoverTables, Images, PlannedFile, ReadOrder, SliceInput, SliceLimit, SliceRunner, SourceLog,
-    State, judge,
-};
 use rusqlite::Connection;
 
+use super::SliceRunner;
+use super::input::{SliceInput, SliceLimit};
+use crate::check::judge;
+use crate::cutover::State;
+use crate::cutover::analyse::file::PlannedFile;
+use crate::cutover::tables::CutoverTables;
+use crate::cutover::tables::unreached::ReadOrder;
+use crate::cutover::tables::write_log::{Images, SourceLog};
 use crate::db::{self, Datum, Position, Range};
 use crate::job::claim::Claiming;
 use crate::job::monitor::Quiet;

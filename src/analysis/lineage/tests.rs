@@ -4,13 +4,11 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
+use super::{Anchor, Cause, Facts, Object, Reach, Role, RowAccess, Trace, TraceOptions, trace};
 use crate::analyse::rehearse::{Start, copy_schema, rehearse};
 use crate::connection::Equipment;
 use crate::function::AskOptions;
 use crate::job::options::RunOptions;
-use crate::lineage::{
-    Anchor, Cause, Facts, Node, Object, Reach, Role, RowAccess, Trace, TraceOptions, trace,
-};
 use crate::migration::Migration;
 
 const SCHEMA: &str = "
@@ -21,7 +19,7 @@ const SCHEMA: &str = "
     INSERT INTO u SELECT i, 'w' || i, '' FROM c;
     INSERT INTO t SELECT rowid, id, rowid / 3, word, NULL FROM u;";
 
-fn traced(sql: &str) -> Traced {
+fn traced(sql: &str) -> Trace {
     let folder = tempfile::tempdir().expect("a folder");
     let conn = Connection::open(folder.path().join("app.db")).expect("a database");
     conn.execute_batch(SCHEMA).expect("the schema");
@@ -30,22 +28,17 @@ fn traced(sql: &str) -> Traced {
     let copy = || copy_schema(&conn, &Equipment::default()).expect("a copy");
     let steps = rehearse(&mut copy(), &migration, Start::default(), &options).expect(sql);
     let functions = options.functions.remembering(AskOptions::default());
-    Traced(
-        trace(&conn, copy(), &steps, &functions, &mut Facts::default(), TraceOptions::default())
-            .expect(sql),
-    )
+    trace(&conn, copy(), &steps, &functions, &mut Facts::default(), TraceOptions::default())
+        .expect(sql)
 }
 
-/// A trace, with what the tests ask of it.
-struct Traced(Trace);
-
-impl Traced {
+impl Trace {
     fn table(&self, name: &str) -> &Object {
-        self.0.objects.iter().rfind(|object| object.name == name).expect(name)
+        self.objects.iter().rfind(|object| object.name == name).expect(name)
     }
 
     fn last_statement(&self) -> &RowAccess {
-        let rows = self.0.operations.iter().rev().find_map(|one| match &one.role {
+        let rows = self.operations.iter().rev().find_map(|one| match &one.role {
             Role::Rows(rows) => Some(rows),
             _ => None,
         });
@@ -56,12 +49,12 @@ impl Traced {
     fn look_ups(&self, name: &str) -> Vec<String> {
         let nodes =
             self.table(name).parts[0].nodes.iter().filter(|node| node.anchor != Anchor::Root);
-        let describe = |node: &Node| {
+        let describe = |node: &super::Node| {
             let keys: Vec<String> =
                 node.keys.iter().map(|key| format!("{} -> {}", key.from, key.to)).collect();
             let keys =
                 if node.anchor == Anchor::Everywhere { "all".to_owned() } else { keys.join(", ") };
-            format!("{}: {keys}", self.0.sources[node.source].table.name).replace('"', "")
+            format!("{}: {keys}", self.sources[node.source].table.name).replace('"', "")
         };
         nodes.map(describe).collect()
     }
@@ -130,7 +123,7 @@ fn only_the_outermost_values_draw_by_row() {
         ),
         ("UPDATE t SET x = random(); INSERT INTO t (id, x) SELECT id + 5000, x FROM t", true),
     ] {
-        assert_eq!(!traced(sql).0.shared.is_empty(), is_shared, "{sql}");
+        assert_eq!(!traced(sql).shared.is_empty(), is_shared, "{sql}");
     }
 }
 
@@ -145,11 +138,8 @@ fn the_columns_that_are_read_without_their_names_are_known() {
         ),
     ] {
         let trace = traced(sql);
-        let columns = trace
-            .last_statement()
-            .columns
-            .iter()
-            .filter(|(at, _)| trace.0.objects[*at].name == "u");
+        let columns =
+            trace.last_statement().columns.iter().filter(|(at, _)| trace.objects[*at].name == "u");
         let names: Vec<&str> = columns
             .map(|(_, name)| name.as_str())
             .filter(|name| !["", "rowid"].contains(name))
@@ -178,7 +168,7 @@ fn each_way_to_fail_is_listed() {
         ("CREATE UNIQUE INDEX i ON t (g, id)", &[(Row, false)]),
     ] {
         let risks: Vec<_> =
-            traced(sql).0.risks.iter().map(|risk| (risk.cause, risk.is_hidden)).collect();
+            traced(sql).risks.iter().map(|risk| (risk.cause, risk.is_hidden)).collect();
         assert_eq!(risks, wanted, "{sql}");
     }
 }

@@ -4,10 +4,6 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use dotfill_script::units::{
-    Candidate, CopiedTable, File, Halt, Ids, Layout, Ledger, Memory, Method, Proof, Resources,
-    Rewrites, Span, Verdict,
-};
 use rusqlite::Connection;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -17,6 +13,11 @@ use crate::function::AskOptions;
 use crate::job::options::RunOptions;
 use crate::job::readers::Readers;
 use crate::migration::Migration;
+use crate::proof::layout::Layout;
+use crate::proof::{
+    Candidate, CopiedTable, File, Halt, Ids, Memory, Method, Proof, Resources, Rewrites, Verdict,
+};
+use crate::statement::ledger::Ledger;
 
 const SCHEMA: &str = "PRAGMA page_size = 512; PRAGMA synchronous = OFF; PRAGMA journal_mode = WAL;
     CREATE TABLE p (id INTEGER PRIMARY KEY, word TEXT UNIQUE, g INT);
@@ -242,7 +243,7 @@ fn a_wrong_copy_or_a_violated_constraint_does_not_pass() {
 
 #[test]
 fn a_damaged_memory_has_its_rows_computed_again() {
-    fn span(memory: &mut Memory) -> &mut Span {
+    fn span(memory: &mut Memory) -> &mut super::memory::Span {
         memory.copies.get_mut("t").and_then(|copy| copy.spans.values_mut().nth(1)).expect("a span")
     }
     let sql = "UPDATE t SET n = n + 1";

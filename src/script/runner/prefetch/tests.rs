@@ -1,13 +1,7 @@
-//! The pages that are read before a batch takes the lock.
-
-use dotfill_script::units::Prefetch;
-use rusqlite::Connection;
-use rusqlite::types::ValueRef;
 use rusqlite::{StatementStatus, ffi};
 
+use super::*;
 use crate::db::Sql;
-use crate::db::Table;
-use crate::db::foreign_keys::ForeignKey;
 
 const ROWS: i64 = 20_000;
 const WRITES: i64 = 20;

@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use dotfill_script::units::{Decision, Plan};
 use rusqlite::Connection;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::cutover::analyse::plan::Plan;
 use crate::db::Sql;
 use crate::job::claim::Claiming;
 use crate::job::error::{Result, RunError, split_stop};
@@ -16,6 +16,7 @@ use crate::job::options::RunOptions;
 use crate::job::{Start, Unclaimed, session};
 use crate::lineage::{Anchor, Use};
 use crate::migration::Migration;
+use crate::way::Decision;
 
 const SCHEMA: &str = "PRAGMA journal_mode = WAL;
     CREATE TABLE u (id INTEGER PRIMARY KEY, word TEXT);
@@ -80,15 +81,14 @@ fn run(
     options: &RunOptions,
     harm: &dyn Fn(&mut Plan),
 ) -> Result<()> {
-    let mut checked = dotfill_script::check(db, migration, options, &Quiet)?;
+    let mut checked = crate::check(db, migration, options, &Quiet)?;
     let Some(Decision::CutOver { survey, .. }) = &mut checked.decision else {
         panic!("no cut-over")
     };
     harm(&mut survey.plan);
     let unclaimed = Unclaimed::with_connection(session::open(db)?, db, migration, options)?;
     let mut job = unclaimed.claim(Claiming::Now(None), Start::default(), &Quiet)?;
-    let result =
-        split_stop(dotfill_script::run(&mut job, checked, &mut dotfill_script::Tally::default()));
+    let result = split_stop(crate::run(&mut job, checked, &mut crate::run::Tally::default()));
     job.end(result).map(drop)
 }
 
