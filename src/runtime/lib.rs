@@ -20,4 +20,4 @@ pub mod job;
 pub mod migration;
 pub mod shrink;
 
-use dotfill_storage::{compat, db, pages, sort, text};
+use dotfill_storage::{compat, db, pages, text};

@@ -17,5 +17,4 @@ mod words;
 pub mod compat;
 pub mod db;
 pub mod pages;
-pub mod sort;
 pub mod text;

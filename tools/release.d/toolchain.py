@@ -115,8 +115,6 @@ def build(own_glibc: bool, crate: Path = ROOT, target: str | None = None) -> Pat
     uses_zig = target.endswith("-linux-gnu") and not own_glibc
     command, variables = zig_build(target) if uses_zig else (["cargo", "build"], {})
     variables |= standard_library(target)
-    # Even an empty value replaces the flags of .cargo/config.toml, which limit inlining.
-    variables["RUSTFLAGS"] = os.environ.get("RUSTFLAGS", "")
     command += ["--profile=shipped", "--locked", "--message-format=json-render-diagnostics"]
     messages = output_of(*command, folder=crate, variables=variables)
     paths = (json.loads(line).get("executable") for line in messages.splitlines())

@@ -27,7 +27,6 @@ use crate::job::lasting::set_views;
 use crate::job::options::RunOptions;
 use crate::migration::script::{Action, ParsedSql, Statement, Temporary, Upkeep};
 use crate::migration::{Migration, MigrationError};
-use crate::sort::SortFew;
 use crate::text::clauses::Body;
 
 /// The statements of a SQL file; none of another migration.
@@ -84,7 +83,7 @@ fn copy_objects(
 ) -> Result<(), DbError> {
     let what = "copy the schema";
     let mut all = Objects::of(conn).not_prefixed("sqlite_").all()?;
-    all.sort_few_by_key(|object| {
+    all.sort_by_key(|object| {
         (object.kind != "table", object.root_page != 0, object.kind == "trigger")
     });
     let mut objects: Vec<_> =

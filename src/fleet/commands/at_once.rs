@@ -34,7 +34,6 @@ use crate::job::state::proof::{self, Proof};
 use crate::job::state::{self, ChangeRow, MigrationRow, Phase, any_dirty, note_schema_drop};
 use crate::job::throttle::Tuning;
 use crate::migration::{Change, Migration};
-use crate::sort::SortFew;
 
 /// How long others may find the file locked. Who has it open in rollback mode cannot be seen.
 const HOLD: Duration = Duration::from_millis(50);
@@ -265,7 +264,7 @@ impl Sum {
     }
 
     fn finish(mut self) -> (RunReport, RangeDigest) {
-        self.changes.sort_few_by_key(|(index, _)| *index);
+        self.changes.sort_by_key(|(index, _)| *index);
         self.report.changes = self.changes.into_iter().map(|(_, change)| change).collect();
         self.report.digest = Some(self.digest.to_hex());
         self.report.sum_up();

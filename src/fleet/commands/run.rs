@@ -24,7 +24,6 @@ use crate::job::state::{self, ChangeRow, MigrationRow, ModeRow, Phase, ShippedRo
 use crate::replica::epoch::Follower;
 use crate::replica::replicas::fed;
 use crate::replica::replicas::ship::{self, Ship};
-use crate::sort::SortFew;
 
 /// Runs a migration as the one who has its lease: fills, verifies, and leaves it open or closed.
 pub fn run_job<'a>(mut job: DerivedJob<'a>, ship: Option<Ship<'a>>) -> Result<RunReport> {
@@ -71,7 +70,7 @@ impl Run<'_, '_> {
         let done = split_stop(self.work(&order, &mut prepared))?;
         let changes = std::mem::take(&mut self.report.changes);
         let mut changes: Vec<_> = order.iter().zip(changes).collect();
-        changes.sort_few_by_key(|(index, _)| **index);
+        changes.sort_by_key(|(index, _)| **index);
         self.report.changes = changes.into_iter().map(|(_, change)| change).collect();
         self.finish(&prepared, done.err())
     }

@@ -17,7 +17,6 @@ use crate::db::schema::{Object, Objects};
 use crate::job::error::Result;
 use crate::job::throttle::Tuning;
 use crate::pages::Fill;
-use crate::sort::SortFew;
 
 /// The leaves that are read for a suggestion, and for a list of tables.
 pub(super) const QUICK_LEAVES: usize = 2048;
@@ -129,9 +128,7 @@ pub(super) fn tables(conn: &Connection, sample_leaves: usize) -> Result<Vec<Tabl
     for table in tables.iter_mut().filter(|table| table.trees.is_empty()) {
         table.skipped.get_or_insert(GAINS_LITTLE);
     }
-    tables.sort_few_by_key(|table| {
-        std::cmp::Reverse(table.bytes_packable * 1000 / table.bytes.max(1))
-    });
+    tables.sort_by_key(|table| std::cmp::Reverse(table.bytes_packable * 1000 / table.bytes.max(1)));
     Ok(tables)
 }
 

@@ -25,7 +25,6 @@ use crate::migration::script::{Action, Ddl, Statement};
 use crate::rollback::look_at_later_writes;
 use crate::runner::Runner;
 use crate::runner::log::block::{Block, Shape};
-use crate::sort::CollectFew;
 use crate::statement::history;
 use crate::statement::ledger::cutover::prefix;
 use crate::statement::ledger::{Ledger, Record, UNDO_COLUMNS};
@@ -56,7 +55,7 @@ impl Share {
     fn of_statements(group: &Migration) -> Option<Self> {
         let (earlier, newest) = statements(group).split_at(group.members().last()?.positions.start);
         let has_all_rows = earlier.iter().all(|one| one.action != Action::Rows);
-        let created: Columns = newest.iter().filter_map(creation).collect_few();
+        let created: Columns = newest.iter().filter_map(creation).collect();
         let mut own = created.clone();
         for statement in newest {
             let clauses = statement.text.clauses();

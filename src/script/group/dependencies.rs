@@ -15,7 +15,6 @@ use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::migration::script::{Action, Ddl, Statement};
 use crate::migration::{Change, Migration};
-use crate::sort::SortFew;
 use crate::statement::ledger::Ledger;
 
 /// What the pending files use.
@@ -149,7 +148,7 @@ fn spans(count: usize, joins: impl Fn(usize, usize) -> bool) -> Vec<Range<usize>
 
 /// Unites the ranges that overlap, and leaves out those of a single migration.
 pub(super) fn merge(mut given: Vec<Range<usize>>) -> Vec<Range<usize>> {
-    given.sort_few_by_key(|range| range.start);
+    given.sort_by_key(|range| range.start);
     let mut merged: Vec<Range<usize>> = Vec::new();
     for range in given.into_iter().filter(|range| range.len() > 1) {
         match merged.last_mut() {

@@ -13,7 +13,6 @@ use super::usage::{ColumnName, Columns, Risk, Tables, Usage};
 use crate::db::quote::{ident, list};
 use crate::db::{DbError, Sql};
 use crate::job::precondition::Precondition;
-use crate::sort::CollectFew;
 
 const KEYS_SHOWN: usize = 20;
 
@@ -186,8 +185,7 @@ impl Sources {
     pub fn restore(&mut self, conn: &Connection, saved: &[SavedSource], has_converted: bool) {
         let _snapshot = conn.unchecked_transaction();
         for SavedSource { migration, table, columns, digest } in saved {
-            let columns: Columns =
-                columns.iter().map(|one| ColumnName::new(table, one)).collect_few();
+            let columns: Columns = columns.iter().map(|one| ColumnName::new(table, one)).collect();
             let mut source = Source::written(migration, table, columns.clone());
             source.watch(conn);
             let is_same =

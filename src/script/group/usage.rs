@@ -17,8 +17,6 @@
 
 use std::collections::BTreeSet;
 
-use crate::sort::CollectFew;
-
 /// In lower case. An empty `column` stands for the rows of the table, as `count(*)` reads them.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ColumnName {
@@ -205,7 +203,7 @@ impl Usage {
 
     pub fn values_read(&self, table: &str) -> Columns {
         let read = self.read.iter().chain(&self.rebuilds.copied);
-        read.filter(|name| name.table == table && !name.is_rows()).cloned().collect_few()
+        read.filter(|name| name.table == table && !name.is_rows()).cloned().collect()
     }
 
     /// What it leaves in another form than the old version writes in `table`. The rows stand for
@@ -216,7 +214,7 @@ impl Usage {
             return Columns::new();
         }
         let all = self.written.iter().chain(&self.maintained).chain(&self.constrained);
-        let mut columns: Columns = all.filter(|name| name.table == table).cloned().collect_few();
+        let mut columns: Columns = all.filter(|name| name.table == table).cloned().collect();
         if columns.is_empty() || self.relaxed.contains(table) {
             columns.insert(ColumnName::rows_of(table));
         }

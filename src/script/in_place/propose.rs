@@ -205,8 +205,7 @@ fn cut_short(piece: Piece, range: Range) -> Piece {
     Piece { range: Some(first), rest: Some(rest), ..piece }
 }
 
-#[expect(clippy::inline_always, reason = "its value would pass through memory")]
-#[inline(always)]
+#[inline]
 fn push(query: &Query, row: &db::Cells, key: Key, into: &mut Proposals) {
     let mut bounds = [into.bytes.len(); 4];
     let mut column = 0;
@@ -240,7 +239,7 @@ fn push(query: &Query, row: &db::Cells, key: Key, into: &mut Proposals) {
     clippy::cast_possible_truncation,
     reason = "within 2^47, both are exact"
 )]
-#[inline(always)]
+#[inline]
 pub(super) fn encode_as_stored(value: ValueRef<'_>, affinity: Affinity, out: &mut Vec<u8>) -> bool {
     use Affinity::{Blob, Integer, Numeric, Real, Text};
     const EXACT: u64 = 1 << 47;

@@ -48,7 +48,6 @@ use crate::job::progress::listen;
 use crate::job::report::planned::{ScriptPlan, StatementPlan, Warning};
 use crate::migration::Migration;
 use crate::migration::script::{Action, Temporary};
-use crate::sort::SortFew;
 use crate::statement::ledger::Ledger;
 use crate::warning::Concern;
 
@@ -146,7 +145,7 @@ fn plan_each(
                 // One statement can give the same warning for each table that it writes.
                 let mut seen = std::collections::BTreeSet::new();
                 plan.warnings.retain(|warning| seen.insert((warning.line, warning.to_string())));
-                plan.warnings.sort_few_by_key(|warning| warning.line);
+                plan.warnings.sort_by_key(|warning| warning.line);
                 plan.warnings.retain(crate::warning::is_not_allowed(migration));
                 Ok(literal!(ScriptPlan {
                     migration: migration.id.to_string(),

@@ -19,7 +19,6 @@ use super::usage::{TableId, Usage};
 use super::{Candidate, WHAT};
 use crate::db::quote::{ident, list};
 use crate::db::{self, Cells, DbError, KeyKind, ScanKey, ScanTerm, Table};
-use crate::sort::{CollectFew, SortFew};
 
 /// The most that is read of one table under the write lock.
 const SMALL_ROWS_MAX: usize = 2000;
@@ -72,7 +71,7 @@ fn lasting<'u>(usage: &'u Usage, candidate: &Candidate) -> Vec<(TableId, &'u str
     let named = all.into_iter().filter_map(|id| Some((id, usage.table(id).after.as_deref()?)));
     let mut named: Vec<_> = named.filter(|(_, name)| !name.starts_with("sqlite_")).collect();
     // A table whose ids others refer to comes before those.
-    named.sort_few_by_key(|(id, _)| usage.writers(*id).next().map(|(at, _)| at));
+    named.sort_by_key(|(id, _)| usage.writers(*id).next().map(|(at, _)| at));
     named
 }
 
@@ -134,7 +133,7 @@ impl Coverage {
         let left_out =
             candidate.left_out_steps.union(rewritten).flat_map(|at| &usage.steps[*at].writes);
         let copied = candidate.copies.iter().filter_map(|copy| usage.find(&copy.table));
-        let inexact = usage.downstream(left_out.copied().chain(copied).collect_few());
+        let inexact = usage.downstream(left_out.copied().chain(copied).collect());
         for (id, name) in all.iter().copied().filter(|(_, name)| candidate.copy_of(name).is_none())
         {
             let small = results

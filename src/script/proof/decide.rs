@@ -24,7 +24,6 @@ use crate::db::{Doing, Overlay, threads};
 use crate::job::error::{Result, RunError};
 use crate::job::readers::Readers;
 use crate::pages::Format;
-use crate::sort::CollectFew;
 
 /// The instructions for each row that is read, besides one for each column.
 const READ_INSTRUCTIONS: u64 = 2;
@@ -235,7 +234,7 @@ impl Proof<'_> {
     fn doubted(&self, subject: &Subject, finding: Finding) -> Finding {
         let readers = self.usage.steps.iter().filter(|step| step.reads_schema);
         let derived =
-            self.usage.downstream(readers.flat_map(|step| &step.writes).copied().collect_few());
+            self.usage.downstream(readers.flat_map(|step| &step.writes).copied().collect());
         if finding == Finding::Differs
             && subject.table.map_or(!derived.is_empty(), |id| derived.contains(&id))
         {

@@ -16,7 +16,6 @@ use super::usage::TableId;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::ident;
 use crate::job::error::Result;
-use crate::sort::CollectFew;
 
 /// The most columns of a table that are tried as references, and the most for which that is ambiguous.
 const CANDIDATES_MAX: usize = 16;
@@ -81,8 +80,7 @@ impl Judge<'_> {
         };
         let first = usage.writers(table).next().map_or(0, |(at, _)| at);
         let readers = usage.steps[first..].iter().filter(|step| step.reads_ids.contains(&table));
-        let direct: BTreeSet<TableId> =
-            readers.flat_map(|step| &step.writes).copied().collect_few();
+        let direct: BTreeSet<TableId> = readers.flat_map(|step| &step.writes).copied().collect();
         let is_hidden = subject.layout.hidden_rowid().is_some();
         let is_assigned = assigned.contains(&table)
             || is_hidden && usage.steps.iter().any(|step| step.numbers.contains_key(&table));
@@ -191,7 +189,7 @@ impl Judge<'_> {
             |profile: &Profile, place: usize| profile.columns.get(place).map(|one| one.values);
         for renumbered in parents {
             let Some(parent) = self.parent(renumbered, keys) else { continue };
-            let all: References = places.iter().map(|place| (*place, parent.clone())).collect_few();
+            let all: References = places.iter().map(|place| (*place, parent.clone())).collect();
             let [plain_parents, switched_parents] = self.profiles(at, &all)?;
             for (&place, looked_up) in places.iter().zip(subject.layout.columns.len()..) {
                 let is_declared = refers(

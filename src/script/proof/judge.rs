@@ -16,7 +16,6 @@ use super::{Halt, Ids};
 use crate::db::quote::ident;
 use crate::db::{self, KeyKind};
 use crate::job::error::Result;
-use crate::sort::CollectFew;
 
 /// How one subject compares.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -234,7 +233,7 @@ impl<'j> Judge<'j> {
         });
         let is_numbered =
             |id: &TableId| self.usage.steps.iter().any(|step| step.numbers.contains_key(id));
-        copies.filter_map(|one| one.table).filter(is_numbered).collect_few()
+        copies.filter_map(|one| one.table).filter(is_numbered).collect()
     }
 
     /// The new search indexes that are filled without naming a rowid. A virtual table has no triggers that could tell.
@@ -251,7 +250,7 @@ impl<'j> Judge<'j> {
             self.usage.table(*id).before.is_none()
                 && !self.usage.writers(*id).any(|(at, _)| names_rowid(at))
         };
-        searches.filter_map(|one| one.table).filter(is_numbered).collect_few()
+        searches.filter_map(|one| one.table).filter(is_numbered).collect()
     }
 
     /// The columns that were not compared, as `table.column`.

@@ -5,7 +5,6 @@ use rusqlite::Connection;
 use super::WHAT;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, KeyKind, Sql};
-use crate::sort::SortFew;
 
 /// The name under which [`list_entries`] shows the entries of a search index.
 const ENTRIES: &str = "temp._dotfill_entries";
@@ -27,7 +26,7 @@ impl Layout {
         let all: Vec<(String, usize, bool)> = conn.all(WHAT, sql, [table], |row| row.try_into())?;
         let stored: Vec<_> = all.iter().filter(|(.., is_virtual)| !is_virtual).collect();
         let mut key: Vec<usize> = (0..stored.len()).filter(|at| stored[*at].1 > 0).collect();
-        key.sort_few_by_key(|at| stored[*at].1);
+        key.sort_by_key(|at| stored[*at].1);
         let mut columns: Vec<String> = stored.iter().map(|(name, ..)| name.clone()).collect();
         // Only the key of a WITHOUT ROWID table is an index of the table's own name.
         let has = |sql| conn.has(WHAT, sql, [table]);

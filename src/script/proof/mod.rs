@@ -67,7 +67,6 @@ use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Overlay, Snapshot, Sql};
 use crate::function::{FunctionError, Remembered};
 use crate::job::error::{Result, RunError};
-use crate::sort::CollectFew;
 
 const WHAT: &str = "prove the copies";
 
@@ -277,7 +276,7 @@ impl<'p> Proof<'p> {
         }
         let used =
             usage.steps.iter().flat_map(|step| step.reads.union(&step.writes)).chain(&copied);
-        let used: BTreeSet<TableId> = used.copied().collect_few();
+        let used: BTreeSet<TableId> = used.copied().collect();
         let mut measured = candidate.measured.clone();
         let sources =
             scratch::choose_sources(&scratch, live, &usage, used.into_iter(), &mut measured)?;

@@ -20,7 +20,6 @@ use crate::db::{self, DbError, Doing, Overlay};
 use crate::job::error::RunError;
 use crate::job::thresholds::thresholds;
 use crate::migration::script::{Action, Ddl, ParsedSql};
-use crate::sort::CollectFew;
 
 /// The page cache in KiB. A sorter takes as much again, so a statement that sorts gets half.
 pub(super) const CACHE_KIB: u32 = 56 << 10;
@@ -191,7 +190,7 @@ pub(super) fn noting_ids(
     work: impl FnOnce() -> Result<(), RunError>,
 ) -> Result<(), RunError> {
     let tables = used.numbers.iter().filter(|(id, _)| watched.contains(id));
-    let tables: BTreeMap<usize, _> = tables.enumerate().collect_few();
+    let tables: BTreeMap<usize, _> = tables.enumerate().collect();
     if tables.is_empty() {
         return work();
     }

@@ -19,7 +19,6 @@ use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::error::Result;
 use crate::migration::script::Ddl;
-use crate::sort::CollectFew;
 use crate::text::tokens::Tokens;
 
 /// A table, whatever its name is at one statement. It indexes [`Usage::tables`].
@@ -179,7 +178,7 @@ impl Usage {
     }
 
     pub fn written(&self) -> BTreeSet<TableId> {
-        self.steps.iter().flat_map(|step| &step.writes).copied().collect_few()
+        self.steps.iter().flat_map(|step| &step.writes).copied().collect()
     }
 
     /// `tables`, and all into which statements may carry something from them.
@@ -432,5 +431,5 @@ pub(super) fn explain(
     };
     let program = conn.prepare(&sql).and_then(|mut listing| listing.query_map([], read)?.collect());
     conn.authorizer(None::<fn(AuthContext<'_>) -> Authorization>).doing(WHAT)?;
-    Ok((program.doing(WHAT)?, accesses.try_iter().collect_few()))
+    Ok((program.doing(WHAT)?, accesses.try_iter().collect()))
 }

@@ -15,7 +15,6 @@ use crate::db::quote::{all, ident, list};
 use crate::db::{self, DbError, KeyKind, Sql};
 use crate::job::Job;
 use crate::job::error::Result;
-use crate::sort::CollectFew;
 
 /// Sets the loss of each table that has none or can be patched, and returns the patches. It makes none for `copied`.
 pub(super) fn compare(
@@ -154,8 +153,7 @@ impl<'c> CarriedTable<'c> {
             }
             Ok(is_paired)
         })?;
-        let graded =
-            |least: u8| (0..highest.len()).filter(|at| highest[*at] >= least).collect_few();
+        let graded = |least: u8| (0..highest.len()).filter(|at| highest[*at] >= least).collect();
         Ok(is_paired.then(|| Loss {
             matching: Match::Patched,
             columns: graded(b'1'),

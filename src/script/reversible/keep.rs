@@ -13,7 +13,6 @@ use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Doing, Sql, Table};
 use crate::migration::script::{Action, Ddl};
-use crate::sort::CollectFew;
 use crate::statement::ledger::Ledger;
 use crate::statement::ledger::anchors::list_keyless;
 use crate::statement::ledger::way_back::{Kept, OldTable, Successor, VERSION};
@@ -223,7 +222,7 @@ pub(super) fn counters(conn: &Connection) -> Result<BTreeMap<String, i64>, DbErr
         return Ok(BTreeMap::new());
     }
     let sql = "SELECT name, coalesce(CAST(seq AS INTEGER), 0) FROM main.sqlite_sequence WHERE typeof(name) = 'text'";
-    Ok(conn.all(WHAT, sql, [], |row| <(String, i64)>::try_from(row))?.into_iter().collect_few())
+    Ok(conn.all(WHAT, sql, [], |row| <(String, i64)>::try_from(row))?.into_iter().collect())
 }
 
 fn statistics(

@@ -12,7 +12,6 @@ use super::references::Reference;
 use super::scratch::{Scratch, WHAT};
 use crate::db::quote::{all, ident, list};
 use crate::db::{self, Affinity, DbError, KeyKind, Sql, Table};
-use crate::sort::CollectFew;
 
 /// The fate of a row that had no former self: the file has made it.
 pub(super) const MADE: u8 = 1;
@@ -243,7 +242,7 @@ impl Comparison<'_> {
                 .filter(move |(_, grade)| **grade >= least)
                 .map(|(at, _)| *at)
         };
-        (loss.columns, loss.converted) = (graded(1).collect_few(), graded(2).collect_few());
+        (loss.columns, loss.converted) = (graded(1).collect(), graded(2).collect());
         loss.made = self.count(&result)?.saturating_sub(found[0]);
         if self.count(&former)? > found[0] {
             self.keep_rows(

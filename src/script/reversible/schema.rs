@@ -6,7 +6,6 @@ use super::{Names, WORK, is_same};
 use crate::db::application::Definition;
 use crate::db::{self, DbError, Doing, Sql, Table};
 use crate::migration::script::Ddl;
-use crate::sort::CollectFew;
 use crate::statement::ledger::way_back::{Kept, OldTable, Successor};
 
 const WHAT: &str = "read the schema";
@@ -72,7 +71,7 @@ impl Successor {
     /// A table that no statement has changed yet.
     pub(super) fn of(table: &Table) -> Self {
         let columns = table.columns.iter().map(|one| (one.name.clone(), one.name.clone()));
-        Self { table: table.name.clone(), columns: columns.collect_few() }
+        Self { table: table.name.clone(), columns: columns.collect() }
     }
 
     /// The names after `ddl`; `None` if that drops the table.

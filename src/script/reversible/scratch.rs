@@ -16,7 +16,6 @@ use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
 use crate::job::Job;
 use crate::job::error::Result;
 use crate::migration::script::Action;
-use crate::sort::CollectFew;
 
 pub(super) const WHAT: &str = "compare the former rows with those of the down file";
 
@@ -101,7 +100,7 @@ impl<'s> Scratch<'s> {
         let down = self.down;
         let compared = down.old.iter().filter(|one| down.is_compared(one));
         let needed: BTreeSet<usize> =
-            compared.flat_map(|one| [one.carrier, down.keeper_of(one)]).flatten().collect_few();
+            compared.flat_map(|one| [one.carrier, down.keeper_of(one)]).flatten().collect();
         let all = down.new.iter().enumerate();
         let is_needed = move |(at, new): &(usize, &NewTable)| {
             new.read.is_some()

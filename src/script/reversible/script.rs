@@ -17,7 +17,6 @@ use crate::db::quote::{all, ident, list};
 use crate::db::{DbError, Table};
 use crate::migration::script::MARKER;
 use crate::migration::{Migration, MigrationError};
-use crate::sort::CollectFew;
 
 /// Its first line.
 const HEADER: &str = "-- dotfill way back 1\n";
@@ -100,7 +99,7 @@ impl Script {
             let Pairing { table, heir, .. } = &down.old[*at];
             (table.name.clone(), heir.map(|at| down.kept.logged[at].clone()))
         };
-        let rebuilt = writer.changed.iter().map(with_heir).collect_few();
+        let rebuilt = writer.changed.iter().map(with_heir).collect();
         Ok(Self { sql, rebuilt, redefined: writer.redefined() })
     }
 }
@@ -172,7 +171,7 @@ impl Writer<'_> {
         let moved: BTreeMap<usize, &str> = self
             .sources()
             .filter(|(at, name)| !is_kept(at) || *name != down.old[*at].table.name)
-            .collect_few();
+            .collect();
         let rename = |from: String, to: String| format!("ALTER TABLE {from} RENAME TO {to}");
         let mut sql: Vec<String> =
             moved.iter().map(|(at, name)| rename(ident(name), aside(*at))).collect();

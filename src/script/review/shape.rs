@@ -8,7 +8,6 @@ use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{ident, list};
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Sql};
-use crate::sort::CollectFew;
 use crate::text::tokens::Tokens;
 
 const WHAT: &str = "read the schema";
@@ -126,7 +125,7 @@ fn checks(definition: &str) -> Vec<Vec<String>> {
 pub(super) fn dependents(conn: &Connection) -> Result<BTreeMap<String, Option<String>>, DbError> {
     let code = Objects::of(conn).kinds(&["view", "trigger"]).all()?;
     let owners: std::collections::BTreeSet<_> =
-        code.into_iter().map(|object| (object.kind == "view", object.table)).collect_few();
+        code.into_iter().map(|object| (object.kind == "view", object.table)).collect();
     let mut found = BTreeMap::new();
     db::fire_triggers(conn, true)?;
     for (is_view, name) in owners {

@@ -90,8 +90,7 @@ impl Key {
 }
 
 /// Takes one encoded value from the beginning of `bytes`.
-#[expect(clippy::inline_always, reason = "its value would pass through memory")]
-#[inline(always)]
+#[inline]
 pub fn take<'b>(bytes: &mut &'b [u8]) -> Option<ValueRef<'b>> {
     let (value, rest) = db::decode(bytes)?;
     *bytes = rest;

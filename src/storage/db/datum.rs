@@ -29,8 +29,7 @@ pub enum Datum {
 
 /// Appends the encoding of `value` that dots use: a tag byte (0 NULL, 1 INTEGER, 2 REAL,
 /// 3 TEXT, 4 BLOB), then i64 LE, f64 bits LE, or u64 LE length and the bytes.
-#[expect(clippy::inline_always, reason = "its value would pass through memory")]
-#[inline(always)]
+#[inline]
 pub fn encode(value: ValueRef<'_>, out: &mut Vec<u8>) {
     let (tag, word, bytes) = match value {
         ValueRef::Null => return out.push(0),
@@ -66,8 +65,7 @@ impl Datum {
 }
 
 /// Reads back one value of [`encode`], and what follows it; `None` if the bytes are none.
-#[expect(clippy::inline_always, reason = "its value would pass through memory")]
-#[inline(always)]
+#[inline]
 pub fn decode(bytes: &[u8]) -> Option<(ValueRef<'_>, &[u8])> {
     let (tag, rest) = bytes.split_first()?;
     if *tag == 0 {
@@ -95,8 +93,7 @@ struct Decoder<'b>(&'b [u8]);
 impl<'b> Iterator for Decoder<'b> {
     type Item = ValueRef<'b>;
 
-    #[expect(clippy::inline_always, reason = "its value would pass through memory")]
-    #[inline(always)]
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         let (value, rest) = decode(self.0)?;
         self.0 = rest;

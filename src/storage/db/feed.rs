@@ -76,8 +76,7 @@ impl PackedRows {
     }
 
     /// Row number `at`.
-    #[expect(clippy::inline_always, reason = "its value would pass through memory")]
-    #[inline(always)]
+    #[inline]
     pub fn get(&self, at: usize) -> PackedRow<'_> {
         let span = &self.spans[at];
         PackedRow { key: self.key(span), value: value_at(&self.bytes, span.value) }
@@ -137,8 +136,7 @@ impl PackedRows {
 
 type ByKey = HashMap<Box<[u8]>, usize>;
 
-#[expect(clippy::inline_always, reason = "its value would pass through memory")]
-#[inline(always)]
+#[inline]
 fn value_at(bytes: &[u8], at: usize) -> ValueRef<'_> {
     bytes.get(at..).and_then(decode).map_or(ValueRef::Null, |(value, _)| value)
 }
@@ -171,8 +169,7 @@ impl Feed {
 pub struct Fed(pub Arc<Vec<u8>>, pub usize);
 
 impl ToSql for Fed {
-    #[expect(clippy::inline_always, reason = "its value would pass through memory")]
-    #[inline(always)]
+    #[inline]
     fn to_sql(&self) -> rusqlite::Result<ToSqlOutput<'_>> {
         Ok(ToSqlOutput::Borrowed(value_at(&self.0, self.1)))
     }

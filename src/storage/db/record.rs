@@ -121,8 +121,7 @@ fn size_of_value(kind: u64) -> Option<usize> {
     if kind < 12 { SIZES.get(kind).copied() } else { Some((kind - 12) / 2) }
 }
 
-#[expect(clippy::inline_always, reason = "its value would pass through memory")]
-#[inline(always)]
+#[inline]
 #[expect(clippy::cast_precision_loss, reason = "SQLite converts in the same way")]
 fn read_value(kind: u64, rest: &[u8], is_real: bool) -> Option<ValueRef<'_>> {
     let bytes = rest.get(..size_of_value(kind)?)?;
@@ -194,8 +193,7 @@ struct Values<'r> {
 impl<'r> Iterator for Values<'r> {
     type Item = ValueRef<'r>;
 
-    #[expect(clippy::inline_always, reason = "its value would pass through memory")]
-    #[inline(always)]
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         let kind = read_varint(self.kinds, &mut self.at)?;
         let value = read_value(kind, self.rest, false)?;

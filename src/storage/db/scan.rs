@@ -30,8 +30,7 @@ impl Cells {
         self.span(&(at..at + 1))
     }
 
-    #[expect(clippy::inline_always, reason = "its value would pass through memory")]
-    #[inline(always)]
+    #[inline]
     pub fn value(&self, at: usize) -> ValueRef<'_> {
         super::decode(self.get(at)).map_or(ValueRef::Null, |(value, _)| value)
     }
@@ -107,8 +106,7 @@ pub struct ScannedRow<'r> {
 }
 
 impl ScannedRow<'_> {
-    #[expect(clippy::inline_always, reason = "its value would pass through memory")]
-    #[inline(always)]
+    #[inline]
     pub fn get(&self, at: usize) -> rusqlite::Result<ValueRef<'_>> {
         // SAFETY: the handle is that of the statement which `row` borrows, and the value does not outlive the row.
         let direct = self.handle.and_then(|handle| unsafe { value(handle, at.try_into().ok()?) });
@@ -116,8 +114,7 @@ impl ScannedRow<'_> {
     }
 
     /// Appends the values at `places`, in the encoding of [`encode`].
-    #[expect(clippy::inline_always, reason = "its value would pass through memory")]
-    #[inline(always)]
+    #[inline]
     pub fn encode(&self, places: Range<usize>, out: &mut Vec<u8>) -> rusqlite::Result<()> {
         for at in places {
             encode(self.get(at)?, out);
@@ -150,8 +147,7 @@ pub(super) fn find_handle(
 ///
 /// # Safety
 /// `statement` has a current row, no other thread uses its connection, and the result is dropped before its next step.
-#[expect(clippy::inline_always, reason = "its value would pass through memory")]
-#[inline(always)]
+#[inline]
 unsafe fn value<'v>(statement: NonNull<ffi::sqlite3_stmt>, column: c_int) -> Option<ValueRef<'v>> {
     // SAFETY: see above. The length is asked for after the pointer, so it is that of the converted text.
     unsafe {

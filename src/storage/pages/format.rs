@@ -60,8 +60,7 @@ impl Shape {
     }
 
     /// How many bytes of a record stay in its cell.
-    #[expect(clippy::inline_always, reason = "most cells need only its first comparison")]
-    #[inline(always)]
+    #[inline]
     pub fn local_bytes(self, payload: usize, usable: usize) -> usize {
         let local_max = if self.has_rowids { usable - 35 } else { (usable - 12) * 64 / 255 - 23 };
         if payload <= local_max {

@@ -228,8 +228,7 @@ impl<'w> Walk<'w> {
         fits_level && *self.has_rowids.get_or_insert(shape.has_rowids) == shape.has_rowids
     }
 
-    #[expect(clippy::inline_always, reason = "its value would pass through memory")]
-    #[inline(always)]
+    #[inline]
     fn visit_record(&mut self, page: &[u8], cell: &Cell) -> Result<(), DbError> {
         if cell.spilled_bytes == 0 {
             return (self.visit)(cell.rowid, &page[cell.local.clone()]);

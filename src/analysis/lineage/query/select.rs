@@ -15,7 +15,6 @@ use super::distinct::merged_values;
 use super::join::Join;
 use super::subquery::Usage;
 use crate::job::thresholds::thresholds;
-use crate::sort::SortFew;
 
 impl<'a> QueryTracer<'_, 'a> {
     /// The rows of a query that refers to no outer one.
@@ -82,7 +81,7 @@ impl<'a> QueryTracer<'_, 'a> {
         // Any table of an inner join can drive it. The largest reaches the fewest rows from each of its own.
         let mut drivers: Vec<usize> =
             (0..join.items.len()).filter(|at| join.items[*at].can_drive()).collect();
-        drivers.sort_few_by_key(|at| {
+        drivers.sort_by_key(|at| {
             let Relation { parts, object, .. } = &join.items[*at].relation;
             let is_lookup = parts.iter().any(|part| !part.alike.is_empty())
                 || object.is_some_and(|object| self.numberings.keeps_ids_of(object));

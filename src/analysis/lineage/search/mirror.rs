@@ -24,7 +24,6 @@ use super::triggers::{
 use crate::db::quote::list;
 use crate::db::{Affinity, ROWID};
 use crate::migration::script::ParsedSql;
-use crate::sort::SortFew;
 
 /// The functions in the value of an entry. They never fail, and do not read the time.
 const FUNCTIONS: [&str; 9] =
@@ -89,7 +88,7 @@ impl Pair<'_> {
             return None;
         };
         let entry = Entry { rowid: rowid.clone(), values: values.clone() };
-        updates.sort_few_by_key(|(place, ..)| !place.is_before);
+        updates.sort_by_key(|(place, ..)| !place.is_before);
         let follows_updates = match &updates[..] {
             [(first, event, old), (second @ Place { is_before: false, .. }, same, new)] => {
                 event == same

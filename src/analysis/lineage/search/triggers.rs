@@ -21,7 +21,6 @@ use super::table::Search;
 use crate::db::quote::{all, ident, list};
 use crate::db::{ROWID, Sql};
 use crate::lineage::index_types::ObjectId;
-use crate::sort::SortFew;
 
 /// Columns of an index in lower case, each with an expression over the source row. They are sorted.
 pub(super) type Values = Vec<(String, String)>;
@@ -179,7 +178,7 @@ pub(crate) fn leave_out_idle_triggers(
     }
     let update = Update { object, scope: unchanged_row(catalog, object, shape, columns) };
     let mut order: Vec<usize> = (0..triggers.len()).collect();
-    order.sort_few_by_key(|at| !triggers[*at].is_before);
+    order.sort_by_key(|at| !triggers[*at].is_before);
     let (mut sequences, mut idle) = (Vec::<Sequence>::new(), Vec::new());
     let mut unaffected = Vec::new();
     for at in order {

@@ -16,7 +16,6 @@ use crate::job::application::{Application, Mismatch, litestream_warning};
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
-use crate::sort::SortFew;
 
 /// Refuses what the application could not use, unless the options allow it. Returns the warnings.
 pub fn check(
@@ -34,7 +33,7 @@ pub fn check(
     let mut schema = Definition::all(conn)?;
     // Columns first: an index may be listed before the column that it reads.
     let mut changes: Vec<_> = resolved.iter().enumerate().collect();
-    changes.sort_few_by_key(|(_, change)| change.values().is_none());
+    changes.sort_by_key(|(_, change)| change.values().is_none());
     for (position, change) in changes {
         let before = schema.clone();
         let written = apply(&mut schema, change);

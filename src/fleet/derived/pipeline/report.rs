@@ -8,14 +8,13 @@ use crate::derived::kind::Subject;
 use crate::derived::kind::rows::Flaws;
 use crate::derived::kind::set::elements::Flaw;
 use crate::job::report::{RunReport, SetReport};
-use crate::sort::CollectFew;
 
 pub(crate) fn set_report(found: &Flaws) -> SetReport {
     let named = |(flaw, count): (&Flaw, &u64)| (flaw.to_string(), *count);
     let example = |(key, flaw): &(Position, Flaw)| format!("{key}: {}", flaw.reason());
     SetReport {
         adds: found.adds,
-        malformed: found.flaws.iter().map(named).collect_few(),
+        malformed: found.flaws.iter().map(named).collect(),
         malformed_examples: found.flawed.iter().map(example).collect(),
     }
 }

@@ -15,7 +15,6 @@ use crate::derived::kind::resolve::{At, ResolvedChange};
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Monitor;
 use crate::migration::Migration;
-use crate::sort::SortFew;
 
 const SKIP_HINT: &str = "`--user-triggers skip` writes without firing the application's triggers";
 
@@ -182,7 +181,7 @@ fn column(change: &ResolvedChange) -> Option<&Target> {
 /// Each trigger that a change fires, once.
 fn fired(resolved: &[ResolvedChange]) -> Vec<&UserTrigger> {
     let mut fired: Vec<_> = resolved.iter().filter_map(column).flat_map(|t| &t.triggers).collect();
-    fired.sort_few_by_key(|trigger| &trigger.name);
+    fired.sort_by_key(|trigger| &trigger.name);
     fired.dedup_by_key(|trigger| &trigger.name);
     fired
 }

@@ -22,7 +22,6 @@ use crate::db::{
     scratch, used_bytes,
 };
 use crate::job::error::Result;
-use crate::sort::SortFew;
 
 /// How many stretches of rows are sampled.
 const STRETCHES: u64 = 8;
@@ -102,7 +101,7 @@ impl Scratch {
         let what = "copy the table's schema into the plan's sample";
         for name in tables {
             let mut made = Objects::of(original).kinds(&["table", "index"]).on_table(name).all()?;
-            made.sort_few_by_key(|object| object.kind != "table");
+            made.sort_by_key(|object| object.kind != "table");
             for object in made {
                 let Some(sql) = object.sql else { continue };
                 if object.kind == "table" {

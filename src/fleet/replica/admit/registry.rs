@@ -10,7 +10,6 @@ use crate::db::{Affinity, DbError, Table};
 use crate::job::panics::caught_or;
 use crate::job::state::{MigrationRow, ModeRow, Phase};
 use crate::migration::{Migration, OldWrites, OrSetChange, SetFormat, SetSource};
-use crate::sort::SortFew;
 
 /// The version of a set's operations before its migration.
 pub(super) const OLD_VERSION: u32 = 1;
@@ -189,7 +188,7 @@ impl Registry {
         let mut rows = MigrationRow::all(conn)?;
         let is_taken_back =
             |row: &MigrationRow| matches!(row.phase, Phase::Failed | Phase::RolledBack);
-        rows.sort_few_by_key(|row| usize::from(is_taken_back(row)));
+        rows.sort_by_key(|row| usize::from(is_taken_back(row)));
         for row in rows {
             let refused = |problem: String, remedy: &str| {
                 let problem = format!("migration {}: {problem}", row.id);

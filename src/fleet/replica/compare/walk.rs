@@ -17,7 +17,6 @@ use crate::exchange::digest::tree::{Hashing, RowFacts};
 use crate::job::error::Result;
 use crate::job::ordered::{Cut, HandOut};
 use crate::job::readers::Readers;
-use crate::sort::SortFew;
 
 /// Differences of each kind that are shown.
 const SHOWN: usize = 5;
@@ -93,7 +92,7 @@ impl Walk<'_> {
             self.by_leaves(&mut differing)?
         };
         let Differing { in_flight, diverged, mut shown, .. } = differing;
-        shown.sort_few_by_key(|(_, verdict)| *verdict as usize);
+        shown.sort_by_key(|(_, verdict)| *verdict as usize);
         Ok(Walked { here, there, in_flight, diverged, differences: self.show(shown)? })
     }
 

@@ -16,7 +16,6 @@ use crate::db::crdt::reader;
 use crate::job::error::Result;
 use crate::job::state::{Mode, ModeRow};
 use crate::migration::Migration;
-use crate::sort::CollectFew;
 
 /// Whether this replica has the old writes that other replicas accepted before they began to refuse them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,9 +59,9 @@ impl Meeting {
             return Ok(false);
         };
         let closed = others.acks().filter(|ack| ack.has_closed());
-        let closed: BTreeMap<_, _> = closed.map(|ack| (&ack.replica, ack.round)).collect_few();
+        let closed: BTreeMap<_, _> = closed.map(|ack| (&ack.replica, ack.round)).collect();
 
-        for round in closed.values().copied().collect_few::<BTreeSet<_>>() {
+        for round in closed.values().copied().collect::<BTreeSet<_>>() {
             let members = reports.iter().filter(|report| report.refusing_in(round).is_some());
             let present = Present::read(&conn, members.map(|it| it.site.clone()).collect())?;
             let is_reached = |report: &Report| {

@@ -73,8 +73,7 @@ impl Encoding {
     }
 
     /// Appends a value to an entry, from the way the database stores it.
-    #[expect(clippy::inline_always, reason = "its value would pass through memory")]
-    #[inline(always)]
+    #[inline]
     pub fn push_stored(self, value: ValueRef<'_>, entry: &mut Vec<u8>) {
         match value {
             ValueRef::Text(text) if self != Self::Utf8 => {
@@ -165,8 +164,7 @@ fn to_utf8(text: &[u8], is_big_endian: bool) -> Vec<u8> {
     converted
 }
 
-#[expect(clippy::inline_always, reason = "its value would pass through memory")]
-#[inline(always)]
+#[inline]
 #[expect(
     clippy::cast_precision_loss,
     clippy::cast_possible_truncation,

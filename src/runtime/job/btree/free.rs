@@ -15,7 +15,6 @@ use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError};
 use crate::job::unordered::share;
 use crate::pages::Pruning;
-use crate::sort::SortFew;
 
 /// A planned step reads only interior pages under the lock. So it may free this many times the pages
 /// that a `DROP` may: of a table, and of all its indexes, which then need no [holder](super::holder).
@@ -101,7 +100,7 @@ impl WholeTrees {
         // A b-tree with long keys has many interior pages.
         let mut plans = plans.into_inner();
         let mut pages_read = 0;
-        plans.sort_few_by_key(|(_, plan)| plan.pages_read());
+        plans.sort_by_key(|(_, plan)| plan.pages_read());
         plans.retain(|(_, plan)| {
             pages_read += plan.pages_read() as u64;
             pages_read <= drop_pages

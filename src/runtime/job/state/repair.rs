@@ -11,7 +11,6 @@ use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql, has_table};
 use crate::job::earlier;
-use crate::sort::SortFew;
 
 const WHAT: &str = "repair dotfill's tables";
 
@@ -77,7 +76,7 @@ impl Damage {
         let own = own.kinds(&["table", "view", "trigger"]).all()?;
         let mut objects: Vec<_> =
             own.into_iter().map(|object| (object.kind, object.name)).collect();
-        objects.sort_few_by_key(|(kind, _)| kind == "table");
+        objects.sort_by_key(|(kind, _)| kind == "table");
         objects.retain(|(kind, name)| crate::job::standing::is_own_object(kind, name));
         if objects.is_empty() {
             return Ok(None);

@@ -7,7 +7,6 @@ use super::folder::{self, Folder, file_name, title};
 use super::{Claim, Entry, ForeignKeys, Tool};
 use crate::compat::Release;
 use crate::db::quote::text;
-use crate::sort::SortFew;
 use crate::text::tokens::Tokens;
 
 pub(super) const TOOL: Tool = Tool {
@@ -91,6 +90,6 @@ fn list(folder: &Folder) -> Vec<Entry> {
         Entry { obstacle: obstacle(path), ..entry }.ending_in("up.sql")
     });
     let mut entries: Vec<_> = entries.collect();
-    entries.sort_few_by_key(|entry| entry.version.clone());
+    entries.sort_by_key(|entry| entry.version.clone());
     entries
 }

@@ -12,7 +12,6 @@ use super::{
 use crate::db::quote::text;
 use crate::db::{DbError, Sql};
 use crate::migration::MigrationError;
-use crate::sort::SortFew;
 
 pub(super) const TOOL: Tool = Tool {
     name: "sqlx",
@@ -99,7 +98,7 @@ fn list(folder: &Folder) -> Result<Vec<Entry>, MigrationError> {
         );
         entries.push((version, Entry { checksums, ..entry }.ending_in(".sql")));
     }
-    entries.sort_few_by_key(|(version, _)| *version);
+    entries.sort_by_key(|(version, _)| *version);
     Ok(entries.into_iter().map(|(_, entry)| entry).collect())
 }
 

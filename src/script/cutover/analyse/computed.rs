@@ -12,7 +12,6 @@ use crate::cutover::special::dangling::Reference;
 use crate::db::{COLUMNS_MAX, KeyKind};
 use crate::lineage::index_types::{ObjectId, StepId};
 use crate::lineage::{self, Kind, Operation, Role, RowAccess, Use};
-use crate::sort::CollectFew;
 
 impl Plan {
     pub(crate) fn is_small(&self, object: ObjectId) -> bool {
@@ -62,7 +61,7 @@ impl Plan {
         &PlanInput { steps, waits, is_reversible, .. }: &PlanInput<'_>,
     ) -> bool {
         let needed: BTreeSet<&Use> =
-            self.computed.iter().flat_map(|at| &self.objects[*at].uses).collect_few();
+            self.computed.iter().flat_map(|at| &self.objects[*at].uses).collect();
         let mut found: Vec<ObjectId> = Vec::new();
         for (at, operation) in self.operations.iter().enumerate() {
             match &operation.role {
@@ -109,7 +108,7 @@ impl Plan {
 
     pub(crate) fn find_obstacle(&self) -> Option<Obstacle> {
         let needed: BTreeSet<&Use> =
-            self.copies.iter().flat_map(|copy| &self.objects[copy.object].uses).collect_few();
+            self.copies.iter().flat_map(|copy| &self.objects[copy.object].uses).collect();
         self.operations.iter().enumerate().find_map(|(at, operation)| {
             let Role::Rows(rows) = &operation.role else { return None };
             let changes = |later: &Operation| match &later.role {

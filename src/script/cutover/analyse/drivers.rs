@@ -13,7 +13,6 @@ use crate::db::Sql;
 use crate::db::quote::list;
 use crate::job::error::Result;
 use crate::lineage::{DriverChoice, Facts, Node, Reach};
-use crate::sort::CollectFew;
 
 /// The most other plans that are made for one file.
 const TRIES_MAX: usize = 16;
@@ -79,7 +78,7 @@ impl Plan {
     /// The plans with one choice more than this one, which has that cost.
     fn candidates(&self, cost_before: Cost) -> impl Iterator<Item = Candidate> {
         self.other_drivers.iter().map(move |other| Candidate {
-            choices: self.drivers.iter().chain([other]).cloned().collect_few(),
+            choices: self.drivers.iter().chain([other]).cloned().collect(),
             cost_before,
         })
     }

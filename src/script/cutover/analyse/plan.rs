@@ -34,7 +34,6 @@ use crate::lineage::{
     TableShape, Trace, TraceOptions, Use,
 };
 use crate::migration::script::{ParsedSql, Temporary};
-use crate::sort::CollectFew;
 use crate::text::tokens::Tokens;
 
 /// The most rows of a table that a statement may go through in the switch.
@@ -301,7 +300,7 @@ impl Plan {
     pub(crate) fn shortened_steps(&self) -> BTreeSet<StepId> {
         let narrowed = self.narrowed.iter().map(|one| one.step);
         let counting = self.counted.iter().map(|one| one.step);
-        narrowed.chain(counting).chain(self.indexed.steps.iter().copied()).collect_few()
+        narrowed.chain(counting).chain(self.indexed.steps.iter().copied()).collect()
     }
 
     /// The table of the one root of a copy that keeps its keys.
@@ -390,7 +389,7 @@ impl Plan {
     /// The names of the tables whose writes are tracked, or that are replaced.
     pub fn tables(&self) -> Vec<String> {
         let computed = self.computed.iter().filter_map(|at| self.objects[*at].source);
-        let all: BTreeSet<SourceId> = self.tracked().into_keys().chain(computed).collect_few();
+        let all: BTreeSet<SourceId> = self.tracked().into_keys().chain(computed).collect();
         let names = all.into_iter().map(|at| &self.sources[at].table.name);
         names.chain(&self.indexed.tables).cloned().collect()
     }
@@ -401,7 +400,7 @@ impl Plan {
             node.anchor == Anchor::Root || copy.flow.roots().next().is_none()
         };
         let roots: BTreeSet<SourceId> =
-            copy.flow.nodes.iter().filter(is_root).map(|node| node.source).collect_few();
+            copy.flow.nodes.iter().filter(is_root).map(|node| node.source).collect();
         roots.into_iter().map(|at| self.sources[at].table.name.as_str()).collect()
     }
 
@@ -468,8 +467,7 @@ impl Plan {
             let switches = switches.into_iter().filter(|(_, is_on)| *is_on).map(|(name, _)| name);
             let pragmas =
                 statement.settings.pragmas.iter().filter(|(_, value, default)| value != default);
-            let names: BTreeSet<&str> =
-                switches.chain(pragmas.map(|(name, ..)| *name)).collect_few();
+            let names: BTreeSet<&str> = switches.chain(pragmas.map(|(name, ..)| *name)).collect();
             all.extend(names.into_iter().map(|name| format!("{at} {name}")));
         }
         // Release bcd8b598 has given the copy of a refilled table fingerprints of too few columns.

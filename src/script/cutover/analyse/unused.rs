@@ -17,7 +17,6 @@ use crate::db::{Affinity, COLLATIONS};
 use crate::lineage::index_types::{ObjectId, SourceId};
 use crate::lineage::{Anchor, Node, Role, Source};
 use crate::migration::script::ParsedSql;
-use crate::sort::CollectFew;
 
 /// For each source, the numbers of its unused columns.
 pub fn columns(plan: &Plan) -> TiVec<SourceId, BTreeSet<usize>> {
@@ -92,7 +91,7 @@ fn of_source(plan: &Plan, number: SourceId) -> Option<BTreeSet<usize>> {
         let is_indexed = |index: &&SchemaEntry| index.sql.mentions(&[&source.columns[*at].name]);
         !is_read(*at) && !keys.contains(at) && !indexes.iter().any(is_indexed)
     };
-    Some((0..source.table.columns.len()).filter(is_unused).collect_few())
+    Some((0..source.table.columns.len()).filter(is_unused).collect())
 }
 
 /// Whether a table of a slice may have a foreign key to `source`.

@@ -29,7 +29,6 @@ use crate::lineage::Role;
 use crate::lineage::index_types::ObjectId;
 use crate::pages::Format;
 use crate::proof::{Candidate, CopyMaker, File, Memory, PartMaker, Proof, Rewrites, Watch};
-use crate::sort::CollectFew;
 
 /// After so many failed parts, slices compute all further ranges.
 const FAILURES_MAX: u32 = 4;
@@ -65,7 +64,7 @@ fn keep_hidden_rowids(plan: &Plan) -> Rewrites {
         }
         _ => false,
     });
-    fills.map(|one| (one.step.index(), one.sql.clone())).collect_few()
+    fills.map(|one| (one.step.index(), one.sql.clone())).collect()
 }
 
 /// The parts of one copy.

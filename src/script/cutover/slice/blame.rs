@@ -17,7 +17,6 @@ use crate::db::violation::Violation;
 use crate::job::error::{Result, RunError};
 use crate::lineage::index_types::SourceId;
 use crate::lineage::{Anchor, Node, Part, Reach};
-use crate::sort::CollectFew;
 
 /// The most rows of a table that each try may load whole.
 const WHOLE_ROWS_MAX: u64 = 50_000;
@@ -133,7 +132,7 @@ fn flows_to_try(slices: &SliceRunner<'_>, flow: &Flow) -> Vec<Flow> {
     let mut shared = flow.nodes.iter().filter(|node| node.anchor == Anchor::Everywhere);
     let is_light =
         !flow.is_whole() || shared.all(|node| node.reach == Reach::Any || is_small(&node.source));
-    let sources: BTreeSet<SourceId> = flow.nodes.iter().map(|node| node.source).collect_few();
+    let sources: BTreeSet<SourceId> = flow.nodes.iter().map(|node| node.source).collect();
     let rooted_in = |root: &SourceId| {
         let node = |source: &SourceId| Node {
             anchor: if source == root { Anchor::Root } else { Anchor::Everywhere },

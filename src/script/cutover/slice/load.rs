@@ -23,7 +23,6 @@ use crate::db::{self, DbError, Doing};
 use crate::job::error::{Result, RunError};
 use crate::lineage::index_types::{SourceId, StepId};
 use crate::lineage::{Reach, Role, Use};
-use crate::sort::CollectFew;
 use crate::statement::key::bind;
 
 /// A private database with `input`, before the file; and what must run there.
@@ -35,7 +34,7 @@ pub(super) fn prepare<'s>(
 ) -> Result<(Slice, BTreeSet<&'s Use>)> {
     let objects = &slices.plan.objects;
     let mut uses: BTreeSet<&Use> =
-        input.copies().iter().flat_map(|copy| &objects[copy.object].uses).collect_few();
+        input.copies().iter().flat_map(|copy| &objects[copy.object].uses).collect();
     let checks = input.checks(slices.plan);
     let is_checked = |own: &&Check| checks.iter().any(|check| std::ptr::eq(*check, *own));
     uses.extend(slices.plan.checks().filter(is_checked).flat_map(|check| &check.uses));
@@ -66,7 +65,7 @@ fn open_loaded(
         ids: SliceIds::new(input),
         indexed_values: Vec::new(),
         searches: input.searches(),
-        checked: input.checks(slices.plan).iter().map(|check| check.operation).collect_few(),
+        checked: input.checks(slices.plan).iter().map(|check| check.operation).collect(),
     };
     let _ = db::absent::has_compared();
     if input.part().is_some() {
@@ -94,7 +93,7 @@ fn needed_groups(
         input.checks(slices.plan).into_iter().map(|check| groups.of_operation(check.operation));
     let copied = input.copies().iter().map(|copy| &objects[copy.object].name);
     let loaded = selections(slices, input).into_keys().map(|source| &sources[source].table.name);
-    copied.chain(loaded).map(|name| groups.of_name(name)).chain(used).chain(checked).collect_few()
+    copied.chain(loaded).map(|name| groups.of_name(name)).chain(used).chain(checked).collect()
 }
 
 /// The objects of these groups that exist before the file.

@@ -18,7 +18,6 @@ use crate::db::{self, DbError, Sql, Table};
 use crate::lineage::index_types::ObjectId;
 use crate::lineage::{Counter, Operation, Role, RowAccess};
 use crate::locked::statement;
-use crate::sort::CollectFew;
 use crate::statement::ledger::Ledger;
 
 const WHAT: &str = "keep the counter of an AUTOINCREMENT table";
@@ -63,7 +62,7 @@ fn reads_counter_early(plan: &Plan, at: usize, rows: &RowAccess) -> bool {
             Role::Rows(rows) => &rows.counters[..],
             _ => &[],
         });
-        counters.map(|counter| counter.object).collect_few()
+        counters.map(|counter| counter.object).collect()
     };
     let only_overwrites = || {
         let tokens = plan.operations[at].sql.tokens();

@@ -53,7 +53,6 @@ use crate::runner::Runner;
 use crate::runner::log::block::Shape;
 use crate::runner::log::later::LaterUpdates;
 use crate::runner::log::schema_undo::Inverse;
-use crate::sort::SortFew;
 use crate::statement::ledger::Ledger;
 
 const WHAT: &str = "record what a cut-over has changed";
@@ -73,7 +72,7 @@ impl Undo {
             .iter()
             .filter_map(|copy_table| Some((copy_table.copy, copy_table.fingerprints.as_ref()?)))
             .collect();
-        copies.sort_few_by_key(|(copy, _)| plan.last_step(copy));
+        copies.sort_by_key(|(copy, _)| plan.last_step(copy));
         for (copy, prints) in copies {
             let (object, table) = (&plan.objects[copy.object], &copy.shape.table);
             let stored: Vec<String> =

@@ -30,7 +30,6 @@ use crate::proof::{
 };
 use crate::runner::Runner;
 use crate::runner::wal_limit::SNAPSHOTS_MAX;
-use crate::sort::CollectFew;
 use crate::statement::ledger::proof::{NO_PROOF, Outcome, Record};
 
 /// How one attempt has ended.
@@ -52,7 +51,7 @@ pub(crate) fn candidate(plan: &Plan, tables: Option<&CutoverTables<'_>>) -> Cand
     let computed = plan.operations.iter().filter(|one| plan.is_computed(one));
     Candidate {
         copies: plan.copies.iter_enumerated().map(copied).collect(),
-        left_out_steps: computed.map(|one| one.step.index()).collect_few(),
+        left_out_steps: computed.map(|one| one.step.index()).collect(),
         measured: Measured::default(),
     }
 }
@@ -312,8 +311,7 @@ fn begin(
 ) -> Result<bool> {
     let tables = catch_up.tables;
     if tables.candidates.is_unused() {
-        proof.rewritten =
-            catch_up.slices.plan.counted.iter().map(|one| one.step.index()).collect_few();
+        proof.rewritten = catch_up.slices.plan.counted.iter().map(|one| one.step.index()).collect();
         let rehearsed = switch::rehearse(runner, catch_up, &mut |switched| {
             record.rows_before = tables.activity.caught_up(switched)?;
             Ok(proof.begin(switched)?)

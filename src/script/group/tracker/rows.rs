@@ -7,7 +7,6 @@ use crate::db::explain::bytecode;
 use crate::db::schema::Object;
 use crate::group::usage::{ColumnName, Columns, Tables};
 use crate::migration::script::ParsedSql;
-use crate::sort::CollectFew;
 use crate::text::tokens::{Span, Tokens};
 
 /// What a statement reads and writes, with its triggers and the actions of foreign keys.
@@ -179,7 +178,7 @@ impl Noting<'_> {
         let tokens = self.sql.tokens();
         let assigned = tokens.all().filter(|at| tokens.is_any(at + 1, "= , )"));
         let assigned: Columns =
-            assigned.map(|at| ColumnName::new(target, &tokens.name(at))).collect_few();
+            assigned.map(|at| ColumnName::new(target, &tokens.name(at))).collect();
         Access { updated: &assigned & &read, read, ..Access::default() }
     }
 
@@ -210,7 +209,7 @@ impl Noting<'_> {
         for (at, item) in tokens.items(select + 1..from).into_iter().enumerate() {
             let words = item.clone().filter(|at| !tokens.is_literal(*at));
             let words: Columns =
-                words.map(|at| ColumnName::new(&source, &tokens.name(at))).collect_few();
+                words.map(|at| ColumnName::new(&source, &tokens.name(at))).collect();
             let used =
                 if tokens.is(item.end - 1, "*") { columns.clone() } else { &words & &columns };
             let name = targets.get(at).map(|target| tokens.name(target.start));

@@ -59,8 +59,7 @@ impl FedProposals {
     }
 
     /// The new value of a row's column, by its number among those that are set.
-    #[expect(clippy::inline_always, reason = "its value would pass through memory")]
-    #[inline(always)]
+    #[inline]
     fn proposed(&mut self, rowid: ValueRef<'_>, column: ValueRef<'_>) -> Option<Fed> {
         let ([_, _, start, end], ValueRef::Integer(column)) = (self.find(rowid)?, column) else {
             return None;

@@ -13,7 +13,6 @@ use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::ident;
 use crate::db::{self, Table};
 use crate::migration::script::ParsedSql;
-use crate::sort::SortFew;
 use crate::text::clauses::Body;
 use crate::text::select::{
     ColumnName, Membership, Select, Source, join_terms, normalize, parse_exists, split_list,
@@ -255,7 +254,7 @@ impl Tie<'_> {
             .filter(|inner| inner.limit.is_empty() && !self.catalog.combines_rows(inner))?;
         let (at, column, key) = inner.conditions.iter().enumerate().find_map(|(at, term)| {
             let mut pair = ColumnName::parse_pair(term, "= ==")?;
-            pair.sort_few_by_key(|column| self.catalog.locate(&inner, column).is_some());
+            pair.sort_by_key(|column| self.catalog.locate(&inner, column).is_some());
             let [column, key] = pair;
             let (source, _) = self.catalog.locate(&inner, &key)?;
             let key = format!("{}.{}", ident(&source.alias), ident(&key.name));

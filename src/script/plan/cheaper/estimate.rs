@@ -18,7 +18,6 @@ use crate::locked::estimate::ratio;
 use crate::plan::sample::{Extent, Sample, TimeLimit};
 use crate::plan::trial::{Counted, scaled, try_batched};
 use crate::plan::written::by_copy;
-use crate::sort::CollectFew;
 use crate::way::Pending;
 
 /// Batches are wasteful beyond this multiple of their tables, and these bytes. The plain statement
@@ -57,7 +56,7 @@ impl Estimate {
     pub fn of_wasteful(pending: &Pending<'_>, db: &Path) -> Result<Option<Self>> {
         let Pending { conn, ledger, steps, options, .. } = *pending;
         let writes = steps.iter().filter(|step| step.batched().is_some());
-        let names: BTreeSet<&str> = writes.flat_map(Step::written_tables).collect_few();
+        let names: BTreeSet<&str> = writes.flat_map(Step::written_tables).collect();
         let mut trees = Vec::new();
         for name in &names {
             trees.extend(size::trees_of(conn, name)?);

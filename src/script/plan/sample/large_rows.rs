@@ -9,7 +9,6 @@ use crate::db::quote::{chain, ident};
 use crate::db::{DbError, Sql, Table};
 use crate::locked::estimate::ratio;
 use crate::plan::trial::scaled;
-use crate::sort::SortFew;
 use crate::statement::key::Key;
 
 /// A large row exceeds a page, and this multiple of the median.
@@ -39,7 +38,7 @@ pub(super) fn balance(
         sampled.iter().zip(0..).filter(|((bytes, _), at)| *bytes >= least || !is_among(*at, kept));
     sample.remove(table, unwanted.map(|((_, key), _)| key))?;
 
-    large.sort_few_by_key(|(bytes, _)| *bytes);
+    large.sort_by_key(|(bytes, _)| *bytes);
     // Each sampled row stands for a group of rows. The largest ones, which make no whole group, are counted by themselves.
     let groups = (ratio(large.len() as u64, 1) * share * kept).floor();
     let grouped = usize::try_from(scaled(1, groups / (share * kept))).unwrap_or(usize::MAX);

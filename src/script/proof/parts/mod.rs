@@ -60,7 +60,6 @@ use crate::analyse::rehearse::Step;
 use crate::db::KeyKind;
 use crate::job::thresholds::thresholds;
 use crate::migration::script::ParsedSql;
-use crate::sort::CollectFew;
 
 /// Each `ALTER TABLE` parses the schema several times. Beyond this product of statements and bytes
 /// of schema, that takes a part longer than its rows, which matters unless the parts are few.
@@ -177,7 +176,7 @@ impl<'p> Proof<'p> {
         let drivers = computed.filter_map(|used| used.outline.driver);
         let copied = copies.iter().filter_map(|copy| self.usage.find(&copy.table));
         let mut split: BTreeSet<TableId> =
-            drivers.chain(copied).filter(|id| self.sources.contains_key(id)).collect_few();
+            drivers.chain(copied).filter(|id| self.sources.contains_key(id)).collect();
 
         // Beside a larger table, a small one stays whole, so that statements may search it.
         for rows_max in [thresholds().small_rows, thresholds().shared_rows] {

@@ -21,7 +21,6 @@ use crate::migration::script::Ddl;
 use crate::proof::plain::{Parts, execute};
 use crate::proof::usage::{Instruction, StepUsage, TableId, explain};
 use crate::proof::{Halt, Proof, WHAT};
-use crate::sort::CollectFew;
 
 /// Following the registers of a longer statement would take too much time and memory.
 const INSTRUCTIONS_MAX: usize = 5000;
@@ -70,7 +69,7 @@ impl<'r> Rehearsal<'r> {
         let impure = conn.all(WHAT, sql, [], |row| row.get(0))?;
         let (written, unchecked_keys, defers_foreign_keys) = Default::default();
         let origins = split.iter().map(|id| (*id, Origin { source: *id, keeps_keys: true }));
-        let origins = origins.collect_few();
+        let origins = origins.collect();
         Ok(Self {
             proof,
             conn,

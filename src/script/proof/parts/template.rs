@@ -20,7 +20,6 @@ use crate::pages::{self, Leaves, PageSource, PageStore};
 use crate::proof::scratch::Source;
 use crate::proof::usage::TableId;
 use crate::proof::{Halt, Proof, WHAT};
-use crate::sort::CollectFew;
 
 /// The page cache of a part, and the memory for the pages that leave it. A part that needs more
 /// fails as if its disk were full.
@@ -276,7 +275,7 @@ fn remove_unreachable(conn: &Connection, proof: &Proof<'_>) -> Result<(), DbErro
     let mut texts: Vec<String> = steps.chain(sources).collect();
     while !texts.is_empty() {
         let words = texts.iter().flat_map(|text| text.split(|letter| !is_letter(letter)));
-        let words: BTreeSet<&str> = words.collect_few();
+        let words: BTreeSet<&str> = words.collect();
         let is_reached = |(name, sql): &mut (String, String)| {
             // A virtual table creates its inner tables with their names in single quotes.
             let owner = name.rsplit_once('_').filter(|_| sql.starts_with("create table '"));

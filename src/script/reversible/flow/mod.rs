@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::db::{self, KeyKind, Table};
 use crate::migration::script::{Action, Ddl, ParsedSql, Statement};
-use crate::sort::CollectFew;
 use crate::text::clauses::{Assignment, Body};
 
 /// A table and one of its columns, as they are before the first statement.
@@ -196,7 +195,7 @@ impl Flow {
         let describe =
             |table: &Table| (table.name.to_ascii_lowercase(), Relation::of(table, Rows::Same));
         let mut flow =
-            Self { tables: tables.map(describe).collect_few(), direction, combines_rows: false };
+            Self { tables: tables.map(describe).collect(), direction, combines_rows: false };
 
         for statement in statements {
             match &statement.action {

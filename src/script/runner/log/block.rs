@@ -145,8 +145,7 @@ impl Block {
         self.entries.len() >= BLOCK_ENTRIES || self.old.len() >= BLOCK_BYTES
     }
 
-    #[expect(clippy::inline_always, reason = "its value would pass through memory")]
-    #[inline(always)]
+    #[inline]
     pub fn push(
         &mut self,
         shape: usize,

@@ -15,7 +15,6 @@ use crate::job::state::{ChangeRow, MigrationRow, Phase};
 use crate::migration::Migration;
 use crate::migration::script::{Action, Statement};
 use crate::runner::conflicts::write_log::label;
-use crate::sort::SortFew;
 use crate::statement::ledger::Ledger;
 
 pub(crate) struct LaterFile {
@@ -88,7 +87,7 @@ impl Ledger {
         // A group that is still recorded stands for its members.
         let ids: Vec<String> = later.iter().map(|(id, _)| id.clone()).collect();
         later.retain(|(_, other)| other.group.as_ref().is_none_or(|group| !ids.contains(group)));
-        later.sort_few_by_key(|(_, other)| -other.n);
+        later.sort_by_key(|(_, other)| -other.n);
         for (id, other) in later {
             let is_later = other.n > self.n;
             if !is_later && !self.was_overtaken_by(conn, &id, &other)? {

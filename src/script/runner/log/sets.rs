@@ -14,7 +14,6 @@ use crate::db::schema::Objects;
 use crate::db::{DbError, Position, Sql, Table};
 use crate::job::lasting::{LASTING, LIFE, RESTORED, SetNames, WATCH, set_views};
 use crate::migration::script::{Ddl, ParsedSql};
-use crate::sort::CollectFew;
 
 /// Returns the definitions of the triggers that end a finished set when a row of `objects` is deleted.
 pub(crate) fn read_set_endings(conn: &Connection, objects: &str) -> Result<Vec<String>, DbError> {
@@ -128,6 +127,6 @@ pub(crate) fn describe_deleted_sets(
     conn: &Connection,
     steps: &[Step],
 ) -> Result<Vec<String>, DbError> {
-    let tables: BTreeSet<&String> = steps.iter().flat_map(shrunk_tables).collect_few();
+    let tables: BTreeSet<&String> = steps.iter().flat_map(shrunk_tables).collect();
     tables.into_iter().filter_map(|table| describe_lost_sets(conn, table).transpose()).collect()
 }

@@ -11,7 +11,6 @@ use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
 use crate::migration::script::{Action, ParsedSql, Temporary};
-use crate::sort::CollectFew;
 use crate::statement::ledger::Ledger;
 use crate::text::clauses::{Assignment, Body};
 use crate::text::tokens::{Span, Tokens};
@@ -97,7 +96,7 @@ fn deletes_archived(step: &Step, insert: &Step, select: &str) -> bool {
 
 fn columns(reads: &Reads) -> Columns {
     let named = reads.iter().flat_map(|(table, all)| all.iter().map(move |one| (table, one)));
-    named.map(|(table, column)| ColumnName::new(table, column)).collect_few()
+    named.map(|(table, column)| ColumnName::new(table, column)).collect()
 }
 
 /// What a statement updates, also by its triggers and by the actions of foreign keys.
@@ -105,7 +104,7 @@ fn updated_columns(step: &Step) -> Columns {
     let effects = step.effects().into_iter();
     let writes = effects.flat_map(|all| all.direct.iter().chain(all.triggers.values().flatten()));
     let named = writes.flat_map(|(table, all)| all.updates.iter().map(move |one| (table, one)));
-    named.map(|(table, column)| ColumnName::new(table, column)).collect_few()
+    named.map(|(table, column)| ColumnName::new(table, column)).collect()
 }
 
 #[cfg(test)]

@@ -14,7 +14,6 @@ use crate::job::state::proof::Proof;
 use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
 use crate::migration::Migration;
 use crate::migration::script::group::{ID_PREFIX, Roster};
-use crate::sort::SortFew;
 use crate::statement::ledger::{Ledger, packed};
 
 /// A group that the database knows.
@@ -35,7 +34,7 @@ impl StoredGroup {
                 groups.extend(Self::read(conn, &id)?);
             }
         }
-        groups.sort_few_by_key(|group| group.phase == Phase::RolledBack);
+        groups.sort_by_key(|group| group.phase == Phase::RolledBack);
         Ok(groups)
     }
 

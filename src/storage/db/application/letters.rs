@@ -10,7 +10,6 @@ use super::values::{Values, list_matchings};
 use crate::db::quote::ident;
 use crate::db::sql_tokens::{Token, as_token};
 use crate::db::{self, DbError};
-use crate::sort::CollectFew;
 
 const WHAT: &str = "look for letters beyond ASCII";
 
@@ -91,7 +90,7 @@ impl Values<'_> {
             return Ok(None);
         }
         let table = as_token(table);
-        let names: Names<'_> = list_names(sql).chain([table.as_str()]).collect_few();
+        let names: Names<'_> = list_names(sql).chain([table.as_str()]).collect();
         for folding in foldings {
             let function = folding.function;
             let search = |(table, column): (&str, &str), _: &[&[Token]]| {

@@ -17,7 +17,6 @@ use super::values::{OPERAND_ENDS, Values, list_matchings};
 use crate::db::quote::ident;
 use crate::db::sql_tokens::{Token, as_token, items, spelling};
 use crate::db::{self, DbError, Sql};
-use crate::sort::CollectFew;
 
 const WHAT: &str = "look for text that versions of SQLite read differently";
 
@@ -212,7 +211,7 @@ impl Values<'_> {
             .search_once("encoding", || Ok(self.live.setting::<String>("encoding")? != "UTF-8"))?;
         let is_before = |minor: u32| self.application < SqliteVersion::minor(minor);
         let token = as_token(table);
-        let names: Names<'_> = list_names(sql).chain([token.as_str()]).collect_few();
+        let names: Names<'_> = list_names(sql).chain([token.as_str()]).collect();
         let calls = Call::list(sql);
         let mut found = Vec::new();
         for call in &calls {

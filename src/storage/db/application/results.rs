@@ -9,7 +9,6 @@ use super::values::Values;
 use crate::db::quote::{ident, list};
 use crate::db::sql_tokens::{Token, as_token};
 use crate::db::{DbError, Sql};
-use crate::sort::{CollectFew, SortFew};
 
 const WHAT: &str = "compare the results of two versions of SQLite";
 const EXPRESSION_ENDS: &str = ", ; set where when then else";
@@ -79,7 +78,7 @@ impl<'s> Comparison<'s> {
             let tables = [table, self.table].map(as_token);
             let related = values
                 .origins()
-                .find_related(tables.iter().map(String::as_str).collect_few::<Names<'_>>());
+                .find_related(tables.iter().map(String::as_str).collect::<Names<'_>>());
             let mut assigned = values.origins().find_assigned(&name, &related);
             assigned.retain(|value| value.len() > 1 && value.iter().any(|(it, _)| *it == name));
             match assigned[..] {
@@ -110,7 +109,7 @@ impl<'s> Comparison<'s> {
 fn to_sql(expression: &[Token], imitations: &[Imitation<'_>]) -> String {
     let mut outer_first: Vec<_> = imitations.iter().collect();
     outer_first.retain(|one| one.part.iter().all(|token| expression.contains(token)));
-    outer_first.sort_few_by_key(|one| std::cmp::Reverse(one.part.len()));
+    outer_first.sort_by_key(|one| std::cmp::Reverse(one.part.len()));
     let mut sql = Vec::new();
     for (at, token) in expression.iter().enumerate() {
         for one in outer_first.iter().filter(|one| one.part.first() == Some(token)) {

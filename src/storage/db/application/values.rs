@@ -18,7 +18,6 @@ use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::db::sql_tokens::{Token, as_token, items, spelling, tokens};
 use crate::db::{Affinity, DbError, Sql, Table};
-use crate::sort::CollectFew;
 
 const WHAT: &str = "look for values that the application's SQLite treats differently";
 
@@ -96,7 +95,7 @@ impl<'v> Values<'v> {
         let (table, names) = (as_token(table), OnceCell::new());
         for Matching { operator, operands, test, .. } in list_matchings(sql) {
             let names: &Names<'_> =
-                names.get_or_init(|| list_names(sql).chain([table.as_str()]).collect_few());
+                names.get_or_init(|| list_names(sql).chain([table.as_str()]).collect());
             // Statements that differ only in their literals share this first search.
             let key = format!("{names:?} {:?}", operands.map(find_passed_names));
             let search = |test: &str| {

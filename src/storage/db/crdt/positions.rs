@@ -14,7 +14,6 @@ use serde::{Deserialize, Serialize};
 use super::crsqlite::CrTable;
 use super::{corrosion, environment};
 use crate::db::{DbError, Sql};
-use crate::sort::CollectFew;
 
 pub use abridged::Present;
 
@@ -120,7 +119,7 @@ impl Position {
     pub fn capped_by(&self, other: &Self) -> Self {
         let capped =
             self.0.iter().map(|(site, version)| (site.clone(), other.of(site).min(*version)));
-        Self(capped.filter(|(_, version)| *version > 0).collect_few())
+        Self(capped.filter(|(_, version)| *version > 0).collect())
     }
 
     /// Raises each version to that of `other`.
@@ -142,7 +141,7 @@ impl Position {
     fn query(conn: &Connection, sql: &str) -> Result<Self, DbError> {
         let rows: Vec<(String, i64)> =
             conn.all("read the versions of sites", sql, [], |row| row.try_into())?;
-        Ok(Self(rows.into_iter().filter(|(_, version)| *version > 0).collect_few()))
+        Ok(Self(rows.into_iter().filter(|(_, version)| *version > 0).collect()))
     }
 }
 

@@ -45,7 +45,6 @@ use crate::db::{DbError, Sql};
 use crate::job::publication::{has_rule_ended, is_derived_column, record_upgrade};
 use crate::job::state::{ChangeRow, Phase, RULE_TRIGGERS, is_noted};
 use crate::job::track::{self, Triggers};
-use crate::sort::SortFew;
 
 /// The condition that the application makes the write on this replica.
 const IS_LOCAL: &str = "crsql_internal_sync_bit() = 0";
@@ -279,7 +278,7 @@ impl Rule<'_> {
     fn key_values(&self, row: &str) -> Vec<String> {
         let columns = self.target.table.columns.iter();
         let mut keys: Vec<_> = columns.filter(|column| column.key_position > 0).collect();
-        keys.sort_few_by_key(|column| column.key_position);
+        keys.sort_by_key(|column| column.key_position);
         keys.iter().map(|column| format!("{row}.{}", ident(&column.name))).collect()
     }
 }

@@ -310,8 +310,7 @@ impl StoredAdds {
     }
 }
 
-#[expect(clippy::inline_always, reason = "its value would pass through memory")]
-#[inline(always)]
+#[inline]
 pub fn encode_add((element, dot): Add<'_>, out: &mut Vec<u8>) {
     encode(element, out);
     out.extend_from_slice(&dot.0);

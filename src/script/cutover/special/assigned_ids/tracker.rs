@@ -17,7 +17,6 @@ use crate::job::error::Result;
 use crate::job::thresholds::thresholds;
 use crate::lineage::index_types::CopyId;
 use crate::runner::Runner;
-use crate::sort::CollectFew;
 
 pub(crate) struct IdTracker<'c> {
     slices: &'c SliceRunner<'c>,
@@ -146,6 +145,6 @@ impl<'c> IdTracker<'c> {
 
     fn read_exact(&mut self, state: &State) {
         self.exact =
-            self.tables.copies.keys().filter(|&at| !state.are_ids_open(at.into())).collect_few();
+            self.tables.copies.keys().filter(|&at| !state.are_ids_open(at.into())).collect();
     }
 }

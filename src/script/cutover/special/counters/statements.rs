@@ -11,7 +11,6 @@ use crate::db::Table;
 use crate::job::state::ChangeRow;
 use crate::lineage::index_types::{CopyId, ObjectId, StepId};
 use crate::lineage::{Role, RowAccess, Use};
-use crate::sort::SortFew;
 use crate::text::clauses::{Body, Filter};
 
 /// A row of counters for each statement that a copy computes.
@@ -19,7 +18,7 @@ pub(super) fn list_counters(file: PlannedFile<'_>, state: &State) -> Vec<Stateme
     let (plan, mut all) = (file.plan, Vec::<StatementCounters>::new());
     // A statement counts the rows of its table, and not the entries of a search index on that.
     let mut copies: Vec<_> = plan.copies.iter_enumerated().collect();
-    copies.sort_few_by_key(|(_, copy)| copy.is_refilled());
+    copies.sort_by_key(|(_, copy)| copy.is_refilled());
     for &(at, copy) in &copies {
         let object = &plan.objects[copy.object];
         for id in writers_of(plan, copy) {

@@ -23,7 +23,6 @@ use crate::cutover::analyse::plan::Plan;
 use crate::db::Table;
 use crate::db::quote::list;
 use crate::lineage::index_types::{SourceId, StepId};
-use crate::sort::CollectFew;
 
 /// A statement that the switch runs on the candidates of its table.
 #[derive(Clone, Debug)]
@@ -86,6 +85,6 @@ impl Plan {
     /// The names before the file of the tables that narrowed and indexed statements write.
     pub(crate) fn narrowed_tables(&self) -> BTreeSet<&str> {
         let narrowed = self.narrowed.iter().map(|one| &self.sources[one.source].table.name);
-        narrowed.chain(&self.indexed.tables).map(String::as_str).collect_few()
+        narrowed.chain(&self.indexed.tables).map(String::as_str).collect()
     }
 }

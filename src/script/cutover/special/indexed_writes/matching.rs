@@ -17,7 +17,6 @@ use crate::db::schema::Objects;
 use crate::job::options::SqlOptions;
 use crate::lineage::{Column, Facts, Operation, Role, RowAccess, Source};
 use crate::migration::script::ParsedSql;
-use crate::sort::CollectFew;
 
 /// The most rows that one constant selects, and that all statements write.
 const ROWS_MAX: u64 = 1000;
@@ -95,7 +94,7 @@ fn add_indexes(
     let candidates: BTreeMap<_, _> = constants
         .map(|one| (one.source.table.name.clone(), ident(&one.column.name)))
         .zip(0_usize..)
-        .collect_few();
+        .collect();
     let (mut before, mut kept) = (compile_all()?, BTreeSet::new());
     for ((table, column), number) in candidates {
         let name = format!("_dotfill_lookup{number}_");

@@ -23,7 +23,6 @@ use crate::job::error::Result;
 use crate::lineage::index_types::{SourceId, StepId};
 use crate::lineage::{Object, Role};
 use crate::migration::script::{Action, ParsedSql};
-use crate::sort::CollectFew;
 use crate::text::tokens::{Span, Tokens};
 
 /// The tokens `count(*) FROM table` at the end of a query whose other columns are literals.
@@ -108,7 +107,7 @@ impl<'p> RowCounts<'p> {
         let counts = |one: &CountQuery| {
             (one.source, Mutex::new(RangeCounts::new(&plan.sources[one.source].table)))
         };
-        Self { queries: &plan.counted, tables: plan.counted.iter().map(counts).collect_few() }
+        Self { queries: &plan.counted, tables: plan.counted.iter().map(counts).collect() }
     }
 
     pub fn is_unused(&self) -> bool {

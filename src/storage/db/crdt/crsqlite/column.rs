@@ -6,7 +6,6 @@ use rusqlite::Connection;
 use super::empty;
 use crate::db::quote::{ident, text};
 use crate::db::{Affinity, Column, DbError, Doing, Table, default_value, definition};
-use crate::sort::SortFew;
 
 /// How the names of a table's triggers end.
 pub(super) const TRIGGERS: [&str; 3] = ["itrig", "utrig", "dtrig"];
@@ -20,7 +19,7 @@ fn triggers(table: &Table) -> [(String, String); 3] {
     let name = table.name.replace('"', "\"\"");
     let literal = text(&table.name);
     let mut keys: Vec<_> = table.columns.iter().filter(|c| c.key_position > 0).collect();
-    keys.sort_few_by_key(|c| c.key_position);
+    keys.sort_by_key(|c| c.key_position);
     let rest: Vec<_> =
         table.columns.iter().filter(|c| c.key_position == 0 && !c.generated).collect();
     let of = |row: &str, columns: &[&Column]| {

@@ -25,7 +25,6 @@ use rusqlite::Connection;
 
 use super::Position;
 use crate::db::DbError;
-use crate::sort::CollectFew;
 
 const COMPLETE: char = '=';
 const HASHED: char = '+';
@@ -121,7 +120,7 @@ impl Present {
         let earlier = earlier.without(&self.members);
         let sites = earlier.0.keys().chain(self.outsiders.0.keys());
         let writing = sites.filter(|site| earlier.of(site) != self.outsiders.of(site));
-        let writing = Position(writing.map(|site| (site.clone(), earlier.of(site))).collect_few());
+        let writing = Position(writing.map(|site| (site.clone(), earlier.of(site))).collect());
 
         let lists_all = earlier.is_short() || writing.0.len() > WRITING_MAX;
         let mut listed = if lists_all { earlier } else { writing };
