@@ -26,12 +26,14 @@ pub enum Release {
     Seventh,
     /// 2026-12.7.
     Eighth,
+    /// 2027-01.
+    Ninth,
     /// The release that this source builds.
     Current,
 }
 
 impl Release {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 10] = [
         Self::First,
         Self::Second,
         Self::Third,
@@ -40,6 +42,7 @@ impl Release {
         Self::Sixth,
         Self::Seventh,
         Self::Eighth,
+        Self::Ninth,
         Self::Current,
     ];
 
@@ -54,7 +57,8 @@ impl Release {
             Self::Sixth => "2026-12.5",
             Self::Seventh => "2026-12.6",
             Self::Eighth => "2026-12.7",
-            Self::Current => "2027-01",
+            Self::Ninth => "2027-01",
+            Self::Current => "2027-01.2",
         }
     }
 
@@ -69,6 +73,7 @@ impl Release {
             Self::Sixth => Some("057e0a7a"),
             Self::Seventh => Some("e8031acb"),
             Self::Eighth => Some("aae0bbc7"),
+            Self::Ninth => Some("5bafbe30"),
             Self::Current => None,
         }
     }
