@@ -130,7 +130,7 @@ fn the_plan_and_the_result_say_how_an_index_is_written() {
     for (setting, flag, method, reason) in [
         ("", "", "pages", None),
         ("", "--no-pages", "rows", Some("--no-pages asks for that")),
-        ("PRAGMA auto_vacuum = FULL; VACUUM", "", "rows", Some("the database has auto_vacuum")),
+        ("PRAGMA auto_vacuum = FULL; VACUUM", "", "pages", None),
     ] {
         let program = Program::new(&format!(
             "CREATE TABLE t (a); {} INSERT INTO t SELECT zeroblob(100) FROM n; {setting}",

@@ -211,8 +211,8 @@ impl<'c> Pages<'c> {
 
     /// The root of a b-tree that a migration may write raw: one of dotfill's own.
     pub(super) fn own_root(&self, name: &str) -> Result<u32, DbError> {
-        if self.header.has_auto_vacuum || !self.header.is_in_wal_mode {
-            return Err(self.unsupported("it has auto_vacuum, or is not in WAL mode"));
+        if !self.header.is_in_wal_mode {
+            return Err(self.unsupported("it is not in WAL mode"));
         }
         let tree = Object::existing(self.conn, name)?;
         assert!(tree.table.starts_with("_dotfill_"), "{name} does not belong to dotfill");

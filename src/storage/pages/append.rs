@@ -188,7 +188,7 @@ impl<'s> Edge<'s> {
             write_u32(&mut page, 0, next);
             page[4..4 + part.len()].copy_from_slice(part);
             page[4 + part.len()..].fill(0);
-            self.store.write(number, &page)?;
+            self.store.write_overflow(number, next, &page)?;
             number = next;
         }
         Ok(first)

@@ -1,10 +1,11 @@
 //! Confirms, before the commit, that placing or freeing has written only pages that are dotfill's
-//! to write, and that each page is still referred to once or is free.
+//! to write, that each page is still referred to once or is free, and that the pointer maps say so.
 //!
 //! It reads the pages as `SQLite` has them before and after, with the decoder of [`super::audit`].
 //! So it shares no mistake with the code that has written them.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use super::access::{Header, Pages};
 use super::audit::{self, Kind, is_same_set};
@@ -29,14 +30,72 @@ fn targets(references: &[(u32, Kind)]) -> impl Iterator<Item = u32> {
     references.iter().map(|(page, _)| *page)
 }
 
+/// A page, and the five bytes that a pointer map must have for it.
+type Link = (u32, [u8; 5]);
+
+const FREE_ENTRY: [u8; 5] = [2, 0, 0, 0, 0];
+
+/// The links of the pages that `parent`, which is of that `kind`, has as its `references`.
+fn links(parent: u32, kind: Kind, references: &[(u32, Kind)]) -> impl Iterator<Item = Link> {
+    let [a, b, c, d] = parent.to_be_bytes();
+    references.iter().map(move |(page, own)| {
+        let role = match (kind, own) {
+            (Kind::Node, Kind::Overflow) => 3,
+            (Kind::Overflow, _) => 4,
+            (Kind::Node, Kind::Node) => 5,
+        };
+        (*page, [role, a, b, c, d])
+    })
+}
+
+/// The number of the pointer map that `page` is, or else that precedes it.
+fn map_at(header: &Header, page: u32) -> u32 {
+    let span = header.usable_bytes / 5 + 1;
+    let map = page.saturating_sub(2) / span * span + 2;
+    if map == header.lock_page() { map + 1 } else { map }
+}
+
+/// What the pointer maps that a transaction changes must hold, by their numbers.
+#[derive(Debug)]
+#[must_use]
+pub(super) struct ExpectedMaps(BTreeMap<u32, Vec<u8>>);
+
+impl ExpectedMaps {
+    /// Reads the maps before any of them is written, and enters the `changed` links.
+    fn read(pages: &Pages<'_>, changed: impl Iterator<Item = Link>) -> Result<Self, DbError> {
+        let mut maps = BTreeMap::new();
+        for (page, entry) in changed.take_while(|_| pages.header.has_auto_vacuum) {
+            let map = map_at(&pages.header, page);
+            if page <= map {
+                return Err(pages.failed_audit("a pointer map is used as another page"));
+            }
+            let bytes = match maps.entry(map) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(new) => new.insert(pages.read(map)?),
+            };
+            bytes.as_chunks_mut().0[(page - map - 1) as usize] = entry;
+        }
+        Ok(Self(maps))
+    }
+
+    /// Call this once the maps are `written`.
+    pub fn confirm(self, pages: &Pages<'_>, written: &[u32]) -> Result<(), DbError> {
+        let mut is_sound = written.iter().all(|map| self.0.contains_key(map));
+        for (map, expected) in &self.0 {
+            is_sound &= pages.inspect(*map, |bytes| bytes == expected)?;
+        }
+        if is_sound { Ok(()) } else { Err(pages.failed_audit("a pointer map is wrong")) }
+    }
+}
+
 /// The state before leaves are placed.
 pub(super) struct Placement {
     header: Header,
     roots: Vec<u32>,
     /// The right edges of the trees.
     edges: Vec<u32>,
-    /// The pages to which the edges refer.
-    referred: Vec<u32>,
+    /// The pages to which the edges refer, in ascending order.
+    referred: Vec<Link>,
 }
 
 impl Placement {
@@ -51,14 +110,25 @@ impl Placement {
             edges.push(page);
             let found = references(pages, page, Kind::Node)?;
             unread.extend(found.last().filter(|last| last.1 == Kind::Node).map(|last| last.0));
-            referred.extend(targets(&found));
+            referred.extend(links(page, Kind::Node, &found));
         }
+        referred.sort_unstable();
         Ok(Self { header: pages.header, roots: roots.to_vec(), edges, referred })
     }
 
-    /// `lent` are the pages that `SQLite` has handed over, in ascending order.
-    pub fn finish(self, pages: &Pages<'_>, lent: &[u32], written: &[u32]) -> Result<(), DbError> {
-        if pages.header.used_count() as usize != self.header.used_count() as usize + lent.len() {
+    /// `lent` are the pages that `SQLite` has handed over, in ascending order. The pointer maps
+    /// are written afterwards.
+    pub fn finish(
+        self,
+        pages: &Pages<'_>,
+        lent: &[u32],
+        written: &[u32],
+    ) -> Result<ExpectedMaps, DbError> {
+        let header = &pages.header;
+        let added = self.header.page_count + 1..=header.page_count;
+        let maps = added.filter(|page| header.has_auto_vacuum && map_at(header, *page) == *page);
+        let used = self.header.used_count() as usize + lent.len() + maps.count();
+        if header.used_count() as usize != used {
             return Err(pages.failed_audit("the header has a wrong count"));
         }
         let changed: Vec<u32> =
@@ -74,14 +144,15 @@ impl Placement {
             && let Some((page, kind)) = unread.pop()
         {
             let found = references(pages, page, kind)?;
-            referred.extend(targets(&found));
+            referred.extend(links(page, kind, &found));
             unread.extend(found.into_iter().filter(|(page, _)| is_ours(page)));
         }
-        if is_same_set(&[&referred], &[&self.referred, lent]) {
-            Ok(())
-        } else {
-            Err(pages.failed_audit("a page is not referred to exactly once"))
+        let numbers = |links: &[Link]| links.iter().map(|link| link.0).collect::<Vec<_>>();
+        if !is_same_set(&[&numbers(&referred)], &[&numbers(&self.referred), lent]) {
+            return Err(pages.failed_audit("a page is not referred to exactly once"));
         }
+        let is_new = |link: &Link| self.referred.binary_search(link).is_err();
+        ExpectedMaps::read(pages, referred.into_iter().filter(is_new))
     }
 }
 
@@ -111,13 +182,14 @@ impl Release {
 
     /// `freed` is in ascending order. `chained` are the overflow pages that the plan has found. Those
     /// and the leaves are not read again, which would take as long as the plan did: see [`chain_offsets`].
+    /// The pointer maps are written afterwards.
     pub fn finish(
         self,
         pages: &Pages<'_>,
         freed: &[u32],
         chained: &[u32],
         written: &[u32],
-    ) -> Result<(), DbError> {
+    ) -> Result<ExpectedMaps, DbError> {
         let is_freed = |page: u32| freed.binary_search(&page).is_ok();
         let mut reached = vec![self.root];
         reached.extend(chained);
@@ -141,7 +213,8 @@ impl Release {
         {
             return Err(pages.failed_audit("a page does not belong to the b-tree"));
         }
-        check_freelist(pages, &self.header, freed)
+        check_freelist(pages, &self.header, freed)?;
+        ExpectedMaps::read(pages, freed.iter().map(|page| (*page, FREE_ENTRY)))
     }
 }
 

@@ -8,7 +8,8 @@
 //! ```
 //!
 //! A migration writes only pages that `SQLite` has handed over, the right edge of dotfill's own
-//! b-trees, and the freelist. Each commit leaves a sound database, and nothing is remembered
+//! b-trees, the freelist, and the entries of those pages in the pointer maps of `auto_vacuum`.
+//! Each commit leaves a sound database, and nothing is remembered
 //! between two transactions. `shrink` uses [`access`], [`freelist`] and [`audit`] to move pages,
 //! and [`Merge`] to pack the application's b-trees in place.
 //!
@@ -26,6 +27,7 @@ mod merge;
 mod opened;
 mod pack;
 mod place;
+mod pointer_map;
 mod prune;
 mod reader;
 #[cfg(test)]
@@ -89,6 +91,11 @@ pub trait PageSource {
 pub trait PageStore: PageSource {
     fn write(&mut self, page: u32, bytes: &[u8]) -> Result<(), DbError>;
 
+    /// As [`Self::write`], for a page of an overflow chain. `next` is 0 for the last one.
+    fn write_overflow(&mut self, page: u32, _next: u32, bytes: &[u8]) -> Result<(), DbError> {
+        self.write(page, bytes)
+    }
+
     /// Returns an unused page, which the caller must write.
     fn allocate(&mut self) -> Result<u32, DbError>;
 }
@@ -98,9 +105,6 @@ pub trait PageStore: PageSource {
 pub fn obstacle(conn: &Connection) -> Result<Option<&'static str>, DbError> {
     if !RawPages::are_available() {
         return Ok(Some("this build's SQLite lacks sqlite_dbpage"));
-    }
-    if conn.setting::<u8>("auto_vacuum")? != 0 {
-        return Ok(Some("the database has auto_vacuum"));
     }
     let read = &RawPages::grant(conn)?.read;
     let first = conn.first("read the file's header", read, [1], |row| row.get::<_, Vec<u8>>(0))?;

@@ -11,7 +11,8 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::access::{Pages, Purpose};
 use super::builder::Builder;
 use super::custody::Placement;
-use super::format::{Pointer, Shape, parse_overflow};
+use super::format::{Node, Pointer, Shape, parse_overflow};
+use super::pointer_map::{self, Entry};
 use super::{Leaves, PageSource, PageStore, append};
 use crate::db::{DbError, Lending, Sql};
 
@@ -89,12 +90,13 @@ impl<'p> Placing<'p> {
 
         let pages = Pages::open(conn, Purpose::Migrating)?;
         let statement = pages.writing(lent.len() >= MANY_PAGES)?;
-        let mut writer =
-            Writer { pages: &pages, statement, unused: lent.iter(), written: Vec::new() };
+        let (written, links) = Default::default();
+        let mut writer = Writer { pages: &pages, statement, unused: lent.iter(), written, links };
         self.append_all(&mut writer)?;
-        let Writer { statement, written, .. } = writer;
+        let Writer { statement, written, links, .. } = writer;
         drop(statement);
-        placement.finish(&pages, &lent, &written)?;
+        let maps = placement.finish(&pages, &lent, &written)?;
+        maps.confirm(&pages, &links.store(&pages, &lent)?)?;
         // SQLite has marked the pages that it handed over as not parsed.
         pages.reparse(written.into_iter().filter(|page| lent.binary_search(page).is_err()))
     }
@@ -124,11 +126,13 @@ fn borrow(before: &Pages<'_>, root: u32, count: usize) -> Result<Vec<u32>, DbErr
         match pages.read_node(root)?.0.pointers[..] {
             [Pointer { page, chain_pages: Some(length), .. }] if length as usize == wanted => {
                 // If the file has grown by the length of the chain, those pages need not be read.
-                if pages.header.free_count == earlier.free_count
-                    && pages.header.pages_after(earlier.page_count) == length
-                {
-                    let added = earlier.page_count + 1..=pages.header.page_count;
-                    lent.extend(added.filter(|page| pages.exists(*page)));
+                let header = &pages.header;
+                let added = (earlier.page_count + 1..=header.page_count).filter(|page| {
+                    pages.exists(*page)
+                        && (!header.has_auto_vacuum || pointer_map::locate(header, *page).is_some())
+                });
+                if header.free_count == earlier.free_count && added.clone().count() == wanted {
+                    lent.extend(added);
                 } else {
                     collect_chain(&pages, page, length, &mut lent)?;
                 }
@@ -188,23 +192,75 @@ impl PageStore for Counter<'_> {
     }
 }
 
+/// The entries that the pointer maps have for the pages below the edges, and those that the written
+/// pages need. Both stay empty without `auto_vacuum`.
+#[derive(Default)]
+struct Links {
+    former: Vec<Entry>,
+    new: Vec<Entry>,
+}
+
+impl Links {
+    /// Stores only the entries that have changed, because the children of one page may lie all over
+    /// the file. Returns the written maps.
+    fn store(mut self, pages: &Pages<'_>, lent: &[u32]) -> Result<Vec<u32>, DbError> {
+        self.former.sort_unstable();
+        let is_former = |entry: &Entry| self.former.binary_search(entry).is_ok();
+        let may_replace = |_, old: Entry| {
+            is_former(&old) || old.is_overflow() && lent.binary_search(&old.page).is_ok()
+        };
+        pointer_map::store(pages, self.new.into_iter().filter(|new| !is_former(new)), &may_replace)
+    }
+}
+
+/// Adds the entries of the pages to which b-tree page `number` refers, if the file has pointer maps.
+fn note_links(
+    pages: &Pages<'_>,
+    number: u32,
+    bytes: &[u8],
+    entries: &mut Vec<Entry>,
+) -> Result<(), DbError> {
+    if pages.header.has_auto_vacuum {
+        let node = Node::parse(number, &bytes[..pages.header.usable_bytes as usize]);
+        let node = node.ok_or_else(|| pages.damaged(number, "is not a valid b-tree page"))?;
+        entries.extend(Entry::below(number, &node));
+    }
+    Ok(())
+}
+
 struct Writer<'p> {
     pages: &'p Pages<'p>,
     statement: Lending<'p>,
     unused: std::slice::Iter<'p, u32>,
     written: Vec<u32>,
+    links: Links,
+}
+
+impl Writer<'_> {
+    fn write_page(&mut self, page: u32, bytes: &[u8]) -> Result<(), DbError> {
+        self.written.push(page);
+        self.pages.write_by(&mut self.statement, page, bytes)
+    }
 }
 
 impl PageSource for Writer<'_> {
     fn read(&mut self, page: u32, to: &mut [u8]) -> Result<(), DbError> {
-        read(self.pages, page, to)
+        read(self.pages, page, to)?;
+        note_links(self.pages, page, to, &mut self.links.former)
     }
 }
 
 impl PageStore for Writer<'_> {
     fn write(&mut self, page: u32, bytes: &[u8]) -> Result<(), DbError> {
-        self.written.push(page);
-        self.pages.write_by(&mut self.statement, page, bytes)
+        note_links(self.pages, page, bytes, &mut self.links.new)?;
+        self.write_page(page, bytes)
+    }
+
+    fn write_overflow(&mut self, page: u32, next: u32, bytes: &[u8]) -> Result<(), DbError> {
+        if next != 0 && self.pages.header.has_auto_vacuum {
+            self.links.new.push(Entry::later_overflow(next, page));
+        }
+        self.write_page(page, bytes)
     }
 
     fn allocate(&mut self) -> Result<u32, DbError> {

@@ -7,6 +7,9 @@
 //! Only a leaf tells where its overflow pages are, so a step is planned in a snapshot, outside the
 //! write lock. The application's `REINDEX` rewrites a tree without changing the schema, and may leave its
 //! interior pages as they were. So a plan holds only if the WAL shows that none of its pages was written since.
+//! That also covers a page that `auto_vacuum` has moved, because `SQLite` then writes its parent.
+
+use std::collections::BTreeSet;
 
 use rusqlite::Connection;
 use xxhash_rust::xxh3::xxh3_128;
@@ -17,7 +20,11 @@ use super::custody::{Release, chain_offsets};
 use super::format::{Node, Pointer, Shape};
 use super::freelist::Trunk;
 use super::place::collect_chain;
+use super::pointer_map::{self, CHILD, Entry};
 use crate::db::DbError;
+
+/// A step ends once it must write about so many pointer maps. Each page of a scattered tree may have its own.
+const MAPS_MAX: usize = 256;
 
 /// One step of freeing a b-tree.
 pub struct Pruning {
@@ -31,6 +38,8 @@ pub struct Pruning {
     witnesses: Vec<(u32, u128)>,
     /// The overflow pages below those.
     chained: Vec<u32>,
+    /// How many pointer maps have the freed pages.
+    map_count: usize,
     is_last: bool,
 }
 
@@ -56,10 +65,11 @@ impl Pruning {
             freed: Vec::new(),
             witnesses: Vec::new(),
             chained: Vec::new(),
+            maps: BTreeSet::new(),
         };
         let Remains { rewritten, is_thin: is_last, .. } = planner.thin(root, 1)?;
 
-        let Planner { mut freed, mut witnesses, chained, .. } = planner;
+        let Planner { mut freed, mut witnesses, chained, maps, .. } = planner;
         freed.sort_unstable();
         witnesses.sort_unstable();
         if let Some(pair) = freed.windows(2).find(|pair| pair[0] == pair[1]) {
@@ -73,6 +83,7 @@ impl Pruning {
             rewritten,
             witnesses,
             chained,
+            map_count: maps.len(),
             is_last,
         }))
     }
@@ -84,15 +95,18 @@ impl Pruning {
 
     /// How many pages [`Self::apply`] reads.
     pub fn pages_read(&self) -> usize {
-        self.witnesses.len()
+        self.witnesses.len() + self.map_count
+    }
+
+    /// Whether `page` is one that it frees, or lies above such a page.
+    fn has_read(&self, page: u32) -> bool {
+        self.freed.binary_search(&page).is_ok()
+            || self.witnesses.binary_search_by_key(&page, |(number, _)| *number).is_ok()
     }
 
     /// Whether one of the `written` pages is among those that it frees, or above them.
     pub fn is_outdated_by(&self, written: &[u32]) -> bool {
-        written.iter().any(|page| {
-            self.freed.binary_search(page).is_ok()
-                || self.witnesses.binary_search_by_key(page, |(number, _)| *number).is_ok()
-        })
+        written.iter().any(|page| self.has_read(*page))
     }
 
     /// Frees the pages within a write transaction. `written` has every page that a commit has written
@@ -114,12 +128,15 @@ impl Pruning {
         }
         push_trunks(&pages, &pages.header, &self.freed)?;
         let rewritten: Vec<u32> = self.rewritten.iter().map(|(number, _)| *number).collect();
-        release.finish(
-            &Pages::open(conn, Purpose::Migrating)?,
-            &self.freed,
-            &self.chained,
-            &rewritten,
-        )?;
+        let after = Pages::open(conn, Purpose::Migrating)?;
+        let maps = release.finish(&after, &self.freed, &self.chained, &rewritten)?;
+        if after.header.has_auto_vacuum {
+            let entries = self.freed.iter().copied().map(Entry::free);
+            let was_in_tree = |_, old: Entry| {
+                (old.role == CHILD || old.is_overflow()) && self.has_read(old.parent)
+            };
+            maps.confirm(&after, &pointer_map::store(&after, entries, &was_in_tree)?)?;
+        }
         pages.reparse(rewritten).map(|()| true)
     }
 }
@@ -146,6 +163,8 @@ struct Planner<'p> {
     freed: Vec<u32>,
     witnesses: Vec<(u32, u128)>,
     chained: Vec<u32>,
+    /// The pointer maps of the freed pages.
+    maps: BTreeSet<u32>,
 }
 
 /// What a plan needs of one page.
@@ -196,7 +215,7 @@ impl Planner<'_> {
         let usable = self.pages.header.usable_bytes as usize;
         let count = page.count();
         let mut remains = Remains::default();
-        while self.freed.len() < self.pages_max {
+        while self.freed.len() < self.pages_max && self.maps.len() < MAPS_MAX {
             remains = self.thin(page.right_child(), depth + 1)?;
             if !remains.is_thin {
                 break;
@@ -210,7 +229,7 @@ impl Planner<'_> {
                 remains.is_thin = left.is_thin;
                 break;
             }
-            self.freed.extend(std::mem::take(&mut remains).pages);
+            self.free(std::mem::take(&mut remains).pages);
             page.pop_child();
         }
 
@@ -219,6 +238,15 @@ impl Planner<'_> {
             remains.rewritten.push((number, page));
         }
         Ok(remains)
+    }
+
+    fn free(&mut self, pages: Vec<u32>) {
+        let header = &self.pages.header;
+        if header.has_auto_vacuum {
+            let places = pages.iter().filter_map(|page| pointer_map::locate(header, *page));
+            self.maps.extend(places.map(|(map, _)| map));
+        }
+        self.freed.extend(pages);
     }
 
     fn collect_chains(

@@ -80,6 +80,26 @@ impl Scene {
         Self { _folder: folder, conn, source, format, keys, records, rows }
     }
 
+    /// Gives the file that `mode` of `auto_vacuum`.
+    fn with_auto_vacuum(self, mode: u64) -> Self {
+        self.sql(&format!("PRAGMA auto_vacuum = {mode}; VACUUM"));
+        assert_eq!(self.conn.setting::<u64>("auto_vacuum").expect("a mode"), mode);
+        self
+    }
+
+    /// Has an application free and take pages, and move some from the end of the file.
+    fn vacuum_a_little(&self, dice: &mut Dice) {
+        let application =
+            Connection::open(self.conn.path().expect("a file")).expect("a connection");
+        let (bytes, pages) = (dice.below(8 * self.format.page_bytes), dice.pick(&[1, 3, 40, 0]));
+        let sql = format!(
+            "PRAGMA synchronous = OFF; INSERT INTO other VALUES (zeroblob({bytes})); \
+             DELETE FROM other WHERE rowid = (SELECT min(rowid) FROM other)"
+        );
+        application.execute_batch(&sql).expect("writes");
+        application.pragma(None, "incremental_vacuum", pages, |_| Ok(())).expect("moved pages");
+    }
+
     /// The first scene from `seed` on with a tree of several levels.
     fn large(seed: u64) -> Self {
         let mut scenes = (seed * 100..).map(|seed| Self::random(&mut Dice(seed)));
@@ -145,7 +165,10 @@ fn every_commit_of_placing_and_freeing_leaves_a_sound_file() {
     let mut prunings = 0;
     for seed in seeds() {
         let mut dice = Dice(seed);
-        let scene = Scene::random(&mut dice);
+        let mut scene = Scene::random(&mut dice);
+        if seed % 3 == 2 {
+            scene = scene.with_auto_vacuum(2);
+        }
         assert_eq!(obstacle(&scene.conn).expect("an answer"), None, "seed {seed}");
         fill(&scene, &mut dice);
         assert_eq!(records(&scene.conn, scene.format, ALL), scene.records, "seed {seed}");
@@ -158,6 +181,107 @@ fn every_commit_of_placing_and_freeing_leaves_a_sound_file() {
         prunings += free(&scene, &mut dice);
     }
     assert!(prunings > 20, "{prunings}");
+}
+
+/// Between a plan and its transaction, the application moves pages.
+#[test]
+fn pointer_maps_stay_right_beside_an_application_that_vacuums() {
+    let (mut applied, mut outdated) = (0, 0);
+    for seed in seeds() {
+        let mut dice = Dice(seed + 1000);
+        let scene = Scene::random(&mut dice).with_auto_vacuum(1 + seed % 2);
+        assert_eq!(obstacle(&scene.conn).expect("an answer"), None, "seed {seed}");
+        scene
+            .sql("INSERT INTO other VALUES (zeroblob(90000)), (zeroblob(9000)), (zeroblob(90000))");
+        let total = scene.rows.len();
+        let mut done = 0;
+        while done < total {
+            let end = total.min(done + 1 + dice.below(total / 3 + 1));
+            let leaves = scene.pack(done..end);
+            let trees = [(TREE, &[&leaves][..])];
+            let placing = Placing::prepare(&scene.conn, &trees).expect("a plan");
+            scene.vacuum_a_little(&mut dice);
+            scene.sql("BEGIN IMMEDIATE");
+            placing.apply(&scene.conn).expect("placed");
+            scene.sql(dice.pick(&["COMMIT", "DELETE FROM other WHERE rowid % 2; COMMIT"]));
+            scene.check_file();
+            done = end;
+        }
+        // A new root takes the place of a page of the tree.
+        scene.sql("CREATE TABLE later (a)");
+        assert!(rows(&scene.conn) == scene.rows, "seed {seed}");
+
+        let page_count: usize = scene.conn.setting("page_count").expect("a count");
+        loop {
+            let mark = db::WalMark::take(&scene.conn);
+            scene.sql("BEGIN");
+            let pruning = Pruning::plan(&scene.conn, TREE, 1 + dice.below(page_count / 2));
+            scene.sql("COMMIT");
+            let Some(pruning) = pruning.expect("a plan") else { break };
+            if dice.below(2) == 0 {
+                scene.vacuum_a_little(&mut dice);
+            }
+            scene.sql("BEGIN IMMEDIATE");
+            let written = mark.pages_written(&scene.conn);
+            let is_applied = written
+                .is_some_and(|written| pruning.apply(&scene.conn, &written).expect("an answer"));
+            *if is_applied { &mut applied } else { &mut outdated } += 1;
+            scene.sql("COMMIT");
+            scene.check_file();
+        }
+        scene.sql(&format!("DROP TABLE {TREE}"));
+        scene.vacuum_a_little(&mut dice);
+        scene.check_file();
+    }
+    assert!(applied > 20 && outdated > 3, "{applied} {outdated}");
+}
+
+#[test]
+fn the_audit_finds_a_wrong_or_missing_entry_of_a_pointer_map() {
+    let scene = Scene::large(0).with_auto_vacuum(2);
+    scene.insert(0..300);
+    scene.sql("BEGIN IMMEDIATE");
+    let root = root(&scene.conn);
+    let pages = Pages::open(&scene.conn, Purpose::Migrating).expect("pages");
+    let mut top = builder::Builder::rebuild(scene.format, root, &pages.read(root).expect("a root"));
+    let top = top.as_mut().expect("an interior page");
+    let kept = pages.read_node(root).expect("a root").0.pointers;
+    top.pop_child();
+    let left =
+        format::Node::parse(root, &top.bytes()[..scene.format.usable_bytes]).expect("a page");
+    let mut freed: Vec<u32> = kept[left.pointers.len()..].iter().map(|one| one.page).collect();
+    freed.sort_unstable();
+
+    let audit = |sabotage: &dyn Fn(&mut Vec<pointer_map::Entry>)| {
+        scene.sql("SAVEPOINT sabotage");
+        let release = Release::begin(&pages, root, [root].into_iter()).expect("a root");
+        pages.write_whole(root, top.bytes()).expect("written");
+        prune::push_trunks(&pages, &pages.header, &freed).expect("a freelist");
+        let after = Pages::open(&scene.conn, Purpose::Migrating).expect("pages");
+        let maps = release.finish(&after, &freed, &[], &[root]).expect("a sound tree");
+        let mut entries = freed.iter().copied().map(pointer_map::Entry::free).collect();
+        sabotage(&mut entries);
+        let written = pointer_map::store(&after, entries, &|_, _| true).expect("written");
+        let verdict = maps.confirm(&after, &written).map_err(|error| error.to_string());
+        scene.sql("ROLLBACK TO sabotage; RELEASE sabotage");
+        verdict.err().is_some_and(|error| error.contains("a pointer map is wrong"))
+    };
+    assert!(!audit(&|_| ()));
+    assert!(audit(&|entries| entries.clear()));
+    assert!(audit(&|entries| entries[0].parent = root));
+    assert!(audit(&|entries| entries.push(pointer_map::Entry::free(kept[0].page))));
+}
+
+#[test]
+fn a_damaged_pointer_map_is_refused() {
+    let scene = Scene::large(0).with_auto_vacuum(2);
+    scene.insert(0..300);
+    scene.sql("BEGIN IMMEDIATE");
+    let pruning = Pruning::plan(&scene.conn, TREE, usize::MAX).expect("a plan").expect("pages");
+    let pages = Pages::open(&scene.conn, Purpose::Migrating).expect("pages");
+    pages.write(2, Vec::new()).expect("an empty map");
+    let error = pruning.apply(&scene.conn, &[]).expect_err("damage");
+    assert!(error.to_string().contains("wrong entry in its pointer map"), "{error}");
 }
 
 /// Places all rows, with SQL on the same tree before and after in a transaction, and rollbacks.
@@ -300,8 +424,9 @@ fn the_audits_find_foreign_and_lost_pages() {
     let pages = Pages::open(&scene.conn, Purpose::Migrating).expect("pages");
     let root = root(&scene.conn);
     let begin = || Placement::begin(&pages, &[root]).expect("an edge");
-    let problem = |audit: Result<(), DbError>| audit.expect_err("a defect").to_string();
-    begin().finish(&pages, &[], &[root]).expect("nothing has changed");
+    let problem = |audit: Result<_, DbError>| audit.expect_err("a defect").to_string();
+    let maps = begin().finish(&pages, &[], &[root]).expect("nothing has changed");
+    maps.confirm(&pages, &[]).expect("the file has no maps");
     assert!(problem(begin().finish(&pages, &[], &[1])).contains("without a reason"));
     assert!(problem(begin().finish(&pages, &[1], &[1])).contains("wrong count"));
 
@@ -320,7 +445,11 @@ fn the_audits_find_foreign_and_lost_pages() {
 
 #[test]
 fn the_lock_byte_page_is_left_out() {
-    let scene = Scene::large(0);
+    place_across_the_lock_byte_page(Scene::large(0));
+    place_across_the_lock_byte_page(Scene::large(0).with_auto_vacuum(2));
+}
+
+fn place_across_the_lock_byte_page(scene: Scene) {
     scene.sql("VACUUM; PRAGMA wal_checkpoint(TRUNCATE)");
     // A sparse file that ends just before that page. Its new pages belong to nothing.
     let path = std::path::PathBuf::from(scene.conn.path().expect("a file"));
@@ -340,14 +469,12 @@ fn the_lock_byte_page_is_left_out() {
 }
 
 #[test]
-fn auto_vacuum_is_an_obstacle_and_a_rollback_journal_is_refused_when_placing() {
+fn a_rollback_journal_is_refused_when_placing() {
     let scene = Scene::large(0);
     scene.sql("PRAGMA journal_mode = DELETE; BEGIN IMMEDIATE");
     assert_eq!(obstacle(&scene.conn).expect("an answer"), None);
     let error = place(&scene.conn, &[(TREE, &[&scene.pack(0..1)])]).expect_err("no WAL");
     assert!(error.to_string().contains("--no-pages"), "{error}");
-    scene.sql("ROLLBACK; PRAGMA auto_vacuum = FULL; VACUUM");
-    assert_eq!(obstacle(&scene.conn).expect("an answer"), Some("the database has auto_vacuum"));
 }
 
 /// The application can take the pages of several trunks, and free them so that only the first trunk is as it was.

@@ -26,7 +26,8 @@ const LOCKED_DIVISOR: usize = 8;
 /// Keeps `dotfill shrink` from moving pages, which would outdate the plans. Returns `None`
 /// if rows must be deleted instead.
 fn pin_pages(job: &Job<'_>) -> Result<Option<File>, DbError> {
-    if job.conn().setting::<i64>("secure_delete")? != 0
+    // The value 2, FAST, clears no free page.
+    if job.conn().setting::<i64>("secure_delete")? == 1
         || Method::choose(job.conn(), &job.options.sql)? != Method::Pages
     {
         return Ok(None);
@@ -74,7 +75,11 @@ pub(super) struct WholeTrees {
 impl WholeTrees {
     /// Plans for as many `objects` as take no longer under the lock than a `DROP` of `drop_pages`.
     pub fn plan(job: &mut Job<'_>, objects: &[Object], drop_pages: u64) -> Result<Self> {
-        let Some(pinned) = pin_pages(job)? else { return Ok(Self::default()) };
+        // With `auto_vacuum = FULL`, the commit moves a page into each one that is freed.
+        let moves_pages = job.conn().setting::<i64>("auto_vacuum")? == 1;
+        let Some(pinned) = pin_pages(job)?.filter(|_| !moves_pages) else {
+            return Ok(Self::default());
+        };
         let indexes = objects.iter().filter(|object| object.kind == "index").count() as u64;
         let index_pages = drop_pages * INDEX_FACTOR / indexes.max(1);
         let page_bytes = job.pace.wal.bytes(1);
