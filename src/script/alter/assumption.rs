@@ -1,14 +1,18 @@
 //! What a model assumes of every row of a table. The switch cannot read those rows, so they are
 //! read beforehand, and triggers log the exceptions that arise later.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use rusqlite::{Connection, params_from_iter};
 
 use crate::db::crdt::crsqlite::{CrTable, follow};
 use crate::db::quote::ident;
-use crate::db::{self, DbError, Doing, Splitter, Sql, Table};
+use crate::db::{self, DbError, Doing, Range, Splitter, Sql, Table};
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
+use crate::job::ordered::{HandOut, ordered};
 use crate::job::track::{self, Triggers};
 
 const WHAT: &str = "look for exceptional rows";
@@ -68,20 +72,31 @@ impl Assumption {
         Ok(Self { table, claim: Claim::OtherRecords(columns) })
     }
 
-    /// Reads the table, in short snapshots.
+    /// Reads the table, on several threads and in short snapshots.
     pub fn holds(&self, job: &mut Job<'_>) -> Result<bool> {
         let is_exception = self.exception_sql(&self.table.sql());
-        let mut splitter = Splitter::new(&self.table, SNAPSHOT_ROWS, None);
-        job.pace.stage(Stage::Preparing, 0, self.table.count_rows(job.conn())?);
-        while let Some(range) = splitter.next_range(job.conn())? {
-            job.idle(std::time::Duration::from_micros(1))?;
+        let readers = &*Arc::clone(&job.pace.readers);
+        let cut = |hand_out: HandOut<'_, Range>| {
+            readers.split(Splitter::new(&self.table, SNAPSHOT_ROWS, None), hand_out).map(drop)
+        };
+        let check = |range: Range| {
             let sql = format!("SELECT 1 FROM {} AND {is_exception}", self.table.rows(&range));
-            if job.conn().has(WHAT, &sql, params_from_iter(range.parameters()))? {
-                return Ok(false);
+            let bounds = params_from_iter(range.parameters());
+            readers.read(|conn| Ok((conn.has(WHAT, &sql, bounds)?, range.rows)))
+        };
+        job.pace.stage(Stage::Preparing, 0, self.table.count_rows(job.conn())?);
+        let threads = job.threads_beside_writers();
+        std::thread::scope(|scope| {
+            for checked in ordered(scope, (threads, 2 * threads), &cut, &check)? {
+                job.idle(Duration::from_micros(1))?;
+                let (has_exception, rows) = checked?;
+                if has_exception {
+                    return Ok(false);
+                }
+                job.pace.passed(rows);
             }
-            job.pace.passed(range.rows);
-        }
-        Ok(true)
+            Ok(true)
+        })
     }
 
     /// Begins an empty `log` of exceptions, and then checks all rows.

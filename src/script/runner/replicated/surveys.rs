@@ -1,16 +1,18 @@
 //! The surveys of publications that the gate before a drop needs. Each reads a whole table, so one
-//! check makes it only once.
+//! check makes it only once. The gate asks only what a publication still lacks.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use parking_lot::Mutex;
 use rusqlite::Connection;
 
-use crate::db::crdt::crsqlite::publication::{Publication, RANGE_ROWS, Survey};
+use crate::db::crdt::crsqlite::numbers::{KeySlice, slices};
+use crate::db::crdt::crsqlite::publication::{CellSet, Publication, RANGE_ROWS, Survey};
 use crate::db::crdt::reader;
 use crate::db::{DbError, Splitter};
 use crate::job::error::{Result, RunError};
@@ -84,13 +86,30 @@ fn survey_in_parallel(
 
     let gaps = ReadGaps::new(db);
     let began = Instant::now();
-    let readers = (0..threads(options.tuning.threads).min(ranges.len())).map(|_| reader(db));
-    share(readers.collect::<Result<Vec<_>, _>>()?, &ranges, &|conn, (range, found)| {
+    let readers = |tasks: usize| -> Result<Vec<_>, DbError> {
+        (0..threads(options.tuning.threads).min(tasks)).map(|_| reader(db)).collect()
+    };
+    let begin_read = || {
         if options.cancel.load(Ordering::Relaxed) {
             return Err(RunError::Interrupted { doing: "checking the file" });
         }
-        let _reading = gaps.begin_read();
-        *found.lock() = column.survey_range(conn, range)?.0;
+        Ok(gaps.begin_read())
+    };
+
+    // The clock table is read in its own order, because each row would need a random page of it.
+    let keys: Vec<KeySlice> = slices((0, column.cr.last_number(&conn)?)).collect();
+    let recorded = Mutex::new(CellSet::default());
+    share::<_, _, RunError>(readers(keys.len())?, &keys, &|conn, slice| {
+        let _reading = begin_read()?;
+        let cells = column.recorded_in(conn, *slice)?;
+        recorded.lock().add_found(&cells);
+        Ok(())
+    })?;
+    let recorded = Arc::new(recorded.into_inner());
+
+    share::<_, _, RunError>(readers(ranges.len())?, &ranges, &|conn, (range, found)| {
+        let _reading = begin_read()?;
+        *found.lock() = column.survey_lacking(conn, range, Arc::clone(&recorded))?;
         let mut progress = progress.lock();
         progress.rows_done += range.rows;
         progress.rows_per_second = progress.rows_done as f64 / began.elapsed().as_secs_f64();

@@ -344,24 +344,82 @@ impl Publication {
         }
     }
 
+    /// Returns the cells of a slice that have a record, each as if it were pending at version 1.
+    pub fn recorded_in(&self, conn: &Connection, slice: KeySlice) -> Result<PendingKeys, DbError> {
+        let sql = format!(
+            "SELECT key FROM {} WHERE key > ?1 AND key <= ?2 AND col_name = {} \
+             AND +db_version <> {OUTDATED} AND NOT {}",
+            self.cr.clock,
+            text(&self.column),
+            self.is_unrecorded()
+        );
+        conn.all("read the clock table", &sql, slice, |row| {
+            Ok(Some(PendingCell::new(row.get(0)?, false)))
+        })
+    }
+
+    /// Surveys only what a range still lacks. It leaves out the values that were [`Self::recorded_in`]
+    /// a moment ago, so it reads neither their clock rows nor their sources.
+    pub fn survey_lacking(
+        &self,
+        conn: &Connection,
+        range: &Range,
+        recorded: Arc<CellSet>,
+    ) -> Result<Survey, DbError> {
+        let function = "dotfill_recorded";
+        conn.create_scalar_function(function, 1, FunctionFlags::SQLITE_UTF8, move |call| {
+            let key: Option<i64> = call.get(0)?;
+            Ok(key.is_some_and(|key| recorded.contains(PendingCell::new(key, false))))
+        })
+        .doing("look for unpublished values")?;
+        let (pks, has_key) = (&self.cr.pks, self.is_key_of_row());
+        let number = self.guessing_key(range, &|condition| {
+            format!("(SELECT __crsql_key FROM {pks} WHERE {condition} AND {has_key})")
+        });
+        let rows = format!(
+            "{} AND ({} IS NULL OR {} OR NOT {function}({number}))",
+            self.table.rows(range),
+            self.cell(),
+            self.holds_default(),
+        );
+        let rows = (&*rows, params_from_iter(range.parameters()));
+        let found = match self.read(conn, rows, &self.key_and_clock("1"), &self.differs) {
+            Err(error) if error.is_row_error() => self.survey_range(conn, range),
+            read => read,
+        };
+        Ok(found?.0)
+    }
+
     fn read_range(
         &self,
         conn: &Connection,
         range: &Range,
         differs: &str,
     ) -> Result<(Survey, PendingKeys), DbError> {
+        let rows = (&*self.table.rows(range), params_from_iter(range.parameters()));
+        let clock = self.guessing_key(range, &|condition| self.key_and_clock(condition));
+        self.read(conn, rows, &clock, differs)
+    }
+
+    /// The result of a `query` about the key of a row of `range`. That must be NULL unless the key fulfils a condition.
+    fn guessing_key(&self, range: &Range, query: &dyn Fn(&str) -> String) -> String {
         let (table, rows) = (&self.table, self.table.rows(range));
-        let mut clock = self.key_and_clock("1");
-        if !table.scan.stable {
-            // Rowids and key numbers both count arrivals, so they mostly differ by a constant. A right
-            // guess spares a random page of the index of keys.
-            let rowid = table.scan.qualified(&table.sql()).columns();
-            let (pks, number) = (&self.cr.pks, self.cr.key_of_row(table));
-            let guess =
-                format!("{pks}.__crsql_key = {rowid} + (SELECT {number} - {rowid} FROM {rows})");
-            clock = format!("coalesce({}, {clock})", self.key_and_clock(&guess));
+        if table.scan.stable {
+            return query("1");
         }
-        self.read(conn, (&rows, params_from_iter(range.parameters())), &clock, differs)
+        // Rowids and key numbers both count arrivals, so they mostly differ by a constant. A right
+        // guess spares a random page of the index of keys.
+        let rowid = table.scan.qualified(&table.sql()).columns();
+        let (pks, number) = (&self.cr.pks, self.cr.key_of_row(table));
+        let guess =
+            format!("{pks}.__crsql_key = {rowid} + (SELECT {number} - {rowid} FROM {rows})");
+        format!("coalesce({}, {})", query(&guess), query("1"))
+    }
+
+    /// The condition, over the table of keys, that a key is that of the table's row.
+    fn is_key_of_row(&self) -> String {
+        let row = format!("+{}", self.table.sql());
+        same(&self.table.keys_of(&self.cr.pks), &self.table.keys_of(&row))
     }
 
     /// Surveys the rows that the text after `FROM` selects with these parameters.
@@ -416,7 +474,7 @@ impl Publication {
             self.cell(),
             self.holds_default(),
             text(&self.column),
-            same(&self.table.keys_of(pks), &self.table.keys_of(&format!("+{}", self.table.sql()))),
+            self.is_key_of_row(),
         )
     }
 
