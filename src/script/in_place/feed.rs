@@ -1,5 +1,6 @@
-//! Stores many proposals with one statement, where nothing but the write itself can happen to their rows: no trigger of
-//! the application, no foreign key action and no conflict clause. The undo log then needs no temporary triggers.
+//! Stores many proposals with one statement, where nothing but the write itself can happen to their rows: no foreign key
+//! action, no conflict clause, and no trigger of the application that does more than add a row elsewhere. The undo log then
+//! needs no temporary triggers.
 //!
 //! A feed does not find out which row has failed. The transaction is rolled back, and its rows are stored one by one.
 
@@ -19,7 +20,10 @@ use super::proposal::Piece;
 use super::write::Source;
 use crate::analyse::{Batched, Verb};
 use crate::db::DbError;
+use crate::db::effects::application_triggers;
+use crate::migration::script::ParsedSql;
 use crate::runner::log::block::dense;
+use crate::runner::log::capture::Parameters;
 use crate::runner::log::sets::read_set_endings;
 
 /// The most columns of a statement that is fed: `SQLite` limits arguments and parameters.
@@ -46,18 +50,24 @@ pub(crate) struct Written {
 }
 
 impl Feed {
-    /// As [`Self::of`], unless the statement deletes objects whose sets the undo log must capture.
+    /// As [`Self::of`], unless the statement deletes objects whose sets the undo log must capture. An update may
+    /// also fire triggers that [only insert values](only_insert_values).
     pub fn find(conn: &Connection, batched: &Batched) -> Result<Option<Self>, DbError> {
         let ends_sets = batched.verb == Verb::Delete
             && !read_set_endings(conn, &batched.clauses.table)?.is_empty();
+        if batched.verb == Verb::Update && only_insert_values(conn, batched)? {
+            return Ok(Self::apart_from_triggers(batched));
+        }
         Ok(Self::of(batched).filter(|_| !ends_sets))
     }
 
     /// The feed of a statement that does nothing but store what it proposes.
     pub fn of(batched: &Batched) -> Option<Self> {
-        let is_plain = batched.clauses.conflict.is_none()
-            && batched.effects.triggers.is_empty()
-            && !batched.revisits_rows();
+        Self::apart_from_triggers(batched).filter(|_| batched.effects.triggers.is_empty())
+    }
+
+    fn apart_from_triggers(batched: &Batched) -> Option<Self> {
+        let is_plain = batched.clauses.conflict.is_none() && !batched.revisits_rows();
         let table = batched.target.as_ref().filter(|_| is_plain)?;
         let writes_no_other_table = batched.effects.direct.keys().all(|name| *name == table.name);
         match batched.verb {
@@ -70,11 +80,11 @@ impl Feed {
         }
     }
 
-    /// Whether it can store this piece. An update goes through every row between the first and the last key.
+    /// Whether it can store this piece. An update by rowids goes through every row between the first and the last key.
     pub fn accepts(&self, source: Source, piece: &Piece) -> bool {
         let keys = piece.proposals.rows.iter().map(|row| &row.key);
         !piece.proposals.is_inexact
-            && (!matches!(self, Self::Update(_))
+            && (!matches!(self, Self::Update(update) if update.has_rowids())
                 || source == Source::Ranges
                 || dense(keys, 16).is_some())
     }
@@ -131,7 +141,12 @@ impl Feed {
         let block = made.map(|(_, block)| block);
         let proposals = &mut piece.proposals;
         let stored = match self {
-            Self::Update(update) => update.store(conn, proposals, &wanted, block, keeps_undo),
+            Self::Update(update) if update.can_scan(piece.range.is_some()) => {
+                update.store(conn, proposals, &wanted, block, keeps_undo)
+            }
+            Self::Update(update) => {
+                update.store_by_keys(conn, proposals, &wanted, block, (keeps_undo, deadline))
+            }
             Self::Insert(insert) => insert.store(conn, proposals, &wanted, block, keeps_undo),
             Self::Delete(delete) => delete.store(conn, proposals, &wanted, deadline, keeps_undo),
         };
@@ -139,6 +154,33 @@ impl Feed {
             Err(error) if error.is_row_error() => Ok(None),
             stored => stored,
         }
+    }
+}
+
+/// Whether `batched` fires triggers, and those only insert rows without a query, as for a search index or an audit log.
+/// The undo log records nothing of such triggers, and their cost follows from the size of the row.
+fn only_insert_values(conn: &Connection, batched: &Batched) -> Result<bool, DbError> {
+    let fired = &batched.effects.triggers;
+    let mut writes = fired.values().flatten();
+    if fired.is_empty() || writes.any(|(_, own)| own.deletes || !own.updates.is_empty()) {
+        return Ok(false);
+    }
+    let mut plain = application_triggers(conn)?;
+    plain.retain(|trigger| !ParsedSql::new(trigger.sql.as_str()).mentions(&["select"]));
+    Ok(fired.keys().all(|name| plain.iter().any(|trigger| trigger.name == *name)))
+}
+
+impl Piece {
+    /// The parameters that store each waiting proposal before `end`, unless it has a verdict.
+    pub fn parameters(&self, verb: Verb, end: usize) -> impl Iterator<Item = Parameters<'_>> {
+        let rows = &self.proposals.rows;
+        let has_verdict =
+            |at: &usize| !self.verdicts.is_empty() && self.verdicts.contains_key(&rows[*at].key);
+        (self.next..end).filter(move |at| !has_verdict(at)).map(move |at| Parameters {
+            key: (verb != Verb::Insert).then_some(&rows[at].key),
+            values: self.proposals.new_values(&rows[at]),
+            may_wait: at == 0 || rows[at - 1].key != rows[at].key,
+        })
     }
 }
 

@@ -50,6 +50,23 @@ impl ScanKey {
         }
     }
 
+    /// The condition that a row is not before the position that is the parameters. `None` if the
+    /// columns differ in direction, so that a search could use only the first.
+    #[doc(hidden, alias = "internal")]
+    pub fn starts_at(&self) -> Option<String> {
+        let descending = self.terms[0].descending;
+        let values = self.terms.iter().zip(1..).map(|(term, i)| format!("?{i}{}", term.collate));
+        let operator = if descending { "<=" } else { ">=" };
+        let is_uniform = self.terms.iter().all(|term| term.descending == descending);
+        is_uniform.then(|| format!("({}) {operator} ({})", self.columns(), list(values)))
+    }
+
+    /// As [`Self::starts_at`], and not after the position in the following parameters.
+    #[doc(hidden, alias = "internal")]
+    pub fn between(&self) -> Option<String> {
+        Some(all([self.starts_at()?, beyond(self, self.terms.len() + 1, true)]))
+    }
+
     /// The condition that a row is at the position that is the parameters.
     pub fn is_at(&self) -> String {
         given(self.terms.iter().map(|term| format!("{}{}", term.sql, term.collate)))

@@ -1,12 +1,14 @@
-//! Stores the proposals of a plain `UPDATE` with one statement over a range of rowids, whose values come from a
+//! Stores the proposals of a plain `UPDATE` with one statement over a range of keys, whose values come from a
 //! function. That takes half the time of one statement for each row, and the block is known before the write.
 
 use std::cell::RefCell;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::time::Instant;
 
 use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::types::ValueRef;
-use rusqlite::{Connection, Error};
+use rusqlite::{Connection, Error, params_from_iter};
 
 use super::{COLUMNS_MAX, Written};
 use crate::analyse::Verb;
@@ -14,23 +16,30 @@ use crate::analyse::query::Query;
 use crate::connection::register_once;
 use crate::db::feed::Fed;
 use crate::db::quote::{ident, list};
-use crate::db::{DbError, KeyKind, Sql, Table};
-use crate::in_place::proposal::Proposals;
+use crate::db::{DbError, Doing, KeyKind, Sql, Table};
+use crate::in_place::proposal::{Proposal, Proposals};
 use crate::runner::log::block::{Block, Shape, Tables, fingerprint};
 use crate::runner::log::emptied::Defaults;
 use crate::runner::log::likeness::Describer;
 use crate::statement::key::{Key, take, values};
 use crate::statement::ledger::AddedColumn;
 
+const WHAT: &str = "store rows";
+
 /// The proposals that the statement of this thread stores.
 #[derive(Default)]
 struct FedProposals {
     /// See [`Proposals::bytes`].
     bytes: Arc<Vec<u8>>,
-    /// The rowid of each proposal and its [`Proposal::bounds`](crate::in_place::proposal::Proposal::bounds), by rowid.
-    rows: Vec<(i64, [usize; 4])>,
-    /// The element of `rows` that was found last.
+    rows: Vec<Proposal>,
+    /// The numbers of the rows to store, in the order of their table if one statement stores them all.
+    wanted: Vec<usize>,
+    key_width: usize,
+    has_rowids: bool,
+    /// The element of `wanted` that was found last.
     at: usize,
+    /// The places in `wanted`. Only `SQLite` can order other keys than rowids.
+    by_key: Option<HashMap<Key, usize>>,
 }
 
 thread_local! {
@@ -38,32 +47,51 @@ thread_local! {
 }
 
 impl FedProposals {
+    /// The [bounds](Proposal::bounds) of the proposal whose key the first arguments are.
     #[inline]
-    fn find(&mut self, rowid: ValueRef<'_>) -> Option<[usize; 4]> {
-        let ValueRef::Integer(rowid) = rowid else { return None };
-        let is_at = |at: &usize| self.rows.get(*at).is_some_and(|row| row.0 == rowid);
-        self.at = match [self.at, self.at + 1].into_iter().find(is_at) {
-            Some(at) => at,
-            None => self.rows.binary_search_by_key(&rowid, |row| row.0).ok()?,
+    fn find(&mut self, call: &Context<'_>) -> Option<[usize; 4]> {
+        if call.len() <= self.key_width {
+            return None;
+        }
+        let arguments = || (0..self.key_width).map(|at| call.get_raw(at));
+        let Self { rows, wanted, .. } = &*self;
+        let is_at = |at: &usize| match wanted.get(*at).map(|row| &rows[*row].key) {
+            Some(Key::Integer(key)) => call.get_raw(0) == ValueRef::Integer(*key),
+            Some(Key::Encoded(key)) => values(key).eq(arguments()),
+            None => false,
         };
-        Some(self.rows[self.at].1)
+        // With triggers, SQLite tests all rows before it sets the first.
+        self.at = match [self.at, self.at + 1, 0].into_iter().find(is_at) {
+            Some(at) => at,
+            None => self.search(&Key::of(arguments()))?,
+        };
+        Some(self.rows[self.wanted[self.at]].bounds)
     }
 
-    /// Whether the row with the first argument as its rowid has a proposal, whose old values are the other arguments.
+    fn search(&mut self, key: &Key) -> Option<usize> {
+        let Self { rows, wanted, by_key, .. } = self;
+        if self.has_rowids {
+            let rowid = |key: &Key| if let Key::Integer(rowid) = key { Some(*rowid) } else { None };
+            return wanted.binary_search_by_key(&rowid(key), |row| rowid(&rows[*row].key)).ok();
+        }
+        let index = || wanted.iter().map(|row| rows[*row].key.clone()).zip(0..).collect();
+        by_key.get_or_insert_with(index).get(key).copied()
+    }
+
+    /// Whether the row has a proposal, whose old values are the arguments after the key.
     #[inline]
     fn is_proposed(&mut self, call: &Context<'_>) -> bool {
-        let found = if call.is_empty() { None } else { self.find(call.get_raw(0)) };
-        let Some([start, end, ..]) = found else { return false };
+        let Some([start, end, ..]) = self.find(call) else { return false };
         let mut old = &self.bytes[start..end];
-        (1..call.len()).all(|at| take(&mut old) == Some(call.get_raw(at))) && old.is_empty()
+        (self.key_width..call.len()).all(|at| take(&mut old) == Some(call.get_raw(at)))
+            && old.is_empty()
     }
 
-    /// The new value of a row's column, by its number among those that are set.
+    /// The new value of a row's column. The argument after the key is its number among those that are set.
     #[inline]
-    fn proposed(&mut self, rowid: ValueRef<'_>, column: ValueRef<'_>) -> Option<Fed> {
-        let ([_, _, start, end], ValueRef::Integer(column)) = (self.find(rowid)?, column) else {
-            return None;
-        };
+    fn proposed(&mut self, call: &Context<'_>) -> Option<Fed> {
+        let [_, _, start, end] = self.find(call)?;
+        let ValueRef::Integer(column) = call.get_raw(self.key_width) else { return None };
         let mut new = &self.bytes[start..end];
         (0..column).try_for_each(|_| take(&mut new).map(drop))?;
         (!new.is_empty()).then(|| Fed(Arc::clone(&self.bytes), end - new.len()))
@@ -75,15 +103,18 @@ fn register(conn: &Connection) -> rusqlite::Result<()> {
     conn.create_scalar_function("_dotfill_is_proposed", -1, flags, |call| {
         Ok(SOURCE.with_borrow_mut(|source| source.is_proposed(call)))
     })?;
-    conn.create_scalar_function("_dotfill_proposed", 2, flags, |call| {
-        let value = SOURCE.with_borrow_mut(|it| it.proposed(call.get_raw(0), call.get_raw(1)));
-        value.ok_or(Error::InvalidQuery)
+    conn.create_scalar_function("_dotfill_proposed", -1, flags, |call| {
+        SOURCE.with_borrow_mut(|source| source.proposed(call)).ok_or(Error::InvalidQuery)
     })
 }
 
 #[derive(Clone, Debug)]
 pub struct Update {
-    sql: String,
+    /// The statement for the rows between two keys, if one search finds those, and the one for a single key.
+    range_sql: Option<String>,
+    row_sql: String,
+    key_width: usize,
+    has_rowids: bool,
     shape: Shape,
     defaults: Defaults,
     describer: Option<Arc<Describer>>,
@@ -91,26 +122,39 @@ pub struct Update {
 
 impl Update {
     pub(super) fn of(table: &Table, query: &Query) -> Option<Self> {
-        let is_plain = table.key_kind != KeyKind::WithoutRowid
-            && query.widths.iter().all(|width| *width == 1)
-            && query.sets.len() <= COLUMNS_MAX;
-        let rowid = &table.scan.terms[0].sql;
+        let (key, key_width) = (table.scan.columns(), table.scan.terms.len());
+        let is_plain = query.widths.iter().all(|width| *width == 1)
+            && query.sets.len() + key_width - 1 <= COLUMNS_MAX;
         let assign = |(at, name): (usize, &String)| {
-            format!("{} = _dotfill_proposed({rowid}, {at})", ident(name))
+            format!("{} = _dotfill_proposed({key}, {at})", ident(name))
         };
-        let sql = format!(
-            "UPDATE main.{} NOT INDEXED SET {} WHERE {rowid} BETWEEN ?1 AND ?2 AND _dotfill_is_proposed({rowid}, {})",
-            table.sql(),
-            list(query.sets.iter().enumerate().map(assign)),
-            list(query.sets.iter().map(|name| ident(name))),
-        );
+        let sql = |rows: String| {
+            format!(
+                "UPDATE main.{} NOT INDEXED SET {} WHERE {rows} AND _dotfill_is_proposed({key}, {})",
+                table.sql(),
+                list(query.sets.iter().enumerate().map(assign)),
+                list(query.sets.iter().map(|name| ident(name))),
+            )
+        };
         let (columns, guards) = (query.sets.clone(), query.guards.clone());
         is_plain.then(|| Self {
-            sql,
+            range_sql: table.scan.between().map(sql),
+            row_sql: sql(table.scan.is_at()),
+            key_width,
+            has_rowids: table.key_kind != KeyKind::WithoutRowid,
             describer: None,
             defaults: Defaults::of(table, &columns),
             shape: Shape { table: table.name.clone(), verb: Verb::Update, columns, guards },
         })
+    }
+
+    pub(super) fn has_rowids(&self) -> bool {
+        self.has_rowids
+    }
+
+    /// Whether one statement can store an accepted piece, which `is_range` of the table or not.
+    pub(super) fn can_scan(&self, is_range: bool) -> bool {
+        self.range_sql.is_some() && (is_range || self.has_rowids)
     }
 
     /// Has its blocks get [likenesses](crate::runner::log::likeness), if they need any.
@@ -154,7 +198,7 @@ impl Update {
         block.encode(keeps_undo)
     }
 
-    /// Stores the proposals `wanted`, whose rowids ascend and whose `block` may be known.
+    /// Stores the proposals `wanted`, which are in the order of their table, and whose `block` may be known.
     pub(super) fn store(
         &self,
         conn: &Connection,
@@ -163,39 +207,112 @@ impl Update {
         block: Option<Vec<u8>>,
         keeps_undo: bool,
     ) -> Result<Option<Written>, DbError> {
-        register_once(conn, "SELECT _dotfill_is_proposed()", register)?;
-        let block = match block {
-            Some(block) => block,
-            None => self.block(Some(conn), proposals, wanted.iter().copied(), keeps_undo)?,
+        let (Some(sql), Some(first), Some(last)) = (&self.range_sql, wanted.first(), wanted.last())
+        else {
+            return Ok(None);
         };
+        let bounds = [first, last].map(|at| proposals.rows[*at].key.position().0).concat();
+        let block = self.block_of(conn, proposals, wanted, block, keeps_undo)?;
+        let run = &mut || conn.run(WHAT, sql, params_from_iter(&bounds));
+        if self.feed(conn, proposals, wanted, run)? != wanted.len() as u64 {
+            return Ok(None);
+        }
+        self.record(conn, proposals, wanted, block, keeps_undo).map(Some)
+    }
+
+    /// As [`Self::store`] for keys in any order, with one search for each. Those may need a page each, so it stops at the deadline.
+    pub(super) fn store_by_keys(
+        &self,
+        conn: &Connection,
+        proposals: &mut Proposals,
+        wanted: &[usize],
+        block: Option<Vec<u8>>,
+        (keeps_undo, deadline): (bool, Instant),
+    ) -> Result<Option<Written>, DbError> {
+        let mut tried = 0;
+        let stored = self.feed(conn, proposals, wanted, &mut || {
+            let mut statement = conn.prepare_cached(&self.row_sql).doing(WHAT)?;
+            let mut stored = 0;
+            while tried < wanted.len() && (tried == 0 || Instant::now() <= deadline) {
+                let bound = SOURCE.with_borrow_mut(|source| {
+                    source.at = tried;
+                    source.rows[wanted[tried]].key.bind(&mut statement)
+                });
+                stored += bound.and_then(|_| statement.raw_execute()).doing(WHAT)? as u64;
+                tried += 1;
+            }
+            Ok(stored)
+        })?;
+        let (done, rest) = wanted.split_at(tried);
+        // A block has one fingerprint for a row.
+        let keys: HashSet<&Key> = done.iter().map(|at| &proposals.rows[*at].key).collect();
+        if stored != tried as u64 || keys.len() != tried {
+            return Ok(None);
+        }
+        let block = block.filter(|_| rest.is_empty());
+        let block = self.block_of(conn, proposals, done, block, keeps_undo)?;
+        let written = self.record(conn, proposals, done, block, keeps_undo)?;
+        Ok(Some(Written { stopped_at: rest.first().copied(), ..written }))
+    }
+
+    /// Does `run` with the proposals `wanted` behind the functions of the statements.
+    fn feed(
+        &self,
+        conn: &Connection,
+        proposals: &mut Proposals,
+        wanted: &[usize],
+        run: &mut dyn FnMut() -> Result<u64, DbError>,
+    ) -> Result<u64, DbError> {
+        register_once(conn, "SELECT _dotfill_is_proposed()", register)?;
+        SOURCE.set(FedProposals {
+            bytes: Arc::new(std::mem::take(&mut proposals.bytes)),
+            rows: std::mem::take(&mut proposals.rows),
+            wanted: wanted.to_vec(),
+            key_width: self.key_width,
+            has_rowids: self.has_rowids,
+            ..FedProposals::default()
+        });
+        let stored = run();
+        let FedProposals { bytes, rows, .. } = SOURCE.take();
+        (proposals.bytes, proposals.rows) = (Arc::unwrap_or_clone(bytes), rows);
+        stored
+    }
+
+    fn block_of(
+        &self,
+        conn: &Connection,
+        proposals: &Proposals,
+        wanted: &[usize],
+        known: Option<Vec<u8>>,
+        keeps_undo: bool,
+    ) -> Result<Vec<u8>, DbError> {
+        known.map_or_else(
+            || self.block(Some(conn), proposals, wanted.iter().copied(), keeps_undo),
+            Ok,
+        )
+    }
+
+    /// Completes the `block` of the proposals that are `stored`.
+    fn record(
+        &self,
+        conn: &Connection,
+        proposals: &Proposals,
+        stored: &[usize],
+        block: Vec<u8>,
+        keeps_undo: bool,
+    ) -> Result<Written, DbError> {
         let is_emptied = |at: &usize| {
             let row = &proposals.rows[*at];
             self.defaults.is_emptied(proposals.old(row), values(proposals.new_values(row)))
         };
-        let has_emptied = keeps_undo && wanted.iter().any(is_emptied);
-        let Proposals { rows, bytes, .. } = proposals;
-        let rows = wanted.iter().filter_map(|at| match rows[*at].key {
-            Key::Integer(rowid) => Some((rowid, rows[*at].bounds)),
-            Key::Encoded(_) => None,
-        });
-        let rows: Vec<_> = rows.collect();
-        let Some(bounds) = rows.first().zip(rows.last()).map(|(first, last)| (first.0, last.0))
-        else {
-            return Ok(None);
-        };
-        SOURCE.set(FedProposals { bytes: Arc::new(std::mem::take(bytes)), rows, at: 0 });
-        let stored = conn.run("store rows", &self.sql, bounds);
-        *bytes = Arc::unwrap_or_clone(SOURCE.take().bytes);
-        if stored? != wanted.len() as u64 {
-            return Ok(None);
-        }
+        let has_emptied = keeps_undo && stored.iter().any(is_emptied);
         let block = match has_emptied.then(|| Block::decode(&block)).flatten() {
             Some(mut block) => {
                 block.seal(conn, &mut Tables::default()).and_then(|()| block.encode(true))?
             }
             None => block,
         };
-        let written = Written::in_one_block(wanted.len(), block);
-        Ok(Some(Written { covers_whole_rows: has_emptied, ..written }))
+        let written = Written::in_one_block(stored.len(), block);
+        Ok(Written { covers_whole_rows: has_emptied, ..written })
     }
 }

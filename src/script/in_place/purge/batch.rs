@@ -25,7 +25,7 @@ use crate::job::state::ChangeRow;
 use crate::runner::conflicts::left::{LeftRow, shown};
 use crate::runner::conflicts::rules::{Frontier, Pass, RowStates};
 use crate::runner::log::block::Block;
-use crate::runner::log::capture::{Capture, Event, take_events};
+use crate::runner::log::capture::{Capture, Event, Parameters, take_events};
 use crate::runner::log::later::ConcurrentUpdates;
 use crate::statement::key::Key;
 use crate::statement::ledger::Ledger;
@@ -97,6 +97,7 @@ impl Batch<'_, '_> {
         while done < rows.len() && (done == 0 || !is_spent()) {
             // The cost of a row is not known beforehand, so the first steps are small.
             let is_single = self.work.feed.is_none()
+                && !self.work.capture.has_outer_statement()
                 && self.work.sweep.tied.is_empty()
                 && !self.work.verdicts.is_outdated();
             let wanted = if is_single { 1 } else { (done + 1).min(STEP_KEYS_MAX) };
@@ -253,10 +254,13 @@ impl Batch<'_, '_> {
         let sql = delete.query.store_sql(&delete.clauses);
         let mut statement =
             db::absent::naming_functions(conn, || conn.prepare_cached(&sql)).doing(WHAT)?;
+        let mut parameters =
+            keys.iter().map(|key| Parameters { key: Some(key), values: &[], may_wait: false });
+        let mut ahead = self.work.capture.store_ahead(conn, &mut parameters, Instant::now())?;
         for key in keys {
             self.attempt.key = Some((*key).clone());
-            let rows =
-                key.bind(&mut statement).and_then(|_| statement.raw_execute()).doing(WHAT)?;
+            let alone = || key.bind(&mut statement).and_then(|_| statement.raw_execute());
+            let rows = ahead.take_next().unwrap_or_else(alone).doing(WHAT)?;
             self.changes[at].counters.rows_written += rows as u64;
             let events = self.work.capture.settle(conn)?;
             self.protect(at, &events)?;

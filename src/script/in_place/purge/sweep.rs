@@ -14,8 +14,8 @@ use super::progress::Progress;
 use super::selection::create_batch;
 use super::verdicts::Verdicts;
 use super::{guards, narrow};
-use crate::analyse::Verb;
 use crate::analyse::rehearse::place;
+use crate::analyse::{Batched, Verb};
 use crate::db::effects::Effects;
 use crate::db::expr::row_error;
 use crate::db::quote::list;
@@ -34,6 +34,7 @@ use crate::migration::script::ParsedSql;
 use crate::runner::Runner;
 use crate::runner::conflicts::rules::{Frontier, Pass};
 use crate::runner::conflicts::write_log::label;
+use crate::runner::log::block::Tables;
 use crate::runner::log::capture::Capture;
 use crate::runner::log::later::ConcurrentUpdates;
 use crate::runner::replicated::{Route, records_per_row};
@@ -198,6 +199,10 @@ impl<'s> Sweeper<'s> {
         fire_needed_triggers(runner, &sweep.selection.table.name, !effects.direct.is_empty())?;
         let mut capture = Capture::install(conn, &effects.direct, &colliding)?;
         capture.added_columns.clone_from(&runner.ledger.added_columns);
+        let delete = purge.statements[sweep.deleting];
+        if matches!(runner.route, Route::Local) && only_updates_search_indexes(conn, delete)? {
+            capture.add_outer_statement(conn, delete)?;
+        }
         self.work.capture = capture.with_side_effects(conn, &effects, &effects.direct)?;
         Ok(())
     }
@@ -451,4 +456,16 @@ fn placing_labels(catalog: Catalog<'_>, sweep: &Sweep) -> BTreeSet<String> {
     let names = table.columns.iter().map(|column| column.name.clone());
     let named: Vec<String> = names.filter(|name| terms.mentions(&[name])).collect();
     table.with_bases(&named).iter().map(|name| label(name)).collect()
+}
+
+/// Whether deleting a row writes only that row and virtual tables. Other effects can be of any size,
+/// so a batch reads the clock after each row that has some.
+fn only_updates_search_indexes(conn: &Connection, delete: &Batched) -> Result<bool> {
+    let mut tables = Tables::default();
+    for (name, _) in delete.effects.triggers.values().flatten() {
+        if tables.get(conn, name)?.is_some() {
+            return Ok(false);
+        }
+    }
+    Ok(delete.effects.direct.len() == 1 && !delete.defers_foreign_keys)
 }

@@ -423,11 +423,8 @@ fn read_columns(
     see: &mut dyn FnMut(usize, &[u8]),
 ) -> rusqlite::Result<()> {
     let first = &table.scan.terms[0].sql;
-    let select = format!(
-        "SELECT {first}, {} FROM main.{}",
-        list(names.iter().map(|name| ident(name))),
-        table.sql()
-    );
+    let columns = format!("{first}, {}", list(names.iter().map(|name| ident(name))));
+    let select = format!("SELECT {columns} FROM main.{}", table.sql());
     let mut values = Vec::new();
     let mut show = |at: usize, row: &rusqlite::Row<'_>| {
         values.clear();
@@ -456,14 +453,55 @@ fn read_columns(
         }
         return Ok(());
     }
+    let scanned = scan_neighbours(conn, table, (&columns, 1 + names.len()), keys, &mut show)?;
     let mut look_up = conn.prepare_cached(&format!("{select} WHERE {}", table.scan.is_at()))?;
-    for (at, key) in keys.iter().enumerate() {
+    for (at, key) in keys.iter().enumerate().skip(scanned) {
         key.bind(&mut look_up)?;
         if let Some(row) = look_up.raw_query().next()? {
             show(at, row)?;
         }
     }
     Ok(())
+}
+
+/// In a table without rowids, shows so many `columns` of the rows at the first `keys`, for as long as
+/// each follows soon after the one before. Returns how many keys those are.
+fn scan_neighbours(
+    conn: &Connection,
+    table: &Table,
+    (columns, count): (&str, usize),
+    keys: &[&Key],
+    show: &mut dyn FnMut(usize, &rusqlite::Row<'_>) -> rusqlite::Result<()>,
+) -> rusqlite::Result<usize> {
+    // A search costs as much as passing this many rows.
+    const ROWS_PER_SEARCH: usize = 4;
+    const SPARE_ROWS_MAX: usize = 64;
+    let key_columns = count..count + table.scan.terms.len();
+    let applies = table.key_kind == db::KeyKind::WithoutRowid
+        && keys.len() > ROWS_PER_SEARCH
+        && key_columns.end <= db::COLUMNS_MAX;
+    let Some(start) = applies.then(|| table.scan.starts_at()).flatten() else { return Ok(0) };
+    let mut scan = conn.prepare_cached(&format!(
+        "SELECT {columns}, {} FROM main.{} WHERE {start} ORDER BY {}",
+        table.scan.columns(),
+        table.sql(),
+        table.scan.order()
+    ))?;
+    keys[0].bind(&mut scan)?;
+    let (mut rows, mut found, mut spare_rows) = (scan.raw_query(), 0, ROWS_PER_SEARCH);
+    while found < keys.len()
+        && spare_rows > 0
+        && let Some(row) = rows.next()?
+    {
+        if keys[found].values().eq(key_columns.clone().map(|at| row.get_ref_unwrap(at))) {
+            show(found, row)?;
+            found += 1;
+            spare_rows = (spare_rows + ROWS_PER_SEARCH).min(SPARE_ROWS_MAX);
+        } else {
+            spare_rows -= 1;
+        }
+    }
+    Ok(found)
 }
 
 /// The first and the last of integer keys that ascend, and are on average at most `gap` apart.

@@ -3,6 +3,7 @@
 //! Temporary triggers, which only our connection has, report each row with its old values. At the end of a transaction
 //! the rows are read back, so a block describes what is stored after the application's triggers have run.
 
+mod outer;
 mod side_effects;
 
 use std::cell::RefCell;
@@ -12,6 +13,7 @@ use std::collections::{HashMap, HashSet};
 use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::{Connection, Error, params_from_iter};
 
+pub(crate) use self::outer::Parameters;
 pub(crate) use self::side_effects::{SideEffect, is_filled_by_triggers};
 use super::block::{Block, Shape, Tables};
 use super::likeness::Describer;
@@ -87,7 +89,8 @@ pub(crate) fn take_events() -> Vec<Event> {
 
 /// Drops the temporary triggers.
 pub(crate) fn uninstall(conn: &Connection) -> Result<(), DbError> {
-    drop_temporary(conn, "_dotfill_capture_*")
+    drop_temporary(conn, "_dotfill_capture_*")?;
+    conn.execute_batch(outer::DROP_VIEW).doing("drop a temporary view")
 }
 
 /// Drops the temporary triggers whose names match `pattern`.
@@ -117,6 +120,7 @@ pub(crate) struct Capture {
     pub added_columns: Vec<AddedColumn>,
     /// By the number of their shape, once it is used.
     describers: HashMap<usize, Option<Describer>>,
+    has_outer_statement: bool,
 }
 
 impl Capture {
