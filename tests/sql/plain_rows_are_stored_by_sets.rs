@@ -1,4 +1,4 @@
-//! A plain `INSERT .. SELECT` or `DELETE` stores many rows with one statement. The result, the undo log and the row that
+//! One statement stores many rows, also without rowids and with triggers. The result, the undo log and the row that
 //! a failure names are those of storing them one by one.
 
 use dotfill::engine::{self, LookOptions};
@@ -90,11 +90,97 @@ fn deletes_of_runs_single_rows_and_large_rows() {
 }
 
 #[test]
+fn updates_of_tables_without_rowids() {
+    for (key, columns) in [
+        ("a", "a TEXT, b"),
+        ("a COLLATE NOCASE DESC", "a TEXT, b"),
+        ("b DESC", "a, b INTEGER"),
+        ("c, a", "a, b"),
+        ("c DESC, b DESC", "a, b REAL"),
+        ("c, b DESC", "a, b"),
+    ] {
+        let schema = format!(
+            "CREATE TABLE t ({columns}, c, v, w, PRIMARY KEY ({key})) WITHOUT ROWID;
+             CREATE INDEX by_b ON t (b, v);
+             INSERT INTO t SELECT iif(n % 2, word, upper(word)), n, ifnull(v, 0), v, 1 FROM s"
+        );
+        for sql in [
+            "UPDATE t SET v = a || b, w = NULL",
+            "UPDATE t SET w = b WHERE b % 9 = 0",
+            "UPDATE t SET w = o.w + 1 FROM t AS o WHERE o.b = t.b + 1",
+        ] {
+            ends_as_in_one_go_and_rolls_back(&schema, sql);
+        }
+    }
+}
+
+const SEARCH: &str = "CREATE VIRTUAL TABLE f USING fts5(word, content = s, content_rowid = id);
+    INSERT INTO f (f, rank) VALUES ('automerge', 0), ('crisismerge', 1000); INSERT INTO f (f) VALUES ('rebuild');
+    CREATE TRIGGER added AFTER INSERT ON s BEGIN INSERT INTO f (rowid, word) VALUES (new.id, new.word); END;
+    CREATE TRIGGER removed AFTER DELETE ON s BEGIN INSERT INTO f (f, rowid, word) VALUES ('delete', old.id, old.word); END;
+    CREATE TRIGGER changed AFTER UPDATE ON s BEGIN INSERT INTO f (f, rowid, word) VALUES ('delete', old.id, old.word);
+      INSERT INTO f (rowid, word) VALUES (new.id, new.word); END;
+    CREATE TABLE more AS SELECT id + 5000 AS id, word FROM s";
+
+/// A search index writes one segment for each statement.
+#[test]
+fn rows_that_fire_triggers_share_statements() {
+    for (sql, matches) in [
+        ("UPDATE s SET word = 'new'", "700"),
+        ("UPDATE OR ABORT s SET word = 'new'", "700"),
+        ("INSERT INTO s (id, word) SELECT id, 'new' FROM more", "700"),
+        ("DELETE FROM s WHERE n > 1", "0"),
+    ] {
+        let mut scene = scene(SEARCH, sql);
+        scene.options.sql.in_place = true;
+        let written = scene.run().rows_written;
+        assert!(written >= 699, "{sql}: {written}");
+        assert_eq!(scene.read("SELECT count(*) FROM f('new')"), matches, "{sql}");
+        let segments: u64 = scene.read("SELECT count(DISTINCT segid) FROM f_idx").parse().unwrap();
+        assert!(segments < 350, "{sql}: {segments}");
+        scene.write("INSERT INTO f (f, rank) VALUES ('integrity-check', 1)");
+        scene.rollback();
+        assert_eq!(scene.read("SELECT count(*) FROM f('w*')"), "700", "{sql}");
+    }
+}
+
+#[test]
+fn a_trigger_may_ignore_rows_and_write_its_own_table() {
+    for trigger in [
+        "BEFORE UPDATE ON s WHEN old.n % 3 BEGIN SELECT raise(IGNORE); END",
+        "AFTER UPDATE OF word ON s BEGIN UPDATE s SET n = -n WHERE id = new.id; END",
+    ] {
+        let scene =
+            scene(&format!("CREATE TRIGGER g {trigger}"), "UPDATE s SET word = upper(word)");
+        let expected = scene.in_one_go().expect(trigger);
+        let written = scene.run().rows_written;
+        assert_eq!(contents(&scene.db), expected, "{trigger}");
+        assert_eq!(written.to_string(), scene.read("SELECT count(*) FROM s WHERE word GLOB 'W*'"));
+    }
+}
+
+#[test]
 fn the_row_that_fails_is_named_or_skipped() {
+    let logged = |end: &str| {
+        format!(
+            "CREATE TABLE t (n); CREATE TABLE parent (n PRIMARY KEY); INSERT INTO parent SELECT n FROM s WHERE n <> 200;
+             ALTER TABLE s ADD COLUMN p REFERENCES parent;
+             CREATE TRIGGER g AFTER UPDATE ON s BEGIN INSERT INTO t VALUES (new.n); {end} END"
+        )
+    };
+    let refuses = |how: &str| logged(&format!("SELECT raise({how}, 'no') WHERE new.n = 200;"));
+    let clustered = "CREATE TABLE t (k PRIMARY KEY, n CHECK (n <> 300)) WITHOUT ROWID;
+                     INSERT INTO t SELECT id, 0 FROM s";
     let child = "CREATE TABLE t (s REFERENCES s); INSERT INTO t VALUES (300)";
     for (schema, sql, count, expected) in [
         ("CREATE TABLE t (n CHECK (n <> 200))", "INSERT INTO t SELECT n FROM s", "t", "699"),
         (child, "DELETE FROM s", "s", "1"),
+        (clustered, "UPDATE t SET n = k", "t WHERE n", "699"),
+        (&logged(""), "UPDATE s SET p = n", "t", "699"),
+        (&logged("SELECT 1;"), "UPDATE s SET p = n", "t", "699"),
+        (&refuses("ABORT"), "UPDATE s SET v = 1", "t", "699"),
+        (&refuses("FAIL"), "UPDATE s SET v = 1", "t", "699"),
+        (&refuses("ROLLBACK"), "UPDATE s SET v = 1", "t", "699"),
     ] {
         let mut scene = scene(schema, sql);
         scene.fails(&["row (300)"]);

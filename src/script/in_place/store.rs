@@ -275,10 +275,13 @@ impl Batch<'_> {
         let pages = crate::db::PagesWritten::of(conn);
         let pages_before = pages.now();
         let is_spent = || Instant::now() > deadline || pages.now() > pages_before;
+        let mut parameters = piece.parameters(self.batched.verb, end);
+        let ahead = self.capture.as_ref().map(|it| it.store_ahead(conn, &mut parameters, deadline));
+        let mut ahead = ahead.transpose()?.unwrap_or_default();
         for at in piece.next..end {
             let (rows, row) = (&piece.proposals.rows, &piece.proposals.rows[at]);
             let is_first_of_row = at == piece.next || rows[at - 1].key != row.key;
-            if is_first_of_row && at > piece.next && is_spent() {
+            if is_first_of_row && at > piece.next && ahead.is_empty() && is_spent() {
                 return Ok(at);
             }
             if !piece.verdicts.is_empty() && piece.verdicts.contains_key(&row.key) {
@@ -287,14 +290,13 @@ impl Batch<'_> {
             self.stored.attempted += 1;
             self.stored.rows_of_driver += u64::from(is_first_of_row);
             self.stored.last = Some((number, row.key.clone()));
-            let first = if self.batched.verb == Verb::Insert {
-                Ok(1)
-            } else {
-                row.key.bind(&mut statement)
-            };
-            let bound = first
-                .and_then(|first| bind(&mut statement, first, piece.proposals.new_values(row)));
-            match bound.and_then(|_| statement.raw_execute()).doing(what) {
+            let executed = ahead.take_next().unwrap_or_else(|| {
+                let is_insert = self.batched.verb == Verb::Insert;
+                let first = if is_insert { 1 } else { row.key.bind(&mut statement)? };
+                bind(&mut statement, first, piece.proposals.new_values(row))?;
+                statement.raw_execute()
+            });
+            match executed.doing(what) {
                 Ok(rows) => change.counters.rows_written += rows as u64,
                 Err(error) => {
                     let error = RowError::of(error)?;

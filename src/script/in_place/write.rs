@@ -267,6 +267,9 @@ impl<'w> Writer<'w> {
             let recorded = self.batched.recorded_writes(conn)?;
             let mut capture = Capture::install(conn, &recorded, colliding.as_slice())?;
             capture.added_columns.clone_from(&runner.ledger.added_columns);
+            if matches!(runner.route, Route::Local) {
+                capture.add_outer_statement(conn, self.batched)?;
+            }
             self.capture =
                 Some(capture.with_side_effects(conn, &self.batched.effects, &recorded)?);
         }
