@@ -31,12 +31,6 @@ impl PlannedFile<'_> {
 
     /// Whether computing a copy again costs no calls, and gives the same rows.
     pub fn is_repeatable(self, copy: &CopyPlan) -> bool {
-        let plan = self.plan;
-        let differs = |at: &usize| plan.volatile.contains(at);
-        !self.calls_functions(copy)
-            && !plan.objects[copy.object]
-                .uses
-                .iter()
-                .any(|used| matches!(used, Use::Operation(at) if differs(at)))
+        !self.calls_functions(copy) && !self.plan.has_varying_values(copy)
     }
 }

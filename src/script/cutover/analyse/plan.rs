@@ -171,7 +171,8 @@ impl Plan {
     /// Tables of at most `small` rows are changed in the switch itself.
     pub fn new(input: &PlanInput<'_>, small: u64, facts: &mut Facts) -> Result<Self> {
         let is_begun = *facts != Facts::default();
-        Self::best_variant(input, small, facts)?.or_with_other_drivers(input, is_begun, facts)
+        let plan = Self::best_variant(input, small, facts)?;
+        plan.or_with_other_drivers(input, is_begun, facts)?.or_repeatable(input, is_begun, facts)
     }
 
     pub(super) fn best_variant(
@@ -301,6 +302,12 @@ impl Plan {
         let narrowed = self.narrowed.iter().map(|one| one.step);
         let counting = self.counted.iter().map(|one| one.step);
         narrowed.chain(counting).chain(self.indexed.steps.iter().copied()).collect()
+    }
+
+    /// Whether a copy gets values that differ each time they are computed.
+    pub(super) fn has_varying_values(&self, copy: &CopyPlan) -> bool {
+        let varies = |used: &Use| matches!(used, Use::Operation(at) if self.volatile.contains(at));
+        self.objects[copy.object].uses.iter().any(varies)
     }
 
     /// The table of the one root of a copy that keeps its keys.

@@ -1,12 +1,14 @@
 //! The variants in which a file can be planned, and the search for one that catches up.
 
-use super::plan::{Plan, PlanInput};
+use super::plan::{CopyPlan, Plan, PlanInput};
 use crate::analyse::rehearse::Step;
 use crate::cutover::shortcut::Shortcuts;
 use crate::cutover::special::few_changes::Narrowed;
 use crate::cutover::special::indexed_writes::{self, IndexedWrites};
 use crate::cutover::special::row_counts;
+use crate::db::Sql;
 use crate::job::error::Result;
+use crate::job::thresholds::Thresholds;
 use crate::lineage::{Facts, IdPolicy, Node, Seed};
 
 /// How a plan differs from the usual one.
@@ -55,6 +57,52 @@ impl Plan {
             }
         }
         Ok(None)
+    }
+
+    /// This plan, or one with a seed if that makes a large copy repeatable. Only such a copy is written as pages, and
+    /// proven in parts.
+    pub(super) fn or_repeatable(
+        self,
+        input: &PlanInput<'_>,
+        is_begun: bool,
+        facts: &mut Facts,
+    ) -> Result<Self> {
+        // Copies that have begun without a seed continue without one.
+        let is_usual = (!is_begun || facts.seed.is_some())
+            && self.obstacle.is_none()
+            && self.numberings.is_empty()
+            && !self.takes_shortcut()
+            && self.operations.iter().all(|one| one.seeding().is_none());
+        let mut own_facts = facts.clone();
+        let varying = if is_usual { self.count_varying(input, &mut own_facts) } else { 0 };
+        if varying > 0
+            && let Some(plan) = self.with_seed(input, &mut own_facts)?
+            && plan.obstacle.is_none()
+            && plan.whole() <= self.whole()
+            && plan.count_ranged() >= self.count_ranged()
+            && plan.count_varying(input, &mut own_facts) < varying
+        {
+            *facts = own_facts;
+            return Ok(plan);
+        }
+        Ok(self)
+    }
+
+    /// The copies that are computed range by range.
+    fn count_ranged(&self) -> usize {
+        self.copies.iter().filter(|copy| copy.flow.keeps_keys).count()
+    }
+
+    /// Those of them that have varying values, and are large enough for pages.
+    fn count_varying(&self, input: &PlanInput<'_>, facts: &mut Facts) -> usize {
+        let copies = self.copies.iter();
+        let varying = copies.filter(|copy| copy.flow.keeps_keys && self.has_varying_values(copy));
+        let is_large = |copy: &&CopyPlan| {
+            let (table, rows) = (self.root_table(copy).sql(), Thresholds::USUAL.paged_rows);
+            let sql = format!("SELECT 1 FROM main.{table} LIMIT 1 OFFSET {rows}");
+            facts.may_find_row(sql, |sql| input.live.has("count rows", sql, []))
+        };
+        varying.filter(is_large).count()
     }
 
     fn whole(&self) -> Whole {

@@ -4,10 +4,10 @@
 //! - if all copies are small, where pages would gain nothing;
 //! - with a limit that needs smaller batches than one of pages;
 //! - for a copy that is computed whole or is a search index, whose rows do not arrive in ranges;
-//! - for random values and the user's functions: nothing can compute them again, so each batch is
-//!   read back;
-//! - with `auto_vacuum`, used reserved bytes or a schema format from before `SQLite` 3.3, whose
-//!   structures dotfill does not maintain;
+//! - for random values that have no seed, and the user's functions: nothing can compute them again,
+//!   so each batch is read back;
+//! - with used reserved bytes or a schema format from before `SQLite` 3.3, whose structures dotfill
+//!   does not maintain;
 //! - for a copy without rowids if an extension replaces a collation, and without `sqlite_dbpage`.
 //!
 //! A later run may use the other method, and continues the same copy.

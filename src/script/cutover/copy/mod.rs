@@ -80,8 +80,8 @@ fn fill_by_ranges(
         state.why_rows = why.filter(|_| !has_pages).map(str::to_owned);
     })?;
 
-    let file =
-        File { steps: slices.steps, equipment: slices.equipment, functions: slices.functions };
+    let steps = &plan.seeded_steps(slices.steps);
+    let file = File { steps, equipment: slices.equipment, functions: slices.functions };
     let mut candidate = prove::candidate(plan, Some(tables));
     for (copy, progress) in plan.copies.iter().zip(&progress).filter(|(_, own)| own.by_ranges) {
         candidate.measured.rows.insert(plan.root_table(copy).name.clone(), progress.rows_total);
