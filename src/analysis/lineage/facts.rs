@@ -41,6 +41,9 @@ pub struct Facts {
     pub has_refills: bool,
     /// The joins that another table than the largest drives: see `cutover/analyse/drivers.rs`.
     pub drivers: BTreeSet<DriverChoice>,
+    /// Whether the rows of every join get new hidden rowids, as up to release 2027-01. It is not
+    /// stored: the digest of the plan tells.
+    pub renumbers_joins: bool,
     /// For each query that may read a whole table, whether it has found a row.
     searches: BTreeMap<String, bool>,
 }
@@ -151,6 +154,7 @@ mod tests {
             sizes: [("SELECT 1 is a table".to_owned(), 7), ("t".to_owned(), 6)].into(),
             seed: Some([4_973_013_808_902_676, 8_390_752_304_415_120, 8_197_113_408_643_564]),
             has_refills: true,
+            renumbers_joins: false,
             drivers: [DriverChoice::new("\"a\"", "\"b\"")].into(),
             searches: [
                 ("SELECT 1 FROM t LIMIT 1 OFFSET 2000".to_owned(), true),

@@ -197,7 +197,16 @@ impl Survey {
             max_lock: options.sql.effective_max_lock(),
             shortcuts,
         };
-        let plan = Plan::new(&input, small, &mut facts)?;
+        let mut stored_facts = facts.clone();
+        let mut plan = Plan::new(&input, small, &mut facts)?;
+        // Copies that an earlier release has begun continue with its plan.
+        if let Some(state) = begun.filter(|state| state.digest != plan.digest(steps, &equipment)) {
+            stored_facts.renumbers_joins = true;
+            let earlier = Plan::new(&input, small, &mut stored_facts)?;
+            if earlier.digest(steps, &equipment) == state.digest {
+                (plan, facts) = (earlier, stored_facts);
+            }
+        }
         let indexes = inherited_indexes::choose(ledger, options);
         Ok(Self {
             plan,
