@@ -349,11 +349,15 @@ impl Table {
         let (what, table) = ("count rows", self.sql());
         // An index has far fewer pages, but may be damaged or need a collation of the application.
         let beyond = format!("SELECT 1 FROM {table} LIMIT 1 OFFSET {limit}");
-        if conn.has(what, &beyond, []).unwrap_or(false) {
-            return Ok(limit);
-        }
-        let sql = format!("SELECT count(*) FROM (SELECT 1 FROM {table} NOT INDEXED LIMIT {limit})");
-        conn.value(what, &sql, [])
+        let sql = match conn.has(what, &beyond, []) {
+            Ok(true) => return Ok(limit),
+            // This counts the cells of each page, which is several times faster than passing rows.
+            Ok(false) => format!("SELECT count(*) FROM {table} NOT INDEXED"),
+            Err(_) => {
+                format!("SELECT count(*) FROM (SELECT 1 FROM {table} NOT INDEXED LIMIT {limit})")
+            }
+        };
+        conn.value(what, &sql, []).map(|rows: u64| rows.min(limit))
     }
 
     /// The beginning of an UPDATE of ours, which fails where a constraint does, whatever the table
