@@ -46,9 +46,16 @@ fn schema(rows: u64) -> String {
 const DROP: &str = "ALTER TABLE t DROP COLUMN kind";
 const LOOK_UP: &str = "ALTER TABLE t ADD COLUMN label TEXT;
     UPDATE t SET label = (SELECT name FROM kinds WHERE id = t.kind)";
+const RANDOM_DEFAULT: &str = "CREATE TABLE r (id INTEGER PRIMARY KEY, token DEFAULT (random()));
+    INSERT INTO r (id) SELECT id FROM t";
+/// A join with a large table that the file has changed before.
+const JOIN: &str = "ALTER TABLE docs ADD COLUMN number; UPDATE docs SET number = n + 1;
+    CREATE TABLE r (id, number NOT NULL);
+    INSERT INTO r SELECT t.id, d.number FROM t JOIN docs AS d ON d.name = t.name";
 
 /// Files whose rows are computed once.
-const FILES: [&str; 12] = [
+const FILES: [&str; 13] = [
+    "CREATE TABLE r (name, kind); INSERT INTO r SELECT d.name, k.name FROM docs d LEFT JOIN kinds k ON k.id = d.n",
     DROP,
     LOOK_UP,
     "DELETE FROM t WHERE id % 8; UPDATE t SET body = substr(body, 1, 3), n = -n",
@@ -115,7 +122,10 @@ fn random_formats_stay_sound_after_every_commit() {
         let sql = FILES[usize::try_from(seed).unwrap() % FILES.len()];
         let page_bytes = dice.pick(&[512, 1024, 4096, 4096, 65536]);
         let encoding = dice.pick(&["UTF-8", "UTF-8", "UTF-16le", "UTF-16be"]);
-        let format = format!("PRAGMA page_size = {page_bytes}; PRAGMA encoding = '{encoding}';");
+        let auto_vacuum = seed % 3;
+        let format = format!(
+            "PRAGMA page_size = {page_bytes}; PRAGMA encoding = '{encoding}'; PRAGMA auto_vacuum = {auto_vacuum};"
+        );
         let mut scene = scene(&format, sql);
         scene.options.tuning.threads = dice.pick(&[1, 2, 5]);
         scene.options.sql.prepare = true;
@@ -134,6 +144,7 @@ fn random_formats_stay_sound_after_every_commit() {
                 let write = dice.write();
                 app.execute_batch(&write).unwrap();
                 write!(written, "{write};").unwrap();
+                app.pragma(None, "incremental_vacuum", 20, |_| Ok(())).unwrap();
             }
             cancel.fetch_or(stop_at == Some(commits), Relaxed);
         });
@@ -248,6 +259,81 @@ fn a_write_that_no_trigger_saw_is_not_hidden_by_what_parts_remember() {
     }
 }
 
+#[test]
+fn random_ids_are_distinct_and_proven_in_parts() {
+    let sql = "ALTER TABLE docs ADD COLUMN token; UPDATE docs SET token = hex(randomblob(16));
+        CREATE UNIQUE INDEX tokens ON docs (token)";
+    let tokens = [(); 2].map(|()| {
+        let scene = scene("", sql);
+        let report = script(scene.run());
+        assert_eq!(
+            (report.copy_method, report.proof.scope),
+            (Some("pages"), Some("changed parts"))
+        );
+        assert_eq!(scene.read("SELECT count(DISTINCT token) FROM docs"), ROWS.to_string());
+        scene.read("SELECT token FROM docs WHERE name = 'd4'")
+    });
+    assert_ne!(tokens[0], tokens[1]);
+}
+
+#[test]
+fn a_join_with_a_changed_table_is_computed_once_unless_that_table_is_written() {
+    let is_copied = "SELECT 1 FROM _dotfill_cut_1_copy0 LIMIT 1";
+    for (write, has_triggers, scope) in [
+        ("", true, "changed parts"),
+        ("UPDATE t SET n = 5 WHERE id = 7006; DELETE FROM t WHERE id = 8", true, "changed parts"),
+        (
+            "UPDATE docs SET n = -7 WHERE name = 'd7006'; DELETE FROM docs WHERE name = 'd8'",
+            true,
+            "all parts",
+        ),
+        ("UPDATE docs SET n = -7 WHERE name = 'd7006'", false, "whole file"),
+    ] {
+        let mut scene = scene("", JOIN);
+        scene.write("ALTER TABLE t ADD COLUMN name TEXT; UPDATE t SET name = 'd' || id; CREATE INDEX t_name ON t (name)");
+        scene.options.tuning.threads = 2;
+        let mirror = scene.folder.path().join("mirror.db");
+        connect(&scene.db).execute("VACUUM INTO ?1", [mirror.to_str()]).unwrap();
+        let db = scene.db.clone();
+        let act = move || {
+            let conn = connect(&db);
+            conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, has_triggers).unwrap();
+            conn.execute_batch(write).unwrap();
+        };
+        let report = script(run_with(&scene, is_copied, act).expect(write));
+
+        connect(&mirror).execute_batch(&format!("{write}; {JOIN}")).unwrap();
+        assert_same(&contents(&scene.db), &contents(&mirror), &write);
+        assert_eq!(report.proof.scope, Some(scope), "{write}: {:?}", report.proof);
+    }
+}
+
+#[test]
+fn a_join_that_may_repeat_a_row_keeps_every_result() {
+    for on in [
+        "k.kind = d.n",
+        "k.code IS nullif(d.n, 3)",
+        "k.code IN (d.n, d.n + 1)",
+        "k.code = d.n OR k.code = d.n + 1",
+        "k.word = d.old COLLATE NOCASE",
+    ] {
+        let sql = format!(
+            "CREATE TABLE r (name, id); INSERT INTO r SELECT d.name, k.id FROM docs d CROSS JOIN k ON {on}"
+        );
+        let schema = format!(
+            "{} UPDATE docs SET old = 'a';
+             CREATE TABLE k (id INTEGER PRIMARY KEY, kind INT, code INT UNIQUE, word TEXT UNIQUE, UNIQUE (kind, word));
+             INSERT INTO k VALUES (1, 3, 3, 'a'), (2, 3, 4, 'A'), (3, 0, NULL, 'b'), (4, 0, NULL, 'c')",
+            schema(300)
+        );
+        let mut scene = Scene::new(&schema, &sql);
+        scene.options.sql.atomic = true;
+        let wanted = scene.in_one_go().unwrap();
+        scene.run();
+        assert_same(&contents(&scene.db), &wanted, &on);
+    }
+}
+
 /// Changes the bytes of a page.
 type Damage = fn(&mut [u8]);
 
@@ -315,9 +401,10 @@ fn the_plan_and_the_result_say_whether_pages_are_used() {
         ("", ROWS, DROP, "", None),
         ("", ROWS, DROP, "--no-pages", Some("--no-pages")),
         ("", ROWS, DROP, "--rows-per-second 1000000", Some("a rate")),
-        ("PRAGMA auto_vacuum = FULL;", ROWS, DROP, "", Some("auto_vacuum")),
+        ("PRAGMA auto_vacuum = FULL;", ROWS, DROP, "", None),
         ("", small, DROP, "", Some("small")),
-        ("", ROWS, "UPDATE t SET body = random()", "--atomic", Some("random")),
+        ("", ROWS, "UPDATE t SET body = random()", "--atomic", None),
+        ("", ROWS, RANDOM_DEFAULT, "--atomic", Some("random")),
     ] {
         let program = Program::new(&format!("{format} BEGIN; {} COMMIT", schema(rows)));
         program.write("m.sql", sql);

@@ -63,11 +63,11 @@ impl Measured {
 }
 
 impl Proof<'_> {
-    /// Its cost if it may run in parts, which write nothing. The disk remains that of the whole
+    /// Its cost if it may run in parts, which write little. The disk remains that of the whole
     /// proof, which has to decide if they do not pass.
     pub fn cost_with_parts(&self) -> Cost {
-        if self.divide().is_ok() {
-            Cost { changed_bytes: 0, is_in_parts: true, ..self.cost }
+        if let Ok(division) = self.divide() {
+            Cost { changed_bytes: division.changed_bytes(), is_in_parts: true, ..self.cost }
         } else {
             self.cost
         }

@@ -108,6 +108,7 @@ impl Proof<'_> {
         let (file, candidate, watch) = (self.file, self.candidate, &self.watch);
         let runner = PartRunner { division, file, usage: &self.usage, candidate, subjects, watch };
         let remembered = self.memory.map(|memory| self.remembered(&runner, memory));
+        let lead_in = || division.run_lead_in(file, runner.usage, candidate, watch);
         let reader = &mut self.reader;
         let end_reading = |reader: &Connection| {
             reader.execute_batch("COMMIT").doing(WHAT).map(|()| drop(of_reader))
@@ -121,7 +122,10 @@ impl Proof<'_> {
                 end_reading(reader)?;
                 Ok(counted)
             };
-            let repeat = || recall.repeat(self.cost.rows).inspect(|_| self.overlay.abandon());
+            let repeat = || {
+                lead_in()?;
+                recall.repeat(self.cost.rows).inspect(|_| self.overlay.abandon())
+            };
             let (counted, repeated) =
                 beside(count, || with_snapshot(&self.overlay, watch, of_pages, repeat))?;
             if counted != repeated.source_rows {
@@ -132,8 +136,10 @@ impl Proof<'_> {
             (repeated.digests, copies)
         } else {
             end_reading(reader)?;
-            let run =
-                || runner.run_all(threads, self.cost.rows).inspect(|_| self.overlay.abandon());
+            let run = || {
+                lead_in()?;
+                runner.run_all(threads, self.cost.rows).inspect(|_| self.overlay.abandon())
+            };
             let plain = with_snapshot(&self.overlay, watch, of_pages, run)?;
             (plain, CopyReader { file, candidate, readers, watch }.digest(subjects, threads)?)
         };

@@ -46,7 +46,8 @@ pub(super) fn prepare<'p>(
     })?;
     let Some(mut proof) = prepared else { return Ok(None) };
     pace::transact(job, |_| Ok(proof.begin_snapshot()?))?;
-    Ok(proof.into_maker(&keep_hidden_rowids(slices.plan)).ok())
+    let rewrites = keep_hidden_rowids(slices.plan);
+    run_cancellable(job, &watch.leave, &mut |_| Ok(()), |_| Ok(proof.into_maker(&rewrites).ok()))
 }
 
 /// The statements by which a new table gets the hidden rowids of its source, as in the slices.

@@ -87,7 +87,8 @@ impl Proof<'_> {
             let mut sources = division.split.iter().filter(|id| self.sources.contains_key(id));
             sources.all(|id| copies.iter().any(|copy| copy.source == *id))
         };
-        let has_same_trees = memory.trees.iter().all(|tree| trees.contains(tree));
+        let has_same_trees = memory.trees.iter().all(|tree| trees.contains(tree))
+            && memory.shared_rows == self.hash_shared_rows(division)?;
         Ok(copies.collect::<Option<_>>().filter(has_all_sources).filter(|_| has_same_trees))
     }
 }

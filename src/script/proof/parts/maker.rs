@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::memory::{Chunk, ChunkSums, Chunker, CopyMemory, Memory, SharedTree, Span};
 use super::template::{OpenPart, SplitTable};
-use super::{Division, Rewrites};
+use super::{Division, Rewrites, Steps};
 use crate::db::record::RecordReader;
 use crate::db::{self, DbError, Doing, Range, Sql, Table};
 use crate::job::btree::order::{RowOrder, SortKey, StoredRow};
@@ -38,6 +38,8 @@ pub(crate) struct PartMaker<'p> {
     schema_version: i64,
     trees: Vec<SharedTree>,
     measured: Measured,
+    /// See [`Memory::shared_rows`].
+    shared_rows: Option<u128>,
     /// Whether a part may read other pages of the application than those of its own rows.
     looks_up: bool,
     idle: Mutex<Vec<Arc<Mutex<Reading>>>>,
@@ -122,11 +124,23 @@ impl<'p> Proof<'p> {
         let _snapshot = self.attach(0)?;
         let division = self.divide_with(rewrites)?;
         let trees = self.shared_trees()?;
+        let shared_rows = self.hash_shared_rows(&division)?;
+        if shared_rows.is_some() {
+            let origin = |table: &str| division.origins.get(&self.usage.find(table)?);
+            let mut origins = self.candidate.copies.iter().filter_map(|copy| origin(&copy.table));
+            if !origins.any(|origin| origin.keeps_keys) {
+                return Err(Halt::NotInParts("no copy keeps its keys".to_owned()));
+            }
+            self.freeze_shared_rows(&division)?;
+        }
         self.overlay.abandon();
+        let has_shared_tables =
+            has_statistics || self.sources.keys().any(|id| !division.split.contains(id));
         Ok(PartMaker {
             file: self.file,
             candidate: self.candidate,
-            looks_up: has_statistics || self.sources.keys().any(|id| !division.split.contains(id)),
+            looks_up: has_shared_tables && shared_rows.is_none(),
+            shared_rows,
             usage: self.usage,
             division,
             watch: self.watch,
@@ -149,7 +163,8 @@ impl<'p> Proof<'p> {
 impl PartMaker<'_> {
     /// An empty memory for the copies that this makes.
     pub fn new_memory(&self) -> Memory {
-        Memory { trees: self.trees.clone(), measured: self.measured.clone(), ..Memory::default() }
+        let (trees, measured) = (self.trees.clone(), self.measured.clone());
+        Memory { trees, measured, shared_rows: self.shared_rows, ..Memory::default() }
     }
 
     /// The maker of the copy of `table`, if the bytecode confirms that each of its rows has the
@@ -322,7 +337,7 @@ impl CopyMaker<'_> {
         let PartMaker { division, file, usage, watch, .. } = self.maker;
         let mut part = division.template.open_with_rows(self.source, rows, look_up)?;
         watch.end_with(&mut part.conn)?;
-        let written = division.run_file(&part.conn, file, usage)?;
+        let written = division.run_steps(&part.conn, file, usage, Steps::OfPart)?;
         part.conn.execute_batch("COMMIT").doing(WHAT)?;
         Ok((part, written))
     }

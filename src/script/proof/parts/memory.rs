@@ -32,6 +32,8 @@ pub struct Memory {
     pub measured: Measured,
     /// The name, the root page and the definition of each b-tree that the parts could read.
     pub(super) trees: Vec<SharedTree>,
+    /// After a [lead-in](super::lead_in), the hash of the rows that all parts have shared.
+    pub(super) shared_rows: Option<u128>,
     /// By the name of the table after the file.
     pub(super) copies: BTreeMap<String, CopyMemory>,
 }

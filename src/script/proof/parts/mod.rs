@@ -8,6 +8,7 @@
 //! |---|---|
 //! | [`outline`] | notes what each statement does with the application's own schema |
 //! | [`template`] | makes the database of a part, from pages of the snapshot |
+//! | [`lead_in`] | runs once what the file first does to a large table in which it then looks rows up |
 //! | [`rehearsal`] | checks the file, statement by statement |
 //! | [`row_wise`], [`program`], [`opcodes`] | check the bytecode of one statement |
 //! | [`run`] | runs the parts, and adds their digests |
@@ -30,6 +31,7 @@
 //! key to a range or updates it with `FROM`.
 
 mod changed;
+mod lead_in;
 mod maker;
 mod memory;
 mod opcodes;
@@ -45,6 +47,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) use self::changed::Recall;
+use self::lead_in::LeadIn;
 pub(crate) use self::maker::{CopyMaker, PartMaker};
 pub(crate) use self::memory::Memory;
 pub(super) use self::outline::Outline;
@@ -83,9 +86,22 @@ pub(super) struct Division<'d> {
     /// The tables that are split when the file ends.
     split: BTreeSet<TableId>,
     origins: BTreeMap<TableId, Origin>,
+    lead_in: LeadIn,
+}
+
+/// Which statements of the file run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Steps {
+    LeadIn,
+    OfPart,
 }
 
 impl Division<'_> {
+    /// About what it writes to temporary files.
+    pub fn changed_bytes(&self) -> u64 {
+        self.lead_in.bytes
+    }
+
     /// The b-trees of the snapshot that no part reads.
     pub fn unused_trees(&self) -> Vec<&str> {
         self.template.removed_indexes.iter().map(String::as_str).collect()
@@ -104,7 +120,18 @@ impl<'p> Proof<'p> {
                 .map_err(|why| Halt::NotInParts(format!("line {} {why}", step.statement.line)))?;
         }
         let split = self.choose_split_tables().map_err(Halt::NotInParts)?;
-        let template = Template::create(self, &split)?;
+        let led = self.find_lead_in(&split);
+        let led = led.and_then(|(rest, lead_in)| self.divide_by(&rest, lead_in, rewrites).ok());
+        led.map_or_else(|| self.divide_by(&split, LeadIn::default(), rewrites), Ok)
+    }
+
+    fn divide_by(
+        &self,
+        split: &BTreeSet<TableId>,
+        lead_in: LeadIn,
+        rewrites: &Rewrites,
+    ) -> Result<Division<'p>, Halt> {
+        let template = Template::create(self, split, !lead_in.is_empty())?;
 
         let alters = self.file.steps.iter().filter(|step| step.begins_with("alter")).count();
         let bytes: u64 = split.iter().map(|id| self.sources[id].bytes).sum();
@@ -118,7 +145,10 @@ impl<'p> Proof<'p> {
             self.watch.end_with(&mut conn)?;
             let mut rehearsal = Rehearsal::new(self, conn, split.clone())?;
             let steps = self.file.steps.iter().zip(&self.usage.steps).zip(statements);
-            let steps = steps.map(|((step, used), own)| rehearsal.check_step(step, used, own));
+            let steps = steps.enumerate().map(|(at, ((step, used), own))| {
+                let among = if lead_in.steps.contains(&at) { Steps::LeadIn } else { Steps::OfPart };
+                rehearsal.check_step(step, used, own, among)
+            });
             Ok((steps.collect::<Result<Vec<_>, _>>()?, rehearsal))
         };
         let mut statements: Vec<Parts> = self.file.steps.iter().map(Parts::of).collect();
@@ -131,7 +161,7 @@ impl<'p> Proof<'p> {
             rehearsed = rehearse(statements).unwrap_or(rehearsed);
         }
         let (steps, Rehearsal { split, origins, .. }) = rehearsed;
-        Ok(Division { template, steps, split, origins })
+        Ok(Division { template, steps, split, origins, lead_in })
     }
 
     /// Has the parts create the `split` tables that have copies without their unique keys, whose

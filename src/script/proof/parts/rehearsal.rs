@@ -12,7 +12,7 @@ use rusqlite::Connection;
 use super::outline::KeyChecks;
 use super::program::{Program, Tree, TreeKey};
 use super::row_wise::{self, Change, NewRowids};
-use super::{Checked, require};
+use super::{Checked, Steps, require};
 use crate::analyse::rehearse::Step;
 use crate::analyse::settings;
 use crate::db::{DbError, Doing, Sql};
@@ -29,6 +29,7 @@ const MAY_HIDE_DUPLICATE: &str = "could remove a duplicate key that spans two pa
 /// What a part does for one step of the file.
 pub(super) struct PartStep {
     pub statements: Parts,
+    pub among: Steps,
     /// The table in which it must not leave an id to `SQLite`, if its bytecode allows that.
     pub watched: BTreeSet<TableId>,
     /// Whether a commit must follow, to check deferred foreign keys.
@@ -88,10 +89,12 @@ impl<'r> Rehearsal<'r> {
         step: &Step,
         used: &StepUsage,
         statements: Parts,
+        among: Steps,
     ) -> Result<PartStep, Halt> {
         let refuse = |why: String| Halt::NotInParts(format!("line {} {why}", step.statement.line));
         let mut part = PartStep {
             statements,
+            among,
             watched: BTreeSet::new(),
             commits: step.statement.settings.ends_member,
         };
@@ -101,7 +104,8 @@ impl<'r> Rehearsal<'r> {
         if let Some(sql) = part.statements.schema.take() {
             self.check_definition(step, used).map_err(refuse)?;
             if self.runs_definition(step, used)? {
-                let is_slow = used.outline.redefined.is_some_and(|id| self.is_large_and_shared(id))
+                let is_slow = among == Steps::OfPart
+                    && used.outline.redefined.is_some_and(|id| self.is_large_and_shared(id))
                     && visits_rows(step, &explain(&mut self.conn, &sql)?.0);
                 require(!is_slow, "scans a large table that is not split").map_err(refuse)?;
                 execute(&self.conn, &sql)?;
@@ -116,7 +120,11 @@ impl<'r> Rehearsal<'r> {
                 }
                 compiled => (compiled?.0, self.read_trees()?),
             };
-            part.watched.extend(self.check_rows(used, &program, &trees).map_err(refuse)?);
+            self.check_calls(&program).map_err(refuse)?;
+            if among == Steps::OfPart {
+                part.watched.extend(self.check_rows(used, &program, &trees).map_err(refuse)?);
+            }
+            self.written.extend(&used.writes);
             part.commits |= program.iter().any(|instruction| {
                 instruction.opcode == "FkCounter"
                     && (self.defers_foreign_keys || instruction.operands[0] != 0)
@@ -188,6 +196,13 @@ impl<'r> Rehearsal<'r> {
         Ok(trees.into_iter().collect())
     }
 
+    fn check_calls(&self, instructions: &[Instruction]) -> Checked<()> {
+        let calls = instructions.iter().filter(|call| call.is_any(&["Function", "PureFunc"]));
+        let mut names = calls.filter_map(|call| call.text.split('(').next());
+        let impure = names.find(|name| self.impure.iter().any(|impure| impure == name));
+        impure.map_or(Ok(()), |name| Err(format!("calls {name}()")))
+    }
+
     /// Returns the table whose ids the parts must watch.
     fn check_rows(
         &mut self,
@@ -196,19 +211,12 @@ impl<'r> Rehearsal<'r> {
         trees: &Trees,
     ) -> Checked<Option<TableId>> {
         require(instructions.len() <= INSTRUCTIONS_MAX, "is too long")?;
-        let calls = instructions.iter().filter(|call| call.is_any(&["Function", "PureFunc"]));
-        let mut names = calls.filter_map(|call| call.text.split('(').next());
-        if let Some(name) = names.find(|name| self.impure.iter().any(|impure| impure == name)) {
-            return Err(format!("calls {name}()"));
-        }
-
         let uses_split = used.reads.union(&used.writes).any(|id| self.split.contains(id));
         let target = used.writes.first().copied().filter(|_| uses_split);
         let is_empty = target.is_some_and(|id| {
             self.proof.usage.table(id).before.is_none() && !self.written.contains(&id)
         });
         self.split.extend(target.filter(|_| is_empty));
-        self.written.extend(&used.writes);
 
         let id_of = |owner: &TreeOwner| used.outline.tables.get(&owner.name).copied();
         let program = Program::read(instructions, &|database, root| {

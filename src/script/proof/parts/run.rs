@@ -7,14 +7,15 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rusqlite::Connection;
 
-use super::Division;
 use super::template::Part;
+use super::{Division, Steps};
+use crate::analyse::lookups::LookupIndexes;
 use crate::analyse::settings;
 use crate::db::{self, ShiftedClock};
 use crate::job::error::RunError;
 use crate::job::unordered::share;
 use crate::proof::copies::Digests;
-use crate::proof::plain::{execute, noting_ids};
+use crate::proof::plain::{Parts, execute, noting_ids};
 use crate::proof::subject::{PlainRows, References, Source, Subject};
 use crate::proof::usage::Usage;
 use crate::proof::{Candidate, File, Halt, Watch, kept};
@@ -91,8 +92,11 @@ impl PartRunner<'_> {
             let at = self.subjects.iter().position(|one| one.name.eq_ignore_ascii_case(table));
             at.is_some_and(counts)
         };
-        let kept = kept::of_sources(conn, "main", self.candidate, &is_counted)?;
-        self.division.run_file(conn, self.file, self.usage)?;
+        let mut kept = self.division.lead_in.kept.get().cloned().unwrap_or_default();
+        kept.retain(|table, _| is_counted(table));
+        let is_missing = |table: &str| is_counted(table) && !kept.contains_key(table);
+        kept.extend(kept::of_sources(conn, "main", self.candidate, &is_missing)?);
+        self.division.run_steps(conn, self.file, self.usage, Steps::OfPart)?;
 
         let mut own = Digests { kept, ..Digests::empty(self.subjects) };
         for (at, subject) in self.subjects.iter().enumerate() {
@@ -108,22 +112,35 @@ impl PartRunner<'_> {
 }
 
 impl Division<'_> {
-    /// Runs the file in a part. Returns how many rows each step has written.
-    pub(super) fn run_file(
+    /// Runs the `chosen` steps of the file. Returns how many rows each step has written.
+    pub(super) fn run_steps(
         &self,
         conn: &Connection,
         file: &File<'_>,
         usage: &Usage,
+        chosen: Steps,
     ) -> Result<Vec<u64>, Halt> {
         let (clock, mut assigned) = (ShiftedClock::by(Duration::ZERO), BTreeSet::new());
         let mut written = Vec::new();
         let _ = db::absent::has_compared();
         for ((step, used), part) in file.steps.iter().zip(&usage.steps).zip(&self.steps) {
-            let mut statements = part.statements.schema.iter().chain(&part.statements.rows);
+            if part.among != chosen {
+                written.push(0);
+                continue;
+            }
+            let Parts { schema, rows } = &part.statements;
+            let run = || {
+                schema.iter().try_for_each(|sql| execute(conn, sql))?;
+                let Some(sql) = rows else { return Ok(()) };
+                // The rehearsal has refused a part whose statement would need such indexes.
+                let indexes = (chosen == Steps::LeadIn).then(|| LookupIndexes::create(conn, sql));
+                let indexes = indexes.transpose()?;
+                execute(conn, sql)?;
+                indexes.map_or(Ok(()), |indexes| indexes.remove(conn))
+            };
             noting_ids(conn, used, &part.watched, &mut assigned, || {
-                let run = || statements.try_for_each(|sql| execute(conn, sql));
                 settings::with(conn, &step.statement, run)?;
-                written.push(if part.statements.rows.is_some() { conn.changes() } else { 0 });
+                written.push(if rows.is_some() { conn.changes() } else { 0 });
                 Ok(())
             })?;
             part.end(conn)?;

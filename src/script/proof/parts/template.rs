@@ -81,8 +81,17 @@ pub(super) struct Template<'t> {
 }
 
 impl<'t> Template<'t> {
-    pub fn create(proof: &Proof<'t>, split: &BTreeSet<TableId>) -> Result<Self, Halt> {
-        let (overlay, equipment) = (proof.overlay.fork(STORE_BYTES), proof.file.equipment);
+    pub fn create(
+        proof: &Proof<'t>,
+        split: &BTreeSet<TableId>,
+        has_lead_in: bool,
+    ) -> Result<Self, Halt> {
+        let overlay = if has_lead_in {
+            proof.overlay.fork_with_file(super::lead_in::STORE_BYTES)
+        } else {
+            proof.overlay.fork(STORE_BYTES)
+        };
+        let equipment = proof.file.equipment;
         let (conn, mut tables) = (connect(&overlay, equipment)?, BTreeMap::new());
         let (mut old, mut new) = (Vec::new(), Vec::new());
         for (id, source) in split.iter().map(|id| (*id, &proof.sources[id])) {
@@ -167,6 +176,11 @@ impl<'t> Template<'t> {
         pages::append(&mut pages, self.tables[&source].root, &[rows])?;
         pages.0.read_shared_by(look_up);
         Ok(OpenPart { conn: self.connect(&pages.0)?, pages })
+    }
+
+    /// A connection to the template itself, inside a transaction. No part may be open.
+    pub fn edit(&self) -> Result<Connection, DbError> {
+        self.connect(&self.overlay)
     }
 
     /// See [`Overlay::can_share`].

@@ -58,6 +58,14 @@ impl Overlay {
         Self(Arc::new(Mutex::new(file)))
     }
 
+    /// As [`Self::fork`], with all but its first own pages in a temporary file.
+    pub fn fork_with_file(&self, bytes_max: u64) -> Self {
+        let file = self.0.lock().fork(self.clone(), PageStore::default());
+        let fork = Self(Arc::new(Mutex::new(file)));
+        fork.limit(bytes_max);
+        fork
+    }
+
     /// Divides the rowid table at `root` into about `wanted` pieces.
     pub fn divide(&self, root: u64, wanted: usize) -> Result<Vec<Piece>, DbError> {
         self.0.lock().divide(root, wanted).map_err(error).doing(WHAT)
