@@ -14,7 +14,7 @@ use super::monitor::{Progress, Stage};
 use crate::db::free_space::{FreeSpace, NEGLIGIBLE_BYTES, in_mib};
 use crate::db::{self, DbError, Sql};
 
-/// With more room than this, the pages that wait in the WAL do not matter.
+/// With more room than this, no batch reaches the reserve.
 const AMPLE_BYTES: u64 = 1 << 30;
 /// A batch that is smaller than [`NEGLIGIBLE_BYTES`] needs twice that: in the WAL and in the file.
 const BATCH_ROOM_BYTES: u64 = 2 * NEGLIGIBLE_BYTES;
@@ -54,11 +54,7 @@ impl Disk {
         let Some(space) = FreeSpace::at(&self.db).filter(|space| space.room() < AMPLE_BYTES) else {
             return Ok(None);
         };
-        // The next checkpoint extends the file.
         let bytes = database_bytes(conn)?;
-        let space = space
-            .without(bytes.saturating_sub(self.db.metadata().map_or(bytes, |meta| meta.len())));
-
         let is_growing = bytes > std::mem::replace(&mut self.last_bytes, bytes);
         let rest = self.rest_of_stage(progress, db::used_bytes(conn)?);
         self.is_resumed =

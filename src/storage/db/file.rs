@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -69,6 +69,21 @@ pub(super) fn open(path: &Path) -> io::Result<Arc<File>> {
     let now = file.metadata()?;
     held.insert((now.dev(), now.ino()), (Arc::clone(&file), path.to_owned()));
     Ok(file)
+}
+
+/// The bytes by which checkpoints have yet to extend the databases on `device` whose locks are being watched.
+pub(super) fn owed_bytes(device: u64) -> u64 {
+    let owed = |(index, path): &(Arc<File>, PathBuf)| {
+        let db = path.to_str()?.strip_suffix("-shm").filter(|_| Arc::strong_count(index) > 1)?;
+        // The header of the WAL index has the page size, with 1 for 64 KiB, and the database's pages.
+        let mut header = [0; 10];
+        index.read_exact_at(&mut header, 14).ok()?;
+        let size = u64::from(u16::from_ne_bytes(*header.first_chunk()?));
+        let pages = u64::from(u32::from_ne_bytes(*header.last_chunk()?));
+        (pages * if size == 1 { 1 << 16 } else { size })
+            .checked_sub(std::fs::metadata(db).ok()?.len())
+    };
+    HELD.lock().range((device, 0)..=(device, u64::MAX)).filter_map(|(_, held)| owed(held)).sum()
 }
 
 /// Closes what is held of the database at `db`. To be called by a program of ours that works on

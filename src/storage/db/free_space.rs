@@ -3,12 +3,15 @@
 //! A job stops between two batches before it reaches the reserve. What cannot be divided, a large
 //! transaction or a temporary file, fails as if the disk were full: see [`Growth`].
 
+use std::fs::File;
 use std::io;
-use std::os::fd::AsFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use parking_lot::Mutex;
 use rustix::fs::StatVfs;
+
+use super::file::owed_bytes;
 
 /// By default the reserve is this part of the file system, up to [`RESERVE_BYTES_MAX`].
 const RESERVE_DIVISOR: u64 = 32;
@@ -34,6 +37,7 @@ pub fn set_disk_reserve(bytes: Option<u64>) {
 
 #[derive(Clone, Copy, Debug)]
 pub struct FreeSpace {
+    /// What is left once checkpoints have copied the new pages that wait in a WAL.
     pub free: u64,
     pub reserve: u64,
     /// Whether the user has chosen no reserve.
@@ -43,18 +47,18 @@ pub struct FreeSpace {
 impl FreeSpace {
     /// `None` if the file system does not tell.
     pub fn at(path: &Path) -> Option<Self> {
-        Self::new(&rustix::fs::statvfs(path).ok()?)
+        Self::new(&rustix::fs::statvfs(path).ok()?, path.metadata().ok()?.dev())
     }
 
-    pub fn of(file: impl AsFd) -> Option<Self> {
-        Self::new(&rustix::fs::fstatvfs(file).ok()?)
+    pub fn of(file: &File) -> Option<Self> {
+        Self::new(&rustix::fs::fstatvfs(file).ok()?, file.metadata().ok()?.dev())
     }
 
-    fn new(disk: &StatVfs) -> Option<Self> {
+    fn new(disk: &StatVfs, device: u64) -> Option<Self> {
         let size = disk.f_blocks.saturating_mul(disk.f_frsize);
         let chosen = *CHOSEN_RESERVE.lock();
         (size > 0).then(|| Self {
-            free: disk.f_bavail.saturating_mul(disk.f_frsize),
+            free: disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(owed_bytes(device)),
             reserve: chosen.unwrap_or(RESERVE_BYTES_MAX.min(size / RESERVE_DIVISOR)),
             is_default: chosen.is_none(),
         })
@@ -124,7 +128,7 @@ impl Growth {
     }
 
     /// As [`Self::allows`], for a write to `file`, with the error of a full disk.
-    pub fn check(&mut self, bytes: usize, file: impl AsFd) -> io::Result<()> {
+    pub fn check(&mut self, bytes: usize, file: &File) -> io::Result<()> {
         if self.allows(bytes, || FreeSpace::of(file)) {
             return Ok(());
         }

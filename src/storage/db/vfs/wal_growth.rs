@@ -3,9 +3,11 @@
 
 use std::ffi::{CStr, OsStr};
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
 use super::gather::FRAME_HEADER_BYTES;
+use crate::db::file::owed_bytes;
 use crate::db::free_space::{FreeSpace, Growth};
 
 #[derive(Default)]
@@ -40,7 +42,8 @@ impl WalGrowth {
 
         self.transaction.allows(data.len(), || {
             let db_bytes = u64::from(self.highest_page) * data.len() as u64;
-            let owed = db_bytes.saturating_sub(self.db.metadata().ok()?.len());
+            let db = self.db.metadata().ok()?;
+            let owed = db_bytes.saturating_sub(db.len() + owed_bytes(db.dev()));
             let grows = owed > 0 || offset >= self.wal.metadata().ok()?.len();
             FreeSpace::at(&self.db).filter(|_| grows).map(|space| space.without(owed))
         })
