@@ -3,7 +3,7 @@
 //! `SQLite` has whoever commits beyond 1000 pages copy the WAL, and wait for two syncs. So a thread
 //! copies what the job and the application write. From before that size until the WAL restarts, it
 //! keeps the checkpoint lock. Otherwise the application's first commit after a long read would copy
-//! all that has piled up.
+//! all that has piled up. A job that rests leaves checkpoints to the application.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,8 +26,11 @@ use crate::job::wal::schedule::{Attempt, CROWDED_PAGES, LARGE_PAGES};
 
 /// How often the thread looks at what others have written.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
-/// For how long other processes must read before they count as holding the WAL back.
-const READS_LONG: Duration = Duration::from_millis(50);
+/// After other processes have read for so long without a gap, they may need the lock to wait for their readers.
+const READS_LONG: Duration = Duration::from_millis(250);
+/// A job rests if it waits so long at a time, and until it has worked for [`WORKS_AGAIN`].
+const REST_MIN: Duration = Duration::from_millis(20);
+const WORKS_AGAIN: Duration = Duration::from_millis(500);
 /// For so long after a commit, the job's writer prepares restarts itself.
 const WRITER_ACTIVE: Duration = Duration::from_millis(50);
 /// A checkpoint that a reader blocks still sorts the WAL. The thread then rests so many times as long.
@@ -51,21 +54,24 @@ pub struct Checkpointer {
     thread: Mutex<Option<Thread>>,
     /// Whether a call of [`Self::beside`] is under way.
     is_wanted: AtomicBool,
-    /// Whether the last look has found a WAL that the application would soon checkpoint.
-    is_crowded: AtomicBool,
     began: Instant,
     committed_at: Mutex<Option<Instant>>,
+    rested_at: Mutex<Option<Instant>>,
     last_restart: Mutex<Attempt>,
     /// The pages at which the WAL has its full size.
     full_pages: AtomicU64,
-    /// Whether a long reader gets the checkpoint lock, because it may need that to end its read.
-    yields_to_readers: AtomicBool,
+    /// Litestream needs the checkpoint lock to end its read, however much is left to copy.
+    has_litestream: bool,
+    /// Whether the last look has left the lock to a process that reads.
+    yields: AtomicBool,
+    /// Whether that look has kept it.
+    is_needed: AtomicBool,
     /// Whether the pages wait in the WAL until its restart, as long as no other process has the database open.
     defers_copies: AtomicBool,
 }
 
 impl Checkpointer {
-    pub(super) fn new(db: &Path, readers: Arc<Readers>) -> Self {
+    pub(super) fn new(db: &Path, readers: Arc<Readers>, has_litestream: bool) -> Self {
         let (kick, kicked) = bounded(1);
         Self {
             db: db.to_owned(),
@@ -75,12 +81,14 @@ impl Checkpointer {
             conn: Mutex::default(),
             thread: Mutex::default(),
             is_wanted: AtomicBool::new(false),
-            is_crowded: AtomicBool::new(false),
             began: Instant::now(),
             committed_at: Mutex::default(),
+            rested_at: Mutex::default(),
             last_restart: Mutex::default(),
             full_pages: AtomicU64::new(u64::MAX),
-            yields_to_readers: AtomicBool::new(false),
+            has_litestream,
+            yields: AtomicBool::new(false),
+            is_needed: AtomicBool::new(false),
             defers_copies: AtomicBool::new(false),
         }
     }
@@ -89,8 +97,27 @@ impl Checkpointer {
         self.full_pages.store(pages, Relaxed);
     }
 
-    pub(super) fn yield_to_readers(&self, yields: bool) {
-        self.yields_to_readers.store(yields, Relaxed);
+    /// Announces that the job waits for `time`. A rest begins with a last copy of its pages.
+    pub(super) fn expect_wait(&self, time: Duration) {
+        if time >= REST_MIN
+            && !is_within(self.rested_at.lock().replace(Instant::now()), WORKS_AGAIN)
+        {
+            self.wake();
+        }
+    }
+
+    fn is_resting(&self) -> bool {
+        is_within(*self.rested_at.lock(), WORKS_AGAIN)
+    }
+
+    /// Whether the job checkpoints for another process.
+    pub(super) fn serves_neighbour(&self, locks: &LockWatch) -> bool {
+        !self.is_resting() && locks.neighbour().is_some()
+    }
+
+    /// Keeps the lock during work in which the thread cannot look, unless others need it.
+    fn keep_lock(&self, conn: &Connection, locks: &LockWatch) {
+        keep_checkpoint_lock(conn, self.serves_neighbour(locks) && !self.yields.load(Relaxed));
     }
 
     /// Sets [`Self::defers_copies`], at most until [`Self::beside`] returns.
@@ -129,7 +156,7 @@ impl Checkpointer {
 
     /// Ends the thread, unless the application would then have to copy the WAL.
     pub(super) fn stop_unless_needed(&self) -> Result<()> {
-        if self.is_wanted.load(Relaxed) || self.is_crowded.load(Relaxed) {
+        if self.is_wanted.load(Relaxed) || self.is_needed.load(Relaxed) {
             return Ok(());
         }
         self.stop()
@@ -146,7 +173,7 @@ impl Checkpointer {
 
     fn close(&self) {
         self.conn.lock().take().inspect(|conn| keep_checkpoint_lock(conn, false));
-        self.is_crowded.store(false, Relaxed);
+        self.is_needed.store(false, Relaxed);
     }
 
     /// Has the thread copy what there is.
@@ -160,7 +187,7 @@ impl Checkpointer {
     }
 
     fn is_writer_active(&self) -> bool {
-        self.committed_at.lock().is_some_and(|at| at.elapsed() < WRITER_ACTIVE)
+        is_within(*self.committed_at.lock(), WRITER_ACTIVE)
     }
 
     /// Whether the schedule asks for a restart of the WAL that ends at `mark`.
@@ -182,9 +209,7 @@ impl Checkpointer {
     pub fn prepare_restart(&self, conn: &Connection, locks: &LockWatch) -> Result<bool, DbError> {
         let asked = Instant::now();
         let shared = self.conn.lock();
-        // The thread cannot look meanwhile. It releases the lock afterwards.
-        let keeps = locks.neighbour().is_some() && !self.has_privileged_reader(locks);
-        shared.iter().for_each(|conn| keep_checkpoint_lock(conn, keeps));
+        shared.iter().for_each(|conn| self.keep_lock(conn, locks));
         self.restart(shared.as_ref().unwrap_or(conn), locks, asked)
     }
 
@@ -208,19 +233,20 @@ impl Checkpointer {
         Ok(is_copied)
     }
 
-    fn has_privileged_reader(&self, locks: &LockWatch) -> bool {
-        self.yields_to_readers.load(Relaxed) && locks.long_reader().is_some()
-    }
-
     /// Whether the thread is to keep the checkpoint lock while the WAL has so many pages, and so many are copied.
     fn is_ours(&self, seen: &mut Seen, (pages, copied): (u64, u64), locks: &LockWatch) -> bool {
-        let is_crowded = pages >= CROWDED_PAGES
+        let is_read = seen
+            .read_since
+            .map_or_else(|| locks.long_reader().is_some(), |_| !locks.readers().is_empty());
+        seen.read_since = is_read.then(|| seen.read_since.unwrap_or_else(Instant::now));
+        let yields = seen.read_since.is_some_and(|since| since.elapsed() >= READS_LONG)
+            && (self.has_litestream || pages < copied + LARGE_PAGES);
+        let is_needed = pages >= CROWDED_PAGES
             && (pages > copied || self.is_writer_active())
-            && locks.neighbour().is_some();
-        self.is_crowded.store(is_crowded, Relaxed);
-        seen.read_since = (is_crowded && self.has_privileged_reader(locks))
-            .then(|| seen.read_since.unwrap_or_else(Instant::now));
-        is_crowded && !seen.is_read_long()
+            && self.serves_neighbour(locks);
+        self.yields.store(yields, Relaxed);
+        self.is_needed.store(is_needed, Relaxed);
+        is_needed && !yields
     }
 
     fn run(&self, ended: &Receiver<()>) -> Result<(), DbError> {
@@ -243,7 +269,8 @@ impl Checkpointer {
         *self.conn.lock() = Some(conn);
         let mut seen = Seen::default();
         loop {
-            if self.defers_copies.load(Relaxed) && locks.neighbour().is_none() {
+            if self.defers_copies.load(Relaxed) && !self.is_resting() && locks.neighbour().is_none()
+            {
                 // A process that connects meanwhile would otherwise copy all of them at its first commit.
                 self.conn.lock().iter().for_each(|conn| keep_checkpoint_lock(conn, true));
                 if is_asked {
@@ -255,15 +282,8 @@ impl Checkpointer {
                     .lock()
                     .as_ref()
                     .map(|conn| self.look(conn, &locks, &mut seen, is_asked));
-                match looked.transpose()?.flatten() {
-                    // SQLite syncs the database only after a complete checkpoint, for which the writer waits.
-                    Some(Unsynced::Database) => {
-                        self.syncing(&locks, &mut seen, || db::sync_database(&self.db))?;
-                    }
-                    Some(Unsynced::Wal) => {
-                        self.syncing(&locks, &mut seen, || db::sync_beside(&self.db, "-wal"))?;
-                    }
-                    None => {}
+                if let Some(sync) = looked.transpose()?.flatten() {
+                    self.syncing(&locks, &mut seen, || sync(&self.db))?;
                 }
             }
             let Some(next) = wait() else { return Ok(()) };
@@ -279,8 +299,7 @@ impl Checkpointer {
         seen: &mut Seen,
         sync: impl FnOnce() -> Result<(), DbError>,
     ) -> Result<(), DbError> {
-        let keeps = locks.neighbour().is_some() && !seen.is_read_long();
-        self.conn.lock().iter().for_each(|conn| keep_checkpoint_lock(conn, keeps));
+        self.conn.lock().iter().for_each(|conn| self.keep_lock(conn, locks));
         let synced = sync();
         self.conn.lock().iter().for_each(|conn| {
             keep_checkpoint_lock(
@@ -291,14 +310,14 @@ impl Checkpointer {
         synced
     }
 
-    /// Does what the WAL needs now. Returns the file that should be synced next.
+    /// Does what the WAL needs now. Returns the sync that should follow.
     fn look(
         &self,
         conn: &Connection,
         locks: &LockWatch,
         seen: &mut Seen,
         is_asked: bool,
-    ) -> Result<Option<Unsynced>, DbError> {
+    ) -> Result<Option<FileSync>, DbError> {
         let began = Instant::now();
         let (pages, copied) = count_pages(conn);
         let is_ours = self.is_ours(seen, (pages, copied), locks);
@@ -314,7 +333,8 @@ impl Checkpointer {
             return Ok(None);
         }
         let new_pages = pages.abs_diff(copied).min(pages.abs_diff(seen.tried));
-        let has_news = is_asked || new_pages >= CROWDED_PAGES / 5;
+        let is_left_to_others = self.is_resting() || self.yields.load(Relaxed);
+        let has_news = is_asked || new_pages >= CROWDED_PAGES / 5 && !is_left_to_others;
         if !has_news && !is_due {
             return Ok(None);
         }
@@ -323,14 +343,14 @@ impl Checkpointer {
         let is_blocked = !checkpoint(conn, "PASSIVE")? && count_pages(conn).1 == copied;
         let rest = (began.elapsed() * BLOCKED_REST_FACTOR).min(BLOCKED_REST_MAX);
         seen.rests_until = is_blocked.then(|| began + rest);
-        Ok(if is_blocked { has_news.then_some(Unsynced::Wal) } else { Some(Unsynced::Database) })
+        // SQLite syncs the database only after a complete checkpoint, for which the writer waits.
+        let sync: FileSync =
+            if is_blocked { |db| db::sync_beside(db, "-wal") } else { db::sync_database };
+        Ok((has_news || !is_blocked).then_some(sync))
     }
 }
 
-enum Unsynced {
-    Database,
-    Wal,
-}
+type FileSync = fn(&Path) -> Result<(), DbError>;
 
 /// What the thread remembers between two looks.
 #[derive(Default)]
@@ -343,11 +363,8 @@ struct Seen {
     rests_until: Option<Instant>,
 }
 
-impl Seen {
-    /// Whoever holds the WAL back for long, such as Litestream, may want to copy it afterwards.
-    fn is_read_long(&self) -> bool {
-        self.read_since.is_some_and(|since| since.elapsed() >= READS_LONG)
-    }
+fn is_within(moment: Option<Instant>, time: Duration) -> bool {
+    moment.is_some_and(|moment| moment.elapsed() < time)
 }
 
 /// Whether the whole WAL is in the database now.
@@ -373,23 +390,6 @@ pub fn count_pages(conn: &Connection) -> (u64, u64) {
     conn.query_row(sql, [], |row| Ok((row.get(1)?, row.get(2)?))).unwrap_or_default()
 }
 
-/// Does `work` beside `helper`, whose channel is disconnected when it is to end.
-pub(super) fn with_helper<T>(
-    helper: impl FnOnce(&Receiver<()>) -> Result<(), DbError> + Send,
-    work: impl FnOnce() -> Result<T>,
-) -> Result<T> {
-    std::thread::scope(|scope| {
-        let (end, ended) = bounded::<()>(0);
-        let thread = threads::spawn(scope, move || helper(&ended));
-        let done = work()?;
-        drop(end);
-        if let Ok(thread) = thread {
-            thread.join().map_err(|_| RunError::Panicked { doing: "checkpointing" })??;
-        }
-        Ok(done)
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use std::io::{BufRead, BufReader, Write};
@@ -398,7 +398,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lock_is_kept_during_a_sync_and_until_a_read_has_lasted() {
+    fn the_lock_is_kept_during_a_sync_and_until_a_read_has_lasted_or_the_job_rests() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("t.db");
         let made = Connection::open(&path).expect("a database");
@@ -417,11 +417,10 @@ mod tests {
 
         let ours = db::open(&path, Access::Write).expect("ours");
         checkpoint(&ours, "PASSIVE").expect("a checkpoint");
-        let checkpointer = Checkpointer::new(&path, Arc::new(Readers::new(&path)));
+        let checkpointer = Checkpointer::new(&path, Arc::new(Readers::new(&path)), false);
         *checkpointer.conn.lock() = Some(ours);
         let locks = LockWatch::new(&path);
         let mut seen = Seen::default();
-        checkpointer.yield_to_readers(true);
         let sync = || {
             assert!(is_busy());
             Ok(())
@@ -438,8 +437,10 @@ mod tests {
             std::thread::sleep(READS_LONG);
             assert_eq!(checkpointer.is_ours(&mut seen, crowded, &locks), stays_ours, "{sql}");
         }
-        checkpointer.yield_to_readers(false);
-        assert!(checkpointer.is_ours(&mut seen, crowded, &locks));
+        let piled_up = (LARGE_PAGES, 0);
+        assert!(checkpointer.is_ours(&mut seen, piled_up, &locks));
+        checkpointer.expect_wait(REST_MIN);
+        assert!(!checkpointer.is_ours(&mut seen, piled_up, &locks));
         drop(input);
         application.wait().expect("its end");
     }

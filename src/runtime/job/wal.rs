@@ -2,7 +2,7 @@
 //! from its beginning. The [`Checkpointer`] does the copying.
 //!
 //! A long read keeps the WAL from restarting. A fixed limit then pauses the job. The default one
-//! counts only what the job adds, and grows with the free disk.
+//! grows with the disk: see [`limit_bytes`].
 
 mod ending;
 pub(super) mod restart;
@@ -12,16 +12,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crossbeam::channel::{Receiver, RecvTimeoutError};
+use crossbeam::channel::{RecvTimeoutError, bounded};
 use rusqlite::Connection;
 
 use self::schedule::CROWDED_PAGES;
-use super::checkpointer::{Checkpointer, count_pages, with_helper};
+use super::checkpointer::{Checkpointer, count_pages};
 use super::session::wal_pages;
-use crate::db::free_space::{FreeSpace, NEGLIGIBLE_BYTES};
+use crate::compat::Release;
+use crate::db::free_space::{FreeSpace, NEGLIGIBLE_BYTES, in_mib};
 use crate::db::locks::LockWatch;
-use crate::db::{self, DbError, Doing, WalMark, beside, has_table};
-use crate::job::error::Result;
+use crate::db::{self, DbError, Doing, WalMark, beside, has_table, threads};
+use crate::job::error::{Result, RunError};
 use crate::job::readers::Readers;
 use crate::job::throttle::Pause;
 
@@ -41,10 +42,10 @@ const LAST_BATCH_BYTES: u64 = 1 << 20;
 /// The pages that a WAL may have before the checkpointer must hold its lock.
 const UNGUARDED_PAGES_MAX: u64 = 970;
 
-/// Behind a reader, a job adds at most one part in so many of the free disk, and at most so many
+/// Behind a reader, the WAL takes at most one part in so many of the free disk, and at most so many
 /// bytes: each read of the application searches the whole index of the WAL.
 const DISK_SHARE: u64 = 4;
-const ADDED_BYTES_MAX: u64 = 4 << 30;
+const HELD_BYTES_MAX: u64 = 4 << 30;
 
 /// Random writes meet the same pages again within one WAL only if the database is at most so many times as large.
 const REPEATING_FACTOR: u64 = 8;
@@ -63,7 +64,6 @@ pub struct Wal {
     /// The space on a disk that does not have plenty.
     space: Option<FreeSpace>,
     peak_bytes: u64,
-    seen_pages: u64,
     /// The pages that the job has written: in all, and since the WAL has restarted.
     written_pages: u64,
     added_pages: u64,
@@ -90,20 +90,18 @@ impl Wal {
             is_held: false,
             space: None,
             peak_bytes: 0,
-            seen_pages: 0,
             written_pages: 0,
             added_pages: 0,
             is_fixed: false,
             first_file_bytes: db::file_bytes(&beside(db, "-wal")),
-            checkpointer: Arc::new(Checkpointer::new(db, Arc::clone(readers))),
+            checkpointer: Arc::new(Checkpointer::new(db, Arc::clone(readers), floor_bytes > 0)),
         })
     }
 
     pub(crate) fn retune(&mut self, max_bytes: u64, is_fixed: bool) {
         self.max_bytes = max_bytes.max(self.floor_bytes);
         // Litestream ends its read by itself, and blocks writers if the WAL has become very large.
-        self.is_fixed = is_fixed || self.has_litestream();
-        self.checkpointer.yield_to_readers(self.has_litestream());
+        self.is_fixed = is_fixed || self.has_litestream() || Release::Eighth.is_selected();
         self.fit_into(self.space);
     }
 
@@ -118,13 +116,10 @@ impl Wal {
         self.floor_bytes > 0
     }
 
-    /// What the job may add to the WAL while a snapshot is open; `None` under a fixed limit.
-    pub fn growth_bytes_max(&self) -> Option<u64> {
-        (!self.is_fixed).then(|| {
-            let room = FreeSpace::at(&self.path).map_or(0, FreeSpace::room);
-            let share = room.saturating_add(self.bytes(self.added_pages)) / DISK_SHARE;
-            share.min(ADDED_BYTES_MAX).max(self.max_bytes)
-        })
+    /// The size that the WAL may reach while a snapshot is open.
+    pub fn limit_bytes(&self) -> u64 {
+        let space = if self.is_fixed { None } else { FreeSpace::at(&self.path) };
+        limit_bytes(self.max_bytes, space, db::file_bytes(&self.path))
     }
 
     /// The size of the WAL, if a reader keeps it above the limit.
@@ -136,9 +131,9 @@ impl Wal {
     pub(crate) fn raised_from(&self, asked: u64) -> Option<String> {
         (self.max_bytes > asked).then(|| {
             format!(
-                "--wal-bytes-max is raised to {} bytes: Litestream lets the WAL restart only once \
+                "--wal-bytes-max is raised to {}: Litestream lets the WAL restart only once \
                  it has {LITESTREAM_PAGES} pages",
-                self.max_bytes
+                in_mib(self.max_bytes)
             )
         })
     }
@@ -161,8 +156,14 @@ impl Wal {
 
     /// What one transaction may write, so that the limit holds between two copies of the WAL.
     pub(crate) fn batch_bytes(&self) -> u64 {
-        let room = if self.is_held { self.room_bytes() / 4 } else { u64::MAX };
-        (self.max_bytes / 8).min(room.max(self.page_bytes)).min(affordable_bytes(self.space) / 4)
+        let room = if self.is_held {
+            self.limit_bytes().saturating_sub(self.used_bytes())
+        } else {
+            u64::MAX
+        };
+        (self.max_bytes / 8)
+            .min((room / 4).max(self.page_bytes))
+            .min(affordable_bytes(self.space) / 4)
     }
 
     /// The size at which the WAL is restarted.
@@ -187,13 +188,6 @@ impl Wal {
         self.bytes(pages.saturating_sub(copied)) > (self.max_bytes / 8).max(LAST_BATCH_BYTES)
     }
 
-    fn room_bytes(&self) -> u64 {
-        match self.growth_bytes_max() {
-            Some(most) => most.saturating_sub(self.bytes(self.added_pages)),
-            None => self.max_bytes.saturating_sub(self.used_bytes()),
-        }
-    }
-
     /// As [`Self::batch_bytes`], in pages.
     pub(crate) fn batch_pages(&self) -> u64 {
         // A transaction also writes some pages of our own tables.
@@ -211,19 +205,15 @@ impl Wal {
         self.checkpointer.defer_copies(is_alone && repeats);
     }
 
-    /// After a commit: measures, and wakes the checkpointer when there is enough to copy.
+    /// After a commit: measures, and wakes the checkpointer when the job has written enough to copy.
     pub(crate) fn after_commit(&mut self, written_pages: u64) {
+        let before = self.bytes(self.written_pages) / CHECKPOINT_BYTES;
         self.written_pages += written_pages;
         self.added_pages += written_pages;
         self.checkpointer.note_commit();
-        let pages = wal_pages();
         self.peak_bytes = self.peak_bytes.max(self.used_bytes());
-        if pages < self.seen_pages {
-            self.seen_pages = 0;
-        }
-        let has_become_crowded = self.seen_pages < CROWDED_PAGES && pages >= CROWDED_PAGES;
-        if has_become_crowded || (pages - self.seen_pages) * self.page_bytes >= CHECKPOINT_BYTES {
-            self.seen_pages = pages;
+        let has_crowded = (CROWDED_PAGES..CROWDED_PAGES + written_pages).contains(&wal_pages());
+        if has_crowded || self.bytes(self.written_pages) / CHECKPOINT_BYTES > before {
             self.checkpointer.wake();
         }
     }
@@ -246,9 +236,10 @@ impl Wal {
         let used = pages * (self.page_bytes + FRAME_HEADER_BYTES);
         self.added_pages = self.added_pages.min(pages);
         let is_full = used >= self.restart_bytes();
-        let is_crowded = pages >= CROWDED_PAGES && locks.neighbour().is_some();
+        let is_crowded = pages >= CROWDED_PAGES && self.checkpointer.serves_neighbour(locks);
         let is_unguarded = is_crowded && !self.checkpointer.start();
-        let is_near_limit = is_full && self.room_bytes() <= (self.max_bytes / 4).min(8 << 20);
+        let is_near_limit =
+            is_full && used + (self.max_bytes / 4).min(8 << 20) >= self.limit_bytes();
         let is_cramped = used >= affordable_bytes(self.space);
         if !is_full && !is_crowded {
             self.is_held = false;
@@ -267,11 +258,9 @@ impl Wal {
         let pauses = self.is_held
             && is_near_limit
             && !(used..self.max_bytes).contains(&(litestream_bytes - 1));
-        self.checkpointer.yield_to_readers(self.has_litestream() || pauses && self.is_fixed);
         if !pauses {
             return Ok(None);
         }
-        let limit = self.growth_bytes_max().unwrap_or(self.max_bytes);
         let readers = locks.readers();
         let who = match readers.as_slice() {
             [] => "a reader".to_owned(),
@@ -282,7 +271,11 @@ impl Wal {
         };
         Ok(Some(Pause {
             signal: "wal-bytes-max",
-            seen: format!("{used} bytes ({who}), near the limit of {limit}"),
+            seen: format!(
+                "{} ({who}), near the limit of {}",
+                in_mib(used),
+                in_mib(self.limit_bytes())
+            ),
             wait: Duration::from_millis(100),
         }))
     }
@@ -321,6 +314,13 @@ impl Drop for Wal {
     }
 }
 
+/// The size at which a job pauses behind a reader: `max_bytes`, or a share of `space` and of the WAL's own `file_bytes`.
+/// It does not depend on who has written the WAL, so another run gets no further allowance.
+fn limit_bytes(max_bytes: u64, space: Option<FreeSpace>, file_bytes: u64) -> u64 {
+    let share = space.map_or(0, |space| space.room().saturating_add(file_bytes) / DISK_SHARE);
+    share.min(HELD_BYTES_MAX).max(max_bytes)
+}
+
 /// The size that the disk allows. Most of the room is left for the database itself. Work below the
 /// reserve gets a small part of that.
 pub(crate) fn affordable_bytes(space: Option<FreeSpace>) -> u64 {
@@ -343,7 +343,8 @@ pub fn expected_restart_bytes(conn: &Connection, max_bytes: u64) -> u64 {
 /// waits for little.
 pub fn syncing<T>(db: &Path, work: impl FnOnce() -> Result<T>) -> Result<T> {
     const EVERY: Duration = Duration::from_millis(20);
-    let sync = |ended: &Receiver<()>| {
+    let (end, ended) = bounded::<()>(0);
+    let sync = move || {
         let (wal, mut synced) = (beside(db, "-wal"), 0);
         while ended.recv_timeout(EVERY) == Err(RecvTimeoutError::Timeout) {
             let bytes = db::file_bytes(&wal);
@@ -352,7 +353,15 @@ pub fn syncing<T>(db: &Path, work: impl FnOnce() -> Result<T>) -> Result<T> {
                 synced = bytes;
             }
         }
-        Ok(())
+        Ok::<_, DbError>(())
     };
-    with_helper(sync, work)
+    std::thread::scope(|scope| {
+        let (end, thread) = (end, threads::spawn(scope, sync));
+        let done = work()?;
+        drop(end);
+        if let Ok(thread) = thread {
+            thread.join().map_err(|_| RunError::Panicked { doing: "checkpointing" })??;
+        }
+        Ok(done)
+    })
 }

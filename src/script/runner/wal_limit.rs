@@ -26,7 +26,7 @@ impl WalLimit {
         }
         let path = beside(&job.db, "-wal");
         let present = file_bytes(&path);
-        let grown = present + job.pace.wal.growth_bytes_max().unwrap_or(0);
+        let grown = present.max(job.pace.wal.limit_bytes());
         Self { planned_bytes: limit.max(present), bytes_max: limit.max(grown), path }
     }
 

@@ -2,6 +2,7 @@
 
 mod a_copy_of_pages_survives_kills_and_power_cuts;
 mod a_file_shrinks_beside_its_application;
+mod a_long_read_fills_no_disk;
 mod a_shrink_fits_a_timer;
 mod a_shrink_survives_kills_and_power_cuts;
 mod a_transaction_is_bounded_by_its_writes;
