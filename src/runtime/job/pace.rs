@@ -33,6 +33,7 @@ use super::wal::Wal;
 use crate::compat::Release;
 use crate::db::PinnedFile;
 use crate::db::crdt::environment;
+use crate::db::free_space::in_mib;
 use crate::db::locks::LockWatch;
 use crate::db::written::WriteMeter;
 use crate::job::error::{Result, Stop};
@@ -273,7 +274,11 @@ impl<'a> Pace<'a> {
         }
         let written = self.bytes_written();
         if let Some(budget) = self.budget_bytes.filter(|budget| written >= *budget) {
-            let why = format!("{written} bytes are written, and --bytes-written-max is {budget}");
+            let why = format!(
+                "{} are written, and --bytes-written-max is {}",
+                in_mib(written),
+                in_mib(budget)
+            );
             self.stop(Stop::Budget(why));
         }
         self.stop.clone().or_else(|| self.allowance?.check(written))

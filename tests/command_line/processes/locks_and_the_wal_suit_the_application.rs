@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::common::unprivileged;
-use crate::tool::{Folder, call};
+use crate::tool::{Folder, HELD, call, eventually};
 
 fn journal_mode(folder: &Folder) -> String {
     folder.conn().query_row("PRAGMA journal_mode", [], |row| row.get(0)).unwrap()
@@ -97,6 +97,51 @@ fn the_smallest_wal_limit_lets_litestream_restart_the_wal() {
         said
     });
     assert_eq!(report.expect(0).json()["rows_written"], 25_000);
+}
+
+#[test]
+fn a_job_that_pauses_or_follows_leaves_checkpoints_to_the_application() {
+    for (flags, key, state) in
+        [(&HELD[..], "pause_reason", "pause-when"), (&["--follow"], "phase", "following")]
+    {
+        let folder = Folder::with_rows(100);
+        let (app, reader) = (folder.conn(), folder.conn());
+        app.execute_batch("PRAGMA synchronous = OFF; CREATE TABLE cache (v)").unwrap();
+        folder.hold(true);
+        let running = folder.start("run", flags);
+        eventually(state, || folder.status()[key].as_str().is_some_and(|it| it.contains(state)));
+        // So many pages behind a read would make a working job keep the lock.
+        reader.execute_batch("BEGIN; SELECT count(*) FROM t").unwrap();
+        app.execute_batch("INSERT INTO cache VALUES (zeroblob(20000000))").unwrap();
+        let is_busy = |_: &u32| {
+            std::thread::sleep(Duration::from_millis(40));
+            app.query_row("PRAGMA wal_checkpoint", [], |row| row.get::<_, bool>(0)).unwrap()
+        };
+        assert!((0..20).filter(is_busy).count() < 5, "{flags:?}");
+        drop(running);
+    }
+}
+
+#[test]
+fn with_paused_readers_the_switch_to_wal_mode_fails_no_transaction() {
+    let folder = Folder::with_rows(3);
+    let app = folder.conn();
+    // A large database stays in WAL mode.
+    app.execute_batch("PRAGMA journal_mode = DELETE; CREATE TABLE big AS SELECT zeroblob(9000000)")
+        .unwrap();
+    let running = folder.start("run", &["--pause-readers"]);
+    while app.pragma_query_value(None, "journal_mode", |row| row.get::<_, String>(0)).unwrap()
+        != "wal"
+    {
+        app.execute_batch("BEGIN; SELECT count(*) FROM t").unwrap();
+        std::thread::sleep(Duration::from_millis(30));
+        let is_in_wal_mode = folder.path("t.db-wal").exists();
+        assert!(app.execute_batch("UPDATE t SET a = 'x' WHERE id = 1").is_ok() || is_in_wal_mode);
+        app.execute_batch("COMMIT").unwrap();
+        std::thread::sleep(Duration::from_millis(5));
+        app.execute_batch("SELECT count(*) FROM t").unwrap();
+    }
+    running.end().expect(0);
 }
 
 #[test]

@@ -49,6 +49,19 @@ fn a_limit_that_equals_the_default_holds_if_it_is_given() {
 }
 
 #[test]
+fn the_end_of_its_window_stops_a_job_that_waits_for_a_reader() {
+    let folder = wide_table();
+    let reader = folder.conn();
+    reader.execute_batch("BEGIN; SELECT count(*) FROM t").unwrap();
+    let running = folder.start("run", &["--wal-bytes-max", "8MiB", "--rows-per-second", "20k"]);
+    wait_for_status(&folder, "pause_reason", "wal-bytes-max");
+    folder.run("tune", &[]).expect(0).prints("rows-per-second 20000");
+    let hour = folder.number("SELECT (strftime('%H') + 3) % 24");
+    folder.run("tune", &["--window", &format!("{hour:02}:00-{hour:02}:30[UTC]")]).expect(0);
+    running.end().expect(4).prints("outside --window");
+}
+
+#[test]
 fn a_wal_that_has_grown_behind_a_reader_is_truncated_beside_a_writer() {
     let folder = wide_table();
     let reader = folder.conn();

@@ -79,14 +79,6 @@ impl Pace<'_> {
             let (seen, wait) = (error.to_string(), Duration::from_millis(500));
             return Ok(Verdict::Pause(Pause { signal: "limits", seen, wait }));
         }
-        if next == Next::Batch {
-            let began = self.clock.elapsed();
-            let pause = self.wal.relieve(session.conn(), &self.locks)?;
-            self.waits.checkpoints += self.clock.elapsed().saturating_sub(began);
-            if let Some(pause) = pause {
-                return Ok(Verdict::Pause(pause));
-            }
-        }
         let verdict =
             self.throttles.check(self.clock.now(), &self.paced_work(), &mut &*self.readers);
         for warning in self.throttles.take_warnings() {
@@ -94,7 +86,13 @@ impl Pace<'_> {
             self.contact.warnings.extend(session.has_lease().then_some(warning));
         }
         self.record_warnings(session)?;
-        Ok(verdict)
+        if next == Next::Reading || verdict != Verdict::Go {
+            return Ok(verdict);
+        }
+        let began = self.clock.elapsed();
+        let pause = self.wal.relieve(session.conn(), &self.locks)?;
+        self.waits.checkpoints += self.clock.elapsed().saturating_sub(began);
+        Ok(pause.map_or(Verdict::Go, Verdict::Pause))
     }
 
     /// Records warnings as events, for whoever asks for the status later. What cannot be recorded
@@ -115,6 +113,9 @@ impl Pace<'_> {
     fn pause(&mut self, session: &mut Session<'_>, pause: &Pause) -> Result<()> {
         // A job that keeps to a rate is running, not paused.
         let reason = (!is_rate(pause.signal)).then(|| pause.to_string());
+        if reason.is_some() {
+            self.wal.checkpointer().expect_wait(SLICE);
+        }
         let began = session.throttle().is_some() != reason.is_some();
         let news = session.throttle() != reason.as_deref();
         if news {
@@ -229,6 +230,7 @@ impl Pace<'_> {
         let mut left = time;
         while left > Duration::ZERO {
             self.pace_workers(session.conn());
+            self.wal.checkpointer().expect_wait(time);
             let slice = left.min(SLICE);
             self.clock.sleep(slice);
             left -= slice;
