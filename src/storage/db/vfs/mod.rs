@@ -249,6 +249,9 @@ unsafe extern "C" fn lock_db(db: *mut sqlite3_file, level: c_int) -> c_int {
     // SAFETY: see `methods`.
     unsafe {
         methods(db).buffers.forget_reads();
+        // With a rollback journal, any reader fails that writes while we wait with a weaker lock.
+        let is_writer = level == ffi::SQLITE_LOCK_RESERVED && read_marks::is_enabled();
+        let level = if is_writer { ffi::SQLITE_LOCK_EXCLUSIVE } else { level };
         let code = real!(xLock(db, level));
         if level >= ffi::SQLITE_LOCK_RESERVED && code == ffi::SQLITE_OK {
             methods(db).buffers.write_lock.set(true);

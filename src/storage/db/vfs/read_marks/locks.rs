@@ -5,6 +5,7 @@
 //! - The lock on a mark is the stronger of what our connections hold and what a pause holds. Each
 //!   change is one system call, so the mark of a snapshot is never free in between.
 //! - A mark's value changes only under an exclusive lock that no snapshot shares.
+//! - The count of copied frames is only ever lowered, and only while no checkpoint or restart can run.
 
 use std::ffi::c_short;
 use std::fs::File;
@@ -24,6 +25,8 @@ const MARK_VALUES: usize = 100;
 const WRITE_BYTE: usize = 120;
 const MARK_BYTES: usize = 123;
 const OPEN_BYTE: usize = 128;
+/// The value of a mark that no reader joins.
+const UNUSED: u32 = u32::MAX;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Level {
@@ -97,7 +100,8 @@ impl Locks {
     }
 
     /// Locks every mark as far as possible, for `limit` at most. Returns those to wait for.
-    pub fn pause(&mut self, limit: Duration) -> [bool; MARKS] {
+    /// If it `diverts`, new readers wait instead of joining those.
+    pub fn pause(&mut self, limit: Duration, diverts: bool) -> [bool; MARKS] {
         let began = Instant::now();
         self.pause.get_or_insert(Pause { began, deadline: began + limit });
         for at in 0..MARKS {
@@ -111,10 +115,10 @@ impl Locks {
         // With no mark of ours, new readers always join, and waiting for them would not end.
         if (1..MARKS).any(|at| self.is_ours(at)) && !(1..MARKS).all(|at| self.is_ours(at)) {
             let joinable = self.joinable();
-            if joinable.is_some() {
-                self.divert_new_readers();
-                self.undiverted = self.joinable();
+            if let Some(from) = joinable.filter(|_| diverts) {
+                self.divert_new_readers(from);
             }
+            self.undiverted = self.joinable();
             for at in undiverted.into_iter().chain(joinable) {
                 self.marks[at].joined = self.read(LAST_FRAME);
             }
@@ -134,20 +138,42 @@ impl Locks {
 
     /// A reader that cannot update a mark shares the last of those with the newest frame. Returns
     /// that one if another process holds it.
-    fn joinable(&self) -> Option<usize> {
+    pub fn joinable(&self) -> Option<usize> {
         let last_frame = self.read(LAST_FRAME)?;
         (1..MARKS)
             .max_by_key(|at| self.value(*at).filter(|frame| *frame <= last_frame))
             .filter(|at| !self.is_ours(*at))
     }
 
-    /// Updates one of our marks, as a reader would. A later mark with the same frame still wins.
-    fn divert_new_readers(&self) {
-        let unused = (1..MARKS).rfind(|at| self.is_ours(*at) && self.marks[*at].holders == 0);
-        if let Some((at, last_frame)) = unused.zip(self.read(LAST_FRAME)) {
-            // Every value is safe. After a failure, the writer only waits longer.
-            _ = self.file.write_at(&last_frame.to_ne_bytes(), (MARK_VALUES + 4 * at) as u64);
+    fn is_spare(&self, at: usize) -> bool {
+        self.is_ours(at) && self.marks[at].holders == 0
+    }
+
+    /// Updates one of our marks, as a reader would. A later mark with the same frame wins, so it takes the
+    /// next one after `from`, and leaves the others for further diversions.
+    fn divert_new_readers(&self, from: usize) {
+        let spare = (from..MARKS).chain(1..from).find(|at| self.is_spare(*at));
+        if let Some((at, last_frame)) = spare.zip(self.read(LAST_FRAME)) {
+            self.write(MARK_VALUES + 4 * at, last_frame);
         }
+    }
+
+    /// While all frames are copied, readers share the first mark, and overlapping ones never release it. So this
+    /// declares the last frames not copied, as a recovery does with all. The next checkpoint copies them again.
+    pub fn divert_from_first_mark(&self) {
+        // A checkpoint needs the first mark for itself, and a restart all the others.
+        let is_stable =
+            self.marks[0].paused == Level::Shared && (1..MARKS).any(|at| self.is_ours(at));
+        let copied = self.read(COPIED_FRAMES).filter(|copied| is_stable && *copied > 0);
+        if let Some(copied) = copied.filter(|copied| self.read(LAST_FRAME) == Some(*copied)) {
+            // Only one byte changes, so nobody reads a mixture of two values.
+            self.write(COPIED_FRAMES, copied - (1 << (copied.trailing_zeros() / 8 * 8)));
+        }
+    }
+
+    /// After a failure, the writer only waits longer.
+    fn write(&self, offset: usize, value: u32) {
+        _ = self.file.write_at(&value.to_ne_bytes(), offset as u64);
     }
 
     /// Stops waiting for this mark, until its holders change.
@@ -160,8 +186,16 @@ impl Locks {
         self.pause.as_mut().map(|pause| pause.deadline = Instant::now() + limit).is_some()
     }
 
-    /// Leaves only the locks of our own connections.
+    /// Ends the pause. As after a checkpoint, readers begin with an early mark, from which they can be diverted.
     pub fn resume(&mut self) {
+        for at in (2..MARKS).filter(|at| self.is_spare(*at)) {
+            self.write(MARK_VALUES + 4 * at, UNUSED);
+        }
+        self.release_marks();
+    }
+
+    /// Leaves only the locks of our own connections.
+    pub fn release_marks(&mut self) {
         let Some(pause) = self.pause.take() else { return };
         for at in 0..MARKS {
             self.store(at, Mark { paused: Level::Free, ..self.marks[at] });
@@ -268,12 +302,40 @@ mod tests {
             write(MARK_VALUES + 4 * at, 7);
             assert!(lock_as_other(other.as_file(), at, Level::Shared));
             let mut locks = Locks::new(other.reopen().expect("a descriptor"));
-            assert!(locks.pause(PATIENCE)[at]);
+            assert!(locks.pause(PATIENCE, true)[at]);
             for (frame, is_awaited) in [(7, false), (8, is_joinable), (9, false)] {
                 locks.ignore(at);
                 write(LAST_FRAME, frame);
-                assert_eq!(locks.pause(PATIENCE)[at], is_awaited, "mark {at}, frame {frame}");
+                assert_eq!(locks.pause(PATIENCE, true)[at], is_awaited, "mark {at}, frame {frame}");
             }
+        }
+    }
+
+    #[test]
+    fn overlapping_readers_are_diverted_from_each_mark_to_the_next() {
+        for (frames, copied) in [(7_u32, 6), (0x300, 0x200)] {
+            let other = tempfile::NamedTempFile::new().expect("a file");
+            other.as_file().set_len(136).expect("a header");
+            let mut locks = Locks::new(other.reopen().expect("a descriptor"));
+            for offset in [LAST_FRAME, COPIED_FRAMES, MARK_VALUES + 4] {
+                locks.write(offset, frames);
+            }
+            assert!((0..2).all(|at| lock_as_other(other.as_file(), at, Level::Shared)));
+            locks.divert_from_first_mark();
+            assert_eq!(locks.read(COPIED_FRAMES), Some(frames), "a checkpoint may be running");
+            for next in 2..MARKS {
+                locks.pause(PATIENCE, true);
+                locks.divert_from_first_mark();
+                assert_eq!((locks.joinable(), locks.read(COPIED_FRAMES)), (None, Some(copied)));
+                locks.release_marks();
+                assert!(lock_as_other(other.as_file(), next, Level::Shared));
+                locks.pause(PATIENCE, false);
+                assert_eq!(locks.joinable(), Some(next));
+            }
+            assert!((2..MARKS).all(|at| lock_as_other(other.as_file(), at, Level::Free)));
+            locks.pause(PATIENCE, false);
+            locks.resume();
+            assert!((2..MARKS).all(|at| locks.value(at) == Some(UNUSED)));
         }
     }
 
@@ -296,7 +358,7 @@ mod tests {
                 if who == 4 {
                     locks.file.write_at(&frame.to_ne_bytes(), LAST_FRAME as u64).expect("a commit");
                     let value = locks.value(at);
-                    let awaited = locks.pause(PATIENCE);
+                    let awaited = locks.pause(PATIENCE, true);
                     prop_assert_eq!(awaited, model.map(|mark| mark[3] != Level::Free));
                     prop_assert!(model[at] == [Level::Free; 4] || locks.value(at) == value);
                     paused = model.map(|mark| LEVELS[2 - mark[3] as usize]);

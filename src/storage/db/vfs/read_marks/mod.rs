@@ -9,8 +9,10 @@
 //! 2. It locks the free marks, and waits for the transactions that hold the others. After
 //!    [`DRAIN`] it lets new ones begin, and after [`PATIENCE`] it holds them back again. A mark that
 //!    is held for all of [`PATIENCE`], and that no newer snapshot can have joined, belongs to a long
-//!    read. It is ignored until that ends.
+//!    read. It is ignored until that ends. That time counts from when no new reader can join it.
 //! 3. It takes the write lock, and releases the marks after that lock, or after [`HOLD_MAX`].
+//!
+//! Without a WAL, as at the switch to one, the writer takes the exclusive lock in one step, when nobody reads.
 //!
 //! # Invariants
 //! POSIX locks belong to the process, so [`Locks`] also takes the marks of our own connections.
@@ -68,6 +70,10 @@ pub fn pause_readers() -> Result<(), DbError> {
     Ok(())
 }
 
+pub(super) fn is_enabled() -> bool {
+    IS_ENABLED.load(Ordering::Relaxed)
+}
+
 /// What the connections of this process to one database share.
 struct Database {
     shm: PathBuf,
@@ -87,7 +93,7 @@ pub(super) struct ReadMarks {
 impl ReadMarks {
     /// Returns `None` if readers are not paused, or if this user cannot write the WAL index.
     pub fn open(wal: &CStr) -> io::Result<Option<Self>> {
-        if !IS_ENABLED.load(Ordering::Relaxed) {
+        if !is_enabled() {
             return Ok(None);
         }
         let db = wal.to_bytes().strip_suffix(b"-wal").ok_or(ErrorKind::InvalidFilename)?;
@@ -196,10 +202,15 @@ impl ReadMarks {
         loop {
             let began = Instant::now();
             let mut locks = self.locks()?;
-            let held = locks.pause(HOLD_MAX);
+            let admits_readers = (DRAIN..PATIENCE).contains(&waited);
+            let held = locks.pause(HOLD_MAX, !admits_readers);
+            if held[0] && waited >= DRAIN {
+                locks.divert_from_first_mark();
+            }
+            let open_mark = locks.joinable().filter(|_| admits_readers);
             for (mark, (seen, since)) in first_seen.iter_mut().enumerate() {
                 let snapshots = held[mark].then(|| locks.snapshots(mark));
-                if snapshots.is_none() || snapshots != *seen {
+                if snapshots.is_none() || snapshots != *seen || open_mark == Some(mark) {
                     (*seen, *since) = (snapshots, waited);
                 } else if waited >= *since + PATIENCE {
                     locks.ignore(mark);
@@ -208,8 +219,8 @@ impl ReadMarks {
             if !held.contains(&true) || waited >= WAIT_MAX {
                 return Ok(true);
             }
-            if (DRAIN..PATIENCE).contains(&waited) {
-                locks.resume();
+            if admits_readers {
+                locks.release_marks();
             }
             drop(locks);
             sleep(POLL);
