@@ -1,7 +1,8 @@
 //! What follows the success of `run` or `close` on one database: `--shrink`, and then `--forget`.
 //!
 //! Forgetting comes last, so that the same command continues after any failure, and applies no
-//! file a second time. A repeating purge gets both after a stop too, because it has nothing to continue.
+//! file a second time. A repeating purge has nothing to continue, so it gets both after a spent
+//! budget too. After a stop it is only forgotten, and only if that loses nothing.
 
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
@@ -12,7 +13,6 @@ use serde_json::{Map, Value, json};
 use super::args::Verb;
 use super::files::control::{Announced, Control};
 use super::outcome::{Ending, Outcome};
-use super::shrink::Occasion;
 use super::{Context, Failure, output, shrink};
 use crate::api::engine::{self, RunError};
 use crate::db::{self, Access};
@@ -93,14 +93,9 @@ fn run_and_clean_up(context: &Context, command: Command) -> Result<Outcome, Fail
     answer.failure.map_or(Ok(()), Err)?;
     let [id, reason, _] =
         ["id", "reason", "outcome"].map(|key| about.remove(key).unwrap_or_default());
-    let text = if answer.outcome == Outcome::Done {
-        clean_up(context, overlap, &mut about, false)?
-    } else if matches!(answer.outcome, Outcome::Stopped | Outcome::OverBudget)
-        && has_only_ended_runs(context)?
-    {
-        // A second signal still ends the process at once.
-        let context = Context { cancel: Arc::default(), ..context.clone() };
-        clean_up(&context, overlap, &mut about, true)?
+    let is_early = matches!(answer.outcome, Outcome::Stopped | Outcome::OverBudget);
+    let text = if answer.outcome == Outcome::Done || is_early && has_only_ended_runs(context)? {
+        clean_up(context, overlap, &mut about, answer.outcome)?
     } else {
         String::new()
     };
@@ -129,8 +124,9 @@ fn clean_up(
     context: &Context,
     overlap: Option<Overlap>,
     about: &mut Map<String, Value>,
-    has_stopped: bool,
+    outcome: Outcome,
 ) -> Result<String, Failure> {
+    let has_stopped = outcome != Outcome::Done;
     let details = about.clone();
     let done = if has_stopped { "the purge is over" } else { "the migration is done" };
     let unfinished = |doing: &str, failure: Failure| Failure {
@@ -141,14 +137,8 @@ fn clean_up(
     let mut text = String::new();
     let mut shrunk = Ok(());
     let has_written = about.get("rows_written") != Some(&json!(0));
-    // A purge that has deleted nothing may have been started outside of its window.
-    if context.flags().shrink && (has_written || !has_stopped) {
-        let occasion = match () {
-            () if has_stopped => Occasion::AfterStop,
-            () if about.contains_key("repeats") && !has_written => Occasion::Routine,
-            () => Occasion::Usual,
-        };
-        match shrink::shrink(context, occasion) {
+    if context.flags().shrink && outcome != Outcome::Stopped {
+        match shrink::shrink(context, about.contains_key("repeats") && !has_written) {
             Ok(report) => {
                 text = shrink::render(&report, &context.db);
                 about.insert("shrink".to_owned(), json!(report));
@@ -166,7 +156,11 @@ fn clean_up(
         if let Some(overlap) = overlap {
             overlap.leave(context);
         }
-        let others = forget_all(context).map_err(|failure| unfinished("forgetting it", failure))?;
+        // A second signal still ends the process at once.
+        let cancel = if has_stopped { Arc::default() } else { Arc::clone(&context.cancel) };
+        let is_stopped = outcome == Outcome::Stopped || context.is_cancelled();
+        let others = forget_all(&Context { cancel, ..context.clone() }, is_stopped)
+            .map_err(|failure| unfinished("forgetting it", failure))?;
         let tables = match others.as_slice() {
             [] => "are removed".to_owned(),
             [only] => format!("stay for migration {only}"),
@@ -179,7 +173,7 @@ fn clean_up(
 }
 
 /// Forgets the migrations of the command, and returns the ids of those that stay.
-fn forget_all(context: &Context) -> Result<Vec<String>, Failure> {
+fn forget_all(context: &Context, is_stopped: bool) -> Result<Vec<String>, Failure> {
     let options = context.options()?;
     // Another process may drop the tables between two queries.
     let reader = || {
@@ -190,7 +184,7 @@ fn forget_all(context: &Context) -> Result<Vec<String>, Failure> {
         let is_over = || {
             let conn = reader()?;
             let is_closed = Phase::of(&conn, id)? == Some(Phase::Closed);
-            Ok::<_, Failure>(is_closed || may_forget_unfinished(&conn, id)?)
+            Ok::<_, Failure>(is_closed || may_forget_unfinished(&conn, id, is_stopped)?)
         };
         if is_over()?
             && let Err(error) = engine::group::forget(&context.db, id, &options)

@@ -87,14 +87,28 @@ fn time(report: &RunReport, script: &ScriptReport) -> String {
 /// What a run has done. The statements of a group are listed by [`ran_member`].
 pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) -> String {
     let outcome = Outcome::from(report.outcome);
-    let own = if context.part.group.is_some() { Vec::new() } else { statement_lines(script) };
+    // The record of a purge that has not begun is that of its former run.
+    let is_idle = script.repeats
+        && outcome != Outcome::Done
+        && report.rows_written == 0
+        && !script.prepared
+        && is_purge(context);
+    let own = match context.part.group {
+        Some(_) => Vec::new(),
+        None if is_idle => vec![("rows".to_owned(), "no rows deleted".to_owned())],
+        None => statement_lines(script),
+    };
     let mut lines: Vec<(&str, String)> =
         own.iter().map(|(label, text)| (label.as_str(), text.clone())).collect();
-    if let Some((way, reason)) = script.way.as_ref().zip(script.way_reason.as_ref()) {
+    if let Some((way, reason)) =
+        script.way.as_ref().zip(script.way_reason.as_ref()).filter(|_| !is_idle)
+    {
         lines.push(("way", crate::script::describe_way(way, reason)));
     }
-    lines.extend(method_lines(script, context.args.output.verbose > 0));
-    if let Some(lock) = script.switch_seconds {
+    lines.extend(
+        method_lines(script, context.args.output.verbose > 0).into_iter().filter(|_| !is_idle),
+    );
+    if let Some(lock) = script.switch_seconds.filter(|_| !is_idle) {
         lines.push((
             "switch",
             if script.switched_at.is_none() {
@@ -121,16 +135,13 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
         lines.push(("backlog", format!("{bound} {} still match", rows(matching.rows))));
     }
     if report.change_records_written > 0 {
-        lines.push((
-            "records",
-            format!("{} change records", units::count(report.change_records_written)),
-        ));
+        lines.push(("records", units::several(report.change_records_written, "change record")));
     }
     if report.rows_written > 0 {
         lines.push(("time", time(report, script)));
         lines.push(output::written(script.bytes_written));
     }
-    lines.extend(undo(script, context).map(|line| ("undo", line)));
+    lines.extend(undo(script, outcome, context).map(|line| ("undo", line)));
     lines.extend(
         script
             .not_undone
@@ -167,23 +178,32 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
                 "catches up and switches; stop the old version first",
             ));
         }
-        _ if script.switched_at.is_some() && script.statements.iter().all(|one| one.is_done) => {
+        _ if !is_idle
+            && script.switched_at.is_some()
+            && script.statements.iter().all(|one| one.is_done) =>
+        {
             let what = "continues to clean up; the file has already taken effect";
             lines.extend(output::next(context.command("run"), what));
         }
         _ => lines.extend(output::next(context.command("run"), "continues")),
     }
-    format!("{}: {}\n{}", report.migration, headline(report, script), output::aligned(&lines))
+    let headline = match &report.reason {
+        Some(reason) if is_idle => format!("stopped: {reason}"),
+        _ => headline(report, script),
+    };
+    format!("{}: {headline}\n{}", report.migration, output::aligned(&lines))
+}
+
+fn is_purge(context: &Context) -> bool {
+    context.migration().is_ok_and(|file| file.script().is_some_and(Script::is_purge))
 }
 
 /// For a finished purge that was run again, the command that would have deleted more rows.
 pub(super) fn how_to_repeat(has_repeated: bool, context: &Context) -> Vec<(&'static str, String)> {
-    let is_purge =
-        context.migration().is_ok_and(|file| file.script().is_some_and(Script::is_purge));
     let runs_once = context.part.in_folder.is_some()
         || context.part.group.is_some()
         || context.flags().record.is_some();
-    if runs_once || !(is_purge || has_repeated) {
+    if runs_once || !(is_purge(context) || has_repeated) {
         return Vec::new();
     }
     let command = context.advice().command("run").with("repeat", None).to_string();
@@ -191,10 +211,10 @@ pub(super) fn how_to_repeat(has_repeated: bool, context: &Context) -> Vec<(&'sta
 }
 
 /// The command that rolls the file back, or why none does.
-fn undo(script: &ScriptReport, context: &Context) -> Option<String> {
+fn undo(script: &ScriptReport, outcome: Outcome, context: &Context) -> Option<String> {
     match script.dropped_at_line {
         _ if script.only_maintains => None,
-        _ if script.repeats && context.flags().forget => None,
+        _ if script.repeats && context.flags().forget && outcome != Outcome::Stopped => None,
         _ if script.can_roll_back => Some(rollback_command(script, context)),
         Some(line) => {
             let edits = |one: &StatementReport| {

@@ -5,7 +5,6 @@ pub(super) mod steer;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 pub(super) use self::report::render;
 use self::steer::{Steered, pages};
@@ -27,7 +26,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome, Failure> {
         let report = shrink::preview(&context.db)?;
         return context.tell(&ending, &report, || report::render_preview(&report, &context.db));
     }
-    let report = shrink(context, Occasion::Usual)?;
+    let report = shrink(context, false)?;
     context.tell(&ending, &report, || render(&report, &context.db))
 }
 
@@ -55,26 +54,11 @@ pub(super) fn suggest(context: &Context) -> Result<(), Failure> {
     output::print(&format!("  {space}; `{command}` releases them\n"))
 }
 
-/// What has come before a shrink.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Occasion {
-    Usual,
-    /// See [`Tasks`].
-    Routine,
-    /// A purge that has stopped. Its window may be over, and its command must end, so the shrink
-    /// ignores the window and ends after [`PAUSE_MAX`].
-    AfterStop,
-}
-
-const PAUSE_MAX: Duration = Duration::from_secs(5);
-
-/// Shrinks the database, as the flags ask.
-pub(super) fn shrink(context: &Context, occasion: Occasion) -> Result<ShrinkReport, Failure> {
+/// Shrinks the database, as the flags ask. For `is_routine`, see [`Tasks`].
+pub(super) fn shrink(context: &Context, is_routine: bool) -> Result<ShrinkReport, Failure> {
     let (steered, flags) = (Steered::default(), context.flags());
     let mut options = context.options()?;
     options.cancel = Arc::clone(&steered.cancel);
-    options.tuning.window.take_if(|_| occasion == Occasion::AfterStop);
-    let is_routine = occasion == Occasion::Routine;
     let tasks = Tasks { packs: flags.pack, optimizes_fts: flags.optimize_fts, is_routine };
     let meter = WriteMeter::start();
     let explain = |error: RunError| match error {
@@ -89,32 +73,20 @@ pub(super) fn shrink(context: &Context, occasion: Occasion) -> Result<ShrinkRepo
     };
     steered.during(context, || {
         context.with_progress(|show| {
-            shrink::run(
-                &context.db,
-                tasks,
-                &options,
-                &steered.limits,
-                &InPages(show, &steered, occasion),
-            )
-            .map_err(explain)
+            shrink::run(&context.db, tasks, &options, &steered.limits, &InPages(show, &steered))
+                .map_err(explain)
         })
     })
 }
 
 /// Shows progress that counts pages.
-struct InPages<'s>(&'s Show, &'s Steered, Occasion);
+struct InPages<'s>(&'s Show, &'s Steered);
 
 impl Monitor for InPages<'_> {
     fn progress(&self, progress: &Progress) {
         let (done, total) = (progress.rows_done, progress.rows_total);
         if total == 0 && progress.paused.is_none() {
             return;
-        }
-        if self.2 == Occasion::AfterStop
-            && progress.paused.is_some()
-            && progress.pauses.values().sum::<Duration>() > PAUSE_MAX
-        {
-            self.1.cancel.store(true, Ordering::Relaxed);
         }
         let verb = match progress.phase {
             shrink::CHECKING => "checking",

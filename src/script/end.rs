@@ -6,7 +6,7 @@ use super::in_place::{follow, stale};
 use super::runner::Runner;
 use crate::db::DbError;
 use crate::job::Job;
-use crate::job::error::{Result, RunError};
+use crate::job::error::{Result, RunError, Stop};
 use crate::job::known::check_unedited;
 use crate::job::state::proof::Proof;
 use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
@@ -92,6 +92,12 @@ pub(super) fn remove_last_run(conn: &Connection, id: &str) -> Result<(), DbError
 
 /// Closes a file that is verified. One that is followed first catches up with the last write.
 pub(super) fn close_verified(runner: &mut Runner<'_, '_>) -> Result<()> {
+    // A request that has come during the last batch must still find the undo log.
+    if let Some(stop @ (Stop::Interrupted | Stop::Requested)) = runner.job.pace.asked_to_stop()
+        && runner.ledger.keeps_undo
+    {
+        return Err(RunError::Stopped(stop));
+    }
     close_and_empty_log(runner)?;
     pack(runner)
 }

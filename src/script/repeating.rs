@@ -62,11 +62,17 @@ pub(crate) fn ends_at_stop(conn: &Connection, id: &str) -> Result<bool, DbError>
         && !Ledger::read(conn, id)?.is_some_and(|it| it.keeps_copies()))
 }
 
-/// Whether migration `id` is an unfinished purge whose record its next run does not need. A required
-/// cut-over learns from that record that one run is too short for it.
-pub fn may_forget_unfinished(conn: &Connection, id: &str) -> Result<bool, DbError> {
-    let needs_record =
-        |ledger: Ledger| ledger.has_only_copies() && ledger.way_for_fewer_writes().is_none();
+/// Whether migration `id` is an unfinished purge whose record nobody needs. Its next run learns from that record that
+/// one run is too short for a cut-over, and whoever has stopped it may want to roll it back.
+pub fn may_forget_unfinished(
+    conn: &Connection,
+    id: &str,
+    is_stopped: bool,
+) -> Result<bool, DbError> {
+    let needs_record = |ledger: Ledger| match ledger.way_for_fewer_writes() {
+        Some(_) => is_stopped,
+        None => ledger.has_only_copies() || is_stopped && ledger.keeps_undo,
+    };
     Ok(is_unfinished_purge(conn, id)? && !Ledger::read(conn, id)?.is_some_and(needs_record))
 }
 
@@ -113,7 +119,16 @@ pub(crate) fn end_after(runner: &mut Runner<'_, '_>, error: &RunError) -> Option
              a run that stops keeps what it has done",
         );
     }
-    (has_ended || runner.ledger.keeps_copies()).then(|| count_matching(runner))?
+    (has_ended || runner.ledger.keeps_copies())
+        .then(|| count_matching(runner.job, &runner.ledger))?
+}
+
+/// What a purge would delete that was stopped before it has begun.
+pub(crate) fn count_before_run(job: &Job<'_>) -> Option<RowsMatching> {
+    job.migration.script().filter(|script| script.is_purge())?;
+    let mut ledger = Ledger::new(job.conn()).ok()?;
+    ledger.adopt(job.conn(), job.id(), job.options).ok()?;
+    count_matching(job, &ledger)
 }
 
 /// Records that the rows of the interrupted statements had their parents, as their end would have.
@@ -194,8 +209,7 @@ fn wait_for(job: &mut Job<'_>, other: &str) -> Result<()> {
 }
 
 /// Counts the rows that the remaining `DELETE` statements match. `None` if none could be counted.
-fn count_matching(runner: &Runner<'_, '_>) -> Option<RowsMatching> {
-    let Runner { job, ledger, .. } = runner;
+fn count_matching(job: &Job<'_>, ledger: &Ledger) -> Option<RowsMatching> {
     let mut options = job.options.clone();
     options.cancel = AtomicBool::new(false).into();
     let mut scratch = copy_schema(job.conn(), &ledger.equipment(&options)).ok()?;

@@ -373,7 +373,8 @@ pub fn run(job: &mut Job<'_>, mut checked: Checked, tally: &mut Tally) -> Result
             || matches!(job.phase()?, Some(Phase::Following | Phase::Closed))
         {
             // Outside of its window, or while it is paused, a run leaves the last one as it is.
-            job.wait_while_paused()?;
+            job.wait_while_paused()
+                .inspect_err(|_| tally.still_matching = repeating::count_before_run(job))?;
             end::close_last_run(job)?;
             // A connection keeps the `'now'` and the settings of the first run that has used it.
             job.reconnect()?;

@@ -59,15 +59,44 @@ fn a_copy_that_is_not_part_of_the_purge_is_finished_first() {
 }
 
 #[test]
-fn a_signal_still_lets_the_night_shrink_and_forget() {
+fn a_stopped_night_does_not_shrink_and_is_forgotten_only_without_an_undo_log() {
+    for (is_signalled, undo) in [(true, ""), (false, ""), (true, " --no-undo")] {
+        let program = program(PURGE, "");
+        let night = start_night(&program, &format!("--forget --shrink{undo}"));
+        if is_signalled {
+            assert!(Command::new("kill").arg(night.id().to_string()).status().unwrap().success());
+        } else {
+            program.ends(0, "stop night");
+        }
+        let ended = night.wait_with_output().unwrap();
+        let text = String::from_utf8_lossy(&ended.stdout);
+        assert_eq!(ended.status.code(), Some(4), "{ended:?}");
+        assert!(text.contains("still match") && text.matches("\na.db: ").count() == 1, "{text}");
+        if undo.is_empty() {
+            assert!(text.contains("dotfill rollback night.sql"), "{text}");
+            program.ends(0, "rollback night");
+            assert_eq!(program.ask(COUNT), "100");
+        } else {
+            assert_eq!(
+                program.ask("SELECT name FROM sqlite_schema WHERE name LIKE '%dotfill%'"),
+                ""
+            );
+        }
+    }
+}
+
+#[test]
+fn a_night_outside_its_window_reports_its_backlog_and_keeps_the_former_night() {
     let program = program(PURGE, "");
-    let night = start_night(&program, "--forget --shrink");
-    assert!(Command::new("kill").arg(night.id().to_string()).status().unwrap().success());
-    let ended = night.wait_with_output().unwrap();
-    let text = String::from_utf8_lossy(&ended.stdout);
-    assert_eq!(ended.status.code(), Some(4), "{ended:?}");
-    assert!(text.contains("still match") && text.matches("\na.db: ").count() == 2, "{text}");
-    assert_eq!(program.ask("SELECT name FROM sqlite_schema WHERE name LIKE '%dotfill%'"), "");
+    program.ends(4, &format!("run night.sql {HALF}"));
+    let left = program.ask("SELECT count(*) FROM t WHERE n <= 80");
+    let hours = "strftime('%H:00-', 'now', '3 hours') || strftime('%H:00[UTC]', 'now', '4 hours')";
+    let window = program.ask(&format!("SELECT {hours}"));
+    program
+        .ends(4, &format!("run night.sql --window {window} --shrink --forget"))
+        .says(&["no rows deleted", &format!("about {left} rows still match")]);
+    program.ends(0, "rollback night");
+    assert_eq!(program.ask(COUNT), "100");
 }
 
 #[test]
