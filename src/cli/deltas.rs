@@ -81,8 +81,9 @@ fn exported(report: &ExportReport, place: &str, context: &Context) -> String {
             (report.rows_dirty, "skipped: dirty, run the migration first"),
         ],
     );
-    let (bytes, segments) = (units::bytes(report.delta_bytes), count(report.segments));
-    let deltas = format!("{bytes} in {segments} segments, {:.2} B a row", report.bytes_per_row);
+    let (bytes, segments) =
+        (units::bytes(report.delta_bytes), units::several(report.segments, "segment"));
+    let deltas = format!("{bytes} in {segments}, {:.2} B a row", report.bytes_per_row);
     let time = ("time", units::seconds(report.seconds));
     let (state, mut lines, next) = if Outcome::from(report.outcome) == Outcome::Done {
         let next = if report.rows_dirty > 0 {
@@ -132,11 +133,12 @@ fn applied(report: &ApplyReport, context: &Context) -> String {
             (report.orphans, "not here yet: orphans, kept until their rows arrive"),
         ],
     );
-    let (bytes, segments) = (units::bytes(report.delta_bytes), count(report.segments));
+    let (bytes, segments) =
+        (units::bytes(report.delta_bytes), units::several(report.segments, "segment"));
     let (rate, paused) = (report.rows_per_second, report.paused_seconds);
     let mut lines = vec![
         ("rows", rows),
-        ("deltas", format!("{bytes} in {segments} segments")),
+        ("deltas", format!("{bytes} in {segments}")),
         (
             "time",
             units::throttled_work_time(report.seconds, rate, paused, report.throttled_seconds),
@@ -231,9 +233,9 @@ fn people(path: &Path, found: &Survey) -> String {
     let state = found.problem.as_ref().map(|problem| format!("NOT whole: {problem}"));
     let mut lines = vec![("chain", state.unwrap_or_else(|| "whole".to_owned()))];
     if found.files > 0 {
-        let (rows, segments) = (units::count(found.rows), units::count(found.segments));
+        let (rows, segments) = (units::rows(found.rows), units::several(found.segments, "segment"));
         let size = size(found.bytes, found.rows);
-        lines.push(("holds", format!("{rows} rows in {segments} segments, {size}")));
+        lines.push(("holds", format!("{rows} in {segments}, {size}")));
     }
     lines.extend(found.digest.clone().map(|digest| ("digest", digest)));
     let versions = found.tool_version.iter().zip(&found.sqlite_version);
@@ -256,7 +258,11 @@ fn people(path: &Path, found: &Survey) -> String {
 fn describe(change: &ChangeSurvey) -> String {
     let (count, rows) = (units::count, change.rows);
     let what = if change.sets {
-        format!("sets of {} objects with {} elements", count(rows), count(change.elements))
+        format!(
+            "sets of {} with {}",
+            units::several(rows, "object"),
+            units::several(change.elements, "element")
+        )
     } else {
         format!("{} rows, {} of them NULL", count(rows), count(change.rows_null))
     };

@@ -25,7 +25,7 @@ const WIDTH_MAX: usize = 100;
 
 /// Runs `guide`: shows a page, in a pager if somebody looks, or says which there are.
 pub fn guide(args: &Guide, context: &Context) -> Result<Outcome, Failure> {
-    let Some(page) = PAGES.iter().find(|page| Some(page.name) == args.page.as_deref()) else {
+    let Some(page) = PAGES.iter().find(|page| Some(page.name) == args.page_name()) else {
         let pages = PAGES.iter().map(|page| json!({ "name": page.name, "about": page.about }));
         return context.tell(&DONE, &json!({ "pages": pages.collect::<Vec<_>>() }), list_pages);
     };

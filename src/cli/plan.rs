@@ -20,6 +20,10 @@ use crate::job::options::RunOptions;
 use crate::job::state::Strategy;
 use crate::migration::Migration;
 
+/// Ends the short plan of a column or a set.
+const MORE: &str = "-v adds further costs and steps, and what the application needs: BEGIN IMMEDIATE, \
+                    column lists in INSERT, and no _dotfill_* in schema tools such as autogenerate.";
+
 /// Runs `plan`.
 pub fn run(context: &Context) -> Result<Outcome, Failure> {
     let migration = context.migration()?;
@@ -64,9 +68,14 @@ fn plan_derived(
         publication,
     };
     context.tell(&Ending::done(&plan.migration), &about, || {
-        render(&plan)
-            + &online_indexes(&plan, run)
-            + &written(&plan, beside_writers)
+        let is_verbose = context.args.output.verbose > 0;
+        let text = render(&plan, is_verbose) + &online_indexes(&plan, run);
+        if !is_verbose {
+            let next = output::aligned(&[("next", context.command("run"))]);
+            let more = if plan.changes.is_empty() { String::new() } else { wrap("  ", MORE) };
+            return format!("{text}\n{next}{more}");
+        }
+        text + &written(&plan, beside_writers)
             + &publication.map(publish::Estimate::render).unwrap_or_default()
             + &fleet_reports.map(traffic).unwrap_or_default()
     })
@@ -142,18 +151,21 @@ pub fn schema(context: &Context) -> Result<Outcome, Failure> {
 }
 
 /// The plan, as lines of at most 100 columns.
-pub fn render(plan: &Plan) -> String {
+fn render(plan: &Plan, is_verbose: bool) -> String {
     let replicas = match plan.replicas {
         1 if !plan.changes.iter().any(|change| change.replicated) => String::new(),
         1 => " for one replica".to_owned(),
         n => format!(" for {} replicas", units::count(n)),
     };
     let head = format!("{} on {}: estimate{replicas}", plan.migration, plan.database);
-    let changes = plan.changes.iter().map(|one| change(one, plan.replicas));
+    let changes = plan.changes.iter().map(|one| change(one, plan.replicas, is_verbose));
     let parts = changes.chain(plan.indexes.iter().map(index));
     wrap("", &head)
         + &parts.map(|part| format!("\n{part}")).collect::<String>()
-        + &section("your application:", &plan.application)
+        + &section(
+            "your application:",
+            if is_verbose || plan.changes.is_empty() { &plan.application } else { &[] },
+        )
 }
 
 /// Whether no other replica is involved, so that nothing about replication applies.
@@ -224,12 +236,13 @@ const fn replicated(replicated: bool) -> &'static str {
     if replicated { ", replicated by cr-sqlite" } else { "" }
 }
 
-fn change(change: &ChangePlan, replicas: u64) -> String {
+fn change(change: &ChangePlan, replicas: u64, is_verbose: bool) -> String {
     let is_local = is_local(change, replicas);
+    let cells = cells(change);
     let triggers: Vec<String> = change.triggers.iter().map(trigger).collect();
     [
         wrap("", &headline(change)),
-        if is_local && change.strategy == Strategy::Derive {
+        if (is_local || !is_verbose) && change.strategy == Strategy::Derive {
             String::new()
         } else {
             wrap("  ", &format!("{}: {}", change.strategy, change.why))
@@ -238,10 +251,11 @@ fn change(change: &ChangePlan, replicas: u64) -> String {
         format!("\n{}\n", costs(change, replicas)),
         wrap("  ", &legend(change, replicas)),
         match &change.set {
-            None => section("cells:", &cells(change)),
+            None if cells.len() == 1 && !is_verbose => String::new(),
+            None => section("cells:", &cells),
             Some(set) => section("elements:", &elements(set)),
         },
-        section("to do:", if is_local { &[] } else { &change.to_do }),
+        section("to do:", if is_local || !is_verbose { &[] } else { &change.to_do }),
         section(
             "your triggers that fire for each row (--user-triggers skip fires none):",
             &triggers,
@@ -411,7 +425,7 @@ mod tests {
         );
         let migration = Migration::parse(&text, Path::new("m.toml")).expect("a migration");
         let options = PlanOptions { replicas: 3, ..PlanOptions::default() };
-        render(&plan(&path, &migration, &options).expect("a plan"))
+        render(&plan(&path, &migration, &options).expect("a plan"), true)
     }
 
     const ROWS: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY, app TEXT, note TEXT); \

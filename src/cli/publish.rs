@@ -45,7 +45,7 @@ fn published(report: &PublishReport, context: &Context) -> String {
         lines.extend(folder_warning(context, &report.migration));
         "published".to_owned()
     } else {
-        lines.push(("left", format!("{} values", units::count(report.rows_left))));
+        lines.push(("left", units::several(report.rows_left, "value")));
         lines.extend(output::next(command(context), "continues, here or on any other replica"));
         format!("not published yet: {}", report.reason.as_deref().unwrap_or_default())
     };
@@ -145,8 +145,8 @@ impl Estimate {
             bytes => format!(", and {} in all", units::bytes(bytes)),
         };
         let line = format!(
-            "{} change records, once, with {} for each other replica{total}",
-            units::count(self.change_records),
+            "{}, once, with {} for each other replica{total}",
+            units::several(self.change_records, "change record"),
             units::bytes(self.wire_bytes_per_replica),
         );
         let written = format!("writes about {} on the publisher", units::bytes(self.bytes_written));

@@ -90,7 +90,7 @@ pub(super) fn tell(
 
 fn render(&Metered { report, bytes_written }: &Metered<'_>, context: &Context) -> String {
     let deltas = context.flags().deltas.clone();
-    let (outcome, count) = (Outcome::from(report.outcome), units::count);
+    let outcome = Outcome::from(report.outcome);
     let indexes: Vec<_> = report.changes.iter().filter_map(index).collect();
     let indexes_only = !indexes.is_empty() && indexes.len() == report.changes.len();
     let mut lines = Vec::new();
@@ -99,7 +99,7 @@ fn render(&Metered { report, bytes_written }: &Metered<'_>, context: &Context) -
     }
     if report.change_records_written > 0 {
         let (records, bytes) = (report.change_records_written, units::bytes(report.wire_bytes));
-        lines.push(("records", format!("{} change records, {bytes}", count(records))));
+        lines.push(("records", format!("{}, {bytes}", units::several(records, "change record"))));
     }
     if report.rows_overwritable > 0 {
         let what = "`overwrite = true` in the file of a new migration recomputes those cells too";
@@ -109,8 +109,8 @@ fn render(&Metered { report, bytes_written }: &Metered<'_>, context: &Context) -
     if deltas.is_some() {
         let whole =
             if report.delta_digest.is_some() { "a complete chain" } else { "not complete yet" };
-        let (rows, bytes) = (count(report.delta_rows), units::bytes(report.delta_bytes));
-        lines.push(("deltas", format!("{rows} rows, {bytes}, {whole}")));
+        let (rows, bytes) = (units::rows(report.delta_rows), units::bytes(report.delta_bytes));
+        lines.push(("deltas", format!("{rows}, {bytes}, {whole}")));
     }
     if indexes_only {
         lines.push(("time", units::seconds(report.seconds)));

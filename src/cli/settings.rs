@@ -57,7 +57,17 @@ pub fn tune(context: &Context) -> Result<Outcome, Failure> {
             settings.asked.0.extend(asked);
         })
     }?;
-    context.tell(&Ending::done(&id), &settings, || shown(&id, &settings))
+    let mut of_run = settings.in_force();
+    of_run.0.retain(|flag, _| !settings.asked.0.contains_key(flag));
+    let is_running = StatusReader::open(&context.db)?.one(&id)?.is_some_and(|seen| seen.running);
+    context.tell(&Ending::done(&id), &settings, || {
+        let flags = format!("{id}: {of_run} (flags of the running job)\n");
+        match (settings.asked.0.is_empty(), is_running && !of_run.0.is_empty()) {
+            (true, true) => flags,
+            (false, true) => shown(&id, &settings) + &flags,
+            (_, false) => shown(&id, &settings),
+        }
+    })
 }
 
 /// The limits that flags ask for; a rate of 0 lifts one.

@@ -13,7 +13,8 @@ const FIRST_FLAGS: &str = "migration db close atomic together prepare prove reve
 const TASKS: [(&str, &str); 13] = [
     (
         "SQL files",
-        "repeat atomic prepare in-place max-lock foreign-keys double-quoted-text user-triggers",
+        "repeat atomic prepare in-place max-lock online-indexes foreign-keys double-quoted-text \
+         user-triggers",
     ),
     ("The proof", "prove no-proof"),
     ("Keeping or discarding old values", "reversible no-undo drop-anyway"),
@@ -39,10 +40,7 @@ const TASKS: [(&str, &str); 13] = [
     ("Replicas", "derive node deltas crsqlite agent records-per-transaction nodes-percent"),
 ];
 
-/// Flags that remain for old scripts: `plan` previews a run, and a large index is built online without being asked.
-const SUPERSEDED: [&str; 2] = ["dry-run", "online-indexes"];
-
-/// Groups the flags of `run` by task, and hides the superseded ones.
+/// Groups the flags of `run` by task.
 pub(super) fn group_by_task(mut run: Command) -> Command {
     run = run.mut_args(|arg| {
         let is_first = FIRST_FLAGS.split(' ').any(|name| arg.get_id() == name);
@@ -53,7 +51,8 @@ pub(super) fn group_by_task(mut run: Command) -> Command {
     for (place, (task, flag)) in flags.enumerate() {
         run = run.mut_arg(flag, |arg| arg.help_heading(task).display_order(place));
     }
-    SUPERSEDED.into_iter().fold(run, |run, flag| run.mut_arg(flag, |arg| arg.hide(true)))
+    // `plan` has superseded it.
+    run.mut_arg("dry-run", |arg| arg.hide(true))
 }
 
 /// Hides the flags of `run` in the help of `adapter`, which needs no migration.

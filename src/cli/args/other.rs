@@ -98,9 +98,25 @@ pub struct Demo {
 #[derive(Args)]
 pub struct Guide {
     /// The page
-    #[arg(value_parser = PossibleValuesParser::new(PAGES.iter().map(|page| page.name)))]
+    #[arg(value_parser = PossibleValuesParser::new(page_names()))]
     #[arg(hide_possible_values = true)]
     pub page: Option<String>,
+}
+
+/// Subjects that people ask `guide` for, each with its page.
+const SUBJECTS: [(&str, &str); 3] =
+    [("performance", "tuning"), ("speed", "tuning"), ("threads", "tuning")];
+
+fn page_names() -> impl Iterator<Item = &'static str> {
+    PAGES.iter().map(|page| page.name).chain(SUBJECTS.map(|(subject, _)| subject))
+}
+
+impl Guide {
+    /// The name of the page to show.
+    pub fn page_name(&self) -> Option<&str> {
+        let asked = self.page.as_deref()?;
+        Some(SUBJECTS.iter().find(|(subject, _)| *subject == asked).map_or(asked, |(_, page)| page))
+    }
 }
 
 #[derive(Args)]

@@ -38,6 +38,7 @@ fn success_word(context: &Context) -> Option<&'static str> {
         Verb::Pause => "paused",
         Verb::Resume => "resumed",
         Verb::Tune => "tuned",
+        Verb::Status if !context.name().is_empty() => "done",
         Verb::Status | Verb::Doctor => "in order",
         _ => return None,
     })

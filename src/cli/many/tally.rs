@@ -41,6 +41,8 @@ pub(super) struct Tally {
     pub skipped: Vec<PathBuf>,
     /// Databases that were not found. They also count as failed.
     pub missing: BTreeSet<PathBuf>,
+    /// Databases in which `status` has found that the migration has not started. They count as failed too.
+    pub unstarted: BTreeSet<PathBuf>,
     results: BTreeMap<PathBuf, (State, u64)>,
     counts: BTreeMap<State, usize>,
     reasons: BTreeMap<PathBuf, (Outcome, String)>,
@@ -90,6 +92,7 @@ impl Tally {
         self.reasons.remove(path);
         self.untouched.remove(path);
         self.missing.remove(path);
+        self.unstarted.remove(path);
     }
 
     /// Records a result whose JSON is `about`. Returns whether its reason differs from the last.
@@ -214,7 +217,7 @@ impl Tally {
         float(self.rows) / seconds.max(1e-9)
     }
 
-    /// `1,200 of 100,000 files, 3 failed, 410,000 rows/s, 3 min 20 s left`.
+    /// `1,200 of 100,000 databases, 3 failed, 410,000 rows/s, 3 min 20 s left`.
     pub fn progress(&self, seconds: f64) -> Told {
         let (done, files) =
             ((self.done() + self.failed() + self.count(State::Idle)) as u64, self.files() as u64);
@@ -228,7 +231,7 @@ impl Tally {
         let rate = units::rate(self.rate(seconds), "rows");
         Told {
             steps: (STEPS * done).checked_div(files).unwrap_or(0),
-            line: format!("{some} of {of} files{failed}, {rate}, {left} left"),
+            line: format!("{some} of {of} databases{failed}, {rate}, {left} left"),
             ..Told::default()
         }
     }
@@ -236,16 +239,22 @@ impl Tally {
     /// `92,998 databases verified, 7,000 failed`.
     pub fn headline(&self, success: &str) -> String {
         let files = if self.done() == 1 { "database" } else { "databases" };
+        let unstarted = |outcome: Outcome| {
+            let has_ended_so =
+                |path: &&PathBuf| self.results[*path].0 == State::Ended(outcome.code());
+            self.unstarted.iter().filter(has_ended_so).count()
+        };
+        let failed = self.ended(&[Outcome::Failed, Outcome::Refused]);
         let more = [
             (self.count(State::Idle), "with nothing to do"),
-            (self.ended(&[Outcome::Failed, Outcome::Refused]) - self.missing.len(), "failed"),
+            (failed - self.missing.len() - unstarted(Outcome::Refused), "failed"),
             (self.missing.len(), "not found"),
             (self.ended(&[Outcome::Diverged]), "differ"),
             (self.ended(&[Outcome::Blocked]), "blocked"),
             (self.ended(&[Outcome::OverBudget]), "over budget"),
             (self.ended(&[Outcome::InProgress]), "in progress elsewhere"),
-            (self.ended(&[Outcome::Stopped]), "unfinished"),
-            (self.count(State::NotBegun), "not started"),
+            (self.ended(&[Outcome::Stopped]) - unstarted(Outcome::Stopped), "unfinished"),
+            (self.count(State::NotBegun) + self.unstarted.len(), "not started"),
             (self.empty, "empty"),
         ];
         let more = more.into_iter().filter(|(files, _)| *files > 0);
@@ -350,7 +359,7 @@ impl Tally {
         });
         let files = units::count(all as u64);
         let lines = vec![
-            ("files", format!("{files} in all; the figures below are totals")),
+            ("databases", format!("{files} in all; the figures below are totals")),
             ("rows", units::count(rows as u64)),
             ("disk", format!("{} more", units::bytes(file_bytes as u64))),
             ("time", units::seconds(seconds)),

@@ -251,6 +251,13 @@ impl<'w> Work<'w> {
             return true;
         }
         let rows = self.record(&file.path, &answer, &about);
+        if self.context.args.verb == Verb::Status
+            && matches!(answer.outcome, Outcome::Refused | Outcome::Stopped)
+            && !self.ids.is_empty()
+            && self.standings(&file.path).is_some_and(|all| all.iter().all(Option::is_none))
+        {
+            self.tally.lock().unstarted.insert(file.path.clone());
+        }
         if let Some(rate) = tuning.rows_per_second {
             let due = Duration::from_millis(rows.saturating_mul(1000) / rate.max(1));
             threads::rest(due.saturating_sub(began.elapsed()), &self.context.cancel);

@@ -305,14 +305,25 @@ impl Story {
         ];
         let counts = counts.into_iter().map(|(what, count)| (what.to_owned(), count));
         let counts: Vec<_> = refused.chain(counts).filter(|(_, count)| *count > 0).collect();
+        let has_estimate = self.estimate.is_some();
         html! {
             h2 { "Numbers" }
             div.scroll { table {
-                tr { th {} th.number { "estimated, without limits" } th.number { "measured" } }
-                @for (what, expected, measured) in rows.into_iter().take(shown) {
-                    tr { td { (what) } td.number { (expected.unwrap_or_default()) } td.number { (measured) } }
+                tr {
+                    th {}
+                    @if has_estimate { th.number { "estimated, without limits" } }
+                    th.number { "measured" }
                 }
-                @for (what, count) in counts { tr { td { (what) } td {} td.number { (units::count(count)) } } }
+                @for (what, expected, measured) in rows.into_iter().take(shown) {
+                    tr {
+                        td { (what) }
+                        @if has_estimate { td.number { (expected.unwrap_or_default()) } }
+                        td.number { (measured) }
+                    }
+                }
+                @for (what, count) in counts {
+                    tr { td { (what) } @if has_estimate { td {} } td.number { (units::count(count)) } }
+                }
             } }
         }
     }

@@ -250,7 +250,9 @@ fn plan_shows_rows_and_what_the_application_needs() {
     for word in ["'l-3'", "BEGIN IMMEDIATE", "autogenerate"] {
         assert!(text.contains(word), "no {word} in {text}");
     }
-    assert!(!text.contains("replica"), "{text}");
+    assert!(!text.contains("replica") && text.contains("next  dotfill run "), "{text}");
+    assert!(!text.contains("your application:"), "{text}");
+    folder.run("plan", &["-v"]).expect(0).prints("your application:");
 }
 
 #[test]

@@ -76,12 +76,20 @@ fn all_are_verified_and_not_opened_again() {
     tenants.assert_filled("tenants/4.db");
     let all = tenants.run("--json --recheck").expect(0);
     assert_eq!(all.stdout.lines().count(), 13);
-    for (command, word) in [("status", "in order"), ("verify", "verified"), ("close", "closed")] {
+    for (command, word) in [("status", "done"), ("verify", "verified"), ("close", "closed")] {
         let said = tenants.call(&format!("{command} m.toml --db tenants")).expect(0);
         tells(&said, &["12 databases", word]);
     }
     let said = tenants.call("forget labels --db tenants").expect(0);
     tells(&said, &["12 databases forgotten"]);
+}
+
+#[test]
+fn status_tells_how_far_a_rollout_has_come() {
+    let tenants = Tenants::new(3, 1);
+    tenants.call("run m.toml --db tenants/0.db").expect(0);
+    let said = tenants.call("status m.toml --db tenants").expect(2);
+    tells(&said, &["1 database done, 2 not started\n"]);
 }
 
 /// Files after the first one with a schema repeat its statements, without the checks.
