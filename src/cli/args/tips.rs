@@ -18,6 +18,12 @@ const TIPS: [(&str, &str); 6] = [
 pub(super) fn add(mut error: Error) -> Error {
     let word = error.get(ContextKind::InvalidSubcommand).or(error.get(ContextKind::InvalidArg));
     let word = word.map(ToString::to_string).unwrap_or_default();
+    if word == "[PAGE]" {
+        // The possible values include every former name.
+        error.remove(ContextKind::ValidValue);
+        let tip = "`dotfill guide` lists the pages".into();
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip]));
+    }
     if let Some((_, tip)) = TIPS.iter().find(|(known, _)| *known == word) {
         error.remove(ContextKind::SuggestedSubcommand);
         error.remove(ContextKind::SuggestedArg);
