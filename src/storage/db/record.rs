@@ -95,7 +95,7 @@ impl RecordReader {
 }
 
 /// The columns of `table` in the order of the fields of its records.
-pub(super) fn stored_columns(conn: &Connection, table: &Table) -> Result<Vec<String>, DbError> {
+pub(crate) fn stored_columns(conn: &Connection, table: &Table) -> Result<Vec<String>, DbError> {
     let sql = if table.key_kind == KeyKind::WithoutRowid {
         "SELECT name FROM pragma_index_xinfo(?1, 'main') ORDER BY seqno"
     } else {
@@ -115,7 +115,7 @@ pub fn serial_types(record: &[u8]) -> impl Iterator<Item = u64> {
 
 /// The bytes of a value with that serial type.
 #[inline]
-fn size_of_value(kind: u64) -> Option<usize> {
+pub(crate) fn size_of_value(kind: u64) -> Option<usize> {
     const SIZES: [usize; 10] = [0, 1, 2, 3, 4, 6, 8, 8, 0, 0];
     let kind = usize::try_from(kind).ok()?;
     if kind < 12 { SIZES.get(kind).copied() } else { Some((kind - 12) / 2) }
@@ -123,7 +123,7 @@ fn size_of_value(kind: u64) -> Option<usize> {
 
 #[inline]
 #[expect(clippy::cast_precision_loss, reason = "SQLite converts in the same way")]
-fn read_value(kind: u64, rest: &[u8], is_real: bool) -> Option<ValueRef<'_>> {
+pub(crate) fn read_value(kind: u64, rest: &[u8], is_real: bool) -> Option<ValueRef<'_>> {
     let bytes = rest.get(..size_of_value(kind)?)?;
     let integer = match kind {
         0 => return Some(ValueRef::Null),

@@ -20,6 +20,7 @@ const SCHEMA_VERSION: usize = 40;
 const COUNT_VALID_FOR: usize = 92;
 pub(super) const SCHEMA_FORMAT: usize = 44;
 const LARGEST_ROOT: usize = 52;
+const INCREMENTAL: usize = 64;
 const EXPANSION: std::ops::Range<usize> = 72..92;
 
 /// `SQLite` locks bytes at this offset, and never uses the page that has them.
@@ -37,6 +38,8 @@ pub struct Header {
     pub free_count: u32,
     pub first_trunk: u32,
     pub has_auto_vacuum: bool,
+    /// Whether that is `FULL`.
+    pub vacuums_at_commit: bool,
     pub is_in_wal_mode: bool,
 }
 
@@ -109,6 +112,7 @@ impl<'c> Pages<'c> {
             free_count: word(FREE_COUNT),
             first_trunk: word(FIRST_TRUNK),
             has_auto_vacuum: word(LARGEST_ROOT) != 0,
+            vacuums_at_commit: word(LARGEST_ROOT) != 0 && word(INCREMENTAL) == 0,
             is_in_wal_mode: first[18] == 2,
         };
 

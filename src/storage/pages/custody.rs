@@ -15,15 +15,28 @@ use crate::db::DbError;
 /// The pages to which `page` refers, each with its kind.
 fn references(pages: &Pages<'_>, page: u32, kind: Kind) -> Result<Vec<(u32, Kind)>, DbError> {
     let found = pages.inspect(page, |bytes| match kind {
-        Kind::Node => audit::pointers(page, bytes)?
-            .into_iter()
-            .map(|(offset, kind)| Some((read_u32(bytes, offset)?, kind)))
-            .collect(),
+        Kind::Node => node_references(page, bytes),
         Kind::Overflow => {
             read_u32(bytes, 0).map(|next| (next != 0).then_some((next, kind)).into_iter().collect())
         }
     })?;
     found.ok_or_else(|| pages.failed_audit("a page cannot be decoded"))
+}
+
+fn node_references(page: u32, bytes: &[u8]) -> Option<Vec<(u32, Kind)>> {
+    let pointers = audit::pointers(page, bytes)?.into_iter();
+    pointers.map(|(offset, kind)| Some((read_u32(bytes, offset)?, kind))).collect()
+}
+
+/// Fails unless the file uses as many more pages than `before` as `SQLite` has `lent`.
+pub(super) fn check_loan(before: &Header, pages: &Pages<'_>, lent: &[u32]) -> Result<(), DbError> {
+    let header = &pages.header;
+    let added = before.page_count + 1..=header.page_count;
+    let maps = added.filter(|page| header.has_auto_vacuum && map_at(header, *page) == *page);
+    if header.used_count() as usize != before.used_count() as usize + lent.len() + maps.count() {
+        return Err(pages.failed_audit("the header has a wrong count"));
+    }
+    Ok(())
 }
 
 fn targets(references: &[(u32, Kind)]) -> impl Iterator<Item = u32> {
@@ -78,6 +91,26 @@ impl ExpectedMaps {
         Ok(Self(maps))
     }
 
+    /// Reads the maps before any of them is written. The `new` b-tree pages replace `former` ones.
+    pub fn after_replacing(
+        pages: &Pages<'_>,
+        former: &[(u32, &[u8])],
+        new: &[(u32, &[u8])],
+    ) -> Result<Self, DbError> {
+        let links_of = |nodes: &[(u32, &[u8])]| {
+            let mut all = Vec::new();
+            for (page, bytes) in nodes {
+                let found = node_references(*page, bytes);
+                let found = found.ok_or_else(|| pages.failed_audit("a page cannot be decoded"))?;
+                all.extend(links(*page, Kind::Node, &found));
+            }
+            Ok::<_, DbError>(all)
+        };
+        let mut former = links_of(former)?;
+        former.sort_unstable();
+        Self::read(pages, links_of(new)?.into_iter().filter(|it| former.binary_search(it).is_err()))
+    }
+
     /// Call this once the maps are `written`.
     pub fn confirm(self, pages: &Pages<'_>, written: &[u32]) -> Result<(), DbError> {
         let mut is_sound = written.iter().all(|map| self.0.contains_key(map));
@@ -124,13 +157,7 @@ impl Placement {
         lent: &[u32],
         written: &[u32],
     ) -> Result<ExpectedMaps, DbError> {
-        let header = &pages.header;
-        let added = self.header.page_count + 1..=header.page_count;
-        let maps = added.filter(|page| header.has_auto_vacuum && map_at(header, *page) == *page);
-        let used = self.header.used_count() as usize + lent.len() + maps.count();
-        if header.used_count() as usize != used {
-            return Err(pages.failed_audit("the header has a wrong count"));
-        }
+        check_loan(&self.header, pages, lent)?;
         let changed: Vec<u32> =
             self.edges.iter().copied().filter(|page| written.contains(page)).collect();
         if !is_same_set(&[written], &[lent, &changed]) {

@@ -1,7 +1,7 @@
 //! A copy of a b-tree page that is known to be well-formed, with access to its cells.
 
 use super::access::Pages;
-use super::format::{Node, Shape, read_u16};
+use super::format::{Node, Shape, read_u16, read_u32};
 use crate::db::DbError;
 
 pub(super) struct Opened {
@@ -22,10 +22,35 @@ impl Opened {
     }
 
     pub fn cell(&self, index: usize) -> &[u8] {
+        let bytes = self.onward_from(index);
+        &bytes[..self.shape.cell(bytes, 0, self.bytes.len()).expect("the page is well-formed").end]
+    }
+
+    /// The page without its reserved bytes.
+    pub fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    pub fn count(&self) -> usize {
+        self.count
+    }
+
+    /// The bytes from the start of a cell to the end of the page.
+    #[inline]
+    pub fn onward_from(&self, index: usize) -> &[u8] {
         let start = read_u16(&self.bytes, self.shape.header_bytes() + 2 * index);
-        let start = start.expect("the page has that cell");
-        let cell = self.shape.cell(&self.bytes, start, self.bytes.len());
-        &self.bytes[start..cell.expect("the page is well-formed").end]
+        &self.bytes[start.expect("the page has that cell")..]
+    }
+
+    /// A cell of an interior page, without its child.
+    pub fn divider(&self, index: usize) -> &[u8] {
+        &self.cell(index)[4..]
+    }
+
+    /// The child before that cell of an interior page; the last child if there is no such cell.
+    pub fn child(&self, index: usize) -> u32 {
+        let bytes = if index < self.count { self.onward_from(index) } else { &self.bytes[8..] };
+        read_u32(bytes, 0).expect("the page is well-formed")
     }
 
     pub fn cells(&self) -> impl ExactSizeIterator<Item = &[u8]> {

@@ -18,7 +18,7 @@ use crate::db::{DbError, Lending, Sql};
 
 /// It has rowids, and neither an index nor a constraint. `SQLite` does not expand a `zeroblob` in
 /// the last column.
-const LENDER: &str = "_dotfill_changes";
+pub(super) const LENDER: &str = "_dotfill_changes";
 const LEND: &str = "INSERT INTO main._dotfill_changes (was_plain) VALUES (zeroblob(?1))";
 /// The largest BLOB that is inserted, well within the limit of `SQLite`.
 const LOAN_BYTES_MAX: usize = 64 << 20;
@@ -108,7 +108,7 @@ impl<'p> Placing<'p> {
 }
 
 /// Has `SQLite` allocate `count` pages to which nothing refers. Returns them in ascending order.
-fn borrow(before: &Pages<'_>, root: u32, count: usize) -> Result<Vec<u32>, DbError> {
+pub(super) fn borrow(before: &Pages<'_>, root: u32, count: usize) -> Result<Vec<u32>, DbError> {
     let format = before.header.format();
     let original = before.read(root)?;
     let empty = Builder::new(format, Shape { is_leaf: true, has_rowids: true });

@@ -14,15 +14,15 @@ use crate::db::{self, Access, Datum};
 const TREE: &str = "_dotfill_tree";
 const ALL: std::ops::RangeInclusive<i64> = i64::MIN..=i64::MAX;
 
-struct Dice(u64);
+pub(super) struct Dice(pub u64);
 
 impl Dice {
-    fn below(&mut self, bound: usize) -> usize {
+    pub fn below(&mut self, bound: usize) -> usize {
         self.0 = xxh3_64(&self.0.to_le_bytes());
         usize::try_from(self.0 % bound as u64).expect("below the bound")
     }
 
-    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+    pub fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
         choices[self.below(choices.len())]
     }
 }

@@ -6,8 +6,11 @@
 //! free. So the schema does not change, and the file does not grow.
 //!
 //! The next run begins with the last leaf of this one, which is usually not full yet.
+//!
+//! [`Edits`] are merged into leaves in a similar way, but those are prepared outside the transaction.
 
 mod check;
+mod edit;
 mod pointer_map;
 mod run;
 #[cfg(test)]
@@ -21,6 +24,7 @@ use super::opened::Opened;
 use super::{Format, custody, prune};
 use crate::db::DbError;
 use check::Content;
+pub use edit::{Edits, Selection, Splice, Tree};
 use run::{Branch, Run};
 
 /// The fewest leaves of a run. Shorter runs would seldom free a page.

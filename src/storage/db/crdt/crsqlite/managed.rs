@@ -3,6 +3,10 @@
 use super::CrTable;
 use crate::db::quote::text;
 
+/// The columns that [`CrTable::add_managed`] names. All but the first two get 0.
+pub const MANAGED_COLUMNS: [&str; 6] =
+    ["key", "col_name", "col_version", "db_version", "site_id", "seq"];
+
 impl CrTable {
     /// The statement that has the filled cells of some rows stay managed, whatever alters the table. `rows` is what
     /// follows `FROM`, up to a condition.
@@ -44,9 +48,9 @@ impl CrTable {
     /// As [`Self::keep_managed`] where an alter stamps cells, but fails if one of them has a clock row.
     pub fn add_managed(&self, column: &str, key: &str, rows: &str) -> String {
         format!(
-            "INSERT INTO {} (key, col_name, col_version, db_version, site_id, seq) \
-             SELECT {key}, {}, 0, 0, 0, 0 FROM {rows}",
+            "INSERT INTO {} ({}) SELECT {key}, {}, 0, 0, 0, 0 FROM {rows}",
             self.clock,
+            MANAGED_COLUMNS.join(", "),
             text(column)
         )
     }

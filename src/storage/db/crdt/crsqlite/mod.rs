@@ -41,6 +41,7 @@ use crate::db::{DbError, KeyKind, Range, Sql, Table, definition};
 pub use column::{add_column, check_triggers};
 pub use functions::{finalize, load_extension, register};
 pub use functions::{has_timestamps, set_timestamp};
+pub use managed::MANAGED_COLUMNS;
 pub use publisher::Publisher;
 
 /// Why change records cannot be written beside cr-sqlite 0.16.
@@ -201,6 +202,27 @@ impl CrTable {
     #[doc(hidden, alias = "internal")]
     pub fn without_key(&self, table: &Table, range: &Range) -> String {
         format!("SELECT 1 FROM {} AND {} IS NULL", table.rows(range), self.key_of_row(table))
+    }
+
+    /// As [`Self::without_key`]. Where the table is walked in the order of the index of key numbers,
+    /// it merges the two, which takes less than half the time of a search for each row.
+    #[doc(hidden, alias = "internal")]
+    pub fn merge_without_key(&self, table: &Table, range: &Range) -> String {
+        let has_same_order = table.key_kind != KeyKind::Integer
+            && table.scan.stable
+            && table.scan.terms.iter().all(|term| !term.descending)
+            && table.key.iter().all(|key| key.collation == "BINARY");
+        if !has_same_order {
+            return self.without_key(table, range);
+        }
+        let (keys, within) = (list(table.keys()), table.scan.within(range));
+        format!(
+            "SELECT {keys} FROM {} WHERE {within} EXCEPT SELECT {keys} FROM {} WHERE {within} \
+             ORDER BY {}",
+            table.sql(),
+            self.pks,
+            list((1..=table.key.len()).map(|term| term.to_string())),
+        )
     }
 
     /// The number of the key given as parameters from `?1`, as a scalar subquery.

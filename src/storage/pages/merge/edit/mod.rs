@@ -1,0 +1,200 @@
+//! Merges sorted edits into the leaves of the application's b-trees. The write lock is needed only
+//! to confirm and to write pages.
+//!
+//! ```text
+//! a worker:    Edits --> draft new leaves in a snapshot --> audit
+//! the writer:  Splice::plan: confirm those drafts, and draft what they lack
+//!              Splice::apply: borrow pages --> new interior pages --> audit --> write
+//! ```
+//!
+//! An edit *sets* fields of a record, or *adds* a record. An edit that is not known to be safe is
+//! *declined*, and the caller stores it with a statement.
+//!
+//! # Invariants
+//! - A draft replaces neighbouring leaves by at least as many. Each former leaf keeps its number,
+//!   so no page becomes free.
+//! - A draft is written only if its leaves, the dividers before them and the divider after the
+//!   last one are as they were read.
+//! - Overflow pages stay where they are. A record that has or would need some is declined.
+
+mod audit;
+mod cursor;
+mod draft;
+mod interior;
+mod maps;
+mod record;
+mod splice;
+#[cfg(test)]
+mod tests;
+mod tree;
+
+use std::cmp::Ordering;
+use std::sync::Arc;
+
+use rusqlite::Connection;
+use rusqlite::types::ValueRef;
+
+use self::draft::{Draft, Drafter};
+pub use self::splice::{Selection, Splice};
+pub use self::tree::Tree;
+use crate::db::{self, DbError};
+
+/// The leaves that a worker drafts for one list of edits, in bytes. The writer drafts the rest.
+const DRAFTED_BYTES_MAX: usize = 2 << 20;
+/// Edits are sparse if their drafts have fewer leaves on average. A short draft cannot share its
+/// growth with neighbours, so it would leave pages half empty.
+const DENSE_LEAVES: usize = 4;
+
+/// One edit. Its parts are values in the form of [`db::encode`].
+#[derive(Clone, Copy, Debug)]
+struct Edit<'e> {
+    /// The rowid, or the fields that order the tree.
+    key: &'e [u8],
+    /// What the fields that are set must hold.
+    old: &'e [u8],
+    /// Their new values, or the fields after the key of an added record.
+    new: &'e [u8],
+}
+
+/// Edits of one tree, in the order of its keys.
+pub struct Edits {
+    tree: Arc<Tree>,
+    bytes: Vec<u8>,
+    /// Where the key, the old and the new values of each edit begin, and where they end.
+    bounds: Vec<[usize; 4]>,
+    /// For each index of the tree, the entry of each added record.
+    entries: Vec<Self>,
+    /// In the order of their edits.
+    drafts: Vec<Arc<Draft>>,
+}
+
+impl std::fmt::Debug for Edits {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} edits in {} drafts", self.len(), self.drafts.len())
+    }
+}
+
+impl Edits {
+    pub fn new(tree: &Arc<Tree>) -> Self {
+        Self {
+            tree: Arc::clone(tree),
+            bytes: Vec::new(),
+            bounds: Vec::new(),
+            entries: tree.indexes.iter().map(|index| Self::new(&index.tree)).collect(),
+            drafts: Vec::new(),
+        }
+    }
+
+    /// Replaces the `old` values of the tree's columns in the row at `key` by `new` ones. All are
+    /// encoded, in the form in which the columns store them.
+    pub fn set(&mut self, key: &[u8], old: &[u8], new: &[u8]) {
+        let start = self.bytes.len();
+        let (after_key, after_old) = (start + key.len(), start + key.len() + old.len());
+        self.bytes.extend_from_slice(key);
+        self.bytes.extend_from_slice(old);
+        self.bytes.extend_from_slice(new);
+        self.bounds.push([start, after_key, after_old, self.bytes.len()]);
+    }
+
+    /// Adds a row with these values of the tree's columns, in the form in which those store them.
+    pub fn add(&mut self, values: &[ValueRef<'_>]) {
+        let value = |field: usize| self.tree.fields[field].inserted(values);
+        let push = |to: &mut Vec<u8>, fields: &[usize]| {
+            fields.iter().for_each(|field| db::encode(value(*field), to));
+            to.len()
+        };
+        for (index, entries) in self.tree.indexes.iter().zip(&mut self.entries) {
+            let (start, end) = (entries.bytes.len(), push(&mut entries.bytes, &index.fields));
+            entries.bounds.push([start, end, end, end]);
+        }
+
+        let (start, mut after_key) = (self.bytes.len(), 0);
+        for field in 0..self.tree.fields.len() {
+            db::encode(value(field), &mut self.bytes);
+            if field < self.tree.key_fields {
+                after_key = self.bytes.len();
+            }
+        }
+        self.bounds.push([start, after_key, after_key, self.bytes.len()]);
+    }
+
+    pub fn len(&self) -> usize {
+        self.bounds.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.bounds.is_empty()
+    }
+
+    /// About the memory that the edits and their drafts take.
+    pub fn size(&self) -> usize {
+        let own = self.bytes.len() + self.len() * size_of::<[usize; 4]>();
+        let drafts = self.drafts.iter().map(|draft| draft.size());
+        own + self.entries.iter().map(Self::size).chain(drafts).sum::<usize>()
+    }
+
+    /// The number of the edit with this encoded key.
+    pub fn find(&self, key: &[u8]) -> Option<usize> {
+        let order = |[start, end, ..]: &[usize; 4]| compare_keys(&self.bytes[*start..*end], key);
+        self.bounds.binary_search_by(order).ok()
+    }
+
+    /// Where to end a transaction that should take about `count` edits from `start` on, and at most
+    /// `most`. It cuts no draft if it can, because the writer would have to repeat that one.
+    pub fn end_between_drafts(&self, start: usize, count: usize, most: usize) -> usize {
+        let wanted = self.len().min(start.saturating_add(count.max(1)));
+        let is_cut = |draft: &&Arc<Draft>| draft.edits.start < wanted && wanted < draft.edits.end;
+        let ends = self.drafts.iter().find(is_cut).map(|cut| [cut.edits.start, cut.edits.end]);
+        let is_near =
+            |end: &usize| *end > start && end - start <= most && end.abs_diff(wanted) <= count / 4;
+        let near = ends.into_iter().flatten().filter(is_near);
+        near.min_by_key(|end| end.abs_diff(wanted)).unwrap_or(wanted)
+    }
+
+    /// Drafts the new leaves in the open snapshot of `conn`. Returns `None` if a statement should
+    /// store these edits, because they are sparse or mostly declined, or their order is not known.
+    ///
+    /// The first and the last leaf are left to the writer, because other edits may share them.
+    pub fn drafted(mut self, conn: &Connection) -> Result<Option<Arc<Self>>, DbError> {
+        if self.is_empty() || !self.is_ascending() || !self.entries.iter().all(Self::is_ascending) {
+            return Ok(None);
+        }
+        let _snapshot = db::ensure_snapshot(conn)?;
+        let Some(pages) = self.tree.open(conn)? else { return Ok(None) };
+        let edits: Vec<Edit<'_>> = (0..self.len()).map(|at| self.get(at)).collect();
+        let Some(mut drafter) = Drafter::between_ends(&pages, &self.tree, &edits)? else {
+            return Ok(None);
+        };
+
+        let (mut drafts, mut leaves, mut declined, mut bytes) = (Vec::new(), 0, 0, 0);
+        while !drafter.is_done() && bytes < DRAFTED_BYTES_MAX {
+            let Some(draft) = drafter.next()? else { return Ok(None) };
+            leaves += draft.former.len();
+            declined += draft.declined.len();
+            bytes += draft.size();
+            let is_sparse = leaves < DENSE_LEAVES * drafts.len().saturating_sub(DENSE_LEAVES);
+            if is_sparse || declined > self.len() / 4 {
+                return Ok(None);
+            }
+            drafts.push(Arc::new(draft));
+        }
+        self.drafts = drafts;
+        Ok(Some(Arc::new(self)))
+    }
+
+    fn is_ascending(&self) -> bool {
+        (1..self.len()).all(|at| compare_keys(self.get(at - 1).key, self.get(at).key).is_lt())
+    }
+
+    #[inline]
+    fn get(&self, at: usize) -> Edit<'_> {
+        let [key, old, new, end] = self.bounds[at];
+        Edit { key: &self.bytes[key..old], old: &self.bytes[old..new], new: &self.bytes[new..end] }
+    }
+}
+
+/// The order of two encoded keys of one tree.
+fn compare_keys(left: &[u8], right: &[u8]) -> Ordering {
+    let pairs = db::decode_all(left).zip(db::decode_all(right));
+    pairs.map(|(a, b)| db::order(a, b)).find(|order| order.is_ne()).unwrap_or(Ordering::Equal)
+}

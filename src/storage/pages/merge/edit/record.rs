@@ -1,0 +1,182 @@
+//! Encodes the cell of an edited or added record, and compares keys with stored ones.
+
+use std::cmp::Ordering;
+
+use rusqlite::types::ValueRef;
+
+use super::Edit;
+use super::tree::{Field, Tree};
+use crate::db::record::{read_value, size_of_value, values};
+use crate::db::{self, Datum};
+use crate::pages::builder::{varint_bytes, write_varint};
+use crate::pages::format::{Shape, read_varint};
+
+/// The key of a cell or of a divider.
+#[derive(Clone, Copy)]
+pub(super) enum StoredKey<'k> {
+    Rowid(i64),
+    /// The part of its record that is not in overflow pages.
+    Record(&'k [u8]),
+}
+
+impl<'k> StoredKey<'k> {
+    /// Decodes a divider, which lacks the child of its cell.
+    pub fn of_divider(tree: &Tree, divider: &'k [u8], usable: usize) -> Option<Self> {
+        if tree.has_rowids() {
+            return Some(Self::Rowid(read_varint(divider, &mut 0)?.cast_signed()));
+        }
+        let cell = Shape { is_leaf: true, has_rowids: false }.cell(divider, 0, usable)?;
+        Some(Self::Record(&divider[cell.local]))
+    }
+}
+
+/// How an encoded `key` compares with a stored one. Returns `None` if that depends on overflow
+/// pages, or on a floating point number, which may equal an integer.
+#[inline]
+pub(super) fn compare(key: &[u8], stored: StoredKey<'_>) -> Option<Ordering> {
+    let mut stored = match (stored, db::decode(key)?.0) {
+        (StoredKey::Rowid(stored), ValueRef::Integer(rowid)) => return Some(rowid.cmp(&stored)),
+        (StoredKey::Rowid(_), _) => return None,
+        (StoredKey::Record(record), _) => values(record),
+    };
+    for value in db::decode_all(key) {
+        let order = match (value, stored.next()?) {
+            (ValueRef::Integer(own), ValueRef::Integer(other)) => own.cmp(&other),
+            (ValueRef::Real(_), _) | (_, ValueRef::Real(_)) => return None,
+            (own, other) => db::order(own, other),
+        };
+        if order.is_ne() {
+            return Some(order);
+        }
+    }
+    Some(Ordering::Equal)
+}
+
+/// A record under construction.
+#[derive(Default)]
+pub(super) struct Record {
+    kinds: Vec<u8>,
+    body: Vec<u8>,
+}
+
+impl Record {
+    /// Becomes `former` with the fields that `edit` sets. Returns `None` to decline the edit.
+    pub fn set_fields(&mut self, fields: &[Field], former: &[u8], edit: &Edit<'_>) -> Option<()> {
+        self.clear();
+        let mut at = 0;
+        let mut offset = usize::try_from(read_varint(former, &mut at)?).ok()?;
+        let header = former.get(..offset)?;
+        // Everything before these two places is in the new record.
+        let (mut kinds_done, mut body_done) = (at, offset);
+        for field in fields {
+            let (kind_at, value_at) = (at, offset);
+            let kind = if at < header.len() { Some(read_varint(header, &mut at)?) } else { None };
+            offset = offset.checked_add(kind.map_or(Some(0), size_of_value)?)?;
+            if kind.is_some() && field.given.is_none() {
+                continue;
+            }
+            self.kinds.extend_from_slice(header.get(kinds_done..kind_at)?);
+            self.body.extend_from_slice(former.get(body_done..value_at)?);
+            (kinds_done, body_done) = (at, offset);
+
+            let mut value = match kind {
+                Some(kind) => read_value(kind, former.get(value_at..)?, field.is_real)?,
+                None => field.default.as_ref().map(Datum::as_ref)?,
+            };
+            if let Some(given) = field.given {
+                db::decode_all(edit.old).nth(given).filter(|old| *old == value)?;
+                value = db::decode_all(edit.new).nth(given).filter(|new| field.admits(*new))?;
+            }
+            self.push(value, field);
+        }
+        self.kinds.extend_from_slice(header.get(kinds_done..)?);
+        self.body.extend_from_slice(former.get(body_done..)?);
+        Some(())
+    }
+
+    /// Becomes the record that `edit` adds. Returns `None` to decline the edit.
+    pub fn set_all(&mut self, fields: &[Field], edit: &Edit<'_>) -> Option<()> {
+        self.clear();
+        let mut values = db::decode_all(edit.key).chain(db::decode_all(edit.new));
+        for field in fields {
+            self.push(values.next().filter(|value| field.admits(*value))?, field);
+        }
+        Some(())
+    }
+
+    /// Appends its cell in a leaf to `to`, unless it would need overflow pages.
+    pub fn write_cell(&self, rowid: Option<i64>, usable: usize, to: &mut Vec<u8>) -> Option<()> {
+        // The size of a header includes the bytes that state it.
+        let guess = self.kinds.len() + varint_bytes(self.kinds.len() as u64);
+        let header = self.kinds.len() + varint_bytes(guess as u64);
+        let payload = header + self.body.len();
+        let shape = Shape { is_leaf: true, has_rowids: rowid.is_some() };
+        if shape.local_bytes(payload, usable) < payload {
+            return None;
+        }
+        push_varint(payload as u64, to);
+        if let Some(rowid) = rowid {
+            push_varint(rowid.cast_unsigned(), to);
+        }
+        push_varint(header as u64, to);
+        to.extend_from_slice(&self.kinds);
+        to.extend_from_slice(&self.body);
+        Some(())
+    }
+
+    fn clear(&mut self) {
+        self.kinds.clear();
+        self.body.clear();
+    }
+
+    #[inline]
+    fn push(&mut self, value: ValueRef<'_>, field: &Field) {
+        let (kind, bytes) = match value {
+            ValueRef::Null => (0, &[][..]),
+            ValueRef::Integer(number) => return self.push_integer(number),
+            ValueRef::Real(real) => match whole_number(real).filter(|_| field.is_real) {
+                Some(number) => return self.push_integer(number),
+                None => (7, &real.to_be_bytes()[..]),
+            },
+            ValueRef::Text(text) => (13 + 2 * text.len() as u64, text),
+            ValueRef::Blob(blob) => (12 + 2 * blob.len() as u64, blob),
+        };
+        push_varint(kind, &mut self.kinds);
+        self.body.extend_from_slice(bytes);
+    }
+
+    #[inline]
+    fn push_integer(&mut self, number: i64) {
+        let bits = 65 - (number ^ (number >> 63)).leading_zeros();
+        let (kind, bytes) = match (number, bits) {
+            (0, _) => return self.kinds.push(8),
+            (1, _) => return self.kinds.push(9),
+            (_, ..=8) => (1, 1),
+            (_, ..=16) => (2, 2),
+            (_, ..=24) => (3, 3),
+            (_, ..=32) => (4, 4),
+            (_, ..=48) => (5, 6),
+            _ => (6, 8),
+        };
+        self.kinds.push(kind);
+        self.body.extend_from_slice(&number.to_be_bytes()[8 - bytes..]);
+    }
+}
+
+/// The integer that is shorter than `real`, and that converts back to the same bits.
+#[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "it is compared")]
+fn whole_number(real: f64) -> Option<i64> {
+    let number = real as i64;
+    ((number as f64).to_bits() == real.to_bits() && number.unsigned_abs() < 1 << 47)
+        .then_some(number)
+}
+
+#[inline]
+fn push_varint(value: u64, to: &mut Vec<u8>) {
+    if let Ok(byte @ ..0x80) = u8::try_from(value) {
+        return to.push(byte);
+    }
+    let mut bytes = [0; 9];
+    let length = 9 - write_varint(value, &mut bytes).len();
+    to.extend_from_slice(&bytes[..length]);
+}

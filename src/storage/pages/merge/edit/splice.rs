@@ -1,0 +1,312 @@
+//! The writer's part: confirms drafts, drafts what they lack, and puts their leaves into the trees.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use rusqlite::Connection;
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::cursor::{Below, Cursor, Interior};
+use super::draft::{Draft, Drafter};
+use super::interior::Layout;
+use super::tree::Tree;
+use super::{DENSE_LEAVES, Edit, Edits, audit, maps};
+use crate::db::{self, DbError};
+use crate::pages::access::{Pages, Purpose};
+use crate::pages::custody::{self, ExpectedMaps};
+use crate::pages::place::borrow;
+
+/// Some of the edits of a list.
+#[derive(Clone, Debug)]
+pub struct Selection {
+    pub edits: Arc<Edits>,
+    pub numbers: Range<usize>,
+    /// Those among `numbers` that are left out, in ascending order.
+    pub omitted: Vec<usize>,
+}
+
+impl PartialEq for Selection {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.edits, &other.edits)
+            && self.numbers == other.numbers
+            && self.omitted == other.omitted
+    }
+}
+
+impl Selection {
+    /// The numbers of the selected edits among `numbers`.
+    fn among(&self, numbers: Range<usize>) -> impl Iterator<Item = usize> {
+        numbers.filter(|at| self.omitted.binary_search(at).is_err())
+    }
+
+    /// The drafts that have only selected edits.
+    fn drafts(&self) -> impl Iterator<Item = &Arc<Draft>> {
+        self.edits.drafts.iter().filter(|draft| {
+            self.numbers.start <= draft.edits.start
+                && draft.edits.end <= self.numbers.end
+                && !self.omitted.iter().any(|at| draft.edits.contains(at))
+        })
+    }
+}
+
+/// The drafts for one tree, and their places in it.
+struct Graft {
+    tree: Arc<Tree>,
+    interiors: Vec<Interior>,
+    drafts: Vec<Arc<Draft>>,
+    new_pages: usize,
+}
+
+/// The pages that one transaction writes for some edits. It is valid until anybody writes to their
+/// table, or moves its pages.
+pub struct Splice {
+    selections: Vec<Selection>,
+    declined: Vec<Vec<usize>>,
+    redrafted: Vec<Vec<usize>>,
+    /// That of the table, and then those of its indexes.
+    grafts: Vec<Graft>,
+}
+
+/// The number of a selection, and that of one of its edits.
+type Number = (usize, usize);
+
+impl Splice {
+    /// Plans the edits of `selections`, which follow each other in one tree. Returns `None` if a
+    /// statement must store them all, or if they change few leaves or more than about `pages_max`.
+    pub fn plan(
+        conn: &Connection,
+        selections: Vec<Selection>,
+        pages_max: usize,
+    ) -> Result<Option<Self>, DbError> {
+        let Some(tree) = selections.first().map(|first| &first.edits.tree) else { return Ok(None) };
+        let _snapshot = db::ensure_snapshot(conn)?;
+        let Some(pages) = tree.open(conn)? else { return Ok(None) };
+        let Some(mut planner) = Planner::new(&pages, tree, pages_max)? else { return Ok(None) };
+        let Some([declined, redrafted]) = planner.take_selections(&selections)? else {
+            return Ok(None);
+        };
+        if planner.drafts.iter().map(|draft| draft.former.len()).sum::<usize>() < DENSE_LEAVES {
+            return Ok(None);
+        }
+        let mut grafts = vec![planner.finish()];
+
+        for (place, index) in tree.indexes.iter().enumerate() {
+            let mut entries = Vec::new();
+            for (selection, declined) in selections.iter().zip(&declined) {
+                let added = selection.among(selection.numbers.clone());
+                let added = added.filter(|at| declined.binary_search(at).is_err());
+                entries.extend(added.map(|at| selection.edits.entries[place].get(at)));
+            }
+            let Some(mut planner) = Planner::new(&pages, &index.tree, pages_max)? else {
+                return Ok(None);
+            };
+            // An index has an entry exactly if its table has the row.
+            if planner.draft(&entries)?.is_none_or(|declined| !declined.is_empty()) {
+                return Ok(None);
+            }
+            grafts.push(planner.finish());
+        }
+        Ok(Some(Self { selections, declined, redrafted, grafts }))
+    }
+
+    pub fn selections(&self) -> &[Selection] {
+        &self.selections
+    }
+
+    /// How many edits it stores.
+    pub fn count_edits(&self) -> u64 {
+        let selected = self.selections.iter().map(|it| it.numbers.len() - it.omitted.len());
+        (selected.sum::<usize>() - self.declined.iter().map(Vec::len).sum::<usize>()) as u64
+    }
+
+    /// For each selection, the numbers of the edits that the caller must store itself.
+    pub fn declined(&self) -> &[Vec<usize>] {
+        &self.declined
+    }
+
+    /// For each selection, the numbers of the edits whose leaves the plan has drafted itself.
+    pub fn redrafted(&self) -> &[Vec<usize>] {
+        &self.redrafted
+    }
+
+    /// Writes the pages. Statements of the same transaction may use their table only if
+    /// `statements_follow`. After an error, the caller must roll back; otherwise it must empty the
+    /// connection's cache after the commit.
+    pub fn apply(&self, conn: &Connection, statements_follow: bool) -> Result<(), DbError> {
+        let tree = &self.grafts[0].tree;
+        let before = Pages::open(conn, Purpose::Migrating)?;
+        if !tree.is_current(&before) {
+            return Err(before.failed_audit("the schema has changed since the pages were planned"));
+        }
+        let count = self.grafts.iter().map(|graft| graft.new_pages).sum();
+        let lent = if count > 0 { borrow(&before, tree.lender, count)? } else { Vec::new() };
+        let pages = Pages::open(conn, Purpose::Migrating)?;
+        custody::check_loan(&before.header, &pages, &lent)?;
+
+        let (mut unused, mut replaced) = (&lent[..], Vec::new());
+        for graft in &self.grafts {
+            let own = unused.split_off(..graft.new_pages);
+            let own = own.ok_or_else(|| pages.failed_audit("it has borrowed too few pages"))?;
+            replaced.extend(graft.write(&pages, own)?);
+        }
+        // With `auto_vacuum = FULL`, the commit moves pages, and so parses them.
+        if statements_follow || pages.header.vacuums_at_commit {
+            // SQLite has marked the pages that it handed over as not parsed.
+            replaced.retain(|page| lent.binary_search(page).is_err());
+            pages.reparse(replaced)?;
+        }
+        Ok(())
+    }
+}
+
+impl Graft {
+    /// Writes its pages, of which the new ones get the numbers `lent`. Returns the numbers of all.
+    fn write(&self, pages: &Pages<'_>, lent: &[u32]) -> Result<Vec<u32>, DbError> {
+        let mut unused = lent.iter().copied();
+        let allocate = &mut || unused.next().unwrap_or(0);
+        let layout = Layout::new(pages.header.format(), &self.interiors, &self.drafts, allocate);
+        audit::check_layout(&self.interiors, &self.drafts, &layout, lent)
+            .map_err(|problem| pages.failed_audit(problem))?;
+
+        let leaves = self.drafts.iter().flat_map(|draft| &draft.leaves).map(|leaf| &leaf.page);
+        let leaves = layout.leaves.iter().flatten().copied().zip(leaves);
+        let all = leaves.chain(layout.interiors.iter().map(|(number, page)| (*number, page)));
+        let (mut statement, mut written) = (pages.writing(true)?, Vec::new());
+        for (number, page) in all {
+            pages.write_by(&mut statement, number, page.bytes())?;
+            written.push(number);
+        }
+        drop(statement);
+
+        if pages.header.has_auto_vacuum {
+            self.update_maps(pages, &layout, lent)?;
+        }
+        Ok(written)
+    }
+
+    fn update_maps(&self, pages: &Pages<'_>, layout: &Layout, lent: &[u32]) -> Result<(), DbError> {
+        let chained = self.drafts.iter().zip(&layout.leaves).filter(|(draft, _)| draft.has_chains);
+        let leaves = chained.flat_map(|(draft, numbers)| {
+            numbers.iter().copied().zip(draft.leaves.iter().map(|leaf| &leaf.page))
+        });
+        let parents = layout.interiors.iter().map(|(number, page)| (*number, page)).chain(leaves);
+        let usable = pages.header.usable_bytes as usize;
+        let parents: Vec<_> =
+            parents.map(|(number, page)| (number, &page.bytes()[..usable])).collect();
+        let former: Vec<_> = self.interiors.iter().map(|it| (it.number, it.page.bytes())).collect();
+
+        let expected = ExpectedMaps::after_replacing(pages, &former, &parents)?;
+        expected.confirm(pages, &maps::record_parents(pages, &self.interiors, &parents, lent)?)
+    }
+}
+
+/// Collects the drafts of one tree.
+struct Planner<'p> {
+    cursor: Cursor<'p>,
+    tree: &'p Arc<Tree>,
+    drafts: Vec<Arc<Draft>>,
+    pages_left: usize,
+}
+
+impl<'p> Planner<'p> {
+    fn new(
+        pages: &'p Pages<'p>,
+        tree: &'p Arc<Tree>,
+        pages_left: usize,
+    ) -> Result<Option<Self>, DbError> {
+        let cursor = Cursor::new(pages, tree)?;
+        Ok(cursor.map(|cursor| Self { cursor, tree, drafts: Vec::new(), pages_left }))
+    }
+
+    /// Takes the drafts that still hold, and drafts the edits between them. Returns the numbers
+    /// of the declined edits of each selection, and of those between drafts.
+    fn take_selections(
+        &mut self,
+        selections: &[Selection],
+    ) -> Result<Option<[Vec<Vec<usize>>; 2]>, DbError> {
+        let (mut declined, mut undrafted) = (Vec::<Number>::new(), Vec::<Number>::new());
+        for (number, selection) in selections.iter().enumerate() {
+            let mut next = selection.numbers.start;
+            for draft in selection.drafts() {
+                if self.take(draft, true)? {
+                    undrafted
+                        .extend(selection.among(next..draft.edits.start).map(|at| (number, at)));
+                    declined.extend(draft.declined.iter().map(|at| (number, *at)));
+                    next = draft.edits.end;
+                }
+            }
+            undrafted.extend(selection.among(next..selection.numbers.end).map(|at| (number, at)));
+        }
+
+        let edit = |(number, at): &Number| selections[*number].edits.get(*at);
+        let Some(own) = self.draft(&undrafted.iter().map(edit).collect::<Vec<_>>())? else {
+            return Ok(None);
+        };
+        declined.extend(own.into_iter().map(|at| undrafted[at]));
+        declined.sort_unstable();
+        Ok(Some([declined, undrafted].map(|all| {
+            let of = |selection| all.iter().filter(|it| it.0 == selection).map(|it| it.1).collect();
+            (0..selections.len()).map(of).collect()
+        })))
+    }
+
+    /// Drafts and takes `edits`. Returns the declined ones, or `None` if it cannot take them all.
+    fn draft(&mut self, edits: &[Edit<'_>]) -> Result<Option<Vec<usize>>, DbError> {
+        let Some(mut drafter) = Drafter::new(self.cursor.pages, self.tree, edits)? else {
+            return Ok(None);
+        };
+        let mut declined = Vec::new();
+        while !drafter.is_done() {
+            let Some(draft) = drafter.next()?.map(Arc::new) else { return Ok(None) };
+            if !self.take(&draft, false)? {
+                return Ok(None);
+            }
+            declined.extend(&draft.declined);
+        }
+        Ok(Some(declined))
+    }
+
+    /// Takes a draft if its branches are unchanged and in no other draft, and the pages allow it.
+    /// Its leaves are compared only if it `is_older` than this snapshot.
+    fn take(&mut self, draft: &Arc<Draft>, is_older: bool) -> Result<bool, DbError> {
+        let cursor = &mut self.cursor;
+        if draft.leaves.len() > self.pages_left || !cursor.seek(&draft.key)? {
+            return Ok(false);
+        }
+        let mut places = Vec::with_capacity(draft.former.len());
+        for former in &draft.former {
+            if !places.is_empty() && !cursor.advance()? {
+                return Ok(false);
+            }
+            let (interior, place) = cursor.place();
+            if cursor.leaf() != former.page
+                || cursor.divider() != former.divider
+                || cursor.interiors[interior].below.contains_key(&place)
+                || is_older && cursor.pages.inspect(former.page, xxh3_128)? != former.hash
+            {
+                return Ok(false);
+            }
+            places.push((interior, place));
+        }
+        if cursor.fence() != draft.fence {
+            return Ok(false);
+        }
+
+        for (leaf, (interior, place)) in places.into_iter().enumerate() {
+            cursor.interiors[interior].below.insert(place, Below::Leaf(self.drafts.len(), leaf));
+        }
+        self.pages_left -= draft.leaves.len();
+        self.drafts.push(Arc::clone(draft));
+        Ok(true)
+    }
+
+    fn finish(self) -> Graft {
+        let (format, mut new_pages) = (self.cursor.pages.header.format(), 0);
+        Layout::new(format, &self.cursor.interiors, &self.drafts, &mut || {
+            new_pages += 1;
+            u32::MAX
+        });
+        let Self { cursor: Cursor { interiors, .. }, tree, drafts, .. } = self;
+        Graft { tree: Arc::clone(tree), interiors, drafts, new_pages }
+    }
+}

@@ -1,0 +1,386 @@
+//! `SQLite` is the oracle: a twin database gets each edit as a statement, and checks the file.
+
+use rusqlite::params_from_iter;
+
+use super::cursor::{Below, Cursor};
+use super::interior::Layout;
+use super::*;
+use crate::db::{Access, Datum, Sql, cells, encoded, forget_pages};
+use crate::pages::Format;
+use crate::pages::builder::Builder;
+use crate::pages::format::read_u32;
+use crate::pages::opened::Opened;
+use crate::pages::tests::Dice;
+
+const LENDER: &str = "CREATE TABLE _dotfill_changes (n INTEGER PRIMARY KEY, was_plain)";
+const COLUMNS: [&str; 2] = ["late", "real"];
+
+/// A database that gets edits, and its twin.
+struct Scene {
+    _folder: tempfile::TempDir,
+    conn: Connection,
+    application: Connection,
+    twin: Connection,
+}
+
+impl Scene {
+    fn new(page_bytes: usize, auto_vacuum: usize, schema: &str) -> Self {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("a.db");
+        let application = Connection::open(&path).expect("a database");
+        let settings = format!(
+            "PRAGMA page_size = {page_bytes}; PRAGMA auto_vacuum = {auto_vacuum};
+             PRAGMA journal_mode = WAL; PRAGMA synchronous = OFF; {LENDER}"
+        );
+        application.execute_batch(&settings).expect("a format");
+        let conn = db::open(&path, Access::Write).expect("a database");
+        let twin = Connection::open_in_memory().expect("a twin");
+        let scene = Self { _folder: folder, conn, application, twin };
+        scene.write(schema);
+        scene
+    }
+
+    fn write(&self, sql: &str) {
+        for conn in [&self.application, &self.twin] {
+            conn.execute_batch(sql).expect(sql);
+        }
+    }
+
+    /// Stores a selection in one transaction, and the declined edits by `store`. Returns whether
+    /// it has written pages.
+    fn store(&self, selection: &Selection, store: &dyn Fn(&Connection, usize)) -> bool {
+        let selected = || selection.numbers.clone().filter(|at| !selection.omitted.contains(at));
+        self.conn.execute_batch("BEGIN IMMEDIATE").expect("a transaction");
+        let splice = Splice::plan(&self.conn, vec![selection.clone()], usize::MAX).expect("a plan");
+        let mut declined: Vec<usize> = selected().collect();
+        if let Some(splice) = &splice {
+            declined.clone_from(&splice.declined()[0]);
+            splice.apply(&self.conn, !declined.is_empty()).expect("pages");
+        }
+        declined.into_iter().for_each(|at| store(&self.conn, at));
+        self.conn.execute_batch("COMMIT").expect("a commit");
+        forget_pages(&self.conn);
+        selected().for_each(|at| store(&self.twin, at));
+        splice.is_some()
+    }
+
+    /// Stores all `edits` in parts, between writes of the application. Returns the parts that were pages.
+    fn store_all(
+        &self,
+        dice: &mut Dice,
+        edits: &Arc<Edits>,
+        writes: &dyn Fn(&mut Dice) -> String,
+        store: &dyn Fn(&Connection, usize),
+    ) -> usize {
+        let (mut start, mut paged) = (0, 0);
+        while start < edits.len() {
+            if dice.below(2) == 0 {
+                self.write(&writes(dice));
+                self.application.pragma(None, "incremental_vacuum", 5, |_| Ok(())).expect("moves");
+            }
+            let end = edits.end_between_drafts(start, 1 + dice.below(edits.len()), usize::MAX);
+            let omitted = (dice.below(4) == 0).then(|| start + dice.below(end - start));
+            let (numbers, omitted) = (start..end, omitted.into_iter().collect());
+            paged += usize::from(
+                self.store(&Selection { edits: Arc::clone(edits), numbers, omitted }, store),
+            );
+            start = end;
+        }
+        paged
+    }
+
+    fn assert_equal(&self, seed: u64) {
+        let rows = |conn: &Connection| {
+            conn.all("", "SELECT * FROM t", [], |row| Ok(encoded(&cells(row)?))).expect("rows")
+        };
+        for conn in [&self.conn, &self.application] {
+            assert_eq!(
+                conn.setting::<String>("integrity_check").expect("a verdict"),
+                "ok",
+                "{seed}"
+            );
+            assert!(rows(conn) == rows(&self.twin), "seed {seed}");
+        }
+    }
+}
+
+fn numbers(count: usize) -> String {
+    format!("WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT {count})")
+}
+
+fn random_value(dice: &mut Dice, longest: usize) -> Datum {
+    match dice.below(6) {
+        0 => Datum::Null,
+        1 => Datum::Integer(dice.pick(&[-1, 1]) * (1 << dice.below(63)) - dice.pick(&[0, 1])),
+        2 => Datum::Real(dice.pick(&[0.5, 3.0, -1e300])),
+        3 => Datum::Blob(vec![7; dice.below(longest)]),
+        _ => Datum::Text(vec![b'x'; dice.below(longest)]),
+    }
+}
+
+fn seeds() -> std::ops::Range<u64> {
+    0..if std::env::var_os("DOTFILL_TEST_LONG").is_some() { 600 } else { 40 }
+}
+
+#[test]
+fn set_fields_equal_an_update() {
+    let mut paged = 0;
+    for seed in seeds() {
+        let mut dice = Dice(seed);
+        let page_bytes = dice.pick(&[512, 512, 1024, 4096, 65_536]);
+        let (key, ending) = dice.pick(&[
+            ("k INTEGER PRIMARY KEY", ""),
+            ("k INTEGER PRIMARY KEY", "WITHOUT ROWID"),
+            ("k TEXT PRIMARY KEY", "WITHOUT ROWID"),
+        ]);
+        let (rows, width) =
+            (page_bytes.min(3000) + dice.below(1000), 1 + page_bytes / dice.pick(&[12, 60]));
+        let scene = Scene::new(page_bytes, dice.below(3), &format!(
+            "CREATE TABLE t (real REAL, {key}, pad) {ending}; {}
+             INSERT INTO t SELECT i / 2.0, i * 7 - 900, printf('%.*c', iif(i % 97, {width}, {page_bytes}), 'p') FROM n;
+             ALTER TABLE t ADD COLUMN skipped DEFAULT 'd'; ALTER TABLE t ADD COLUMN late DEFAULT 5;
+             ALTER TABLE t ADD COLUMN last DEFAULT 6; UPDATE t SET pad = pad || '!' WHERE k % 5 = 0",
+            numbers(rows)
+        ));
+        let tree = Tree::for_update(&scene.conn, "t", &COLUMNS.map(String::from), &[]);
+        let mut edits = Edits::new(&tree.expect("an answer").expect("a plain table"));
+        let (mut values, longest) = (Vec::new(), dice.pick(&[2, 20, page_bytes / 6]));
+        for old in
+            scene.twin.all("", "SELECT k, late, real FROM t ORDER BY k", [], cells).expect("rows")
+        {
+            let new =
+                [random_value(&mut dice, longest), Datum::Real(dice.pick(&[0.25, 8.0, 1e18]))];
+            edits.set(&encoded(&old[..1]), &encoded(&old[1..]), &encoded(&new));
+            values.push([&old[..], &new].concat());
+        }
+        let Some(edits) = edits.drafted(&scene.conn).expect("drafts") else { continue };
+
+        let store = |conn: &Connection, at: usize| {
+            let sql =
+                "UPDATE t SET late = ?4, real = ?5 WHERE k = ?1 AND late IS ?2 AND real IS ?3";
+            conn.run("", sql, params_from_iter(&values[at])).expect("a row");
+        };
+        let writes = |dice: &mut Dice| {
+            let rows = format!("k % {} = {}", 50 + dice.below(900), dice.below(50));
+            match dice.below(4) {
+                0 => format!(
+                    "DELETE FROM t WHERE {rows} OR k + 0 BETWEEN {0} AND {0} + 400",
+                    dice.below(9000)
+                ),
+                1 => format!(
+                    "INSERT OR IGNORE INTO t (k, pad) SELECT k + 1, pad FROM t WHERE {rows}"
+                ),
+                2 => format!("UPDATE t SET late = 'mine' WHERE {rows}"),
+                _ => {
+                    format!("UPDATE t SET pad = zeroblob({}) WHERE {rows}", dice.below(page_bytes))
+                }
+            }
+        };
+        paged += scene.store_all(&mut dice, &edits, &writes, &store);
+        scene.assert_equal(seed);
+    }
+    assert!(paged > seeds().count(), "{paged}");
+}
+
+fn clock_scene(page_bytes: usize, auto_vacuum: usize, keys: usize) -> (Scene, Edits) {
+    let scene = Scene::new(page_bytes, auto_vacuum, &format!(
+        "CREATE TABLE t (version, k INTEGER, name TEXT, ts TEXT NOT NULL DEFAULT '0', PRIMARY KEY (k, name)) WITHOUT ROWID;
+         CREATE INDEX versions ON t (version); {}
+         INSERT INTO t SELECT i, i, column1, printf('%.*c', iif(i % 89, 1, {page_bytes}), 't')
+         FROM n, (VALUES ('a'), ('z')) WHERE i % 13",
+        numbers(keys)
+    ));
+    let tree = Tree::for_insert(&scene.conn, "t", &["k", "name", "version"].map(String::from));
+    let mut edits = Edits::new(&tree.expect("an answer").expect("a plain table"));
+    for key in (0..).take(keys + 50) {
+        edits.add(&[ValueRef::Integer(key), "new".into(), ValueRef::Integer(0)]);
+    }
+    (scene, edits)
+}
+
+#[test]
+fn added_records_and_their_index_entries_equal_an_insert() {
+    let mut paged = 0;
+    for seed in seeds().take(seeds().count() / 2) {
+        let mut dice = Dice(seed);
+        let (scene, edits) =
+            clock_scene(dice.pick(&[512, 1024, 4096]), dice.below(3), 700 + dice.below(2000));
+        let edits = edits.drafted(&scene.conn).expect("drafts").expect("dense edits");
+        let store = |conn: &Connection, at: usize| {
+            let sql = "INSERT OR IGNORE INTO t (k, name, version) VALUES (?1, 'new', 0)";
+            conn.run("", sql, [at]).expect("a row");
+        };
+        let writes = |dice: &mut Dice| {
+            let rows = format!("k % {} = {}", 20 + dice.below(300), dice.below(20));
+            match dice.pick(&["", "new", "m", "o"]) {
+                "" => format!("DELETE FROM t WHERE {rows}"),
+                name => {
+                    format!("INSERT OR IGNORE INTO t SELECT 9, k, '{name}', ts FROM t WHERE {rows}")
+                }
+            }
+        };
+        paged += scene.store_all(&mut dice, &edits, &writes, &store);
+        scene.assert_equal(seed);
+    }
+    assert!(paged > seeds().count() / 2, "{paged}");
+}
+
+#[test]
+fn only_a_statement_that_just_stores_its_record_gets_a_tree() {
+    let has_tree = |schema: &str| {
+        let scene = Scene::new(512, 0, schema);
+        scene.conn.execute_batch("PRAGMA foreign_keys = ON").expect("a setting");
+        Tree::for_update(&scene.conn, "t", &["c".to_owned()], &[]).expect(schema).is_some()
+    };
+    for schema in [
+        "CREATE TABLE t (a, c)",
+        "CREATE TABLE t (a UNIQUE CHECK (a > 0), c REAL NOT NULL DEFAULT 0)",
+        "CREATE TABLE t (a INT, b TEXT, c ANY, PRIMARY KEY (b, a)) STRICT, WITHOUT ROWID",
+        "CREATE TABLE t (a, c); CREATE TRIGGER r AFTER UPDATE OF a ON t BEGIN SELECT 1; END",
+    ] {
+        assert!(has_tree(schema), "{schema}");
+    }
+    for schema in [
+        "CREATE TABLE t (a, c UNIQUE)",
+        "CREATE TABLE t (a, c INTEGER PRIMARY KEY)",
+        "CREATE TABLE t (a, c CHECK (c IS NULL))",
+        "CREATE TABLE t (a, c, CHECK (a < c))",
+        "CREATE TABLE t (a, c, g AS (c) STORED)",
+        "CREATE TABLE p (k PRIMARY KEY); CREATE TABLE t (a, c REFERENCES p DEFERRABLE INITIALLY DEFERRED)",
+        "CREATE TABLE t (a, c); CREATE INDEX i ON t (a) WHERE c",
+        "CREATE TABLE t (a, c); CREATE INDEX i ON t (a + c)",
+        "CREATE TABLE t (a, c); CREATE TRIGGER r BEFORE UPDATE ON t BEGIN SELECT 1; END",
+        "CREATE TABLE t (a COLLATE NOCASE PRIMARY KEY, c) WITHOUT ROWID",
+        "CREATE TABLE t (a, c, PRIMARY KEY (a DESC)) WITHOUT ROWID",
+    ] {
+        assert!(!has_tree(schema), "{schema}");
+    }
+}
+
+#[test]
+fn a_value_that_violates_a_constraint_is_declined() {
+    let schema = format!(
+        "CREATE TABLE t (k INTEGER PRIMARY KEY, c INT NOT NULL) STRICT; {} INSERT INTO t SELECT i, 0 FROM n",
+        numbers(900)
+    );
+    let scene = Scene::new(512, 0, &schema);
+    let tree = Tree::for_update(&scene.conn, "t", &["c".to_owned()], &[]).expect("an answer");
+    let mut edits = Edits::new(&tree.expect("a plain table"));
+    for key in 1..=900 {
+        let new = match key {
+            300 => Datum::Null,
+            400 => Datum::Text(b"x".to_vec()),
+            _ => Datum::Integer(key),
+        };
+        edits.set(
+            &encoded(&[Datum::Integer(key)]),
+            &encoded(&[Datum::Integer(0)]),
+            &encoded(&[new]),
+        );
+    }
+    let edits = edits.drafted(&scene.conn).expect("drafts").expect("dense edits");
+    let all = vec![Selection { edits, numbers: 0..900, omitted: Vec::new() }];
+    assert!(Splice::plan(&scene.conn, all.clone(), 5).expect("an answer").is_none());
+    let splice = Splice::plan(&scene.conn, all, usize::MAX).expect("a plan").expect("pages");
+    assert_eq!(splice.declined(), [[299, 399]]);
+}
+
+/// Inverts one bit of a page, and returns its offset and former word.
+fn sabotage(dice: &mut Dice, page: &mut Builder) -> (usize, u32) {
+    let at = dice.below(page.bytes().len() - 3);
+    let word = read_u32(page.bytes(), at).expect("a word");
+    page.set_pointer(at, word ^ 1 << dice.below(32));
+    (at, word)
+}
+
+fn update_scene(ending: &str) -> (Scene, Edits) {
+    let scene = Scene::new(
+        512,
+        0,
+        &format!(
+            "CREATE TABLE t (k INTEGER PRIMARY KEY, a, c) {ending}; {} INSERT INTO t SELECT i, 'row ' || i, NULL FROM n",
+            numbers(3000)
+        ),
+    );
+    let tree = Tree::for_update(&scene.conn, "t", &["c".to_owned()], &[]).expect("an answer");
+    let mut edits = Edits::new(&tree.expect("a plain table"));
+    for key in (1..=3000).filter(|key| key % 3 > 0) {
+        let [key, old, new] = [Datum::Integer(key), Datum::Null, Datum::Integer(key << 20)];
+        edits.set(&encoded(&[key]), &encoded(&[old]), &encoded(&[new]));
+    }
+    (scene, edits)
+}
+
+#[test]
+fn the_audit_refuses_any_wrong_bit_and_any_missing_edit() {
+    let mut dice = Dice(1);
+    for (scene, edits) in [update_scene(""), update_scene("WITHOUT ROWID"), clock_scene(512, 0, 80)]
+    {
+        let _snapshot = db::ensure_snapshot(&scene.conn).expect("a snapshot");
+        let (tree, pages) =
+            (&*edits.tree, edits.tree.open(&scene.conn).expect("pages").expect("current"));
+        let list: Vec<Edit<'_>> = (0..edits.len()).map(|at| edits.get(at)).collect();
+        let drafter = Drafter::between_ends(&pages, tree, &list).expect("a tree");
+        let mut draft = drafter.expect("leaves").next().expect("a draft").expect("an order");
+        let read = |former: &draft::Former| Opened::read(&pages, former.page).expect("a leaf");
+        let originals: Vec<Opened> = draft.former.iter().map(read).collect();
+        let originals: Vec<&[u8]> = originals.iter().map(Opened::bytes).collect();
+        let passes = |draft: &Draft| audit::check_draft(tree, &list, &originals, draft).is_ok();
+
+        for _ in 0..500 {
+            let leaf = dice.below(draft.leaves.len());
+            let (at, word) = sabotage(&mut dice, &mut draft.leaves[leaf].page);
+            assert!(!passes(&draft), "offset {at}");
+            draft.leaves[leaf].page.set_pointer(at, word);
+
+            let divider = draft.leaves[leaf].divider.clone();
+            draft.leaves[leaf].divider[dice.below(divider.len())] ^= 1 << dice.below(8);
+            assert!(!passes(&draft), "the divider of leaf {leaf}");
+            draft.leaves[leaf].divider = divider;
+        }
+        assert!(passes(&draft));
+        draft.edits.end += 1;
+        assert!(!passes(&draft));
+        draft.edits.end -= 2;
+        assert!(!passes(&draft));
+    }
+}
+
+#[test]
+fn the_audit_refuses_wrong_interior_pages_and_wrong_numbers() {
+    let mut dice = Dice(2);
+    for (scene, edits) in [update_scene(""), update_scene("WITHOUT ROWID")] {
+        let edits = edits.drafted(&scene.conn).expect("drafts").expect("dense edits");
+        let _snapshot = db::ensure_snapshot(&scene.conn).expect("a snapshot");
+        let pages = edits.tree.open(&scene.conn).expect("pages").expect("current");
+        let mut cursor = Cursor::new(&pages, &edits.tree).expect("a root").expect("levels");
+        for (number, draft) in edits.drafts.iter().enumerate() {
+            assert!(cursor.seek(&draft.key).expect("a leaf"));
+            for leaf in 0..draft.former.len() {
+                let (interior, place) = cursor.place();
+                cursor.interiors[interior].below.insert(place, Below::Leaf(number, leaf));
+                assert!(cursor.advance().expect("a leaf"));
+            }
+        }
+        let (format, mut lent) = (Format::of(&scene.conn).expect("a format"), Vec::new());
+        let mut layout = Layout::new(format, &cursor.interiors, &edits.drafts, &mut || {
+            lent.push(lent.last().unwrap_or(&9000) + 1);
+            lent[lent.len() - 1]
+        });
+        let passes = |layout: &Layout, lent: &[u32]| {
+            audit::check_layout(&cursor.interiors, &edits.drafts, layout, lent).is_ok()
+        };
+
+        for _ in 0..300 {
+            let page = dice.below(layout.interiors.len());
+            let (at, word) = sabotage(&mut dice, &mut layout.interiors[page].1);
+            assert!(!passes(&layout, &lent), "offset {at}");
+            layout.interiors[page].1.set_pointer(at, word);
+        }
+        assert!(passes(&layout, &lent));
+        assert!(!passes(&layout, &lent[1..]));
+        assert!(!passes(&layout, &[&lent[..], &[8000]].concat()));
+        layout.leaves[0].swap(0, 1);
+        assert!(!passes(&layout, &lent));
+    }
+}
