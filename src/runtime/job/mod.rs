@@ -16,6 +16,7 @@ pub mod claim;
 pub mod diagnosis;
 pub mod disk;
 pub mod earlier;
+mod edits;
 pub mod error;
 pub mod firing;
 pub mod gap;
@@ -192,7 +193,9 @@ impl<'a> Job<'a> {
     /// Ends a run, and adds to the engine's report what the job has measured. The second half of `result` is the
     /// reason for which the run stopped early.
     pub fn end_run(&mut self, result: Result<(RunReport, Option<Stop>)>) -> Result<RunReport> {
+        let began = Instant::now();
         let (mut report, stop) = self.end(result)?;
+        self.pace.record_usage(self.threads(), began.elapsed());
         if let Some(script) = &mut report.script {
             script.index_method = self.index_method.map(btree::Method::name);
             script.index_method_reason = self.index_method.and_then(btree::Method::reason);

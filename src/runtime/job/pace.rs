@@ -8,6 +8,7 @@ mod progress;
 mod sizing;
 pub mod slow;
 mod steering;
+pub mod usage;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -24,6 +25,7 @@ use self::progress::Reporter;
 use self::sizing::{BatchSizer, ROW_BYTES_FIRST};
 use self::slow::Waits;
 use self::steering::Steering;
+use self::usage::Spent;
 use super::budget::TransactionBudget;
 use super::disk::Disk;
 use super::gap::{Gap, Margin};
@@ -98,6 +100,7 @@ pub struct Pace<'a> {
     placing_bytes: u64,
     contact: Contact,
     waits: Waits,
+    spent: Spent,
     batches: u64,
     stop: Option<Stop>,
     reporter: Reporter<'a>,
@@ -151,6 +154,7 @@ impl<'a> Pace<'a> {
             placing_bytes: placing::BYTES_FIRST,
             contact: Contact::new(options.lease),
             waits: Waits::default(),
+            spent: Spent::start(),
             batches: 0,
             stop: None,
             reporter: Reporter::new(monitor, migration),
@@ -260,6 +264,8 @@ impl<'a> Pace<'a> {
         self.meter.allow_temporary(None);
         let has_neighbour = self.has_neighbour();
         self.controller.observe(self.clock.elapsed(), has_neighbour);
+        let threads = super::threads(self.tuning().threads).min(super::threads(0));
+        self.controller.has_spare_cores = threads > 2;
         session.stands_back = self.controller.stands_back();
         let rows = self.sizer.rows(self.hold()).min(self.batch_rows_max());
         let bytes = self.wal.next_batch_bytes(has_neighbour).min(self.budget_batch_bytes());
@@ -339,8 +345,7 @@ impl<'a> Pace<'a> {
 
     /// As [`Self::after_tight_batch`], for one of many that write a b-tree in its order.
     pub fn after_ordered_batch<T>(&mut self, done: Committed<T>, rows: u64, bytes: u64) -> T {
-        // The job's readers work during the gap.
-        self.margin = if crate::db::threads::CAN_YIELD { Margin::Tight } else { Margin::Wide };
+        self.resume_ordered_batches();
         self.learn(done, rows, bytes)
     }
 
@@ -355,6 +360,13 @@ impl<'a> Pace<'a> {
         self.sizer.held(rows, done.hold, self.hold());
         self.sizer.weighed(rows, self.wal.bytes(done.pages));
         self.leave_turn(done, rows, bytes)
+    }
+
+    /// Sizes the next batch as one of those of [`Self::after_ordered_batch`], although another kind of transaction
+    /// has come between them.
+    pub fn resume_ordered_batches(&mut self) {
+        // The job's readers work during the gap.
+        self.margin = if crate::db::threads::CAN_YIELD { Margin::Tight } else { Margin::Wide };
     }
 
     /// What is left of the gap after the last batch.
@@ -417,6 +429,7 @@ impl<'a> Pace<'a> {
         self.controller.observe_lock(done.waited, done.foreign_commits);
         let gap = self.controller.gap(done.hold, self.margin);
         self.waits.writers += done.waited + gap;
+        self.spent.writers += done.waited + gap;
         self.gap.begin(gap);
         done.value
     }

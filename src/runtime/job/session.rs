@@ -75,6 +75,8 @@ pub struct Session<'a> {
     /// When it was written down how far the job is, and whether it paused.
     sampled: Option<(Instant, bool)>,
     within: Option<TransactionBudget>,
+    /// Whether the next transaction writes raw pages.
+    writes_raw_pages: bool,
     cancel: Arc<AtomicBool>,
     agent_start: AgentStart,
 }
@@ -199,6 +201,7 @@ impl<'a> Session<'a> {
             began: Instant::now(),
             sampled: None,
             within: None,
+            writes_raw_pages: false,
             cancel: Arc::clone(cancel),
             agent_start: AgentStart::default(),
         };
@@ -331,6 +334,17 @@ impl<'a> Session<'a> {
         self.data_version += 1;
     }
 
+    /// Empties the connection's cache after the next transaction, which writes raw pages.
+    pub fn expect_raw_pages(&mut self) {
+        self.writes_raw_pages = true;
+    }
+
+    /// Has the triggers in place that fire in the next transaction.
+    pub(super) fn prepare_triggers(&mut self) -> Result<()> {
+        let migration = self.lease.as_ref().map_or("", Lease::migration);
+        self.firing.prepare(&self.conn, self.schema_version, migration)
+    }
+
     /// Whether its transactions have found within the last second that somebody else writes.
     pub(crate) fn has_seen_writer(&self) -> bool {
         self.writer_seen.is_some_and(|at| at.elapsed().as_secs() < 1)
@@ -348,9 +362,12 @@ impl<'a> Session<'a> {
     ) -> Result<Committed<T>> {
         // The transaction itself is compiled once, and not for each of some sixty bodies.
         let mut value = None;
-        let done = self
-            .transact_within_budget(Box::new(|conn| body(conn).map(|made| value = Some(made))))?;
-        Ok(done.map(|()| value.expect("what was committed has a value")))
+        let done =
+            self.transact_within_budget(Box::new(|conn| body(conn).map(|made| value = Some(made))));
+        if std::mem::take(&mut self.writes_raw_pages) && self.conn.is_autocommit() {
+            self.forget_pages();
+        }
+        Ok(done?.map(|()| value.expect("what was committed has a value")))
     }
 
     fn transact_within_budget(&mut self, body: Body<'_>) -> Result<Committed<()>> {
@@ -362,9 +379,9 @@ impl<'a> Session<'a> {
 
     fn transact_all(&mut self, body: Body<'_>) -> Result<Committed<()>> {
         let only = self.writes_only.take();
+        self.prepare_triggers()?;
         let lease = self.lease.as_ref();
         let migration = lease.map_or("", Lease::migration);
-        self.firing.prepare(&self.conn, self.schema_version, migration)?;
         if let Some(matching) = &mut self.matching {
             matching.prepare(&self.conn, self.schema_version)?;
         }

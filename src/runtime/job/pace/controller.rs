@@ -6,6 +6,8 @@
 //! - `SQLite`'s busy handler tries again 1, 3, 8 and 18 ms after it has met a lock. A hold ends
 //!   just before one of those moments, and the gap outlasts the sleep of any waiter.
 //! - An application that seldom has the lock seldom waits for it, and gets the shortest hold.
+//! - With cores to spare, the lock is what limits a job. Its batches of an even cost then get the
+//!   second hold, of which a larger share is work.
 //! - Writers also meet each other, and each failed try lengthens their sleep. A job that has met
 //!   the lock therefore stands back, and works in the application's pauses.
 //! - A busy application has few pauses. The job takes just under a quarter of the time, in fewer
@@ -46,6 +48,8 @@ const GAP_FACTOR_MAX: u32 = 4;
 /// The same for the wait alone: a lock that takes long to get must be worth that.
 const WAIT_FACTOR: u32 = 3;
 
+/// The limit for even batches on spare cores. It leaves room for a batch that is a little larger.
+const HOLD_ON_SPARE_CORES: Duration = Duration::from_micros(2700);
 /// Longer holds gain nothing, and a process that connects waits for one of them.
 const HOLD_ALONE: Duration = Duration::from_millis(25);
 const HOLD_BESIDE_READERS: Duration = Duration::from_millis(8);
@@ -99,6 +103,8 @@ pub(super) struct Controller {
     max_lock: Option<Duration>,
     /// `--hold-ms`, if the user has set it.
     pub fixed_hold: Option<Duration>,
+    /// Whether more than two threads work beside the writer.
+    pub has_spare_cores: bool,
     /// `None` until the first observation.
     now: Option<Duration>,
     has_neighbour: bool,
@@ -219,6 +225,12 @@ impl Controller {
             Company::Alone => least.max(HOLD_ALONE),
             Company::Reading => least.max(HOLD_BESIDE_READERS),
             Company::Resting => least.max(margin.aim(Duration::from_millis(HOLDS_MS[1]))),
+            Company::Writing
+                if self.has_spare_cores && self.fixed_hold.is_none() && margin != Margin::Wide =>
+            {
+                let longer = HOLD_ON_SPARE_CORES.min(self.lock_max() / 3);
+                margin.aim(self.hold_beside_writers().max(longer))
+            }
             Company::Writing => margin.aim(self.hold_beside_writers()),
         }
     }

@@ -91,7 +91,9 @@ impl Pace<'_> {
         }
         let began = self.clock.elapsed();
         let pause = self.wal.relieve(session.conn(), &self.locks)?;
-        self.waits.checkpoints += self.clock.elapsed().saturating_sub(began);
+        let waited = self.clock.elapsed().saturating_sub(began);
+        self.waits.checkpoints += waited;
+        self.spent.checkpoints += waited;
         Ok(pause.map_or(Verdict::Go, Verdict::Pause))
     }
 

@@ -282,3 +282,18 @@ fn a_hold_that_overran_is_followed_by_a_longer_gap() {
     let gaps = [10, 1200, 3000, 4000, 25_000].map(|micros| gap(micros).as_micros());
     assert_eq!(gaps, [1250, 2250, 3000, 5250, 25_000]);
 }
+
+#[test]
+fn spare_cores_lengthen_only_the_hold_of_even_batches_that_the_user_has_left_open() {
+    let hold = |controller: Controller, margin| {
+        let with_spare_cores = Controller { has_spare_cores: true, ..controller };
+        with_spare_cores.hold(margin)
+    };
+    let usual = |margin| Controller::default().hold(margin);
+    assert_eq!(hold(Controller::default(), Margin::Tight), Margin::Tight.aim(HOLD_ON_SPARE_CORES));
+    assert!(usual(Margin::Tight) < millis(1));
+    assert_eq!(hold(Controller::default(), Margin::Wide), usual(Margin::Wide));
+    let fixed = Controller { fixed_hold: Some(millis(1)), ..Controller::default() };
+    assert_eq!(hold(fixed, Margin::Tight), usual(Margin::Tight));
+    assert_eq!(hold(Controller::new(Some(millis(3))), Margin::Tight), usual(Margin::Tight));
+}
