@@ -1,18 +1,20 @@
 //! Runs one statement in batches, from its checkpoint to its verified end: the threads, and the channels between them.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
 use super::calls::Supply;
+use super::feed::Feed;
 use super::parents::Parents;
 use super::pins::Pins;
 use super::proposal::Piece;
 use super::propose::{Evaluation, PIECE_BYTES};
 use super::verify::verifying;
 use super::write::{Source, Writer};
-use super::{recheck, staged, stragglers};
+use super::{edits, recheck, staged, stragglers};
 use crate::analyse::constants::constants;
 use crate::analyse::rehearse::{Step, copy_schema, refused, run_to_end};
 use crate::analyse::{Batched, Reads, Refusal, Verb, analyse};
@@ -24,6 +26,7 @@ use crate::job::monitor::Stage;
 use crate::job::ordered::{Cut, ordered};
 use crate::job::state::{ChangeRow, Counters, Phase};
 use crate::migration::script::ParsedSql;
+use crate::pages::Tree;
 use crate::runner::Runner;
 use crate::runner::conflicts::rules::{Pass, RowStates};
 use crate::runner::conflicts::write_log;
@@ -299,7 +302,9 @@ struct Walk<'w> {
     /// The parents that the statement looks up, and that no foreign key will check.
     parents: Option<Parents>,
     marks: Vec<RowStates>,
-    feed: Option<super::feed::Feed>,
+    feed: Option<Feed>,
+    /// The table, if the readers draft its new leaves.
+    tree: Option<Arc<Tree>>,
     skips_errors: bool,
     keeps_undo: bool,
     /// If the statement calls the user's functions.
@@ -332,6 +337,9 @@ impl Walk<'_> {
             if let Some(parents) = &self.parents {
                 piece.proposals.had_parents = parents.exist_for_all(conn, &piece.proposals)?;
             }
+            if let (Some(tree), Some(Feed::Update(update))) = (&self.tree, &self.feed) {
+                piece.edits = edits::draft(conn, (tree, update), &piece)?;
+            }
             took = began.elapsed();
             Ok(Piece { last_write_id, others_seen, ..piece })
         };
@@ -347,7 +355,8 @@ impl Walk<'_> {
         }?;
         let read = piece.range.as_ref().map_or(rows, |range| range.rows.max(1));
         let by_time = u128::from(read) * RANGE_TIME.as_nanos() / took.as_nanos().max(1);
-        let by_size = read * (PIECE_BYTES / 2) as u64 / (piece.proposals.size() as u64).max(1);
+        let size = piece.proposals.size().max(piece.edits.as_ref().map_or(0, |it| it.size() / 2));
+        let by_size = read * (PIECE_BYTES / 2) as u64 / (size as u64).max(1);
         let by_calls = self.supply.map_or(u64::MAX, |supply| supply.rows(rows, answers.work()));
         if recheck::needs_answers(self.batched, &self.marks) {
             piece.answers = answers.into();
@@ -395,6 +404,10 @@ fn walk(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading)
     let grain_max = if has_calls { GRAIN_MAX_WITH_CALLS } else { GRAIN_MAX };
     // SQLite converts the text that a function returns to the database's encoding.
     let is_utf8 = runner.job.conn().setting::<String>("encoding")? == "UTF-8";
+    let tree = edits::find_tree(runner, writer)?;
+    if tree.is_some() {
+        runner.job.start_yielding_readers();
+    }
     let walk = &Walk {
         batched,
         pass,
@@ -404,6 +417,7 @@ fn walk(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading)
         .then(|| writer.parents.clone()),
         marks: runner.marks.clone(),
         feed: writer.feed.clone(),
+        tree,
         skips_errors: runner.job.options.sql.skip_errors,
         keeps_undo: runner.ledger.keeps_undo,
         supply,
@@ -431,8 +445,10 @@ fn walk(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading)
         cold_pages.read(reading, &piece.proposals).map(|()| piece)
     };
     let threads = runner.job.threads();
+    // A piece with drafts takes several times the memory.
+    let ahead = if walk.tree.is_some() { 2 * threads + 4 } else { 8 * threads };
     let (threads, ahead) =
-        supply.map_or((threads, 8 * threads), |supply| (supply.readers, 2 * supply.readers));
+        supply.map_or((threads, ahead), |supply| (supply.readers, 2 * supply.readers));
     std::thread::scope(|scope| {
         let mut pieces =
             ordered(scope, (threads.min(AHEAD_MAX), ahead.min(AHEAD_MAX)), cut, &propose)?;

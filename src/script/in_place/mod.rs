@@ -9,6 +9,7 @@ pub(crate) mod cascade;
 mod cold_pages;
 pub(crate) mod crsql;
 mod deleted;
+mod edits;
 pub(crate) mod fan_out;
 pub(crate) mod feed;
 pub(crate) mod follow;

@@ -1,12 +1,14 @@
 //! Proposed changes in memory: old and new values, by key.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 
 use crate::db::Range;
 use crate::db::violation::RowError;
 use crate::function::Resolver;
+use crate::pages::Edits;
 use crate::statement::key::Key;
 
 /// One proposed change. Its values are in [`Proposals::bytes`].
@@ -91,6 +93,8 @@ pub(crate) struct Piece {
     pub verdicts: HashMap<Key, Verdict>,
     /// Some of the proposals, and the block that records storing those as they are.
     pub block: Option<(std::ops::Range<usize>, Vec<u8>)>,
+    /// One edit for each proposal, if their leaves are drafted.
+    pub edits: Option<Arc<Edits>>,
     /// What the user's functions have answered, if the condition may have to be checked again.
     pub answers: Mutex<Resolver>,
 }

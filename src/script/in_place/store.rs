@@ -2,12 +2,14 @@
 //! records what it has done.
 
 mod advance;
+mod pages;
 
 use std::collections::VecDeque;
 use std::time::Instant;
 
 use rusqlite::Connection;
 
+use super::edits::Planned;
 use super::feed::{Feed, Written};
 use super::parents::Parents;
 use super::pins::Pins;
@@ -44,6 +46,8 @@ pub struct Stored {
     /// Proposals that it has tried to store, and the rows that they come from.
     pub attempted: u64,
     pub rows_of_driver: u64,
+    /// Those of them that were edits of pages.
+    pub edited: u64,
     /// The numbers of its blocks in the undo log.
     pub records: Vec<i64>,
     /// The piece and the row that it tried last.
@@ -70,6 +74,8 @@ pub struct Batch<'b> {
     pub feed: Option<&'b Feed>,
     /// `None` if the feed stores the rows.
     pub capture: Option<&'b mut Capture>,
+    /// The pages that store the next proposals, if they were planned.
+    pub planned: Option<Planned>,
     pub skips_errors: bool,
     pub evaluates_in_lock: bool,
     pub gives_up: bool,
@@ -98,6 +104,11 @@ impl Batch<'_> {
             conn.pragma_update(None, "defer_foreign_keys", true).doing("defer foreign keys")?;
         }
         take_events();
+        if let Some(planned) = self.planned.take()
+            && self.store_pages(conn, queue, planned, change)?
+        {
+            return Ok(());
+        }
         let (mut room, mut events) = (usize::try_from(rows).unwrap_or(usize::MAX), Vec::new());
         for (number, piece) in queue.iter_mut().enumerate() {
             // Cutting a piece is only cheap if the block for that part is made already.

@@ -9,6 +9,7 @@ use crossbeam::channel::Sender;
 
 use super::calls::Balance;
 use super::cold_pages::ColdPages;
+use super::edits::Planned;
 use super::fan_out;
 use super::feed::Feed;
 use super::parents::Parents;
@@ -306,8 +307,16 @@ impl<'w> Writer<'w> {
 
     /// Stores at most `rows` proposals in one transaction, or finds out why that cannot be done.
     fn write(&mut self, runner: &mut Runner<'_, '_>, rows: u64) -> Result<()> {
-        self.use_gap(runner, rows)?;
         self.choose_method(runner)?;
+        let planned =
+            self.feed.as_ref().map(|feed| Planned::in_gap(runner, feed, &mut self.queue, rows));
+        let planned = planned.transpose()?.flatten();
+        let writes_pages = planned.is_some();
+        if writes_pages {
+            runner.job.session.expect_raw_pages();
+        } else {
+            self.use_gap(runner, rows)?;
+        }
         runner.job.pace.finish_gap();
         self.send_to_verifiers();
         let (timer, options) = (self.set_limits(runner), runner.job.options);
@@ -329,6 +338,7 @@ impl<'w> Writer<'w> {
             concurrent: ConcurrentUpdates::new(&runner.ledger),
             feed: self.feed.as_ref(),
             capture: self.capture.as_mut(),
+            planned,
             skips_errors: runner.job.options.sql.skip_errors,
             evaluates_in_lock: self.evaluates_in_lock,
             gives_up: self.gives_up,
@@ -370,12 +380,15 @@ impl<'w> Writer<'w> {
                     change.counters.rows_written - self.change.counters.rows_written;
                 runner.job.pace.report_backlog(runner.drain.backlog);
                 runner.job.pace.discount(runner.drain.cost);
-                if self.has_even_batches(runner) {
+                if writes_pages {
+                    runner.job.pace.after_ordered_batch(done, stored.attempted, 0);
+                } else if self.has_even_batches(runner) {
                     runner.job.pace.after_tight_batch(done, stored.attempted, 0);
                 } else {
                     runner.job.pace.after_batch(done, stored.attempted, 0);
                 }
                 runner.job.pace.passed(passed);
+                runner.job.pace.count_edits(stored.edited);
                 self.change = change;
                 self.committed(runner, stored)
             }

@@ -292,6 +292,24 @@ impl Update {
         )
     }
 
+    /// As [`Self::store`], for proposals that the caller records. Returns whether it has stored them.
+    pub fn store_unrecorded(
+        &self,
+        conn: &Connection,
+        proposals: &mut Proposals,
+        wanted: &[usize],
+    ) -> Result<bool, DbError> {
+        match self.store(conn, proposals, wanted, Some(Vec::new()), false) {
+            Err(error) if error.is_row_error() => Ok(false),
+            stored => Ok(stored?.is_some()),
+        }
+    }
+
+    #[inline]
+    pub fn empties_cell(&self, proposals: &Proposals, row: &Proposal) -> bool {
+        self.defaults.is_emptied(proposals.old(row), values(proposals.new_values(row)))
+    }
+
     /// Completes the `block` of the proposals that are `stored`.
     fn record(
         &self,
@@ -301,10 +319,7 @@ impl Update {
         block: Vec<u8>,
         keeps_undo: bool,
     ) -> Result<Written, DbError> {
-        let is_emptied = |at: &usize| {
-            let row = &proposals.rows[*at];
-            self.defaults.is_emptied(proposals.old(row), values(proposals.new_values(row)))
-        };
+        let is_emptied = |at: &usize| self.empties_cell(proposals, &proposals.rows[*at]);
         let has_emptied = keeps_undo && stored.iter().any(is_emptied);
         let block = match has_emptied.then(|| Block::decode(&block)).flatten() {
             Some(mut block) => {

@@ -1,0 +1,74 @@
+//! A transaction that stores its proposals as [edits of pages](crate::in_place::edits).
+
+use std::collections::VecDeque;
+
+use rusqlite::Connection;
+
+use super::Batch;
+use crate::in_place::edits::{Planned, select};
+use crate::in_place::feed::Feed;
+use crate::in_place::proposal::{Piece, Verdict};
+use crate::job::error::{Result, RunError};
+use crate::job::state::ChangeRow;
+use crate::pages::{Selection, Splice};
+
+impl Batch<'_> {
+    /// Returns false, and writes no row, if a statement must store the proposals after all.
+    pub(super) fn store_pages(
+        &mut self,
+        conn: &Connection,
+        queue: &mut VecDeque<Piece>,
+        Planned { ends, splice, pages_max }: Planned,
+        change: &mut ChangeRow,
+    ) -> Result<bool> {
+        let Some(Feed::Update(update)) = self.feed else { return Ok(false) };
+        for (piece, end) in queue.iter_mut().zip(&ends) {
+            if self.screen(conn, piece, *end)? < *end {
+                return Ok(false);
+            }
+        }
+        let selections = select(queue, &ends);
+        let planned = if splice.is_current(conn)? { splice.found? } else { None };
+        let splice = match planned.filter(|splice| splice.selections() == selections) {
+            Some(splice) => Some(splice),
+            None => Splice::plan(conn, selections, pages_max)?,
+        };
+        let Some(splice) = splice else { return Ok(false) };
+
+        // A block may read its rows, so it is made before their pages are replaced.
+        let mut blocks = Vec::new();
+        for (piece, Selection { numbers, omitted, .. }) in queue.iter_mut().zip(splice.selections())
+        {
+            let made = piece.block.take().filter(|(made, _)| made == numbers && omitted.is_empty());
+            let wanted = numbers.clone().filter(|at| omitted.binary_search(at).is_err());
+            let make =
+                || update.block(Some(conn), &piece.proposals, wanted, self.ledger.keeps_undo);
+            blocks.push(made.map_or_else(make, |(_, block)| Ok(block))?);
+        }
+        let is_listed = |verdict: &Verdict| *verdict != Verdict::Skipped;
+        let statements_follow = splice.declined().iter().any(|declined| !declined.is_empty())
+            || queue.iter().take(ends.len()).any(|piece| piece.verdicts.values().any(is_listed));
+        splice.apply(conn, statements_follow)?;
+
+        let parts = splice.selections().iter().zip(splice.declined()).zip(blocks);
+        for ((number, piece), ((selection, declined), block)) in
+            queue.iter_mut().enumerate().zip(parts)
+        {
+            self.stored.last = Some((number, piece.proposals.rows[piece.next].key.clone()));
+            if !declined.is_empty()
+                && !update.store_unrecorded(conn, &mut piece.proposals, declined)?
+            {
+                return Err(RunError::TooMuch);
+            }
+            let rows = (selection.numbers.len() - selection.omitted.len()) as u64;
+            if rows > 0 {
+                self.record(conn, &block)?;
+            }
+            self.stored.attempted += rows;
+            self.stored.edited += rows - declined.len() as u64;
+            change.counters.rows_written += rows;
+            self.advance(conn, piece, selection.numbers.end, change)?;
+        }
+        Ok(true)
+    }
+}
