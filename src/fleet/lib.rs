@@ -17,4 +17,4 @@ pub mod derived;
 pub mod replica;
 
 use dotfill_runtime::{exchange, job, migration};
-use dotfill_storage::{compat, db, text};
+use dotfill_storage::{compat, db, pages, text};

@@ -10,6 +10,9 @@ use crate::job::report::ChangeReport;
 use crate::job::state::proof::Proof;
 use crate::job::state::{self, Counters, Phase};
 
+/// Counting more rows takes so long that an application would write again meanwhile, in every round.
+const RECOUNTED_ROWS_MAX: u64 = 100_000;
+
 /// The rows that a change is about. Of a set the elements are counted, flawed ones too; an index has
 /// none of its own.
 pub(super) fn rows_total(report: &ChangeReport, ready: &Ready) -> u64 {
@@ -27,7 +30,7 @@ impl Run<'_, '_> {
         const ROUNDS: u32 = 3;
         for round in 0..=ROUNDS {
             if round > 0 || prepared.len() > 1 {
-                self.verify_again(prepared)?;
+                self.verify_again(prepared, round > 0)?;
             }
             let last = round == ROUNDS || self.report.rows_dirty > ENOUGH;
             if self.open(prepared, last)? {
@@ -39,7 +42,8 @@ impl Run<'_, '_> {
 
     /// While later changes were worked on, others may have written to the tables of earlier ones, and
     /// so have we where a value is derived from another: the proofs are brought up to what is there now.
-    fn verify_again(&mut self, prepared: &mut [Ready]) -> Result<()> {
+    /// The rows of a large table that `are_counted` are not counted again.
+    fn verify_again(&mut self, prepared: &mut [Ready], are_counted: bool) -> Result<()> {
         let verified = std::mem::take(&mut self.verified);
         self.report.rows_total = 0;
         (self.report.rows_user_owned, self.report.rows_dirty) = (0, 0);
@@ -47,7 +51,11 @@ impl Run<'_, '_> {
         for (index, (ready, verified)) in prepared.iter_mut().zip(verified).enumerate() {
             let before = ready.change().counters;
             let known = match verified {
-                Verified::Values(found) => Some(found),
+                Verified::Values(mut found) => {
+                    found.keeps_counts =
+                        are_counted && found.proof.digest.rows > RECOUNTED_ROWS_MAX;
+                    Some(found)
+                }
                 Verified::Index(_) => None,
             };
             let verified = ready.verify(self.job, known)?;

@@ -1,9 +1,11 @@
 //! What passes between a kind and the pipeline: rows that were derived, seen or drained.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 
 use rusqlite::Connection;
 
+use super::column::edits::CellEdits;
 use super::set::elements::Flaw;
 use crate::db::feed::PackedRows;
 use crate::db::{Datum, DbError, Position, Range, Table};
@@ -25,8 +27,57 @@ pub struct ChangeBatch {
     pub rows: PackedRows,
     /// Elements of sets that are left out.
     pub skipped: u64,
-    /// See [`Derived::has_nulls`].
-    pub has_nulls: bool,
+    pub nulls: Nulls,
+    /// The edits that readers have drafted, and the number of the one for its first row.
+    pub edits: Option<(Arc<CellEdits>, usize)>,
+    /// Whether writing its first rows as pages has failed.
+    pub needs_statement: bool,
+}
+
+/// The cells of a range whose value is NULL.
+#[derive(Clone, Debug, Default)]
+pub struct Nulls {
+    /// For each, how many rows with a value precede it, and a range that has none of those.
+    places: Vec<usize>,
+    ranges: Vec<Range>,
+    /// Whether there are too many to be listed.
+    are_many: bool,
+}
+
+impl Nulls {
+    const LISTED_MAX: usize = 16;
+
+    pub fn add(&mut self, place: usize, range: impl FnOnce() -> Option<Range>) {
+        match (self.ranges.len() < Self::LISTED_MAX).then(range).flatten() {
+            Some(range) => {
+                self.places.push(place);
+                self.ranges.push(range);
+            }
+            None => self.are_many = true,
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.ranges.is_empty() && !self.are_many
+    }
+
+    /// A range for each of them, unless they are many.
+    pub fn ranges(&self) -> Option<&[Range]> {
+        (!self.are_many).then_some(&self.ranges)
+    }
+
+    /// Removes and returns those after so many `rows` with a value.
+    fn split_off(&mut self, rows: usize) -> Self {
+        let at = self.places.partition_point(|place| *place < rows);
+        let places = self.places.drain(at..).map(|place| place - rows).collect();
+        Self { places, ranges: self.ranges.split_off(at), are_many: self.are_many }
+    }
+
+    /// Rolls back [`Self::split_off`].
+    fn join(&mut self, rows: usize, rest: Self) {
+        self.places.extend(rest.places.into_iter().map(|place| place + rows));
+        self.ranges.extend(rest.ranges);
+    }
 }
 
 impl ChangeBatch {
@@ -52,13 +103,30 @@ impl ChangeBatch {
         let range;
         (self.range, range) = self.range.split_at(through, at as u64);
         let skipped = std::mem::take(&mut self.skipped);
-        let rest = Self { range, whole: self.whole.clone(), rows, skipped, ..self };
+        let edits = self.edits.as_ref().map(|(edits, first)| (Arc::clone(edits), first + at));
+        let (whole, nulls) = (self.whole.clone(), self.nulls.split_off(at));
+        let rest =
+            Self { range, whole, rows, skipped, nulls, edits, needs_statement: false, ..self };
         (self, Some(rest))
+    }
+
+    /// Whether it is to be written as pages.
+    pub fn is_drafted(&self) -> bool {
+        self.edits.is_some() && !self.needs_statement
+    }
+
+    /// As [`Self::split_at`] about so many `rows` and at most `most`, so that no draft is cut.
+    pub fn split_between_drafts(self, rows: u64, most: u64) -> (Self, Option<Self>) {
+        let [count, most] = [rows, most].map(|rows| usize::try_from(rows).unwrap_or(usize::MAX));
+        let Some((cells, first)) = &self.edits else { return self.split_at(rows) };
+        let rows = cells.edits.end_between_drafts(*first, count, most) - first;
+        self.split_at(rows as u64)
     }
 
     /// Rolls back what [`Self::split_at`] has cut off.
     pub fn join(&mut self, rest: Self) {
         self.range.join(rest.range);
+        self.nulls.join(self.rows.len(), rest.nulls);
         self.rows.rejoin(rest.rows);
         self.skipped += rest.skipped;
     }
@@ -72,18 +140,26 @@ pub struct Derived {
     /// What is left out of sets.
     pub flaws: Flaws,
     pub check: RowChecks,
-    /// Whether the value of any cell is NULL.
-    pub has_nulls: bool,
+    pub nulls: Nulls,
 }
 
 impl Derived {
     /// The batch of `range`; `epoch` was read before its rows were.
     pub fn into_batch(self, range: Range, epoch: u64) -> ChangeBatch {
-        let Self { rows, mut check, flaws, has_nulls } = self;
+        let Self { rows, mut check, flaws, nulls } = self;
         let (sources, values) = (Some(check.sources.finish()), check.values.finish());
         let (skipped, checked) = (flaws.skipped(), Checked { sources, values, flaws });
         let whole = Box::new((range.clone(), checked));
-        ChangeBatch { range, whole, epoch, rows, skipped, has_nulls }
+        ChangeBatch {
+            range,
+            whole,
+            epoch,
+            rows,
+            skipped,
+            nulls,
+            edits: None,
+            needs_statement: false,
+        }
     }
 }
 

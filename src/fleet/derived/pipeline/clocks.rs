@@ -18,10 +18,11 @@ use std::sync::Arc;
 
 use rusqlite::{Connection, params_from_iter};
 
+use super::clock_pages::{ClockTree, DraftedKeys, DraftedQueue};
 use super::slices::for_each_slice;
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::crdt::crsqlite::numbers::{KeySlice, MARKS_DELETED, SLICE_KEYS, json_array};
-use crate::db::{Range, Splitter, Sql, Table};
+use crate::db::{self, Range, Splitter, Sql, Table};
 use crate::derived::kind::Subject;
 use crate::derived::kind::column::Target;
 use crate::derived::kind::column::clock_step::ClockStep;
@@ -29,6 +30,7 @@ use crate::job::Job;
 use crate::job::error::Result;
 use crate::job::monitor::Stage;
 use crate::job::ordered::{Cut, ordered};
+use crate::job::session::Committed;
 use crate::job::state::ChangeRow;
 
 /// So many clock rows count as one row for `--rows-per-second`.
@@ -36,6 +38,12 @@ const CELLS_PER_ROW: u64 = 8;
 
 /// A key number, and the place of the step that it needs.
 type Cell = (i64, usize);
+
+/// Cells in the order of their key numbers.
+pub(crate) enum Cells {
+    Listed(Vec<Cell>),
+    Drafted(DraftedKeys),
+}
 
 /// Whether a job does without the pass if both tables have the same order. The pass then saves no
 /// writes, and would precede the first value for long, or write far beyond the job's stage.
@@ -63,11 +71,12 @@ pub(crate) fn write_before_fill(
             return Ok(subjects.to_vec());
         }
         let end = cr.last_number(job.conn())?;
-        let passed = pass(job, cr, &steps, (0, end))?;
+        let tree = ClockTree::find(job, table, &steps)?;
+        let passed = pass(job, cr, (&steps, tree.as_ref()), (0, end))?;
         is_sampled |= passed.is_sampled;
         if cr.alter_stamps && number_keys(job, cr, table, passed.alive)? {
             let added = (end, cr.last_number(job.conn())?);
-            is_sampled |= pass(job, cr, &steps, added)?.is_sampled;
+            is_sampled |= pass(job, cr, (&steps, tree.as_ref()), added)?.is_sampled;
         }
     }
     Ok(subjects.iter().map(|subject| with_clock_pass(subject, is_sampled)).collect())
@@ -86,7 +95,7 @@ pub(super) fn give_back(job: &mut Job<'_>, column: &Target) -> Result<()> {
         return Ok(());
     };
     let end = cr.last_number(job.conn())?;
-    pass(job, cr, &[step], (0, end)).map(drop)
+    pass(job, cr, (&[step], None), (0, end)).map(drop)
 }
 
 /// What a pass has seen.
@@ -98,11 +107,17 @@ struct Passed {
     is_sampled: bool,
 }
 
-/// Takes `steps` for these key numbers.
-fn pass(job: &mut Job<'_>, cr: &CrTable, steps: &[ClockStep], keys: KeySlice) -> Result<Passed> {
+/// Takes `steps` for these key numbers; with a `tree`, as edits of pages where that works.
+fn pass(
+    job: &mut Job<'_>,
+    cr: &CrTable,
+    (steps, tree): (&[ClockStep], Option<&ClockTree<'_>>),
+    keys: KeySlice,
+) -> Result<Passed> {
     job.pace.stage(Stage::Scanning, 0, keys.1.abs_diff(keys.0));
     let count = format!("SELECT count(*) FROM {}", cr.keys_in_slice_without(MARKS_DELETED));
     let read = |conn: &Connection, slice: KeySlice| {
+        let _snapshot = db::ensure_snapshot(conn)?;
         let (mut cells, mut passed) = (Vec::<Cell>::new(), Passed::default());
         for (place, step) in steps.iter().enumerate() {
             let needed = step.find(conn, slice)?;
@@ -114,7 +129,9 @@ fn pass(job: &mut Job<'_>, cr: &CrTable, steps: &[ClockStep], keys: KeySlice) ->
             passed.alive = conn.value("count cr-sqlite's keys", &count, slice)?;
         }
         cells.sort_unstable();
-        Ok((cells, passed))
+        let keys = || cells.iter().map(|cell| cell.0).collect();
+        let drafted = tree.map(|tree| tree.draft(conn, keys())).transpose()?.flatten();
+        Ok((drafted.map_or(Cells::Listed(cells), Cells::Drafted), passed))
     };
 
     let mut writer = ClockWriter::new(steps, job.session.data_version()?);
@@ -138,30 +155,52 @@ pub(crate) struct ClockWriter<'s> {
     steps: &'s [ClockStep],
     /// The connection's data version from before the first key number was read.
     data_version: i64,
+    /// Only one of the two has cells at a time.
     waiting: VecDeque<Cell>,
+    drafted: DraftedQueue,
     written: u64,
 }
 
 impl<'s> ClockWriter<'s> {
     pub fn new(steps: &'s [ClockStep], data_version: i64) -> Self {
-        Self { steps, data_version, waiting: VecDeque::new(), written: 0 }
+        let (waiting, drafted) = Default::default();
+        Self { steps, data_version, waiting, drafted, written: 0 }
     }
 
     /// Takes further cells, and writes them as far as they fill whole batches or `is_last`.
-    pub fn write(
-        &mut self,
-        job: &mut Job<'_>,
-        cells: impl IntoIterator<Item = Cell>,
-        is_last: bool,
-    ) -> Result<()> {
-        self.waiting.extend(cells);
-        while !(is_last && self.waiting.is_empty()) {
-            let allowed = usize::try_from(job.turn_without_gap()?).unwrap_or(usize::MAX);
-            if self.waiting.len() < allowed && !is_last {
-                break;
+    pub fn write(&mut self, job: &mut Job<'_>, cells: Cells, is_last: bool) -> Result<()> {
+        match cells {
+            Cells::Listed(cells) => {
+                self.write_drafted(job, true)?;
+                self.waiting.extend(cells);
+                self.write_listed(job, is_last)
             }
-            let batch: Vec<Cell> = self.waiting.drain(..allowed.min(self.waiting.len())).collect();
+            Cells::Drafted(drafted) => {
+                self.write_listed(job, true)?;
+                self.drafted.push(drafted);
+                self.write_drafted(job, is_last)
+            }
+        }
+    }
+
+    fn write_listed(&mut self, job: &mut Job<'_>, is_last: bool) -> Result<()> {
+        while let Some(count) = wait_for_batch(job, self.waiting.len(), is_last)? {
+            let batch: Vec<Cell> = self.waiting.drain(..count).collect();
             self.write_batch(job, &batch)?;
+        }
+        Ok(())
+    }
+
+    fn write_drafted(&mut self, job: &mut Job<'_>, is_last: bool) -> Result<()> {
+        while let Some(count) = wait_for_batch(job, self.drafted.len(), is_last)? {
+            let most = usize::try_from(job.pace.budget().rows).unwrap_or(usize::MAX);
+            let batch = self.drafted.take(count, most);
+            match batch.commit(job, &self.steps[0])? {
+                Some(done) => self.report_batch(job, done, batch.keys().count()),
+                None => {
+                    self.write_batch(job, &batch.keys().map(|key| (key, 0)).collect::<Vec<_>>())?
+                }
+            }
         }
         Ok(())
     }
@@ -182,13 +221,26 @@ impl<'s> ClockWriter<'s> {
             let written = steps.iter().map(|(step, keys)| step.write(conn, keys, are_alive));
             Ok(written.sum::<Result<u64, _>>()?)
         })?;
+        self.report_batch(job, done, batch.len());
+        Ok(())
+    }
 
-        let (cells, charged) = (batch.len() as u64, self.written / CELLS_PER_ROW);
+    fn report_batch(&mut self, job: &mut Job<'_>, done: Committed<u64>, cells: usize) {
+        let (cells, charged) = (cells as u64, self.written / CELLS_PER_ROW);
         self.written += job.pace.after_ordered_batch(done, cells, 0);
         job.pace.refund(cells.saturating_sub(self.written / CELLS_PER_ROW - charged));
         job.pace.passed(0);
-        Ok(())
     }
+}
+
+/// Waits for the job's turn, and returns how many of the `waiting` cells to write. Returns `None`
+/// if there are none, or if they do not fill a batch that is not the last.
+fn wait_for_batch(job: &mut Job<'_>, waiting: usize, is_last: bool) -> Result<Option<usize>> {
+    if waiting == 0 && is_last {
+        return Ok(None);
+    }
+    let allowed = usize::try_from(job.turn_without_gap()?).unwrap_or(usize::MAX);
+    Ok((waiting >= allowed || is_last).then(|| allowed.min(waiting)))
 }
 
 /// Gives a key number to each row that was written without cr-sqlite's triggers, and returns whether
@@ -199,9 +251,18 @@ fn number_keys(job: &mut Job<'_>, cr: &CrTable, table: &Table, alive: u64) -> Re
     if alive > rows && alive == readers.read_long(|conn| Ok(table.count_rows(conn)?))? {
         return Ok(false);
     }
+    // In the order of its key, the table is read beside the index of the key numbers.
+    let mut by_key = table.clone();
+    if table.key.iter().all(|key| key.collation == "BINARY" && !table.may_be_null(&key.name))
+        && job.conn().setting::<String>("encoding")? == "UTF-8"
+    {
+        by_key.walk_by_key();
+    }
+    let table = &by_key;
     let cut: Cut<'_, Range> = &|to| readers.split(Splitter::new(table, rows, None), to).map(drop);
     let read = |range: Range| {
-        let (what, sql) = ("look for rows without a key number", cr.without_key(table, &range));
+        let (what, sql) =
+            ("look for rows without a key number", cr.merge_without_key(table, &range));
         let has_one = readers
             .read(|conn| Ok(conn.has(what, &sql, params_from_iter(range.parameters()))?))?;
         Ok(has_one.then_some(range))

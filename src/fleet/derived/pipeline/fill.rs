@@ -18,11 +18,11 @@ use super::verify::Findings;
 use super::verify::trailing::{self, Trailing, with_earlier_rows};
 use super::writer::{Shared, Writer, records_max};
 use crate::db::threads::{self, Slots};
-use crate::db::{Position, Range, Splitter, Table};
+use crate::db::{self, Position, Range, Splitter, Table};
 use crate::derived::kind::Subject;
 use crate::derived::kind::column::Target;
 use crate::derived::kind::column::cost::Cost;
-use crate::derived::kind::rows::Input;
+use crate::derived::kind::rows::{ChangeBatch, Input};
 use crate::derived::kind::set::view::ViewStage;
 use crate::derived::pipeline::DerivedJob;
 use crate::job::Job;
@@ -55,9 +55,12 @@ pub fn fill(
 ) -> Result<Option<Findings>> {
     let column = ready.subject.as_column();
     let cost = column.map(|column| column.cost(job.conn())).transpose()?;
-    let by_readers = column.zip(cost).is_none_or(|(it, cost)| is_for_readers(job, it, cost));
+    let tree = column.filter(|_| job.threads() > 1).map(|column| column.find_tree(job, false));
+    let tree = tree.transpose()?.flatten();
+    let by_readers =
+        tree.is_some() || column.zip(cost).is_none_or(|(it, cost)| is_for_readers(job, it, cost));
     record_evaluation(report, by_readers, cost);
-    let ahead = by_readers.then(|| ReadAhead::new(job.threads(), cost));
+    let ahead = by_readers.then(|| ReadAhead::new(job.threads(), cost, tree));
     Ok(fill_all(job, std::slice::from_mut(ready), ahead.as_ref())?.pop())
 }
 
@@ -262,12 +265,25 @@ fn derive(
     range: Range,
 ) -> Result<Input> {
     let epoch = shared.epoch.load(Ordering::Acquire);
-    let derived = readers.read(|conn| subject.derive(conn, &range, ahead.range_bytes_max))?;
-    ahead.observe(range.rows, derived.as_ref().map(|derived| derived.rows.bytes()));
-    Ok(match derived {
-        Some(derived) => Input::Derived(derived.into_batch(range, epoch)),
-        None => Input::Range(range),
-    })
+    let derived = readers.read(|conn| {
+        let _snapshot = db::ensure_snapshot(conn)?;
+        let Some(derived) = subject.derive(conn, &range, ahead.range_bytes_max)? else {
+            return Ok(None);
+        };
+        let draft = |(column, tree): (&Target, _)| {
+            column.draft_cells(conn, tree, &derived.rows, column.overwrite)
+        };
+        let edits = subject.as_column().zip(ahead.tree.as_ref()).map(draft).transpose()?;
+        Ok(Some((derived, edits.flatten())))
+    })?;
+    let Some((derived, edits)) = derived else {
+        ahead.observe(range.rows, None);
+        return Ok(Input::Range(range));
+    };
+    let drafts = edits.as_ref().map_or(0, |cells| cells.edits.size() as u64);
+    ahead.observe(range.rows, Some(derived.rows.bytes() + drafts));
+    let edits = edits.map(|edits| (edits, 0));
+    Ok(Input::Derived(ChangeBatch { edits, ..derived.into_batch(range, epoch) }))
 }
 
 /// Counts the rows of a table, unless that was done.

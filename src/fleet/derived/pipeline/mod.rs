@@ -9,6 +9,7 @@
 pub mod application;
 pub mod change;
 pub mod check;
+pub(crate) mod clock_pages;
 pub(crate) mod clocks;
 pub(crate) mod drain;
 pub mod fill;

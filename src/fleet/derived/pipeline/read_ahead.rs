@@ -3,10 +3,12 @@
 //! The budget is divided among the ranges in flight before any is read; a reader waits while all of them are in use.
 //! Ranges are cut to fill half of their part, judged by the rows that were derived last.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::derived::kind::column::cost::Cost;
+use crate::pages::Tree;
 
 /// Bytes of derived values that may wait for the writer, whatever the number of threads.
 const WAITING_BYTES_MAX: u64 = 32 << 20;
@@ -22,27 +24,30 @@ const ROWS_UNMEASURED: u64 = 1000;
 /// The memory of a derived row besides its value.
 const ROW_OVERHEAD_BYTES: u64 = 48;
 
-#[derive(Debug)]
 pub(crate) struct ReadAhead {
     /// Ranges that may be read or wait at one time.
     pub ranges: usize,
     /// The memory that one of them may take. The writer derives a range that needs more.
     pub range_bytes_max: u64,
+    /// The column's table, if readers also draft its new leaves.
+    pub tree: Option<Arc<Tree>>,
     rows_max: u64,
     row_bytes: AtomicU64,
 }
 
 impl ReadAhead {
-    pub fn new(threads: usize, cost: Option<Cost>) -> Self {
+    pub fn new(threads: usize, cost: Option<Cost>, tree: Option<Arc<Tree>>) -> Self {
         let row_bytes = ROW_OVERHEAD_BYTES + cost.map_or(0, |cost| cost.value_bytes);
         let fitting = usize::try_from(WAITING_BYTES_MAX / (2 * row_bytes)).unwrap_or(RANGES_MAX);
         let ranges = threads.saturating_mul(4).clamp(16, RANGES_MAX).min(fitting).max(2);
+        let range_bytes_max = WAITING_BYTES_MAX / ranges as u64;
+        // Drafts fill their part of the budget, and each range lasts for several transactions.
+        let ranges = if tree.is_some() { ranges.div_ceil(2).max(2) } else { ranges };
         let rows_max = cost.map_or(ROWS_UNMEASURED, |cost| {
             let rows = SNAPSHOT.as_nanos() / cost.time.as_nanos().max(1);
             u64::try_from(rows).unwrap_or(ROWS_MAX).clamp(ROWS_MIN, ROWS_MAX)
         });
-        let range_bytes_max = WAITING_BYTES_MAX / ranges as u64;
-        Self { ranges, range_bytes_max, rows_max, row_bytes: row_bytes.into() }
+        Self { ranges, range_bytes_max, tree, rows_max, row_bytes: row_bytes.into() }
     }
 
     /// The rows of the next range.
@@ -69,7 +74,7 @@ mod tests {
         for threads in [1, 2, 64, 1000] {
             for value_bytes in [0, 100, 1 << 16, 4 << 20] {
                 let cost = Cost { time: Duration::from_micros(3), value_bytes };
-                let ahead = ReadAhead::new(threads, Some(cost));
+                let ahead = ReadAhead::new(threads, Some(cost), None);
                 assert!(ahead.ranges as u64 * ahead.range_bytes_max <= WAITING_BYTES_MAX);
                 assert!(ahead.rows() * (value_bytes + ROW_OVERHEAD_BYTES) <= ahead.range_bytes_max);
             }
@@ -78,7 +83,7 @@ mod tests {
 
     #[test]
     fn ranges_shrink_when_values_grow_and_recover() {
-        let ahead = ReadAhead::new(2, None);
+        let ahead = ReadAhead::new(2, None, None);
         ahead.observe(1000, None);
         assert_eq!(ahead.rows(), 250);
         (0..10).for_each(|_| ahead.observe(250, Some(250 * 60)));

@@ -1,6 +1,8 @@
 //! The single writer's loop: takes what the splitter or the readers send, in order, writes it at
 //! the job's pace, hands it to the verifiers, and drains what others note meanwhile.
 
+mod pages;
+
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -15,7 +17,7 @@ use super::wire::WireMeter;
 use crate::db::{Range, Sql};
 use crate::derived::kind::Subject;
 use crate::derived::kind::column::{Target, together};
-use crate::derived::kind::rows::{Checked, DrainedKeys, Input, Then};
+use crate::derived::kind::rows::{ChangeBatch, Checked, DrainedKeys, Input, Then};
 use crate::job::Job;
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::ordered::Ordered;
@@ -96,7 +98,12 @@ impl<'w> Writer<'w> {
             // Counted meanwhile: `status` reads it beside the checkpoint.
             let total = self.shared.rows_total.load(Ordering::Relaxed);
             self.changes.iter_mut().for_each(|change| change.rows_total = total);
-            self.write(job, input, rows)?;
+            match (input, self.subject.as_column()) {
+                (Input::Derived(batch), Some(column)) if batch.is_drafted() => {
+                    self.write_pages(job, (column, batch), rows)?;
+                }
+                (input, _) => self.write(job, input, rows)?,
+            }
             (0..self.changes.len()).try_for_each(|index| self.drain(job, index))?;
             job.pace.end_after_stage(self.changes[0].counters.rows_passed, total);
             wire.measure(job, self.subject)?;
@@ -181,29 +188,36 @@ impl<'w> Writer<'w> {
             }
             done => done?,
         };
-        let (passed, bytes) =
-            (input.range().rows, done.value.rows_written * self.subject.value_bytes());
-        let unwritten = passed.max(input.writes()).saturating_sub(done.value.rows_written);
-        job.pace.after_ordered_batch(done, passed.max(input.writes()), bytes);
-        job.pace.refund(unwritten);
-        job.pace.total(self.shared.rows_total.load(Ordering::Relaxed));
-        job.pace.passed(passed);
+        let done = done.map(|count| count.rows_written);
+        self.report_batch(job, done, input.range().rows, input.writes());
         match (input, &rest) {
-            // It is verified as it was read.
             (Input::Derived(_), Some(_)) => {}
-            (Input::Derived(batch), None) => {
-                let (range, mut checked) = *batch.whole;
-                if !self.subject.as_column().is_some_and(Target::fires_triggers)
-                    && job.session.data_version()? == self.shared.data_version
-                {
-                    checked.sources = None;
-                }
-                self.done(range, Some(checked))?;
-            }
+            (Input::Derived(batch), None) => self.verify_as_read(job, batch)?,
             (Input::Range(range), _) => self.done(range, None)?,
         }
         self.waiting.extend(rest);
         Ok(())
+    }
+
+    /// Tells the pace of a transaction that has `passed` rows, and was sized for so many `writes`.
+    /// Its value is the number of written rows.
+    fn report_batch(&self, job: &mut Job<'_>, done: Committed<u64>, passed: u64, writes: u64) {
+        let (rows, written) = (passed.max(writes), done.value);
+        job.pace.after_ordered_batch(done, rows, written * self.subject.value_bytes());
+        job.pace.refund(rows.saturating_sub(written));
+        job.pace.total(self.shared.rows_total.load(Ordering::Relaxed));
+        job.pace.passed(passed);
+    }
+
+    /// Has the whole range verified of which `batch` is the last part.
+    fn verify_as_read(&mut self, job: &Job<'_>, batch: ChangeBatch) -> Result<()> {
+        let (range, mut checked) = *batch.whole;
+        if !self.subject.as_column().is_some_and(Target::fires_triggers)
+            && job.session.data_version()? == self.shared.data_version
+        {
+            checked.sources = None;
+        }
+        self.done(range, Some(checked))
     }
 
     /// Writes it, with the checkpoint, in one transaction; in several if the database takes that back because of a row
@@ -299,6 +313,7 @@ impl<'w> Writer<'w> {
             return Ok(());
         }
         let drained = drain(job, subject, change, Then::Derive, u64::MAX)?;
+        job.pace.resume_ordered_batches();
         let epoch = self.shared.epoch.load(Ordering::Relaxed) + 1;
         if self.shared.by_readers {
             self.drained.extend(drained.keys.into_iter().map(|key| (key, epoch)));

@@ -37,6 +37,8 @@ pub(crate) struct ClockStep {
     /// Selects a deleted row of an array, and takes the writes back for all such rows. `None` if the
     /// writes check that themselves.
     correction: Option<[String; 2]>,
+    /// The column, if the step only adds its clock rows.
+    added: Option<String>,
 }
 
 /// The key numbers of a slice that need a step.
@@ -108,6 +110,7 @@ impl Target {
             with_value: Some(with_value),
             may_sample: self.default.is_none(),
             writes: vec![insert.replacen("INSERT", "INSERT OR IGNORE", 1)],
+            added: Some(self.column.clone()),
             correction: Some([
                 format!("SELECT 1 FROM {deleted}"),
                 cr.remove_managed(&self.column, "value", &deleted),
@@ -143,7 +146,12 @@ impl ClockStep {
             may_sample: false,
             writes: writes.iter().map(|sql| or_fail(sql)).collect(),
             correction: None,
+            added: None,
         }
+    }
+
+    pub fn added_column(&self) -> Option<&str> {
+        self.added.as_deref()
     }
 
     pub fn find(&self, conn: &Connection, slice: KeySlice) -> Result<Needed, DbError> {

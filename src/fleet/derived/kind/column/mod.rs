@@ -9,6 +9,7 @@ pub(crate) mod cost;
 pub mod deltas;
 pub(crate) mod drain;
 mod earlier;
+pub(crate) mod edits;
 pub(crate) mod late;
 pub mod notes;
 pub mod owner;

@@ -9,7 +9,8 @@ use crate::db::absent::has_compared;
 use crate::db::crdt::Layout;
 use crate::db::quote::all;
 use crate::db::{
-    Affinity, Datum, DbError, Doing, Range, Sql, encode, has_table, is_row_error, scan_values,
+    Affinity, Datum, DbError, Doing, Position, Range, Sql, encode, has_table, is_row_error,
+    scan_values,
 };
 use crate::derived::kind::contents::{Held, contents};
 use crate::derived::kind::deltas::size;
@@ -137,14 +138,20 @@ impl Read for Target {
             cell.clear();
             encode(stored.as_ref().map_or(value, Datum::as_ref), &mut cell);
             derived.check.add_value(&cell);
-            derived.has_nulls |= value == ValueRef::Null;
+            key.clear();
+            for i in 0..terms {
+                encode(row.get_ref(i).doing(&what)?, &mut key);
+            }
+            if value == ValueRef::Null {
+                derived.nulls.add(derived.rows.len(), || {
+                    let before = derived.rows.iter().next_back();
+                    let after = before.map_or(range.after.clone(), |it| Position::decode(it.key));
+                    Some(Range { after, through: Position::decode(&key)?, rows: 1 })
+                });
+            }
             if self.overwrite || value != ValueRef::Null {
                 if derived.rows.bytes() + size(value) as u64 > bytes_max {
                     return Ok(None);
-                }
-                key.clear();
-                for i in 0..terms {
-                    encode(row.get_ref(i).doing(&what)?, &mut key);
                 }
                 derived.rows.push(&key, value, 1);
             }

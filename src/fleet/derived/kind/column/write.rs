@@ -253,7 +253,7 @@ impl Batch<'_> {
     }
 
     /// Stores what readers have derived, with one statement; row by row if the table refuses a value.
-    fn apply(&self, batch: &ChangeBatch, drained: &DrainedKeys) -> Result<Counters> {
+    pub(super) fn apply(&self, batch: &ChangeBatch, drained: &DrainedKeys) -> Result<Counters> {
         let filter = Filter::now(self.conn, self.target)?;
         let sql = FillSql::new(self.target, &batch.range);
         let current = || batch.rows.filter(|key| !is_drained(drained, key, batch.epoch));
@@ -264,7 +264,7 @@ impl Batch<'_> {
             written => Counters { rows_written: written?, ..Counters::default() },
         };
         // After a pass, only a cell that stays empty may have the wrong clock row.
-        let is_full = !batch.has_nulls && count.rows_written == batch.rows.len() as u64;
+        let is_full = batch.nulls.is_empty() && count.rows_written == batch.rows.len() as u64;
         let writes = self.target.layout.crsqlite().map(|cr| cr.clock_writes);
         if !is_full || writes == Some(ClockWrites::WithCells) {
             self.keep_managed(&batch.range, filter)?;

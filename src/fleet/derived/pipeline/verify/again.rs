@@ -1,13 +1,13 @@
 //! What a proof does not cover any more: rows that came, went or were derived again since.
 
-use std::collections::BTreeSet;
-use std::ops::Bound;
+use std::cmp::Ordering;
+use std::collections::HashSet;
 
 use rusqlite::{Connection, params_from_iter};
 
 use super::range::RangeProof;
 use super::{Expected, Findings, verify_cancellable, verify_table};
-use crate::db::{Datum, DbError, Position, Range, Sql};
+use crate::db::{Datum, DbError, Position, Range, ScanTerm, Sql, Table, order};
 use crate::derived::kind::Subject;
 use crate::derived::pipeline::DerivedJob;
 use crate::derived::pipeline::prepare::Prepared;
@@ -16,8 +16,9 @@ use crate::job::error::Result;
 /// Rows of one table that were derived again since they were verified.
 #[derive(Debug, Default)]
 pub(crate) struct Touched {
-    ids: BTreeSet<i64>,
-    /// Any row may be one: there are too many, or they are not told apart by an integer.
+    /// Their encoded scan keys.
+    keys: HashSet<Vec<u8>>,
+    /// Any row may be one, because there are too many.
     any: bool,
 }
 
@@ -27,39 +28,54 @@ impl Touched {
 
     /// Adds rows by their encoded scan keys.
     pub fn add(&mut self, keys: &[Vec<u8>]) {
-        for key in keys {
-            match Datum::decode(key) {
-                Some((Datum::Integer(id), [])) if !self.any && self.ids.len() < Self::MOST => {
-                    self.ids.insert(id);
-                }
-                _ => *self = Self { ids: BTreeSet::new(), any: true },
-            }
+        if self.any || self.keys.len() + keys.len() > Self::MOST {
+            *self = Self { keys: HashSet::new(), any: true };
+        } else {
+            self.keys.extend(keys.iter().cloned());
         }
     }
 
     fn is_empty(&self) -> bool {
-        self.ids.is_empty() && !self.any
+        self.keys.is_empty() && !self.any
     }
 
-    /// Whether some may lie in `range`.
-    fn may_be_in(&self, range: &Range) -> bool {
-        let id = |position: &Position| match position.0.as_slice() {
-            [Datum::Integer(id)] => Some(*id),
-            _ => None,
-        };
-        let after = range.after.as_ref().map_or(Some(i64::MIN), id);
-        match (after, id(&range.through)) {
-            _ if self.is_empty() => false,
-            (Some(after), Some(through)) if after <= through && !self.any => {
-                let from = match range.after {
-                    Some(_) => Bound::Excluded(after),
-                    None => Bound::Unbounded,
-                };
-                self.ids.range((from, Bound::Included(through))).next().is_some()
-            }
-            _ => true,
+    /// Their positions in the order of `table`; `None` if only `SQLite` knows that order.
+    fn sorted(&self, conn: &Connection, table: &Table) -> Result<Option<Vec<Position>>, DbError> {
+        if self.is_empty() {
+            return Ok(Some(Vec::new()));
         }
+        let is_plain = |term: &ScanTerm| {
+            !term.descending && ["", " COLLATE BINARY"].contains(&term.collate.as_str())
+        };
+        let is_utf8 = conn.setting::<String>("encoding")? == "UTF-8";
+        let has_order = !self.any
+            && table.scan.terms.iter().all(is_plain)
+            && (is_utf8 || table.scan.terms[0].collate.is_empty());
+        let position = |key: &Vec<u8>| Position::decode(key).filter(is_comparable);
+        let mut all: Option<Vec<Position>> = self.keys.iter().map(position).collect();
+        all.iter_mut().for_each(|all| all.sort_by(compare));
+        Ok(all.filter(|_| has_order))
     }
+}
+
+/// A floating point number may equal an integer.
+fn is_comparable(position: &Position) -> bool {
+    !position.0.iter().any(|value| matches!(value, Datum::Real(_)))
+}
+
+fn compare(left: &Position, right: &Position) -> Ordering {
+    let mut orders = left.0.iter().zip(&right.0).map(|(a, b)| order(a.as_ref(), b.as_ref()));
+    orders.find(|order| order.is_ne()).unwrap_or(Ordering::Equal)
+}
+
+/// Whether one of the `sorted` positions may lie in `range`.
+fn may_have_one(range: &Range, sorted: Option<&[Position]>) -> bool {
+    let Some(sorted) = sorted else { return true };
+    let count_through = |end: &Position| sorted.partition_point(|one| compare(one, end).is_le());
+    let has_order = range.after.iter().chain([&range.through]).all(is_comparable);
+    !sorted.is_empty()
+        && (!has_order
+            || range.after.as_ref().map_or(0, count_through) != count_through(&range.through))
 }
 
 impl Findings {
@@ -102,10 +118,12 @@ pub(crate) fn verify_rest(
     if moved(job)? {
         return verify_table(job, ready);
     }
+    let touched = touched.sorted(job.conn(), subject.table())?;
     let findings = verify_cancellable(job, subject, |look, send| {
         for (range, proof) in found.closed() {
             let expected = match proof.unverified {
-                0 if touched.may_be_in(range) => Expected::Touched,
+                0 if may_have_one(range, touched.as_deref()) => Expected::Touched,
+                0 if found.keeps_counts => Expected::Kept(proof.clone()),
                 0 => Expected::Verified(proof.clone()),
                 _ => Expected::Nothing,
             };
@@ -119,4 +137,31 @@ pub(crate) fn verify_rest(
         return verify_table(job, ready);
     }
     Ok(Findings { seen, schema: found.schema, ..findings })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::db::{encoded, open_in_memory};
+
+    #[test]
+    fn only_the_range_of_a_touched_row_is_verified_again_if_its_order_is_known() {
+        let conn = open_in_memory().expect("a database");
+        let text = |text: &str| Position(vec![Datum::Text(text.into())]);
+        let mut touched = Touched::default();
+        touched.add(&[encoded(&text("d").0)]);
+        for (key, expected) in [("", [false, true, false]), ("COLLATE NOCASE", [true; 3])] {
+            let schema = format!(
+                "DROP TABLE IF EXISTS t; CREATE TABLE t (k TEXT {key} PRIMARY KEY) WITHOUT ROWID"
+            );
+            conn.execute_batch(&schema).expect("a table");
+            let sorted = touched.sorted(&conn, &Table::read(&conn, "t").expect("a table"));
+            let sorted = sorted.expect("an answer");
+            let ranges = [(None, "b"), (Some(text("b")), "d"), (Some(text("d")), "f")];
+            let found = ranges.map(|(after, through)| {
+                may_have_one(&Range::between(after.as_ref(), &text(through)), sorted.as_deref())
+            });
+            assert_eq!(found, expected, "{key}");
+        }
+    }
 }

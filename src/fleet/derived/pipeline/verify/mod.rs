@@ -7,6 +7,7 @@
 //! | readers evaluated the range | `Derived` | hashes the stored values, and the sources too if another connection has committed; evaluates only if the readers' hashes differ |
 //! | dirty rows of a verified range were derived since | `Touched` | evaluates the empty cells |
 //! | nothing in a verified range was marked dirty | `Verified` | counts rows and values; evaluates only if a count differs |
+//! | the same, in a large table that was just counted | `Kept` | nothing |
 //! | no other connection has committed since | | nothing |
 //!
 //! Every row that is read, and not only counted, also goes into the digest that replicas compare.
@@ -67,6 +68,8 @@ pub(crate) enum Expected {
     Touched,
     /// An earlier proof, which holds if there are as many rows and values as then.
     Verified(RangeProof),
+    /// An earlier proof whose rows were counted a moment ago.
+    Kept(RangeProof),
 }
 
 /// A range to verify.
@@ -82,6 +85,8 @@ pub struct Findings {
     /// The [`data_version`](crate::job::session::Session::data_version) before the first of them was looked at, and the schema's version.
     pub seen: i64,
     pub schema: i64,
+    /// Whether the next update leaves the ranges unread in which nothing was marked dirty.
+    pub keeps_counts: bool,
 }
 
 /// What is verified, and by whom.
@@ -148,6 +153,7 @@ impl Look<'_> {
         verifier.facts = self.detail;
         let proof = match expected {
             Expected::Verified(proof) if verifier.holds_as_many(&range, &proof)? => proof,
+            Expected::Kept(proof) => proof,
             Expected::Nothing | Expected::Verified(_) => verifier.verify(&range, None)?,
             Expected::Touched => verifier.verify_derived(&range)?,
             Expected::Derived(checked) => verifier.verify(&range, Some(checked))?,

@@ -1,0 +1,159 @@
+//! Adds the clock rows of a pass, and their index entries, as [edits of pages](crate::pages::Edits).
+//!
+//! A deleted row must get none. Its key number was alive in the snapshot in which a reader drafted
+//! the leaves. Deleting the row changes the clock rows next to the new one, which outdates that
+//! draft. So only the key numbers that the writer drafts itself have to be looked up again.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use rusqlite::Connection;
+use rusqlite::types::ValueRef;
+
+use crate::db::crdt::crsqlite::numbers::json_array;
+use crate::db::crdt::crsqlite::{CrTable, MANAGED_COLUMNS};
+use crate::db::{self, DbError, Table};
+use crate::derived::kind::column::clock_step::ClockStep;
+use crate::job::Job;
+use crate::job::error::{Result, RunError};
+use crate::job::session::Committed;
+use crate::pages::{Edits, Selection, Splice, Tree};
+
+/// The clock table of a pass whose only step adds clock rows.
+pub(crate) struct ClockTree<'s> {
+    tree: Arc<Tree>,
+    step: &'s ClockStep,
+    column: &'s str,
+}
+
+/// Ascending key numbers, and the edit of each.
+pub(crate) struct DraftedKeys {
+    keys: Vec<i64>,
+    edits: Arc<Edits>,
+    /// The first one that is not written.
+    next: usize,
+}
+
+impl<'s> ClockTree<'s> {
+    pub fn find(job: &mut Job<'_>, table: &Table, steps: &'s [ClockStep]) -> Result<Option<Self>> {
+        let [step] = steps else { return Ok(None) };
+        let Some(column) = step.added_column() else { return Ok(None) };
+        let (clock, columns) =
+            (CrTable::clock_name(&table.name), MANAGED_COLUMNS.map(String::from));
+        let tree =
+            job.find_editable_tree(table, &|conn| Tree::for_insert(conn, &clock, &columns))?;
+        Ok(tree.map(|tree| Self { tree, step, column }))
+    }
+
+    /// Drafts the clock rows of `keys`, whose rows exist in the open snapshot of `conn`.
+    pub fn draft(&self, conn: &Connection, keys: Vec<i64>) -> Result<Option<DraftedKeys>, DbError> {
+        let (mut edits, zero) = (Edits::new(&self.tree), ValueRef::Integer(0));
+        for key in &keys {
+            edits.add(&[ValueRef::Integer(*key), self.column.into(), zero, zero, zero, zero]);
+        }
+        Ok(edits.drafted(conn)?.map(|edits| DraftedKeys { keys, edits, next: 0 }))
+    }
+
+    /// As [`Self::draft`], for key numbers that were found in an earlier snapshot.
+    pub fn draft_if_alive(
+        &self,
+        conn: &Connection,
+        keys: Vec<i64>,
+    ) -> Result<Option<DraftedKeys>, DbError> {
+        let _snapshot = db::ensure_snapshot(conn)?;
+        if self.step.are_alive(conn, &json_array(&keys))? {
+            self.draft(conn, keys)
+        } else {
+            Ok(None)
+        }
+    }
+}
+
+/// The drafted key numbers that wait for the writer.
+#[derive(Default)]
+pub(super) struct DraftedQueue(VecDeque<DraftedKeys>);
+
+impl DraftedQueue {
+    pub fn push(&mut self, drafted: DraftedKeys) {
+        self.0.push_back(drafted);
+    }
+
+    pub fn len(&self) -> usize {
+        self.0.iter().map(|drafted| drafted.keys.len() - drafted.next).sum()
+    }
+
+    /// Takes about `count` key numbers, and at most `most`.
+    pub fn take(&mut self, count: usize, most: usize) -> DraftedBatch {
+        let (mut batch, mut taken) = (DraftedBatch::default(), 0);
+        while taken < count
+            && let Some(DraftedKeys { keys, edits, next }) = self.0.front_mut()
+        {
+            let end = edits.end_between_drafts(*next, count - taken, most.max(count) - taken);
+            taken += end - *next;
+            batch.keys.push(keys[*next..end].to_vec());
+            let (edits, numbers) = (Arc::clone(edits), *next..end);
+            batch.selections.push(Selection { edits, numbers, omitted: Vec::new() });
+            *next = end;
+            if end < keys.len() {
+                break;
+            }
+            self.0.pop_front();
+        }
+        batch
+    }
+}
+
+/// The clock rows of one transaction.
+#[derive(Default)]
+pub(super) struct DraftedBatch {
+    selections: Vec<Selection>,
+    /// The key numbers of each.
+    keys: Vec<Vec<i64>>,
+}
+
+impl DraftedBatch {
+    pub fn keys(&self) -> impl Iterator<Item = i64> {
+        self.keys.iter().flatten().copied()
+    }
+
+    /// Returns the number of added clock rows; `None` if a statement must add them.
+    pub fn commit(&self, job: &mut Job<'_>, step: &ClockStep) -> Result<Option<Committed<u64>>> {
+        let pages_max = job.edited_pages_max();
+        let plan = |conn: &Connection| {
+            let _snapshot = db::ensure_snapshot(conn)?;
+            let Some(splice) = Splice::plan(conn, self.selections.clone(), pages_max)? else {
+                return Ok(None);
+            };
+            let redrafted = json_array(&self.pick(splice.redrafted()));
+            Ok::<_, DbError>(step.are_alive(conn, &redrafted)?.then_some(splice))
+        };
+        let planned = job.read_in_gap(plan)?;
+        if matches!(planned.found, Ok(None)) {
+            return Ok(None);
+        }
+        job.session.expect_raw_pages();
+        let done = job.session.transact(|conn| {
+            let splice = planned.or_again(conn, plan)??.ok_or(RunError::TooMuch)?;
+            let declined = self.pick(splice.declined());
+            splice.apply(conn, !declined.is_empty())?;
+            let mut added = splice.count_edits();
+            if !declined.is_empty() {
+                added += step.write(conn, &json_array(&declined), false)?;
+            }
+            Ok(added)
+        });
+        match done {
+            Err(RunError::TooMuch) => Ok(None),
+            done => done.map(Some),
+        }
+    }
+
+    /// The key numbers of some edits of each selection.
+    fn pick(&self, numbers: &[Vec<usize>]) -> Vec<i64> {
+        let parts = self.selections.iter().zip(&self.keys).zip(numbers);
+        let picked = parts.flat_map(|((selection, keys), numbers)| {
+            numbers.iter().map(|at| keys[at - selection.numbers.start])
+        });
+        picked.collect()
+    }
+}
