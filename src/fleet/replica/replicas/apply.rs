@@ -6,6 +6,7 @@
 //! stopped or killed is repeated, and ends as if it had never been.
 
 mod chain;
+mod edits;
 mod report;
 pub mod rows;
 mod sort;

@@ -21,6 +21,7 @@ use crate::db::crdt::crsqlite::CrTable;
 use crate::db::feed::PackedRows;
 use crate::db::{self, Datum, DbError, Doing, Position, Sql, cells};
 use crate::derived::kind::Subject;
+use crate::derived::kind::column::edits::CellEdits;
 use crate::derived::kind::deltas::{Applied, AppliedCount, Overwrite, Receiving, key};
 use crate::derived::kind::orphans::{OrphanSql, adds_without_object};
 use crate::derived::kind::rows::Then;
@@ -30,6 +31,7 @@ use crate::job::ReadInGap;
 use crate::job::error::Result;
 use crate::job::session::{Committed, Session};
 use crate::job::state::{ChangeRow, any_dirty};
+use crate::pages::Splice;
 
 /// Notes that the transaction of a batch settles at most; if there are more, it writes nothing else.
 const NOTES: u64 = 500;
@@ -44,12 +46,14 @@ pub struct Chunk {
     pub rows: Rows,
     /// The same rows as a range stores them, if they are sorted. Otherwise it is empty.
     pub packed: PackedRows,
+    /// The edits for those, if their leaves are drafted.
+    pub edits: Option<Arc<CellEdits>>,
 }
 
 impl Chunk {
     /// Rows in any order.
     pub fn by_key(change: usize, rows: Rows) -> Self {
-        Self { change, rows, packed: PackedRows::default() }
+        Self { change, rows, packed: PackedRows::default(), edits: None }
     }
 }
 
@@ -76,7 +80,7 @@ impl Batch {
     }
 
     /// The rows in its range. A range begins after a row, so none has the first row of a chunk.
-    fn ranged(&self) -> Range<usize> {
+    pub(super) fn ranged(&self) -> Range<usize> {
         let end = self.part.end.min(self.chunk.packed.len());
         self.part.start.max(1).min(end)..end
     }
@@ -86,6 +90,8 @@ impl Batch {
 pub struct ChosenRange {
     range: db::Range,
     is_vacant: bool,
+    /// Its pages, if the rows need nothing else.
+    splice: Option<Splice>,
 }
 
 /// What the writer knows of one change, and what spares a sorted row its look-ups.
@@ -160,6 +166,34 @@ impl Applier {
         Position(values.take(self.subject.table().scan.terms.len()).map(Datum::from).collect())
     }
 
+    /// As [`Self::choose_range`], with the pages that store a batch. Returns `None` unless its leaves
+    /// are drafted, and its rows need neither a clock row nor a look at notes or orphans.
+    pub fn choose_pages(
+        &self,
+        conn: &Connection,
+        batch: &Batch,
+        (shortcuts, change): (&Shortcuts, &ChangeRow),
+        pages_max: usize,
+    ) -> Result<Option<ChosenRange>, DbError> {
+        let (Some(column), Some(range)) = (self.subject.as_column(), self.range_of(batch)) else {
+            return Ok(None);
+        };
+        let _snapshot = db::ensure_snapshot(conn)?;
+        let needs_clocks = column.kept_clocks(change).is_some();
+        if batch.chunk.edits.is_none()
+            || !shortcuts.has_no_orphans
+            || change.null_clocks
+            || self.overwrite == Overwrite::Differing && change.filled
+            || needs_clocks && shortcuts.clocks_schema != Some(conn.setting("schema_version")?)
+            || any_dirty(conn, change.n)?
+        {
+            return Ok(None);
+        }
+        let touched = shortcuts.touched.iter().filter(|_| needs_clocks).map(Vec::as_slice);
+        let splice = batch.plan_edits(conn, (column, &range), touched, pages_max)?;
+        Ok(splice.map(|splice| ChosenRange { range, is_vacant: false, splice: Some(splice) }))
+    }
+
     /// The range by which a batch is to be written, unless it has too many other rows. Call it outside the transaction, which
     /// then finds the pages of a column in the cache, and reports any error.
     pub fn choose_range(&self, conn: &Connection, batch: &Batch) -> Option<ChosenRange> {
@@ -169,14 +203,14 @@ impl Applier {
             let ship = self.subject.ship().filter(|_| self.overwrite != Overwrite::Missing);
             let is_vacant =
                 ship.is_some_and(|it| it.is_vacant(conn, &range, &rows).unwrap_or(false));
-            return Some(ChosenRange { range, is_vacant });
+            return Some(ChosenRange { range, is_vacant, splice: None });
         }
         let (rows, next) = (self.subject.table().rows(&range), range.next_parameter());
         let sql = format!("SELECT 1 FROM {rows} LIMIT 1 OFFSET ?{next}");
         let most = ROWS_PER_SHIPPED_MAX * range.rows;
         let parameters = params_from_iter(range.parameters().chain([&most as _]));
         let is_sparse = conn.has("count rows", &sql, parameters).unwrap_or(true);
-        (!is_sparse).then_some(ChosenRange { range, is_vacant: false })
+        (!is_sparse).then_some(ChosenRange { range, is_vacant: false, splice: None })
     }
 
     /// Writes a batch, with the counters of `change`; `None` if it came to nothing but settling what others have noted.
@@ -190,12 +224,20 @@ impl Applier {
         if shortcuts.clocks_schema != Some(session.schema_version()) {
             shortcuts.set_clocks_prepared(None);
         }
+        let splice = chosen.found.as_ref().and_then(|chosen| chosen.splice.as_ref());
+        if splice.is_some() {
+            session.expect_raw_pages();
+        }
         session.transact_change(change, |conn, change| {
             if !self.settle(conn, shortcuts, change)? {
                 return Ok(None);
             }
             let (mut count, mut is_done) = (AppliedCount::default(), vec![false; batch.part.len()]);
-            if let Some(ChosenRange { range, is_vacant }) = &chosen.found {
+            if let Some(splice) = splice
+                && chosen.is_current(conn)?
+            {
+                count = batch.write_edits(conn, splice, &mut is_done)?;
+            } else if let Some(ChosenRange { range, is_vacant, .. }) = &chosen.found {
                 let is_vacant = *is_vacant && chosen.is_current(conn)?;
                 let usual = self.usual_rows(conn, batch, shortcuts, change)?;
                 if !usual.is_empty() {

@@ -8,9 +8,10 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
+use rusqlite::Statement;
 use rusqlite::types::{ToSqlOutput, ValueRef};
-use rusqlite::{Connection, Statement};
 
 use super::chain::Block;
 use super::rows::Chunk;
@@ -18,15 +19,18 @@ use crate::db::crdt::crsqlite::numbers::is_clock_order;
 use crate::db::free_space::FreeSpace;
 use crate::db::{self, DbError, Doing, Sql, decode, encode};
 use crate::derived::kind::Subject;
+use crate::derived::kind::column::Target;
 use crate::derived::kind::deltas::size;
 use crate::derived::pipeline::prepare::Prepared;
 use crate::exchange::segment::Rows;
+use crate::job::Job;
 use crate::job::btree::keyed::{Entries, KeyedSorter, PositionOrder, SortedEntries};
 use crate::job::error::Result;
 use crate::job::ordered::HandOut;
 use crate::job::readers::Readers;
 use crate::job::state::Strategy;
 use crate::job::thresholds::thresholds;
+use crate::pages::Tree;
 
 const LOOK_UP: &str = "look for shipped rows";
 /// The rows that one snapshot looks up. The writer may wait for it.
@@ -50,6 +54,8 @@ pub(super) struct Locator {
     has_clocks: bool,
     /// In UTF-16, texts have another order than their sort keys, so no range can be formed.
     is_utf8: bool,
+    /// A column's table, if its leaves are drafted.
+    tree: Option<Arc<Tree>>,
 }
 
 /// A block whose rows were looked up.
@@ -77,7 +83,7 @@ pub(super) struct Unsorted {
 }
 
 impl Locator {
-    pub fn new(conn: &Connection, Prepared { subject, change }: &Prepared) -> Result<Self> {
+    pub fn new(job: &mut Job<'_>, Prepared { subject, change }: &Prepared) -> Result<Self> {
         let table = subject.table();
         let column = subject.as_column().filter(|column| column.strategy == Strategy::Derive);
         let number = column.and_then(|it| it.kept_clocks(change)).map(|cr| cr.key_of_row(table));
@@ -92,8 +98,14 @@ impl Locator {
             order: PositionOrder::of(table),
             look_up,
             has_clocks,
-            is_utf8: conn.setting::<String>("encoding")? == "UTF-8",
+            is_utf8: job.conn().setting::<String>("encoding")? == "UTF-8",
+            tree: column.map(|it| it.find_tree(job, !table.scan.stable)).transpose()?.flatten(),
         })
+    }
+
+    /// The column and its table, if its cells are stored as edits of pages.
+    pub fn edited_column(&self) -> Option<(&Target, &Arc<Tree>)> {
+        self.subject.as_column().zip(self.tree.as_ref())
     }
 
     /// Whether the clock rows are written in a pass of their own.
@@ -127,6 +139,9 @@ impl Locator {
                 chunks.push(chunk);
                 true
             })?;
+            let drafted =
+                chunks.into_iter().map(|chunk| chunk.drafted(readers, self.edited_column()));
+            chunks = drafted.collect::<Result<_>>()?;
             None
         } else {
             Some(unsorted)

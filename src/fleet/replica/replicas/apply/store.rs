@@ -21,7 +21,8 @@ use super::sort::{Group, Located, Locator, Sorted, spill_bytes_max};
 use super::{Apply, Change, REST, Replica};
 use crate::db::{Position, scratch};
 use crate::derived::kind::deltas::{AppliedCount, key, refused_value};
-use crate::derived::pipeline::clocks::{ClockWriter, may_skip_pass};
+use crate::derived::pipeline::clock_pages::ClockTree;
+use crate::derived::pipeline::clocks::{Cells, ClockWriter, may_skip_pass};
 use crate::derived::pipeline::prepare::Prepared;
 use crate::exchange::segment::DeltaError;
 use crate::job::error::{Result, RunError};
@@ -32,6 +33,8 @@ use crate::job::state::Phase;
 const ROUNDS: u32 = 5;
 /// The most threads that look rows up, and the most that verify. Each holds a block or a chunk.
 const WORKERS_MAX: usize = 6;
+/// The most threads that draft the leaves of chunks. Two keep up with the writer.
+const DRAFTERS_MAX: usize = 3;
 /// The written rows from which on they go to a verifier, and the most that it reads in one snapshot.
 const VERIFIED_ROWS: usize = 1024;
 /// From this size on, a chunk is verified before the next one is taken.
@@ -60,11 +63,12 @@ struct Store<'s, 'r, 'a> {
 impl Apply<'_, '_> {
     /// Writes and verifies the whole chain, as far as it goes.
     pub(super) fn store_chain(&mut self, feed: &Feed) -> Result<()> {
-        let (conn, schema) = (self.job.conn(), self.job.session.schema_version());
+        let schema = self.job.session.schema_version();
         let data_version = self.job.session.data_version()?;
         let mut locators = Vec::new();
         for Change { ready, applier, shortcuts, is_shipped } in &mut self.changes {
-            locators.push(Locator::new(conn, ready)?);
+            locators.push(Locator::new(self.job, ready)?);
+            let conn = self.job.conn();
             shortcuts.has_no_orphans = *is_shipped && !applier.has_orphans(conn)?;
             let kept = ready.subject.as_column().and_then(|it| it.kept_clocks(&ready.change));
             shortcuts.set_clocks_prepared(kept.is_none().then_some(schema));
@@ -133,7 +137,13 @@ impl Apply<'_, '_> {
         let (chunk, part) = (&batch.chunk, batch.part.clone());
         loop {
             let Change { ready, applier, shortcuts, .. } = &mut self.changes[chunk.change];
-            let range = self.job.read_in_gap(|conn| applier.choose_range(conn, batch))?;
+            let pages_max = self.job.edited_pages_max();
+            let range = self.job.read_in_gap(|conn| {
+                let pages =
+                    applier.choose_pages(conn, batch, (shortcuts, &ready.change), pages_max);
+                pages.map(|pages| pages.or_else(|| applier.choose_range(conn, batch)))
+            })?;
+            let range = range.transpose()?;
             let rows = (batch, &range);
             match applier.write(&mut self.job.session, rows, shortcuts, &mut ready.change) {
                 Ok(done) => {
@@ -293,8 +303,13 @@ impl Store<'_, '_, '_> {
             self.apply.changes[change].shortcuts.set_clocks_prepared(schema);
         }
         let cut: Cut<'_, Chunk> = &|hand_out| locator.cut_into_chunks(&sorted, hand_out);
+        let readers = Arc::clone(&self.apply.job.pace.readers);
+        let draft = |chunk: Chunk| chunk.drafted(&readers, locator.edited_column());
+        let threads =
+            locator.edited_column().map_or(0, |_| self.apply.job.threads().min(DRAFTERS_MAX));
         std::thread::scope(|scope| {
-            ordered(scope, (0, 2), cut, &Ok)?.try_for_each(|chunk| self.store(chunk?))
+            ordered(scope, (threads, threads + 2), cut, &draft)?
+                .try_for_each(|chunk| self.store(chunk?))
         })?;
         // The others were superseded by later rows.
         self.apply.pass(change, rows_end - self.apply.report.rows);
@@ -314,12 +329,23 @@ impl Store<'_, '_, '_> {
         let cells = |number| (0..steps.len()).map(move |place| (number, place));
         let cut: Cut<'_, Vec<i64>> = &|hand_out| sorted.cut_numbers(hand_out);
         let mut writer = ClockWriter::new(&steps, self.data_version);
+        let (tree, readers) =
+            (ClockTree::find(job, subject.table(), &steps)?, Arc::clone(&job.pace.readers));
+        let draft = |numbers: Vec<i64>| {
+            let draft = |tree: &ClockTree<'_>| {
+                readers.read(|conn| Ok(tree.draft_if_alive(conn, numbers.clone())?))
+            };
+            let drafted = tree.as_ref().map(draft).transpose()?.flatten();
+            let listed = || Cells::Listed(numbers.into_iter().flat_map(cells).collect());
+            Ok(drafted.map_or_else(listed, Cells::Drafted))
+        };
+        let threads = tree.as_ref().map_or(0, |_| job.threads().min(DRAFTERS_MAX));
 
         job.pace.forget_speed();
         let written = std::thread::scope(|scope| {
-            ordered(scope, (0, 2), cut, &Ok)?.try_for_each(|numbers| {
-                writer.write(job, numbers?.into_iter().flat_map(cells), true)
-            })
+            ordered(scope, (threads, 2 * threads + 2), cut, &draft)?
+                .try_for_each(|cells| writer.write(job, cells?, false))?;
+            writer.write(job, Cells::Listed(Vec::new()), true)
         });
         job.pace.forget_speed();
         match written {
@@ -354,7 +380,11 @@ impl Store<'_, '_, '_> {
     fn write_next(&mut self, rest: &mut Batch) -> Result<()> {
         let mut room = self.apply.job.turn_without_gap()?;
         let fits = |weight: &u64| room.checked_sub(*weight).inspect(|left| room = *left).is_some();
-        let rows = rest.weights().take_while(fits).count().max(1);
+        let mut rows = rest.weights().take_while(fits).count().max(1);
+        if let Some(cells) = &rest.chunk.edits {
+            let most = usize::try_from(self.apply.job.pace.budget().rows).unwrap_or(usize::MAX);
+            rows = cells.edits.end_between_drafts(rest.part.start, rows, most) - rest.part.start;
+        }
         self.apply.write(&rest.with_part(rest.part.start..rest.part.start + rows))?;
         rest.part.start += rows;
         self.apply.pass(rest.chunk.change, rows as u64);
