@@ -197,5 +197,5 @@ pub mod stages {
     pub use crate::derived::kind::set::elements::Elements;
     pub use crate::derived::pipeline::verify::range::Verifier;
     pub use crate::job::state::Strategy;
-    pub use crate::pages::{Format, Keys, Leaves, Packer, place};
+    pub use crate::pages::{Edits, Format, Keys, Leaves, Packer, Selection, Splice, Tree, place};
 }

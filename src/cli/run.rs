@@ -14,6 +14,7 @@ use crate::api::{engine, fleet};
 use crate::db::DbError;
 use crate::db::quote::ident;
 use crate::db::written::WriteMeter;
+use crate::job::pace::usage::{Limit, Usage};
 use crate::job::report::{ChangeReport, RunReport};
 use crate::job::state::Mode;
 
@@ -57,12 +58,16 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
     tell(&report, &meter, context)
 }
 
-/// The JSON of a migration that is no SQL file, whose report has no room for the bytes.
+/// The JSON of a run: its report, and what that has no room for.
 #[derive(Serialize)]
 struct Metered<'r> {
     #[serde(flatten)]
     report: &'r RunReport,
-    bytes_written: u64,
+    /// The report of a SQL file has this key itself.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bytes_written: Option<u64>,
+    /// `None` if this process has run no job.
+    usage: Option<Usage>,
 }
 
 /// Tells what a run did.
@@ -72,23 +77,42 @@ pub(super) fn tell(
     context: &Context,
 ) -> Result<Outcome, Failure> {
     let ending = Ending::new(&report.migration, report.outcome, report.reason.as_deref());
+    let (bytes_written, usage) = (report.script.is_none().then(|| meter.bytes()), Usage::take());
+    let metered = Metered { report, bytes_written, usage };
     if let Some((group, script)) = context.part.group.as_ref().zip(report.script.as_ref()) {
-        let (members, mut about) = (engine::member_reports(group, report), json!(report));
+        let (members, mut about) = (engine::member_reports(group, report), json!(metered));
         if context.part.in_folder.is_some() {
             about["members"] = json!(members);
         }
         let texts: String = members.iter().map(super::script::ran_member).collect();
         return context
-            .tell(&ending, &about, || texts + &super::script::ran(report, script, context));
+            .tell(&ending, &about, || texts + &super::script::ran(report, script, usage, context));
     }
     if let Some(script) = &report.script {
-        return context.tell(&ending, report, || super::script::ran(report, script, context));
+        return context
+            .tell(&ending, &metered, || super::script::ran(report, script, usage, context));
     }
-    let metered = Metered { report, bytes_written: meter.bytes() };
     context.tell(&ending, &metered, || render(&metered, context))
 }
 
-fn render(&Metered { report, bytes_written }: &Metered<'_>, context: &Context) -> String {
+/// With `-v`, the line that says how the job has used the machine.
+pub(super) fn usage_line(
+    usage: Option<Usage>,
+    context: &Context,
+) -> Option<(&'static str, String)> {
+    let Usage { threads, cores_busy, limited_by, flag, .. } =
+        usage.filter(|_| context.args.output.verbose > 0)?;
+    let limit = match limited_by {
+        Limit::Lock => "the write lock".to_owned(),
+        Limit::Workers => "the workers".to_owned(),
+        Limit::Disk => "the disk".to_owned(),
+        Limit::Flag => format!("a flag ({})", flag.unwrap_or_default()),
+    };
+    let noun = if threads == 1 { "thread" } else { "threads" };
+    Some(("cores", format!("{threads} {noun}, {cores_busy:.1} cores busy; limited by {limit}")))
+}
+
+fn render(&Metered { report, bytes_written, usage }: &Metered<'_>, context: &Context) -> String {
     let deltas = context.flags().deltas.clone();
     let outcome = Outcome::from(report.outcome);
     let indexes: Vec<_> = report.changes.iter().filter_map(index).collect();
@@ -122,8 +146,9 @@ fn render(&Metered { report, bytes_written }: &Metered<'_>, context: &Context) -
         ));
     }
     if !report.attached && (report.rows_written > 0 || indexes_only) {
-        lines.push(written(bytes_written));
+        lines.extend(bytes_written.map(written));
     }
+    lines.extend(usage_line(usage, context));
     if let Some(digest) = report.digest.as_ref().filter(|_| !indexes_only) {
         lines.push(("digest", digest.chars().take(16).collect()));
     }

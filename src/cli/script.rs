@@ -18,6 +18,7 @@ use crate::api::engine::{
 use crate::db::DbError;
 use crate::db::output::{NewFile, check_output};
 use crate::db::quote::shown;
+use crate::job::pace::usage::Usage;
 use crate::migration::Migration;
 use crate::migration::script::Script;
 use crate::migration::script::directive::REPEAT;
@@ -85,7 +86,12 @@ fn time(report: &RunReport, script: &ScriptReport) -> String {
 }
 
 /// What a run has done. The statements of a group are listed by [`ran_member`].
-pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) -> String {
+pub(super) fn ran(
+    report: &RunReport,
+    script: &ScriptReport,
+    usage: Option<Usage>,
+    context: &Context,
+) -> String {
     let outcome = Outcome::from(report.outcome);
     // The record of a purge that has not begun is that of its former run.
     let is_idle = script.repeats
@@ -142,6 +148,7 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
         lines.push(output::written(script.bytes_written));
     }
     lines.extend(undo(script, outcome, context).map(|line| ("undo", line)));
+    lines.extend(super::run::usage_line(usage, context));
     lines.extend(
         script
             .not_undone

@@ -87,6 +87,9 @@ pub struct Apply {
     /// Keep applying new files in the folder, until stopped
     #[arg(long)]
     pub follow: bool,
+    /// Write everything row by row, not as finished pages
+    #[arg(long, id = "no-pages")]
+    pub no_pages: bool,
     #[command(flatten)]
     pub application: Application,
     #[command(flatten)]

@@ -8,6 +8,7 @@ use super::other::Shrink;
 use super::pace::{Job, Limits, WriteLimits};
 use super::sets::{QuarantineDrop, QuarantineReplay};
 use super::shared::{Databases, Folder, One, Several};
+use super::sql::Ways;
 
 /// The flags of a job, if the command has all of them.
 pub(super) fn job(command: &Command) -> Option<&Job> {
@@ -101,6 +102,7 @@ fn without_job(command: &Command) -> Run {
         Command::Verify(args) => Run { left: args.left.clone(), ..of_folder(&args.target) },
         Command::Apply(args) => Run {
             follow: args.follow,
+            ways: Ways { no_pages: args.no_pages, ..Ways::default() },
             application: args.application.clone(),
             ..of_names(&[], &args.db)
         },

@@ -25,7 +25,7 @@ pub struct Ways {
     /// Switch without comparing the copies with the file in one go
     #[arg(long, id = "no-proof")]
     pub no_proof: bool,
-    /// Write copies and indexes row by row, not as finished pages
+    /// Write everything row by row, not as finished pages
     #[arg(long, id = "no-pages")]
     pub no_pages: bool,
     /// Switch only if the proof passes; after --prepare, repeat the proof
