@@ -20,6 +20,11 @@ const SCHEMA: &str = "PRAGMA page_size = 1024; PRAGMA journal_mode = WAL;
     WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 100) INSERT INTO t SELECT x, printf('%050d', x), x FROM c;
     INSERT INTO child VALUES (1), (70)";
 
+/// Enough rows to be stored as edits of pages, in a file with pointer maps.
+const LARGE: &str = "PRAGMA page_size = 1024; PRAGMA auto_vacuum = INCREMENTAL; PRAGMA journal_mode = WAL;
+    CREATE TABLE t (id INTEGER PRIMARY KEY, b) WITHOUT ROWID;
+    WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 4500) INSERT INTO t SELECT x, x FROM c";
+
 /// The application's schema and rows, once the database has proved sound.
 fn contents(db: &Path) -> BTreeMap<String, String> {
     let client = Connection::open(db).unwrap();
@@ -48,6 +53,11 @@ enum Way {
 
 #[track_caller]
 fn check(sql: &str, way: Way) {
+    check_on((SCHEMA, 30), sql, way);
+}
+
+#[track_caller]
+fn check_on((schema, batch_rows): (&str, u32), sql: &str, way: Way) {
     let mut options = RunOptions::default();
     options.sql.atomic = way == Way::Atomic;
     let flag = if options.sql.atomic { "--atomic" } else { "" };
@@ -56,13 +66,15 @@ fn check(sql: &str, way: Way) {
     let (live, plain, cut) = (root.join("live"), root.join("plain.db"), root.join("cut.db"));
     fs::create_dir(&live).unwrap();
     fs::write(live.join("m.sql"), sql).unwrap();
-    Connection::open(&plain).unwrap().execute_batch(SCHEMA).unwrap();
+    Connection::open(&plain).unwrap().execute_batch(schema).unwrap();
     let (start, before) = (fs::read(&plain).unwrap(), contents(&plain));
     fs::write(live.join("t.db"), &start).unwrap();
     Connection::open(&plain).unwrap().execute_batch(sql).unwrap();
     let (want, migration) = (contents(&plain), Migration::load(&live.join("m.sql")).unwrap());
-    let done =
-        record(&words(&live, &format!("run @m.sql --db @t.db --batch-rows-max 30 {flag}")), &live);
+    let done = record(
+        &words(&live, &format!("run @m.sql --db @t.db --batch-rows-max {batch_rows} {flag}")),
+        &live,
+    );
     assert!(
         after_cut("t.db", start.clone(), &done, Kept::All) == fs::read(live.join("t.db")).unwrap(),
         "the record is complete"
@@ -120,6 +132,11 @@ fn of_a_search_index() {
     let sql = "CREATE VIRTUAL TABLE search USING fts5(a, content = t, content_rowid = id);
                INSERT INTO search (search) VALUES ('rebuild')";
     check(sql, Way::CutOver);
+}
+
+#[test]
+fn of_edited_pages() {
+    check_on((LARGE, 900), "UPDATE t SET b = b * 100000", Way::InPlace);
 }
 
 #[test]

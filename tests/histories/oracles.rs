@@ -77,6 +77,42 @@ fn deploys_a_derived_column_and_a_nightly_purge_work_together() {
 }
 
 #[test]
+fn edited_pages_equal_the_statements_of_no_pages() {
+    play("pages", 12);
+}
+
+#[test]
+fn the_oracle_of_pages_notices_a_wrong_cell_a_wrong_clock_row_and_a_lost_page() {
+    let folder = tempfile::tempdir().unwrap();
+    let program = folder.path().join("dotfill");
+    let real = env!("CARGO_BIN_EXE_dotfill");
+    for (damage, complaint) in [
+        ("UPDATE t SET n = -n WHERE n = (SELECT max(n) FROM t)", "the rows differ"),
+        ("UPDATE t__crsql_clock SET seq = 7 WHERE col_version = 0", "the clock rows differ"),
+        (
+            "PRAGMA writable_schema = 1; DELETE FROM sqlite_schema WHERE name = 'spare'",
+            "is damaged",
+        ),
+    ] {
+        let script = format!(
+            "#!/bin/sh\ncase \"$*\" in 'run '*' pages.db --json') ;; *) exec '{real}' \"$@\" ;; esac\n\
+             '{real}' \"$@\" && sqlite3 pages.db '.dbconfig enable_trigger off' \"{damage}\" >/dev/null\n"
+        );
+        fs::write(&program, script).unwrap();
+        fs::set_permissions(&program, Permissions::from_mode(0o755)).unwrap();
+        let output = Command::new("python3")
+            .args(["-B", "tests/oracles/pages.py", "--seed", "1"])
+            .arg(&program)
+            .env("DOTFILL_TEST_CRSQLITE", common::extension())
+            .current_dir(env!("CARGO_MANIFEST_DIR"))
+            .output()
+            .unwrap();
+        let report = String::from_utf8_lossy(&output.stdout);
+        assert!(!output.status.success() && report.contains(complaint), "{report}");
+    }
+}
+
+#[test]
 fn the_oracle_of_mixed_jobs_notices_a_sabotaged_rollback() {
     let folder = tempfile::tempdir().unwrap();
     let program = folder.path().join("dotfill");

@@ -69,10 +69,10 @@ def interrupt(history, process):
     require("panicked" not in process.stderr, str(process))
 
 
-def complete(history, arguments, db, write):
+def complete(history, arguments, db, write, env=None):
     """Repeats a command until it ends without an interruption. The application also writes between the attempts."""
     while True:
-        process = history.start(*arguments)
+        process = history.start(*arguments, env=env)
         if not accompany(history, process, db, write) or process.code == 0:
             return process
         write()
