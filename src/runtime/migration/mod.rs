@@ -35,7 +35,8 @@ pub use tools::HistoryRow;
 pub type Delivery = Strategy;
 
 /// The size, in bytes, above which a migration file is refused: 1 MiB.
-const FILE_BYTES_MAX: usize = 1 << 20;
+#[doc(hidden, alias = "internal")]
+pub const FILE_BYTES_MAX: usize = 1 << 20;
 
 /// One migration file, validated.
 #[derive(Clone, Debug, PartialEq)]
@@ -98,7 +99,9 @@ impl Migration {
         kept
     }
 
-    fn read(path: &Path) -> Result<String, MigrationError> {
+    /// The text of the file at `path`, up to just beyond [`FILE_BYTES_MAX`].
+    #[doc(hidden, alias = "internal")]
+    pub fn read(path: &Path) -> Result<String, MigrationError> {
         let mut bytes = Vec::new();
         let refused = |line, problem| MigrationError { at: place(path, line), problem };
         input::open_stream(path)
