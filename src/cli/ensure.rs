@@ -10,24 +10,28 @@ use super::args::other::Ensure;
 use super::outcome::{Ending, Outcome, list};
 use super::{Context, Failure, units};
 use crate::ensure::report::{Item, Name, Report, State};
-use crate::ensure::{self, Call, Fault, How, Limits, Nature, Target};
+use crate::ensure::{self, Call, Changes, Fault, How, Limits, Nature, Target};
 use crate::job::monitor::Monitor;
-use crate::migration::Migration;
+use crate::migration::{Migration, script};
+use crate::text::input::has_extension;
 
 /// Runs `ensure`.
 pub fn run(context: &Context) -> Result<Outcome, Failure> {
     let Command::Ensure(args) = &context.args.command else {
         return Err(Failure::refused("the arguments are not those of `dotfill ensure`"));
     };
-    let migration = Migration::load(Path::new(context.name()))?;
+    with_changes(context, &|changes| apply(changes, args, context))
+}
+
+fn apply(changes: &Changes, args: &Ensure, context: &Context) -> Result<Outcome, Failure> {
     let target = Target::parse(&args.url)?;
     let began = Instant::now();
     let report = context.with_progress(|show| {
         let Ensure { timeout, no_wait, retry, .. } = *args;
         let call = Call { timeout, no_wait, retry, ..call(context, show) };
-        ensure::apply(&migration, &target, &call)
+        ensure::apply(changes, &target, &call)
     })?;
-    let id = migration.id.as_str();
+    let id = changes.id();
     let mut about = to_json(&report);
     about["attached"] = json!(report.has_attached());
     about["seconds"] = json!(began.elapsed().as_secs_f64());
@@ -38,22 +42,42 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
 
 /// Runs `status --url`: 0 when all is verified, 5 if a build is running, else 4.
 pub fn status(url: &str, context: &Context) -> Result<Outcome, Failure> {
-    let migration = Migration::load(Path::new(context.name()))?;
+    with_changes(context, &|changes| inspect(changes, url, context))
+}
+
+fn inspect(changes: &Changes, url: &str, context: &Context) -> Result<Outcome, Failure> {
     let target = Target::parse(url)?;
     let report =
-        context.with_progress(|show| ensure::inspect(&migration, &target, &call(context, show)))?;
+        context.with_progress(|show| ensure::inspect(changes, &target, &call(context, show)))?;
     let phase = report.state();
     let (outcome, reason) = match phase {
         State::Verified => (Outcome::Done, None),
         State::Building => (Outcome::InProgress, Some("a build is running")),
         _ => (Outcome::Stopped, Some("an index or constraint is missing, invalid or different")),
     };
-    let id = migration.id.as_str();
+    let id = changes.id();
     let mut about = to_json(&report);
     (about["id"], about["phase"]) = (json!(id), json!(phase));
     context.tell(&Ending::new(id, outcome, reason), &list("migrations", &[about]), || {
         format!("{id} on {}", described(&report))
     })
+}
+
+/// Reads the command's file, and calls `work`. A SQL file is in `PostgreSQL`'s syntax, which
+/// [`Migration::load`] would refuse.
+fn with_changes(
+    context: &Context,
+    work: &dyn Fn(&Changes) -> Result<Outcome, Failure>,
+) -> Result<Outcome, Failure> {
+    let path = Path::new(context.name());
+    if !has_extension(path, "sql") {
+        return work(&Changes::of(&Migration::load(path)?)?);
+    }
+    let text = Migration::read(path)?;
+    let id = script::id(path)
+        .map_err(|problem| Failure::refused(format!("{}: {problem}", path.display())))?;
+    let changes = Changes::of_sql(id.as_str(), path, &text).map_err(Failure::from);
+    changes.and_then(|changes| work(&changes)).map_err(|failure| failure.of(id.as_str()))
 }
 
 fn call<'a>(context: &'a Context, monitor: &'a dyn Monitor) -> Call<'a> {

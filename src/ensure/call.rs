@@ -1,8 +1,10 @@
 //! One call of `ensure`: its time limits, the signals that end it, and its first connection.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use super::link::Patience;
 use super::{Fault, Link, Nature, Target, pooler};
 use crate::job::monitor::Monitor;
 
@@ -18,7 +20,7 @@ pub(crate) struct Call<'a> {
     pub retry: bool,
     pub limits: Limits,
     /// Set by the first signal: the build is cancelled and rolled back.
-    pub cancel: &'a AtomicBool,
+    pub cancel: &'a Arc<AtomicBool>,
     /// Also set if the signal is SIGTERM, which a process gets when it is rescheduled: the build is left to
     /// the server, and to the callers that wait for it.
     pub terminate: &'a AtomicBool,
@@ -118,7 +120,12 @@ impl Call<'_> {
         if let Some(warning) = &target.warning {
             self.monitor.warn(warning);
         }
-        let link = Link::new(&target.clone().named(&name))?;
+        let mut link = Link::new(&target.clone().named(&name))?;
+        link.patience = Patience {
+            deadline: self.timeout.and_then(|most| self.began.checked_add(most)),
+            cancel: Arc::clone(self.cancel),
+            ..Patience::default()
+        };
         let reached = self.ask(self.limits.connect_max, || {
             let session = link.open()?;
             let version: Option<String> = session.value("SELECT version()", &[])?;

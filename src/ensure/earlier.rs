@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use crate::ensure::report::{self, Item};
 use crate::ensure::verdict::Example;
-use crate::ensure::{Call, How, Limits, Target};
+use crate::ensure::{Call, Changes, How, Limits, Target};
 use crate::job::monitor::{IndexProgress, Monitor};
 use crate::migration::Migration;
 
@@ -90,7 +90,8 @@ pub fn ensure(
     monitor: &dyn Monitor,
 ) -> Result<Report, EnsureError> {
     let call = options.call(monitor);
-    let report = crate::ensure::apply(migration, target, &call)
+    let report = Changes::of(migration)
+        .and_then(|changes| crate::ensure::apply(&changes, target, &call))
         .map_err(|fault| EnsureError::of(fault, &call))?;
     let index = |item: Item| IndexReport {
         index: item.name.as_str().to_owned(),
@@ -119,7 +120,8 @@ pub fn survey(
     monitor: &dyn Monitor,
 ) -> Result<Survey, EnsureError> {
     let call = options.call(monitor);
-    let report = crate::ensure::inspect(migration, target, &call)
+    let report = Changes::of(migration)
+        .and_then(|changes| crate::ensure::inspect(&changes, target, &call))
         .map_err(|fault| EnsureError::of(fault, &call))?;
     let index = |item: Item| IndexStatus {
         index: item.name.as_str().to_owned(),

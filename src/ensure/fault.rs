@@ -179,20 +179,22 @@ impl Nature {
     /// Of a SQLSTATE. `of_catalog`: it is about a table of the server's own catalog.
     fn of(code: &str, of_catalog: bool) -> Self {
         match code {
-            // It is shutting down, has crashed, is starting, or has ended an idle session; 25006: it is
-            // a standby, which may be promoted.
-            "57P01" | "57P02" | "57P03" | "57P05" | "25006" => Self::Lost,
-            // Another session has created an object of that name: look again.
-            "42P07" | "42710" => Self::Passing,
-            // Two statements did so at once; the catalog's own index says it.
+            // It is shutting down, has crashed, is starting, or has ended an idle session or transaction;
+            // 25006: it is a standby, which may be promoted.
+            "57P01" | "57P02" | "57P03" | "57P05" | "25P03" | "25P04" | "25006" => Self::Lost,
+            // Two statements have created one name at once; the catalog's own index says it.
             "23505" if of_catalog => Self::Passing,
-            // 54000: an index row that is larger than a page allows.
+            // Another session uses the object.
+            "55P03" | "55006" => Self::Passing,
+            // An index row is larger than a page allows.
             "54000" => Self::Data,
-            code => match code.get(..2) {
-                Some("08") => Self::Lost,
-                Some("22" | "23" | "38" | "39" | "P0" | "2F") => Self::Data,
-                Some("0A" | "25" | "28" | "2B" | "3D" | "3F" | "42") => Self::Definition,
-                _ => Self::Passing,
+            code => match code.get(..2).unwrap_or_default() {
+                "08" => Self::Lost,
+                // Conflicts, resources, operators, the system, foreign servers and internal errors.
+                "40" | "53" | "57" | "58" | "72" | "F0" | "HV" | "XX" => Self::Passing,
+                "0A" | "25" | "28" | "2B" | "3D" | "3F" | "42" | "54" | "55" => Self::Definition,
+                // A function may raise any other code for a row.
+                _ => Self::Data,
             },
         }
     }
@@ -216,7 +218,13 @@ mod tests {
             ("08006", Nature::Lost),
             ("57P01", Nature::Lost),
             ("57P05", Nature::Lost),
-            ("42P07", Nature::Passing),
+            ("25P03", Nature::Lost),
+            ("42P07", Nature::Definition),
+            ("42710", Nature::Definition),
+            ("54011", Nature::Definition),
+            ("55000", Nature::Definition),
+            ("21000", Nature::Data),
+            ("AB123", Nature::Data),
             ("23505", Nature::Data),
             ("22P02", Nature::Data),
             ("22012", Nature::Data),

@@ -7,7 +7,6 @@ use serde_json::json;
 use super::report::{How, Item, State};
 use super::seen::Seen;
 use super::server::Server;
-use super::step::Work;
 use super::table::Dialect;
 use super::verdict::{Cause, Verdict, told_by};
 use super::wanted::Wanted;
@@ -29,10 +28,11 @@ const EXAMPLES: (Duration, u32) = (Duration::from_mins(1), 5);
 
 /// The work on one index or constraint.
 pub(super) struct Job<'a> {
-    wanted: Wanted<'a>,
+    wanted: &'a Wanted,
     call: &'a Call<'a>,
     server: Server<'a>,
-    began: Instant,
+    /// The time that its looks, waits and builds have taken.
+    spent: Duration,
     /// What the last look found.
     seen: Seen,
     /// The round of the verdict that existed at the first look; empty if there was none.
@@ -41,7 +41,10 @@ pub(super) struct Job<'a> {
     waits: Option<(String, Instant)>,
     /// Why attempts have failed.
     faults: Vec<Fault>,
+    /// How the server has rejected the last steps.
+    rejections: Vec<String>,
     has_built: bool,
+    is_verified: bool,
     /// A permanent failure whose rollback or verdict was cut short by a lost connection.
     unrecorded: Option<(Cause, Fault)>,
     /// How often the connection was lost while a verdict was recorded or removed.
@@ -49,38 +52,81 @@ pub(super) struct Job<'a> {
 }
 
 impl<'a> Job<'a> {
-    pub fn new(wanted: Wanted<'a>, call: &'a Call<'a>, server: Server<'a>) -> Self {
-        let (began, seen, faults) = (Instant::now(), Seen::default(), Vec::new());
+    pub fn new(wanted: &'a Wanted, call: &'a Call<'a>, server: Server<'a>) -> Self {
         Self {
             wanted,
             call,
             server,
-            began,
-            seen,
+            spent: Duration::ZERO,
+            seen: Seen::default(),
             old: None,
             waits: None,
-            faults,
+            faults: Vec::new(),
+            rejections: Vec::new(),
             has_built: false,
+            is_verified: false,
             unrecorded: None,
             verdict_losses: 0,
         }
     }
 
-    /// Looks once, and says what is there.
-    pub fn status(mut self) -> Result<Item, Fault> {
+    /// Looks once, for `status`.
+    pub fn observe(&mut self) -> Result<(), Fault> {
+        let began = Instant::now();
         // `status` shows every verdict, as if it had appeared during the call.
         self.old = Some(String::new());
-        self.look(true)?;
+        self.look(true).map_err(|fault| self.wanted.blame(fault))?;
         // A running retry outranks the verdict.
         self.seen.verdict.take_if(|_| self.seen.in_way.is_some());
-        Ok(self.report(None))
+        self.rest();
+        self.spent = began.elapsed();
+        Ok(())
     }
 
-    /// Works until the change is verified, or it is certain that it cannot be.
-    pub fn run(mut self) -> Result<Item, Fault> {
-        let (call, mut afresh) = (self.call, true);
+    /// Fails if the server rejects the definition now. Waits for nothing, and changes nothing.
+    pub fn try_definition(&mut self) -> Result<(), Fault> {
+        if self.call.is_ended() {
+            return Ok(());
+        }
+        let looked = self.server.look(true);
+        self.rest();
+        match looked {
+            Err(fault) if !fault.may_pass() => Err(self.wanted.blame(Fault::refused(fault.text))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Works until the change is verified, or it is certain that it cannot be. Returns whether the first
+    /// look has verified it. The connection stays open.
+    pub fn run(&mut self) -> Result<bool, Fault> {
+        let began = Instant::now();
+        let looks = self.verify().map_err(|fault| self.wanted.blame(fault))?;
+        self.spent += began.elapsed();
+        self.is_verified = true;
+        Ok(looks == 1)
+    }
+
+    /// SQL conditions that hold while the object stays as it was verified.
+    pub fn witness(&self) -> Vec<String> {
+        self.server.witness(self.seen.found.as_ref())
+    }
+
+    /// Whether the server confirms the witnesses of all jobs.
+    pub fn confirm(&self, witnesses: &[String]) -> bool {
+        self.server.holds(witnesses).unwrap_or(false)
+    }
+
+    /// Closes the connection and releases the build lock.
+    pub fn rest(&mut self) {
+        self.server.rest();
+    }
+
+    /// Returns the number of looks.
+    fn verify(&mut self) -> Result<u64, Fault> {
+        let (call, mut afresh, mut looks) = (self.call, true, 0);
         loop {
             let state = call.ask(call.limits.reconnect_max, || {
+                looks += 1;
                 let state = self.step(afresh);
                 // The build lock is kept between two attempts.
                 let keeps = |fault: &Fault| fault.nature == Nature::Passing && self.server.has_lock;
@@ -98,26 +144,25 @@ impl<'a> Job<'a> {
             };
             // Nothing counts as verified before it was read with nothing remembered.
             if is_verified && afresh {
-                break;
+                return Ok(looks);
             }
             afresh = is_verified;
         }
-        let how = match self.waits {
+    }
+
+    pub fn report(self) -> Item {
+        let how = self.is_verified.then_some(match self.waits {
             _ if self.has_built => How::Built,
             Some(_) => How::Attached,
             None => How::Found,
-        };
-        Ok(self.report(Some(how)))
-    }
-
-    fn report(self, how: Option<How>) -> Item {
+        });
         Item {
             name: self.wanted.reported_name(),
-            table: self.wanted.table().to_owned(),
+            table: self.wanted.table.shown.clone(),
             state: self.seen.state(),
             how,
             attempts: self.faults.len() + usize::from(self.has_built),
-            seconds: self.began.elapsed().as_secs_f64(),
+            seconds: self.spent.as_secs_f64(),
             reason: self.seen.reason(),
             definition: self.seen.found.map(|index| index.statement),
             builder: self.seen.in_way,
@@ -136,19 +181,10 @@ impl<'a> Job<'a> {
                 waits.map(|(why, _)| format!("; last waited because {why}")).collect();
             return Err(self.stopped(&format!("{}{waits}", self.seen), self.seen.in_way.is_some()));
         }
-        let has_verdict = self.look(afresh)?;
+        self.look(afresh)?;
         let (state, reason) = (self.seen.state(), self.seen.reason().unwrap_or_default());
         match state {
-            State::Verified if afresh && has_verdict => {
-                if let Err(fault) = self.server.record(None) {
-                    if self.should_reconnect(&fault) {
-                        return Err(fault);
-                    }
-                    self.call
-                        .monitor
-                        .warn(&format!("an old verdict could not be removed: {fault}"));
-                }
-            }
+            State::Verified if afresh => self.forget_verdict(true)?,
             State::Verified => {}
             State::Different | State::Refused => {
                 let details = json!(self.seen.found);
@@ -157,8 +193,8 @@ impl<'a> Job<'a> {
             State::Failed => {
                 // What could not be rolled back earlier slows every write, and may reject some.
                 let is_left = self.seen.found.is_some() && self.seen.in_way.is_none();
-                if is_left && matches!(self.server.lock(), Ok(true)) {
-                    self.roll_back(Work::Remove);
+                if is_left && self.server.is_untidy() && matches!(self.server.lock(), Ok(true)) {
+                    self.roll_back(true);
                 }
                 return Err(self.failed());
             }
@@ -172,8 +208,21 @@ impl<'a> Job<'a> {
         Ok(state)
     }
 
-    /// Looks at the server. Returns whether a verdict is recorded, even one that does not count for us.
-    fn look(&mut self, afresh: bool) -> Result<bool, Fault> {
+    /// Removes a verdict that no longer counts: the object is verified (`is_last`), or is built again.
+    fn forget_verdict(&mut self, is_last: bool) -> Result<(), Fault> {
+        match self.server.forget_verdict(is_last) {
+            Err(fault) if self.should_reconnect(&fault) || fault.is("25006") && !is_last => {
+                return Err(fault);
+            }
+            Err(fault) => {
+                self.call.monitor.warn(&format!("an old verdict could not be removed: {fault}"));
+            }
+            Ok(()) => {}
+        }
+        Ok(())
+    }
+
+    fn look(&mut self, afresh: bool) -> Result<(), Fault> {
         let seen = match self.server.look(afresh) {
             Err(fault) if !fault.may_pass() => {
                 Seen { problem: Some(fault.text), ..Seen::default() }
@@ -186,19 +235,21 @@ impl<'a> Job<'a> {
             self.faults.clear();
         }
         self.seen = seen;
-        let (verdict, definition) = (&mut self.seen.verdict, self.wanted.digest());
+        let (definition, meaning) = (self.wanted.digest(), self.server.meaning());
+        let verdict = &mut self.seen.verdict;
         let round = verdict.as_ref().map(|one| one.round.clone());
-        let has_verdict = round.is_some();
         let old = self.old.get_or_insert(round.unwrap_or_default());
-        verdict.take_if(|one| !one.counts(&definition, old, self.call.retry));
-        Ok(has_verdict)
+        verdict.take_if(|one| {
+            !one.is_about(&definition, meaning.as_deref()) || !one.counts(old, self.call.retry)
+        });
+        Ok(())
     }
 
     /// Pauses, without a connection, because of `why`. Each pause is half as long as the wait so far: the end
     /// of a short build is noticed soon, and hundreds of callers can wait for a long one.
     fn wait(&mut self, why: String) -> Result<(), Fault> {
         let (call, monitor) = (self.call, self.call.monitor);
-        let (noun, name) = (self.wanted.noun(), self.wanted.name());
+        let (noun, name) = (self.wanted.noun(), self.wanted.name.as_str());
         let known = self.waits.take_if(|(what, _)| *what == why);
         let waited = known.as_ref().map_or(Duration::ZERO, |(_, since)| since.elapsed());
         let is_late = call.timeout.is_none() && waited >= TABLE_MAX;
@@ -238,8 +289,9 @@ impl<'a> Job<'a> {
         if let Some(fault) = self.faults.get(last).cloned() {
             return Err(self.fail(Cause::Effort, &fault));
         }
+        self.forget_verdict(false)?;
         let call = self.call;
-        call.monitor.note(&format!("{} {}: building", self.wanted.noun(), self.wanted.name()));
+        call.monitor.note(&format!("{} {}: building", self.wanted.noun(), self.wanted.name));
         let mut state = "it is being built".to_owned();
         let built = self.server.build(&mut |progress| {
             if let Some(progress) = progress {
@@ -250,24 +302,19 @@ impl<'a> Job<'a> {
         });
         let Err(fault) = built else {
             self.has_built = true;
+            self.rejections.clear();
             return Ok(());
         };
         match fault.nature {
             Nature::Building => Err(self.stopped(&format!("{state}; {fault}"), true)),
             // Ctrl-C may end the build in another way than by our cancellation.
             _ if matches!(call.may_continue(), Ok(false)) => {
-                let state = self.roll_back(Work::Tidy);
+                let state = self.roll_back(false);
                 Err(self.stopped(state, false))
             }
             Nature::Queued => self.wait(fault.text),
             Nature::Data => Err(self.fail(Cause::Data, &fault)),
-            // The server accepted the definition earlier, so a row caused this error, unless the table or
-            // something that the definition names was dropped since.
-            Nature::Definition => {
-                self.look(true)?;
-                let is_refused = self.seen.problem.is_some();
-                if is_refused { Ok(()) } else { Err(self.fail(Cause::Data, &fault)) }
-            }
+            Nature::Definition => self.judge_rejection(fault),
             // A standby has tried nothing: it is asked until it is promoted, or the time is over.
             _ if fault.is("25006") => Err(fault),
             _ => {
@@ -277,19 +324,36 @@ impl<'a> Job<'a> {
         }
     }
 
+    /// Finds out why a step has failed with a code that usually means a wrong definition. A function of the
+    /// definition may raise such a code for a row, and so does a race with another tool.
+    fn judge_rejection(&mut self, fault: Fault) -> Result<(), Fault> {
+        self.look(true)?;
+        let (is_forbidden, is_name_taken) =
+            (fault.is("42501"), fault.is("42P07") || fault.is("42710"));
+        if self.seen.problem.is_some() {
+            return Ok(());
+        } else if !is_forbidden && !is_name_taken && self.server.has_read_rows() {
+            return Err(self.fail(Cause::Data, &fault));
+        } else if !is_forbidden && !self.rejections.contains(&fault.text) {
+            self.rejections.push(fault.text);
+            return Ok(());
+        }
+        let left = self.server.is_untidy().then(|| self.roll_back(true));
+        let refusal = Fault { nature: Nature::Refused, ..fault };
+        Err(left.into_iter().fold(refusal, |refusal, left| refusal.and(&left)))
+    }
+
     /// Rolls the build back, records why it failed, and returns that. The build lock is held throughout, so
     /// that waiting callers find the verdict before they can take the lock.
     fn fail(&mut self, cause: Cause, fault: &Fault) -> Fault {
         // This comes first: an INVALID unique index or a NOT VALID constraint rejects the application's writes.
-        let left = self.roll_back(if cause == Cause::Data { Work::Remove } else { Work::Tidy });
+        let left = self.roll_back(cause == Cause::Data);
         let (call, late) = (self.call, Instant::now() + EXAMPLES.0);
         let mut may_continue = || Ok(Instant::now() < late && !call.is_ended());
-        let violation: &[&str] = match self.wanted {
-            Wanted::Index(_) => &["23505"],
-            Wanted::Constraint(_) => &["23503", "23514"],
-        };
+        let violation: &[&str] =
+            if self.wanted.is_index() { &["23505"] } else { &["23503", "23514"] };
         let examples = violation.iter().any(|code| fault.is(code));
-        let examples = examples.then(|| self.server.examples(EXAMPLES.1, &mut may_continue));
+        let examples = examples.then(|| self.server.examples(EXAMPLES, &mut may_continue));
         let examples = examples.and_then(Result::ok).unwrap_or_default();
         let rows: String = examples.iter().map(|(_, text)| format!("; {text}")).collect();
         let mut examples: Vec<_> = examples.into_iter().map(|(example, _)| example).collect();
@@ -309,9 +373,9 @@ impl<'a> Job<'a> {
             }
         };
         let (round, definition) = (format!("{:016x}", random()), self.wanted.digest());
-        let sqlstate = fault.code.clone();
-        let verdict = Verdict { round, definition, cause, sqlstate, message, examples };
-        if let Err(error) = self.server.record(Some(&verdict)) {
+        let (meaning, sqlstate) = (self.server.meaning(), fault.code.clone());
+        let verdict = Verdict { round, definition, meaning, cause, sqlstate, message, examples };
+        if let Err(error) = self.server.record(&verdict) {
             if self.should_reconnect(&error) {
                 self.unrecorded = Some((cause, fault.clone()));
                 return error;
@@ -331,17 +395,17 @@ impl<'a> Job<'a> {
             && self.verdict_losses < self.call.limits.attempts_max
     }
 
-    /// Removes what a build has left, within a few seconds, and describes the result.
-    fn roll_back(&mut self, work: Work) -> &'static str {
+    /// Removes what a build has left, within a few seconds, and describes the result. `is_permanent`
+    /// says that another build would fail too.
+    fn roll_back(&mut self, is_permanent: bool) -> &'static str {
         if self.server.dialect == Dialect::Cockroach {
             return "the server rolls its job back";
-        } else if self.wanted.on_failure() == OnFailure::Keep {
+        } else if self.wanted.on_failure == OnFailure::Keep {
             return "on_failure = \"keep\": nothing was removed";
         }
-        let has_partitions = self.seen.found.as_ref().is_some_and(|one| one.partitions.is_some());
-        let is_index = matches!(self.wanted, Wanted::Index(_));
+        let is_index = self.wanted.is_index();
         let (call, began) = (self.call, Instant::now());
-        let is_patient = !is_index && work == Work::Remove && !call.no_wait;
+        let is_patient = !is_index && is_permanent && !call.no_wait;
         let has_time = || {
             began.elapsed() < ROLL_BACK_MAX
                 || is_patient && !call.is_ended() && began.elapsed() < REMOVE_CONSTRAINT_MAX
@@ -349,12 +413,12 @@ impl<'a> Job<'a> {
         // PostgreSQL signals a cancellation twice, and the second signal may hit this statement.
         let is_passing = |fault: &Fault| fault.is_busy() || fault.nature == Nature::Queued;
         loop {
-            return match self.server.remove(work, &mut |_| Ok(has_time())) {
-                Ok(_) if work == Work::Tidy && has_partitions => {
-                    "finished partitions are kept, and the next build continues from there"
+            return match self.server.tidy(&mut |_| Ok(has_time())) {
+                Ok(Some(found)) if found.partitions.is_some() => {
+                    "finished partitions keep it, and the next build continues from there"
                 }
+                Ok(_) if is_index => "the unfinished index was removed",
                 Ok(Some(_)) => "the constraint was not added by dotfill, and is kept",
-                Ok(None) if is_index => "the unfinished index was removed",
                 Ok(None) => "the unfinished constraint was removed",
                 Err(fault) if is_passing(&fault) && has_time() => {
                     std::thread::sleep(Duration::from_millis(100));
@@ -393,6 +457,7 @@ impl<'a> Job<'a> {
         let note = if earlier { " (found by an earlier call; nothing was tried now)" } else { "" };
         let text = format!("{}{note}", details["verdict"].as_str().unwrap_or_default());
         details["earlier"] = json!(earlier);
+        details.as_object_mut().map(|details| details.remove("meaning"));
         Fault { details, ..Fault::new(Nature::Failed, text) }
     }
 }

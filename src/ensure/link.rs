@@ -2,11 +2,12 @@
 //! says, until a server of the wanted kind accepts the login.
 
 use std::net::IpAddr;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
-use tokio::runtime::Runtime;
+use tokio::runtime::{Handle, Runtime};
 use tokio::time::timeout;
 use tokio_postgres::config::{LoadBalanceHosts, SslMode};
 use tokio_postgres_rustls::MakeRustlsConnect;
@@ -19,14 +20,56 @@ use crate::db::threads;
 
 /// How long an answer may take that a healthy server gives at once. Sessions tell the server to give up
 /// sooner, so this limit is for a server that has stopped.
-pub(super) const ANSWER_MAX: Duration = Duration::from_secs(30);
+const ANSWER_MAX: Duration = Duration::from_secs(30);
+/// The same after the timeout or a signal. A healthy server still rolls a build back.
+const LATE_ANSWER_MAX: Duration = Duration::from_secs(2);
+/// Time between two checks whether to keep waiting for an answer.
+const CHECK_EVERY: Duration = Duration::from_millis(20);
 
 /// Opens sessions of one target.
 #[derive(Clone)]
 pub struct Link {
-    pub(super) runtime: Arc<Runtime>,
+    runtime: Handle,
+    _owner: Arc<RuntimeOwner>,
     pub(super) target: Target,
     pub(super) tls: MakeRustlsConnect,
+    pub(super) patience: Patience,
+    /// The settings that a pooler gives its sessions, if this link goes around it.
+    pub(super) pooler_settings: Vec<(String, String)>,
+}
+
+/// What ends the wait for an answer.
+#[derive(Clone)]
+pub(super) struct Patience {
+    pub answer_max: Duration,
+    /// The end of `--timeout`.
+    pub deadline: Option<Instant>,
+    /// Set by a signal.
+    pub cancel: Arc<AtomicBool>,
+}
+
+impl Default for Patience {
+    fn default() -> Self {
+        Self { answer_max: ANSWER_MAX, deadline: None, cancel: Arc::default() }
+    }
+}
+
+impl Patience {
+    fn is_ended(&self) -> bool {
+        self.cancel.load(Ordering::Acquire)
+            || self.deadline.is_some_and(|deadline| Instant::now() >= deadline)
+    }
+}
+
+/// Ends the runtime without waiting for a host name that is still being resolved.
+struct RuntimeOwner(Option<Runtime>);
+
+impl Drop for RuntimeOwner {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_timeout(Duration::from_millis(200));
+        }
+    }
 }
 
 impl Link {
@@ -44,7 +87,14 @@ impl Link {
             connector => connector,
         };
         let tls = tls.map_err(Fault::of_url)?;
-        Ok(Self { runtime: Arc::new(runtime), target: target.clone(), tls })
+        Ok(Self {
+            runtime: runtime.handle().clone(),
+            _owner: Arc::new(RuntimeOwner(Some(runtime))),
+            target: target.clone(),
+            tls,
+            patience: Patience::default(),
+            pooler_settings: Vec::new(),
+        })
     }
 
     /// Connects, trying each endpoint once.
@@ -64,14 +114,21 @@ impl Link {
                     Err(fault) => faults.push(fault),
                     session => return session,
                 }
+                if self.patience.is_ended() {
+                    break;
+                }
             }
         }
         Err(Fault::of_all(faults).during(&format!("connect to {}", self.target)))
     }
 
-    /// Connects, and applies the settings that the URL and the environment name.
+    /// Connects, and applies the settings that the pooler, the URL and the environment name.
     pub(super) fn enter(&self) -> Result<Session, Fault> {
         let session = self.open()?;
+        for (name, value) in &self.pooler_settings {
+            let sql = "/* apply the pooler's settings */ SELECT set_config($1, $2, false)";
+            session.run(sql, &[name, value])?;
+        }
         for (name, value) in &self.target.settings {
             session.run(&format!("SET {name} = {}", quote::text(value)), &[])?;
         }
@@ -133,14 +190,19 @@ impl Link {
         endpoint.address.map(|address| config.hostaddr(address));
         endpoint.password.as_ref().map(|password| config.password(password));
         let login = config.connect(Observed(self.tls.clone(), is_encrypted));
-        let (client, connection) = self.wait(self.target.login_max.unwrap_or(ANSWER_MAX), login)?;
+        let limit = self.target.login_max.unwrap_or(self.patience.answer_max);
+        let (client, connection) = self.wait(limit, login).map_err(|fault| {
+            // A database may accept no connections for a while, and a proxy has codes of its own.
+            let may_pass = fault.is("55000") || fault.nature == Nature::Data;
+            if may_pass { Fault { nature: Nature::Passing, ..fault } } else { fault }
+        })?;
         // The task ends with the client. If it ends earlier, the client's next answer says why.
         self.runtime.spawn(async move {
             let _ = connection.await;
         });
         let (link, endpoint, is_encrypted) =
             (self.clone(), endpoint.clone(), *is_encrypted.get_mut());
-        Ok(Session { client, link, endpoint, is_encrypted })
+        Ok(Session { client, link, endpoint, is_encrypted, is_lost: AtomicBool::new(false) })
     }
 
     /// Waits for an answer of the server, at most for `limit`.
@@ -149,10 +211,21 @@ impl Link {
         limit: Duration,
         asked: impl Future<Output = Result<T, tokio_postgres::Error>>,
     ) -> Result<T, Fault> {
-        let answer = self.runtime.block_on(async { timeout(limit, asked).await });
-        answer
-            .map_err(|_| Fault::new(Nature::Lost, format!("no answer within {limit:?}")))?
-            .map_err(|error| Fault::of(&error))
+        let (mut asked, began) = (pin!(asked), Instant::now());
+        loop {
+            if let Some(answer) = self.poll(asked.as_mut()) {
+                return answer.map_err(|error| Fault::of(&error));
+            }
+            let limit = if self.patience.is_ended() { limit.min(LATE_ANSWER_MAX) } else { limit };
+            if began.elapsed() >= limit {
+                return Err(Fault::new(Nature::Lost, format!("no answer within {limit:?}")));
+            }
+        }
+    }
+
+    /// Waits a moment for an answer of the server.
+    pub(super) fn poll<F: Future>(&self, asked: Pin<&mut F>) -> Option<F::Output> {
+        self.runtime.block_on(async { timeout(CHECK_EVERY, asked).await }).ok()
     }
 }
 

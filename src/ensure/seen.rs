@@ -44,6 +44,9 @@ pub(super) struct Found {
     pub drop: String,
     /// How many partitions are done, in words; `None` if the table has none.
     pub partitions: Option<String>,
+    /// An SQL condition that holds while this very object is valid and has its name, and takes no lock.
+    #[serde(skip)]
+    pub witness: Option<String>,
 }
 
 impl Seen {
@@ -125,6 +128,7 @@ mod tests {
             let verdict = verdict.then(|| Verdict {
                 round: "1".to_owned(),
                 definition: "d".to_owned(),
+                meaning: None,
                 cause: Cause::Data,
                 sqlstate: "23505".to_owned(),
                 message: "duplicates".to_owned(),

@@ -1,5 +1,6 @@
 //! One change on one server: looks at it, takes the build lock, runs statements and records verdicts.
 
+use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
 use super::cockroach::heartbeat::Heartbeat;
@@ -8,15 +9,17 @@ use super::cockroach::lease::Lease;
 use super::postgres::Blocker;
 use super::seen::{Found, Seen};
 use super::session::{as_json, parsed};
-use super::step::{Inspection, Lock, Step, Work};
-use super::table::{Dialect, Place, Table, describe_missing};
+use super::step::{Inspection, Step, StepKind, Work};
+use super::table::{Dialect, Place, Table, TableName, describe_missing};
 use super::verdict::{Example, Verdict};
 use super::wanted::{Learnt, Wanted};
-use super::{Fault, Link, Nature, Session, cockroach, postgres};
+use super::{Fault, Link, Nature, Session, cockroach, locks, postgres};
 use crate::job::monitor::IndexProgress;
 
 /// Time until the next look at a build's progress if no session could be opened for it.
 const RECONNECT_AFTER: Duration = Duration::from_secs(5);
+/// How long the session that watches a build may take to answer. The build does not depend on it.
+const WATCHER_ANSWER_MAX: Duration = Duration::from_secs(3);
 
 /// Asked while the server works whether to continue: `false` cancels the work, and an error leaves it
 /// running on the server.
@@ -25,7 +28,7 @@ pub(super) type ShouldContinue<'a> =
 
 pub(super) struct Server<'a> {
     link: &'a Link,
-    wanted: Wanted<'a>,
+    wanted: &'a Wanted,
     pub dialect: Dialect,
     session: Option<Session>,
     /// Whether we hold the build lock.
@@ -36,16 +39,37 @@ pub(super) struct Server<'a> {
     table: Option<Table>,
     /// Known once the table could be read.
     learnt: Option<Learnt<'a>>,
-    /// The OID of the table that is built on next: the table itself, or a partition.
-    next: String,
+    /// The OIDs that the names of the change's tables had at the last look, as SQL conditions.
+    tables_stay: Vec<String>,
+    /// The key of the verdict that the last look found, even one that does not count.
+    pub verdict_key: Option<String>,
+    /// What the last look found to do.
+    next: Vec<Step>,
+    /// The step that has ended the last build with a fault.
+    failed: Option<Step>,
+    /// The brief statements that have succeeded.
+    tried: HashSet<String>,
 }
 
 impl<'a> Server<'a> {
     /// Connects to nothing yet.
-    pub fn new(link: &'a Link, wanted: Wanted<'a>, dialect: Dialect) -> Self {
-        let (session, lease, heartbeat, table, learnt) = (None, None, None, None, None);
-        let (has_lock, next) = (false, String::new());
-        Self { link, wanted, dialect, session, has_lock, lease, heartbeat, table, learnt, next }
+    pub fn new(link: &'a Link, wanted: &'a Wanted, dialect: Dialect) -> Self {
+        Self {
+            link,
+            wanted,
+            dialect,
+            session: None,
+            has_lock: false,
+            lease: None,
+            heartbeat: None,
+            table: None,
+            learnt: None,
+            tables_stay: Vec::new(),
+            verdict_key: None,
+            next: Vec::new(),
+            failed: None,
+            tried: HashSet::new(),
+        }
     }
 
     fn place(&self) -> Result<Place<'_>, Fault> {
@@ -60,7 +84,12 @@ impl<'a> Server<'a> {
     }
 
     fn inspect(&self, work: Work) -> Result<Inspection, Fault> {
-        self.learnt()?.inspect(self.place()?, work)
+        self.learnt()?.inspect(self.place()?, work, &self.tried)
+    }
+
+    /// The digest of the definition as the server prints it, once that is known.
+    pub fn meaning(&self) -> Option<String> {
+        Some(self.learnt.as_ref()?.meaning(self.table.as_ref()?))
     }
 
     /// Looks at the object, its builder and its verdict; connects if needed. With `afresh`, the definition
@@ -69,40 +98,38 @@ impl<'a> Server<'a> {
         let (wanted, dialect) = (self.wanted, self.dialect);
         let session = self.session.take().map_or_else(|| dialect.connect(self.link), Ok)?;
         let session = &*self.session.insert(session);
-        let missing = |table: &str| {
+        let missing = |table: &TableName| {
             let problem = Some(describe_missing(session, table)?);
             Ok(Seen { no_table: true, problem, ..Seen::default() })
         };
-        let index = if let Wanted::Index(index) = wanted { index.name.as_str() } else { "" };
-        let Some(table) = dialect.find(session, wanted.table(), index)? else {
-            return missing(wanted.table());
+        let next = std::mem::take(&mut self.next).into_iter().next().map(|step| step.table);
+        let index = if wanted.is_index() { wanted.name.as_str() } else { "" };
+        let Some(table) = dialect.find(session, &wanted.table, index)? else {
+            return missing(&wanted.table);
         };
-        let referenced = match wanted.referenced_table() {
-            Some(name) => match dialect.find(session, name, "")? {
-                None => return missing(name),
-                found => found,
-            },
-            None => None,
-        };
-        if afresh || self.table.as_ref().is_none_or(|known| known.oid != table.oid) {
-            (self.learnt, self.next) = (None, table.oid.clone());
+        let stays = |name: &TableName, table: &Table| format!("{} = {}", name.oid_sql(), table.oid);
+        let (mut tables_stay, mut referenced) = (vec![stays(&wanted.table, &table)], None);
+        if let Some(name) = wanted.referenced_table() {
+            let Some(found) = dialect.find(session, name, "")? else { return missing(name) };
+            tables_stay.push(stays(name, &found));
+            referenced = Some(found);
         }
-        self.table = Some(table);
-        let (mut seen, job) = self.look_at_builder()?;
-        let place = self.place()?;
-        if place.table.has_verdicts {
-            seen.verdict = Verdict::read(place, &wanted.key(place.table))?;
+        if afresh || tables_stay != self.tables_stay {
+            self.learnt = None;
         }
+        let next = next.unwrap_or_else(|| table.oid.clone());
+        (self.table, self.tables_stay) = (Some(table), tables_stay);
+        let (mut seen, job) = self.look_at_builder(&next)?;
+        (self.verdict_key, seen.verdict) = self.read_verdict()?.unzip();
         if self.learnt.is_none() {
-            self.learnt = match wanted.learn(place, referenced) {
+            self.learnt = match wanted.learn(self.place()?, referenced) {
                 // Another session holds an exclusive lock on the table, and is waited for.
                 Err(fault) if fault.is_busy() && seen.in_way.is_some() => return Ok(seen),
                 learnt => Some(learnt?),
             };
         }
         let Inspection { found, next } = self.inspect(Work::Build)?;
-        self.next = next.map_or(self.place()?.table.oid.clone(), |step| step.table);
-        seen.found = found;
+        (seen.found, self.next) = (found, next);
         match (job, &mut seen.found) {
             (Some(job), found) if job.is_stuck() && !found.as_ref().is_some_and(|f| f.whole) => {
                 let problem =
@@ -116,18 +143,38 @@ impl<'a> Server<'a> {
         Ok(seen)
     }
 
-    /// Sees who else builds or holds the build lock, and on `CockroachDB` the job.
-    fn look_at_builder(&mut self) -> Result<(Seen, Option<Job>), Fault> {
+    /// The recorded verdict, and its key.
+    fn read_verdict(&self) -> Result<Option<(String, Verdict)>, Fault> {
+        let (place, wanted) = (self.place()?, self.wanted);
+        if !place.table.has_verdicts {
+            return Ok(None);
+        }
+        let key = wanted.key(place.table, self.dialect);
+        if let Some(verdict) = Verdict::read(place, &key)? {
+            return Ok(Some((key, verdict)));
+        } else if self.dialect == Dialect::Postgres || !wanted.is_index() {
+            return Ok(None);
+        }
+        // Earlier releases kept the verdict of an index under its name alone.
+        let earlier = Verdict::read(place, &wanted.name)?;
+        Ok(earlier
+            .filter(|one| one.is_about(&wanted.digest(), None))
+            .map(|one| (wanted.name.clone(), one)))
+    }
+
+    /// Sees who else builds or holds the build lock, and on `CockroachDB` the job. `next` is the OID of the
+    /// table or partition that is built on next.
+    fn look_at_builder(&mut self, next: &str) -> Result<(Seen, Option<Job>), Fault> {
         let (Some(session), Some(table)) = (&self.session, &self.table) else {
             return Err(Fault::lost("ask the server", "not connected"));
         };
-        let name = self.wanted.name();
+        let name = self.wanted.name.as_str();
         if self.dialect == Dialect::Postgres {
-            let blocker = Blocker::find(session, table, &self.next, name)?;
+            let blocker = Blocker::find(session, table, next, name)?;
             let (in_way, progress) = blocker.map(|one| (one.who, one.progress)).unzip();
             return Ok((Seen { in_way, progress: progress.flatten(), ..Seen::default() }, None));
         }
-        let key = self.wanted.key(table);
+        let key = self.wanted.key(table, self.dialect);
         let lease = self.lease.get_or_insert_with(|| Lease::ours(&table.schema, &key));
         let (holder, job) = (lease.holder(session)?, Job::find(session, table, name)?);
         self.set_lock(holder == Some(None))?;
@@ -135,6 +182,23 @@ impl<'a> Server<'a> {
         let in_way = holder.or_else(|| job.as_ref().map(|job| format!("job {} builds it", job.id)));
         let progress = job.as_ref().map(|job| job.progress(name));
         Ok((Seen { in_way, progress, ..Seen::default() }, job))
+    }
+
+    /// SQL conditions that hold while what the last look has `found` stays so. `CockroachDB` has none.
+    pub fn witness(&self, found: Option<&Found>) -> Vec<String> {
+        let own = found.and_then(|found| found.witness.as_ref());
+        let all = self.tables_stay.iter().chain(own);
+        all.filter(|_| self.dialect == Dialect::Postgres).cloned().collect()
+    }
+
+    /// Whether all of these SQL conditions hold in one snapshot.
+    pub fn holds(&self, conditions: &[String]) -> Result<bool, Fault> {
+        if conditions.is_empty() {
+            return Ok(true);
+        }
+        let sql =
+            format!("/* read the catalog again */ SELECT {} AS holds", conditions.join(" AND "));
+        Ok(self.place()?.session.value(&sql, &[])?.unwrap_or(false))
     }
 
     /// Takes the build lock if it is free; never waits for it.
@@ -162,75 +226,126 @@ impl<'a> Server<'a> {
         Ok(())
     }
 
-    /// Runs the next statement of a build. The caller looks again afterwards.
-    pub fn build(&self, should_continue: ShouldContinue<'_>) -> Result<(), Fault> {
-        match self.inspect(Work::Build)? {
-            Inspection { next: Some(step), .. } => self.run(&step, should_continue),
-            // `PostgreSQL` validates the index of a partitioned table only when a part is attached, not when
-            // the last partition without one is dropped.
-            Inspection { found: Some(Found { whole: false, drop, .. }), .. } => {
-                Err(Fault::refused(format!(
-                    "it is INVALID although every partition has a part of it; remove it, then repeat \
-                     the command: {drop}"
-                )))
+    /// Runs the steps that the last look has found. The caller looks again afterwards.
+    pub fn build(&mut self, should_continue: ShouldContinue<'_>) -> Result<(), Fault> {
+        let steps = std::mem::take(&mut self.next);
+        self.run_all(steps, should_continue)
+    }
+
+    /// Whether the last build has failed on a row, judged by the look after it.
+    pub fn has_read_rows(&self) -> bool {
+        self.failed.as_ref().is_some_and(|step| step.has_read_rows(&self.next))
+    }
+
+    /// Whether the build has left something unfinished.
+    pub fn is_untidy(&self) -> bool {
+        self.inspect(Work::Tidy).is_ok_and(|inspection| !inspection.next.is_empty())
+    }
+
+    /// Removes what a build has left unfinished. Returns what remains.
+    pub fn tidy(&mut self, should_continue: ShouldContinue<'_>) -> Result<Option<Found>, Fault> {
+        loop {
+            let Inspection { found, next } = self.inspect(Work::Tidy)?;
+            if next.is_empty() {
+                return Ok(found);
             }
-            _ => Ok(()),
+            self.run_all(next, should_continue)?;
         }
     }
 
-    /// Removes what a build has left. Returns what remains of a constraint.
-    pub fn remove(
-        &self,
-        work: Work,
+    /// Runs steps until one fails, or no longer fits what others have done meanwhile.
+    fn run_all(
+        &mut self,
+        steps: Vec<Step>,
         should_continue: ShouldContinue<'_>,
-    ) -> Result<Option<Found>, Fault> {
-        loop {
-            match self.inspect(work)? {
-                Inspection { next: Some(step), .. } => self.run(&step, should_continue)?,
-                Inspection { found, .. } => return Ok(found),
+    ) -> Result<(), Fault> {
+        let mut watcher = None;
+        for (n, step) in steps.into_iter().enumerate() {
+            let result = match self.check_turn(&step) {
+                Ok(()) if n > 0 && !should_continue(None).unwrap_or(false) => {
+                    Err(Fault::new(Nature::Queued, "the next partition was not begun"))
+                }
+                Ok(()) => self.run(&step, &mut watcher, should_continue),
+                Err(fault) if fault.nature == Nature::Queued && n > 0 => break,
+                Err(fault) => Err(fault),
+            };
+            if let Err(fault) = result {
+                self.failed = Some(step);
+                return Err(fault);
+            } else if matches!(step.kind, StepKind::Brief(_)) {
+                self.tried.insert(step.sql);
             }
         }
+        Ok(())
+    }
+
+    /// Fails if another session builds on the step's table, or has made the step needless.
+    fn check_turn(&self, step: &Step) -> Result<(), Fault> {
+        let Place { session, table, dialect } = self.place()?;
+        if dialect == Dialect::Cockroach {
+            return Ok(());
+        } else if let Some(blocker) = Blocker::find(session, table, &step.table, &self.wanted.name)?
+        {
+            return Err(Fault::new(Nature::Queued, blocker.who));
+        } else if !self.holds(step.is_needed.as_slice())? {
+            return Err(Fault::new(Nature::Queued, "another session has changed the table"));
+        }
+        Ok(())
     }
 
     /// Runs a statement with the limits that its lock needs, and says what a failure means.
-    fn run(&self, step: &Step, should_continue: ShouldContinue<'_>) -> Result<(), Fault> {
+    fn run(
+        &self,
+        step: &Step,
+        watcher: &mut Option<Session>,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(), Fault> {
         let session = self.place()?.session;
-        if let Lock::WhenIdle { tables, blocks_readers } = &step.lock {
-            postgres::await_idle(session, tables, *blocks_readers, &mut || should_continue(None))?;
+        let mut timeout = "'0'";
+        if let StepKind::Brief(claims) = &step.kind {
+            locks::await_idle(session, claims, &mut || should_continue(None).unwrap_or(false))?;
+            timeout = locks::TIMEOUT;
         }
-        let is_brief = !matches!(step.lock, Lock::Concurrent);
-        set_limits(session, if is_brief { ["1s", "10s"] } else { ["0", "0"] })?;
-        let Err(fault) = self.run_while(step, should_continue) else { return Ok(()) };
-        Err(match (&step.lock, self.wanted) {
+        let ran = with_timeout(session, timeout, || self.run_while(step, watcher, should_continue));
+        ran.map_err(|fault| match &step.kind {
             _ if fault.nature == Nature::Building => fault,
-            (_, Wanted::Index(_)) if self.lease.is_some() => cockroach::judge(fault, "42P07"),
-            _ if self.lease.is_some() => cockroach::judge(fault, "42710"),
-            _ if is_brief && (fault.is_busy() || fault.is("40P01")) => Fault::queued(),
-            (Lock::WhenIdle { .. }, _) if fault.nature == Nature::Definition => {
-                Fault { nature: Nature::Refused, ..fault }
+            _ if self.lease.is_some() => {
+                cockroach::judge(fault, if self.wanted.is_index() { "42P07" } else { "42710" })
+            }
+            StepKind::Brief(_) => {
+                locks::judge(fault, &mut || should_continue(None).unwrap_or(false))
             }
             _ => fault,
         })
     }
 
-    /// Runs a statement while a second session watches its progress. A concurrent statement that queues for
-    /// the table's lock is cancelled, because other builds would wait for its snapshot.
-    fn run_while(&self, step: &Step, should_continue: ShouldContinue<'_>) -> Result<(), Fault> {
+    /// Runs a statement while a second session watches its progress. A statement that queues for the
+    /// table's weak lock is cancelled, because other builds would wait for its snapshot.
+    fn run_while(
+        &self,
+        step: &Step,
+        watcher: &mut Option<Session>,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<(), Fault> {
         let Place { session, table, dialect } = self.place()?;
-        let name = self.wanted.name();
+        let name = self.wanted.name.as_str();
         // Listing jobs is expensive.
         let every = Duration::from_millis(if dialect == Dialect::Postgres { 250 } else { 1000 });
-        let (mut watcher, mut next) = (None, Instant::now());
-        let (mut is_queued, mut is_cancelled) = (false, false);
+        let (mut next, mut is_queued, mut is_cancelled) = (Instant::now(), false, false);
+        let connect = || {
+            let mut link = self.link.clone();
+            link.patience.answer_max = WATCHER_ANSWER_MAX;
+            dialect.connect(&link)
+        };
         let mut observe = || {
-            let session = watcher.take().map_or_else(|| dialect.connect(self.link), Ok)?;
+            let session = watcher.take().map_or_else(connect, Ok)?;
             let seen = if dialect == Dialect::Postgres {
                 let ours = Blocker::find(&session, table, &step.table, name)?;
                 ours.map_or((None, false), |ours| (ours.progress, ours.queued))
             } else {
                 (Job::find(&session, table, name)?.map(|job| job.progress(name)), false)
             };
-            watcher = Some(session);
+            *watcher = Some(session);
             Ok::<_, Fault>(seen)
         };
         let done = session.work(&step.sql, &mut || {
@@ -240,7 +355,6 @@ impl<'a> Server<'a> {
                 let seen = observe();
                 next = Instant::now() + if seen.is_ok() { every } else { RECONNECT_AFTER };
                 (progress, is_queued) = seen.unwrap_or_default();
-                is_queued &= matches!(step.lock, Lock::Concurrent);
             }
             is_cancelled = !should_continue(progress.as_ref())?;
             Ok(!is_cancelled && !is_queued)
@@ -258,31 +372,40 @@ impl<'a> Server<'a> {
     /// Cancelling a statement on `CockroachDB` does not end the job that it has started.
     fn cancel_job(&self, table: &Table) -> Result<(), Fault> {
         let cancelled = self.dialect.connect(self.link).and_then(|session| {
-            let job = Job::find(&session, table, self.wanted.name())?;
+            let job = Job::find(&session, table, &self.wanted.name)?;
             job.map_or(Ok(()), |job| job.cancel(&session))
         });
         let continues = |fault| format!("its job continues, as it could not be cancelled: {fault}");
         cancelled.map_err(|fault| Fault::new(Nature::Building, continues(fault)))
     }
 
-    /// Records a verdict for the other callers, or removes the recorded one.
-    pub fn record(&self, verdict: Option<&Verdict>) -> Result<(), Fault> {
+    /// Records a verdict for the other callers.
+    pub fn record(&self, verdict: &Verdict) -> Result<(), Fault> {
         let place = self.place()?;
-        self.dialect.configure(place.session)?;
-        let key = self.wanted.key(place.table);
-        verdict.map_or_else(|| Verdict::remove(place, &key), |verdict| verdict.write(place, &key))
+        verdict.write(place, &self.wanted.key(place.table, self.dialect))
+    }
+
+    /// Removes the verdict that the last look has found. After a success, `is_last`, an empty table of
+    /// verdicts goes too.
+    pub fn forget_verdict(&self, is_last: bool) -> Result<(), Fault> {
+        let place = self.place()?;
+        self.verdict_key.iter().try_for_each(|key| Verdict::remove(place, key))?;
+        if is_last && place.table.has_verdicts { Verdict::drop_empty_table(place) } else { Ok(()) }
     }
 
     /// Reads the table once for rows that made a build fail. Returns each example with its description.
     pub fn examples(
         &self,
-        limit: u32,
+        (most, limit): (Duration, u32),
         should_continue: &mut dyn FnMut() -> Result<bool, Fault>,
     ) -> Result<Vec<(Example, String)>, Fault> {
         let (place, learnt) = (self.place()?, self.learnt()?);
         let query = as_json(&learnt.examples_query(place, limit)?);
-        set_limits(place.session, ["0", "0"])?;
-        let examples: Vec<Example> = parsed(&place.session.work(&query, should_continue)?)?;
+        // The server ends the search itself if this process is suspended or killed.
+        let timeout = format!("'{}ms'", most.as_millis());
+        let rows =
+            with_timeout(place.session, &timeout, || place.session.work(&query, should_continue))?;
+        let examples: Vec<Example> = parsed(&rows)?;
         Ok(examples.into_iter().map(|one| (one.clone(), learnt.describe(&one))).collect())
     }
 
@@ -292,9 +415,26 @@ impl<'a> Server<'a> {
     }
 }
 
-/// Sets `lock_timeout` and `statement_timeout`.
-fn set_limits(session: &Session, limits: [&str; 2]) -> Result<(), Fault> {
-    let sql = "/* set the time limits */ SELECT set_config('lock_timeout', $1, false),
-                 set_config('statement_timeout', $2, false)";
-    session.run(sql, &limits).map(drop)
+/// Calls `work` with the SQL expression `timeout` as the `statement_timeout`, and without a `lock_timeout`.
+/// Afterwards the session has the limits for short queries again.
+fn with_timeout<T>(
+    session: &Session,
+    timeout: &str,
+    work: impl FnOnce() -> Result<T, Fault>,
+) -> Result<T, Fault> {
+    let set = |lock: &str, statement: &str| {
+        let sql = format!(
+            "/* set the time limits */ SELECT set_config('lock_timeout', {lock}, false),
+               set_config('statement_timeout', {statement}, false)"
+        );
+        session.run(&sql, &[]).map(drop)
+    };
+    set("'0'", timeout)?;
+    let result = work();
+    if !result.as_ref().is_err_and(|fault| fault.nature == Nature::Building) {
+        // `PostgreSQL` signals a cancellation twice, and the second signal may hit this statement. If the
+        // session is lost, its next statement says so.
+        let _ = set("'2s'", "'10s'").or_else(|_| set("'2s'", "'10s'"));
+    }
+    result
 }

@@ -3,19 +3,16 @@
 
 use std::collections::HashMap;
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
-use tokio::time::timeout;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Row};
 
-use super::link::ANSWER_MAX;
 use super::target::Endpoint;
 use super::{Fault, Link, Nature};
 
-/// Time between two checks whether to keep waiting for a long statement.
-const WATCH_EVERY: Duration = Duration::from_millis(20);
 /// How long a cancelled statement may take to end.
 const CANCEL_MAX: Duration = Duration::from_secs(5);
 
@@ -25,6 +22,8 @@ pub struct Session {
     pub(super) link: Link,
     pub(super) endpoint: Endpoint,
     pub(super) is_encrypted: bool,
+    /// Whether an answer is missing. Later statements would queue behind it.
+    pub(super) is_lost: AtomicBool,
 }
 
 impl Session {
@@ -33,8 +32,25 @@ impl Session {
     pub(super) fn run(&self, sql: &str, params: &[&str]) -> Result<Vec<Row>, Fault> {
         let typed = params.iter().map(|param| (param as &(dyn ToSql + Sync), Type::TEXT));
         let typed: Vec<_> = typed.collect();
-        let rows = self.link.wait(ANSWER_MAX, self.client.query_typed(sql, &typed));
-        rows.map_err(|fault| fault.during(doing(sql)))
+        self.wait(self.client.query_typed(sql, &typed)).map_err(|fault| fault.during(doing(sql)))
+    }
+
+    /// Has the server parse a statement, without running it.
+    pub(super) fn parse(&self, sql: &str) -> Result<(), Fault> {
+        self.wait(self.client.prepare(sql)).map(drop)
+    }
+
+    fn wait<T>(
+        &self,
+        asked: impl Future<Output = Result<T, tokio_postgres::Error>>,
+    ) -> Result<T, Fault> {
+        if self.is_lost.load(Ordering::Relaxed) {
+            return Err(Fault::new(Nature::Lost, "the server has stopped answering"));
+        }
+        let answer = self.link.wait(self.link.patience.answer_max, asked);
+        let is_lost = |fault: &Fault| fault.nature == Nature::Lost && fault.code.is_empty();
+        self.is_lost.store(answer.as_ref().is_err_and(is_lost), Ordering::Relaxed);
+        answer
     }
 
     /// The rows of a query, whose columns are the fields of `T`.
@@ -65,24 +81,22 @@ impl Session {
     ) -> Result<Vec<Row>, Fault> {
         let (mut asked, mut cancelled) = (pin!(self.client.query_typed(sql, &[])), None);
         loop {
-            let answer = async { timeout(WATCH_EVERY, &mut asked).await };
-            match (self.link.runtime.block_on(answer), cancelled) {
-                (Ok(answer), _) => {
-                    return answer.map_err(|error| Fault::of(&error).during(doing(sql)));
-                }
-                (Err(_), None) if !should_continue()? => {
+            if let Some(answer) = self.link.poll(asked.as_mut()) {
+                return answer.map_err(|error| Fault::of(&error).during(doing(sql)));
+            }
+            match cancelled {
+                None if !should_continue()? => {
                     // If the server cannot be asked, the statement's end shows it.
+                    cancelled = Some(Instant::now());
                     let token = self.client.cancel_token();
                     let _ = self.link.wait(CANCEL_MAX, token.cancel_query(self.link.tls.clone()));
-                    cancelled = Some(Instant::now());
                 }
-                (Err(_), Some(at)) if at.elapsed() >= CANCEL_MAX => {
-                    return Err(Fault::lost(
-                        doing(sql),
-                        "the statement was cancelled, but keeps running",
-                    ));
+                Some(at) if at.elapsed() >= CANCEL_MAX => {
+                    self.is_lost.store(true, Ordering::Relaxed);
+                    let problem = "the statement was cancelled, but keeps running";
+                    return Err(Fault::lost(doing(sql), problem));
                 }
-                (Err(_), _) => {}
+                _ => {}
             }
         }
     }

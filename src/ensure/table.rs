@@ -12,7 +12,7 @@ pub(super) enum Dialect {
     Cockroach,
 }
 
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 pub(super) struct Table {
     pub oid: String,
     pub database: String,
@@ -28,6 +28,46 @@ pub(super) struct Table {
     pub forbidden: Option<String>,
     /// False if the table of verdicts is known not to exist.
     pub has_verdicts: bool,
+}
+
+/// A table as a file names it.
+#[derive(Clone)]
+pub(super) struct TableName {
+    /// Unquoted: `table` or `schema.table`.
+    pub shown: String,
+    /// What it may mean, each as its parts; the first one that exists counts.
+    meanings: Vec<Vec<String>>,
+}
+
+impl TableName {
+    /// A TOML file has no quotes, so a dot may be a part of the table's own name.
+    pub fn unquoted(name: &str) -> Self {
+        let qualified = name.split_once('.').map(|(schema, name)| vec![schema.into(), name.into()]);
+        let meanings = [vec![name.to_owned()]].into_iter().chain(qualified).collect();
+        Self { shown: name.to_owned(), meanings }
+    }
+
+    pub fn exact(parts: Vec<String>) -> Self {
+        Self { shown: parts.join("."), meanings: vec![parts] }
+    }
+
+    /// The names of its database, schema and table, as far as they are given.
+    pub fn parts(&self) -> &[String] {
+        self.meanings.last().map_or(&[], Vec::as_slice)
+    }
+
+    fn quoted(&self) -> Vec<String> {
+        let quoted = |parts: &Vec<String>| {
+            parts.iter().map(|part| quote::ident(part)).collect::<Vec<_>>().join(".")
+        };
+        self.meanings.iter().map(quoted).collect()
+    }
+
+    /// The SQL expression for its OID on `PostgreSQL`, which takes no lock.
+    pub fn oid_sql(&self) -> String {
+        let find = |name: String| format!("to_regclass({})", postgres::literal(&name));
+        format!("coalesce({})", quote::list(self.quoted().into_iter().map(find)))
+    }
 }
 
 /// A table, and a session on its server.
@@ -49,23 +89,25 @@ impl Dialect {
     /// Overrides the settings of the server, the database and the role with those for short queries.
     pub fn configure(self, session: &Session) -> Result<(), Fault> {
         match self {
-            Self::Postgres => session.run(postgres::LOOK, &[]).map(drop),
+            Self::Postgres => session.run(postgres::SETTINGS, &[]).map(drop),
             Self::Cockroach => cockroach::configure(session),
         }
     }
 
-    /// Finds the table that a file calls `name`: one name on the search path, or `schema.table`. Refused if
-    /// it is no table, or if `index` is the name of something else in its schema.
-    pub fn find(self, session: &Session, name: &str, index: &str) -> Result<Option<Table>, Fault> {
-        let whole = quote::ident(name);
-        let parts = name.split_once('.');
-        let parts = parts.map(|(schema, table)| quote::ident(schema) + "." + &quote::ident(table));
-        let table: Option<Table> = match (self, parts) {
-            (Self::Postgres, parts) => {
-                let parts = parts.as_ref().unwrap_or(&whole);
-                session.ask(postgres::TABLE, &[&whole, parts, index])?.pop()
+    /// Finds a table. Refused if it is no table, or if `index` is the name of something else in its
+    /// schema.
+    pub fn find(
+        self,
+        session: &Session,
+        name: &TableName,
+        index: &str,
+    ) -> Result<Option<Table>, Fault> {
+        let table: Option<Table> = match self {
+            Self::Postgres => {
+                let sql = format!("{} WHERE c.oid = {}", postgres::TABLE, name.oid_sql());
+                session.ask(&sql, &[index])?.pop()
             }
-            (Self::Cockroach, parts) => cockroach::find(session, [whole].into_iter().chain(parts))?,
+            Self::Cockroach => cockroach::find(session, name.quoted().into_iter())?,
         };
         match table {
             Some(Table { problem: Some(problem), .. }) => Err(Fault::refused(problem)),
@@ -86,34 +128,51 @@ impl Place<'_> {
     /// That shows how the server prints a definition, whatever its spelling in the file. Refused if the
     /// server rejects the definition.
     pub fn on_copy<T>(self, try_on: impl Fn(&str) -> Result<T, Fault>) -> Result<T, Fault> {
+        self.on_partitioned_copy(None, try_on)
+    }
+
+    /// The same with a copy that is partitioned by `key`, such as `RANGE (at)`.
+    pub fn on_partitioned_copy<T>(
+        self,
+        key: Option<&str>,
+        try_on: impl Fn(&str) -> Result<T, Fault>,
+    ) -> Result<T, Fault> {
         let Self { session, table, dialect } = self;
-        let trial = |copy: fn(&Session, &Table) -> Result<String, Fault>| {
+        let trial = |copy: &dyn Fn() -> Result<String, Fault>| {
             session.run("BEGIN", &[])?;
-            let result = copy(session, table).and_then(|copy| try_on(&copy));
+            let result = copy().and_then(|copy| try_on(&copy));
             session.run("ROLLBACK", &[])?;
             result
         };
-        let result = match dialect {
-            Dialect::Postgres => trial(postgres::copy),
-            Dialect::Cockroach => cockroach::with_trial(session, table, || trial(cockroach::copy)),
+        let attempt = || match dialect {
+            Dialect::Postgres => trial(&|| postgres::copy(session, table, key)),
+            Dialect::Cockroach => {
+                cockroach::with_trial(session, table, || trial(&|| cockroach::copy(session, table)))
+            }
         };
-        result.map_err(|fault| {
-            if fault.may_pass() { fault } else { Fault { nature: Nature::Refused, ..fault } }
+        // A race with another change of the schema gives this code once. An extension that has no code
+        // for its rejection gives it every time.
+        let is_internal = |fault: &Fault| fault.is("XX000");
+        let mut attempts = std::iter::repeat_with(attempt).take(2);
+        let result = attempts.find(|result| !result.as_ref().is_err_and(is_internal));
+        result.unwrap_or_else(attempt).map_err(|fault| {
+            let may_pass = fault.may_pass() && !is_internal(&fault);
+            if may_pass { fault } else { Fault { nature: Nature::Refused, ..fault } }
         })
     }
 }
 
 /// Describes a table that does not exist yet. Refused if only the case of its name is wrong.
-pub(super) fn describe_missing(session: &Session, table: &str) -> Result<String, Fault> {
+pub(super) fn describe_missing(session: &Session, table: &TableName) -> Result<String, Fault> {
     #[derive(Default, Deserialize)]
     struct Missing {
         problem: String,
         found: bool,
     }
-    let missing = session.ask(postgres::MISSING, &[table])?.pop();
+    let missing = session.ask(postgres::MISSING, &[&table.shown])?.pop();
     let Missing { problem, found } = missing.unwrap_or_default();
     if found {
         return Err(Fault::refused(format!("{problem}; names are case-sensitive")));
     }
-    Ok(format!("{problem}; write \"schema.table\" for a table in another schema"))
+    Ok(format!("{problem}; write schema.table for a table in another schema"))
 }

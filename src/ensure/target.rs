@@ -12,7 +12,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::Duration;
 
-use params::{Environment, Params};
+use params::{Environment, Params, shown_word};
 use passfile::Passfile;
 use tokio_postgres::Config;
 use tokio_postgres::config::{ChannelBinding, LoadBalanceHosts, SslNegotiation};
@@ -90,13 +90,18 @@ impl Target {
     }
 
     fn resolve(text: &str, environment: Environment<'_>) -> Result<Self, String> {
-        let text = match text.strip_prefix("env:") {
-            None => text.to_owned(),
-            Some(name) => environment(name)
-                .and_then(|value| value.into_string().ok())
-                .ok_or_else(|| format!("the environment variable {name} is not set"))?,
-        };
+        let text =
+            match text.strip_prefix("env:") {
+                None => text.to_owned(),
+                Some(name) => environment(name)
+                    .and_then(|value| value.into_string().ok())
+                    .ok_or_else(|| match shown_word(name) {
+                        Some(name) => format!("the environment variable {name} is not set"),
+                        None => "write the name of a variable after env:, not its value".to_owned(),
+                    })?,
+            };
         let params = Params::collect(&text, environment)?;
+        refuse_misplaced_password(&params)?;
         let user = params.text("user").or_else(|| whoami::username().ok());
         let user = user.ok_or("this process has no user name; name the role in the URL")?;
         let (tls, mut endpoints) = (Tls::of(&params)?, endpoints(&params)?);
@@ -104,6 +109,11 @@ impl Target {
         let warning = add_passwords(&params, &user, &mut endpoints).err();
         let places = endpoints.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
         let database = params.text("dbname").map(|name| format!("/{name}")).unwrap_or_default();
+        let shown = match database.rsplit_once('@') {
+            // A password with `/` and without escapes may have been read as a port and a database.
+            Some((_, rest)) => format!("postgres://***@{rest}"),
+            None => format!("postgres://{user}@{places}{database}"),
+        };
         let settings =
             [("search_path", "schema"), ("timezone", "timezone"), ("datestyle", "datestyle")];
         let settings = settings.into_iter().filter_map(|(name, of)| Some((name, params.text(of)?)));
@@ -112,7 +122,7 @@ impl Target {
             roles: roles(&params)?,
             settings: settings.filter(|(_, value)| value != "default").collect(),
             login_max: seconds(&params, "connect_timeout")?,
-            shown: format!("postgres://{user}@{places}{database}"),
+            shown,
             endpoints,
             tls,
             warning,
@@ -162,6 +172,20 @@ fn default_host(folders: &[&str], port: u16) -> String {
     let folder = folders.iter().find(|folder| Path::new(folder).is_dir());
     let has_socket = |folder: &&&str| Path::new(&format!("{folder}/.s.PGSQL.{port}")).exists();
     (*folder.filter(has_socket).unwrap_or(&"localhost")).to_owned()
+}
+
+/// Messages show these parameters, and so do the server's errors.
+fn refuse_misplaced_password(params: &Params) -> Result<(), String> {
+    for name in ["host", "user", "dbname"] {
+        let value = params.text(name).unwrap_or_default().to_ascii_lowercase();
+        if value.contains("://") || value.contains("password=") {
+            return Err(format!(
+                "{} contains a URL or a password; check the separators between the parameters",
+                params.origin(name)
+            ));
+        }
+    }
+    Ok(())
 }
 
 fn refuse_unsupported(params: &Params, tls: &Tls, endpoints: &[Endpoint]) -> Result<(), String> {

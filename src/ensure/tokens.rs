@@ -1,6 +1,8 @@
 //! Splits SQL of `PostgreSQL` and `CockroachDB` into tokens: enough to find names and parentheses outside
 //! of literals and comments. Checks no grammar.
 
+use std::ops::Range;
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Token {
     /// A keyword, number or unquoted name, as written. Servers print keywords in upper case, and quote
@@ -10,6 +12,8 @@ pub(super) enum Token {
     Quoted(String),
     Literal,
     Mark(char),
+    /// A literal, quoted name or comment that the end of the text cuts off.
+    Unclosed,
 }
 
 impl Token {
@@ -17,41 +21,83 @@ impl Token {
         matches!(self, Self::Word(word) if word == keyword)
     }
 
+    /// Like [`Self::is`], for text that people have written.
+    pub fn is_in_any_case(&self, keyword: &str) -> bool {
+        matches!(self, Self::Word(word) if word.eq_ignore_ascii_case(keyword))
+    }
+
     pub fn name(&self) -> Option<&str> {
         match self {
             Self::Word(name) | Self::Quoted(name) => Some(name),
-            Self::Literal | Self::Mark(_) => None,
+            Self::Literal | Self::Mark(_) | Self::Unclosed => None,
+        }
+    }
+
+    /// The name as the server understands it: in lower case unless it is quoted.
+    pub fn folded(&self) -> Option<String> {
+        match self {
+            Self::Word(name) => Some(name.to_ascii_lowercase()),
+            other => other.name().map(str::to_owned),
         }
     }
 }
 
-pub(super) fn tokens(mut sql: &str) -> Vec<Token> {
-    let mut tokens = Vec::new();
-    while let Some(first) = sql.chars().next() {
-        let (token, length) = match first {
-            '"' => {
-                let length = quoted_length(sql, false);
-                let name = sql[1..length].strip_suffix('"').unwrap_or(&sql[1..length]);
-                (Some(Token::Quoted(name.replace("\"\"", "\""))), length)
-            }
-            '\'' => (Some(Token::Literal), quoted_length(sql, false)),
-            'e' | 'E' if sql[1..].starts_with('\'') => {
-                (Some(Token::Literal), 1 + quoted_length(&sql[1..], true))
-            }
-            '-' if sql.starts_with("--") => (None, sql.find(['\n', '\r']).unwrap_or(sql.len())),
-            '/' if sql.starts_with("/*") => (None, comment_length(sql)),
-            '$' => dollar_length(sql)
-                .map_or((Some(Token::Mark('$')), 1), |length| (Some(Token::Literal), length)),
-            _ if is_in_word(first) => {
-                let length = sql.find(|c| !is_in_word(c) && c != '$').unwrap_or(sql.len());
-                (Some(Token::Word(sql[..length].to_owned())), length)
-            }
-            _ => ((!first.is_whitespace()).then_some(Token::Mark(first)), 1),
-        };
-        tokens.extend(token);
-        sql = &sql[length..];
+/// A token, and where it is.
+pub(super) struct Placed {
+    pub token: Token,
+    pub bytes: Range<usize>,
+    /// How many parentheses enclose it. A parenthesis does not enclose itself.
+    pub depth: usize,
+}
+
+pub(super) fn tokens(sql: &str) -> Vec<Token> {
+    placed(sql).into_iter().map(|one| one.token).collect()
+}
+
+pub(super) fn placed(sql: &str) -> Vec<Placed> {
+    let (mut all, mut start, mut depth) = (Vec::new(), 0, 0_usize);
+    while start < sql.len() {
+        let rest = &sql[start..];
+        let (token, length) = first_token(rest).unwrap_or((Some(Token::Unclosed), rest.len()));
+        let opens = token == Some(Token::Mark('('));
+        depth = depth.saturating_sub(usize::from(token == Some(Token::Mark(')'))));
+        all.extend(token.map(|token| Placed { token, bytes: start..start + length, depth }));
+        depth += usize::from(opens);
+        start += length;
     }
-    tokens
+    all
+}
+
+/// The byte at which `keyword` first occurs outside of parentheses.
+pub(super) fn find_keyword(sql: &str, keyword: &str) -> Option<usize> {
+    let is_it = |one: &Placed| one.depth == 0 && one.token.is_in_any_case(keyword);
+    placed(sql).into_iter().find(is_it).map(|one| one.bytes.start)
+}
+
+/// The token that `sql` starts with, unless that is white space or a comment, and its length. `None`
+/// if it is not closed.
+fn first_token(sql: &str) -> Option<(Option<Token>, usize)> {
+    Some(match sql.chars().next()? {
+        '"' => {
+            let length = quoted_length(sql, false)?;
+            (Some(Token::Quoted(sql[1..length - 1].replace("\"\"", "\""))), length)
+        }
+        '\'' => (Some(Token::Literal), quoted_length(sql, false)?),
+        'e' | 'E' if sql[1..].starts_with('\'') => {
+            (Some(Token::Literal), 1 + quoted_length(&sql[1..], true)?)
+        }
+        '-' if sql.starts_with("--") => (None, sql.find(['\n', '\r']).unwrap_or(sql.len())),
+        '/' if sql.starts_with("/*") => (None, comment_length(sql)?),
+        '$' => match dollar_tag(sql) {
+            Some(tag) => (Some(Token::Literal), sql[tag.len()..].find(tag)? + 2 * tag.len()),
+            None => (Some(Token::Mark('$')), 1),
+        },
+        first if is_in_word(first) => {
+            let length = sql.find(|c| !is_in_word(c) && c != '$').unwrap_or(sql.len());
+            (Some(Token::Word(sql[..length].to_owned())), length)
+        }
+        first => ((!first.is_whitespace()).then_some(Token::Mark(first)), 1),
+    })
 }
 
 /// Whether `sql` stays inside parentheses that are put around it.
@@ -69,38 +115,37 @@ fn is_in_word(c: char) -> bool {
 }
 
 /// The length of the quoted text that `sql` starts with; a doubled quote does not end it.
-fn quoted_length(sql: &str, has_escapes: bool) -> usize {
+fn quoted_length(sql: &str, has_escapes: bool) -> Option<usize> {
     let (bytes, mut at) = (sql.as_bytes(), 1);
     while let Some(byte) = bytes.get(at) {
         at += match *byte {
             b'\\' if has_escapes => 2,
             byte if byte != bytes[0] => 1,
             _ if bytes.get(at + 1) == Some(&bytes[0]) => 2,
-            _ => return at + 1,
+            _ => return Some(at + 1),
         };
     }
-    sql.len()
+    None
 }
 
 /// Block comments nest.
-fn comment_length(sql: &str) -> usize {
+fn comment_length(sql: &str) -> Option<usize> {
     let (mut depth, mut at) = (0, 0);
     while let Some(pair) = sql.as_bytes().get(at..at + 2) {
         (depth, at) = match pair {
             b"/*" => (depth + 1, at + 2),
-            b"*/" if depth == 1 => return at + 2,
+            b"*/" if depth == 1 => return Some(at + 2),
             b"*/" => (depth - 1, at + 2),
             _ => (depth, at + 1),
         };
     }
-    sql.len()
+    None
 }
 
-/// The length of `$tag$ .. $tag$`, if `sql` starts with it.
-fn dollar_length(sql: &str) -> Option<usize> {
+/// The `$tag$` that `sql` starts with.
+fn dollar_tag(sql: &str) -> Option<&str> {
     let end = 1 + sql[1..].find(|c| !is_in_word(c))?;
-    let tag = sql.get(..=end).filter(|tag| tag.ends_with('$'))?;
-    Some(sql[tag.len()..].find(tag).map_or(sql.len(), |at| at + 2 * tag.len()))
+    sql.get(..=end).filter(|tag| tag.ends_with('$'))
 }
 
 #[cfg(test)]

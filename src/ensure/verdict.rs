@@ -6,7 +6,9 @@
 //! - A verdict that appears *while a caller waits* counts for that caller, which does not build again.
 //! - A verdict that *existed when a caller started* counts if the rows caused it ([`Cause::Data`]), until
 //!   `--retry`. One of [`Cause::Effort`] does not: starting again is the retry.
-//! - A verdict about another definition never counts.
+//! - A verdict about another definition never counts. Another spelling, such as that of a SQL file and a
+//!   TOML file, is the same definition.
+//! - A caller that builds again removes the verdict first, so that later callers join its work.
 //! - A valid object with the wanted definition outranks any verdict. The caller that finds it removes the
 //!   verdict, and on `PostgreSQL` the table with the last one.
 //!
@@ -14,6 +16,10 @@
 //! The table `_dotfill_ensure (index_name text PRIMARY KEY, verdict jsonb)` is in the schema of the changed
 //! table. `verdict` is a `Verdict` with the member `version`, which is 1 if absent. A higher version is
 //! refused.
+//!
+//! On `PostgreSQL` the table is unlogged, which keeps it out of every publication: a subscriber that lacks a
+//! published table stops applying changes. So a crash or a failover forgets the verdicts, and the next caller
+//! builds once more.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -35,6 +41,9 @@ pub(crate) struct Verdict {
     pub round: String,
     /// The digest of the definition that was tried.
     pub definition: String,
+    /// The digest of that definition as the server prints it; earlier releases recorded none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub meaning: Option<String>,
     pub cause: Cause,
     pub sqlstate: String,
     #[serde(rename = "verdict")]
@@ -62,10 +71,15 @@ words! {
 }
 
 impl Verdict {
-    /// Whether it counts for a caller that wants `definition`. `old` is the round of the verdict that existed
-    /// when the caller started.
-    pub fn counts(&self, definition: &str, old: &str, retry: bool) -> bool {
-        self.definition == definition && (self.round != old || self.cause == Cause::Data && !retry)
+    /// Whether it is about the definition with one of these digests.
+    pub fn is_about(&self, definition: &str, meaning: Option<&str>) -> bool {
+        self.definition == definition || meaning.is_some() && self.meaning.as_deref() == meaning
+    }
+
+    /// Whether it counts for a caller that wants its definition. `old` is the round of the verdict that
+    /// existed when the caller started.
+    pub fn counts(&self, old: &str, retry: bool) -> bool {
+        self.round != old || self.cause == Cause::Data && !retry
     }
 
     /// The verdict with this key.
@@ -73,8 +87,7 @@ impl Verdict {
         let table = table_name(place);
         let sql = format!("/* read the verdict */ SELECT * FROM {table} WHERE index_name = $1");
         let row: Option<Value> = match place.session.ask(&sql, &[key]) {
-            // The table was just dropped, or this role may not read it. The catalog decides then.
-            Err(fault) if fault.is("42P01") || fault.is("42501") => None,
+            Err(fault) if is_unreadable(&fault) => None,
             rows => rows?.pop(),
         };
         let Some(row) = row else { return Ok(None) };
@@ -94,8 +107,10 @@ impl Verdict {
     /// Records it, in place of an older one.
     pub(super) fn write(&self, place: Place<'_>, key: &str) -> Result<(), Fault> {
         let (table, session) = (table_name(place), place.session);
+        let is_postgres = place.dialect == Dialect::Postgres;
         let create = format!(
-            "CREATE TABLE IF NOT EXISTS {table} (index_name text PRIMARY KEY, verdict jsonb NOT NULL)"
+            "CREATE {}TABLE IF NOT EXISTS {table} (index_name text PRIMARY KEY, verdict jsonb NOT NULL)",
+            if is_postgres { "UNLOGGED " } else { "" }
         );
         let insert = format!(
             "INSERT INTO {table} (index_name, verdict) VALUES ($1, $2::jsonb)
@@ -106,6 +121,7 @@ impl Verdict {
         let text = note.to_string();
         let write = || {
             session.run(&create, &[])?;
+            unpublish(place)?;
             match session.run(&insert, &[key, &text]) {
                 Err(fault) if fault.is("42703") => {
                     session.run(&notes::upsert(&table), &[key, &text])
@@ -118,28 +134,67 @@ impl Verdict {
             give.try_for_each(|sql| session.run(&sql, &[]).map(drop))
         };
         // Two callers created the table at once, or one dropped it.
-        let is_race = |fault: &Fault| fault.is("42P01") || fault.nature == Nature::Passing;
+        let is_race = |fault: &Fault| {
+            ["42P01", "42P07", "42710"].iter().any(|code| fault.is(code))
+                || fault.nature == Nature::Passing
+        };
         let mut tries = std::iter::repeat_with(write).take(TRIES - 1);
         tries.find(|written| !written.as_ref().is_err_and(is_race)).unwrap_or_else(write)
     }
 
-    /// Removes the verdict with this key, and on `PostgreSQL` the table with the last one.
+    /// Removes the verdict with this key.
     pub(super) fn remove(place: Place<'_>, key: &str) -> Result<(), Fault> {
         let table = table_name(place);
-        let mut remove = format!("DELETE FROM {table} WHERE index_name = {}", quote::text(key));
-        if place.dialect == Dialect::Postgres {
-            // The lock keeps others from adding a verdict to a table that is about to be dropped.
-            let lock = format!("LOCK TABLE {table} IN ACCESS EXCLUSIVE MODE");
-            let drop =
-                format!("IF NOT EXISTS (SELECT FROM {table}) THEN DROP TABLE {table}; END IF");
-            remove = postgres::block("remove an old verdict", &[lock, remove, drop]);
-        }
-        match place.session.run(&remove, &[]) {
+        let delete =
+            format!("/* remove an old verdict */ DELETE FROM {table} WHERE index_name = $1");
+        match unpublish(place).and_then(|()| place.session.run(&delete, &[key])) {
             // Another caller has removed the last one.
             Err(fault) if fault.is("42P01") => Ok(()),
             removed => removed.map(drop),
         }
     }
+
+    /// Drops the table on `PostgreSQL` if it holds no verdict.
+    pub(super) fn drop_empty_table(place: Place<'_>) -> Result<(), Fault> {
+        if place.dialect != Dialect::Postgres {
+            return Ok(());
+        }
+        let table = table_name(place);
+        // The lock keeps others from adding a verdict to a table that is about to be dropped.
+        let lock = format!("LOCK TABLE {table} IN ACCESS EXCLUSIVE MODE");
+        let drop_it =
+            format!("IF NOT EXISTS (SELECT FROM {table}) THEN DROP TABLE {table}; END IF");
+        let is_empty = format!("/* read the verdicts */ SELECT NOT EXISTS (SELECT FROM {table})");
+        let sql = postgres::block("drop the table of verdicts", &[lock, drop_it]);
+        let dropped = match place.session.value(&is_empty, &[]) {
+            Ok(Some(true)) => place.session.run(&sql, &[]).map(drop),
+            other => other.map(drop),
+        };
+        dropped.or_else(|fault| if is_unreadable(&fault) { Ok(()) } else { Err(fault) })
+    }
+}
+
+/// Whether the table was just dropped, this role may not use it, or the server is a standby, which has no
+/// unlogged rows. The catalog decides then.
+fn is_unreadable(fault: &Fault) -> bool {
+    ["42P01", "42501", "0A000"].iter().any(|code| fault.is(code))
+}
+
+/// Makes the table unlogged if an earlier release has created it. A table that a publication names
+/// explicitly stays as it is.
+fn unpublish(place: Place<'_>) -> Result<(), Fault> {
+    if place.dialect != Dialect::Postgres {
+        return Ok(());
+    }
+    let table = table_name(place);
+    let alter = format!(
+        "IF EXISTS (SELECT FROM pg_class c WHERE oid = to_regclass({}) AND relpersistence = 'p'
+           AND pg_has_role(relowner, 'USAGE')
+           AND NOT EXISTS (SELECT FROM pg_publication_rel WHERE prrelid = c.oid))
+         THEN ALTER TABLE {table} SET UNLOGGED; END IF",
+        postgres::literal(&table)
+    );
+    place.session.run(&postgres::block("keep verdicts from subscribers", &[alter]), &[]).map(drop)
 }
 
 fn table_name(place: Place<'_>) -> String {
@@ -185,13 +240,15 @@ mod tests {
             let verdict = Verdict {
                 round: "2".to_owned(),
                 definition: "d".to_owned(),
+                meaning: Some("m".to_owned()),
                 cause,
                 sqlstate: "23505".to_owned(),
                 message: "m".to_owned(),
                 examples: Vec::new(),
             };
-            assert_eq!(verdict.counts("d", old, retry), counts, "{cause:?} {old:?} {retry}");
-            assert!(!verdict.counts("another definition", old, retry));
+            assert_eq!(verdict.counts(old, retry), counts, "{cause:?} {old:?} {retry}");
+            assert!(verdict.is_about("d", None) && verdict.is_about("another spelling", Some("m")));
+            assert!(!verdict.is_about("another definition", Some("n")));
         }
     }
 }

@@ -101,24 +101,89 @@ fn what_is_done_stays_when_the_caller_is_killed_or_interrupted() {
 }
 
 #[test]
-fn an_attachment_waits_without_keeping_others_out() {
+fn an_index_that_differs_in_its_direction_or_has_the_name_is_no_part() {
     let scene = scene(EVENTS);
-    let blocker = Sql::open(&scene.url);
-    let writer = writer(&scene, 150);
-    let caller = scene.start(&[]);
-    building(&scene, "e2");
-    // The first partition has its index, so this transaction blocks only the attachment.
-    blocker.run("BEGIN; SELECT count(*) FROM events WHERE lower(email) = 'a1'");
-    blocker.run("UPDATE e1 SET email = 'x' WHERE id = 1");
-    writer.run("COMMIT");
-    let queued = "SELECT count(*) FROM pg_locks WHERE relation = 'e1'::regclass AND NOT granted";
-    eventually("the attachment waits for its lock", || scene.sql.cell(queued) == "1");
-    // That transaction stays open, so this insert ends only if the attachment gives way.
-    scene.sql.run("SET lock_timeout = '1min'; INSERT INTO events VALUES (1, 'b')");
-    assert!(crate::server::shared().statements(&scene.database, "due to lock timeout") > 0);
-    blocker.run("COMMIT");
-    caller.end().expect_complete();
+    scene.sql.run("CREATE INDEX events_email_e1 ON e1 (lower(email) DESC)");
+    scene.ensure(&[]).expect_complete();
+    scene.sql.run("DROP INDEX events_email_e1");
+    assert_eq!(indexes(&scene), ALL.map(|line| line.replace("_e1", "_e1_1")));
+}
+
+/// The server would not adopt an index that was made from the printed text, and build another under its lock.
+#[test]
+fn all_parts_have_the_form_of_those_that_exist() {
+    let mut scene = scene(EVENTS);
+    let tail = "(id) WHERE state IN ('a', 'b')";
+    scene.sql.run("ALTER TABLE events ADD state varchar(9)");
+    scene.sql.run(&format!("CREATE INDEX events_email_e1 ON e1 {tail}"));
+    scene.sql_file(&format!("CREATE INDEX events_email ON events {tail}"));
+    scene.ensure(&[]).expect_complete();
     assert_eq!(indexes(&scene), ALL);
+
+    let printed = scene.sql.cell("SELECT pg_get_indexdef('events_email_e1'::regclass)");
+    scene.sql.run(&format!("DROP INDEX events_email; {printed}"));
+    scene.ensure(&[]).expect_complete();
+    assert_eq!(indexes(&scene), ALL);
+}
+
+#[test]
+fn a_foreign_partition_needs_no_index() {
+    let scene = scene(EVENTS);
+    scene.sql.run(
+        "CREATE FOREIGN DATA WRAPPER w; CREATE SERVER s FOREIGN DATA WRAPPER w;
+         CREATE FOREIGN TABLE far PARTITION OF events FOR VALUES FROM (400) TO (500) SERVER s",
+    );
+    let output = scene.ensure(&[]);
+    if crate::server::shared().version() < 15 && output.code == 2 {
+        return output.expect_words(&["latest minor release"]);
+    }
+    output.expect_complete();
+    assert_eq!(indexes(&scene), ALL);
+
+    // No attachment makes this one valid.
+    scene
+        .sql
+        .run("DROP INDEX events_email; CREATE INDEX events_email ON ONLY events (lower(email))");
+    scene.ensure(&[]).expect_complete();
+    assert_eq!(indexes(&scene), ALL);
+
+    scene.sql.run("DROP INDEX events_email; CREATE INDEX rival ON e1 (lower(email) DESC)");
+    scene.ensure(&[]).expect_code(2).expect_words(&["foreign partition", "rival"]);
+}
+
+#[test]
+fn an_invalid_part_that_a_plain_statement_has_adopted_is_built_again() {
+    let scene = scene(EVENTS);
+    let writer = writer(&scene, 250);
+    let cut_off = "CREATE INDEX CONCURRENTLY events_email_e3a ON old.e3a (lower(email))";
+    scene.sql.run("SET lock_timeout = '10ms'");
+    assert!(scene.sql.try_run(cut_off).is_err());
+    writer.run("COMMIT");
+    scene.sql.run("RESET lock_timeout; CREATE INDEX events_email ON events (lower(email))");
+    scene.status().expect_code(4);
+    scene.ensure(&[]).expect_complete();
+    let all = indexes(&scene);
+    assert!(all.len() == ALL.len() && all.iter().all(|line| line.contains(" t")), "{all:?}");
+}
+
+#[test]
+fn the_catalog_is_not_read_again_for_each_partition() {
+    let reads = |partitions: u32| {
+        let mut scene = Scene::new(EVENTS);
+        scene.sql.run("CREATE TABLE events (id int) PARTITION BY LIST (id)");
+        for n in 0..partitions {
+            scene.sql.run(&format!("CREATE TABLE e{n} PARTITION OF events FOR VALUES IN ({n})"));
+        }
+        scene.sql.run(&format!("ALTER DATABASE {} SET log_statement = 'all'", scene.database));
+        scene.sql_file(
+            "CREATE INDEX i ON events (id);
+             ALTER TABLE events ADD CONSTRAINT k FOREIGN KEY (id) REFERENCES users,
+               ADD CONSTRAINT c CHECK (id >= 0)",
+        );
+        scene.ensure(&[]).expect_complete();
+        crate::server::shared().statements(&scene.database, "/* read the partitions */")
+    };
+    assert_eq!(reads(8), reads(2));
 }
 
 #[test]
@@ -136,19 +201,17 @@ fn what_somebody_has_begun_from_above_is_completed() {
 }
 
 #[test]
-fn an_index_that_no_build_can_make_valid_is_refused() {
+fn an_index_that_no_attachment_can_make_valid_is_replaced() {
     let scene = scene(EVENTS);
     scene
         .sql
         .run("CREATE INDEX events_email ON ONLY events (lower(email)); DROP TABLE e1, e2, old.e3");
-    let drop = "DROP INDEX \"public\".\"events_email\"";
-    scene.ensure(&["--timeout", "30s"]).expect_code(2).expect_words(&["INVALID", drop]);
-    scene.sql.run(drop);
-    scene.ensure(&[]).expect_complete();
+    scene.ensure(&["--timeout", "30s"]).expect_complete();
+    assert_eq!(indexes(&scene), ["events_email t"]);
 }
 
 #[test]
-fn a_failure_in_one_partition_is_everybodys_and_leaves_nothing() {
+fn a_failure_in_one_partition_is_everybodys_and_leaves_the_finished_ones() {
     let unique = EVENTS.replace("['lower(events.email)']", "['id', 'email']\nunique = true");
     let scene = scene(&unique);
     scene.sql.run("INSERT INTO events VALUES (350, 'a350')");
@@ -162,9 +225,19 @@ fn a_failure_in_one_partition_is_everybodys_and_leaves_nothing() {
         .collect();
     assert_eq!(verdicts.len(), 1, "{verdicts:?}");
     assert!(verdicts.first().unwrap().contains("2 rows have (350, a350)"), "{verdicts:?}");
-    assert_eq!(indexes(&scene), [""; 0]);
+    assert_eq!(indexes(&scene), ["events_email_e1 t", "events_email_e2 t"]);
+    scene.ensure(&[]).expect_code(1);
+    assert_eq!(indexes(&scene).len(), 2);
+
+    // A caller without `--retry` continues the retry of one that was killed.
     scene.sql.run("DELETE FROM events WHERE id = 350");
-    scene.ensure(&["--retry"]).expect_complete();
+    let writer = self::writer(&scene, 250);
+    let retry = scene.start(&["--retry"]);
+    building(&scene, "old.e3a");
+    retry.kill();
+    writer.run("COMMIT");
+    scene.ensure(&[]).expect_complete();
+    assert_eq!((indexes(&scene), scene.has_verdicts()), (ALL.map(String::from).into(), false));
 }
 
 #[test]

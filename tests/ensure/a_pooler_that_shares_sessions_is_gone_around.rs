@@ -61,6 +61,24 @@ fn the_index_is_built_and_shared_connections_keep_their_settings() {
 }
 
 #[test]
+fn the_table_is_the_one_that_the_pooler_leads_to() {
+    let scene = Scene::new(UNIQUE);
+    let role = format!("tenant_{}", scene.database);
+    scene.sql.run(&format!(
+        "CREATE ROLE {role} LOGIN; CREATE SCHEMA AUTHORIZATION {role} CREATE TABLE users (email text);
+         CREATE SCHEMA \"Shop\" CREATE TABLE users (email text)"
+    ));
+    for keys in
+        [format!("user={role}"), "user=postgres connect_query='SET search_path = \"Shop\"'".into()]
+    {
+        let pooler = Pooler::before(&format!("host=127.0.0.1 port={} {keys}", shared().port));
+        dotfill(&["ensure", &scene.file, "--url", &pooler.url(&scene), "--json"]).expect_complete();
+    }
+    let schemas = "SELECT schemaname FROM pg_indexes WHERE indexname = 'users_email' ORDER BY 1";
+    assert_eq!(scene.sql.run(schemas).concat(), ["Shop", &role]);
+}
+
+#[test]
 fn without_another_way_it_is_refused() {
     let scene = Scene::new(UNIQUE);
     // By a socket, which has no address that could be told.

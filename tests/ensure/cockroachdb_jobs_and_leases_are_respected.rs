@@ -90,6 +90,22 @@ fn the_lease_is_kept_alive_during_the_search_for_duplicates() {
 }
 
 #[test]
+fn a_verdict_belongs_to_the_index_of_one_table() {
+    let mut scene = standin(243, UNIQUE);
+    scene.sql.run("CREATE TABLE teams (email text); INSERT INTO users VALUES (0, 'user7@example')");
+    scene.start(&[]).end().expect_code(1);
+    // Earlier releases used the name alone as the key.
+    for key in ["index_name", "'users_email'"] {
+        scene.sql.run(&format!("UPDATE _dotfill_ensure SET index_name = {key}"));
+        scene.migration(&UNIQUE.replace("\"users\"", "\"teams\""));
+        scene.start(&[]).end().expect_complete();
+        scene.sql.run("DROP INDEX users_email");
+        scene.migration(UNIQUE);
+        assert_eq!(scene.start(&[]).end().expect_code(1).json["earlier"], true);
+    }
+}
+
+#[test]
 fn a_copy_that_was_committed_earlier_is_dropped() {
     let scene = standin(252, UNIQUE);
     scene.sql.run("CREATE TABLE copies._dotfill_copy (id int)");

@@ -170,11 +170,27 @@ fn a_partitioned_table_gets_both_kinds() {
              INSERT INTO orders VALUES (1, 1, 1, 'new'), (2, 9999, -1, 'new')",
         );
         scene.ensure(&[]).expect_code(1);
-        assert_eq!(constraints(&scene), [""; 0]);
+        // A check belongs to the whole table, and a foreign key to each partition until the end.
+        let finished = ["a t added by dotfill ensure; not finished yet"];
+        assert_eq!(constraints(&scene), finished[..usize::from(migration == FOREIGN_KEY)]);
         scene.sql.run("UPDATE orders SET user_id = 1, total = 1");
         scene.ensure(&["--retry"]).expect_complete();
         assert_eq!(constraints(&scene), ["a t", "b t", "c t", "orders t"]);
     }
+}
+
+#[test]
+fn the_foreign_keys_that_partitions_have_are_adopted_or_avoided() {
+    let scene = Scene::new(FOREIGN_KEY);
+    scene.sql.run(
+        "CREATE TABLE orders (id int, user_id int) PARTITION BY LIST (id);
+         CREATE TABLE a PARTITION OF orders (CONSTRAINT orders_user CHECK (id = 1)) FOR VALUES IN (1);
+         CREATE TABLE b PARTITION OF orders DEFAULT PARTITION BY LIST (id);
+         CREATE TABLE c PARTITION OF b DEFAULT;
+         ALTER TABLE b ADD CONSTRAINT orders_b FOREIGN KEY (user_id) REFERENCES users ON DELETE CASCADE",
+    );
+    scene.ensure(&[]).expect_complete();
+    assert_eq!(constraints(&scene), ["a t", "a t", "b t", "c t", "orders t"]);
 }
 
 #[test]

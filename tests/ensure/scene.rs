@@ -52,6 +52,12 @@ impl Scene {
         self.file = crate::common::migration_file(self.folder.path(), text);
     }
 
+    /// Makes a SQL file the migration of this scene.
+    pub fn sql_file(&mut self, text: &str) {
+        self.file = self.folder.path().join("m.sql").display().to_string();
+        std::fs::write(&self.file, text).unwrap();
+    }
+
     fn args<'a>(&'a self, more: &[&'a str]) -> Vec<&'a str> {
         let mut args = vec!["ensure", self.file.as_str(), "--url", self.url.as_str(), "--json"];
         args.extend(more);

@@ -47,6 +47,8 @@ pub struct Server {
     folder: PathBuf,
     /// The supervisor; `None` while it is stopped.
     child: Option<Child>,
+    /// What overrides [`SETTINGS`].
+    settings: &'static [&'static str],
 }
 
 static SHARED: OnceLock<Server> = OnceLock::new();
@@ -60,13 +62,18 @@ pub fn shared() -> &'static Server {
 impl Server {
     /// Makes and starts one.
     pub fn start() -> Self {
+        Self::start_with(&[])
+    }
+
+    /// The same with other settings, such as `autovacuum=on`.
+    pub fn start_with(settings: &'static [&'static str]) -> Self {
         let mut folder = tempfile::Builder::new();
         let folder = folder.prefix("dotfill-postgres-").tempdir_in(open_folder()).unwrap().keep();
         fs::set_permissions(&folder, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
         own(&folder);
         create_cluster(&folder);
         certificate(&folder);
-        let mut server = Self { port: free_port(), folder, child: None };
+        let mut server = Self { port: free_port(), folder, child: None, settings };
         server.go_on();
         server
     }
@@ -76,7 +83,7 @@ impl Server {
         assert!(self.child.is_none(), "it is running");
         let mut settings = vec![format!("port={}", self.port)];
         settings.push(format!("unix_socket_directories={}", self.folder.display()));
-        settings.extend(SETTINGS.iter().map(|&setting| setting.to_owned()));
+        settings.extend(SETTINGS.iter().chain(self.settings).map(|&setting| setting.to_owned()));
         let server = program("postgres", &self.folder);
         let mut command = Command::new("sh");
         command.args(["-c", SUPERVISOR, "sh"]).arg(&self.folder).arg(server.get_program());

@@ -28,7 +28,7 @@ fn what_the_definition_names_must_be_there() {
         &["a view"],
     );
     refused(
-        &of("\"users\"", "\"parts\"").replace("unique = true", ""),
+        &of("\"users\"", "\"parts\""),
         "CREATE TABLE parts (id int, email text) PARTITION BY RANGE (id);
          CREATE FOREIGN DATA WRAPPER w; CREATE SERVER s FOREIGN DATA WRAPPER w;
          CREATE FOREIGN TABLE far PARTITION OF parts FOR VALUES FROM (0) TO (10) SERVER s",
@@ -44,12 +44,45 @@ fn other_kinds_belong_to_sqlite() {
 }
 
 #[test]
-fn a_sql_file_belongs_to_sqlite() {
+fn what_only_the_tables_below_reveal_is_no_fault_of_the_rows() {
     let mut scene = Scene::new(UNIQUE);
-    scene.file = scene.file.replace(".toml", ".sql");
-    std::fs::write(&scene.file, "CREATE INDEX users_email ON users (email);").unwrap();
-    scene.ensure(&[]).expect_code(2).expect_words(&["SQLite only", "TOML"]);
-    scene.status().expect_code(2);
+    scene.sql.run(
+        "CREATE TABLE parts (id int, year int, a int) PARTITION BY LIST (id);
+         CREATE TABLE p1 PARTITION OF parts DEFAULT PARTITION BY LIST (year);
+         CREATE TABLE p2 PARTITION OF p1 DEFAULT;
+         ALTER TABLE p2 ADD CONSTRAINT taken CHECK (a > 1); ALTER TABLE users ADD UNIQUE (gone) DEFERRABLE",
+    );
+    for (statement, words) in [
+        ("CREATE UNIQUE INDEX i ON parts (id)", "0A000"),
+        ("CREATE INDEX i ON parts (id) TABLESPACE pg_default", "0A000"),
+        ("ALTER TABLE parts ADD CONSTRAINT taken CHECK (a > 2)", "42710"),
+        ("ALTER TABLE ONLY parts ADD CONSTRAINT c CHECK (a > 2)", "remove ONLY"),
+        ("ALTER TABLE users ADD CONSTRAINT k FOREIGN KEY (gone) REFERENCES users (gone)", "55000"),
+    ] {
+        scene.sql_file(statement);
+        scene.ensure(&[]).expect_code(2).expect_words(&[words]);
+    }
+    assert!(!scene.has_verdicts());
+    assert_eq!(
+        scene.sql.cell("SELECT count(*) FROM pg_index WHERE indrelid = 'p2'::regclass"),
+        "0"
+    );
+}
+
+#[test]
+fn a_function_that_the_role_may_not_call_is_no_fault_of_the_rows() {
+    let mut scene = Scene::new(&UNIQUE.replace("lower", "outer_one"));
+    let role = format!("owner_{}", scene.database);
+    scene.sql.run(&format!(
+        "CREATE ROLE {role} LOGIN; ALTER TABLE users OWNER TO {role}; GRANT CREATE ON SCHEMA public TO {role};
+         CREATE FUNCTION secret(a text) RETURNS text LANGUAGE plpgsql AS 'BEGIN RETURN a; END';
+         REVOKE ALL ON FUNCTION secret FROM PUBLIC;
+         CREATE FUNCTION outer_one(a text) RETURNS text IMMUTABLE LANGUAGE plpgsql AS
+           'BEGIN RETURN public.secret(a); END'"
+    ));
+    scene.url = scene.url.replace("postgres@", &format!("{role}@"));
+    scene.ensure(&[]).expect_code(2).expect_words(&["42501", "the unfinished index was removed"]);
+    assert_eq!((scene.valid().as_str(), scene.has_verdicts()), ("", false));
 }
 
 #[test]

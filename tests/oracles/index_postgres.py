@@ -2,6 +2,8 @@
 
 The schema `plain` gets the plain statements. Whenever a caller exits with 0, the catalog must show the same valid
 objects in `public`, and they must stay. A caller that got no signal must reach the verdict, whatever the others suffer.
+Each caller reads the changes from a TOML file or from the equal SQL file. The table is plain, or partitioned on one or
+two levels.
 """
 
 import functools
@@ -30,6 +32,16 @@ CHANGES = [
         True,
     ),
 ]
+LIST = "PARTITION BY LIST (zone)"
+# What follows the columns of `users`, and creates its partitions.
+SHAPES = {
+    "plain": "",
+    "flat": LIST + "".join(f"; CREATE TABLE users_{n} PARTITION OF users FOR VALUES IN ({n})" for n in range(3)),
+    "nested": f"""{LIST}; CREATE TABLE users_0 PARTITION OF users FOR VALUES IN (0);
+        CREATE TABLE users_x PARTITION OF users DEFAULT {LIST};
+        CREATE TABLE users_1 PARTITION OF users_x FOR VALUES IN (1);
+        CREATE TABLE users_2 PARTITION OF users_x DEFAULT""",
+}
 OFFENDERS = "INSERT INTO users VALUES (-1, 'twin', 1, 0), (-2, 'twin', 1, 0)"
 OBJECTS = """
     SELECT relname, c.oid, indrelid::regclass, indisvalid AND indisready,
@@ -56,7 +68,8 @@ class Caller:
             self.faults.append([word, later, random.choice(["request", "reply"] * 3 * (losses < 2) + SIGNALS)])
         relay = Relay(service.server, self.on_request)
         self.history.cleanup.callback(relay.close)
-        self.process = self.history.start("ensure", file, "--url", relay.url, "--timeout", "10m", "--json", *flags)
+        path = f"{file}.{random.choice(['toml', 'sql'])}"
+        self.process = self.history.start("ensure", path, "--url", relay.url, "--timeout", "10m", "--json", *flags)
         relay.start()
 
     def on_request(self, data):
@@ -91,24 +104,24 @@ class Service:
         self.callers, self.confirmed, self.has_offenders, self.flags = [], {}, False, []
         self.rows = self.random.choice([100] * 9 + [10000])
         self.has_outages = self.random.random() < 0.3
-        self.is_partitioned = self.random.random() < 0.4
-        tables = """CREATE TABLE scores (id int PRIMARY KEY);
-                    CREATE TABLE users (id int, email text, zone int, score int)"""
-        if self.is_partitioned:
-            tables += " PARTITION BY LIST (zone)"
-            tables += "".join(f"; CREATE TABLE users_{n} PARTITION OF users FOR VALUES IN ({n})" for n in range(3))
+        self.shape = self.random.choice(["plain", *SHAPES])
+        tables = f"""CREATE TABLE scores (id int PRIMARY KEY);
+                     CREATE TABLE users (id int, email text, zone int, score int) {SHAPES[self.shape]}"""
         self.sql(f"CREATE EXTENSION amcheck; {tables}; INSERT INTO scores SELECT generate_series(1, 50)")
         self.sql(f"INSERT INTO users SELECT i, 'U' || i, i % 3, 1 + i % 50 FROM generate_series(1, {self.rows}) i")
         self.sql(f"CREATE SCHEMA plain; SET search_path = plain; {tables}")
         self.files, self.can_fail = {}, set()
         changes = self.random.sample(CHANGES, self.random.choice([1, 1, 2]))
         for number, (keys, statement, can_fail) in enumerate(changes):
-            name, file = f"wanted{number}", self.random.choice(["a.toml", "b.toml"])
+            name, file = f"wanted{number}", self.random.choice(["a", "b"])
             self.sql(statement.format(name))
-            history.note(f"{file}: {statement.format(name)}; partitioned: {self.is_partitioned}")
+            history.note(f"{file}: {statement.format(name)}; {self.shape}")
             lines = [f"{key} = {json.dumps(value)}" for key, value in dict(keys, name=name, table="users").items()]
-            with open(history.folder / file, "a") as out:
-                print("" if file in self.files else f'id = "{file[0]}"', "[[change]]", *lines, sep="\n", file=out)
+            with open(history.folder / f"{file}.toml", "a") as out:
+                print("" if file in self.files else f'id = "{file}"', "[[change]]", *lines, sep="\n", file=out)
+            how = self.random.choice(["", "CONCURRENTLY ", "CONCURRENTLY IF NOT EXISTS "]) * (keys["kind"] == "index")
+            with open(history.folder / f"{file}.sql", "a") as out:
+                print(f"-- {name};", statement.format(how + name) + ";", sep="\r\n", file=out)
             self.files.setdefault(file, {})[name] = statement.format(name)
             if can_fail:
                 self.can_fail.add(file)
@@ -166,6 +179,8 @@ class Service:
         self.server.stop(number)
         self.server.start()
         self.connect()
+        # A crash empties the unlogged table of verdicts, so a later caller may build and fail once more.
+        self.has_crashed |= number == signal.SIGQUIT
 
     def check_success(self, caller):
         found = self.list_objects()
@@ -188,7 +203,7 @@ class Service:
             # A failure may announce that it leaves something to the next call.
             if process.code in (0, 1) and not caller.was_signalled and "the next call" not in process.stdout:
                 self.decided.add(caller.file)
-            if process.code == 1 and not caller.was_signalled:
+            if process.code == 1 and not caller.was_signalled and not self.has_crashed:
                 verdict = process.json()["verdict"]
                 first = self.verdicts.setdefault(caller.file, verdict)
                 require(verdict == first, f"another caller was told {first!r}: {process}")
@@ -202,7 +217,7 @@ class Service:
         eventually(f"{[caller.process.name for caller in self.callers]} end", have_ended)
 
     def play_round(self):
-        self.decided, self.verdicts = set(), {}
+        self.decided, self.verdicts, self.has_crashed = set(), {}, False
         self.hold_transaction()
         for _ in range(2):
             self.start_caller()
@@ -225,16 +240,25 @@ class Service:
             self.await_exits()
 
     def leave_invalid_index(self):
-        """Somebody's concurrent build has timed out behind an open write."""
-        statement = self.random.choice([it for changes in self.files.values() for it in changes.values()])
-        if "INDEX" in statement and not self.is_partitioned:
-            self.history.note("an invalid index is left")
-            self.app("BEGIN; LOCK users IN ROW EXCLUSIVE MODE")
-            self.sql(statement.replace("INDEX", "INDEX CONCURRENTLY"), tolerated="lock timeout")
+        """Somebody's concurrent build has timed out behind an open write, perhaps on a partition."""
+        name, statement = self.random.choice([it for changes in self.files.values() for it in changes.items()])
+        if "INDEX" not in statement:
+            return
+        table, index = ("users", name) if self.shape == "plain" else ("users_1", "by_hand")
+        self.history.note(f"an invalid index is left on {table}")
+        self.app("BEGIN; LOCK users IN ROW EXCLUSIVE MODE")
+        concurrent = statement.replace(f"INDEX {name} ON users", f"INDEX CONCURRENTLY {index} ON {table}")
+        self.sql(concurrent, tolerated="lock timeout")
+        if self.shape != "plain" and self.random.random() < 0.7:
+            # The plain statement adopts the invalid part, and that with ONLY has no parts.
+            statement = statement.replace(" ON ", self.random.choice([" ON ", " ON ONLY "]))
+            self.history.note(statement)
+            self.app(f"COMMIT; {statement}")
 
 
 def play(template, history):
     service = Service(history, template)
+    finished = set()
     if service.can_fail and history.random.random() < 0.4:
         history.note("two rows prevent the change")
         service.sql(OFFENDERS)
@@ -242,8 +266,8 @@ def play(template, history):
         service.play_round()
         found = service.list_objects()
         is_removed = all(valid == "t" for _, valid, _ in found.values())
-        is_whole = len(found) == sum(table == "users" for table, _ in found) * (4 if service.is_partitioned else 1)
-        require(is_removed and is_whole, f"the failure has left an unfinished object: {found}")
+        require(is_removed, f"the failure has left an unfinished object: {found}")
+        finished = set(found.values())
         service.sql("SET lock_timeout = 0; DELETE FROM users WHERE id < 0; SET lock_timeout = '200ms'")
         service.has_offenders, service.flags = False, ["--retry"]
     elif history.random.random() < 0.4:
@@ -254,6 +278,7 @@ def play(template, history):
         for objects in (service.list_objects(), service.plain)
     )
     require(found == plain, f"the tables have {found}, and not {plain}")
+    require(finished <= set(service.list_objects().values()), f"some of {finished} were built again")
     public = "FROM pg_class WHERE relnamespace = 'public'::regnamespace"
     service.sql(f"SET lock_timeout = 0; SELECT bt_index_check(oid, true) {public} AND relkind = 'i'")
     left = service.sql(f"""SELECT relname {public} AND relkind = 'r' AND relname !~ '^(users|scores)'

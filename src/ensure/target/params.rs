@@ -132,6 +132,7 @@ impl Params {
         let found = words.iter().find(|(word, _)| word.eq_ignore_ascii_case(&given));
         found.map(|(_, meaning)| *meaning).ok_or_else(|| {
             let known = words.iter().map(|(word, _)| *word).collect::<Vec<_>>().join(", ");
+            let given = shown_word(&given).unwrap_or("***");
             format!("{}={given} is not supported; write one of {known}", self.origin(name))
         })
     }
@@ -149,9 +150,7 @@ impl Params {
     fn set(&mut self, name: &str, value: OsString) -> Result<(), String> {
         let mut known = VARIABLES.iter().map(|(name, _)| *name).chain(OTHERS.split(' '));
         if !known.any(|known| known == name) {
-            // Text that is no word may be a piece of a password.
-            let is_word = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-            let name = if is_word { name } else { "one parameter" };
+            let name = shown_word(name).unwrap_or("one parameter");
             return Err(format!("{name} is not a known connection parameter"));
         }
         self.values.insert(name.to_owned(), value);
@@ -243,6 +242,11 @@ impl Params {
         }
         Err(format!("{}: no service file defines {service:?}", self.origin("service")))
     }
+}
+
+/// `text`, if a message may show it. Text that is no word may contain a password.
+pub(super) fn shown_word(text: &str) -> Option<&str> {
+    text.chars().all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c)).then_some(text)
 }
 
 /// Reads a file that a parameter names, without its byte order mark.

@@ -30,6 +30,11 @@ fn a_password_is_never_shown() {
         "app:hunter2@db.example/shop?sslmode=require",
         "password='hunter2",
         "env:DOTFILL_NO_SUCH_VARIABLE",
+        "env:postgres://app:hunter2@db.example/shop",
+        "postgres://db.example/shop&password=hunter2",
+        "postgres://db.example/shop?sslmode=require;password=hunter2",
+        "host=db.example;Password=hunter2",
+        "dbname=postgres://app:hunter2@db.example/shop",
     ] {
         assert!(!problem(text).contains("hunter2"), "{}", problem(text));
     }
@@ -43,7 +48,14 @@ fn marks_in_a_password_hide_no_parameter() {
         assert_eq!(target.endpoints[0].password.as_deref(), Some(password.as_bytes()));
         assert_eq!(target.tls.encryption, Encryption::Require);
     }
-    assert_eq!(parse("postgres://h:1/d@x?user=a@b").to_string(), "postgres://a@b@h:1/d@x");
+    let config = parse("postgres://h:1/d@x?user=a@b").config;
+    assert_eq!((config.get_user(), config.get_dbname()), (Some("a@b"), Some("d@x")));
+    for password in ["12/34", "/ab", "a@b/c"] {
+        assert_eq!(
+            parse(&format!("postgres://app:{password}@h/d")).to_string(),
+            "postgres://***@h/d"
+        );
+    }
 }
 
 #[test]
