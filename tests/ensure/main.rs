@@ -33,6 +33,7 @@ mod constraints_are_validated;
 mod eight_callers_build_once;
 mod every_kind_of_index_is_built;
 mod every_role_gets_the_same_verdict;
+mod no_output_has_a_password;
 mod one_build_per_table_at_a_time;
 mod other_releases_are_understood;
 mod several_indexes_are_built_in_order;

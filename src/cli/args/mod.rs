@@ -10,6 +10,7 @@ mod flag_groups;
 pub(super) mod other;
 mod pace;
 mod parsed;
+mod passwords;
 mod program;
 pub(super) mod replicas;
 mod resolve;
@@ -44,7 +45,7 @@ pub struct Cli {
 impl Cli {
     /// Reads the arguments of a process.
     pub fn read(args: impl IntoIterator<Item = OsString>) -> clap::error::Result<Self> {
-        let args = repeat_db_flag(args);
+        let args = passwords::hide_misplaced(repeat_db_flag(args));
         // Describing all commands takes longer than most of them need for a small file.
         let named = args.get(1).and_then(|word| definition(word.to_str()?)).cloned();
         // The few flags of `run -h` fit one screen only without their headings.

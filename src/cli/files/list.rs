@@ -110,6 +110,11 @@ fn read_paths(from: impl Read, name: &Path) -> Result<Vec<PathBuf>, DbError> {
     if parts.iter().any(|part| part.len() > PATH_BYTES_MAX) {
         return Err(refuse(format!("a path is longer than the limit of {PATH_BYTES_MAX} bytes")));
     }
+    if let Some(problem) =
+        parts.iter().find_map(|part| super::url::names_server(str::from_utf8(part).ok()?))
+    {
+        return Err(refuse(problem));
+    }
     Ok(parts.into_iter().filter(|part| !part.is_empty()).map(path).collect())
 }
 

@@ -5,6 +5,34 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
+const USE_ENSURE: &str =
+    "`dotfill ensure FILE --url URL` builds indexes and constraints on PostgreSQL";
+
+/// Whether `text` looks like the `keyword=value` pairs of `libpq`, and has a password or several pairs.
+pub(crate) fn is_keyword_list(text: &str) -> bool {
+    let keywords = ["host", "hostaddr", "port", "dbname", "user", "password", "service", "sslmode"];
+    let text = text.to_ascii_lowercase();
+    let Some((first, rest)) = text.split_once('=') else { return false };
+    let has_more = rest.contains('=') && rest.contains([' ', ';']);
+    keywords.contains(&first.trim()) && (has_more || first.trim() == "password")
+}
+
+/// The problem, if `text` names a server. It does not repeat `text`, which may have a password.
+pub(super) fn names_server(text: &str) -> Option<String> {
+    if is_keyword_list(text) {
+        return Some(format!("connection parameters name no SQLite file; {USE_ENSURE}"));
+    }
+    // A file of environment variables may have left quotes around the URL.
+    let url = text.trim_start_matches(['"', '\'', ' ']).trim_start_matches("jdbc:");
+    let (scheme, _) = url.split_once("://")?;
+    let scheme = scheme.split('+').next().unwrap_or_default().to_ascii_lowercase();
+    let is_file = ["sqlite", "sqlite3", "file"].contains(&scheme.as_str());
+    let is_postgres = scheme.starts_with("postgres") || scheme.starts_with("cockroach");
+    let remedy = if is_postgres { USE_ENSURE } else { "give a path, or a sqlite: or file: URL" };
+    (!is_file && scheme.chars().all(|c| c.is_ascii_alphanumeric()))
+        .then(|| format!("a {scheme}: URL names no SQLite file; {remedy}"))
+}
+
 /// Resolves an argument. Paths, patterns and lists are returned unchanged, and so is a URL that is
 /// the name of an existing file.
 pub(crate) fn resolve(argument: OsString) -> Result<PathBuf, String> {
@@ -25,17 +53,15 @@ pub(crate) fn resolve(argument: OsString) -> Result<PathBuf, String> {
 }
 
 fn from_url(text: &str, exists: &dyn Fn(&Path) -> bool) -> Result<PathBuf, String> {
+    if let Some(problem) = names_server(text) {
+        return Err(problem);
+    }
     let url = text.strip_prefix("jdbc:").unwrap_or(text);
     let Some((scheme, rest)) = url.split_once(':') else { return Ok(text.into()) };
     // SQLAlchemy appends the driver: `sqlite+aiosqlite`.
     let scheme = scheme.split('+').next().unwrap_or_default().to_ascii_lowercase();
     let is_sqlite = scheme == "sqlite" || scheme == "sqlite3";
     if !is_sqlite && scheme != "file" {
-        if rest.starts_with("//") && scheme.chars().all(|c| c.is_ascii_alphanumeric()) {
-            return Err(format!(
-                "a {scheme}: URL names no SQLite file; give a path, or a sqlite: or file: URL"
-            ));
-        }
         return Ok(text.into());
     }
     let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
@@ -102,7 +128,9 @@ mod tests {
             ("sqlite:///:memory:", "in-memory"),
             ("sqlite://", "in-memory"),
             ("file:x?mode=memory", "in-memory"),
-            ("postgres://ann@host/db", "no SQLite file"),
+            ("mysql://ann@host/db", "no SQLite file"),
+            ("postgresql+psycopg://ann@host/db", "dotfill ensure"),
+            ("host=db password=x", "dotfill ensure"),
             ("sqlite:///x.db", "both ./x.db and /x.db exist"),
         ] {
             assert!(from_url(url, &exists).is_err_and(|error| error.contains(problem)), "{url}");

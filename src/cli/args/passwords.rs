@@ -1,0 +1,95 @@
+//! Keeps passwords out of messages. Only `--url` takes one. Any other argument may be repeated in an error or
+//! in JSON, so a password in it is replaced before the arguments are read.
+
+use std::ffi::OsString;
+use std::path::Path;
+
+use crate::cli::files::url::is_keyword_list;
+
+const HIDDEN: &str = "***";
+
+/// The arguments, without the passwords of those that are a server's URL or connection parameters and not the
+/// value of `--url`.
+pub(super) fn hide_misplaced(mut args: Vec<OsString>) -> Vec<OsString> {
+    let takes_url = args.iter().any(|word| word == "ensure" || word == "status");
+    // After `--`, nothing is a flag.
+    let flags_end = args.iter().position(|word| word == "--").unwrap_or(args.len());
+    for n in 1..args.len() {
+        let word = args[n].to_string_lossy();
+        let value_start = word.find('=').filter(|_| word.starts_with('-')).map_or(0, |at| at + 1);
+        let (flag, value) = word.split_at(value_start);
+        let is_url = flag == "--url=" || flag.is_empty() && args[n - 1] == "--url";
+        if !(is_url && takes_url && n < flags_end)
+            && let Some(value) = without_password(value).filter(|_| !Path::new(value).exists())
+        {
+            args[n] = format!("{flag}{value}").into();
+        }
+    }
+    args
+}
+
+/// `None` if `text` has no password, or is neither a server's URL nor connection parameters.
+fn without_password(text: &str) -> Option<String> {
+    let mut shown = text.to_owned();
+    if !is_keyword_list(text.trim_start_matches("env:")) {
+        let (scheme, rest) = text.split_once("://")?;
+        let is_scheme = scheme.chars().all(|c| c.is_ascii_alphanumeric() || "+:_-\"' ".contains(c));
+        let name = scheme.trim().to_ascii_lowercase();
+        if !is_scheme || name.contains(' ') || name.contains("sqlite") || name == "file" {
+            return None;
+        }
+        // A password may contain any mark without an escape, so it reaches as far as it can.
+        if let Some((credentials, place)) = rest.rsplit_once('@')
+            && let Some((user, _)) = credentials.split_once(':')
+        {
+            let is_in_query = credentials.to_ascii_lowercase().contains("password=");
+            shown = format!("{scheme}://{user}:{HIDDEN}@{}", if is_in_query { "" } else { place });
+        }
+    }
+    let lower = shown.to_ascii_lowercase();
+    let mut keywords = lower.match_indices("password").map(|(at, word)| at + word.len());
+    if let Some(end) = keywords.find(|end| lower[*end..].trim_start().starts_with('=')) {
+        shown = format!("{}={HIDDEN}", &shown[..end]);
+    }
+    (shown != text).then_some(shown)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hidden(args: &[&str]) -> String {
+        let args = ["dotfill"].iter().chain(args).map(OsString::from).collect();
+        hide_misplaced(args)[1..].join(" ".as_ref()).to_string_lossy().into_owned()
+    }
+
+    #[test]
+    fn only_the_flag_url_keeps_a_password() {
+        for url in [
+            "postgres://app:hunter2@db/shop",
+            "postgresql+psycopg://app:a/b@hunter2@db/shop",
+            "jdbc:postgresql://db:1/shop?user=app&Password=a@hunter2",
+            "env:mysql://app:hunter2@db",
+            "host=db password = 'a hunter2'",
+        ] {
+            let joined = format!("--db={url}");
+            for args in [
+                ["run", "--db", url],
+                ["run", "--url", url],
+                ["ensure", "m", url],
+                ["run", "m", &joined],
+            ] {
+                assert!(!hidden(&args).contains("hunter2"), "{}", hidden(&args));
+            }
+            assert!(hidden(&["ensure", "--url", url]).ends_with(url));
+            assert!(hidden(&["status", &format!("--url={url}")]).ends_with(url));
+        }
+    }
+
+    #[test]
+    fn paths_and_commands_stay() {
+        for word in ["sqlite:///a:b@c.db", "psql postgres://app:x@db -c 1", "a=b", "password"] {
+            assert_eq!(hidden(&["run", word]), format!("run {word}"));
+        }
+    }
+}
