@@ -57,7 +57,7 @@ pub struct ShrinkJob {
 #[derive(Args)]
 #[command(after_help = text::ENSURE_HELP)]
 pub struct Ensure {
-    /// A TOML file with changes of the kinds "index" and "constraint"
+    /// A SQL or TOML file with indexes, checks and foreign keys
     pub migration: String,
     #[arg(long)]
     #[arg(help = "postgres://USER@HOST:PORT/DATABASE, or env:NAME for an environment variable")]
