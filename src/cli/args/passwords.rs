@@ -7,6 +7,8 @@ use std::path::Path;
 use crate::cli::files::url::is_keyword_list;
 
 const HIDDEN: &str = "***";
+/// What shows that a URL or a list of pairs names a database server.
+const SERVER_WORDS: [&str; 5] = ["postgres", "cockroach", "mysql", "host=", "dbname="];
 
 /// The arguments, without the passwords of those that are a server's URL or connection parameters and not the
 /// value of `--url`.
@@ -19,7 +21,12 @@ pub(super) fn hide_misplaced(mut args: Vec<OsString>) -> Vec<OsString> {
         let value_start = word.find('=').filter(|_| word.starts_with('-')).map_or(0, |at| at + 1);
         let (flag, value) = word.split_at(value_start);
         let is_url = flag == "--url=" || flag.is_empty() && args[n - 1] == "--url";
-        if !(is_url && takes_url && n < flags_end)
+        // Other URLs and pairs may be data, such as the key of an object.
+        let is_server = flag == "--db="
+            || args[n - 1] == "--db"
+            || SERVER_WORDS.iter().any(|word| value.to_ascii_lowercase().contains(word));
+        if is_server
+            && !(is_url && takes_url && n < flags_end)
             && let Some(value) = without_password(value).filter(|_| !Path::new(value).exists())
         {
             args[n] = format!("{flag}{value}").into();
@@ -88,7 +95,9 @@ mod tests {
 
     #[test]
     fn paths_and_commands_stay() {
-        for word in ["sqlite:///a:b@c.db", "psql postgres://app:x@db -c 1", "a=b", "password"] {
+        for word in
+            ["sqlite:///a:b@c.db", "psql postgres://app:x@db -c 1", "https://a:b@c", "password=x"]
+        {
             assert_eq!(hidden(&["run", word]), format!("run {word}"));
         }
     }
