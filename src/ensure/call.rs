@@ -89,13 +89,18 @@ impl Call<'_> {
         most: Duration,
         mut question: impl FnMut() -> Result<T, Fault>,
     ) -> Result<T, Fault> {
-        let mut since = None;
+        let (mut since, mut failed_at, mut may_restart) = (None, None::<Instant>, true);
         loop {
             let fault = match question() {
                 Err(fault) if fault.may_pass() => fault,
                 answer => return answer,
             };
             let (is_new, is_busy) = (since.is_none(), fault.is_busy());
+            // A process that was suspended for all of the limit has not tried for that long.
+            let gap = failed_at.replace(Instant::now()).map(|at| at.elapsed());
+            if may_restart && gap.is_some_and(|gap| gap >= most) {
+                (since, may_restart) = (None, false);
+            }
             let failing = since.get_or_insert_with(Instant::now).elapsed();
             let message = format!("{fault}; trying again");
             if is_new && !is_busy {
@@ -139,6 +144,11 @@ impl Call<'_> {
             _ if fault.may_pass() && self.cancel.load(Ordering::Acquire) => {
                 Fault::new(Nature::Stopped, format!("interrupted by a signal; {fault}"))
             }
+            // The server was reached, and is starting or recovering.
+            _ if fault.is("57P03") && self.is_over() => Fault::new(
+                Nature::Stopped,
+                format!("the time is over; {fault}; the same command continues"),
+            ),
             _ => Fault::new(
                 Nature::Failed,
                 format!(
