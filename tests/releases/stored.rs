@@ -68,7 +68,8 @@ fn a_derived_sql_file_continues() {
 fn a_replicated_column_gets_the_rule_of_ownership() {
     let rule = "SELECT substr(name, 12) FROM sqlite_schema WHERE type = 'trigger' \
                 AND name GLOB '_dotfill*' AND sql LIKE '%crsql_clock%' ORDER BY 1";
-    let open = "raise_insert raise_update reset_move reset_moved reset_replace";
+    let open = "raise_insert raise_update reset_moved reset_replace";
+    let earlier = "raise_insert raise_update reset_move reset_moved reset_replace";
     each(&["crsqlite"], |scene| {
         scene.done("run upper");
         assert_eq!(scene.rows(rule), open);
@@ -81,9 +82,15 @@ fn a_replicated_column_gets_the_rule_of_ownership() {
     assert_eq!(scene.rows(LOUD), DERIVED);
 
     let scene = Scene::stored("2026-12.6", "derived-file");
-    assert_eq!(scene.rows(&rule.replace("crsql_clock", "/* rule 1 */")), open);
+    assert_eq!(scene.rows(&rule.replace("crsql_clock", "/* rule 1 */")), earlier);
     scene.done("run loud");
-    assert_eq!(scene.rows(&rule.replace("crsql_clock", "/* rule format 3 */")), open);
+    assert_eq!(scene.rows(&rule.replace("crsql_clock", "/* rule format _ */")), open);
+
+    let scene = Scene::stored("2027-01", "derived-file");
+    assert_eq!(scene.rows(rule), earlier);
+    scene.done("run loud");
+    assert_eq!(scene.rows(rule), open);
+    assert_eq!(scene.rows(&rule.replace("crsql_clock", "/* rule format 4 */")), "reset_moved");
 }
 
 #[test]

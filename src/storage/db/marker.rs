@@ -26,6 +26,9 @@ const TRIGGER: &str = "\" /* version ";
 /// The format of the triggers that keep the rule of ownership of a derived column on cr-sqlite.
 pub const RULE_FORMAT: u32 = 3;
 
+/// The format of the one among them that follows a changed key. Releases up to 2027-01 refuse it.
+pub const RULE_MOVE_FORMAT: u32 = 4;
+
 /// How the body of such a trigger begins. The number of its format follows.
 pub const RULE: &str = "  /* rule format ";
 
@@ -75,7 +78,7 @@ pub fn check_triggers(conn: &Connection) -> Result<(), DbError> {
     all.iter().try_for_each(|(name, sql)| {
         let what = format!("trigger {name}");
         check(conn, &what, of_trigger(sql))?;
-        check_up_to(conn, &what, of_rule(sql), RULE_FORMAT)
+        check_up_to(conn, &what, of_rule(sql), RULE_MOVE_FORMAT)
     })
 }
 

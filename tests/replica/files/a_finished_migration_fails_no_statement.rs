@@ -137,7 +137,7 @@ fn those_of_a_later_format_are_refused() {
     scene.command("close", 1, &[]).expect_complete();
     scene.on_all(
         "PRAGMA writable_schema = ON;
-         UPDATE sqlite_schema SET sql = replace(sql, 'rule format 3', 'rule format 4')",
+         UPDATE sqlite_schema SET sql = replace(sql, 'rule format 3', 'rule format 5')",
     );
     for (verb, on) in [("run", 0), ("close", 0), ("close", 1), ("publish", 1), ("forget", 1)] {
         let before = scene.replica(on).schema();

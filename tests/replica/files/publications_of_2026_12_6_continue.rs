@@ -59,10 +59,13 @@ fn with_new_triggers_and_records_that_beat_the_default() {
 fn and_those_of_the_next_release_keep_their_triggers_and_records() {
     for (name, left) in [("open", 6), ("closed", 6), ("half", 3), ("done", 0)] {
         let (_folder, replica) = stored_by("2026-12.7", name);
-        let schema = replica.schema();
+        // The triggers that follow a changed key have a later format.
+        let kept =
+            "SELECT sql FROM sqlite_schema WHERE name NOT GLOB '*_reset_move*' ORDER BY name";
+        let schema = replica.rows(kept, []);
         command(&replica, &[if name == "open" { "run" } else { "close" }, "zone"])
             .expect_complete();
-        assert_eq!(replica.schema(), schema, "{name}");
+        assert_eq!(replica.rows(kept, []), schema, "{name}");
 
         command(&replica, &["close", "zone"]).expect_complete();
         replica.run("UPDATE people SET zone = 'ann' WHERE id = 1", []);

@@ -8,15 +8,15 @@ use crate::db::crdt::crsqlite::{CrTable, empty};
 use crate::db::{DbError, Doing, Sql, definition, has_table, rows_of};
 
 /// How the names of the triggers end that keep the rule of ownership in a table of cr-sqlite. The
-/// last two are those of earlier releases.
+/// last three are those of earlier releases.
 pub const RULE_TRIGGERS: [&str; 9] = [
     "raise_insert",
     "raise_update",
     "reset_replace",
-    "reset_move",
     "reset_moved",
     "carry_move",
     "outdate",
+    "reset_move",
     "move",
     "reset",
 ];

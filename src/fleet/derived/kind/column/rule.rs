@@ -26,7 +26,9 @@
 //! table of a trigger when it compiles the application's statement, whatever the trigger's `WHEN`.
 //!
 //! # Format
-//! The marker has [`RULE_FORMAT`]. Format 2 raised writes only to version 2, and stayed on the
+//! The marker has [`RULE_FORMAT`], and that of `reset_moved` [`RULE_MOVE_FORMAT`]. In format 3 the
+//! trigger `reset_move` deleted the clock row before the update.
+//! Format 2 raised writes only to version 2, and stayed on the
 //! application's table after `close`. Format 1 named the key columns of the table of keys. Releases
 //! up to 2026-12.5 had the triggers `move` and `reset` instead.
 
@@ -39,7 +41,7 @@ use super::notes::holds_new_value;
 use crate::db::crdt::crsqlite::publication::{OUTDATED, user_version};
 use crate::db::crdt::crsqlite::{CrTable, empty};
 use crate::db::keys::{same, side_keys};
-use crate::db::marker::{RULE, RULE_FORMAT};
+use crate::db::marker::{RULE, RULE_FORMAT, RULE_MOVE_FORMAT};
 use crate::db::quote::{all, ident, list, text};
 use crate::db::{DbError, Sql};
 use crate::job::publication::{has_rule_ended, is_derived_column, record_upgrade};
@@ -211,26 +213,41 @@ impl Rule<'_> {
         );
         self.add(triggers, "reset_replace", "BEFORE INSERT", &is_omitted(self.target), &lower);
 
-        let delete = format!(
-            "  DELETE FROM {clock} WHERE {} AND (col_version = 0 OR col_version = 1 AND {});\n",
-            self.is_cell("OLD"),
-            is_unwritten("OLD"),
-        );
-        self.add_on_move(triggers, "reset_move", "BEFORE", &delete);
+        self.add_reset_moved(triggers, &is_unwritten("OLD"));
+    }
 
+    /// Deletes the clock row of a managed cell whose row has got another key. It acts after the
+    /// update, because an update may be ignored. cr-sqlite may have moved that clock row by then.
+    fn add_reset_moved(&self, triggers: &mut Triggers, was_unwritten: &str) {
+        let (table, clock) = (&self.target.table, &self.cr.clock);
+        let is_managed = |added: u8| {
+            format!("(col_version = {added} OR col_version = {} AND {was_unwritten})", added + 1)
+        };
+        let has_moved = format!(
+            "EXISTS (SELECT 1 FROM {clock} WHERE key = (SELECT __crsql_key FROM {}) \
+             AND col_name = '-1' AND col_version % 2 = 0)",
+            self.key_row("OLD")
+        );
+        let mut body = format!(
+            "{RULE}{RULE_MOVE_FORMAT} */\n  DELETE FROM {clock} WHERE {} AND {};\n  \
+             DELETE FROM {clock} WHERE {} AND {} AND {} AND {has_moved};\n",
+            self.is_cell("OLD"),
+            is_managed(0),
+            self.is_cell("NEW"),
+            // 0.16 moves a clock row as it is.
+            is_managed(self.cr.has_site_versions.into()),
+            holds_new_value(&self.target.column_sql(), "OLD"),
+        );
         // Without a clock row, `crsql_commit_alter` would stamp the moved value as a user's.
         if self.cr.alter_stamps {
             let insert = self.upsert_clock("NEW", 0);
-            let body = format!("{}  {insert} DO NOTHING;\n", self.number_key());
-            self.add_on_move(triggers, "reset_moved", "AFTER", &body);
+            body = format!("{body}{}  {insert} DO NOTHING;\n", self.number_key());
         }
-    }
 
-    fn add_on_move(&self, triggers: &mut Triggers, name: &str, time: &str, body: &str) {
-        let table = &self.target.table;
         let keeps_key = all(table.keys().iter().map(|key| holds_new_value(key, "OLD")));
-        let event = format!("{time} {}", table.update_of_key());
-        self.add(triggers, name, &event, &format!("NOT ({keeps_key})"), body);
+        let (event, when) =
+            (format!("AFTER {}", table.update_of_key()), format!("NOT ({keeps_key})"));
+        triggers.add("reset_moved", &event, &table.sql(), &[IS_LOCAL, &when], &body);
     }
 
     fn add(&self, triggers: &mut Triggers, name: &str, event: &str, when: &str, body: &str) {
