@@ -41,6 +41,9 @@ pub enum Hold {
     Writes,
     Copies,
     WayBack,
+    /// It has made the table replicated, and some clock rows are no change records yet. A drop
+    /// would delete the last one of a row.
+    OwesRecords,
     /// The change with this number has triggers on the table.
     Triggers(i64),
     Makes(ChangeKind),
@@ -55,6 +58,7 @@ impl Hold {
             Self::Reads => matches!(need, Write | Remove | Replace),
             Self::Writes | Self::Copies => matches!(need, Read | Write | Alter | Remove | Replace),
             Self::WayBack => matches!(need, Write | Touch | Alter | Remove),
+            Self::OwesRecords => need == Remove,
             Self::Triggers(_) => need == Replace,
             Self::Makes(_) => need == Make,
             Self::BuildsOn => true,
@@ -133,6 +137,7 @@ fn read_claims_of_sql_files(conn: &Connection) -> Result<Vec<Claim>, DbError> {
     let is_open = "state ->> '$.cutover.stage' NOT IN ('switched', 'discarding')";
     for (hold, list, table, condition) in [
         (Hold::WayBack, "way_back.logged", "value", is_kept),
+        (Hold::OwesRecords, "unpublished", "value", "1"),
         (Hold::Copies, "cutover.tables", "value", is_open),
         (Hold::Writes, "watches", "value ->> 'table'", "value ->> 'is_written'"),
         (Hold::Reads, "watches", "value ->> 'table'", "NOT value ->> 'is_written'"),
@@ -194,6 +199,10 @@ impl Claim {
             Hold::WayBack => format!(
                 "migration {other} is reversible, and its way back needs table {name} as it is"
             ),
+            Hold::OwesRecords => format!(
+                "migration {other} has made table {name} replicated, and some rows have no change \
+                 record yet"
+            ),
             Hold::Triggers(_) => format!("migration {other} is open on table {name}"),
             Hold::Makes(ChangeKind::Column) => format!("{object} is filled {twice}"),
             Hold::Makes(ChangeKind::Index) => {
@@ -214,6 +223,7 @@ impl Claim {
         let is_verified = matches!(phase, Some(Phase::Following | Phase::Applied));
         Ok(match (self.hold, phase) {
             (_, Some(Phase::RollingBack)) => format!("first complete its rollback: {rollback}"),
+            (Hold::OwesRecords, _) => format!("first finish it with {run}"),
             (Hold::WayBack, _) => format!(
                 "make it permanent with {close}, after which it cannot be rolled back; or undo it \
                  with {rollback}"

@@ -6,6 +6,7 @@ use crate::db::quote::ident;
 use crate::db::{self, Table};
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
+use crate::job::throttle::ASK_EVERY;
 use crate::runner::Runner;
 use crate::runner::replicated::{self, RECORD_BYTES};
 use crate::statement::ledger::Ledger;
@@ -50,6 +51,11 @@ fn publish_table(runner: &mut Runner<'_, '_>, name: &str) -> Result<()> {
     let mut sent = cells.saturating_sub(stamp::count_unpublished(job.conn(), &cr)?);
     job.pace.forget_speed();
     job.pace.stage(Stage::Exporting, sent, cells);
+
+    // The last answer of the query is from before the switch, and records cannot be taken back.
+    if job.pace.tuning().pause_when.is_some() {
+        job.idle(ASK_EVERY)?;
+    }
 
     let mut first_key = None;
     loop {

@@ -26,7 +26,7 @@ pub use tuning::{Limits, Tuning, TuningError};
 pub use window::Window;
 
 /// The database is asked at most this often: an answer may cost more than a batch.
-const ASK_EVERY: Duration = Duration::from_millis(250);
+pub const ASK_EVERY: Duration = Duration::from_millis(250);
 /// How much time's worth of unused rows or bytes is kept, so that a pause is followed by no burst.
 const BURST: Duration = Duration::from_millis(50);
 /// What a batch may write under any limit on bytes. Smaller ones would spend the limit on the pages that every transaction writes.
