@@ -252,6 +252,9 @@ pub(crate) fn change_schema(
     {
         inverse = step.dropped_table().map(|table| Inverse::creating(conn, table)).transpose()?;
     }
+    if let Ddl::DropColumn { table, column } = ddl {
+        crate::job::lasting::drop_refusals(conn, table, column)?;
+    }
     strict::sparing_rows(conn, step, || run(conn).doing("change the schema"))?;
     inverse.map_or(Ok(()), |inverse| record(conn, ledger, step, &inverse))?;
     let Some(at) = ddl.changed_table().and_then(|table| {

@@ -4,7 +4,7 @@
 use super::{Doctor, Finding, publication, shell, stamp};
 use crate::db::crdt::crsqlite::{self, CrTable};
 use crate::db::quote::ident;
-use crate::db::{DbError, Table, definition, has_table};
+use crate::db::{DbError, Table, definition, has_table, spelled_column};
 use crate::derived::kind::Kind;
 use crate::derived::kind::column::Target;
 use crate::derived::kind::column::notes::note_schema;
@@ -19,7 +19,7 @@ use crate::derived::pipeline::tracking::converted;
 use crate::job::error::RunError;
 use crate::job::standing;
 use crate::job::state::{
-    ChangeRow, ClosedObjects, IndexRow, Phase, Strategy, is_noted, rows_dirty,
+    ChangeKind, ChangeRow, ClosedObjects, IndexRow, Phase, Strategy, is_noted, rows_dirty,
 };
 use crate::migration::{Change, ColumnChange, Migration};
 use crate::replica::epoch::{is_left, old_write_count};
@@ -38,7 +38,7 @@ impl Case<'_, '_> {
     pub fn examine(mut self) -> Result<(), DbError> {
         let position = self.change.position;
         let Some(change) = self.migration.changes.get(position) else { return Ok(()) };
-        if self.change.phase == Phase::RolledBack {
+        if self.change.phase == Phase::RolledBack || self.has_dropped_old_form()? {
             return Ok(());
         }
         if self.is_converted()? {
@@ -105,6 +105,18 @@ impl Case<'_, '_> {
 
     fn command(&self, verb: &str) -> String {
         self.doctor.command(verb, &self.change.migration)
+    }
+
+    /// Whether it is a closed set whose old form was dropped, which is the last step of a rollout.
+    fn has_dropped_old_form(&self) -> Result<bool, DbError> {
+        let change = self.change;
+        let is_finished_set = change.kind == ChangeKind::Set && change.phase == Phase::Closed;
+        for old in change.reads.iter().filter(|_| is_finished_set) {
+            if spelled_column(&self.doctor.conn, &old.table, &old.column)?.is_none() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Whether its table became a CRR while its values were derived.
