@@ -3,6 +3,7 @@
 //! It knows no engine. [`Unclaimed`] opens the database; the engine checks what it needs on that connection, and
 //! claims the lease, which yields a [`Job`].
 
+pub mod agent_indexes;
 pub mod alarm;
 pub mod allowance;
 pub mod application;

@@ -4,14 +4,16 @@
 //! between the parts of a key (`API__ADDR`). Relative paths start at its working directory.
 
 mod process;
+mod schema_files;
 mod start;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use process::{Process, is_same_file};
+pub use schema_files::SchemaFiles;
 use serde_json::Value;
 pub use start::AgentStart;
 use toml::Table;
@@ -23,6 +25,7 @@ const REQUEST_MAX: Duration = Duration::from_secs(30);
 
 /// Keys of the configuration, each in every spelling that Corrosion accepts.
 const DB_PATH: &[&str] = &["db.path"];
+const SCHEMA_PATHS: &str = "db.schema_paths";
 const ADDRESS: &[&str] = &["api.addr", "api.bind_addr"];
 const TOKEN: &[&str] = &[
     "api.authz.bearer-token",
@@ -39,6 +42,9 @@ pub struct Agent {
     db: PathBuf,
     address: SocketAddr,
     token: Option<String>,
+    /// Empty if they are unknown.
+    schema_paths: Vec<PathBuf>,
+    process: Option<Process>,
 }
 
 impl Agent {
@@ -81,8 +87,9 @@ impl Agent {
             toml::Value::Table(text.parse::<Table>().map_err(|error| {
                 unusable(&error.message().lines().collect::<Vec<_>>().join(" "))
             })?);
+        let find = |key: &str| key.split('.').try_fold(&file, |table, part| table.get(part));
         let in_file = |key: &&str| {
-            let value = key.split('.').try_fold(&file, |table, part| table.get(part))?;
+            let value = find(key)?;
             value.get(0).unwrap_or(value).as_str()
         };
         let setting = |keys: &[&str]| {
@@ -92,12 +99,33 @@ impl Agent {
         let address = setting(ADDRESS).and_then(|address| address.parse().ok());
         let address = address.ok_or_else(|| unusable("it names no api.addr"))?;
         let db = Path::new(setting(DB_PATH).ok_or_else(|| unusable("it names no db.path"))?);
+        let resolve = |path: &Path| process.map_or_else(|| path.to_owned(), |it| it.resolve(path));
+        // Only the process shows where a relative path starts.
+        let locate = |path: &toml::Value| {
+            let path = Path::new(path.as_str()?);
+            (process.is_some() || path.is_absolute()).then(|| resolve(path))
+        };
+        let is_overridden = process.is_some_and(|it| it.overrides.contains_key(SCHEMA_PATHS));
+        let paths = find(SCHEMA_PATHS).and_then(toml::Value::as_array).filter(|_| !is_overridden);
+        let paths = paths.and_then(|paths| paths.iter().map(locate).collect());
         Ok(Self {
             config: config.to_owned(),
-            db: process.map_or_else(|| db.to_owned(), |process| process.resolve(db)),
+            db: resolve(db),
+            schema_paths: paths.unwrap_or_default(),
+            process: process.cloned(),
             address,
             token: setting(TOKEN).map(str::to_owned),
         })
+    }
+
+    /// Its schema files; `None` if it has none, or if one cannot be read.
+    pub fn schema_files(&self) -> Option<SchemaFiles> {
+        SchemaFiles::read(&self.schema_paths).ok().filter(|files| !files.tables.is_empty())
+    }
+
+    /// When its process began, if that is visible.
+    pub fn started_at(&self) -> Option<SystemTime> {
+        self.process.as_ref()?.started_at()
     }
 
     /// Executes statements in one transaction, which the agent sends to the other nodes.

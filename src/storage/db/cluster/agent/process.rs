@@ -7,6 +7,7 @@ use std::io::{BufRead, BufReader};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
 
 /// The file that an agent reads without `--config`; versions before August 2023 read the second.
 const DEFAULT_CONFIGS: [&str; 2] = ["/etc/corrosion/config.toml", "corrosion.toml"];
@@ -65,6 +66,19 @@ impl Process {
     /// `/proc/PID`.
     pub fn folder(&self) -> &Path {
         &self.folder
+    }
+
+    /// When it began, to a hundredth of a second.
+    pub fn started_at(&self) -> Option<SystemTime> {
+        /// The position of the start time among the fields after the program's name.
+        const START_FIELD: usize = 19;
+        const TICK: Duration = Duration::from_millis(10);
+        let stat = fs::read_to_string(self.folder.join("stat")).ok()?;
+        let ticks = stat.rsplit_once(')')?.1.split_whitespace().nth(START_FIELD)?;
+        let since_boot = TICK.mul_f64(ticks.parse().ok()?);
+        let uptime = fs::read_to_string("/proc/uptime").ok()?;
+        let uptime = Duration::try_from_secs_f64(uptime.split(' ').next()?.parse().ok()?).ok()?;
+        SystemTime::now().checked_sub(uptime.saturating_sub(since_boot))
     }
 
     /// False as soon as it has exited, even if its parent has not collected it.

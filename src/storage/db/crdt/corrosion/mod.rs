@@ -11,6 +11,7 @@
 //! Read off the crates klukai-types 0.4.0 and klukai-agent 0.1.4. Another release may lack a table
 //! or a column: such a table is not read, and named in [`Backlog::unknown`].
 
+pub mod schema;
 mod waiting;
 
 #[cfg(test)]

@@ -1,0 +1,282 @@
+//! Hands an index that dotfill builds over to a Corrosion agent, and finds the next step of that.
+//!
+//! # The agent
+//! It keeps a schema in memory, which it reads from `__corro_schema` when it starts. Then, and at
+//! each reload, it compares that with its schema files. It creates the indexes that are new there,
+//! which fails if one exists, and drops those that are gone. Only if all that succeeds does it record
+//! the database's indexes in `__corro_schema`. Read off klukai 0.1.4 and Corrosion 1.0.
+//!
+//! # Operations
+//! 1. dotfill builds the index, which the files must not have yet.
+//! 2. A reload records it.
+//! 3. The operator adds it to the files. A start before that would drop it.
+//! 4. A restart brings it into the agent's memory. A reload before that would fail.
+
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use rusqlite::Connection;
+
+use super::state::{self, Phase};
+use crate::db::cluster::{Agent, SchemaFiles, agent_of};
+use crate::db::crdt::corrosion::schema::{CreateIndex, is_agents_table, recorded, recorded_index};
+use crate::db::crdt::environment;
+use crate::db::quote::{ident, text};
+use crate::db::schema::Objects;
+use crate::db::{DbError, Sql, has_table};
+
+/// The kind of the event that has the name of an index which dotfill builds.
+const EVENT: &str = "agent-index";
+
+/// How much earlier than its process began an agent may seem to have started.
+const START_ERROR: Duration = Duration::from_millis(100);
+
+/// The agent of the database, if it runs or `config` names it.
+fn find_agent(conn: &Connection, config: Option<&Path>) -> Result<Option<Agent>, DbError> {
+    agent_of(Path::new(conn.path().unwrap_or_default()), config)
+}
+
+/// Why the statement `sql` must not build its index on a table of the agent, and the remedy.
+pub fn why_not_built(
+    conn: &Connection,
+    config: Option<&Path>,
+    sql: &str,
+) -> Result<Option<(String, String)>, DbError> {
+    let Some(index) = CreateIndex::parse(sql) else {
+        let problem = "the Corrosion agent may not accept this index";
+        return Ok(Some((problem.to_owned(), "put it into the agent's schema files".to_owned())));
+    };
+    let name = ident(&index.name);
+    if let Some(why) = index.why_unsafe(conn)? {
+        let problem = format!(
+            "index {name} could keep the Corrosion agent from starting, reloading or writing, because {why}"
+        );
+        return Ok(Some((problem, "change that in the migration".to_owned())));
+    }
+    if recorded_index(conn, &index.name)?.is_some() {
+        return Ok(None);
+    }
+    let files = find_agent(conn, config)?.and_then(|agent| agent.schema_files());
+    Ok(files.filter(|files| files.index(&index.name).is_some()).map(|_| {
+        let problem = format!(
+            "the schema files of the Corrosion agent have index {name} already, so its reloads \
+             would fail once dotfill has built it"
+        );
+        let remedy = "remove it from those files until dotfill asks for it; or `corrosion reload` \
+                      builds it, while all writers wait";
+        (problem, remedy.to_owned())
+    }))
+}
+
+/// Records that migration `id` builds the index `name`, which the agent therefore does not know.
+pub fn record_build(conn: &Connection, id: &str, name: &str) -> Result<(), DbError> {
+    state::event(conn, id, EVENT, name)
+}
+
+/// What an index needs next. Earlier variants come first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Step {
+    /// The agent rejects it, or has recorded it although it is gone.
+    Repair,
+    RemoveFromFiles,
+    Reload,
+    WriteToFiles,
+    Restart,
+}
+
+/// An index that the agent's next reload or start would reject, drop or build again.
+#[derive(Clone, Debug)]
+pub struct Pending {
+    pub index: CreateIndex,
+    pub step: Step,
+    /// The migration that has built it.
+    pub migration: Option<String>,
+    pub problem: String,
+    pub action: String,
+    /// The statements that complete `action`.
+    pub repair: Option<String>,
+}
+
+/// The last time that a migration began to build an index.
+struct Build {
+    name: String,
+    migration: String,
+    at: SystemTime,
+}
+
+fn list_builds(conn: &Connection) -> Result<Vec<Build>, DbError> {
+    if !has_table(conn, "_dotfill_events")? {
+        return Ok(Vec::new());
+    }
+    let sql = "SELECT detail, migration, CAST(unixepoch(at, 'subsec') * 1000 AS INTEGER) \
+               FROM _dotfill_events WHERE kind = ?1 ORDER BY id DESC";
+    conn.all("read the events", sql, [EVENT], |row| {
+        let at = SystemTime::UNIX_EPOCH + Duration::from_millis(row.get(2)?);
+        Ok(Build { name: row.get(0)?, migration: row.get(1)?, at })
+    })
+}
+
+/// The indexes of migration `id` that have the earliest step left.
+pub fn next_steps(
+    conn: &Connection,
+    config: Option<&Path>,
+    id: &str,
+) -> Result<Vec<Pending>, DbError> {
+    if state::last_event(conn, id, EVENT)?.is_none() {
+        return Ok(Vec::new());
+    }
+    let mut pending = list_pending(conn, config)?;
+    pending.retain(|one| one.migration.as_deref() == Some(id));
+    let first = pending.first().map(|one| one.step);
+    pending.retain(|one| Some(one.step) == first);
+    Ok(pending)
+}
+
+/// All indexes that have a step left, in the order of those steps.
+pub fn list_pending(conn: &Connection, config: Option<&Path>) -> Result<Vec<Pending>, DbError> {
+    if !environment(conn)?.corrosion {
+        return Ok(Vec::new());
+    }
+    let agent = find_agent(conn, config)?;
+    let parse = |all: Vec<(String, String)>| -> Vec<CreateIndex> {
+        all.iter().filter_map(|(_, sql)| CreateIndex::parse(sql)).collect()
+    };
+    let node = Node {
+        conn,
+        present: parse(Objects::indexes(conn).defined().named_definitions()?),
+        recorded: parse(recorded(conn, "index")?),
+        recorded_tables: recorded(conn, "table")?.into_iter().map(|(name, _)| name).collect(),
+        files: agent.as_ref().and_then(Agent::schema_files),
+        started_at: agent.as_ref().and_then(Agent::started_at),
+        builds: list_builds(conn)?,
+    };
+
+    let written = node.files.iter().flat_map(|files| &files.indexes).map(|(index, _)| index);
+    let mut seen: Vec<&str> = Vec::new();
+    let mut pending = Vec::new();
+    for index in node.present.iter().chain(&node.recorded).chain(written) {
+        if !seen.iter().any(|name| name.eq_ignore_ascii_case(&index.name))
+            && is_agents_table(conn, &index.table)?
+        {
+            seen.push(&index.name);
+            pending.extend(node.judge(index)?);
+        }
+    }
+    pending.sort_by_key(|one| one.step);
+    Ok(pending)
+}
+
+/// What is known of the indexes of one node.
+struct Node<'c> {
+    conn: &'c Connection,
+    present: Vec<CreateIndex>,
+    recorded: Vec<CreateIndex>,
+    recorded_tables: Vec<String>,
+    /// `None` if the agent was not found, or they cannot be read.
+    files: Option<SchemaFiles>,
+    started_at: Option<SystemTime>,
+    builds: Vec<Build>,
+}
+
+const RESTART: &str = "restart the Corrosion agent";
+
+impl Node<'_> {
+    fn judge(&self, index: &CreateIndex) -> Result<Option<Pending>, DbError> {
+        let is_it = |name: &String| name.eq_ignore_ascii_case(&index.name);
+        let is_present = self.present.iter().any(|one| is_it(&one.name));
+        let is_recorded = self.recorded.iter().any(|one| is_it(&one.name));
+        let build = self.builds.iter().find(|build| is_it(&build.name));
+        let written = self.files.as_ref().and_then(|files| files.index(&index.name));
+        let pending = |step, problem: &str, action: &str| Pending {
+            index: index.clone(),
+            step,
+            migration: build.map(|build| build.migration.clone()),
+            problem: problem.to_owned(),
+            action: action.to_owned(),
+            repair: None,
+        };
+        let name = ident(&index.name);
+        let remove = format!("remove index {name} from the agent's schema files");
+        let write = |verb: &str| format!("{verb} the agent's schema files: {};", index.sql);
+
+        if let Some(why) = index.why_rejected(self.conn)? {
+            let problem = format!("the agent cannot reload or start with it, because {why}");
+            if written.is_some() {
+                return Ok(Some(pending(Step::RemoveFromFiles, &problem, &remove)));
+            }
+            let unrecord = format!(
+                "DELETE FROM __corro_schema WHERE type = 'index' AND name = {}; ",
+                text(&index.name)
+            );
+            let unrecord = if is_recorded { &unrecord } else { "" };
+            let repair = Some(format!("BEGIN; DROP INDEX IF EXISTS {name}; {unrecord}COMMIT;"));
+            let action = if is_recorded { RESTART } else { "" };
+            return Ok(Some(Pending { repair, ..pending(Step::Repair, &problem, action) }));
+        }
+        // The agent leaves alone a table that its files lack.
+        let tables = self.files.as_ref().map_or(&self.recorded_tables, |files| &files.tables);
+        if !tables.contains(&index.table) && (self.files.is_some() || build.is_none()) {
+            return Ok(None);
+        }
+
+        Ok(Some(match (is_present, is_recorded, written) {
+            (false, false, _) => return Ok(None),
+            (false, true, _) => {
+                let problem = "it was dropped behind the agent's back, so reloads fail unless the \
+                               schema files have it; only the agent may drop it";
+                Pending {
+                    repair: Some(format!("{};", index.sql)),
+                    ..pending(Step::Repair, problem, "")
+                }
+            }
+            (true, false, Some(_)) => {
+                let problem = "the agent has not recorded it, so reloads fail and a start skips \
+                               the schema files; it goes back into them after one reload";
+                pending(Step::RemoveFromFiles, problem, &remove)
+            }
+            (true, false, None) => {
+                let problem = "the agent has not recorded it yet; keep it out of the schema files \
+                               until this reload is done";
+                pending(Step::Reload, problem, "corrosion reload")
+            }
+            (true, true, None) if self.files.is_some() => {
+                let problem = "the agent drops it at its next start, unless the schema files have \
+                               it; then restart the agent, and do not reload before that";
+                pending(Step::WriteToFiles, problem, &write("add to"))
+            }
+            (true, true, None) if self.is_open(build)? => {
+                let problem = "the agent drops it at its next start, unless the schema files have \
+                               it, and cannot reload between that edit and a restart; dotfill \
+                               cannot see those files, so `close` the migration once both are done";
+                pending(Step::WriteToFiles, problem, &write("add to"))
+            }
+            (true, true, Some((other, _))) if !other.is_same(index) => {
+                let problem = "the schema files spell it differently, so the agent would build it \
+                               again while all writers wait";
+                pending(Step::WriteToFiles, problem, &write("write exactly this in"))
+            }
+            (true, true, Some((_, written_at))) if self.needs_restart(build, *written_at)? => {
+                let problem = "the agent has started before its schema files got the index, so \
+                               reloads fail until it restarts";
+                pending(Step::Restart, problem, RESTART)
+            }
+            (true, true, _) => return Ok(None),
+        }))
+    }
+
+    fn is_open(&self, build: Option<&Build>) -> Result<bool, DbError> {
+        let Some(build) = build else { return Ok(false) };
+        Ok(!matches!(Phase::of(self.conn, &build.migration)?, Some(Phase::Closed) | None))
+    }
+
+    /// Whether the running agent may lack an index in its memory. A file may also be newer than the
+    /// agent because of a later edit, so that counts only until `close`.
+    fn needs_restart(
+        &self,
+        build: Option<&Build>,
+        written_at: SystemTime,
+    ) -> Result<bool, DbError> {
+        let Some((started_at, built)) = self.started_at.zip(build) else { return Ok(false) };
+        Ok(started_at < built.at || started_at + START_ERROR < written_at && self.is_open(build)?)
+    }
+}
