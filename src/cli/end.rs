@@ -6,6 +6,7 @@ use super::args::control::{Forget, Rollback};
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, group, modes, objects, output, script, units};
 use crate::api::engine::{self, CloseReport, ForgetReport, RollbackReport};
+use crate::db::crdt::{environment, reader};
 use crate::db::quote::ident;
 use crate::db::{self, Access};
 use crate::job::diagnosis::Remedy;
@@ -48,7 +49,9 @@ fn closed(report: &CloseReport, migration: &Migration, context: &Context) -> Str
         let names = report.triggers_kept.join(", ");
         lines.push(("stays", format!("{names}: old writes are refused as before")));
     }
-    if let Some(publish) = super::publish::after_close(context, id) {
+    if let Some(step) = super::agent::next_lines(context, id) {
+        lines.extend(step);
+    } else if let Some(publish) = super::publish::after_close(context, id) {
         lines.extend(publish);
     } else if !is_sql {
         // A SQL file must keep its record, or it would run again.
@@ -177,20 +180,21 @@ pub fn forget(args: &Forget, context: &Context) -> Result<Outcome, Failure> {
         ..RunOptions::default()
     };
     options.sql.anyway = args.anyway;
-    let warning = super::publish::warning_before_forget(context, &id);
+    let mut warnings = super::agent::warnings(context, &id);
+    warnings.extend(super::publish::warning_before_forget(context, &id));
     crate::adapter::before_forget(&context.db, &id)?;
     let report = engine::group::forget(&context.db, &id, &options)?;
-    if let Some(warning) = warning.as_ref().filter(|_| context.args.output.json) {
+    for warning in warnings.iter().filter(|_| context.args.output.json) {
         log::warn!("{id}: {warning}");
     }
-    let lines = warning.map(|warning| ("warning", warning));
+    let lines: Vec<_> = warnings.into_iter().map(|warning| ("warning", warning)).collect();
     context.tell(&Ending::done(&id), &report, || {
-        forgotten(&report) + &output::aligned(lines.as_slice())
+        forgotten(&report, context) + &output::aligned(&lines)
     })
 }
 
 /// What is gone, and what stays.
-fn forgotten(report: &ForgetReport) -> String {
+fn forgotten(report: &ForgetReport, context: &Context) -> String {
     let id = &report.migration;
     if let Some(why) = &report.unverified {
         return format!(
@@ -205,6 +209,15 @@ fn forgotten(report: &ForgetReport) -> String {
     }
     let drops: String =
         report.triggers_kept.iter().map(|name| format!(" DROP TRIGGER {};", ident(name))).collect();
+    let found = reader(&context.db).and_then(|conn| environment(&conn));
+    let next = if found.is_ok_and(|found| found.corrosion) {
+        "leave the emptied old form in the schema files: Corrosion cannot drop it".to_owned()
+    } else {
+        format!(
+            "drop the emptied old form with a SQL file; `dotfill run` drops those triggers at the \
+             same moment\n             only before a drop by another tool, run by hand:{drops}"
+        )
+    };
     let tables = match report.tables_kept.as_slice() {
         [] => String::new(),
         tables => format!("  stays      table {}: those triggers need it\n", tables.join(", ")),
@@ -212,7 +225,7 @@ fn forgotten(report: &ForgetReport) -> String {
     format!(
         "{id}: forgotten; its tables and its view stay\n  \
          stays      triggers {}: old writes are refused as before\n{tables}  \
-         next       before the emptied old form is dropped from the schema:{drops}\n",
+         next       {next}\n",
         report.triggers_kept.join(", ")
     )
 }

@@ -11,6 +11,7 @@ use super::progress::{STEPS, Show, Told};
 use super::{Context, Failure, output, settings, units};
 use crate::api::fleet::{self, End, Fleet, Hints, ModeRequest, Order, Request, Rows, Standing};
 use crate::db::cluster::{Cluster, Milestone, Report};
+use crate::db::crdt::{environment, reader};
 use crate::job::error::Result;
 use crate::job::state::Mode;
 use crate::job::throttle::{Limits, Tuning};
@@ -165,7 +166,8 @@ fn wait(
             }
             let cadence = fleet.order.wanted.cadence();
             let is_overdue = began.elapsed() > cadence.grace() + cadence.reading_delay() + SILENT;
-            show_progress(show, &fleet, is_overdue.then_some(hints));
+            let restart = is_overdue.then(|| advise_restart(&fleet, context)).flatten();
+            show_progress(show, &fleet, is_overdue.then_some(hints), restart);
             std::thread::sleep(POLL_EVERY);
         }
     })
@@ -214,7 +216,12 @@ fn activity(report: &Report) -> String {
 }
 
 /// `2 of 3 nodes done; edge-3: filling 61 %`.
-fn show_progress(show: &Show, fleet: &Fleet, hints: Option<&Hints>) {
+fn show_progress(
+    show: &Show,
+    fleet: &Fleet,
+    hints: Option<&Hints>,
+    restart: Option<(String, &str)>,
+) {
     let open = fleet.open_nodes();
     let (all, done) = (fleet.reports.len(), fleet.reports.len() - open.len());
     let mut topic = open
@@ -228,6 +235,9 @@ fn show_progress(show: &Show, fleet: &Fleet, hints: Option<&Hints>) {
             "{topic}; start the service on {silent}, or if that node is gone: {}",
             hints.drop_node(silent)
         );
+    }
+    if let Some((action, why)) = restart {
+        topic = format!("{topic}; {action}, {why}");
     }
     let waits_for_gate = hints.is_some() && fleet.order.wanted.mode.is_some();
     if let Some(earlier) = open.iter().find(|report| waits_for_gate && report.format() == 1) {
@@ -277,11 +287,11 @@ fn tell(
         let reason = reason.as_ref().filter(|_| !is_in_table);
         let mut lines: Vec<_> =
             reason.map(|reason| ("problem", reason.clone())).into_iter().collect();
-        lines.extend(
-            next(id, fleet, outcome, hints)
-                .into_iter()
-                .flat_map(|(command, what)| output::next(command, &what)),
-        );
+        let of_agents = next_for_agents(id, fleet, outcome, context);
+        lines.extend(of_agents.unwrap_or_else(|| {
+            let next = next(id, fleet, outcome, hints).into_iter();
+            next.flat_map(|(command, what)| output::next(command, &what)).collect()
+        }));
         table(id, fleet) + &output::aligned(&lines)
     })
 }
@@ -326,6 +336,44 @@ fn table(id: &str, fleet: &Fleet) -> String {
     let (counts, omitted) = (indent(&summary.counts), indent(summary.omitted.as_slice()));
     let listed = if rows.len() > 1 { output::table("  ", &rows, 0..0) } else { String::new() };
     format!("{id}: wanted {what}{limits} (by {})\n{counts}{listed}{omitted}", wanted.by)
+}
+
+/// The nodes whose Corrosion agent may have given up writes that they wait for, and the remedy.
+fn advise_restart(fleet: &Fleet, context: &Context) -> Option<(String, &'static str)> {
+    let waiting = fleet.open_nodes().into_iter().filter(|report| fleet::lacks_writes(report));
+    let names: Vec<&str> = waiting.map(|report| report.node.as_str()).collect();
+    if names.is_empty() || !environment(&reader(&context.db).ok()?).ok()?.corrosion {
+        return None;
+    }
+    let why = "only if those writes do not arrive: an agent retries writes that have failed, as \
+               before its reload, only when it starts; the order then continues";
+    Some((format!("restart the Corrosion agent on {}", fleet::name_some(&names)), why))
+}
+
+/// The lines of the next step, if the Corrosion agents need it.
+fn next_for_agents(
+    id: &str,
+    fleet: &Fleet,
+    outcome: Outcome,
+    context: &Context,
+) -> Option<Vec<(&'static str, String)>> {
+    match outcome {
+        Outcome::InProgress if first_silent(fleet).is_none() => {
+            advise_restart(fleet, context).map(|(action, why)| output::next(action, why).to_vec())
+        }
+        Outcome::Done if fleet.is_done() => {
+            // This node's own step is more recent than its report.
+            if let Some(mut lines) = super::agent::next_lines(context, id) {
+                lines.push(("", "every node takes these steps".to_owned()));
+                return Some(lines);
+            }
+            let (report, action) =
+                fleet.reports.iter().find_map(|one| Some((one, fleet::read_index_step(one)?)))?;
+            let why = "`dotfill doctor` there says why, and prints each further step";
+            Some(output::next(format!("on {}: {action}", report.node), why).to_vec())
+        }
+        _ => None,
+    }
 }
 
 /// The command that helps now, and what it does.

@@ -3,6 +3,7 @@
 mod adapter;
 mod admit;
 mod advice;
+mod agent;
 pub mod args;
 mod cleanup;
 mod compare;

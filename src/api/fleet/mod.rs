@@ -19,6 +19,7 @@ mod view;
 pub use hints::Hints;
 pub use orders::{End, Order, amend, check_is_derived};
 pub use requests::{ModeRequest, Request, drop_node, give};
+pub use says::{lacks_writes, read_index_step};
 pub use service::serve;
 pub use traffic::Traffic;
 pub use view::{Fleet, Rows, Standing, look, name_some};

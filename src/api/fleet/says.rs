@@ -3,8 +3,14 @@
 
 use crate::api::inspect::status::MigrationStatus;
 use crate::db::cluster::Report;
+use crate::job::agent_indexes::Pending;
 
 const WAITING: &str = "waiting";
+const FOR_WRITES: &str = "for writes that";
+/// What a node waits for while the epoch of a set is being closed.
+pub(super) const UNTIL_ARRIVED: &str =
+    "until every node refuses old writes and the accepted ones have arrived";
+const INDEX: &str = "its index needs: ";
 
 /// What a node's text is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +42,29 @@ pub(super) fn progress(status: &MigrationStatus) -> String {
 /// A node has reached a share. Readers of format 1 compare the whole text.
 pub(super) fn refusing(share: u8) -> String {
     format!("{share} % refuse old writes")
+}
+
+/// A node lacks `writes`, which its `peer` has.
+pub(super) fn waiting_for_writes(peer: &str, writes: &str) -> String {
+    waiting(&format!("{FOR_WRITES} {peer} has ({writes})"))
+}
+
+/// Whether a node waits for writes to arrive.
+pub fn lacks_writes(report: &Report) -> bool {
+    [FOR_WRITES, UNTIL_ARRIVED].iter().any(|what| report.says.starts_with(&waiting(what)))
+}
+
+/// The Corrosion agent of a node has yet to take over an index.
+pub(super) fn index_step(Pending { action, repair, .. }: &Pending) -> String {
+    format!(
+        "{INDEX}{}",
+        if repair.is_some() { "the repair that `dotfill doctor` prints" } else { action }
+    )
+}
+
+/// The action of [`index_step`], if a node says that.
+pub fn read_index_step(report: &Report) -> Option<&str> {
+    report.says.strip_prefix(INDEX)
 }
 
 /// A node waits for others. The `condition` begins with "for" or "until".

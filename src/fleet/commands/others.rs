@@ -61,7 +61,8 @@ pub fn check(job: &mut Job<'_>, milestone: Milestone) -> Result<()> {
         "the Corrosion agent has gaps or buffered changes, so this node may lack rows",
         format!(
             "repeat the command once it has caught up; `dotfill doctor --db FILE` shows what is \
-             missing; {anyway}"
+             missing; if that stays missing, restart the agent, which retries failed changes only \
+             when it starts; {anyway}"
         ),
     ))
 }

@@ -54,7 +54,7 @@ pub fn check_options(migration: &Migration, options: &RunOptions) -> Result<()> 
 }
 
 /// Returns the refusal that `run` would give with these options, or else its warnings. A column
-/// that the Corrosion agent lacks is only a warning, and so is an index beside it. Writes nothing.
+/// that the Corrosion agent lacks is only a warning, and so is an index that it could not take over. Writes nothing.
 pub fn check_runnable(
     db: &Path,
     migration: &Migration,
@@ -80,7 +80,7 @@ pub fn check_runnable(
     }
     let mut warnings = application::check(&conn, migration, &resolved, options)?;
     // The estimate is needed before the column goes into the schema files.
-    match check_agent_has_schema(&conn, migration, &resolved) {
+    match check_agent_has_schema(&conn, migration, &resolved, options) {
         Err(refusal @ RunError::Unfit { .. }) => warnings.push(format!("before `run`: {refusal}")),
         other => other?,
     }

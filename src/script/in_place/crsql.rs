@@ -5,6 +5,7 @@ mod changes;
 mod online;
 pub(super) mod plain_drops;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rusqlite::Connection;
@@ -16,9 +17,9 @@ use crate::analyse::rehearse::{Step, place, run_to_end};
 use crate::analyse::settings;
 use crate::cutover::{Prepared, State};
 use crate::db::crdt::crsqlite::column::{create_triggers, drop_triggers};
-use crate::db::crdt::crsqlite::{CrTable, damage};
+use crate::db::crdt::crsqlite::{CrTable, damage, former};
 use crate::db::quote::{ident, text};
-use crate::db::{self, DbError, Doing};
+use crate::db::{self, DbError, Doing, Sql};
 use crate::job::diagnosis::{Class, Effect, Kind};
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
@@ -28,8 +29,8 @@ use crate::locked::deadline::Timer;
 use crate::locked::statement::{check_drop, failure, record};
 use crate::locked::{self, Limit, long};
 use crate::migration::Migration;
-use crate::migration::script::Ddl;
 use crate::migration::script::crsql::{Control, ControlCall};
+use crate::migration::script::{Action, Ddl};
 use crate::runner::Runner;
 use crate::runner::conflicts::write_log;
 use crate::runner::log::capture;
@@ -141,9 +142,29 @@ pub(crate) fn resume(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<()> 
 
 /// Runs the unit with which `steps` begin; returns the number of its statements.
 pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<usize> {
+    let unit = Unit::first(runner.job.conn(), steps);
+    run_unit(runner, &unit, steps)?;
+    warn_of_stale_connections(runner, unit.steps.iter().filter_map(Step::ddl))?;
+    Ok(unit.steps.len())
+}
+
+/// Warns once for each replicated table whose columns `changes` have changed beside an application.
+pub(crate) fn warn_of_stale_connections<'d>(
+    runner: &Runner<'_, '_>,
+    changes: impl Iterator<Item = &'d Ddl>,
+) -> Result<()> {
+    let tables: BTreeSet<&str> = changes.filter_map(Ddl::changed_table).collect();
+    for table in tables {
+        if CrTable::exists(runner.job.conn(), table)? && runner.job.pace.has_company() {
+            runner.job.monitor.warn(&former::describe_stale_connections(table));
+        }
+    }
+    Ok(())
+}
+
+fn run_unit(runner: &mut Runner<'_, '_>, unit: &Unit<'_>, steps: &[Step]) -> Result<()> {
     let migration = runner.job.migration;
     let options = runner.job.options;
-    let unit = &Unit::first(runner.job.conn(), steps);
     let wanted = &write_log::wanted(&steps[unit.steps.len()..]);
     let mut needed = unit.estimate(runner.job.conn())?;
     let way = online::choose(runner.job.conn(), unit, needed, options)?;
@@ -157,7 +178,7 @@ pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<usize> 
         }
         replicated::record_own_writes(runner.job.conn())?;
         match alter::run(runner, changes, &[], &locked)? {
-            Altered::Done => return alter::records::publish(runner).map(|()| unit.steps.len()),
+            Altered::Done => return alter::records::publish(runner),
             Altered::NeedsLock(reason) => why = Some(reason),
             Altered::NeedsNoCopy => needed = Duration::ZERO,
             Altered::Contradicted => {}
@@ -168,7 +189,7 @@ pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<usize> 
         runner.job.monitor.note(&format!("{at}: this needs the write lock, because {why}"));
     }
     alter::clean_up(runner)?;
-    run_locked(runner, unit, wanted, needed, why).map(|()| unit.steps.len())
+    run_locked(runner, unit, wanted, needed, why)
 }
 
 /// Runs `unit` in one transaction, after which the tables `wanted` are tracked.
@@ -230,6 +251,9 @@ fn apply<'s>(
     before: &mut dyn FnMut(&'s Step, &Ledger) -> Result<()>,
 ) -> Result<Vec<u64>> {
     let (mut tables, mut written) = (ReplicatedTables::read(conn)?, Vec::new());
+    let writes = unit.steps.iter().filter(|step| step.statement.action == Action::Rows);
+    let writes: Vec<usize> = writes.map(|step| step.position).collect();
+    let records_before = if writes.is_empty() { None } else { count_records(conn) };
     for step in unit.steps {
         before(step, ledger)?;
         let calls = step.statement.control_calls();
@@ -247,7 +271,7 @@ fn apply<'s>(
             step.ddl().map_or(Ok(()), |ddl| replicated::release_target(conn, ddl))?;
             let alone = std::slice::from_ref(step);
             written.extend(locked::apply(conn, ledger, alone, &mut |_, _| Ok(()))?);
-            replicated::follow_columns(conn, step)?;
+            replicated::follow_columns(conn, ledger, step)?;
             implied
                 .map_or(Ok(()), |table| call_implied(conn, unit, Control::CommitAlter, table))?;
         } else {
@@ -265,8 +289,16 @@ fn apply<'s>(
         }
         tables.follow(&step.statement);
     }
+    if records_before.is_some() && count_records(conn) == records_before {
+        ledger.unrecorded.extend(writes);
+    }
     ledger.verified = ledger.last_record(conn)?;
     Ok(written)
+}
+
+/// How many change records this transaction has made, if the extension says so.
+fn count_records(conn: &Connection) -> Option<i64> {
+    conn.value("count the change records", "SELECT crsql_get_seq()", []).ok()
 }
 
 fn call_implied(conn: &Connection, unit: &Unit<'_>, control: Control, table: &str) -> Result<()> {

@@ -3,16 +3,43 @@
 use crate::db::application::Definition;
 use crate::db::application::entries::Written;
 use crate::db::application::values::Values;
+use crate::db::crdt::corrosion::schema::{CreateIndex, is_agents_table, why_index_stays};
+use crate::job::agent_indexes::why_not_built;
 use crate::job::application::Application;
 use crate::job::error::{Result, RunError};
 use crate::runner::Runner;
 use crate::runner::log::schema_undo::Inverse;
 use crate::text::tokens::Tokens;
 
+/// Refuses to drop an index that a Corrosion agent has recorded, or to create one that it rejects.
+fn check_agent_accepts(runner: &Runner<'_, '_>, inverses: &[(i64, Inverse)]) -> Result<()> {
+    let (conn, config) = (runner.job.conn(), runner.job.options.agent.as_deref());
+    let refuse = |problem: &str, remedy: &str| {
+        Err(RunError::refused(runner.job.id(), format!("it is not rolled back: {problem}"), remedy))
+    };
+    for (_, inverse) in inverses {
+        if let Some(name) = inverse.dropped_index()
+            && let Some(why) = why_index_stays(conn, name)?
+        {
+            return refuse(&why, "then repeat the command");
+        }
+        if let Inverse::Execute(statements) = inverse
+            && let Some(sql) = statements.first()
+            && let Some(index) = CreateIndex::parse(sql)
+            && is_agents_table(conn, &index.table)?
+            && let Some((problem, _)) = why_not_built(conn, config, sql)?
+        {
+            return refuse(&problem, "keep the file's result, or undo the rest with a new file");
+        }
+    }
+    Ok(())
+}
+
 /// Refuses or warns before the rollback writes. It also guards the rows that it restores.
 pub(super) fn check(runner: &mut Runner<'_, '_>) -> Result<()> {
     let (conn, options) = (runner.job.conn(), runner.job.options);
     let inverses = Inverse::all(conn, &runner.ledger)?;
+    check_agent_accepts(runner, &inverses)?;
     let statements = inverses.iter().flat_map(|(_, inverse)| match inverse {
         Inverse::Execute(statements) => &statements[..],
         _ => &[],

@@ -5,6 +5,7 @@ mod dependents;
 mod guard;
 mod indexes;
 mod moved;
+mod records;
 mod replaced;
 mod replay;
 mod restore;
@@ -28,6 +29,7 @@ use crate::runner::conflicts::needs::find_conflicts;
 use crate::runner::log::block::{Block, Shape, Tables};
 use crate::runner::log::orphans::forget_missing_parents;
 use crate::runner::log::schema_undo::Inverse;
+use crate::runner::replicated::removal;
 use crate::statement::ledger::Ledger;
 
 /// The rows that stay which the result names; `--left` lists all.
@@ -237,6 +239,9 @@ fn replay_log(
     }
     // Refused before the first write if it cannot be replicated.
     runner.route(is_replicated)?;
+    records::warn(runner)?;
+    let inverses = Inverse::all(runner.job.conn(), &runner.ledger)?;
+    let removals: Vec<_> = inverses.iter().filter_map(|(_, inverse)| removal(inverse)).collect();
     let mut is_retry = false;
     let done = runner.retry_on_schema_change(|runner| {
         let needs = list_needs(&Inverse::all(runner.job.conn(), &runner.ledger)?);
@@ -256,6 +261,7 @@ fn replay_log(
         })?;
     }
     done?;
+    crate::in_place::crsql::warn_of_stale_connections(runner, removals.iter())?;
     crate::cutover::discard(runner)
 }
 

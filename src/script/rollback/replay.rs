@@ -175,6 +175,7 @@ fn begin(conn: &Connection, ledger: &mut Ledger, id: &str) -> Result<()> {
     ledger.table_ends.clear();
     ledger.drop_pins(conn)?;
     ledger.stop_tracking(conn)?;
+    crate::runner::replicated::drop_redirects(conn, ledger)?;
     Restorer::forget_stays(conn, ledger, u64::MAX)?;
     Ok(MigrationRow::set_phase(conn, id, Phase::RollingBack, None)?)
 }

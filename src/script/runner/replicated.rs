@@ -8,8 +8,10 @@
 
 mod alter;
 mod check;
+mod corrosion;
 mod derive;
 mod once;
+mod open_sets;
 mod relay;
 mod second_run;
 mod share;
@@ -24,16 +26,17 @@ use rusqlite::Connection;
 
 pub use self::alter::Unit;
 pub(crate) use self::alter::{
-    Stamping, begins_unit, follow_columns, removal, time_to_visit, undo_schema,
+    Stamping, begins_unit, drop_redirects, follow_columns, removal, time_to_visit, undo_schema,
 };
 pub use self::check::check;
+pub(crate) use self::corrosion::record_index_builds;
 pub use self::derive::derive;
 pub use self::once::{claim, release, release_forgotten};
 use self::relay::Relay;
 pub use self::relay::literal;
 pub(crate) use self::relay::require_if_written;
 pub use self::share::local_share;
-pub(crate) use self::sources::{check as check_sources, list_surveyed, release_target, why_needed};
+pub(crate) use self::sources::{list_surveyed, release_target};
 pub(crate) use self::surveys::Surveys;
 pub(crate) use self::tables::ReplicatedTables;
 pub(crate) use self::trial::{clock_definitions, has_extension};
@@ -48,6 +51,8 @@ use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::job::report::planned::FleetCost;
 use crate::job::session::Committed;
+use crate::migration::Migration;
+use crate::migration::script::Ddl;
 use crate::statement::ledger::Ledger;
 
 /// The fields of a change record besides its table, key, column and value: versions, site, sequence and time.
@@ -61,6 +66,31 @@ pub fn written<'s>(conn: &Connection, step: &'s Step) -> Result<Option<&'s str>,
         }
     }
     Ok(None)
+}
+
+/// Refuses a file that removes what a derived column or an open set still needs.
+pub(crate) fn check_sources(
+    conn: &Connection,
+    result: &Connection,
+    migration: &Migration,
+    (steps, carried): (&mut [Step], &[i64]),
+    options: &RunOptions,
+    surveys: &mut Surveys,
+) -> Result<()> {
+    open_sets::check((conn, result), migration, steps, options.sql.drop_anyway)?;
+    sources::check(conn, result, migration, (steps, carried), options, surveys)
+}
+
+/// The same for one statement: why it cannot run yet, with the steps that remain.
+pub(crate) fn why_needed(
+    conn: &Connection,
+    ddl: &Ddl,
+    drop_anyway: bool,
+) -> Result<Option<String>, DbError> {
+    match open_sets::why_needed(conn, ddl, drop_anyway)? {
+        None => sources::why_needed(conn, ddl, drop_anyway),
+        why => Ok(why),
+    }
 }
 
 /// The relay through the Corrosion agent; `None` if cr-sqlite's extension records our writes.
@@ -131,6 +161,17 @@ pub fn prepare(job: &Job<'_>) -> Result<Route> {
 pub(crate) fn record_own_writes(conn: &Connection) -> Result<(), DbError> {
     let sql = "SELECT crsql_internal_sync_bit(0)";
     conn.value::<i64>("have cr-sqlite record our writes", sql, []).map(drop)
+}
+
+/// Runs `write` as a merge would run: cr-sqlite makes no change record, but the triggers of derived
+/// values notice it. The connection records its own writes before and afterwards.
+pub(crate) fn without_records<T>(
+    conn: &Connection,
+    write: impl FnOnce() -> Result<T, DbError>,
+) -> Result<T, DbError> {
+    conn.value::<i64>("pause cr-sqlite's triggers", "SELECT crsql_internal_sync_bit(1)", [])?;
+    let written = write();
+    record_own_writes(conn).and(written)
 }
 
 /// The change records of one row that a statement writes, at most.

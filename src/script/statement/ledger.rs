@@ -108,7 +108,11 @@ pub(crate) struct Ledger {
     /// The tables that it has made replicated, while some of their clock rows are no change records.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unpublished: Vec<String>,
-    /// For `status`: how many records the first of these has got, and how many it needs.
+    /// The positions of the statements that have written rows in an alter which made no change
+    /// record. It needs no version: without it, their rollback makes records as in earlier releases.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unrecorded: Vec<usize>,
+    /// For `status`: how many records the first of `unpublished` has got, and how many it needs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub records_made: Option<(u64, u64)>,
     /// Whether its switch keeps a way back, and what that has kept.

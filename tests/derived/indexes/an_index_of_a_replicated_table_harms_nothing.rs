@@ -1,5 +1,5 @@
 //! An index of a table of cr-sqlite: no change records, merges go on, and what could make a merge fail
-//! is refused with the reason. On a Corrosion node the schema files own the indexes.
+//! is refused with the reason. On a Corrosion node, only the agent drops an index that it knows.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -97,23 +97,36 @@ fn what_could_make_a_merge_fail_is_refused() {
 }
 
 #[test]
-fn on_a_corrosion_node_the_schema_files_own_it() {
+fn on_a_corrosion_node_the_agent_may_build_it() {
     let replica = Replica::machines();
     replica.insert_machines(3);
     corrosion_tables(&replica);
     let job = job(&replica, "columns = ['app']");
-    job.expect_error(&[
-        "schema files own the indexes",
-        "add `CREATE INDEX \"machines_by_app\" ON \"machines\" (\"app\");`",
-        "corrosion reload",
-    ]);
-    assert!(!is_there(&replica));
     let statements = dotfill::plan::schema(&job.db, &job.migration).unwrap();
     assert!(!statements[0].exists);
     // As the agent makes it of its schema files.
     replica.execute_batch(&statements[0].sql).unwrap();
     assert_eq!(job.run().changes[0].index.as_ref().unwrap().build_seconds, None);
     assert_eq!(job.close().rows_verified, 3);
+}
+
+#[test]
+fn on_a_corrosion_node_a_rollback_leaves_it_once_the_agent_has_recorded_it() {
+    let replica = Replica::machines();
+    replica.insert_machines(3);
+    corrosion_tables(&replica);
+    let job = job(&replica, "columns = ['app']");
+    let record = "INSERT INTO __corro_schema SELECT tbl_name, type, name, sql, 'api' \
+                  FROM sqlite_schema WHERE name = 'machines_by_app'";
+    for is_recorded in [false, true] {
+        job.run();
+        assert!(is_there(&replica));
+        if is_recorded {
+            replica.run(record, []);
+        }
+        engine::rollback(&job.db, &job.migration, &job.options, &Quiet).unwrap();
+        assert_eq!(is_there(&replica), is_recorded);
+    }
 }
 
 #[test]

@@ -12,6 +12,7 @@ mod a_replaced_runner_of_a_mode_writes_nothing;
 mod a_set_belongs_to_one_life_of_its_object;
 mod a_set_outlives_changes_to_its_tables;
 mod a_snapshot_holds_the_new_form;
+mod a_sql_file_leaves_a_set_what_it_needs;
 mod beside_a_corrosion_agent_nothing_is_published;
 mod closing_freezes_one_list;
 mod cohorts_are_those_of_an_independent_implementation;

@@ -90,17 +90,14 @@ fn on_corrosion_the_plan_comes_before_the_column() {
 fn on_corrosion_the_plan_also_comes_before_the_index() {
     let scene = Scene::new(1, 6, &format!("{FILL} CREATE INDEX by_app ON t (app)"));
     corrosion_tables(&scene.replica(0));
-    for (missing, reload) in [
-        ("app TEXT", alter("ALTER TABLE t ADD app TEXT")),
-        ("by_app", "CREATE INDEX by_app ON t (app)".to_owned()),
-    ] {
-        let plan = scene.command("plan", 0, &["--derive"]).expect_code(0);
-        assert_eq!(plan.json["indexes"][0]["rows"], 6, "{}", plan.json);
-        assert!(plan.stderr.contains(missing), "{}", plan.stderr);
-        scene.command("run", 0, &["--derive"]).expect_code(2).expect_words(&[missing]);
-        scene.on(0, &reload);
-    }
-    scene.command("run", 0, &["--derive"]).expect_complete();
+    let plan = scene.command("plan", 0, &["--derive"]).expect_code(0);
+    assert_eq!(plan.json["indexes"][0]["rows"], 6, "{}", plan.json);
+    assert!(plan.stderr.contains("app TEXT"), "{}", plan.stderr);
+    scene.command("run", 0, &["--derive"]).expect_code(2).expect_words(&["app TEXT"]);
+
+    scene.on(0, &alter("ALTER TABLE t ADD app TEXT"));
+    let built = scene.command("run", 0, &["--derive"]).expect_complete();
+    built.expect_words(&["by_app", "next: corrosion reload"]);
 }
 
 #[test]

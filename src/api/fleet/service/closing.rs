@@ -180,10 +180,7 @@ pub(super) fn missing_writes(
             return Ok(Some(says::waiting(&format!("for {} to agree to close", peer.node))));
         };
         if let Some(writes) = present.lacks(&position, &peer.site) {
-            return Ok(Some(says::waiting(&format!(
-                "for writes that {} has ({writes})",
-                peer.node
-            ))));
+            return Ok(Some(says::waiting_for_writes(&peer.node, &writes)));
         }
     }
     Ok(None)

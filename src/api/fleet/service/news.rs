@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use super::job::State;
-use crate::api::fleet::says::Topic;
+use crate::api::fleet::says::{Topic, read_index_step};
 use crate::db::cluster::{Answer, Report};
 use crate::job::state::Phase;
 
@@ -51,11 +51,15 @@ pub(super) fn is_due(state: &State, last: &Report, now: &Report) -> bool {
     has_progressed && silence >= cadence.minor_news().max(PROGRESS_EVERY)
 }
 
-/// Whether the `last` report has the order done, and no digest is about to follow.
+/// Whether the `last` report has the order done, and no digest or step of an index is about to follow.
 pub(super) fn is_final(last: &Report, now: &Report) -> bool {
     last.answer.as_ref().zip(now.answer.as_ref()).is_some_and(|(told, answer)| {
         let is_outdated = answer.rows.as_ref().is_some_and(|rows| rows.outdated);
-        told.done && answer.done && told.rows == answer.rows && !is_outdated
+        told.done
+            && answer.done
+            && told.rows == answer.rows
+            && !is_outdated
+            && read_index_step(last) == read_index_step(now)
     })
 }
 

@@ -136,8 +136,7 @@ impl Node<'_> {
         let Some(migration) = &state.migration else { return Ok(Next::Nothing) };
         let Some(step) = next_step(state, local) else {
             if local.mode.is_closing {
-                let what = "until every node refuses old writes and the accepted ones have arrived";
-                return Ok(Next::WaitFor(says::waiting(what)));
+                return Ok(Next::WaitFor(says::waiting(says::UNTIL_ARRIVED)));
             }
             let closes = state.order.wanted.end == Some(End::Close);
             return if closes { self.before_closing(job, conn, state) } else { Ok(Next::Nothing) };

@@ -10,9 +10,10 @@ use super::news::{is_due, is_final};
 use super::plan::next_step;
 use super::positions::Audience;
 use crate::api::fleet::orders::{End, REMOVED};
-use crate::api::fleet::says::{progress, refusing};
+use crate::api::fleet::says::{index_step, progress, refusing};
 use crate::api::inspect::status::{MigrationStatus, StatusReader};
 use crate::db::cluster::{Answer, Brief, FORMAT, Milestone, Report};
+use crate::job::agent_indexes::next_steps;
 use crate::job::error::Result;
 use crate::job::publication::{self, derived_columns};
 use crate::job::state::{ClosedObjects, Phase};
@@ -81,9 +82,12 @@ impl Node<'_> {
         let percent =
             status.as_ref().map_or(if is_closed { 100 } else { 0 }, |it| it.percent as u8);
         let is_publishing = done && is_closed && publication::is_under_way(conn, &job.id)?;
+        let config = self.options.agent.as_deref();
+        let steps = if done { next_steps(conn, config, &job.id)? } else { Vec::new() };
         let says = failure
             .clone()
             .or_else(|| is_publishing.then(|| UNFINISHED.to_owned()))
+            .or_else(|| steps.first().map(|step| shorten(index_step(step))))
             .unwrap_or_else(|| shorten(says(state, local.as_ref(), status.as_ref(), done)));
         let (updated_at, is_brief) = (jiff::Timestamp::now().as_second(), audience.reads_brief());
 

@@ -20,6 +20,7 @@ use std::path::Path;
 use rusqlite::Connection;
 use serde::Serialize;
 
+pub(crate) use self::replication::describe_action;
 use crate::api::inspect::suggestion::Suggestion;
 use crate::db::crdt::{Environment, crsqlite, environment};
 use crate::db::locks::LockWatch;

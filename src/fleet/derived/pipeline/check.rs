@@ -91,16 +91,18 @@ pub fn check(
     Ok((resolved, order))
 }
 
-/// Refuses a column or an index that is missing from the schema files of a Corrosion agent.
+/// Refuses a column that the schema files of a Corrosion agent lack, and an index that the agent
+/// could not take over.
 pub(crate) fn check_agent_has_schema(
     conn: &Connection,
     migration: &Migration,
     resolved: &[ResolvedChange],
+    options: &RunOptions,
 ) -> Result<()> {
     check_agent_has_columns(conn, migration)?;
     for (position, change) in resolved.iter().enumerate() {
         if let ResolvedChange::Index(index) = change {
-            index.check_agent_has_it(At(migration, position))?;
+            index.check_agent_accepts(conn, At(migration, position), options.agent.as_deref())?;
         }
     }
     Ok(())

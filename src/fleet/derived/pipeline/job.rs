@@ -68,7 +68,7 @@ impl<'a> Planned<'a> {
     pub fn check(mut job: Unclaimed<'a>, purpose: Purpose<'_>) -> Result<Self> {
         let (resolved, order) = check(&mut job.conn, job.db, job.migration, purpose, job.options)?;
         if let Purpose::Derive | Purpose::Apply(_) = purpose {
-            check_agent_has_schema(&job.conn, job.migration, &resolved)?;
+            check_agent_has_schema(&job.conn, job.migration, &resolved, job.options)?;
         }
         let phase = if let Purpose::Apply(_) = purpose { Phase::Applying } else { Phase::Filling };
         let (warnings, final_schema) = match purpose {

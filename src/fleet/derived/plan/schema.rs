@@ -8,14 +8,16 @@ use std::path::Path;
 use rusqlite::Connection;
 
 use crate::db::cluster::TABLES;
+use crate::db::crdt::corrosion::schema::{CreateIndex, is_bare_name, why_table_is_rejected};
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::crdt::{environment, reader};
-use crate::db::quote::{ident, text};
+use crate::db::quote::{ident, shown, text};
 use crate::db::schema::Objects;
 use crate::db::{DbError, Table, has_table, with_column};
 use crate::derived::kind::index::resolve::{Found, one_line, resolve_index};
 use crate::derived::kind::resolve::At;
 use crate::derived::kind::set::tables::{adds_schema, removes_schema};
+use crate::job::agent_indexes::{Pending, Step, list_pending};
 use crate::job::error::{Result, RunError};
 use crate::migration::script::ParsedSql;
 use crate::migration::{Change, Migration, OrSetChange};
@@ -77,12 +79,54 @@ pub fn schema(path: &Path, migration: &Migration) -> Result<Vec<SchemaStatement>
         }
     }
     if corrosion {
+        fit_to_agent(&conn, migration, &mut statements)?;
         for (name, sql) in TABLES {
             let (table, sql, exists) = (name.to_owned(), sql.to_owned(), has_table(&conn, name)?);
             statements.push(SchemaStatement { table, sql, exists });
         }
     }
     Ok(statements)
+}
+
+/// Refuses what a Corrosion agent rejects in its schema files. An index that exists is spelled as it is
+/// stored, and is a comment while the files must not have it.
+fn fit_to_agent(
+    conn: &Connection,
+    migration: &Migration,
+    statements: &mut [SchemaStatement],
+) -> Result<()> {
+    let pending = list_pending(conn, None)?;
+    for statement in statements {
+        let index = CreateIndex::parse(&statement.sql);
+        let rejection = match &index {
+            _ if statement.exists && index.is_none() => None,
+            Some(index) => {
+                index.why_rejected(conn)?.map(|why| (format!("index {}", ident(&index.name)), why))
+            }
+            None if migration.script().is_none() => None,
+            None => why_table_is_rejected(&statement.table, &statement.sql)?
+                .map(|why| (format!("table {}", ident(&statement.table)), why)),
+        };
+        if let Some((what, why)) = rejection {
+            let problem = format!("the Corrosion agent would reject {what}, because {why}");
+            return Err(RunError::refused(
+                migration.id.as_str(),
+                problem,
+                "change that in the migration",
+            ));
+        }
+
+        let is_it = |one: &&Pending| {
+            index.as_ref().is_some_and(|it| it.name.eq_ignore_ascii_case(&one.index.name))
+        };
+        if let Some(Pending { index, step, .. }) = pending.iter().find(is_it) {
+            statement.sql = match step {
+                Step::RemoveFromFiles | Step::Reload => format!("-- {};\n", shown(&index.sql)),
+                Step::Repair | Step::WriteToFiles | Step::Restart => format!("{};\n", index.sql),
+            };
+        }
+    }
+    Ok(())
 }
 
 /// Adds the statement for a column to `statements`.
@@ -116,11 +160,7 @@ pub(super) fn add_column(
 
 /// `sql` with these names without quotes, if they need none: an agent takes a quoted key for another column.
 fn bare<'n>(conn: &Connection, sql: &str, names: impl IntoIterator<Item = &'n String>) -> String {
-    let needs_none = |name: &&String| {
-        name.chars().all(|c| c == '_' || c.is_ascii_alphanumeric())
-            && conn.prepare(&format!("SELECT 1 AS {name}")).is_ok()
-    };
-    let plain = names.into_iter().filter(needs_none);
+    let plain = names.into_iter().filter(|name| is_bare_name(conn, name));
     plain.fold(sql.to_owned(), |sql, name| sql.replace(&ident(name), name))
 }
 

@@ -292,12 +292,17 @@ impl ChangeRow {
     /// The derived columns of all migrations that are not rolled back.
     #[doc(hidden, alias = "internal")]
     pub fn all_columns(conn: &Connection) -> Result<Vec<Self>, DbError> {
+        Self::all_of_kind(conn, ChangeKind::Column)
+    }
+
+    /// The same for the changes of any `kind`.
+    #[doc(hidden, alias = "internal")]
+    pub fn all_of_kind(conn: &Connection, kind: ChangeKind) -> Result<Vec<Self>, DbError> {
         let Some(table) = source(conn, "_dotfill_changes")? else { return Ok(Vec::new()) };
         let sql = format!(
             "SELECT {CHANGE_COLUMNS} FROM {table} WHERE kind = ?1 AND phase <> ?2 ORDER BY n"
         );
-        let values = (ChangeKind::Column, Phase::RolledBack);
-        conn.all("read the derived columns", &sql, values, Self::from_row)
+        conn.all("read the changes", &sql, (kind, Phase::RolledBack), Self::from_row)
     }
 
     /// The changes of a migration, in order.

@@ -12,11 +12,12 @@ use crate::db::quote::ident;
 use crate::db::violation::RowError;
 use crate::db::{DbError, Doing};
 use crate::job::error::{Result, RunError};
-use crate::rollback::guard;
 use crate::rollback::restore::{Restored, Stay};
+use crate::rollback::{guard, records};
 use crate::runner::Runner;
 use crate::runner::log::block::{Block, Entry};
 use crate::runner::log::kept::KEPT;
+use crate::runner::replicated::{Route, without_records};
 use crate::statement::ledger::{Ledger, Record};
 use crate::text::message::table_row;
 
@@ -41,6 +42,9 @@ impl Replay<'_> {
         let (mut undone, mut suspects, mut refusal) = (record.undone, u64::MAX, None::<String>);
         let is_replicated = |table: &str| CrTable::exists(runner.job.conn(), table).unwrap_or(true);
         runner.route(block.shapes.iter().any(|shape| is_replicated(&shape.table)))?;
+        let (conn, shapes) = (runner.job.conn(), block.used_shapes());
+        let is_unrecorded = matches!(runner.route, Route::Extension)
+            && records::is_unrecorded(conn, &runner.ledger, record.position, shapes)?;
         let records =
             block.shapes.iter().map(|shape| shape.columns.len() as u64).max().unwrap_or(1);
         loop {
@@ -57,13 +61,10 @@ impl Replay<'_> {
             let done = runner.route.transact(runner.job, ledger, |conn| {
                 let rest = &block.entries[..block.entries.len().saturating_sub(undone)];
                 let Some((message, entry)) = refusal.take().zip(rest.last()) else {
-                    return Ok(self.undo_entries(
-                        conn,
-                        ledger,
-                        (record, block, undone),
-                        limit,
-                        &mut tried,
-                    )?);
+                    let mut undo = || {
+                        self.undo_entries(conn, ledger, (record, block, undone), limit, &mut tried)
+                    };
+                    return Ok(if is_unrecorded { without_records(conn, undo) } else { undo() }?);
                 };
                 let error = RowError::from_message(message);
                 let stay = self.restorer.judge_error(&block.shapes[entry.shape], error);

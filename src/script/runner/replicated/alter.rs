@@ -8,14 +8,17 @@ use rusqlite::Connection;
 use super::check::unknown_layout;
 use super::{ReplicatedTables, sources};
 use crate::analyse::rehearse::Step;
+use crate::db::crdt::corrosion::schema::why_index_stays;
 use crate::db::crdt::crsqlite::column::{create_triggers, drop_triggers};
-use crate::db::crdt::crsqlite::{CrTable, check_triggers, follow, misfit};
+use crate::db::crdt::crsqlite::{CrTable, check_triggers, follow, former, misfit};
 use crate::db::crdt::environment;
 use crate::db::quote::ident;
 use crate::db::{DbError, Doing, Table};
+use crate::job::track;
 use crate::migration::script::crsql::{Control, ControlCall};
 use crate::migration::script::{Ddl, Rename};
 use crate::runner::log::schema_undo::{Applied, Inverse};
+use crate::statement::ledger::Ledger;
 
 /// A rough upper bound on what the extension needs for each cell of a table that it goes through.
 const MICROSECONDS_PER_CELL: u64 = 5;
@@ -190,21 +193,45 @@ impl Stamping {
     }
 }
 
-/// Has cr-sqlite's tables follow `step`, which has just run inside an alter.
-pub(crate) fn follow_columns(conn: &Connection, step: &Step) -> Result<(), DbError> {
+/// Has cr-sqlite's tables follow `step`, which has just run inside an alter. Until the file is closed
+/// or rolled back, a trigger does the same for the clock rows that arrive under the [`former`] name.
+pub(crate) fn follow_columns(
+    conn: &Connection,
+    ledger: &Ledger,
+    step: &Step,
+) -> Result<(), DbError> {
+    let redirect = format!("{}{}", redirect_prefix(ledger), step.position);
     match step.ddl() {
         Some(Ddl::RenameColumn { table, from, to }) if CrTable::exists(conn, table)? => {
+            if !follow::is_key(conn, table, from)? {
+                former::create_redirect(conn, &redirect, table, (from, Some(to)))?;
+            }
             follow::renamed_column(conn, table, from, to)
         }
         Some(Ddl::DropColumn { table, column }) if CrTable::exists(conn, table)? => {
+            former::create_redirect(conn, &redirect, table, (column, None))?;
             follow::dropped_column(conn, table, column)
         }
         _ => Ok(()),
     }
 }
 
+fn redirect_prefix(ledger: &Ledger) -> String {
+    format!("_dotfill_redirect_{}_", ledger.n)
+}
+
+/// Drops the triggers of [`follow_columns`].
+pub(crate) fn drop_redirects(conn: &Connection, ledger: &Ledger) -> Result<(), DbError> {
+    track::drop_all(conn, &redirect_prefix(ledger))
+}
+
 /// As [`Inverse::apply`], and has cr-sqlite's triggers and tables follow. Needs no extension.
 pub(crate) fn undo_schema(conn: &Connection, inverse: &Inverse) -> Result<Applied, DbError> {
+    if let Some(name) = inverse.dropped_index()
+        && let Some(why) = why_index_stays(conn, name)?
+    {
+        return Ok(Applied::Failed(why));
+    }
     let rename = inverse.rename();
     let table = match (inverse, &rename) {
         (Inverse::Drop { kind, name }, _) if kind == "table" => name,
@@ -222,7 +249,7 @@ pub(crate) fn undo_schema(conn: &Connection, inverse: &Inverse) -> Result<Applie
         return Ok(Applied::Failed(unknown_layout(&problem).0));
     }
     if let Some(ddl) = removal(inverse) {
-        if let Some(why) = sources::why_needed(conn, &ddl, false)? {
+        if let Some(why) = super::why_needed(conn, &ddl, false)? {
             return Ok(Applied::Failed(why));
         }
         sources::release_target(conn, &ddl)?;

@@ -3,7 +3,7 @@
 use rusqlite::Connection;
 
 use super::once::{Claim, ForeignClaims};
-use super::{ReplicatedTables, Stamping, cost, derive, records_per_row, trial, way};
+use super::{ReplicatedTables, Stamping, corrosion, cost, derive, records_per_row, trial, way};
 use crate::analyse::rehearse::{Step, refused};
 use crate::analyse::{Batched, Refusal};
 use crate::db::crdt::crsqlite::damage::{self, Damage, UNIQUE_STOPS_MERGES};
@@ -105,23 +105,8 @@ impl Checker<'_> {
             let name = ident(name);
             return Err(Refusal(format!("{name} belongs to cr-sqlite; use crsql_as_table")));
         }
-        if let Some(table) = altered.filter(|_| self.environment.corrosion)
-            && matches!(
-                step.ddl(),
-                Some(
-                    Ddl::DropColumn { .. }
-                        | Ddl::RenameColumn { .. }
-                        | Ddl::RenameTable { .. }
-                        | Ddl::Drop { .. }
-                )
-            )
-        {
-            return Err(Refusal(format!(
-                "table {} is replicated, and the Corrosion agent owns the schema, from which it \
-                 cannot drop or rename a table or a column; remove this statement, and leave the \
-                 former one unused",
-                ident(table)
-            )));
+        if self.environment.corrosion {
+            corrosion::check(self.conn, &self.tables, step, self.options)?;
         }
         if altered.is_some() || step.statement.needs_crsqlite() {
             self.check_has_extension(altered)?;

@@ -9,6 +9,7 @@ use super::ReplicatedTables;
 use super::once::{Claim, ForeignClaims};
 use crate::db::crdt::crsqlite::column::declared_column;
 use crate::db::crdt::environment;
+use crate::db::index::named;
 use crate::db::quote::text;
 use crate::db::{self, DbError, Table};
 use crate::job::options::RunOptions;
@@ -33,9 +34,15 @@ pub fn local_share<'m>(
     let ledger = Ledger::read(conn, migration.id.as_str())?;
     let begun = ledger.filter(|ledger| ledger.current.is_some()).map(|ledger| ledger.done.len());
     let (mut tables, mut position) = (ReplicatedTables::read(conn)?, 0);
+    let mut dropped: Vec<String> = Vec::new();
 
     Ok(Cow::Owned(migration.retaining(|statement| {
-        if environment.corrosion && is_made_by_agent(conn, &tables, statement) {
+        if let Action::Schema(Ddl::Drop { name, .. }) = &statement.action {
+            dropped.push(name.to_ascii_lowercase());
+        }
+        if environment.corrosion && has_index(conn, &tables, &dropped, statement) {
+            skip(statement, "this index exists");
+        } else if environment.corrosion && is_made_by_agent(conn, &tables, statement) {
             skip(statement, "the Corrosion agent has made this change");
         } else if let Some(Claim { site, is_same_file: true, .. }) = claims.at(position)
             && statement.action == Action::Rows
@@ -55,6 +62,26 @@ fn skip(statement: &mut Statement, why: &str) {
     statement.action = Action::Other;
 }
 
+/// Whether `statement` creates an index that a replicated table has with that definition, and that
+/// no earlier statement has `dropped`.
+fn has_index(
+    conn: &Connection,
+    tables: &ReplicatedTables,
+    dropped: &[String],
+    statement: &Statement,
+) -> bool {
+    let is_same = |name: &str| {
+        let table = statement.text.owning_table().filter(|table| tables.contains(table))?;
+        let scratch = db::open_in_memory().ok()?;
+        db::absent::imitate(&scratch, &db::definition(conn, "table", &table).ok()??).ok()?;
+        db::absent::imitate(&scratch, &statement.text).ok()?;
+        Some(named(&scratch, name).ok()? == named(conn, name).ok()?)
+    };
+    matches!(&statement.action, Action::Schema(Ddl::Create { kind, name }) if kind == "index"
+        && !dropped.contains(&name.to_ascii_lowercase())
+        && is_same(name) == Some(true))
+}
+
 /// Whether the replicated schema has what `statement` would add to it.
 fn is_made_by_agent(conn: &Connection, tables: &ReplicatedTables, statement: &Statement) -> bool {
     let live = |name: &str| Table::read(conn, name).ok().filter(|_| tables.contains(name));
@@ -67,10 +94,6 @@ fn is_made_by_agent(conn: &Connection, tables: &ReplicatedTables, statement: &St
             live(name).zip(declared_table(name, &statement.text)).is_some_and(|(table, wanted)| {
                 wanted.columns.iter().all(|column| table.has_column_like(column))
             })
-        }
-        Action::Schema(Ddl::Create { kind, name }) if kind == "index" => {
-            statement.text.owning_table().is_some_and(|table| tables.contains(&table))
-                && db::definition(conn, "index", name).is_ok_and(|found| found.is_some())
         }
         _ => {
             let calls = statement.control_calls();

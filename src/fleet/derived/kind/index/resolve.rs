@@ -2,6 +2,8 @@
 //! anything is written is found here. Builds the index on an empty table in memory: what `SQLite`
 //! makes of it there is what the database must have under its name.
 
+use std::path::Path;
+
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
@@ -15,8 +17,9 @@ use crate::db::schema::Objects;
 use crate::db::{DbError, Doing, KeyKind, Table, absent};
 use crate::derived::kind::column::added::add_planned;
 use crate::derived::kind::resolve::{At, known_environment};
+use crate::job::agent_indexes::why_not_built;
 use crate::job::error::{Result, RunError};
-use crate::migration::{Change, ColumnChange, IndexChange, IndexTerms};
+use crate::migration::{ColumnChange, IndexChange, IndexTerms};
 
 /// What an expression is judged as: no column has that name.
 const TERM: &str = "_dotfill_term";
@@ -92,44 +95,32 @@ pub fn resolve_index(conn: &Connection, at: At<'_>, change: &IndexChange) -> Res
 }
 
 impl ResolvedIndex {
-    /// Refuses an index that cannot be built here: its name is taken by something else, or a Corrosion
-    /// agent owns the schema of its table.
+    /// Refuses an index whose name is taken by something else.
     pub fn check(&self, at: At<'_>) -> Result<()> {
         let name = ident(&self.target.name);
-        match &self.found {
-            Found::Other(differences) => Err(at.refused(
-                "name",
-                format!("{name} exists with a different definition: {differences}"),
-                format!(
-                    "give the new index another name; or write the existing definition into the \
-                     migration file; or `DROP INDEX {name}` if it is no longer needed"
-                ),
-            )),
-            // A file with a column is planned before the schema files have either.
-            _ if at.0.changes.iter().any(|change| matches!(change, Change::Column(_))) => Ok(()),
-            Found::Absent | Found::Same => self.check_agent_has_it(at),
-        }
+        let Found::Other(differences) = &self.found else { return Ok(()) };
+        Err(at.refused(
+            "name",
+            format!("{name} exists with a different definition: {differences}"),
+            format!(
+                "give the new index another name; or write the existing definition into the \
+                 migration file; or `DROP INDEX {name}` if it is no longer needed"
+            ),
+        ))
     }
 
-    /// Refuses a missing index of a table whose schema a Corrosion agent owns.
-    pub(crate) fn check_agent_has_it(&self, at: At<'_>) -> Result<()> {
+    /// Refuses to build an index that the Corrosion agent with this configuration could not take over.
+    pub(crate) fn check_agent_accepts(
+        &self,
+        conn: &Connection,
+        at: At<'_>,
+        config: Option<&Path>,
+    ) -> Result<()> {
         if self.found != Found::Absent || !self.environment.corrosion || !self.replicated {
             return Ok(());
         }
-        Err(at.refused(
-            "name",
-            format!(
-                "the database belongs to a Corrosion agent, whose schema files own the indexes of \
-                 its tables (a reload may drop one that they do not name), and {} is missing here",
-                ident(&self.target.name)
-            ),
-            format!(
-                "add `{};` to the schema files of every node and reload every agent (`corrosion \
-                 reload`), which also builds it in one transaction; then run the migration on each \
-                 node, which verifies it",
-                one_line(&self.target.create())
-            ),
-        ))
+        let why = why_not_built(conn, config, &self.target.create())?;
+        why.map_or(Ok(()), |(problem, remedy)| Err(at.refused("name", problem, remedy)))
     }
 }
 

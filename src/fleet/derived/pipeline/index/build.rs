@@ -5,11 +5,13 @@ use std::time::{Duration, Instant};
 
 use super::PreparedIndex;
 use super::look::{look, problem};
+use crate::db::crdt::corrosion::schema::is_agents_table;
 use crate::db::quote::ident;
 use crate::db::{Doing, Sql};
 use crate::derived::kind::index::resolve::Found;
 use crate::derived::plan::rough_build_cost;
 use crate::job::Job;
+use crate::job::agent_indexes::record_build;
 use crate::job::btree::{self, NewIndex, Writers};
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor::Stage;
@@ -37,6 +39,7 @@ pub fn fill(job: &mut Job<'_>, ready: &mut PreparedIndex) -> Result<Option<f64>>
     let mut last = None;
     let threads = format!("PRAGMA threads = {}", job.threads().min(SORTER_THREADS_MAX));
     job.conn().execute_batch(&threads).doing("configure the sorter")?;
+    record_for_agent(job, ready)?;
     for _ in 0..TRIES {
         job.session.accept_schema()?;
         match Found::look(job.conn(), &ready.target)? {
@@ -92,6 +95,17 @@ pub fn fill(job: &mut Job<'_>, ready: &mut PreparedIndex) -> Result<Option<f64>>
         )),
         None => Err(RunError::SchemaChanged),
     }
+}
+
+/// Records an index that a Corrosion agent has yet to take over.
+fn record_for_agent(job: &mut Job<'_>, ready: &PreparedIndex) -> Result<()> {
+    let (id, name) = (job.id(), &ready.target.name);
+    if is_agents_table(job.conn(), &ready.target.table.name)?
+        && Found::look(job.conn(), &ready.target)? == Found::Absent
+    {
+        job.session.transact_again(|conn| Ok(record_build(conn, id, name)?))?;
+    }
+    Ok(())
 }
 
 /// Returns the seconds for which the transaction that made the index appear held the write lock.

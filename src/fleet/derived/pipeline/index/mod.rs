@@ -7,6 +7,7 @@ pub(crate) mod build;
 pub mod look;
 
 use super::prepare::known_or;
+use crate::db::crdt::corrosion::schema::recorded_index;
 use crate::db::quote::ident;
 use crate::db::{Doing, Table};
 use crate::derived::kind::index::IndexTarget;
@@ -63,6 +64,10 @@ pub fn take_back(job: &mut Job<'_>, ready: &PreparedIndex) -> Result<String> {
             IndexRow { made: false, ..made.clone() }.save(conn)?;
             ChangeRow { phase: Phase::RolledBack, ..change.clone() }.save(conn)?;
             Ok(match Found::look(conn, target)? {
+                Found::Same if made.made && recorded_index(conn, &target.name)?.is_some() => {
+                    "stays: the Corrosion agent has recorded it, and drops it when it restarts \
+                     with schema files that lack it"
+                }
                 Found::Same if made.made => {
                     large.take_entries(conn, id, &target.name)?;
                     conn.execute_batch(&target.drop()).doing("drop dotfill's index")?;

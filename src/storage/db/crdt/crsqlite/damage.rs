@@ -4,9 +4,10 @@ use rusqlite::Connection;
 
 use super::CrTable;
 use super::column::TRIGGERS;
+use super::former::{self, Fate};
 use crate::db::quote::{ident, text};
 use crate::db::schema::Objects;
-use crate::db::{DbError, Sql, definition, has_table, relation};
+use crate::db::{DbError, Sql, Table, definition, has_table, relation};
 
 const WHAT: &str = "read cr-sqlite's tables";
 
@@ -101,18 +102,36 @@ pub fn unrecorded_writes(conn: &Connection, table: &str) -> Result<Option<Damage
 }
 
 /// Finds a clock row of a column that `table` no longer has. Reads the whole clock table.
-pub fn stale_clock(conn: &Connection, table: &str) -> Result<Option<Damage>, DbError> {
+/// `find_fate` says what became of such a column.
+pub fn stale_clock(
+    conn: &Connection,
+    table: &str,
+    find_fate: &dyn Fn(&str) -> Result<Fate, DbError>,
+) -> Result<Option<Damage>, DbError> {
     let sql = format!(
         "SELECT col_name FROM {} WHERE col_name <> '-1' \
          AND col_name NOT IN (SELECT name FROM pragma_table_info(?1))",
         CrTable::named(table).clock
     );
     let column: Option<String> = conn.first(WHAT, &sql, [table], |row| row.get(0))?;
-    Ok(column.map(|column| {
-        let (quoted, column) = (ident(table), ident(&column));
-        let problem = format!("table {quoted} has clock rows of the missing column {column}");
-        Damage::needing_alter(table, problem)
-    }))
+    let Some(column) = column else { return Ok(None) };
+    let problem = format!(
+        "table {} has clock rows of the missing column {}, so reading crsql_changes fails",
+        ident(table),
+        ident(&column)
+    );
+    let (definition, fate) = (Table::read(conn, table)?, find_fate(&column)?);
+    if fate == Fate::Unknown && former::is_whole_column(conn, &definition, &column)? {
+        return Ok(Some(Damage::needing_alter(table, problem)));
+    }
+    let effect = if fate == Fate::Unknown {
+        "; its present name is unknown, so the repair sends those rows again"
+    } else {
+        ""
+    };
+    let repair = former::repair_sql(conn, &definition, &column, &fate)?;
+    let remedy = format!("with the extension loaded: {repair}");
+    Ok(Some(Damage { problem: problem + effect, remedy }))
 }
 
 /// Finds a unique index of `table` besides its key.

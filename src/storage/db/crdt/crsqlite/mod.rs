@@ -23,6 +23,7 @@ pub mod damage;
 pub mod earlier;
 pub mod empty;
 pub mod follow;
+pub mod former;
 pub mod functions;
 mod managed;
 pub mod numbers;

@@ -1,0 +1,145 @@
+//! An index beside a Corrosion agent. A process with the agent's command line stands in for it, and
+//! these tests do what its reload does to `__corro_schema`. The trials of `tools/fleet` use real ones.
+
+use std::io::Read;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, SystemTime};
+
+use super::scene::Scene;
+use crate::common::{corrosion_tables, dotfill};
+
+const INDEX: &str = "CREATE INDEX t_by_n ON t (n)";
+const TABLE: &str = "CREATE TABLE t (id INTEGER NOT NULL PRIMARY KEY, config TEXT, n INT);";
+const RECORD: &str = "DELETE FROM __corro_schema; INSERT INTO __corro_schema \
+                      SELECT tbl_name, type, name, sql, 'api' FROM sqlite_schema \
+                      WHERE tbl_name = 't' AND type IN ('table', 'index') AND sql NOT NULL";
+
+fn node(file: &str) -> Scene {
+    let scene = Scene::new(1, 20, file);
+    corrosion_tables(&scene.replica(0));
+    scene.on(0, RECORD);
+    let config = "[db]\npath = '0.db'\nschema_paths = ['app.sql']\n[api]\naddr = '127.0.0.1:0'\n";
+    std::fs::write(scene.path("c.toml"), config).unwrap();
+    write_files(&scene, "");
+    scene
+}
+
+/// The file is dated back, as if the operator had taken a moment until the next step.
+fn write_files(scene: &Scene, more: &str) {
+    std::fs::write(scene.path("app.sql"), format!("{TABLE}\n{more}")).unwrap();
+    let file = std::fs::File::open(scene.path("app.sql")).unwrap();
+    file.set_modified(SystemTime::now() - Duration::from_secs(1)).unwrap();
+}
+
+/// Ends with its input, when it is dropped.
+struct Agent(Child);
+
+impl Agent {
+    fn start(scene: &Scene) -> Self {
+        std::fs::write(scene.path("wait"), "echo; read line").unwrap();
+        let mut command = Command::new("sh");
+        command.args(["wait", "agent", "--config=c.toml"]).current_dir(&scene.folder);
+        let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        process.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+        Self(process)
+    }
+}
+
+impl Drop for Agent {
+    fn drop(&mut self) {
+        self.0.wait().unwrap();
+    }
+}
+
+#[track_caller]
+fn assert_next(scene: &Scene, step: &str) {
+    scene.doctor(0).expect_code(1).expect_words(&["t_by_n", step]);
+    scene.command("schema", 0, &[]).expect_code(0).expect_words(&[step]);
+}
+
+fn printed_schema(scene: &Scene) -> String {
+    dotfill(&["schema", &scene.path("m.sql"), "--db", &scene.db(0)]).expect_code(0).stdout
+}
+
+#[test]
+fn each_command_prints_the_one_next_step() {
+    let scene = node(INDEX);
+    let agent = Agent::start(&scene);
+    scene.command("schema", 0, &[]).expect_words(&["to build it online", "next: dotfill run"]);
+    scene.command("run", 0, &[]).expect_complete().expect_words(&["next: corrosion reload"]);
+    assert_next(&scene, "corrosion reload");
+    assert!(printed_schema(&scene).contains(&format!("\n-- {INDEX};\n")));
+
+    write_files(&scene, INDEX);
+    assert_next(&scene, "remove index");
+    write_files(&scene, "");
+    scene.on(0, RECORD);
+    assert_next(&scene, &format!("add to the agent's schema files: {INDEX};"));
+    write_files(&scene, "CREATE INDEX t_by_n ON t (\"n\")");
+    assert_next(&scene, "write exactly this");
+    write_files(&scene, &printed_schema(&scene));
+    assert_next(&scene, "restart the Corrosion agent");
+
+    drop(agent);
+    let _restarted = Agent::start(&scene);
+    scene.doctor(0).expect_code(0);
+}
+
+#[test]
+fn only_what_the_agent_is_known_to_accept_runs() {
+    let scene = node("");
+    scene.on(0, &format!("CREATE INDEX known ON t (config); {RECORD}"));
+    write_files(&scene, &format!("CREATE INDEX known ON t (config); {INDEX}"));
+    let (before, _agent) = (scene.replica(0).schema(), Agent::start(&scene));
+    for (file, reason) in [
+        ("CREATE UNIQUE INDEX i ON t (config)", "unique index"),
+        ("CREATE INDEX i ON T (n)", "does not spell its table"),
+        ("CREATE INDEX i ON [t] (n)", "square brackets"),
+        ("CREATE INDEX \"by n\" ON t (n)", "needs quotes"),
+        ("CREATE INDEX i ON t (concat(n, config))", "may not know concat"),
+        ("CREATE INDEX i ON t (n) WHERE n > 1_000", "may not know 1_000"),
+        ("CREATE INDEX known ON t (n)", "already exists"),
+        (INDEX, "have index \\\"t_by_n\\\" already"),
+        ("DROP INDEX known", "restart the agent"),
+        ("DROP TABLE __corro_members", "belongs to the Corrosion agent"),
+        ("CREATE INDEX i ON __corro_members (address)", "belongs to the Corrosion agent"),
+        ("DELETE FROM __corro_schema", "owns the schema"),
+        ("ALTER TABLE t DROP n", "cannot drop or rename"),
+    ] {
+        scene.write_file(file);
+        scene.command("run", 0, &[]).expect_code(2).expect_words(&[reason]);
+        assert_eq!(scene.replica(0).schema(), before, "{file}");
+    }
+    for file in ["CREATE UNIQUE INDEX i ON t (n)", "ALTER TABLE t ADD c REFERENCES t"] {
+        scene.write_file(file);
+        scene.command("schema", 0, &[]).expect_code(2).expect_words(&["would reject"]);
+    }
+}
+
+#[test]
+fn a_rollback_leaves_a_recorded_index_to_the_agent() {
+    let scene = node(INDEX);
+    for verb in ["run", "rollback", "run"] {
+        scene.command(verb, 0, &[]).expect_complete();
+    }
+    scene.on(0, RECORD);
+    scene.command("rollback", 0, &[]).expect_code(2).expect_words(&["restart the agent"]);
+    scene.on(0, &format!("DROP INDEX t_by_n; {RECORD}"));
+    scene.command("rollback", 0, &[]).expect_complete();
+    scene.doctor(0).expect_code(0);
+}
+
+#[test]
+fn the_repairs_that_doctor_prints_work() {
+    for damage in [
+        format!("CREATE UNIQUE INDEX u ON t (config); {RECORD}"),
+        format!("{INDEX}; {RECORD}; DROP INDEX t_by_n"),
+    ] {
+        let scene = node("");
+        scene.on(0, &damage);
+        let found = scene.doctor(0).expect_code(1);
+        let repair = found.json["findings"][0]["next"].as_str().unwrap();
+        assert!(Command::new("sh").args(["-c", repair]).status().unwrap().success(), "{repair}");
+        scene.doctor(0).expect_code(0);
+    }
+}
