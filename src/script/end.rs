@@ -116,6 +116,7 @@ fn close_and_empty_log(runner: &mut Runner<'_, '_>) -> Result<()> {
             }
             ledger.follows = false;
             ledger.stop_tracking(conn)?;
+            crate::runner::replicated::drop_redirects(conn, ledger)?;
             for change in ChangeRow::of(conn, id)? {
                 ChangeRow { phase: Phase::Closed, ..change }.save(conn)?;
             }
@@ -177,6 +178,7 @@ pub(super) fn remove_all(conn: &Connection, ledger: &Ledger) -> Result<(), DbErr
     crate::reversible::forget(conn, ledger)?;
     super::cutover::forget(conn, ledger)?;
     crate::alter::forget(conn, ledger)?;
+    crate::runner::replicated::drop_redirects(conn, ledger)?;
     ledger.write_logs.iter().try_for_each(|write_log| write_log.remove(conn))?;
     ledger.remove(conn)
 }

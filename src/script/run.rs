@@ -81,6 +81,7 @@ impl Runner<'_, '_> {
         }
         btree::finish_drops(self.job)?;
         super::in_place::crsql::resume(self, &steps)?;
+        replicated::record_index_builds(self, &steps)?;
         watch_late_blobs(self, &steps, decision, |runner, way| runner.carry_out(&steps, way))?;
         way::finish_cheaper_copy(self)?;
         crate::job::earlier::rebuilds::discard(self.job)?;
