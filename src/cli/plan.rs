@@ -142,11 +142,16 @@ pub fn schema(context: &Context) -> Result<Outcome, Failure> {
     let objects = statements
         .iter()
         .map(|one| json!({ "table": one.table, "sql": one.sql, "exists": one.exists }));
-    let about = json!({ "statements": objects.collect::<Vec<_>>() });
+    let mut about = json!({ "statements": objects.collect::<Vec<_>>() });
+    let notes = super::agent::schema_notes(context, &statements)?;
+    if !notes.is_empty() {
+        about["next"] = json!(notes);
+    }
     let text = statements.iter().map(|one| {
         let note = if one.exists { "-- already exists\n" } else { "" };
         format!("{note}{}", one.sql)
     });
+    let text = text.chain(notes.iter().map(|note| format!("-- {note}\n")));
     context.tell_file(&Ending::done(migration.id.as_str()), &about, &text.collect::<String>())
 }
 

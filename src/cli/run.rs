@@ -79,6 +79,7 @@ pub(super) fn tell(
     let ending = Ending::new(&report.migration, report.outcome, report.reason.as_deref());
     let (bytes_written, usage) = (report.script.is_none().then(|| meter.bytes()), Usage::take());
     let metered = Metered { report, bytes_written, usage };
+    super::agent::warn_beside_json(context, &report.migration);
     if let Some((group, script)) = context.part.group.as_ref().zip(report.script.as_ref()) {
         let (members, mut about) = (engine::member_reports(group, report), json!(metered));
         if context.part.in_folder.is_some() {
@@ -161,7 +162,11 @@ fn render(&Metered { report, bytes_written, usage }: &Metered<'_>, context: &Con
     };
     let is_closed = outcome == Outcome::Done && report.phase == "closed";
     let publish = is_closed.then(|| super::publish::after_close(context, &report.migration));
-    lines.extend(publish.flatten().unwrap_or_else(|| output::next(next, what).to_vec()));
+    let of_agent =
+        super::agent::next_lines(context, &report.migration).filter(|_| outcome == Outcome::Done);
+    lines.extend(
+        of_agent.or(publish.flatten()).unwrap_or_else(|| output::next(next, what).to_vec()),
+    );
     let state = match outcome {
         Outcome::Done if report.phase == "closed" => "done and verified, closed",
         Outcome::Done if indexes_only => "done and verified, following",

@@ -160,6 +160,9 @@ pub(super) fn ran(
     }
     let is_closed = report.phase == "closed";
     match outcome {
+        Outcome::Done if let Some(step) = super::agent::next_lines(context, &report.migration) => {
+            lines.extend(step)
+        }
         Outcome::Done if is_closed || script.repeats || script.only_maintains => {}
         Outcome::Done if script.is_followed => lines.extend(output::next(
             context.command("close"),
