@@ -5,7 +5,6 @@ mod changes;
 mod online;
 pub(super) mod plain_drops;
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rusqlite::Connection;
@@ -17,7 +16,7 @@ use crate::analyse::rehearse::{Step, place, run_to_end};
 use crate::analyse::settings;
 use crate::cutover::{Prepared, State};
 use crate::db::crdt::crsqlite::column::{create_triggers, drop_triggers};
-use crate::db::crdt::crsqlite::{CrTable, damage, former};
+use crate::db::crdt::crsqlite::{CrTable, damage};
 use crate::db::quote::{ident, text};
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::diagnosis::{Class, Effect, Kind};
@@ -144,22 +143,8 @@ pub(crate) fn resume(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<()> 
 pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<usize> {
     let unit = Unit::first(runner.job.conn(), steps);
     run_unit(runner, &unit, steps)?;
-    warn_of_stale_connections(runner, unit.steps.iter().filter_map(Step::ddl))?;
+    replicated::warn_of_stale_connections(runner.job, unit.steps.iter().filter_map(Step::ddl))?;
     Ok(unit.steps.len())
-}
-
-/// Warns once for each replicated table whose columns `changes` have changed beside an application.
-pub(crate) fn warn_of_stale_connections<'d>(
-    runner: &Runner<'_, '_>,
-    changes: impl Iterator<Item = &'d Ddl>,
-) -> Result<()> {
-    let tables: BTreeSet<&str> = changes.filter_map(Ddl::changed_table).collect();
-    for table in tables {
-        if CrTable::exists(runner.job.conn(), table)? && runner.job.pace.has_company() {
-            runner.job.monitor.warn(&former::describe_stale_connections(table));
-        }
-    }
-    Ok(())
 }
 
 fn run_unit(runner: &mut Runner<'_, '_>, unit: &Unit<'_>, steps: &[Step]) -> Result<()> {

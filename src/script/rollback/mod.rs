@@ -29,7 +29,7 @@ use crate::runner::conflicts::needs::find_conflicts;
 use crate::runner::log::block::{Block, Shape, Tables};
 use crate::runner::log::orphans::forget_missing_parents;
 use crate::runner::log::schema_undo::Inverse;
-use crate::runner::replicated::removal;
+use crate::runner::replicated::{removal, warn_of_stale_connections};
 use crate::statement::ledger::Ledger;
 
 /// The rows that stay which the result names; `--left` lists all.
@@ -261,7 +261,7 @@ fn replay_log(
         })?;
     }
     done?;
-    crate::in_place::crsql::warn_of_stale_connections(runner, removals.iter())?;
+    warn_of_stale_connections(runner.job, removals.iter())?;
     crate::cutover::discard(runner)
 }
 

@@ -27,6 +27,7 @@ use rusqlite::Connection;
 pub use self::alter::Unit;
 pub(crate) use self::alter::{
     Stamping, begins_unit, drop_redirects, follow_columns, removal, time_to_visit, undo_schema,
+    warn_of_stale_connections,
 };
 pub use self::check::check;
 pub(crate) use self::corrosion::record_index_builds;

@@ -1,6 +1,7 @@
 //! The statements that share one transaction on a connection with cr-sqlite's extension, and the
 //! rollback of schema changes to replicated tables.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rusqlite::Connection;
@@ -14,7 +15,7 @@ use crate::db::crdt::crsqlite::{CrTable, check_triggers, follow, former, misfit}
 use crate::db::crdt::environment;
 use crate::db::quote::ident;
 use crate::db::{DbError, Doing, Table};
-use crate::job::track;
+use crate::job::{Job, track};
 use crate::migration::script::crsql::{Control, ControlCall};
 use crate::migration::script::{Ddl, Rename};
 use crate::runner::log::schema_undo::{Applied, Inverse};
@@ -214,6 +215,20 @@ pub(crate) fn follow_columns(
         }
         _ => Ok(()),
     }
+}
+
+/// Warns once for each replicated table whose columns `changes` have changed beside an application.
+pub(crate) fn warn_of_stale_connections<'d>(
+    job: &Job<'_>,
+    changes: impl Iterator<Item = &'d Ddl>,
+) -> Result<(), DbError> {
+    let tables: BTreeSet<&str> = changes.filter_map(Ddl::changed_table).collect();
+    for table in tables {
+        if CrTable::exists(job.conn(), table)? && job.pace.has_company() {
+            job.monitor.warn(&former::describe_stale_connections(table));
+        }
+    }
+    Ok(())
 }
 
 fn redirect_prefix(ledger: &Ledger) -> String {
