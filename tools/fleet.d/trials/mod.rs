@@ -7,6 +7,7 @@ mod cost;
 mod derived_file;
 mod fault;
 mod gate;
+mod index;
 mod joiner;
 mod proof;
 mod publication;
@@ -52,6 +53,7 @@ const TRIALS: &[Trial] = &[
     ("a SQL file on one node reaches all, once, and is rolled back", statement::file),
     ("a SQL file is derived on every node, without change records", derived_file::file),
     ("a column goes from a canary to its publication, under writes", publication::story),
+    ("a new column gets its indexes online, and every agent keeps them", index::story),
     ("a node restored from a backup older than the fill gets every value", restored::node),
     ("a node that joins after close is fed by export and apply", joiner::fed),
 ];

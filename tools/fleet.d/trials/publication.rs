@@ -25,16 +25,27 @@ const WRITE_RECORDS_MAX: u64 = 7;
 const REPEATED_MAX: u64 = 1000;
 
 /// The application. Each write takes a row of its own, so the result is known.
-struct Clients {
+pub struct Clients {
     apis: Vec<Api>,
-    writes: u64,
+    pub writes: u64,
     /// The cells that users have written, by key.
     owners: BTreeMap<String, Value>,
 }
 
 impl Clients {
+    pub fn new(fleet: &Fleet) -> Self {
+        let apis = fleet.nodes.iter().map(Node::client).collect();
+        Self { apis, writes: 0, owners: BTreeMap::new() }
+    }
+
+    /// From now on, writes on every node but the one with this number.
+    pub fn avoid(&mut self, fleet: &Fleet, number: usize) {
+        let others = fleet.nodes.iter().filter(|node| node.number != number);
+        self.apis = others.map(Node::client).collect();
+    }
+
     /// Writes on each node in turn while `work` runs. A write that fails ends the trial.
-    fn beside<T>(&mut self, has_old: bool, work: impl FnOnce() -> Outcome<T>) -> Outcome<T> {
+    pub fn beside<T>(&mut self, has_old: bool, work: impl FnOnce() -> Outcome<T>) -> Outcome<T> {
         let is_over = AtomicBool::new(false);
         std::thread::scope(|scope| {
             let writer = scope.spawn(|| -> Outcome<()> {
@@ -95,7 +106,7 @@ impl Clients {
         Ok(subscriber.rows()?.filter(|row| self.is_right(row)).count() as u64)
     }
 
-    fn check(&self, node: &Node) -> Outcome<()> {
+    pub fn check(&self, node: &Node) -> Outcome<()> {
         let connection = census::open(&node.db())?;
         let mut statement =
             connection.prepare("SELECT json_array(id, app, owner) FROM machines")?;
@@ -113,8 +124,7 @@ pub fn story(options: &Options) -> Outcome<String> {
     (0..fleet.nodes.len()).try_for_each(|number| services.start(&fleet, number))?;
     let last = fleet.nodes.len() - 1;
     let mut subscriber = fleet.nodes[last].subscribe("SELECT id, app, owner FROM machines");
-    let apis = fleet.nodes.iter().map(Node::client).collect();
-    let mut clients = Clients { apis, writes: 0, owners: BTreeMap::new() };
+    let mut clients = Clients::new(&fleet);
 
     clients.beside(true, || {
         let first = &fleet.nodes[0];
