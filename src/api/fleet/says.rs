@@ -49,9 +49,10 @@ pub(super) fn waiting_for_writes(peer: &str, writes: &str) -> String {
     waiting(&format!("{FOR_WRITES} {peer} has ({writes})"))
 }
 
-/// Whether a node waits for writes to arrive.
+/// Whether a node waits for writes to arrive, or is paused because its agent has not applied some.
 pub fn lacks_writes(report: &Report) -> bool {
-    [FOR_WRITES, UNTIL_ARRIVED].iter().any(|what| report.says.starts_with(&waiting(what)))
+    report.says.starts_with("paused: corrosion:")
+        || [FOR_WRITES, UNTIL_ARRIVED].iter().any(|what| report.says.starts_with(&waiting(what)))
 }
 
 /// The Corrosion agent of a node has yet to take over an index.

@@ -3,6 +3,7 @@
 mod a_file_is_derived;
 mod a_file_says_that_it_is_derived;
 mod a_finished_migration_fails_no_statement;
+mod a_fleet_names_the_agents_to_restart;
 mod a_publication_delivers_every_value;
 mod an_agent_takes_over_an_index;
 mod an_alter_keeps_the_sync_running;

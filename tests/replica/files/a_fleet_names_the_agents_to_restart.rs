@@ -1,0 +1,31 @@
+//! An agent retries a failed write only when it starts, so `fleet close` may wait for that.
+
+use super::scene::Scene;
+use crate::common::{corrosion_tables, dotfill};
+
+#[test]
+fn for_a_node_that_lacks_writes() {
+    let scene = Scene::new(1, 1, "SELECT 1");
+    corrosion_tables(&scene.replica(0));
+    let tables = dotfill(&["schema", &scene.path("m.sql"), "--db", &scene.db(0)]).stdout;
+    scene.on(0, &tables);
+    scene.on(
+        0,
+        r#"INSERT INTO dotfill_migrations VALUES ('m', '{"file":"f","nodes":["edge-2"],"end":"close"}');
+           INSERT INTO dotfill_replicas (migration, node, phase, updated_at)
+           VALUES ('m', 'edge-2', 'following', 1)"#,
+    );
+    for (says, is_advised) in [
+        ("paused: corrosion: 1 gap", true),
+        ("waiting for writes that edge-1 has (version 2)", true),
+        ("waiting for edge-1 to close", false),
+    ] {
+        scene.replica(0).run("UPDATE dotfill_replicas SET says = ?1", [says]);
+        let status = dotfill(&["fleet", "status", "m", "--db", &scene.db(0)]).expect_code(5).stdout;
+        assert_eq!(
+            status.contains("restart the Corrosion agent on edge-2"),
+            is_advised,
+            "{status}"
+        );
+    }
+}
