@@ -180,87 +180,111 @@ struct Node<'c> {
 
 const RESTART: &str = "restart the Corrosion agent";
 
-impl Node<'_> {
-    fn judge(&self, index: &CreateIndex) -> Result<Option<Pending>, DbError> {
-        let is_it = |name: &String| name.eq_ignore_ascii_case(&index.name);
-        let is_present = self.present.iter().any(|one| is_it(&one.name));
-        let is_recorded = self.recorded.iter().any(|one| is_it(&one.name));
-        let build = self.builds.iter().find(|build| is_it(&build.name));
-        let written = self.files.as_ref().and_then(|files| files.index(&index.name));
-        let pending = |step, problem: &str, action: &str| Pending {
-            index: index.clone(),
+/// Where one index appears on a node.
+struct Facts<'f> {
+    index: &'f CreateIndex,
+    is_present: bool,
+    is_recorded: bool,
+    /// Its statement in the schema files, with the time of that file.
+    written: Option<&'f (CreateIndex, SystemTime)>,
+    build: Option<&'f Build>,
+}
+
+impl Facts<'_> {
+    fn pending(&self, step: Step, problem: &str, action: &str) -> Pending {
+        Pending {
+            index: self.index.clone(),
             step,
-            migration: build.map(|build| build.migration.clone()),
+            migration: self.build.map(|build| build.migration.clone()),
             problem: problem.to_owned(),
             action: action.to_owned(),
             repair: None,
-        };
-        let name = ident(&index.name);
-        let remove = format!("remove index {name} from the agent's schema files");
-        let write = |verb: &str| format!("{verb} the agent's schema files: {};", index.sql);
+        }
+    }
 
+    fn removal_from_files(&self, problem: &str) -> Pending {
+        let action =
+            format!("remove index {} from the agent's schema files", ident(&self.index.name));
+        self.pending(Step::RemoveFromFiles, problem, &action)
+    }
+
+    /// The step for an index that the agent rejects, for the reason `why`.
+    fn removal(&self, why: &str) -> Pending {
+        let problem = format!("the agent cannot reload or start with it, because {why}");
+        if self.written.is_some() {
+            return self.removal_from_files(&problem);
+        }
+        let name = &self.index.name;
+        let unrecord =
+            format!("DELETE FROM __corro_schema WHERE type = 'index' AND name = {}; ", text(name));
+        let (unrecord, action) = if self.is_recorded { (&*unrecord, RESTART) } else { ("", "") };
+        let repair = format!("BEGIN; DROP INDEX IF EXISTS {}; {unrecord}COMMIT;", ident(name));
+        Pending { repair: Some(repair), ..self.pending(Step::Repair, &problem, action) }
+    }
+}
+
+impl Node<'_> {
+    fn judge(&self, index: &CreateIndex) -> Result<Option<Pending>, DbError> {
+        let is_it = |name: &String| name.eq_ignore_ascii_case(&index.name);
+        let facts = Facts {
+            index,
+            is_present: self.present.iter().any(|one| is_it(&one.name)),
+            is_recorded: self.recorded.iter().any(|one| is_it(&one.name)),
+            written: self.files.as_ref().and_then(|files| files.index(&index.name)),
+            build: self.builds.iter().find(|build| is_it(&build.name)),
+        };
         if let Some(why) = index.why_rejected(self.conn)? {
-            let problem = format!("the agent cannot reload or start with it, because {why}");
-            if written.is_some() {
-                return Ok(Some(pending(Step::RemoveFromFiles, &problem, &remove)));
-            }
-            let unrecord = format!(
-                "DELETE FROM __corro_schema WHERE type = 'index' AND name = {}; ",
-                text(&index.name)
-            );
-            let unrecord = if is_recorded { &unrecord } else { "" };
-            let repair = Some(format!("BEGIN; DROP INDEX IF EXISTS {name}; {unrecord}COMMIT;"));
-            let action = if is_recorded { RESTART } else { "" };
-            return Ok(Some(Pending { repair, ..pending(Step::Repair, &problem, action) }));
+            return Ok(Some(facts.removal(&why)));
         }
         // The agent leaves alone a table that its files lack.
-        let tables = self.files.as_ref().map_or(&self.recorded_tables, |files| &files.tables);
-        if !tables.contains(&index.table) && (self.files.is_some() || build.is_none()) {
-            return Ok(None);
-        }
+        let is_managed = match &self.files {
+            Some(files) => files.tables.contains(&index.table),
+            None => facts.build.is_some() || self.recorded_tables.contains(&index.table),
+        };
+        if is_managed { self.find_step(&facts) } else { Ok(None) }
+    }
 
-        Ok(Some(match (is_present, is_recorded, written) {
-            (false, false, _) => return Ok(None),
+    fn find_step(&self, facts: &Facts<'_>) -> Result<Option<Pending>, DbError> {
+        let Facts { index, build, .. } = *facts;
+        let write = |verb: &str| format!("{verb} the agent's schema files: {};", index.sql);
+        Ok(Some(match (facts.is_present, facts.is_recorded, facts.written) {
             (false, true, _) => {
                 let problem = "it was dropped behind the agent's back, so reloads fail unless the \
                                schema files have it; only the agent may drop it";
-                Pending {
-                    repair: Some(format!("{};", index.sql)),
-                    ..pending(Step::Repair, problem, "")
-                }
+                let repair = Some(format!("{};", index.sql));
+                Pending { repair, ..facts.pending(Step::Repair, problem, "") }
             }
-            (true, false, Some(_)) => {
-                let problem = "the agent has not recorded it, so reloads fail and a start skips \
-                               the schema files; it goes back into them after one reload";
-                pending(Step::RemoveFromFiles, problem, &remove)
-            }
+            (true, false, Some(_)) => facts.removal_from_files(
+                "the agent has not recorded it, so reloads fail and a start skips the schema \
+                 files; it goes back into them after one reload",
+            ),
             (true, false, None) => {
                 let problem = "the agent has not recorded it yet; keep it out of the schema files \
                                until this reload is done";
-                pending(Step::Reload, problem, "corrosion reload")
+                facts.pending(Step::Reload, problem, "corrosion reload")
             }
             (true, true, None) if self.files.is_some() => {
                 let problem = "the agent drops it at its next start, unless the schema files have \
                                it; then restart the agent, and do not reload before that";
-                pending(Step::WriteToFiles, problem, &write("add to"))
+                facts.pending(Step::WriteToFiles, problem, &write("add to"))
             }
             (true, true, None) if self.is_open(build)? => {
                 let problem = "the agent drops it at its next start, unless the schema files have \
                                it, and cannot reload between that edit and a restart; dotfill \
                                cannot see those files, so `close` the migration once both are done";
-                pending(Step::WriteToFiles, problem, &write("add to"))
+                facts.pending(Step::WriteToFiles, problem, &write("add to"))
             }
             (true, true, Some((other, _))) if !other.is_same(index) => {
                 let problem = "the schema files spell it differently, so the agent would build it \
                                again while all writers wait";
-                pending(Step::WriteToFiles, problem, &write("write exactly this in"))
+                facts.pending(Step::WriteToFiles, problem, &write("write exactly this in"))
             }
             (true, true, Some((_, written_at))) if self.needs_restart(build, *written_at)? => {
                 let problem = "the agent has started before its schema files got the index, so \
                                reloads fail until it restarts";
-                pending(Step::Restart, problem, RESTART)
+                facts.pending(Step::Restart, problem, RESTART)
             }
-            (true, true, _) => return Ok(None),
+            (true, true, _) | (false, false, _) => return Ok(None),
         }))
     }
 
