@@ -13,6 +13,8 @@ use crate::db::authorizer::{Access, Action};
 pub struct Accesses {
     pub reads: BTreeSet<String>,
     pub writes: BTreeSet<String>,
+    /// The written tables into which it or one of its triggers inserts.
+    pub inserts: BTreeSet<String>,
     /// Tables, each with a column that is read.
     pub columns: BTreeSet<(String, String)>,
     /// Triggers, views and common table expressions.
@@ -27,7 +29,11 @@ impl Accesses {
             accesses.through.extend(through);
             match action {
                 Action::Read { table, column } => _ = accesses.columns.insert((table, column)),
-                Action::Insert(table) | Action::Delete(table) | Action::Update { table, .. } => {
+                Action::Insert(table) => {
+                    accesses.inserts.insert(table.clone());
+                    accesses.writes.insert(table);
+                }
+                Action::Delete(table) | Action::Update { table, .. } => {
                     accesses.writes.insert(table);
                 }
                 Action::Call(_) | Action::Other => {}

@@ -156,7 +156,25 @@ impl<'t> Tokens<'t> {
 
     /// The name, in lower case, of the function that is called at `at`.
     pub fn call(&self, at: usize) -> Option<String> {
-        self.is(at + 1, "(").then(|| self.name(at).to_ascii_lowercase())
+        (self.is(at + 1, "(") && !self.names_table(at)).then(|| self.name(at).to_ascii_lowercase())
+    }
+
+    /// Whether the parenthesis after the name at `at` lists the columns of a table or a view.
+    fn names_table(&self, at: usize) -> bool {
+        let before = at.wrapping_sub(if self.is(at.wrapping_sub(1), ".") { 3 } else { 1 });
+        let is_aliased = self.is(before, "as")
+            && (self.is(before.wrapping_sub(2), "into") || self.is(before.wrapping_sub(4), "into"));
+        let is_indexed = self.is(before, "on")
+            && self.is(0, "create")
+            && self.is(self.skip(1, "unique"), "index");
+        // After the columns of a common table expression, `AS` is followed by no alias.
+        let after = self.close(at + 1) + 1;
+        let is_defined = self.is(after, "as")
+            && self.is(self.skip(self.skip(after + 1, "not"), "materialized"), "(");
+        self.is_any(before, "into table view exists references")
+            || is_aliased
+            || is_indexed
+            || is_defined
     }
 
     /// The text with each of these ranges of bytes, which do not overlap, replaced.

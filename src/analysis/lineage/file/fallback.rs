@@ -1,27 +1,25 @@
 //! The lineage of a statement that is not understood. It relies only on `SQLite`'s authorizer, and is always right.
 
-use std::collections::BTreeSet;
-
 use super::super::context::{Catalog, StatementState};
 use super::super::ids::counter_of;
 use super::super::model::{Kind, Part, RowAccess, Use, Value};
 use super::super::risks::Risks;
 use super::super::volatile::Volatility;
+use crate::analyse::accesses::Accesses;
 use crate::db::DbError;
 use crate::db::quote::ident;
 use crate::lineage::index_types::ObjectId;
 use crate::text::clauses::{Body, Clauses};
 
-/// Makes every row that the statement can write depend on every row that it can read. It goes `through` these views and
-/// triggers.
+/// Makes every row that the statement can write depend on every row that it can read.
 pub(super) fn depend_on_all(
     catalog: &mut Catalog<'_>,
     statement: &mut StatementState<'_>,
     volatility: &mut Volatility,
     risks: &mut Risks,
-    through: &BTreeSet<String>,
+    accesses: &Accesses,
 ) -> Result<(), DbError> {
-    for name in through {
+    for name in &accesses.through {
         statement
             .used
             .extend([Use::Trigger, Use::View].map(|used| used(name.to_ascii_lowercase())));
@@ -36,7 +34,10 @@ pub(super) fn depend_on_all(
     statement.rows.writes.clone_from(&statement.will_write);
     let all = read_all(catalog, statement, volatility);
     for object in statement.will_write.clone() {
-        overwrite(catalog, statement, risks, object, &all)?;
+        overwrite(catalog, statement, risks, object, &all);
+    }
+    for object in catalog.find_objects(&accesses.inserts)? {
+        statement.rows.counters.extend(counter_of(catalog, object)?);
     }
     if statement.sql.mentions(&["recursive", "generate_series"]) {
         statement.rows.size = u64::MAX;
@@ -83,13 +84,13 @@ fn read_all(
 /// Gives an object the one part `all`, and assumes that the statement may have done anything to its rows.
 fn overwrite(
     catalog: &mut Catalog<'_>,
-    statement: &mut StatementState<'_>,
+    statement: &StatementState<'_>,
     risks: &mut Risks,
     at: ObjectId,
     all: &Part,
-) -> Result<(), DbError> {
+) {
     let object = &mut catalog.objects[at];
-    let Some(shape) = &object.shape else { return Ok(()) };
+    let Some(shape) = &object.shape else { return };
     risks.hide_duplicates(at);
     let values = shape.columns.iter().map(|column| Value::default().stored_in(column)).collect();
     object.parts = vec![Part { values, ..all.clone() }];
@@ -98,18 +99,12 @@ fn overwrite(
     object.is_filled = matches!(object.kind, Kind::Table);
     object.updated.extend(shape.table.columns.iter().map(|one| one.name.to_ascii_lowercase()));
     let Clauses { table, body, .. } = statement.sql.clauses();
-    if !object.name.eq_ignore_ascii_case(table) {
-        return Ok(());
+    if let Body::Update { sets, .. } = body
+        && object.name.eq_ignore_ascii_case(table)
+    {
+        // A name that no column has is one of the rowid's.
+        let is_key =
+            |name: &String| shape.position(name).is_none_or(|at| shape.key().contains(&at));
+        object.sets_key |= sets.iter().flat_map(|set| &set.columns).any(is_key);
     }
-    match body {
-        Body::Update { sets, .. } => {
-            // A name that no column has is one of the rowid's.
-            let is_key =
-                |name: &String| shape.position(name).is_none_or(|at| shape.key().contains(&at));
-            object.sets_key |= sets.iter().flat_map(|set| &set.columns).any(is_key);
-        }
-        Body::Delete(_) => {}
-        _ => statement.rows.counters.extend(counter_of(catalog, at)?),
-    }
-    Ok(())
 }

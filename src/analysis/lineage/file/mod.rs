@@ -227,7 +227,7 @@ impl<'a> FileTracer<'a> {
                     &mut statement,
                     &mut self.volatility,
                     &mut self.risks,
-                    &accesses.through,
+                    &accesses,
                 )?;
                 statement
             }
