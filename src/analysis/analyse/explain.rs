@@ -3,9 +3,11 @@
 use rusqlite::Connection;
 
 use super::Refusal;
+use crate::db::crdt::crsqlite::CrTable;
 use crate::db::expr::plain;
 use crate::db::quote::{ident, text};
 use crate::db::schema::Objects;
+use crate::db::{DbError, Range, Table, absent};
 use crate::function::{Functions, restore_names};
 use crate::job::diagnosis::{Class, Diagnosis, Effect};
 use crate::migration::nearest;
@@ -53,7 +55,7 @@ pub(super) fn imitate_tokenizer(scratch: &Connection, definition: &str) {
 }
 
 /// The tables that [`note_missing_module`] has recorded.
-pub(super) fn missing_tables(scratch: &Connection) -> Result<Vec<String>, crate::db::DbError> {
+pub(super) fn missing_tables(scratch: &Connection) -> Result<Vec<String>, DbError> {
     let prefix = "_dotfill_missing_";
     let notes = Objects::of(scratch).prefixed(prefix).names()?;
     Ok(notes.iter().map(|note| note[prefix.len()..].to_owned()).collect())
@@ -77,6 +79,15 @@ pub(crate) fn explained(
         if let Ok(cause) = scratch.query_row(&note, [], |row| row.get::<_, String>(0)) {
             return Refusal(format!(
                 "the table {name} needs an extension ({cause}); load it with --load-extension PATH"
+            ));
+        }
+        let name = name.strip_prefix("main.").unwrap_or(name);
+        if let Some(owner) = CrTable::owner_of(&name.to_ascii_lowercase())
+            && Objects::tables(scratch).named(owner).exists().unwrap_or(false)
+        {
+            return Refusal(format!(
+                "{name} is the name of one of cr-sqlite's own tables, which a migration cannot use; run this \
+                 statement on a connection that has loaded cr-sqlite"
             ));
         }
     }
@@ -133,8 +144,35 @@ pub(crate) fn explained(
     }
 }
 
+/// The remedy for a failure with `message` that no correction of a row can remove.
+pub fn remedy_for_missing(message: &str) -> Option<&'static str> {
+    (absent::called_function(message).is_some() || message == absent::NEEDS_COLLATION).then_some(
+        "load the extension that provides it with --load-extension PATH, and repeat the command",
+    )
+}
+
+/// The fewest rows that must fail alike before an error counts as that of every row.
+pub const ROWS_TRIED_MIN: usize = 8;
+
+/// The ranges of `table` from each of which one row is tried for [`diagnose_all_rows`].
+pub fn spread_over(conn: &Connection, table: &Table) -> Result<Vec<Range>, DbError> {
+    let ranges = Range::dividing(conn, table, 1, 4 * ROWS_TRIED_MIN as u64)?;
+    Ok(if ranges.len() < ROWS_TRIED_MIN { Vec::new() } else { ranges })
+}
+
+/// The error of a statement that has failed with `message` for all `rows` rows that were tried, throughout its table.
+pub fn diagnose_all_rows(at: String, rows: usize, message: &str) -> Diagnosis {
+    let cause = format!("{message}, for all {rows} rows that were tried throughout the table");
+    let remedy = "correct the statement, or the constraint or trigger that refuses it, and repeat the command";
+    Class::Statement.diagnose(at, cause, remedy).with_hint_for(message)
+}
+
 /// The error of a `row` that has failed with `message`. A function's traceback follows the remedy, on lines of its own.
 pub fn diagnose_row(at: String, row: &str, message: &str, is_editable: bool) -> Diagnosis {
+    if let Some(remedy) = remedy_for_missing(message) {
+        let kept = Effect::Other("the rows that are done are kept");
+        return Class::Statement.diagnose(at, message, remedy).with_effect(kept);
+    }
     let call = split_failed_call(message);
     let (cause, traceback) = call.unwrap_or((message, ""));
     let culprit = match (call.is_some(), is_editable) {

@@ -39,7 +39,7 @@ use typed_index_collections::TiVec;
 
 pub use self::file::trace;
 pub use self::ids::{IdPolicy, Numbering};
-pub use self::model::{Anchor, Reach, RowAccess, TableShape, Use};
+pub use self::model::{Anchor, Reach, RowAccess, TableShape, Use, numeric_sql};
 pub use self::model::{
     Column, Counter, Key, Kind, Node, Object, Operation, Part, Role, Source, Sources,
 };

@@ -8,8 +8,8 @@ use super::catch_up::checking::Checker;
 use super::catch_up::{CatchUp, duplicates, repeat};
 use super::setback::Setback;
 use super::shortcut::Shortcuts;
-use super::slice::SliceRunner;
 use super::slice::failure::advise_on_random_values;
+use super::slice::{SliceRunner, blame};
 use super::special::{
     assigned_ids, dangling, inherited_indexes, instant, kept_records, search_index,
 };
@@ -172,6 +172,7 @@ fn attempt(
             let slices =
                 SliceRunner::new(runner.job, file, &equipment, &survey.functions, &tables)?;
             run_stages(runner, &slices, &tables, begun, around, substitute)
+                .map_err(|error| blame::generalise(&slices, error))
         });
     runner.job.pace.store_progress_by(None);
     match outcome {

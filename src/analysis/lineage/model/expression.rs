@@ -142,7 +142,9 @@ fn compose_call(name: &str, arguments: &[&Lineage]) -> Option<Composed> {
     let class = match () {
         () if is_in(SAFE_TEXT) => Class::Text,
         () if is_in(CHOOSING) => chosen.fold(Class::Null, |class, one| class.or(one.class)),
-        () if is_in("hex replace typeof date datetime strftime time") => Class::Text,
+        () if is_in("hex replace substr substring typeof date datetime strftime time") => {
+            Class::Text
+        }
         () if is_in(OTHER) => Class::Any,
         () => return None,
     };

@@ -24,5 +24,5 @@ pub(super) use self::sorting::SortKey;
 pub use self::table::TableShape;
 pub use self::table::{Kind, Object, Source, Sources};
 pub(super) use self::target::{Event, Target, Trigger, trigger_rows};
-pub use self::value::Column;
 pub(super) use self::value::{Class, Collation, IdOf, Lineage, UNKNOWN, Value, default_of};
+pub use self::value::{Column, numeric_sql};

@@ -292,6 +292,21 @@ impl Value {
         }
     }
 
+    /// This value as a numeric `column` converts it, if it is an expression whose lineage that column would lose.
+    pub fn converted_for(self, column: &Column) -> Self {
+        let convert = |one: Lineage| {
+            let is_converted = Class::of(column.affinity) == Class::Number
+                && matches!(one.class, Class::Text | Class::Any)
+                && one.node.is_some()
+                && !one.is_column;
+            if !is_converted {
+                return one;
+            }
+            Lineage { sql: numeric_sql(&one.sql), class: Class::Number, is_safe: false, ..one }
+        };
+        Self { lineage: self.lineage.map(convert), ..self }
+    }
+
     /// This value with the node of its lineage renumbered. It loses its lineage where `node` gives none.
     pub fn moved(&self, node: impl Fn(usize) -> Option<usize>) -> Self {
         let lineage = self.lineage.as_ref().and_then(|one| match one.node {
@@ -300,6 +315,16 @@ impl Value {
         });
         Self { lineage, id_of: self.id_of, ..self.without_lineage() }
     }
+}
+
+/// The expression for what a column with numeric affinity stores for `sql`. The comparison with
+/// a cast converts a text only if the column would.
+pub fn numeric_sql(sql: &str) -> String {
+    let number = format!("CAST({sql} AS NUMERIC)");
+    let integer = format!("CAST({number} AS INTEGER)");
+    format!(
+        "CASE WHEN {number} IS NOT {sql} THEN {sql} WHEN {number} = {integer} THEN {integer} ELSE {number} END"
+    )
 }
 
 /// The value of a column that an `INSERT` does not name, or that is added.

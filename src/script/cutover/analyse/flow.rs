@@ -3,6 +3,8 @@
 //! A result is partitioned by its *partition key*: some columns whose values are functions of a source row. The rows with one
 //! value of the partition key are computed together, from the source rows that have it and those that these reach.
 
+use std::collections::BTreeMap;
+
 use rusqlite::Connection;
 
 use super::matching::{Direction, filter, matching, reached, transitive};
@@ -11,7 +13,9 @@ use crate::db::quote::{ident, list};
 use crate::db::{COLLATIONS, DbError, KeyKind, Range, Sql};
 use crate::job::thresholds::thresholds;
 use crate::lineage::index_types::SourceId;
-use crate::lineage::{Anchor, Facts, Key, Kind, Node, Object, Part, Reach, Sources, TableShape};
+use crate::lineage::{
+    Anchor, Facts, Key, Kind, Node, Object, Part, Reach, Sources, TableShape, numeric_sql,
+};
 
 /// The table that holds the values of the partition key in a slice.
 pub(crate) const VALUES: &str = "temp._dotfill_values";
@@ -40,6 +44,9 @@ pub(crate) enum Selection<'s> {
     /// None. The slice has only the rows on which all others depend.
     Nothing,
 }
+
+/// For some roots, what follows `FROM` for their rows with the values in [`VALUES`].
+pub(crate) type Found = BTreeMap<usize, String>;
 
 /// Whether a result may be computed in slices.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -236,6 +243,20 @@ impl Flow {
         at: usize,
         selection: Selection<'_>,
     ) -> Option<String> {
+        self.rows_given(sources, schema, at, selection, &Found::new())
+    }
+
+    /// As [`Self::rows`], if the rows of some roots have been `found` in another way.
+    pub fn rows_given(
+        &self,
+        sources: &Sources,
+        schema: &str,
+        at: usize,
+        selection: Selection<'_>,
+        found: &Found,
+    ) -> Option<String> {
+        let root = self.root_with_same_rows(at).filter(|_| matches!(selection, Selection::Values));
+        let at = root.unwrap_or(at);
         let node = &self.nodes[at];
         let source = &sources[node.source];
         let table = format!("{schema}.{}", source.table.sql());
@@ -246,10 +267,12 @@ impl Flow {
                 return (root == at)
                     .then(|| format!("{table} WHERE {}", source.table.scan.within(range)));
             }
-            (Anchor::Root, Selection::Values) => reached(&table, source, node, VALUES),
+            (Anchor::Root, Selection::Values) => {
+                found.get(&at).cloned().unwrap_or_else(|| reached(&table, source, node, VALUES))
+            }
             (Anchor::Everywhere, _) => return Some(format!("{table} WHERE {}", filter(node, ""))),
             (Anchor::Node(anchor), _) => {
-                let rows = self.rows(sources, schema, anchor, selection)?;
+                let rows = self.rows_given(sources, schema, anchor, selection, found)?;
                 match &node.keys[..] {
                     [key] if matches!(node.reach, Reach::Ancestors | Reach::Path) => {
                         transitive(&table, key, Direction::Forward, &rows)
@@ -260,6 +283,24 @@ impl Flow {
         };
         // The plus sign keeps SQLite from searching by the filter instead of the key.
         Some(format!("{rows} AND {}", filter(node, "+")))
+    }
+
+    /// The root of node number `at`, if that node has the other rows of a group which no index finds, and
+    /// a group lies within one partition. The root's rows can then stand for those of the node.
+    fn root_with_same_rows(&self, at: usize) -> Option<usize> {
+        let node = &self.nodes[at];
+        let Anchor::Node(anchor) = node.anchor else { return None };
+        let root = &self.nodes[anchor];
+        let is_grouped_by = |own: &Key| {
+            group_keys(node, &own.to)
+                .any(|key| own.collation == key.collation || key.collation == "BINARY")
+        };
+        (root.anchor == Anchor::Root
+            && (root.source, root.reach, node.reach) == (node.source, Reach::Rows, Reach::Rows)
+            && root.keys.iter().any(|key| !key.is_safe)
+            && root.keys.iter().all(is_grouped_by)
+            && root.filter.iter().all(|condition| node.filter.contains(condition)))
+        .then_some(anchor)
     }
 
     /// The values of the partition key in all rows that `conn` has of the roots' tables, up to one for which an expression fails:
@@ -280,7 +321,7 @@ impl Flow {
 
     /// What depends on `rows`, which are rows of node number `at`, or old and new images of them. The tables are in `schema`.
     pub fn dependents(&self, sources: &Sources, schema: &str, at: usize, rows: &str) -> Dependents {
-        let node = &self.nodes[at];
+        let node = &self.nodes[self.root_with_same_rows(at).unwrap_or(at)];
         match node.anchor {
             Anchor::Root => {
                 let values = list(node.keys.iter().map(|key| format!("{} COLLATE BINARY", key.to)));
@@ -336,6 +377,23 @@ pub(crate) enum Dependents {
     Values(String),
     /// If it selects anything, they affect all.
     All(String),
+}
+
+/// The keys by which `node` has the rows that share the value `sql` with its anchor.
+fn group_keys<'n>(node: &'n Node, sql: &'n str) -> impl Iterator<Item = &'n Key> {
+    node.keys
+        .iter()
+        .filter(move |key| key.from == key.to && (sql == key.to || sql == numeric_sql(&key.to)))
+}
+
+/// Whether the rows of `part` are grouped by their value number `at`, and that cannot fail for a
+/// row which the statement leaves out.
+fn is_grouped_by(part: &Part, at: usize) -> bool {
+    let Some(sql) = part.values[at].rooted().map(|one| &one.sql) else { return false };
+    let may_fail = ["\"abs\"(", "\"json_extract\"(", " ->> "].iter().any(|call| sql.contains(call));
+    let is_group =
+        |node: &Node| node.anchor == Anchor::Node(0) && group_keys(node, sql).next().is_some();
+    !may_fail && part.nodes.iter().any(is_group)
 }
 
 /// Who chooses the rowids; `None` if the rows that keep theirs cannot be told from the others.
@@ -411,7 +469,11 @@ fn partition_key(
         })
     };
     let varies = |at: &usize| lineages(*at).flatten().any(|lineage| lineage.node.is_some());
-    let is_safe = |at: &usize| lineages(*at).flatten().all(|lineage| lineage.is_safe);
+    // A real index finds the rows by a safe value, and a block index by the term of a roll-up.
+    let is_found = |at: &usize| {
+        lineages(*at).flatten().all(|lineage| lineage.is_safe)
+            || rooted.iter().all(|(_, part)| is_grouped_by(part, *at))
+    };
     let some = |keep: &dyn Fn(&usize) -> bool| {
         candidates
             .iter()
@@ -437,7 +499,7 @@ fn partition_key(
         let naming = common().filter(names_root).chain(common().filter(names_displaced));
         choices.extend(naming.map(|at| vec![at]));
         choices.extend(
-            shape.plain_unique_keys().filter(is_required).chain([some(&is_safe), some(&|_| true)]),
+            shape.plain_unique_keys().filter(is_required).chain([some(&is_found), some(&|_| true)]),
         );
     }
     let cuts = |choice: &Vec<usize>| {

@@ -28,7 +28,7 @@ impl Direction {
 
 /// `table` where its expressions `own` equal, by `keys`, the expressions `other` of some row of `rows`. The text follows
 /// `FROM`, and more conditions may follow it with `AND`.
-pub(super) fn matching(
+pub(crate) fn matching(
     table: &str,
     source: &Source,
     keys: &[Key],
@@ -80,7 +80,7 @@ fn is_searched_by_expressions(source: &Source, keys: &[Key], direction: Directio
 }
 
 /// As [`matching`], with the expressions of each of the `candidates` computed once, as the columns of a subquery.
-fn through_expressions(
+pub(crate) fn through_expressions(
     (table, candidates): (&str, &str),
     source: &Source,
     keys: &[Key],

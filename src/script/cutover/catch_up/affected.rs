@@ -116,6 +116,7 @@ pub(crate) fn remove_images(
     let keys = log.remove(conn, last, limit)?;
     tables.activity.count(conn, keys.iter().collect::<BTreeSet<_>>().len())?;
     keys.iter().try_for_each(|key| tables.unique.probe(conn, &log.source.table.name, key))?;
+    tables.block_indexes.follow(conn, log.number, &keys);
     tables.candidates.follow(conn, log.number, &keys)?;
     tables.row_counts.follow(conn, log.number, &keys)?;
     // Once the log is empty, its numbers begin again.

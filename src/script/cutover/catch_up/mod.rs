@@ -104,6 +104,7 @@ impl<'c> CatchUp<'c> {
             return Ok(Round { backlog, was_whole: false, took_all: true });
         }
         self.build_helper_indexes(runner.job)?;
+        tables.block_indexes.build(runner.job, slices, &tables.logs)?;
         let images = self.round_images(backlog);
         let mut affected =
             Affected::read(slices, tables, &self.ids, images, &SliceLimit::default())?;
@@ -195,6 +196,7 @@ impl<'c> CatchUp<'c> {
         at: CopyId,
         values: &RowBuffer,
     ) -> Result<()> {
+        self.tables.block_indexes.forget();
         if self.try_recompute(runner, at, values)? {
             Ok(())
         } else {

@@ -4,16 +4,20 @@
 
 use std::collections::BTreeSet;
 
+use rusqlite::Connection;
+
 use super::failure::{RowFailure, describe_key};
 use super::input::{SliceInput, SliceLimit};
 use super::orphans::blame_orphan;
 use super::range::halves;
 use super::{Slice, SliceRunner};
+use crate::analyse::explain::{ROWS_TRIED_MIN, diagnose_all_rows, spread_over};
 use crate::cutover::analyse::flow::{Flow, Selection};
 use crate::cutover::analyse::plan::CopyPlan;
 use crate::cutover::tables::rows::RowBuffer;
-use crate::db::Range;
 use crate::db::violation::Violation;
+use crate::db::{Range, Splitter};
+use crate::job::diagnosis::{Diagnosis, Kind};
 use crate::job::error::{Result, RunError};
 use crate::lineage::index_types::SourceId;
 use crate::lineage::{Anchor, Node, Part, Reach};
@@ -65,6 +69,44 @@ pub(crate) fn is_caused_by_a_root(
     let none = RowBuffer::default();
     let without = || slices.compute(SliceInput::Part(copy, Selection::Nothing, &none), limit);
     Ok(!failure.needs_any_row() && !failure.is_repeated_by(without())?)
+}
+
+/// Replaces an `error` that names one row, if rows throughout the source of a copy all fail in that way.
+pub(crate) fn generalise(slices: &SliceRunner<'_>, error: RunError) -> RunError {
+    let of_row = |one: &&Diagnosis| one.kind == Kind::Slice && one.cause.starts_with("table ");
+    let Some(Diagnosis { at, cause, effect, .. }) = error.diagnosis().filter(of_row) else {
+        return error;
+    };
+    let count_alike = |copy: &CopyPlan| {
+        let (table, none) = (slices.plan.root_table(copy), RowBuffer::default());
+        let (mut rows, mut message, mut last) = (0, String::new(), None);
+        for range in slices.readers.read(|conn| Ok(spread_over(conn, table)?)).ok()? {
+            let first = |conn: &mut Connection| {
+                Ok(Splitter::new(table, 1, range.after.clone()).next_range(conn)?)
+            };
+            let Some(row) = slices.readers.read(first).ok()? else { continue };
+            if last.replace(row.through.clone()).as_ref() == Some(&row.through) {
+                continue;
+            }
+            let input = SliceInput::Part(copy, Selection::Range(0, &row), &none);
+            match slices.compute(input, &SliceLimit::default()) {
+                Err(RunError::Statement { at: own, problem })
+                    if own == *at && cause.ends_with(&problem) =>
+                {
+                    (rows, message) = (rows + 1, problem);
+                }
+                _ => return None,
+            }
+        }
+        // A failure that needs none of these rows belongs to the row that the error names.
+        let without_rows = SliceInput::Part(copy, Selection::Nothing, &none);
+        (rows >= ROWS_TRIED_MIN && slices.compute(without_rows, &SliceLimit::default()).is_ok())
+            .then(|| diagnose_all_rows(at.clone(), rows, &message))
+    };
+    // A call of the user's functions may cost money.
+    let may_try = |copy: &&CopyPlan| copy.flow.keeps_keys && !slices.file().calls_functions(copy);
+    let general = slices.plan.copies.iter().filter(may_try).find_map(count_alike);
+    general.map(|one| one.of_kind(Kind::Slice).with_effect(*effect)).map_or(error, RunError::from)
 }
 
 /// Looks for the first source row with which computing `copies` fails as the whole has.

@@ -5,6 +5,7 @@
 //! it calls `random()` or the user's functions. An `INSERT` that only serves as a check fails the
 //! file even with `--skip-errors`.
 
+use crate::analyse::explain::remedy_for_missing;
 use crate::cutover::analyse::file::PlannedFile;
 use crate::cutover::analyse::plan::CopyPlan;
 use crate::cutover::tables::rows;
@@ -38,8 +39,11 @@ impl RowFailure {
 
 impl From<RowFailure> for RunError {
     fn from(RowFailure { at, table, key, message }: RowFailure) -> Self {
+        let missing = remedy_for_missing(&message);
+        let key = key.filter(|_| missing.is_none());
         let row = key.map_or(String::new(), |key| table_row(&ident(&table), &shown(&key)) + ": ");
-        let remedy = Remedy::CorrectRow { may_be_random: false, keeps_copies: true };
+        let correct_row = Remedy::CorrectRow { may_be_random: false, keeps_copies: true };
+        let remedy = missing.map_or(correct_row, Remedy::from);
         Class::Statement
             .diagnose(at, row + &message, remedy)
             .of_kind(Kind::Slice)
@@ -71,6 +75,16 @@ pub(crate) fn advise_on_random_values(file: PlannedFile<'_>, mut error: RunError
 pub enum OnFailure {
     Stop,
     Skip,
+}
+
+/// Names the row of a `failure` in the `error` with which a schema statement has refused that row as it is.
+pub(super) fn name_unskippable(failure: &RowFailure, error: RunError) -> RunError {
+    let RunError::Statement { at, problem } = error else { return error };
+    let mut error = RunError::from(RowFailure { at, message: problem, ..failure.clone() });
+    if let RunError::Diagnosed { 0: diagnosis, .. } = &mut error {
+        diagnosis.facts.push("--skip-errors cannot keep a row that the new schema refuses");
+    }
+    error
 }
 
 /// Names the statement in an error that its rows have caused.

@@ -10,7 +10,7 @@ use super::input::{SliceInput, SliceLimit};
 use super::table::{Loading, RowTally, SliceTable};
 use super::{Capacity, Slice, SliceRunner, Statements, WHAT};
 use crate::cutover::analyse::checks::Check;
-use crate::cutover::analyse::flow::{Flow, Selection, VALUES};
+use crate::cutover::analyse::flow::{Flow, Found, Selection, VALUES};
 use crate::cutover::analyse::groups::Group;
 use crate::cutover::analyse::plan::{Plan, SchemaEntry};
 use crate::cutover::analyse::unused::{filler, first_column};
@@ -92,7 +92,9 @@ fn needed_groups(
     let checked =
         input.checks(slices.plan).into_iter().map(|check| groups.of_operation(check.operation));
     let copied = input.copies().iter().map(|copy| &objects[copy.object].name);
-    let loaded = selections(slices, input).into_keys().map(|source| &sources[source].table.name);
+    let loaded = selections(slices, input, &Found::new())
+        .into_keys()
+        .map(|source| &sources[source].table.name);
     copied.chain(loaded).map(|name| groups.of_name(name)).chain(used).chain(checked).collect()
 }
 
@@ -157,16 +159,24 @@ fn load_rows(
     input: SliceInput<'_>,
     loading: Loading,
 ) -> Result<(), DbError> {
-    let mut range = None;
+    let (mut range, mut found) = (None, Found::new());
     if let Some((flow, selection, values)) = input.part() {
         fill_values(conn, flow, values).doing(WHAT)?;
         conn.execute_batch(slices.adds_values).doing(WHAT)?;
         if let Selection::Range(_, bounds) = selection {
             range = Some(bounds);
         }
+        let is_by_values = matches!(selection, Selection::Values) && !values.is_empty();
+        if let Some(indexes) = slices.block_indexes.filter(|_| is_by_values) {
+            for at in flow.roots() {
+                let root = &flow.nodes[at];
+                let rows = indexes.find(conn, root, &slices.plan.sources[root.source])?;
+                found.extend(rows.map(|rows| (at, rows)));
+            }
+        }
     }
     let tally = RowTally::register(conn)?;
-    for (number, selections) in selections(slices, input) {
+    for (number, selections) in selections(slices, input, &found) {
         let source = &slices.plan.sources[number];
         let value = |at: usize| {
             let is_unused = !slices.loads_all && slices.plan.unused[number].contains(&at);
@@ -180,13 +190,20 @@ fn load_rows(
 }
 
 /// For each source of `input`, the texts that follow `FROM` for its rows.
-fn selections(slices: &SliceRunner<'_>, input: SliceInput<'_>) -> BTreeMap<SourceId, Vec<String>> {
-    let (sources, mut all) = (&slices.plan.sources, BTreeMap::<_, Vec<_>>::new());
+fn selections(
+    slices: &SliceRunner<'_>,
+    input: SliceInput<'_>,
+    found: &Found,
+) -> BTreeMap<SourceId, Vec<String>> {
+    let (sources, mut all) = (&slices.plan.sources, BTreeMap::<_, Vec<String>>::new());
     if let Some((flow, selection, _)) = input.part() {
         for (at, node) in flow.nodes.iter().enumerate() {
-            let Some(rows) = flow.rows(sources, "live", at, selection) else { continue };
+            let Some(rows) = flow.rows_given(sources, "live", at, selection, found) else {
+                continue;
+            };
             let limit = if node.reach == Reach::Any { " LIMIT 1" } else { "" };
-            all.entry(node.source).or_default().push(rows + limit);
+            let (rows, of_source) = (rows + limit, all.entry(node.source).or_default());
+            of_source.extend((!of_source.contains(&rows)).then_some(rows));
         }
         return all;
     }

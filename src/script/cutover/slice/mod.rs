@@ -22,7 +22,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rusqlite::Connection;
 use typed_index_collections::TiVec;
 
-use self::failure::{OnFailure, name_statement};
+use self::failure::{OnFailure, RowFailure, name_statement, name_unskippable};
 use self::input::{SliceInput, SliceLimit};
 use super::analyse::file::PlannedFile;
 use super::analyse::groups::Group;
@@ -31,6 +31,7 @@ use super::special::assigned_ids::{KeptIds, SliceIds};
 use super::special::inherited_indexes::SliceCheck;
 use super::special::utf16;
 use super::tables::CutoverTables;
+use super::tables::block_index::BlockIndexes;
 use crate::analyse::rehearse::Step;
 use crate::connection::Equipment;
 use crate::db::{self, DbError, Doing, Sql};
@@ -51,6 +52,8 @@ pub(crate) struct SliceRunner<'w> {
     pub plan: &'w Plan,
     pub steps: &'w [Step],
     pub kept_ids: &'w KeptIds,
+    /// `None` for another instant, at which a row may have other values.
+    block_indexes: Option<&'w BlockIndexes>,
     migration: &'w Migration,
     /// The application's database.
     pub db: PathBuf,
@@ -111,6 +114,7 @@ impl<'w> SliceRunner<'w> {
             plan,
             steps,
             kept_ids: &tables.kept_ids,
+            block_indexes: Some(&tables.block_indexes),
             migration,
             db: job.db.clone(),
             encoding: job.conn().setting("encoding")?,
@@ -144,7 +148,7 @@ impl<'w> SliceRunner<'w> {
 
     /// A runner whose slices have another instant.
     pub fn with_equipment(&self, equipment: &'w Equipment) -> Self {
-        Self { equipment, ..self.clone() }
+        Self { equipment, block_indexes: None, ..self.clone() }
     }
 
     /// A runner that executes `sql` in the snapshot of each slice, to add partitions to it.
@@ -161,6 +165,17 @@ impl<'w> SliceRunner<'w> {
         self.awaited
             .as_ref()
             .map_or_else(compute, |rows| rows.retry(&self.db, &self.cancel, compute))
+    }
+
+    /// Gives the one row of `input`, which is skipped because of `failure`, the new shape of its table.
+    fn compute_skipped(
+        &self,
+        input: SliceInput<'_>,
+        failure: &RowFailure,
+        limit: &SliceLimit,
+    ) -> Result<Slice> {
+        self.compute_with(input, Statements::SchemaOnly, limit)
+            .map_err(|error| name_unskippable(failure, error))
     }
 
     fn compute_with(

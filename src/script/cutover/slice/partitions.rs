@@ -88,8 +88,9 @@ pub(crate) fn compute_partitions(
                 if on_failure == OnFailure::Stop || !copy.flow.keeps_keys {
                     return Err(failure.into());
                 }
+                let unchanged = slices.compute_skipped(input, &failure, limit)?;
                 computed.skipped.push(Skipped { key: values.get(0).to_vec(), failure });
-                slices.compute_with(input, Statements::SchemaOnly, limit)?
+                unchanged
             }
             slice => slice?,
         };

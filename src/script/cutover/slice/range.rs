@@ -1,9 +1,9 @@
 //! Computes the result for a range of source keys. If a statement fails, it halves the range until it has the row.
 
+use super::SliceRunner;
 use super::blame::{bisect_range, is_caused_by_a_root};
 use super::failure::{OnFailure, RowFailure, describe_key};
 use super::input::{SliceInput, SliceLimit};
-use super::{SliceRunner, Statements};
 use crate::cutover::analyse::flow::Selection;
 use crate::cutover::special::counters::{Counts, Passed};
 use crate::cutover::tables::copy_table::CopyTable;
@@ -69,8 +69,9 @@ pub(crate) fn compute_range(
                     result.failure = Some(failure);
                     break;
                 };
+                let unchanged = slices.compute_skipped(input, &failure, limit)?;
                 result.skipped.push(Skipped { key: crate::db::encoded(&row.through.0), failure });
-                slices.compute_with(input, Statements::SchemaOnly, limit)?
+                unchanged
             }
             slice => slice?,
         };

@@ -2,6 +2,7 @@
 
 pub(super) mod activity;
 pub(super) mod appends;
+pub(super) mod block_index;
 pub(super) mod copy_table;
 pub(super) mod rows;
 pub(super) mod skipped;
@@ -15,6 +16,7 @@ pub(super) mod writer;
 use rusqlite::Connection;
 
 use self::activity::Activity;
+use self::block_index::BlockIndexes;
 use self::copy_table::{CopyTable, CopyTables};
 use self::skipped::SkippedRows;
 use self::unique::{Suspects, UniqueIndex, UniqueIndexes};
@@ -50,6 +52,7 @@ pub(crate) struct CutoverTables<'p> {
     pub kept_ids: KeptIds,
     pub skipped: SkippedRows,
     pub activity: Activity,
+    pub block_indexes: BlockIndexes,
 }
 
 impl<'p> CutoverTables<'p> {
@@ -117,6 +120,7 @@ impl<'p> CutoverTables<'p> {
             row_counts: RowCounts::new(plan),
             skipped: SkippedRows::new(&prefix, ledger),
             activity: Activity::of(ledger.n),
+            block_indexes: BlockIndexes::default(),
             prefix,
             copies,
             logs,
