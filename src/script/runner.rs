@@ -37,6 +37,8 @@ pub(super) struct Runner<'r, 'a> {
     pub drain: Drain,
     /// Rows that this process has written.
     pub rows_written: u64,
+    /// Those of them that are in copies which have not switched, and go if those are discarded.
+    pub rows_in_copies: u64,
     /// How the rows of the current statement are written.
     pub route: Route,
     /// Whether the file runs in place if its cut-over gives up.
@@ -73,6 +75,7 @@ impl<'r, 'a> Runner<'r, 'a> {
             marks: Vec::new(),
             drain: Drain::default(),
             rows_written: 0,
+            rows_in_copies: 0,
             route: Route::Local,
             has_fallback: false,
             has_weighed_copy: false,

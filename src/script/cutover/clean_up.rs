@@ -34,6 +34,8 @@ pub fn discard(runner: &mut Runner<'_, '_>) -> Result<()> {
     if state.is_open() || state.undo.is_some() {
         runner.transact(|conn, ledger| Ok(begin_to_discard(conn, ledger)?))?;
     }
+    let discarded = std::mem::take(&mut runner.rows_in_copies);
+    runner.rows_written = runner.rows_written.saturating_sub(discarded);
     tidy(runner)
 }
 

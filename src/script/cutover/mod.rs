@@ -25,6 +25,7 @@
 
 mod analyse;
 mod begin;
+pub(crate) mod blob_handles;
 mod catch_up;
 mod clean_up;
 mod copy;

@@ -17,7 +17,7 @@ pub(super) enum Setback {
     #[error("the application has written rows that are newer than the file's 'now'")]
     NeedsInstant(StepId),
     /// See [`super::special::spared_rows`].
-    #[error("a copy would also delete rows that the application has written meanwhile")]
+    #[error("a copy could lose rows that the application has written meanwhile")]
     NeedsBatches,
 }
 

@@ -4,27 +4,29 @@
 //! once. Nobody has asked for that copy, so it is taken only where it is known to give the same
 //! result.
 
+mod company;
 mod estimate;
 
 use std::path::Path;
 use std::time::Duration;
 
-use rusqlite::Connection;
-
-use self::estimate::Estimate;
+use self::company::Company;
+use self::estimate::{CopyCost, Estimate};
 use crate::analyse::Verb;
 use crate::analyse::rehearse::Step;
 use crate::check::judge;
 use crate::compat::Release;
-use crate::cutover::Survey;
+use crate::cutover::{Survey, blob_handles};
 use crate::db::schema::Objects;
-use crate::db::{self, DbError, Sql, Table};
+use crate::db::{self, DbError, Table};
+use crate::in_place::purge;
 use crate::job::allowance::Remaining;
 use crate::job::disk::space_for_rows;
 use crate::job::error::Result;
 use crate::job::journal::is_small_and_idle;
 use crate::job::report::planned::Warning;
 use crate::job::throttle::Tuning;
+use crate::locked::deadline::is_cancelled;
 use crate::statement::ledger::way::Cause;
 use crate::warning::Concern;
 use crate::way::{Decision, Fallback, Pending, Reason, Way};
@@ -57,7 +59,7 @@ pub(crate) fn choose(
         return Ok(None);
     }
     // The batches report whatever fails for them too.
-    Ok(Some(compare(pending, db, remaining).unwrap_or(Choice::InPlace)))
+    Ok(compare(pending, db, remaining).unwrap_or(Some(Choice::InPlace)))
 }
 
 /// Whether the file only deletes and archives rows, and no flag asks for its batches.
@@ -74,58 +76,101 @@ fn is_candidate(pending: &Pending<'_>) -> Result<bool> {
         && !options.sql.skip_errors
         && !options.sql.no_proof
         && !Release::Eighth.is_selected()
-        && !is_small_and_idle(pending.conn)
         && pending.may_prefer_cut_over()?)
 }
 
-fn compare(pending: &Pending<'_>, db: &Path, remaining: Remaining) -> Result<Choice> {
-    let Some(estimate) = Estimate::of_wasteful(pending, db)? else { return Ok(Choice::InPlace) };
-    if estimate.in_place < MARGIN * estimate.by_copy {
-        return Ok(Choice::InPlace);
+/// Returns `None` for a small database that nobody seems to use: its batches are large.
+fn compare(pending: &Pending<'_>, db: &Path, remaining: Remaining) -> Result<Option<Choice>> {
+    let company = Company::watch(db)?;
+    let is_small = is_small_and_idle(pending.conn);
+    let in_place = || (!is_small).then_some(Choice::InPlace);
+    let Some(estimate) = Estimate::of_wasteful(pending, db, is_small)? else {
+        return Ok(in_place());
+    };
+    if estimate.beside_writers < MARGIN * estimate.by_copy {
+        return Ok(in_place());
     }
     let step = &pending.steps[estimate.costliest];
     let predicate = "deletes so many rows that a copy of the others writes far less";
     let reason = Reason { cause: Cause::Writes, ..Reason::of_step(step, predicate) };
-    let fallback = Fallback::Batches { bytes: estimate.in_place };
-    let decision = pending.cut_over_if_possible(reason, fallback, None).ok();
+    let mut decision = pending.cut_over_if_possible(reason, Fallback::InPlace, None).ok();
 
-    let obstacle = if let Some(Decision::CutOver { survey, .. }) = &decision {
+    let (mut by_copy, mut obstacle) = (estimate.by_copy, Some("these tables cannot be copied now"));
+    if let Some(Decision::CutOver { survey, .. }) = &decision {
         let cost = estimate.with_overhead(pending, survey)?;
-        if estimate.in_place < MARGIN * cost.bytes_written {
-            return Ok(Choice::InPlace);
+        by_copy = cost.bytes_written;
+        if estimate.beside_writers < MARGIN * by_copy {
+            return Ok(in_place());
         }
-        let rate = pending.options.tuning.bytes_per_second.unwrap_or(BYTES_PER_SECOND);
-        let seconds = estimate.tables / BYTES_PER_SECOND + cost.bytes_written / rate.max(1);
-        match why_results_differ(pending, survey)? {
-            Some(why) => Some(why),
-            None if remaining.bytes.is_some_and(|left| left < MARGIN * cost.bytes_written) => {
-                Some("it needs over half of --bytes-written-max")
-            }
-            None if remaining
-                .time
-                .is_some_and(|left| left <= Duration::from_secs(MARGIN * seconds)) =>
-            {
-                Some("it may not finish within --window")
-            }
-            None if space_for_rows(pending.conn)?.is_some_and(|space| space.lacks(cost.disk)) => {
-                Some("the disk may be too small for it and its proof")
-            }
-            None if !suits_application(pending, db)? => {
-                Some("its indexes may not suit the application's SQLite")
-            }
-            None => None,
+        obstacle = find_obstacle(pending, (db, survey), (&estimate, &cost), remaining)?;
+    }
+    let is_wasteful_alone = !is_small && estimate.alone >= MARGIN * by_copy;
+    // Waiting for the application is only worth its time if that decides the way.
+    let is_open = obstacle.is_none() && !is_wasteful_alone;
+    let saved_bytes = is_open.then(|| estimate.beside_writers - by_copy);
+    let has_company = company.appears(saved_bytes, &pending.options.cancel)?;
+    if !has_company && !is_wasteful_alone {
+        return Ok(in_place());
+    }
+    let bytes = if has_company { estimate.beside_writers } else { estimate.alone };
+    let Some(why) = obstacle else {
+        if let Some(Decision::CutOver { fallback, .. }) = &mut decision {
+            *fallback = Fallback::Batches { bytes };
         }
-    } else {
-        Some("these tables cannot be copied now")
+        return Ok(decision.map(Choice::Copy));
     };
-    let Some(why) = obstacle else { return Ok(decision.map_or(Choice::InPlace, Choice::Copy)) };
     let message = format!(
         "in place, this purge writes about {} MiB; a copy would write about {} MiB, but {why}",
-        estimate.in_place >> 20,
+        bytes >> 20,
         estimate.by_copy.div_ceil(1 << 20)
     );
     let remedy = "`plan --atomic` describes that copy";
-    Ok(Choice::Wasteful(Concern::WriteAmplification.warning(step.statement.line, message, remedy)))
+    let warning = Concern::WriteAmplification.warning(step.statement.line, message, remedy);
+    Ok(Some(Choice::Wasteful(warning)))
+}
+
+/// Why the copy of `survey` may not be taken, although it writes less.
+fn find_obstacle(
+    pending: &Pending<'_>,
+    (db, survey): (&Path, &Survey),
+    (estimate, cost): (&Estimate, &CopyCost),
+    remaining: Remaining,
+) -> Result<Option<&'static str>> {
+    let rate = pending.options.tuning.bytes_per_second.unwrap_or(BYTES_PER_SECOND);
+    let seconds = estimate.tables / BYTES_PER_SECOND + cost.bytes_written / rate.max(1);
+    Ok(match why_results_differ(pending, survey)? {
+        Some(why) => Some(why),
+        None if remaining.bytes.is_some_and(|left| left < MARGIN * cost.bytes_written) => {
+            Some("it needs over half of --bytes-written-max")
+        }
+        None if remaining
+            .time
+            .is_some_and(|left| left <= Duration::from_secs(MARGIN * seconds)) =>
+        {
+            Some("it may not finish within --window")
+        }
+        None if space_for_rows(pending.conn)?.is_some_and(|space| space.lacks(cost.disk)) => {
+            Some("the disk may be too small for it and its proof")
+        }
+        None if !suits_application(pending, db)? => {
+            Some("its indexes may not suit the application's SQLite")
+        }
+        None if may_miss_blob_handle(pending, survey)? => {
+            Some("it could miss a write through a BLOB handle")
+        }
+        None => None,
+    })
+}
+
+fn may_miss_blob_handle(pending: &Pending<'_>, survey: &Survey) -> Result<bool, DbError> {
+    let must_end = || is_cancelled(&pending.options.cancel);
+    for name in survey.replaced_tables() {
+        let table = Table::read_to_index(pending.conn, name)?;
+        if blob_handles::may_write(pending.conn, &table, &must_end)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Why the rows or the rollback may not be those of the batches.
@@ -148,24 +193,17 @@ fn why_results_differ(
     if !only_deletes && ledger.keeps_undo && !options.sql.no_undo && !options.close {
         return Ok(Some("its rollback would differ, which does not matter with --no-undo"));
     }
+    if !purge::has_every_insert(conn, steps) {
+        return Ok(Some("its INSERT would also take the rows that the application adds"));
+    }
     for name in survey.replaced_tables() {
         let ours = Objects::of(conn).on_table(name).prefixed("_dotfill_");
         let ours = ours.not_prefixed(&format!("_dotfill_watch_{}_", ledger.n));
         if ours.not_prefixed(&crate::cutover::prefix(ledger.n)).exists()? {
             return Ok(Some("another migration uses its tables"));
         }
-        if accepts_blob_handles(conn, &Table::read_to_index(conn, name)?)? {
-            return Ok(Some("it could miss a write through a BLOB handle"));
-        }
     }
     Ok(None)
-}
-
-/// Whether `table` has a `BLOB` column that can be written without triggers: one that no index has.
-fn accepts_blob_handles(conn: &Connection, table: &Table) -> Result<bool, DbError> {
-    let sql = "SELECT 1 FROM pragma_table_info(?1) WHERE instr(upper(type), 'BLOB') AND cid NOT IN \
-               (SELECT cid FROM pragma_index_list(?1) AS list, pragma_index_info(list.name))";
-    Ok(table.has_blobs() && conn.has("read the columns", sql, [&table.name])?)
 }
 
 /// Whether `--atomic` would be accepted without a doubt about the application's `SQLite`. A copy

@@ -66,7 +66,6 @@ pub(crate) fn cut_over_or_lock(
         }
         is_cheap = true;
     }
-    let rows_written = runner.rows_written;
     let outcome = cutover::run(runner, steps, &survey, None);
     if is_cheap
         && outcome.as_ref().is_err_and(|error| error.is_of_statement() || error.is_blocked())
@@ -82,7 +81,6 @@ pub(crate) fn cut_over_or_lock(
             Err(blocked.with_effect(Effect::Unchanged).into())
         }
         Outcome::Impossible((step, why)) => {
-            runner.rows_written = rows_written;
             try_lock(runner, steps, &Reason::not_online(&steps[step], &why))
         }
         Outcome::Overtaken => {

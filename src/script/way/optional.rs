@@ -8,6 +8,7 @@ use crate::cutover::{self, Outcome, Survey};
 use crate::db::DbError;
 use crate::job::allowance::Allowance;
 use crate::job::error::{Result, RunError, Stop};
+use crate::job::state::ChangeRow;
 use crate::locked;
 use crate::runner::Runner;
 use crate::statement::ledger::Ledger;
@@ -21,7 +22,6 @@ pub(crate) fn try_cut_over(
     survey: &Survey,
     fallback: Fallback,
 ) -> Result<bool> {
-    let rows_written = runner.rows_written;
     let saves_writes = matches!(fallback, Fallback::Batches { .. });
     let bytes_max = match fallback {
         Fallback::Batches { bytes } => Some(bytes),
@@ -34,6 +34,13 @@ pub(crate) fn try_cut_over(
     runner.has_fallback = true;
     let outcome = cutover::run(runner, steps, survey, None);
     runner.job.pace.allowance = None;
+    if saves_writes {
+        // As with batches, a run counts the rows that have gone from the application's tables.
+        let has_switched = !runner.ledger.done.is_empty();
+        let rows =
+            has_switched.then(|| ChangeRow::rows_written(runner.job.conn(), runner.job.id()));
+        (runner.rows_written, runner.rows_in_copies) = (rows.transpose()?.unwrap_or(0), 0);
+    }
 
     let why = match outcome {
         Ok(Outcome::Switched) => {
@@ -61,7 +68,6 @@ pub(crate) fn try_cut_over(
          writes may stay unconverted"
     };
     runner.job.monitor.warn(&format!("the file runs in place, because {why}; {consequence}"));
-    runner.rows_written = rows_written;
     runner
         .transact(|_, ledger| {
             ledger.way = Some(way);

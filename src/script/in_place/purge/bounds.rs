@@ -166,7 +166,20 @@ fn first_untied<'s>(conn: &Connection, steps: &'s [Step]) -> Option<&'s Step> {
     None
 }
 
-/// Warns of such a `DELETE` in a file that runs in place beside an application.
+/// Whether each `INSERT` of selected rows belongs to a purge, and so takes only rows that are deleted.
+pub(crate) fn has_every_insert(conn: &Connection, steps: &[Step]) -> bool {
+    let mut at = 0;
+    while let Some(step) = steps.get(at) {
+        let purge = Purge::find(conn, &steps[at..]);
+        if purge.is_none() && step.batched().is_some_and(|one| one.verb == Verb::Insert) {
+            return false;
+        }
+        at += purge.map_or(1, |purge| purge.steps.len());
+    }
+    true
+}
+
+/// Warns of an [untied](first_untied) `DELETE` in a file that runs in place beside an application.
 pub(crate) fn warn_of_untied(runner: &Runner<'_, '_>, steps: &[Step]) {
     let conn = runner.job.conn();
     if let Some(step) = first_untied(conn, steps).filter(|_| !is_small_and_idle(conn)) {

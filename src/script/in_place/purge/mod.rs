@@ -19,7 +19,7 @@ mod sweep;
 mod ties;
 mod verdicts;
 
-pub(crate) use self::bounds::{first_unsplittable, warn_of_untied};
+pub(crate) use self::bounds::{first_unsplittable, has_every_insert, warn_of_untied};
 use self::plan::Purge;
 use self::progress::Progress;
 pub(crate) use self::selection::count_matches;

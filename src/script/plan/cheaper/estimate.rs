@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use crate::analyse::Verb;
 use crate::analyse::rehearse::{How, Step, run_to_end};
 use crate::cutover::Survey;
-use crate::db::locks::LockWatch;
 use crate::db::{self, DbError, Doing, Sql, size};
 use crate::in_place::purge::count_matches;
 use crate::job::error::Result;
@@ -24,6 +23,8 @@ use crate::way::Pending;
 /// writes its tables at most twice.
 const WASTEFUL_MULTIPLE: u64 = 4;
 const WASTEFUL_BYTES: u64 = 16 << 20;
+/// Smaller tables are purged before an application that is absent now is likely to come.
+const IDLE_BYTES_MIN: u64 = 1 << 20;
 /// How long matching rows are counted: to spare the sample, and where the sample cannot tell.
 const QUICK_COUNT: Duration = Duration::from_millis(50);
 const FULL_COUNT: Duration = Duration::from_secs(3);
@@ -38,7 +39,9 @@ const FINGERPRINT_BYTES: u64 = 48;
 pub(super) struct Estimate {
     /// The written tables, with their indexes.
     pub tables: u64,
-    pub in_place: u64,
+    /// In place, without other users of the database and beside them.
+    pub alone: u64,
+    pub beside_writers: u64,
     pub by_copy: u64,
     undo: u64,
     /// The position of the step that writes most in place.
@@ -53,7 +56,7 @@ pub(super) struct CopyCost {
 
 impl Estimate {
     /// Returns `None` if the batches would not be wasteful even beside a writer.
-    pub fn of_wasteful(pending: &Pending<'_>, db: &Path) -> Result<Option<Self>> {
+    pub fn of_wasteful(pending: &Pending<'_>, db: &Path, seems_idle: bool) -> Result<Option<Self>> {
         let Pending { conn, ledger, steps, options, .. } = *pending;
         let writes = steps.iter().filter(|step| step.batched().is_some());
         let names: BTreeSet<&str> = writes.flat_map(Step::written_tables).collect();
@@ -68,7 +71,8 @@ impl Estimate {
         }
         let tables = size::estimated(conn, &trees)?.iter().sum();
         let wasteful = WASTEFUL_BYTES.max(WASTEFUL_MULTIPLE * tables);
-        if has_fewer_matches(pending, wasteful / row_bytes) {
+        if seems_idle && tables < IDLE_BYTES_MIN || has_fewer_matches(pending, wasteful / row_bytes)
+        {
             return Ok(None);
         }
 
@@ -87,11 +91,8 @@ impl Estimate {
         if beside_writers < wasteful {
             return Ok(None);
         }
-        estimate.in_place = if LockWatch::new(db).is_in_use() {
-            beside_writers
-        } else {
-            planned.iter().map(|one| one.bytes_written).sum()
-        };
+        estimate.beside_writers = beside_writers;
+        estimate.alone = planned.iter().map(|one| one.bytes_written).sum();
         estimate.costliest =
             (0..planned.len()).max_by_key(|at| planned[*at].bytes_written).unwrap_or_default();
         let keeps_undo = ledger.keeps_undo && !options.sql.no_undo;

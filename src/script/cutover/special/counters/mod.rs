@@ -190,7 +190,11 @@ impl<'c> Counters<'c> {
                 .map(|row| row.counters.rows_written)
                 .sum::<u64>()
         };
-        runner.rows_written = (runner.rows_written + sum(&committed)).saturating_sub(sum(self));
+        let others = runner.rows_written.saturating_sub(runner.rows_in_copies);
+        let own = (runner.rows_in_copies + sum(&committed)).saturating_sub(sum(self));
+        let is_open = runner.ledger.cutover.as_ref().is_some_and(State::is_open);
+        (runner.rows_written, runner.rows_in_copies) =
+            (others + own, if is_open { own } else { 0 });
         *self = committed;
     }
 
