@@ -45,6 +45,10 @@ pub struct Query {
     pub keeps_last: bool,
     /// Whether all rows come in the order of `SQLite`'s own plan, which is not that of the driver.
     pub follows_plan: bool,
+    /// Whether `SQLite` also chooses the plan for a range, as is best for a very large one.
+    plans_ranges: bool,
+    /// A query for the keys of further rows that every range has.
+    added_keys: Option<String>,
     /// For an `INSERT` into a table of sqlite-vec, the function that gives each value its subtype, if it needs one.
     pub subtypes: Vec<Option<&'static str>>,
     /// Where it calls the user's functions.
@@ -206,6 +210,11 @@ impl Query {
             .sql_over(twin)
     }
 
+    /// The same query for one range that has most of the driver, and for the rows whose keys `added_keys` selects.
+    pub fn for_large_range(&self, added_keys: Option<String>) -> Self {
+        Self { plans_ranges: true, added_keys, ..self.clone() }
+    }
+
     /// The same query over the driver alone.
     pub fn without_joins(&self) -> Self {
         Self { joins: String::new(), ..self.clone() }
@@ -241,16 +250,21 @@ impl Query {
         let mut conditions = Vec::new();
         let mut order = self.filter.order.clone();
         if let Rows::Some(pick) = rows {
-            conditions.push(match pick {
-                Pick::Range(range) => scan.within(range),
-                Pick::One(_) => scan.is_at(),
+            conditions.push(match (pick, &self.added_keys) {
+                (Pick::Range(range), Some(keys)) => {
+                    format!("({} OR ({key}) IN ({keys}))", scan.within(range))
+                }
+                (Pick::Range(range), None) => scan.within(range),
+                (Pick::One(_), _) => scan.is_at(),
             });
+            order.clear();
+        }
+        if matches!(rows, Rows::Some(_)) && !self.plans_ranges {
             // Another index would be searched from its beginning for every range.
             hint = " NOT INDEXED";
             if let Some(others) = self.joins.strip_prefix(',') {
                 joins = format!("CROSS JOIN {others}");
             }
-            order.clear();
         }
         let is_unordered = self.follows_plan && matches!(rows, Rows::All);
         if !is_unordered && !order.get(..5).is_some_and(|word| word.eq_ignore_ascii_case("order")) {

@@ -189,6 +189,11 @@ impl Resolver {
         self.lend(work)
     }
 
+    /// Runs `work` with placeholders in place of answers, and calls no function.
+    pub fn rehearse<T>(mut self, work: impl FnOnce() -> T) -> T {
+        self.lend(work)
+    }
+
     /// Adds the answers in a block of a [`super::Journal`], and returns their number.
     pub fn restore(&mut self, block: &[u8]) -> Result<u64, DbError> {
         self.0.as_mut().map_or(Ok(0), |state| state.restore(block))

@@ -2,6 +2,7 @@
 //! the statement has derived from them is out of date.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use rusqlite::{Connection, params_from_iter};
 
@@ -11,6 +12,7 @@ use super::stragglers::list_within;
 use crate::analyse::rehearse::{Step, copy_schema, statements};
 use crate::analyse::{Batched, Verb};
 use crate::db::quote::{chain, ident};
+use crate::db::threads::processor_time;
 use crate::db::{DbError, Pick, Range, Sql};
 use crate::job::error::{Result, RunError};
 use crate::migration::script::Action;
@@ -32,6 +34,10 @@ const MAY_BE_MISSED: &str =
 
 /// The marks that one snapshot judges.
 const KEYS: usize = 512;
+/// Rows are no longer evaluated once they have taken a second beyond this time for each: every one
+/// may compute a whole subquery.
+const QUICK_ROW: Duration = Duration::from_millis(2);
+const SLOW_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Lists such rows for all finished statements. Call it at the end of the file, and before a name
 /// that they use disappears.
@@ -91,7 +97,8 @@ fn list_in_source(
     let can_evaluate = batched.is_repeatable
         && batched.query.calls.is_empty()
         && batched.why_whole(runner.job.conn())?.is_none();
-    let (judge, reading) = (Judge { step, batched, marks, can_evaluate }, Reading::new(runner));
+    let (mut judge, reading) = (Judge { step, batched, marks, can_evaluate }, Reading::new(runner));
+    let mut slow_time = Duration::ZERO;
 
     let mut rest = Range { after: None, through: last.position(), rows: 0 };
     loop {
@@ -100,7 +107,13 @@ fn list_in_source(
         rest.after = Some(through.position());
 
         let rows: Vec<LeftRow> = reading.snapshot(|conn| {
-            let rows = found.iter().map(|(key, mark)| judge.row(conn, &runner.ledger, key, mark));
+            let rows = found.iter().map(|(key, mark)| {
+                let began = processor_time();
+                let row = judge.row(conn, &runner.ledger, key, mark);
+                slow_time += processor_time().saturating_sub(began + QUICK_ROW);
+                judge.can_evaluate &= slow_time < SLOW_TIME_MAX;
+                row
+            });
             Ok(rows.filter_map(Result::transpose).collect::<Result<_, _>>()?)
         })?;
         let mut unlisted = &rows[..];

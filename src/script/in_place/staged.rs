@@ -19,13 +19,13 @@ use super::pins::Pins;
 use super::proposal::{Piece, Proposal, Proposals, Verdict};
 use super::propose::{Evaluation, PIECE_BYTES};
 use super::recheck;
-use super::write::Writer;
+use super::write::{Source, Writer};
 use crate::analyse::query::Rows;
 use crate::analyse::rehearse::place;
 use crate::db::expr::row_error;
 use crate::db::mapped::SpillWriter;
 use crate::db::violation::RowError;
-use crate::db::{self, DbError, Pick, Range, Splitter, Sql};
+use crate::db::{self, DbError, Pick, Position, Range, Splitter, Sql};
 use crate::function;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
@@ -105,10 +105,11 @@ fn decode(frame: &[u8]) -> Option<Proposals> {
 
 /// Stores the proposals unless an earlier run has, and writes those after the checkpoint.
 pub fn run(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading) -> Result<()> {
-    let others_seen = match runner.ledger.current.as_ref().and_then(|current| current.staged) {
-        Some((_, others_seen)) => others_seen,
-        None => stage(runner, writer, reading)?,
-    };
+    let staged = |runner: &Runner<'_, '_>| runner.ledger.current.as_ref()?.staged;
+    if staged(runner).is_none() {
+        stage(runner, writer, reading)?;
+    }
+    let (_, others_seen) = staged(runner).ok_or(RunError::SchemaChanged)?;
     calls::discard_answers(runner)?;
     let (table, marks, batched) =
         (runner.ledger.table("staged"), runner.marks.clone(), writer.batched);
@@ -163,8 +164,13 @@ struct Evaluated {
     failures: Vec<(Key, String)>,
 }
 
-/// Evaluates the statement and stores its proposals. Returns the last note of the other tables in their snapshot.
-fn stage(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading) -> Result<i64> {
+/// Evaluates the statement and stores its proposals; after a walk, only for the rows that it has not visited.
+/// Returns false, and stores nothing, if the application has just moved a row, so that this is not known.
+pub(super) fn stage(
+    runner: &mut Runner<'_, '_>,
+    writer: &mut Writer<'_>,
+    reading: &Reading,
+) -> Result<bool> {
     let table = runner.ledger.table("staged");
     runner.empty_in_batches(&table)?;
     runner.transact_drained(writer.pass.as_ref(), |_, _| Ok(()))?;
@@ -173,23 +179,37 @@ fn stage(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading
         (runner.job.db.clone(), runner.marks.clone(), runner.job.options.sql.skip_errors);
     let at = place(runner.job.migration, &writer.step.statement);
     let statement = (writer.step.position, &writer.batched.query.calls);
+    let walked =
+        RowStates::of_driver(&marks, writer.batched).filter(|_| writer.source == Source::Ranges);
     let evaluated = calls::evaluate_whole(runner, reading, statement, |conn| {
+        if let Some(marks) = walked
+            && marks.has_unread_move(conn)?
+        {
+            return Ok(None);
+        }
         let pinned = writer.pins.take(conn)?;
-        Ok((evaluate(conn, (writer, &marks), &db, (skips_errors, at.clone()))?, pinned))
+        Ok(Some((evaluate(conn, (writer, &marks), &db, (skips_errors, at.clone()))?, pinned)))
     });
-    let (Evaluated { spill, seen, failures }, pinned) = evaluated?;
+    let Some((Evaluated { spill, seen, failures }, pinned)) = evaluated? else { return Ok(false) };
     if let Some((key, message)) = failures.first().filter(|_| !skips_errors) {
         return Err(writer.failure(runner, key, &RowError::from_message(message.clone()))?);
     }
     Pins::store(runner, writer.step.position, &pinned)?;
-    let rows_total = copy_in(runner, spill, &table)?;
+    let rows_total = copy_in(runner, spill, &table, writer.change.counters.rows_passed)?;
     let (driver, step) = (writer.batched.driver(), writer.step);
+    let former_pass = writer.pass.take();
+    (writer.source, writer.change.checkpoint) = (Source::Staged, None);
     writer.change.rows_total = rows_total;
-    writer.change.counters.rows_skipped = failures.len() as u64;
+    writer.change.counters.rows_skipped += failures.len() as u64;
     writer.pass = Writer::pass(step, writer.batched, &writer.change, Some(seen));
     let driver_marks =
         driver.and_then(|driver| RowStates::of(&marks, &driver.name)).zip(writer.pass.as_ref());
     runner.transact(|conn, ledger| {
+        if let Some(marks) = walked {
+            // The writes before the snapshot are judged by the checkpoint of the walk.
+            let unread = seen.0 - marks.write_log.last_notes(conn)?.1;
+            marks.drain(conn, former_pass.as_ref(), None, u64::try_from(unread).unwrap_or(0))?;
+        }
         for (key, reason) in failures {
             let table = driver.map(|driver| driver.name.clone()).unwrap_or_default();
             let row = LeftRow {
@@ -207,18 +227,25 @@ fn stage(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading
                 marks.put(conn, &key, &mark)?;
             }
         }
-        ledger.current.iter_mut().for_each(|current| current.staged = Some(seen));
+        if let Some(current) = &mut ledger.current {
+            (current.is_whole, current.staged) = (true, Some(seen));
+        }
         Ok(writer.change.save(conn)?)
     })?;
-    Ok(seen.1)
+    Ok(true)
 }
 
-/// Copies the frames into `table`; returns how many proposals they have.
-pub(super) fn copy_in(runner: &mut Runner<'_, '_>, spill: Spill, table: &str) -> Result<u64> {
+/// Copies the frames into `table`. Numbers their proposals from `first` on, and returns the next number.
+pub(super) fn copy_in(
+    runner: &mut Runner<'_, '_>,
+    spill: Spill,
+    table: &str,
+    mut first: u64,
+) -> Result<u64> {
     let failed = |error: io::Error| failed(&spill.folder, error);
     let file = spill.file.finish().map_err(failed)?;
-    let (mut frames, mut first, mut offset) =
-        (spill.frames.into_iter().filter(|(rows, _)| *rows > 0).peekable(), 0, 0);
+    let (mut frames, mut offset) =
+        (spill.frames.into_iter().filter(|(rows, _)| *rows > 0).peekable(), 0);
     let sql = format!("INSERT INTO {table} VALUES (?1, ?2)");
     while frames.peek().is_some() {
         runner.job.turn()?;
@@ -256,11 +283,27 @@ fn evaluate(
         recheck::others_seen(conn, batched, marks)?,
     );
     let (mut skipped, mut failures) = (HashSet::new(), Vec::new());
+    let mut stragglers = None;
     if let Some((marks, pass)) = driver.zip(writer.pass.as_ref()) {
         // A walk visits moved rows at its end. This statement has no walk, so its snapshot must include them.
         let marked = marks.within(conn, &Range::beyond(None), usize::MAX)?.into_iter();
-        skipped.extend(marked.filter_map(|(key, mark)| pass.why_left(&mark).map(|_| key)));
+        let is_done = |mark: &RowState| {
+            writer.source == Source::Ranges && mark.done_by == Some(pass.position)
+        };
+        skipped.extend(
+            marked
+                .filter(|(_, mark)| pass.why_left(mark).is_some() || is_done(mark))
+                .map(|(key, _)| key),
+        );
+        stragglers = marks.stragglers_sql(conn, pass)?;
     }
+    let rest = Range::beyond(writer.change.checkpoint_position());
+    let (query, rows) = match writer.source {
+        Source::Ranges => {
+            (&batched.query.for_large_range(stragglers), Rows::Some(Pick::Range(&rest)))
+        }
+        _ => (&batched.query, Rows::All),
+    };
     let parents = &writer.parents;
     let push = |spill: &mut Spill, proposals: &mut Proposals| {
         proposals.had_parents = parents.exist_for_all(conn, proposals)?;
@@ -274,7 +317,7 @@ fn evaluate(
     };
     loop {
         let (mut spill, mut proposals) = (Spill::beside(db)?, Proposals::default());
-        let evaluation = Evaluation { query: &batched.query, skipped: &skipped };
+        let evaluation = Evaluation { query, skipped: &skipped };
         let between = &mut |so_far: &mut Proposals| {
             if so_far.rows.len() >= FRAME_ROWS || so_far.size() >= PIECE_BYTES / 2 {
                 push(&mut spill, so_far).map(|()| true)
@@ -282,7 +325,7 @@ fn evaluate(
                 Ok(true)
             }
         };
-        let message = match evaluation.run(conn, Rows::All, &mut proposals, between) {
+        let message = match evaluation.run(conn, rows, &mut proposals, between) {
             Ok(_) => {
                 return Ok(Evaluated {
                     spill: push(&mut spill, &mut proposals).map(|()| spill)?,
@@ -293,13 +336,15 @@ fn evaluate(
             Err(error) => row_error(error)?,
         };
         let found = if failures.is_empty() {
-            failing_rows(conn, evaluation, skips_errors)?
+            let by_ranges = Evaluation { query: &batched.query, ..evaluation };
+            failing_rows(conn, by_ranges, rest.after.clone(), skips_errors)?
         } else {
             Vec::new()
         };
         if found.is_empty() || found.len() > FAILURES_MAX {
+            let written = if rest.after.is_some() { "only some rows" } else { "nothing" };
             let problem = format!(
-                "{message}; the statement has written nothing: correct it or the rows that it reads, then repeat the command"
+                "{message}; the statement has written {written}: correct it or the rows that it reads, then repeat the command"
             );
             return Err(RunError::Statement { at, problem });
         }
@@ -312,15 +357,16 @@ fn evaluate(
     }
 }
 
-/// The first row of the driver for which the statement fails, or all of them.
+/// The first row of the driver `after` a position for which the statement fails, or all of them.
 pub fn failing_rows(
     conn: &Connection,
     evaluation: Evaluation<'_>,
+    after: Option<Position>,
     finds_all: bool,
 ) -> Result<Vec<(Key, String)>, DbError> {
     function::discard_query();
     let Some(driver) = &evaluation.query.driver else { return Ok(Vec::new()) };
-    let whole = Splitter::new(&driver.table, 1 << 62, None).next_range(conn)?;
+    let whole = Splitter::new(&driver.table, 1 << 62, after).next_range(conn)?;
     let (mut parts, mut failures) = (Vec::from_iter(whole), Vec::new());
     while let Some(part) =
         parts.pop().filter(|_| failures.is_empty() || finds_all && failures.len() <= FAILURES_MAX)

@@ -250,7 +250,7 @@ fn try_evaluating(conn: &Connection, batched: &Batched, limit: Duration) -> Resu
         evaluation.run(conn, Rows::All, &mut proposals, &mut |_| Ok(began.elapsed() < limit));
     let is_all = match (done, batched.driver()) {
         (Err(error), Some(driver)) if error.is_row_error() => {
-            let failed = failing_rows(conn, evaluation, false).unwrap_or_default().pop();
+            let failed = failing_rows(conn, evaluation, None, false).unwrap_or_default().pop();
             let failed = failed
                 .map(|(key, why)| Ok(format!("row ({}): {why}", shown(conn, Some(driver), &key)?)));
             failure = Some(failed.unwrap_or_else(|| row_error(error))?);

@@ -176,6 +176,11 @@ fn ask_for_long_slices() {
     }
 }
 
+/// The processor time that the current thread has used.
+pub fn processor_time() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
+}
+
 /// Rests for a moment if this process has lately used nearly all of its cores. A thread that yields
 /// calls that between two pieces of work, outside any snapshot.
 ///

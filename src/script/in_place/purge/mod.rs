@@ -183,7 +183,7 @@ fn pick(
         Ok((verdicts::last_notes(conn, &marks)?, picks::pick(conn, sweep, with, &db)?))
     })?;
     calls::record(runner, None)?;
-    (picks.seen, picks.keys) = (seen, staged::copy_in(runner, spill, &table)?);
+    (picks.seen, picks.keys) = (seen, staged::copy_in(runner, spill, &table, 0)?);
     let mut next = progress.clone();
     for (change, is_whole) in next.changes.iter_mut().zip(&picks.are_whole) {
         if *is_whole && picks.sweep == progress.main_sweep {

@@ -332,6 +332,27 @@ impl RowStates {
             )?)
     }
 
+    /// Whether a note that has not been read gives a row another key.
+    pub fn has_unread_move(&self, conn: &Connection) -> Result<bool, DbError> {
+        let (key, former) = (self.scan.columns(), self.table.scan.over('o').columns());
+        let sql = format!(
+            "SELECT 1 FROM {} WHERE verb IS NOT NULL AND ({key}) <> ({former})",
+            self.write_log.notes()
+        );
+        conn.has("read the application's writes", &sql, [])
+    }
+
+    /// The query for the keys of the rows that the walk of `pass` has yet to visit, if there are any.
+    pub fn stragglers_sql(
+        &self,
+        conn: &Connection,
+        pass: &Pass,
+    ) -> Result<Option<String>, DbError> {
+        let (key, marks) = (self.scan.columns(), self.write_log.marks());
+        let is_due = format!("todo = {}", pass.position);
+        Ok(self.any(conn, &is_due)?.then(|| format!("SELECT {key} FROM {marks} WHERE {is_due}")))
+    }
+
     /// Whether the row at `key` has a note that has not been read.
     pub fn has_note(&self, conn: &Connection, key: &Key) -> Result<bool, DbError> {
         let sql = format!(
