@@ -12,6 +12,7 @@ use super::parents::Parents;
 use super::pins::Pins;
 use super::proposal::Piece;
 use super::propose::{Evaluation, PIECE_BYTES};
+use super::range_cost::{RangeCost, walk_or_stage};
 use super::verify::verifying;
 use super::write::{Source, Writer};
 use super::{edits, recheck, staged, stragglers};
@@ -79,7 +80,7 @@ pub fn run(
         if is_whole {
             staged::run(runner, writer, &reading)
         } else {
-            walk(runner, writer, &reading)
+            walk_or_stage(runner, writer, &reading, walk)
         }?;
         stragglers::visit(runner, writer, &reading)
     };
@@ -299,6 +300,7 @@ fn accept_correction(
 struct Walk<'w> {
     batched: &'w Batched,
     pass: Pass,
+    cost: &'w RangeCost,
     /// The parents that the statement looks up, and that no foreign key will check.
     parents: Option<Parents>,
     marks: Vec<RowStates>,
@@ -333,7 +335,8 @@ impl Walk<'_> {
             let skipped = skipped.transpose()?.unwrap_or_default();
             let others_seen = recheck::others_seen(conn, self.batched, &self.marks)?;
             let evaluation = Evaluation { query, skipped: &skipped };
-            let mut piece = evaluation.range(conn, range.clone(), self.skips_errors)?;
+            let mut piece =
+                self.cost.measure(|| evaluation.range(conn, range.clone(), self.skips_errors))?;
             if let Some(parents) = &self.parents {
                 piece.proposals.had_parents = parents.exist_for_all(conn, &piece.proposals)?;
             }
@@ -394,7 +397,12 @@ impl Walk<'_> {
 }
 
 /// Goes through the driver range by range, from the checkpoint to the row that is the last now.
-fn walk(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading) -> Result<()> {
+fn walk(
+    runner: &mut Runner<'_, '_>,
+    writer: &mut Writer<'_>,
+    reading: &Reading,
+    cost: &RangeCost,
+) -> Result<()> {
     let (batched, Some(pass)) = (writer.batched, writer.pass.clone()) else { return Ok(()) };
     let Some(table) = batched.driver() else { return Ok(()) };
     let (start, rows_total) = (writer.change.checkpoint_position(), writer.change.rows_total);
@@ -411,6 +419,7 @@ fn walk(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading)
     let walk = &Walk {
         batched,
         pass,
+        cost,
         parents: (!writer.step.statement.foreign_keys
             && !has_calls
             && writer.parents.are_looked_up_by(batched))
@@ -431,6 +440,7 @@ fn walk(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading)
         let splitter = Splitter::new(table, GRAIN_FIRST, start.clone());
         let mut splitter = reading.snapshot(|conn| Ok(splitter.knowing_rows(conn, rows_total)?))?;
         while !splitter.is_done()
+            && !cost.ends_walk()
             && let Some(range) = reading.snapshot(|conn| {
                 splitter.resize(walk.grain());
                 Ok(splitter.next_range(conn)?)

@@ -520,6 +520,9 @@ pub(super) fn row_failure(
             .for_each(|current| current.failed_row = Some(key.position().to_text()));
         Ok(())
     })?;
+    if let Some(diagnosis) = super::every_row::diagnose(runner, step, &error.message) {
+        return Ok(diagnosis.into());
+    }
     let may_be_repaired =
         step.batched().is_some_and(|one| one.defers_foreign_keys) || !step.doubts.is_empty();
     let at = place(runner.job.migration, &step.statement);
