@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
-pub use self::controller::{Backlog, planned_holds};
+pub use self::controller::{Backlog, hold_for_deleting, planned_holds};
 use self::controller::{Company, Controller};
 use self::pauses::Contact;
 pub use self::placing::Placed;
@@ -301,6 +301,11 @@ impl<'a> Pace<'a> {
 
     fn hold(&self) -> Duration {
         self.controller.hold(self.margin)
+    }
+
+    /// Lets the next transactions hold the lock for `time`, unless `--hold-ms` or `--max-lock` says otherwise.
+    pub fn hold_at_least(&mut self, time: Duration) {
+        self.controller.least_hold = time;
     }
 
     /// Takes a round of following the application's writes. The job gets more of the lock while
