@@ -22,7 +22,7 @@ use crate::analyse::{Batched, Verb};
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::db::{DbError, KeyKind, Sql, Table};
-use crate::job::pace::planned_holds;
+use crate::job::pace::{hold_for_deleting, planned_holds};
 use crate::job::report::planned::Warning;
 use crate::job::throttle::Tuning;
 use crate::migration::script::Upkeep;
@@ -30,7 +30,7 @@ use crate::runner::log::block::Block;
 use crate::statement::key::Key;
 use crate::warning::Concern;
 
-/// What the writer takes for a row in one b-tree, and for a page that it dirties. They give the size of a batch.
+/// What the writer takes for a row in one b-tree, and for 4 KiB of a page that it dirties. They give the size of a batch.
 const ROW_SECONDS: f64 = 1e-6;
 const PAGE_SECONDS: f64 = 12e-6;
 /// What it takes in addition to find an entry at an unrelated place.
@@ -366,9 +366,15 @@ impl Trial<'_> {
             dirtied: (pages * sample.page_bytes + appended) as u64,
             ..Footprint::default()
         };
-        let [alone, beside_writers] = planned_holds(tuning.hold_ms).map(|hold| {
+        let is_lengthened =
+            self.batched.verb == Verb::Delete && tuning.hold_ms == Tuning::default().hold_ms;
+        let least_ms = hold_for_deleting(sample.page_bytes as u64).as_millis() as u64;
+        let hold_ms = if is_lengthened { least_ms } else { tuning.hold_ms };
+        let page_seconds = PAGE_SECONDS * (sample.page_bytes / 4096.0).max(1.0);
+        let [alone, beside_writers] = planned_holds(hold_ms).map(|hold| {
             let pages_max = (tuning.wal_bytes_max / 8) as f64 / sample.page_bytes;
-            let pages = pages_of(&dirtied, rows, (hold.as_secs_f64(), pages_max), tuning);
+            let pages =
+                pages_of(&dirtied, (rows, page_seconds), (hold.as_secs_f64(), pages_max), tuning);
             (2.0 * (pages * sample.page_bytes + appended)) as u64
         });
         // Half of the bytes go to the WAL. Even alone, the first batches are small.
@@ -449,7 +455,7 @@ fn by_actions(
 /// The pages that `rows` rows dirty, in batches that take at most `seconds` and dirty at most `pages_max` each.
 fn pages_of(
     trees: &[Dirtied],
-    rows: f64,
+    (rows, page_seconds): (f64, f64),
     (seconds, pages_max): (f64, f64),
     tuning: &Tuning,
 ) -> f64 {
@@ -459,7 +465,7 @@ fn pages_of(
         trees.iter().map(|tree| ROW_SECONDS + tree.scattered * SEARCH_SECONDS).sum();
     let is_too_large = |batch: f64| {
         let pages = of_batch(batch);
-        pages > pages_max || batch * row_seconds + pages * PAGE_SECONDS > seconds
+        pages > pages_max || batch * row_seconds + pages * page_seconds > seconds
     };
     let mut batch = rows.min(tuning.batch_rows_max as f64);
     while batch > 16.0 && is_too_large(batch) {
