@@ -168,6 +168,9 @@ fn render(&Metered { report, bytes_written, usage }: &Metered<'_>, context: &Con
         of_agent.or(publish.flatten()).unwrap_or_else(|| output::next(next, what).to_vec()),
     );
     let state = match outcome {
+        Outcome::Done if report.rows_skipped >= report.rows_total.max(1) => {
+            "done, but every row has failed, and was skipped"
+        }
         Outcome::Done if report.phase == "closed" => "done and verified, closed",
         Outcome::Done if indexes_only => "done and verified, following",
         Outcome::Done => "done and verified, following new writes until `close`",

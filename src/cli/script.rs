@@ -267,7 +267,7 @@ fn paths(members: &[Member]) -> Vec<String> {
 /// How the run has ended.
 fn headline(report: &RunReport, script: &ScriptReport) -> String {
     let closed = if report.phase == "closed" { ", closed" } else { "" };
-    let done = verdict::done(&script.proof);
+    let done = verdict::of_run(script);
     let has_switched = script.way.as_deref() != Some("in place")
         && script.statements.iter().any(|statement| statement.is_done);
     match &report.reason {

@@ -7,7 +7,7 @@ pub(super) use crate::api::engine::switched::SWITCHED;
 use crate::cli::Failure;
 use crate::compat::Release;
 use crate::db::{self, Access, DbError};
-use crate::job::report::CopyProof;
+use crate::job::report::{CopyProof, ScriptReport};
 use crate::job::state::Phase;
 use crate::script::{self, WayStatus};
 
@@ -19,6 +19,17 @@ pub(in crate::cli) fn done(proof: &CopyProof) -> &'static str {
         "done without a proof"
     } else {
         "done and verified"
+    }
+}
+
+/// The same for a run, which must not pass for a success if a statement has failed for all its rows.
+pub(super) fn of_run(script: &ScriptReport) -> String {
+    let mut statements = script.statements.iter();
+    match statements.find(|one| one.rows_skipped > 0 && one.rows_written == 0) {
+        Some(one) => {
+            format!("done, but line {} has failed for every row, and has skipped them", one.line)
+        }
+        None => done(&script.proof).to_owned(),
     }
 }
 
