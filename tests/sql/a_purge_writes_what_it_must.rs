@@ -138,12 +138,18 @@ fn random_purges_end_and_roll_back_as_in_place() {
 fn only_a_copy_that_is_safe_and_far_cheaper_is_planned() {
     let blob = "ALTER TABLE hits ADD body BLOB;";
     let indexed_blob = &*format!("{blob} CREATE INDEX by_body ON hits (body)");
+    let text_with_blob = "ALTER TABLE hits ADD body TEXT;
+        UPDATE hits SET body = zeroblob(4) WHERE id = 19000";
+    let copying_all = &*format!("INSERT INTO old SELECT id FROM hits; {PURGE}");
     let archive = "CREATE TABLE old (id INTEGER PRIMARY KEY)";
     let archiving = &*format!("INSERT INTO old SELECT id FROM hits WHERE id <= 18000; {PURGE}");
     for (schema, sql, flags, way) in [
         ("", "DELETE FROM hits WHERE id <= 200", "", "in place"),
         ("", PURGE, "--in-place", "in place"),
         (blob, PURGE, "", "in place"),
+        ("ALTER TABLE hits ADD body", PURGE, "", "in place"),
+        (text_with_blob, PURGE, "", "in place"),
+        (archive, copying_all, "--no-undo", "in place"),
         (indexed_blob, PURGE, "", "cut-over"),
         (archive, archiving, "", "in place"),
         (archive, archiving, "--no-undo", "cut-over"),
@@ -208,7 +214,8 @@ fn a_killed_copy_continues_unless_batches_are_needed() {
 
 #[test]
 fn a_row_that_batches_would_spare_is_not_deleted_by_a_copy() {
-    let children = "CREATE TABLE tags (hit INTEGER REFERENCES hits (id) ON DELETE CASCADE, name);
+    let children =
+        "CREATE TABLE tags (hit INTEGER REFERENCES hits (id) ON DELETE CASCADE, name TEXT);
         INSERT INTO tags SELECT value, '' FROM generate_series(1, 20000, 4);
         CREATE INDEX by_hit ON tags (hit)";
     let harmless =
@@ -230,4 +237,32 @@ fn a_row_that_batches_would_spare_is_not_deleted_by_a_copy() {
         assert_eq!(log.run("")["way"], way, "{write}");
         assert_eq!(log.program.ask("SELECT count(*), min(id) FROM hits"), format!("2001|{first}"));
     }
+}
+
+#[test]
+fn an_application_that_connects_for_each_request_gets_the_copy() {
+    let Log { program, application } = Log::new("CREATE TABLE visits (n INTEGER)", PURGE);
+    drop(application);
+    assert_eq!(program.ends(0, "plan m.sql --json").json()["way"], "in place");
+    let mut run = program.command("run m.sql --no-undo --json").spawn().unwrap();
+    while run.try_wait().unwrap().is_none() {
+        std::thread::sleep(Duration::from_millis(200));
+        connect(&program.path("a.db")).execute_batch("INSERT INTO visits VALUES (1)").unwrap();
+    }
+    let result: Value = serde_json::from_slice(&run.wait_with_output().unwrap().stdout).unwrap();
+    assert_eq!(result["way"], "cut-over", "{result}");
+}
+
+#[test]
+fn the_estimate_knows_that_large_pages_make_small_batches() {
+    let program = Program::new(
+        "PRAGMA page_size = 65536; PRAGMA journal_mode = WAL;
+        CREATE TABLE lines (id INTEGER PRIMARY KEY, room INTEGER, body TEXT);
+        INSERT INTO lines SELECT value, value % 50, printf('%0100d', value) FROM generate_series(1, 100000);
+        CREATE INDEX by_room ON lines (room, id)",
+    );
+    program.write("m.sql", "DELETE FROM lines WHERE id <= 20000");
+    let application = connect(&program.path("a.db"));
+    application.execute_batch("SELECT 1 FROM lines WHERE 0").unwrap();
+    assert_eq!(program.ends(0, "plan m.sql --json").json()["way"], "cut-over");
 }
