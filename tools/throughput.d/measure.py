@@ -1,0 +1,209 @@
+"""Measures a backfill with default flags beside a writer of 100 updates a second. Prints medians as a Markdown table.
+
+The rival is the plain SQL in one transaction, with no writer beside it. Every result of dotfill is compared with the
+expression, and the last one is checked by `dotfill verify` and `PRAGMA integrity_check`. The databases are kept for the
+next call. $PYTHON must load SQLite extensions, and its SQLite is the rival's, so it should be a recent one.
+"""
+
+import argparse
+import contextlib
+import multiprocessing
+import os
+import random
+import shutil
+import sqlite3
+import statistics
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from concurrent.futures import ProcessPoolExecutor
+from dataclasses import dataclass, fields
+from multiprocessing.connection import Connection
+from pathlib import Path
+
+from scenes import SCENES, Scene
+
+ROOT = Path(__file__).resolve().parents[2]
+WRITES_PER_SECOND = 100
+IDLE_SECONDS = 2
+
+
+@dataclass(frozen=True)
+class Round:
+    """The figures of one round."""
+
+    seconds: float
+    speed: float
+    p99_ms: float
+    longest_ms: float
+    idle_p99_ms: float
+    memory_mib: float
+    change_records: float
+
+
+@dataclass(frozen=True)
+class Bench:
+    """A scene with its programs and files."""
+
+    scene: Scene
+    dotfill: Path
+    crsqlite: Path
+    original: Path
+    flags: list[str]
+
+    @property
+    def db(self) -> Path:
+        return self.original.with_name("work.db")
+
+    def restore(self) -> None:
+        for file in self.db.parent.glob("work.db*"):
+            file.unlink()
+        shutil.copyfile(self.original, self.db)
+        os.sync()
+
+    def ask(self, query: str) -> int | str:
+        with contextlib.closing(sqlite3.connect(self.db)) as conn:
+            conn.execute("PRAGMA cache_size = -1000000")
+            answer: int | str = conn.execute(query).fetchone()[0]
+            return answer
+
+    def count_change_records(self) -> int:
+        query = "SELECT count(*) FROM hosts__crsql_clock WHERE col_name = 'added' AND +db_version > 0"
+        return int(self.ask(query)) if self.scene.is_replicated else 0
+
+    def time_plain_sql(self, sends_changes: bool) -> float:
+        self.restore()
+        start = time.monotonic()
+        with self.scene.connect(self.db, self.crsqlite) as conn:
+            sql = self.scene.plain_sql(sends_changes=sends_changes)
+            conn.executescript(f"PRAGMA cache_size = -65536; BEGIN; {sql} COMMIT")
+        return time.monotonic() - start
+
+    def call(self, command: str, flags: list[str]) -> float:
+        """Runs dotfill, and returns its peak memory in MiB."""
+        file = self.db.with_name("added.sql")
+        file.write_text(self.scene.migration())
+        words = [str(self.dotfill), command, str(file), "--db", str(self.db), "--quiet", *flags]
+        with subprocess.Popen(words, stdout=subprocess.DEVNULL) as process:
+            _, status, usage = os.wait4(process.pid, 0)
+        if status:
+            sys.exit(f"error: `dotfill {command}` has failed")
+        return usage.ru_maxrss / 1024
+
+    def write(self, parent: Connection) -> None:
+        """Updates random rows until the parent asks for their waits, which count from when each was due."""
+        choices, waits = random.Random(1), []
+        with self.scene.connect(self.db, self.crsqlite) as conn:
+            parent.send(None)
+            due = time.monotonic()
+            while not parent.poll():
+                due += choices.expovariate(WRITES_PER_SECOND)
+                time.sleep(max(0.0, due - time.monotonic()))
+                conn.execute("BEGIN IMMEDIATE")
+                conn.execute(
+                    "UPDATE hosts SET checks = checks + 1 WHERE id = (SELECT min(id) FROM hosts WHERE id > ?)",
+                    (choices.randbytes(8).hex(),),
+                )
+                conn.execute("COMMIT")
+                waits.append(1000 * (time.monotonic() - due))
+        parent.send(sorted(waits))
+
+    @contextlib.contextmanager
+    def writer(self) -> Iterator[list[float]]:
+        """Runs the writer during a block. Afterwards the list has its sorted waits."""
+        ours, theirs = multiprocessing.Pipe()
+        multiprocessing.Process(target=self.write, args=(theirs,), daemon=True).start()
+        theirs.close()
+        ours.recv()
+        waits: list[float] = []
+        time.sleep(0.3)
+        yield waits
+        ours.send(None)
+        waits += ours.recv()
+
+    def play_round(self, worker: ProcessPoolExecutor) -> Round:
+        plain_seconds = worker.submit(self.time_plain_sql, False).result()
+        self.restore()
+        with self.writer() as idle:
+            time.sleep(IDLE_SECONDS)
+        with self.writer() as waits:
+            start = time.monotonic()
+            memory_mib = self.call("run", self.flags)
+            seconds = time.monotonic() - start
+        if worker.submit(self.ask, f"SELECT count(*) FROM hosts WHERE added IS NOT {self.scene.value}").result():
+            sys.exit("error: dotfill has left wrong values")
+        records = worker.submit(self.count_change_records).result()
+        return Round(seconds, plain_seconds / seconds, p99(waits), waits[-1], p99(idle), memory_mib, records)
+
+
+def p99(waits: list[float]) -> float:
+    return waits[len(waits) * 99 // 100]
+
+
+def measure(name: str, args: argparse.Namespace, worker: ProcessPoolExecutor) -> str:
+    """Returns a row of the table."""
+    original = args.work / f"{name}-{args.rows}.db"
+    bench = Bench(SCENES[name], args.dotfill, args.crsqlite, original, args.flags.split())
+    if not original.exists():
+        unfinished = args.work / "unfinished.db"
+        unfinished.unlink(missing_ok=True)
+        worker.submit(bench.scene.create, unfinished, args.rows, args.crsqlite).result()
+        unfinished.rename(original)
+    rounds = [bench.play_round(worker) for _ in range(args.repeat)]
+    bench.call("verify", [])
+    if (verdict := worker.submit(bench.ask, "PRAGMA integrity_check(1)").result()) != "ok":
+        sys.exit(f"error: dotfill has damaged the file: {verdict}")
+    median = Round(*(statistics.median(getattr(one, field.name) for one in rounds) for field in fields(Round)))
+    records = f"{median.change_records:,.0f}" if bench.scene.is_replicated else ""
+    if bench.scene.is_replicated and args.update:
+        worker.submit(bench.time_plain_sql, True).result()
+        records += f" ({worker.submit(bench.count_change_records).result():,})"
+    cells = [
+        name,
+        f"{args.rows / median.seconds:,.0f}",
+        f"{median.speed:.2f}x",
+        f"{median.p99_ms:.1f} ({median.idle_p99_ms:.1f})",
+        f"{median.longest_ms:.0f}",
+        f"{median.memory_mib:.0f}",
+        records,
+    ]
+    return f"| {' | '.join(cells)} |"
+
+
+def positive(text: str) -> int:
+    if int(text) < 1:
+        raise argparse.ArgumentTypeError("must be 1 or more")
+    return int(text)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="tools/throughput", description=__doc__)
+    parser.add_argument("jobs", nargs="*", metavar="JOB", help=f"{', '.join(SCENES)}; all by default")
+    parser.add_argument("--rows", type=positive, default=1_000_000)
+    parser.add_argument("--repeat", type=positive, default=5, help="the number of rounds")
+    parser.add_argument("--update", action="store_true", help="also count the change records of an ordinary UPDATE")
+    parser.add_argument("--flags", default="", help="flags for `dotfill run`, as in --flags='--threads 4'")
+    parser.add_argument("--dotfill", type=Path, default=ROOT / "target/release/dotfill")
+    parser.add_argument("--crsqlite", type=Path, help="the extension; by default that of tools/crsqlite")
+    parser.add_argument("--work", type=Path, default=ROOT / "target/throughput", help="the folder of the databases")
+    args = parser.parse_args()
+    if unknown := set(args.jobs) - set(SCENES):
+        parser.error(f"there is no job {min(unknown)}; choose from {', '.join(SCENES)}")
+    if not args.dotfill.exists():
+        parser.error(f"{args.dotfill} does not exist; run `cargo build --release`, or pass --dotfill")
+    if not hasattr(sqlite3.Connection, "enable_load_extension"):
+        parser.error("this Python cannot load SQLite extensions; set PYTHON to one that can")
+    args.crsqlite = args.crsqlite or Path(subprocess.check_output([ROOT / "tools/crsqlite"], text=True).strip())
+    args.work.mkdir(parents=True, exist_ok=True)
+    print(f"{args.rows:,} rows, {args.repeat} rounds, {os.cpu_count()} cores; SQLite {sqlite3.sqlite_version}\n")
+    print("| job | rows/s | speed | p99, ms (no job) | longest, ms | MiB | change records (`UPDATE`) |")
+    print("|---|--:|--:|--:|--:|--:|--:|", flush=True)
+    # A child's peak memory starts at that of its parent, so another process does the work that needs a large cache.
+    with ProcessPoolExecutor(1) as worker:
+        for name in args.jobs or SCENES:
+            print(measure(name, args, worker), flush=True)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,86 @@
+"""The tables and jobs that are measured."""
+
+import contextlib
+import sqlite3
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+COLUMNS = """
+    id TEXT NOT NULL PRIMARY KEY, service TEXT NOT NULL DEFAULT '', spec TEXT NOT NULL DEFAULT '{}',
+    started INTEGER NOT NULL DEFAULT 0, checks INTEGER NOT NULL DEFAULT 0"""
+ROW = """
+    lower(hex(randomblob(8))), 'service-' || (number % 5000),
+    json_object('region', 'r' || (number % 30), 'image', 'images/api:' || (number % 99991), 'cpus', 1 + number % 8),
+    1700000000 + number * 5, 0"""
+SILENCE = "SELECT crsql_internal_sync_bit(1);"
+
+
+@dataclass(frozen=True)
+class Scene:
+    """A job that gives the table `hosts` the column `added`."""
+
+    is_replicated: bool
+    # Corrosion's tables have no rowids, and its files have pointer maps.
+    has_corrosion_layout: bool
+
+    @property
+    def value(self) -> str:
+        return "json_extract(spec, '$.image')" if self.is_replicated else "date(started, 'unixepoch')"
+
+    def migration(self) -> str:
+        header = "-- dotfill: derive\n" if self.is_replicated else ""
+        return f"{header}ALTER TABLE hosts ADD COLUMN added TEXT;\nUPDATE hosts SET added = {self.value};\n"
+
+    def plain_sql(self, *, sends_changes: bool) -> str:
+        """Without `sends_changes`, this is the least SQL that leaves the same rows and clock rows as dotfill."""
+        if not self.is_replicated:
+            return self.migration()
+        add = """SELECT crsql_begin_alter('hosts'); ALTER TABLE hosts ADD COLUMN added TEXT;
+                 SELECT crsql_commit_alter('main', 'hosts', 1);"""
+        update = f"UPDATE hosts SET added = {self.value};"
+        clocks = "INSERT INTO hosts__crsql_clock SELECT __crsql_key, 'added', 0, 0, 0, 0, '0' FROM hosts__crsql_pks;"
+        return add + (update if sends_changes else SILENCE + update + clocks)
+
+    @contextlib.contextmanager
+    def connect(self, path: Path, crsqlite: Path) -> Iterator[sqlite3.Connection]:
+        with contextlib.closing(sqlite3.connect(path, timeout=600, isolation_level=None)) as conn:
+            conn.execute("PRAGMA synchronous = NORMAL")
+            if self.is_replicated:
+                conn.enable_load_extension(True)
+                conn.load_extension(str(crsqlite))
+            yield conn
+            if self.is_replicated:
+                conn.execute("SELECT crsql_finalize()")
+
+    def create(self, path: Path, rows: int, crsqlite: Path) -> None:
+        """The keys arrive in random order, so the leaves are as full as those of a real table."""
+        auto_vacuum, ending = ("INCREMENTAL", "WITHOUT ROWID") if self.has_corrosion_layout else ("NONE", "")
+        with contextlib.closing(sqlite3.connect(path)) as conn:
+            conn.executescript(f"PRAGMA auto_vacuum = {auto_vacuum}; CREATE TABLE hosts ({COLUMNS}) {ending}")
+        with self.connect(path, crsqlite) as conn:
+            conn.executescript("PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA cache_size = -2000000")
+            if self.is_replicated:
+                conn.executescript(f"SELECT crsql_as_crr('hosts'); {SILENCE}")
+            conn.execute(
+                "WITH RECURSIVE numbers(number) AS (SELECT 1 UNION ALL SELECT number + 1 FROM numbers LIMIT ?) "
+                f"INSERT INTO hosts SELECT {ROW} FROM numbers",
+                (rows,),
+            )
+            if self.is_replicated:
+                # cr-sqlite's triggers would take many times as long for the same clock rows.
+                conn.executescript(f"""
+                    INSERT INTO hosts__crsql_pks SELECT (started - 1700000000) / 5, id FROM hosts ORDER BY 1;
+                    INSERT INTO hosts__crsql_clock SELECT __crsql_key, column1, 1, __crsql_key, 0, column2, '0'
+                        FROM hosts__crsql_pks NOT INDEXED
+                        CROSS JOIN (VALUES ('checks', 3), ('service', 0), ('spec', 1), ('started', 2));
+                    REPLACE INTO crsql_db_versions VALUES (crsql_site_id(), {rows})""")
+            conn.execute("PRAGMA journal_mode = WAL")
+
+
+SCENES = {
+    "fill": Scene(is_replicated=False, has_corrosion_layout=False),
+    "fill-corrosion": Scene(is_replicated=False, has_corrosion_layout=True),
+    "derive": Scene(is_replicated=True, has_corrosion_layout=False),
+    "derive-corrosion": Scene(is_replicated=True, has_corrosion_layout=True),
+}
