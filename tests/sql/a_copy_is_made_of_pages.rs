@@ -434,23 +434,21 @@ fn prove_runs_the_whole_file_on_copies_of_pages() {
 }
 
 #[test]
-fn the_plan_says_where_a_cut_over_is_faster_than_a_fill_in_place() {
+fn a_fill_in_place_edits_pages_and_says_what_has_limited_it() {
     let program = Program::new(
         "CREATE TABLE t (id INTEGER PRIMARY KEY, n);
          WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 60000)
          INSERT INTO t SELECT x, x FROM c",
     );
-    for (sql, flags, is_faster) in [
-        ("UPDATE t SET n = 0 WHERE id % 3 = 0", "", false),
-        ("UPDATE t SET n = random()", "", false),
-        ("UPDATE t SET n = n + 1", "--no-pages", false),
-        ("UPDATE t SET n = n + 1", "--in-place", false),
-        ("UPDATE t SET n = n + 1", "--atomic", false),
-        ("UPDATE t SET n = n + 1", "", true),
-    ] {
-        program.write("m.sql", sql);
-        let plan = program.ends(0, &format!("plan m.sql --json {flags}")).json();
-        assert_eq!(plan["is_faster_with_atomic"], is_faster, "{sql} {flags}");
+    program.write("m.sql", "UPDATE t SET n = n + 1");
+    assert_eq!(program.ends(0, "plan m.sql --json").json()["is_faster_with_atomic"], false);
+    for (flags, rows_edited) in [("", 30_000..60_001), ("--no-pages", 0..1)] {
+        let usage =
+            &program.ends(0, &format!("run m.sql --json --threads 3 {flags}")).json()["usage"];
+        assert!(rows_edited.contains(&usage["rows_edited"].as_u64().unwrap()), "{usage}");
+        assert_eq!(usage["threads"], 3);
+        program.ends(0, "rollback m.sql");
     }
-    program.ends(0, "plan m.sql").says(&["in place", "--atomic is faster"]);
+    let limited = program.ends(0, "run m.sql -v --threads 3 --rows-per-second 40k");
+    limited.says(&["3 threads", "limited by a flag (--rows-per-second)"]);
 }

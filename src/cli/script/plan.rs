@@ -235,10 +235,6 @@ fn way(plan: &ScriptPlan) -> Vec<(&'static str, String)> {
         }
         None => {}
     }
-    if plan.is_faster_with_atomic {
-        let advice = "beside a writer, --atomic is faster; it needs disk for a copy, and the result appears at its end";
-        lines.push(("faster", advice.to_owned()));
-    }
     if !plan.copies.is_empty() {
         lines.push(("copies", shown(&plan.copies.join(", "))));
     }

@@ -5,7 +5,6 @@ pub(crate) mod cheaper;
 mod copies;
 mod dependents;
 mod disk;
-mod faster;
 mod matches;
 pub(crate) mod sample;
 mod stamps;
@@ -134,14 +133,10 @@ fn plan_each(
             );
             let tried =
                 way::Tried { conn, migration, steps: &steps, options, equipment, on_empty_tables };
-            let is_first = plans.is_empty();
             plans.push(planned.and_then(|mut plan| {
                 tried.describe(&decision, &mut plan)?;
                 plan.warnings.extend(reviewed);
                 plan.warnings.extend(crate::warning::unclosed_comment(migration));
-                // Later files would find other tables than the database has now.
-                plan.is_faster_with_atomic =
-                    is_first && faster::is_faster_as_cut_over(conn, migration, options, &plan);
                 // One statement can give the same warning for each table that it writes.
                 let mut seen = std::collections::BTreeSet::new();
                 plan.warnings.retain(|warning| seen.insert((warning.line, warning.to_string())));
