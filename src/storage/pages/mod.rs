@@ -1,5 +1,5 @@
-//! The only code that reads and writes raw pages. `SQLite` encodes every record of the application;
-//! this module arranges records in b-trees.
+//! The only code that reads and writes raw pages. It arranges records in b-trees. `SQLite` encodes
+//! the records of a copy; [`Edits`] replace single fields of records in the application's b-trees.
 //!
 //! ```text
 //! any thread:  walk --> records --> Packer --> Leaves
@@ -7,9 +7,9 @@
 //!              Pruning: plan in a snapshot --> write trunks --> custody --> commit
 //! ```
 //!
-//! A migration writes only pages that `SQLite` has handed over, the right edge of dotfill's own
-//! b-trees, the freelist, and the entries of those pages in the pointer maps of `auto_vacuum`.
-//! Each commit leaves a sound database, and nothing is remembered
+//! Apart from edits, a migration writes only pages that `SQLite` has handed over, the right edge of
+//! dotfill's own b-trees, the freelist, and the entries of those pages in the pointer maps of
+//! `auto_vacuum`. Each commit leaves a sound database, and nothing is remembered
 //! between two transactions. `shrink` uses [`access`], [`freelist`] and [`audit`] to move pages,
 //! and [`Merge`] to pack the application's b-trees in place.
 //!
