@@ -47,6 +47,7 @@ mod status;
 mod survey;
 mod tell;
 pub mod units;
+mod usage;
 mod wait;
 mod watch;
 mod way;

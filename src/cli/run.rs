@@ -14,7 +14,7 @@ use crate::api::{engine, fleet};
 use crate::db::DbError;
 use crate::db::quote::ident;
 use crate::db::written::WriteMeter;
-use crate::job::pace::usage::{Limit, Usage};
+use crate::job::pace::usage::Usage;
 use crate::job::report::{ChangeReport, RunReport};
 use crate::job::state::Mode;
 
@@ -96,23 +96,6 @@ pub(super) fn tell(
     context.tell(&ending, &metered, || render(&metered, context))
 }
 
-/// With `-v`, the line that says how the job has used the machine.
-pub(super) fn usage_line(
-    usage: Option<Usage>,
-    context: &Context,
-) -> Option<(&'static str, String)> {
-    let Usage { threads, cores_busy, limited_by, flag, .. } =
-        usage.filter(|_| context.args.output.verbose > 0)?;
-    let limit = match limited_by {
-        Limit::Lock => "the write lock".to_owned(),
-        Limit::Workers => "the workers".to_owned(),
-        Limit::Disk => "the disk".to_owned(),
-        Limit::Flag => format!("a flag ({})", flag.unwrap_or_default()),
-    };
-    let noun = if threads == 1 { "thread" } else { "threads" };
-    Some(("cores", format!("{threads} {noun}, {cores_busy:.1} cores busy; limited by {limit}")))
-}
-
 fn render(&Metered { report, bytes_written, usage }: &Metered<'_>, context: &Context) -> String {
     let deltas = context.flags().deltas.clone();
     let outcome = Outcome::from(report.outcome);
@@ -149,7 +132,7 @@ fn render(&Metered { report, bytes_written, usage }: &Metered<'_>, context: &Con
     if !report.attached && (report.rows_written > 0 || indexes_only) {
         lines.extend(bytes_written.map(written));
     }
-    lines.extend(usage_line(usage, context));
+    lines.extend(super::usage::line(usage, context));
     if let Some(digest) = report.digest.as_ref().filter(|_| !indexes_only) {
         lines.push(("digest", digest.chars().take(16).collect()));
     }

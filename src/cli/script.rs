@@ -148,7 +148,7 @@ pub(super) fn ran(
         lines.push(output::written(script.bytes_written));
     }
     lines.extend(undo(script, outcome, context).map(|line| ("undo", line)));
-    lines.extend(super::run::usage_line(usage, context));
+    lines.extend(super::usage::line(usage, context));
     lines.extend(
         script
             .not_undone
