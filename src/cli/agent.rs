@@ -21,8 +21,8 @@ fn describe(pending: &Pending, context: &Context) -> [String; 2] {
     [describe_action(pending, &context.db), problem].map(|text| shown(&text))
 }
 
-/// The lines of that step for migration `id`, if one is left. Advice must not fail, so an unreadable
-/// database gives none.
+/// The lines of that step for migration `id`, if one is left. Advice must not fail, so an
+/// unreadable database gives none.
 pub(super) fn next_lines(context: &Context, id: &str) -> Option<Vec<(&'static str, String)>> {
     let pending = next_steps(&reader(&context.db).ok()?, config(context), id).ok()?;
     let described = pending.iter().map(|one| describe(one, context));

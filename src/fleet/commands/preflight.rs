@@ -54,7 +54,8 @@ pub fn check_options(migration: &Migration, options: &RunOptions) -> Result<()> 
 }
 
 /// Returns the refusal that `run` would give with these options, or else its warnings. A column
-/// that the Corrosion agent lacks is only a warning, and so is an index that it could not take over. Writes nothing.
+/// that the Corrosion agent lacks is only a warning, and so is an index that it could not take
+/// over. Writes nothing.
 pub fn check_runnable(
     db: &Path,
     migration: &Migration,

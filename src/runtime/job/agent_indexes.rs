@@ -3,8 +3,8 @@
 //! # The agent
 //! It keeps a schema in memory, which it reads from `__corro_schema` when it starts. Then, and at
 //! each reload, it compares that with its schema files. It creates the indexes that are new there,
-//! which fails if one exists, and drops those that are gone. Only if all that succeeds does it record
-//! the database's indexes in `__corro_schema`. Read off klukai 0.1.4 and Corrosion 1.0.
+//! which fails if one exists, and drops those that are gone. Only if all that succeeds does it
+//! record the database's indexes in `__corro_schema`. Read off klukai 0.1.4 and Corrosion 1.0.
 //!
 //! # Operations
 //! 1. dotfill builds the index, which the files must not have yet.

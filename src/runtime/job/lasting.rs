@@ -99,8 +99,8 @@ pub fn set_views(conn: &Connection) -> Objects<'_> {
     Objects::of(conn).kinds(&["view"]).mentioning(VIEW_MARKER)
 }
 
-/// Drops the triggers with which a finished set refuses writes to `column`, its former list. Call it
-/// in the transaction that drops the column, so that no old client can write a list in between.
+/// Drops the triggers with which a finished set refuses writes to `column`, its former list. Call
+/// it in the transaction that drops the column, so that no old client can write a list in between.
 pub fn drop_refusals(conn: &Connection, table: &str, column: &str) -> Result<(), DbError> {
     let kept = Objects::triggers(conn).on_table(table).prefixed("_dotfill_kept_");
     let refusals = kept.not_prefixed(LASTING).mentioning(&format!("NEW.{}", ident(column)));

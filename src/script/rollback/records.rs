@@ -1,8 +1,8 @@
 //! Decides which rows a rollback restores without change records.
 //!
 //! Every replica runs an alter, and so every replica rolls it back. If it has made no record, the
-//! cells that it has updated get their old values without one. A row that it has deleted has lost its
-//! clock rows, and would reach no new replica without new records.
+//! cells that it has updated get their old values without one. A row that it has deleted has lost
+//! its clock rows, and would reach no new replica without new records.
 
 use rusqlite::Connection;
 

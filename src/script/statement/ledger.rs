@@ -109,7 +109,8 @@ pub(crate) struct Ledger {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unpublished: Vec<String>,
     /// The positions of the statements that have written rows in an alter which made no change
-    /// record. It needs no version: without it, their rollback makes records as in earlier releases.
+    /// record. It needs no version: without it, their rollback makes records as in earlier
+    /// releases.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unrecorded: Vec<usize>,
     /// For `status`: how many records the first of `unpublished` has got, and how many it needs.

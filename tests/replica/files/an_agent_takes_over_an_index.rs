@@ -1,5 +1,6 @@
 //! An index beside a Corrosion agent. A process with the agent's command line stands in for it, and
-//! these tests do what its reload does to `__corro_schema`. The trials of `tools/fleet` use real ones.
+//! these tests do what its reload does to `__corro_schema`. The trials of `tools/fleet` use real
+//! ones.
 
 use std::io::Read;
 use std::process::{Child, Command, Stdio};

@@ -51,7 +51,8 @@ pub(super) fn is_due(state: &State, last: &Report, now: &Report) -> bool {
     has_progressed && silence >= cadence.minor_news().max(PROGRESS_EVERY)
 }
 
-/// Whether the `last` report has the order done, and no digest or step of an index is about to follow.
+/// Whether the `last` report has the order done, and no digest or step of an index is about to
+/// follow.
 pub(super) fn is_final(last: &Report, now: &Report) -> bool {
     last.answer.as_ref().zip(now.answer.as_ref()).is_some_and(|(told, answer)| {
         let is_outdated = answer.rows.as_ref().is_some_and(|rows| rows.outdated);

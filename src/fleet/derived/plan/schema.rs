@@ -88,8 +88,8 @@ pub fn schema(path: &Path, migration: &Migration) -> Result<Vec<SchemaStatement>
     Ok(statements)
 }
 
-/// Refuses what a Corrosion agent rejects in its schema files. An index that exists is spelled as it is
-/// stored, and is a comment while the files must not have it.
+/// Refuses what a Corrosion agent rejects in its schema files. An index that exists is spelled as
+/// it is stored, and is a comment while the files must not have it.
 fn fit_to_agent(
     conn: &Connection,
     migration: &Migration,

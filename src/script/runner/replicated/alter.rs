@@ -194,8 +194,9 @@ impl Stamping {
     }
 }
 
-/// Has cr-sqlite's tables follow `step`, which has just run inside an alter. Until the file is closed
-/// or rolled back, a trigger does the same for the clock rows that arrive under the [`former`] name.
+/// Has cr-sqlite's tables follow `step`, which has just run inside an alter. Until the file is
+/// closed or rolled back, a trigger does the same for the clock rows that arrive under the
+/// [`former`] name.
 pub(crate) fn follow_columns(
     conn: &Connection,
     ledger: &Ledger,

@@ -109,7 +109,8 @@ impl ResolvedIndex {
         ))
     }
 
-    /// Refuses to build an index that the Corrosion agent with this configuration could not take over.
+    /// Refuses to build an index that the Corrosion agent with this configuration could not take
+    /// over.
     pub(crate) fn check_agent_accepts(
         &self,
         conn: &Connection,

@@ -118,13 +118,15 @@ impl CreateIndex {
         })
     }
 
-    /// Whether the agent takes both for the same index. Otherwise it drops one and builds the other.
+    /// Whether the agent takes both for the same index. Otherwise it drops one and builds the
+    /// other.
     pub fn is_same(&self, other: &Self) -> bool {
         (&self.name, &self.table, self.is_unique) == (&other.name, &other.table, other.is_unique)
             && self.body.join(" ") == other.body.join(" ")
     }
 
-    /// Why the agent fails to start or to reload with this index, as a clause that follows "because".
+    /// Why the agent fails to start or to reload with this index, as a clause that follows
+    /// "because".
     pub fn why_rejected(&self, conn: &Connection) -> Result<Option<String>, DbError> {
         let table = db::relation(conn, &self.table)?.map(|[_, name, _]| name);
         Ok(Some(match table {

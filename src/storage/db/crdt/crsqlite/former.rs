@@ -1,8 +1,8 @@
 //! The clock rows that a connection writes under the former name of a column.
 //!
-//! The extension reads a table's columns once, and again only after that connection's next commit or
-//! rollback. One that has read `crsql_changes` since therefore records its next write under the names
-//! from before an alter. `crsql_changes` then fails at that clock row, on every connection.
+//! The extension reads a table's columns once, and again only after that connection's next commit
+//! or rollback. One that has read `crsql_changes` since therefore records its next write under the
+//! names from before an alter. `crsql_changes` then fails at that clock row, on every connection.
 
 use rusqlite::Connection;
 
@@ -29,8 +29,9 @@ pub fn describe_stale_connections(table: &str) -> String {
     )
 }
 
-/// Creates the trigger `name`, which gives each new clock row of the column `former` the name `now`,
-/// or deletes it if the column was dropped. It does nothing while a column has the former name again.
+/// Creates the trigger `name`, which gives each new clock row of the column `former` the name
+/// `now`, or deletes it if the column was dropped. It does nothing while a column has the former
+/// name again.
 pub fn create_redirect(
     conn: &Connection,
     name: &str,
@@ -90,8 +91,8 @@ pub enum Fate {
     Unknown,
 }
 
-/// The statements that replace the clock rows of `former`, on a connection with the extension. If its
-/// fate is unknown, they record every column of those rows again, except derived values.
+/// The statements that replace the clock rows of `former`, on a connection with the extension. If
+/// its fate is unknown, they record every column of those rows again, except derived values.
 pub(super) fn repair_sql(
     conn: &Connection,
     table: &Table,
@@ -120,8 +121,8 @@ pub(super) fn repair_sql(
     Ok(statements.join("; "))
 }
 
-/// Whether the clock rows of `former` are those of a whole column that was renamed without an alter:
-/// most rows have one, and some present column has none.
+/// Whether the clock rows of `former` are those of a whole column that was renamed without an
+/// alter: most rows have one, and some present column has none.
 pub(super) fn is_whole_column(
     conn: &Connection,
     table: &Table,
