@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
-use dotfill::db::{self, Access, Datum, encoded};
-use dotfill::stages::{Edits, Selection, Splice, Tree};
+use dotfill::db::{self, Access, Datum};
+use dotfill::stages::{Edits, Selection, Splice, Tree, encoded};
 use rusqlite::Connection;
 
 /// A part is about one transaction beside a writer.

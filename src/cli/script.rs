@@ -158,10 +158,26 @@ pub(super) fn ran(
     if script.ran_earlier && !script.is_reversible {
         lines.extend(how_to_repeat(script.repeats, context));
     }
+    lines.extend(next_lines(report, script, is_idle, context));
+    let headline = match &report.reason {
+        Some(reason) if is_idle => format!("stopped: {reason}"),
+        _ => headline(report, script),
+    };
+    format!("{}: {headline}\n{}", report.migration, output::aligned(&lines))
+}
+
+/// What to do after a run.
+fn next_lines(
+    report: &RunReport,
+    script: &ScriptReport,
+    is_idle: bool,
+    context: &Context,
+) -> Vec<(&'static str, String)> {
+    let mut lines = Vec::new();
     let is_closed = report.phase == "closed";
-    match outcome {
+    match Outcome::from(report.outcome) {
         Outcome::Done if let Some(step) = super::agent::next_lines(context, &report.migration) => {
-            lines.extend(step)
+            lines.extend(step);
         }
         Outcome::Done if is_closed || script.repeats || script.only_maintains => {}
         Outcome::Done if script.is_followed => lines.extend(output::next(
@@ -197,11 +213,7 @@ pub(super) fn ran(
         }
         _ => lines.extend(output::next(context.command("run"), "continues")),
     }
-    let headline = match &report.reason {
-        Some(reason) if is_idle => format!("stopped: {reason}"),
-        _ => headline(report, script),
-    };
-    format!("{}: {headline}\n{}", report.migration, output::aligned(&lines))
+    lines
 }
 
 fn is_purge(context: &Context) -> bool {

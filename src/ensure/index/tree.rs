@@ -340,7 +340,7 @@ impl<'a> Tree<'a> {
         let partitions = (all > 0).then(|| format!("{done} of {all} partitions have it"));
         let printed = &definition.forms[definition.forms.len() - 1].tail;
         let wanted = definition.text.create_sql("", definition.name, &table.quoted(), printed);
-        let begun = Found { partitions, wanted, ..Found::default() };
+        let begun = Found { wanted, partitions, ..Found::default() };
         let Some(index) = self.indexes[0].first() else {
             let mut free = parts().flat_map(|n| self.free(n));
             return free.any(|index| definition.is_same(index)).then_some(begun);

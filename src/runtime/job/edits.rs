@@ -10,13 +10,15 @@ use super::{Job, ReadInGap};
 use crate::db::{DbError, Sql, Table};
 use crate::pages::Tree;
 
+type Describe<'d> = &'d dyn Fn(&Connection) -> Result<Option<Arc<Tree>>, DbError>;
+
 impl Job<'_> {
     /// The tree that `describe` finds for the rows of `table`, unless the user has turned pages
     /// off or the table is small. `describe` sees the triggers that fire for the job's writes.
     pub fn find_editable_tree(
         &mut self,
         table: &Table,
-        describe: &dyn Fn(&Connection) -> Result<Option<Arc<Tree>>, DbError>,
+        describe: Describe<'_>,
     ) -> Result<Option<Arc<Tree>>> {
         let sql = format!("SELECT 1 FROM main.{} NOT INDEXED LIMIT 1 OFFSET ?1", table.sql());
         if self.options.sql.no_pages

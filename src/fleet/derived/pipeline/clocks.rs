@@ -198,7 +198,7 @@ impl<'s> ClockWriter<'s> {
             match batch.commit(job, &self.steps[0])? {
                 Some(done) => self.report_batch(job, done, batch.keys().count()),
                 None => {
-                    self.write_batch(job, &batch.keys().map(|key| (key, 0)).collect::<Vec<_>>())?
+                    self.write_batch(job, &batch.keys().map(|key| (key, 0)).collect::<Vec<_>>())?;
                 }
             }
         }

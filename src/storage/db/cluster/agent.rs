@@ -44,7 +44,7 @@ pub struct Agent {
     token: Option<String>,
     /// Empty if they are unknown.
     schema_paths: Vec<PathBuf>,
-    process: Option<Process>,
+    process: Option<Box<Process>>,
 }
 
 impl Agent {
@@ -112,7 +112,7 @@ impl Agent {
             config: config.to_owned(),
             db: resolve(db),
             schema_paths: paths.unwrap_or_default(),
-            process: process.cloned(),
+            process: process.cloned().map(Box::new),
             address,
             token: setting(TOKEN).map(str::to_owned),
         })

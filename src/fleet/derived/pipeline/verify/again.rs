@@ -53,7 +53,9 @@ impl Touched {
             && (is_utf8 || table.scan.terms[0].collate.is_empty());
         let position = |key: &Vec<u8>| Position::decode(key).filter(is_comparable);
         let mut all: Option<Vec<Position>> = self.keys.iter().map(position).collect();
-        all.iter_mut().for_each(|all| all.sort_by(compare));
+        if let Some(all) = &mut all {
+            all.sort_by(compare);
+        }
         Ok(all.filter(|_| has_order))
     }
 }

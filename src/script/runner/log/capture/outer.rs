@@ -146,7 +146,7 @@ impl Capture {
             Ok(_) => self.has_outer_statement = true,
             // For example, a trigger allows no `WITH` before an `INSERT`.
             Err(error) if error.is_statement_error() => {
-                conn.execute_batch(DROP_VIEW).doing(WHAT)?
+                conn.execute_batch(DROP_VIEW).doing(WHAT)?;
             }
             Err(error) => return Err(error),
         }

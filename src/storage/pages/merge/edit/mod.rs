@@ -100,7 +100,9 @@ impl Edits {
     pub fn add(&mut self, values: &[ValueRef<'_>]) {
         let value = |field: usize| self.tree.fields[field].inserted(values);
         let push = |to: &mut Vec<u8>, fields: &[usize]| {
-            fields.iter().for_each(|field| db::encode(value(*field), to));
+            for field in fields {
+                db::encode(value(*field), to);
+            }
             to.len()
         };
         for (index, entries) in self.tree.indexes.iter().zip(&mut self.entries) {

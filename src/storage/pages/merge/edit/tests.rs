@@ -57,7 +57,9 @@ impl Scene {
             declined.clone_from(&splice.declined()[0]);
             splice.apply(&self.conn, !declined.is_empty()).expect("pages");
         }
-        declined.into_iter().for_each(|at| store(&self.conn, at));
+        for at in declined {
+            store(&self.conn, at);
+        }
         self.conn.execute_batch("COMMIT").expect("a commit");
         forget_pages(&self.conn);
         selected().for_each(|at| store(&self.twin, at));
