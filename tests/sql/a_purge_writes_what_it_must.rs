@@ -254,15 +254,22 @@ fn an_application_that_connects_for_each_request_gets_the_copy() {
 }
 
 #[test]
-fn the_estimate_knows_that_large_pages_make_small_batches() {
+fn large_pages_do_not_multiply_the_writes_of_batches() {
     let program = Program::new(
         "PRAGMA page_size = 65536; PRAGMA journal_mode = WAL;
         CREATE TABLE lines (id INTEGER PRIMARY KEY, room INTEGER, body TEXT);
         INSERT INTO lines SELECT value, value % 50, printf('%0100d', value) FROM generate_series(1, 100000);
         CREATE INDEX by_room ON lines (room, id)",
     );
-    program.write("m.sql", "DELETE FROM lines WHERE id <= 20000");
+    program.write("m.sql", "DELETE FROM lines WHERE id <= 5000");
     let application = connect(&program.path("a.db"));
-    application.execute_batch("SELECT 1 FROM lines WHERE 0").unwrap();
-    assert_eq!(program.ends(0, "plan m.sql --json").json()["way"], "cut-over");
+    let size = std::fs::metadata(program.path("a.db")).unwrap().len();
+    let mut run = program.command("run m.sql --in-place --no-undo --json").spawn().unwrap();
+    while run.try_wait().unwrap().is_none() {
+        application.execute_batch("INSERT INTO lines VALUES (NULL, 1, '')").unwrap();
+        std::thread::sleep(Duration::from_millis(300));
+    }
+    let result: Value = serde_json::from_slice(&run.wait_with_output().unwrap().stdout).unwrap();
+    assert_eq!(result["rows_written"], 5000, "{result}");
+    assert!(result["bytes_written"].as_u64().unwrap() < 10 * size, "{result}");
 }

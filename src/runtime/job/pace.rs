@@ -17,12 +17,13 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
-pub use self::controller::{Backlog, hold_for_deleting, planned_holds};
+pub use self::controller::{Backlog, planned_holds};
 use self::controller::{Company, Controller};
 use self::pauses::Contact;
 pub use self::placing::Placed;
 use self::progress::Reporter;
-use self::sizing::{BatchSizer, ROW_BYTES_FIRST};
+pub use self::sizing::least_deletion;
+use self::sizing::{BatchSizer, LEAST_DELETION_TIME, ROW_BYTES_FIRST};
 use self::slow::Waits;
 use self::steering::Steering;
 use self::usage::Spent;
@@ -294,7 +295,7 @@ impl<'a> Pace<'a> {
     pub fn budget(&self) -> TransactionBudget {
         TransactionBudget {
             rows: self.batch_rows_max().max(1),
-            time: self.hold(),
+            time: self.hold().max(self.sizer.floor.map_or(Duration::ZERO, |_| LEAST_DELETION_TIME)),
             pages: self.wal.batch_pages(),
         }
     }
@@ -303,9 +304,10 @@ impl<'a> Pace<'a> {
         self.controller.hold(self.margin)
     }
 
-    /// Lets the next transactions hold the lock for `time`, unless `--hold-ms` or `--max-lock` says otherwise.
-    pub fn hold_at_least(&mut self, time: Duration) {
-        self.controller.least_hold = time;
+    /// Says whether the next batches delete rows: see [`least_deletion`]. `--hold-ms` overrules that.
+    pub fn expect_deletions(&mut self, deletes: bool) {
+        self.sizer.floor = least_deletion(self.wal.bytes(1))
+            .filter(|_| deletes && self.controller.fixed_hold.is_none());
     }
 
     /// Takes a round of following the application's writes. The job gets more of the lock while

@@ -22,7 +22,7 @@ use crate::analyse::{Batched, Verb};
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::db::{DbError, KeyKind, Sql, Table};
-use crate::job::pace::{hold_for_deleting, planned_holds};
+use crate::job::pace::{least_deletion, planned_holds};
 use crate::job::report::planned::Warning;
 use crate::job::throttle::Tuning;
 use crate::migration::script::Upkeep;
@@ -366,15 +366,14 @@ impl Trial<'_> {
             dirtied: (pages * sample.page_bytes + appended) as u64,
             ..Footprint::default()
         };
-        let is_lengthened =
-            self.batched.verb == Verb::Delete && tuning.hold_ms == Tuning::default().hold_ms;
-        let least_ms = hold_for_deleting(sample.page_bytes as u64).as_millis() as u64;
-        let hold_ms = if is_lengthened { least_ms } else { tuning.hold_ms };
-        let page_seconds = PAGE_SECONDS * (sample.page_bytes / 4096.0).max(1.0);
-        let [alone, beside_writers] = planned_holds(hold_ms).map(|hold| {
+        let [alone, beside_writers] = planned_holds(tuning.hold_ms).map(|hold| {
             let pages_max = (tuning.wal_bytes_max / 8) as f64 / sample.page_bytes;
-            let pages =
-                pages_of(&dirtied, (rows, page_seconds), (hold.as_secs_f64(), pages_max), tuning);
+            let pages = pages_of(
+                &dirtied,
+                (rows, self.batched.verb, sample.page_bytes),
+                (hold.as_secs_f64(), pages_max),
+                tuning,
+            );
             (2.0 * (pages * sample.page_bytes + appended)) as u64
         });
         // Half of the bytes go to the WAL. Even alone, the first batches are small.
@@ -455,7 +454,7 @@ fn by_actions(
 /// The pages that `rows` rows dirty, in batches that take at most `seconds` and dirty at most `pages_max` each.
 fn pages_of(
     trees: &[Dirtied],
-    (rows, page_seconds): (f64, f64),
+    (rows, verb, page_bytes): (f64, Verb, f64),
     (seconds, pages_max): (f64, f64),
     tuning: &Tuning,
 ) -> f64 {
@@ -463,9 +462,14 @@ fn pages_of(
         |batch: f64| OWN_PAGES + trees.iter().map(|tree| tree.by_batch(batch, rows)).sum::<f64>();
     let row_seconds: f64 =
         trees.iter().map(|tree| ROW_SECONDS + tree.scattered * SEARCH_SECONDS).sum();
+    let page_seconds = PAGE_SECONDS * (page_bytes / 4096.0).max(1.0);
+    let (rows_min, bytes_min) = least_deletion(page_bytes as u64).unwrap_or_default();
     let is_too_large = |batch: f64| {
         let pages = of_batch(batch);
-        pages > pages_max || batch * row_seconds + pages * page_seconds > seconds
+        let is_least = verb == Verb::Delete
+            && batch <= rows_min as f64
+            && pages * page_bytes <= bytes_min as f64;
+        pages > pages_max || !is_least && batch * row_seconds + pages * page_seconds > seconds
     };
     let mut batch = rows.min(tuning.batch_rows_max as f64);
     while batch > 16.0 && is_too_large(batch) {

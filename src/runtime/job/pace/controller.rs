@@ -105,8 +105,6 @@ pub(super) struct Controller {
     pub fixed_hold: Option<Duration>,
     /// Whether more than two threads work beside the writer.
     pub has_spare_cores: bool,
-    /// The shortest hold that is worth its pages, unless the user has set one.
-    pub least_hold: Duration,
     /// `None` until the first observation.
     now: Option<Duration>,
     has_neighbour: bool,
@@ -226,9 +224,7 @@ impl Controller {
         match self.company() {
             Company::Alone => least.max(HOLD_ALONE),
             Company::Reading => least.max(HOLD_BESIDE_READERS),
-            Company::Resting => {
-                least.max(margin.aim(Duration::from_millis(HOLDS_MS[1]).max(self.least_hold())))
-            }
+            Company::Resting => least.max(margin.aim(Duration::from_millis(HOLDS_MS[1]))),
             Company::Writing
                 if self.has_spare_cores && self.fixed_hold.is_none() && margin != Margin::Wide =>
             {
@@ -255,14 +251,9 @@ impl Controller {
         needed.min(self.lock_max() / 3).max(usual)
     }
 
-    fn least_hold(&self) -> Duration {
-        let is_allowed = self.fixed_hold.is_none() && self.least_hold <= self.lock_max() / 3;
-        if is_allowed { self.least_hold } else { Duration::ZERO }
-    }
-
     fn usual_hold(&self) -> Duration {
         self.fixed_hold.unwrap_or_else(|| {
-            let needed = (self.load.mean_wait() / WAIT_FACTOR).max(self.least_hold());
+            let needed = self.load.mean_wait() / WAIT_FACTOR;
             let holds = HOLDS_MS.map(Duration::from_millis);
             let first = self.pressure.max(usize::from(self.load.is_busy()));
             holds.into_iter().skip(first).find(|hold| *hold >= needed).unwrap_or(holds[FULL_SHARE])
@@ -284,16 +275,6 @@ impl Controller {
     fn is_recent(&self, moment: Option<Duration>, within: Duration) -> bool {
         self.now.zip(moment).is_some_and(|(now, moment)| now.saturating_sub(moment) < within)
     }
-}
-
-/// The shortest hold of a `DELETE` on pages of this size. Each of its batches writes a dozen pages
-/// of indexes and of dotfill's own tables, however few rows it has.
-pub fn hold_for_deleting(page_bytes: u64) -> Duration {
-    Duration::from_millis(match page_bytes {
-        ..=8192 => HOLDS_MS[0],
-        8193..=16_384 => HOLDS_MS[1],
-        _ => HOLDS_MS[2],
-    })
 }
 
 /// The holds that a plan expects: alone, and beside an application that seldom has the lock.

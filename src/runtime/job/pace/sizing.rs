@@ -18,12 +18,23 @@ const ACCIDENT_SHARE: f64 = 0.85;
 /// How much of a new measurement enters the estimate when a hold did not overrun.
 const WEIGHT: f64 = 0.3;
 
+/// The rows of the smallest batch of a `DELETE` on large pages, and the bytes that they may weigh.
+/// However few rows it has, it writes a dozen pages of indexes and of dotfill's own tables.
+pub fn least_deletion(page_bytes: u64) -> Option<(u64, u64)> {
+    (page_bytes > 8192).then(|| (page_bytes / 128, (128 * page_bytes).min(4 * BYTES_MIN)))
+}
+
+/// The time that such a batch gets for its rows.
+pub(super) const LEAST_DELETION_TIME: Duration = Duration::from_millis(6);
+
 #[derive(Debug)]
 pub(super) struct BatchSizer {
     /// `--batch-rows-max`.
     pub rows_max: u64,
     /// The part of the next hold that is not spent on its rows.
     pub discount: Duration,
+    /// Replaces [`ROWS_MIN`] and [`BYTES_MIN`].
+    pub floor: Option<(u64, u64)>,
     /// Rows per second of holds; `None` until one was measured.
     rate: Option<f64>,
     /// The rate and the ceiling before the last batch, if that has overrun.
@@ -40,6 +51,7 @@ impl BatchSizer {
         Self {
             rows_max,
             discount: Duration::ZERO,
+            floor: None,
             rate: None,
             before_overrun: None,
             ceiling: ROWS_FIRST,
@@ -65,7 +77,7 @@ impl BatchSizer {
     }
 
     pub fn forget_speed(&mut self) {
-        *self = Self { least: self.least, ..Self::new(self.rows_max) };
+        *self = Self { least: self.least, floor: self.floor, ..Self::new(self.rows_max) };
     }
 
     /// Takes the `bytes` that a batch has written.
@@ -73,7 +85,8 @@ impl BatchSizer {
         let Some(row_bytes) = bytes.checked_div(rows) else { return };
         // A light batch between heavy ones is forgotten slowly.
         self.row_bytes = row_bytes.max(self.row_bytes / 2);
-        self.least = self.rows_within(BYTES_MIN).clamp(1, ROWS_MIN).min(self.least * 2);
+        let (rows_min, bytes_min) = self.floor.unwrap_or((ROWS_MIN, BYTES_MIN));
+        self.least = self.rows_within(bytes_min).clamp(1, rows_min).min(self.least * 2);
     }
 
     /// A batch of `rows` rows was more than one transaction may have, and was not written.
@@ -172,6 +185,20 @@ mod tests {
             let mut sizer = settled();
             sizer.held(sizer.rows(AIM), Duration::from_millis(12), AIM);
             write(&mut sizer, 1, rows_per_second, AIM);
+            assert!(expected.contains(&sizer.rows(AIM)), "{sizer:?}");
+        }
+    }
+
+    #[test]
+    fn a_slow_deletion_on_large_pages_keeps_its_rows_unless_each_has_a_page() {
+        for (pages_per_row, expected) in [(0, 512..=512), (1, 16..=64)] {
+            let mut sizer = BatchSizer::new(20_000);
+            sizer.floor = least_deletion(65_536);
+            for _ in 0..20 {
+                let rows = sizer.rows(AIM);
+                sizer.held(rows, AIM * 10, AIM);
+                sizer.weighed(rows, (20 + pages_per_row * rows) << 16);
+            }
             assert!(expected.contains(&sizer.rows(AIM)), "{sizer:?}");
         }
     }

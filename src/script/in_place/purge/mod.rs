@@ -19,8 +19,6 @@ mod sweep;
 mod ties;
 mod verdicts;
 
-use std::time::Duration;
-
 pub(crate) use self::bounds::{first_unsplittable, has_every_insert, warn_of_untied};
 use self::plan::Purge;
 use self::progress::Progress;
@@ -32,10 +30,9 @@ use super::write::{Source, Writer};
 use super::{calls, staged, stragglers};
 use crate::analyse::rehearse::{How, Step};
 use crate::analyse::{Verb, settings};
-use crate::db::{DbError, Sql};
+use crate::db::DbError;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
-use crate::job::pace::hold_for_deleting;
 use crate::job::state::{ChangeRow, Phase};
 use crate::locked::statement::failure;
 use crate::migration::script::ParsedSql;
@@ -51,8 +48,7 @@ use crate::statement::ledger::forms::Picks;
 pub fn run(runner: &mut Runner<'_, '_>, steps: &[Step], advise: Advise) -> Result<Option<usize>> {
     let purge = find(runner, steps)?;
     let deletes = purge.is_some() || steps[0].batched().is_some_and(|one| one.verb == Verb::Delete);
-    let hold = hold_for_deleting(runner.job.conn().setting("page_size")?);
-    runner.job.pace.hold_at_least(if deletes { hold } else { Duration::ZERO });
+    runner.job.pace.expect_deletions(deletes);
     let Some(purge) = purge else { return Ok(None) };
     settings::set_up(runner.job.conn(), &steps[0].statement)?;
     let mut progress = Progress::read(runner, &purge)?;
