@@ -60,9 +60,9 @@ fn no_flag_disappears() {
 #[test]
 fn no_key_word_or_exit_code_disappears() {
     let mut lost = Vec::new();
-    for (release, compat) in RELEASES.into_iter().zip(["2026-11", "", "", "", "", "", "", ""]) {
+    for release in RELEASES {
         let mut scene = Scene::with("app.sql");
-        scene.compat = compat;
+        scene.compat = if release == "2026-11" { release } else { "" };
         for db in ["other.db", "late.db"] {
             fs::copy(scene.path("app.db"), scene.path(db)).unwrap();
         }
