@@ -452,3 +452,19 @@ fn a_fill_in_place_edits_pages_and_says_what_has_limited_it() {
     let limited = program.ends(0, "run m.sql -v --threads 3 --rows-per-second 40k");
     limited.says(&["3 threads", "limited by a flag (--rows-per-second)"]);
 }
+
+#[test]
+fn a_fill_edits_no_page_if_it_fires_a_trigger() {
+    let program = Program::new(
+        "CREATE TABLE t (id INTEGER PRIMARY KEY, watched, other); CREATE TABLE log (id);
+         WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 20000)
+         INSERT INTO t SELECT x, x, x FROM c;
+         CREATE TRIGGER logs AFTER UPDATE OF watched ON t BEGIN INSERT INTO log VALUES (new.id); END",
+    );
+    for (column, is_edited, logged) in [("other", true, "0"), ("watched", false, "20000")] {
+        program.write(&format!("{column}.sql"), &format!("UPDATE t SET {column} = id + 1"));
+        let report = program.ends(0, &format!("run {column}.sql --json --close")).json();
+        assert_eq!(report["usage"]["rows_edited"] != 0, is_edited, "{report}");
+        assert_eq!(program.ask("SELECT count(*) FROM log"), logged);
+    }
+}

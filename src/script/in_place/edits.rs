@@ -35,7 +35,10 @@ pub(super) fn find_tree(
     let (Some(Feed::Update(_)), Some(table)) = (&writer.feed, &writer.batched.target) else {
         return Ok(None);
     };
-    // A fed statement fires none of the application's triggers, and those of this file ignore it.
+    if !writer.batched.effects.triggers.is_empty() {
+        return Ok(None);
+    }
+    // The statement fires none of the application's triggers, and those of this file ignore it.
     let own = format!("_dotfill_watch_{}_", runner.ledger.n);
     let others = Objects::triggers(runner.job.conn()).on_table(&table.name).not_prefixed(&own);
     if !query.calls.is_empty() || !others.names()?.iter().all(|name| is_application_trigger(name)) {
