@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use dotfill::db::{self, Access, Datum};
-use dotfill::stages::{Edits, Selection, Splice, Tree, encoded};
+use dotfill::stages::{Edits, Selection, Splice, Tree};
 use rusqlite::Connection;
 
 /// A part is about one transaction beside a writer.
@@ -30,15 +30,21 @@ fn database(path: &Path, ending: &str) -> Connection {
     conn
 }
 
+fn encoded(value: &Datum) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    db::encode(value.as_ref(), &mut bytes);
+    bytes
+}
+
 /// Drafts all parts on so many threads.
 fn draft(path: &Path, tree: &Arc<Tree>, threads: usize) -> Vec<(u32, Arc<Edits>)> {
-    let (old, new) = (encoded(&[Datum::Null]), encoded(&[Datum::Text(VALUE.into())]));
+    let (old, new) = (encoded(&Datum::Null), encoded(&Datum::Text(VALUE.into())));
     let draft_some = |thread: usize| {
         let conn = db::open(path, Access::Read).expect("a reader");
         let draft_part = |part: u32| {
             let mut edits = Edits::new(tree);
             for id in part * PART_ROWS..(part + 1) * PART_ROWS {
-                edits.set(&encoded(&[Datum::Integer(id.into())]), &old, &new);
+                edits.set(&encoded(&Datum::Integer(id.into())), &old, &new);
             }
             (part, edits.drafted(&conn).expect("drafts").expect("dense edits"))
         };

@@ -187,7 +187,6 @@ pub mod stages {
     pub use crate::db::crdt::Layout;
     pub use crate::db::crdt::crsqlite::record::{Records, record_bytes};
     pub use crate::db::crdt::crsqlite::{Publisher, add_column, register};
-    pub use crate::db::encoded;
     pub use crate::derived::kind::Subject;
     pub use crate::derived::kind::column::Target;
     pub use crate::derived::kind::column::notes::note_schema;
