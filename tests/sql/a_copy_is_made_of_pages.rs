@@ -450,7 +450,7 @@ fn a_fill_in_place_edits_pages_and_says_what_has_limited_it() {
         program.ends(0, "rollback m.sql");
     }
     let limited = program.ends(0, "run m.sql -v --threads 3 --rows-per-second 40k");
-    limited.says(&["3 threads", "limited by a flag (--rows-per-second)"]);
+    limited.says(&["3 threads", "limited by a flag (rows-per-second)"]);
 }
 
 #[test]
