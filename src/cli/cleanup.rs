@@ -2,7 +2,7 @@
 //!
 //! Forgetting comes last, so that the same command continues after any failure, and applies no
 //! file a second time. A repeating purge has nothing to continue, so it gets both after a spent
-//! budget too. After a stop it is only forgotten, and only if that loses nothing.
+//! budget or `--stage` too. After a stop it is only forgotten, and only if that loses nothing.
 
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
@@ -95,7 +95,10 @@ fn run_and_clean_up(context: &Context, command: Command) -> Result<Outcome, Fail
         ["id", "reason", "outcome"].map(|key| about.remove(key).unwrap_or_default());
     let is_early = matches!(answer.outcome, Outcome::Stopped | Outcome::OverBudget);
     let text = if answer.outcome == Outcome::Done || is_early && has_only_ended_runs(context)? {
-        clean_up(context, overlap, &mut about, answer.outcome)?
+        // Like a budget, `--stage` limits the purge alone, and nobody has asked the command to stop.
+        let is_staged = reason.as_str().is_some_and(|reason| reason.starts_with("--stage"));
+        let outcome = if is_staged { Outcome::OverBudget } else { answer.outcome };
+        clean_up(context, overlap, &mut about, outcome)?
     } else {
         String::new()
     };

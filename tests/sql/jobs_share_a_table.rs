@@ -86,6 +86,14 @@ fn a_stopped_night_does_not_shrink_and_is_forgotten_only_without_an_undo_log() {
 }
 
 #[test]
+fn a_staged_night_shrinks_and_is_forgotten() {
+    let program = program(PURGE, "");
+    let report = program.ends(4, &format!("run night.sql {HALF} --shrink --forget --json")).json();
+    assert!(report["shrink"]["bytes_after"].is_u64(), "{report}");
+    assert_eq!(program.ask("SELECT name FROM sqlite_schema WHERE name LIKE '%dotfill%'"), "");
+}
+
+#[test]
 fn a_night_outside_its_window_reports_its_backlog_and_keeps_the_former_night() {
     let program = program(PURGE, "");
     program.ends(4, &format!("run night.sql {HALF}"));
