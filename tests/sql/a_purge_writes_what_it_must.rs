@@ -10,6 +10,9 @@ use super::program::Program;
 use super::scene::{Contents, assert_same, connect, contents, seed_count};
 
 const PURGE: &str = "DELETE FROM hits WHERE id <= 18000;";
+/// Its copy outlasts the time from one question of `--pause-when` to the next.
+const SLOW_PURGE: &str =
+    "DELETE FROM hits WHERE id + 0 * length(hex(zeroblob(60000 + id % 2))) <= 18000;";
 
 /// About 4 MB of rows with two scattered indexes, which the application has open.
 struct Log {
@@ -179,7 +182,7 @@ fn a_run_that_stops_early_has_deleted_rows() {
 #[test]
 fn a_copy_that_outlasts_its_share_of_the_window_continues_in_place() {
     const SECONDS_LEFT: u64 = 30;
-    let log = Log::new("", PURGE);
+    let log = Log::new("", SLOW_PURGE);
     // In this zone, midnight is that near.
     let behind = (UNIX_EPOCH.elapsed().unwrap().as_secs() + SECONDS_LEFT) % 86_400;
     let zone = format!("ANY{}:{:02}:{:02}", behind / 3600, behind / 60 % 60, behind % 60);
@@ -197,10 +200,10 @@ fn a_copy_that_outlasts_its_share_of_the_window_continues_in_place() {
 
 #[test]
 fn a_killed_copy_continues_unless_batches_are_needed() {
-    let nightly = &*format!("-- dotfill: repeat\n{PURGE}");
+    let nightly = &*format!("-- dotfill: repeat\n{SLOW_PURGE}");
     for (sql, flags, way) in [
-        (PURGE, "", "cut-over"),
-        (PURGE, "--in-place --hold-ms 200", "in place"),
+        (SLOW_PURGE, "", "cut-over"),
+        (SLOW_PURGE, "--in-place --hold-ms 200", "in place"),
         (nightly, "", "in place"),
     ] {
         let log = Log::new("", sql);
