@@ -92,7 +92,7 @@ fn edits(c: &mut Criterion) {
         });
         group.bench_function(format!("{name}, statement"), |b| {
             b.iter(|| {
-                rolled_back(&|| _ = conn.execute("UPDATE t SET day = ?1", [VALUE]).expect("rows"))
+                rolled_back(&|| _ = conn.execute("UPDATE t SET day = ?1", [VALUE]).expect("rows"));
             });
         });
     }
