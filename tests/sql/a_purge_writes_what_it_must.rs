@@ -234,7 +234,7 @@ fn a_row_that_batches_would_spare_is_not_deleted_by_a_copy() {
             "5",
         ),
     ] {
-        let log = Log::with_key(key, schema, PURGE);
+        let log = Log::with_key(key, schema, SLOW_PURGE);
         log.kill_during_copy();
         log.program.ask(write);
         assert_eq!(log.run("")["way"], way, "{write}");
