@@ -93,6 +93,7 @@ pub use table::{
     COLLATIONS, COLUMNS_MAX, Column, KeyColumn, KeyKind, ROWID, ScanKey, ScanTerm, count_rows,
     definition, has_table, relation, rows_of, spelled_column,
 };
+pub(crate) use vfs::Overwriting;
 pub use vfs::pause_readers;
 pub use vfs::{
     Overlay, Piece, ReadShared, ShiftedClock, Snapshot, WalMark, holds_write_lock,

@@ -3,12 +3,10 @@
 
 use std::cell::Cell;
 use std::ffi::c_int;
-use std::ptr::null_mut;
 
-use rusqlite::Connection;
-use rusqlite::ffi::{self, sqlite3_file};
+use rusqlite::{Connection, ffi};
 
-use super::methods;
+use super::{main_file, methods};
 
 /// Its number among the locks of the WAL index.
 const CHECKPOINT_LOCK: c_int = 1;
@@ -49,16 +47,9 @@ pub(super) fn pass_on(
 /// Has a connection that has read its database take the lock as soon as it is free, or release it. It must do that before it is closed or leaves
 /// WAL mode. Without effect under another VFS.
 pub fn keep_checkpoint_lock(conn: &Connection, keeps: bool) {
-    let (mut vfs, mut file) = (null_mut::<ffi::sqlite3_vfs>(), null_mut::<sqlite3_file>());
-    // SAFETY: the connection is open, and each of these operations writes one pointer. The main file of a connection with
-    // our VFS was opened by it. The lock is released only if it is held.
+    let Some(file) = main_file(conn) else { return };
+    // SAFETY: our VFS has opened that file. The lock is released only if it is held.
     unsafe {
-        let ask = |what, to| ffi::sqlite3_file_control(conn.handle(), c"main".as_ptr(), what, to);
-        ask(ffi::SQLITE_FCNTL_VFS_POINTER, (&raw mut vfs).cast());
-        ask(ffi::SQLITE_FCNTL_FILE_POINTER, (&raw mut file).cast());
-        if file.is_null() || vfs.is_null() || vfs != ffi::sqlite3_vfs_find(super::NAME.as_ptr()) {
-            return;
-        }
         let keeping = &methods(file).buffers.checkpoint_lock;
         let real = |flags| {
             methods(file)

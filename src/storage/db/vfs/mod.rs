@@ -25,6 +25,7 @@ mod gather;
 mod nameless;
 mod new_pages;
 mod overlay;
+mod overwriting;
 mod own_pages;
 mod read_marks;
 mod wal;
@@ -33,9 +34,11 @@ mod write_lock;
 
 use std::cell::{Cell, RefCell};
 use std::ffi::{CStr, c_char, c_int, c_void};
+use std::ptr::null_mut;
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 
+use rusqlite::Connection;
 use rusqlite::ffi::{self, sqlite3_file, sqlite3_io_methods, sqlite3_vfs};
 
 use self::ahead::Ahead;
@@ -47,6 +50,7 @@ use self::data_sync::DataSync;
 use self::gather::Gather;
 use self::new_pages::NewPages;
 pub use self::overlay::{Overlay, Piece, ReadShared, Snapshot};
+pub use self::overwriting::Overwriting;
 use self::own_pages::OwnPages;
 use self::read_marks::ReadMarks;
 pub use self::read_marks::pause_readers;
@@ -111,6 +115,8 @@ struct Buffers {
     wal: Cell<Option<*mut sqlite3_file>>,
     /// Set during a checkpoint that makes the database file grow.
     new_pages: RefCell<Option<NewPages>>,
+    /// See [`Overwriting`].
+    is_overwriting: Cell<bool>,
 }
 
 impl Buffers {
@@ -127,6 +133,19 @@ impl Buffers {
 unsafe fn methods<'f>(file: *mut sqlite3_file) -> &'f Methods {
     // SAFETY: see above.
     unsafe { &*(*file).pMethods.cast::<Methods>() }
+}
+
+/// The database file of `conn`, if our VFS has opened it.
+fn main_file(conn: &Connection) -> Option<*mut sqlite3_file> {
+    let (mut vfs, mut file) = (null_mut::<sqlite3_vfs>(), null_mut::<sqlite3_file>());
+    // SAFETY: the connection is open, and each of these operations writes one pointer.
+    unsafe {
+        let ask = |what, to| ffi::sqlite3_file_control(conn.handle(), c"main".as_ptr(), what, to);
+        ask(ffi::SQLITE_FCNTL_VFS_POINTER, (&raw mut vfs).cast());
+        ask(ffi::SQLITE_FCNTL_FILE_POINTER, (&raw mut file).cast());
+        let is_ours = !vfs.is_null() && vfs == ffi::sqlite3_vfs_find(NAME.as_ptr());
+        (is_ours && !file.is_null()).then_some(file)
+    }
 }
 
 fn check(code: c_int) -> Result<(), c_int> {
@@ -335,6 +354,10 @@ unsafe fn read_with(
     // SAFETY: see above. The bytes may be uninitialised, and are only written.
     unsafe {
         let to = std::slice::from_raw_parts_mut(to.cast(), usize::try_from(n).unwrap_or(0));
+        if methods(file).buffers.is_overwriting.get() {
+            to.fill(0);
+            return ffi::SQLITE_OK;
+        }
         let mut new_pages = methods(file).buffers.new_pages.borrow_mut();
         if methods(file).is_wal && new_pages.as_mut().is_some_and(|pages| pages.read(to, at)) {
             return ffi::SQLITE_OK;

@@ -54,7 +54,8 @@ impl WalMark {
         self.0.map(|words| words[SALT_WORDS.start])
     }
 
-    /// The pages that were written since the mark; `None` if that is unknown. `conn` holds the write lock.
+    /// The pages that were written since the mark; `None` if that is unknown. The answer is certain only if `conn`
+    /// holds the write lock.
     pub fn pages_written(self, conn: &Connection) -> Option<Vec<u32>> {
         let (then, now) = (self.0?, Self::take(conn).0?);
         let has_restarted = then[SALT_WORDS] != now[SALT_WORDS];
