@@ -62,7 +62,7 @@ impl Evaluation<'_> {
         function::begin_query(conn, &sql).doing(what)?;
         let (has_calls, key_width) = (!query.calls.is_empty(), query.key_width());
         let bounds = if let Rows::Some(pick) = rows { Some(pick.parameters()) } else { None };
-        let (mut number, mut last, mut continues) = (0, None, Ok(true));
+        let (mut number, mut continues) = (0, Ok(true));
         db::scan(conn, (what, &sql), params_from_iter(bounds.into_iter().flatten()), &mut |row| {
             if has_calls && function::discards_row() {
                 return Ok(true);
@@ -70,14 +70,13 @@ impl Evaluation<'_> {
             number += 1;
             let key = match key_width {
                 0 => Key::Integer(number),
-                1 if let ValueRef::Integer(rowid) = row.value(row.len() - 1) => Key::Integer(rowid),
-                _ => Key::of((row.len() - key_width..row.len()).map(|at| row.value(at))),
+                _ => Key::of_encoded(row.span(&(row.len() - key_width..row.len()))),
             };
-            if last.as_ref() == Some(&key) {
+            if number > 1 && into.rows.last().is_some_and(|last| last.key == key) {
                 if query.keeps_last {
                     into.truncate(into.rows.len().saturating_sub(1));
                 }
-            } else if last.replace(key.clone()).is_some() {
+            } else if number > 1 {
                 match between(into) {
                     Ok(true) => {}
                     ended => {

@@ -1,6 +1,7 @@
 //! The keys of rows, and values in the encoding of [`crate::db::encode`].
 
 use std::ops::Range as Span;
+use std::sync::Arc;
 
 use rusqlite::types::ValueRef;
 use rusqlite::{Row, Statement};
@@ -12,7 +13,8 @@ use crate::db::{self, Datum, Position};
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Key {
     Integer(i64),
-    Encoded(Box<[u8]>),
+    /// Shared, because a row's proposal, its entry in the undo log and its verdict all have its key.
+    Encoded(Arc<[u8]>),
 }
 
 impl Key {
@@ -23,10 +25,19 @@ impl Key {
         match values.next() {
             Some(ValueRef::Integer(key)) if is_single => Self::Integer(key),
             first => {
-                let mut bytes = Vec::new();
+                let mut bytes = Vec::with_capacity(64);
                 first.into_iter().chain(values).for_each(|value| db::encode(value, &mut bytes));
                 Self::Encoded(bytes.into())
             }
+        }
+    }
+
+    /// The key that has these encoded values.
+    #[inline]
+    pub fn of_encoded(bytes: &[u8]) -> Self {
+        match db::decode(bytes) {
+            Some((ValueRef::Integer(key), [])) => Self::Integer(key),
+            _ => Self::Encoded(bytes.into()),
         }
     }
 

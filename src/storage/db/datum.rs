@@ -38,8 +38,9 @@ pub fn encode(value: ValueRef<'_>, out: &mut Vec<u8>) {
         ValueRef::Text(bytes) => (3, (bytes.len() as u64).to_le_bytes(), bytes),
         ValueRef::Blob(bytes) => (4, (bytes.len() as u64).to_le_bytes(), bytes),
     };
-    out.push(tag);
-    out.extend_from_slice(&word);
+    let mut head = [tag; 9];
+    head[1..].copy_from_slice(&word);
+    out.extend_from_slice(&head);
     if !bytes.is_empty() {
         out.extend_from_slice(bytes);
     }

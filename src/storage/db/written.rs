@@ -165,9 +165,12 @@ pub(super) fn inheriting<T>(work: impl FnOnce() -> T) -> impl FnOnce() -> T {
 
 /// Calls `visit` for each meter of this thread. Returns false if it has none.
 fn for_each_meter(visit: impl Fn(&Count)) -> bool {
-    let count = current();
-    std::iter::successors(count.as_ref(), |count| count.0.outer.as_ref()).for_each(visit);
-    count.is_some()
+    let visit_all = |count: &RefCell<Option<Count>>| {
+        let count = count.borrow();
+        std::iter::successors(count.as_ref(), |count| count.0.outer.as_ref()).for_each(visit);
+        count.is_some()
+    };
+    CURRENT.try_with(visit_all).unwrap_or(false)
 }
 
 /// Counts a write to a database.
