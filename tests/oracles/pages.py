@@ -49,6 +49,9 @@ class Scene:
         self.column = rng.choice(["", "TEXT", "INTEGER", "REAL", "NUMERIC"]) + rng.choice(["", "", " DEFAULT 'none'"])
         self.flags = ["--batch-rows-max", self.rows // rng.choice([2, 4, 7]), "--threads", rng.choice([2, 3])]
         self.writes = [self.choose_write(rng, number) for number in range(rng.randrange(25))]
+        # The last one does not fire for the new column.
+        events = ["AFTER UPDATE", "BEFORE UPDATE", "AFTER UPDATE OF n"]
+        self.trigger = rng.choice(events) if not self.is_replicated and rng.random() < 0.3 else None
         history.note(str({name: value for name, value in vars(self).items() if name != "writes"}))
 
     def select_rows(self, first, count):
@@ -69,6 +72,8 @@ class Scene:
             f"DELETE FROM spare; INSERT INTO spare VALUES (zeroblob({rng.randrange(9 * self.page_bytes)}))",
             "PRAGMA incremental_vacuum",
         ]
+        if self.kind != "in place":
+            writes.append(f"INSERT INTO t ({self.key_names}, n, src, pad) {new} FROM numbers")
         if self.kind in ("replicated", "derived"):
             writes.append(f"UPDATE t SET src = src + 151 * 89 WHERE {rows}")
         # A statement in place is refused once the hidden rowids may have changed.
@@ -80,13 +85,15 @@ class Scene:
         with contextlib.closing(sqlite3.connect(history.folder / "start.db")) as db:
             db.executescript(
                 f"PRAGMA page_size = {self.page_bytes}; PRAGMA encoding = '{self.encoding}';"
-                f"PRAGMA auto_vacuum = {self.auto_vacuum}; CREATE TABLE spare (x);"
+                f"PRAGMA auto_vacuum = {self.auto_vacuum}; CREATE TABLE spare (x); CREATE TABLE seen (n PRIMARY KEY);"
                 f"CREATE TABLE t ({self.key}, n INT, src INT, pad, PRIMARY KEY ({self.key_names})) {self.ending}"
             )
         db = self.connect(history, "start.db")
         if self.is_replicated:
             db.execute("SELECT crsql_as_crr('t')")
         db.execute(f"INSERT INTO t {self.select_rows(1, self.rows)} FROM numbers")
+        if self.trigger:
+            db.execute(f"CREATE TRIGGER sees {self.trigger} ON t BEGIN REPLACE INTO seen VALUES (new.n); END")
         db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
         directive = "" if self.kind == "in place" else "-- dotfill: derive\n"
         (history.folder / "m.sql").write_text(
@@ -101,14 +108,17 @@ class Scene:
 
 
 def read(history, scene, name, moment):
-    """The rows and the clock rows of a sound database."""
+    """The rows and the clock rows of a sound database, and the filled rows for which no trigger has fired."""
     db = scene.connect(history, name)
     verdict = db.execute("PRAGMA integrity_check").fetchall()
     require(verdict == [("ok",)], f"{name} is damaged {moment}: {verdict[:3]}")
     cells = ", ".join(f"typeof({column}), hex({column})" for column in columns_of(db, "t"))
-    # The extension gives a write any timestamp unless the application sets one.
-    clocks = "SELECT key, col_name, col_version, db_version, site_id, seq, iif(db_version, 0, ts) FROM t__crsql_clock"
+    # The extension gives a write any timestamp unless the application sets one. A lowered clock row keeps that.
+    timestamp = "iif(db_version OR seq, 0, ts)"
+    clocks = f"SELECT key, col_name, col_version, db_version, site_id, seq, {timestamp} FROM t__crsql_clock"
+    unseen = "SELECT n FROM t WHERE c <> 'none' AND n NOT IN seen ORDER BY n"
     return {
+        "unseen rows": db.execute(unseen).fetchall() if "c" in columns_of(db, "t") else [],
         "rows": db.execute(f"SELECT {cells} FROM t ORDER BY {scene.key_names}").fetchall(),
         "clock rows": db.execute(clocks).fetchall() if scene.is_replicated else [],
     }
