@@ -1,16 +1,19 @@
-//! When a job stores rows as [edits of pages](crate::pages::Edits), and how much one transaction edits.
+//! When a job stores rows as [edits of pages](crate::pages::Edits), and how it plans them outside the write lock.
 
 use std::sync::Arc;
 
 use rusqlite::Connection;
 
+use super::Job;
 use super::error::Result;
 use super::thresholds::thresholds;
-use super::{Job, ReadInGap};
-use crate::db::{DbError, Sql, Table};
-use crate::pages::Tree;
+use crate::db::{DbError, Sql, Table, WalMark};
+use crate::pages::{Selection, Splice, Tree};
 
 type Describe<'d> = &'d dyn Fn(&Connection) -> Result<Option<Arc<Tree>>, DbError>;
+
+/// Selects the edits of a transaction, and has the planner plan them. Returns `None` if a statement must store them.
+pub type PlanEdits<'p> = &'p dyn Fn(&Connection, Planner) -> Result<Option<Splice>, DbError>;
 
 impl Job<'_> {
     /// The tree that `describe` finds for the rows of `table`, unless the user has turned pages
@@ -30,27 +33,85 @@ impl Job<'_> {
         Ok(describe(self.conn())?)
     }
 
-    /// The most leaves that the next transaction may edit. Rows that are much larger than their
-    /// predecessors exceed that, and a statement then finds out how many of them fit.
-    pub fn edited_pages_max(&self) -> usize {
-        usize::try_from(self.pace.budget().pages).unwrap_or(usize::MAX)
+    /// Plans the pages of the next transaction during the gap, and ends that if there are any.
+    pub fn plan_edits(&mut self, plan: PlanEdits<'_>) -> Result<Option<PlannedEdits>> {
+        // Rows that are much larger than their predecessors exceed this. A statement then finds out how many of them fit.
+        let pages_max = usize::try_from(self.pace.budget().pages).unwrap_or(usize::MAX);
+        let conn = self.conn();
+        let afresh = || {
+            let (version, mark) = (self.session.data_version()?, WalMark::take(conn));
+            let splice = plan(conn, Planner { earlier: None, pages_max })?;
+            Ok::<_, DbError>(splice.map(|splice| PlannedEdits { splice, version, mark, pages_max }))
+        };
+        let Some(first) = afresh()? else { return Ok(None) };
+        self.pace.finish_gap();
+
+        // The application usually commits during the gap. Whatever follows from that is also done before the lock.
+        let version = self.session.data_version()?;
+        let planned = if version == first.version {
+            Some(first)
+        } else if first.has_its_pages(conn) {
+            let splice = plan(conn, Planner { earlier: Some(first.splice), pages_max })?;
+            splice.map(|splice| PlannedEdits { splice, version, ..first })
+        } else {
+            afresh()?
+        };
+        Ok(planned.inspect(|_| self.session.expect_raw_pages()))
     }
 }
 
-impl<T> ReadInGap<Result<T, DbError>> {
-    /// Returns the error of the read, if it had one.
-    pub fn transpose(self) -> Result<ReadInGap<T>, DbError> {
-        Ok(ReadInGap { found: self.found?, version: self.version })
-    }
+/// Makes a plan, or keeps an earlier one whose pages nobody has written.
+pub struct Planner {
+    earlier: Option<Splice>,
+    pages_max: usize,
 }
 
-impl<T> ReadInGap<T> {
-    /// What was found if it [is current](Self::is_current), and otherwise what `read` finds now.
-    pub fn or_again(
+impl Planner {
+    /// See [`Splice::plan`].
+    pub fn plan(
         self,
         conn: &Connection,
-        read: impl FnOnce(&Connection) -> T,
-    ) -> Result<T, DbError> {
-        Ok(if self.is_current(conn)? { self.found } else { read(conn) })
+        selections: Vec<Selection>,
+    ) -> Result<Option<Splice>, DbError> {
+        match self.earlier.filter(|earlier| earlier.selections() == selections) {
+            None => Splice::plan(conn, selections, self.pages_max),
+            earlier => Ok(earlier),
+        }
+    }
+}
+
+/// The result of [`Job::plan_edits`]. Its transaction must not write the edited table before the pages.
+pub struct PlannedEdits {
+    splice: Splice,
+    /// The connection's data version from before the edits were selected.
+    version: i64,
+    /// Precedes the snapshot in which the pages were read.
+    mark: WalMark,
+    pages_max: usize,
+}
+
+impl PlannedEdits {
+    /// Returns the pages to write under the lock. It calls `plan` again if others have committed.
+    pub fn confirm(
+        self,
+        conn: &Connection,
+        plan: PlanEdits<'_>,
+    ) -> Result<Option<Splice>, DbError> {
+        let is_current = conn.setting::<i64>("data_version")? == self.version;
+        match self.into_planner(conn) {
+            Planner { earlier: Some(splice), .. } if is_current => Ok(Some(splice)),
+            planner => plan(conn, planner),
+        }
+    }
+
+    /// Under the lock, for a caller that selects its edits again in any case.
+    pub fn into_planner(self, conn: &Connection) -> Planner {
+        let has_its_pages = self.has_its_pages(conn);
+        Planner { earlier: has_its_pages.then_some(self.splice), pages_max: self.pages_max }
+    }
+
+    /// Whether nobody has written the pages that were read. Outside the lock, that is only a guess.
+    fn has_its_pages(&self, conn: &Connection) -> bool {
+        self.mark.pages_written(conn).is_some_and(|written| !self.splice.is_outdated_by(&written))
     }
 }

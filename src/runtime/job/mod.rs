@@ -17,7 +17,7 @@ pub mod claim;
 pub mod diagnosis;
 pub mod disk;
 pub mod earlier;
-mod edits;
+pub mod edits;
 pub mod error;
 pub mod firing;
 pub mod gap;

@@ -20,6 +20,7 @@ use rusqlite::Connection;
 pub use self::controller::{Backlog, planned_holds};
 use self::controller::{Company, Controller};
 use self::pauses::Contact;
+use self::placing::PageSizer;
 pub use self::placing::Placed;
 use self::progress::Reporter;
 pub use self::sizing::least_deletion;
@@ -97,8 +98,7 @@ pub struct Pace<'a> {
     /// Set during an attempt that the job can give up.
     pub allowance: Option<super::allowance::Allowance>,
     gap: Gap,
-    /// The finished pages that fit into the time of a transaction.
-    placing_bytes: u64,
+    pages: PageSizer,
     contact: Contact,
     waits: Waits,
     spent: Spent,
@@ -152,7 +152,7 @@ impl<'a> Pace<'a> {
             budget_bytes: options.sql.bytes_written_max,
             allowance: None,
             gap: Gap::new(SystemClock::new()),
-            placing_bytes: placing::BYTES_FIRST,
+            pages: PageSizer::new(),
             contact: Contact::new(options.lease),
             waits: Waits::default(),
             spent: Spent::start(),
@@ -265,8 +265,6 @@ impl<'a> Pace<'a> {
         self.meter.allow_temporary(None);
         let has_neighbour = self.has_neighbour();
         self.controller.observe(self.clock.elapsed(), has_neighbour);
-        let threads = super::threads(self.tuning().threads).min(super::threads(0));
-        self.controller.has_spare_cores = threads > 2;
         session.stands_back = self.controller.stands_back();
         let rows = self.sizer.rows(self.hold()).min(self.batch_rows_max());
         let bytes = self.wal.next_batch_bytes(has_neighbour).min(self.budget_batch_bytes());
@@ -435,8 +433,7 @@ impl<'a> Pace<'a> {
         self.controller.observe(self.clock.elapsed(), self.has_neighbour());
         self.controller.observe_lock(done.waited, done.foreign_commits);
         let gap = self.controller.gap(done.hold, self.margin);
-        self.waits.writers += done.waited + gap;
-        self.spent.writers += done.waited + gap;
+        self.spent.waited.writers += done.waited + gap;
         self.gap.begin(gap);
         done.value
     }

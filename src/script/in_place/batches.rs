@@ -315,7 +315,9 @@ struct Walk<'w> {
     called_value: Option<usize>,
     /// The rows of the next range, and their limit.
     grain: AtomicU64,
-    grain_max: AtomicU64,
+    grain_max: u64,
+    /// The rows of a transaction.
+    batch_rows: AtomicU64,
     /// The limit after a range without proposals: the size of a batch then says nothing about the next one.
     grain_max_empty: u64,
     was_empty: AtomicBool,
@@ -388,9 +390,11 @@ impl Walk<'_> {
 
     fn grain(&self) -> u64 {
         let was_empty = self.was_empty.load(Ordering::Relaxed);
-        let max = self.grain_max.load(Ordering::Relaxed);
+        let max = self.batch_rows.load(Ordering::Relaxed);
         let max = if was_empty { max.max(self.grain_max_empty) } else { max };
-        let grain = self.grain.load(Ordering::Relaxed).min(max);
+        let grain = self.grain.load(Ordering::Relaxed).min(self.grain_max);
+        // Whole ranges fill a transaction of edits, so the writer need not cut one.
+        let grain = if self.tree.is_some() { max / max.div_ceil(grain) } else { grain.min(max) };
         let batch_rows = self.batched.query.calls.batch_rows();
         (grain - grain % batch_rows).max(batch_rows)
     }
@@ -432,7 +436,8 @@ fn walk(
         supply,
         called_value: batched.query.called_value().filter(|_| is_utf8),
         grain: supply.map_or(GRAIN_FIRST, |supply| supply.batches).into(),
-        grain_max: writer.range_rows_max(runner, grain_max).into(),
+        grain_max,
+        batch_rows: writer.range_rows_max(runner, grain_max).into(),
         grain_max_empty: if has_calls { 0 } else { writer.range_rows_max(runner, grain_max) },
         was_empty: AtomicBool::new(false),
     };
@@ -465,7 +470,7 @@ fn walk(
         let (mut rest, mut must_write) = (None, false);
         let done = writer.write_all(runner, &mut |rows| {
             // A range that fits into one transaction keeps the block that its reader has made.
-            walk.grain_max.store(rows.clamp(1, grain_max), Ordering::Relaxed);
+            walk.batch_rows.store(rows.max(1), Ordering::Relaxed);
             // Answers are costly: the writer stores those that it has before anything is waited for or computed again.
             if std::mem::take(&mut must_write)
                 || has_calls && rest.is_none() && !pieces.is_ready_within(PATIENCE)

@@ -16,9 +16,9 @@ use super::write::Writer;
 use crate::db::effects::is_application_trigger;
 use crate::db::schema::Objects;
 use crate::db::{self, DbError};
-use crate::job::ReadInGap;
+use crate::job::edits::PlannedEdits;
 use crate::job::error::Result;
-use crate::pages::{Edits, Selection, Splice, Tree};
+use crate::pages::{Edits, Selection, Tree};
 use crate::runner::Runner;
 use crate::statement::key::Key;
 
@@ -87,14 +87,13 @@ fn encoded<'k>(key: &'k Key, buffer: &'k mut Vec<u8>) -> &'k [u8] {
 pub(crate) struct Planned {
     /// For each piece from the first on, the end of the proposals that it stores.
     pub ends: Vec<usize>,
-    pub splice: ReadInGap<Result<Option<Splice>, DbError>>,
-    pub pages_max: usize,
+    pub edits: PlannedEdits,
 }
 
 impl Planned {
     /// Plans about `rows` proposals, and ends the gap. Returns `None` if a statement must store them.
     pub fn in_gap(
-        runner: &Runner<'_, '_>,
+        runner: &mut Runner<'_, '_>,
         feed: &Feed,
         queue: &mut VecDeque<Piece>,
         rows: u64,
@@ -113,10 +112,9 @@ impl Planned {
                 runner.ledger.keeps_undo,
             )?;
         }
-        let (selections, pages_max) = (select(queue, &ends), runner.job.edited_pages_max());
-        let splice =
-            runner.job.read_in_gap(|conn| Splice::plan(conn, selections.clone(), pages_max))?;
-        Ok((!matches!(splice.found, Ok(None))).then_some(Self { ends, splice, pages_max }))
+        let edits =
+            runner.job.plan_edits(&|conn, planner| planner.plan(conn, select(queue, &ends)))?;
+        Ok(edits.map(|edits| Self { ends, edits }))
     }
 }
 

@@ -24,6 +24,7 @@ use crate::db::{DbError, Doing};
 use crate::job::budget::TransactionBudget;
 use crate::job::error::{Result, RunError};
 use crate::job::state::ChangeRow;
+use crate::pages::Edited;
 use crate::runner::conflicts::drain::Drain;
 use crate::runner::conflicts::rules::{Frontier, Pass, RowState, RowStates};
 use crate::runner::conflicts::write_log::label;
@@ -47,7 +48,7 @@ pub struct Stored {
     pub attempted: u64,
     pub rows_of_driver: u64,
     /// Those of them that were edits of pages.
-    pub edited: u64,
+    pub edited: Edited,
     /// The numbers of its blocks in the undo log.
     pub records: Vec<i64>,
     /// The piece and the row that it tried last.

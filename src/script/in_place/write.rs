@@ -189,11 +189,14 @@ impl<'w> Writer<'w> {
             self.rewrite_warning.warn_beside_writer(runner, self.step)?;
             runner.job.options.functions.limit(runner.job.pace.tuning().rows_per_second);
             let (began, passed_max) = (Instant::now(), self.range_rows_max(runner, u64::MAX));
-            while !has_ended
-                && (self.queue.is_empty()
-                    || self.has_room(rows, passed_max) && began.elapsed() < GATHER_TIME)
-            {
-                let piece = next(self.range_rows_max(runner, rows))?;
+            while !has_ended {
+                let wanted = self.edit_rows(runner).unwrap_or(rows);
+                let is_gathering =
+                    self.has_room(wanted, passed_max) && began.elapsed() < GATHER_TIME;
+                if !self.queue.is_empty() && !is_gathering {
+                    break;
+                }
+                let piece = next(self.range_rows_max(runner, wanted))?;
                 has_ended = piece.is_none();
                 if piece.as_ref().is_some_and(Piece::is_blank) {
                     break;
@@ -221,6 +224,12 @@ impl<'w> Writer<'w> {
                 runner.job.pace.end_after_stage(done, total);
             }
         }
+    }
+
+    /// The rows of the next transaction, if it can edit pages.
+    fn edit_rows(&self, runner: &Runner<'_, '_>) -> Option<u64> {
+        let rows = runner.job.pace.edit_rows(self.queue.front()?.edits.as_ref()?);
+        Some(rows.min(self.suspects).min(self.range_rows_max(runner, u64::MAX)))
     }
 
     fn has_room(&self, rows: u64, passed_max: u64) -> bool {
@@ -308,13 +317,12 @@ impl<'w> Writer<'w> {
     /// Stores at most `rows` proposals in one transaction, or finds out why that cannot be done.
     fn write(&mut self, runner: &mut Runner<'_, '_>, rows: u64) -> Result<()> {
         self.choose_method(runner)?;
-        let planned =
-            self.feed.as_ref().map(|feed| Planned::in_gap(runner, feed, &mut self.queue, rows));
-        let planned = planned.transpose()?.flatten();
+        let planned = match self.feed.as_ref().zip(self.edit_rows(runner)) {
+            Some((feed, rows)) => Planned::in_gap(runner, feed, &mut self.queue, rows)?,
+            None => None,
+        };
         let writes_pages = planned.is_some();
-        if writes_pages {
-            runner.job.session.expect_raw_pages();
-        } else {
+        if !writes_pages {
             self.use_gap(runner, rows)?;
         }
         runner.job.pace.finish_gap();
@@ -381,14 +389,13 @@ impl<'w> Writer<'w> {
                 runner.job.pace.report_backlog(runner.drain.backlog);
                 runner.job.pace.discount(runner.drain.cost);
                 if writes_pages {
-                    runner.job.pace.after_ordered_batch(done, stored.attempted, 0);
+                    runner.job.pace.after_edits(done, stored.attempted, 0, stored.edited);
                 } else if self.has_even_batches(runner) {
                     runner.job.pace.after_tight_batch(done, stored.attempted, 0);
                 } else {
                     runner.job.pace.after_batch(done, stored.attempted, 0);
                 }
                 runner.job.pace.passed(passed);
-                runner.job.pace.count_edits(stored.edited);
                 self.change = change;
                 self.committed(runner, stored)
             }

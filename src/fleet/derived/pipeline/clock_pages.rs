@@ -15,9 +15,10 @@ use crate::db::crdt::crsqlite::{CrTable, MANAGED_COLUMNS};
 use crate::db::{self, DbError, Table};
 use crate::derived::kind::column::clock_step::ClockStep;
 use crate::job::Job;
+use crate::job::edits::PlanEdits;
 use crate::job::error::{Result, RunError};
 use crate::job::session::Committed;
-use crate::pages::{Edits, Selection, Splice, Tree};
+use crate::pages::{Edited, Edits, Selection, Tree};
 
 /// The clock table of a pass whose only step adds clock rows.
 pub(crate) struct ClockTree<'s> {
@@ -82,6 +83,11 @@ impl DraftedQueue {
         self.0.iter().map(|drafted| drafted.keys.len() - drafted.next).sum()
     }
 
+    /// The edits of the next key numbers.
+    pub fn front(&self) -> Option<&Edits> {
+        self.0.front().map(|drafted| &*drafted.edits)
+    }
+
     /// Takes about `count` key numbers, and at most `most`.
     pub fn take(&mut self, count: usize, most: usize) -> DraftedBatch {
         let (mut batch, mut taken) = (DraftedBatch::default(), 0);
@@ -116,31 +122,31 @@ impl DraftedBatch {
         self.keys.iter().flatten().copied()
     }
 
-    /// Returns the number of added clock rows; `None` if a statement must add them.
-    pub fn commit(&self, job: &mut Job<'_>, step: &ClockStep) -> Result<Option<Committed<u64>>> {
-        let pages_max = job.edited_pages_max();
-        let plan = |conn: &Connection| {
+    /// Returns the number of added clock rows, and their leaves; `None` if a statement must add them.
+    pub fn commit(
+        &self,
+        job: &mut Job<'_>,
+        step: &ClockStep,
+    ) -> Result<Option<Committed<(u64, Edited)>>> {
+        let plan: PlanEdits<'_> = &|conn, planner| {
             let _snapshot = db::ensure_snapshot(conn)?;
-            let Some(splice) = Splice::plan(conn, self.selections.clone(), pages_max)? else {
+            let Some(splice) = planner.plan(conn, self.selections.clone())? else {
                 return Ok(None);
             };
             let redrafted = json_array(&self.pick(splice.redrafted()));
-            Ok::<_, DbError>(step.are_alive(conn, &redrafted)?.then_some(splice))
+            Ok(step.are_alive(conn, &redrafted)?.then_some(splice))
         };
-        let planned = job.read_in_gap(plan)?;
-        if matches!(planned.found, Ok(None)) {
-            return Ok(None);
-        }
-        job.session.expect_raw_pages();
+        let Some(planned) = job.plan_edits(plan)? else { return Ok(None) };
         let done = job.session.transact(|conn| {
-            let splice = planned.or_again(conn, plan)??.ok_or(RunError::TooMuch)?;
+            let splice = planned.confirm(conn, plan)?.ok_or(RunError::TooMuch)?;
             let declined = self.pick(splice.declined());
             splice.apply(conn, !declined.is_empty())?;
-            let mut added = splice.count_edits();
+            let mut added = splice.edited().rows;
             if !declined.is_empty() {
                 added += step.write(conn, &json_array(&declined), false)?;
             }
-            Ok(added)
+            // Only the rows of a table count as edited.
+            Ok((added, Edited { rows: 0, ..splice.edited() }))
         });
         match done {
             Err(RunError::TooMuch) => Ok(None),

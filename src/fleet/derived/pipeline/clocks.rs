@@ -32,6 +32,7 @@ use crate::job::monitor::Stage;
 use crate::job::ordered::{Cut, ordered};
 use crate::job::session::Committed;
 use crate::job::state::ChangeRow;
+use crate::pages::{Edited, Edits};
 
 /// So many clock rows count as one row for `--rows-per-second`.
 const CELLS_PER_ROW: u64 = 8;
@@ -184,7 +185,7 @@ impl<'s> ClockWriter<'s> {
     }
 
     fn write_listed(&mut self, job: &mut Job<'_>, is_last: bool) -> Result<()> {
-        while let Some(count) = wait_for_batch(job, self.waiting.len(), is_last)? {
+        while let Some(count) = wait_for_batch(job, self.waiting.len(), None, is_last)? {
             let batch: Vec<Cell> = self.waiting.drain(..count).collect();
             self.write_batch(job, &batch)?;
         }
@@ -192,13 +193,16 @@ impl<'s> ClockWriter<'s> {
     }
 
     fn write_drafted(&mut self, job: &mut Job<'_>, is_last: bool) -> Result<()> {
-        while let Some(count) = wait_for_batch(job, self.drafted.len(), is_last)? {
+        while let Some(count) =
+            wait_for_batch(job, self.drafted.len(), self.drafted.front(), is_last)?
+        {
             let most = usize::try_from(job.pace.budget().rows).unwrap_or(usize::MAX);
             let batch = self.drafted.take(count, most);
             match batch.commit(job, &self.steps[0])? {
                 Some(done) => self.report_batch(job, done, batch.keys().count()),
                 None => {
-                    self.write_batch(job, &batch.keys().map(|key| (key, 0)).collect::<Vec<_>>())?;
+                    self.waiting.extend(batch.keys().map(|key| (key, 0)));
+                    self.write_listed(job, true)?;
                 }
             }
         }
@@ -221,25 +225,34 @@ impl<'s> ClockWriter<'s> {
             let written = steps.iter().map(|(step, keys)| step.write(conn, keys, are_alive));
             Ok(written.sum::<Result<u64, _>>()?)
         })?;
-        self.report_batch(job, done, batch.len());
+        self.report_batch(job, done.map(|written| (written, Edited::default())), batch.len());
         Ok(())
     }
 
-    fn report_batch(&mut self, job: &mut Job<'_>, done: Committed<u64>, cells: usize) {
+    fn report_batch(&mut self, job: &mut Job<'_>, done: Committed<(u64, Edited)>, cells: usize) {
         let (cells, charged) = (cells as u64, self.written / CELLS_PER_ROW);
-        self.written += job.pace.after_ordered_batch(done, cells, 0);
+        let (written, edited) = done.value;
+        job.pace.after_edits(done, cells, 0, edited);
+        self.written += written;
         job.pace.refund(cells.saturating_sub(self.written / CELLS_PER_ROW - charged));
         job.pace.passed(0);
     }
 }
 
-/// Waits for the job's turn, and returns how many of the `waiting` cells to write. Returns `None`
+/// Waits for the job's turn, and returns how many of the `waiting` cells to write, which may begin with `edits`. Returns `None`
 /// if there are none, or if they do not fill a batch that is not the last.
-fn wait_for_batch(job: &mut Job<'_>, waiting: usize, is_last: bool) -> Result<Option<usize>> {
+fn wait_for_batch(
+    job: &mut Job<'_>,
+    waiting: usize,
+    edits: Option<&Edits>,
+    is_last: bool,
+) -> Result<Option<usize>> {
     if waiting == 0 && is_last {
         return Ok(None);
     }
-    let allowed = usize::try_from(job.turn_without_gap()?).unwrap_or(usize::MAX);
+    let rows = job.turn_without_gap()?;
+    let allowed = edits.map_or(rows, |edits| job.pace.edit_rows(edits));
+    let allowed = usize::try_from(allowed).unwrap_or(usize::MAX);
     Ok((waiting >= allowed || is_last).then(|| allowed.min(waiting)))
 }
 

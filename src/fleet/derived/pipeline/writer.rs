@@ -23,6 +23,7 @@ use crate::job::error::{Result, RunError, Stop};
 use crate::job::ordered::Ordered;
 use crate::job::session::{Committed, Session};
 use crate::job::state::{ChangeRow, Counters, Strategy, any_dirty};
+use crate::pages::Edited;
 
 /// Batches of fewer rows are as large as they are because each of these weighs much.
 const FEW: u64 = 16;
@@ -100,7 +101,7 @@ impl<'w> Writer<'w> {
             self.changes.iter_mut().for_each(|change| change.rows_total = total);
             match (input, self.subject.as_column()) {
                 (Input::Derived(batch), Some(column)) if batch.is_drafted() => {
-                    self.write_pages(job, (column, batch), rows)?;
+                    self.write_pages(job, column, batch)?;
                 }
                 (input, _) => self.write(job, input, rows)?,
             }
@@ -188,7 +189,7 @@ impl<'w> Writer<'w> {
             }
             done => done?,
         };
-        let done = done.map(|count| count.rows_written);
+        let done = done.map(|count| (count.rows_written, Edited::default()));
         self.report_batch(job, done, input.range().rows, input.writes());
         match (input, &rest) {
             (Input::Derived(_), Some(_)) => {}
@@ -200,10 +201,16 @@ impl<'w> Writer<'w> {
     }
 
     /// Tells the pace of a transaction that has `passed` rows, and was sized for so many `writes`.
-    /// Its value is the number of written rows.
-    fn report_batch(&self, job: &mut Job<'_>, done: Committed<u64>, passed: u64, writes: u64) {
-        let (rows, written) = (passed.max(writes), done.value);
-        job.pace.after_ordered_batch(done, rows, written * self.subject.value_bytes());
+    /// Its value is the number of written rows, and the edits among them.
+    fn report_batch(
+        &self,
+        job: &mut Job<'_>,
+        done: Committed<(u64, Edited)>,
+        passed: u64,
+        writes: u64,
+    ) {
+        let (rows, (written, edited)) = (passed.max(writes), done.value);
+        job.pace.after_edits(done, rows, written * self.subject.value_bytes(), edited);
         job.pace.refund(rows.saturating_sub(written));
         job.pace.total(self.shared.rows_total.load(Ordering::Relaxed));
         job.pace.passed(passed);

@@ -224,8 +224,8 @@ fn sum(
             progress,
             sums: Mutex::new(sums),
         };
-        if let Some(threads) = (readers.len() / 2).checked_div(unlisted) {
-            // The table takes about half of the threads.
+        if let Some(threads) = (readers.len() - 1).checked_div(unlisted) {
+            // The short ranges of the table go to whichever thread is free.
             let is_walked = reads_pages && matches!(indexes[0].1, Held::In(_));
             let rows =
                 if threads > 1 && !is_walked { first.table.count_rows(&readers[0])? } else { 0 };

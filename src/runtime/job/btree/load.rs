@@ -122,6 +122,7 @@ pub(super) fn load(
             job.pace.end_after_stage(done, total);
         }
     }
+    job.pace.finish_gap();
     Ok(loader.feed.checksum)
 }
 
@@ -175,7 +176,7 @@ impl Loader<'_> {
 
     /// As [`Self::insert`], for chunks of pages.
     fn place(&mut self, job: &mut Job<'_>, first: Chunk) -> Result<u64> {
-        job.turn()?;
+        job.turn_without_gap()?;
         let room = job.pace.placing_room();
         let deadline = Instant::now() + GATHER_TIME;
         let mut bytes = first.bytes() as u64;
@@ -190,13 +191,13 @@ impl Loader<'_> {
             chunks.push(chunk);
         }
 
+        job.pace.finish_gap();
         let done = job.session.transact_interruptible(|conn| {
             place_chunks(conn, self.holder, &chunks)?;
             Ok(self.save_end(conn)?)
         });
         let done = done.map_err(|error| job.explain_interruption(error))?;
         job.pace.after_placing(done, Placed { bytes, rows });
-        job.pace.finish_gap();
         Ok(chunks.iter().map(|chunk| chunk.skipped + chunk.count as u64).sum())
     }
 

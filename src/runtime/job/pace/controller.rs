@@ -7,7 +7,7 @@
 //!   just before one of those moments, and the gap outlasts the sleep of any waiter.
 //! - An application that seldom has the lock seldom waits for it, and gets the shortest hold.
 //! - With cores to spare, the lock is what limits a job. Its batches of an even cost then get the
-//!   second hold, of which a larger share is work.
+//!   second hold, of which a larger share is work, and only the gap that a waiter needs.
 //! - Writers also meet each other, and each failed try lengthens their sleep. A job that has met
 //!   the lock therefore stands back, and works in the application's pauses.
 //! - A busy application has few pauses. The job takes just under a quarter of the time, in fewer
@@ -225,9 +225,7 @@ impl Controller {
             Company::Alone => least.max(HOLD_ALONE),
             Company::Reading => least.max(HOLD_BESIDE_READERS),
             Company::Resting => least.max(margin.aim(Duration::from_millis(HOLDS_MS[1]))),
-            Company::Writing
-                if self.has_spare_cores && self.fixed_hold.is_none() && margin != Margin::Wide =>
-            {
+            Company::Writing if self.is_limited_by_lock(margin) => {
                 let longer = HOLD_ON_SPARE_CORES.min(self.lock_max() / 3);
                 margin.aim(self.hold_beside_writers().max(longer))
             }
@@ -241,8 +239,17 @@ impl Controller {
             Company::Alone => Duration::ZERO,
             Company::Reading => until_next_try(Duration::ZERO, margin).max(held / 3),
             Company::Resting => until_next_try(held, margin).max(held / 3),
-            Company::Writing => until_next_try(held, margin).max(held).max(self.gap_for_load(held)),
+            Company::Writing => {
+                let is_even =
+                    self.is_limited_by_lock(margin) && held <= Duration::from_millis(HOLDS_MS[1]);
+                let share = if is_even { Duration::ZERO } else { held };
+                until_next_try(held, margin).max(share).max(self.gap_for_load(held))
+            }
         }
+    }
+
+    fn is_limited_by_lock(&self, margin: Margin) -> bool {
+        self.has_spare_cores && self.fixed_hold.is_none() && margin != Margin::Wide
     }
 
     fn hold_beside_writers(&self) -> Duration {

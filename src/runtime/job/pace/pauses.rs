@@ -91,9 +91,7 @@ impl Pace<'_> {
         }
         let began = self.clock.elapsed();
         let pause = self.wal.relieve(session.conn(), &self.locks)?;
-        let waited = self.clock.elapsed().saturating_sub(began);
-        self.waits.checkpoints += waited;
-        self.spent.checkpoints += waited;
+        self.spent.waited.checkpoints += self.clock.elapsed().saturating_sub(began);
         Ok(pause.map_or(Verdict::Go, Verdict::Pause))
     }
 
@@ -243,7 +241,7 @@ impl Pace<'_> {
             }
         }
         if self.reporter.progress.phase == Stage::Following {
-            self.waits.restart(self.clock.elapsed());
+            self.waits.restart(self.clock.elapsed(), self.spent.waited);
         }
         self.reporter.show(false);
         self.store_progress(session)

@@ -1,15 +1,24 @@
-//! Sizes the transactions that place finished pages, for copies and for indexes.
+//! Sizes the transactions that write finished pages: those of copies and indexes, and edited ones.
+//! All pages cost about the same, whatever their rows.
+
+use std::time::Duration;
 
 use super::Pace;
 use crate::job::gap::Margin;
 use crate::job::session::Committed;
+use crate::pages::{Edited, Edits};
 
-/// The pages that the first transaction places, before anything is measured.
-pub(super) const BYTES_FIRST: u64 = 96 << 10;
-/// The bounds of the later ones. Fewer would be mostly the fixed cost of a transaction, so a slow
-/// machine exceeds `--hold-ms` instead. More would leave the checkpointer idle for long.
+/// The pages that the first transaction writes, before anything is measured.
+const BYTES_FIRST: u64 = 96 << 10;
+/// Fewer would be mostly the fixed cost of a transaction, so a slow machine exceeds `--hold-ms` instead.
 const BYTES_MIN: u64 = 256 << 10;
-const BYTES_MAX: u64 = 2 << 20;
+/// Up to this size, transactions grow quickly.
+const BYTES_SMALL: u64 = 512 << 10;
+/// More would leave the checkpointer idle for long, unless gaps give it time.
+const BYTES_MAX_ALONE: u64 = 2 << 20;
+const BYTES_MAX: u64 = 6 << 20;
+/// Growing rows could not share their new pages among fewer leaves.
+const EDITED_LEAVES_MIN: u64 = 8;
 
 /// The pages of one transaction.
 #[derive(Clone, Copy, Default)]
@@ -19,23 +28,113 @@ pub struct Placed {
     pub rows: u64,
 }
 
+/// What the last transactions have taught.
+pub(super) struct PageSizer {
+    /// The pages that fit into the time of a transaction.
+    bytes: u64,
+    /// The leaves that the last one has edited, and all the pages that it has written.
+    edited: (u64, u64),
+}
+
+impl PageSizer {
+    pub fn new() -> Self {
+        Self { bytes: BYTES_FIRST, edited: (1, 1) }
+    }
+
+    /// Takes how long the lock was held for so many `bytes`.
+    fn held(&mut self, bytes: u64, hold: Duration, aim: Duration, bytes_max: u64) {
+        let fitting = u128::from(bytes) * aim.as_nanos() / hold.as_nanos().max(1);
+        let fitting = u64::try_from(fitting).unwrap_or(u64::MAX).max(BYTES_MIN);
+        let next = if hold < aim / 2 && self.bytes < BYTES_SMALL {
+            // The fixed cost of a small transaction makes this estimate too low.
+            fitting.clamp(self.bytes, 3 * self.bytes)
+        } else if hold > aim * 2 {
+            self.bytes.midpoint(fitting)
+        } else {
+            // Holds also vary by other causes than their pages.
+            (2 * self.bytes + fitting.min(2 * self.bytes)) / 3
+        };
+        self.bytes = next.min(bytes_max);
+    }
+}
+
 impl Pace<'_> {
     /// About the most that the next transaction may place.
     pub fn placing_room(&self) -> Placed {
-        let bytes = self.placing_bytes.min(self.next_batch_bytes()).min(self.budget_batch_bytes());
+        let bytes = self.pages.bytes.min(self.next_batch_bytes()).min(self.budget_batch_bytes());
         Placed { bytes, rows: self.batch_rows_max().max(1) }
+    }
+
+    /// How many edits like these the next transaction should store.
+    pub fn edit_rows(&self, edits: &Edits) -> u64 {
+        let (room, (leaves, pages)) = (self.placing_room(), self.pages.edited);
+        let leaves = room.bytes * leaves / self.wal.bytes(pages);
+        edits.count_in(leaves.max(EDITED_LEAVES_MIN)).clamp(1, room.rows)
     }
 
     /// As [`Self::after_ordered_batch`].
     pub fn after_placing(&mut self, done: Committed<()>, placed: Placed) {
-        let time = self.controller.hold(Margin::Wide).as_nanos();
-        let fitting = u128::from(placed.bytes) * time / done.hold.as_nanos().max(1);
-        let fitting = u64::try_from(fitting).unwrap_or(u64::MAX).max(BYTES_MIN);
-        // All pages cost about the same, so one long hold has usually had another cause.
-        let next = self.placing_bytes.midpoint(fitting.min(2 * self.placing_bytes));
-        self.placing_bytes = next.min(BYTES_MAX);
-
-        self.margin = Margin::Tight;
+        self.learn_from_pages(placed.bytes, done.hold);
         self.leave_turn(done, placed.rows, 0);
+    }
+
+    /// As [`Self::after_ordered_batch`], for a transaction that may have `edited` pages.
+    pub fn after_edits<T>(
+        &mut self,
+        done: Committed<T>,
+        rows: u64,
+        bytes: u64,
+        edited: Edited,
+    ) -> T {
+        if edited.leaves == 0 {
+            return self.after_ordered_batch(done, rows, bytes);
+        }
+        self.spent.rows_edited += edited.rows;
+        self.pages.edited = (edited.leaves, done.pages.max(edited.leaves));
+        self.sizer.discount = Duration::ZERO;
+        self.learn_from_pages(self.wal.bytes(done.pages), done.hold);
+        self.leave_turn(done, rows, bytes)
+    }
+
+    fn learn_from_pages(&mut self, bytes: u64, hold: Duration) {
+        self.resume_ordered_batches();
+        // A core that the writer shares with its workers makes its holds uneven.
+        let margin = if self.controller.has_spare_cores { Margin::Tight } else { Margin::Wide };
+        let bytes_max =
+            if self.controller.has_seen_neighbour() { BYTES_MAX } else { BYTES_MAX_ALONE };
+        self.pages.held(bytes, hold, self.controller.hold(margin), bytes_max);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const AIM: Duration = Duration::from_micros(2400);
+
+    /// Writes at 1.5 ms a MiB, with a fixed cost. Returns the hold.
+    fn write(sizer: &mut PageSizer) -> Duration {
+        let hold = Duration::from_micros(200 + ((sizer.bytes * 1500) >> 20));
+        sizer.held(sizer.bytes, hold, AIM, BYTES_MAX);
+        hold
+    }
+
+    #[test]
+    fn holds_come_near_their_aim_within_five_transactions_and_never_exceed_it() {
+        let mut sizer = PageSizer::new();
+        for number in 1..30 {
+            let hold = write(&mut sizer);
+            assert!(hold <= AIM && (number < 5 || hold > AIM * 3 / 4), "{number}: {hold:?}");
+        }
+    }
+
+    #[test]
+    fn one_odd_hold_changes_the_next_by_a_half_at_most() {
+        for odd in [AIM / 20, AIM * 20] {
+            let mut sizer = PageSizer::new();
+            (0..30).for_each(|_| _ = write(&mut sizer));
+            sizer.held(sizer.bytes, odd, AIM, BYTES_MAX);
+            assert!((AIM / 2..AIM * 3 / 2).contains(&write(&mut sizer)));
+        }
     }
 }

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use rusqlite::Connection;
 
 use super::Pace;
+use super::usage::Waited;
 use crate::db::free_space::in_mib;
 use crate::db::locks::{self, LockWatch};
 use crate::db::threads::look_for_saturation;
@@ -76,13 +77,12 @@ fn describe_reader(pid: Option<i32>, wal_bytes: u64) -> String {
     )
 }
 
-/// Where the writer's time has gone in this period.
+/// The period over which the writer's waits are judged.
 #[derive(Debug, Default)]
 pub(super) struct Waits {
-    /// In gaps, and for the write lock.
-    pub writers: Duration,
-    pub checkpoints: Duration,
     since: Duration,
+    /// The waits before this period.
+    before: Waited,
     /// The time of all pauses before this period.
     paused: Duration,
     /// When the monitor was last told of each cause. Causes may take turns.
@@ -92,19 +92,18 @@ pub(super) struct Waits {
 
 impl Waits {
     /// Begins the period anew, because the job has had nothing to do.
-    pub fn restart(&mut self, now: Duration) {
-        self.writers = Duration::ZERO;
-        self.checkpoints = Duration::ZERO;
-        self.since = now;
+    pub fn restart(&mut self, now: Duration, waited: Waited) {
+        (self.since, self.before) = (now, waited);
     }
 
     /// Ends the period, and returns what has taken most of it. Beside any writer, gaps take over
     /// half of the time.
-    fn judge(&mut self, now: Duration) -> Option<Cause> {
+    fn judge(&mut self, now: Duration, waited: Waited) -> Option<Cause> {
         let period = now.saturating_sub(std::mem::replace(&mut self.since, now));
         let percent = |time: Duration| (time.as_micros() * 100 / period.as_micros().max(1)).min(99);
-        let writers = percent(std::mem::take(&mut self.writers));
-        match percent(std::mem::take(&mut self.checkpoints)) {
+        let before = std::mem::replace(&mut self.before, waited);
+        let writers = percent(waited.writers.saturating_sub(before.writers));
+        match percent(waited.checkpoints.saturating_sub(before.checkpoints)) {
             percent @ 40.. => Some(Cause::Checkpoints { percent }),
             _ => (writers >= 66).then_some(Cause::Writers { percent: writers }),
         }
@@ -122,7 +121,7 @@ impl Pace<'_> {
             .wal
             .held_bytes()
             .map(|wal_bytes| Cause::Reader { pid: self.locks.long_reader(), wal_bytes });
-        let of_waits = self.waits.judge(now);
+        let of_waits = self.waits.judge(now, self.spent.waited);
         let paused = self.paused();
         let is_limited = paused > std::mem::replace(&mut self.waits.paused, paused);
         let of_cores = || {
@@ -197,16 +196,16 @@ mod tests {
 
     #[test]
     fn only_a_wait_that_dominates_its_period_is_a_cause() {
-        let mut waits = Waits::default();
+        let (mut waits, mut waited) = (Waits::default(), Waited::default());
         for (now, writers, checkpoints, expected) in [
             (10, 6, 1, None),
             (20, 8, 1, Some(Cause::Writers { percent: 80 })),
             (30, 3, 5, Some(Cause::Checkpoints { percent: 50 })),
             (40, 0, 0, None),
         ] {
-            waits.writers += Duration::from_secs(writers);
-            waits.checkpoints += Duration::from_secs(checkpoints);
-            assert_eq!(waits.judge(Duration::from_secs(now)), expected);
+            waited.writers += Duration::from_secs(writers);
+            waited.checkpoints += Duration::from_secs(checkpoints);
+            assert_eq!(waits.judge(Duration::from_secs(now), waited), expected);
         }
     }
 }

@@ -78,6 +78,8 @@ impl Pace<'_> {
         let is_set = |flag: &str| asked.0.contains_key(flag) || changed.0.contains_key(flag);
         let hold = Duration::from_millis(tuning.hold_ms);
         self.controller.fixed_hold = (fixed.hold || is_set("hold-ms")).then_some(hold);
+        let threads = crate::job::threads(tuning.threads).min(crate::job::threads(0));
+        self.controller.has_spare_cores = threads > 2;
         self.sizer.rows_max = tuning.batch_rows_max;
         self.throttles.retune(&tuning);
         self.wal.retune(tuning.wal_bytes_max, fixed.wal || is_set("wal-bytes-max"));

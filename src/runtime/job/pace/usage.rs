@@ -51,20 +51,24 @@ impl Usage {
     }
 }
 
-/// Where the writer's time has gone, apart from holds and pauses.
-#[derive(Debug)]
-pub(super) struct Spent {
-    /// In gaps, and in waits for the write lock.
+/// How long the writer has waited since the job began, apart from pauses.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Waited {
+    /// In gaps, and for the write lock.
     pub writers: Duration,
     pub checkpoints: Duration,
-    rows_edited: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Spent {
+    pub waited: Waited,
+    pub rows_edited: u64,
     processor_before: Duration,
 }
 
 impl Spent {
     pub fn start() -> Self {
-        let (writers, checkpoints, rows_edited) = Default::default();
-        Self { writers, checkpoints, rows_edited, processor_before: processor_time() }
+        Self { waited: Waited::default(), rows_edited: 0, processor_before: processor_time() }
     }
 }
 
@@ -73,16 +77,12 @@ fn processor_time() -> Duration {
 }
 
 impl Pace<'_> {
-    /// Counts rows that a transaction has stored as edits of pages.
-    pub fn count_edits(&mut self, rows: u64) {
-        self.spent.rows_edited += rows;
-    }
-
     /// Records the usage for [`Usage::take`]. The job has spent the time `leaving` on its last checkpoint.
     pub(crate) fn record_usage(&self, threads: usize, leaving: Duration) {
         let (all, progress) = (self.clock.elapsed(), &self.reporter.progress);
-        let lock = progress.locked + self.spent.writers;
-        let limited_by = find_limit(all, lock, self.spent.checkpoints + leaving, self.paused());
+        let Waited { writers, checkpoints } = self.spent.waited;
+        let limited_by =
+            find_limit(all, progress.locked + writers, checkpoints + leaving, self.paused());
         let longest_pause = progress.pauses.iter().max_by_key(|(_, time)| **time);
         let flag = longest_pause.map(|(flag, _)| *flag).filter(|_| limited_by == Limit::Flag);
         let processor = processor_time().saturating_sub(self.spent.processor_before);

@@ -10,7 +10,7 @@ use crate::in_place::feed::Feed;
 use crate::in_place::proposal::{Piece, Verdict};
 use crate::job::error::{Result, RunError};
 use crate::job::state::ChangeRow;
-use crate::pages::{Selection, Splice};
+use crate::pages::Selection;
 
 impl Batch<'_> {
     /// Returns false, and writes no row, if a statement must store the proposals after all.
@@ -18,7 +18,7 @@ impl Batch<'_> {
         &mut self,
         conn: &Connection,
         queue: &mut VecDeque<Piece>,
-        Planned { ends, splice, pages_max }: Planned,
+        Planned { ends, edits }: Planned,
         change: &mut ChangeRow,
     ) -> Result<bool> {
         let Some(Feed::Update(update)) = self.feed else { return Ok(false) };
@@ -27,12 +27,7 @@ impl Batch<'_> {
                 return Ok(false);
             }
         }
-        let selections = select(queue, &ends);
-        let planned = if splice.is_current(conn)? { splice.found? } else { None };
-        let splice = match planned.filter(|splice| splice.selections() == selections) {
-            Some(splice) => Some(splice),
-            None => Splice::plan(conn, selections, pages_max)?,
-        };
+        let splice = edits.into_planner(conn).plan(conn, select(queue, &ends))?;
         let Some(splice) = splice else { return Ok(false) };
 
         // A block may read its rows, so it is made before their pages are replaced.
@@ -49,6 +44,7 @@ impl Batch<'_> {
         let statements_follow = splice.declined().iter().any(|declined| !declined.is_empty())
             || queue.iter().take(ends.len()).any(|piece| piece.verdicts.values().any(is_listed));
         splice.apply(conn, statements_follow)?;
+        self.stored.edited = splice.edited();
 
         let parts = splice.selections().iter().zip(splice.declined()).zip(blocks);
         for ((number, piece), ((selection, declined), block)) in
@@ -65,7 +61,6 @@ impl Batch<'_> {
                 self.record(conn, &block)?;
             }
             self.stored.attempted += rows;
-            self.stored.edited += rows - declined.len() as u64;
             change.counters.rows_written += rows;
             self.advance(conn, piece, selection.numbers.end, change)?;
         }

@@ -16,6 +16,7 @@ use crate::db::feed::PackedRows;
 use crate::db::{self, Affinity, Datum, DbError, Range};
 use crate::derived::kind::rows::{ChangeBatch, DrainedKeys};
 use crate::job::Job;
+use crate::job::edits::Planner;
 use crate::job::error::Result;
 use crate::job::state::{ChangeRow, Counters, Strategy};
 use crate::pages::{Edits, Selection, Splice, Tree};
@@ -132,7 +133,7 @@ impl Target {
         conn: &Connection,
         batches: &[ChangeBatch],
         drained: &DrainedKeys,
-        pages_max: usize,
+        planner: Planner,
     ) -> Result<Option<Splice>, DbError> {
         let _snapshot = db::ensure_snapshot(conn)?;
         let mut selections = Vec::new();
@@ -143,7 +144,7 @@ impl Target {
             let left = outdated.map(|(key, _)| &key[..]);
             selections.push(self.select_edits(conn, edits, &batch.range, left)?);
         }
-        Splice::plan(conn, selections, pages_max)
+        planner.plan(conn, selections)
     }
 
     /// Writes what [`Self::plan_cells`] has planned, and returns the counters of each batch.

@@ -2,27 +2,28 @@
 
 use std::time::Duration;
 
-use rusqlite::Connection;
-
 use super::{Writer, advance};
 use crate::derived::kind::column::Target;
 use crate::derived::kind::rows::{ChangeBatch, Input};
 use crate::derived::pipeline::DerivedJob;
+use crate::job::edits::PlanEdits;
 use crate::job::error::{Result, RunError};
 use crate::job::session::Committed;
+use crate::pages::Edited;
 
 /// A transaction takes no further batch for less than one part in so many of its rows.
 const ROOM_SHARE: u64 = 8;
 
 impl Writer<'_> {
-    /// Writes about `rows` rows from `first` on as pages. If that cannot be done, they wait for a
+    /// Writes rows from `first` on as pages. If that cannot be done, they wait for a
     /// statement instead.
     pub(super) fn write_pages(
         &mut self,
         job: &mut DerivedJob<'_>,
-        (column, first): (&Target, ChangeBatch),
-        rows: u64,
+        column: &Target,
+        first: ChangeBatch,
     ) -> Result<()> {
+        let rows = first.edits.as_ref().map_or(1, |(cells, _)| job.pace.edit_rows(&cells.edits));
         let (mut batches, rest) = self.gather_drafted(first, rows, job.pace.budget().rows)?;
         let Some(done) = self.commit_pages(job, column, &batches)? else {
             if let Some((last, rest)) = batches.last_mut().zip(rest) {
@@ -69,33 +70,28 @@ impl Writer<'_> {
         }
     }
 
-    /// Returns the number of written cells; `None` if nothing was written.
+    /// Returns the number of written cells, and the edits among them; `None` if nothing was written.
     fn commit_pages(
         &mut self,
         job: &mut DerivedJob<'_>,
         column: &Target,
         batches: &[ChangeBatch],
-    ) -> Result<Option<Committed<u64>>> {
-        let (pages_max, schema) = (job.edited_pages_max(), job.session.schema_version());
-        let plan = |conn: &Connection| column.plan_cells(conn, batches, &self.drained, pages_max);
-        let planned = job.read_in_gap(plan)?;
-        if matches!(planned.found, Ok(None)) {
-            return Ok(None);
-        }
-        job.session.expect_raw_pages();
-        let mut edited = 0;
+    ) -> Result<Option<Committed<(u64, Edited)>>> {
+        let plan: PlanEdits<'_> =
+            &|conn, planner| column.plan_cells(conn, batches, &self.drained, planner);
+        let Some(planned) = job.plan_edits(plan)? else { return Ok(None) };
+        let schema = job.session.schema_version();
         let done = job.session.transact_change(&mut self.changes[0], |conn, change| {
-            let splice = planned.or_again(conn, plan)??.ok_or(RunError::TooMuch)?;
-            edited = splice.count_edits();
+            let splice = planned.confirm(conn, plan)?.ok_or(RunError::TooMuch)?;
             let counts = column.write_cells(conn, change, batches, &splice)?;
             let advanced = batches.iter().zip(counts);
-            Ok(advanced
-                .map(|(it, count)| advance(change, &it.range, count, schema).rows_written)
-                .sum())
+            let written =
+                advanced.map(|(it, count)| advance(change, &it.range, count, schema).rows_written);
+            Ok((written.sum(), splice.edited()))
         });
         match done {
             Err(RunError::TooMuch | RunError::TakenBack { .. }) => Ok(None),
-            done => done.map(Some).inspect(|_| job.pace.count_edits(edited)),
+            done => done.map(Some),
         }
     }
 }

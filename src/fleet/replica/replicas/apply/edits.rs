@@ -11,6 +11,7 @@ use super::rows::{Batch, Chunk};
 use crate::db::{self, DbError, Range};
 use crate::derived::kind::column::Target;
 use crate::derived::kind::deltas::AppliedCount;
+use crate::job::edits::Planner;
 use crate::job::error::Result;
 use crate::job::readers::Readers;
 use crate::pages::{Splice, Tree};
@@ -43,12 +44,12 @@ impl Batch {
         conn: &Connection,
         (column, range): (&Target, &Range),
         left: impl Iterator<Item = &'k [u8]>,
-        pages_max: usize,
+        planner: Planner,
     ) -> Result<Option<Splice>, DbError> {
         let Some(cells) = &self.chunk.edits else { return Ok(None) };
         let _snapshot = db::ensure_snapshot(conn)?;
         let selection = column.select_edits(conn, (&cells.edits, self.ranged()), range, left)?;
-        Splice::plan(conn, vec![selection], pages_max)
+        planner.plan(conn, vec![selection])
     }
 
     /// Writes what [`Self::plan_edits`] has planned, and marks those rows in `is_done`.

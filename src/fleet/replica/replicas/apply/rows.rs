@@ -28,10 +28,11 @@ use crate::derived::kind::rows::Then;
 use crate::derived::kind::sorted::ROWS_PER_SHIPPED_MAX;
 use crate::exchange::segment::{Rows, set_value};
 use crate::job::ReadInGap;
+use crate::job::edits::{PlannedEdits, Planner};
 use crate::job::error::Result;
 use crate::job::session::{Committed, Session};
 use crate::job::state::{ChangeRow, any_dirty};
-use crate::pages::Splice;
+use crate::pages::{Edited, Splice};
 
 /// Notes that the transaction of a batch settles at most; if there are more, it writes nothing else.
 const NOTES: u64 = 500;
@@ -90,8 +91,13 @@ impl Batch {
 pub struct ChosenRange {
     range: db::Range,
     is_vacant: bool,
-    /// Its pages, if the rows need nothing else.
-    splice: Option<Splice>,
+}
+
+/// How a batch is written, as it was decided before its transaction.
+pub enum Way {
+    Pages(PlannedEdits),
+    /// Without a range, each row goes by its key.
+    Statements(ReadInGap<Option<ChosenRange>>),
 }
 
 /// What the writer knows of one change, and what spares a sorted row its look-ups.
@@ -166,15 +172,15 @@ impl Applier {
         Position(values.take(self.subject.table().scan.terms.len()).map(Datum::from).collect())
     }
 
-    /// As [`Self::choose_range`], with the pages that store a batch. Returns `None` unless its leaves
-    /// are drafted, and its rows need neither a clock row nor a look at notes or orphans.
-    pub fn choose_pages(
+    /// Plans the pages that store a batch. Returns `None` unless its leaves are drafted, and its
+    /// rows need neither a clock row nor a look at orphans.
+    pub fn plan_pages(
         &self,
         conn: &Connection,
         batch: &Batch,
         (shortcuts, change): (&Shortcuts, &ChangeRow),
-        pages_max: usize,
-    ) -> Result<Option<ChosenRange>, DbError> {
+        planner: Planner,
+    ) -> Result<Option<Splice>, DbError> {
         let (Some(column), Some(range)) = (self.subject.as_column(), self.range_of(batch)) else {
             return Ok(None);
         };
@@ -183,15 +189,14 @@ impl Applier {
         if batch.chunk.edits.is_none()
             || !shortcuts.has_no_orphans
             || change.null_clocks
+                && !column.is_unwritten_value(&column.default.clone().unwrap_or(Datum::Null))
             || self.overwrite == Overwrite::Differing && change.filled
             || needs_clocks && shortcuts.clocks_schema != Some(conn.setting("schema_version")?)
-            || any_dirty(conn, change.n)?
         {
             return Ok(None);
         }
         let touched = shortcuts.touched.iter().filter(|_| needs_clocks).map(Vec::as_slice);
-        let splice = batch.plan_edits(conn, (column, &range), touched, pages_max)?;
-        Ok(splice.map(|splice| ChosenRange { range, is_vacant: false, splice: Some(splice) }))
+        batch.plan_edits(conn, (column, &range), touched, planner)
     }
 
     /// The range by which a batch is to be written, unless it has too many other rows. Call it outside the transaction, which
@@ -203,41 +208,45 @@ impl Applier {
             let ship = self.subject.ship().filter(|_| self.overwrite != Overwrite::Missing);
             let is_vacant =
                 ship.is_some_and(|it| it.is_vacant(conn, &range, &rows).unwrap_or(false));
-            return Some(ChosenRange { range, is_vacant, splice: None });
+            return Some(ChosenRange { range, is_vacant });
         }
         let (rows, next) = (self.subject.table().rows(&range), range.next_parameter());
         let sql = format!("SELECT 1 FROM {rows} LIMIT 1 OFFSET ?{next}");
         let most = ROWS_PER_SHIPPED_MAX * range.rows;
         let parameters = params_from_iter(range.parameters().chain([&most as _]));
         let is_sparse = conn.has("count rows", &sql, parameters).unwrap_or(true);
-        (!is_sparse).then_some(ChosenRange { range, is_vacant: false, splice: None })
+        (!is_sparse).then_some(ChosenRange { range, is_vacant: false })
     }
 
-    /// Writes a batch, with the counters of `change`; `None` if it came to nothing but settling what others have noted.
+    /// Writes a batch, with the counters of `change`; `None` if it came to nothing but settling what others have noted,
+    /// or if its pages no longer apply.
     pub fn write(
         &self,
         session: &mut Session<'_>,
-        (batch, chosen): (&Batch, &ReadInGap<Option<ChosenRange>>),
+        (batch, way): (&Batch, Way),
         shortcuts: &mut Shortcuts,
         change: &mut ChangeRow,
-    ) -> Result<Committed<Option<AppliedCount>>> {
+    ) -> Result<Committed<Option<(AppliedCount, Edited)>>> {
         if shortcuts.clocks_schema != Some(session.schema_version()) {
             shortcuts.set_clocks_prepared(None);
-        }
-        let splice = chosen.found.as_ref().and_then(|chosen| chosen.splice.as_ref());
-        if splice.is_some() {
-            session.expect_raw_pages();
         }
         session.transact_change(change, |conn, change| {
             if !self.settle(conn, shortcuts, change)? {
                 return Ok(None);
             }
             let (mut count, mut is_done) = (AppliedCount::default(), vec![false; batch.part.len()]);
-            if let Some(splice) = splice
-                && chosen.is_current(conn)?
+            let mut edited = Edited::default();
+            if let Way::Pages(planned) = way {
+                let planner = planned.into_planner(conn);
+                let Some(splice) = self.plan_pages(conn, batch, (shortcuts, change), planner)?
+                else {
+                    return Ok(None);
+                };
+                count = batch.write_edits(conn, &splice, &mut is_done)?;
+                edited = splice.edited();
+            } else if let Way::Statements(chosen) = way
+                && let Some(ChosenRange { range, is_vacant }) = &chosen.found
             {
-                count = batch.write_edits(conn, splice, &mut is_done)?;
-            } else if let Some(ChosenRange { range, is_vacant, .. }) = &chosen.found {
                 let is_vacant = *is_vacant && chosen.is_current(conn)?;
                 let usual = self.usual_rows(conn, batch, shortcuts, change)?;
                 if !usual.is_empty() {
@@ -254,7 +263,7 @@ impl Applier {
                 count += self.write_by_key(conn, &batch.chunk.rows, rest, change)?;
             }
             change.counters.rows_written += count.values;
-            Ok(Some(count))
+            Ok(Some((count, edited)))
         })
     }
 

@@ -15,7 +15,7 @@ use rusqlite::types::{ToSqlOutput, ValueRef};
 
 use super::chain::Block;
 use super::rows::Chunk;
-use crate::db::crdt::crsqlite::numbers::is_clock_order;
+use crate::db::crdt::crsqlite::numbers::{SLICE_KEYS, is_clock_order};
 use crate::db::free_space::FreeSpace;
 use crate::db::{self, DbError, Doing, Sql, decode, encode};
 use crate::derived::kind::Subject;
@@ -342,12 +342,13 @@ impl<'f> Group<'f> {
 }
 
 impl Sorted<'_> {
-    /// Hands out the key numbers of the rows that get a value, in order.
+    /// Hands out the key numbers of the rows that get a value, in order. A worker drafts the leaves of each slice.
     pub fn cut_numbers(&self, hand_out: HandOut<'_, Vec<i64>>) -> Result<()> {
         let mut numbers = Vec::new();
         let visited = self.numbers.visit(&mut |key, _| {
             numbers.extend(key.first_chunk().map(|bytes| i64::from_be_bytes(*bytes)));
-            numbers.len() < 4 * CHUNK_ROWS || hand_out(std::mem::take(&mut numbers))
+            (numbers.len() as u64) < SLICE_KEYS.unsigned_abs()
+                || hand_out(std::mem::take(&mut numbers))
         });
         visited.map_err(failed(self.folder))?;
         hand_out(numbers);

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use crossbeam::channel::{Sender, unbounded};
 
 use super::chain::{Block, Fed, Feed, pick};
-use super::rows::{Batch, Chunk, ShippedProof};
+use super::rows::{Batch, Chunk, ShippedProof, Way};
 use super::sort::{Group, Located, Locator, Sorted, spill_bytes_max};
 use super::{Apply, Change, REST, Replica};
 use crate::db::{Position, scratch};
@@ -33,8 +33,8 @@ use crate::job::state::Phase;
 const ROUNDS: u32 = 5;
 /// The most threads that look rows up, and the most that verify. Each holds a block or a chunk.
 const WORKERS_MAX: usize = 6;
-/// The most threads that draft the leaves of chunks. Two keep up with the writer.
-const DRAFTERS_MAX: usize = 3;
+/// The most threads that draft the leaves of chunks. More would only wait for the writer.
+const DRAFTERS_MAX: usize = 4;
 /// The written rows from which on they go to a verifier, and the most that it reads in one snapshot.
 const VERIFIED_ROWS: usize = 1024;
 /// From this size on, a chunk is verified before the next one is taken.
@@ -131,34 +131,19 @@ impl Apply<'_, '_> {
         })
     }
 
-    /// Writes a batch in one transaction; in halves where the database refuses a row without saying which. The gap after
-    /// it may still last on return.
+    /// Writes a batch by statements, in one transaction; in halves where the database refuses a row without saying which.
+    /// The gap after it may still last on return.
     pub(super) fn write(&mut self, batch: &Batch) -> Result<AppliedCount> {
         let (chunk, part) = (&batch.chunk, batch.part.clone());
         loop {
-            let Change { ready, applier, shortcuts, .. } = &mut self.changes[chunk.change];
-            let pages_max = self.job.edited_pages_max();
-            let range = self.job.read_in_gap(|conn| {
-                let pages =
-                    applier.choose_pages(conn, batch, (shortcuts, &ready.change), pages_max);
-                pages.map(|pages| pages.or_else(|| applier.choose_range(conn, batch)))
-            })?;
-            let range = range.transpose()?;
-            let rows = (batch, &range);
-            match applier.write(&mut self.job.session, rows, shortcuts, &mut ready.change) {
-                Ok(done) => {
-                    let values = done.value.map_or(0, |count| count.values);
-                    let bytes = values * ready.subject.value_bytes();
-                    let weight = values.max(batch.weights().sum());
-                    let count = self.job.pace.after_ordered_batch(done, weight, bytes);
-                    self.job.pace.refund(weight - values.max(part.len() as u64));
-                    if let Some(count) = count {
-                        self.report.wrote(&count);
-                        return Ok(count);
-                    }
-                    // Others have noted more than one transaction settles.
-                    self.job.turn()?;
-                }
+            let applier = &self.changes[chunk.change].applier;
+            let range = self.job.read_in_gap(|conn| applier.choose_range(conn, batch))?;
+            let written = self.commit(batch, Way::Statements(range));
+            let ready = &self.changes[chunk.change].ready;
+            match written {
+                Ok(Some(count)) => return Ok(count),
+                // Others have noted more than one transaction settles.
+                Ok(None) => _ = self.job.turn()?,
                 Err(RunError::SchemaChanged) => _ = self.job.reload_schema(&ready.subject)?,
                 Err(RunError::TakenBack { message }) if part.len() == 1 => {
                     let table = ready.subject.table();
@@ -173,6 +158,32 @@ impl Apply<'_, '_> {
                 Err(error) => return Err(error),
             }
         }
+    }
+
+    /// Writes a batch as edits of pages. Returns false if statements must write it.
+    fn write_pages(&mut self, batch: &Batch) -> Result<bool> {
+        let Change { ready, applier, shortcuts, .. } = &self.changes[batch.chunk.change];
+        let planned = self.job.plan_edits(&|conn, planner| {
+            applier.plan_pages(conn, batch, (shortcuts, &ready.change), planner)
+        })?;
+        let Some(planned) = planned else { return Ok(false) };
+        match self.commit(batch, Way::Pages(planned)) {
+            Err(RunError::SchemaChanged | RunError::TakenBack { .. }) => Ok(false),
+            written => Ok(written?.is_some()),
+        }
+    }
+
+    /// Does [`Applier::write`](super::rows::Applier::write), and tells the pace and the report.
+    fn commit(&mut self, batch: &Batch, way: Way) -> Result<Option<AppliedCount>> {
+        let Change { ready, applier, shortcuts, .. } = &mut self.changes[batch.chunk.change];
+        let done =
+            applier.write(&mut self.job.session, (batch, way), shortcuts, &mut ready.change)?;
+        let (count, edited) = done.value.unwrap_or_default();
+        let bytes = count.values * ready.subject.value_bytes();
+        let weight = count.values.max(batch.weights().sum());
+        let written = self.job.pace.after_edits(done, weight, bytes, edited);
+        self.job.pace.refund(weight - count.values.max(batch.part.len() as u64));
+        Ok(written.map(|(count, _)| count).inspect(|count| self.report.wrote(count)))
     }
 
     /// Counts rows of the chain as done, and ends the job if they complete the stage that was asked for.
@@ -378,14 +389,23 @@ impl Store<'_, '_, '_> {
 
     /// Writes as many rows as one transaction may have, and takes them from `rest`.
     fn write_next(&mut self, rest: &mut Batch) -> Result<()> {
-        let mut room = self.apply.job.turn_without_gap()?;
-        let fits = |weight: &u64| room.checked_sub(*weight).inspect(|left| room = *left).is_some();
-        let mut rows = rest.weights().take_while(fits).count().max(1);
-        if let Some(cells) = &rest.chunk.edits {
-            let most = usize::try_from(self.apply.job.pace.budget().rows).unwrap_or(usize::MAX);
-            rows = cells.edits.end_between_drafts(rest.part.start, rows, most) - rest.part.start;
-        }
-        self.apply.write(&rest.with_part(rest.part.start..rest.part.start + rows))?;
+        let (start, mut room) = (rest.part.start, self.apply.job.turn_without_gap()?);
+        let pace = &self.apply.job.pace;
+        let drafted = rest.chunk.edits.as_ref().map(|cells| {
+            let [count, most] = [pace.edit_rows(&cells.edits), pace.budget().rows]
+                .map(|rows| usize::try_from(rows).unwrap_or(usize::MAX));
+            cells.edits.end_between_drafts(start, count, most)
+        });
+        let rows = match drafted {
+            Some(end) if self.apply.write_pages(&rest.with_part(start..end))? => end - start,
+            _ => {
+                let fits =
+                    |weight: &u64| room.checked_sub(*weight).inspect(|left| room = *left).is_some();
+                let rows = rest.weights().take_while(fits).count().max(1);
+                self.apply.write(&rest.with_part(start..start + rows))?;
+                rows
+            }
+        };
         rest.part.start += rows;
         self.apply.pass(rest.chunk.change, rows as u64);
         Ok(())

@@ -284,6 +284,17 @@ fn a_hold_that_overran_is_followed_by_a_longer_gap() {
 }
 
 #[test]
+fn spare_cores_shorten_a_gap_only_to_what_a_waiter_needs() {
+    let spare = Controller { has_spare_cores: true, ..Controller::default() };
+    let even = Duration::from_micros(2600);
+    assert_eq!(spare.gap(even, Margin::Tight), until_next_try(even, Margin::Tight));
+    assert!((millis(2)..even).contains(&spare.gap(even, Margin::Tight)));
+    assert_eq!(spare.gap(even, Margin::Wide), even);
+    assert_eq!(spare.gap(millis(7), Margin::Tight), millis(7));
+    assert_eq!(Controller::default().gap(even, Margin::Tight), even);
+}
+
+#[test]
 fn spare_cores_lengthen_only_the_hold_of_even_batches_that_the_user_has_left_open() {
     let hold = |controller: Controller, margin| {
         let with_spare_cores = Controller { has_spare_cores: true, ..controller };

@@ -35,7 +35,7 @@ use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
 use self::draft::{Draft, Drafter};
-pub use self::splice::{Selection, Splice};
+pub use self::splice::{Edited, Selection, Splice};
 pub use self::tree::Tree;
 use crate::db::{self, DbError};
 
@@ -139,6 +139,19 @@ impl Edits {
     pub fn find(&self, key: &[u8]) -> Option<usize> {
         let order = |[start, end, ..]: &[usize; 4]| compare_keys(&self.bytes[*start..*end], key);
         self.bounds.binary_search_by(order).ok()
+    }
+
+    /// About how many edits like these fill so many new `leaves`.
+    pub fn count_in(&self, leaves: u64) -> u64 {
+        let sum =
+            |count: fn(&Draft) -> usize| self.drafts.iter().map(|draft| count(draft) as u64).sum();
+        let (edits, own_leaves): (u64, u64) = if self.drafts.is_empty() {
+            // They are all in the two leaves that are left to the writer.
+            (self.len() as u64, 2)
+        } else {
+            (sum(|draft| draft.edits.len()), sum(|draft| draft.leaves.len()))
+        };
+        leaves.saturating_mul(edits) / own_leaves
     }
 
     /// Where to end a transaction that should take about `count` edits from `start` on, and at most

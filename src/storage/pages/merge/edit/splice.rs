@@ -49,6 +49,14 @@ impl Selection {
     }
 }
 
+/// What a transaction has stored as edits.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Edited {
+    pub rows: u64,
+    /// The new leaves of their table.
+    pub leaves: u64,
+}
+
 /// The drafts for one tree, and their places in it.
 struct Graft {
     tree: Arc<Tree>,
@@ -57,8 +65,8 @@ struct Graft {
     new_pages: usize,
 }
 
-/// The pages that one transaction writes for some edits. It is valid until anybody writes to their
-/// table, or moves its pages.
+/// The pages that one transaction writes for some edits. It is valid until anybody writes a page
+/// that it has read, or changes the schema.
 pub struct Splice {
     selections: Vec<Selection>,
     declined: Vec<Vec<usize>>,
@@ -113,10 +121,22 @@ impl Splice {
         &self.selections
     }
 
-    /// How many edits it stores.
-    pub fn count_edits(&self) -> u64 {
+    /// Whether it has read any of the `written` pages. A page that is moved changes its parent.
+    pub fn is_outdated_by(&self, written: &[u32]) -> bool {
+        let mut written = written.to_vec();
+        written.sort_unstable();
+        self.grafts
+            .iter()
+            .flat_map(Graft::pages_read)
+            .any(|page| written.binary_search(&page).is_ok())
+    }
+
+    /// What it stores.
+    pub fn edited(&self) -> Edited {
         let selected = self.selections.iter().map(|it| it.numbers.len() - it.omitted.len());
-        (selected.sum::<usize>() - self.declined.iter().map(Vec::len).sum::<usize>()) as u64
+        let rows = selected.sum::<usize>() - self.declined.iter().map(Vec::len).sum::<usize>();
+        let leaves: usize = self.grafts[0].drafts.iter().map(|draft| draft.leaves.len()).sum();
+        Edited { rows: rows as u64, leaves: leaves as u64 }
     }
 
     /// For each selection, the numbers of the edits that the caller must store itself.
@@ -130,8 +150,8 @@ impl Splice {
     }
 
     /// Writes the pages. Statements of the same transaction may use their table only if
-    /// `statements_follow`. After an error, the caller must roll back; otherwise it must empty the
-    /// connection's cache after the commit.
+    /// `statements_follow`. No savepoint may be open. After an error, the caller must roll back;
+    /// otherwise it must empty the connection's cache after the commit.
     pub fn apply(&self, conn: &Connection, statements_follow: bool) -> Result<(), DbError> {
         let tree = &self.grafts[0].tree;
         let before = Pages::open(conn, Purpose::Migrating)?;
@@ -160,6 +180,11 @@ impl Splice {
 }
 
 impl Graft {
+    fn pages_read(&self) -> impl Iterator<Item = u32> {
+        let leaves = self.drafts.iter().flat_map(|draft| &draft.former).map(|leaf| leaf.page);
+        self.interiors.iter().map(|interior| interior.number).chain(leaves)
+    }
+
     /// Writes its pages, of which the new ones get the numbers `lent`. Returns the numbers of all.
     fn write(&self, pages: &Pages<'_>, lent: &[u32]) -> Result<Vec<u32>, DbError> {
         let mut unused = lent.iter().copied();
@@ -172,11 +197,12 @@ impl Graft {
         let leaves = layout.leaves.iter().flatten().copied().zip(leaves);
         let all = leaves.chain(layout.interiors.iter().map(|(number, page)| (*number, page)));
         let (mut statement, mut written) = (pages.writing(true)?, Vec::new());
+        let overwriting = db::Overwriting::begin(pages.conn);
         for (number, page) in all {
             pages.write_by(&mut statement, number, page.bytes())?;
             written.push(number);
         }
-        drop(statement);
+        drop((overwriting, statement));
 
         if pages.header.has_auto_vacuum {
             self.update_maps(pages, &layout, lent)?;

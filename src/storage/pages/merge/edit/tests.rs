@@ -46,12 +46,24 @@ impl Scene {
         }
     }
 
-    /// Stores a selection in one transaction, and the declined edits by `store`. Returns whether
-    /// it has written pages.
-    fn store(&self, selection: &Selection, store: &dyn Fn(&Connection, usize)) -> bool {
+    /// Stores a selection in one transaction, and the declined edits by `store`. The application
+    /// writes `meanwhile`, between the plan and the lock. Returns whether it has written pages.
+    fn store(
+        &self,
+        selection: &Selection,
+        meanwhile: &dyn Fn(),
+        store: &dyn Fn(&Connection, usize),
+    ) -> bool {
         let selected = || selection.numbers.clone().filter(|at| !selection.omitted.contains(at));
+        let plan =
+            || Splice::plan(&self.conn, vec![selection.clone()], usize::MAX).expect("a plan");
+        let (mark, early) = (db::WalMark::take(&self.conn), plan());
+        meanwhile();
         self.conn.execute_batch("BEGIN IMMEDIATE").expect("a transaction");
-        let splice = Splice::plan(&self.conn, vec![selection.clone()], usize::MAX).expect("a plan");
+        let written = mark.pages_written(&self.conn);
+        let is_valid =
+            |splice: &Splice| written.as_ref().is_some_and(|it| !splice.is_outdated_by(it));
+        let splice = early.filter(is_valid).or_else(plan);
         let mut declined: Vec<usize> = selected().collect();
         if let Some(splice) = &splice {
             declined.clone_from(&splice.declined()[0]);
@@ -76,16 +88,18 @@ impl Scene {
     ) -> usize {
         let (mut start, mut paged) = (0, 0);
         while start < edits.len() {
-            if dice.below(2) == 0 {
-                self.write(&writes(dice));
+            let [before, meanwhile] = [(); 2].map(|()| (dice.below(3) == 0).then(|| writes(dice)));
+            let write = |sql: &Option<String>| {
+                let Some(sql) = sql else { return };
+                self.write(sql);
                 self.application.pragma(None, "incremental_vacuum", 5, |_| Ok(())).expect("moves");
-            }
+            };
+            write(&before);
             let end = edits.end_between_drafts(start, 1 + dice.below(edits.len()), usize::MAX);
             let omitted = (dice.below(4) == 0).then(|| start + dice.below(end - start));
             let (numbers, omitted) = (start..end, omitted.into_iter().collect());
-            paged += usize::from(
-                self.store(&Selection { edits: Arc::clone(edits), numbers, omitted }, store),
-            );
+            let selection = Selection { edits: Arc::clone(edits), numbers, omitted };
+            paged += usize::from(self.store(&selection, &|| write(&meanwhile), store));
             start = end;
         }
         paged
