@@ -157,7 +157,7 @@ fn print_check(written: &str, place: Place<'_>) -> Result<Vec<String>, Fault> {
             let row = row.ok_or_else(|| Fault::lost("read the copy's check", "it is missing"))?;
             Ok::<_, Fault>(row.clause().to_owned())
         };
-        let first = print(written)?;
+        let first = print(&place.reword_for_copy(written))?;
         if place.dialect == Dialect::Cockroach {
             return Ok(vec![first]);
         }

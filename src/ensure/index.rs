@@ -99,7 +99,9 @@ pub(super) fn learn<'a>(
     place: Place<'_>,
 ) -> Result<Definition<'a>, Fault> {
     let (session, table) = (place.session, place.table);
-    let create = |copy: &str, tail: &str| session.run(&text.create_sql("", name, copy, tail), &[]);
+    let create = |copy: &str, tail: &str| {
+        session.run(&text.create_sql("", name, copy, &place.reword_for_copy(tail)), &[])
+    };
     let (forms, keys) = place.on_copy(|copy| {
         let own = |index: Index| {
             let names_table = |token: &Token| token.folded().is_some_and(|one| one == table.name);

@@ -19,6 +19,7 @@
 use serde::Deserialize;
 
 use super::table::Table;
+use super::tokens::{placed, tokens};
 use super::{Fault, Session};
 use crate::db::quote;
 use crate::job::monitor::IndexProgress;
@@ -179,9 +180,13 @@ pub(super) fn lock(session: &Session, table: &Table) -> Result<bool, Fault> {
 }
 
 /// Makes an empty temporary copy of a table, partitioned by `key`; returns its name. The copy has the
-/// table's own name, so that an expression that says `users.email` means it.
+/// table's own name, so that an expression that says `users.email` means it. Until the transaction ends, it
+/// comes last on the search path, so that `'users'::regclass` and a type of that name keep their meaning.
 pub(super) fn copy(session: &Session, table: &Table, key: Option<&str>) -> Result<String, Fault> {
     let (copy, like) = (format!("pg_temp.{}", quote::ident(&table.name)), table.quoted());
+    let temporary_last = "/* set the search path */ SELECT set_config('search_path',
+      concat_ws(', ', nullif(btrim(current_setting('search_path')), ''), 'pg_temp'), true)";
+    session.run(temporary_last, &[])?;
     let parted = key.map(|key| format!("PARTITION BY {key}")).unwrap_or_default();
     let create =
         format!("CREATE TEMPORARY TABLE {copy} (LIKE {like} INCLUDING GENERATED) {parted}");
@@ -206,16 +211,26 @@ pub(super) fn copy(session: &Session, table: &Table, key: Option<&str>) -> Resul
 }
 
 /// Rewrites definitions printed for the copy into those for the table. The server prints a whole-row
-/// reference as `(t.*)::s.t` on the copy, and as `t.*` on the table.
+/// reference as `(t.*)::t` on the copy, and as `t.*` on the table.
 pub(super) fn reword_for_table<'a>(
     session: &Session,
     table: &Table,
     texts: impl IntoIterator<Item = &'a mut String>,
 ) -> Result<(), Fault> {
-    let row = "SELECT format('(%1$I.*)::%2$I.%1$I', $1, $2)";
-    let row: String = session.value(row, &[&table.name, &table.schema])?.unwrap_or_default();
-    if let Some((plain, _)) = row.strip_prefix('(').and_then(|row| row.split_once(")::")) {
-        texts.into_iter().for_each(|text| *text = text.replace(&row, plain));
+    let sql =
+        "/* read the row type */ SELECT ARRAY[format('%I.*', relname), reltype::regtype::text]
+      FROM pg_class WHERE oid = $1::oid";
+    let Some([row, row_type]) = session.value::<[String; 2]>(sql, &[&table.oid])? else {
+        return Ok(());
+    };
+    let cast = format!("({row})::{row_type}");
+    let cast_tokens = tokens(&cast);
+    for text in texts {
+        for run in placed(text).windows(cast_tokens.len()).rev() {
+            if run.iter().map(|one| &one.token).eq(&cast_tokens) {
+                text.replace_range(run[0].bytes.start..run[run.len() - 1].bytes.end, &row);
+            }
+        }
     }
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 use serde::Deserialize;
 
+use super::tokens::{Placed, Token, placed};
 use super::{Fault, Link, Nature, Session, cockroach, postgres};
 use crate::db::quote;
 
@@ -124,6 +125,21 @@ impl Table {
 }
 
 impl Place<'_> {
+    /// A definition as the copy needs it, which on `PostgreSQL` is in another schema: with `t.column` in place
+    /// of `s.t.column`.
+    pub fn reword_for_copy(self, text: &str) -> String {
+        let is = |one: &Placed, name: &str| one.token.folded().is_some_and(|own| own == name);
+        let is_dot = |one: &Placed| one.token == Token::Mark('.');
+        let mut reworded = text.to_owned();
+        for run in placed(text).windows(4).rev().filter(|_| self.dialect == Dialect::Postgres) {
+            let has_names = is(&run[0], &self.table.schema) && is(&run[2], &self.table.name);
+            if has_names && is_dot(&run[1]) && is_dot(&run[3]) {
+                reworded.replace_range(run[0].bytes.start..run[1].bytes.end, " ");
+            }
+        }
+        reworded
+    }
+
     /// Calls `try_on` with the name of an empty copy of the table, in a transaction that is rolled back.
     /// That shows how the server prints a definition, whatever its spelling in the file. Refused if the
     /// server rejects the definition.
@@ -157,7 +173,9 @@ impl Place<'_> {
         let result = attempts.find(|result| !result.as_ref().is_err_and(is_internal));
         result.unwrap_or_else(attempt).map_err(|fault| {
             let may_pass = fault.may_pass() && !is_internal(&fault);
-            if may_pass { fault } else { Fault { nature: Nature::Refused, ..fault } }
+            // The file means the table, so the message does not name the copy's schema.
+            let text = fault.text.replace("pg_temp.", "");
+            Fault { nature: if may_pass { fault.nature } else { Nature::Refused }, text, ..fault }
         })
     }
 }

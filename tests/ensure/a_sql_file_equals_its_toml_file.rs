@@ -105,3 +105,20 @@ fn the_stand_in_for_cockroachdb_takes_it_too() {
     scene.ensure(&[]).expect_complete();
     scene.status().expect_code(0);
 }
+
+/// Definitions are tried on a temporary copy that has the table's name.
+#[test]
+fn a_definition_may_name_its_own_table() {
+    let mut scene = Scene::new(UNIQUE);
+    scene.sql.run(
+        "CREATE TABLE t (a int); CREATE TABLE text (a int);
+         CREATE FUNCTION f(t) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN 1; END'",
+    );
+    scene.sql_file(
+        "ALTER TABLE t ADD CONSTRAINT own CHECK (tableoid = 'public.t'::regclass),
+           ADD CONSTRAINT whole CHECK (t::text <> '(t.*)::t' AND f(t) > public.t.a);
+         CREATE INDEX qualified ON t ((public.t.a + f(t)));
+         CREATE INDEX typed ON text ((a::text))",
+    );
+    scene.ensure(&[]).expect_complete();
+}
