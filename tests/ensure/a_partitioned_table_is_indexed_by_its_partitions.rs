@@ -249,6 +249,19 @@ fn what_postgresql_has_not_for_partitioned_tables_is_refused_before_anything_is_
     assert_eq!(indexes(&scene), [""; 0]);
 }
 
+#[test]
+fn the_index_of_a_constraint_is_completed_only_if_the_partitions_have_the_constraint() {
+    let mut scene = scene(EVENTS);
+    scene.sql_file("CREATE UNIQUE INDEX once ON events (id)");
+    scene.sql.run("ALTER TABLE ONLY events ADD CONSTRAINT once UNIQUE (id)");
+    scene.ensure(&[]).expect_code(2).expect_words(&["\"e3\" lacks", "DROP CONSTRAINT"]);
+    assert_eq!(crate::server::shared().statements(&scene.database, "INDEX CONCURRENTLY"), 0);
+    for partition in ["e1", "e2", "old.e3"] {
+        scene.sql.run(&format!("ALTER TABLE {partition} ADD UNIQUE (id)"));
+    }
+    scene.ensure(&[]).expect_complete();
+}
+
 /// The question about indexes waits for the partition's lock, with a snapshot that still has the index.
 #[test]
 fn an_index_that_is_dropped_while_it_is_read_is_not_there() {

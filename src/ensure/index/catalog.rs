@@ -35,7 +35,8 @@ const INDEXES: &str = "/* read the indexes */ SELECT * FROM (
   SELECT i.indexrelid::text AS oid, i.indrelid::text AS table, r.relname AS name,
     i.indisvalid AND i.indisready AND i.indislive AS whole,
     (SELECT inhparent::text FROM pg_inherits WHERE inhrelid = i.indexrelid) AS parent,
-    CASE WHEN is_own THEN (SELECT conname FROM pg_constraint WHERE conrelid = i.indrelid
+    CASE WHEN is_own OR i.indisunique AND NOT r.relispartition THEN (SELECT conname
+      FROM pg_constraint WHERE conrelid = i.indrelid
       AND conindid = i.indexrelid AND contype IN ('p', 'u', 'x')) END AS constraint,
     CASE WHEN r.relispartition AND NOT is_own THEN '{}' ELSE ARRAY[
       CASE WHEN i.indisexclusion THEN 'an exclusion constraint'

@@ -200,6 +200,20 @@ impl<'a> Tree<'a> {
                  remove it, then repeat the command: {drop}"
             )));
         }
+        if let Some(index) = self.chosen[0].filter(|index| index.constraint.is_some()) {
+            let lacks_it = |n: &usize| {
+                self.chosen[*n]
+                    .is_none_or(|part| part.parent.is_none() && part.constraint.is_none())
+            };
+            if let Some(n) = self.children(0).find(lacks_it) {
+                return Err(Fault::refused(format!(
+                    "it belongs to a constraint that partition {} lacks; add that to each partition, or \
+                     remove it, then repeat the command: {}",
+                    self.member(n).quoted(),
+                    self.drop_statement(index, Dialect::Postgres)
+                )));
+            }
+        }
         let needs_adoption = |n: &usize| self.chosen[*n].is_none() && self.has_foreign_child(*n);
         if !self.definition.is_adopted && (0..self.indexes.len()).any(|n| needs_adoption(&n)) {
             return Err(Fault::refused(
