@@ -1,5 +1,8 @@
 //! A failover: for some seconds there is a server, and it can only read.
 
+use std::io::{Read, Write};
+use std::net::TcpListener;
+
 use crate::scene::{Scene, UNIQUE};
 use crate::server::Server;
 use crate::sql::Sql;
@@ -23,4 +26,18 @@ fn whoever_finds_a_standby_asks_again() {
     server.stand_by();
     server.go_on();
     scene.time_out(1000, "is a standby").expect_words(&["target_session_attrs"]);
+}
+
+#[test]
+fn a_timeout_while_the_server_recovers_is_no_failure() {
+    let (mut scene, listener) = (Scene::new(UNIQUE), TcpListener::bind("127.0.0.1:0").unwrap());
+    scene.url = format!("postgres://postgres@{}/d?sslmode=disable", listener.local_addr().unwrap());
+    std::thread::spawn(move || {
+        let fields = b"SFATAL\0C57P03\0Mthe database system is starting up\0\0";
+        let answer = [&b"E"[..], &(fields.len() as u32 + 4).to_be_bytes(), fields].concat();
+        for mut client in listener.incoming().flatten() {
+            let _ = client.read(&mut [0; 1024]).and_then(|_| client.write_all(&answer));
+        }
+    });
+    scene.time_out(100, "starting up").expect_code(4).expect_words(&["the same command continues"]);
 }
