@@ -27,8 +27,8 @@ fn apply(changes: &Changes, args: &Ensure, context: &Context) -> Result<Outcome,
     let target = Target::parse(&args.url)?;
     let began = Instant::now();
     let report = context.with_progress(|show| {
-        let Ensure { timeout, no_wait, retry, .. } = *args;
-        let call = Call { timeout, no_wait, retry, ..call(context, show) };
+        let Ensure { timeout, no_wait, retry, keep_partitions, .. } = *args;
+        let call = Call { timeout, no_wait, retry, keep_partitions, ..call(context, show) };
         ensure::apply(changes, &target, &call)
     })?;
     let id = changes.id();
@@ -83,7 +83,17 @@ fn with_changes(
 fn call<'a>(context: &'a Context, monitor: &'a dyn Monitor) -> Call<'a> {
     let (cancel, terminate, began) = (&context.cancel, &context.terminate, Instant::now());
     let limits = Limits::default();
-    Call { timeout: None, no_wait: false, retry: false, limits, cancel, terminate, monitor, began }
+    Call {
+        timeout: None,
+        no_wait: false,
+        retry: false,
+        keep_partitions: false,
+        limits,
+        cancel,
+        terminate,
+        monitor,
+        began,
+    }
 }
 
 fn to_json(report: &Report) -> Value {

@@ -18,6 +18,8 @@ pub(crate) struct Call<'a> {
     pub no_wait: bool,
     /// Build again after a permanent failure.
     pub retry: bool,
+    /// Leave the index or foreign key on finished partitions even after a permanent failure.
+    pub keep_partitions: bool,
     pub limits: Limits,
     /// Set by the first signal: the build is cancelled and rolled back.
     pub cancel: &'a Arc<AtomicBool>,
@@ -184,6 +186,30 @@ fn server(version: &str) -> Result<String, Fault> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::job::monitor::Quiet;
+
+    /// The pause between two attempts is longer than this limit, as if the process had been suspended.
+    #[test]
+    fn the_time_of_one_suspension_does_not_count_as_trying() {
+        let call = Call {
+            timeout: None,
+            no_wait: false,
+            retry: false,
+            keep_partitions: false,
+            limits: Limits::default(),
+            cancel: &Arc::default(),
+            terminate: &AtomicBool::new(false),
+            monitor: &Quiet,
+            began: Instant::now(),
+        };
+        let mut attempts = 0;
+        let answer = call.ask::<()>(Duration::from_millis(99), || {
+            attempts += 1;
+            Err(Fault::lost("connect", "refused"))
+        });
+        assert!(answer.is_err());
+        assert_eq!(attempts, 3, "one before the suspension, and two to use up the limit after it");
+    }
 
     #[test]
     fn servers_are_told_apart_and_others_refused_by_name() {

@@ -93,9 +93,9 @@ impl<'a> Constraint<'a> {
         let catalog = Catalog::read(self, place, self.family(place)?)?;
         let next = match (place.dialect, work) {
             (Dialect::Postgres, Work::Build) => catalog.build(),
-            (Dialect::Postgres, Work::Tidy) => catalog.tidy(),
+            (Dialect::Postgres, Work::Tidy | Work::Remove) => catalog.tidy(work),
             (Dialect::Cockroach, Work::Build) => Vec::from_iter(catalog.build_on_cockroach()),
-            (Dialect::Cockroach, Work::Tidy) => Vec::new(),
+            (Dialect::Cockroach, Work::Tidy | Work::Remove) => Vec::new(),
         };
         Ok(Inspection { found: catalog.found(), next })
     }

@@ -150,6 +150,7 @@ impl EnsureOptions {
             timeout,
             no_wait: !self.wait,
             retry,
+            keep_partitions: false,
             limits: Limits { attempts_max, connect_max, reconnect_max, look_every },
             cancel: &self.cancel,
             terminate: &NEVER,

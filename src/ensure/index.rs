@@ -175,6 +175,7 @@ impl Definition<'_> {
         let found = tree.found(place.dialect);
         let next = match work {
             Work::Tidy => tree.tidy(),
+            Work::Remove => [tree.tidy(), tree.remove_finished()].concat(),
             Work::Build if indexes.len() == 1 || found.as_ref().is_some_and(|one| one.whole) => {
                 tree.build(&mut Taken::new())?
             }

@@ -7,6 +7,7 @@ use serde_json::json;
 use super::report::{How, Item, State};
 use super::seen::Seen;
 use super::server::Server;
+use super::step::Work;
 use super::table::Dialect;
 use super::verdict::{Cause, Verdict, told_by};
 use super::wanted::Wanted;
@@ -20,7 +21,9 @@ const TABLE_MAX: Duration = Duration::from_mins(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// How long the removal of a failed build may take.
 const ROLL_BACK_MAX: Duration = Duration::from_secs(5);
-/// The same for a constraint that rows violate. Its removal waits for open transactions, and until then it
+/// How much longer it may take for each further partition, until the call has to end.
+const ROLL_BACK_PARTITION: Duration = Duration::from_millis(250);
+/// The limit for a constraint that rows violate. Its removal waits for open transactions, and until then it
 /// rejects the application's updates of those rows.
 const REMOVE_CONSTRAINT_MAX: Duration = Duration::from_mins(1);
 /// How long offending rows are searched for, and how many are reported.
@@ -193,8 +196,15 @@ impl<'a> Job<'a> {
             State::Failed => {
                 // What could not be rolled back earlier slows every write, and may reject some.
                 let is_left = self.seen.found.is_some() && self.seen.in_way.is_none();
-                if is_left && self.server.is_untidy() && matches!(self.server.lock(), Ok(true)) {
-                    self.roll_back(true);
+                let removes = |one: &Verdict| one.cause == Cause::Data && !one.keeps_partitions;
+                let work = self.removal(self.seen.verdict.as_ref().is_some_and(removes));
+                if is_left && self.server.count_left(work) > 0 {
+                    if self.server.has_lock {
+                        self.roll_back(work, true);
+                    } else if matches!(self.server.lock(), Ok(true)) {
+                        // The next look shows whether a retry has removed the verdict meanwhile.
+                        return Ok(state);
+                    }
                 }
                 return Err(self.failed());
             }
@@ -309,7 +319,7 @@ impl<'a> Job<'a> {
             Nature::Building => Err(self.stopped(&format!("{state}; {fault}"), true)),
             // Ctrl-C may end the build in another way than by our cancellation.
             _ if matches!(call.may_continue(), Ok(false)) => {
-                let state = self.roll_back(false);
+                let state = self.roll_back(Work::Tidy, false);
                 Err(self.stopped(state, false))
             }
             Nature::Queued => self.wait(fault.text),
@@ -338,7 +348,8 @@ impl<'a> Job<'a> {
             self.rejections.push(fault.text);
             return Ok(());
         }
-        let left = self.server.is_untidy().then(|| self.roll_back(true));
+        let work = self.removal(self.wanted.is_enforced());
+        let left = (self.server.count_left(work) > 0).then(|| self.roll_back(work, true));
         let refusal = Fault { nature: Nature::Refused, ..fault };
         Err(left.into_iter().fold(refusal, |refusal, left| refusal.and(&left)))
     }
@@ -347,7 +358,7 @@ impl<'a> Job<'a> {
     /// that waiting callers find the verdict before they can take the lock.
     fn fail(&mut self, cause: Cause, fault: &Fault) -> Fault {
         // This comes first: an INVALID unique index or a NOT VALID constraint rejects the application's writes.
-        let left = self.roll_back(cause == Cause::Data);
+        let left = self.roll_back(self.removal(cause == Cause::Data), cause == Cause::Data);
         let (call, late) = (self.call, Instant::now() + EXAMPLES.0);
         let mut may_continue = || Ok(Instant::now() < late && !call.is_ended());
         let violation: &[&str] =
@@ -374,7 +385,16 @@ impl<'a> Job<'a> {
         };
         let (round, definition) = (format!("{:016x}", random()), self.wanted.digest());
         let (meaning, sqlstate) = (self.server.meaning(), fault.code.clone());
-        let verdict = Verdict { round, definition, meaning, cause, sqlstate, message, examples };
+        let verdict = Verdict {
+            round,
+            definition,
+            meaning,
+            cause,
+            sqlstate,
+            message,
+            examples,
+            keeps_partitions: call.keep_partitions,
+        };
         if let Err(error) = self.server.record(&verdict) {
             if self.should_reconnect(&error) {
                 self.unrecorded = Some((cause, fault.clone()));
@@ -395,27 +415,34 @@ impl<'a> Job<'a> {
             && self.verdict_losses < self.call.limits.attempts_max
     }
 
+    /// What a failure removes. Finished partitions stay, unless they would reject writes of the application
+    /// indefinitely. After a failure of the rows, even an index that is not unique would: its expression
+    /// fails on such a row, or the row is too large for it.
+    fn removal(&self, rejects_writes: bool) -> Work {
+        if rejects_writes && !self.call.keep_partitions { Work::Remove } else { Work::Tidy }
+    }
+
     /// Removes what a build has left, within a few seconds, and describes the result. `is_permanent`
     /// says that another build would fail too.
-    fn roll_back(&mut self, is_permanent: bool) -> &'static str {
+    fn roll_back(&mut self, work: Work, is_permanent: bool) -> &'static str {
         if self.server.dialect == Dialect::Cockroach {
             return "the server rolls its job back";
         } else if self.wanted.on_failure == OnFailure::Keep {
             return "on_failure = \"keep\": nothing was removed";
         }
         let is_index = self.wanted.is_index();
+        let further = self.server.count_left(work).saturating_sub(1).try_into().unwrap_or(u32::MAX);
         let (call, began) = (self.call, Instant::now());
         let is_patient = !is_index && is_permanent && !call.no_wait;
-        let has_time = || {
-            began.elapsed() < ROLL_BACK_MAX
-                || is_patient && !call.is_ended() && began.elapsed() < REMOVE_CONSTRAINT_MAX
-        };
+        let most = if is_patient { REMOVE_CONSTRAINT_MAX } else { ROLL_BACK_MAX };
+        let most = most + ROLL_BACK_PARTITION * further;
+        let has_time = || began.elapsed() < if call.is_ended() { ROLL_BACK_MAX } else { most };
         // PostgreSQL signals a cancellation twice, and the second signal may hit this statement.
         let is_passing = |fault: &Fault| fault.is_busy() || fault.nature == Nature::Queued;
         loop {
-            return match self.server.tidy(&mut |_| Ok(has_time())) {
-                Ok(Some(found)) if found.partitions.is_some() => {
-                    "finished partitions keep it, and the next build continues from there"
+            return match self.server.remove(work, &mut |_| Ok(has_time())) {
+                Ok(Some(found)) if work == Work::Tidy && found.partitions.is_some() => {
+                    "finished partitions are kept, and the next build continues from there"
                 }
                 Ok(_) if is_index => "the unfinished index was removed",
                 Ok(Some(_)) => "the constraint was not added by dotfill, and is kept",
@@ -457,7 +484,9 @@ impl<'a> Job<'a> {
         let note = if earlier { " (found by an earlier call; nothing was tried now)" } else { "" };
         let text = format!("{}{note}", details["verdict"].as_str().unwrap_or_default());
         details["earlier"] = json!(earlier);
-        details.as_object_mut().map(|details| details.remove("meaning"));
+        if let Some(details) = details.as_object_mut() {
+            details.retain(|key, _| key != "meaning" && key != "keeps_partitions");
+        }
         Fault { details, ..Fault::new(Nature::Failed, text) }
     }
 }

@@ -133,6 +133,7 @@ mod tests {
                 sqlstate: "23505".to_owned(),
                 message: "duplicates".to_owned(),
                 examples: Vec::new(),
+                keeps_partitions: false,
             });
             let seen = Seen {
                 no_table: !table,

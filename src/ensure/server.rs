@@ -237,15 +237,19 @@ impl<'a> Server<'a> {
         self.failed.as_ref().is_some_and(|step| step.has_read_rows(&self.next))
     }
 
-    /// Whether the build has left something unfinished.
-    pub fn is_untidy(&self) -> bool {
-        self.inspect(Work::Tidy).is_ok_and(|inspection| !inspection.next.is_empty())
+    /// How many objects a build has left that `work` would remove.
+    pub fn count_left(&self, work: Work) -> usize {
+        self.inspect(work).map_or(0, |inspection| inspection.next.len())
     }
 
-    /// Removes what a build has left unfinished. Returns what remains.
-    pub fn tidy(&mut self, should_continue: ShouldContinue<'_>) -> Result<Option<Found>, Fault> {
+    /// Removes what a build has left. Returns what remains.
+    pub fn remove(
+        &mut self,
+        work: Work,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<Option<Found>, Fault> {
         loop {
-            let Inspection { found, next } = self.inspect(Work::Tidy)?;
+            let Inspection { found, next } = self.inspect(work)?;
             if next.is_empty() {
                 return Ok(found);
             }

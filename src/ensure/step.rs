@@ -10,6 +10,8 @@ pub(super) enum Work {
     Build,
     /// Remove what a build has left unfinished. Partitions that are done stay so.
     Tidy,
+    /// Also remove it from the partitions that `ensure` has finished.
+    Remove,
 }
 
 /// The result of reading the catalog.
@@ -35,7 +37,7 @@ pub(super) struct Step {
 pub(super) enum StepKind {
     /// Builds an index beside the application.
     Build,
-    /// Drops an INVALID index beside the application.
+    /// Drops an index beside the application.
     Drop,
     /// Validates a constraint beside the application.
     Validate,

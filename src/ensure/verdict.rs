@@ -49,6 +49,9 @@ pub(crate) struct Verdict {
     #[serde(rename = "verdict")]
     pub message: String,
     pub examples: Vec<Example>,
+    /// Whether the builder had `--keep-partitions`, so that later callers keep the finished partitions too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_partitions: bool,
 }
 
 /// Rows that made a build fail.
@@ -245,6 +248,7 @@ mod tests {
                 sqlstate: "23505".to_owned(),
                 message: "m".to_owned(),
                 examples: Vec::new(),
+                keeps_partitions: false,
             };
             assert_eq!(verdict.counts(old, retry), counts, "{cause:?} {old:?} {retry}");
             assert!(verdict.is_about("d", None) && verdict.is_about("another spelling", Some("m")));

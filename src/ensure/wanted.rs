@@ -43,6 +43,14 @@ impl Wanted {
         matches!(self.kind, Kind::Index(_))
     }
 
+    /// Whether its purpose is to reject some rows.
+    pub fn is_enforced(&self) -> bool {
+        match &self.kind {
+            Kind::Index(text) => text.unique,
+            Kind::Constraint(_) => true,
+        }
+    }
+
     pub fn noun(&self) -> &'static str {
         if self.is_index() { "index" } else { "constraint" }
     }

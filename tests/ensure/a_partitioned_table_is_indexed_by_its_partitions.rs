@@ -25,6 +25,13 @@ fn scene(migration: &str) -> Scene {
     scene
 }
 
+/// A unique index, which a row of the third partition prevents.
+fn scene_with_a_duplicate() -> Scene {
+    let scene = scene(&EVENTS.replace("['lower(events.email)']", "['id', 'email']\nunique = true"));
+    scene.sql.run("INSERT INTO events VALUES (350, 'a350')");
+    scene
+}
+
 /// The indexes on the table and its partitions: `name valid attached`.
 fn indexes(scene: &Scene) -> Vec<String> {
     let sql = "SELECT concat_ws(' ', i.indexrelid::regclass, i.indisvalid, h.inhparent::regclass)
@@ -56,6 +63,13 @@ fn building(scene: &Scene, partition: &str) {
          WHERE relid = '{partition}'::regclass AND phase LIKE 'waiting%'"
     );
     eventually("a build waits for the writer", || scene.sql.cell(&sql) == "1");
+}
+
+/// Waits until a caller's question about indexes waits for a partition's lock.
+fn waiting_to_read_indexes(scene: &Scene) {
+    let waits = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database()
+                 AND wait_event = 'relation' AND query LIKE '/* read the indexes%'";
+    eventually("the question waits", || scene.sql.cell(waits) == "1");
 }
 
 #[test]
@@ -211,10 +225,8 @@ fn an_index_that_no_attachment_can_make_valid_is_replaced() {
 }
 
 #[test]
-fn a_failure_in_one_partition_is_everybodys_and_leaves_the_finished_ones() {
-    let unique = EVENTS.replace("['lower(events.email)']", "['id', 'email']\nunique = true");
-    let scene = scene(&unique);
-    scene.sql.run("INSERT INTO events VALUES (350, 'a350')");
+fn a_failure_in_one_partition_is_everybodys_and_leaves_nothing() {
+    let scene = scene_with_a_duplicate();
     let writer = writer(&scene, 150);
     let callers = scene.callers(3, &[]);
     building(&scene, "e2");
@@ -225,9 +237,7 @@ fn a_failure_in_one_partition_is_everybodys_and_leaves_the_finished_ones() {
         .collect();
     assert_eq!(verdicts.len(), 1, "{verdicts:?}");
     assert!(verdicts.first().unwrap().contains("2 rows have (350, a350)"), "{verdicts:?}");
-    assert_eq!(indexes(&scene), ["events_email_e1 t", "events_email_e2 t"]);
-    scene.ensure(&[]).expect_code(1);
-    assert_eq!(indexes(&scene).len(), 2);
+    assert_eq!(indexes(&scene), [""; 0]);
 
     // A caller without `--retry` continues the retry of one that was killed.
     scene.sql.run("DELETE FROM events WHERE id = 350");
@@ -238,6 +248,88 @@ fn a_failure_in_one_partition_is_everybodys_and_leaves_the_finished_ones() {
     writer.run("COMMIT");
     scene.ensure(&[]).expect_complete();
     assert_eq!((indexes(&scene), scene.has_verdicts()), (ALL.map(String::from).into(), false));
+}
+
+/// An index that is not unique rejects the rows on which its expression fails.
+#[test]
+fn finished_partitions_accept_what_has_failed_the_build_and_keep_an_operators_index() {
+    let mut scene = scene(EVENTS);
+    scene.sql_file("CREATE INDEX events_email ON events ((1 / length(email)))");
+    scene.sql.run(
+        "CREATE SEQUENCE events_email_e1; CREATE INDEX by_hand ON e2 ((1 / length(email)));
+         INSERT INTO events VALUES (350, '')",
+    );
+    scene.ensure(&[]).expect_code(1).expect_words(&["the unfinished index was removed"]);
+    assert_eq!(indexes(&scene), ["by_hand t"]);
+    scene.sql.run("INSERT INTO events VALUES (1, '')");
+
+    // A later caller removes what the builder had no time for.
+    scene.sql.run("CREATE INDEX events_email_e3a ON old.e3a ((1 / length(email)))");
+    scene.ensure(&[]).expect_code(1);
+    assert_eq!(indexes(&scene), ["by_hand t"]);
+}
+
+#[test]
+fn the_flag_keeps_finished_partitions_also_from_callers_without_it() {
+    let scene = scene_with_a_duplicate();
+    let oid = || scene.sql.cell("SELECT 'events_email_e1'::regclass::oid");
+    scene.ensure(&["--keep-partitions"]).expect_code(1).expect_words(&["partitions are kept"]);
+    scene.ensure(&[]).expect_code(1);
+    assert_eq!(indexes(&scene), ["events_email_e1 t", "events_email_e2 t"]);
+    let before = oid();
+    scene.sql.run("DELETE FROM events WHERE id = 350");
+    scene.ensure(&["--retry"]).expect_complete();
+    assert_eq!((indexes(&scene), oid()), (ALL.map(String::from).into(), before));
+}
+
+#[test]
+fn a_verdict_that_was_read_before_a_retry_removes_none_of_its_work() {
+    let scene = scene_with_a_duplicate();
+    scene.ensure(&[]).expect_code(1);
+    scene.sql.run("CREATE UNIQUE INDEX events_email_e1 ON e1 (id, email)");
+    let oid = || scene.sql.cell("SELECT 'events_email_e1'::regclass::oid");
+    let (before, retry) = (oid(), Sql::open(&scene.url));
+    retry.run("BEGIN; LOCK e1; DELETE FROM _dotfill_ensure; DELETE FROM events WHERE id = 350");
+    let caller = scene.start(&[]);
+    waiting_to_read_indexes(&scene);
+    retry.run("COMMIT");
+    caller.end().expect_complete();
+    assert_eq!(oid(), before);
+}
+
+fn fail_third_partition(scene: &Scene, condition: &str) {
+    scene.sql.run(&format!(
+        "CREATE FUNCTION fail() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN
+           IF current_query() ~ 'CONCURRENTLY.*old' THEN RAISE {condition}; END IF;
+         END $$;
+         CREATE EVENT TRIGGER fail ON ddl_command_start EXECUTE FUNCTION fail()"
+    ));
+}
+
+#[test]
+fn neither_builder_nor_waiter_removes_finished_partitions_after_a_full_disk() {
+    let scene = scene_with_a_duplicate();
+    fail_third_partition(&scene, "disk_full");
+    let writer = writer(&scene, 150);
+    let builder = scene.start(&[]);
+    building(&scene, "e2");
+    let waiter = scene.waiters(1, &[]).remove(0);
+    writer.run("COMMIT");
+    for caller in [builder, waiter] {
+        caller.end().expect_code(1).expect_words(&["partitions are kept"]);
+    }
+    assert_eq!(indexes(&scene), ["events_email_e1 t", "events_email_e2 t"]);
+}
+
+#[test]
+fn a_refusal_midway_removes_only_a_unique_index() {
+    for (unique, left) in [("UNIQUE", 0), ("", 2)] {
+        let mut scene = scene(EVENTS);
+        scene.sql_file(&format!("CREATE {unique} INDEX events_email ON events (id)"));
+        fail_third_partition(&scene, "insufficient_privilege");
+        scene.ensure(&[]).expect_code(2);
+        assert_eq!(indexes(&scene).len(), left, "{unique}");
+    }
 }
 
 #[test]
@@ -270,9 +362,7 @@ fn an_index_that_is_dropped_while_it_is_read_is_not_there() {
     let other = Sql::open(&scene.url);
     other.run("BEGIN; LOCK e1; DROP INDEX goes");
     let caller = scene.start(&[]);
-    let waits = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database()
-                 AND wait_event = 'relation' AND query LIKE '/* read the indexes%'";
-    eventually("the question waits", || scene.sql.cell(waits) == "1");
+    waiting_to_read_indexes(&scene);
     other.run("COMMIT");
     caller.end().expect_complete();
     scene.sql.run("DROP INDEX stays");

@@ -170,6 +170,8 @@ fn a_partitioned_table_gets_both_kinds() {
              INSERT INTO orders VALUES (1, 1, 1, 'new'), (2, 9999, -1, 'new')",
         );
         scene.ensure(&[]).expect_code(1);
+        assert_eq!(constraints(&scene), [""; 0]);
+        scene.ensure(&["--retry", "--keep-partitions"]).expect_code(1);
         // A check belongs to the whole table, and a foreign key to each partition until the end.
         let finished = ["a t added by dotfill ensure; not finished yet"];
         assert_eq!(constraints(&scene), finished[..usize::from(migration == FOREIGN_KEY)]);

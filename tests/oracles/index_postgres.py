@@ -262,12 +262,16 @@ def play(template, history):
     if service.can_fail and history.random.random() < 0.4:
         history.note("two rows prevent the change")
         service.sql(OFFENDERS)
-        service.has_offenders = True
+        service.has_offenders, service.flags = True, history.random.choice([[], ["--keep-partitions"]])
+        history.note(f"the callers have the flags {service.flags}")
         service.play_round()
         found = service.list_objects()
         is_removed = all(valid == "t" for _, valid, _ in found.values())
         require(is_removed, f"the failure has left an unfinished object: {found}")
         finished = set(found.values())
+        whole = {definition for (table, _), (_, _, definition) in found.items() if table == "users"}
+        parts = {definition for _, _, definition in finished} - whole
+        require(service.flags or not parts, f"the failure has left finished partitions: {found}")
         service.sql("SET lock_timeout = 0; DELETE FROM users WHERE id < 0; SET lock_timeout = '200ms'")
         service.has_offenders, service.flags = False, ["--retry"]
     elif history.random.random() < 0.4:

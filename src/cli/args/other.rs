@@ -71,6 +71,9 @@ pub struct Ensure {
     /// Retry a migration that has failed permanently
     #[arg(long)]
     pub retry: bool,
+    /// Keep finished partitions even if rows fail the build
+    #[arg(long, id = "keep-partitions")]
+    pub keep_partitions: bool,
 }
 
 #[derive(Args)]

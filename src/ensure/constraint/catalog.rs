@@ -11,7 +11,7 @@ use crate::ensure::family::{Family, Member};
 use crate::ensure::locks::{Blocks, Brief, oids};
 use crate::ensure::postgres::{self, literal};
 use crate::ensure::seen::Found;
-use crate::ensure::step::{Step, StepKind};
+use crate::ensure::step::{Step, StepKind, Work};
 use crate::ensure::table::{Dialect, Place};
 use crate::ensure::wanted::NAME_BYTES_MAX;
 
@@ -229,15 +229,19 @@ impl<'a> Catalog<'a> {
         name
     }
 
-    /// Drops the constraints that `ensure` has added and not validated.
-    pub fn tidy(&self) -> Vec<Step> {
-        let rows = match self.named(0) {
+    /// Drops the constraints that `ensure` has added and not validated, and for [`Work::Remove`] also the
+    /// validated ones of partitions.
+    pub fn tidy(&self, work: Work) -> Vec<Step> {
+        let mut rows = match self.named(0) {
             Some(row) if self.wanted.matches(row) => vec![(0, Some(row))],
             Some(_) => Vec::new(),
             None => self.parts(),
         };
+        // One that rows violate comes first, because it rejects updates of those rows.
+        rows.sort_by_key(|(_, row)| row.is_some_and(Row::is_valid));
         let drop = |(n, row): (usize, Option<&Row>)| {
-            let row = row.filter(|row| row.is_marked && !row.is_valid())?;
+            let drops_valid = work == Work::Remove && n > 0;
+            let row = row.filter(|row| row.is_marked && (drops_valid || !row.is_valid()))?;
             let statements = vec![drop_statement(&self.member(n).quoted(), &row.name)];
             let brief = self.brief("remove the constraint", n, statements, Blocks::Everyone);
             Some(brief.into_step(&self.member(n).oid))

@@ -3,7 +3,7 @@
 //! `PostgreSQL` cannot index a partitioned table without blocking writers. So each leaf partition gets its
 //! own index first, one after the other. Then the partitioned tables get theirs, lowest first, which only
 //! attaches the indexes below. Foreign partitions have none. Each step is chosen from the catalog, so any
-//! caller can continue, and a finished partition is never built again.
+//! caller can continue with the partitions that are not finished.
 //!
 //! # An INVALID partitioned index
 //! Its INVALID parts are reindexed, and missing ones are built and attached. The server validates it only
@@ -26,6 +26,9 @@ use crate::ensure::wanted::NAME_BYTES_MAX;
 
 /// How many bytes of a name stay when it is cut.
 pub(super) const PREFIX_BYTES: usize = NAME_BYTES_MAX - 9;
+
+/// How many of [`names_of_part`] show that a build has created an index.
+const OWN_NAMES_MAX: usize = 100;
 
 /// The schemas and names that a new index cannot have.
 pub(super) type Taken = HashSet<(String, String)>;
@@ -150,13 +153,31 @@ impl<'a> Tree<'a> {
 
     /// Drops the INVALID indexes that builds have left on tables with rows.
     pub fn tidy(&self) -> Vec<Step> {
-        let drop = |n: usize, index: &Index| {
-            let sql = format!("DROP INDEX CONCURRENTLY IF EXISTS {}", self.path(n, index));
-            self.while_invalid(StepKind::Drop, n, index, sql)
+        let left = self.unattached_on_leaves().filter(|(_, index)| !index.whole);
+        left.map(|(n, index)| self.drop_leaf(n, index)).collect()
+    }
+
+    /// Drops the valid indexes that builds have given to partitions. One that an operator has named stays.
+    pub fn remove_finished(&self) -> Vec<Step> {
+        let is_ours = |n: usize, index: &Index| {
+            let names = names_of_part(self.definition.name, &self.member(n).name);
+            n > 0
+                && index.constraint.is_none()
+                && names.take(OWN_NAMES_MAX).any(|name| name == index.name)
         };
-        let left = self.leaves().flat_map(|n| self.free(n).map(move |index| (n, index)));
-        let left = left.filter(|(_, index)| !index.whole && self.definition.is_same(index));
-        left.map(|(n, index)| drop(n, index)).collect()
+        let ours = self.unattached_on_leaves().filter(|(n, one)| one.whole && is_ours(*n, one));
+        ours.map(|(n, index)| self.drop_leaf(n, index)).collect()
+    }
+
+    /// The indexes with the wanted definition on tables with rows, unless a partitioned index has them.
+    fn unattached_on_leaves(&self) -> impl Iterator<Item = (usize, &'a Index)> {
+        let all = self.leaves().flat_map(|n| self.free(n).map(move |index| (n, index)));
+        all.filter(|(_, index)| self.definition.is_same(index))
+    }
+
+    fn drop_leaf(&self, n: usize, index: &Index) -> Step {
+        let sql = format!("DROP INDEX CONCURRENTLY IF EXISTS {}", self.path(n, index));
+        self.while_unchanged(StepKind::Drop, n, index, sql)
     }
 
     /// The next steps of a build. Refused if it could not end without blocking writers.
@@ -244,7 +265,7 @@ impl<'a> Tree<'a> {
     fn build_leaf(&self, n: usize, taken: &mut Taken) -> Step {
         if let Some(index) = self.chosen[n] {
             let sql = format!("REINDEX INDEX CONCURRENTLY {}", self.path(n, index));
-            return self.while_invalid(StepKind::Build, n, index, sql);
+            return self.while_unchanged(StepKind::Build, n, index, sql);
         }
         let (member, name) = (self.member(n), self.new_name(n, taken));
         let sql = self.create_sql("CONCURRENTLY ", &name, &member.quoted());
@@ -255,9 +276,11 @@ impl<'a> Tree<'a> {
         Step { is_needed, ..Step::new(StepKind::Build, &member.oid, sql) }
     }
 
-    fn while_invalid(&self, kind: StepKind, n: usize, index: &Index, sql: String) -> Step {
+    /// A step that is needed while `index` stays as valid or INVALID as it is.
+    fn while_unchanged(&self, kind: StepKind, n: usize, index: &Index, sql: String) -> Step {
         let is_needed = Some(format!(
-            "(SELECT NOT indisvalid FROM pg_index WHERE indexrelid = to_regclass({}) AND indexrelid = {})",
+            "(SELECT indisvalid = {} FROM pg_index WHERE indexrelid = to_regclass({}) AND indexrelid = {})",
+            index.whole,
             literal(&self.path(n, index)),
             index.oid
         ));
@@ -331,19 +354,15 @@ impl<'a> Tree<'a> {
         self.member(n).path(&index.name)
     }
 
-    /// The name for a table's new index: on a partition `INDEX_PARTITION`, with a number if that is taken.
+    /// The name for a table's new index.
     fn new_name(&self, n: usize, taken: &mut Taken) -> String {
         let (index, Member { schema, name: partition, .. }) =
             (self.definition.name, self.member(n));
         if n == 0 {
             return index.to_owned();
         }
-        let (mut name, mut number) = (name_of_part(index, partition), 0);
-        while !taken.insert((schema.clone(), name.clone())) {
-            number += 1;
-            name = name_of_part(index, &format!("{partition}_{number}"));
-        }
-        name
+        let is_free = |name: &String| taken.insert((schema.clone(), name.clone()));
+        names_of_part(index, partition).find(is_free).unwrap_or_default()
     }
 
     /// The index that has the wanted name, or the parts that a build has made.
@@ -395,6 +414,14 @@ impl<'a> Tree<'a> {
 
 fn attach_sql(whole: &str, part: &str) -> String {
     format!("ALTER INDEX {whole} ATTACH PARTITION {part}")
+}
+
+/// The names that the index of a partition may get: `INDEX_PARTITION`, and then the same with numbers.
+fn names_of_part(index: &str, partition: &str) -> impl Iterator<Item = String> {
+    (0..u32::MAX).map(move |number| match number {
+        0 => name_of_part(index, partition),
+        _ => name_of_part(index, &format!("{partition}_{number}")),
+    })
 }
 
 /// `INDEX_PARTITION`. One that is too long is cut, and ends in eight digits of its BLAKE3.
