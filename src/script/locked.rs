@@ -18,7 +18,7 @@ use rusqlite::Connection;
 
 pub(crate) use self::deadline::Limit;
 use self::deadline::Timer;
-pub use self::estimate::estimate;
+pub(crate) use self::estimate::estimate;
 use super::runner::Runner;
 use crate::analyse::counts::Counts;
 use crate::analyse::rehearse::{Step, place, statements};
@@ -66,7 +66,7 @@ pub(crate) fn can_run(conn: &Connection, ledger: &Ledger, steps: &[Step]) -> Res
 ///
 /// # Errors
 /// [`RunError::Statement`] if a statement fails; nothing of `steps` has happened then.
-pub fn run(runner: &mut Runner<'_, '_>, steps: &[Step], limit: Limit) -> Result<Locked> {
+pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step], limit: Limit) -> Result<Locked> {
     let inside = steps.iter().rposition(|step| step.upkeep().is_none()).map_or(0, |last| last + 1);
     let attempts = |runner: &mut Runner<'_, '_>, gate: &mut Gate<'_>| loop {
         gate.catch_up(runner)?;
@@ -152,7 +152,7 @@ fn transact(
 
 /// Runs `steps` inside the caller's transaction, except those that run afterwards, and records all of them as done.
 /// Calls `before` ahead of each. Returns how many rows each has written.
-pub fn apply<'s>(
+pub(crate) fn apply<'s>(
     conn: &Connection,
     ledger: &mut Ledger,
     steps: &'s [Step],

@@ -9,7 +9,7 @@ mod preferred;
 use rusqlite::Connection;
 
 pub(crate) use self::at_one_moment::{cut_over_or_lock, run_locked};
-pub use self::decision::Fallback;
+pub(crate) use self::decision::Fallback;
 pub(crate) use self::decision::{Decision, Reason};
 pub(crate) use self::in_place::why_not_in_place;
 pub(crate) use self::optional::{finish_cheaper_copy, inherited_way, try_cut_over};
@@ -34,7 +34,7 @@ use crate::runner::log::sets::find_ended_sets;
 use crate::runner::replicated;
 use crate::statement::ledger::Ledger;
 pub(crate) use crate::statement::ledger::way::Recorded;
-pub use crate::statement::ledger::way::Way;
+pub(crate) use crate::statement::ledger::way::Way;
 
 /// The reason of a file that runs in place because nothing needs another way.
 const ORDINARY_REASON: &str = "it only adds to the schema and writes rows";
@@ -48,7 +48,7 @@ pub fn describe_way(way: &str, reason: &str) -> String {
 }
 
 /// The statements of a file that are left to run, with all that their way depends on.
-pub struct Pending<'p> {
+pub(crate) struct Pending<'p> {
     pub conn: &'p Connection,
     /// An empty database with the schema that the statements find, if that is not the one of `conn`.
     pub schema: Option<&'p Connection>,

@@ -10,7 +10,7 @@ use crate::db::authorizer::{Access, Action};
 
 /// What a statement accesses, by name.
 #[derive(Default)]
-pub struct Accesses {
+pub(crate) struct Accesses {
     pub reads: BTreeSet<String>,
     pub writes: BTreeSet<String>,
     /// The written tables into which it or one of its triggers inserts.

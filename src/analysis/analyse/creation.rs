@@ -5,7 +5,7 @@ use crate::migration::script::ParsedSql;
 use crate::text::clauses::{Body, Clauses};
 
 pub struct Creation {
-    pub table: String,
+    pub(crate) table: String,
     /// Creates the table without rows.
     pub create: String,
     /// Inserts its rows.

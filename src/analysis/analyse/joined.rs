@@ -13,7 +13,7 @@ const WHAT: &str = "find the joined columns";
 
 /// What a statement may read by such joins.
 #[derive(Default)]
-pub struct Joined {
+pub(crate) struct Joined {
     /// Tables, as the SQL spells them, each with a column.
     pub reads: Vec<(String, String)>,
     /// The views and triggers that have the joins.

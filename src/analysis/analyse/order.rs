@@ -23,7 +23,11 @@ const REMEDY: &str = "so its result depends on the order in which SQLite visits 
                       clause: UPDATE .. SET c = s.c FROM (SELECT ..) AS s WHERE ..";
 
 /// Checks a statement that goes through `table`. `scratch` has the table [`TWIN`].
-pub fn check(batched: &Batched, table: &Table, scratch: &mut Connection) -> Result<(), Refusal> {
+pub(crate) fn check(
+    batched: &Batched,
+    table: &Table,
+    scratch: &mut Connection,
+) -> Result<(), Refusal> {
     let Body::Update { sets, from: None, .. } = &batched.clauses.body else { return Ok(()) };
     let written = written_in_other_rows(batched, table, scratch)?;
     for set in sets {

@@ -44,13 +44,13 @@ pub struct Query {
     /// Whether a row may be proposed several times, of which the last counts.
     pub keeps_last: bool,
     /// Whether all rows come in the order of `SQLite`'s own plan, which is not that of the driver.
-    pub follows_plan: bool,
+    pub(crate) follows_plan: bool,
     /// Whether `SQLite` also chooses the plan for a range, as is best for a very large one.
     plans_ranges: bool,
     /// A query for the keys of further rows that every range has.
     added_keys: Option<String>,
     /// For an `INSERT` into a table of sqlite-vec, the function that gives each value its subtype, if it needs one.
-    pub subtypes: Vec<Option<&'static str>>,
+    pub(crate) subtypes: Vec<Option<&'static str>>,
     /// Where it calls the user's functions.
     pub calls: Calls,
 }
@@ -72,7 +72,7 @@ impl Driver {
     }
 
     /// Whether the query calls it `name`.
-    pub fn is_called(&self, name: &str) -> bool {
+    pub(crate) fn is_called(&self, name: &str) -> bool {
         self.alias.eq_ignore_ascii_case(&ident(name))
     }
 }
@@ -95,7 +95,7 @@ pub fn declared(table: &Table, name: &str) -> String {
 
 impl Query {
     /// The query of an `UPDATE` or a `DELETE` of `table`.
-    pub fn changing(clauses: &Clauses, table: &Table) -> Self {
+    pub(crate) fn changing(clauses: &Clauses, table: &Table) -> Self {
         let driver = Driver::new(table.clone(), clauses.alias.as_ref().unwrap_or(&table.name));
         let mut query = Self { with: clauses.with.clone(), ..Self::default() };
         match &clauses.body {
@@ -149,7 +149,12 @@ impl Query {
     }
 
     /// The query of an `INSERT` whose `select` has `width` columns.
-    pub fn inserting(scratch: &Connection, clauses: &Clauses, select: &str, width: usize) -> Self {
+    pub(crate) fn inserting(
+        scratch: &Connection,
+        clauses: &Clauses,
+        select: &str,
+        width: usize,
+    ) -> Self {
         let is_aggregate = |name: &str, arguments| is_aggregate(scratch, name, arguments);
         let tokens = Tokens::new(select).ok();
         let cut =
@@ -200,12 +205,12 @@ impl Query {
     }
 
     /// The `SELECT` of all rows with the table `twin` in place of the driver.
-    pub fn sql_over(&self, twin: &str) -> Option<String> {
+    pub(crate) fn sql_over(&self, twin: &str) -> Option<String> {
         self.driver.as_ref().map(|driver| self.sql_from(driver, twin, Rows::All, false))
     }
 
     /// A `SELECT` of `expression` alone, over the same rows as [`Self::sql_over`].
-    pub fn expression_over(&self, twin: &str, expression: &str) -> Option<String> {
+    pub(crate) fn expression_over(&self, twin: &str, expression: &str) -> Option<String> {
         Self { columns: expression.to_owned(), filter: Filter::default(), ..self.clone() }
             .sql_over(twin)
     }
@@ -216,7 +221,7 @@ impl Query {
     }
 
     /// The same query over the driver alone.
-    pub fn without_joins(&self) -> Self {
+    pub(crate) fn without_joins(&self) -> Self {
         Self { joins: String::new(), ..self.clone() }
     }
 

@@ -87,7 +87,7 @@ fn recognise(steps: &[Step]) -> Option<(String, usize, usize)> {
 }
 
 /// Gives the statements of each rebuild their part.
-pub fn mark(steps: &mut [Step], has_begun: bool) {
+pub(crate) fn mark(steps: &mut [Step], has_begun: bool) {
     let mut at = usize::from(has_begun);
     while at < steps.len() {
         let found = if is_incidental(&steps[at], true)

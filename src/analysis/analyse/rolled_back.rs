@@ -32,7 +32,7 @@ const WHAT: &str = "run a statement";
 pub struct Trial {
     pub step: Step,
     /// The tables that it reads, writes or alters, also by triggers and foreign keys; `None` if they are not known.
-    pub tables: Option<BTreeSet<String>>,
+    pub(crate) tables: Option<BTreeSet<String>>,
 }
 
 /// Has `judge` rehearse a statement that the file rolls back, inside the same savepoints as in a run.

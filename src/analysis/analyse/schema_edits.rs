@@ -22,7 +22,7 @@ impl SchemaEdits {
     }
 
     /// Notes that `step` runs.
-    pub fn note(&mut self, step: &Step) {
+    pub(crate) fn note(&mut self, step: &Step) {
         self.are_unread |= step.is_locked_only();
     }
 

@@ -5,7 +5,7 @@ use crate::db::DbError;
 pub(super) use self::TraceError::Opaque;
 
 #[derive(Debug)]
-pub enum TraceError {
+pub(crate) enum TraceError {
     /// The statement cannot be traced row by row, so it depends on all rows that it can read. `plan` prints the reason.
     Opaque(&'static str),
     /// The schema cannot be read. This ends the tracing of the whole file.

@@ -55,7 +55,7 @@ pub struct DriverChoice(pub String);
 
 impl DriverChoice {
     /// Both names are quoted.
-    pub fn new(driver: &str, replaced: &str) -> Self {
+    pub(crate) fn new(driver: &str, replaced: &str) -> Self {
         Self(format!("{DRIVER_PREFIX}{driver} for {replaced}"))
     }
 }

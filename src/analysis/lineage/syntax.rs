@@ -94,7 +94,7 @@ pub(crate) fn ignores(upsert: &Upsert<'_>) -> bool {
 }
 
 /// A table, a view or a common table expression in a `FROM` clause.
-pub struct NamedTable<'a> {
+pub(crate) struct NamedTable<'a> {
     pub name: &'a QualifiedName<'a>,
     pub alias: String,
 }
@@ -127,7 +127,7 @@ impl<'a> NamedTable<'a> {
 }
 
 /// The tables of an arm that has only inner joins without `USING`, and the terms of its `ON` and `WHERE`.
-pub struct InnerJoin<'a> {
+pub(crate) struct InnerJoin<'a> {
     pub tables: Vec<NamedTable<'a>>,
     pub conditions: Vec<&'a Expr<'a>>,
 }

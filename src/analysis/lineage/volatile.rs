@@ -20,7 +20,7 @@ use crate::text::clauses::{Body, Clauses};
 
 /// The operations with such values. [`super::Trace`] explains the three sets.
 #[derive(Default)]
-pub struct Volatility {
+pub(crate) struct Volatility {
     pub volatile: BTreeSet<usize>,
     pub shared: BTreeSet<usize>,
     pub unread: BTreeSet<usize>,

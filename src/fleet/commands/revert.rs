@@ -94,7 +94,7 @@ fn is_to_be_reverted(migration: &Migration, change: &ChangeRow) -> bool {
 }
 
 /// Rolls back what a failed migration leaves behind, as far as it may; again after a stop.
-pub fn revert(job: &mut DerivedJob<'_>) -> Result<()> {
+pub(crate) fn revert(job: &mut DerivedJob<'_>) -> Result<()> {
     for change in outstanding(job.conn(), job.migration)?.into_iter().rev() {
         crate::job::earlier::rebuilds::discard(job)?;
         crate::job::btree::abandon(job)?;

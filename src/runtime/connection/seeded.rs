@@ -39,7 +39,7 @@ impl Seeding {
 }
 
 /// Registers the functions that [`Seeding::apply`] calls.
-pub fn register(conn: &Connection, flags: FunctionFlags) -> rusqlite::Result<()> {
+pub(crate) fn register(conn: &Connection, flags: FunctionFlags) -> rusqlite::Result<()> {
     conn.create_scalar_function("_dotfill_random", -1, flags, |call| {
         let mut bytes = [0; 8];
         hash_arguments(call, &mut bytes);

@@ -90,7 +90,7 @@ pub struct Pending {
     pub index: CreateIndex,
     pub step: Step,
     /// The migration that has built it.
-    pub migration: Option<String>,
+    pub(crate) migration: Option<String>,
     pub problem: String,
     pub action: String,
     /// The statements that complete `action`.

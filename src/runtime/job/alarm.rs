@@ -29,7 +29,7 @@ pub fn within<T>(
 
 /// Watches the statements of one connection.
 #[derive(Debug)]
-pub struct Alarm(Arc<AtomicBool>);
+pub(crate) struct Alarm(Arc<AtomicBool>);
 
 impl Alarm {
     /// Watches until [`Self::end`].

@@ -206,7 +206,11 @@ impl Checkpointer {
 
     /// For the writer: copies all of the WAL, so that the next transaction restarts it. Returns false if a reader
     /// prevents that.
-    pub fn prepare_restart(&self, conn: &Connection, locks: &LockWatch) -> Result<bool, DbError> {
+    pub(crate) fn prepare_restart(
+        &self,
+        conn: &Connection,
+        locks: &LockWatch,
+    ) -> Result<bool, DbError> {
         let asked = Instant::now();
         let shared = self.conn.lock();
         shared.iter().for_each(|conn| self.keep_lock(conn, locks));
@@ -368,7 +372,7 @@ fn is_within(moment: Option<Instant>, time: Duration) -> bool {
 }
 
 /// Whether the whole WAL is in the database now.
-pub fn checkpoint(conn: &Connection, mode: &str) -> Result<bool, DbError> {
+pub(crate) fn checkpoint(conn: &Connection, mode: &str) -> Result<bool, DbError> {
     Ok(try_checkpoint(conn, mode)?.is_some_and(|(pages, copied)| pages == copied))
 }
 

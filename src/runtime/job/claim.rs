@@ -31,7 +31,7 @@ impl Claiming {
 
 /// Takes the lease for a job that begins a new migration in phase `begins`, or finds out who has it.
 /// Records `sqlite` as the application's version.
-pub fn lease(
+pub(crate) fn lease(
     conn: &mut Connection,
     migration: &Migration,
     (begins, claiming, sqlite): (Phase, Claiming, Option<SqliteVersion>),

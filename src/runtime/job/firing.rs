@@ -12,7 +12,7 @@ use crate::job::error::{Result, RunError};
 
 /// The triggers that fire for a job's writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Fire {
+pub(crate) enum Fire {
     /// None, except those of an online alter.
     #[default]
     None,
@@ -50,7 +50,7 @@ fn is_of_online_alter(conn: &Connection, trigger: &Object) -> Result<bool, DbErr
 
 /// The trigger state of one write connection.
 #[derive(Debug)]
-pub struct Firing {
+pub(crate) struct Firing {
     fire: Fire,
     /// The application's triggers that the job was checked against; `None` if they are skipped.
     known: Option<Vec<Trigger>>,

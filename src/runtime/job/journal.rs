@@ -29,7 +29,7 @@ pub fn is_small_and_idle(conn: &Connection) -> bool {
 
 /// What to do with the journal mode when the job ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Journal {
+pub(crate) enum Journal {
     Keep,
     Restore,
 }

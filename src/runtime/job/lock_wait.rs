@@ -37,7 +37,7 @@ thread_local! {
 
 /// Has the connection of a job give up a lock after a moment. Its transactions try again, and look
 /// for signals in between.
-pub fn give_up_soon(conn: &mut Connection) -> Result<(), DbError> {
+pub(crate) fn give_up_soon(conn: &mut Connection) -> Result<(), DbError> {
     conn.busy_handler(Some(wait_for_lock)).doing("configure the connection")
 }
 

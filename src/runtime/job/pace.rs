@@ -58,7 +58,7 @@ fn is_rate(signal: &str) -> bool {
 
 /// What a job does after a pause.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Next {
+pub(crate) enum Next {
     Batch,
     /// Work that needs no room in the WAL.
     Reading,
@@ -73,7 +73,7 @@ pub struct Pace<'a> {
     pub readers: Arc<Readers>,
     steering: Steering,
     /// Where the requests of operators are read if the job has no migration, and so no stored settings.
-    pub relayed: Option<Arc<parking_lot::Mutex<Limits>>>,
+    pub(crate) relayed: Option<Arc<parking_lot::Mutex<Limits>>>,
     throttles: Throttles,
     controller: Controller,
     sizer: BatchSizer,
@@ -82,7 +82,7 @@ pub struct Pace<'a> {
     /// Who else has the database open.
     pub locks: LockWatch,
     /// The database that bears the name: the job ends soon after another one does.
-    pub file: PinnedFile,
+    pub(crate) file: PinnedFile,
     /// The WAL, for its checkpointer.
     pub wal: Wal,
     disk: Disk,
@@ -109,7 +109,7 @@ pub struct Pace<'a> {
 }
 
 impl<'a> Pace<'a> {
-    pub fn new(
+    pub(crate) fn new(
         (db, conn): (&Path, &Connection),
         options: &RunOptions,
         monitor: &'a dyn Monitor,

@@ -76,7 +76,7 @@ impl<'w> ReadProgress<'w> {
     }
 
     /// Rows that were looked at.
-    pub fn rows(&self) -> u64 {
+    pub(crate) fn rows(&self) -> u64 {
         self.seen.lock().progress.rows_done
     }
 

@@ -119,7 +119,7 @@ pub fn closed_columns(conn: &Connection, id: &str) -> Result<Vec<Publication>, D
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Unfinished {
     /// The values that a new replica would not receive from this one.
-    pub rows_left: u64,
+    pub(crate) rows_left: u64,
 }
 
 impl Unfinished {

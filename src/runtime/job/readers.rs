@@ -34,7 +34,7 @@ impl Readers {
     }
 
     /// Its connections have the collations that the extensions among `functions` replace.
-    pub fn with_collations_of(db: &Path, functions: Functions) -> Self {
+    pub(crate) fn with_collations_of(db: &Path, functions: Functions) -> Self {
         Self {
             db: db.to_owned(),
             functions,
@@ -45,7 +45,7 @@ impl Readers {
     }
 
     /// Lowers the priority of every other thread that reads from now on. The caller must have started them.
-    pub fn yield_to_writer(&self) {
+    pub(crate) fn yield_to_writer(&self) {
         self.writer.get_or_init(|| std::thread::current().id());
     }
 
@@ -113,13 +113,13 @@ impl Readers {
     }
 
     /// Keeps short snapshots from beginning, until the result is dropped.
-    pub fn stop(&self) -> Stopped<'_> {
+    pub(crate) fn stop(&self) -> Stopped<'_> {
         self.snapshots.open.lock().stops += 1;
         Stopped(&self.snapshots)
     }
 
     /// Waits until the short snapshots that are open now have ended. Readers begin new ones meanwhile.
-    pub fn wait(&self) {
+    pub(crate) fn wait(&self) {
         let mut open = self.snapshots.open.lock();
         let later = open.next;
         while open.numbers.first().is_some_and(|oldest| *oldest < later) {
@@ -143,7 +143,7 @@ struct Open {
 }
 
 /// See [`Readers::stop`].
-pub struct Stopped<'s>(&'s Snapshots);
+pub(crate) struct Stopped<'s>(&'s Snapshots);
 
 impl Drop for Stopped<'_> {
     fn drop(&mut self) {

@@ -32,7 +32,7 @@ pub struct Flag {
 
 impl Request {
     /// Stores it in the caller's transaction.
-    pub fn save(&self, conn: &Connection, id: &str) -> Result<(), DbError> {
+    pub(crate) fn save(&self, conn: &Connection, id: &str) -> Result<(), DbError> {
         let json = serde_json::json!(self).to_string();
         state::event(conn, id, &format!("{REQUEST_EVENT} 1 {}", self.verb), &json)
     }

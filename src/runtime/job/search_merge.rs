@@ -29,9 +29,9 @@ const SECOND_FORMAT: [u8; 4] = [0xff, 0, 0, 1];
 /// What the structure record of an index says of its segments.
 #[derive(Default)]
 pub struct Segments {
-    pub pages: u64,
+    pub(crate) pages: u64,
     /// The pages of the oldest segment.
-    pub oldest_pages: u64,
+    pub(crate) oldest_pages: u64,
     /// Whether an unfinished merge is writing the oldest segment.
     pub is_merging: bool,
     /// Only a table with `contentless_delete` counts its rows, and the deleted ones among them.
@@ -40,7 +40,7 @@ pub struct Segments {
 }
 
 impl Segments {
-    pub fn read(conn: &Connection, table: &str) -> Result<Self, DbError> {
+    pub(crate) fn read(conn: &Connection, table: &str) -> Result<Self, DbError> {
         let sql =
             format!("SELECT block FROM main.{} WHERE id = 10", ident(&format!("{table}_data")));
         let record: Vec<u8> = conn.value(WHAT, &sql, [])?;
@@ -79,7 +79,7 @@ impl Segments {
     }
 
     /// Whether so much was written or deleted since the last merge that another may return space.
-    pub fn is_worth_merging(&self) -> bool {
+    pub(crate) fn is_worth_merging(&self) -> bool {
         self.pages - self.oldest_pages > self.pages / PAGES_PER_NEWER
             || self.deleted_rows > self.rows / PAGES_PER_NEWER
     }

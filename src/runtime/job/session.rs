@@ -14,7 +14,8 @@ use super::budget::TransactionBudget;
 use super::firing::Firing;
 use super::gap::{Gap, Margin, until_next_try};
 use super::lock_wait;
-pub use super::lock_wait::{give_up_soon, without_waiting};
+pub(crate) use super::lock_wait::give_up_soon;
+pub use super::lock_wait::without_waiting;
 use super::throttle::SystemClock;
 use crate::db::application::Definition;
 use crate::db::application::matching::MatchGuard;
@@ -41,7 +42,7 @@ const SAMPLE_SHARE: u32 = 100;
 const BEAT_EVERY: Duration = Duration::from_millis(20);
 
 /// Pages in the WAL after the last commit that this thread made.
-pub fn wal_pages() -> u64 {
+pub(crate) fn wal_pages() -> u64 {
     WAL_PAGES.get()
 }
 
@@ -114,7 +115,7 @@ pub fn open(path: &Path) -> Result<Connection, DbError> {
 }
 
 /// The second half: the functions of cr-sqlite, from its extension or as stand-ins.
-pub fn equip(mut conn: Connection, extension: Option<&Path>) -> Result<Connection, DbError> {
+pub(crate) fn equip(mut conn: Connection, extension: Option<&Path>) -> Result<Connection, DbError> {
     match extension {
         Some(library) => crsqlite::load_extension(&conn, library)?,
         None => crsqlite::register(&conn)?,
@@ -167,7 +168,7 @@ fn taken_back(error: Option<RunError>) -> RunError {
 impl<'a> Session<'a> {
     /// A session over `conn`, which [`connect`] made, for the holder of `lease`. It waits for no lock once
     /// `cancel` is set.
-    pub fn new(
+    pub(crate) fn new(
         conn: Connection,
         lease: Lease,
         monitor: &'a dyn Monitor,
@@ -243,7 +244,7 @@ impl<'a> Session<'a> {
 
     /// Guards the indexes with `LIKE` or `GLOB` from the next transaction on, until the connection is replaced.
     #[doc(hidden, alias = "internal")]
-    pub fn guard_matching(&mut self, expected: &[Definition]) {
+    pub(crate) fn guard_matching(&mut self, expected: &[Definition]) {
         self.matching.get_or_insert_default().expect(expected);
     }
 
@@ -258,12 +259,12 @@ impl<'a> Session<'a> {
     }
 
     /// What `status` shows as the reason of a pause, from the next transaction on.
-    pub fn set_throttle(&mut self, reason: Option<String>) {
+    pub(crate) fn set_throttle(&mut self, reason: Option<String>) {
         (self.throttle, self.beaten) = (reason, None);
     }
 
     /// The reason of a pause that `status` shows.
-    pub fn throttle(&self) -> Option<&str> {
+    pub(crate) fn throttle(&self) -> Option<&str> {
         self.throttle.as_deref()
     }
 
@@ -483,7 +484,7 @@ impl<'a> Session<'a> {
     }
 
     /// Gives the lease back.
-    pub fn release(&self) -> Result<(), DbError> {
+    pub(crate) fn release(&self) -> Result<(), DbError> {
         self.agent_start.wait();
         self.lease.as_ref().map_or(Ok(()), |lease| lease.release(&self.conn))
     }

@@ -130,7 +130,7 @@ pub fn asked(db: &Path, migration: &str) -> Result<Settings> {
 }
 
 /// The tuning that a job begins with: its own flags, and for the rest those of a process that has crashed.
-pub fn begin(
+pub(crate) fn begin(
     conn: &mut Connection,
     db: &Path,
     migration: &Migration,

@@ -112,7 +112,7 @@ fn lacks_clock(sql: &str, clocks: &[String]) -> bool {
 
 /// What creates one object.
 #[derive(Clone, Copy, Debug)]
-pub struct Statement<'s> {
+pub(crate) struct Statement<'s> {
     /// `TABLE`, `INDEX` or `TRIGGER`.
     pub kind: &'s str,
     pub name: &'s str,
@@ -135,7 +135,7 @@ impl Statement<'_> {
 const IF_ABSENT: &str = "IF NOT EXISTS ";
 
 /// The statements of a schema of ours: each begins a line.
-pub fn statements(schema: &str) -> impl Iterator<Item = Statement<'_>> {
+pub(crate) fn statements(schema: &str) -> impl Iterator<Item = Statement<'_>> {
     let ends = schema.match_indices(";\nCREATE ").map(|(at, _)| at);
     let end = schema.trim_end().trim_end_matches(';').len();
     let mut start = 0;

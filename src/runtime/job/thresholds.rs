@@ -29,15 +29,15 @@ pub struct Thresholds {
     /// The rows that an index reads in one snapshot.
     pub snapshot_rows: u64,
     /// The most rows of a table whose index is built by its statement because it has NULLs.
-    pub null_index_rows: u64,
+    pub(crate) null_index_rows: u64,
     /// The most entries of a copy's index that is built in one transaction because it has NULLs.
-    pub null_copy_entries: u64,
+    pub(crate) null_copy_entries: u64,
     /// The rows of a statement from which the proof rebuilds indexes after it, instead of keeping them current.
     pub reindexed_rows: u64,
     /// The most memory of one sorted run of index entries. Beyond it the run is written to a file.
     pub run_bytes: usize,
     /// The most sampled keys in one bucket of an index. Each stands for up to 16 KiB of entries.
-    pub bucket_marks: usize,
+    pub(crate) bucket_marks: usize,
     /// The renamed tables from which the switch hides its own tables from the statements.
     pub hiding_renames: usize,
 }

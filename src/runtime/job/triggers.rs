@@ -25,6 +25,6 @@ pub fn was_skipped(conn: &Connection, id: &str) -> Result<bool, DbError> {
 }
 
 /// Records the choice inside the caller's transaction.
-pub fn remember(conn: &Connection, id: &str, skipped: bool) -> Result<(), DbError> {
+pub(crate) fn remember(conn: &Connection, id: &str, skipped: bool) -> Result<(), DbError> {
     state::event(conn, id, CHOICE, if skipped { SKIP } else { "allow" })
 }

@@ -24,7 +24,7 @@ use crate::migration::MigrationId;
 static ID: LazyLock<MigrationId> =
     LazyLock::new(|| MigrationId::new("dotfill-upkeep").expect("a valid id"));
 
-pub struct Upkeep<'a> {
+pub(crate) struct Upkeep<'a> {
     pub pace: Pace<'a>,
     /// Dropped after the pace: the last connection removes the WAL.
     pub session: Session<'a>,

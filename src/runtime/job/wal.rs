@@ -72,7 +72,7 @@ pub struct Wal {
 }
 
 impl Wal {
-    pub fn new(
+    pub(crate) fn new(
         (db, conn): (&Path, &Connection),
         readers: &Arc<Readers>,
         max_bytes: u64,
@@ -145,7 +145,7 @@ impl Wal {
     }
 
     /// Bytes of the WAL in use after the last commit of ours.
-    pub fn used_bytes(&self) -> u64 {
+    pub(crate) fn used_bytes(&self) -> u64 {
         wal_pages() * (self.page_bytes + FRAME_HEADER_BYTES)
     }
 
@@ -173,7 +173,7 @@ impl Wal {
 
     /// What the next transaction should write. The last ones before a restart are small, because the writer waits
     /// while they are copied. Beside a neighbour it ends before the size at which that would copy the WAL itself.
-    pub fn next_batch_bytes(&self, has_neighbour: bool) -> u64 {
+    pub(crate) fn next_batch_bytes(&self, has_neighbour: bool) -> u64 {
         let before_restart = self.restart_bytes().saturating_sub(self.used_bytes());
         let bytes = self.batch_bytes().min((before_restart / 2).max(LAST_BATCH_BYTES));
         if !has_neighbour || wal_pages() >= CROWDED_PAGES {

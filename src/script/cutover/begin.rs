@@ -33,7 +33,7 @@ pub(super) struct Begun<'c> {
 
 /// The run that has begun the copies.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Origin {
+pub(crate) enum Origin {
     ThisRun,
     EarlierRun,
 }

@@ -23,7 +23,7 @@ fn helper_indexes(conn: &Connection, prefix: &str) -> Result<Vec<String>, DbErro
 }
 
 /// Removes everything: a cut-over that has not switched leaves no trace, and one that has can no longer be rolled back.
-pub fn discard(runner: &mut Runner<'_, '_>) -> Result<()> {
+pub(crate) fn discard(runner: &mut Runner<'_, '_>) -> Result<()> {
     if !runner.ledger.table_ends.is_empty() {
         runner.transact(|_, ledger| {
             ledger.table_ends.clear();
@@ -62,7 +62,7 @@ pub(crate) fn abandon(conn: &Connection, id: &str, ledger: &mut Ledger) -> Resul
 }
 
 /// Removes what a cut-over that has switched, or is given up, no longer needs.
-pub fn tidy(runner: &mut Runner<'_, '_>) -> Result<()> {
+pub(crate) fn tidy(runner: &mut Runner<'_, '_>) -> Result<()> {
     let Some(state) = runner.ledger.cutover.clone().filter(|state| !state.is_open()) else {
         return Ok(());
     };
@@ -99,7 +99,7 @@ pub fn tidy(runner: &mut Runner<'_, '_>) -> Result<()> {
 }
 
 /// Drops everything at once, inside the caller's transaction.
-pub fn forget(conn: &Connection, ledger: &Ledger) -> Result<(), DbError> {
+pub(crate) fn forget(conn: &Connection, ledger: &Ledger) -> Result<(), DbError> {
     let prefix = prefix(ledger.n);
     track::drop_all(conn, &prefix)?;
     let drop_all = |kind: &str, names: Vec<String>| {

@@ -43,12 +43,12 @@ mod undo;
 mod verify;
 
 pub(crate) use self::state::prefix;
-pub use analyse::survey::Survey;
+pub(crate) use analyse::survey::Survey;
 pub(crate) use analyse::survey::with_wal;
 pub(crate) use clean_up::abandon;
-pub use clean_up::{discard, forget, tidy};
+pub(crate) use clean_up::{discard, forget, tidy};
 pub(crate) use run::run_with;
-pub use run::{Outcome, run};
+pub(crate) use run::{Outcome, run};
 pub(crate) use shortcut::Shortcuts;
 pub(crate) use state::{Scope, Stage, State};
 pub(crate) use switch::substitute::{Prepared, Substitute, while_empty};

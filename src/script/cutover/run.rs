@@ -36,7 +36,7 @@ const ATTEMPTS_MAX: usize = 3;
 
 /// How a cut-over has ended.
 #[must_use]
-pub enum Outcome {
+pub(crate) enum Outcome {
     Switched,
     /// The application kept writing what the copies depend on. They are discarded.
     Overtaken,
@@ -56,7 +56,7 @@ enum Attempt {
 ///
 /// # Errors
 /// [`RunError::Stopped`] before the switch for `--prepare` and `--stage`.
-pub fn run(
+pub(crate) fn run(
     runner: &mut Runner<'_, '_>,
     steps: &[Step],
     survey: &Survey,

@@ -5,7 +5,7 @@ use crate::job::error::Result;
 use crate::runner::Runner;
 pub(crate) use crate::statement::ledger::cutover::*;
 
-pub fn of<'r>(runner: &'r Runner<'_, '_>) -> &'r State {
+pub(crate) fn of<'r>(runner: &'r Runner<'_, '_>) -> &'r State {
     runner.ledger.cutover.as_ref().expect("a cut-over that has begun has a state")
 }
 

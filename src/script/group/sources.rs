@@ -43,7 +43,7 @@ pub struct Source {
     pub table: String,
     pub columns: Columns,
     /// See [`Usage::converted`].
-    pub converted: Columns,
+    pub(crate) converted: Columns,
     /// See [`Usage::filled_from`].
     pub filled: Tables,
     pub keys: Keys,

@@ -54,16 +54,16 @@ impl Tracker {
     }
 
     /// For a run that stops at a stage, after which the application knows the new tables.
-    pub fn counting_new_tables(self) -> Self {
+    pub(crate) fn counting_new_tables(self) -> Self {
         Self { counts_new_tables: true, ..self }
     }
 
     /// Whether the database has no table that the application could be writing.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.live.is_empty() && !self.counts_new_tables
     }
 
-    pub fn is_live(&self, table: &str) -> bool {
+    pub(crate) fn is_live(&self, table: &str) -> bool {
         self.counts_new_tables || self.live.contains(table)
     }
 
@@ -96,7 +96,7 @@ impl Tracker {
     }
 
     /// Notes a migration that cannot be rehearsed, and therefore depends on everything.
-    pub fn note_unknown(&mut self, usage: &mut Usage, scratch: &Connection) {
+    pub(crate) fn note_unknown(&mut self, usage: &mut Usage, scratch: &Connection) {
         self.note_unseen(usage, scratch, &self.live.clone());
         usage.changes_schema = true;
     }

@@ -33,7 +33,7 @@ impl ColumnName {
         Self::new(table, "")
     }
 
-    pub fn is_rows(&self) -> bool {
+    pub(crate) fn is_rows(&self) -> bool {
         self.column.is_empty()
     }
 }
@@ -121,7 +121,7 @@ impl Usage {
 
     /// The tables that the application should not write until the later migrations that use them
     /// have taken effect too.
-    pub fn unsettled_tables(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn unsettled_tables(&self) -> impl Iterator<Item = &String> {
         self.tables.iter().filter(|table| !self.is_settled() && !self.only_rebuilds(table))
     }
 
@@ -140,7 +140,7 @@ impl Usage {
 
     /// Whether it is known to use nothing that `earlier` changes in their common tables, and to change
     /// nothing that that one uses. A write between them is then, for each cell, before or after both.
-    pub fn is_unaffected_by(&self, earlier: &Self) -> bool {
+    pub(crate) fn is_unaffected_by(&self, earlier: &Self) -> bool {
         let has_rows = |columns: &Columns| columns.iter().any(ColumnName::is_rows);
         let restructures = |one: &Self| has_rows(&one.constrained) || !one.relaxed.is_empty();
         let removes = !self.dropped.is_empty() || !self.maintained.is_empty();
@@ -195,7 +195,7 @@ impl Usage {
 
     /// Whether it may remove the values of a column. Code that saves an object writes back what it has
     /// queried.
-    pub fn removes(&self, name: &ColumnName) -> bool {
+    pub(crate) fn removes(&self, name: &ColumnName) -> bool {
         let is_saved = self.queried.contains(name)
             && !self.overwritten.contains(&ColumnName::rows_of(&name.table));
         self.dropped.contains(name) || self.overwritten.contains(name) && !is_saved

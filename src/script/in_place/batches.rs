@@ -51,10 +51,10 @@ const PATIENCE: Duration = Duration::from_millis(50);
 /// Calls its last argument, which writes the rows of a statement, and may advise the user meanwhile.
 pub(crate) type Advise =
     fn(&mut Runner<'_, '_>, (&Step, &Batched, &ChangeRow), Work<'_>) -> Result<()>;
-pub type Work<'w> = &'w mut dyn FnMut(&mut Runner<'_, '_>) -> Result<()>;
+pub(crate) type Work<'w> = &'w mut dyn FnMut(&mut Runner<'_, '_>) -> Result<()>;
 
 /// Runs the first of `steps`, whose rehearsal is `rehearsed`.
-pub fn run(
+pub(crate) fn run(
     runner: &mut Runner<'_, '_>,
     steps: &[Step],
     rehearsed: &Batched,

@@ -80,7 +80,7 @@ impl Balance {
 }
 
 /// Shows what limits the pace in the progress, and stores it for `status` if it has changed.
-pub fn record(runner: &mut Runner<'_, '_>, bottleneck: Option<Bottleneck>) -> Result<()> {
+pub(crate) fn record(runner: &mut Runner<'_, '_>, bottleneck: Option<Bottleneck>) -> Result<()> {
     runner.job.pace.set_bottleneck(bottleneck);
     if runner.ledger.current.as_ref().is_some_and(|current| current.bottleneck != bottleneck) {
         runner.transact(|_, ledger| {

@@ -26,7 +26,7 @@ const WHAT: &str = "count children";
 
 /// Which foreign keys are followed.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Search {
+pub(crate) enum Search {
     /// Those with an index, so that a run begins soon.
     Quick,
     /// All, and one from a table to itself through any number of levels.

@@ -28,7 +28,7 @@ const REMEDY: &str =
     "change the dependent rows first, with a statement of their own, or pass --atomic";
 
 /// Before the first write: warns of each large cascade, or refuses it.
-pub fn check(
+pub(crate) fn check(
     cascades: &[Cascade],
     migration: &Migration,
     steps: &mut [Step],

@@ -13,9 +13,9 @@ use std::time::Instant;
 
 use rusqlite::Connection;
 
-pub use self::delete::Delete;
+pub(crate) use self::delete::Delete;
 use self::insert::Insert;
-pub use self::update::Update;
+pub(crate) use self::update::Update;
 use super::proposal::Piece;
 use super::write::Source;
 use crate::analyse::{Batched, Verb};

@@ -47,12 +47,12 @@ fn updates(migration: &Migration) -> Vec<(usize, &Statement, &Clauses)> {
 }
 
 /// The tables that following a file tracks.
-pub fn tables(migration: &Migration) -> Vec<String> {
+pub(crate) fn tables(migration: &Migration) -> Vec<String> {
     updates(migration).into_iter().map(|(.., clauses)| clauses.table.clone()).collect()
 }
 
 /// Refuses a file that cannot be followed.
-pub fn check(migration: &Migration) -> Result<()> {
+pub(crate) fn check(migration: &Migration) -> Result<()> {
     let updates = updates(migration);
     let Some((first, ..)) = updates.first() else {
         let problem =

@@ -41,7 +41,7 @@ const SLOW_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Lists such rows for all finished statements. Call it at the end of the file, and before a name
 /// that they use disappears.
-pub fn list(runner: &mut Runner<'_, '_>) -> Result<()> {
+pub(crate) fn list(runner: &mut Runner<'_, '_>) -> Result<()> {
     if runner.ledger.done.is_empty()
         || !super::follow::is_any_pending(runner.job.conn(), &runner.marks)?
     {

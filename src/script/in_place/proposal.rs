@@ -65,7 +65,7 @@ impl Proposals {
 
 /// Why a proposal is not stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub(crate) enum Verdict {
     /// Another pass deals with the row, or nothing is to be done for it.
     Skipped,
     /// The row is left as it is, for this reason.

@@ -47,7 +47,7 @@ fn survey(
 }
 
 /// Refuses a file that begins with a rebuild that cannot run now. Later ones are judged when their turn comes.
-pub fn check(
+pub(crate) fn check(
     conn: &Connection,
     migration: &Migration,
     ledger: &Ledger,
@@ -60,7 +60,7 @@ pub fn check(
 }
 
 /// Plans the rebuild that consists of `group`.
-pub fn plan(
+pub(crate) fn plan(
     conn: &Connection,
     ledger: &Ledger,
     group: &[Step],
@@ -70,7 +70,7 @@ pub fn plan(
 }
 
 /// Runs the rebuild that begins with the first of `steps`; returns how many statements it has.
-pub fn run(runner: &mut Runner<'_, '_>, steps: &[Step], part: &Part) -> Result<usize> {
+pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step], part: &Part) -> Result<usize> {
     let ((group, copy, later), table) = (group(steps, part), part.table.as_str());
     let (migration, options) = (runner.job.migration, runner.job.options);
     crate::job::earlier::rebuilds::discard(runner.job)?;

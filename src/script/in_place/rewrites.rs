@@ -17,7 +17,7 @@ use crate::text::clauses::Body;
 use crate::warning::{self, Concern};
 
 /// The warning for `step` if it runs in place, unless the file allows that.
-pub fn warning(migration: &Migration, step: &Step) -> Option<Warning> {
+pub(crate) fn warning(migration: &Migration, step: &Step) -> Option<Warning> {
     let batched = step.batched().filter(|_| step.rebuild.is_none())?;
     let table = &batched.target.as_ref()?.name;
     let earlier = &statements(migration)[..step.position];

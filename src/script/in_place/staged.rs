@@ -104,7 +104,11 @@ fn decode(frame: &[u8]) -> Option<Proposals> {
 }
 
 /// Stores the proposals unless an earlier run has, and writes those after the checkpoint.
-pub fn run(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading) -> Result<()> {
+pub(crate) fn run(
+    runner: &mut Runner<'_, '_>,
+    writer: &mut Writer<'_>,
+    reading: &Reading,
+) -> Result<()> {
     let staged = |runner: &Runner<'_, '_>| runner.ledger.current.as_ref()?.staged;
     if staged(runner).is_none() {
         stage(runner, writer, reading)?;
@@ -358,7 +362,7 @@ fn evaluate(
 }
 
 /// The first row of the driver `after` a position for which the statement fails, or all of them.
-pub fn failing_rows(
+pub(crate) fn failing_rows(
     conn: &Connection,
     evaluation: Evaluation<'_>,
     after: Option<Position>,

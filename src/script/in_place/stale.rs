@@ -76,7 +76,7 @@ impl Unmatched<'_> {
 }
 
 /// Warns if the file has stale rows. Returns whether it has.
-pub fn warn(runner: &Runner<'_, '_>) -> Result<bool> {
+pub(crate) fn warn(runner: &Runner<'_, '_>) -> Result<bool> {
     let sql = format!(
         "SELECT count(*), line, table_name, key FROM {} WHERE reason = ?1 HAVING count(*) > 0",
         runner.ledger.table("left")

@@ -41,7 +41,7 @@ pub(super) const OVERWRITES: &str =
 
 /// What a transaction has done, or had done when it was rolled back.
 #[derive(Debug, Default)]
-pub struct Stored {
+pub(crate) struct Stored {
     /// For each piece from the first on, the end of the proposals that are dealt with.
     pub ends: Vec<usize>,
     /// Proposals that it has tried to store, and the rows that they come from.
@@ -60,7 +60,7 @@ pub struct Stored {
 }
 
 /// One transaction.
-pub struct Batch<'b> {
+pub(crate) struct Batch<'b> {
     pub step: &'b Step,
     pub batched: &'b Batched,
     pub pins: &'b Pins,

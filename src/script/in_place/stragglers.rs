@@ -113,7 +113,7 @@ pub(crate) fn visit(
 }
 
 /// Lists the rows that the statement leaves alone, with whether they match it now, and has later statements leave them too.
-pub fn list_left(
+pub(crate) fn list_left(
     runner: &mut Runner<'_, '_>,
     writer: &Writer<'_>,
     reading: &Reading,

@@ -16,7 +16,11 @@ use crate::warning::Concern;
 const DATABASE_BYTES_MIN: u64 = 64 << 10;
 
 /// Adds a warning to each of `steps` that cannot keep to `--max-lock` even with one row in a transaction.
-pub fn warn(conn: &Connection, steps: &mut [Step], options: &RunOptions) -> Result<(), DbError> {
+pub(crate) fn warn(
+    conn: &Connection,
+    steps: &mut [Step],
+    options: &RunOptions,
+) -> Result<(), DbError> {
     let limit = options.sql.effective_max_lock();
     if limit.is_zero() || db::used_bytes(conn)? < DATABASE_BYTES_MIN {
         return Ok(());

@@ -83,13 +83,13 @@ pub(crate) fn mark(
 }
 
 /// The verb of a marked `step`, and the number of rows that it matches now.
-pub fn count(conn: &Connection, step: &Step) -> Result<(Verb, u64), DbError> {
+pub(crate) fn count(conn: &Connection, step: &Step) -> Result<(Verb, u64), DbError> {
     let walk = Walk::of(step).expect("the step is marked");
     Ok((walk.verb, walk.survey(conn)?.0))
 }
 
 /// Runs a marked `step`, from its checkpoint.
-pub fn run(runner: &mut Runner<'_, '_>, step: &Step) -> Result<()> {
+pub(crate) fn run(runner: &mut Runner<'_, '_>, step: &Step) -> Result<()> {
     let walk = Walk::of(step).expect("the step is marked");
     let done = runner.job.pace.wal.checkpointer().beside(|| walk.run(runner));
     runner.forget_counters();

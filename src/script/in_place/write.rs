@@ -52,7 +52,7 @@ const UNLIMITED: Duration = Duration::from_hours(1);
 
 /// Where proposals come from, which decides what the checkpoint is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Source {
+pub(crate) enum Source {
     /// Ranges of the driver; the checkpoint is a position in it.
     Ranges,
     /// Stored proposals; the checkpoint is their number.
@@ -63,7 +63,7 @@ pub enum Source {
     Followed,
 }
 
-pub struct Writer<'w> {
+pub(crate) struct Writer<'w> {
     pub step: &'w Step,
     pub batched: &'w Batched,
     pub source: Source,

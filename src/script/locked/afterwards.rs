@@ -35,7 +35,7 @@ const WHAT: &str = "run a statement";
 
 /// Runs those of `steps` that are [`Step::upkeep`], in order. One that is the ledger's next statement is recorded as
 /// done; the caller has recorded those that stand before other statements.
-pub fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<()> {
+pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<()> {
     for step in steps {
         let Some(upkeep) = step.upkeep() else { continue };
         runner.route(false)?;
@@ -216,7 +216,7 @@ fn why_file_stays_large(runner: &Runner<'_, '_>) -> Result<Option<String>> {
 }
 
 /// Refuses a `VACUUM` that is expected to block writers for longer than they may be blocked.
-pub fn check(
+pub(crate) fn check(
     conn: &Connection,
     migration: &Migration,
     steps: &[Step],

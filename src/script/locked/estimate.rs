@@ -71,13 +71,13 @@ struct Sizes<'c> {
 }
 
 /// How long `steps` take in one transaction, without those that run afterwards.
-pub fn estimate(conn: &Connection, steps: &[Step]) -> Result<Duration, DbError> {
+pub(crate) fn estimate(conn: &Connection, steps: &[Step]) -> Result<Duration, DbError> {
     let each = steps.iter().zip(each(conn, steps)?);
     Ok(each.filter(|(step, _)| step.upkeep().is_none()).map(|(_, time)| time).sum())
 }
 
 /// How long each of `steps` holds the lock. `conn` has the tables as the first one finds them.
-pub fn each(conn: &Connection, steps: &[Step]) -> Result<Vec<Duration>, DbError> {
+pub(crate) fn each(conn: &Connection, steps: &[Step]) -> Result<Vec<Duration>, DbError> {
     let mut sizes = Sizes::new(conn);
     steps.iter().map(|step| Ok(duration(STATEMENT + sizes.seconds(step)?))).collect()
 }
@@ -111,12 +111,12 @@ pub(crate) fn vacuum(conn: &Connection) -> Result<Duration, DbError> {
 }
 
 /// How long reading all rows of a table takes.
-pub fn scan(conn: &Connection, table: &str) -> Result<Duration, DbError> {
+pub(crate) fn scan(conn: &Connection, table: &str) -> Result<Duration, DbError> {
     Ok(duration(measure(conn, table)?.read()))
 }
 
 /// The rows of a table, also of a virtual one.
-pub fn rows(conn: &Connection, table: &str) -> Result<f64, DbError> {
+pub(crate) fn rows(conn: &Connection, table: &str) -> Result<f64, DbError> {
     Ok(measure(conn, table)?.rows)
 }
 

@@ -29,7 +29,7 @@ use crate::text::clauses::Body;
 use crate::warning::Concern;
 
 /// A statement that is expected to exceed the limit.
-pub struct LongLock {
+pub(crate) struct LongLock {
     /// Its number among the steps.
     pub at: usize,
     needed: Duration,
@@ -168,10 +168,11 @@ fn search_of(step: &Step) -> Option<String> {
 }
 
 /// One try of a transaction.
-pub type Attempt<'f, 'r, 'a> = &'f mut dyn FnMut(&mut Runner<'r, 'a>, Limit) -> Result<Locked>;
+pub(crate) type Attempt<'f, 'r, 'a> =
+    &'f mut dyn FnMut(&mut Runner<'r, 'a>, Limit) -> Result<Locked>;
 
 /// Has `attempt` run `steps`, which share a transaction. `state` tells the user what has happened if they are refused.
-pub fn run<'r, 'a>(
+pub(crate) fn run<'r, 'a>(
     runner: &mut Runner<'r, 'a>,
     steps: &[Step],
     state: Effect,

@@ -46,7 +46,7 @@ pub(crate) fn check_drop(
 }
 
 /// Names the statement in an error that it has caused.
-pub fn failure(migration: &Migration, step: &Step, error: RunError) -> RunError {
+pub(crate) fn failure(migration: &Migration, step: &Step, error: RunError) -> RunError {
     name_statement(migration, step, error, "earlier statements are kept")
 }
 
@@ -221,7 +221,7 @@ pub(crate) fn note_unrecorded(
     record(conn, ledger, step, &Inverse::Impossible(what))
 }
 
-pub fn record(
+pub(crate) fn record(
     conn: &Connection,
     ledger: &Ledger,
     step: &Step,

@@ -97,7 +97,7 @@ fn runs(source: &Connection, table: &Table, rows: u64, search: Option<&mut TimeL
     search.and_then(|limit| limit.run(source, split)).unwrap_or_else(|| vec![Run::default()])
 }
 
-pub struct Sample {
+pub(crate) struct Sample {
     pub conn: Connection,
     /// Whether it has all rows of the tables that are used.
     pub is_whole: bool,

@@ -12,7 +12,7 @@ use crate::db::{self, DbError};
 use crate::migration::script::Ddl;
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Cost {
+pub(crate) struct Cost {
     /// The rows that it passes, each once for every time.
     pub rows: u64,
     /// The size of the snapshot, and of the scratch database at most, about.
@@ -40,7 +40,7 @@ impl Cost {
 /// The sizes that this run has already measured, by the names of the b-trees. They may be outdated,
 /// so they decide only what a proof costs, and never its verdict.
 #[derive(Clone, Debug, Default)]
-pub struct Measured {
+pub(crate) struct Measured {
     pub rows: BTreeMap<String, u64>,
     bytes: BTreeMap<String, u64>,
 }

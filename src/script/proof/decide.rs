@@ -39,7 +39,7 @@ pub(crate) struct Resources<'r> {
 
 /// How a proof runs the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Method {
+pub(crate) enum Method {
     Parts,
     /// Parts have made the copies, and the file runs again on only so many source rows.
     ChangedParts(u64),

@@ -29,7 +29,7 @@ struct Described {
 }
 
 /// One row that differs, or that only one side has.
-pub struct Difference<'d> {
+pub(crate) struct Difference<'d> {
     /// The name of its table after the file.
     pub table: &'d str,
     pub columns: &'d [String],

@@ -48,19 +48,19 @@ use std::sync::Arc;
 
 use rusqlite::{Connection, ErrorCode};
 
-pub use self::cost::Cost;
+pub(crate) use self::cost::Cost;
 pub(crate) use self::cost::Measured;
 use self::coverage::{Coverage, Results};
-pub use self::decide::Method;
+pub(crate) use self::decide::Method;
 pub(crate) use self::decide::Resources;
-pub use self::differences::Difference;
+pub(crate) use self::differences::Difference;
 pub(crate) use self::differences::Differences;
 pub(crate) use self::narrowed::{NarrowedStep, with_sorted_sets};
 pub(crate) use self::parts::{CopyMaker, Memory, PartMaker, Rewrites};
 use self::scratch::Source;
 use self::usage::{TableId, Usage};
 use self::watch::SnapshotGuard;
-pub use self::watch::Watch;
+pub(crate) use self::watch::Watch;
 use crate::analyse::rehearse::Step;
 use crate::connection::Equipment;
 use crate::db::quote::ident;
@@ -71,7 +71,7 @@ use crate::job::error::{Result, RunError};
 const WHAT: &str = "prove the copies";
 
 /// The author's file.
-pub struct File<'f> {
+pub(crate) struct File<'f> {
     pub steps: &'f [Step],
     pub equipment: &'f Equipment,
     pub functions: &'f Remembered,
@@ -117,7 +117,7 @@ pub(crate) enum Ids {
 }
 
 /// What a proof has found.
-pub enum Verdict {
+pub(crate) enum Verdict {
     Equal {
         /// The columns that were not compared, as `table.column`.
         left_out: Vec<String>,
@@ -197,7 +197,7 @@ enum SnapshotState {
 }
 
 /// One proof. It can move from thread to thread.
-pub struct Proof<'p> {
+pub(crate) struct Proof<'p> {
     file: &'p File<'p>,
     candidate: &'p Candidate,
     /// A second connection that has the application's database as `live`.

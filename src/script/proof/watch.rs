@@ -12,7 +12,7 @@ use crate::db::{DbError, interrupt};
 const INSTRUCTIONS: u16 = 5000;
 
 #[derive(Default)]
-pub struct Watch {
+pub(crate) struct Watch {
     /// Ends the proof early.
     pub leave: Arc<AtomicBool>,
     gate: Mutex<()>,

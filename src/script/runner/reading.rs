@@ -19,7 +19,7 @@ const INSTRUCTIONS: i32 = 10_000;
 
 /// How the readers of a statement get at the database.
 #[derive(Clone)]
-pub struct Reading {
+pub(crate) struct Reading {
     readers: Arc<Readers>,
     equipment: Equipment,
     cancel: Arc<AtomicBool>,

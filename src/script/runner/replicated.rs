@@ -24,17 +24,18 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-pub use self::alter::Unit;
+pub(crate) use self::alter::Unit;
 pub(crate) use self::alter::{
     Stamping, begins_unit, drop_redirects, follow_columns, removal, time_to_visit, undo_schema,
     warn_of_stale_connections,
 };
-pub use self::check::check;
+pub(crate) use self::check::check;
 pub(crate) use self::corrosion::record_index_builds;
 pub use self::derive::derive;
-pub use self::once::{claim, release, release_forgotten};
+pub use self::once::release_forgotten;
+pub(crate) use self::once::{claim, release};
 use self::relay::Relay;
-pub use self::relay::literal;
+pub(crate) use self::relay::literal;
 pub(crate) use self::relay::require_if_written;
 pub use self::share::local_share;
 pub(crate) use self::sources::{list_surveyed, release_target};
@@ -60,7 +61,7 @@ use crate::statement::ledger::Ledger;
 pub(crate) const RECORD_BYTES: u64 = 56;
 
 /// The first replicated table that a statement writes.
-pub fn written<'s>(conn: &Connection, step: &'s Step) -> Result<Option<&'s str>, DbError> {
+pub(crate) fn written<'s>(conn: &Connection, step: &'s Step) -> Result<Option<&'s str>, DbError> {
     for table in step.written_tables() {
         if CrTable::exists(conn, table)? {
             return Ok(Some(table));
@@ -112,7 +113,7 @@ fn way(conn: &Connection, options: &RunOptions) -> Result<Option<Relay>, Refusal
 
 /// How rows are written.
 #[derive(Debug)]
-pub enum Route {
+pub(crate) enum Route {
     /// They are not replicated.
     Local,
     /// On our connection, where cr-sqlite's extension records them.
@@ -148,7 +149,7 @@ impl Route {
 }
 
 /// Has the writes of a job replicated.
-pub fn prepare(job: &Job<'_>) -> Result<Route> {
+pub(crate) fn prepare(job: &Job<'_>) -> Result<Route> {
     let relay = way(job.conn(), job.options).map_err(|Refusal(problem)| {
         RunError::refused(job.id(), "it writes a replicated table", problem)
     })?;

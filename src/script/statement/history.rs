@@ -29,7 +29,7 @@ const CREATE: &str = "CREATE TABLE IF NOT EXISTS _dotfill_history (/* version 1 
 ) WITHOUT ROWID";
 
 /// Stores the statements that `options` has for the row. The caller holds a write transaction.
-pub fn begin(conn: &Connection, id: &str, options: &RunOptions) -> Result<(), DbError> {
+pub(crate) fn begin(conn: &Connection, id: &str, options: &RunOptions) -> Result<(), DbError> {
     options.sql.member_history.iter().try_for_each(|(member, row)| store(conn, member, row))?;
     options.sql.history.iter().try_for_each(|row| store(conn, id, row))
 }
@@ -141,7 +141,7 @@ fn delete(conn: &Connection, id: &str) -> Result<(), DbError> {
 }
 
 /// Removes the stored statements; the history row stays.
-pub fn forget(conn: &Connection, id: &str) -> Result<(), DbError> {
+pub(crate) fn forget(conn: &Connection, id: &str) -> Result<(), DbError> {
     if db::has_table(conn, TABLE)? {
         conn.run("forget a migration", "DELETE FROM _dotfill_history WHERE migration = ?1", [id])?;
     }

@@ -11,7 +11,7 @@ use crate::db::{self, Datum, Position};
 
 /// Where a row is stored: its rowid, or the encoded primary key of a table without one.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Key {
+pub(crate) enum Key {
     Integer(i64),
     /// Shared, because a row's proposal, its entry in the undo log and its verdict all have its key.
     Encoded(Arc<[u8]>),
@@ -102,14 +102,18 @@ impl Key {
 
 /// Takes one encoded value from the beginning of `bytes`.
 #[inline]
-pub fn take<'b>(bytes: &mut &'b [u8]) -> Option<ValueRef<'b>> {
+pub(crate) fn take<'b>(bytes: &mut &'b [u8]) -> Option<ValueRef<'b>> {
     let (value, rest) = db::decode(bytes)?;
     *bytes = rest;
     Some(value)
 }
 
 /// Binds encoded values from parameter `first` on; returns the number of the next parameter.
-pub fn bind(statement: &mut Statement<'_>, first: usize, bytes: &[u8]) -> rusqlite::Result<usize> {
+pub(crate) fn bind(
+    statement: &mut Statement<'_>,
+    first: usize,
+    bytes: &[u8],
+) -> rusqlite::Result<usize> {
     let mut at = first;
     for value in values(bytes) {
         statement.raw_bind_parameter(at, rusqlite::types::ToSqlOutput::Borrowed(value))?;

@@ -177,7 +177,7 @@ pub(crate) struct Ledger {
 
 /// A table that the file has created. Dropping it destroys nothing that a rollback would restore.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Created {
+pub(crate) struct Created {
     pub table: String,
     /// The last record of the undo log before it got that name, and before it was dropped.
     pub since: i64,
@@ -217,7 +217,7 @@ impl AddedColumn {
 
 /// A statement that has begun to run in batches.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Current {
+pub(crate) struct Current {
     pub digest: String,
     /// Its text, with its constants in place.
     pub sql: String,
@@ -243,7 +243,7 @@ pub struct Current {
 
 /// A row of the undo log.
 #[derive(Debug)]
-pub struct Record {
+pub(crate) struct Record {
     pub id: i64,
     /// The position of its statement.
     pub position: i64,

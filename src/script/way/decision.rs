@@ -24,7 +24,7 @@ pub(crate) enum Decision {
 
 /// How a file runs if its copies cannot catch up.
 #[derive(Clone, Copy)]
-pub enum Fallback {
+pub(crate) enum Fallback {
     /// Its statements must take effect together.
     Locked,
     /// The cut-over was only preferred: see [`super::preferred`].

@@ -25,7 +25,7 @@ thread_local! {
 /// Registers the collations without which `SQLite` opens no WITHOUT ROWID table that names them,
 /// even for columns outside of its key, which it never compares. What does compare by one is
 /// interrupted, and [`has_compared`] tells: nothing that was written then may stay.
-pub fn name_collations(conn: &Connection) -> rusqlite::Result<()> {
+pub(crate) fn name_collations(conn: &Connection) -> rusqlite::Result<()> {
     // Most schemas have none, and this is much cheaper to compile than what follows.
     let any =
         "SELECT 1 FROM sqlite_schema WHERE type = 'table' AND sql LIKE '%collate%without%rowid%'";

@@ -50,7 +50,7 @@ impl FreeSpace {
         Self::new(&rustix::fs::statvfs(path).ok()?, path.metadata().ok()?.dev())
     }
 
-    pub fn of(file: &File) -> Option<Self> {
+    pub(crate) fn of(file: &File) -> Option<Self> {
         Self::new(&rustix::fs::fstatvfs(file).ok()?, file.metadata().ok()?.dev())
     }
 
@@ -65,7 +65,7 @@ impl FreeSpace {
     }
 
     /// What is left once `bytes` more are taken.
-    pub fn without(self, bytes: u64) -> Self {
+    pub(crate) fn without(self, bytes: u64) -> Self {
         Self { free: self.free.saturating_sub(bytes), ..self }
     }
 

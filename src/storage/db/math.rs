@@ -65,7 +65,7 @@ const OLD_LOGARITHMS: [(&str, Unary); 3] = [
 ];
 
 /// The names of the math functions.
-pub fn names() -> impl Iterator<Item = &'static str> {
+pub(crate) fn names() -> impl Iterator<Item = &'static str> {
     let unary = ROUNDING.iter().chain(&UNARY).map(|(name, _)| *name);
     unary.chain(BINARY.map(|(name, _)| name)).chain(["pi"])
 }

@@ -27,10 +27,10 @@ static RAW_PAGES: LazyLock<Option<RawPages>> = LazyLock::new(|| {
 pub struct RawPages {
     module: &'static ffi::sqlite3_module,
     name: std::ffi::CString,
-    pub read: String,
-    pub write: String,
+    pub(crate) read: String,
+    pub(crate) write: String,
     /// Reads a page of the connection's temporary tables instead.
-    pub read_temporary: String,
+    pub(crate) read_temporary: String,
 }
 
 impl RawPages {
@@ -40,7 +40,7 @@ impl RawPages {
 
     /// Lets `conn` run the statements.
     #[expect(unsafe_code, reason = "only the C interface registers a module of SQLite's own")]
-    pub fn grant(conn: &Connection) -> Result<&'static Self, DbError> {
+    pub(crate) fn grant(conn: &Connection) -> Result<&'static Self, DbError> {
         let missing = || rusqlite::Error::InvalidParameterName("sqlite_dbpage".to_owned());
         let pages = RAW_PAGES.as_ref().ok_or_else(missing).doing("open the pages")?;
         if conn.prepare_cached(&pages.read).is_err() {

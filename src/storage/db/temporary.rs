@@ -77,12 +77,12 @@ impl TemporaryFile {
     }
 
     /// Whether `bytes` more leave the application its reserve. Call this before each write.
-    pub fn has_room_for(&mut self, bytes: usize) -> bool {
+    pub(crate) fn has_room_for(&mut self, bytes: usize) -> bool {
         self.growth.allows(bytes, || FreeSpace::of(&self.file))
     }
 
     /// Is called after a write that ends at the offset `end`.
-    pub fn note_write(&mut self, end: u64) {
+    pub(crate) fn note_write(&mut self, end: u64) {
         // It begins at a large size, and gains on the writes until it is one step behind.
         let due = (end.saturating_sub(LARGE_BYTES) * 2).min(end.saturating_sub(STEP_BYTES));
         while self.written_back + STEP_BYTES <= due && !holds_write_lock() {

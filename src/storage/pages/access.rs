@@ -35,16 +35,16 @@ pub struct Header {
     pub usable_bytes: u32,
     pub page_count: u32,
     pub schema_version: u32,
-    pub free_count: u32,
-    pub first_trunk: u32,
+    pub(crate) free_count: u32,
+    pub(crate) first_trunk: u32,
     pub has_auto_vacuum: bool,
     /// Whether that is `FULL`.
-    pub vacuums_at_commit: bool,
-    pub is_in_wal_mode: bool,
+    pub(crate) vacuums_at_commit: bool,
+    pub(crate) is_in_wal_mode: bool,
 }
 
 impl Header {
-    pub fn format(&self) -> Format {
+    pub(crate) fn format(&self) -> Format {
         Format { page_bytes: self.page_bytes as usize, usable_bytes: self.usable_bytes as usize }
     }
 
@@ -179,7 +179,7 @@ impl<'c> Pages<'c> {
     }
 
     /// Replaces a page, with its reserved bytes.
-    pub fn write_whole(&self, page: u32, bytes: &[u8]) -> Result<(), DbError> {
+    pub(crate) fn write_whole(&self, page: u32, bytes: &[u8]) -> Result<(), DbError> {
         self.write_by(&mut self.writing(false)?, page, bytes)
     }
 
@@ -205,7 +205,7 @@ impl<'c> Pages<'c> {
     /// The connection keeps the parsed header of each cached page, and `sqlite_dbpage` does not
     /// update it. A rollback does, so the pages are written once more and rolled back. In a
     /// transaction that has changed the schema, that also closes the connection's imposters.
-    pub fn reparse(&self, replaced: impl IntoIterator<Item = u32>) -> Result<(), DbError> {
+    pub(crate) fn reparse(&self, replaced: impl IntoIterator<Item = u32>) -> Result<(), DbError> {
         let what = "reload written pages";
         self.conn.run(what, "SAVEPOINT _dotfill_reparse", [])?;
         replaced.into_iter().try_for_each(|page| self.write(page, self.read(page)?))?;

@@ -155,7 +155,7 @@ fn sorted(parts: &[&[u32]]) -> Vec<u32> {
 }
 
 /// Whether both sides have the same pages, each of them once.
-pub fn is_same_set(left: &[&[u32]], right: &[&[u32]]) -> bool {
+pub(crate) fn is_same_set(left: &[&[u32]], right: &[&[u32]]) -> bool {
     let left = sorted(left);
     left.is_sorted_by(|a, b| a < b) && left == sorted(right)
 }
@@ -179,12 +179,12 @@ fn redirect(page: &mut [u8], moved: Move, place_of: &BTreeMap<u32, u32>) -> Opti
 }
 
 /// Where b-tree page `number` has pointers, in the order of their keys.
-pub fn pointer_offsets(number: u32, page: &[u8]) -> Option<Vec<usize>> {
+pub(crate) fn pointer_offsets(number: u32, page: &[u8]) -> Option<Vec<usize>> {
     Some(pointers(number, page)?.into_iter().map(|(offset, _)| offset).collect())
 }
 
 /// As [`pointer_offsets`], each with the kind of the page that it names.
-pub fn pointers(number: u32, page: &[u8]) -> Option<Vec<(usize, Kind)>> {
+pub(crate) fn pointers(number: u32, page: &[u8]) -> Option<Vec<(usize, Kind)>> {
     let base = if number == 1 { 100 } else { 0 };
     let header: &[u8; 8] = page.get(base..)?.first_chunk()?;
     let (is_table, is_interior) = (header[0] & 1 != 0, header[0] & 8 == 0);
@@ -212,7 +212,11 @@ pub fn pointers(number: u32, page: &[u8]) -> Option<Vec<(usize, Kind)>> {
 
 /// `None` if the whole payload is in its cell.
 #[inline]
-pub fn bytes_before_overflow(payload: usize, usable: usize, is_table: bool) -> Option<usize> {
+pub(crate) fn bytes_before_overflow(
+    payload: usize,
+    usable: usize,
+    is_table: bool,
+) -> Option<usize> {
     let fraction = |of_255: usize| (usable - 12) * of_255 / 255 - 23;
     let most = if is_table { usable - 35 } else { fraction(64) };
     (payload > most).then(|| {
@@ -224,7 +228,7 @@ pub fn bytes_before_overflow(payload: usize, usable: usize, is_table: bool) -> O
 }
 
 #[inline]
-pub fn split_varint(bytes: &[u8]) -> Option<(usize, &[u8])> {
+pub(crate) fn split_varint(bytes: &[u8]) -> Option<(usize, &[u8])> {
     if let [only @ ..0x80, rest @ ..] = bytes {
         return Some(((*only).into(), rest));
     }

@@ -4,7 +4,7 @@
 //! Any bytes are valid input. This file depends on nothing else, so that fuzzers can include it.
 
 /// The bytes of the file's header, which precedes the b-tree on page 1.
-pub const FILE_HEADER_BYTES: usize = 100;
+pub(crate) const FILE_HEADER_BYTES: usize = 100;
 
 const INDEX_INTERIOR: u8 = 2;
 const TABLE_INTERIOR: u8 = 5;
@@ -13,7 +13,7 @@ const TABLE_LEAF: u8 = 13;
 /// `SQLite` requires this many usable bytes in a page.
 const USABLE_BYTES_MIN: usize = 480;
 /// A shorter cell is padded, so that it can become a free block.
-pub const CELL_BYTES_MIN: usize = 4;
+pub(crate) const CELL_BYTES_MIN: usize = 4;
 
 /// `SQLite` stores no larger record.
 const PAYLOAD_BYTES_MAX: u64 = 1 << 31;
@@ -29,14 +29,14 @@ pub struct Shape {
 #[derive(Clone, Debug)]
 pub struct Cell {
     /// 0 in a leaf.
-    pub child: u32,
+    pub(crate) child: u32,
     /// 0 in a tree without rowids.
-    pub rowid: i64,
+    pub(crate) rowid: i64,
     /// The part of the record that is in the cell.
     pub local: std::ops::Range<usize>,
     /// The bytes of the record in overflow pages. The number of the first one follows `local`.
-    pub spilled_bytes: usize,
-    pub end: usize,
+    pub(crate) spilled_bytes: usize,
+    pub(crate) end: usize,
 }
 
 impl Shape {
@@ -46,7 +46,7 @@ impl Shape {
         is_known.then_some(Self { is_leaf: byte & 8 != 0, has_rowids: byte & 1 != 0 })
     }
 
-    pub fn byte(self) -> u8 {
+    pub(crate) fn byte(self) -> u8 {
         match (self.is_leaf, self.has_rowids) {
             (false, false) => INDEX_INTERIOR,
             (false, true) => TABLE_INTERIOR,
@@ -61,7 +61,7 @@ impl Shape {
 
     /// How many bytes of a record stay in its cell.
     #[inline]
-    pub fn local_bytes(self, payload: usize, usable: usize) -> usize {
+    pub(crate) fn local_bytes(self, payload: usize, usable: usize) -> usize {
         let local_max = if self.has_rowids { usable - 35 } else { (usable - 12) * 64 / 255 - 23 };
         if payload <= local_max {
             return payload;
@@ -97,7 +97,7 @@ impl Shape {
 
 impl Cell {
     /// The pointer to its overflow chain, if it has one.
-    pub fn chain(&self, bytes: &[u8], usable: usize) -> Option<Pointer> {
+    pub(crate) fn chain(&self, bytes: &[u8], usable: usize) -> Option<Pointer> {
         let pages = u32::try_from(self.spilled_bytes.div_ceil(usable - 4)).ok()?;
         let offset = self.local.end;
         let page = read_u32(bytes, offset).filter(|_| pages > 0)?;
@@ -117,7 +117,7 @@ pub struct Pointer {
 /// A b-tree page.
 #[derive(Debug)]
 pub struct Node {
-    pub is_leaf: bool,
+    pub(crate) is_leaf: bool,
     pub has_rowids: bool,
     /// In the order of their keys.
     pub pointers: Vec<Pointer>,
@@ -126,7 +126,7 @@ pub struct Node {
 impl Node {
     /// Parses page `number`, without its reserved bytes. Returns `None` unless its cells and its
     /// free space add up to the whole page.
-    pub fn parse(number: u32, page: &[u8]) -> Option<Self> {
+    pub(crate) fn parse(number: u32, page: &[u8]) -> Option<Self> {
         let start = if number == 1 { FILE_HEADER_BYTES } else { 0 };
         let shape = Shape::of(page.get(..USABLE_BYTES_MIN)?[start])?;
         let Shape { is_leaf, has_rowids } = shape;
@@ -175,19 +175,19 @@ fn free_block_bytes(page: &[u8], header: usize, content: usize) -> Option<usize>
 }
 
 /// The successor of an overflow page, which must be 0 exactly if no pages are to follow.
-pub fn parse_overflow(page: &[u8], pages_after: u32) -> Option<u32> {
+pub(crate) fn parse_overflow(page: &[u8], pages_after: u32) -> Option<u32> {
     read_u32(page, 0).filter(|next| (*next == 0) == (pages_after == 0) && *next != 1)
 }
 
 /// The successor of a trunk page of the freelist, and the free pages that the trunk lists.
-pub fn parse_trunk(page: &[u8]) -> Option<(u32, Vec<u32>)> {
+pub(crate) fn parse_trunk(page: &[u8]) -> Option<(u32, Vec<u32>)> {
     let count = usize::try_from(read_u32(page, 4)?).ok()?;
     let leaves = page[8..].as_chunks().0.get(..count)?;
     Some((read_u32(page, 0)?, leaves.iter().copied().map(u32::from_be_bytes).collect()))
 }
 
 #[inline]
-pub fn read_u32(page: &[u8], at: usize) -> Option<u32> {
+pub(crate) fn read_u32(page: &[u8], at: usize) -> Option<u32> {
     Some(u32::from_be_bytes(*page.get(at..)?.first_chunk()?))
 }
 

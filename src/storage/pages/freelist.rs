@@ -86,7 +86,7 @@ impl Trunk {
         self.members[self.members.len() - 1] > page
     }
 
-    pub fn straddles(&self, page: u32) -> bool {
+    pub(crate) fn straddles(&self, page: u32) -> bool {
         self.has_up_to(page) && self.has_after(page)
     }
 

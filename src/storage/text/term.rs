@@ -11,7 +11,7 @@ pub struct Term<'t> {
     /// The expression, or the collation of the column.
     pub expression: Option<&'t str>,
     /// Operator class, direction and place of NULLs, as they are written.
-    pub how: &'t str,
+    pub(crate) how: &'t str,
 }
 
 impl<'t> Term<'t> {

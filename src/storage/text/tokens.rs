@@ -12,7 +12,7 @@ pub type Span = Range<usize>;
 
 /// Where a token is in its text.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub(crate) struct Place {
     bytes: Range<usize>,
     /// For an opening parenthesis, the number of the closing one; for any other token, its own number.
     close: usize,

@@ -21,7 +21,7 @@ use crate::migration::script::ParsedSql;
 /// Rows are counted up to this number.
 const COUNTED_MAX: u64 = 100_000;
 
-pub struct Catalog<'a> {
+pub(crate) struct Catalog<'a> {
     /// Holds the syntax trees.
     pub arena: &'a Bump,
     /// The application's database, which is only read.
@@ -43,7 +43,7 @@ pub struct Catalog<'a> {
     pub adds_parents: bool,
 }
 
-pub struct StoredTrigger {
+pub(crate) struct StoredTrigger {
     /// In lower case.
     pub name: String,
     pub sql: ParsedSql,

@@ -57,7 +57,7 @@ fn is_min_or_max(name: &str) -> bool {
 
 /// The calls of a query that combine rows.
 #[derive(Default)]
-pub struct Combining<'a> {
+pub(crate) struct Combining<'a> {
     pub has_aggregate: bool,
     pub extremes: usize,
     pub windows: Vec<&'a Over<'a>>,

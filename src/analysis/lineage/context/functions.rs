@@ -5,7 +5,7 @@ use rusqlite::Connection;
 use crate::db::{self, DbError, Sql};
 use crate::migration::script::ParsedSql;
 
-pub struct Functions {
+pub(crate) struct Functions {
     known: Vec<Overload>,
     /// The user's functions whose answers to the current statement are not remembered.
     pub volatile_calls: Vec<String>,

@@ -11,7 +11,7 @@ const DEPTH_MAX: usize = 12;
 const EFFORT_MAX: u32 = 2000;
 
 #[derive(Clone, Default)]
-pub struct Nesting<'a> {
+pub(crate) struct Nesting<'a> {
     /// The common table expressions of each `WITH` in scope, the outermost first.
     pub withs: Vec<&'a [CommonTableExpr<'a>]>,
     depth: usize,
@@ -19,7 +19,7 @@ pub struct Nesting<'a> {
 }
 
 /// A tracer that descends into queries or triggers.
-pub trait Descend<'a>: Sized {
+pub(crate) trait Descend<'a>: Sized {
     fn nesting(&mut self) -> &mut Nesting<'a>;
 
     /// Does `work` one level deeper, with the tables that `with` defines.

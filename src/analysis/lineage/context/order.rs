@@ -18,7 +18,7 @@ pub(crate) const READS_OTHER_ROWS: TraceError = Opaque("it reads what it writes 
 
 /// What the statement that is being traced has read so far.
 #[derive(Clone, Default)]
-pub struct Order {
+pub(crate) struct Order {
     /// The table and the columns of an `UPDATE`, while its values are traced.
     pub setting: Option<SetColumns>,
     /// Whether those values read such a column in the row's group.
@@ -34,13 +34,13 @@ pub struct Order {
 }
 
 #[derive(Clone)]
-pub struct SetColumns {
+pub(crate) struct SetColumns {
     pub object: ObjectId,
     pub columns: Vec<usize>,
 }
 
 #[derive(Clone, PartialEq, Eq)]
-pub struct FiringTable {
+pub(crate) struct FiringTable {
     pub object: ObjectId,
     /// Whether the rows that the statement writes later are in the table already, as for `UPDATE` and `DELETE`.
     pub has_later_rows: bool,

@@ -19,7 +19,7 @@ use crate::migration::script::ParsedSql;
 
 /// Something that `SQLite` runs for each row that a statement writes.
 #[derive(Clone, PartialEq, Eq)]
-pub enum Reaction {
+pub(crate) enum Reaction {
     /// The name is in lower case.
     Trigger(String),
     KeyAction,
@@ -27,7 +27,7 @@ pub enum Reaction {
 
 #[derive(Clone, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
-pub struct StatementState<'a> {
+pub(crate) struct StatementState<'a> {
     // Known beforehand.
     /// The text that slices run. Tracing may rewrite it, so that it also copies hidden rowids.
     pub sql: ParsedSql,

@@ -55,7 +55,7 @@ pub enum IdPolicy {
 }
 
 /// The tables of a file whose assigned ids are kept.
-pub struct Numberings {
+pub(crate) struct Numberings {
     pub policy: IdPolicy,
     pub all: Vec<Numbering>,
 }

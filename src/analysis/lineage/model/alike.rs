@@ -12,19 +12,19 @@ use crate::text::tokens::Tokens;
 
 impl Part {
     /// Notes that the rows with the same `values` become one row, which has nothing else from their witnesses.
-    pub fn merge_equal(&mut self, sources: &Sources, values: &[Value]) {
+    pub(crate) fn merge_equal(&mut self, sources: &Sources, values: &[Value]) {
         if let Some(alike) = self.merged_by(sources, values).filter(|_| self.is_plain()) {
             self.alike = alike;
         }
     }
 
     /// Whether each row that meets its filter gives a row, whatever the other rows are.
-    pub fn is_plain(&self) -> bool {
+    pub(crate) fn is_plain(&self) -> bool {
         self.is_exact && self.nodes.len() == 1
     }
 
     /// The expressions that decide whether the `values` of two rows are equal, if several witnesses can agree in them.
-    pub fn merged_by(&self, sources: &Sources, values: &[Value]) -> Option<Vec<String>> {
+    pub(crate) fn merged_by(&self, sources: &Sources, values: &[Value]) -> Option<Vec<String>> {
         // Values that are equal must also be identical, unlike 1 and 1.0.
         let exact = |value: &Value| {
             let lineage = value.rooted()?;

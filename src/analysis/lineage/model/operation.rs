@@ -97,7 +97,7 @@ pub struct RowAccess {
     /// Whether the ids that it assigns may differ from one connection to another: by its query plan, or by a counter.
     pub ids_vary: bool,
     /// The tables, each with its rowid as SQL, for which it gives ids that may be NULL. `SQLite` would assign those.
-    pub nullable_ids: Vec<(String, String)>,
+    pub(crate) nullable_ids: Vec<(String, String)>,
     /// The objects with rowids into which it inserts.
     pub inserted: BTreeSet<InsertedTable>,
     /// What its random values derive from, if all slices must agree on them.
@@ -131,9 +131,9 @@ pub struct Counter {
 pub struct InsertedTable {
     pub object: ObjectId,
     /// The table's name at that statement.
-    pub name: String,
+    pub(crate) name: String,
     /// Its rowid as SQL.
-    pub rowid: String,
+    pub(crate) rowid: String,
 }
 
 /// The statements from operation number `first` on, with their numbers.

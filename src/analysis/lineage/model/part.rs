@@ -42,7 +42,7 @@ pub struct Key {
 
 /// Whether a comparison finds two NULLs equal, as `IS` and `GROUP BY` do.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Nulls {
+pub(crate) enum Nulls {
     Equal,
     Distinct,
 }
@@ -78,7 +78,7 @@ pub struct Node {
 
 /// How the root of one part is reached from another part.
 #[derive(Clone, Debug)]
-pub struct Link {
+pub(crate) struct Link {
     keys: Vec<(usize, Key)>,
     /// Whether a key converts values, so that different ones may match the same.
     converts: bool,
@@ -180,7 +180,7 @@ impl Part {
     }
 
     /// Rows that each depend on all rows of `parts`.
-    pub fn of_all<'p>(
+    pub(crate) fn of_all<'p>(
         sources: &Sources,
         parts: impl IntoIterator<Item = &'p Self>,
         values: Vec<Value>,
@@ -193,7 +193,7 @@ impl Part {
     }
 
     /// Rows without values that depend on every row of the sources that `parts` use, whatever their filters are.
-    pub fn of_whole_sources(parts: &[Self]) -> Self {
+    pub(crate) fn of_whole_sources(parts: &[Self]) -> Self {
         let node = |source| Node {
             source,
             anchor: Anchor::Everywhere,
@@ -210,7 +210,7 @@ impl Part {
     }
 
     /// Whether every slice that has a witness computes the same rows for it, whatever else it has.
-    pub fn needs_only_its_root(&self) -> bool {
+    pub(crate) fn needs_only_its_root(&self) -> bool {
         self.root().is_some()
             && self.nodes.len() == 1
             && self.volatile.is_empty()
@@ -236,7 +236,7 @@ impl Part {
     }
 
     /// Makes this part depend on the rows of `other` that `link` reaches. Returns where the nodes of `other` are now.
-    pub fn depend_on(
+    pub(crate) fn depend_on(
         &mut self,
         sources: &Sources,
         other: &Self,
@@ -263,7 +263,7 @@ impl Part {
     }
 
     /// Adds a node, unless another one reaches its rows. Returns its place.
-    pub fn add(&mut self, sources: &Sources, node: Node) -> Result<usize, TraceError> {
+    pub(crate) fn add(&mut self, sources: &Sources, node: Node) -> Result<usize, TraceError> {
         if let Anchor::Node(at) = node.anchor
             && self.nodes[at].source == node.source
         {

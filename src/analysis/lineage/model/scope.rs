@@ -11,7 +11,7 @@ use crate::lineage::index_types::ObjectId;
 
 /// The rows of a table or a query.
 #[derive(Clone, Debug, Default)]
-pub struct Relation {
+pub(crate) struct Relation {
     pub names: Vec<String>,
     pub parts: Vec<Part>,
     /// `None` unless these are the rows of a stored table.
@@ -27,14 +27,14 @@ impl Relation {
 
 /// The result columns of one arm of a query.
 #[derive(Default)]
-pub struct ResultColumns {
+pub(crate) struct ResultColumns {
     pub names: Vec<String>,
     pub values: Vec<Value>,
 }
 
 /// One table of a `FROM` clause.
 #[derive(Clone, Debug, Default)]
-pub struct Binding {
+pub(crate) struct Binding {
     /// Empty for the row of a trigger, whose names are `new.x` and `old.x`.
     pub alias: String,
     pub names: Vec<String>,
@@ -50,7 +50,7 @@ pub struct Binding {
 
 /// How the rows of a table relate to the row that a statement writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Relative {
+pub(crate) enum Relative {
     #[default]
     Other,
     /// They are all rows that share some values with it.
@@ -77,7 +77,7 @@ impl Binding {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Scope<'s> {
+pub(crate) struct Scope<'s> {
     pub bindings: Vec<Binding>,
     /// The aliases of result columns.
     pub aliases: Vec<(String, Value)>,
@@ -85,7 +85,7 @@ pub struct Scope<'s> {
 }
 
 /// What a name stands for.
-pub enum Found<'f> {
+pub(crate) enum Found<'f> {
     Column(&'f Binding, usize),
     Alias(&'f Value),
 }

@@ -23,7 +23,7 @@ pub enum SortKey {
 impl Part {
     /// Notes that a query with these result columns sorts its rows by `order`. Terms after the key of the root only order
     /// the rows of one witness, and a random order has no meaning.
-    pub fn sort(
+    pub(crate) fn sort(
         &mut self,
         sources: &Sources,
         order: &[&Expr<'_>],

@@ -16,7 +16,7 @@ use crate::job::thresholds::thresholds;
 use crate::lineage::index_types::SourceId;
 
 /// The columns of a unique key, each with its collation. `None` for an index with an expression or a condition.
-pub type UniqueKey = Option<Vec<(usize, String)>>;
+pub(crate) type UniqueKey = Option<Vec<(usize, String)>>;
 
 pub type Sources = TiVec<SourceId, Source>;
 
@@ -39,7 +39,7 @@ impl Source {
     }
 
     /// Whether `keys` lead from a row to no other row.
-    pub fn is_same_row(&self, keys: &[Key]) -> bool {
+    pub(crate) fn is_same_row(&self, keys: &[Key]) -> bool {
         let is_fixed = |(at, collation): &(usize, String)| {
             let column = self.column_sql(*at);
             keys.iter().any(|key| {
@@ -122,7 +122,7 @@ pub struct TableShape {
     pub table: Table,
     /// Its columns; then its hidden rowid, if it has one.
     pub columns: Vec<Column>,
-    pub unique_keys: Vec<UniqueKey>,
+    pub(crate) unique_keys: Vec<UniqueKey>,
 }
 
 impl TableShape {
@@ -211,7 +211,7 @@ impl TableShape {
 }
 
 impl Object {
-    pub fn new(name: &str, kind: Kind, shape: Option<TableShape>) -> Self {
+    pub(crate) fn new(name: &str, kind: Kind, shape: Option<TableShape>) -> Self {
         Self {
             name: name.to_owned(),
             kind,

@@ -14,7 +14,7 @@ use crate::lineage::index_types::ObjectId;
 use crate::migration::script::ParsedSql;
 
 /// The table that a statement writes.
-pub struct Target<'t> {
+pub(crate) struct Target<'t> {
     pub object: ObjectId,
     pub shape: TableShape,
     pub alias: String,
@@ -36,7 +36,7 @@ impl Target<'_> {
 }
 
 /// What a statement does to a row. An update has the numbers of the columns that it sets.
-pub enum Event {
+pub(crate) enum Event {
     Insert,
     Update(Vec<usize>),
     Delete,
@@ -48,7 +48,7 @@ impl Event {
     }
 }
 
-pub struct Trigger<'a> {
+pub(crate) struct Trigger<'a> {
     /// In lower case.
     pub name: String,
     pub sql: ParsedSql,

@@ -6,7 +6,7 @@ use crate::text::tokens::Tokens;
 
 /// What a value is stored as, apart from NULL, blobs, and text that is no number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Class {
+pub(crate) enum Class {
     Null,
     Text,
     Number,
@@ -41,20 +41,20 @@ pub struct Lineage {
     /// The node of that row; `None` for a constant.
     pub node: Option<usize>,
     pub sql: String,
-    pub class: Class,
+    pub(crate) class: Class,
     /// Whether `sql` is a bare column.
-    pub is_column: bool,
+    pub(crate) is_column: bool,
     /// Whether `sql` also has the value's affinity and collation.
-    pub is_pure: bool,
+    pub(crate) is_pure: bool,
     /// Whether `sql` never fails, and means the same in every version of `SQLite`.
     pub is_safe: bool,
     /// Whether the value may be NULL although `sql` is not.
-    pub may_be_missing: bool,
-    pub is_not_null: bool,
+    pub(crate) may_be_missing: bool,
+    pub(crate) is_not_null: bool,
 }
 
 impl Lineage {
-    pub fn constant(sql: String, class: Class) -> Self {
+    pub(crate) fn constant(sql: String, class: Class) -> Self {
         Self {
             node: None,
             sql,
@@ -68,7 +68,7 @@ impl Lineage {
     }
 
     /// Whether comparing the two expressions converts what comparing the two values does.
-    pub fn compares_with(&self, other: &Self) -> bool {
+    pub(crate) fn compares_with(&self, other: &Self) -> bool {
         let is_number = |class| matches!(class, Class::Number | Class::Real);
         self.is_pure && other.is_pure
             || self.class == other.class && (self.class != Class::Any || self.sql == other.sql)
@@ -81,7 +81,7 @@ pub(crate) const UNKNOWN: &str = "UNKNOWN";
 
 /// Where the collation of a value comes from.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Collation {
+pub(crate) enum Collation {
     #[default]
     None,
     Column(String),
@@ -150,11 +150,11 @@ impl Column {
     }
 
     /// Whether `REPLACE` stores its default in place of a NULL.
-    pub fn takes_default(&self) -> bool {
+    pub(crate) fn takes_default(&self) -> bool {
         self.is_not_null && self.default.is_some()
     }
 
-    pub fn rowid(name: &str) -> Self {
+    pub(crate) fn rowid(name: &str) -> Self {
         Self {
             name: name.to_owned(),
             affinity: Affinity::Integer,
@@ -169,7 +169,7 @@ impl Column {
 
 /// The column from which an id was read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum IdOf {
+pub(crate) enum IdOf {
     /// The rowid of an object with kept ids.
     Kept(ObjectId),
     /// A unique column, such as one with random ids. Each write of the object raises its `version`.
@@ -189,38 +189,38 @@ impl IdOf {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Value {
-    pub lineage: Option<Lineage>,
-    pub collation: Collation,
+    pub(crate) lineage: Option<Lineage>,
+    pub(crate) collation: Collation,
     /// Whether `SQLite` has chosen it as a rowid, so that it depends on all other rows.
     pub is_assigned: bool,
     /// Whether it is a column's default that differs each time.
-    pub is_random: bool,
+    pub(crate) is_random: bool,
     /// Set if it is NULL, or the id of a row that its part reaches.
-    pub id_of: Option<IdOf>,
+    pub(crate) id_of: Option<IdOf>,
     /// For a column that an `UPDATE` has left without a lineage: it is NULL or equals one of these, if there are any.
     /// Foreign keys follow them. No expression passes them on.
-    pub choices: Vec<Lineage>,
+    pub(crate) choices: Vec<Lineage>,
 }
 
 /// The maximum length of [`Value::choices`].
 const CHOICES_MAX: usize = 6;
 
 impl Value {
-    pub fn of(lineage: Lineage) -> Self {
+    pub(crate) fn of(lineage: Lineage) -> Self {
         Self { lineage: Some(lineage), ..Self::default() }
     }
 
-    pub fn null() -> Self {
+    pub(crate) fn null() -> Self {
         Self::of(Lineage::constant("NULL".to_owned(), Class::Null))
     }
 
     /// A column of a table that has no rows. Its collation may still decide for the other arms of a query.
-    pub fn without_rows() -> Self {
+    pub(crate) fn without_rows() -> Self {
         Self { collation: Collation::AtMost(UNKNOWN.to_owned()), ..Self::default() }
     }
 
     /// A column of the root row, which `sql` names.
-    pub fn of_source(column: &Column, sql: String) -> Self {
+    pub(crate) fn of_source(column: &Column, sql: String) -> Self {
         let lineage = Lineage {
             node: Some(0),
             is_column: true,
@@ -230,7 +230,7 @@ impl Value {
         Self { collation: Collation::Column(column.collation.clone()), ..Self::of(lineage) }
     }
 
-    pub fn is_null(&self) -> bool {
+    pub(crate) fn is_null(&self) -> bool {
         self.lineage.as_ref().is_some_and(|lineage| lineage.class == Class::Null)
     }
 
@@ -239,12 +239,12 @@ impl Value {
         self.lineage.as_ref().filter(|one| one.node.is_none_or(|n| n == 0) && !one.may_be_missing)
     }
 
-    pub fn without_lineage(&self) -> Self {
+    pub(crate) fn without_lineage(&self) -> Self {
         Self { lineage: None, choices: Vec::new(), id_of: None, ..self.clone() }
     }
 
     /// The values of which it is one: itself, unless it has choices.
-    pub fn alternatives(&self) -> Vec<Self> {
+    pub(crate) fn alternatives(&self) -> Vec<Self> {
         let chosen = |one: &Lineage| Self { lineage: Some(one.clone()), ..self.without_lineage() };
         if self.choices.is_empty() {
             vec![self.clone()]
@@ -254,7 +254,7 @@ impl Value {
     }
 
     /// This value, now known to be NULL or one of `all`.
-    pub fn one_of(self, all: impl Iterator<Item = Self>) -> Self {
+    pub(crate) fn one_of(self, all: impl Iterator<Item = Self>) -> Self {
         let impure = |one: Self| Some(Lineage { is_pure: false, ..one.lineage? });
         let choices: Option<Vec<Lineage>> = all.filter(|one| !one.is_null()).map(impure).collect();
         let choices = choices.filter(|all| self.lineage.is_none() && all.len() <= CHOICES_MAX);
@@ -262,7 +262,7 @@ impl Value {
     }
 
     /// The value, or NULL in its place.
-    pub fn or_missing(mut self) -> Self {
+    pub(crate) fn or_missing(mut self) -> Self {
         if let Some(lineage) = &mut self.lineage {
             (lineage.may_be_missing, lineage.is_not_null) = (true, false);
         }
@@ -270,7 +270,7 @@ impl Value {
     }
 
     /// What `column` holds after the value was stored in it.
-    pub fn stored_in(&self, column: &Column) -> Self {
+    pub(crate) fn stored_in(&self, column: &Column) -> Self {
         let (class, collation) =
             (Class::of(column.affinity), Collation::Column(column.collation.clone()));
         let is_kept =
@@ -293,7 +293,7 @@ impl Value {
     }
 
     /// This value as a numeric `column` converts it, if it is an expression whose lineage that column would lose.
-    pub fn converted_for(self, column: &Column) -> Self {
+    pub(crate) fn converted_for(self, column: &Column) -> Self {
         let convert = |one: Lineage| {
             let is_converted = Class::of(column.affinity) == Class::Number
                 && matches!(one.class, Class::Text | Class::Any)
@@ -308,7 +308,7 @@ impl Value {
     }
 
     /// This value with the node of its lineage renumbered. It loses its lineage where `node` gives none.
-    pub fn moved(&self, node: impl Fn(usize) -> Option<usize>) -> Self {
+    pub(crate) fn moved(&self, node: impl Fn(usize) -> Option<usize>) -> Self {
         let lineage = self.lineage.as_ref().and_then(|one| match one.node {
             None => Some(one.clone()),
             Some(old) => Some(Lineage { node: Some(node(old)?), ..one.clone() }),
@@ -328,7 +328,7 @@ pub fn numeric_sql(sql: &str) -> String {
 }
 
 /// The value of a column that an `INSERT` does not name, or that is added.
-pub fn default_of(column: &Column) -> Value {
+pub(crate) fn default_of(column: &Column) -> Value {
     let value = match column.default.as_deref() {
         _ if column.is_generated => Value::default(),
         None => Value::null(),

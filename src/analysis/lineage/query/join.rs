@@ -13,7 +13,7 @@ use super::subquery::Usage;
 
 /// One table of a `FROM` clause.
 #[derive(Clone)]
-pub struct Item<'a> {
+pub(crate) struct Item<'a> {
     pub alias: String,
     pub relation: Relation,
     pub is_outer: bool,
@@ -83,7 +83,7 @@ impl Item<'_> {
 }
 
 /// The tables of a query, and its `WHERE`.
-pub struct Join<'a> {
+pub(crate) struct Join<'a> {
     pub items: Vec<Item<'a>>,
     pub conditions: Vec<&'a Expr<'a>>,
     /// The aliases of its result columns, which hide the columns of outer queries from the conditions.

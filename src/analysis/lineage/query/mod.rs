@@ -27,7 +27,7 @@ use super::syntax::unquoted;
 use super::volatile::{Volatility, check_random};
 use crate::db::Sql;
 
-pub struct QueryTracer<'q, 'a> {
+pub(crate) struct QueryTracer<'q, 'a> {
     /// Mutable because a table becomes an object when it is first named.
     pub catalog: &'q mut Catalog<'a>,
     pub functions: &'q Functions,

@@ -14,7 +14,7 @@ use super::join::Join;
 
 /// What the result of an expression is used for.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Usage {
+pub(crate) enum Usage {
     Value,
     /// It only chooses rows, so NULL and false mean the same.
     Condition,

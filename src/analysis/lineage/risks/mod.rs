@@ -45,7 +45,7 @@ pub struct Risk {
 
 /// The risks of the operations so far.
 #[derive(Default)]
-pub struct Risks {
+pub(crate) struct Risks {
     pub all: Vec<Risk>,
 }
 

@@ -46,7 +46,7 @@ const STALE: &str =
 
 /// An index that can be refilled after one statement.
 #[derive(Clone)]
-pub struct Refill {
+pub(crate) struct Refill {
     table: ObjectId,
     /// The numbers of the columns that an entry reads, with the rowid.
     indexed: Vec<usize>,
@@ -59,10 +59,10 @@ pub struct Refill {
 }
 
 /// For each existing FTS5 table that a statement may write, its refill, or why it has none.
-pub type Refills = BTreeMap<ObjectId, Result<Refill, &'static str>>;
+pub(crate) type Refills = BTreeMap<ObjectId, Result<Refill, &'static str>>;
 
 /// The application's triggers by their names, in lower case.
-pub struct Triggers(BTreeMap<String, ParsedSql>);
+pub(crate) struct Triggers(BTreeMap<String, ParsedSql>);
 
 impl Triggers {
     pub fn read(conn: &Connection) -> Result<Self, DbError> {

@@ -42,7 +42,7 @@ pub(super) enum Command {
 
 impl Search {
     /// Reads a `CREATE VIRTUAL TABLE`. `None` if it is not FTS5, or its index has a format that depends on its content.
-    pub fn read(sql: &ParsedSql) -> Option<Self> {
+    pub(crate) fn read(sql: &ParsedSql) -> Option<Self> {
         let tokens = sql.tokens();
         let module = tokens.find(tokens.all(), "using")? + 1;
         if !tokens.name(module).eq_ignore_ascii_case("fts5") {
@@ -107,7 +107,7 @@ impl Search {
     }
 
     /// An ordinary table with its columns.
-    pub fn stand_in(&self, name: &str) -> String {
+    pub(crate) fn stand_in(&self, name: &str) -> String {
         format!("CREATE TABLE {} ({})", ident(name), self.column_list())
     }
 

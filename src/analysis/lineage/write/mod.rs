@@ -27,7 +27,7 @@ use super::syntax::unquoted;
 use super::volatile::{Volatility, check_random_statement};
 use crate::lineage::index_types::ObjectId;
 
-pub struct WriteTracer<'w, 'a> {
+pub(crate) struct WriteTracer<'w, 'a> {
     pub catalog: &'w mut Catalog<'a>,
     pub functions: &'w Functions,
     pub statement: &'w mut StatementState<'a>,

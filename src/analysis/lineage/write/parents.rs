@@ -21,7 +21,7 @@ pub(super) enum Direction {
 
 /// An operation that may leave rows of `child` without their row of `parent`.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub struct Orphaning {
+pub(crate) struct Orphaning {
     pub parent: ObjectId,
     pub child: ObjectId,
     pub operation: usize,
@@ -119,7 +119,7 @@ pub(super) fn find_references(
     Ok(all)
 }
 
-pub struct ParentLinker<'p, 'a> {
+pub(crate) struct ParentLinker<'p, 'a> {
     pub catalog: &'p mut Catalog<'a>,
     pub statement: &'p mut StatementState<'a>,
     pub numberings: &'p Numberings,

@@ -20,7 +20,7 @@ pub struct Held {
 }
 
 /// The value; a long one is cut.
-pub fn shown(mut datum: Datum) -> Value {
+pub(crate) fn shown(mut datum: Datum) -> Value {
     if let Datum::Text(bytes) | Datum::Blob(bytes) = &mut datum
         && bytes.len() > VALUE_BYTES
     {
@@ -37,7 +37,7 @@ pub fn shown(mut datum: Datum) -> Value {
 }
 
 /// These columns of the row with that key; of rows that share a key, one of them.
-pub fn contents(
+pub(crate) fn contents(
     conn: &Connection,
     table: &Table,
     (sources, cell): (&[String], Option<&String>),

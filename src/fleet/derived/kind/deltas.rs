@@ -18,24 +18,24 @@ const KEY_BYTES_MAX: usize = 1 << 20;
 #[derive(Clone, Debug, Default)]
 pub struct Exported {
     /// The rows whose cell is ours, in order, in blocks that are not too large.
-    pub blocks: Vec<Rows>,
+    pub(crate) blocks: Vec<Rows>,
     /// Rows whose cell is a user's, or may be.
-    pub user: u64,
+    pub(crate) user: u64,
     /// Rows that are noted and wait to be derived again.
-    pub noted: u64,
+    pub(crate) noted: u64,
     /// Keys that were asked for and name no row.
-    pub missing: u64,
+    pub(crate) missing: u64,
     /// Rows that were looked at, or keys that were looked for.
-    pub passed: u64,
+    pub(crate) passed: u64,
     /// A row that no delta can hold; those after it were not read.
-    pub too_large: Option<TooLarge>,
+    pub(crate) too_large: Option<TooLarge>,
     /// Bytes of the last block.
     block_bytes: usize,
 }
 
 /// A row that no delta can hold.
 #[derive(Clone, Debug, PartialEq)]
-pub struct TooLarge {
+pub(crate) struct TooLarge {
     /// Its key; empty if that is what is too large.
     pub key: Vec<Datum>,
     /// Bytes of the key and the cell.
@@ -46,13 +46,13 @@ pub struct TooLarge {
 
 impl Exported {
     /// Whether a reader leaves the other rows for the next call.
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.block_bytes >= PART_BYTES || self.blocks.len() > 1 || self.too_large.is_some()
     }
 
     /// Adds or counts a row, with whose value its receiver has to do as with `bytes`.
     #[inline]
-    pub fn add<'v>(
+    pub(crate) fn add<'v>(
         &mut self,
         key: impl ExactSizeIterator<Item = ValueRef<'v>> + Clone,
         verdict: Verdict,
@@ -87,7 +87,7 @@ impl Exported {
 }
 
 /// Bytes of a text or a BLOB.
-pub fn size(value: ValueRef<'_>) -> usize {
+pub(crate) fn size(value: ValueRef<'_>) -> usize {
     match value {
         ValueRef::Text(bytes) | ValueRef::Blob(bytes) => bytes.len(),
         ValueRef::Null | ValueRef::Integer(_) | ValueRef::Real(_) => 0,
@@ -113,7 +113,7 @@ pub enum Ownership {
 
 /// What is done with a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub(crate) enum Verdict {
     /// Ours: shipped.
     Ours,
     /// A user's: travels by itself.
@@ -139,7 +139,7 @@ impl Verdict {
 
 /// Which cells of ours are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Overwrite {
+pub(crate) enum Overwrite {
     /// Those that hold another value: the replica derives nothing.
     Differing,
     /// Those that are empty: the replica derives for itself. One that holds another value is noted, so that it is derived
@@ -151,15 +151,15 @@ pub enum Overwrite {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AppliedCount {
     /// Rows that were changed.
-    pub written: u64,
+    pub(crate) written: u64,
     /// Cells written, or adds.
-    pub values: u64,
+    pub(crate) values: u64,
     /// Of the rows changed, those whose value was remembered.
-    pub arrived: u64,
+    pub(crate) arrived: u64,
     /// Rows that are not here because they were deleted.
-    pub deleted: u64,
+    pub(crate) deleted: u64,
     /// Rows of ours that hold another value though the replica derives: noted, to be derived again.
-    pub noted: u64,
+    pub(crate) noted: u64,
 }
 
 impl AddAssign for AppliedCount {
@@ -173,7 +173,7 @@ impl AddAssign for AppliedCount {
 }
 
 /// The key of a row.
-pub fn key(rows: &Rows, i: usize) -> Vec<Datum> {
+pub(crate) fn key(rows: &Rows, i: usize) -> Vec<Datum> {
     rows.key(i).map(Datum::from).collect()
 }
 
@@ -196,19 +196,19 @@ pub type ForRow<'c, T> = Box<dyn FnMut(&Rows, usize) -> Result<T> + 'c>;
 /// The replica that gets values, inside a transaction or a snapshot.
 #[derive(Clone, Copy)]
 pub struct Receiving<'c> {
-    pub conn: &'c Connection,
-    pub overwrite: Overwrite,
+    pub(crate) conn: &'c Connection,
+    pub(crate) overwrite: Overwrite,
     /// Selects one row if the table has a key.
-    pub exists: &'c str,
+    pub(crate) exists: &'c str,
 }
 
 impl Receiving<'_> {
-    pub fn has_row(self, key: &[Datum]) -> Result<bool, DbError> {
+    pub(crate) fn has_row(self, key: &[Datum]) -> Result<bool, DbError> {
         self.conn.has("look for a row", self.exists, params_from_iter(key))
     }
 }
 
 /// The database refuses row `i`.
-pub fn refused_value(table: &Table, rows: &Rows, i: usize, message: String) -> RunError {
+pub(crate) fn refused_value(table: &Table, rows: &Rows, i: usize, message: String) -> RunError {
     RunError::Value { table: table.name.clone(), key: Position(key(rows, i)).to_string(), message }
 }

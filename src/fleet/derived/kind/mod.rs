@@ -161,14 +161,14 @@ pub trait Schema {
 #[derive(Clone, Copy, Debug)]
 pub struct May {
     /// cr-sqlite's extension is loaded.
-    pub use_extension: bool,
+    pub(crate) use_extension: bool,
     /// Triggers of the application may write replicated tables.
-    pub fire_replicating_triggers: bool,
+    pub(crate) fire_replicating_triggers: bool,
 }
 
 impl May {
     /// What `options` permit.
-    pub fn of(options: &RunOptions) -> Self {
+    pub(crate) fn of(options: &RunOptions) -> Self {
         Self {
             use_extension: options.crsqlite.is_some(),
             fire_replicating_triggers: options.user_triggers_allowed,

@@ -8,7 +8,7 @@ use crate::derived::kind::trigger::of;
 use crate::job::state::side_table;
 
 /// The statement that creates the table of values whose row has not arrived, if it is absent.
-pub fn orphan_schema(n: i64, table: &Table) -> String {
+pub(crate) fn orphan_schema(n: i64, table: &Table) -> String {
     format!(
         "CREATE TABLE IF NOT EXISTS _dotfill_pending_{n} ({}, value, PRIMARY KEY ({})) \
          WITHOUT ROWID;\n",
@@ -20,7 +20,7 @@ pub fn orphan_schema(n: i64, table: &Table) -> String {
 /// The statements on rows by their key, and on values whose row has not arrived. Parameters are the key columns, then
 /// the value.
 #[derive(Clone, Debug)]
-pub struct OrphanSql {
+pub(crate) struct OrphanSql {
     /// One row if the table has the key.
     pub exists: String,
     /// Remembers the value of a row that has not arrived.
@@ -70,7 +70,7 @@ format!("SELECT col_version FROM {} WHERE col_name = '-1' AND key = {key}", cr.c
 
 /// Keys of adds whose object is not here, in order: the first, or those after a key; at most as many as the last
 /// parameter says.
-pub fn adds_without_object(objects: &Table, adds: &str, after: bool) -> String {
+pub(crate) fn adds_without_object(objects: &Table, adds: &str, after: bool) -> String {
     let (table, adds, keys) = (objects.sql(), ident(adds), list(objects.keys()));
     let pairs = objects.has_key_of("t", &objects.keys_of("a"));
     let (within, limit) = following(&keys, objects, after);

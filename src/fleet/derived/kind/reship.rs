@@ -9,7 +9,7 @@ use crate::db::{Datum, DbError, Sql, Table, has_table};
 
 /// The keys of one target.
 #[derive(Debug)]
-pub struct Reship {
+pub(crate) struct Reship {
     keys: usize,
     sql: ReshipSql,
 }
@@ -65,7 +65,7 @@ impl Reship {
 }
 
 /// The statements that create the table of keys whose rows are to be shipped again, if it is absent.
-pub fn reship_schema(n: i64, table: &Table) -> String {
+pub(crate) fn reship_schema(n: i64, table: &Table) -> String {
     let name = format!("_dotfill_reship_{n}");
     let keys = side_declarations(table, 'k');
     format!("CREATE TABLE IF NOT EXISTS {name} (id INTEGER PRIMARY KEY, {keys});\n")
@@ -74,7 +74,7 @@ pub fn reship_schema(n: i64, table: &Table) -> String {
 
 /// The statements of one change.
 #[derive(Clone, Debug)]
-pub struct ReshipSql {
+pub(crate) struct ReshipSql {
     /// Adds a key (the parameters) with an id above all that ever were, and returns the id.
     pub add: String,
     /// Removes what was added for a key (the parameters) before an id (the last parameter).

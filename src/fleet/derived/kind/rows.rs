@@ -17,26 +17,26 @@ use crate::job::state::Counters;
 #[derive(Clone, Debug)]
 pub struct ChangeBatch {
     /// The range.
-    pub range: Range,
+    pub(crate) range: Range,
     /// The range that it was a part of, and the digest which that has once exactly these values are in it.
-    pub whole: Box<(Range, Checked)>,
+    pub(crate) whole: Box<(Range, Checked)>,
     /// The drain's epoch before the snapshot was taken.
-    pub epoch: u64,
+    pub(crate) epoch: u64,
     /// The scan keys and values that are to be written, in order. The value of a set is its adds, as
     /// [`super::set::read::encoded_adds`] reads them.
-    pub rows: PackedRows,
+    pub(crate) rows: PackedRows,
     /// Elements of sets that are left out.
-    pub skipped: u64,
-    pub nulls: Nulls,
+    pub(crate) skipped: u64,
+    pub(crate) nulls: Nulls,
     /// The edits that readers have drafted, and the number of the one for its first row.
-    pub edits: Option<(Arc<CellEdits>, usize)>,
+    pub(crate) edits: Option<(Arc<CellEdits>, usize)>,
     /// Whether writing its first rows as pages has failed.
-    pub needs_statement: bool,
+    pub(crate) needs_statement: bool,
 }
 
 /// The cells of a range whose value is NULL.
 #[derive(Clone, Debug, Default)]
-pub struct Nulls {
+pub(crate) struct Nulls {
     /// For each, how many rows with a value precede it, and a range that has none of those.
     places: Vec<usize>,
     ranges: Vec<Range>,
@@ -82,12 +82,12 @@ impl Nulls {
 
 impl ChangeBatch {
     /// How many rows are written for it.
-    pub fn writes(&self) -> u64 {
+    pub(crate) fn writes(&self) -> u64 {
         self.rows.writes().sum()
     }
 
     /// The first rows, at least one, for which about `writes` are written, and the rest.
-    pub fn split_at(mut self, writes: u64) -> (Self, Option<Self>) {
+    pub(crate) fn split_at(mut self, writes: u64) -> (Self, Option<Self>) {
         let mut sum = 0;
         let fits = |row: &u64| {
             sum += row;
@@ -111,12 +111,12 @@ impl ChangeBatch {
     }
 
     /// Whether it is to be written as pages.
-    pub fn is_drafted(&self) -> bool {
+    pub(crate) fn is_drafted(&self) -> bool {
         self.edits.is_some() && !self.needs_statement
     }
 
     /// As [`Self::split_at`] about so many `rows` and at most `most`, so that no draft is cut.
-    pub fn split_between_drafts(self, rows: u64, most: u64) -> (Self, Option<Self>) {
+    pub(crate) fn split_between_drafts(self, rows: u64, most: u64) -> (Self, Option<Self>) {
         let [count, most] = [rows, most].map(|rows| usize::try_from(rows).unwrap_or(usize::MAX));
         let Some((cells, first)) = &self.edits else { return self.split_at(rows) };
         let rows = cells.edits.end_between_drafts(*first, count, most) - first;
@@ -124,7 +124,7 @@ impl ChangeBatch {
     }
 
     /// Rolls back what [`Self::split_at`] has cut off.
-    pub fn join(&mut self, rest: Self) {
+    pub(crate) fn join(&mut self, rest: Self) {
         self.range.join(rest.range);
         self.nulls.join(self.rows.len(), rest.nulls);
         self.rows.rejoin(rest.rows);
@@ -138,14 +138,14 @@ pub struct Derived {
     /// The rows that are to be written.
     pub rows: PackedRows,
     /// What is left out of sets.
-    pub flaws: Flaws,
-    pub check: RowChecks,
-    pub nulls: Nulls,
+    pub(crate) flaws: Flaws,
+    pub(crate) check: RowChecks,
+    pub(crate) nulls: Nulls,
 }
 
 impl Derived {
     /// The batch of `range`; `epoch` was read before its rows were.
-    pub fn into_batch(self, range: Range, epoch: u64) -> ChangeBatch {
+    pub(crate) fn into_batch(self, range: Range, epoch: u64) -> ChangeBatch {
         let Self { rows, mut check, flaws, nulls } = self;
         let (sources, values) = (Some(check.sources.finish()), check.values.finish());
         let (skipped, checked) = (flaws.skipped(), Checked { sources, values, flaws });
@@ -165,7 +165,7 @@ impl Derived {
 
 /// Hashes the sources and the values of a range separately.
 #[derive(Debug, Default)]
-pub struct RowChecks {
+pub(crate) struct RowChecks {
     pub sources: RangeCheck,
     values: RangeCheck,
 }
@@ -206,7 +206,7 @@ pub enum Input {
 
 impl Input {
     /// Its range.
-    pub fn range(&self) -> &Range {
+    pub(crate) fn range(&self) -> &Range {
         match self {
             Self::Range(range) => range,
             Self::Derived(batch) => &batch.range,
@@ -214,7 +214,7 @@ impl Input {
     }
 
     /// How many rows are written for it, at most.
-    pub fn writes(&self) -> u64 {
+    pub(crate) fn writes(&self) -> u64 {
         match self {
             Self::Range(range) => range.rows,
             Self::Derived(batch) => batch.writes(),
@@ -222,7 +222,7 @@ impl Input {
     }
 
     /// Whether a part of it can be written by itself.
-    pub fn is_divisible(&self) -> bool {
+    pub(crate) fn is_divisible(&self) -> bool {
         match self {
             Self::Range(range) => range.rows > 1,
             Self::Derived(batch) => batch.rows.len() > 1,
@@ -230,7 +230,7 @@ impl Input {
     }
 
     /// Cuts off what about so many rows are written for; the second part is the rest, if there may be one.
-    pub fn cut(
+    pub(crate) fn cut(
         self,
         conn: &Connection,
         table: &Table,
@@ -249,7 +249,7 @@ impl Input {
     }
 
     /// Rolls back what [`Self::cut`] has cut off.
-    pub fn join(&mut self, rest: Self) {
+    pub(crate) fn join(&mut self, rest: Self) {
         match (self, rest) {
             (Self::Derived(batch), Self::Derived(rest)) => batch.join(rest),
             (Self::Range(range), rest) => range.join(rest.range().clone()),
@@ -263,7 +263,7 @@ impl Input {
 pub type DrainedKeys = HashMap<Vec<u8>, u64>;
 
 /// Whether the row with this encoded key was drained after the snapshot that a batch of `epoch` was read from.
-pub fn is_drained(drained: &DrainedKeys, key: &[u8], epoch: u64) -> bool {
+pub(crate) fn is_drained(drained: &DrainedKeys, key: &[u8], epoch: u64) -> bool {
     !drained.is_empty() && drained.get(key).is_some_and(|at| *at > epoch)
 }
 
@@ -271,19 +271,19 @@ pub fn is_drained(drained: &DrainedKeys, key: &[u8], epoch: u64) -> bool {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Drained {
     /// Notes taken.
-    pub notes: u64,
+    pub(crate) notes: u64,
     /// Rows that were noted again, because only a part of them has arrived.
-    pub postponed: u64,
+    pub(crate) postponed: u64,
     /// What it did to rows.
-    pub counters: Counters,
+    pub(crate) counters: Counters,
     /// The scan keys of the rows that it decided, encoded.
-    pub keys: Vec<Vec<u8>>,
+    pub(crate) keys: Vec<Vec<u8>>,
     /// Whether a cell that was left as it is, and ours, has a clock row.
-    pub null_clocks: bool,
+    pub(crate) null_clocks: bool,
 }
 
 impl Drained {
-    pub fn join(&mut self, more: Self) {
+    pub(crate) fn join(&mut self, more: Self) {
         self.notes += more.notes;
         self.postponed += more.postponed;
         self.counters += more.counters;
@@ -320,17 +320,17 @@ pub enum Evaluate {
 #[derive(Clone, Copy, Debug)]
 pub struct ScanOptions {
     /// The rows whose expression is evaluated.
-    pub evaluate: Evaluate,
+    pub(crate) evaluate: Evaluate,
     /// Whether the source columns are encoded too.
-    pub with_sources: bool,
+    pub(crate) with_sources: bool,
 }
 
 /// Keys of unverified rows that are kept.
-pub const EXAMPLES: usize = 5;
+pub(crate) const EXAMPLES: usize = 5;
 
 /// What a row holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Holds {
+pub(crate) enum Holds {
     /// What it should.
     Right,
     /// Something else, though it is managed and nobody has noted it.
@@ -345,12 +345,12 @@ pub enum Holds {
 
 /// A row as it is looked at. Its key and its value are encoded, one after the other, in `cell`.
 pub struct Seen<'s> {
-    pub cell: &'s [u8],
+    pub(crate) cell: &'s [u8],
     /// Where the key ends.
-    pub key: usize,
-    pub sources: &'s [u8],
-    pub cells: u64,
-    pub held: Holds,
+    pub(crate) key: usize,
+    pub(crate) sources: &'s [u8],
+    pub(crate) cells: u64,
+    pub(crate) held: Holds,
 }
 
 /// Takes the rows of a range, in order.

@@ -12,10 +12,10 @@ use crate::job::error::Result;
 use crate::job::state::ChangeRow;
 
 /// A range is not read further than so many rows for each shipped one. Looking those up costs less.
-pub const ROWS_PER_SHIPPED_MAX: u64 = 8;
+pub(crate) const ROWS_PER_SHIPPED_MAX: u64 = 8;
 
 /// Appends a row of a block to packed rows, with a packed key.
-pub type Pack<'p> = Box<dyn FnMut(&Rows, usize, &[u8], &mut PackedRows) + 'p>;
+pub(crate) type Pack<'p> = Box<dyn FnMut(&Rows, usize, &[u8], &mut PackedRows) + 'p>;
 
 /// The rows of each call lie in its range, in order. Their packed key is the encoded key of the row, after its rowid if the
 /// table is walked by that.

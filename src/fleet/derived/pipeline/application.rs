@@ -18,7 +18,7 @@ use crate::job::options::RunOptions;
 use crate::migration::Migration;
 
 /// Refuses what the application could not use, unless the options allow it. Returns the warnings.
-pub fn check(
+pub(crate) fn check(
     conn: &Connection,
     migration: &Migration,
     resolved: &[ResolvedChange],

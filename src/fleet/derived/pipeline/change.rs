@@ -21,14 +21,14 @@ use crate::migration::Migration;
 /// A change that is ready.
 #[derive(Clone, Debug)]
 #[expect(clippy::large_enum_variant, reason = "a job has a few of them")]
-pub enum Ready {
+pub(crate) enum Ready {
     /// Rows get values: a column or a set.
     Values(Prepared),
     Index(PreparedIndex),
 }
 
 /// What verifying a change found.
-pub enum Verified {
+pub(crate) enum Verified {
     Values(Findings),
     Index(IndexProof),
 }

@@ -35,14 +35,14 @@ pub enum Purpose<'p> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Applying<'p> {
     /// By change: true if its values are shipped.
-    pub shipped: &'p [bool],
+    pub(crate) shipped: &'p [bool],
     /// Whether only some rows are.
-    pub partial: bool,
+    pub(crate) partial: bool,
 }
 
 /// Refuses what can be known not to fit before anything is written; the changes as they fit, and how they
 /// depend on one another.
-pub fn check(
+pub(crate) fn check(
     conn: &mut Connection,
     db: &Path,
     migration: &Migration,
@@ -193,7 +193,7 @@ fn check_may_apply(conn: &Connection, migration: &Migration, partial: bool) -> R
 
 /// Refuses what cannot be run from this phase. One that is closed can where a chain of deltas is
 /// still to be completed (`feeds`).
-pub fn check_may_run(id: &str, phase: Option<Phase>, feeds: bool) -> Result<()> {
+pub(crate) fn check_may_run(id: &str, phase: Option<Phase>, feeds: bool) -> Result<()> {
     match phase {
         Some(Phase::RollingBack | Phase::RolledBack) => Err(rolled_back(id)),
         Some(Phase::Closed) if !feeds => Err(RunError::refused(
@@ -224,7 +224,11 @@ pub fn check_has_changes(migration: &Migration) -> Result<()> {
 }
 
 /// The row of a migration whose rows were verified here; refuses any other.
-pub fn check_verified(conn: &Connection, db: &Path, migration: &Migration) -> Result<MigrationRow> {
+pub(crate) fn check_verified(
+    conn: &Connection,
+    db: &Path,
+    migration: &Migration,
+) -> Result<MigrationRow> {
     let id = migration.id.as_str();
     check_has_changes(migration)?;
     let row = MigrationRow::read(conn, id)?.ok_or_else(|| RunError::never_run(id, db))?;

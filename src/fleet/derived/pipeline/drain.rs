@@ -47,7 +47,7 @@ pub(crate) fn drain_all(
 }
 
 /// Takes so many notes, in batches.
-pub fn drain_many(
+pub(crate) fn drain_many(
     job: &mut DerivedJob<'_>,
     subject: &Subject,
     change: &mut ChangeRow,
@@ -65,7 +65,7 @@ pub fn drain_many(
 
 /// Takes one batch of at most `most` notes, at the job's pace. A change of the schema is left to the
 /// caller, who may hold positions that it makes void.
-pub fn drain(
+pub(crate) fn drain(
     job: &mut DerivedJob<'_>,
     subject: &Subject,
     change: &mut ChangeRow,

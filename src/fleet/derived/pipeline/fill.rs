@@ -48,7 +48,7 @@ const VERIFIERS_MAX: usize = 16;
 
 /// Fills a change from its checkpoint, and records how far it came. Returns the findings if the whole table was
 /// verified on the way.
-pub fn fill(
+pub(crate) fn fill(
     job: &mut DerivedJob<'_>,
     ready: &mut Prepared,
     report: &mut ChangeReport,

@@ -51,7 +51,7 @@ pub(crate) fn or_forget(conn: &Connection, migration: &Migration, error: RunErro
 }
 
 /// Why a change that was begun here has nothing left to work on.
-pub fn gone(conn: &Connection, change: &ChangeRow) -> Result<Option<String>, DbError> {
+pub(crate) fn gone(conn: &Connection, change: &ChangeRow) -> Result<Option<String>, DbError> {
     let read = match change.kind {
         // A statement may drop or rename its own table, and checks its tables itself.
         ChangeKind::Statement => return Ok(None),
@@ -86,7 +86,7 @@ pub fn gone(conn: &Connection, change: &ChangeRow) -> Result<Option<String>, DbE
 }
 
 /// Refuses a migration whose column was filled here and is gone: what users wrote went with it.
-pub fn check(conn: &Connection, migration: &Migration) -> Result<()> {
+pub(crate) fn check(conn: &Connection, migration: &Migration) -> Result<()> {
     for change in ChangeRow::of(conn, migration.id.as_str())? {
         let followed = matches!(change.phase, Phase::Filling | Phase::Following);
         if !followed || change.kind == ChangeKind::Set {
@@ -172,14 +172,14 @@ fn fit(conn: &mut Connection, id: &str) -> Result<Fit> {
 }
 
 /// Whether a change was begun here, and something is left of it to be rolled back.
-pub fn is_left(conn: &Connection, At(migration, index): At<'_>) -> Result<bool> {
+pub(crate) fn is_left(conn: &Connection, At(migration, index): At<'_>) -> Result<bool> {
     let known = ChangeRow::of(conn, migration.id.as_str())?;
     let begun = known.iter().find(|c| c.position == index && c.phase != Phase::RolledBack);
     begun.map_or(Ok(false), |change| Ok(gone(conn, change)?.is_none()))
 }
 
 /// Ends a change that has nothing left to work on; says what became of it.
-pub fn give_up(job: &mut Job<'_>, change: &ChangeRow) -> Result<String> {
+pub(crate) fn give_up(job: &mut Job<'_>, change: &ChangeRow) -> Result<String> {
     let why = gone(job.conn(), change)?.unwrap_or_else(|| "it was altered".to_owned());
     job.turn()?;
     let migration = job.migration;

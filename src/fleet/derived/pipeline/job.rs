@@ -36,15 +36,15 @@ pub struct Planned<'a> {
 pub struct DerivedJob<'a> {
     job: Job<'a>,
     /// The changes, resolved before anything was written.
-    pub resolved: Vec<ResolvedChange>,
+    pub(crate) resolved: Vec<ResolvedChange>,
     /// How they depend on one another.
-    pub order: Order,
+    pub(crate) order: Order,
     /// Whether the job writes a chain of deltas, which must contain what it derives.
-    pub ships: bool,
+    pub(crate) ships: bool,
     /// By the number of a change: rows that were derived again since they were verified.
     pub(crate) touched: HashMap<i64, Touched>,
     /// By the number of a change: the data version at the last search for recreated rows.
-    pub searched: HashMap<i64, i64>,
+    pub(crate) searched: HashMap<i64, i64>,
 }
 
 impl<'a> Planned<'a> {
@@ -115,7 +115,7 @@ impl<'a> Planned<'a> {
 
 impl DerivedJob<'_> {
     /// Runs `work`, and again after each change of the schema, as long as `subject` still fits it.
-    pub fn with_schema_retry<T>(
+    pub(crate) fn with_schema_retry<T>(
         &mut self,
         subject: &Subject,
         mut work: impl FnMut(&mut Self) -> Result<T>,
@@ -129,7 +129,7 @@ impl DerivedJob<'_> {
     }
 
     /// Accepts a schema that another connection has changed, if `subject` still fits it. True if rowids may have changed.
-    pub fn reload_schema(&mut self, subject: &Subject) -> Result<bool> {
+    pub(crate) fn reload_schema(&mut self, subject: &Subject) -> Result<bool> {
         let job = &mut self.job;
         job.session.accept_schema()?;
         // Another migration may derive values from ours by now.

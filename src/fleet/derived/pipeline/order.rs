@@ -13,7 +13,7 @@ use crate::migration::Migration;
 
 /// How the changes of a migration depend on one another.
 #[derive(Clone, Debug)]
-pub struct Order {
+pub(crate) struct Order {
     /// The changes, each after those that fill what it reads; else as in the file.
     pub changes: Vec<usize>,
     /// Whether triggers have to fire for what we write: those of the application, or ours, because another

@@ -15,13 +15,17 @@ use crate::job::state::{self, ChangeRow};
 
 /// A change that is ready to be worked on.
 #[derive(Clone, Debug)]
-pub struct Prepared {
+pub(crate) struct Prepared {
     pub subject: Subject,
     pub change: ChangeRow,
 }
 
 /// Makes change number `position` ready, or finds it as an earlier job left it.
-pub fn prepare(job: &mut DerivedJob<'_>, position: usize, derives: bool) -> Result<Prepared> {
+pub(crate) fn prepare(
+    job: &mut DerivedJob<'_>,
+    position: usize,
+    derives: bool,
+) -> Result<Prepared> {
     let (id, resolved) = (job.id(), At(job.migration, position).values(&job.resolved[position])?);
     let migration = job.migration;
     let change = known_or(job, position, &|conn| {
@@ -50,7 +54,7 @@ pub fn prepare(job: &mut DerivedJob<'_>, position: usize, derives: bool) -> Resu
 }
 
 /// The row of change number `position`, made by `create` unless there is one.
-pub fn known_or(
+pub(crate) fn known_or(
     job: &mut Job<'_>,
     position: usize,
     create: &dyn Fn(&Connection) -> Result<ChangeRow>,
@@ -62,7 +66,7 @@ pub fn known_or(
 }
 
 /// Begins a change inside the caller's transaction; also says what was done.
-pub fn create(
+pub(crate) fn create(
     conn: &Connection,
     subject: &mut Subject,
     At(migration, position): At<'_>,

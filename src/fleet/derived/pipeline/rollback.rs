@@ -24,7 +24,11 @@ const LAST_NOTES: u64 = 500;
 const RANGE_ROWS: u64 = 1000;
 
 /// Takes change number `index` back.
-pub fn take_back(job: &mut DerivedJob<'_>, index: usize, cleared: &mut Cleared) -> Result<()> {
+pub(crate) fn take_back(
+    job: &mut DerivedJob<'_>,
+    index: usize,
+    cleared: &mut Cleared,
+) -> Result<()> {
     let mut ready = match Ready::prepare(job, index)? {
         Ready::Values(ready) => ready,
         Ready::Index(ready) => {

@@ -10,7 +10,7 @@ use crate::job::error::{Result, RunError};
 use crate::job::state::{ChangeKind, ChangeRow, Phase, needs_sources};
 
 /// A derived column, one of whose sources was dropped or renamed.
-pub struct LostSource {
+pub(crate) struct LostSource {
     pub change: ChangeRow,
     pub is_replicated: bool,
     /// Names both columns.
@@ -18,7 +18,7 @@ pub struct LostSource {
 }
 
 /// The columns of migration `id` that have derived values and have lost a source.
-pub fn lost(conn: &Connection, id: &str) -> Result<Vec<LostSource>, DbError> {
+pub(crate) fn lost(conn: &Connection, id: &str) -> Result<Vec<LostSource>, DbError> {
     let mut all = Vec::new();
     for change in ChangeRow::of(conn, id)? {
         let has_values = change.kind == ChangeKind::Column

@@ -12,7 +12,7 @@ use crate::migration::Migration;
 /// Checks the free space of the database's file system against what the changes will need: the
 /// growth of the file; the WAL adapts to the rest. The growth is predicted from a sample only if
 /// the space would not do for twice the whole file.
-pub fn check(
+pub(crate) fn check(
     db: &Path,
     migration: &Migration,
     resolved: &[ResolvedChange],

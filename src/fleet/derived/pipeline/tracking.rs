@@ -32,7 +32,7 @@ const CONVERTED: &str = "the ownership record of ";
 
 /// The names of the triggers and side tables that a change lacks. A table that has become a CRR lacks a valid record
 /// of which cells are managed.
-pub fn lost(
+pub(crate) fn lost(
     conn: &Connection,
     migration: &Migration,
     change: &ChangeRow,
@@ -87,7 +87,7 @@ pub fn require_intact(id: &str, lost: &[String]) -> Result<()> {
 }
 
 /// The refusal of whoever relies on triggers that are gone.
-pub fn refused(id: &str, lost: &[String]) -> RunError {
+pub(crate) fn refused(id: &str, lost: &[String]) -> RunError {
     if let Some(table) = converted_table(lost) {
         return RunError::refused(id, converted::describe(table), converted::remedy(id));
     }
@@ -124,7 +124,7 @@ pub(crate) fn why(lost: &[String]) -> String {
 }
 
 /// Refuses to continue with a change whose triggers are gone: whoever begins again puts them back.
-pub fn check(job: &Job<'_>, subject: &Subject) -> Result<()> {
+pub(crate) fn check(job: &Job<'_>, subject: &Subject) -> Result<()> {
     let conn = job.conn();
     for change in ChangeRow::of(conn, job.id())?.iter().filter(|c| c.n == subject.n()) {
         if !lost(conn, job.migration, change, subject)?.is_empty() {

@@ -19,7 +19,7 @@ use crate::migration::Migration;
 const SKIP_HINT: &str = "`--user-triggers skip` writes without firing the application's triggers";
 
 /// Removes the application's triggers from the changes, because they will not fire.
-pub fn skip(resolved: &mut [ResolvedChange]) {
+pub(crate) fn skip(resolved: &mut [ResolvedChange]) {
     for change in resolved {
         if let Some(target) = column(change) {
             let target = Target { triggers: Vec::new(), ..target.clone() };
@@ -29,7 +29,7 @@ pub fn skip(resolved: &mut [ResolvedChange]) {
 }
 
 /// Refuses a trigger that cannot run here, or that writes a column which the migration reads.
-pub fn check(migration: &Migration, resolved: &[ResolvedChange]) -> Result<()> {
+pub(crate) fn check(migration: &Migration, resolved: &[ResolvedChange]) -> Result<()> {
     let values = || resolved.iter().filter_map(ResolvedChange::values);
     let sources: Vec<_> = values().flat_map(|subject| subject.reads()).collect();
     for (index, change) in resolved.iter().enumerate() {

@@ -13,7 +13,7 @@ use crate::job::state::Strategy;
 const RECORD_BYTES: u64 = 64;
 
 #[derive(Default)]
-pub struct WireMeter {
+pub(crate) struct WireMeter {
     /// The last version that was measured, by change and publisher.
     versions: HashMap<(i64, i64), i64>,
     measured: Records,

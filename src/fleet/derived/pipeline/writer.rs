@@ -36,7 +36,7 @@ const EXCESS_SHARE: u64 = 10;
 
 /// What the writer shares with the threads beside it.
 #[derive(Default)]
-pub struct Shared {
+pub(crate) struct Shared {
     pub by_readers: bool,
     /// The number of drains that have been committed.
     pub epoch: AtomicU64,
@@ -45,7 +45,7 @@ pub struct Shared {
     pub data_version: i64,
 }
 
-pub struct Writer<'w> {
+pub(crate) struct Writer<'w> {
     /// The changes that are filled: one, or several columns of one table.
     subjects: &'w [Subject],
     /// The first of them.
@@ -340,7 +340,7 @@ impl<'w> Writer<'w> {
 }
 
 /// How many rows a transaction may have, if each is a change record.
-pub fn records_max(job: &Job<'_>, subject: &Subject) -> u64 {
+pub(crate) fn records_max(job: &Job<'_>, subject: &Subject) -> u64 {
     let most = job.pace.tuning().records_per_transaction.max(1);
     if subject.strategy() == Strategy::Replicate { most } else { u64::MAX }
 }
@@ -355,7 +355,7 @@ fn advance(change: &mut ChangeRow, range: &Range, count: Counters, schema: i64) 
 }
 
 /// Why the budget of the migration is passed, if it is.
-pub fn over_budget(job: &Job<'_>, counters: &Counters, wire: &WireMeter) -> Option<String> {
+pub(crate) fn over_budget(job: &Job<'_>, counters: &Counters, wire: &WireMeter) -> Option<String> {
     let budget = &job.migration.budget;
     #[expect(clippy::cast_precision_loss, reason = "a ratio")]
     if let Some(most) = budget.change_records_per_row_max {

@@ -49,7 +49,7 @@ impl Known {
 }
 
 /// A replica on which a migration is open or closed.
-pub struct Replica<'w> {
+pub(crate) struct Replica<'w> {
     /// The database file.
     pub db: PathBuf,
     /// Whether the migration is closed, or was fed by deltas: sources are not followed.

@@ -46,7 +46,7 @@ pub(crate) struct Examined {
 }
 
 /// The rows of one change of two replicas.
-pub struct Walk<'w> {
+pub(crate) struct Walk<'w> {
     pub here: &'w Replica<'w>,
     pub there: &'w Replica<'w>,
     pub index: usize,

@@ -29,7 +29,7 @@ const NAMED_MAX: usize = 1000;
 const KEY_BYTES_MAX: usize = 512;
 
 /// The table of one set's cohort.
-pub struct Cohort {
+pub(crate) struct Cohort {
     table: String,
     columns: String,
     values: String,

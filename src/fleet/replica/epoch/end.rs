@@ -27,7 +27,7 @@ use crate::job::state::{Mode, ModeRow};
 
 /// How a migration is to end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ending {
+pub(crate) enum Ending {
     /// What was derived stays.
     Close,
     /// What was derived goes.

@@ -576,7 +576,7 @@ pub fn version(text: &str) -> Result<Vec<u64>, String> {
 }
 
 /// Objects and values that wait to be written, of all changes.
-pub fn waiting(conn: &Connection, id: &str) -> Result<u64, DbError> {
+pub(crate) fn waiting(conn: &Connection, id: &str) -> Result<u64, DbError> {
     let waiting = |change: &ChangeRow| Ok(orphans(conn, change.n)? + rows_dirty(conn, change.n)?);
     ChangeRow::of(conn, id)?.iter().map(waiting).sum()
 }

@@ -49,7 +49,7 @@ pub struct ObjectState {
     /// `None` if the row does not exist.
     pub old_form: Option<Vec<Datum>>,
     pub new_form: Vec<Datum>,
-    pub forms_agree: bool,
+    pub(crate) forms_agree: bool,
     /// Whether a write of the old form has yet to be derived.
     pub is_dirty: bool,
 }

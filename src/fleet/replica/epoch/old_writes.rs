@@ -53,7 +53,7 @@ pub(super) const NOTHING_NEW: &str = "nothing-new";
 
 /// What came of notes.
 #[derive(Debug, Default)]
-pub struct Settled {
+pub(crate) struct Settled {
     /// Notes that are done.
     pub notes: u64,
     /// New elements that were decided.

@@ -367,7 +367,7 @@ fn report(
 }
 
 /// Settles on behalf of `run`.
-pub struct Follower {
+pub(crate) struct Follower {
     sets: Vec<EpochSet>,
     /// When new objects were last looked for.
     grown: Option<Instant>,

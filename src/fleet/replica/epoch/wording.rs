@@ -1,7 +1,7 @@
 //! Counts in the messages about sets.
 
 /// The count, followed by the words for one or for any other number.
-pub fn counted(n: u64, one: &str, other: &str) -> String {
+pub(crate) fn counted(n: u64, one: &str, other: &str) -> String {
     format!("{n} {}", if n == 1 { one } else { other })
 }
 

@@ -28,7 +28,7 @@ use crate::job::state::Phase;
 use crate::migration::Migration;
 use crate::replica::epoch::chain::set_facts;
 
-pub use chain::Chain;
+pub(crate) use chain::Chain;
 pub(crate) use chain::{AGAIN, EXPORTED, SHIPPED};
 pub(crate) use source::sources;
 pub(crate) use source::{ExportedChange, check_keys, nothing_to_ship};

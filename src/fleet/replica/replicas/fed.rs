@@ -111,7 +111,7 @@ fn refuse_closed(job: &Job<'_>) -> Result<()> {
 /// Closes what was fed: nothing may be pending, every cell that is ours holds what its row derives,
 /// and no trigger is left. Returns the rows that were verified: none if the replica cannot derive,
 /// of which `apply` has said all that can be said.
-pub fn close(job: &mut DerivedJob<'_>) -> Result<u64> {
+pub(crate) fn close(job: &mut DerivedJob<'_>) -> Result<u64> {
     let id = job.id();
     let changes = ChangeRow::of(job.conn(), id)?;
     let mut pending = 0;

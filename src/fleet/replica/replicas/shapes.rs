@@ -49,7 +49,7 @@ pub(crate) fn is_shipped(shape: &Shape) -> bool {
 }
 
 /// How the table that is here differs from the one that the rows are of; `None` if it does not.
-pub fn misfit(there: &Shape, here: &Shape) -> Option<String> {
+pub(crate) fn misfit(there: &Shape, here: &Shape) -> Option<String> {
     let of = |shape: &Shape| {
         let what = if shape.sets { "sets" } else { "values" };
         format!("{what} of {}.{}", shape.table, shape.column)

@@ -161,7 +161,7 @@ fn check_chain(
 impl Ship<'_> {
     /// Exports every row that the chain lacks, then what is derived again meanwhile; drains what others note
     /// of the changes that are `followed`.
-    pub fn all(&mut self, job: &mut DerivedJob<'_>, followed: &mut [Ready]) -> Result<()> {
+    pub(crate) fn all(&mut self, job: &mut DerivedJob<'_>, followed: &mut [Ready]) -> Result<()> {
         if !self.is_ending {
             let phase = job.phase()?;
             let phase = phase.unwrap_or(Phase::Following);
@@ -193,7 +193,7 @@ impl Ship<'_> {
     }
 
     /// Has the database know of the chain from the beginning: one that is never completed is told of.
-    pub fn begin(&self, job: &mut Job<'_>) -> Result<()> {
+    pub(crate) fn begin(&self, job: &mut Job<'_>) -> Result<()> {
         if self.row.is_none() {
             let row = self.new_row(job);
             job.session.transact_again(|conn| Ok(row.save(conn)?))?;
@@ -230,7 +230,7 @@ impl Ship<'_> {
     }
 
     /// Exports the present values of what was derived again, and forgets it.
-    pub fn again(&mut self, job: &mut DerivedJob<'_>) -> Result<()> {
+    pub(crate) fn again(&mut self, job: &mut DerivedJob<'_>) -> Result<()> {
         for change in 0..self.sources.len() {
             let source = &self.sources[change];
             if source.ownership.is_none() {
@@ -261,7 +261,7 @@ impl Ship<'_> {
     }
 
     /// Ends the chain, which the database forgets then.
-    pub fn finish(&mut self, job: &mut DerivedJob<'_>) -> Result<()> {
+    pub(crate) fn finish(&mut self, job: &mut DerivedJob<'_>) -> Result<()> {
         self.write_manifest(job)?;
         let (id, place) = (job.id(), self.place.clone());
 
@@ -323,7 +323,7 @@ impl Ship<'_> {
     }
 
     /// Adds what the chain holds to a report.
-    pub fn report(&self, report: &mut RunReport) {
+    pub(crate) fn report(&self, report: &mut RunReport) {
         let stats = self.chain.writer.stats();
         report.delta_rows = stats.rows.iter().sum();
         report.delta_bytes = stats.bytes;

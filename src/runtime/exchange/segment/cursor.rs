@@ -9,7 +9,7 @@ use super::{DeltaError, Fault};
 
 /// A place in a file.
 #[derive(Clone, Debug)]
-pub struct Cursor<'a> {
+pub(crate) struct Cursor<'a> {
     /// The file, for messages.
     pub file: &'a str,
     /// The file up to where reading has to end.

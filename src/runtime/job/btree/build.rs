@@ -66,7 +66,8 @@ const MISSES_ROWS: &str =
     "SQLite does not find every row in the order that dotfill has sorted (please report this)";
 
 /// Runs in the transaction in which an index appears. It must call its second argument, which makes it appear.
-pub type Record<'r> = &'r mut dyn FnMut(&Connection, &mut dyn FnMut() -> Result<()>) -> Result<()>;
+pub(crate) type Record<'r> =
+    &'r mut dyn FnMut(&Connection, &mut dyn FnMut() -> Result<()>) -> Result<()>;
 
 /// Builds those of `indexes` that do not exist, and continues where an earlier run has stopped.
 ///

@@ -24,7 +24,7 @@ const STATE: &str = "_dotfill_btrees";
 
 words! {
     /// What is done with a holder.
-    pub enum Stage {
+    pub(crate) enum Stage {
         /// Sorted entries are appended.
         Loading = "loading",
         /// It has the entry of every row that is not in the write log.

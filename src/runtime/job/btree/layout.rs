@@ -16,7 +16,7 @@ const WHAT: &str = "open the b-tree of an index";
 
 words! {
     /// The collations that every connection has.
-    pub enum Collation {
+    pub(crate) enum Collation {
         /// Compares bytes.
         Binary = "BINARY",
         /// Ignores the case of ASCII letters.

@@ -10,7 +10,7 @@ use crate::job::state::{QuarantineFilter, QuarantineRow, QuarantineSource, side_
 
 /// Gives each derived cell of a cr-sqlite table a clock row at version 0. Without one, a later
 /// `crsql_commit_alter` would stamp the cell as if a user had written it.
-pub fn add_clock_rows(conn: &Connection) -> Result<(), DbError> {
+pub(crate) fn add_clock_rows(conn: &Connection) -> Result<(), DbError> {
     let what = "add clock rows for derived cells";
     let sql = "SELECT table_name, column_name FROM _dotfill_changes \
                WHERE kind = 'column' AND strategy = 'derive' AND phase <> 'rolled-back'";
@@ -41,7 +41,7 @@ pub fn add_clock_rows(conn: &Connection) -> Result<(), DbError> {
 /// Notes the old-format writes that wait in quarantine again, so that the next job publishes the
 /// removes of their new elements. 2026-11 published those only when the write was dropped. Deciding
 /// a write twice lists it once, and its count is corrected here.
-pub fn note_held_writes(conn: &Connection) -> Result<(), DbError> {
+pub(crate) fn note_held_writes(conn: &Connection) -> Result<(), DbError> {
     const PAGE: u32 = 1000;
     let what = "note the writes that wait in quarantine";
     let (filter, mut after) = (QuarantineFilter { migration: None, waiting_only: true }, 0);

@@ -11,7 +11,7 @@ use crate::db::{DbError, Doing, definition, has_table};
 const WHAT: &str = "upgrade _dotfill_self";
 
 /// Replaces the table by the view, which sees how today's release marks its transactions.
-pub fn upgrade(conn: &Connection) -> Result<(), DbError> {
+pub(crate) fn upgrade(conn: &Connection) -> Result<(), DbError> {
     if has_table(conn, "_dotfill_self")? {
         let sql = "DROP TABLE _dotfill_self; \
                    CREATE VIEW _dotfill_self AS SELECT 1 FROM _dotfill_migrations WHERE id = ''";
@@ -21,7 +21,7 @@ pub fn upgrade(conn: &Connection) -> Result<(), DbError> {
 }
 
 /// Drops the view once no trigger reads it.
-pub fn drop_if_unused(conn: &Connection) -> Result<(), DbError> {
+pub(crate) fn drop_if_unused(conn: &Connection) -> Result<(), DbError> {
     if is_used(conn)? || definition(conn, "view", "_dotfill_self")?.is_none() {
         return Ok(());
     }
@@ -29,7 +29,7 @@ pub fn drop_if_unused(conn: &Connection) -> Result<(), DbError> {
 }
 
 /// Drops the view after the state tables were dropped. Triggers that stay get an empty table.
-pub fn detach(conn: &Connection) -> Result<(), DbError> {
+pub(crate) fn detach(conn: &Connection) -> Result<(), DbError> {
     if definition(conn, "view", "_dotfill_self")?.is_some() {
         conn.execute_batch("DROP VIEW _dotfill_self").doing(WHAT)?;
     }

@@ -82,7 +82,7 @@ const REPAIRS: &[(u32, Repair)] = &[(3, rows::add_clock_rows), (3, rows::note_he
 const WHAT: &str = "upgrade dotfill's tables";
 
 /// The version of this database's state tables, or `None` if it has none.
-pub fn version(conn: &Connection) -> Result<Option<u32>, DbError> {
+pub(crate) fn version(conn: &Connection) -> Result<Option<u32>, DbError> {
     let text = Objects::tables(conn).named("_dotfill_migrations").definitions()?.pop();
     let Some(text) = text else { return Ok(None) };
     let version = match marker::of_table(&text) {
@@ -106,7 +106,7 @@ pub fn version(conn: &Connection) -> Result<Option<u32>, DbError> {
 }
 
 /// What follows `FROM` to read `table` in today's form, or `None` if there are no state tables.
-pub fn source(conn: &Connection, table: &str) -> Result<Option<String>, DbError> {
+pub(crate) fn source(conn: &Connection, table: &str) -> Result<Option<String>, DbError> {
     version(conn)?.map(|version| converted(conn, table, version)).transpose()
 }
 
@@ -131,7 +131,7 @@ fn converted(conn: &Connection, table: &str, version: u32) -> Result<String, DbE
 
 /// Upgrades state tables of `version` inside the caller's write transaction. `schemas` are today's
 /// statements, in groups that are created together.
-pub fn upgrade(conn: &Connection, version: u32, schemas: &[&str]) -> Result<(), DbError> {
+pub(crate) fn upgrade(conn: &Connection, version: u32, schemas: &[&str]) -> Result<(), DbError> {
     for schema in schemas {
         let creates = schema.split(';').map(str::trim).filter(|sql| sql.starts_with("CREATE"));
         let tables: Vec<(&str, &str)> = creates

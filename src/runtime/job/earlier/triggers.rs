@@ -55,7 +55,7 @@ const WHAT: &str = "replace the triggers of an earlier release";
 
 /// The text that releases up to 2026-12.2 gave an object whose text is `sql` today, if that differs. Their tables of notes
 /// had a primary key. Today's queries work on both forms, so these objects stay until they are put back.
-pub fn with_keyed_notes(sql: &str) -> Option<String> {
+pub(crate) fn with_keyed_notes(sql: &str) -> Option<String> {
     let keyed = sql.replace(NOTE_ID, "id INTEGER PRIMARY KEY,").replace(
         "rowid = (SELECT max(rowid) FROM _dotfill_dirty_",
         "id = (SELECT max(id) FROM _dotfill_dirty_",
@@ -97,7 +97,7 @@ fn has_triggers(schema: &str) -> bool {
 }
 
 /// The triggers without a marker among those that a schema of ours is about.
-pub struct Earlier<'s> {
+pub(crate) struct Earlier<'s> {
     schema: &'s str,
     /// What the names of the triggers begin with.
     prefix: String,

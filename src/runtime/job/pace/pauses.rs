@@ -45,7 +45,11 @@ impl Contact {
 
 impl Pace<'_> {
     /// Waits for as long as a limit, a signal or the operator asks for.
-    pub fn wait_while_paused(&mut self, session: &mut Session<'_>, next: Next) -> Result<()> {
+    pub(crate) fn wait_while_paused(
+        &mut self,
+        session: &mut Session<'_>,
+        next: Next,
+    ) -> Result<()> {
         loop {
             self.file.check()?;
             if let Some(stop) = self.asked_to_stop() {

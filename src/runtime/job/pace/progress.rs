@@ -89,7 +89,7 @@ impl Pace<'_> {
     }
 
     /// Runs that statement if it is due, and if nobody is writing.
-    pub fn store_progress(&mut self, session: &mut Session<'_>) -> Result<()> {
+    pub(crate) fn store_progress(&mut self, session: &mut Session<'_>) -> Result<()> {
         let Progress { rows_done, rows_total, rows_per_second, .. } = self.reporter.progress;
         let Some((sql, at, rows)) = &mut self.reporter.storing else { return Ok(()) };
         if at.elapsed() < STORE || *rows == rows_done || self.locks.writer().is_some() {

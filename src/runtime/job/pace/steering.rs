@@ -41,7 +41,7 @@ impl Pace<'_> {
     }
 
     /// Begins with these flags.
-    pub fn begin(&mut self, tuning: Tuning) {
+    pub(crate) fn begin(&mut self, tuning: Tuning) {
         if self.has_neighbour() {
             crate::db::threads::look_for_saturation();
         }

@@ -41,7 +41,7 @@ pub struct Usage {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub flag: Option<&'static str>,
     /// The rows that were stored by editing their pages, and not by a statement.
-    pub rows_edited: u64,
+    pub(crate) rows_edited: u64,
 }
 
 impl Usage {

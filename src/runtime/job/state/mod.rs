@@ -115,7 +115,8 @@ pub use quarantine::{
     QuarantineFilter, QuarantineRow, QuarantineSource, QuarantineStatus, Refusal,
     buffered_operations, forget_refusals,
 };
-pub use repair::{repair, take_orphaned};
+pub(crate) use repair::repair;
+pub use repair::take_orphaned;
 pub use rows::{AppliedRow, IndexRow, SetRow, ShippedRow};
 pub use samples::Sample;
 pub use schema::{

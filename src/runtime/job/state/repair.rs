@@ -25,7 +25,7 @@ const INDEPENDENT: [&str; 3] = [ORPHANED, "_dotfill_quarantine", "_dotfill_mergi
 
 /// Removes what is left of migrations whose record is gone, and creates missing state tables.
 /// Writes nothing if nothing is damaged.
-pub fn repair(conn: &Connection) -> Result<(), DbError> {
+pub(crate) fn repair(conn: &Connection) -> Result<(), DbError> {
     db::repair_found(conn, WHAT, Damage::find, |tx, damage| match damage {
         Damage::Incomplete(parts) => create_parts(tx, &parts),
         Damage::Leftovers(objects) => {

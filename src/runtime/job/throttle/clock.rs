@@ -17,7 +17,7 @@ pub struct Moment {
     /// Time since the clock was made; never falls. Rates, gaps and pauses are measured with it.
     pub monotonic: Duration,
     /// Seconds since 1970-01-01 00:00 UTC; may jump. Only windows read it.
-    pub unix_seconds: i64,
+    pub(crate) unix_seconds: i64,
 }
 
 /// Where a job's time comes from, and how it waits.
@@ -45,12 +45,12 @@ impl SystemClock {
     }
 
     /// The monotonic time alone.
-    pub fn elapsed(&self) -> Duration {
+    pub(crate) fn elapsed(&self) -> Duration {
         self.began.elapsed().saturating_mul(self.speed)
     }
 
     /// The timeout to give to the operating system, so that `wait` passes on this clock.
-    pub fn real_time(wait: Duration) -> Duration {
+    pub(crate) fn real_time(wait: Duration) -> Duration {
         wait / *SPEED
     }
 }
@@ -74,7 +74,7 @@ pub struct SimulatedClock {
 
 impl SimulatedClock {
     /// A clock that shows `unix_seconds`, and zero as its monotonic time.
-    pub fn new(unix_seconds: i64) -> Self {
+    pub(crate) fn new(unix_seconds: i64) -> Self {
         Self { unix_start: unix_seconds, ..Self::default() }
     }
 

@@ -34,14 +34,14 @@ const BATCH_BYTES_MIN: u64 = 512 << 10;
 
 /// What the job has written, in one batch or in this process so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Work {
+pub(crate) struct Work {
     pub rows: u64,
     pub bytes: u64,
 }
 
 /// What to do before the next batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub(crate) enum Verdict {
     /// Write the next batch.
     Go,
     /// Wait, show the reason and ask again; nothing is lost.
@@ -52,7 +52,7 @@ pub enum Verdict {
 
 /// Why a job pauses: `<signal> <seen>`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Pause {
+pub(crate) struct Pause {
     /// The flag that asked for the pause, without its dashes; a signal that is not a flag ends with
     /// a colon.
     pub signal: &'static str,
@@ -83,7 +83,7 @@ pub fn describe_pause(reason: &str) -> String {
 
 /// Answers what signals ask of the database, on a connection that cannot write. An error is what
 /// `SQLite` says, and pauses.
-pub trait Ask {
+pub(crate) trait Ask {
     /// The first value of a query, if `SQLite` takes it as true: a number that is not zero.
     fn truth(&mut self, sql: &str) -> Result<Option<String>, String>;
 
@@ -94,7 +94,7 @@ pub trait Ask {
 /// The signals that a [`Tuning`] asks for. Kept by the writer's thread, and asked before each
 /// batch.
 #[derive(Clone, Debug)]
-pub struct Throttles {
+pub(crate) struct Throttles {
     tuning: Tuning,
     corrosion: Option<Corrosion>,
     /// When the database was last asked, and why that pauses the job.

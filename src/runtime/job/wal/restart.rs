@@ -22,7 +22,7 @@ const LOCKED_READ: Duration = Duration::from_millis(5);
 const FOREIGN_CHECKPOINT: Duration = Duration::from_millis(100);
 const POLL: Duration = Duration::from_micros(500);
 
-pub struct Restart<'r> {
+pub(crate) struct Restart<'r> {
     pub conn: &'r Connection,
     pub locks: &'r LockWatch,
     pub readers: &'r Readers,

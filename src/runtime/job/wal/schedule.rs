@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 /// From so many pages on, the WAL should restart: at 1,000, the application would checkpoint.
-pub const CROWDED_PAGES: u64 = 700;
+pub(crate) const CROWDED_PAGES: u64 = 700;
 /// From so many pages on, a restart may take the write lock.
-pub const LARGE_PAGES: u64 = 4000;
+pub(crate) const LARGE_PAGES: u64 = 4000;
 /// The time between two attempts for a crowded and a large WAL, as a multiple of the last one's.
 const CROWDED_FACTOR: u32 = 40;
 const LARGE_FACTOR: u32 = 12;
@@ -17,7 +17,7 @@ const REST_MAX: Duration = Duration::from_secs(2);
 
 /// The last attempt to restart the WAL.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Attempt {
+pub(crate) struct Attempt {
     pub ended: Duration,
     pub cost: Duration,
     /// The generation of the WAL, if that had reached its full size.

@@ -87,7 +87,7 @@ impl Roster {
     }
 
     /// The index of the member that has a line of the group, and the line in its file.
-    pub fn locate(&self, line: usize) -> Option<(usize, usize)> {
+    pub(crate) fn locate(&self, line: usize) -> Option<(usize, usize)> {
         let index = (line / LINES_PER_MEMBER).checked_sub(1)?;
         (index < self.members.len()).then_some((index, line % LINES_PER_MEMBER))
     }

@@ -49,7 +49,7 @@ pub struct Script {
     pub unclosed_comment: Option<usize>,
     /// Whether it says that it must run as with `--derive`.
     #[doc(hidden, alias = "internal")]
-    pub is_derived: bool,
+    pub(crate) is_derived: bool,
     /// Whether it says that it must run as with `--repeat`.
     #[doc(hidden, alias = "internal")]
     pub repeats: bool,

@@ -15,7 +15,7 @@ use crate::lineage::{Anchor, Cause, Facts, Node, Part, Reach, Risk, Role, Use};
 
 /// An operation that runs only to see whether it fails.
 #[derive(Debug)]
-pub struct Check {
+pub(crate) struct Check {
     pub operation: usize,
     pub uses: BTreeSet<Use>,
     pub sources: BTreeSet<SourceId>,

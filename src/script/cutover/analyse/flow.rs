@@ -66,7 +66,7 @@ pub(crate) struct Lookup {
 
 /// The source rows on which one result depends, and how the result is partitioned.
 #[derive(Clone, Debug)]
-pub struct Flow {
+pub(crate) struct Flow {
     /// The keys of a root say what the partition key is in its table.
     pub nodes: Vec<Node>,
     /// The columns of the partition key. Without any, the result can only be computed whole.

@@ -16,11 +16,11 @@ const CATALOGS: [&str; 3] = ["sqlite_", "pragma_", "dbstat"];
 
 /// One group. The default is that of a file which is not split.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Group(usize);
+pub(crate) struct Group(usize);
 
 /// The groups of the operations and the names of a plan.
 #[derive(Clone, Debug, Default)]
-pub struct Groups {
+pub(crate) struct Groups {
     /// The members are the operations by their numbers, and then these names, in lower case.
     names: HashMap<String, usize>,
     /// For each member, an earlier one of its group, or itself if it is the first.

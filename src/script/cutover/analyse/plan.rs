@@ -110,10 +110,10 @@ impl SchemaEntry {
 }
 
 /// Why a file cannot cut over: the number of the step, and the reason.
-pub type Obstacle = (StepId, String);
+pub(crate) type Obstacle = (StepId, String);
 
 #[derive(Debug)]
-pub struct Plan {
+pub(crate) struct Plan {
     pub sources: Sources,
     pub objects: TiVec<ObjectId, Object>,
     pub operations: Vec<Operation>,

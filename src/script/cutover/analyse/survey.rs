@@ -45,7 +45,7 @@ pub(crate) fn without_wal(disk_bytes: u64) -> u64 {
 }
 
 /// The plan of a cut-over, with what decides it.
-pub struct Survey {
+pub(crate) struct Survey {
     pub plan: Plan,
     pub facts: Facts,
     pub waits: bool,

@@ -19,7 +19,7 @@ use crate::lineage::{Anchor, Node, Role, Source};
 use crate::migration::script::ParsedSql;
 
 /// For each source, the numbers of its unused columns.
-pub fn columns(plan: &Plan) -> TiVec<SourceId, BTreeSet<usize>> {
+pub(crate) fn columns(plan: &Plan) -> TiVec<SourceId, BTreeSet<usize>> {
     plan.sources.keys().map(|number| of_source(plan, number).unwrap_or_default()).collect()
 }
 

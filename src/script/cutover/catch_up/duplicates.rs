@@ -16,7 +16,7 @@ use crate::job::unordered::share;
 use crate::runner::Runner;
 
 /// Makes every duplicate a suspect, which the next last round decides. Returns false if the copies cannot catch up.
-pub fn search(runner: &mut Runner<'_, '_>, catch_up: &mut CatchUp<'_>) -> Result<bool> {
+pub(crate) fn search(runner: &mut Runner<'_, '_>, catch_up: &mut CatchUp<'_>) -> Result<bool> {
     while state::of(runner).duplicate_search == Work::Due {
         let search = find_suspects(runner.job, catch_up.slices, &catch_up.tables.unique)?;
         state::update(runner, |state| state.duplicate_search = search)?;

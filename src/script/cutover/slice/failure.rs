@@ -72,7 +72,7 @@ pub(crate) fn advise_on_random_values(file: PlannedFile<'_>, mut error: RunError
 
 /// What happens to a row for which a statement fails.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum OnFailure {
+pub(crate) enum OnFailure {
     Stop,
     Skip,
 }

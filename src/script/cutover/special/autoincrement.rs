@@ -23,7 +23,7 @@ use crate::statement::ledger::Ledger;
 const WHAT: &str = "keep the counter of an AUTOINCREMENT table";
 
 /// Why operation number `at`, which is `rows`, would find or leave other counters in a cut-over than in one go.
-pub fn obstacle(plan: &Plan, at: usize, rows: &RowAccess) -> Option<&'static str> {
+pub(crate) fn obstacle(plan: &Plan, at: usize, rows: &RowAccess) -> Option<&'static str> {
     let operation = &plan.operations[at];
     let takes_ids = |later: usize| {
         let one = &plan.operations[later];

@@ -25,7 +25,7 @@ const WHAT: &str = "look for rows that refer to a dropped table";
 
 /// A foreign key to a table that the file drops with foreign keys on.
 #[derive(Debug)]
-pub struct Reference {
+pub(crate) struct Reference {
     /// The number of the step that drops the parent.
     step: StepId,
     key: Dangling,

@@ -82,7 +82,7 @@ pub(crate) fn equal_exactly<'t>(
 
 /// The rows of a table whose keys are checked.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Keys {
+pub(crate) enum Keys {
     All,
     Logged,
 }

@@ -295,7 +295,7 @@ impl<'p> CopyTable<'p> {
 }
 
 /// What has become of a change.
-pub enum Applied<'c> {
+pub(crate) enum Applied<'c> {
     Deleted,
     /// The row with this key is new, or has new values.
     Stored(Vec<u8>),

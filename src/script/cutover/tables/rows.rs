@@ -95,7 +95,7 @@ impl<'r> FromIterator<&'r [u8]> for RowBuffer {
 }
 
 /// The values of a row, each with its bytes.
-pub fn cells(mut row: &[u8]) -> impl Iterator<Item = (ValueRef<'_>, &[u8])> {
+pub(crate) fn cells(mut row: &[u8]) -> impl Iterator<Item = (ValueRef<'_>, &[u8])> {
     std::iter::from_fn(move || {
         let (value, rest) = db::decode(row)?;
         let bytes = &row[..row.len() - rest.len()];
@@ -110,11 +110,11 @@ pub(crate) fn first_integer(row: &[u8]) -> Option<i64> {
 }
 
 /// The first `count` values of a row, and the others.
-pub fn split(row: &[u8], count: usize) -> (&[u8], &[u8]) {
+pub(crate) fn split(row: &[u8], count: usize) -> (&[u8], &[u8]) {
     row.split_at(cells(row).take(count).map(|(_, bytes)| bytes.len()).sum())
 }
 
-pub fn position(key: &[u8]) -> Position {
+pub(crate) fn position(key: &[u8]) -> Position {
     Position::decode(key).unwrap_or(Position(Vec::new()))
 }
 
@@ -124,7 +124,7 @@ pub(crate) fn inserts(insert: &str, columns: usize) -> Inserts {
 }
 
 /// A hash of the rows of a query, in their order.
-pub fn hash(conn: &Connection, sql: &str) -> Result<u128, DbError> {
+pub(crate) fn hash(conn: &Connection, sql: &str) -> Result<u128, DbError> {
     let mut hash = Xxh3::new();
     db::scan(conn, ("read rows", sql), [], &mut |row| {
         hash.update(row.bytes());
@@ -160,7 +160,7 @@ impl RowChange {
 }
 
 /// The changes that turn `old` into `new`, deletions first. Keys have `key` values.
-pub fn difference(old: &RowBuffer, new: &RowBuffer, key: usize) -> Vec<RowChange> {
+pub(crate) fn difference(old: &RowBuffer, new: &RowBuffer, key: usize) -> Vec<RowChange> {
     if old == new {
         return Vec::new();
     }

@@ -16,7 +16,7 @@ use crate::text::message::table_row;
 const WHAT: &str = "list a skipped row";
 
 /// A source row that a copy has left as it was.
-pub struct Skipped {
+pub(crate) struct Skipped {
     /// Its key in the write log, which may be a hidden rowid instead of the declared key.
     pub key: Vec<u8>,
     pub failure: RowFailure,

@@ -21,7 +21,7 @@ const PARTS_MAX: u64 = 64;
 const SAMPLED_ROWS: u64 = 64;
 
 /// The entries whose first term is at least `from`, and less than `below`.
-pub struct Part {
+pub(crate) struct Part {
     from: Option<Datum>,
     below: Option<Datum>,
 }

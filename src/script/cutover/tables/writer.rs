@@ -22,7 +22,7 @@ use crate::runner::Runner;
 
 /// Why rows are written.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Purpose {
+pub(crate) enum Purpose {
     /// Only these rows count as progress, and against a limit on rows.
     FirstCopy,
     CatchUp,
@@ -206,7 +206,11 @@ pub(crate) fn read_back(
 }
 
 /// Fails if a copy needs any of `changes` although it has just been written.
-pub fn check_same(id: &str, copy_table: &CopyTable<'_>, changes: &[RowChange]) -> Result<()> {
+pub(crate) fn check_same(
+    id: &str,
+    copy_table: &CopyTable<'_>,
+    changes: &[RowChange],
+) -> Result<()> {
     let Some(first) = changes.first() else { return Ok(()) };
     Err(RunError::Unverified {
         migration: id.to_owned(),

@@ -36,7 +36,7 @@ use crate::text::clauses::Body;
 pub(crate) struct Updates(Vec<(String, Vec<String>)>);
 
 /// The encoded guards and columns of a row that has changed since the switch.
-pub struct Changed {
+pub(crate) struct Changed {
     pub stored: Vec<u8>,
     now: Vec<u8>,
 }

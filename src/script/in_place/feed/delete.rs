@@ -18,7 +18,7 @@ const STEP_ROWS_MAX: usize = 128;
 const WHAT: &str = "delete rows";
 
 #[derive(Clone, Debug)]
-pub struct Delete {
+pub(crate) struct Delete {
     table: Table,
     shape: Shape,
     /// Deletes the row at a key.

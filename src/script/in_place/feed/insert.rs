@@ -27,7 +27,7 @@ const WHAT: &str = "insert rows";
 type Given = (usize, Affinity);
 
 #[derive(Clone, Debug)]
-pub struct Insert {
+pub(crate) struct Insert {
     table: Table,
     shape: Shape,
     /// For each of [`STATEMENT_ROWS`].

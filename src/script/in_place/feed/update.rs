@@ -109,7 +109,7 @@ fn register(conn: &Connection) -> rusqlite::Result<()> {
 }
 
 #[derive(Clone, Debug)]
-pub struct Update {
+pub(crate) struct Update {
     /// The statement for the rows between two keys, if one search finds those, and the one for a single key.
     range_sql: Option<String>,
     row_sql: String,

@@ -45,7 +45,11 @@ use crate::statement::ledger::forms::Picks;
 
 /// Runs the purge with which `steps` begin, and returns the number of its statements. `None` if the first step is to
 /// run by itself, as one does that has begun that way.
-pub fn run(runner: &mut Runner<'_, '_>, steps: &[Step], advise: Advise) -> Result<Option<usize>> {
+pub(crate) fn run(
+    runner: &mut Runner<'_, '_>,
+    steps: &[Step],
+    advise: Advise,
+) -> Result<Option<usize>> {
     let purge = find(runner, steps)?;
     let deletes = purge.is_some() || steps[0].batched().is_some_and(|one| one.verb == Verb::Delete);
     runner.job.pace.expect_deletions(deletes);

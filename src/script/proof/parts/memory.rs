@@ -28,7 +28,7 @@ const SAMPLED_SHARE: usize = 16;
 
 /// The memory of all copies of one cut-over.
 #[derive(Debug, Default)]
-pub struct Memory {
+pub(crate) struct Memory {
     pub measured: Measured,
     /// The name, the root page and the definition of each b-tree that the parts could read.
     pub(super) trees: Vec<SharedTree>,

@@ -50,7 +50,7 @@ pub(crate) fn check_intact(
 }
 
 /// The error for a file whose records are damaged.
-pub fn lost(id: &str, what: &str) -> RunError {
+pub(crate) fn lost(id: &str, what: &str) -> RunError {
     let remedy = format!(
         "restore a backup, or end it with `dotfill forget {id} --db FILE`, which keeps the rows as they are"
     );

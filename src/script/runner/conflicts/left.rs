@@ -51,7 +51,11 @@ pub fn rows_left(db: &Path, id: &str, see: &mut dyn FnMut(LeftRow) -> bool) -> R
 }
 
 /// The key by which people know the row at `key`.
-pub fn shown(conn: &Connection, table: Option<&Table>, key: &Key) -> Result<String, DbError> {
+pub(crate) fn shown(
+    conn: &Connection,
+    table: Option<&Table>,
+    key: &Key,
+) -> Result<String, DbError> {
     if let Some(rowid) = table.and_then(|table| find_vacated_rowid(table, key)) {
         return Ok(rowid.to_string());
     }

@@ -77,7 +77,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 
 /// The cells of the updates that have left a row alone.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Hold {
+pub(crate) struct Hold {
     sets: BTreeSet<String>,
     reads: BTreeSet<String>,
 }
@@ -114,7 +114,7 @@ pub(crate) enum Frontier {
 
 /// The current statement, as the rules need it.
 #[derive(Clone, Debug)]
-pub struct Pass {
+pub(crate) struct Pass {
     pub position: usize,
     verb: Verb,
     driver: String,

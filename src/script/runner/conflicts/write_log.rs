@@ -47,7 +47,7 @@ pub(crate) fn hide_own_writes(conn: &mut Connection, ledger: &Ledger) -> Result<
 
 /// The tables that must be tracked from the first of `steps` on, by the names that they have then, and whether the
 /// file writes them.
-pub fn wanted(steps: &[Step]) -> Vec<(String, bool)> {
+pub(crate) fn wanted(steps: &[Step]) -> Vec<(String, bool)> {
     let (mut wanted, mut dropped): (Vec<(String, bool)>, Vec<String>) = (Vec::new(), Vec::new());
     for step in steps.iter().rev() {
         if let Some(part) = &step.rebuild {

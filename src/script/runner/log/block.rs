@@ -39,7 +39,7 @@ use crate::analyse::Verb;
 use crate::db::quote::{ident, list};
 use crate::db::{self, Datum, DbError, Doing, Position, Table};
 use crate::statement::key::{Key, take, values};
-pub use crate::statement::ledger::forms::Shape;
+pub(crate) use crate::statement::ledger::forms::Shape;
 
 const VERSION: u8 = 1;
 const VERSION_WITH_REPLACED: u8 = 2;
@@ -117,7 +117,7 @@ impl Shape {
 
 /// What was done to one row.
 #[derive(Clone, Debug)]
-pub struct Entry {
+pub(crate) struct Entry {
     pub shape: usize,
     pub key: Key,
     pub former_key: Option<Key>,
@@ -132,7 +132,7 @@ pub struct Entry {
 
 /// A block, taken apart.
 #[derive(Clone, Debug, Default)]
-pub struct Block {
+pub(crate) struct Block {
     pub shapes: Vec<Shape>,
     pub entries: Vec<Entry>,
     pub old: Vec<u8>,
@@ -339,7 +339,7 @@ pub(crate) fn decompress(frame: &[u8]) -> Option<Vec<u8>> {
 
 /// The tables that blocks name, as they are now. Each is read once.
 #[derive(Debug, Default)]
-pub struct Tables {
+pub(crate) struct Tables {
     tables: HashMap<String, Option<Arc<Table>>>,
     defaults: Vec<(String, Vec<String>, Defaults)>,
 }

@@ -30,7 +30,7 @@ use crate::statement::ledger::AddedColumn;
 
 /// What happened to one row.
 #[derive(Clone, Debug)]
-pub struct Event {
+pub(crate) struct Event {
     pub shape: usize,
     /// Where the row is now, or was when it was deleted.
     pub key: Key,

@@ -38,7 +38,7 @@ impl LaterUpdates {
 
 /// The columns that other migrations set beside a file that repeats, which are read on first use.
 /// To those migrations the file is the application, so their values do not keep a row from it.
-pub struct ConcurrentUpdates<'l> {
+pub(crate) struct ConcurrentUpdates<'l> {
     ledger: &'l Ledger,
     columns: OnceCell<LaterUpdates>,
 }

@@ -14,7 +14,7 @@ use crate::text::tokens::Tokens;
 
 /// What became of an [`Inverse`].
 #[derive(Debug)]
-pub enum Applied {
+pub(crate) enum Applied {
     Done,
     /// The change stays, because the application has written there or nothing can undo it.
     Stays(String),
@@ -280,7 +280,7 @@ fn rename_as_legacy(conn: &Connection, sql: &str, from: &str) -> Result<bool, Db
 
 /// Whether a column holds anything but its default in more than `rows` rows; `None` if it does not
 /// exist.
-pub fn is_written(
+pub(crate) fn is_written(
     conn: &Connection,
     table: &str,
     column: &str,

@@ -34,7 +34,7 @@ pub(crate) fn begins_unit(conn: &Connection, step: &Step) -> Result<bool, DbErro
 
 /// One statement for which [`begins_unit`] holds, or all from `crsql_begin_alter` to its commit.
 #[derive(Clone)]
-pub struct Unit<'s> {
+pub(crate) struct Unit<'s> {
     pub steps: &'s [Step],
     /// The tables that its calls and its schema changes name.
     pub tables: Vec<String>,

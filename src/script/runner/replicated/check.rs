@@ -29,7 +29,7 @@ const OFFER: &str = "with --derive, each replica computes the values itself, wit
 
 /// Refuses a statement that would escape replication or break it, and adds warnings to `steps`.
 /// `schema` has the schema that they find, if that is not the one of `conn`.
-pub fn check(
+pub(crate) fn check(
     (conn, schema): (&Connection, Option<&Connection>),
     migration: &Migration,
     steps: &mut [Step],

@@ -87,7 +87,7 @@ fn files(migration: &Migration) -> Vec<(&Migration, Range<usize>)> {
 }
 
 /// Claims the job's file if one of `steps` makes change records.
-pub fn claim(job: &Job<'_>, steps: &[Step]) -> Result<(), DbError> {
+pub(crate) fn claim(job: &Job<'_>, steps: &[Step]) -> Result<(), DbError> {
     let conn = job.conn();
     if !has_fleet_tables(conn)? {
         return Ok(());
@@ -108,7 +108,7 @@ pub fn claim(job: &Job<'_>, steps: &[Step]) -> Result<(), DbError> {
 }
 
 /// Withdraws this replica's claims, after a rollback.
-pub fn release(job: &Job<'_>) -> Result<(), DbError> {
+pub(crate) fn release(job: &Job<'_>) -> Result<(), DbError> {
     for (file, _) in files(job.migration) {
         if Claim::read(job.conn(), file)?.is_some_and(|claim| claim.is_own) {
             write(job.conn(), &job.db, job.options, file, String::new())?;

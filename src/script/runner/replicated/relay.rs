@@ -36,7 +36,7 @@ thread_local! {
 }
 
 /// An expression that has exactly this value in the agent.
-pub fn literal(value: ValueRef<'_>) -> String {
+pub(crate) fn literal(value: ValueRef<'_>) -> String {
     match value {
         ValueRef::Text(bytes) if bytes.contains(&0) || std::str::from_utf8(bytes).is_err() => {
             format!("CAST(x'{}' AS TEXT)", db::hex(bytes))

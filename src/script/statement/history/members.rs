@@ -72,7 +72,7 @@ impl StoredGroup {
         Ok(Self::among(&Self::all(conn)?, conn, id)?.cloned())
     }
 
-    pub fn is_unfinished(&self) -> bool {
+    pub(crate) fn is_unfinished(&self) -> bool {
         matches!(self.phase, Phase::Filling | Phase::Failed | Phase::RollingBack)
     }
 

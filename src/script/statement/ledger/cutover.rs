@@ -51,12 +51,12 @@ use super::forms::{Inverse, Shape};
 use crate::lineage::Facts;
 use crate::lineage::index_types::CopyId;
 
-pub const VERSION: u32 = 5;
+pub(crate) const VERSION: u32 = 5;
 
 /// How far a cut-over is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Stage {
+pub(crate) enum Stage {
     #[default]
     Copying,
     Loading,
@@ -89,7 +89,7 @@ impl Stage {
 /// cut-over is prepared.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
-pub struct State {
+pub(crate) struct State {
     pub version: u32,
     pub stage: Stage,
     #[serde(rename = "is_part")]
@@ -235,7 +235,7 @@ pub(crate) fn differences_table(n: i64) -> String {
 
 /// What is still to be turned into undo records. They are replayed from the last to the first.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Undo {
+pub(crate) struct Undo {
     /// The size of the former rows, as it was when the copy began.
     pub bytes: u64,
     pub passes: Vec<Pass>,
@@ -250,7 +250,7 @@ pub struct Undo {
 
 /// The rows of one table that were deleted, updated or inserted.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Pass {
+pub(crate) struct Pass {
     pub position: usize,
     pub shape: Shape,
     pub fingerprints: String,

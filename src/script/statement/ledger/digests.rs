@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// Stored as a JSON array of texts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Vec<String>", into = "Vec<String>")]
-pub struct Digests {
+pub(crate) struct Digests {
     count: usize,
     /// The array without its brackets.
     items: Arc<String>,

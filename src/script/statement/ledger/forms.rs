@@ -20,7 +20,7 @@ pub(crate) struct WriteLog {
 
 /// One kind of entry: what was done to which columns of a table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Shape {
+pub(crate) struct Shape {
     pub table: String,
     pub verb: Verb,
     /// The columns whose old values are kept.
@@ -78,11 +78,11 @@ pub(crate) struct Picks {
 }
 
 /// For each child table that was searched before the file, the hashes of the parents that it lacked.
-pub type MissingParents = std::collections::BTreeMap<String, BTreeSet<u64>>;
+pub(crate) type MissingParents = std::collections::BTreeMap<String, BTreeSet<u64>>;
 
 /// A derived column of an open migration, whose table a cut-over replaces.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Carried {
+pub(crate) struct Carried {
     /// The number of its change.
     pub change: i64,
     /// Whether the file may change one of its sources.

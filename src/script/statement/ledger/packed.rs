@@ -122,12 +122,12 @@ impl Ledger {
 }
 
 /// Creates the shared tables, unless they exist.
-pub fn create(conn: &Connection) -> Result<(), DbError> {
+pub(crate) fn create(conn: &Connection) -> Result<(), DbError> {
     conn.execute_batch(CREATE).doing(WHAT)
 }
 
 /// Deletes the rows of file `n` from the shared tables.
-pub fn remove(conn: &Connection, n: i64) -> Result<(), DbError> {
+pub(crate) fn remove(conn: &Connection, n: i64) -> Result<(), DbError> {
     create(conn)?;
     conn.execute_batch(&TABLES.map(|table| format!("DELETE FROM {table} WHERE n = {n};")).concat())
         .doing(WHAT)

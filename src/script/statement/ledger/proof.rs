@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 words! {
     /// What a proof has shown.
     #[derive(Default)]
-    pub enum Outcome {
+    pub(crate) enum Outcome {
         Passed = "passed",
         Failed = "failed",
         Undecided = "undecided",
@@ -20,7 +20,7 @@ pub(crate) const NO_PROOF: &str = "--no-proof asks for that";
 
 /// The last proof that has ended.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Record {
+pub(crate) struct Record {
     pub outcome: Outcome,
     /// A clause that follows "because".
     pub reason: String,

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 words! {
     /// The name of a way, as users see it.
-    pub enum Way {
+    pub(crate) enum Way {
         /// The application sees each batch.
         InPlace = "in place",
         /// The application sees nothing, and then everything.
@@ -19,7 +19,7 @@ words! {
 
 words! {
     /// What has decided the way.
-    pub enum Cause {
+    pub(crate) enum Cause {
         /// An option, an earlier run, or something else that concerns the whole file.
         File = "file",
         Statement = "statement",

@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::db::application::Definition;
 
-pub const VERSION: u32 = 2;
+pub(crate) const VERSION: u32 = 2;
 
 /// The version of a rollback's triggers. A rollback with another one is prepared again.
 pub(crate) const RULES: u32 = 3;
@@ -90,31 +90,31 @@ pub(crate) struct Successor {
 pub struct Rollback {
     /// The [`RULES`] by which it was prepared; 0 for release 2026-12.4.
     #[serde(default)]
-    pub rules: u32,
+    pub(crate) rules: u32,
     /// Whether the application has enforced foreign keys, if the user has said so.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub foreign_keys: Option<bool>,
+    pub(crate) foreign_keys: Option<bool>,
     /// The digests of the down file, and of the schema for which it was prepared.
-    pub down: Option<String>,
-    pub schema: String,
+    pub(crate) down: Option<String>,
+    pub(crate) schema: String,
     /// The migration that goes back, and the instant that `'now'` is there.
     pub sql: String,
     pub now: String,
     /// Whether it reads a word in double quotes as a text, as the file has.
     pub double_quoted_text: bool,
     /// The tables that it creates again or redefines, each with the table whose `AUTOINCREMENT` counter continues its own.
-    pub rebuilt: BTreeMap<String, Option<String>>,
+    pub(crate) rebuilt: BTreeMap<String, Option<String>>,
     /// The former definitions of the tables and indexes that keep their b-trees: see `way_back/redefine.rs`.
     #[serde(default)]
-    pub redefined: Vec<Definition>,
+    pub(crate) redefined: Vec<Definition>,
     #[serde(default)]
     pub(crate) patched: Vec<Patched>,
     /// The rows that get former values, or return.
-    pub rows: u64,
+    pub(crate) rows: u64,
     /// What the result says besides the rows that it lists.
-    pub notes: Vec<String>,
+    pub(crate) notes: Vec<String>,
     /// Whether writes that have no old form may be lost.
-    pub accepts_loss: bool,
+    pub(crate) accepts_loss: bool,
     pub has_switched: bool,
 }
 

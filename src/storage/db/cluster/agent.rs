@@ -38,7 +38,7 @@ const TOKEN: &[&str] = &[
 #[derive(Clone, Debug)]
 pub struct Agent {
     /// The configuration file.
-    pub config: PathBuf,
+    pub(crate) config: PathBuf,
     db: PathBuf,
     address: SocketAddr,
     token: Option<String>,
@@ -50,13 +50,13 @@ pub struct Agent {
 impl Agent {
     /// The agent of `db` that has this configuration file. If its process is visible, the overrides
     /// from that process's environment apply.
-    pub fn configured(config: &Path, db: &Path) -> Result<Self, DbError> {
+    pub(crate) fn configured(config: &Path, db: &Path) -> Result<Self, DbError> {
         let uses_config = |agent: &Self| is_same_file(&agent.config, config);
         Self::running(db).find(uses_config).map_or_else(|| Self::read(config, None), Ok)
     }
 
     /// The agent of `db`, if it runs here and its configuration can be read.
-    pub fn beside(db: &Path) -> Option<Self> {
+    pub(crate) fn beside(db: &Path) -> Option<Self> {
         Self::running(db).next()
     }
 

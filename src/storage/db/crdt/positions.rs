@@ -84,7 +84,7 @@ impl Position {
     }
 
     /// The version that wrote one cell of a replicated table, of the row whose key columns meet `key_is`.
-    pub fn of_cell(
+    pub(crate) fn of_cell(
         conn: &Connection,
         table: &str,
         key_is: &str,

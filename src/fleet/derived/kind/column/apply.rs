@@ -10,7 +10,7 @@ use crate::derived::kind::deltas::Overwrite;
 
 /// Builds the statements of one target. Parameters are the key columns, then the value.
 #[derive(Clone, Debug)]
-pub struct ApplySql<'a> {
+pub(crate) struct ApplySql<'a> {
     target: &'a Target,
     row_is: String,
     /// The value that was shipped.

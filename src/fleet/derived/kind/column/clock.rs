@@ -12,7 +12,7 @@ use crate::db::{Datum, DbError, Sql};
 
 /// Reads and writes the clock rows of the target column, by key.
 #[derive(Clone, Debug)]
-pub struct ClockSql {
+pub(crate) struct ClockSql {
     target: Target,
     cr: CrTable,
     keep_managed: String,

@@ -25,7 +25,7 @@ use crate::job::state::{Counters, Strategy};
 
 /// The cells of one target.
 #[derive(Debug)]
-pub struct Cells<'a> {
+pub(crate) struct Cells<'a> {
     pub target: &'a Target,
     migration: String,
     pub sql: DrainSql,

@@ -23,7 +23,7 @@ use crate::pages::{Edits, Selection, Splice, Tree};
 
 /// The edits for some [`PackedRows`], one for each.
 #[derive(Debug)]
-pub struct CellEdits {
+pub(crate) struct CellEdits {
     pub edits: Arc<Edits>,
     /// Those that leave a cell at its default, in ascending order. They count as not written.
     pub unchanged: Vec<usize>,

@@ -21,7 +21,7 @@ use crate::db::keys::{
 use crate::db::quote::{ident, list};
 use crate::db::{KeyKind, Table};
 use crate::derived::kind::trigger::not_ours;
-pub use crate::job::state::NoteKind;
+pub(crate) use crate::job::state::NoteKind;
 use crate::job::track::{self, Triggers};
 
 /// The statements that create the side tables and triggers of a target.
@@ -116,19 +116,19 @@ fn same_value_trigger(triggers: &mut Triggers, target: &Target, unwritten: &str)
 }
 
 /// Returns the statement that forgets the owners of rows that no longer exist.
-pub fn forget_deleted(target: &Target) -> String {
+pub(crate) fn forget_deleted(target: &Target) -> String {
     format!("DELETE FROM {} WHERE NOT {};\n", target.user_table(), owned_row_exists(target))
 }
 
 /// Returns the condition that a key in the table of users' keys still has a row.
-pub fn owned_row_exists(target: &Target) -> String {
+pub(crate) fn owned_row_exists(target: &Target) -> String {
     let (user, table) = (target.user_table(), &target.table);
     format!("EXISTS (SELECT 1 FROM {} WHERE {})", table.sql(), table.has_side_key(&user))
 }
 
 /// The statements that create the indexes of the side tables: whoever looks for single keys needs them,
 /// and a small file that nobody looks at is not to grow by them.
-pub fn note_indexes(target: &Target) -> String {
+pub(crate) fn note_indexes(target: &Target) -> String {
     key_index(&target.table, &target.dirty_table()) + &users_index(target, &target.user_table())
 }
 
@@ -150,7 +150,7 @@ fn key_table(table: &Table, name: &str) -> String {
 
 /// The statements that create the table of rows whose value the table refuses, if it is absent and
 /// such rows are skipped. It outlives the notes: `verify` asks it after the migration was closed.
-pub fn refused_schema(target: &Target) -> String {
+pub(crate) fn refused_schema(target: &Target) -> String {
     if !target.skip_errors {
         return String::new();
     }
@@ -160,7 +160,7 @@ pub fn refused_schema(target: &Target) -> String {
 }
 
 /// Adds a key, which is the parameters, to one of the tables of keys, if it is absent.
-pub fn add_key(target: &Target, table: &str) -> String {
+pub(crate) fn add_key(target: &Target, table: &str) -> String {
     let keys = side_keys(&target.table);
     format!(
         "INSERT INTO {table} ({}) SELECT {} WHERE NOT EXISTS (SELECT 1 FROM {table} WHERE {})",
@@ -172,7 +172,7 @@ pub fn add_key(target: &Target, table: &str) -> String {
 
 /// The statement that corrects the notes of a plain table whose triggers were gone for a while: a cell
 /// that was noted as empty and holds a value now was written meanwhile.
-pub fn correct_notes(target: &Target) -> String {
+pub(crate) fn correct_notes(target: &Target) -> String {
     let (dirty, empty) = (target.dirty_table(), NoteKind::Target { same: true }.code());
     format!(
         "UPDATE {dirty} SET kind = kind - 3 WHERE kind IN ({empty}, {empty} + 1) \

@@ -248,7 +248,7 @@ impl Target {
 
 /// Whose a cell is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cell {
+pub(crate) enum Cell {
     /// Managed; nobody has written it since it was filled.
     Managed,
     /// Managed, and its clock row is one of version 1, which a value would make a user's.
@@ -259,7 +259,7 @@ pub enum Cell {
 
 /// What the notes of a batch say, in the end, of the row that has a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Claim {
+pub(crate) enum Claim {
     /// Nothing: the table of users' keys says it.
     Known,
     /// The cell is a user's.
@@ -272,7 +272,7 @@ pub enum Claim {
 
 /// The keys of a batch of notes.
 #[derive(Debug, Default)]
-pub struct Noted {
+pub(crate) struct Noted {
     /// The id of the last note, if there was one.
     pub last: Option<i64>,
     /// Each key once, in the order of its first note, with what the notes say of it.

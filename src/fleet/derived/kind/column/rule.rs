@@ -52,7 +52,7 @@ use crate::job::track::{self, Triggers};
 const IS_LOCAL: &str = "crsql_internal_sync_bit() = 0";
 
 /// The state of a change, as far as it decides which triggers the change has.
-pub enum Stage {
+pub(crate) enum Stage {
     /// Writes are noted.
     Open,
     /// The values came from deltas, and the migration is not closed.

@@ -215,7 +215,7 @@ impl Target {
 }
 
 /// The definition of the column that is added.
-pub fn definition(target: &Target) -> String {
+pub(crate) fn definition(target: &Target) -> String {
     let name = format!("{} {}", ident(&target.column), target.type_name);
     match (target.strategy, &target.constant) {
         (Strategy::Generated, _) => {

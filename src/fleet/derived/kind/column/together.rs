@@ -39,7 +39,7 @@ impl Target {
 }
 
 /// Fills a range of all `targets`, whose states are `changes`. Returns what was done for each.
-pub fn fill(
+pub(crate) fn fill(
     conn: &Connection,
     targets: &[&Target],
     changes: &[ChangeRow],

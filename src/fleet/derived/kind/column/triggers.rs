@@ -26,7 +26,7 @@ pub struct UserTrigger {
     /// The columns that it updates.
     #[serde(skip)]
     #[doc(hidden, alias = "internal")]
-    pub updates: Vec<Dependency>,
+    pub(crate) updates: Vec<Dependency>,
     /// Why a write that fires it does not compile here.
     #[serde(skip)]
     #[doc(hidden, alias = "internal")]
@@ -50,7 +50,7 @@ impl UserTrigger {
 
 /// Lists the triggers that fire when `column` of `table` is updated, whether or not it exists yet.
 /// Fails if the column cannot be written even without triggers.
-pub fn user_triggers(
+pub(crate) fn user_triggers(
     conn: &mut Connection,
     table: &Table,
     column: &str,
@@ -146,7 +146,7 @@ fn check_indexes(conn: &Connection, table: &Table, column: &str) -> rusqlite::Re
 }
 
 /// Returns `SQLite`'s message if `error` says that a write of the column does not compile.
-pub fn refusal(error: &DbError) -> Option<String> {
+pub(crate) fn refusal(error: &DbError) -> Option<String> {
     match error {
         DbError::Sql { source, .. } if is_statement_error(source) => Some(plain(source)),
         _ => None,

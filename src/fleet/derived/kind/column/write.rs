@@ -102,7 +102,7 @@ fn refuse(conn: &Connection, sql: FillSql<'_>, at: &Position) -> Result<(), DbEr
 }
 
 /// One batch of a column inside its transaction.
-pub struct Batch<'a> {
+pub(crate) struct Batch<'a> {
     pub conn: &'a Connection,
     pub target: &'a Target,
 

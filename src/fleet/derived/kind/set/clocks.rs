@@ -60,7 +60,7 @@ pub(super) fn drop_copy(conn: &Connection, view: &str) -> Result<(), DbError> {
 }
 
 /// One of the two things that are copied. The rows of its source are numbered by cr-sqlite's key numbers.
-pub struct Part {
+pub(crate) struct Part {
     /// Selects the highest key number.
     pub last: String,
     /// Selects the key numbers above `?1` and up to `?2` that need a row in the copy.
@@ -70,7 +70,7 @@ pub struct Part {
 }
 
 impl SetTarget {
-    pub fn names(&self) -> SetNames {
+    pub(crate) fn names(&self) -> SetNames {
         SetNames::of(&self.view)
     }
 

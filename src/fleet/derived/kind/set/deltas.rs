@@ -39,7 +39,7 @@ use crate::job::state::{ChangeRow, ClosedObjects, Phase, any_dirty, is_noted};
 
 /// Objects in order, each once for each of its adds without a clock row, or once: the key, whether it is
 /// noted, element and dot, or NULL and NULL. `noted` if any object is, `clocks` if any add has a clock row.
-pub fn shipped(target: &SetTarget, pick: Pick<'_>, noted: bool, clocks: bool) -> String {
+pub(crate) fn shipped(target: &SetTarget, pick: Pick<'_>, noted: bool, clocks: bool) -> String {
     let (keys, dirty) = (target.keys_of("o"), target.dirty_table());
     let is_noted =
         format!("EXISTS (SELECT 1 FROM {dirty} WHERE {})", same(&target.side_keys(), &keys));
@@ -211,14 +211,14 @@ impl SetTarget {
     }
 
     /// Makes a replica that derives take its adds from deltas from now on.
-    pub fn stop_deriving(&self, conn: &Connection) -> Result<()> {
+    pub(crate) fn stop_deriving(&self, conn: &Connection) -> Result<()> {
         forget(conn, self.n)?;
         self.update_view(conn, ViewStage::Alone)
     }
 
     /// Gives a replica that was fed the view and the triggers of its deltas' epoch. Once that `is_closed`, the replica
     /// refuses old writes.
-    pub fn guard_fed(
+    pub(crate) fn guard_fed(
         &self,
         conn: &Connection,
         At(migration, position): At<'_>,

@@ -163,7 +163,7 @@ impl SetTarget {
 impl EpochSet {
     /// What has to stand in the schema for the set; with what notes touched objects if they are
     /// compared.
-    pub fn schema(&self, is_compared: bool) -> String {
+    pub(crate) fn schema(&self, is_compared: bool) -> String {
         let target = &self.target;
         let declared = target.side_declarations();
         let key = format!("PRIMARY KEY ({})) WITHOUT ROWID", list(target.side_keys()));
@@ -204,7 +204,7 @@ impl EpochSet {
 
     /// Makes what belongs to a mode stand, instead of what belongs to the one in which the set is.
     /// The caller holds a write transaction.
-    pub fn enter(&self, conn: &Connection, to: ModeRow, is_compared: bool) -> Result<()> {
+    pub(crate) fn enter(&self, conn: &Connection, to: ModeRow, is_compared: bool) -> Result<()> {
         let mut after = self.clone();
         (after.mode, after.target.closed) = (to, to.closed_in(conn, &self.migration)?);
         after.target.mode = to.mode;
@@ -256,7 +256,7 @@ impl EpochSet {
     ///
     /// If triggers were lost, or an earlier release created them, this changes nothing: the next
     /// job must find them so, because it also has to correct their notes.
-    pub fn join_fleet(&self, conn: &Connection) -> Result<(), DbError> {
+    pub(crate) fn join_fleet(&self, conn: &Connection) -> Result<(), DbError> {
         let before = self.current_schema();
         let after = Self { is_in_fleet: true, ..self.clone() }.current_schema();
         let may_add = after != before
@@ -268,7 +268,7 @@ impl EpochSet {
 
     /// Leaves the triggers that refuse old writes, and those of the view. The caller holds a write
     /// transaction.
-    pub fn leave(&self, conn: &Connection) -> Result<()> {
+    pub(crate) fn leave(&self, conn: &Connection) -> Result<()> {
         replace(conn, self.target.n, &self.kept_schema())?;
         self.target.update_view(conn, ViewStage::Alone)
     }
@@ -489,7 +489,7 @@ impl EpochSet {
     }
 
     /// The triggers that stay once a closed epoch has ended, and the table that they look at.
-    pub fn kept_schema(&self) -> String {
+    pub(crate) fn kept_schema(&self) -> String {
         MERGING_SCHEMA.to_owned() + &self.kept_triggers()
     }
 
@@ -574,7 +574,7 @@ fn replace(conn: &Connection, n: i64, schema: &str) -> Result<(), DbError> {
 }
 
 /// Removes what modes have made for change `n`. The caller holds a write transaction.
-pub fn forget(conn: &Connection, n: i64) -> Result<(), DbError> {
+pub(crate) fn forget(conn: &Connection, n: i64) -> Result<(), DbError> {
     replace(conn, n, "")?;
     if state::knows_quarantine(conn)? {
         let sql = "DELETE FROM _dotfill_outcomes WHERE change_n = ?1";

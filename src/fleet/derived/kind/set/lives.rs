@@ -42,7 +42,7 @@ pub(crate) fn mark_sql(dot: &str, life: &str) -> String {
 
 /// The tables that decide which adds of a set are current.
 #[derive(Clone, Copy)]
-pub struct Lives<'t> {
+pub(crate) struct Lives<'t> {
     pub objects: &'t Table,
     pub adds: &'t str,
     pub removes: &'t str,
@@ -53,7 +53,7 @@ pub struct Lives<'t> {
 }
 
 impl SetTarget {
-    pub fn lives(&self) -> Lives<'_> {
+    pub(crate) fn lives(&self) -> Lives<'_> {
         Lives {
             objects: &self.table,
             adds: &self.adds,
@@ -247,7 +247,7 @@ impl Lives<'_> {
 
 /// The adds that supersede an element's derived one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OtherAdds {
+pub(crate) enum OtherAdds {
     None,
     /// Only that of [`Dot::blocker`], so no client has removed the element.
     Blocker,

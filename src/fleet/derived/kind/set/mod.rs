@@ -71,7 +71,7 @@ pub enum OldForm {
 
 impl OldForm {
     /// What it is called: its format, or `rows`.
-    pub const fn as_str(&self) -> &'static str {
+    pub(crate) const fn as_str(&self) -> &'static str {
         match self {
             Self::Column { format, .. } => format.as_str(),
             Self::Rows { .. } => "rows",
@@ -126,32 +126,32 @@ impl SetTarget {
     }
 
     /// The key columns after `prefix` and a dot.
-    pub fn keys_of(&self, prefix: &str) -> Vec<String> {
+    pub(crate) fn keys_of(&self, prefix: &str) -> Vec<String> {
         self.table.keys_of(prefix)
     }
 
     /// The columns of our side tables that hold a key: `k1, k2, ..`.
-    pub fn side_keys(&self) -> Vec<String> {
+    pub(crate) fn side_keys(&self) -> Vec<String> {
         side_keys(&self.table)
     }
 
     /// The declarations of those columns.
-    pub fn side_declarations(&self) -> String {
+    pub(crate) fn side_declarations(&self) -> String {
         side_declarations(&self.table, 'k')
     }
 
     /// The name of the table of noted keys.
-    pub fn dirty_table(&self) -> String {
+    pub(crate) fn dirty_table(&self) -> String {
         format!("_dotfill_dirty_{}", self.n)
     }
 
     /// The name of the table that holds the last key that the fill has passed.
-    pub fn frontier_table(&self) -> String {
+    pub(crate) fn frontier_table(&self) -> String {
         format!("_dotfill_frontier_{}", self.n)
     }
 
     /// The name of the table of objects whose epoch is closed before that of the others.
-    pub fn cohort_table(&self) -> String {
+    pub(crate) fn cohort_table(&self) -> String {
         format!("_dotfill_cohort_{}", self.n)
     }
 }

@@ -16,17 +16,17 @@ use crate::migration::{Migration, OldWrites};
 pub struct EpochSet {
     /// What is translated, with its number and the objects whose epoch is closed.
     pub target: SetTarget,
-    pub old_writes: OldWrites,
+    pub(crate) old_writes: OldWrites,
     /// What a refused write is told.
-    pub reason: String,
+    pub(crate) reason: String,
     /// Whether the old form is in a table of cr-sqlite.
-    pub old_replicated: bool,
-    pub migration: String,
+    pub(crate) old_replicated: bool,
+    pub(crate) migration: String,
     /// Its position in the migration file.
-    pub position: usize,
+    pub(crate) position: usize,
     pub mode: ModeRow,
     /// Whether other replicas are known, which report where they stand.
-    pub is_in_fleet: bool,
+    pub(crate) is_in_fleet: bool,
 }
 
 impl EpochSet {
@@ -63,7 +63,7 @@ impl EpochSet {
     }
 
     /// The unquoted name of the table that holds the old form.
-    pub fn old_table(&self) -> &str {
+    pub(crate) fn old_table(&self) -> &str {
         match &self.target.old {
             OldForm::Column { .. } => &self.target.table.name,
             OldForm::Rows { table, .. } => table,
@@ -71,7 +71,7 @@ impl EpochSet {
     }
 
     /// A side table.
-    pub fn side(&self, what: &str) -> String {
+    pub(crate) fn side(&self, what: &str) -> String {
         side_table(what, self.target.n)
     }
 }

@@ -38,12 +38,12 @@ pub(crate) fn replaceable(
 }
 
 /// The statements that create side tables and triggers.
-pub fn set_note_schema(target: &SetTarget) -> String {
+pub(crate) fn set_note_schema(target: &SetTarget) -> String {
     set_note_tables(target) + &set_note_triggers(target)
 }
 
 /// The statements that create the side tables.
-pub fn set_note_tables(target: &SetTarget) -> String {
+pub(crate) fn set_note_tables(target: &SetTarget) -> String {
     let (dirty, frontier) = (target.dirty_table(), target.frontier_table());
     let declared = target.side_declarations();
     let notes = track::declare_notes(&dirty, &declared);

@@ -22,11 +22,11 @@ use crate::job::state::Phase;
 use crate::migration::SetFormat;
 
 /// What the adds that one thread derives at once may weigh, unless they are those of one object.
-pub const DERIVED_BYTES_MAX: u64 = 8 << 20;
+pub(crate) const DERIVED_BYTES_MAX: u64 = 8 << 20;
 
 impl SetTarget {
     /// The error that names an object with a malformed element.
-    pub fn malformed(&self, key: &[Datum], flaw: Flaw) -> RunError {
+    pub(crate) fn malformed(&self, key: &[Datum], flaw: Flaw) -> RunError {
         RunError::Malformed {
             table: self.table.name.clone(),
             key: Position(key.to_vec()).to_string(),
@@ -37,7 +37,12 @@ impl SetTarget {
 
     /// Derives the adds of the objects of a range; those without elements are left out. Ends with
     /// [`RunError::TooMuch`] once they weigh more than `bytes_max`.
-    pub fn derive_adds(&self, conn: &Connection, range: &Range, bytes_max: u64) -> Result<Derived> {
+    pub(crate) fn derive_adds(
+        &self,
+        conn: &Connection,
+        range: &Range,
+        bytes_max: u64,
+    ) -> Result<Derived> {
         let mut derived = Derived::default();
         let (mut dots, mut adds, mut packed_key) = (self.dots.clone(), Vec::new(), Vec::new());
         let recreated = self.lives().read(conn, Pick::Range(range))?;
@@ -85,7 +90,7 @@ impl SetTarget {
 }
 
 /// The old form of one object.
-pub enum OldValue<'s> {
+pub(crate) enum OldValue<'s> {
     /// A text.
     Text(ValueRef<'s>, SetFormat),
     /// What the rows of a child table hold.
@@ -111,7 +116,7 @@ impl OldValue<'_> {
 }
 
 /// Takes an object: its key and its old form.
-pub type Visit<'v, E> = dyn FnMut(&[Datum], &OldValue<'_>) -> Result<(), E> + 'v;
+pub(crate) type Visit<'v, E> = dyn FnMut(&[Datum], &OldValue<'_>) -> Result<(), E> + 'v;
 
 impl SetStore<'_> {
     /// Visits objects with their old form, in order.
@@ -261,14 +266,14 @@ impl SetStore<'_> {
 }
 
 /// An element and its dot.
-pub type Add<'a> = (ValueRef<'a>, Dot);
+pub(crate) type Add<'a> = (ValueRef<'a>, Dot);
 
 /// A key with the adds of ours that its object has.
-pub type OwnAdds = (Vec<Datum>, Vec<(Datum, Dot)>);
+pub(crate) type OwnAdds = (Vec<Datum>, Vec<(Datum, Dot)>);
 
 /// The adds that may be migrated ones, by the length of their dots. All are in one buffer.
 #[derive(Default)]
-pub struct StoredAdds {
+pub(crate) struct StoredAdds {
     pub bytes: Vec<u8>,
     /// Of each object, where its key begins, where its adds begin, and where they end.
     objects: Vec<[usize; 3]>,
@@ -311,13 +316,13 @@ impl StoredAdds {
 }
 
 #[inline]
-pub fn encode_add((element, dot): Add<'_>, out: &mut Vec<u8>) {
+pub(crate) fn encode_add((element, dot): Add<'_>, out: &mut Vec<u8>) {
     encode(element, out);
     out.extend_from_slice(&dot.0);
 }
 
 /// Reads back what [`encode_add`] wrote.
-pub fn encoded_adds(mut bytes: &[u8]) -> impl Iterator<Item = Add<'_>> {
+pub(crate) fn encoded_adds(mut bytes: &[u8]) -> impl Iterator<Item = Add<'_>> {
     std::iter::from_fn(move || {
         let (element, rest) = decode(bytes)?;
         let (dot, rest) = rest.split_first_chunk()?;

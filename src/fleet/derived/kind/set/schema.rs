@@ -173,7 +173,7 @@ impl Schema for SetTarget {
 
 impl SetTarget {
     /// Redefines the set's view and its lasting triggers for this stage, and upgrades those of an earlier release.
-    pub fn update_view(&self, conn: &Connection, stage: ViewStage) -> Result<()> {
+    pub(crate) fn update_view(&self, conn: &Connection, stage: ViewStage) -> Result<()> {
         let what = format!("create view {}", ident(&self.view));
         if stage == ViewStage::Filling {
             conn.execute_batch(&format!("DELETE FROM {}", self.frontier_table())).doing(&what)?;
@@ -217,7 +217,7 @@ impl SetTarget {
     }
 
     /// The table and the columns that hold the old form.
-    pub fn old_columns(&self) -> (&str, Vec<String>) {
+    pub(crate) fn old_columns(&self) -> (&str, Vec<String>) {
         match &self.old {
             OldForm::Column { column, .. } => {
                 (&self.table.name, self.table.with_bases(std::slice::from_ref(column)))
@@ -229,7 +229,7 @@ impl SetTarget {
     }
 
     /// Whether all columns of the old form are here.
-    pub fn has_old_form(&self, conn: &Connection) -> Result<bool, DbError> {
+    pub(crate) fn has_old_form(&self, conn: &Connection) -> Result<bool, DbError> {
         let (table, columns) = self.old_columns();
         match Table::read(conn, table) {
             Ok(table) => Ok(columns.iter().all(|name| table.column(name).is_some())),

@@ -13,7 +13,7 @@ use crate::derived::kind::set::mode::add_columns;
 /// The objects of one set and their adds, with the statements about single ones. They are read in
 /// [`super::read`] and written in [`super::write`], inside the caller's transaction.
 #[derive(Clone, Debug)]
-pub struct SetStore<'t> {
+pub(crate) struct SetStore<'t> {
     pub target: &'t SetTarget,
     /// A batch of the backfill needs none of them, and would compose them under the lock.
     sql: OnceLock<ObjectSql>,
@@ -23,7 +23,7 @@ pub struct SetStore<'t> {
 
 /// The statements about single objects and adds.
 #[derive(Clone, Debug)]
-pub struct ObjectSql {
+pub(crate) struct ObjectSql {
     /// [`SetTarget::sources_sql`] of one object.
     pub source: String,
     /// [`SetTarget::adds_sql`] of one object.
@@ -97,7 +97,7 @@ impl SetTarget {
     /// Adds so many rows, as far as they are absent: key, element, dot. `SQLite` keeps its place in the table between
     /// the rows of one statement. It needs no statement journal if it `may_fail` halfway, but that also overrides
     /// the conflict clauses of triggers.
-    pub fn insert_sql(&self, rows: usize, may_fail: bool) -> String {
+    pub(crate) fn insert_sql(&self, rows: usize, may_fail: bool) -> String {
         let row = format!(",(?,?{})", ",?".repeat(self.table.key.len()));
         format!(
             "INSERT {}INTO {} ({}) VALUES {} ON CONFLICT DO NOTHING",
@@ -109,7 +109,7 @@ impl SetTarget {
     }
 
     /// Remembers the last key that the fill has passed.
-    pub fn frontier_sql(&self) -> String {
+    pub(crate) fn frontier_sql(&self) -> String {
         let (side, values) = (list(self.side_keys()), parameters(self.table.key.len()));
         format!(
             "INSERT OR REPLACE INTO {} (one, {side}) VALUES (1, {values})",
@@ -119,7 +119,7 @@ impl SetTarget {
 
     /// The old form of objects, in order: the key, then the text; or the key, whether there is a row, and its
     /// element, for each row of a child table.
-    pub fn sources_sql(&self, pick: Pick<'_>) -> String {
+    pub(crate) fn sources_sql(&self, pick: Pick<'_>) -> String {
         match &self.old {
             // It may be absent.
             _ if !self.compares => self.keys_sql(pick),
@@ -141,20 +141,20 @@ impl SetTarget {
     }
 
     /// Adds, in the order of their keys: key, element, dot.
-    pub fn adds_sql(&self, pick: Pick<'_>) -> String {
+    pub(crate) fn adds_sql(&self, pick: Pick<'_>) -> String {
         let (columns, adds) = (list(add_columns(self)), ident(&self.adds));
         let (which, order) = (self.table.is_picked(pick), self.table.scan.order());
         format!("SELECT {columns} FROM {adds} WHERE {which} ORDER BY {order}, element, dot")
     }
 
     /// The objects of a range and their adds, as what follows FROM.
-    pub fn rows_and_adds(&self, range: &Range) -> [String; 2] {
+    pub(crate) fn rows_and_adds(&self, range: &Range) -> [String; 2] {
         let adds = format!("{} WHERE {}", ident(&self.adds), self.table.scan.within(range));
         [self.table.rows(range), adds]
     }
 
     /// Notes every key of a range, of the table and of the adds.
-    pub fn note_sql(&self, range: &Range) -> String {
+    pub(crate) fn note_sql(&self, range: &Range) -> String {
         let (sides, keys) = (list(self.side_keys()), list(self.keys()));
         let [rows, adds] =
             self.rows_and_adds(range).map(|from| format!("SELECT {keys} FROM {from}"));
@@ -163,7 +163,7 @@ impl SetTarget {
 
     /// Selects the key of objects `o` and `columns`, in order: once for each of the rows that `other` joins, or
     /// once if there is none.
-    pub fn joined(&self, columns: &str, other: &str, pick: Pick<'_>) -> String {
+    pub(crate) fn joined(&self, columns: &str, other: &str, pick: Pick<'_>) -> String {
         let (keys, which) = (list(self.keys()), self.table.is_picked(pick));
         let objects = format!("SELECT {keys} FROM {} WHERE {which}", self.table.sql());
         let (keys, order) = (list(self.keys_of("o")), self.table.scan.sorted("o.", false));
@@ -171,7 +171,7 @@ impl SetTarget {
     }
 
     /// The visible adds of all objects, in order; one row without an add if an object has none.
-    pub fn visible_sql(&self) -> String {
+    pub(crate) fn visible_sql(&self) -> String {
         let of_object = same(&self.keys_of("a"), &self.keys_of("o"));
         let adds =
             format!("{} AS a ON {of_object} AND {}", ident(&self.adds), self.lives().is_visible());
@@ -180,7 +180,7 @@ impl SetTarget {
     }
 
     /// All removes, in order.
-    pub fn removes_sql(&self) -> String {
+    pub(crate) fn removes_sql(&self) -> String {
         format!("SELECT dot FROM {} WHERE NOT {IS_MARK} ORDER BY dot", ident(&self.removes))
     }
 }

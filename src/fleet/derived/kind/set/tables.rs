@@ -22,7 +22,7 @@ pub struct SetTables {
 
 /// The statement that creates the table of adds for the objects of `table`. cr-sqlite wants a table
 /// with rowids and key columns that are NOT NULL.
-pub fn adds_schema(table: &Table, adds: &str, crsqlite: bool) -> String {
+pub(crate) fn adds_schema(table: &Table, adds: &str, crsqlite: bool) -> String {
     let keys = table.key.iter().map(|key| {
         let column = table.column(&key.name).map_or("", |column| column.type_name.as_str());
         format!("  {} NOT NULL,\n", format!("{} {column}", ident(&key.name)).trim_end())
@@ -39,7 +39,7 @@ pub fn adds_schema(table: &Table, adds: &str, crsqlite: bool) -> String {
 }
 
 /// The statement that creates the table of removes.
-pub fn removes_schema(removes: &str, crsqlite: bool) -> String {
+pub(crate) fn removes_schema(removes: &str, crsqlite: bool) -> String {
     format!(
         "CREATE TABLE {} (\n  dot BLOB NOT NULL PRIMARY KEY\n){};\n",
         ident(removes),
@@ -52,7 +52,7 @@ fn ending(crsqlite: bool) -> &'static str {
 }
 
 /// What is wrong with a table of adds that is there already.
-pub fn check_adds(adds: &Table, table: &Table, change: &OrSetChange) -> Option<String> {
+pub(crate) fn check_adds(adds: &Table, table: &Table, change: &OrSetChange) -> Option<String> {
     let mut want: Vec<&str> = table.key.iter().map(|key| key.name.as_str()).collect();
     want.extend(["element", "dot"]);
     if let Some(problem) = check_columns(adds, &want) {
@@ -83,7 +83,7 @@ pub fn check_adds(adds: &Table, table: &Table, change: &OrSetChange) -> Option<S
 }
 
 /// What is wrong with a table of removes that is there already.
-pub fn check_removes(removes: &Table) -> Option<String> {
+pub(crate) fn check_removes(removes: &Table) -> Option<String> {
     check_columns(removes, &["dot"])
 }
 
@@ -107,7 +107,7 @@ fn check_columns(table: &Table, want: &[&str]) -> Option<String> {
     Some(format!("its column {} has the collation {}", ident(&odd.name), odd.collation))
 }
 
-pub fn make_tables(conn: &Connection, target: &SetTarget, made: &SetRow) -> Result<()> {
+pub(crate) fn make_tables(conn: &Connection, target: &SetTarget, made: &SetRow) -> Result<()> {
     let replicated = matches!(target.layout, Layout::CrSqlite(..));
     let adds = adds_schema(&target.table, &target.adds, replicated);
     let removes = removes_schema(&target.removes, replicated);
@@ -126,7 +126,7 @@ pub fn make_tables(conn: &Connection, target: &SetTarget, made: &SetRow) -> Resu
 }
 
 /// Drops the tables that we made and that are empty; says which are kept.
-pub fn drop_tables(
+pub(crate) fn drop_tables(
     conn: &Connection,
     made: &SetRow,
     extension: bool,

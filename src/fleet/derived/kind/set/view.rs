@@ -73,7 +73,7 @@ pub fn view_schema(target: &SetTarget, stage: ViewStage) -> String {
 }
 
 /// The statement that drops the view, whether or not it exists.
-pub fn view_schema_drop(target: &SetTarget) -> String {
+pub(crate) fn view_schema_drop(target: &SetTarget) -> String {
     format!("DROP VIEW IF EXISTS {};\n", ident(&target.view))
 }
 
@@ -113,7 +113,7 @@ fn new_form(target: &SetTarget) -> String {
 }
 
 /// Selects the elements of the old form that have no add, of the objects `t` that meet `condition`.
-pub fn without_add(target: &SetTarget, condition: &str) -> String {
+pub(crate) fn without_add(target: &SetTarget, condition: &str) -> String {
     let (table, keys) = (target.table.sql(), list(target.keys_of("t")));
     let (element, from, sound) = match &target.old {
         OldForm::Column { column, format } => {
@@ -234,7 +234,7 @@ fn passed(scan: &ScanKey, sides: &[String]) -> String {
 }
 
 /// Has a view that reads our side tables show the new form alone; drops it if that is gone too.
-pub fn leave_view(
+pub(crate) fn leave_view(
     conn: &Connection,
     migration: Option<&Migration>,
     change: &ChangeRow,

@@ -34,7 +34,7 @@ const ADDS_AT_ONCE: [usize; 2] = [32, 1];
 
 /// How the adds of ours of an object differ from those that it should have.
 #[derive(Debug, Default, PartialEq)]
-pub struct Difference {
+pub(crate) struct Difference {
     pub surplus: Vec<(Datum, Dot)>,
     pub missing: Vec<(Datum, Dot)>,
 }

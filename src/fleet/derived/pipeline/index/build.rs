@@ -35,7 +35,7 @@ const TRIES: u32 = 20;
 ///
 /// # Errors
 /// [`RunError::Index`] naming what stands in the way; nothing was built then.
-pub fn fill(job: &mut Job<'_>, ready: &mut PreparedIndex) -> Result<Option<f64>> {
+pub(crate) fn fill(job: &mut Job<'_>, ready: &mut PreparedIndex) -> Result<Option<f64>> {
     let mut last = None;
     let threads = format!("PRAGMA threads = {}", job.threads().min(SORTER_THREADS_MAX));
     job.conn().execute_batch(&threads).doing("configure the sorter")?;
@@ -207,7 +207,7 @@ fn as_f64(n: u64) -> f64 {
 
 /// Builds the index. Its build and the record that it is ours are one transaction: a kill at any
 /// moment leaves both or neither. A signal ends the build, and leaves neither.
-pub fn build_index(
+pub(crate) fn build_index(
     session: &mut Session<'_>,
     ready: &PreparedIndex,
 ) -> Result<Committed<PreparedIndex>> {

@@ -21,7 +21,7 @@ const EXAMPLES: u32 = 3;
 ///
 /// # Errors
 /// [`RunError::Index`] naming rows that stand in the way.
-pub fn look(job: &mut Job<'_>, target: &IndexTarget, examine: bool) -> Result<u64> {
+pub(crate) fn look(job: &mut Job<'_>, target: &IndexTarget, examine: bool) -> Result<u64> {
     let rows = walk(job, target, examine && target.evaluates)?;
     if examine && target.unique {
         let find = |conn: &Connection| Ok(equal_rows(conn, target)?);
@@ -38,7 +38,7 @@ pub fn look(job: &mut Job<'_>, target: &IndexTarget, examine: bool) -> Result<u6
 }
 
 /// What stands in the way of an index.
-pub fn problem(target: &IndexTarget, problem: &str) -> RunError {
+pub(crate) fn problem(target: &IndexTarget, problem: &str) -> RunError {
     RunError::Index {
         index: target.name.clone(),
         table: target.table.name.clone(),

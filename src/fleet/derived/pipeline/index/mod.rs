@@ -17,14 +17,14 @@ use crate::job::btree::{self, LargeIndexes};
 use crate::job::error::Result;
 use crate::job::state::{self, ChangeKind, ChangeRow, IndexRow, Phase};
 
-pub use build::fill;
+pub(crate) use build::fill;
 
-pub use super::verify::index::verify;
+pub(crate) use super::verify::index::verify;
 pub(crate) use super::verify::index::{IndexProof, verify_on};
 
 /// An index that is ready to be built.
 #[derive(Clone, Debug)]
-pub struct PreparedIndex {
+pub(crate) struct PreparedIndex {
     /// What is built, with its number.
     pub target: IndexTarget,
     /// Its state.
@@ -34,7 +34,11 @@ pub struct PreparedIndex {
 }
 
 /// Records the change, or finds it as an earlier run left it. Builds nothing.
-pub fn prepare(job: &mut Job<'_>, target: IndexTarget, position: usize) -> Result<PreparedIndex> {
+pub(crate) fn prepare(
+    job: &mut Job<'_>,
+    target: IndexTarget,
+    position: usize,
+) -> Result<PreparedIndex> {
     let (id, name) = (job.id(), &target.name);
     let unbuilt = |n| IndexRow { n, name: name.clone(), made: false };
     let change = known_or(job, position, &|conn| {
@@ -55,7 +59,7 @@ pub fn prepare(job: &mut Job<'_>, target: IndexTarget, position: usize) -> Resul
 }
 
 /// Drops the index if we built it and it is still the one that we built; says what became of it.
-pub fn take_back(job: &mut Job<'_>, ready: &PreparedIndex) -> Result<String> {
+pub(crate) fn take_back(job: &mut Job<'_>, ready: &PreparedIndex) -> Result<String> {
     let PreparedIndex { target, change, made } = ready;
     let done = job.retry_after_schema_change(|job| {
         let id = job.id();

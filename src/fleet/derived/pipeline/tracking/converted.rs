@@ -47,7 +47,10 @@ pub fn remedy(id: &str) -> String {
 }
 
 /// Carries out the operator's decision about a converted table, or refuses to continue without one.
-pub fn resolve(job: &mut Job<'_>, Prepared { subject, change }: &mut Prepared) -> Result<()> {
+pub(crate) fn resolve(
+    job: &mut Job<'_>,
+    Prepared { subject, change }: &mut Prepared,
+) -> Result<()> {
     if !is_converted(change, subject) {
         return Ok(());
     }

@@ -26,7 +26,7 @@ const EXAMPLES: usize = 5;
 
 /// What a proof found.
 #[derive(Clone, Debug, Default)]
-pub struct IndexProof {
+pub(crate) struct IndexProof {
     /// Rows that are to have an entry.
     pub rows: u64,
     /// Entries.
@@ -74,7 +74,7 @@ impl IndexProof {
 }
 
 /// Verifies an index that a run has built or found.
-pub fn verify(job: &mut Job<'_>, ready: &PreparedIndex) -> Result<IndexProof> {
+pub(crate) fn verify(job: &mut Job<'_>, ready: &PreparedIndex) -> Result<IndexProof> {
     job.pace.stage(Stage::Verifying, 0, ready.change.rows_total);
     job.turn()?;
     let read_progress =

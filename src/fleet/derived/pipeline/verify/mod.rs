@@ -52,7 +52,7 @@ use crate::job::read_gaps::ReadGaps;
 use crate::job::readers::Readers;
 
 /// Rows of one range to verify.
-pub const RANGE_ROWS: u64 = 8192;
+pub(crate) const RANGE_ROWS: u64 = 8192;
 /// Objects of one, which have several adds each.
 const RANGE_OBJECTS: u64 = 4096;
 /// Rounds of deriving what a proof found missing.
@@ -79,14 +79,14 @@ pub(crate) type Task = (Range, Expected);
 #[derive(Debug, Default)]
 pub struct Findings {
     /// The sum over all ranges.
-    pub proof: RangeProof,
+    pub(crate) proof: RangeProof,
     /// Each range with what was found in it.
-    pub ranges: Vec<(Range, RangeProof)>,
+    pub(crate) ranges: Vec<(Range, RangeProof)>,
     /// The [`data_version`](crate::job::session::Session::data_version) before the first of them was looked at, and the schema's version.
-    pub seen: i64,
-    pub schema: i64,
+    pub(crate) seen: i64,
+    pub(crate) schema: i64,
     /// Whether the next update leaves the ranges unread in which nothing was marked dirty.
-    pub keeps_counts: bool,
+    pub(crate) keeps_counts: bool,
 }
 
 /// What is verified, and by whom.
@@ -101,12 +101,12 @@ pub(crate) struct Look<'p> {
 }
 
 /// A range, what was found in it, and the facts of its rows if these are collected.
-pub type VerifiedRange = (Range, RangeProof, Vec<RowFacts>);
+pub(crate) type VerifiedRange = (Range, RangeProof, Vec<RowFacts>);
 /// Takes the facts of the rows of each range, in order.
-pub type Facts<'f> = &'f mut dyn FnMut(&[RowFacts]) -> Result<()>;
+pub(crate) type Facts<'f> = &'f mut dyn FnMut(&[RowFacts]) -> Result<()>;
 
 impl Findings {
-    pub fn add(&mut self, (range, proof, _): VerifiedRange) {
+    pub(crate) fn add(&mut self, (range, proof, _): VerifiedRange) {
         self.proof.add(proof.clone());
         self.ranges.push((range, proof));
     }
@@ -214,7 +214,7 @@ pub(crate) fn verify_cancellable(
 
 /// Derives what others have noted and what a proof found missing, and verifies what that leaves open, until every row that is
 /// there holds what it must. Returns the proof as it is then.
-pub fn complete(
+pub(crate) fn complete(
     job: &mut DerivedJob<'_>,
     ready: &mut Prepared,
     mut findings: Findings,

@@ -117,7 +117,7 @@ pub(crate) fn verify_columns(
 }
 
 /// Some leaves of a tree.
-pub type LeafSet = HashSet<usize>;
+pub(crate) type LeafSet = HashSet<usize>;
 
 /// Verifies ranges of one change through one connection.
 #[derive(Debug)]

@@ -25,7 +25,7 @@ pub(crate) type NumberedTask = (usize, Task);
 type Proofs = (Range, Vec<RangeProof>);
 
 /// What one verifier has found, each with the place of its task.
-pub type Found = Vec<(usize, Proofs)>;
+pub(crate) type Found = Vec<(usize, Proofs)>;
 
 /// Joins what the verifiers have found, in the order of the ranges. Returns the findings of each change.
 pub(crate) fn findings(changes: usize, found: Vec<Found>) -> Vec<Findings> {
@@ -41,7 +41,7 @@ pub(crate) fn findings(changes: usize, found: Vec<Found>) -> Vec<Findings> {
 }
 
 /// Verifies one range of all changes that are filled together.
-pub fn verify(readers: &Readers, subjects: &[Subject], task: Task) -> Result<Proofs> {
+pub(crate) fn verify(readers: &Readers, subjects: &[Subject], task: Task) -> Result<Proofs> {
     if let [subject] = subjects {
         let (range, proof, _) =
             Look { readers, subject, detail: None, read_progress: None }.verify(task)?;

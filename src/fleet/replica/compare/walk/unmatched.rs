@@ -28,7 +28,7 @@ type Rows = HashMap<Box<[u8]>, Vec<Hashes>>;
 type OfKey = (Box<[u8]>, [Vec<Hashes>; 2]);
 
 /// A key of which rows differ: how, and how many.
-pub type Found = (Vec<Datum>, RowVerdict, u64);
+pub(crate) type Found = (Vec<Datum>, RowVerdict, u64);
 
 /// The rows without an equal.
 #[derive(Debug)]

@@ -42,7 +42,7 @@ pub(crate) struct Known {
 }
 
 /// Opens a chain; of a folder everything is verified first.
-pub fn open(deltas: Deltas, cancel: &AtomicBool) -> Result<(ChainReader, Known)> {
+pub(crate) fn open(deltas: Deltas, cancel: &AtomicBool) -> Result<(ChainReader, Known)> {
     let dir = match deltas {
         Deltas::Stream(stream) => return Ok((begin(stream, cancel)?, Known::default())),
         Deltas::Folder(dir) => dir,
@@ -77,7 +77,7 @@ fn begin(stream: Box<dyn Read + Send>, cancel: &AtomicBool) -> Result<ChainReade
 }
 
 /// The migration that a chain carries.
-pub fn migration(header: &ChainHeader) -> Result<Migration> {
+pub(crate) fn migration(header: &ChainHeader) -> Result<Migration> {
     let name = format!("{}.toml", header.migration);
     let migration =
         Migration::parse(&header.migration_text, Path::new(&name)).map_err(RunError::Migration)?;
@@ -165,7 +165,7 @@ pub(crate) fn pick(rows: &Rows, numbers: &[usize]) -> Rows {
 }
 
 /// Rows of one change, in the order of the chain.
-pub struct Block {
+pub(crate) struct Block {
     /// The position of the change in its file.
     pub change: usize,
     pub rows: Rows,

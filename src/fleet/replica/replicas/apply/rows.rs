@@ -41,7 +41,7 @@ const NOTES: u64 = 500;
 const TOUCHED_MAX: usize = 1 << 16;
 
 /// Shipped rows of one change.
-pub struct Chunk {
+pub(crate) struct Chunk {
     /// The number of the change among the columns and sets.
     pub change: usize,
     pub rows: Rows,
@@ -60,7 +60,7 @@ impl Chunk {
 
 /// The rows of a chunk that are written or verified together.
 #[derive(Clone)]
-pub struct Batch {
+pub(crate) struct Batch {
     pub chunk: Arc<Chunk>,
     pub part: Range<usize>,
 }
@@ -88,7 +88,7 @@ impl Batch {
 }
 
 /// The range by which a batch is written.
-pub struct ChosenRange {
+pub(crate) struct ChosenRange {
     range: db::Range,
     is_vacant: bool,
 }
@@ -102,7 +102,7 @@ pub enum Way {
 
 /// What the writer knows of one change, and what spares a sorted row its look-ups.
 #[derive(Default)]
-pub struct Shortcuts {
+pub(crate) struct Shortcuts {
     /// Whether none of the coming rows can be among the orphans.
     pub has_no_orphans: bool,
     /// The schema version at which the coming rows had the clock rows that they need.
@@ -129,17 +129,17 @@ impl Shortcuts {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShippedProof {
     /// Rows that hold what was shipped.
-    pub right: u64,
+    pub(crate) right: u64,
     /// Rows of others.
-    pub user: u64,
+    pub(crate) user: u64,
     /// Rows that are not here and not remembered: deleted.
-    pub deleted: u64,
+    pub(crate) deleted: u64,
     /// The numbers of those that are ours and hold something else.
-    pub wrong: Vec<usize>,
+    pub(crate) wrong: Vec<usize>,
 }
 
 /// Writes and verifies shipped rows of one change.
-pub struct Applier {
+pub(crate) struct Applier {
     subject: Subject,
     migration: String,
     overwrite: Overwrite,

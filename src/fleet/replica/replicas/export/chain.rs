@@ -84,7 +84,7 @@ impl Reached {
 }
 
 /// A chain, and what its next segment will hold.
-pub struct Chain<'c> {
+pub(crate) struct Chain<'c> {
     pub db: PathBuf,
     pub writer: ChainWriter,
     /// How the checkpoints of whole changes begin.

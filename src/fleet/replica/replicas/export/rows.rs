@@ -8,7 +8,7 @@ use crate::derived::kind::deltas::{Exported, Ownership};
 
 /// Reads rows of one change, whose table is walked by its key.
 #[derive(Debug)]
-pub struct ExportReader<'a> {
+pub(crate) struct ExportReader<'a> {
     conn: &'a Connection,
     subject: &'a Subject,
     ownership: Ownership,

@@ -51,7 +51,7 @@ use crate::migration::Migration;
 use crate::replica::epoch::site;
 
 /// By which the first line, and with it the file, is recognised.
-pub const FORMAT: &str = "\"format\":\"dotfill-snapshot\"";
+pub(crate) const FORMAT: &str = "\"format\":\"dotfill-snapshot\"";
 /// Dots of one line of removes.
 const REMOVES_A_LINE: usize = 500;
 /// Objects between two signs of life.
@@ -78,7 +78,7 @@ pub(crate) struct Whole {
 }
 
 /// Writes lines.
-pub struct Lines<W: Write> {
+pub(crate) struct Lines<W: Write> {
     out: W,
     hasher: blake3::Hasher,
     bytes: u64,

@@ -27,7 +27,7 @@ const FIELDS_MAX: usize = 8;
 const DIGITS_MAX: usize = 18;
 
 /// Reads `n` values.
-pub fn column(cursor: &mut Cursor<'_>, n: usize) -> Result<Column> {
+pub(crate) fn column(cursor: &mut Cursor<'_>, n: usize) -> Result<Column> {
     cursor.charge(n.saturating_mul(CELL_BYTES))?;
     let classes = classes(cursor, n)?;
     let mut counts = [0; 5];
@@ -153,7 +153,7 @@ fn zigzag(bytes: &mut &[u8]) -> Option<u64> {
 }
 
 /// `n` numbers, none of them larger than the budget.
-pub fn sizes(cursor: &mut Cursor<'_>, n: usize) -> Result<Vec<usize>> {
+pub(crate) fn sizes(cursor: &mut Cursor<'_>, n: usize) -> Result<Vec<usize>> {
     let start = cursor.clone();
     let size = |number| usize::try_from(number).ok().filter(|size| *size <= start.budget);
     let sizes: Option<_> = numbers(cursor, n)?.into_iter().map(size).collect();

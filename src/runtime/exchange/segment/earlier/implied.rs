@@ -21,7 +21,7 @@ use crate::exchange::segment::cursor::Cursor;
 use crate::exchange::segment::{CELL_BYTES, Column, DeltaError, ROWS_MAX, Shape};
 
 /// What a block says about its keys.
-pub struct Implied {
+pub(crate) struct Implied {
     /// The first key, then the last.
     bounds: Vec<Datum>,
     digest: [u8; 32],

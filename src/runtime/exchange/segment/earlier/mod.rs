@@ -40,19 +40,19 @@ const FACTS: [[(&str, Option<&str>); 2]; 2] = [
 ];
 
 /// Whether the body of a header has the layout of 2026-11.
-pub fn is_earlier(body: &Cursor<'_>) -> bool {
+pub(crate) fn is_earlier(body: &Cursor<'_>) -> bool {
     body.content.get(body.at + 3) == Some(&0)
 }
 
 /// The refusal to append to such a chain.
-pub fn read_only(place: String) -> DeltaError {
+pub(crate) fn read_only(place: String) -> DeltaError {
     let problem = "holds deltas of release 2026-11, which can be applied but not continued; export \
                    into a new folder";
     DeltaError::Place { place, problem: problem.to_owned() }
 }
 
 /// Reads the body of a header.
-pub fn header(mut body: Cursor<'_>) -> Result<ChainHeader> {
+pub(crate) fn header(mut body: Cursor<'_>) -> Result<ChainHeader> {
     let body = &mut body;
     let migration =
         MigrationId::new(&text(body)?).map_err(|_| body.bad("it names no migration"))?;
@@ -79,7 +79,7 @@ pub fn header(mut body: Cursor<'_>) -> Result<ChainHeader> {
 }
 
 /// Reads the body of a manifest.
-pub fn manifest(mut body: Cursor<'_>) -> Result<ChainStats> {
+pub(crate) fn manifest(mut body: Cursor<'_>) -> Result<ChainStats> {
     let body = &mut body;
     text(body)?;
     let (segments, bytes) = (u32::from_le_bytes(body.array()?), u64::from_le_bytes(body.array()?));
@@ -99,7 +99,7 @@ pub fn manifest(mut body: Cursor<'_>) -> Result<ChainStats> {
 
 /// Decodes a block within its budget, and returns the bytes of each column too. Implied keys are read
 /// from the `receiver`; without one they are NULL.
-pub fn block(
+pub(crate) fn block(
     block: &mut Cursor<'_>,
     shape: &Shape,
     receiver: Option<&Path>,

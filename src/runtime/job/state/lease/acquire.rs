@@ -86,7 +86,7 @@ pub fn acquire<E: From<DbError>>(
 
 /// Takes the lease if it is free, its holder is gone, or has stood still as `claim` says. It is one
 /// transaction, which looks at the row again: whoever has beaten meanwhile keeps the lease.
-pub fn take<E: From<DbError>>(
+pub(crate) fn take<E: From<DbError>>(
     conn: &mut Connection,
     claim: Claim<'_>,
     cancel: &AtomicBool,

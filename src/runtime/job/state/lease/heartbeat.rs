@@ -30,7 +30,7 @@ type MustWait = Box<dyn Fn() -> bool + Send>;
 
 /// Beats until it is stopped or dropped.
 #[derive(Debug)]
-pub struct Pulse {
+pub(crate) struct Pulse {
     end: Option<Sender<()>>,
     thread: Option<JoinHandle<Result<(), DbError>>>,
 }

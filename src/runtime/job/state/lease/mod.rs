@@ -56,16 +56,18 @@ use super::ChangeRow;
 use crate::db::{DbError, Doing, Sql};
 use crate::job::state;
 
-pub use acquire::{Attempt, Claim, acquire, take};
+pub(crate) use acquire::take;
+pub use acquire::{Attempt, Claim, acquire};
 pub use expiry::{Seen, SilenceTimer};
-pub use owner::{Owner, this_host};
+pub(crate) use owner::Owner;
+pub use owner::this_host;
 
 /// How long [`Lease::release`] waits for a lock: longer than an agent takes to apply a version of
 /// the size that it can apply at all, shorter than an operator who has pressed Ctrl-C.
 const RELEASE_PATIENCE: Duration = Duration::from_secs(3);
 
 /// Beats in a row after which a holder that writes nothing is silent.
-pub const BEATS: u32 = 8;
+pub(crate) const BEATS: u32 = 8;
 /// The period of a silent holder: longer than any that can be asked for.
 pub const SILENT: Duration = Duration::from_hours(24);
 /// How long a silent holder that is asked has to beat; it looks every two seconds.
@@ -173,7 +175,7 @@ pub struct Lease {
 
 impl Fence {
     /// `stop` is that column of the lease's row, if the row has our token.
-    pub fn of(stop: Option<bool>) -> Self {
+    pub(crate) fn of(stop: Option<bool>) -> Self {
         match stop {
             None => Self::Replaced,
             Some(true) => Self::StopRequested,
@@ -183,11 +185,11 @@ impl Fence {
 }
 
 impl Lease {
-    pub fn token(&self) -> i64 {
+    pub(crate) fn token(&self) -> i64 {
         self.token
     }
 
-    pub fn migration(&self) -> &str {
+    pub(crate) fn migration(&self) -> &str {
         &self.migration
     }
 
@@ -202,7 +204,7 @@ impl Lease {
     }
 
     /// As [`Self::check`], without a write.
-    pub fn fence(&self, conn: &Connection) -> Result<Fence, DbError> {
+    pub(crate) fn fence(&self, conn: &Connection) -> Result<Fence, DbError> {
         let sql = "SELECT stop FROM _dotfill_lease WHERE migration = ?1 AND token = ?2";
         let row = (&self.migration, self.token);
         conn.first("check the fencing token", sql, row, |row| row.get(0)).map(Fence::of)
@@ -211,20 +213,20 @@ impl Lease {
     /// Counts a heartbeat while the runner reads, measures or verifies: outside of any transaction,
     /// and without waiting for a lock for longer than the connection does. False if the lease is no
     /// longer ours.
-    pub fn beat(&self, conn: &Connection) -> Result<bool, DbError> {
+    pub(crate) fn beat(&self, conn: &Connection) -> Result<bool, DbError> {
         let sql = "UPDATE _dotfill_lease SET heartbeat = heartbeat + 1 \
                    WHERE migration = ?1 AND token = ?2";
         Ok(conn.run("count a heartbeat", sql, (&self.migration, self.token))? > 0)
     }
 
     /// The row as it is now; `None` if the lease is no longer ours.
-    pub fn read(&self, conn: &Connection) -> Result<Option<Holder>, DbError> {
+    pub(crate) fn read(&self, conn: &Connection) -> Result<Option<Holder>, DbError> {
         let holder = Holder::read(conn, &self.migration)?;
         Ok(holder.filter(|holder| holder.token == self.token))
     }
 
     /// Says that no beat follows until somebody asks.
-    pub fn fall_silent(&self, conn: &Connection) -> Result<(), DbError> {
+    pub(crate) fn fall_silent(&self, conn: &Connection) -> Result<(), DbError> {
         set_period(conn, &self.migration, self.token, SILENT)
     }
 

@@ -14,21 +14,21 @@ pub struct Owner {
     pub host: String,
     pub pid: i64,
     /// Boot and namespace that the number belongs to; `None` if the system does not tell.
-    pub place: Option<String>,
+    pub(crate) place: Option<String>,
     /// When it was started, in clock ticks since the boot.
-    pub started: Option<i64>,
+    pub(crate) started: Option<i64>,
 }
 
 impl Owner {
     /// This process.
-    pub fn this() -> Self {
+    pub(crate) fn this() -> Self {
         let pid = i64::from(std::process::id());
         let started = stat(pid).map(|stat| stat.started);
         Self { host: this_host(), pid, place: this_place(), started }
     }
 
     /// Whether it is certain that the process is gone.
-    pub fn is_dead(&self) -> bool {
+    pub(crate) fn is_dead(&self) -> bool {
         if self.host != this_host() {
             return false;
         }

@@ -13,7 +13,7 @@ use crate::db::{self, Datum};
 const LOOK_AHEAD: usize = 256;
 
 /// A row whose first value is its id.
-pub struct Row<'r> {
+pub(crate) struct Row<'r> {
     pub id: i64,
     pub bytes: &'r [u8],
     pub partition_key: Vec<u8>,
@@ -31,7 +31,7 @@ impl Row<'_> {
 pub(crate) type Move = (Vec<u8>, Vec<u8>);
 
 /// The rows for some values of the partition key, each list by ascending id.
-pub struct Batch<'b> {
+pub(crate) struct Batch<'b> {
     pub stored: Vec<Row<'b>>,
     pub computed: Vec<Row<'b>>,
     pub moves: &'b [Move],

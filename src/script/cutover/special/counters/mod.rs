@@ -13,7 +13,7 @@ use rusqlite::Connection;
 use typed_index_collections::TiVec;
 
 use self::statements::emptied_table;
-pub use self::tally::{Counts, Passed, Tally};
+pub(crate) use self::tally::{Counts, Passed, Tally};
 use super::autoincrement;
 use crate::analyse::rehearse;
 use crate::cutover::analyse::file::PlannedFile;

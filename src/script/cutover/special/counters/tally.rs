@@ -15,7 +15,7 @@ use crate::lineage::index_types::StepId;
 
 /// What the slices of a range have counted.
 #[derive(Default)]
-pub struct Counts {
+pub(crate) struct Counts {
     /// For each step, the rows that it has written.
     written: TiVec<StepId, u64>,
     /// See [`CopyProgress::lost_id`].
@@ -24,7 +24,7 @@ pub struct Counts {
 
 /// How many source rows a range has, and how many rows of the copy they have given.
 #[derive(Clone, Copy)]
-pub struct Passed {
+pub(crate) struct Passed {
     pub source: u64,
     pub kept: u64,
 }
@@ -64,7 +64,7 @@ impl Counts {
 }
 
 /// What one transaction has done for a copy.
-pub struct Tally {
+pub(crate) struct Tally {
     pub progress: CopyProgress,
     pub heading: Heading,
     /// For each step, the rows that it has written since the last transaction.

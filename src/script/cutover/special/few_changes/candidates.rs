@@ -216,7 +216,7 @@ pub(crate) fn when_complete(
 
 /// Stands in for a proof that has not passed: compares the candidates with the rows that each condition selects before the
 /// file. That finds a write which no trigger saw, but shares the analysis. Returns false if they never had every write.
-pub fn verify(runner: &mut Runner<'_, '_>, catch_up: &mut CatchUp<'_>) -> Result<bool> {
+pub(crate) fn verify(runner: &mut Runner<'_, '_>, catch_up: &mut CatchUp<'_>) -> Result<bool> {
     let candidates = &catch_up.tables.candidates;
     if candidates.is_unused() {
         return Ok(true);

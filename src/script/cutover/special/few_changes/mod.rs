@@ -16,7 +16,7 @@ mod matching;
 
 use std::collections::BTreeSet;
 
-pub use self::candidates::verify;
+pub(crate) use self::candidates::verify;
 pub(crate) use self::candidates::{Candidates, when_complete};
 pub(crate) use self::matching::narrow;
 use crate::cutover::analyse::plan::Plan;

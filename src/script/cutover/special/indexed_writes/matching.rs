@@ -29,7 +29,7 @@ struct Constant<'p> {
 }
 
 /// The statements that `plan` computes, if all of them seem quick. A statement that does not compile before the file is not.
-pub fn find(plan: &Plan, input: &PlanInput<'_>, facts: &mut Facts) -> Option<IndexedWrites> {
+pub(crate) fn find(plan: &Plan, input: &PlanInput<'_>, facts: &mut Facts) -> Option<IndexedWrites> {
     let is_plain = |step: &Step| !step.calls_functions && counts::first_call(&step.sql).is_none();
     let last = plan.operations.iter().rposition(|one| plan.is_computed(one))?;
     let keeps_plans = |one: &Operation| matches!(one.role, Role::Rows(_));

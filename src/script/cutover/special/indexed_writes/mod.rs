@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
-pub use self::matching::find;
+pub(crate) use self::matching::find;
 use crate::cutover::setback::Setback;
 use crate::db::DbError;
 use crate::job::error::Result;
@@ -32,7 +32,7 @@ pub(crate) struct IndexedWrites {
 
 /// What those statements may still take in one switch.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Budget {
+pub(crate) struct Budget {
     rows: u64,
     time: Duration,
 }

@@ -23,11 +23,12 @@ use rusqlite::Connection;
 
 use crate::db::{Datum, DbError, Sql, cells};
 
-pub use waiting::{Gap, PartVersion, first_missing, gaps, part_versions};
+pub(crate) use waiting::first_missing;
+pub use waiting::{Gap, PartVersion, gaps, part_versions};
 
 /// Rows of one table that a reading counts: what lies beyond is said to be more. It bounds what a
 /// signal costs that is asked four times a second, whatever waits (a test counts `SQLite`'s steps).
-pub const COUNTED_MAX: u64 = 1000;
+pub(crate) const COUNTED_MAX: u64 = 1000;
 
 /// A table that is read, with the columns that are relied upon.
 struct Known {

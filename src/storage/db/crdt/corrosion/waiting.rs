@@ -151,7 +151,7 @@ pub fn gaps(conn: &Connection) -> Result<Vec<Gap>, DbError> {
 }
 
 /// For each site, in hexadecimal digits, the first version that is missing and the first that is incomplete.
-pub fn first_missing(conn: &Connection) -> Result<Vec<(String, i64)>, DbError> {
+pub(crate) fn first_missing(conn: &Connection) -> Result<Vec<(String, i64)>, DbError> {
     let mut found = Vec::new();
     for (table, site, version) in [(GAPS, "actor_id", "\"start\""), (SEQS, "site_id", "db_version")]
     {

@@ -9,7 +9,7 @@ const WORD_BITS: i64 = 64;
 pub struct PendingCell(pub i64);
 
 impl PendingCell {
-    pub fn new(key: i64, is_raised: bool) -> Self {
+    pub(crate) fn new(key: i64, is_raised: bool) -> Self {
         Self(key << 1 | i64::from(is_raised))
     }
 
@@ -26,7 +26,7 @@ impl PendingCell {
 pub struct CellSet(BTreeMap<i64, u64>);
 
 impl CellSet {
-    pub fn contains(&self, cell: PendingCell) -> bool {
+    pub(crate) fn contains(&self, cell: PendingCell) -> bool {
         let (word, bit) = cell.place();
         self.0.get(&word).is_some_and(|bits| bits & bit != 0)
     }

@@ -33,7 +33,7 @@ pub struct Survey {
     /// How many of those need version 2.
     pub raised: u64,
     /// How many of those carry a value whose sources have changed.
-    pub stale: u64,
+    pub(crate) stale: u64,
     /// Values whose record looks like that of a publication.
     pub published: u64,
     /// Values with such a record that can lose to the default.
