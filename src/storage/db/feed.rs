@@ -53,11 +53,6 @@ impl PackedRows {
         self.spans.len()
     }
 
-    /// Whether there is no row.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.spans.is_empty()
-    }
-
     /// The memory that the rows take.
     pub fn bytes(&self) -> u64 {
         (self.bytes.len() + self.spans.len() * size_of::<Span>()) as u64

@@ -74,6 +74,7 @@ pub struct SimulatedClock {
 
 impl SimulatedClock {
     /// A clock that shows `unix_seconds`, and zero as its monotonic time.
+    #[cfg(test)]
     pub(crate) fn new(unix_seconds: i64) -> Self {
         Self { unix_start: unix_seconds, ..Self::default() }
     }
