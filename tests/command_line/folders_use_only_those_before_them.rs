@@ -1,6 +1,10 @@
 //! The guide lists the parts of `src` in an order in which each uses only its own row and those before it. A part is a folder or a file,
 //! at any depth. The compiler enforces the order of the crates, and this test the order within each.
 
+// `tools/check` compiles this file alone, and so gets these tests too.
+#[path = "pub_items_are_used_above.rs"]
+mod pub_items_are_used_above;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
