@@ -94,7 +94,7 @@ pub(crate) struct ChosenRange {
 }
 
 /// How a batch is written, as it was decided before its transaction.
-pub enum Way {
+pub(crate) enum Way {
     Pages(PlannedEdits),
     /// Without a range, each row goes by its key.
     Statements(ReadInGap<Option<ChosenRange>>),
