@@ -28,6 +28,24 @@ fn assert_copies_pages(folder: &Folder, program: &str) {
     assert_eq!(shell(folder, check), "200000\nok\n", "{program}");
 }
 
+/// Fails unless the installed `program` fills a column by editing the table's pages.
+fn assert_edits_pages(folder: &Folder, program: &str) {
+    let report = shell(
+        folder,
+        &format!(
+            "rm -f items.db*
+             echo 'ALTER TABLE items ADD COLUMN twice INTEGER; UPDATE items SET twice = 2 * id;' > fill.sql
+             sqlite3 items.db 'CREATE TABLE items (id INTEGER PRIMARY KEY, name TEXT);
+               INSERT INTO items SELECT value, hex(randomblob(20)) FROM generate_series(1, 50000)'
+             {program} run fill.sql --db items.db --json"
+        ),
+    );
+    let report: serde_json::Value = serde_json::from_str(&report).unwrap();
+    assert!(report["usage"]["rows_edited"].as_u64() > Some(0), "{program}: {report}");
+    let check = "sqlite3 items.db 'SELECT sum(twice = 2 * id) FROM items; PRAGMA integrity_check'";
+    assert_eq!(shell(folder, check), "50000\nok\n", "{program}");
+}
+
 #[test]
 fn the_wheel_and_the_archive_run_a_migration() {
     let folder = Folder::with_rows(100);
@@ -91,5 +109,6 @@ fn the_wheel_and_the_archive_run_a_migration() {
         "local/bin/dotfill",
     ] {
         assert_copies_pages(&folder, program);
+        assert_edits_pages(&folder, program);
     }
 }
