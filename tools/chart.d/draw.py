@@ -1,9 +1,13 @@
-"""Draws the waits of the demo's application as SVG. Reads `dotfill demo --json` on standard input."""
+"""Draws the waits in `dotfill demo --json`, or the speeds of `tools/throughput`, from standard input as SVG."""
 
 import json
 import math
 import sys
 from dataclasses import dataclass
+from typing import Any
+
+from scaling import draw_speeds
+from svg import document, text
 
 WIDTH, HEIGHT = 820, 330
 LEFT, RIGHT, TOP, BOTTOM = 70, 800, 78, 286
@@ -32,10 +36,6 @@ def duration(seconds: float) -> str:
     return f"{seconds:.2g} s" if seconds >= 0.9995 else f"{seconds * 1000:.3g} ms"
 
 
-def text(x: float, y: float, content: str, attributes: str = "") -> str:
-    return f'<text x="{x:.0f}" y="{y:.0f}" {attributes}>{content}</text>'
-
-
 def grid(axes: Axes) -> list[str]:
     parts = []
     for exponent in range(LOWEST_EXPONENT, axes.highest_exponent + 1):
@@ -53,31 +53,28 @@ def dots(axes: Axes, waits: list[tuple[float, float]], colour: str) -> str:
     return f'<path d="{path}" stroke="{colour}" stroke-width="3.5" stroke-linecap="round"/>'
 
 
-def main() -> None:
-    try:
-        measured = json.load(sys.stdin)["sql"]
-    except (ValueError, KeyError, TypeError):
-        sys.exit("error: standard input is not the output of `dotfill demo --json`")
+def draw_waits(measured: dict[str, Any]) -> str:
     trials = [measured[key] for key, _, _ in SERIES]
     axes = Axes(
         math.ceil(max(trial["waits"][-1][0] for trial in trials)) or 1,
         max(0, math.ceil(math.log10(max(trial["wait_max_seconds"] for trial in trials)))),
     )
     title = f"How long the application's writes wait during a rebuild of {measured['rows']:,} rows"
-    parts = [
-        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {HEIGHT}" role="img"',
-        ' font-family="sans-serif" font-size="13" fill="#374151">',
-        f"<title>{title}</title>",
-        f'<rect width="{WIDTH}" height="{HEIGHT}" fill="#fff"/>',
-        text(LEFT, 24, title, 'font-size="16" font-weight="bold"'),
-        *grid(axes),
-    ]
+    parts = grid(axes)
     for line, (trial, (_, name, colour)) in enumerate(zip(trials, SERIES, strict=False)):
         p99, longest = (duration(trial[f"wait_{key}_seconds"]) for key in ("p99", "max"))
         legend = f"{name}: p99 {p99}, longest {longest}; done in {duration(trial['seconds'])}"
         parts.append(text(LEFT, 45 + 18 * line, f"&#9679; {legend}", f'fill="{colour}"'))
         parts.append(dots(axes, trial["waits"], colour))
-    print(*parts, "</svg>", sep="\n")
+    return document(WIDTH, HEIGHT, LEFT, title, parts)
+
+
+def main() -> None:
+    try:
+        given = json.load(sys.stdin)
+        print(draw_speeds(given["cores"], given["speeds"]) if "speeds" in given else draw_waits(given["sql"]))
+    except (ValueError, KeyError, TypeError):
+        sys.exit("error: standard input is not the output of `dotfill demo --json`")
 
 
 if __name__ == "__main__":

@@ -3,29 +3,31 @@
 The rival is the plain SQL in one transaction, with no writer beside it. Every result of dotfill is compared with the
 expression, and the last one is checked by `dotfill verify` and `PRAGMA integrity_check`. The databases are kept for the
 next call. $PYTHON must load SQLite extensions, and its SQLite is the rival's, so it should be a recent one.
+
+With --cores it prints the speed on each number of emulated cores instead. That needs Linux, and uses one real core.
 """
 
 import argparse
 import contextlib
-import multiprocessing
+import json
 import os
-import random
 import shutil
 import sqlite3
 import statistics
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, fields
-from multiprocessing.connection import Connection
 from pathlib import Path
 
+from emulator import Emulator, Machine, emulate, read_own_clock
 from scenes import SCENES, Scene
 
 ROOT = Path(__file__).resolve().parents[2]
-WRITES_PER_SECOND = 100
+WRITER = Path(__file__).with_name("writer.py")
+REAL = Machine()
 IDLE_SECONDS = 2
 
 
@@ -46,11 +48,15 @@ class Round:
 class Bench:
     """A scene with its programs and files."""
 
-    scene: Scene
+    job: str
     dotfill: Path
     crsqlite: Path
     original: Path
     flags: list[str]
+
+    @property
+    def scene(self) -> Scene:
+        return SCENES[self.job]
 
     @property
     def db(self) -> Path:
@@ -72,88 +78,93 @@ class Bench:
         query = "SELECT count(*) FROM hosts__crsql_clock WHERE col_name = 'added' AND +db_version > 0"
         return int(self.ask(query)) if self.scene.is_replicated else 0
 
-    def time_plain_sql(self, sends_changes: bool) -> float:
+    def time_plain_sql(self, sends_changes: bool, clock: Callable[[], float] = time.monotonic) -> float:
         self.restore()
-        start = time.monotonic()
+        start = clock()
         with self.scene.connect(self.db, self.crsqlite) as conn:
             sql = self.scene.plain_sql(sends_changes=sends_changes)
             conn.executescript(f"PRAGMA cache_size = -65536; BEGIN; {sql} COMMIT")
-        return time.monotonic() - start
+        return clock() - start
 
-    def call(self, command: str, flags: list[str]) -> float:
+    def call(self, command: str, flags: list[str], machine: Machine = REAL) -> float:
         """Runs dotfill, and returns its peak memory in MiB."""
         file = self.db.with_name("added.sql")
         file.write_text(self.scene.migration())
         words = [str(self.dotfill), command, str(file), "--db", str(self.db), "--quiet", *flags]
-        with subprocess.Popen(words, stdout=subprocess.DEVNULL) as process:
+        with subprocess.Popen([*machine.launcher, *words], stdout=subprocess.DEVNULL) as process:
             _, status, usage = os.wait4(process.pid, 0)
         if status:
             sys.exit(f"error: `dotfill {command}` has failed")
         return usage.ru_maxrss / 1024
 
-    def write(self, parent: Connection) -> None:
-        """Updates random rows until the parent asks for their waits, which count from when each was due."""
-        choices, waits = random.Random(1), []
-        with self.scene.connect(self.db, self.crsqlite) as conn:
-            parent.send(None)
-            due = time.monotonic()
-            while not parent.poll():
-                due += choices.expovariate(WRITES_PER_SECOND)
-                time.sleep(max(0.0, due - time.monotonic()))
-                conn.execute("BEGIN IMMEDIATE")
-                conn.execute(
-                    "UPDATE hosts SET checks = checks + 1 WHERE id = (SELECT min(id) FROM hosts WHERE id > ?)",
-                    (choices.randbytes(8).hex(),),
-                )
-                conn.execute("COMMIT")
-                waits.append(1000 * (time.monotonic() - due))
-        parent.send(sorted(waits))
-
     @contextlib.contextmanager
-    def writer(self) -> Iterator[list[float]]:
+    def writer(self, machine: Machine = REAL) -> Iterator[list[float]]:
         """Runs the writer during a block. Afterwards the list has its sorted waits."""
-        ours, theirs = multiprocessing.Pipe()
-        multiprocessing.Process(target=self.write, args=(theirs,), daemon=True).start()
-        theirs.close()
-        ours.recv()
-        waits: list[float] = []
-        time.sleep(0.3)
-        yield waits
-        ours.send(None)
-        waits += ours.recv()
+        words = [*machine.launcher, sys.executable, "-B", str(WRITER), self.job, str(self.db), str(self.crsqlite)]
+        with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+            assert process.stdout
+            process.stdout.readline()
+            waits: list[float] = []
+            time.sleep(0.3)
+            yield waits
+            waits += sorted(map(float, process.communicate()[0].split()))
+        if process.returncode:
+            sys.exit("error: the writer has failed")
+
+    def time_job(self, worker: ProcessPoolExecutor, machine: Machine = REAL) -> tuple[float, float, list[float]]:
+        """Returns the seconds of the job, its memory in MiB, and the writer's waits."""
+        with self.writer(machine) as waits:
+            start = time.monotonic()
+            memory_mib = self.call("run", self.flags, machine)
+            seconds = (time.monotonic() - start) / machine.slowdown
+        if worker.submit(self.ask, f"SELECT count(*) FROM hosts WHERE added IS NOT {self.scene.value}").result():
+            sys.exit("error: dotfill has left wrong values")
+        return seconds, memory_mib, waits
 
     def play_round(self, worker: ProcessPoolExecutor) -> Round:
         plain_seconds = worker.submit(self.time_plain_sql, False).result()
         self.restore()
         with self.writer() as idle:
             time.sleep(IDLE_SECONDS)
-        with self.writer() as waits:
-            start = time.monotonic()
-            memory_mib = self.call("run", self.flags)
-            seconds = time.monotonic() - start
-        if worker.submit(self.ask, f"SELECT count(*) FROM hosts WHERE added IS NOT {self.scene.value}").result():
-            sys.exit("error: dotfill has left wrong values")
+        seconds, memory_mib, waits = self.time_job(worker)
         records = worker.submit(self.count_change_records).result()
         return Round(seconds, plain_seconds / seconds, p99(waits), waits[-1], p99(idle), memory_mib, records)
+
+    def play_emulated_round(self, worker: ProcessPoolExecutor, emulator: Emulator, cores: list[int]) -> list[float]:
+        """Returns the speed on each number of cores. The plain SQL has one thread, so it needs no emulation."""
+        plain_seconds, speeds = worker.submit(self.time_plain_sql, False, read_own_clock).result(), []
+        for count in cores:
+            self.restore()
+            with emulator.require_spare_time():
+                speeds.append(plain_seconds / self.time_job(worker, emulator.machine(count))[0])
+        return speeds
+
+    def check_file(self, worker: ProcessPoolExecutor) -> None:
+        self.call("verify", [])
+        if (verdict := worker.submit(self.ask, "PRAGMA integrity_check(1)").result()) != "ok":
+            sys.exit(f"error: dotfill has damaged the file: {verdict}")
 
 
 def p99(waits: list[float]) -> float:
     return waits[len(waits) * 99 // 100]
 
 
-def measure(name: str, args: argparse.Namespace, worker: ProcessPoolExecutor) -> str:
-    """Returns a row of the table."""
+def prepare(name: str, args: argparse.Namespace, worker: ProcessPoolExecutor) -> Bench:
     original = args.work / f"{name}-{args.rows}.db"
-    bench = Bench(SCENES[name], args.dotfill, args.crsqlite, original, args.flags.split())
+    bench = Bench(name, args.dotfill.resolve(), args.crsqlite, original, args.flags.split())
     if not original.exists():
         unfinished = args.work / "unfinished.db"
         unfinished.unlink(missing_ok=True)
         worker.submit(bench.scene.create, unfinished, args.rows, args.crsqlite).result()
         unfinished.rename(original)
+    return bench
+
+
+def measure(name: str, args: argparse.Namespace, worker: ProcessPoolExecutor) -> str:
+    """Returns a row of the table."""
+    bench = prepare(name, args, worker)
     rounds = [bench.play_round(worker) for _ in range(args.repeat)]
-    bench.call("verify", [])
-    if (verdict := worker.submit(bench.ask, "PRAGMA integrity_check(1)").result()) != "ok":
-        sys.exit(f"error: dotfill has damaged the file: {verdict}")
+    bench.check_file(worker)
     median = Round(*(statistics.median(getattr(one, field.name) for one in rounds) for field in fields(Round)))
     records = f"{median.change_records:,.0f}" if bench.scene.is_replicated else ""
     if bench.scene.is_replicated and args.update:
@@ -171,18 +182,48 @@ def measure(name: str, args: argparse.Namespace, worker: ProcessPoolExecutor) ->
     return f"| {' | '.join(cells)} |"
 
 
+def print_table(args: argparse.Namespace, worker: ProcessPoolExecutor) -> None:
+    print("| job | rows/s | speed | p99, ms (no job) | longest, ms | MiB | change records (`UPDATE`) |")
+    print("|---|--:|--:|--:|--:|--:|--:|", flush=True)
+    for name in args.jobs or SCENES:
+        print(measure(name, args, worker), flush=True)
+
+
+def print_scaling(args: argparse.Namespace, worker: ProcessPoolExecutor) -> None:
+    speeds = {}
+    with emulate(args.work, args.patience) as emulator:
+        print(*map(emulator.check, args.cores), "", sep="\n")
+        print(f"| emulated cores | {' | '.join(map(str, args.cores))} |\n|---|{'--:|' * len(args.cores)}", flush=True)
+        for name in args.jobs or SCENES:
+            bench = prepare(name, args, worker)
+            rounds = [bench.play_emulated_round(worker, emulator, args.cores) for _ in range(args.repeat)]
+            bench.check_file(worker)
+            medians = speeds[bench.scene.label] = [statistics.median(column) for column in zip(*rounds, strict=True)]
+            print(f"| {name} | {' | '.join(f'{speed:.2f}x' for speed in medians)} |", flush=True)
+    if args.chart:
+        measured = json.dumps({"cores": args.cores, "speeds": speeds})
+        args.chart.write_text(subprocess.check_output([ROOT / "tools/chart"], input=measured, text=True))
+
+
 def positive(text: str) -> int:
     if int(text) < 1:
         raise argparse.ArgumentTypeError("must be 1 or more")
     return int(text)
 
 
-def main() -> None:
+def counts(text: str) -> list[int]:
+    return sorted(set(map(positive, text.split(","))))
+
+
+def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="tools/throughput", description=__doc__)
     parser.add_argument("jobs", nargs="*", metavar="JOB", help=f"{', '.join(SCENES)}; all by default")
     parser.add_argument("--rows", type=positive, default=1_000_000)
     parser.add_argument("--repeat", type=positive, default=5, help="the number of rounds")
     parser.add_argument("--update", action="store_true", help="also count the change records of an ordinary UPDATE")
+    parser.add_argument("--cores", type=counts, help="emulate these numbers of cores, as in 1,2,4,8")
+    parser.add_argument("--patience", type=positive, default=1, help="emulate N times more slowly, for a busy core")
+    parser.add_argument("--chart", type=Path, metavar="FILE", help="with --cores, also write the speeds as SVG")
     parser.add_argument("--flags", default="", help="flags for `dotfill run`, as in --flags='--threads 4'")
     parser.add_argument("--dotfill", type=Path, default=ROOT / "target/release/dotfill")
     parser.add_argument("--crsqlite", type=Path, help="the extension; by default that of tools/crsqlite")
@@ -190,19 +231,25 @@ def main() -> None:
     args = parser.parse_args()
     if unknown := set(args.jobs) - set(SCENES):
         parser.error(f"there is no job {min(unknown)}; choose from {', '.join(SCENES)}")
+    if args.chart and not (args.cores and args.chart.parent.is_dir()):
+        parser.error("--chart needs --cores, and a file in a folder that exists")
+    if args.cores and (args.update or sys.platform != "linux"):
+        parser.error("--cores needs Linux, and does not go with --update")
     if not args.dotfill.exists():
         parser.error(f"{args.dotfill} does not exist; run `cargo build --release`, or pass --dotfill")
     if not hasattr(sqlite3.Connection, "enable_load_extension"):
         parser.error("this Python cannot load SQLite extensions; set PYTHON to one that can")
+    return args
+
+
+def main() -> None:
+    args = parse_arguments()
     args.crsqlite = args.crsqlite or Path(subprocess.check_output([ROOT / "tools/crsqlite"], text=True).strip())
     args.work.mkdir(parents=True, exist_ok=True)
     print(f"{args.rows:,} rows, {args.repeat} rounds, {os.cpu_count()} cores; SQLite {sqlite3.sqlite_version}\n")
-    print("| job | rows/s | speed | p99, ms (no job) | longest, ms | MiB | change records (`UPDATE`) |")
-    print("|---|--:|--:|--:|--:|--:|--:|", flush=True)
     # A child's peak memory starts at that of its parent, so another process does the work that needs a large cache.
     with ProcessPoolExecutor(1) as worker:
-        for name in args.jobs or SCENES:
-            print(measure(name, args, worker), flush=True)
+        (print_scaling if args.cores else print_table)(args, worker)
 
 
 if __name__ == "__main__":

@@ -13,6 +13,12 @@ ROW = """
     lower(hex(randomblob(8))), 'service-' || (number % 5000),
     json_object('region', 'r' || (number % 30), 'image', 'images/api:' || (number % 99991), 'cpus', 1 + number % 8),
     1700000000 + number * 5, 0"""
+DAY = "date(started, 'unixepoch')"
+IMAGE = "json_extract(spec, '$.image')"
+# Takes each row's JSON apart, and sorts its members.
+SUMMARY = """(
+    SELECT strftime('%Y-%W ', started, 'unixepoch') || group_concat(key || '=' || upper(value), ' ' ORDER BY key)
+    FROM json_each(spec))"""
 SILENCE = "SELECT crsql_internal_sync_bit(1);"
 
 
@@ -20,13 +26,12 @@ SILENCE = "SELECT crsql_internal_sync_bit(1);"
 class Scene:
     """A job that gives the table `hosts` the column `added`."""
 
-    is_replicated: bool
+    # What the chart calls the job.
+    label: str
+    value: str
+    is_replicated: bool = False
     # Corrosion's tables have no rowids, and its files have pointer maps.
-    has_corrosion_layout: bool
-
-    @property
-    def value(self) -> str:
-        return "json_extract(spec, '$.image')" if self.is_replicated else "date(started, 'unixepoch')"
+    has_corrosion_layout: bool = False
 
     def migration(self) -> str:
         header = "-- dotfill: derive\n" if self.is_replicated else ""
@@ -79,8 +84,9 @@ class Scene:
 
 
 SCENES = {
-    "fill": Scene(is_replicated=False, has_corrosion_layout=False),
-    "fill-corrosion": Scene(is_replicated=False, has_corrosion_layout=True),
-    "derive": Scene(is_replicated=True, has_corrosion_layout=False),
-    "derive-corrosion": Scene(is_replicated=True, has_corrosion_layout=True),
+    "fill": Scene("simple fill", DAY),
+    "fill-corrosion": Scene("fill, Corrosion", DAY, has_corrosion_layout=True),
+    "fill-costly": Scene("costly expression", SUMMARY),
+    "derive": Scene("derived column", IMAGE, is_replicated=True),
+    "derive-corrosion": Scene("derived, Corrosion", IMAGE, is_replicated=True, has_corrosion_layout=True),
 }
