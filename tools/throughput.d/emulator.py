@@ -78,9 +78,10 @@ class Emulator:
 
     def check(self, cores: int) -> str:
         """Exits unless independent threads gain a factor of `cores`, and threads that share a lock gain nothing."""
+        threads = max(2, cores)
         for _ in range(CHECK_ATTEMPTS):
             alone = self.time_real_probe()
-            free, locked = (alone / self.time_probe(self.machine(cores), 2 * cores, how) for how in ("free", "locked"))
+            free, locked = (alone / self.time_probe(self.machine(cores), threads, how) for how in ("free", "locked"))
             result = f"emulating {cores}: independent threads gain {free:.2f}x, and those at a lock {locked:.2f}x"
             if abs(free / cores - 1) <= TOLERANCE and abs(locked - 1) <= TOLERANCE:
                 return result
