@@ -39,20 +39,25 @@ impl Job<'_> {
         let pages_max = usize::try_from(self.pace.budget().pages).unwrap_or(usize::MAX);
         let conn = self.conn();
         let afresh = || {
-            let (version, mark) = (self.session.data_version()?, WalMark::take(conn));
+            let mark = WalMark::take(conn);
             let splice = plan(conn, Planner { earlier: None, pages_max })?;
-            Ok::<_, DbError>(splice.map(|splice| PlannedEdits { splice, version, mark, pages_max }))
+            Ok::<_, DbError>(splice.map(|splice| PlannedEdits {
+                splice,
+                selected_at: mark,
+                read_at: mark,
+                pages_max,
+            }))
         };
         let Some(first) = afresh()? else { return Ok(None) };
         self.pace.finish_gap();
 
         // The application usually commits during the gap. Whatever follows from that is also done before the lock.
-        let version = self.session.data_version()?;
-        let planned = if version == first.version {
+        let planned = if first.selected_at.is_current(conn) {
             Some(first)
         } else if first.has_its_pages(conn) {
+            let selected_at = WalMark::take(conn);
             let splice = plan(conn, Planner { earlier: Some(first.splice), pages_max })?;
-            splice.map(|splice| PlannedEdits { splice, version, ..first })
+            splice.map(|splice| PlannedEdits { splice, selected_at, ..first })
         } else {
             afresh()?
         };
@@ -83,10 +88,9 @@ impl Planner {
 /// The result of [`Job::plan_edits`]. Its transaction must not write the edited table before the pages.
 pub struct PlannedEdits {
     splice: Splice,
-    /// The connection's data version from before the edits were selected.
-    version: i64,
-    /// Precedes the snapshot in which the pages were read.
-    mark: WalMark,
+    /// These precede the snapshots in which the edits were selected, and in which their pages were read.
+    selected_at: WalMark,
+    read_at: WalMark,
     pages_max: usize,
 }
 
@@ -97,7 +101,7 @@ impl PlannedEdits {
         conn: &Connection,
         plan: PlanEdits<'_>,
     ) -> Result<Option<Splice>, DbError> {
-        let is_current = conn.setting::<i64>("data_version")? == self.version;
+        let is_current = self.selected_at.is_current(conn);
         match self.into_planner(conn) {
             Planner { earlier: Some(splice), .. } if is_current => Ok(Some(splice)),
             planner => plan(conn, planner),
@@ -112,6 +116,8 @@ impl PlannedEdits {
 
     /// Whether nobody has written the pages that were read. Outside the lock, that is only a guess.
     fn has_its_pages(&self, conn: &Connection) -> bool {
-        self.mark.pages_written(conn).is_some_and(|written| !self.splice.is_outdated_by(&written))
+        self.read_at
+            .pages_written(conn)
+            .is_some_and(|written| !self.splice.is_outdated_by(&written))
     }
 }

@@ -7,6 +7,7 @@ use std::sync::OnceLock;
 use std::thread::ThreadId;
 use std::time::Duration;
 
+use crossbeam::queue::ArrayQueue;
 use parking_lot::{Condvar, Mutex};
 use rusqlite::Connection;
 
@@ -18,12 +19,15 @@ use crate::job::ordered::HandOut;
 
 /// The longest that a snapshot waits before it begins.
 const STOP_MAX: Duration = Duration::from_millis(100);
+/// The most values that wait for [`Readers::drop_later`].
+const SPENT_MAX: usize = 8;
 
 pub struct Readers {
     db: PathBuf,
     functions: Functions,
     idle: Mutex<Vec<Connection>>,
     snapshots: Snapshots,
+    spent: ArrayQueue<Box<dyn Send>>,
     /// The job's writer, once every other thread that reads has to yield.
     writer: OnceLock<ThreadId>,
 }
@@ -40,6 +44,7 @@ impl Readers {
             functions,
             idle: Mutex::default(),
             snapshots: Snapshots::default(),
+            spent: ArrayQueue::new(SPENT_MAX),
             writer: OnceLock::new(),
         }
     }
@@ -74,10 +79,17 @@ impl Readers {
         Ok(done)
     }
 
+    /// Leaves a value to the next thread that reads. Freeing the pages of a batch would take a third of the writer's gap.
+    pub fn drop_later(&self, value: impl Send + 'static) {
+        // If too many wait, it is dropped here.
+        let _ = self.spent.push(Box::new(value));
+    }
+
     fn take_connection(&self) -> Result<Connection> {
         if self.writer.get().is_some_and(|writer| *writer != std::thread::current().id()) {
             threads::yield_to_others();
         }
+        while self.spent.pop().is_some() {}
         let idle = self.idle.lock().pop();
         let open = || {
             reader(&self.db).and_then(|conn| self.functions.load_collations(&conn).map(|()| conn))

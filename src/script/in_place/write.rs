@@ -87,6 +87,8 @@ pub(crate) struct Writer<'w> {
     others: (u64, u64),
     queue: VecDeque<Piece>,
     capture: Option<Capture>,
+    /// A version of the schema, and the result of [`has_foreign_triggers`] for it.
+    has_triggers: Option<(i64, bool)>,
     finds_collisions: bool,
     replaceable: Option<Replaceable<'w>>,
     /// The most rows of the next transaction, while the row that makes one fail is looked for.
@@ -123,6 +125,7 @@ impl<'w> Writer<'w> {
             gives_up: false,
             queue: VecDeque::new(),
             capture: None,
+            has_triggers: None,
             suspects: u64::MAX,
             rewrite_warning: rewrites::Pending::new(runner, step),
             pins: Pins::default(),
@@ -283,7 +286,13 @@ impl<'w> Writer<'w> {
             self.capture =
                 Some(capture.with_side_effects(conn, &self.batched.effects, &recorded)?);
         }
-        fire_needed_triggers(runner, &self.batched.clauses.table, !feeds)
+        let version = runner.job.session.schema_version();
+        let has_triggers = match self.has_triggers {
+            Some((known, has_triggers)) if known == version => has_triggers,
+            _ => has_foreign_triggers(runner, &self.batched.clauses.table)?,
+        };
+        self.has_triggers = Some((version, has_triggers));
+        Ok(db::fire_triggers(conn, !feeds || has_triggers)?)
     }
 
     /// Whether its transactions follow each other directly, and cost about the same for each row.
@@ -433,7 +442,7 @@ impl<'w> Writer<'w> {
             }
             piece.next = end;
             if piece.waiting() == 0 {
-                self.queue.pop_front();
+                runner.job.pace.readers.drop_later(self.queue.pop_front());
             }
         }
         if let Some(pass) = self.pass.as_mut().filter(|_| self.source == Source::Ranges) {
@@ -493,18 +502,11 @@ impl<'w> Writer<'w> {
     }
 }
 
-/// Lets triggers fire if the writes `are_captured`, or `table` has others than those of this file.
-pub(super) fn fire_needed_triggers(
-    runner: &Runner<'_, '_>,
-    table: &str,
-    are_captured: bool,
-) -> Result<()> {
-    let conn = runner.job.conn();
-    // The tracking triggers do nothing for our own writes, but they make an update of a range take two passes.
+/// Whether `table` has other triggers than those of this file. Those do nothing for our own writes, but they make an
+/// update of a range take two passes.
+pub(super) fn has_foreign_triggers(runner: &Runner<'_, '_>, table: &str) -> Result<bool> {
     let own = format!("_dotfill_watch_{}_", runner.ledger.n);
-    let triggers = Objects::triggers(conn).on_table(table);
-    let fires = are_captured || triggers.not_prefixed(&own).exists()?;
-    Ok(db::fire_triggers(conn, fires)?)
+    Ok(Objects::triggers(runner.job.conn()).on_table(table).not_prefixed(&own).exists()?)
 }
 
 /// Remembers the row of `driver` for which `step` has failed, and returns the error that names it.

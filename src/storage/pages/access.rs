@@ -1,7 +1,7 @@
 //! The pages of a database within one transaction. The only code that writes `sqlite_dbpage`.
 
-use rusqlite::Connection;
 use rusqlite::types::ValueRef;
+use rusqlite::{CachedStatement, Connection, Statement};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::Format;
@@ -135,10 +135,22 @@ impl<'c> Pages<'c> {
 
     /// As [`Self::read`], without a copy.
     pub fn inspect<T>(&self, page: u32, look: impl FnOnce(&[u8]) -> T) -> Result<T, DbError> {
+        self.inspect_by(&mut *self.reading()?, page, look)
+    }
+
+    fn reading(&self) -> Result<CachedStatement<'c>, DbError> {
+        self.conn.prepare_cached(&self.sql.read).doing("read a page")
+    }
+
+    fn inspect_by<T>(
+        &self,
+        select: &mut Statement<'_>,
+        page: u32,
+        look: impl FnOnce(&[u8]) -> T,
+    ) -> Result<T, DbError> {
         if !self.exists(page) {
             return Err(self.damaged(page, "is referred to, but does not exist"));
         }
-        let mut select = self.conn.prepare_cached(&self.sql.read).doing("read a page")?;
         let seen = select.query_row([page], |row| {
             let whole = row.get_ref(0)?.as_blob()?;
             let (bytes, reserved) = whole.split_at(self.header.usable_bytes as usize);
@@ -150,8 +162,9 @@ impl<'c> Pages<'c> {
 
     /// Whether each of these pages exists, and has the hash that an earlier transaction has seen.
     pub(super) fn have_hashes(&self, hashes: &[(u32, u128)]) -> Result<bool, DbError> {
+        let mut select = self.reading()?;
         for (page, hash) in hashes {
-            if !self.exists(*page) || self.inspect(*page, xxh3_128)? != *hash {
+            if !self.exists(*page) || self.inspect_by(&mut select, *page, xxh3_128)? != *hash {
                 return Ok(false);
             }
         }

@@ -205,6 +205,7 @@ impl<'s> ClockWriter<'s> {
                     self.write_listed(job, true)?;
                 }
             }
+            job.pace.readers.drop_later(batch);
         }
         Ok(())
     }

@@ -61,6 +61,8 @@ pub(crate) struct Writer<'w> {
     /// Drains, with the number of the batch after which they were made.
     drains: VecDeque<(u64, u64)>,
     batches: u64,
+    /// Whether nobody else had committed when it last looked.
+    is_only_writer: bool,
 }
 
 impl<'w> Writer<'w> {
@@ -83,6 +85,7 @@ impl<'w> Writer<'w> {
             drained,
             drains,
             batches,
+            is_only_writer: true,
         }
     }
 
@@ -219,9 +222,10 @@ impl<'w> Writer<'w> {
     /// Has the whole range verified of which `batch` is the last part.
     fn verify_as_read(&mut self, job: &Job<'_>, batch: ChangeBatch) -> Result<()> {
         let (range, mut checked) = *batch.whole;
-        if !self.subject.as_column().is_some_and(Target::fires_triggers)
-            && job.session.data_version()? == self.shared.data_version
-        {
+        job.pace.readers.drop_later(batch.edits);
+        self.is_only_writer =
+            self.is_only_writer && job.session.data_version()? == self.shared.data_version;
+        if self.is_only_writer && !self.subject.as_column().is_some_and(Target::fires_triggers) {
             checked.sources = None;
         }
         self.done(range, Some(checked))

@@ -25,7 +25,7 @@ use crate::in_place::feed::Feed;
 use crate::in_place::pins::Pins;
 use crate::in_place::proposal::Verdict;
 use crate::in_place::store::OVERWRITES;
-use crate::in_place::write::{fire_needed_triggers, row_failure};
+use crate::in_place::write::{has_foreign_triggers, row_failure};
 use crate::in_place::{cold_pages, fan_out};
 use crate::job::error::{Result, RunError, Stop};
 use crate::locked::deadline::{Timer, until_cancelled};
@@ -196,7 +196,9 @@ impl<'s> Sweeper<'s> {
             let collides = one.may_replace() || self.finds_collisions && one.verb == Verb::Insert;
             colliding.extend(collides.then_some(one.clauses.table.as_str()));
         }
-        fire_needed_triggers(runner, &sweep.selection.table.name, !effects.direct.is_empty())?;
+        let fires = !effects.direct.is_empty()
+            || has_foreign_triggers(runner, &sweep.selection.table.name)?;
+        db::fire_triggers(runner.job.conn(), fires)?;
         let mut capture = Capture::install(conn, &effects.direct, &colliding)?;
         capture.added_columns.clone_from(&runner.ledger.added_columns);
         let delete = purge.statements[sweep.deleting];

@@ -54,6 +54,11 @@ impl WalMark {
         self.0.map(|words| words[SALT_WORDS.start])
     }
 
+    /// Whether the WAL is known to end at this mark still. It takes no lock.
+    pub fn is_current(self, conn: &Connection) -> bool {
+        self.0.is_some() && self.0 == Self::take(conn).0
+    }
+
     /// The pages that were written since the mark; `None` if that is unknown. The answer is certain only if `conn`
     /// holds the write lock.
     pub fn pages_written(self, conn: &Connection) -> Option<Vec<u32>> {

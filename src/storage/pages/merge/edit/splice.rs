@@ -4,7 +4,6 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use rusqlite::Connection;
-use xxhash_rust::xxh3::xxh3_128;
 
 use super::cursor::{Below, Cursor, Interior};
 use super::draft::{Draft, Drafter};
@@ -308,13 +307,13 @@ impl<'p> Planner<'p> {
             if cursor.leaf() != former.page
                 || cursor.divider() != former.divider
                 || cursor.interiors[interior].below.contains_key(&place)
-                || is_older && cursor.pages.inspect(former.page, xxh3_128)? != former.hash
             {
                 return Ok(false);
             }
             places.push((interior, place));
         }
-        if cursor.fence() != draft.fence {
+        let hashes: Vec<_> = draft.former.iter().map(|leaf| (leaf.page, leaf.hash)).collect();
+        if cursor.fence() != draft.fence || is_older && !cursor.pages.have_hashes(&hashes)? {
             return Ok(false);
         }
 
