@@ -442,7 +442,10 @@ impl<'w> Writer<'w> {
             }
             piece.next = end;
             if piece.waiting() == 0 {
-                runner.job.pace.readers.drop_later(self.queue.pop_front());
+                let spent = self.queue.pop_front();
+                if let Some(drafted) = spent.filter(|piece| piece.edits.is_some()) {
+                    runner.job.pace.readers.drop_later(drafted);
+                }
             }
         }
         if let Some(pass) = self.pass.as_mut().filter(|_| self.source == Source::Ranges) {

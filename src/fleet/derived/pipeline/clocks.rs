@@ -198,12 +198,11 @@ impl<'s> ClockWriter<'s> {
         {
             let most = usize::try_from(job.pace.budget().rows).unwrap_or(usize::MAX);
             let batch = self.drafted.take(count, most);
-            match batch.commit(job, &self.steps[0])? {
-                Some(done) => self.report_batch(job, done, batch.keys().count()),
-                None => {
-                    self.waiting.extend(batch.keys().map(|key| (key, 0)));
-                    self.write_listed(job, true)?;
-                }
+            if let Some(done) = batch.commit(job, &self.steps[0])? {
+                self.report_batch(job, done, batch.keys().count());
+            } else {
+                self.waiting.extend(batch.keys().map(|key| (key, 0)));
+                self.write_listed(job, true)?;
             }
             job.pace.readers.drop_later(batch);
         }
@@ -240,8 +239,8 @@ impl<'s> ClockWriter<'s> {
     }
 }
 
-/// Waits for the job's turn, and returns how many of the `waiting` cells to write, which may begin with `edits`. Returns `None`
-/// if there are none, or if they do not fill a batch that is not the last.
+/// Waits for the job's turn, and returns how many of the `waiting` cells to write, which may begin with `edits`.
+/// Returns `None` if there are none, or if they do not fill a batch that is not the last.
 fn wait_for_batch(
     job: &mut Job<'_>,
     waiting: usize,

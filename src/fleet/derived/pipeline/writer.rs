@@ -62,7 +62,7 @@ pub(crate) struct Writer<'w> {
     drains: VecDeque<(u64, u64)>,
     batches: u64,
     /// Whether nobody else had committed when it last looked.
-    is_only_writer: bool,
+    is_alone: bool,
 }
 
 impl<'w> Writer<'w> {
@@ -85,7 +85,7 @@ impl<'w> Writer<'w> {
             drained,
             drains,
             batches,
-            is_only_writer: true,
+            is_alone: true,
         }
     }
 
@@ -223,9 +223,8 @@ impl<'w> Writer<'w> {
     fn verify_as_read(&mut self, job: &Job<'_>, batch: ChangeBatch) -> Result<()> {
         let (range, mut checked) = *batch.whole;
         job.pace.readers.drop_later(batch.edits);
-        self.is_only_writer =
-            self.is_only_writer && job.session.data_version()? == self.shared.data_version;
-        if self.is_only_writer && !self.subject.as_column().is_some_and(Target::fires_triggers) {
+        self.is_alone = self.is_alone && job.session.data_version()? == self.shared.data_version;
+        if self.is_alone && !self.subject.as_column().is_some_and(Target::fires_triggers) {
             checked.sources = None;
         }
         self.done(range, Some(checked))

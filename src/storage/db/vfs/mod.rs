@@ -50,7 +50,7 @@ use self::data_sync::DataSync;
 use self::gather::Gather;
 use self::new_pages::NewPages;
 pub use self::overlay::{Overlay, Piece, ReadShared, Snapshot};
-pub use self::overwriting::Overwriting;
+pub(crate) use self::overwriting::Overwriting;
 use self::own_pages::OwnPages;
 use self::read_marks::ReadMarks;
 pub use self::read_marks::pause_readers;

@@ -8,8 +8,9 @@ use super::{main_file, methods};
 /// While it exists, each read of the connection's database and WAL returns zeros.
 ///
 /// The connection must then do nothing but replace whole pages. It must have no savepoint open, because rolling back to that
-/// would restore the zeros. Rolling back the transaction is safe: `SQLite` then reads its pages again.
-pub struct Overwriting<'c>(&'c Connection);
+/// would restore the zeros. After an error its cache must be emptied, because `SQLite` may have rolled back by itself, and
+/// have read zeros for the first page.
+pub(crate) struct Overwriting<'c>(&'c Connection);
 
 impl<'c> Overwriting<'c> {
     /// Without effect under another VFS.

@@ -149,8 +149,8 @@ impl Splice {
     }
 
     /// Writes the pages. Statements of the same transaction may use their table only if
-    /// `statements_follow`. No savepoint may be open. After an error, the caller must roll back;
-    /// otherwise it must empty the connection's cache after the commit.
+    /// `statements_follow`. No savepoint may be open. After an error, the caller must roll back.
+    /// It must empty the connection's cache once the transaction has ended in either way.
     pub fn apply(&self, conn: &Connection, statements_follow: bool) -> Result<(), DbError> {
         let tree = &self.grafts[0].tree;
         let before = Pages::open(conn, Purpose::Migrating)?;
