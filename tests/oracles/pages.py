@@ -118,9 +118,9 @@ def read(history, scene, name, moment):
     clocks = f"SELECT key, col_name, col_version, db_version, site_id, seq, {timestamp} FROM t__crsql_clock"
     unseen = "SELECT n FROM t WHERE c <> 'none' AND n NOT IN seen ORDER BY n"
     return {
-        "unseen rows": db.execute(unseen).fetchall() if "c" in columns_of(db, "t") else [],
         "rows": db.execute(f"SELECT {cells} FROM t ORDER BY {scene.key_names}").fetchall(),
         "clock rows": db.execute(clocks).fetchall() if scene.is_replicated else [],
+        "unseen rows": db.execute(unseen).fetchall() if "c" in columns_of(db, "t") else [],
     }
 
 
