@@ -49,7 +49,7 @@ pub struct WriteLimits {
 #[derive(Args, Clone, Default)]
 #[command(next_help_heading = "Tuning")]
 pub struct Job {
-    #[arg(long, value_name = "N", default_value = "0", help = text::THREADS, long_help = text::THREADS_OF_JOB)]
+    #[arg(long, value_name = "N", default_value = "0", help = text::THREADS_OF_JOB)]
     pub threads: usize,
     #[command(flatten)]
     pub limits: Limits,

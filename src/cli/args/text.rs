@@ -6,8 +6,8 @@ pub const DB: &str = "The database: a path, a sqlite: or file: URL, or env:NAME.
     commands also take a pattern, a folder, @LIST or -";
 pub const TOOL: &str = "The tool that the folder belongs to, if it is not recognised";
 pub const THREADS: &str = "Threads that read and compute; 0 is one per core";
-pub const THREADS_OF_JOB: &str = "Threads that read and compute; 0 is one per core. With several databases, how \
-    many run at once; 0 is four per core";
+pub const THREADS_OF_JOB: &str =
+    "Threads that read and compute (0 is one per core), or databases at once (four per core)";
 pub const TEMP_DIR: &str = "Put temporary files here instead of beside the database";
 pub const DISK_RESERVE: &str =
     "Stop before less than this is free (64MiB, or 1/32 of a small disk)";
