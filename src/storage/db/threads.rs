@@ -1,6 +1,8 @@
 //! Starting threads. Where the system allows no more of them, that is an error with its remedy and not
 //! a panic.
 
+mod headroom;
+
 use std::cell::Cell;
 use std::path::Path;
 use std::sync::LazyLock;
@@ -12,6 +14,7 @@ use parking_lot::{Condvar, Mutex};
 use rustix::process::{getpid, getpriority_process, setpriority_process};
 use rustix::time::{ClockId, clock_gettime};
 
+pub use self::headroom::{leave_headroom, leave_headroom_after_stops};
 use crate::db::DbError;
 use crate::db::written::inheriting;
 
@@ -179,31 +182,6 @@ fn ask_for_long_slices() {
 /// The processor time that the current thread has used.
 pub fn processor_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
-}
-
-/// Rests for a moment if this process has lately used nearly all of its cores. A thread that yields
-/// calls that between two pieces of work, outside any snapshot.
-///
-/// A low priority is not enough for the application. A container or a virtual machine that has used
-/// up its quota of processor time is stopped as a whole.
-pub fn leave_headroom() {
-    /// The share of one core that stays free, in percent.
-    const FREE_PERCENT: u32 = 40;
-    const REST_MAX: Duration = Duration::from_millis(10);
-    static CORES: LazyLock<u32> = LazyLock::new(|| cores().try_into().unwrap_or(1));
-    /// The processor time at the last call, and the moment at which the process may have used that.
-    static USED: Mutex<Option<(Duration, Instant)>> = Mutex::new(None);
-
-    let mut last = USED.lock();
-    let used = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
-    let now = Instant::now();
-    let (used_before, due_before) = last.unwrap_or((used, now));
-    let allowed_percent = (*CORES * 100 - FREE_PERCENT).max(100);
-    let due = due_before + used.saturating_sub(used_before) * 100 / allowed_percent;
-    let due = due.clamp(now.checked_sub(REST_MAX).unwrap_or(now), now + REST_MAX);
-    *last = Some((used, due));
-    drop(last);
-    std::thread::sleep(due.saturating_duration_since(now));
 }
 
 /// Limits how many threads of several stages work at the same time.
