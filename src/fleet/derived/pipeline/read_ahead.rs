@@ -1,4 +1,4 @@
-//! Sizes the ranges that readers derive, so that the values that wait for the writer fit in a fixed budget.
+//! Sizes the ranges that readers derive, so that the values that wait for the writer fit in a budget.
 //!
 //! The budget is divided among the ranges in flight before any is read; a reader waits while all of them are in use.
 //! Ranges are cut to fill half of their part, judged by the rows that were derived last.
@@ -10,8 +10,10 @@ use std::time::Duration;
 use crate::derived::kind::column::cost::Cost;
 use crate::pages::Tree;
 
-/// Bytes of derived values that may wait for the writer, whatever the number of threads.
-const WAITING_BYTES_MAX: u64 = 32 << 20;
+/// Bytes of derived values that may wait for the writer.
+const WAITING_BYTES: u64 = 32 << 20;
+/// On many cores the budget grows, so that a range keeps this much. A smaller one would make a smaller transaction.
+const RANGE_BYTES: u64 = 1 << 20;
 /// The most ranges in flight.
 pub(crate) const RANGES_MAX: usize = 256;
 /// How long a reader should hold one snapshot. The WAL cannot restart meanwhile.
@@ -37,10 +39,15 @@ pub(crate) struct ReadAhead {
 
 impl ReadAhead {
     pub fn new(threads: usize, cost: Option<Cost>, tree: Option<Arc<Tree>>) -> Self {
+        Self::on_cores(crate::job::threads(0), threads, cost, tree)
+    }
+
+    fn on_cores(cores: usize, threads: usize, cost: Option<Cost>, tree: Option<Arc<Tree>>) -> Self {
+        let budget = WAITING_BYTES.max(count_ranges(threads.min(cores)) as u64 * RANGE_BYTES);
         let row_bytes = ROW_OVERHEAD_BYTES + cost.map_or(0, |cost| cost.value_bytes);
-        let fitting = usize::try_from(WAITING_BYTES_MAX / (2 * row_bytes)).unwrap_or(RANGES_MAX);
-        let ranges = threads.saturating_mul(4).clamp(16, RANGES_MAX).min(fitting).max(2);
-        let range_bytes_max = WAITING_BYTES_MAX / ranges as u64;
+        let fitting = usize::try_from(budget / (2 * row_bytes)).unwrap_or(RANGES_MAX);
+        let ranges = count_ranges(threads).min(fitting).max(2);
+        let range_bytes_max = budget / ranges as u64;
         // Drafts fill their part of the budget, and each range lasts for several transactions.
         let ranges = if tree.is_some() { ranges.div_ceil(2).max(2) } else { ranges };
         let rows_max = cost.map_or(ROWS_UNMEASURED, |cost| {
@@ -65,6 +72,11 @@ impl ReadAhead {
     }
 }
 
+/// The ranges in flight: two for each thread, and two more for each of the first eight, which bridge the writer's waits.
+fn count_ranges(threads: usize) -> usize {
+    (2 * (threads.min(RANGES_MAX) + threads.min(8))).clamp(16, RANGES_MAX)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -74,10 +86,20 @@ mod tests {
         for threads in [1, 2, 64, 1000] {
             for value_bytes in [0, 100, 1 << 16, 4 << 20] {
                 let cost = Cost { time: Duration::from_micros(3), value_bytes };
-                let ahead = ReadAhead::new(threads, Some(cost), None);
-                assert!(ahead.ranges as u64 * ahead.range_bytes_max <= WAITING_BYTES_MAX);
+                let ahead = ReadAhead::on_cores(8, threads, Some(cost), None);
+                assert!(ahead.ranges as u64 * ahead.range_bytes_max <= WAITING_BYTES);
                 assert!(ahead.rows() * (value_bytes + ROW_OVERHEAD_BYTES) <= ahead.range_bytes_max);
             }
+        }
+    }
+
+    #[test]
+    fn more_cores_do_not_make_ranges_smaller() {
+        for cores in [8, 32, 200] {
+            let ahead = ReadAhead::on_cores(cores, cores, None, None);
+            ahead.observe(1000, Some(500_000));
+            assert_eq!(ahead.rows(), 1000);
+            assert!(ahead.ranges as u64 * ahead.range_bytes_max <= cores as u64 * (4 << 20));
         }
     }
 
