@@ -7,6 +7,7 @@ use std::sync::Arc;
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use dotfill::db::{self, Access, Datum};
 use dotfill::stages::{Edits, Selection, Splice, Tree};
+use dotfill_storage::db::WalMark;
 use rusqlite::Connection;
 
 /// A part is about one transaction beside a writer.
@@ -46,7 +47,13 @@ fn draft(path: &Path, tree: &Arc<Tree>, threads: usize) -> Vec<(u32, Arc<Edits>)
             for id in part * PART_ROWS..(part + 1) * PART_ROWS {
                 edits.set(&encoded(&Datum::Integer(id.into())), &old, &new);
             }
-            (part, edits.drafted(&conn).expect("drafts").expect("dense edits"))
+            (
+                part,
+                edits
+                    .drafted(&conn, WalMark::before_snapshot(&conn))
+                    .expect("drafts")
+                    .expect("dense edits"),
+            )
         };
         (0..PARTS).skip(thread).step_by(threads).map(draft_part).collect::<Vec<_>>()
     };

@@ -20,7 +20,7 @@ use crate::analyse::constants::constants;
 use crate::analyse::rehearse::{Step, copy_schema, refused, run_to_end};
 use crate::analyse::{Batched, Reads, Refusal, Verb, analyse};
 use crate::connection::enforce_foreign_keys;
-use crate::db::{Datum, DbError, Doing, Position, Range, Splitter, Sql, Table};
+use crate::db::{Datum, DbError, Doing, Position, Range, Splitter, Sql, Table, WalMark};
 use crate::function;
 use crate::job::error::Result;
 use crate::job::monitor::Stage;
@@ -330,6 +330,7 @@ impl Walk<'_> {
         let query = &self.batched.query;
         let mut evaluate = |conn: &Connection| {
             let began = Instant::now();
+            let read_at = WalMark::before_snapshot(conn);
             let driver = RowStates::of_driver(&self.marks, self.batched);
             let last_write_id =
                 driver.map_or(Ok((0, 0)), |marks| marks.write_log.last_notes(conn))?.1;
@@ -343,7 +344,7 @@ impl Walk<'_> {
                 piece.proposals.had_parents = parents.exist_for_all(conn, &piece.proposals)?;
             }
             if let (Some(tree), Some(Feed::Update(update))) = (&self.tree, &self.feed) {
-                piece.edits = edits::draft(conn, (tree, update), &piece)?;
+                piece.edits = edits::draft((conn, read_at), (tree, update), &piece)?;
             }
             took = began.elapsed();
             Ok(Piece { last_write_id, others_seen, ..piece })

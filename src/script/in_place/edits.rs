@@ -15,7 +15,7 @@ use super::proposal::Piece;
 use super::write::Writer;
 use crate::db::effects::is_application_trigger;
 use crate::db::schema::Objects;
-use crate::db::{self, DbError};
+use crate::db::{self, DbError, WalMark};
 use crate::job::edits::PlannedEdits;
 use crate::job::error::Result;
 use crate::pages::{Edits, Selection, Tree};
@@ -23,7 +23,7 @@ use crate::runner::Runner;
 use crate::statement::key::Key;
 
 /// A transaction takes a whole piece that exceeds its rows by at most one part in so many, and it
-/// cuts no piece to fill a smaller part. Such a piece keeps the block that its reader has made.
+/// cuts no piece once it is half full. A whole piece keeps the block that its reader has made.
 const TOLERANCE_SHARE: usize = 4;
 
 /// The statement's table, if storing a proposal does nothing but change its record.
@@ -53,7 +53,7 @@ pub(super) fn find_tree(
 
 /// Drafts the leaves of a piece in the open snapshot of `conn`, if they need nothing else.
 pub(super) fn draft(
-    conn: &Connection,
+    (conn, read_at): (&Connection, WalMark),
     (tree, update): (&Arc<Tree>, &Update),
     piece: &Piece,
 ) -> Result<Option<Arc<Edits>>, DbError> {
@@ -69,7 +69,7 @@ pub(super) fn draft(
         }
         edits.set(encoded(&row.key, &mut key), proposals.old(row), proposals.new_values(row));
     }
-    edits.drafted(conn)
+    edits.drafted(conn, read_at)
 }
 
 fn encoded<'k>(key: &'k Key, buffer: &'k mut Vec<u8>) -> &'k [u8] {
@@ -125,12 +125,13 @@ fn choose_ends(queue: &VecDeque<Piece>, rows: usize, most: usize) -> Vec<usize> 
         let Some(edits) = piece.edits.as_ref().filter(|_| !piece.proposals.is_inexact) else {
             break;
         };
-        if taken + piece.waiting() <= most.min(rows + tolerance / 2) {
+        let excess = if taken == 0 { tolerance } else { tolerance / 2 };
+        if taken + piece.waiting() <= most.min(rows + excess) {
             taken += piece.waiting();
             ends.push(edits.len());
             continue;
         }
-        if taken + tolerance < rows {
+        if 2 * taken < rows {
             ends.push(edits.end_between_drafts(piece.next, rows - taken, most - taken));
         }
         break;

@@ -505,7 +505,7 @@ impl<'w> Writer<'w> {
     }
 }
 
-/// Whether `table` has other triggers than those of this file. Those do nothing for our own writes, but they make an
+/// Whether `table` has other triggers than those of this file. The file's own do nothing for our writes, but they make an
 /// update of a range take two passes.
 pub(super) fn has_foreign_triggers(runner: &Runner<'_, '_>, table: &str) -> Result<bool> {
     let own = format!("_dotfill_watch_{}_", runner.ledger.n);

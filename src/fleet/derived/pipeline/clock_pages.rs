@@ -12,7 +12,7 @@ use rusqlite::types::ValueRef;
 
 use crate::db::crdt::crsqlite::numbers::json_array;
 use crate::db::crdt::crsqlite::{CrTable, MANAGED_COLUMNS};
-use crate::db::{self, DbError, Table};
+use crate::db::{self, DbError, Table, WalMark};
 use crate::derived::kind::column::clock_step::ClockStep;
 use crate::job::Job;
 use crate::job::edits::PlanEdits;
@@ -47,12 +47,16 @@ impl<'s> ClockTree<'s> {
     }
 
     /// Drafts the clock rows of `keys`, whose rows exist in the open snapshot of `conn`.
-    pub fn draft(&self, conn: &Connection, keys: Vec<i64>) -> Result<Option<DraftedKeys>, DbError> {
+    pub fn draft(
+        &self,
+        (conn, read_at): (&Connection, WalMark),
+        keys: Vec<i64>,
+    ) -> Result<Option<DraftedKeys>, DbError> {
         let (mut edits, zero) = (Edits::new(&self.tree), ValueRef::Integer(0));
         for key in &keys {
             edits.add(&[ValueRef::Integer(*key), self.column.into(), zero, zero, zero, zero]);
         }
-        Ok(edits.drafted(conn)?.map(|edits| DraftedKeys { keys, edits, next: 0 }))
+        Ok(edits.drafted(conn, read_at)?.map(|edits| DraftedKeys { keys, edits, next: 0 }))
     }
 
     /// As [`Self::draft`], for key numbers that were found in an earlier snapshot.
@@ -61,9 +65,10 @@ impl<'s> ClockTree<'s> {
         conn: &Connection,
         keys: Vec<i64>,
     ) -> Result<Option<DraftedKeys>, DbError> {
+        let read_at = WalMark::before_snapshot(conn);
         let _snapshot = db::ensure_snapshot(conn)?;
         if self.step.are_alive(conn, &json_array(&keys))? {
-            self.draft(conn, keys)
+            self.draft((conn, read_at), keys)
         } else {
             Ok(None)
         }

@@ -118,6 +118,7 @@ fn pass(
     job.pace.stage(Stage::Scanning, 0, keys.1.abs_diff(keys.0));
     let count = format!("SELECT count(*) FROM {}", cr.keys_in_slice_without(MARKS_DELETED));
     let read = |conn: &Connection, slice: KeySlice| {
+        let read_at = db::WalMark::before_snapshot(conn);
         let _snapshot = db::ensure_snapshot(conn)?;
         let (mut cells, mut passed) = (Vec::<Cell>::new(), Passed::default());
         for (place, step) in steps.iter().enumerate() {
@@ -131,7 +132,7 @@ fn pass(
         }
         cells.sort_unstable();
         let keys = || cells.iter().map(|cell| cell.0).collect();
-        let drafted = tree.map(|tree| tree.draft(conn, keys())).transpose()?.flatten();
+        let drafted = tree.map(|tree| tree.draft((conn, read_at), keys())).transpose()?.flatten();
         Ok((drafted.map_or(Cells::Listed(cells), Cells::Drafted), passed))
     };
 

@@ -266,12 +266,13 @@ fn derive(
 ) -> Result<Input> {
     let epoch = shared.epoch.load(Ordering::Acquire);
     let derived = readers.read(|conn| {
+        let read_at = db::WalMark::before_snapshot(conn);
         let _snapshot = db::ensure_snapshot(conn)?;
         let Some(derived) = subject.derive(conn, &range, ahead.range_bytes_max)? else {
             return Ok(None);
         };
         let draft = |(column, tree): (&Target, _)| {
-            column.draft_cells(conn, tree, &derived.rows, column.overwrite)
+            column.draft_cells((conn, read_at), tree, &derived.rows, column.overwrite)
         };
         let edits = subject.as_column().zip(ahead.tree.as_ref()).map(draft).transpose()?;
         Ok(Some((derived, edits.flatten())))

@@ -3,7 +3,7 @@
 use std::ffi::{c_int, c_void};
 use std::ops::Range;
 use std::ptr::null_mut;
-use std::sync::atomic::{Ordering, fence};
+use std::sync::atomic::{AtomicU32, Ordering, fence};
 
 use rusqlite::ffi::{self, sqlite3_file};
 use rusqlite::{Connection, TransactionState};
@@ -13,8 +13,11 @@ use crate::db::Sql;
 
 const WAL_HEADER_BYTES: u64 = 32;
 const FRAME_HEADER_BYTES: usize = 24;
-/// The first region of the WAL index. It begins with two copies of its header.
+/// One region of the WAL index. The first begins with two copies of its header.
 const INDEX_REGION_BYTES: c_int = 32 << 10;
+/// Each region begins with the page numbers of so many frames. In the first, other words take the place of some.
+const REGION_FRAMES: u32 = 4096;
+const WORDS_BEFORE_FRAMES: u32 = 34;
 const HEADER_WORDS: usize = 12;
 /// The words that count the transactions, the committed frames and the copied ones.
 const TRANSACTIONS_WORD: usize = 2;
@@ -24,9 +27,11 @@ const COPIED_WORD: usize = 24;
 const SALT_WORDS: Range<usize> = 8..10;
 /// The most frames that are read under the write lock.
 const FRAMES_MAX: usize = 4096;
+/// The most frames that are looked up in the index.
+const INDEXED_FRAMES_MAX: usize = 16_384;
 
 /// The end of the WAL at one moment. Every write of any connection adds a frame, whatever its statement.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct WalMark(Option<[u32; HEADER_WORDS]>);
 
 impl WalMark {
@@ -37,6 +42,12 @@ impl WalMark {
             words[..HEADER_WORDS] == words[HEADER_WORDS..COPIED_WORD]
         };
         Self(read_index(conn).ok().filter(is_whole).and_then(|words| words.first_chunk().copied()))
+    }
+
+    /// A mark that precedes the next read of `conn`. If its snapshot has begun, the mark knows nothing.
+    pub fn before_snapshot(conn: &Connection) -> Self {
+        let is_idle = conn.transaction_state(Some("main")) == Ok(TransactionState::None);
+        if is_idle { Self::take(conn) } else { Self::default() }
     }
 
     /// The pages in the WAL. As the next two, `None` if the mark was taken during a commit.
@@ -68,6 +79,9 @@ impl WalMark {
         if numbers.start > numbers.end || numbers.len() > FRAMES_MAX {
             return None;
         }
+        if !has_restarted {
+            return self.pages_appended(conn);
+        }
         let page_bytes = conn.setting("page_size").ok()?;
         let frames = numbers.map(|number| Frame::read(conn, number, page_bytes).ok());
         let mut frames = frames.collect::<Option<Vec<_>>>()?;
@@ -77,8 +91,21 @@ impl WalMark {
         frames.dedup_by_key(|frame| (frame.page, frame.is_commit));
         let commits = frames.iter().filter(|frame| frame.is_commit).count();
         let expected = now[TRANSACTIONS_WORD].wrapping_sub(then[TRANSACTIONS_WORD]);
-        (!has_restarted || commits == expected as usize)
-            .then(|| frames.iter().map(|frame| frame.page).collect())
+        (commits == expected as usize).then(|| frames.iter().map(|frame| frame.page).collect())
+    }
+
+    /// As [`Self::pages_written`], but `None` after any restart. It reads no file and needs no lock: the answer has
+    /// every commit from before the call.
+    pub(crate) fn pages_appended(self, conn: &Connection) -> Option<Vec<u32>> {
+        let then = self.0?;
+        let in_same_wal = || Self::take(conn).0.filter(|now| now[SALT_WORDS] == then[SALT_WORDS]);
+        let frames = then[COMMITTED_WORD]..in_same_wal()?[COMMITTED_WORD];
+        if frames.start > frames.end || frames.len() > INDEXED_FRAMES_MAX {
+            return None;
+        }
+        let pages = read_page_numbers(conn, frames).ok()?;
+        // A restart changes the header before it reuses these places. A recovery may clear them for a moment.
+        (in_same_wal().is_some() && !pages.contains(&0)).then_some(pages)
     }
 }
 
@@ -132,20 +159,38 @@ pub(super) fn uncopied_frames(conn: &Connection) -> Result<Range<u32>, c_int> {
 
 /// Reads the first words of the WAL index, in ascending order.
 fn read_index(conn: &Connection) -> Result<[u32; COPIED_WORD + 1], c_int> {
+    let words = map_region(conn, 0)?;
+    Ok(std::array::from_fn(|at| {
+        fence(Ordering::Acquire);
+        words[at].load(Ordering::Relaxed)
+    }))
+}
+
+/// The page of each of these committed `frames`.
+fn read_page_numbers(conn: &Connection, mut frames: Range<u32>) -> Result<Vec<u32>, c_int> {
+    let mut pages = Vec::with_capacity(frames.len());
+    while !frames.is_empty() {
+        let place = frames.start.checked_add(WORDS_BEFORE_FRAMES).ok_or(ffi::SQLITE_CORRUPT)?;
+        let first = place % REGION_FRAMES;
+        let words = &map_region(conn, place / REGION_FRAMES)?[first as usize..];
+        pages.extend(words.iter().zip(&mut frames).map(|(word, _)| word.load(Ordering::Relaxed)));
+    }
+    Ok(pages)
+}
+
+/// The words of a region of the WAL index, without its hash table. The mapping may be read-only, which allows only relaxed loads.
+fn map_region(
+    conn: &Connection,
+    number: u32,
+) -> Result<&[AtomicU32; REGION_FRAMES as usize], c_int> {
     let (file, methods) = find_file(conn, ffi::SQLITE_FCNTL_FILE_POINTER)?;
     let mut region = null_mut::<c_void>();
-    // SAFETY: a file in WAL mode has these methods. A transaction has mapped that region, which is aligned, and which
-    // stays mapped while the connection is open. Other processes write these words atomically.
+    // SAFETY: a file in WAL mode has these methods. A region is aligned, and stays mapped while the connection is in
+    // that mode. Other processes write these words atomically.
     unsafe {
         let map = methods.xShmMap.ok_or(ffi::SQLITE_IOERR_SHMMAP)?;
-        check(map(file, 0, INDEX_REGION_BYTES, 0, &raw mut region))?;
-        if region.is_null() {
-            return Err(ffi::SQLITE_IOERR_SHMMAP);
-        }
-        Ok(std::array::from_fn(|at| {
-            fence(Ordering::Acquire);
-            region.cast::<u32>().add(at).read_volatile()
-        }))
+        check(map(file, number.cast_signed(), INDEX_REGION_BYTES, 0, &raw mut region))?;
+        region.cast::<[AtomicU32; _]>().as_ref().ok_or(ffi::SQLITE_IOERR_SHMMAP)
     }
 }
 
@@ -177,5 +222,32 @@ fn find_file(
         check(ffi::sqlite3_file_control(conn.handle(), std::ptr::null(), which, place))?;
         let methods = file.as_ref().and_then(|file| file.pMethods.as_ref());
         Ok((file, methods.ok_or(ffi::SQLITE_IOERR)?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_index_names_the_pages_of_the_frames_across_its_regions_until_a_restart() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let conn = Connection::open(folder.path().join("a.db")).expect("a database");
+        let run = |sql: &str| conn.execute_batch(sql).expect(sql);
+        run(
+            "PRAGMA page_size = 512; PRAGMA journal_mode = WAL; PRAGMA wal_autocheckpoint = 0; CREATE TABLE t (x)",
+        );
+        let frames = |mark: WalMark| mark.0.expect("a header")[COMMITTED_WORD];
+        let first = WalMark::take(&conn);
+        for pages in [1, 4000, 100, 9000] {
+            let mark = WalMark::take(&conn);
+            assert_eq!(mark.pages_appended(&conn), Some(Vec::new()));
+            run(&format!("INSERT INTO t VALUES (zeroblob({pages} * 508))"));
+            let in_file = (frames(mark)..frames(WalMark::take(&conn)))
+                .map(|number| Frame::read(&conn, number, 512).expect("a frame").page);
+            assert_eq!(mark.pages_appended(&conn), Some(in_file.collect()));
+        }
+        run("PRAGMA wal_checkpoint(RESTART); INSERT INTO t VALUES (zeroblob(9000))");
+        assert_eq!(first.pages_appended(&conn), None);
     }
 }

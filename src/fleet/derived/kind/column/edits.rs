@@ -13,7 +13,7 @@ use super::owner::Filter;
 use super::write::Batch;
 use crate::db::crdt::crsqlite::ClockWrites;
 use crate::db::feed::PackedRows;
-use crate::db::{self, Affinity, Datum, DbError, Range};
+use crate::db::{self, Affinity, Datum, DbError, Range, WalMark};
 use crate::derived::kind::rows::{ChangeBatch, DrainedKeys};
 use crate::job::Job;
 use crate::job::edits::Planner;
@@ -68,7 +68,7 @@ impl Target {
     /// and then the values that are compared. NULL replaces a default only if it `stores_null`.
     pub(crate) fn draft_cells(
         &self,
-        conn: &Connection,
+        (conn, read_at): (&Connection, WalMark),
         tree: &Arc<Tree>,
         rows: &PackedRows,
         stores_null: bool,
@@ -91,7 +91,7 @@ impl Target {
             new.extend_from_slice(compared);
             edits.set(position, &old, &new);
         }
-        Ok(edits.drafted(conn)?.map(|edits| Arc::new(CellEdits { edits, unchanged })))
+        Ok(edits.drafted(conn, read_at)?.map(|edits| Arc::new(CellEdits { edits, unchanged })))
     }
 
     fn split_key<'k>(&self, key: &'k [u8]) -> (&'k [u8], &'k [u8]) {

@@ -31,8 +31,10 @@ impl Chunk {
         if empty >= self.packed.len() / EMPTY_SHARE {
             return Ok(self);
         }
-        let edits =
-            readers.read(|conn| Ok(column.draft_cells(conn, tree, &self.packed, false)?))?;
+        let edits = readers.read(|conn| {
+            let read_at = crate::db::WalMark::before_snapshot(conn);
+            Ok(column.draft_cells((conn, read_at), tree, &self.packed, false)?)
+        })?;
         Ok(Self { edits, ..self })
     }
 }

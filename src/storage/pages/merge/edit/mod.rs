@@ -37,7 +37,7 @@ use rusqlite::types::ValueRef;
 use self::draft::{Draft, Drafter};
 pub use self::splice::{Edited, Selection, Splice};
 pub use self::tree::Tree;
-use crate::db::{self, DbError};
+use crate::db::{self, DbError, WalMark};
 
 /// The leaves that a worker drafts for one list of edits, in bytes. The writer drafts the rest.
 const DRAFTED_BYTES_MAX: usize = 2 << 20;
@@ -66,6 +66,8 @@ pub struct Edits {
     entries: Vec<Self>,
     /// In the order of their edits.
     drafts: Vec<Arc<Draft>>,
+    /// Precedes the snapshot of the drafts.
+    read_at: WalMark,
 }
 
 impl std::fmt::Debug for Edits {
@@ -82,6 +84,7 @@ impl Edits {
             bounds: Vec::new(),
             entries: tree.indexes.iter().map(|index| Self::new(&index.tree)).collect(),
             drafts: Vec::new(),
+            read_at: WalMark::default(),
         }
     }
 
@@ -169,8 +172,13 @@ impl Edits {
     /// Drafts the new leaves in the open snapshot of `conn`. Returns `None` if a statement should
     /// store these edits, because they are sparse or mostly declined, or their order is not known.
     ///
+    /// `read_at` comes from [`WalMark::before_snapshot`]. The writer reads only those leaves again that were written since.
     /// The first and the last leaf are left to the writer, because other edits may share them.
-    pub fn drafted(mut self, conn: &Connection) -> Result<Option<Arc<Self>>, DbError> {
+    pub fn drafted(
+        mut self,
+        conn: &Connection,
+        read_at: WalMark,
+    ) -> Result<Option<Arc<Self>>, DbError> {
         if self.is_empty() || !self.is_ascending() || !self.entries.iter().all(Self::is_ascending) {
             return Ok(None);
         }
@@ -193,7 +201,7 @@ impl Edits {
             }
             drafts.push(Arc::new(draft));
         }
-        self.drafts = drafts;
+        (self.drafts, self.read_at) = (drafts, read_at);
         Ok(Some(Arc::new(self)))
     }
 

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use rusqlite::Connection;
+use rusqlite::{Connection, TransactionState};
 
 use super::cursor::{Below, Cursor, Interior};
 use super::draft::{Draft, Drafter};
@@ -45,6 +45,20 @@ impl Selection {
                 && draft.edits.end <= self.numbers.end
                 && !self.omitted.iter().any(|at| draft.edits.contains(at))
         })
+    }
+
+    /// The former leaves of those drafts that may differ in the open snapshot of `conn`, in ascending order.
+    fn find_suspects(&self, conn: &Connection) -> Vec<u32> {
+        let mut leaves: Vec<u32> =
+            self.drafts().flat_map(|draft| &draft.former).map(|leaf| leaf.page).collect();
+        leaves.sort_unstable();
+        // The WAL does not show what an open transaction has written.
+        let only_reads = conn.transaction_state(Some("main")) == Ok(TransactionState::Read);
+        let written = only_reads.then(|| self.edits.read_at.pages_appended(conn));
+        let Some(mut written) = written.flatten() else { return leaves };
+        written.retain(|page| leaves.binary_search(page).is_ok());
+        written.sort_unstable();
+        written
     }
 }
 
@@ -252,8 +266,9 @@ impl<'p> Planner<'p> {
         let (mut declined, mut undrafted) = (Vec::<Number>::new(), Vec::<Number>::new());
         for (number, selection) in selections.iter().enumerate() {
             let mut next = selection.numbers.start;
+            let suspects = selection.find_suspects(self.cursor.pages.conn);
             for draft in selection.drafts() {
-                if self.take(draft, true)? {
+                if self.take(draft, &suspects)? {
                     undrafted
                         .extend(selection.among(next..draft.edits.start).map(|at| (number, at)));
                     declined.extend(draft.declined.iter().map(|at| (number, *at)));
@@ -283,7 +298,7 @@ impl<'p> Planner<'p> {
         let mut declined = Vec::new();
         while !drafter.is_done() {
             let Some(draft) = drafter.next()?.map(Arc::new) else { return Ok(None) };
-            if !self.take(&draft, false)? {
+            if !self.take(&draft, &[])? {
                 return Ok(None);
             }
             declined.extend(&draft.declined);
@@ -292,8 +307,8 @@ impl<'p> Planner<'p> {
     }
 
     /// Takes a draft if its branches are unchanged and in no other draft, and the pages allow it.
-    /// Its leaves are compared only if it `is_older` than this snapshot.
-    fn take(&mut self, draft: &Arc<Draft>, is_older: bool) -> Result<bool, DbError> {
+    /// Only its leaves among the sorted `suspects` are compared.
+    fn take(&mut self, draft: &Arc<Draft>, suspects: &[u32]) -> Result<bool, DbError> {
         let cursor = &mut self.cursor;
         if draft.leaves.len() > self.pages_left || !cursor.seek(&draft.key)? {
             return Ok(false);
@@ -312,8 +327,10 @@ impl<'p> Planner<'p> {
             }
             places.push((interior, place));
         }
-        let hashes: Vec<_> = draft.former.iter().map(|leaf| (leaf.page, leaf.hash)).collect();
-        if cursor.fence() != draft.fence || is_older && !cursor.pages.have_hashes(&hashes)? {
+        let compared =
+            draft.former.iter().filter(|leaf| suspects.binary_search(&leaf.page).is_ok());
+        let hashes: Vec<_> = compared.map(|leaf| (leaf.page, leaf.hash)).collect();
+        if cursor.fence() != draft.fence || !cursor.pages.have_hashes(&hashes)? {
             return Ok(false);
         }
 

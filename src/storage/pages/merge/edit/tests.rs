@@ -169,7 +169,11 @@ fn set_fields_equal_an_update() {
             edits.set(&encoded(&old[..1]), &encoded(&old[1..]), &encoded(&new));
             values.push([&old[..], &new].concat());
         }
-        let Some(edits) = edits.drafted(&scene.conn).expect("drafts") else { continue };
+        let Some(edits) =
+            edits.drafted(&scene.conn, db::WalMark::before_snapshot(&scene.conn)).expect("drafts")
+        else {
+            continue;
+        };
 
         let store = |conn: &Connection, at: usize| {
             let sql =
@@ -221,7 +225,10 @@ fn added_records_and_their_index_entries_equal_an_insert() {
         let mut dice = Dice(seed);
         let (scene, edits) =
             clock_scene(dice.pick(&[512, 1024, 4096]), dice.below(3), 700 + dice.below(2000));
-        let edits = edits.drafted(&scene.conn).expect("drafts").expect("dense edits");
+        let edits = edits
+            .drafted(&scene.conn, db::WalMark::before_snapshot(&scene.conn))
+            .expect("drafts")
+            .expect("dense edits");
         let store = |conn: &Connection, at: usize| {
             let sql = "INSERT OR IGNORE INTO t (k, name, version) VALUES (?1, 'new', 0)";
             conn.run("", sql, [at]).expect("a row");
@@ -294,11 +301,50 @@ fn a_value_that_violates_a_constraint_is_declined() {
             &encoded(&[new]),
         );
     }
-    let edits = edits.drafted(&scene.conn).expect("drafts").expect("dense edits");
+    let edits = edits
+        .drafted(&scene.conn, db::WalMark::before_snapshot(&scene.conn))
+        .expect("drafts")
+        .expect("dense edits");
     let all = vec![Selection { edits, numbers: 0..900, omitted: Vec::new() }];
     assert!(Splice::plan(&scene.conn, all.clone(), 5).expect("an answer").is_none());
     let splice = Splice::plan(&scene.conn, all, usize::MAX).expect("a plan").expect("pages");
     assert_eq!(splice.declined(), [[299, 399]]);
+}
+
+#[test]
+fn a_write_after_the_snapshot_of_a_draft_stays_whatever_the_wal_still_shows() {
+    let restart = "PRAGMA wal_checkpoint(RESTART); UPDATE t SET a = 'ROW 1' WHERE k = 1";
+    for (is_marked_late, then) in [(false, ""), (true, ""), (false, restart)] {
+        let (scene, edits) = update_scene("");
+        let early = db::WalMark::before_snapshot(&scene.conn);
+        db::begin_snapshot(&scene.conn).expect("a snapshot");
+        scene.write("UPDATE t SET a = 'ROW 1500' WHERE k = 1500");
+        let mark = if is_marked_late { db::WalMark::before_snapshot(&scene.conn) } else { early };
+        let edits = edits.drafted(&scene.conn, mark).expect("drafts").expect("dense edits");
+        scene.conn.execute_batch("COMMIT").expect("its end");
+        scene.write(then);
+
+        let all = Selection { numbers: 0..edits.len(), edits, omitted: Vec::new() };
+        assert!(scene.store(&all, &|| (), &|_, _| ()));
+        let kept =
+            scene.conn.value::<String>("", "SELECT a FROM t WHERE k = 1500 AND c NOT NULL", []);
+        assert_eq!(kept.expect("an edited row"), "ROW 1500");
+    }
+}
+
+#[test]
+fn a_write_of_the_planning_transaction_stays() {
+    let (Scene { conn, _folder, .. }, edits) = update_scene("");
+    let edits = edits
+        .drafted(&conn, db::WalMark::before_snapshot(&conn))
+        .expect("drafts")
+        .expect("dense edits");
+    conn.execute_batch("BEGIN; UPDATE t SET a = 'ROW 1500' WHERE k = 1500").expect("a write");
+    let all = Selection { numbers: 0..edits.len(), edits, omitted: Vec::new() };
+    let splice = Splice::plan(&conn, vec![all], usize::MAX).expect("a plan").expect("pages");
+    splice.apply(&conn, true).expect("written");
+    let kept = conn.value::<String>("", "SELECT a FROM t WHERE k = 1500 AND c NOT NULL", []);
+    assert_eq!(kept.expect("an edited row"), "ROW 1500");
 }
 
 /// Inverts one bit of a page, and returns its offset and former word.
@@ -366,7 +412,10 @@ fn the_audit_refuses_any_wrong_bit_and_any_missing_edit() {
 fn the_audit_refuses_wrong_interior_pages_and_wrong_numbers() {
     let mut dice = Dice(2);
     for (scene, edits) in [update_scene(""), update_scene("WITHOUT ROWID")] {
-        let edits = edits.drafted(&scene.conn).expect("drafts").expect("dense edits");
+        let edits = edits
+            .drafted(&scene.conn, db::WalMark::before_snapshot(&scene.conn))
+            .expect("drafts")
+            .expect("dense edits");
         let _snapshot = db::ensure_snapshot(&scene.conn).expect("a snapshot");
         let pages = edits.tree.open(&scene.conn).expect("pages").expect("current");
         let mut cursor = Cursor::new(&pages, &edits.tree).expect("a root").expect("levels");
