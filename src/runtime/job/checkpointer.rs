@@ -23,6 +23,7 @@ use crate::job::lock_wait::give_up_soon;
 use crate::job::readers::Readers;
 use crate::job::wal::restart::Restart;
 use crate::job::wal::schedule::{Attempt, CROWDED_PAGES, LARGE_PAGES};
+use crate::job::wal::writeback::Writeback;
 
 /// How often the thread looks at what others have written.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
@@ -68,6 +69,9 @@ pub struct Checkpointer {
     is_needed: AtomicBool,
     /// Whether the pages wait in the WAL until its restart, as long as no other process has the database open.
     defers_copies: AtomicBool,
+    /// Whether the lock and the disk limit the job, and not its workers.
+    pub(super) has_spare_cores: AtomicBool,
+    writeback: Writeback,
 }
 
 impl Checkpointer {
@@ -90,6 +94,8 @@ impl Checkpointer {
             yields: AtomicBool::new(false),
             is_needed: AtomicBool::new(false),
             defers_copies: AtomicBool::new(false),
+            has_spare_cores: AtomicBool::new(false),
+            writeback: Writeback::new(),
         }
     }
 
@@ -180,6 +186,7 @@ impl Checkpointer {
     pub(super) fn wake(&self) {
         // A full channel means that it has been woken already.
         let _ = self.kick.try_send(());
+        self.writeback.ask();
     }
 
     pub(super) fn note_commit(&self) {
@@ -271,6 +278,22 @@ impl Checkpointer {
         let mut conn = db::open(&self.db, Access::Write)?;
         give_up_soon(&mut conn)?;
         *self.conn.lock() = Some(conn);
+        let serve = |has_writeback| self.serve(&locks, has_writeback, is_asked, &wait);
+        if cfg!(target_os = "linux") && self.has_spare_cores.load(Relaxed) {
+            self.writeback.during(&|| db::start_writeback(&self.db), serve)
+        } else {
+            serve(false)
+        }
+    }
+
+    /// Looks at the WAL at once, and after each `wait`.
+    fn serve(
+        &self,
+        locks: &LockWatch,
+        has_writeback: bool,
+        mut is_asked: bool,
+        wait: &dyn Fn() -> Option<bool>,
+    ) -> Result<(), DbError> {
         let mut seen = Seen::default();
         loop {
             if self.defers_copies.load(Relaxed) && !self.is_resting() && locks.neighbour().is_none()
@@ -285,9 +308,11 @@ impl Checkpointer {
                     .conn
                     .lock()
                     .as_ref()
-                    .map(|conn| self.look(conn, &locks, &mut seen, is_asked));
-                if let Some(sync) = looked.transpose()?.flatten() {
-                    self.syncing(&locks, &mut seen, || sync(&self.db))?;
+                    .map(|conn| self.look(conn, locks, &mut seen, is_asked));
+                match looked.transpose()?.flatten() {
+                    Some(_) if has_writeback => self.writeback.ask(),
+                    Some(sync) => self.syncing(locks, &mut seen, || sync(&self.db))?,
+                    None => {}
                 }
             }
             let Some(next) = wait() else { return Ok(()) };

@@ -147,6 +147,18 @@ impl<'a> Job<'a> {
         Ok(ReadInGap { found, version })
     }
 
+    /// Has `begin` begin snapshots under the write lock, so that all see the same rows. They can be read during the gap.
+    pub fn begin_snapshots(
+        &mut self,
+        begin: &mut dyn FnMut() -> Result<(), DbError>,
+    ) -> Result<()> {
+        self.turn()?;
+        let done = self.session.transact(|_| Ok(begin()?));
+        let done = done.map_err(|error| self.explain_interruption(error))?;
+        self.pace.after_bookkeeping(done);
+        Ok(())
+    }
+
     /// Waits for `time`, and ends early with an error if the job is asked to stop.
     pub fn idle(&mut self, time: Duration) -> Result<()> {
         self.pace.idle(&mut self.session, time)
@@ -262,6 +274,7 @@ impl<'a> Job<'a> {
     /// Leaves the WAL small, and gives the lease back.
     fn leave(&mut self) -> Result<()> {
         let has_writers = self.session.has_seen_writer();
+        self.pace.finish_gap();
         let settled = self.pace.settle_wal(&self.session);
         if let Err(error) = self.pulse.stop() {
             self.monitor.warn(&format!("the heartbeat could not be written: {error}"));

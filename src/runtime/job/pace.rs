@@ -97,7 +97,7 @@ pub struct Pace<'a> {
     budget_bytes: Option<u64>,
     /// Set during an attempt that the job can give up.
     pub allowance: Option<super::allowance::Allowance>,
-    gap: Gap,
+    pub(super) gap: Gap,
     pages: PageSizer,
     contact: Contact,
     waits: Waits,
@@ -409,6 +409,13 @@ impl<'a> Pace<'a> {
         let value = self.leave_turn(done, rows, 0);
         self.finish_gap();
         value
+    }
+
+    /// As [`Self::after_transaction`], for one without rows that work outside the lock follows. It returns at once:
+    /// the job's next transaction waits for the rest of the gap.
+    pub fn after_bookkeeping<T>(&mut self, done: Committed<T>) -> T {
+        self.margin = Margin::Wide;
+        self.leave_turn(done, 0, 0)
     }
 
     fn leave_turn<T>(&mut self, done: Committed<T>, rows: u64, bytes: u64) -> T {

@@ -57,6 +57,8 @@ pub struct Session<'a> {
     data_version: i64,
     /// The pace leaves a gap after a batch. This one also follows bookkeeping.
     gap: Gap,
+    /// The gap of the job's pace, so that no transaction can cut it short.
+    pub(super) paced_gap: Option<Gap>,
     /// Whether writers that wait for the lock with this session go first. The pace decides that.
     pub(super) stands_back: bool,
     /// When a transaction has last found that somebody else had written.
@@ -193,6 +195,7 @@ impl<'a> Session<'a> {
             schema_version: 0,
             data_version: 0,
             gap: Gap::new(SystemClock::real()),
+            paced_gap: None,
             stands_back: false,
             writer_seen: None,
             commits: None,
@@ -214,7 +217,12 @@ impl<'a> Session<'a> {
     /// Continues on `conn`, with the same lease.
     pub(super) fn replace_connection(&mut self, conn: Connection) -> Result<(), DbError> {
         let new = Self::without_lease(conn, self.monitor, &self.cancel)?;
-        *self = Self { lease: self.lease.take(), agent_start: self.agent_start.clone(), ..new };
+        *self = Self {
+            lease: self.lease.take(),
+            paced_gap: self.paced_gap.take(),
+            agent_start: self.agent_start.clone(),
+            ..new
+        };
         Ok(())
     }
 
@@ -394,6 +402,7 @@ impl<'a> Session<'a> {
         let written = PagesWritten::of(&self.conn);
         let before = written.now();
         self.agent_start.wait();
+        self.paced_gap.iter().for_each(Gap::finish);
         if self.has_seen_writer() {
             self.gap.finish();
         }

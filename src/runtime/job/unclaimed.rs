@@ -115,6 +115,7 @@ impl<'a> Unclaimed<'a> {
         let pulse = Pulse::start(db, &lease, options.lease, must_wait);
         let mut session = Session::new(conn, lease, monitor, &options.cancel)?;
         session.yield_to(agent_start);
+        session.paced_gap = Some(pace.gap.clone());
         let id = migration.id.as_str();
         let skips_triggers = triggers::are_skipped(session.conn(), id, options)?;
         if skips_triggers != triggers::was_skipped(session.conn(), id)? {

@@ -7,9 +7,11 @@
 mod ending;
 pub(super) mod restart;
 pub(super) mod schedule;
+pub(super) mod writeback;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use crossbeam::channel::{RecvTimeoutError, bounded};
@@ -17,6 +19,7 @@ use rusqlite::Connection;
 
 use self::schedule::CROWDED_PAGES;
 use super::checkpointer::{Checkpointer, count_pages};
+use super::gap::Gap;
 use super::session::wal_pages;
 use crate::compat::Release;
 use crate::db::free_space::{FreeSpace, NEGLIGIBLE_BYTES, in_mib};
@@ -38,6 +41,8 @@ const CHECKPOINT_BYTES: u64 = 600 << 10;
 const READER_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The size to which transactions shrink before a restart.
 const LAST_BATCH_BYTES: u64 = 1 << 20;
+/// See [`Wal::fills_quickly`].
+const QUICK_BYTES: u64 = 256 << 10;
 
 /// The pages that a WAL may have before the checkpointer must hold its lock.
 const UNGUARDED_PAGES_MAX: u64 = 970;
@@ -67,6 +72,8 @@ pub struct Wal {
     /// The pages that the job has written: in all, and since the WAL has restarted.
     written_pages: u64,
     added_pages: u64,
+    /// Whether transactions like the last one fill the WAL within moments, so that an earlier restart would only delay them.
+    fills_quickly: bool,
     first_file_bytes: u64,
     checkpointer: Arc<Checkpointer>,
 }
@@ -92,13 +99,15 @@ impl Wal {
             peak_bytes: 0,
             written_pages: 0,
             added_pages: 0,
+            fills_quickly: false,
             is_fixed: false,
             first_file_bytes: db::file_bytes(&beside(db, "-wal")),
             checkpointer: Arc::new(Checkpointer::new(db, Arc::clone(readers), floor_bytes > 0)),
         })
     }
 
-    pub(crate) fn retune(&mut self, max_bytes: u64, is_fixed: bool) {
+    pub(crate) fn retune(&mut self, max_bytes: u64, is_fixed: bool, has_spare_cores: bool) {
+        self.checkpointer.has_spare_cores.store(has_spare_cores, Relaxed);
         self.max_bytes = max_bytes.max(self.floor_bytes);
         // Litestream ends its read by itself, and blocks writers if the WAL has become very large.
         self.is_fixed = is_fixed || self.has_litestream() || Release::Eighth.is_selected();
@@ -210,6 +219,8 @@ impl Wal {
         let before = self.bytes(self.written_pages) / CHECKPOINT_BYTES;
         self.written_pages += written_pages;
         self.added_pages += written_pages;
+        self.fills_quickly = self.bytes(written_pages) >= QUICK_BYTES
+            && self.checkpointer.has_spare_cores.load(Relaxed);
         self.checkpointer.note_commit();
         self.peak_bytes = self.peak_bytes.max(self.used_bytes());
         let has_crowded = (CROWDED_PAGES..CROWDED_PAGES + written_pages).contains(&wal_pages());
@@ -226,10 +237,11 @@ impl Wal {
     }
 
     /// Before a batch: prepares a restart of the WAL if one is due. A pause says who prevents it.
-    pub(crate) fn relieve(
+    pub(super) fn relieve(
         &mut self,
         conn: &Connection,
         locks: &LockWatch,
+        gap: &Gap,
     ) -> Result<Option<Pause>, DbError> {
         let mark = WalMark::take(conn);
         let pages = mark.pages().unwrap_or_else(wal_pages);
@@ -246,8 +258,11 @@ impl Wal {
         } else if is_near_limit
             || is_cramped
             || is_unguarded
-            || self.checkpointer.is_restart_due(mark)
+            || (is_full || self.is_held || !self.fills_quickly)
+                && self.checkpointer.is_restart_due(mark)
         {
+            // A restart may take the write lock.
+            gap.finish();
             self.is_held = !self.checkpointer.prepare_restart(conn, locks)?;
         }
         if self.is_held {

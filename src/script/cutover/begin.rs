@@ -19,6 +19,7 @@ use crate::analyse::rehearse::Step;
 use crate::connection::{Equipment, read_clock, set_instant};
 use crate::db::Sql;
 use crate::job::error::Result;
+use crate::proof::Measured;
 use crate::runner::Runner;
 use crate::runner::conflicts::needs::check_is_free;
 
@@ -29,6 +30,7 @@ const SHORT_BACKLOG: u64 = 20_000;
 pub(super) struct Begun<'c> {
     pub counters: Counters<'c>,
     pub origin: Origin,
+    pub measured: Measured,
 }
 
 /// The run that has begun the copies.
@@ -88,7 +90,7 @@ pub(super) fn begin_or_continue<'c>(
             // A run that repeats its stages has the same survey, which remembers the answers of the user's functions.
             let origin = if survey.has_begun.get() { Origin::ThisRun } else { Origin::EarlierRun };
             continue_stored(runner, tables, &initial)?;
-            return Ok(Begun { counters, origin });
+            return Ok(Begun { counters, origin, measured: Measured::default() });
         }
         if is_usable {
             runner.job.monitor.note("the application has written so many rows that catching up would take longer: the copy begins again");
@@ -101,7 +103,9 @@ pub(super) fn begin_or_continue<'c>(
     }
     let counters = begin_new(runner, file, survey, tables, initial)?;
     survey.has_begun.set(true);
-    Ok(Begun { counters, origin: Origin::ThisRun })
+    let bytes = survey.tree_bytes.get().cloned().unwrap_or_default();
+    let measured = Measured { bytes, ..Measured::default() };
+    Ok(Begun { counters, origin: Origin::ThisRun, measured })
 }
 
 /// Whether the application has written over a third of the source rows. Catching up with a row costs several times as much as copying it.
@@ -187,7 +191,7 @@ fn begin_new<'c>(
         }
         Ok(())
     })?;
-    runner.job.pace.after_transaction(done, 0);
+    runner.job.pace.after_bookkeeping(done);
     if instant::is_compared(file.steps) {
         set_instant(runner.job.conn(), &runner.ledger.now)?;
         runner.job.pace.readers.close_idle();

@@ -80,15 +80,11 @@ pub(crate) fn tidy(runner: &mut Runner<'_, '_>) -> Result<()> {
     for name in helpers.iter().filter(|name| !name.starts_with(&anchor)) {
         btree::drop_index(runner.job, name)?;
     }
-    for name in Objects::tables(runner.job.conn())
-        .prefixed(&prefix)
-        .names()?
-        .iter()
-        .filter(|name| !kept.contains(&name.as_str()))
-        .filter(|name| !way_back.as_ref().is_some_and(|kept| kept.needs(name)))
-    {
-        btree::drop_table(runner.job, name)?;
-    }
+    let mut tables = Objects::tables(runner.job.conn()).prefixed(&prefix).names()?;
+    tables.retain(|name| {
+        !kept.contains(&name.as_str()) && !way_back.as_ref().is_some_and(|kept| kept.needs(name))
+    });
+    btree::drop_tables(runner.job, &tables)?;
     if state.stage == Stage::Discarding {
         runner.transact(|_, ledger| {
             ledger.cutover = None;

@@ -224,7 +224,7 @@ fn run_stages<'c>(
     if slices.plan.keeps_records() {
         kept_records::check_all(runner, slices, &mut writer)?;
     } else {
-        memory = copy::fill(runner, slices, &mut writer)?;
+        memory = copy::fill(runner, slices, &mut writer, begun.measured)?;
     }
     let checker = Checker::start(runner, slices)?;
     copy::build_indexes(runner, tables)?;

@@ -13,36 +13,36 @@ pub(crate) fn of<'r>(runner: &'r Runner<'_, '_>) -> &'r State {
 pub(crate) fn update(runner: &mut Runner<'_, '_>, change: impl FnOnce(&mut State)) -> Result<()> {
     let mut state = of(runner).clone();
     change(&mut state);
-    store(runner, state)
-}
-
-fn store(runner: &mut Runner<'_, '_>, mut state: State) -> Result<()> {
-    // Since `begin`, only this run has changed the schema that its session accepts.
-    state.filled.version = runner.job.session.schema_version();
-    if state != *of(runner) {
-        let done = runner.transact(|_, ledger| {
-            ledger.cutover = Some(state);
-            Ok(())
-        })?;
-        runner.job.pace.after_transaction(done, 0);
-    }
-    Ok(())
+    store(runner, state, None)
 }
 
 pub(crate) fn enter(runner: &mut Runner<'_, '_>, stage: Stage) -> Result<()> {
-    update(runner, |state| state.stage = stage)?;
     let shown = Activity::of(runner.ledger.n).progress(runner.job.conn())?;
-    announce(runner, shown.subject())
+    store(runner, State { stage, ..of(runner).clone() }, Some(shown.subject()))
 }
 
 /// Resets the progress that `status` shows, because new work begins.
 pub(crate) fn announce(runner: &mut Runner<'_, '_>, subject: ProgressOf) -> Result<()> {
+    store(runner, of(runner).clone(), Some(subject))
+}
+
+/// Stores `state`, and announces the `next` work, in at most one transaction.
+pub(crate) fn store(
+    runner: &mut Runner<'_, '_>,
+    mut state: State,
+    next: Option<ProgressOf>,
+) -> Result<()> {
+    // Since `begin`, only this run has changed the schema that its session accepts.
+    state.filled.version = runner.job.session.schema_version();
     let activity = Activity::of(runner.ledger.n);
-    let shown = activity.progress(runner.job.conn())?;
-    if shown.subject() != subject || shown.rows_total > 0 {
-        let done =
-            runner.job.session.transact(|conn| Ok(activity.reset_progress(conn, subject)?))?;
-        runner.job.pace.after_transaction(done, 0);
+    let shown = next.map(|_| activity.progress(runner.job.conn())).transpose()?.unwrap_or_default();
+    let next = next.filter(|subject| shown.subject() != *subject || shown.rows_total > 0);
+    if next.is_some() || state != *of(runner) {
+        let done = runner.transact(|conn, ledger| {
+            ledger.cutover = Some(state);
+            Ok(next.map_or(Ok(()), |subject| activity.reset_progress(conn, subject))?)
+        })?;
+        runner.job.pace.after_bookkeeping(done);
     }
     Ok(())
 }

@@ -42,7 +42,7 @@ impl Cost {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Measured {
     pub rows: BTreeMap<String, u64>,
-    bytes: BTreeMap<String, u64>,
+    pub bytes: BTreeMap<String, u64>,
 }
 
 impl Measured {

@@ -119,6 +119,26 @@ pub fn sync_database(db: &Path) -> Result<(), DbError> {
     open(db).and_then(|file| sync(&file)).map_err(DbError::io(db, "sync it"))
 }
 
+/// Has Linux begin to write the changed pages of the database and its WAL, without a flush of the disk's cache. It
+/// promises nothing, and the next sync reports any error. Other systems ignore it.
+pub fn start_writeback(db: &Path) {
+    let wal = File::open(beside(db, "-wal")).map(Arc::new);
+    for file in [wal, open(db)].into_iter().flatten() {
+        #[cfg(target_os = "linux")]
+        #[expect(unsafe_code, reason = "no library wraps this system call")]
+        // SAFETY: the descriptor is open, and the call takes only numbers.
+        unsafe {
+            libc::sync_file_range(
+                std::os::fd::AsRawFd::as_raw_fd(&file),
+                0,
+                0,
+                libc::SYNC_FILE_RANGE_WRITE,
+            );
+        }
+        drop(file);
+    }
+}
+
 /// As [`make_durable`], once the connection that has committed is closed: the file is on the disk
 /// then, but not that its journal is gone; and if others keep the WAL, that has to be brought
 /// there.

@@ -70,8 +70,8 @@ pub use error::DbError;
 pub use error::{Doing, is_busy, is_row_error, is_statement_error};
 pub use extension::load_extension;
 pub use file::{
-    beside, file_bytes, file_uri, let_go, make_closed_durable, make_durable, sync_beside,
-    sync_database, used_bytes,
+    beside, file_bytes, file_uri, let_go, make_closed_durable, make_durable, start_writeback,
+    sync_beside, sync_database, used_bytes,
 };
 pub use inserts::{Inserts, Lending};
 pub use memory::{JOURNAL_BYTES_MAX, PagesWritten, release_free_memory};

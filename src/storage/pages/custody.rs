@@ -1,8 +1,8 @@
 //! Confirms, before the commit, that placing or freeing has written only pages that are dotfill's
 //! to write, that each page is still referred to once or is free, and that the pointer maps say so.
 //!
-//! It reads the pages as `SQLite` has them before and after, with the decoder of [`super::audit`].
-//! So it shares no mistake with the code that has written them.
+//! It reads the pages as `SQLite` has them before and after, and new leaves as it gets them,
+//! with the decoder of [`super::audit`]. So it shares no mistake with the code that has written them.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -129,6 +129,8 @@ pub(super) struct Placement {
     edges: Vec<u32>,
     /// The pages to which the edges refer, in ascending order.
     referred: Vec<Link>,
+    /// The written b-tree pages that refer to no other.
+    childless: Vec<u32>,
 }
 
 impl Placement {
@@ -146,13 +148,25 @@ impl Placement {
             referred.extend(links(page, Kind::Node, &found));
         }
         referred.sort_unstable();
-        Ok(Self { header: pages.header, roots: roots.to_vec(), edges, referred })
+        Ok(Self {
+            header: pages.header,
+            roots: roots.to_vec(),
+            edges,
+            referred,
+            childless: Vec::new(),
+        })
+    }
+
+    /// Takes the `bytes` that `SQLite` was given for a whole page. Reading each leaf back would take a sixth of the hold.
+    pub fn note_write(&mut self, page: u32, bytes: &[u8]) {
+        let found = node_references(page, &bytes[..self.header.usable_bytes as usize]);
+        self.childless.extend(found.filter(Vec::is_empty).map(|_| page));
     }
 
     /// `lent` are the pages that `SQLite` has handed over, in ascending order. The pointer maps
     /// are written afterwards.
     pub fn finish(
-        self,
+        mut self,
         pages: &Pages<'_>,
         lent: &[u32],
         written: &[u32],
@@ -167,9 +181,13 @@ impl Placement {
         let is_ours = |page: &u32| lent.binary_search(page).is_ok() || self.edges.contains(page);
         let mut unread: Vec<_> = self.roots.iter().map(|root| (*root, Kind::Node)).collect();
         let mut referred = Vec::new();
+        self.childless.sort_unstable();
         while referred.len() <= self.referred.len() + lent.len()
             && let Some((page, kind)) = unread.pop()
         {
+            if kind == Kind::Node && self.childless.binary_search(&page).is_ok() {
+                continue;
+            }
             let found = references(pages, page, kind)?;
             referred.extend(links(page, kind, &found));
             unread.extend(found.into_iter().filter(|(page, _)| is_ours(page)));

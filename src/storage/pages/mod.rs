@@ -45,7 +45,7 @@ pub use self::place::Placing;
 pub use self::place::place;
 pub use self::prune::Pruning;
 pub use self::reader::{PageReader, pages_of, temporary_pages_of};
-pub use self::walk::{walk, walk_around, walk_some};
+pub use self::walk::{walk, walk_around, walk_some, walk_stripe};
 use crate::db::raw_pages::RawPages;
 use crate::db::{DbError, Sql, reserved};
 

@@ -91,9 +91,10 @@ impl<'p> Placing<'p> {
         let pages = Pages::open(conn, Purpose::Migrating)?;
         let statement = pages.writing(lent.len() >= MANY_PAGES)?;
         let (written, links) = Default::default();
-        let mut writer = Writer { pages: &pages, statement, unused: lent.iter(), written, links };
+        let mut writer =
+            Writer { pages: &pages, statement, unused: lent.iter(), placement, written, links };
         self.append_all(&mut writer)?;
-        let Writer { statement, written, links, .. } = writer;
+        let Writer { statement, placement, written, links, .. } = writer;
         drop(statement);
         let maps = placement.finish(&pages, &lent, &written)?;
         maps.confirm(&pages, &links.store(&pages, &lent)?)?;
@@ -232,6 +233,7 @@ struct Writer<'p> {
     pages: &'p Pages<'p>,
     statement: Lending<'p>,
     unused: std::slice::Iter<'p, u32>,
+    placement: Placement,
     written: Vec<u32>,
     links: Links,
 }
@@ -253,7 +255,7 @@ impl PageSource for Writer<'_> {
 impl PageStore for Writer<'_> {
     fn write(&mut self, page: u32, bytes: &[u8]) -> Result<(), DbError> {
         note_links(self.pages, page, bytes, &mut self.links.new)?;
-        self.write_page(page, bytes)
+        self.write_page(page, bytes).map(|()| self.placement.note_write(page, bytes))
     }
 
     fn write_overflow(&mut self, page: u32, next: u32, bytes: &[u8]) -> Result<(), DbError> {

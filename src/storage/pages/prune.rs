@@ -57,11 +57,62 @@ impl Pruning {
     /// Plans to free about `pages_max` pages of dotfill's own b-tree of that name, within the open
     /// transaction of `conn`. Returns `None` if the tree cannot become smaller.
     pub fn plan(conn: &Connection, tree: &str, pages_max: usize) -> Result<Option<Self>, DbError> {
+        Self::plan_without(conn, tree, pages_max, &mut |_| false)
+    }
+
+    /// As [`Self::plan`], with helpers that read the leaves. `find_plain` gets leaves in ascending order, and returns
+    /// what [`Self::find_plain`] does. The writes that outdate the plan count from before their snapshots too.
+    pub fn plan_with_helpers<E: From<DbError>>(
+        conn: &Connection,
+        tree: &str,
+        pages_max: usize,
+        find_plain: impl FnOnce(&[u32]) -> Result<Vec<u32>, E>,
+    ) -> Result<Option<Self>, E> {
+        let mut unread = Vec::new();
+        let hopeful = Self::plan_without(conn, tree, pages_max, &mut |leaf| {
+            unread.push(leaf);
+            true
+        })?;
+        unread.sort_unstable();
+        let mut plain = find_plain(&unread)?;
+        plain.sort_unstable();
+        if plain == unread {
+            return Ok(hopeful);
+        }
+        Ok(Self::plan_without(conn, tree, pages_max, &mut |leaf| {
+            plain.binary_search(&leaf).is_ok()
+        })?)
+    }
+
+    /// Those of the pages with these `numbers` that are leaves without overflow pages.
+    pub fn find_plain(conn: &Connection, numbers: &[u32]) -> Result<Vec<u32>, DbError> {
+        let _snapshot = crate::db::ensure_snapshot(conn)?;
+        let pages = Pages::open(conn, Purpose::Migrating)?;
+        let mut plain = Vec::with_capacity(numbers.len());
+        for number in numbers.iter().copied().filter(|number| pages.exists(*number)) {
+            let is_plain = pages.inspect(number, |bytes| {
+                Shape::of(bytes[0]).is_some_and(|shape| shape.is_leaf)
+                    && chain_offsets(number, bytes).is_some_and(|offsets| offsets.is_empty())
+            })?;
+            plain.extend(is_plain.then_some(number));
+        }
+        Ok(plain)
+    }
+
+    /// Plans without reading the leaves of which `is_plain` says that they have no overflow pages.
+    fn plan_without(
+        conn: &Connection,
+        tree: &str,
+        pages_max: usize,
+        is_plain: &mut dyn FnMut(u32) -> bool,
+    ) -> Result<Option<Self>, DbError> {
         let pages = Pages::open(conn, Purpose::Migrating)?;
         let root = pages.own_root(tree)?;
         let mut planner = Planner {
             pages: &pages,
             pages_max,
+            is_plain,
+            leaf_depth: None,
             freed: Vec::new(),
             witnesses: Vec::new(),
             chained: Vec::new(),
@@ -160,6 +211,9 @@ pub(super) fn push_trunks(pages: &Pages<'_>, below: &Header, freed: &[u32]) -> R
 struct Planner<'p> {
     pages: &'p Pages<'p>,
     pages_max: usize,
+    is_plain: &'p mut dyn FnMut(u32) -> bool,
+    /// Known once a leaf without overflow pages was read. Where all have some, helpers would read in vain.
+    leaf_depth: Option<usize>,
     freed: Vec<u32>,
     witnesses: Vec<(u32, u128)>,
     chained: Vec<u32>,
@@ -182,9 +236,16 @@ impl Planner<'_> {
         if depth > DEPTH_MAX || self.witnesses.len() > pages.header.page_count as usize {
             return Err(invalid());
         }
-        match pages.inspect(number, |bytes| self.decode(number, bytes))?.ok_or_else(invalid)? {
+        let content =
+            if self.leaf_depth == Some(depth) && pages.exists(number) && (self.is_plain)(number) {
+                Content::Chains(Vec::new())
+            } else {
+                pages.inspect(number, |bytes| self.decode(number, bytes))?.ok_or_else(invalid)?
+            };
+        match content {
             Content::Interior(page) => self.thin_interior(number, page, depth),
             Content::Chains(chains) => {
+                self.leaf_depth = self.leaf_depth.or(chains.is_empty().then_some(depth));
                 let mut remains =
                     Remains { pages: vec![number], is_thin: true, ..Remains::default() };
                 self.collect_chains(chains, &mut remains.pages)?;

@@ -215,7 +215,7 @@ fn pointer_maps_stay_right_beside_an_application_that_vacuums() {
         loop {
             let mark = db::WalMark::take(&scene.conn);
             scene.sql("BEGIN");
-            let pruning = Pruning::plan(&scene.conn, TREE, 1 + dice.below(page_count / 2));
+            let pruning = plan_pruning(&scene, page_count / 2, &mut dice);
             scene.sql("COMMIT");
             let Some(pruning) = pruning.expect("a plan") else { break };
             if dice.below(2) == 0 {
@@ -316,6 +316,68 @@ fn fill(scene: &Scene, dice: &mut Dice) {
     }
 }
 
+/// Plans a step alone, or with helpers.
+fn plan_pruning(
+    scene: &Scene,
+    pages_max: usize,
+    dice: &mut Dice,
+) -> Result<Option<Pruning>, DbError> {
+    let (conn, pages) = (&scene.conn, 1 + dice.below(pages_max));
+    if pages % 3 == 0 {
+        return Pruning::plan(conn, TREE, pages);
+    }
+    Pruning::plan_with_helpers(conn, TREE, pages, |leaves| Pruning::find_plain(conn, leaves))
+}
+
+/// A table in WAL mode with pages of 512 bytes. Row `i` has a BLOB of that `size`.
+fn table_of_blobs(rows: u32, size: &str, ending: &str) -> (tempfile::TempDir, Connection) {
+    let folder = tempfile::tempdir().expect("a folder");
+    let conn = Connection::open(folder.path().join("a.db")).expect("a database");
+    conn.execute_batch(&format!(
+        "PRAGMA page_size = 512; PRAGMA journal_mode = WAL; CREATE TABLE {TREE} (k INTEGER PRIMARY KEY, v) {ending};
+         WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT {rows})
+         INSERT INTO {TREE} SELECT i, zeroblob({size}) FROM n"
+    ))
+    .expect("a table");
+    (folder, conn)
+}
+
+#[test]
+fn helpers_read_the_leaves_of_a_plan_and_no_overflow_page_is_lost() {
+    for size in ["300", "iif(i = 500, 3000, 300)"] {
+        let (_folder, conn) = table_of_blobs(1000, size, "");
+        conn.execute_batch("BEGIN IMMEDIATE").expect("a transaction");
+        let plan = Pruning::plan_with_helpers(&conn, TREE, usize::MAX, |leaves| {
+            assert_eq!(leaves.len(), 999);
+            Pruning::find_plain(&conn, leaves)
+        });
+        assert!(plan.expect("a plan").expect("pages").apply(&conn, &[]).expect("freed"));
+        conn.execute_batch("COMMIT").expect("a commit");
+        assert_eq!(conn.setting::<String>("integrity_check").expect("a verdict"), "ok");
+        assert!(conn.setting::<u32>("freelist_count").expect("a count") > 990);
+    }
+}
+
+#[test]
+fn stripes_together_have_each_record_once() {
+    for (rows, stripes) in [(0, 2), (3, 2), (8000, 1), (8000, 3), (8000, 40)] {
+        let (_folder, conn) = table_of_blobs(rows, "iif(i % 97, 60, 900)", "WITHOUT ROWID");
+        let (format, root) = (Format::of(&conn).expect("a format"), root(&conn));
+        let mut keys = Vec::new();
+        for own in 0..stripes {
+            let (before, source) = (keys.len(), &mut pages_of(&conn).expect("pages"));
+            let visit = &mut |_, record: &[u8]| {
+                keys.extend(db::record::values(record).next().and_then(|key| key.as_i64().ok()));
+                Ok(())
+            };
+            walk_stripe(source, format, root, (own, stripes), visit).expect("a walk");
+            assert!(stripes == 1 || keys.len() - before < 4000);
+        }
+        keys.sort_unstable();
+        assert!(keys.into_iter().eq(1..=i64::from(rows)), "{rows} rows in {stripes} stripes");
+    }
+}
+
 /// Returns the number of steps.
 fn free(scene: &Scene, dice: &mut Dice) -> usize {
     let page_count: usize = scene.conn.setting("page_count").expect("a count");
@@ -323,7 +385,7 @@ fn free(scene: &Scene, dice: &mut Dice) -> usize {
     loop {
         let mark = db::WalMark::take(&scene.conn);
         scene.sql("BEGIN");
-        let pruning = Pruning::plan(&scene.conn, TREE, 1 + dice.below(page_count / 3));
+        let pruning = plan_pruning(scene, page_count / 3, dice);
         scene.sql("COMMIT; INSERT INTO other VALUES (zeroblob(3000))");
         let Some(pruning) = pruning.expect("a plan") else { break };
 
@@ -437,8 +499,9 @@ fn the_audits_find_foreign_and_lost_pages() {
     );
     assert!(problem(release().finish(&pages, &[], &[], &[1])).contains("does not belong"));
 
-    let placement = begin();
+    let mut placement = begin();
     access::write_u32(&mut bytes, 8, node.pointers[0].page);
+    placement.note_write(root, &bytes);
     pages.write(root, bytes).expect("written");
     assert!(problem(placement.finish(&pages, &[], &[root])).contains("exactly once"));
 }

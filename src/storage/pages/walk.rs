@@ -59,6 +59,28 @@ pub fn walk_some(
     Walk { skip: Some(skip), has_rowids: Some(false), ..walk }.visit_root(root)
 }
 
+/// Walks stripe number `own` of a tree without rowids. All `stripes` together show each record once. Each reads all
+/// interior pages, and only its share of the leaves.
+pub fn walk_stripe(
+    source: &mut dyn PageSource,
+    format: Format,
+    root: u32,
+    (own, stripes): (u64, u64),
+    visit: Visit<'_>,
+) -> Result<(), DbError> {
+    /// So many neighbouring leaves belong to one stripe, so that they can be read ahead.
+    const RUN_LEAVES: u64 = 128;
+    let passed = std::cell::Cell::new(0);
+    let is_own = || passed.get() / RUN_LEAVES % stripes == own;
+    let skip = &mut |_: &[u8]| {
+        passed.set(passed.get() + 1);
+        !is_own()
+    };
+    walk_some(source, format, root, skip, &mut |rowid, record| {
+        if is_own() { visit(rowid, record) } else { Ok(()) }
+    })
+}
+
 /// The rowids that the dividers above a page allow.
 #[derive(Clone, Copy)]
 struct Bounds {

@@ -12,7 +12,8 @@ use std::time::Duration;
 use crossbeam::channel::{Receiver, bounded};
 use rusqlite::Connection;
 
-use super::compare::{Expected, Flaw, compare, compare_at_once, compare_existing, open_reader};
+use super::compare::{Expected, Flaw, compare, compare_at_once};
+use super::connections::open_reader;
 use super::definition::Definition;
 use super::entry::Checksum;
 use super::feed::Feed;
@@ -100,28 +101,6 @@ pub fn build_recorded(
         Err(RunError::Db(_)) if job.session.schema_changed()? => Err(RunError::SchemaChanged),
         built => built,
     }
-}
-
-/// Whether each of the named indexes is sure to have the entries that building its twin would give it.
-pub fn are_sound(job: &mut Job<'_>, indexes: &[(&str, NewIndex)]) -> Result<bool> {
-    let mut definitions = Vec::new();
-    for (name, twin) in indexes {
-        match define_existing(job, name, twin)? {
-            Some(definition) => definitions.push((*name, definition)),
-            None => return Ok(false),
-        }
-    }
-    compare_existing(job, &definitions)
-}
-
-/// The definition of the index `name` by its `twin`, if both have the same layout.
-pub(super) fn define_existing(
-    job: &Job<'_>,
-    name: &str,
-    twin: &NewIndex,
-) -> Result<Option<Definition>> {
-    let layout = Layout::read(job.conn(), name)?;
-    Ok(define(job, twin)?.filter(|one| layout.as_ref() == Some(&one.layout)))
 }
 
 fn build_until_equal(
@@ -326,7 +305,7 @@ fn run_statement(job: &mut Job<'_>, index: &NewIndex, record: Record<'_>) -> Res
     })
 }
 
-fn define(job: &Job<'_>, index: &NewIndex) -> Result<Option<Definition>> {
+pub(super) fn define(job: &Job<'_>, index: &NewIndex) -> Result<Option<Definition>> {
     let Some(definition) = Definition::read(job.conn(), index)? else { return Ok(None) };
     definition.equip(job.conn())?;
     let fits = job.pace.readers.read(|conn| {
@@ -475,7 +454,7 @@ fn build_one(
     let is_unwritten = log.is_none() || job.session.data_version()? == sort.data_version;
     let expected = match scanned {
         Some(scanned) if is_unwritten => Expected::Scanned(scanned, log.as_ref()),
-        _ => Expected::Table(log.as_ref()),
+        _ => Expected::Table(scanned.map(|scanned| scanned.entries), log.as_ref()),
     };
     let (entries, flaw) = compare(job, index, holder, expected)?;
     if flaw.is_some() {

@@ -12,8 +12,8 @@ use std::sync::atomic::AtomicBool;
 use parking_lot::Mutex;
 use rusqlite::Connection;
 
-use super::batch;
 use super::build::THREADS_MAX;
+use super::connections::{open_reader, open_readers};
 use super::definition::Definition;
 use super::entry::{Checksum, Form};
 use super::holder::Holder;
@@ -21,15 +21,14 @@ use super::order::RowOrder;
 use super::sample::Sample;
 use super::schema::Object;
 use super::write_log::WriteLog;
-use crate::db::crdt::reader;
 use crate::db::imposter::has_rounded_integer;
 use crate::db::raw_pages::RawPages;
-use crate::db::{self, DbError, Doing, Range};
+use crate::db::{self, DbError, Range};
 use crate::job::Job;
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
-use crate::job::progress::{ReadProgress, listen};
+use crate::job::progress::ReadProgress;
 use crate::job::thresholds::thresholds;
 use crate::job::unordered::share;
 use crate::pages::{self, Format};
@@ -60,16 +59,23 @@ pub(super) enum Expected<'e> {
     /// Nobody has written the table since it had this checksum. The log has the writes from now on.
     Scanned(Checksum, Option<&'e WriteLog<'e>>),
     /// The table is read again. Entries of the log's records count on neither side.
-    Table(Option<&'e WriteLog<'e>>),
+    /// The holder has about so many entries, if that is known.
+    Table(Option<u64>, Option<&'e WriteLog<'e>>),
 }
 
 /// What one thread reads at a time.
-enum Part {
+enum Part<'p> {
     /// Of the index at this place; up to its end if there is no limit.
     Entries {
         at: usize,
         offset: u64,
         limit: Option<u64>,
+    },
+    /// Of an index that is read from its pages: see [`pages::walk_stripe`].
+    Stripe {
+        at: usize,
+        name: &'p str,
+        stripe: (u64, u64),
     },
     Rows(Range),
 }
@@ -162,11 +168,11 @@ pub(super) fn compare_at_once(
 }
 
 /// Whether each of the named indexes has the entries of its definition. Neighbours share a scan of their table.
-pub(super) fn compare_existing(job: &mut Job<'_>, indexes: &[(&str, Definition)]) -> Result<bool> {
-    let indexes: Vec<_> = indexes.iter().map(|(name, index)| (index, Held::In(name))).collect();
+pub(super) fn compare_existing(job: &mut Job<'_>, indexes: &[(&str, &Definition)]) -> Result<bool> {
+    let indexes: Vec<_> = indexes.iter().map(|(name, index)| (*index, Held::In(name))).collect();
     let alike = indexes.chunk_by(|(one, _), (next, _)| one.has_rows_of(next));
     for group in alike.flat_map(|group| group.chunks(INDEXES_MAX)) {
-        match sum(job, group, Expected::Table(None)) {
+        match sum(job, group, Expected::Table(None, None)) {
             Ok(sums) if sums.iter().all(|one| one.agree()) => {}
             // Building the index names the row for which an expression fails.
             Err(RunError::Db(error))
@@ -189,24 +195,22 @@ fn sum(
     let (leave, first) = (Arc::<AtomicBool>::default(), indexes[0].0);
     let mut sums = vec![Sums::default(); indexes.len()];
     let mut threads = job.threads_beside_writers().min(THREADS_MAX);
-    let (mut parts, log): (Vec<Part>, _) = match expected {
+    let (parts, log): (Vec<Part<'_>>, _) = match expected {
         Expected::Scanned(scanned, log) => {
             sums[0].expected = scanned;
             (entry_parts(0, scanned.entries, threads).collect(), log)
         }
-        Expected::Table(log) => {
+        Expected::Table(_, log) => {
             threads = job.threads_in_snapshot().min(THREADS_MAX);
             let rows = thresholds().snapshot_rows;
             let ranges = Range::dividing(job.conn(), &first.table, rows, TABLE_PARTS_MAX)?;
             (ranges.into_iter().map(Part::Rows).collect(), log)
         }
     };
-    let unlisted = if matches!(expected, Expected::Table(_)) { indexes.len() } else { 0 };
-    let readers = (0..threads.min(parts.len() + unlisted)).map(|_| open_reader(job, &leave));
-    let readers = readers.collect::<Result<Vec<_>>>()?;
+    let unlisted = if matches!(expected, Expected::Table(..)) { indexes.len() } else { 0 };
+    let readers = open_readers(job, threads.min(parts.len() + unlisted), &leave)?;
     readers.iter().try_for_each(|conn| first.equip(conn))?;
-    // Under the write lock, all get the same snapshot.
-    batch::transact(job, |_, _| Ok(readers.iter().try_for_each(db::begin_snapshot)?))?;
+    job.begin_snapshots(&mut || readers.iter().try_for_each(db::begin_snapshot))?;
     job.pace.stage(Stage::Verifying, 0, 0);
     let reads_pages = !job.options.sql.no_pages && RawPages::are_available();
     let format = reads_pages.then(|| Format::of(&readers[0])).transpose()?;
@@ -224,16 +228,15 @@ fn sum(
             progress,
             sums: Mutex::new(sums),
         };
-        if let Some(threads) = (readers.len() - 1).checked_div(unlisted) {
-            // The short ranges of the table go to whichever thread is free.
-            let is_walked = reads_pages && matches!(indexes[0].1, Held::In(_));
-            let rows =
-                if threads > 1 && !is_walked { first.table.count_rows(&readers[0])? } else { 0 };
-            // The long parts begin first. The first range may be the whole table.
-            parts.splice(1..1, (0..unlisted).flat_map(|at| entry_parts(at, rows, threads)));
+        let mut parts = parts;
+        if let Expected::Table(entries, _) = expected {
+            // The long parts begin first. The first range may be the whole table, and the others go to whichever
+            // thread is free.
+            parts.splice(1..1, reading.divide_indexes(&readers[0], readers.len() - 1, entries)?);
         }
         share(readers, &parts, &|conn, part| match part {
             Part::Entries { at, offset, limit } => reading.read_entries(conn, *at, *offset, *limit),
+            Part::Stripe { at, name, stripe } => reading.walk_entries(conn, *at, name, *stripe),
             Part::Rows(range) => reading.read_rows(conn, range),
         })?;
         Ok(reading.sums.into_inner())
@@ -242,7 +245,7 @@ fn sum(
 
 /// Splits index number `at`, which has about so many `entries`, for the threads. The last part
 /// reads to its end.
-fn entry_parts(at: usize, entries: u64, threads: usize) -> impl Iterator<Item = Part> {
+fn entry_parts<'p>(at: usize, entries: u64, threads: usize) -> impl Iterator<Item = Part<'p>> {
     let parts =
         (entries / thresholds().snapshot_rows).min(threads as u64).clamp(1, HOLDER_PARTS_MAX);
     let size = entries / parts;
@@ -251,15 +254,6 @@ fn entry_parts(at: usize, entries: u64, threads: usize) -> impl Iterator<Item = 
         offset: part * size,
         limit: (part + 1 < parts).then_some(size),
     })
-}
-
-/// Opens a connection with the user's extensions, whose statements end when `leave` is set.
-pub(super) fn open_reader(job: &Job<'_>, leave: &Arc<AtomicBool>) -> Result<Connection> {
-    let mut conn = reader(&job.db)?;
-    job.options.functions.load_extensions(&conn)?;
-    conn.execute_batch("PRAGMA cell_size_check = ON").doing(WHAT)?;
-    listen(&mut conn, Some(leave))?;
-    Ok(conn)
 }
 
 /// The hashes of the entries that the log's records will delete or insert.
@@ -285,7 +279,32 @@ struct Reading<'r> {
     sums: Mutex<Vec<Sums>>,
 }
 
-impl Reading<'_> {
+impl<'r> Reading<'r> {
+    /// Splits all indexes for so many `threads`. Each has about so many `entries`, if that is known.
+    fn divide_indexes(
+        &self,
+        conn: &Connection,
+        threads: usize,
+        entries: Option<u64>,
+    ) -> Result<Vec<Part<'r>>> {
+        let (mut parts, each) = (Vec::new(), threads / self.indexes.len());
+        for (at, (index, held)) in self.indexes.iter().enumerate() {
+            if let (Held::In(name), Some(_)) = (held, self.format) {
+                let stripes = threads.div_ceil(self.indexes.len()).max(1) as u64;
+                parts.extend((0..stripes).map(|own| Part::Stripe {
+                    at,
+                    name,
+                    stripe: (own, stripes),
+                }));
+            } else {
+                let count = || if each > 1 { index.table.count_rows(conn) } else { Ok(0) };
+                let rows = entries.map_or_else(count, Ok)?;
+                parts.extend(entry_parts(at, rows, each));
+            }
+        }
+        Ok(parts)
+    }
+
     /// Returns false if a pending write concerns the entry.
     fn add(&self, checksum: &mut Checksum, entry: &[u8]) -> bool {
         let one = Checksum::of(entry);
@@ -342,6 +361,27 @@ impl Reading<'_> {
         Ok(is_complete.then_some(found))
     }
 
+    fn walk_entries(
+        &self,
+        conn: &Connection,
+        at: usize,
+        name: &str,
+        stripe: (u64, u64),
+    ) -> Result<()> {
+        let (index, root) = (self.indexes[at].0, Object::existing(conn, name)?.root());
+        let (mut checksum, mut entry) = (Checksum::default(), Vec::new());
+        let visit = &mut |_, record: &[u8]| {
+            self.add(&mut checksum, index.read_held(record, &mut entry));
+            if checksum.entries % REPORT_EVERY == 0 {
+                self.progress.passed(REPORT_EVERY);
+            }
+            Ok(())
+        };
+        pages::walk_stripe(&mut pages::pages_of(conn)?, Format::of(conn)?, root, stripe, visit)?;
+        self.sums.lock()[at].held.add(checksum);
+        Ok(())
+    }
+
     fn read_entries(
         &self,
         conn: &Connection,
@@ -372,33 +412,11 @@ impl Reading<'_> {
                 self.progress.passed(REPORT_EVERY);
             }
         };
-        let is_ordered = match (held, self.format) {
-            (Held::In(name), Some(format)) => {
-                assert!(offset == 0 && limit.is_none(), "pages are walked by one thread");
-                let mut entry = Vec::new();
-                let mut visit = |_, record: &[u8]| {
-                    add(index.read_held(record, &mut entry));
-                    Ok(())
-                };
-                let root = Object::existing(conn, name)?.root();
-                pages::walk(
-                    &mut pages::pages_of(conn)?,
-                    format,
-                    root,
-                    i64::MIN..=i64::MAX,
-                    &mut visit,
-                )?;
-                true
-            }
-            (Held::In(name), None) => {
-                let imposter = index.layout.open(conn, Object::existing(conn, name)?.root_page)?;
-                select_entries(conn, index, &imposter, offset, limit, &mut add)?
-            }
-            (Held::By(holder), _) => {
-                let imposter = holder.open(conn, &index.layout)?;
-                select_entries(conn, index, &imposter, offset, limit, &mut add)?
-            }
+        let imposter = match held {
+            Held::In(name) => index.layout.open(conn, Object::existing(conn, name)?.root_page)?,
+            Held::By(holder) => holder.open(conn, &index.layout)?,
         };
+        let is_ordered = select_entries(conn, index, &imposter, offset, limit, &mut add)?;
         let sums = &mut self.sums.lock()[at];
         sums.held.add(checksum);
         sums.is_misordered |= !is_ordered;

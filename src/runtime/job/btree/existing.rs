@@ -9,10 +9,11 @@ use parking_lot::Mutex;
 use rusqlite::Connection;
 
 use super::NewIndex;
-use super::build::{THREADS_MAX, define_existing};
-use super::compare::open_reader;
+use super::build::{THREADS_MAX, define};
+use super::compare::compare_existing;
+use super::connections::open_readers;
 use super::definition::Definition;
-use super::layout::close_imposters;
+use super::layout::{Layout, close_imposters};
 use super::sample::{Findings, Sample};
 use super::schema::Object;
 use crate::db::imposter::has_rounded_integer;
@@ -37,29 +38,49 @@ pub enum Judgement {
     Unsampled,
 }
 
-/// Judges each of the named indexes, which has the entries of its twin.
-pub fn judge_existing(job: &mut Job<'_>, indexes: &[(&str, NewIndex)]) -> Result<Vec<Judgement>> {
+/// An index that should have the entries of its twin.
+pub struct ExistingIndex<'e> {
+    name: &'e str,
+    /// That of the twin.
+    table: String,
+    /// `None` unless dotfill can compute the twin's entries, and both have the same layout.
+    definition: Option<Definition>,
+}
+
+impl<'e> ExistingIndex<'e> {
+    pub fn read(job: &Job<'_>, name: &'e str, twin: NewIndex) -> Result<Self> {
+        let layout = Layout::read(job.conn(), name)?;
+        let definition = define(job, &twin)?.filter(|one| layout.as_ref() == Some(&one.layout));
+        Ok(Self { name, table: twin.table, definition })
+    }
+}
+
+/// Whether each of the indexes is sure to have the entries that building its twin would give it.
+pub fn are_sound(job: &mut Job<'_>, indexes: &[&ExistingIndex<'_>]) -> Result<bool> {
+    let defined = indexes.iter().map(|one| Some((one.name, one.definition.as_ref()?)));
+    defined.collect::<Option<Vec<_>>>().map_or(Ok(false), |all| compare_existing(job, &all))
+}
+
+/// Judges each of the indexes.
+pub fn judge_existing(job: &mut Job<'_>, indexes: &[ExistingIndex<'_>]) -> Result<Vec<Judgement>> {
     if indexes.is_empty() {
         return Ok(Vec::new());
     }
-    let mut tasks = Vec::new();
-    for (at, (name, twin)) in indexes.iter().enumerate() {
-        tasks.push((at, define_existing(job, name, twin)?));
-    }
+    let tasks: Vec<usize> = (0..indexes.len()).collect();
     let leave = Arc::default();
     let threads = job.threads_in_snapshot().min(THREADS_MAX).min(tasks.len());
-    let readers = (0..threads).map(|_| open_reader(job, &leave)).collect::<Result<Vec<_>>>()?;
+    let readers = open_readers(job, threads, &leave)?;
     let reads_pages = !job.options.sql.no_pages && RawPages::are_available();
     let judgements = Mutex::new(vec![Judgement::Unsampled; tasks.len()]);
-    let judge = |conn: &Connection, (at, index): &(usize, Option<Definition>)| -> Result<()> {
-        let (name, twin) = &indexes[*at];
-        let findings = index.as_ref().map(|index| take_sample(conn, name, index, reads_pages));
+    let judge = |conn: &Connection, at: &usize| -> Result<()> {
+        let ExistingIndex { name, table, definition } = &indexes[*at];
+        let findings = definition.as_ref().map(|index| take_sample(conn, name, index, reads_pages));
         let findings = findings.transpose()?;
         // The index of another table does not show what this one stores.
         let may_round = findings.is_none_or(|findings| findings.has_large_reals)
-            || !Object::existing(conn, name)?.table.eq_ignore_ascii_case(&twin.table);
+            || !Object::existing(conn, name)?.table.eq_ignore_ascii_case(table);
         let judgement = match findings {
-            _ if may_round && indexes_rounded_integer(conn, name, &twin.table)? => {
+            _ if may_round && indexes_rounded_integer(conn, name, table)? => {
                 Judgement::HasRoundedInteger
             }
             Some(Findings { has_missed: true, .. }) => Judgement::MissesRows,

@@ -2,17 +2,20 @@
 
 use std::fs::File;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use rusqlite::Connection;
 
+use super::build::THREADS_MAX;
 use super::schema::Object;
 use super::{Method, batch};
 use crate::db::crdt::reader;
 use crate::db::{self, DbError, Doing, Sql, WalMark};
 use crate::job::Job;
 use crate::job::cancellable::run_cancellable;
-use crate::job::error::{Result, RunError};
+use crate::job::error::{Result, RunError, Stop};
+use crate::job::readers::Readers;
 use crate::job::unordered::share;
 use crate::pages::Pruning;
 
@@ -22,6 +25,8 @@ const TABLE_FACTOR: u64 = 8;
 const INDEX_FACTOR: u64 = 64;
 /// A step that is planned again under the lock reads all of its pages there, so it is this many times smaller.
 const LOCKED_DIVISOR: usize = 8;
+/// The leaves that a thread reads in one snapshot.
+const TASK_LEAVES: usize = 512;
 
 /// Keeps `dotfill shrink` from moving pages, which would outdate the plans. Returns `None`
 /// if rows must be deleted instead.
@@ -37,6 +42,37 @@ fn pin_pages(job: &Job<'_>) -> Result<Option<File>, DbError> {
     Ok(wal.try_lock_shared().is_ok().then_some(wal))
 }
 
+/// The threads that read the leaves for a plan.
+struct Helpers {
+    readers: Arc<Readers>,
+    threads: usize,
+    leave: Arc<AtomicBool>,
+}
+
+impl Helpers {
+    fn of(job: &Job<'_>) -> Self {
+        let threads = job.threads_in_snapshot().min(THREADS_MAX);
+        Self { readers: Arc::clone(&job.pace.readers), threads, leave: Arc::default() }
+    }
+
+    /// See [`Pruning::plan`].
+    fn plan(&self, conn: &Connection, tree: &str, pages_max: usize) -> Result<Option<Pruning>> {
+        Pruning::plan_with_helpers(conn, tree, pages_max, |leaves| {
+            let plain = Mutex::new(Vec::new());
+            let tasks: Vec<_> = leaves.chunks(TASK_LEAVES).collect();
+            share(vec![(); self.threads], &tasks, &|(), leaves| {
+                if self.leave.load(Ordering::Relaxed) {
+                    return Err(RunError::Stopped(Stop::Interrupted));
+                }
+                let found = self.readers.read(|conn| Ok(Pruning::find_plain(conn, leaves)?))?;
+                plain.lock().extend(found);
+                Ok(())
+            })?;
+            Ok(plain.into_inner())
+        })
+    }
+}
+
 /// Frees nearly all pages of the b-tree of `owner`, `pages_max` at a time, if that is possible.
 pub(super) fn free_in_steps(job: &mut Job<'_>, owner: &str, pages_max: usize) -> Result<()> {
     let Some(_pinned) = pin_pages(job)? else { return Ok(()) };
@@ -46,7 +82,9 @@ pub(super) fn free_in_steps(job: &mut Job<'_>, owner: &str, pages_max: usize) ->
         if job.session.schema_changed()? {
             return Err(RunError::SchemaChanged);
         }
-        let Some(pruning) = Pruning::plan(&snapshot, owner, pages_max)? else { return Ok(()) };
+        let Some(pruning) = Helpers::of(job).plan(&snapshot, owner, pages_max)? else {
+            return Ok(());
+        };
         drop(snapshot);
         let has_freed = batch::transact(job, |conn, _| {
             if let Some(written) = mark.pages_written(conn)
@@ -83,27 +121,25 @@ impl WholeTrees {
         let indexes = objects.iter().filter(|object| object.kind == "index").count() as u64;
         let index_pages = drop_pages * INDEX_FACTOR / indexes.max(1);
         let page_bytes = job.pace.wal.bytes(1);
-        let plans = Mutex::new(Vec::new());
-        let plan = |conn: &Connection, Object { name, kind, .. }: &Object| -> Result<()> {
-            let pages_max = if kind == "index" { index_pages } else { drop_pages * TABLE_FACTOR };
-            let _snapshot = db::ensure_snapshot(conn)?;
-            if db::size::guessed(conn, name)? <= pages_max * page_bytes {
-                let plan = Pruning::plan(conn, name, pages_max.try_into().unwrap_or(usize::MAX))?;
-                plans.lock().extend(plan.filter(Pruning::is_last).map(|own| (name.clone(), own)));
-            }
-            Ok(())
-        };
-
-        let threads = job.threads_in_snapshot().min(objects.len());
-        let mut readers = (0..threads).map(|_| reader(&job.db)).collect::<Result<Vec<_>, _>>()?;
+        let (helpers, mut conn) = (&Helpers::of(job), reader(&job.db)?);
         let mark = WalMark::take(job.conn());
-        run_cancellable(job, &Arc::default(), &mut |_| Ok(()), |progress| {
-            readers.iter_mut().try_for_each(|conn| progress.guard(conn))?;
-            share(readers, objects, &plan)
+        let mut plans = run_cancellable(job, &helpers.leave, &mut |_| Ok(()), move |progress| {
+            progress.guard(&mut conn)?;
+            let mut plans = Vec::new();
+            for Object { name, kind, .. } in objects {
+                let pages_max =
+                    if kind == "index" { index_pages } else { drop_pages * TABLE_FACTOR };
+                let _snapshot = db::ensure_snapshot(&conn)?;
+                if db::size::guessed(&conn, name)? <= pages_max * page_bytes {
+                    let plan =
+                        helpers.plan(&conn, name, pages_max.try_into().unwrap_or(usize::MAX))?;
+                    plans.extend(plan.filter(Pruning::is_last).map(|own| (name.clone(), own)));
+                }
+            }
+            Ok(plans)
         })?;
 
         // A b-tree with long keys has many interior pages.
-        let mut plans = plans.into_inner();
         let mut pages_read = 0;
         plans.sort_by_key(|(_, plan)| plan.pages_read());
         plans.retain(|(_, plan)| {

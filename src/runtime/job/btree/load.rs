@@ -15,7 +15,7 @@ use crate::db::{DbError, Doing, Inserts};
 use crate::job::Job;
 use crate::job::error::Result;
 use crate::job::pace::Placed;
-use crate::pages::{self, Leaves};
+use crate::pages::{self, Leaves, Placing};
 
 /// How long a transaction of pages waits to become full, before it takes the lock.
 const GATHER_TIME: Duration = Duration::from_millis(20);
@@ -144,11 +144,19 @@ pub(super) fn load_at_once(
 }
 
 fn place_chunks(conn: &Connection, holder: &mut Holder, chunks: &[Chunk]) -> Result<(), DbError> {
-    if !holder.has_nulls && chunks.iter().any(|chunk| chunk.has_null) {
+    if has_first_null(holder, chunks) {
         holder.admit_nulls(conn)?;
     }
-    let leaves: Vec<&Leaves> = chunks.iter().filter_map(|chunk| chunk.leaves.as_ref()).collect();
-    pages::place(conn, &[(&holder.owner(), &leaves)])
+    pages::place(conn, &[(&holder.owner(), &leaves_of(chunks))])
+}
+
+/// Whether the holder's b-tree needs another owner before it takes `chunks`.
+fn has_first_null(holder: &Holder, chunks: &[Chunk]) -> bool {
+    !holder.has_nulls && chunks.iter().any(|chunk| chunk.has_null)
+}
+
+fn leaves_of(chunks: &[Chunk]) -> Vec<&Leaves> {
+    chunks.iter().filter_map(|chunk| chunk.leaves.as_ref()).collect()
 }
 
 impl Loader<'_> {
@@ -191,9 +199,15 @@ impl Loader<'_> {
             chunks.push(chunk);
         }
 
-        job.pace.finish_gap();
+        let (owner, leaves) = (self.holder.owner(), leaves_of(&chunks));
+        let trees = [(owner.as_str(), &leaves[..])];
+        let placing = Placing::prepare(job.conn(), &trees)?;
         let done = job.session.transact_interruptible(|conn| {
-            place_chunks(conn, self.holder, &chunks)?;
+            if has_first_null(self.holder, &chunks) {
+                place_chunks(conn, self.holder, &chunks)?;
+            } else {
+                placing.apply(conn)?;
+            }
             Ok(self.save_end(conn)?)
         });
         let done = done.map_err(|error| job.explain_interruption(error))?;

@@ -20,6 +20,7 @@ mod batch;
 mod blob_guard;
 mod build;
 mod compare;
+mod connections;
 mod definition;
 mod entry;
 mod existing;
@@ -45,10 +46,10 @@ mod write_log;
 pub use batch::transact;
 pub use blob_guard::BlobGuard;
 pub(crate) use build::prefers_online;
-pub use build::{are_sound, build, build_recorded, takes_online_way};
-pub use existing::{Judgement, judge_existing};
+pub use build::{build, build_recorded, takes_online_way};
+pub use existing::{ExistingIndex, Judgement, are_sound, judge_existing};
 pub use holder::{forget, is_building, is_recording_writes};
-pub use remove::{LargeIndexes, abandon, drop_index, drop_table, finish_drops};
+pub use remove::{LargeIndexes, abandon, drop_index, drop_table, drop_tables, finish_drops};
 
 use rusqlite::Connection;
 

@@ -40,6 +40,8 @@ const LARGE_DATABASE_BYTES: u64 = 256 << 20;
 const WATCH: Duration = Duration::from_secs(1);
 /// After so many outdated plans to free whole b-trees, holders take them.
 const WHOLE_PLANS_MAX: u32 = 3;
+/// Tables with fewer pages may be dropped together.
+const TINY_PAGES: u64 = 8;
 
 /// Drops a table that only we use, if it exists. It may have indexes, but neither triggers nor foreign keys.
 pub fn drop_table(job: &mut Job<'_>, name: &str) -> Result<()> {
@@ -53,13 +55,41 @@ pub fn drop_table(job: &mut Job<'_>, name: &str) -> Result<()> {
     job.retry_after_schema_change(finish_drops)
 }
 
+/// As [`drop_table`] for each of `names`. Nearly empty ones share their transactions, and so their gaps.
+pub fn drop_tables(job: &mut Job<'_>, names: &[String]) -> Result<()> {
+    let (mut tiny, mut others) = (Vec::new(), Vec::new());
+    for name in names {
+        let trees = db::size::trees_of(job.conn(), name)?;
+        let pages = trees.iter().map(|tree| count_pages(job.conn(), tree, TINY_PAGES));
+        let is_tiny = pages.sum::<Result<u64, _>>()? < TINY_PAGES;
+        if is_tiny { &mut tiny } else { &mut others }.push(name);
+    }
+    others.into_iter().try_for_each(|name| drop_table(job, name))?;
+    while !tiny.is_empty() {
+        let dropped = job.retry_after_schema_change(|job| {
+            batch::transact(job, |conn, budget| {
+                for (at, name) in tiny.iter().enumerate() {
+                    conn.execute_batch(&format!("DROP TABLE IF EXISTS {}", ident(name)))
+                        .doing(WHAT)?;
+                    if !budget.spend(0, 0) {
+                        return Ok(at + 1);
+                    }
+                }
+                Ok(tiny.len())
+            })
+        })?;
+        tiny.drain(..dropped);
+    }
+    Ok(())
+}
+
 /// Returns false, and changes nothing, if it has planned to free whole b-trees and that plan is outdated.
 fn try_drop_table(job: &mut Job<'_>, name: &str, plans_whole_trees: bool) -> Result<bool> {
     let mut objects = Object::of_table(job.conn(), name)?;
     if objects.is_empty() {
         return Ok(true);
     }
-    job.turn()?;
+    job.turn_without_gap()?;
     let mut whole = WholeTrees::default();
     let mut large = Vec::new();
     if let Some(pages) = fit_one_drop(job, objects.iter().map(|object| object.name.as_str()))? {

@@ -6,7 +6,10 @@
 
 mod stretch;
 
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 pub use self::stretch::Stretch;
 use super::throttle::{Clock, SystemClock};
@@ -60,22 +63,24 @@ pub(super) fn turn_of_waiters(waited: Duration, turns: u32) -> Option<Duration> 
 }
 
 /// The gap after the last transaction. Work outside the lock counts towards it.
+/// A clone is the same gap.
+#[derive(Clone)]
 pub(super) struct Gap<C = SystemClock> {
     clock: C,
-    ends: Duration,
+    ends: Arc<Mutex<Duration>>,
 }
 
 impl<C: Clock> Gap<C> {
     pub fn new(clock: C) -> Self {
-        Self { clock, ends: Duration::ZERO }
+        Self { clock, ends: Arc::default() }
     }
 
     pub fn begin(&mut self, length: Duration) {
-        self.ends = self.now() + length;
+        *self.ends.lock() = self.now() + length;
     }
 
     pub fn left(&self) -> Duration {
-        self.ends.saturating_sub(self.now())
+        self.ends.lock().saturating_sub(self.now())
     }
 
     /// Waits until the gap has ended.

@@ -94,7 +94,7 @@ impl Pace<'_> {
             return Ok(verdict);
         }
         let began = self.clock.elapsed();
-        let pause = self.wal.relieve(session.conn(), &self.locks)?;
+        let pause = self.wal.relieve(session.conn(), &self.locks, &self.gap)?;
         self.spent.waited.checkpoints += self.clock.elapsed().saturating_sub(began);
         Ok(pause.map_or(Verdict::Go, Verdict::Pause))
     }

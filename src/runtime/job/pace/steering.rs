@@ -82,7 +82,8 @@ impl Pace<'_> {
         self.controller.has_spare_cores = threads > 2;
         self.sizer.rows_max = tuning.batch_rows_max;
         self.throttles.retune(&tuning);
-        self.wal.retune(tuning.wal_bytes_max, fixed.wal || is_set("wal-bytes-max"));
+        let is_wal_fixed = fixed.wal || is_set("wal-bytes-max");
+        self.wal.retune(tuning.wal_bytes_max, is_wal_fixed, self.controller.has_spare_cores);
         if let Some(why) = self.wal.raised_from(tuning.wal_bytes_max) {
             self.monitor.warn(&why);
         }

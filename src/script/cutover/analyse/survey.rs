@@ -1,6 +1,6 @@
 //! What a cut-over would do, and whether it can run now. Writes nothing.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -57,6 +57,8 @@ pub(crate) struct Survey {
     may_drop_rows: bool,
     /// How the triggers of the loops begin that end in the switch.
     loop_prefixes: Vec<String>,
+    /// The estimated bytes of the b-trees that decide the size of the copies.
+    pub tree_bytes: OnceCell<BTreeMap<String, u64>>,
     disk_bytes: Cell<Option<u64>>,
 }
 
@@ -223,6 +225,7 @@ impl Survey {
                 .iter()
                 .flat_map(|rows| rows.trigger_prefixes.clone())
                 .collect(),
+            tree_bytes: OnceCell::new(),
             disk_bytes: Cell::new(None),
         })
     }
@@ -323,6 +326,7 @@ impl Survey {
         let sizes = size::estimated(conn, &trees.keys().cloned().collect::<Vec<_>>())?;
         let bytes = sizes.iter().zip(trees.values()).map(|(bytes, quarters)| bytes * quarters / 4);
         let bytes = with_wal(bytes.sum());
+        self.tree_bytes.get_or_init(|| trees.into_keys().zip(sizes).collect());
         self.disk_bytes.set(Some(bytes));
         Ok(bytes)
     }

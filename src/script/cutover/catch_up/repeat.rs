@@ -69,6 +69,7 @@ pub(crate) fn converge(
             if attempt(runner, catch_up)? {
                 return Ok(true);
             }
+            runner.job.pace.finish_gap();
             // The job waits for an application that only writes too much at present.
             attempts += u32::from(left <= LAST_IMAGES);
             left = catch_up.tables.backlog(runner.job.conn())?;

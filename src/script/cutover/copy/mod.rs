@@ -37,7 +37,7 @@ use crate::job::error::Result;
 use crate::job::monitor;
 use crate::lineage::index_types::CopyId;
 use crate::pages::Format;
-use crate::proof::{File, Memory, PartMaker, Watch};
+use crate::proof::{Candidate, File, Measured, Memory, PartMaker, Watch};
 use crate::runner::Runner;
 
 /// Fills every copy, from its checkpoint on. Returns what the proof need not compute again.
@@ -45,9 +45,10 @@ pub(super) fn fill(
     runner: &mut Runner<'_, '_>,
     slices: &SliceRunner<'_>,
     writer: &mut CopyWriter<'_>,
+    measured: Measured,
 ) -> Result<Memory> {
     show_progress(runner);
-    let memory = fill_by_ranges(runner, slices, writer)?;
+    let memory = fill_by_ranges(runner, slices, writer, measured)?;
     // This includes the copies for which a range has failed in a way that only all rows can confirm.
     let is_left = |at: &CopyId| !state::of(runner).copies[*at].is_copied;
     let left: Vec<CopyId> = slices.plan.copies.keys().filter(is_left).collect();
@@ -67,6 +68,7 @@ fn fill_by_ranges(
     runner: &mut Runner<'_, '_>,
     slices: &SliceRunner<'_>,
     writer: &mut CopyWriter<'_>,
+    measured: Measured,
 ) -> Result<Memory> {
     let (plan, tables, progress) = (slices.plan, writer.tables, state::of(runner).copies.clone());
     if progress.iter().all(|one| one.is_copied) {
@@ -82,7 +84,7 @@ fn fill_by_ranges(
 
     let steps = &plan.seeded_steps(slices.steps);
     let file = File { steps, equipment: slices.equipment, functions: slices.functions };
-    let mut candidate = prove::candidate(plan, Some(tables));
+    let mut candidate = Candidate { measured, ..prove::candidate(plan, Some(tables)) };
     for (copy, progress) in plan.copies.iter().zip(&progress).filter(|(_, own)| own.by_ranges) {
         candidate.measured.rows.insert(plan.root_table(copy).name.clone(), progress.rows_total);
     }

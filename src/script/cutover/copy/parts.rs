@@ -13,7 +13,6 @@ use rusqlite::Connection;
 
 use super::pack::{Batch, Batcher, Covered};
 use crate::cutover::analyse::plan::Plan;
-use crate::cutover::pace;
 use crate::cutover::slice::SliceRunner;
 use crate::cutover::special::counters::{Counts, Passed};
 use crate::cutover::special::utf16;
@@ -45,7 +44,7 @@ pub(super) fn prepare<'p>(
         slices.readers.read_long(|live| Ok(Proof::prepare(live, file, candidate, watch).ok()))
     })?;
     let Some(mut proof) = prepared else { return Ok(None) };
-    pace::transact(job, |_| Ok(proof.begin_snapshot()?))?;
+    job.begin_snapshots(&mut || proof.begin_snapshot())?;
     let rewrites = keep_hidden_rowids(slices.plan);
     run_cancellable(job, &watch.leave, &mut |_| Ok(()), |_| Ok(proof.into_maker(&rewrites).ok()))
 }

@@ -124,7 +124,6 @@ pub(super) fn copy_ranges(
             Ok(stored)
         })
     })?;
-    runner.job.pace.finish_gap();
     let failure = stored?;
     if state::of(runner).copies[at].has_pages {
         let fingerprints = copy_table.fingerprints.iter().map(|one| &one.name);
@@ -264,7 +263,6 @@ fn place(
     trees.extend(copy_table.fingerprints.iter().map(|one| (one.name.as_str(), &fingerprints[..])));
     let passed: u64 = batches.iter().map(|batch| batch.passed).sum();
     let placing = Placing::prepare(runner.job.conn(), &trees)?;
-    runner.job.pace.finish_gap();
     let done = writer.counters.transact(runner, at, |conn, _, tally| {
         placing.apply(conn)?;
         for batch in batches {

@@ -13,7 +13,6 @@ use rusqlite::Connection;
 use self::transaction::Switch;
 use super::analyse::file::PlannedFile;
 use super::catch_up::{CatchUp, repeat};
-use super::pace;
 use super::special::instant;
 use super::special::spared_rows::SparedRows;
 use crate::connection::read_clock;
@@ -117,7 +116,7 @@ fn try_switch(
     });
     let done = after_failure(runner.job.conn(), file, done, running)?;
     catch_up.writer.counters.adopt(runner, counters);
-    Ok(runner.job.pace.after_transaction(done, 0))
+    Ok(runner.job.pace.after_bookkeeping(done))
 }
 
 /// Returns `None` if the copies must catch up first.
@@ -129,7 +128,8 @@ fn try_rehearsal(
     let (tables, file, options) = (catch_up.tables, catch_up.slices.file(), runner.job.options);
     let (mut ledger, mut running) = (runner.ledger.clone(), StepId::FIRST);
     db::fire_triggers(runner.job.conn(), true)?;
-    let done = pace::transact(runner.job, |conn| {
+    runner.job.turn()?;
+    let done = runner.job.session.transact(|conn| {
         let began = Instant::now();
         if !catch_up.last_round(conn)? {
             return Ok(None);
@@ -148,7 +148,8 @@ fn try_rehearsal(
         .doing(WHAT)?;
         Ok(Some(began.elapsed().as_secs_f64()))
     });
-    after_failure(runner.job.conn(), file, done, running)
+    let done = after_failure(runner.job.conn(), file, done, running)?;
+    Ok(runner.job.pace.after_bookkeeping(done))
 }
 
 /// Names the step that has failed, and makes the connection forget the schema that was rolled back.

@@ -14,7 +14,7 @@ use crate::cutover::slice::SliceRunner;
 use crate::cutover::slice::blame::find_failing_row;
 use crate::cutover::slice::failure::RowFailure;
 use crate::cutover::special::{assigned_ids, few_changes, search_index};
-use crate::cutover::state::{self, Stage, Verification};
+use crate::cutover::state::{self, Stage, State, Verification};
 use crate::cutover::tables::CutoverTables;
 use crate::cutover::tables::activity::ProgressOf;
 use crate::cutover::{pace, switch};
@@ -100,13 +100,23 @@ pub(crate) fn prove(
             }
             proven => has_caught_up = proven?,
         }
+        if record.outcome == Outcome::Passed {
+            record.seconds = began.elapsed().as_secs_f64();
+            record.is_prepared = options.prepare;
+            let proven = State {
+                verification: Verification::Done,
+                proof: Some(record),
+                ..state::of(runner).clone()
+            };
+            return state::store(runner, proven, Some(ProgressOf::Stage)).map(|()| true);
+        }
         state::announce(runner, ProgressOf::Stage)?;
     }
     // `verify` would fail after such a switch, which nobody has asked for.
-    if record.outcome != Outcome::Passed && runner.ledger.way_for_fewer_writes().is_some() {
+    if runner.ledger.way_for_fewer_writes().is_some() {
         return Ok(false);
     }
-    if record.outcome != Outcome::Passed && has_caught_up {
+    if has_caught_up {
         // Copies that were found wrong stay so until a proof has passed.
         if earlier.outcome == Outcome::Failed {
             return Err(unproven(runner.job, earlier.reason));
@@ -117,9 +127,7 @@ pub(crate) fn prove(
         }
     }
     record.seconds = began.elapsed().as_secs_f64();
-    if record.outcome == Outcome::Passed {
-        state::update(runner, |state| state.verification = Verification::Done)?;
-    } else if has_caught_up || options.prepare {
+    if has_caught_up || options.prepare {
         super::verify_rows(runner, catch_up)?;
         has_caught_up = has_caught_up && few_changes::verify(runner, catch_up)?;
     }
@@ -133,7 +141,7 @@ pub(crate) fn prove(
             record.reason
         ));
     }
-    if earlier.outcome != Outcome::Failed || record.outcome == Outcome::Passed {
+    if earlier.outcome != Outcome::Failed {
         state::update(runner, |state| state.proof = Some(record))?;
     }
     Ok(has_caught_up)
@@ -340,7 +348,10 @@ fn attempt(
     let file = File { steps, equipment: slices.equipment, functions: slices.functions };
     let measured = memory.measured.clone();
     let candidate = Candidate { measured, ..candidate(slices.plan, Some(tables)) };
-    db::release_free_memory();
+    // Repeating a few parts needs no more memory than making them has freed.
+    if memory.is_empty() || record.why_whole.is_some() {
+        db::release_free_memory();
+    }
     let prepared = run_cancellable(runner.job, &watch.leave, &mut |_| Ok(()), |_| {
         slices.readers.read_long(|live| Ok(Proof::prepare(live, &file, &candidate, watch)))
     })?;

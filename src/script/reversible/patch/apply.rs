@@ -96,8 +96,11 @@ impl Patch {
         let Patched { rows, present_indexes, .. } = &self.stored;
         let mut indexes = Index::of_table(job.conn(), present)?;
         indexes.retain(|index| present_indexes.values().any(|name| *name == index.name));
-        let twins = indexes.iter().map(|one| (one.name.as_str(), one.twin("_dotfill_same", rows)));
-        let judgements = btree::judge_existing(job, &twins.collect::<Vec<_>>())?;
+        let twins = indexes
+            .iter()
+            .map(|one| btree::ExistingIndex::read(job, &one.name, one.twin("_dotfill_same", rows)));
+        let existing = twins.collect::<Result<Vec<_>>>()?;
+        let judgements = btree::judge_existing(job, &existing)?;
         for (index, judgement) in indexes.iter().zip(judgements) {
             // Any other index may be right for the application, and building it here would then damage it.
             if judgement == Judgement::HasRoundedInteger

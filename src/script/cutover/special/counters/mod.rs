@@ -140,7 +140,7 @@ impl<'c> Counters<'c> {
             change(&mut tally.progress);
             Ok(())
         })?;
-        runner.job.pace.after_transaction(done, 0);
+        runner.job.pace.after_bookkeeping(done);
         Ok(())
     }
 

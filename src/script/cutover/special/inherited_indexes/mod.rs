@@ -27,7 +27,7 @@ use crate::cutover::verify::integrity;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, size};
 use crate::job::btree::schema::Object;
-use crate::job::btree::{self, Judgement, NewIndex};
+use crate::job::btree::{self, ExistingIndex, Judgement, NewIndex};
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::lineage::index_types::StepId;
@@ -125,21 +125,26 @@ impl<'p> InheritedIndexes<'p> {
                 return Err(Setback::NeedsIndexes.unwind());
             }
         }
-        let mut due = Vec::new();
-        for Transfer { index, table, .. } in &self.transfers {
-            let is_due = match state::of(runner).verification {
-                Verification::Due => index.is_new,
-                Verification::MayLackWrites => true,
-                Verification::Done => false,
-            };
-            if is_due {
-                due.push((index.from.name.as_str(), index.from.twin("_dotfill_same", table)));
-            }
-        }
+        let are_all_due = match state::of(runner).verification {
+            Verification::Due => false,
+            Verification::MayLackWrites => true,
+            Verification::Done => return Ok(()),
+        };
+        let existing = self.transfers.iter().map(|Transfer { index, table, .. }| {
+            ExistingIndex::read(
+                runner.job,
+                &index.from.name,
+                index.from.twin("_dotfill_same", table),
+            )
+        });
+        let existing = existing.collect::<Result<Vec<_>>>()?;
+        let due =
+            existing.iter().zip(&self.transfers).filter(|(_, one)| are_all_due || one.index.is_new);
+        let due: Vec<_> = due.map(|(index, _)| index).collect();
         if !due.is_empty() {
             state::enter(runner, Stage::Verifying)?;
         }
-        if btree::are_sound(runner.job, &due)? && self.pass_searches(runner, slices)? {
+        if btree::are_sound(runner.job, &due)? && self.pass_searches(runner, slices, &existing)? {
             Ok(())
         } else {
             Err(Setback::NeedsIndexes.unwind())
@@ -147,14 +152,13 @@ impl<'p> InheritedIndexes<'p> {
     }
 
     /// Lets `SQLite` search each index. Returns false if the copies must build their own.
-    fn pass_searches(&self, runner: &mut Runner<'_, '_>, slices: &SliceRunner<'_>) -> Result<bool> {
-        if self.transfers.is_empty() || state::of(runner).verification == Verification::Done {
-            return Ok(true);
-        }
-        let twins = self.transfers.iter().map(|Transfer { index, table, .. }| {
-            (index.from.name.as_str(), index.from.twin("_dotfill_same", table))
-        });
-        let judgements = btree::judge_existing(runner.job, &twins.collect::<Vec<_>>())?;
+    fn pass_searches(
+        &self,
+        runner: &mut Runner<'_, '_>,
+        slices: &SliceRunner<'_>,
+        existing: &[ExistingIndex<'_>],
+    ) -> Result<bool> {
+        let judgements = btree::judge_existing(runner.job, existing)?;
         for (transfer, judgement) in self.transfers.iter().zip(judgements) {
             let index = &transfer.index.from;
             let misses_rows = match judgement {
