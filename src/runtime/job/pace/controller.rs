@@ -240,10 +240,10 @@ impl Controller {
             Company::Reading => until_next_try(Duration::ZERO, margin).max(held / 3),
             Company::Resting => until_next_try(held, margin).max(held / 3),
             Company::Writing => {
-                let is_even =
-                    self.is_limited_by_lock(margin) && held <= Duration::from_millis(HOLDS_MS[1]);
-                let share = if is_even { Duration::ZERO } else { held };
-                until_next_try(held, margin).max(share).max(self.gap_for_load(held))
+                let needed = until_next_try(held, margin).max(self.gap_for_load(held));
+                let was_brief = held <= Duration::from_millis(HOLDS_MS[1]);
+                // Otherwise the application gets at least half of the time.
+                if was_brief && self.is_limited_by_lock(margin) { needed } else { needed.max(held) }
             }
         }
     }

@@ -32,13 +32,15 @@ pub struct Placed {
 pub(super) struct PageSizer {
     /// The pages that fit into the time of a transaction.
     bytes: u64,
-    /// The leaves that the last one has edited, and all the pages that it has written.
-    edited: (u64, u64),
+    /// The leaves that the last one has edited.
+    edited_leaves: u64,
+    /// All the pages that it has written.
+    written_pages: u64,
 }
 
 impl PageSizer {
     pub fn new() -> Self {
-        Self { bytes: BYTES_FIRST, edited: (1, 1) }
+        Self { bytes: BYTES_FIRST, edited_leaves: 1, written_pages: 1 }
     }
 
     /// Takes how long the lock was held for so many `bytes`.
@@ -67,8 +69,8 @@ impl Pace<'_> {
 
     /// How many edits like these the next transaction should store.
     pub fn edit_rows(&self, edits: &Edits) -> u64 {
-        let (room, (leaves, pages)) = (self.placing_room(), self.pages.edited);
-        let leaves = room.bytes * leaves / self.wal.bytes(pages);
+        let (room, last) = (self.placing_room(), &self.pages);
+        let leaves = room.bytes * last.edited_leaves / self.wal.bytes(last.written_pages);
         edits.count_in(leaves.max(EDITED_LEAVES_MIN)).clamp(1, room.rows)
     }
 
@@ -90,7 +92,8 @@ impl Pace<'_> {
             return self.after_ordered_batch(done, rows, bytes);
         }
         self.spent.rows_edited += edited.rows;
-        self.pages.edited = (edited.leaves, done.pages.max(edited.leaves));
+        self.pages.edited_leaves = edited.leaves;
+        self.pages.written_pages = done.pages.max(edited.leaves);
         self.sizer.discount = Duration::ZERO;
         self.learn_from_pages(self.wal.bytes(done.pages), done.hold);
         self.leave_turn(done, rows, bytes)
