@@ -137,15 +137,15 @@ unsafe fn methods<'f>(file: *mut sqlite3_file) -> &'f Methods {
 
 /// The database file of `conn`, if our VFS has opened it.
 fn main_file(conn: &Connection) -> Option<*mut sqlite3_file> {
-    let (mut vfs, mut file) = (null_mut::<sqlite3_vfs>(), null_mut::<sqlite3_file>());
-    // SAFETY: the connection is open, and each of these operations writes one pointer.
-    unsafe {
-        let ask = |what, to| ffi::sqlite3_file_control(conn.handle(), c"main".as_ptr(), what, to);
-        ask(ffi::SQLITE_FCNTL_VFS_POINTER, (&raw mut vfs).cast());
-        ask(ffi::SQLITE_FCNTL_FILE_POINTER, (&raw mut file).cast());
-        let is_ours = !vfs.is_null() && vfs == ffi::sqlite3_vfs_find(NAME.as_ptr());
-        (is_ours && !file.is_null()).then_some(file)
-    }
+    let mut vfs = null_mut::<sqlite3_vfs>();
+    // SAFETY: the connection is open, and this operation writes one pointer.
+    let is_ours = unsafe {
+        let (what, place) = (ffi::SQLITE_FCNTL_VFS_POINTER, (&raw mut vfs).cast());
+        ffi::sqlite3_file_control(conn.handle(), c"main".as_ptr(), what, place);
+        !vfs.is_null() && vfs == ffi::sqlite3_vfs_find(NAME.as_ptr())
+    };
+    let (file, _) = wal::find_file(conn, ffi::SQLITE_FCNTL_FILE_POINTER).ok()?;
+    is_ours.then_some(file)
 }
 
 fn check(code: c_int) -> Result<(), c_int> {

@@ -211,7 +211,8 @@ pub(super) fn read_file(
     }
 }
 
-fn find_file(
+/// The open database file of `conn`, or its WAL.
+pub(super) fn find_file(
     conn: &Connection,
     which: c_int,
 ) -> Result<(*mut sqlite3_file, &ffi::sqlite3_io_methods), c_int> {
