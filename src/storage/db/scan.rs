@@ -9,10 +9,9 @@ use std::ops::Range;
 use std::ptr::NonNull;
 
 use rusqlite::types::ValueRef;
-use rusqlite::{Connection, Params, Row, ffi};
+use rusqlite::{CachedStatement, Connection, Params, Row, Rows, ffi};
 
-use super::sql::each_row;
-use super::{DbError, encode};
+use super::{DbError, Doing, encode};
 
 /// The rows after which it pays to look for the statement's handle.
 const LONG_SCAN_ROWS: u64 = 16;
@@ -89,24 +88,71 @@ pub fn scan_values(
     values: impl Params,
     more: &mut dyn FnMut(&ScannedRow<'_>) -> rusqlite::Result<bool>,
 ) -> Result<(), DbError> {
-    let (mut count, mut handle) = (0, None);
-    each_row(conn, (what, sql), values, &mut |row| {
-        if count == LONG_SCAN_ROWS {
-            handle = find_handle(conn, sql, true);
-        }
-        count += 1;
-        more(&ScannedRow { row, handle })
-    })
+    let mut query = LongQuery::prepare(conn, sql).doing(what)?;
+    query.scan(values).and_then(|scan| scan.show(more)).doing(what)
 }
 
-/// The current row of [`scan_values`].
+/// A query for a caller that reads its rows in a loop of its own.
+pub struct LongQuery<'q> {
+    conn: &'q Connection,
+    sql: &'q str,
+    statement: CachedStatement<'q>,
+}
+
+impl<'q> LongQuery<'q> {
+    pub fn prepare(conn: &'q Connection, sql: &'q str) -> rusqlite::Result<Self> {
+        Ok(Self { conn, sql, statement: conn.prepare_cached(sql)? })
+    }
+
+    pub fn scan(&mut self, values: impl Params) -> rusqlite::Result<Scan<'_>> {
+        let rows = self.statement.query(values)?;
+        Ok(Scan { conn: self.conn, sql: self.sql, rows, count: 0, handle: None })
+    }
+}
+
+/// The rows of a [`LongQuery`].
+pub struct Scan<'s> {
+    conn: &'s Connection,
+    sql: &'s str,
+    rows: Rows<'s>,
+    count: u64,
+    handle: Option<NonNull<ffi::sqlite3_stmt>>,
+}
+
+impl Scan<'_> {
+    #[inline]
+    pub fn next_row(&mut self) -> rusqlite::Result<Option<ScannedRow<'_>>> {
+        let Some(row) = self.rows.next()? else { return Ok(None) };
+        if self.count == LONG_SCAN_ROWS {
+            self.handle = find_handle(self.conn, self.sql, true);
+        }
+        self.count += 1;
+        Ok(Some(ScannedRow { row, handle: self.handle }))
+    }
+
+    fn show(
+        mut self,
+        more: &mut dyn FnMut(&ScannedRow<'_>) -> rusqlite::Result<bool>,
+    ) -> rusqlite::Result<()> {
+        while let Some(row) = self.next_row()?
+            && more(&row)?
+        {}
+        Ok(())
+    }
+}
+
+/// The current row of a [`Scan`].
 pub struct ScannedRow<'r> {
     row: &'r Row<'r>,
     handle: Option<NonNull<ffi::sqlite3_stmt>>,
 }
 
 impl ScannedRow<'_> {
-    #[inline]
+    #[expect(
+        clippy::inline_always,
+        reason = "its caller then encodes the value without a second branch"
+    )]
+    #[inline(always)]
     pub fn get(&self, at: usize) -> rusqlite::Result<ValueRef<'_>> {
         // SAFETY: the handle is that of the statement which `row` borrows, and the value does not outlive the row.
         let direct = self.handle.and_then(|handle| unsafe { value(handle, at.try_into().ok()?) });

@@ -186,8 +186,9 @@ impl Block {
 
     /// The bytes to store; without the old values unless `keeps_undo`.
     pub fn encode(&self, keeps_undo: bool) -> Result<Vec<u8>, DbError> {
-        let (mut kinds, mut keys, mut fingerprints, mut previous) =
-            (Vec::new(), Vec::new(), Vec::new(), 0);
+        let [mut kinds, mut keys, mut fingerprints] = [2, 9, size_of::<Fingerprint>()]
+            .map(|bytes| Vec::with_capacity(bytes * self.entries.len()));
+        let mut previous = 0;
         for entry in &self.entries {
             let kind = 2 * entry.shape + usize::from(entry.former_key.is_some());
             kinds.extend_from_slice(&kind.to_le_bytes()[..2]);
@@ -426,6 +427,26 @@ fn read_columns(
     let columns = format!("{first}, {}", list(names.iter().map(|name| ident(name))));
     let select = format!("SELECT {columns} FROM main.{}", table.sql());
     let mut values = Vec::new();
+    if let Some(bounds) =
+        dense(keys.iter().copied(), 4).filter(|_| table.key_kind != db::KeyKind::WithoutRowid)
+    {
+        let sql = format!("{select} WHERE {first} BETWEEN ?1 AND ?2 ORDER BY {first}");
+        let mut query = db::LongQuery::prepare(conn, &sql)?;
+        let (mut rows, mut at) = (query.scan(bounds)?, 0);
+        while let Some(row) = rows.next_row()? {
+            let rowid = row.get(0)?.as_i64()?;
+            at += keys[at..]
+                .iter()
+                .take_while(|key| matches!(key, Key::Integer(key) if *key < rowid))
+                .count();
+            if keys.get(at) == Some(&&Key::Integer(rowid)) {
+                values.clear();
+                row.encode(1..names.len() + 1, &mut values)?;
+                see(at, &values);
+            }
+        }
+        return Ok(());
+    }
     let mut show = |at: usize, row: &rusqlite::Row<'_>| {
         values.clear();
         for column in 1..=names.len() {
@@ -434,25 +455,6 @@ fn read_columns(
         see(at, &values);
         Ok::<_, rusqlite::Error>(())
     };
-    if let Some(bounds) =
-        dense(keys.iter().copied(), 4).filter(|_| table.key_kind != db::KeyKind::WithoutRowid)
-    {
-        let mut scan = conn.prepare_cached(&format!(
-            "{select} WHERE {first} BETWEEN ?1 AND ?2 ORDER BY {first}"
-        ))?;
-        let (mut rows, mut at) = (scan.query(bounds)?, 0);
-        while let Some(row) = rows.next()? {
-            let rowid: i64 = row.get(0)?;
-            at += keys[at..]
-                .iter()
-                .take_while(|key| matches!(key, Key::Integer(key) if *key < rowid))
-                .count();
-            if keys.get(at) == Some(&&Key::Integer(rowid)) {
-                show(at, row)?;
-            }
-        }
-        return Ok(());
-    }
     let scanned = scan_neighbours(conn, table, (&columns, 1 + names.len()), keys, &mut show)?;
     let mut look_up = conn.prepare_cached(&format!("{select} WHERE {}", table.scan.is_at()))?;
     for (at, key) in keys.iter().enumerate().skip(scanned) {

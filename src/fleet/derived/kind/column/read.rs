@@ -9,8 +9,8 @@ use crate::db::absent::has_compared;
 use crate::db::crdt::Layout;
 use crate::db::quote::all;
 use crate::db::{
-    Affinity, Datum, DbError, Doing, Position, Range, Sql, encode, has_table, is_row_error,
-    scan_values,
+    Affinity, Datum, DbError, Doing, LongQuery, Position, Range, Sql, encode, has_table,
+    is_row_error, scan_values,
 };
 use crate::derived::kind::contents::{Held, contents};
 use crate::derived::kind::deltas::size;
@@ -115,33 +115,28 @@ impl Read for Target {
     fn derive(&self, conn: &Connection, range: &Range, bytes_max: u64) -> Result<Option<Derived>> {
         let mut derived = Derived::default();
         let what = format!("read rows up to {}", range.through);
-        let sql = FillSql::new(self, range);
+        let sql = FillSql::new(self, range).select_derived();
         let (terms, sources) = (self.table.scan.terms.len(), self.sources.len());
-        let mut statement = conn.prepare_cached(&sql.select_derived()).doing(&what)?;
-        let mut rows = statement.query(params_from_iter(range.parameters())).doing(&what)?;
+        let mut query = LongQuery::prepare(conn, &sql).doing(&what)?;
+        let mut rows = query.scan(params_from_iter(range.parameters())).doing(&what)?;
         let affinity = Affinity::of(&self.type_name, self.table.strict);
         let (mut key, mut cell) = (Vec::new(), Vec::new());
         loop {
-            let row = match rows.next() {
+            let row = match rows.next_row() {
                 Ok(Some(row)) => row,
                 Ok(None) => return Ok(Some(derived)),
                 Err(error) if is_row_error(&error) || has_compared() => return Ok(None),
                 Err(source) => return Err(DbError::Sql { doing: what, source }.into()),
             };
-            let value = row.get_ref(terms + sources).doing(&what)?;
-            let checked = derived.check.sources.row();
-            for i in terms..terms + sources {
-                encode(row.get_ref(i).doing(&what)?, checked);
-            }
+            let value = row.get(terms + sources).doing(&what)?;
+            row.encode(terms..terms + sources, derived.check.sources.row()).doing(&what)?;
             // The verifier hashes what the column holds, so the value is hashed as the column will store it.
             let stored = affinity.convert(conn, value)?;
             cell.clear();
             encode(stored.as_ref().map_or(value, Datum::as_ref), &mut cell);
             derived.check.add_value(&cell);
             key.clear();
-            for i in 0..terms {
-                encode(row.get_ref(i).doing(&what)?, &mut key);
-            }
+            row.encode(0..terms, &mut key).doing(&what)?;
             if value == ValueRef::Null {
                 derived.nulls.add(derived.rows.len(), || {
                     let before = derived.rows.iter().next_back();
