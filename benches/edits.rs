@@ -43,7 +43,7 @@ fn draft(path: &Path, tree: &Arc<Tree>, threads: usize) -> Vec<(u32, Arc<Edits>)
     let draft_some = |thread: usize| {
         let conn = db::open(path, Access::Read).expect("a reader");
         let draft_part = |part: u32| {
-            let mut edits = Edits::new(tree);
+            let mut edits = Edits::with_capacity(tree, PART_ROWS as usize);
             for id in part * PART_ROWS..(part + 1) * PART_ROWS {
                 edits.set(&encoded(&Datum::Integer(id.into())), &old, &new);
             }

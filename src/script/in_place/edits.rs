@@ -61,7 +61,7 @@ pub(super) fn draft(
     if proposals.is_inexact || !piece.verdicts.is_empty() {
         return Ok(None);
     }
-    let (mut edits, mut key) = (Edits::new(tree), Vec::new());
+    let (mut edits, mut key) = (Edits::with_capacity(tree, proposals.rows.len()), Vec::new());
     for row in &proposals.rows {
         // The undo log must then read the whole row back.
         if update.empties_cell(proposals, row) {

@@ -11,6 +11,11 @@ use crate::function::Resolver;
 use crate::pages::Edits;
 use crate::statement::key::Key;
 
+/// A larger range belongs to a statement that changes few of its rows.
+const RESERVED_ROWS_MAX: usize = 6000;
+/// The values of a row that gets one short text from a number.
+const ROW_BYTES_USUAL: usize = 32;
+
 /// One proposed change. Its values are in [`Proposals::bytes`].
 #[derive(Clone, Debug)]
 pub(crate) struct Proposal {
@@ -44,6 +49,13 @@ impl Proposals {
     /// The guards and the new values: what the row holds once it is written.
     pub fn written(&self, row: &Proposal) -> &[u8] {
         &self.bytes[row.bounds[1]..row.bounds[3]]
+    }
+
+    /// Makes room for the proposals of a range with so many `rows`.
+    pub fn reserve(&mut self, rows: u64) {
+        let rows = usize::try_from(rows).unwrap_or(usize::MAX).min(RESERVED_ROWS_MAX);
+        self.rows.reserve(rows);
+        self.bytes.reserve(rows * ROW_BYTES_USUAL);
     }
 
     /// Adds a row without values, which stands for a row that has failed.

@@ -112,6 +112,7 @@ impl Evaluation<'_> {
         let Some(table) = self.query.driver.as_ref().map(|driver| &driver.table) else {
             return Ok(piece);
         };
+        piece.proposals.reserve(range.rows);
         let mut parts = vec![range.clone()];
         while let Some(part) = parts.pop() {
             let before = piece.proposals.rows.len();

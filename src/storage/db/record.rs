@@ -121,7 +121,8 @@ pub(crate) fn size_of_value(kind: u64) -> Option<usize> {
     if kind < 12 { SIZES.get(kind).copied() } else { Some((kind - 12) / 2) }
 }
 
-#[inline]
+#[expect(clippy::inline_always, reason = "its caller then needs no second branch on the type")]
+#[inline(always)]
 #[expect(clippy::cast_precision_loss, reason = "SQLite converts in the same way")]
 pub(crate) fn read_value(kind: u64, rest: &[u8], is_real: bool) -> Option<ValueRef<'_>> {
     let bytes = rest.get(..size_of_value(kind)?)?;
@@ -193,7 +194,8 @@ struct Values<'r> {
 impl<'r> Iterator for Values<'r> {
     type Item = ValueRef<'r>;
 
-    #[inline]
+    #[expect(clippy::inline_always, reason = "its caller then needs no second branch on the type")]
+    #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         let kind = read_varint(self.kinds, &mut self.at)?;
         let value = read_value(kind, self.rest, false)?;

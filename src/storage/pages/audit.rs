@@ -217,6 +217,10 @@ pub(crate) fn bytes_before_overflow(
     usable: usize,
     is_table: bool,
 ) -> Option<usize> {
+    // The limit of the smallest page.
+    if payload <= 94 {
+        return None;
+    }
     let fraction = |of_255: usize| (usable - 12) * of_255 / 255 - 23;
     let most = if is_table { usable - 35 } else { fraction(64) };
     (payload > most).then(|| {
@@ -227,10 +231,21 @@ pub(crate) fn bytes_before_overflow(
     })
 }
 
-#[inline]
+#[expect(clippy::inline_always, reason = "a call costs more than a short varint")]
+#[inline(always)]
 pub(crate) fn split_varint(bytes: &[u8]) -> Option<(usize, &[u8])> {
-    if let [only @ ..0x80, rest @ ..] = bytes {
-        return Some(((*only).into(), rest));
+    let digit = |byte: &u8| usize::from(byte % 0x80);
+    match bytes {
+        [only @ ..0x80, rest @ ..] => Some((digit(only), rest)),
+        [high, low @ ..0x80, rest @ ..] => Some((digit(high) << 7 | digit(low), rest)),
+        _ => split_long_varint(bytes),
+    }
+}
+
+fn split_long_varint(bytes: &[u8]) -> Option<(usize, &[u8])> {
+    if let [high @ 0x80..=0xff, middle @ 0x80..=0xff, low @ ..0x80, rest @ ..] = bytes {
+        let above = usize::from(high - 0x80) << 7 | usize::from(middle - 0x80);
+        return Some((above << 7 | usize::from(*low), rest));
     }
     let continued = bytes.iter().take(8).take_while(|byte| **byte >= 0x80).count();
     let (last, rest) = bytes[continued..].split_first()?;

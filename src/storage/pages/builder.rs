@@ -81,12 +81,27 @@ impl Builder {
     /// Adds a cell, which the caller fills.
     #[inline]
     pub fn add(&mut self, cell_bytes: usize) -> &mut [u8] {
+        self.make_room(cell_bytes);
+        self.write_header();
+        &mut self.bytes[self.content..self.content + cell_bytes]
+    }
+
+    /// The caller must write the header afterwards.
+    #[expect(clippy::inline_always, reason = "a loop then keeps the page's state in registers")]
+    #[inline(always)]
+    fn make_room(&mut self, cell_bytes: usize) {
         assert!(self.fits(cell_bytes), "a cell fits its page");
         self.content -= cell_bytes.max(CELL_BYTES_MIN);
         self.write_u16(self.shape.header_bytes() + 2 * self.count, self.content);
         self.count += 1;
+    }
+
+    pub fn extend<'c>(&mut self, cells: impl Iterator<Item = &'c [u8]>) {
+        for cell in cells {
+            self.make_room(cell.len());
+            self.bytes[self.content..][..cell.len()].copy_from_slice(cell);
+        }
         self.write_header();
-        &mut self.bytes[self.content..self.content + cell_bytes]
     }
 
     pub fn push(&mut self, cell: &[u8]) {

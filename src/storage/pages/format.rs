@@ -136,7 +136,9 @@ impl Node {
         let offsets = page.get(start + shape.header_bytes()..content)?;
         let fragments = usize::from(page[start + 7]);
         let mut covered = content + fragments + free_block_bytes(page, start, content)?;
-        for cell in 0..read_u16(page, start + 3)? {
+        let count = read_u16(page, start + 3)?;
+        node.pointers.reserve(if is_leaf { 0 } else { count.min(offsets.len()) + 1 });
+        for cell in 0..count {
             let offset = read_u16(offsets, 2 * cell).filter(|offset| *offset >= content)?;
             let cell = shape.cell(page, offset, page.len())?;
             if !is_leaf {

@@ -164,7 +164,8 @@ fn to_utf8(text: &[u8], is_big_endian: bool) -> Vec<u8> {
     converted
 }
 
-#[inline]
+#[expect(clippy::inline_always, reason = "its caller has just found the type of the value")]
+#[inline(always)]
 #[expect(
     clippy::cast_precision_loss,
     clippy::cast_possible_truncation,

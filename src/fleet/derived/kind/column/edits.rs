@@ -75,7 +75,7 @@ impl Target {
     ) -> Result<Option<Arc<CellEdits>>, DbError> {
         let affinity = Affinity::of(&self.type_name, self.table.strict);
         let empty = db::encoded(&[self.default.clone().unwrap_or(Datum::Null)]);
-        let (mut edits, mut unchanged) = (Edits::new(tree), Vec::new());
+        let (mut edits, mut unchanged) = (Edits::with_capacity(tree, rows.len()), Vec::new());
         let (mut old, mut new) = (empty.clone(), Vec::new());
         for row in rows.iter() {
             let stored = affinity.convert(conn, row.value)?;

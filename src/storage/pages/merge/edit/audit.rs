@@ -27,11 +27,12 @@ pub(super) fn check_draft(
     draft: &Draft,
 ) -> Result<(), &'static str> {
     let usable = originals.first().ok_or(MALFORMED)?.len();
-    let mut before = Rows::new(tree, usable);
+    let rows: usize = draft.leaves.iter().map(|leaf| leaf.page.count() + 1).sum();
+    let mut before = Rows::new(tree, usable, rows);
     for (former, page) in draft.former.iter().zip(originals) {
         before.read_branch(&former.divider, page, false).ok_or("a leaf is malformed")?;
     }
-    let mut after = Rows::new(tree, usable);
+    let mut after = Rows::new(tree, usable, rows);
     for leaf in &draft.leaves {
         after.read_branch(&leaf.divider, leaf.page.bytes(), true).ok_or(MALFORMED)?;
     }
@@ -103,8 +104,8 @@ struct Rows<'r> {
 }
 
 impl<'r> Rows<'r> {
-    fn new(tree: &Tree, usable: usize) -> Self {
-        Self { has_rowids: tree.has_rowids(), usable, all: Vec::with_capacity(1024) }
+    fn new(tree: &Tree, usable: usize, capacity: usize) -> Self {
+        Self { has_rowids: tree.has_rowids(), usable, all: Vec::with_capacity(capacity) }
     }
 
     /// Returns `None` if the branch is malformed.
@@ -116,8 +117,10 @@ impl<'r> Rows<'r> {
         }
         let kind = if has_rowids { 13 } else { 10 };
         for_each_cell(whole, usable, (kind, is_new), |bytes| {
-            self.all.push(Row::read(bytes, has_rowids, usable)?);
-            self.all.last().map(|row| row.cell.len())
+            let row = Row::read(bytes, has_rowids, usable)?;
+            let length = row.cell.len();
+            self.all.push(row);
+            Some(length)
         })?;
         if has_rowids && first > 0 {
             let (bound, rest) = split_varint(divider)?;

@@ -59,7 +59,6 @@ impl Draft {
 
 /// The cells of a draft in their order, one after another. Without rowids, the dividers are
 /// among them.
-#[derive(Default)]
 struct Cells {
     bytes: Vec<u8>,
     ends: Vec<usize>,
@@ -99,6 +98,8 @@ impl<'d> Drafter<'d> {
         tree: &'d Tree,
         edits: &'d [Edit<'d>],
     ) -> Result<Option<Self>, DbError> {
+        // A whole draft fits, even if its rows double.
+        let bytes = Vec::with_capacity(2 * LEAVES_MAX * pages.header.page_bytes as usize);
         Ok(Cursor::new(pages, tree)?.map(|cursor| Self {
             cursor,
             tree,
@@ -107,7 +108,7 @@ impl<'d> Drafter<'d> {
             next: 0,
             declined: Vec::new(),
             has_chains: false,
-            cells: Cells::default(),
+            cells: Cells { bytes, ends: Vec::new() },
             record: Record::default(),
         }))
     }
@@ -272,7 +273,7 @@ impl<'d> Drafter<'d> {
                 None => former[0].divider.clone(),
             };
             let mut page = Builder::new(self.format, shape);
-            span.for_each(|at| page.push(cells.get(at)));
+            page.extend(span.map(|at| cells.get(at)));
             leaves.push(Packed { divider, page });
         }
         Some(leaves)

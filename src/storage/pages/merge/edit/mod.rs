@@ -44,6 +44,8 @@ const DRAFTED_BYTES_MAX: usize = 2 << 20;
 /// Edits are sparse if their drafts have fewer leaves on average. A short draft cannot share its
 /// growth with neighbours, so it would leave pages half empty.
 const DENSE_LEAVES: usize = 4;
+/// That of a rowid with a short text, or of a clock row.
+const EDIT_BYTES_USUAL: usize = 72;
 
 /// One edit. Its parts are values in the form of [`db::encode`].
 #[derive(Clone, Copy, Debug)]
@@ -77,12 +79,13 @@ impl std::fmt::Debug for Edits {
 }
 
 impl Edits {
-    pub fn new(tree: &Arc<Tree>) -> Self {
+    /// An empty list, with room for so many edits of a usual size.
+    pub fn with_capacity(tree: &Arc<Tree>, count: usize) -> Self {
         Self {
             tree: Arc::clone(tree),
-            bytes: Vec::new(),
-            bounds: Vec::new(),
-            entries: tree.indexes.iter().map(|index| Self::new(&index.tree)).collect(),
+            bytes: Vec::with_capacity(count * EDIT_BYTES_USUAL),
+            bounds: Vec::with_capacity(count),
+            entries: tree.indexes.iter().map(|it| Self::with_capacity(&it.tree, count)).collect(),
             drafts: Vec::new(),
             read_at: WalMark::default(),
         }

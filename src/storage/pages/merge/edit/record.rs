@@ -32,13 +32,33 @@ impl<'k> StoredKey<'k> {
 
 /// How an encoded `key` compares with a stored one. Returns `None` if that depends on overflow
 /// pages, or on a floating point number, which may equal an integer.
-#[inline]
+#[expect(clippy::inline_always, reason = "a call costs more than comparing two rowids")]
+#[inline(always)]
 pub(super) fn compare(key: &[u8], stored: StoredKey<'_>) -> Option<Ordering> {
-    let mut stored = match (stored, db::decode(key)?.0) {
-        (StoredKey::Rowid(stored), ValueRef::Integer(rowid)) => return Some(rowid.cmp(&stored)),
-        (StoredKey::Rowid(_), _) => return None,
-        (StoredKey::Record(record), _) => values(record),
-    };
+    match (stored, db::decode(key)?.0) {
+        (StoredKey::Rowid(stored), ValueRef::Integer(rowid)) => Some(rowid.cmp(&stored)),
+        (StoredKey::Rowid(_), _) => None,
+        (StoredKey::Record(record), ValueRef::Integer(first))
+            if let Some(stored) = leading_integer(record)
+                && stored != first =>
+        {
+            Some(first.cmp(&stored))
+        }
+        (StoredKey::Record(record), _) => compare_fields(key, record),
+    }
+}
+
+/// The first value of a record, if that is an integer of few bytes and the header is short. It decides most
+/// comparisons of clock rows.
+#[inline]
+fn leading_integer(record: &[u8]) -> Option<i64> {
+    let [header @ 2..0x80, bytes @ 1..=4, ..] = *record else { return None };
+    let word = record.get(header.into()..)?.first_chunk()?;
+    Some((i32::from_be_bytes(*word) >> (32 - 8 * bytes)).into())
+}
+
+fn compare_fields(key: &[u8], record: &[u8]) -> Option<Ordering> {
+    let mut stored = values(record);
     for value in db::decode_all(key) {
         let order = match (value, stored.next()?) {
             (ValueRef::Integer(own), ValueRef::Integer(other)) => own.cmp(&other),
@@ -89,19 +109,23 @@ impl Record {
             }
             self.push(value, field);
         }
-        self.kinds.extend_from_slice(header.get(kinds_done..)?);
-        self.body.extend_from_slice(former.get(body_done..)?);
+        if kinds_done < header.len() || body_done != former.len() {
+            self.kinds.extend_from_slice(header.get(kinds_done..)?);
+            self.body.extend_from_slice(former.get(body_done..)?);
+        }
         Some(())
     }
 
     /// Becomes the record that `edit` adds. Returns `None` to decline the edit.
     pub fn set_all(&mut self, fields: &[Field], edit: &Edit<'_>) -> Option<()> {
         self.clear();
-        let mut values = db::decode_all(edit.key).chain(db::decode_all(edit.new));
-        for field in fields {
-            self.push(values.next().filter(|value| field.admits(*value))?, field);
+        let mut fields = fields.iter();
+        for part in [edit.key, edit.new] {
+            for value in db::decode_all(part) {
+                self.push(value, fields.next().filter(|field| field.admits(value))?);
+            }
         }
-        Some(())
+        fields.next().is_none().then_some(())
     }
 
     /// Appends its cell in a leaf to `to`, unless it would need overflow pages.
@@ -129,7 +153,8 @@ impl Record {
         self.body.clear();
     }
 
-    #[inline]
+    #[expect(clippy::inline_always, reason = "its caller has just found the type of the value")]
+    #[inline(always)]
     fn push(&mut self, value: ValueRef<'_>, field: &Field) {
         let (kind, bytes) = match value {
             ValueRef::Null => (0, &[][..]),
@@ -159,7 +184,10 @@ impl Record {
             _ => (6, 8),
         };
         self.kinds.push(kind);
-        self.body.extend_from_slice(&number.to_be_bytes()[8 - bytes..]);
+        // A copy of a fixed size needs no call.
+        let end = self.body.len() + bytes;
+        self.body.extend_from_slice(&(number << (64 - 8 * bytes)).to_be_bytes());
+        self.body.truncate(end);
     }
 }
 

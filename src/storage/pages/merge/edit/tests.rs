@@ -7,7 +7,8 @@ use super::interior::Layout;
 use super::*;
 use crate::db::{Access, Datum, Sql, cells, encoded, forget_pages};
 use crate::pages::Format;
-use crate::pages::builder::Builder;
+use crate::pages::audit::split_varint;
+use crate::pages::builder::{Builder, write_varint};
 use crate::pages::format::read_u32;
 use crate::pages::opened::Opened;
 use crate::pages::tests::Dice;
@@ -159,7 +160,7 @@ fn set_fields_equal_an_update() {
             numbers(rows)
         ));
         let tree = Tree::for_update(&scene.conn, "t", &COLUMNS.map(String::from), &[]);
-        let mut edits = Edits::new(&tree.expect("an answer").expect("a plain table"));
+        let mut edits = Edits::with_capacity(&tree.expect("an answer").expect("a plain table"), 0);
         let (mut values, longest) = (Vec::new(), dice.pick(&[2, 20, page_bytes / 6]));
         for old in
             scene.twin.all("", "SELECT k, late, real FROM t ORDER BY k", [], cells).expect("rows")
@@ -211,7 +212,7 @@ fn clock_scene(page_bytes: usize, auto_vacuum: usize, keys: usize) -> (Scene, Ed
         numbers(keys)
     ));
     let tree = Tree::for_insert(&scene.conn, "t", &["k", "name", "version"].map(String::from));
-    let mut edits = Edits::new(&tree.expect("an answer").expect("a plain table"));
+    let mut edits = Edits::with_capacity(&tree.expect("an answer").expect("a plain table"), 0);
     for key in (0..).take(keys + 50) {
         edits.add(&[ValueRef::Integer(key), "new".into(), ValueRef::Integer(0)]);
     }
@@ -288,7 +289,7 @@ fn a_value_that_violates_a_constraint_is_declined() {
     );
     let scene = Scene::new(512, 0, &schema);
     let tree = Tree::for_update(&scene.conn, "t", &["c".to_owned()], &[]).expect("an answer");
-    let mut edits = Edits::new(&tree.expect("a plain table"));
+    let mut edits = Edits::with_capacity(&tree.expect("a plain table"), 0);
     for key in 1..=900 {
         let new = match key {
             300 => Datum::Null,
@@ -365,7 +366,7 @@ fn update_scene(ending: &str) -> (Scene, Edits) {
         ),
     );
     let tree = Tree::for_update(&scene.conn, "t", &["c".to_owned()], &[]).expect("an answer");
-    let mut edits = Edits::new(&tree.expect("a plain table"));
+    let mut edits = Edits::with_capacity(&tree.expect("a plain table"), 0);
     for key in (1..=3000).filter(|key| key % 3 > 0) {
         let [key, old, new] = [Datum::Integer(key), Datum::Null, Datum::Integer(key << 20)];
         edits.set(&encoded(&[key]), &encoded(&[old]), &encoded(&[new]));
@@ -373,11 +374,68 @@ fn update_scene(ending: &str) -> (Scene, Edits) {
     (scene, edits)
 }
 
+/// Untouched fields lie before, between and after the two that are set. Every second record lacks the last three.
+fn scene_of_short_records() -> (Scene, Edits) {
+    let scene = Scene::new(512, 0, &format!(
+        "CREATE TABLE t (a, first, b); {} INSERT INTO t SELECT 'row ' || i, NULL, i * 300 FROM n;
+         ALTER TABLE t ADD COLUMN c DEFAULT 'c'; ALTER TABLE t ADD COLUMN second; ALTER TABLE t ADD COLUMN d;
+         UPDATE t SET d = 'tail' WHERE rowid % 2",
+        numbers(1000)
+    ));
+    let tree = Tree::for_update(&scene.conn, "t", &["first", "second"].map(String::from), &[]);
+    let mut edits = Edits::with_capacity(&tree.expect("an answer").expect("a plain table"), 0);
+    for key in 1..=1000 {
+        let new = encoded(&[Datum::Integer(-key), Datum::Text(b"new".into())]);
+        edits.set(&encoded(&[Datum::Integer(key)]), &encoded(&[Datum::Null, Datum::Null]), &new);
+    }
+    (scene, edits)
+}
+
+#[test]
+fn integer_keys_of_every_width_compare_as_numbers() {
+    let widths = (0..8).map(|bytes| 0x7f << (8 * bytes));
+    let keys: Vec<i64> =
+        widths.flat_map(|it: i64| [it, it + 1, -it, -it - 2]).chain([0, 1]).collect();
+    // In the shortest records, a word that begins with the key exceeds the record.
+    for rest in ["NULL", "x'ffffffff'"] {
+        let scene = Scene::new(4096, 0, "CREATE TABLE t (k PRIMARY KEY, rest) WITHOUT ROWID");
+        for key in &keys {
+            scene.write(&format!("INSERT INTO t VALUES ({key}, {rest})"));
+        }
+        let _snapshot = db::ensure_snapshot(&scene.conn).expect("a snapshot");
+        let tree = Tree::for_update(&scene.conn, "t", &["rest".to_owned()], &[]);
+        let tree = tree.expect("an answer").expect("a plain table");
+        let pages = tree.open(&scene.conn).expect("pages").expect("current");
+        let leaf = Opened::read(&pages, tree.root).expect("a leaf");
+        let sorted: Vec<i64> =
+            scene.twin.all("", "SELECT k FROM t ORDER BY k", [], |row| row.get(0)).expect("keys");
+        assert_eq!(leaf.count(), keys.len());
+        for (cell, stored) in leaf.cells().zip(sorted) {
+            let record = record::StoredKey::of_divider(&tree, cell, 4096).expect("a record");
+            for key in &keys {
+                let order = record::compare(&encoded(&[Datum::Integer(*key)]), record);
+                assert_eq!(order, Some(key.cmp(&stored)), "{key} against {stored}");
+            }
+        }
+    }
+}
+
+#[test]
+fn the_audit_reads_varints_of_every_length_and_none_that_is_cut() {
+    for value in (0..64).flat_map(|bit| [1_u64 << bit, (1 << bit) - 1]) {
+        let mut bytes = [0xff; 10];
+        let rest = write_varint(value, &mut bytes).len();
+        let (read, after) = split_varint(&bytes).expect("a varint");
+        assert_eq!((read as u64, after.len()), (value, rest));
+        assert_eq!(split_varint(&bytes[..9 - rest]), None, "{value}");
+    }
+}
+
 #[test]
 fn the_audit_refuses_any_wrong_bit_and_any_missing_edit() {
     let mut dice = Dice(1);
-    for (scene, edits) in [update_scene(""), update_scene("WITHOUT ROWID"), clock_scene(512, 0, 80)]
-    {
+    let updates = [update_scene(""), update_scene("WITHOUT ROWID"), scene_of_short_records()];
+    for (scene, edits) in updates.into_iter().chain([clock_scene(512, 0, 80)]) {
         let _snapshot = db::ensure_snapshot(&scene.conn).expect("a snapshot");
         let (tree, pages) =
             (&*edits.tree, edits.tree.open(&scene.conn).expect("pages").expect("current"));
