@@ -360,3 +360,22 @@ fn purge_chains_beside(write: &str) -> bool {
     assert_eq!(scene.read("SELECT count(*) || '|' || max(n) FROM s"), format!("4000|{writes}"));
     ran.is_ok()
 }
+
+#[test]
+fn a_fill_passes_each_row_once_whichever_hidden_rowids_are_missing() {
+    for missing in ["false", "rowid % 701 = 0", "rowid BETWEEN 1500 AND 4000"] {
+        for filter in ["", "WHERE n % 3"] {
+            let schema = format!(
+                "CREATE TABLE t (n, c); WITH x(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM x LIMIT 9000)
+                 INSERT INTO t SELECT n, NULL FROM x; DELETE FROM t WHERE {missing}"
+            );
+            let mut scene = Scene::new(&schema, &format!("UPDATE t SET c = 'row ' || n {filter}"));
+            scene.options.tuning.batch_rows_max = 1000;
+            let wanted = scene.in_one_go().unwrap();
+            scene.run();
+            assert_same(&contents(&scene.db), &wanted, &missing);
+            let passed = scene.read("SELECT sum(rows_passed) FROM _dotfill_changes");
+            assert_eq!(passed, scene.read("SELECT count(*) FROM t"), "{missing} {filter}");
+        }
+    }
+}

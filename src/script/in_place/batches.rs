@@ -20,7 +20,7 @@ use crate::analyse::constants::constants;
 use crate::analyse::rehearse::{Step, copy_schema, refused, run_to_end};
 use crate::analyse::{Batched, Reads, Refusal, Verb, analyse};
 use crate::connection::enforce_foreign_keys;
-use crate::db::{Datum, DbError, Doing, Position, Range, Splitter, Sql, Table, WalMark};
+use crate::db::{Datum, DbError, Doing, KeyKind, Position, Range, Splitter, Sql, Table, WalMark};
 use crate::function;
 use crate::job::error::Result;
 use crate::job::monitor::Stage;
@@ -307,6 +307,9 @@ struct Walk<'w> {
     feed: Option<Feed>,
     /// The table, if the readers draft its new leaves.
     tree: Option<Arc<Tree>>,
+    /// The same table, if its ranges are cut by arithmetic although some hidden rowids are missing. A reader then counts
+    /// the rows while it has their pages, which spares a further pass over the table.
+    recounted: Option<&'w Table>,
     skips_errors: bool,
     keeps_undo: bool,
     /// If the statement calls the user's functions.
@@ -340,6 +343,11 @@ impl Walk<'_> {
             let evaluation = Evaluation { query, skipped: &skipped };
             let mut piece =
                 self.cost.measure(|| evaluation.range(conn, range.clone(), self.skips_errors))?;
+            if let Some((table, range)) = self.recounted.zip(piece.range.as_mut())
+                && range.rows != piece.proposals.rows.len() as u64
+            {
+                range.rows = range.count(conn, table)?;
+            }
             if let Some(parents) = &self.parents {
                 piece.proposals.had_parents = parents.exist_for_all(conn, &piece.proposals)?;
             }
@@ -421,6 +429,9 @@ fn walk(
     if tree.is_some() {
         runner.job.start_yielding_readers();
     }
+    let is_recounted = tree.is_some()
+        && table.key_kind == KeyKind::Rowid
+        && !table.has_every_rowid(runner.job.conn(), rows_total)?;
     let walk = &Walk {
         batched,
         pass,
@@ -432,6 +443,7 @@ fn walk(
         marks: runner.marks.clone(),
         feed: writer.feed.clone(),
         tree,
+        recounted: is_recounted.then_some(table),
         skips_errors: runner.job.options.sql.skip_errors,
         keeps_undo: runner.ledger.keeps_undo,
         supply,
@@ -444,7 +456,11 @@ fn walk(
     };
     let cut: Cut<'_, Range> = &|hand_out| {
         let splitter = Splitter::new(table, GRAIN_FIRST, start.clone());
-        let mut splitter = reading.snapshot(|conn| Ok(splitter.knowing_rows(conn, rows_total)?))?;
+        let mut splitter = if is_recounted {
+            splitter.estimating_rows()
+        } else {
+            reading.snapshot(|conn| Ok(splitter.knowing_rows(conn, rows_total)?))?
+        };
         while !splitter.is_done()
             && !cost.ends_walk()
             && let Some(range) = reading.snapshot(|conn| {

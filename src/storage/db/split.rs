@@ -297,6 +297,15 @@ fn rowid_bounds(conn: &Connection, table: &Table) -> Result<Option<(i64, i64)>, 
     conn.first("look for the first and the last row", &sql, [], |row| row.try_into())
 }
 
+impl Table {
+    /// Whether its `rows` rows leave no gap between their rowids.
+    #[doc(hidden, alias = "internal")]
+    pub fn has_every_rowid(&self, conn: &Connection, rows: u64) -> Result<bool, DbError> {
+        let span = rowid_bounds(conn, self)?.map(|(lowest, highest)| highest.abs_diff(lowest));
+        Ok(span.and_then(|span| span.checked_add(1)) == Some(rows))
+    }
+}
+
 pub fn count_sql(table: &Table, range: &Range) -> String {
     format!("SELECT count(*) FROM {}", table.rows(range))
 }
@@ -353,9 +362,7 @@ impl<'a> Splitter<'a> {
         if self.table.key_kind != KeyKind::Rowid {
             return Ok(self);
         }
-        let span =
-            rowid_bounds(conn, self.table)?.map(|(lowest, highest)| highest.abs_diff(lowest));
-        Ok(Self { may_stride: span.and_then(|span| span.checked_add(1)) == Some(rows), ..self })
+        Ok(Self { may_stride: self.table.has_every_rowid(conn, rows)?, ..self })
     }
 
     /// The same if nearly every rowid is taken, for a caller that needs no exact [`Range::rows`].
