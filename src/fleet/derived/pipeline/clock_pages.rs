@@ -10,7 +10,8 @@ use std::sync::Arc;
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
-use crate::db::crdt::crsqlite::numbers::json_array;
+use super::clock_scan::{ClockScan, Scanned};
+use crate::db::crdt::crsqlite::numbers::{KeySlice, json_array};
 use crate::db::crdt::crsqlite::{CrTable, MANAGED_COLUMNS};
 use crate::db::{self, DbError, Table, WalMark};
 use crate::derived::kind::column::clock_step::ClockStep;
@@ -25,6 +26,7 @@ pub(crate) struct ClockTree<'s> {
     tree: Arc<Tree>,
     step: &'s ClockStep,
     column: &'s str,
+    scan: Option<ClockScan>,
 }
 
 /// Ascending key numbers, and the edit of each.
@@ -43,7 +45,17 @@ impl<'s> ClockTree<'s> {
             (CrTable::clock_name(&table.name), MANAGED_COLUMNS.map(String::from));
         let tree =
             job.find_editable_tree(table, &|conn| Tree::for_insert(conn, &clock, &columns))?;
-        Ok(tree.map(|tree| Self { tree, step, column }))
+        let Some(tree) = tree else { return Ok(None) };
+        Ok(Some(Self { tree, step, column, scan: ClockScan::of(job.conn(), &table.name)? }))
+    }
+
+    /// Reads a slice in the open snapshot of `conn`. Returns `None` if the step's query must do that.
+    pub(super) fn scan(
+        &self,
+        conn: &Connection,
+        slice: KeySlice,
+    ) -> Result<Option<Scanned>, DbError> {
+        self.scan.as_ref().map_or(Ok(None), |scan| scan.read(conn, self.column, slice))
     }
 
     /// Drafts the clock rows of `keys`, whose rows exist in the open snapshot of `conn`.
@@ -52,7 +64,8 @@ impl<'s> ClockTree<'s> {
         (conn, read_at): (&Connection, WalMark),
         keys: Vec<i64>,
     ) -> Result<Option<DraftedKeys>, DbError> {
-        let (mut edits, zero) = (Edits::new(&self.tree), ValueRef::Integer(0));
+        let (mut edits, zero) =
+            (Edits::with_capacity(&self.tree, keys.len()), ValueRef::Integer(0));
         for key in &keys {
             edits.add(&[ValueRef::Integer(*key), self.column.into(), zero, zero, zero, zero]);
         }

@@ -14,22 +14,21 @@
 //! - The pass stores no checkpoint. When it is repeated, it writes only what is missing.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
-use rusqlite::{Connection, params_from_iter};
+use rusqlite::Connection;
 
 use super::clock_pages::{ClockTree, DraftedKeys, DraftedQueue};
+use super::key_numbers::{DeletedKeys, number_keys};
 use super::slices::for_each_slice;
 use crate::db::crdt::crsqlite::CrTable;
-use crate::db::crdt::crsqlite::numbers::{KeySlice, MARKS_DELETED, SLICE_KEYS, json_array};
-use crate::db::{self, Range, Splitter, Sql, Table};
+use crate::db::crdt::crsqlite::numbers::{KeySlice, json_array};
+use crate::db::{self, Sql};
 use crate::derived::kind::Subject;
 use crate::derived::kind::column::Target;
-use crate::derived::kind::column::clock_step::ClockStep;
+use crate::derived::kind::column::clock_step::{ClockStep, Needed};
 use crate::job::Job;
 use crate::job::error::Result;
 use crate::job::monitor::Stage;
-use crate::job::ordered::{Cut, ordered};
 use crate::job::session::Committed;
 use crate::job::state::ChangeRow;
 use crate::pages::{Edited, Edits};
@@ -73,11 +72,15 @@ pub(crate) fn write_before_fill(
         }
         let end = cr.last_number(job.conn())?;
         let tree = ClockTree::find(job, table, &steps)?;
-        let passed = pass(job, cr, (&steps, tree.as_ref()), (0, end))?;
-        is_sampled |= passed.is_sampled;
-        if cr.alter_stamps && number_keys(job, cr, table, passed.alive)? {
+        let means = (&steps[..], tree.as_ref());
+        let mut deleted =
+            cr.alter_stamps.then(|| DeletedKeys::before_pass(job.conn(), cr)).transpose()?;
+        is_sampled |= pass(job, cr, means, (0, end), deleted.as_mut())?;
+        if let Some(deleted) = &deleted
+            && number_keys(job, cr, table, deleted)?
+        {
             let added = (end, cr.last_number(job.conn())?);
-            is_sampled |= pass(job, cr, (&steps, tree.as_ref()), added)?.is_sampled;
+            is_sampled |= pass(job, cr, means, added, None)?;
         }
     }
     Ok(subjects.iter().map(|subject| with_clock_pass(subject, is_sampled)).collect())
@@ -96,39 +99,50 @@ pub(super) fn give_back(job: &mut Job<'_>, column: &Target) -> Result<()> {
         return Ok(());
     };
     let end = cr.last_number(job.conn())?;
-    pass(job, cr, (&[step], None), (0, end)).map(drop)
+    pass(job, cr, (&[step], None), (0, end), None).map(drop)
 }
 
-/// What a pass has seen.
+/// What a reader has found in a slice, beside its cells.
 #[derive(Default)]
 struct Passed {
-    /// The key numbers whose rows exist.
-    alive: u64,
+    /// The key numbers of deleted rows, if the pass collects those.
+    deleted: Vec<i64>,
     /// Whether a sample has stood for some cells.
     is_sampled: bool,
 }
 
-/// Takes `steps` for these key numbers; with a `tree`, as edits of pages where that works.
+/// Takes `steps` for these key numbers; with a `tree`, as edits of pages where that works. Returns whether a sample has
+/// stood for some cells.
 fn pass(
     job: &mut Job<'_>,
     cr: &CrTable,
     (steps, tree): (&[ClockStep], Option<&ClockTree<'_>>),
     keys: KeySlice,
-) -> Result<Passed> {
+    mut deleted: Option<&mut DeletedKeys>,
+) -> Result<bool> {
     job.pace.stage(Stage::Scanning, 0, keys.1.abs_diff(keys.0));
-    let count = format!("SELECT count(*) FROM {}", cr.keys_in_slice_without(MARKS_DELETED));
+    let select_deleted = deleted.is_some().then(|| cr.select_deleted_in_slice());
     let read = |conn: &Connection, slice: KeySlice| {
         let read_at = db::WalMark::before_snapshot(conn);
         let _snapshot = db::ensure_snapshot(conn)?;
         let (mut cells, mut passed) = (Vec::<Cell>::new(), Passed::default());
-        for (place, step) in steps.iter().enumerate() {
-            let needed = step.find(conn, slice)?;
+        let mut take = |place: usize, needed: Needed| {
             passed.is_sampled |= needed.is_sampled;
-            passed.alive = passed.alive.max(needed.keys.len() as u64);
             cells.extend(needed.keys.into_iter().map(|key| (key, place)));
-        }
-        if passed.alive < slice.1.abs_diff(slice.0) {
-            passed.alive = conn.value("count cr-sqlite's keys", &count, slice)?;
+        };
+        if let Some(scanned) = tree.map(|tree| tree.scan(conn, slice)).transpose()?.flatten() {
+            take(0, steps[0].narrow(conn, scanned.missing)?);
+            passed.deleted = scanned.deleted;
+        } else {
+            let mut are_all_alive = false;
+            for (place, step) in steps.iter().enumerate() {
+                let needed = step.find(conn, slice)?;
+                are_all_alive |= needed.keys.len() as u64 == slice.1.abs_diff(slice.0);
+                take(place, needed);
+            }
+            if let Some(sql) = select_deleted.as_ref().filter(|_| !are_all_alive) {
+                passed.deleted = conn.all("read the clock table", sql, slice, |row| row.get(0))?;
+            }
         }
         cells.sort_unstable();
         let keys = || cells.iter().map(|cell| cell.0).collect();
@@ -137,19 +151,21 @@ fn pass(
     };
 
     let mut writer = ClockWriter::new(steps, job.session.data_version()?);
-    let mut all = Passed::default();
+    let mut is_sampled = false;
     job.pace.forget_speed();
     let written = job.pace.wal.checkpointer().beside(|| {
         for_each_slice(job, keys, read, |job, slice, (cells, passed)| {
-            all.alive += passed.alive;
-            all.is_sampled |= passed.is_sampled;
+            if let Some(all) = &mut deleted {
+                all.extend(&passed.deleted);
+            }
+            is_sampled |= passed.is_sampled;
             writer.write(job, cells, slice.1 == keys.1)?;
             job.pace.passed(slice.1.abs_diff(slice.0));
             Ok(())
         })
     });
     job.pace.forget_speed();
-    written.map(|()| all)
+    written.map(|()| is_sampled)
 }
 
 /// The writer's side of a pass.
@@ -255,42 +271,4 @@ fn wait_for_batch(
     let allowed = edits.map_or(rows, |edits| job.pace.edit_rows(edits));
     let allowed = usize::try_from(allowed).unwrap_or(usize::MAX);
     Ok((waiting >= allowed || is_last).then(|| allowed.min(waiting)))
-}
-
-/// Gives a key number to each row that was written without cr-sqlite's triggers, and returns whether
-/// there was one. A large table is searched only if its count of rows differs from the keys `alive`.
-fn number_keys(job: &mut Job<'_>, cr: &CrTable, table: &Table, alive: u64) -> Result<bool> {
-    let (readers, threads) = (Arc::clone(&job.pace.readers), job.start_yielding_readers());
-    let rows = SLICE_KEYS.unsigned_abs();
-    if alive > rows && alive == readers.read_long(|conn| Ok(table.count_rows(conn)?))? {
-        return Ok(false);
-    }
-    // In the order of its key, the table is read beside the index of the key numbers.
-    let mut by_key = table.clone();
-    if table.key.iter().all(|key| key.collation == "BINARY" && !table.may_be_null(&key.name))
-        && job.conn().setting::<String>("encoding")? == "UTF-8"
-    {
-        by_key.walk_by_key();
-    }
-    let table = &by_key;
-    let cut: Cut<'_, Range> = &|to| readers.split(Splitter::new(table, rows, None), to).map(drop);
-    let read = |range: Range| {
-        let (what, sql) =
-            ("look for rows without a key number", cr.merge_without_key(table, &range));
-        let has_one = readers
-            .read(|conn| Ok(conn.has(what, &sql, params_from_iter(range.parameters()))?))?;
-        Ok(has_one.then_some(range))
-    };
-    std::thread::scope(|scope| {
-        let mut has_numbered = false;
-        for range in ordered(scope, (threads, 2 * threads), cut, &read)? {
-            job.turn()?;
-            let Some(range) = range? else { continue };
-            let sql = cr.create_keys(table, &range);
-            let done = job.session.transact(|conn| Ok(range.run(conn, "number keys", &sql)?))?;
-            job.pace.after_transaction(done, 0);
-            has_numbered = true;
-        }
-        Ok(has_numbered)
-    })
 }

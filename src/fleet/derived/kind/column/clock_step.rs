@@ -18,9 +18,9 @@ use crate::job::state::{ChangeRow, Strategy};
 
 /// One of so many cells is evaluated to see whether all of them get a value. It is a prime, so that
 /// a condition such as `id % 10 = 0` cannot match the sample.
-const SAMPLE_EVERY: usize = 61;
+const SAMPLE_EVERY: usize = 127;
 /// Fewer cells than this are all evaluated.
-const SAMPLED_MIN: usize = 32 * SAMPLE_EVERY;
+const SAMPLED_MIN: usize = 16 * SAMPLE_EVERY;
 
 /// The statements of one step.
 #[derive(Debug)]
@@ -155,8 +155,11 @@ impl ClockStep {
     }
 
     pub fn find(&self, conn: &Connection, slice: KeySlice) -> Result<Needed, DbError> {
-        let keys: Vec<i64> =
-            conn.all("read the clock table", &self.find, slice, |row| row.get(0))?;
+        self.narrow(conn, conn.all("read the clock table", &self.find, slice, |row| row.get(0))?)
+    }
+
+    /// Takes the key numbers whose clock rows need the step, and leaves out those whose cells do not.
+    pub fn narrow(&self, conn: &Connection, keys: Vec<i64>) -> Result<Needed, DbError> {
         let Some(sql) = &self.with_value else { return Ok(Needed { keys, is_sampled: false }) };
         if self.may_sample && keys.len() >= SAMPLED_MIN {
             let sample: Vec<i64> = keys.iter().copied().step_by(SAMPLE_EVERY).collect();

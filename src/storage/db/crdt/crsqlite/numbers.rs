@@ -67,6 +67,15 @@ impl CrTable {
         format!("{} WHERE __crsql_key > ?1 AND __crsql_key <= ?2", self.pks)
     }
 
+    /// Selects the key numbers of the deleted rows in that slice, in ascending order.
+    #[doc(hidden, alias = "internal")]
+    pub fn select_deleted_in_slice(&self) -> String {
+        let clock = &self.clock;
+        format!(
+            "SELECT key FROM {clock} WHERE key > ?1 AND key <= ?2 AND {MARKS_DELETED} ORDER BY key"
+        )
+    }
+
     /// What follows `FROM` to select the keys of the [`json_array`] in `?1`.
     #[doc(hidden, alias = "internal")]
     pub fn keys_in_array(&self) -> String {

@@ -1,0 +1,161 @@
+//! Gives a key number to each row that was written without cr-sqlite's triggers.
+//!
+//! Searching reads the table beside the index of its key numbers. A large table is spared that if its rows and the
+//! deleted ones add up to the key numbers.
+
+use std::sync::Arc;
+
+use rusqlite::{Connection, params_from_iter};
+
+use crate::db::crdt::crsqlite::CrTable;
+use crate::db::crdt::crsqlite::numbers::{MARKS_DELETED, SLICE_KEYS};
+use crate::db::{self, DbError, Range, Splitter, Sql, Table};
+use crate::job::Job;
+use crate::job::error::Result;
+use crate::job::ordered::{Cut, ordered};
+
+const WHAT: &str = "count cr-sqlite's keys";
+/// A table with more deleted rows is searched in any case.
+const DELETED_MAX: usize = 1 << 20;
+
+/// The key numbers of the deleted rows that a pass over the clock table meets, each in the snapshot of its slice.
+pub(super) struct DeletedKeys {
+    /// In ascending order; `None` once they are too many.
+    keys: Option<Vec<i64>>,
+    /// The condition that a clock row was written here after the pass began. It has an index.
+    is_later: String,
+}
+
+impl DeletedKeys {
+    pub fn before_pass(conn: &Connection, cr: &CrTable) -> Result<Self, DbError> {
+        let is_local = if cr.has_site_versions { "site_id = 0" } else { "true" };
+        let sql = format!("SELECT ifnull(max(db_version), 0) FROM {} WHERE {is_local}", cr.clock);
+        let version: i64 = conn.value(WHAT, &sql, [])?;
+        Ok(Self {
+            keys: Some(Vec::new()),
+            is_later: format!("{is_local} AND db_version > {version}"),
+        })
+    }
+
+    /// Takes those of the next slice.
+    pub fn extend(&mut self, keys: &[i64]) {
+        self.keys.take_if(|all| all.len() + keys.len() > DELETED_MAX);
+        if let Some(all) = &mut self.keys {
+            all.extend(keys);
+        }
+    }
+
+    /// How many rows are deleted by now. A deletion that another site has sent meanwhile may be missing.
+    fn count_now(&self, conn: &Connection, cr: &CrTable) -> Result<Option<u64>, DbError> {
+        let Some(keys) = &self.keys else { return Ok(None) };
+        let (clock, is_later) = (&cr.clock, &self.is_later);
+        let sql = format!(
+            "SELECT key, {MARKS_DELETED} FROM {clock} WHERE {is_later} AND +col_name = '-1'"
+        );
+        let mut count = keys.len() as u64;
+        db::scan_values(conn, (WHAT, &sql), [], &mut |row| {
+            let was_deleted =
+                row.get(0)?.as_i64().is_ok_and(|key| keys.binary_search(&key).is_ok());
+            count = count + u64::from(row.get(1)?.as_i64() == Ok(1)) - u64::from(was_deleted);
+            Ok(true)
+        })?;
+        Ok(Some(count))
+    }
+
+    /// Whether a large `table` has one row for each key number that is not deleted.
+    fn explain_count(
+        &self,
+        conn: &Connection,
+        cr: &CrTable,
+        table: &Table,
+    ) -> Result<bool, DbError> {
+        let _snapshot = db::ensure_snapshot(conn)?;
+        let rows = table.count_rows(conn)?;
+        let all = self.count_now(conn, cr)?.map(|deleted| rows + deleted);
+        Ok(rows > SLICE_KEYS.unsigned_abs() && all == Some(db::count_rows(conn, &cr.pks)?))
+    }
+}
+
+/// Numbers those rows, and returns whether there was one.
+pub(super) fn number_keys(
+    job: &mut Job<'_>,
+    cr: &CrTable,
+    table: &Table,
+    deleted: &DeletedKeys,
+) -> Result<bool> {
+    let (readers, threads) = (Arc::clone(&job.pace.readers), job.start_yielding_readers());
+    if readers.read_long(|conn| Ok(deleted.explain_count(conn, cr, table)?))? {
+        return Ok(false);
+    }
+    let rows = SLICE_KEYS.unsigned_abs();
+    // In the order of its key, the table is read beside the index of the key numbers.
+    let mut by_key = table.clone();
+    if table.key.iter().all(|key| key.collation == "BINARY" && !table.may_be_null(&key.name))
+        && job.conn().setting::<String>("encoding")? == "UTF-8"
+    {
+        by_key.walk_by_key();
+    }
+    let table = &by_key;
+    let cut: Cut<'_, Range> = &|to| readers.split(Splitter::new(table, rows, None), to).map(drop);
+    let read = |range: Range| {
+        let (what, sql) =
+            ("look for rows without a key number", cr.merge_without_key(table, &range));
+        let has_one = readers
+            .read(|conn| Ok(conn.has(what, &sql, params_from_iter(range.parameters()))?))?;
+        Ok(has_one.then_some(range))
+    };
+    std::thread::scope(|scope| {
+        let mut has_numbered = false;
+        for range in ordered(scope, (threads, 2 * threads), cut, &read)? {
+            job.turn()?;
+            let Some(range) = range? else { continue };
+            let sql = cr.create_keys(table, &range);
+            let done = job.session.transact(|conn| Ok(range.run(conn, "number keys", &sql)?))?;
+            job.pace.after_transaction(done, 0);
+            has_numbered = true;
+        }
+        Ok(has_numbered)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Rows 1 and 2 were deleted before the pass. `writes` come after it.
+    fn is_explained(has_site_versions: bool, writes: &str) -> bool {
+        let conn = Connection::open_in_memory().expect("a database");
+        conn.execute_batch(
+            "CREATE TABLE t (id INTEGER PRIMARY KEY); CREATE TABLE t__crsql_pks (__crsql_key INTEGER PRIMARY KEY);
+             CREATE TABLE t__crsql_clock (key, col_name, col_version, db_version, site_id, PRIMARY KEY (key, col_name));
+             WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 5000) INSERT INTO t__crsql_pks SELECT i FROM n;
+             INSERT INTO t SELECT * FROM t__crsql_pks WHERE rowid > 2;
+             INSERT INTO t__crsql_clock VALUES (1, '-1', 2, 7, 0), (2, '-1', 2, 5, 1)",
+        )
+        .expect("a replica");
+        let cr = CrTable { has_site_versions, ..CrTable::named("t") };
+        let mut deleted = DeletedKeys::before_pass(&conn, &cr).expect("a version");
+        deleted.extend(&[1, 2]);
+        conn.execute_batch(writes).expect(writes);
+        let table = Table::read_to_index(&conn, "t").expect("a table");
+        deleted.explain_count(&conn, &cr, &table).expect("an answer")
+    }
+
+    #[test]
+    fn no_write_of_the_application_hides_or_feigns_a_row_without_a_key_number() {
+        let writes = [
+            "",
+            "INSERT INTO t VALUES (6000); INSERT INTO t__crsql_pks VALUES (5001)",
+            "DELETE FROM t WHERE id = 9; INSERT INTO t__crsql_clock VALUES (9, '-1', 2, 8, 0)",
+            "INSERT INTO t VALUES (2); REPLACE INTO t__crsql_clock VALUES (2, '-1', 3, 8, 0)",
+            "REPLACE INTO t__crsql_clock VALUES (1, '-1', 4, 8, 0), (3, 'cell', 2, 9, 0)",
+        ];
+        for has_site_versions in [false, true] {
+            for writes in writes {
+                assert!(is_explained(has_site_versions, writes), "{writes}");
+                let unnumbered = format!("INSERT INTO t VALUES (7000); {writes}");
+                assert!(!is_explained(has_site_versions, &unnumbered), "{writes}");
+            }
+        }
+    }
+}
