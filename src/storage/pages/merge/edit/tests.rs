@@ -319,7 +319,7 @@ fn a_write_after_the_snapshot_of_a_draft_stays_whatever_the_wal_still_shows() {
         let (scene, edits) = update_scene("");
         let early = db::WalMark::before_snapshot(&scene.conn);
         db::begin_snapshot(&scene.conn).expect("a snapshot");
-        scene.write("UPDATE t SET a = 'ROW 1500' WHERE k = 1500");
+        scene.write("UPDATE t SET a = 'ROW 1501' WHERE k = 1501");
         let mark = if is_marked_late { db::WalMark::before_snapshot(&scene.conn) } else { early };
         let edits = edits.drafted(&scene.conn, mark).expect("drafts").expect("dense edits");
         scene.conn.execute_batch("COMMIT").expect("its end");
@@ -328,8 +328,8 @@ fn a_write_after_the_snapshot_of_a_draft_stays_whatever_the_wal_still_shows() {
         let all = Selection { numbers: 0..edits.len(), edits, omitted: Vec::new() };
         assert!(scene.store(&all, &|| (), &|_, _| ()));
         let kept =
-            scene.conn.value::<String>("", "SELECT a FROM t WHERE k = 1500 AND c NOT NULL", []);
-        assert_eq!(kept.expect("an edited row"), "ROW 1500");
+            scene.conn.value::<String>("", "SELECT a FROM t WHERE k = 1501 AND c NOT NULL", []);
+        assert_eq!(kept.expect("an edited row"), "ROW 1501");
     }
 }
 
@@ -340,12 +340,12 @@ fn a_write_of_the_planning_transaction_stays() {
         .drafted(&conn, db::WalMark::before_snapshot(&conn))
         .expect("drafts")
         .expect("dense edits");
-    conn.execute_batch("BEGIN; UPDATE t SET a = 'ROW 1500' WHERE k = 1500").expect("a write");
+    conn.execute_batch("BEGIN; UPDATE t SET a = 'ROW 1501' WHERE k = 1501").expect("a write");
     let all = Selection { numbers: 0..edits.len(), edits, omitted: Vec::new() };
     let splice = Splice::plan(&conn, vec![all], usize::MAX).expect("a plan").expect("pages");
     splice.apply(&conn, true).expect("written");
-    let kept = conn.value::<String>("", "SELECT a FROM t WHERE k = 1500 AND c NOT NULL", []);
-    assert_eq!(kept.expect("an edited row"), "ROW 1500");
+    let kept = conn.value::<String>("", "SELECT a FROM t WHERE k = 1501 AND c NOT NULL", []);
+    assert_eq!(kept.expect("an edited row"), "ROW 1501");
 }
 
 /// Inverts one bit of a page, and returns its offset and former word.
