@@ -1,5 +1,5 @@
-//! Reads from pages which key numbers of a slice lack the clock row of a column. `SQLite` takes three times as long to
-//! pass the clock rows of all other columns.
+//! Reads from pages which key numbers of a slice lack the clock row of a column. A query would step through the
+//! clock rows of all other columns.
 
 use std::cmp::Ordering;
 
