@@ -83,7 +83,7 @@ pub use open::{
     attach_to_read, begins_as_database, fire_triggers, is_database, is_in_wal_mode, open_private,
 };
 pub use raw_pages::{forget_pages, open_in_memory, without_raw_pages};
-pub use scan::{Cells, LongQuery, scan, scan_values};
+pub use scan::{Cells, LongQuery, ScannedRow, scan, scan_values};
 pub use split::Pick;
 pub use split::{Position, Range, Splitter};
 pub use sql::{Sql, cells, each_row, encode_row, json_column};

@@ -70,7 +70,7 @@ pub fn scan(
     let mut cells = Cells::default();
     scan_values(conn, (what, sql), values, &mut |row| {
         if cells.ends.is_empty() {
-            cells.ends.resize(row.row.as_ref().column_count(), 0);
+            cells.ends.resize(row.width(), 0);
         }
         cells.bytes.clear();
         for (at, end) in cells.ends.iter_mut().enumerate() {
@@ -106,7 +106,7 @@ impl<'q> LongQuery<'q> {
 
     pub fn scan(&mut self, values: impl Params) -> rusqlite::Result<Scan<'_>> {
         let rows = self.statement.query(values)?;
-        Ok(Scan { conn: self.conn, sql: self.sql, rows, count: 0, handle: None })
+        Ok(Scan { conn: self.conn, sql: self.sql, rows, count: 0, width: 0, handle: None })
     }
 }
 
@@ -116,6 +116,7 @@ pub struct Scan<'s> {
     sql: &'s str,
     rows: Rows<'s>,
     count: u64,
+    width: usize,
     handle: Option<NonNull<ffi::sqlite3_stmt>>,
 }
 
@@ -123,11 +124,14 @@ impl Scan<'_> {
     #[inline]
     pub fn next_row(&mut self) -> rusqlite::Result<Option<ScannedRow<'_>>> {
         let Some(row) = self.rows.next()? else { return Ok(None) };
-        if self.count == LONG_SCAN_ROWS {
+        // The first step may have compiled the statement again.
+        if self.count == 0 {
+            self.width = row.as_ref().column_count();
+        } else if self.count == LONG_SCAN_ROWS {
             self.handle = find_handle(self.conn, self.sql, true);
         }
         self.count += 1;
-        Ok(Some(ScannedRow { row, handle: self.handle }))
+        Ok(Some(ScannedRow { row, width: self.width, handle: self.handle }))
     }
 
     fn show(
@@ -144,10 +148,17 @@ impl Scan<'_> {
 /// The current row of a [`Scan`].
 pub struct ScannedRow<'r> {
     row: &'r Row<'r>,
+    width: usize,
     handle: Option<NonNull<ffi::sqlite3_stmt>>,
 }
 
 impl ScannedRow<'_> {
+    /// The number of its values.
+    #[inline]
+    pub fn width(&self) -> usize {
+        self.width
+    }
+
     #[expect(
         clippy::inline_always,
         reason = "its caller then encodes the value without a second branch"
@@ -193,7 +204,8 @@ pub(super) fn find_handle(
 ///
 /// # Safety
 /// `statement` has a current row, no other thread uses its connection, and the result is dropped before its next step.
-#[inline]
+#[expect(clippy::inline_always, reason = "its result then stays in registers")]
+#[inline(always)]
 unsafe fn value<'v>(statement: NonNull<ffi::sqlite3_stmt>, column: c_int) -> Option<ValueRef<'v>> {
     // SAFETY: see above. The length is asked for after the pointer, so it is that of the converted text.
     unsafe {
