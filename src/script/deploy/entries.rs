@@ -73,7 +73,12 @@ pub(super) fn divide_entries(
         let (old, now) =
             (cells(&block.old[entry.old.clone()], &shape.columns, false), cells(&row, &all, false));
         if shape.verb != Verb::Update || now[guards.len()..] != old {
-            theirs.push(number, (entry.key.clone(), entry.former_key.clone()), &old, print(&now));
+            theirs.push(
+                number,
+                (entry.key.clone(), entry.former_key.as_deref().cloned()),
+                &old,
+                print(&now),
+            );
         }
     }
     Ok(())

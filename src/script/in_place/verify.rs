@@ -91,7 +91,7 @@ fn folded(key: &Key) -> Key {
             value => db::encode(value, &mut folded),
         }
     }
-    Key::Encoded(folded.into())
+    Key::Encoded(folded.as_slice().into())
 }
 
 /// What verifiers know of the statement.
@@ -177,7 +177,7 @@ impl Verifier<'_> {
                             && suspect.is_deleted
                             && shape.verb != Verb::Delete
                 };
-                for key in std::iter::once(&entry.key).chain(&entry.former_key) {
+                for key in entry.keys() {
                     let row = (shape.table.clone(), folded(key));
                     if suspects.get(&row).is_some_and(is_outdated) {
                         suspects.remove(&row);

@@ -137,7 +137,7 @@ pub(crate) fn vacate_inherited(
             continue;
         }
         for entry in block.entries.iter_mut().filter(|entry| are_stale[entry.shape]) {
-            let others = entry.former_key.iter_mut().chain(&mut entry.replaced);
+            let others = entry.former_key.as_deref_mut().into_iter().chain(&mut entry.replaced);
             for key in std::iter::once(&mut entry.key).chain(others) {
                 if let Key::Integer(rowid) = *key {
                     *key = vacant_key(rowid);

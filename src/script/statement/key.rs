@@ -1,11 +1,13 @@
 //! The keys of rows, and values in the encoding of [`crate::db::encode`].
 
+mod bytes;
+
 use std::ops::Range as Span;
-use std::sync::Arc;
 
 use rusqlite::types::ValueRef;
 use rusqlite::{Row, Statement};
 
+use self::bytes::KeyBytes;
 pub use crate::db::decode_all as values;
 use crate::db::{self, Datum, Position};
 
@@ -13,8 +15,7 @@ use crate::db::{self, Datum, Position};
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Key {
     Integer(i64),
-    /// Shared, because a row's proposal, its entry in the undo log and its verdict all have its key.
-    Encoded(Arc<[u8]>),
+    Encoded(KeyBytes),
 }
 
 impl Key {
@@ -27,7 +28,7 @@ impl Key {
             first => {
                 let mut bytes = Vec::with_capacity(64);
                 first.into_iter().chain(values).for_each(|value| db::encode(value, &mut bytes));
-                Self::Encoded(bytes.into())
+                Self::Encoded(bytes.as_slice().into())
             }
         }
     }

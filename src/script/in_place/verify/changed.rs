@@ -92,7 +92,7 @@ impl Changed {
             let is_due =
                 |entry: &&Entry| (block.shapes[entry.shape].verb == Verb::Delete) == deletions;
             for entry in block.entries.iter().filter(is_due) {
-                for key in std::iter::once(&entry.key).chain(&entry.former_key) {
+                for key in entry.keys() {
                     self.rows.remove(&hash(entry, key));
                 }
             }

@@ -24,6 +24,8 @@
 //! each replaced row, that has the number of the insert's entry and then the row's key, both written as keys. A block of
 //! version 1 is read as one in which that blob is empty.
 
+mod rows;
+
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::io;
@@ -33,10 +35,10 @@ use std::sync::Arc;
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
+pub(crate) use self::rows::{dense, read_rows};
 use super::emptied::Defaults;
 use super::likeness::Likeness;
 use crate::analyse::Verb;
-use crate::db::quote::{ident, list};
 use crate::db::{self, Datum, DbError, Doing, Position, Table};
 use crate::statement::key::{Key, take, values};
 pub(crate) use crate::statement::ledger::forms::Shape;
@@ -120,7 +122,7 @@ impl Shape {
 pub(crate) struct Entry {
     pub shape: usize,
     pub key: Key,
-    pub former_key: Option<Key>,
+    pub former_key: Option<Box<Key>>,
     /// Its old values in [`Block::old`].
     pub old: Range<usize>,
     pub fingerprint: Fingerprint,
@@ -128,6 +130,14 @@ pub(crate) struct Entry {
     pub description: Option<u32>,
     /// The keys of the rows that its row has replaced. Each has an earlier deletion in the log.
     pub replaced: Box<[Key]>,
+}
+
+impl Entry {
+    /// Its key, and the former one if that has changed.
+    #[inline]
+    pub fn keys(&self) -> impl Iterator<Item = &Key> {
+        std::iter::once(&self.key).chain(self.former_key.as_deref())
+    }
 }
 
 /// A block, taken apart.
@@ -158,7 +168,7 @@ impl Block {
         self.entries.push(Entry {
             shape,
             key,
-            former_key,
+            former_key: former_key.map(Box::new),
             old: start..self.old.len(),
             fingerprint,
             description: None,
@@ -192,7 +202,7 @@ impl Block {
         for entry in &self.entries {
             let kind = 2 * entry.shape + usize::from(entry.former_key.is_some());
             kinds.extend_from_slice(&kind.to_le_bytes()[..2]);
-            for key in std::iter::once(&entry.key).chain(&entry.former_key) {
+            for key in entry.keys() {
                 key.write(&mut previous, &mut keys);
             }
             if self.shapes[entry.shape].verb != Verb::Delete {
@@ -269,8 +279,11 @@ impl Block {
         {
             let shape = shapes.get(kind / 2)?;
             let key = Key::read(&mut previous, &mut keys)?;
-            let former_key =
-                if kind % 2 == 1 { Some(Key::read(&mut previous, &mut keys)?) } else { None };
+            let former_key = if kind % 2 == 1 {
+                Some(Key::read(&mut previous, &mut keys)?.into())
+            } else {
+                None
+            };
             let start = old.len() - unread.len();
             for _ in shape.columns.iter().filter(|_| has_old) {
                 take(&mut unread)?;
@@ -391,135 +404,6 @@ impl Tables {
     }
 }
 
-/// Shows the encoded guards and columns of the row at each key that has one, with the key's number.
-pub(crate) fn read_rows(
-    conn: &Connection,
-    table: &Table,
-    shape: &Shape,
-    keys: &[&Key],
-    see: &mut dyn FnMut(usize, &[u8]),
-) -> rusqlite::Result<()> {
-    let names: Vec<&String> = shape.guards.iter().chain(&shape.columns).collect();
-    if names.len() < db::COLUMNS_MAX {
-        return read_columns(conn, table, &names, keys, see);
-    }
-    // One query cannot have the key and all columns of the widest table.
-    let mut rows = std::collections::BTreeMap::<usize, Vec<u8>>::new();
-    for some in names.chunks(db::COLUMNS_MAX / 2) {
-        read_columns(conn, table, some, keys, &mut |at, values| {
-            rows.entry(at).or_default().extend(values);
-        })?;
-    }
-    for (at, values) in &rows {
-        see(*at, values);
-    }
-    Ok(())
-}
-
-fn read_columns(
-    conn: &Connection,
-    table: &Table,
-    names: &[&String],
-    keys: &[&Key],
-    see: &mut dyn FnMut(usize, &[u8]),
-) -> rusqlite::Result<()> {
-    let first = &table.scan.terms[0].sql;
-    let columns = format!("{first}, {}", list(names.iter().map(|name| ident(name))));
-    let select = format!("SELECT {columns} FROM main.{}", table.sql());
-    let mut values = Vec::new();
-    if let Some(bounds) =
-        dense(keys.iter().copied(), 4).filter(|_| table.key_kind != db::KeyKind::WithoutRowid)
-    {
-        let sql = format!("{select} WHERE {first} BETWEEN ?1 AND ?2 ORDER BY {first}");
-        let mut query = db::LongQuery::prepare(conn, &sql)?;
-        let (mut rows, mut at) = (query.scan(bounds)?, 0);
-        while let Some(row) = rows.next_row()? {
-            let rowid = row.get(0)?.as_i64()?;
-            at += keys[at..]
-                .iter()
-                .take_while(|key| matches!(key, Key::Integer(key) if *key < rowid))
-                .count();
-            if keys.get(at) == Some(&&Key::Integer(rowid)) {
-                values.clear();
-                row.encode(1..names.len() + 1, &mut values)?;
-                see(at, &values);
-            }
-        }
-        return Ok(());
-    }
-    let mut show = |at: usize, row: &rusqlite::Row<'_>| {
-        values.clear();
-        for column in 1..=names.len() {
-            db::encode(row.get_ref(column)?, &mut values);
-        }
-        see(at, &values);
-        Ok::<_, rusqlite::Error>(())
-    };
-    let scanned = scan_neighbours(conn, table, (&columns, 1 + names.len()), keys, &mut show)?;
-    let mut look_up = conn.prepare_cached(&format!("{select} WHERE {}", table.scan.is_at()))?;
-    for (at, key) in keys.iter().enumerate().skip(scanned) {
-        key.bind(&mut look_up)?;
-        if let Some(row) = look_up.raw_query().next()? {
-            show(at, row)?;
-        }
-    }
-    Ok(())
-}
-
-/// In a table without rowids, shows so many `columns` of the rows at the first `keys`, for as long as
-/// each follows soon after the one before. Returns how many keys those are.
-fn scan_neighbours(
-    conn: &Connection,
-    table: &Table,
-    (columns, count): (&str, usize),
-    keys: &[&Key],
-    show: &mut dyn FnMut(usize, &rusqlite::Row<'_>) -> rusqlite::Result<()>,
-) -> rusqlite::Result<usize> {
-    // A search costs as much as passing this many rows.
-    const ROWS_PER_SEARCH: usize = 4;
-    const SPARE_ROWS_MAX: usize = 64;
-    let key_columns = count..count + table.scan.terms.len();
-    let applies = table.key_kind == db::KeyKind::WithoutRowid
-        && keys.len() > ROWS_PER_SEARCH
-        && key_columns.end <= db::COLUMNS_MAX;
-    let Some(start) = applies.then(|| table.scan.starts_at()).flatten() else { return Ok(0) };
-    let mut scan = conn.prepare_cached(&format!(
-        "SELECT {columns}, {} FROM main.{} WHERE {start} ORDER BY {}",
-        table.scan.columns(),
-        table.sql(),
-        table.scan.order()
-    ))?;
-    keys[0].bind(&mut scan)?;
-    let (mut rows, mut found, mut spare_rows) = (scan.raw_query(), 0, ROWS_PER_SEARCH);
-    while found < keys.len()
-        && spare_rows > 0
-        && let Some(row) = rows.next()?
-    {
-        if keys[found].values().eq(key_columns.clone().map(|at| row.get_ref_unwrap(at))) {
-            show(found, row)?;
-            found += 1;
-            spare_rows = (spare_rows + ROWS_PER_SEARCH).min(SPARE_ROWS_MAX);
-        } else {
-            spare_rows -= 1;
-        }
-    }
-    Ok(found)
-}
-
-/// The first and the last of integer keys that ascend, and are on average at most `gap` apart.
-pub(crate) fn dense<'k>(keys: impl Iterator<Item = &'k Key>, gap: u64) -> Option<(i64, i64)> {
-    let (mut bounds, mut count) = (None, 0_u64);
-    for key in keys {
-        bounds = match (bounds, key) {
-            (None, Key::Integer(key)) => Some((*key, *key)),
-            (Some((first, last)), Key::Integer(key)) if *key > last => Some((first, *key)),
-            _ => return None,
-        };
-        count += 1;
-    }
-    bounds.filter(|(first, last)| last.abs_diff(*first) <= count.saturating_mul(gap))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -532,7 +416,7 @@ mod tests {
             Block { shapes: vec![shape(Verb::Update), shape(Verb::Delete)], ..Block::default() };
         let old = db::encoded(&[db::Datum::Text(b"old".to_vec())]);
         block.push(0, (Key::Integer(i64::MIN), Some(Key::Integer(7))), &old, [1; 5]);
-        block.push(1, (Key::Encoded(old.clone().into()), None), &old, [0; 5]);
+        block.push(1, (Key::Encoded(old.as_slice().into()), None), &old, [0; 5]);
         let bytes = block.encode(true).expect("bytes");
         assert_eq!(format!("{:?}", Block::decode(&bytes).expect("a block")), format!("{block:?}"));
         assert!((0..bytes.len()).all(|length| Block::decode(&bytes[..length]).is_none()));
