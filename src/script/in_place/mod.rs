@@ -36,4 +36,5 @@ pub(crate) mod unindexed;
 mod vanished;
 pub mod verify;
 pub(crate) mod virtual_rows;
+mod walk;
 pub mod write;

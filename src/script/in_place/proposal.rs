@@ -11,8 +11,6 @@ use crate::function::Resolver;
 use crate::pages::Edits;
 use crate::statement::key::Key;
 
-/// A larger range belongs to a statement that changes few of its rows.
-const RESERVED_ROWS_MAX: usize = 6000;
 /// The values of a row that gets one short text from a number.
 const ROW_BYTES_USUAL: usize = 32;
 
@@ -53,7 +51,7 @@ impl Proposals {
 
     /// Makes room for the proposals of a range with so many `rows`.
     pub fn reserve(&mut self, rows: u64) {
-        let rows = usize::try_from(rows).unwrap_or(usize::MAX).min(RESERVED_ROWS_MAX);
+        let rows = usize::try_from(rows).unwrap_or(0);
         self.rows.reserve(rows);
         self.bytes.reserve(rows * ROW_BYTES_USUAL);
     }

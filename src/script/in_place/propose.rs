@@ -12,9 +12,12 @@ use super::proposal::{Piece, Proposal, Proposals, Verdict};
 use crate::analyse::query::{Query, Rows};
 use crate::connection::register_once;
 use crate::db::violation::RowError;
-use crate::db::{self, Affinity, Datum, DbError, Doing, Pick, Range};
+use crate::db::{self, Affinity, Datum, DbError, Doing, Pick, Range, ScannedRow};
 use crate::function;
 use crate::statement::key::{Key, take};
+
+/// The rows of the largest range, unless the statement changes few of them.
+pub(super) const GRAIN_MAX: u64 = 6000;
 
 /// The size at which a range is cut short, in bytes. One row may have more.
 pub(crate) const PIECE_BYTES: usize = 1 << 20;
@@ -62,15 +65,21 @@ impl Evaluation<'_> {
         function::begin_query(conn, &sql).doing(what)?;
         let (has_calls, key_width) = (!query.calls.is_empty(), query.key_width());
         let bounds = if let Rows::Some(pick) = rows { Some(pick.parameters()) } else { None };
-        let (mut number, mut continues) = (0, Ok(true));
-        db::scan(conn, (what, &sql), params_from_iter(bounds.into_iter().flatten()), &mut |row| {
+        let bounds = params_from_iter(bounds.into_iter().flatten());
+        let (mut number, mut continues, mut key_bytes) = (0, Ok(true), Vec::new());
+        db::scan_values(conn, (what, &sql), bounds, &mut |row| {
             if has_calls && function::discards_row() {
                 return Ok(true);
             }
             number += 1;
             let key = match key_width {
                 0 => Key::Integer(number),
-                _ => Key::of_encoded(row.span(&(row.len() - key_width..row.len()))),
+                1 if let ValueRef::Integer(key) = row.get(row.width() - 1)? => Key::Integer(key),
+                _ => {
+                    key_bytes.clear();
+                    row.encode(row.width() - key_width..row.width(), &mut key_bytes)?;
+                    Key::of_encoded(&key_bytes)
+                }
             };
             if number > 1 && into.rows.last().is_some_and(|last| last.key == key) {
                 if query.keeps_last {
@@ -85,8 +94,7 @@ impl Evaluation<'_> {
                     }
                 }
             }
-            push(query, row, key, into);
-            Ok(true)
+            push(query, row, key, into).map(|()| true)
         })?;
         if !continues? {
             return Ok(false);
@@ -112,7 +120,7 @@ impl Evaluation<'_> {
         let Some(table) = self.query.driver.as_ref().map(|driver| &driver.table) else {
             return Ok(piece);
         };
-        piece.proposals.reserve(range.rows);
+        piece.proposals.reserve(range.rows.min(GRAIN_MAX));
         let mut parts = vec![range.clone()];
         while let Some(part) = parts.pop() {
             let before = piece.proposals.rows.len();
@@ -206,11 +214,16 @@ fn cut_short(piece: Piece, range: Range) -> Piece {
 }
 
 #[inline]
-fn push(query: &Query, row: &db::Cells, key: Key, into: &mut Proposals) {
+fn push(
+    query: &Query,
+    row: &ScannedRow<'_>,
+    key: Key,
+    into: &mut Proposals,
+) -> rusqlite::Result<()> {
     let mut bounds = [into.bytes.len(); 4];
     let mut column = 0;
     for (part, count) in [(1, query.sets.len()), (2, query.guards.len())] {
-        into.bytes.extend_from_slice(row.span(&(column..column + count)));
+        row.encode(column..column + count, &mut into.bytes)?;
         column += count;
         bounds[part] = into.bytes.len();
     }
@@ -220,7 +233,7 @@ fn push(query: &Query, row: &db::Cells, key: Key, into: &mut Proposals) {
         into.is_inexact |= !encode_as_stored(value, affinity, &mut into.bytes);
     };
     for (width, column) in query.widths.iter().zip(column..) {
-        match (*width, row.value(column)) {
+        match (*width, row.get(column)?) {
             (1, value) => add(value),
             (_, ValueRef::Blob(packed)) => {
                 crate::statement::key::values(packed).for_each(&mut add);
@@ -230,6 +243,7 @@ fn push(query: &Query, row: &db::Cells, key: Key, into: &mut Proposals) {
     }
     bounds[3] = into.bytes.len();
     into.rows.push(Proposal { key, bounds });
+    Ok(())
 }
 
 /// Encodes the value that a column of this affinity stores for `value`. Where only `SQLite` can tell, encodes `value`

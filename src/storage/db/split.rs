@@ -323,6 +323,9 @@ const ORDINARY_ROWS: u64 = 1024;
 /// they soon have their usual size again after a single large row.
 const HEAVY_ROWS_MIN: u64 = 64;
 
+/// Gets what is left of a table and the wanted rows, and may return the first part of that.
+type CutFirst<'c> = &'c mut dyn FnMut(&Range, u64) -> Result<Option<Range>, DbError>;
+
 /// Cuts one table into ranges, up to the row that is the last when it cuts the first: so there is an end however
 /// fast others append.
 ///
@@ -396,12 +399,25 @@ impl<'a> Splitter<'a> {
 
     /// The next range; `None` after the last row.
     pub fn next_range(&mut self, conn: &Connection) -> Result<Option<Range>, DbError> {
+        self.next_range_by(conn, &mut |_, _| Ok(None))
+    }
+
+    /// As [`Self::next_range`], which cuts only the ranges that `cut` does not.
+    #[doc(hidden, alias = "internal")]
+    pub fn next_range_by(
+        &mut self,
+        conn: &Connection,
+        cut: CutFirst<'_>,
+    ) -> Result<Option<Range>, DbError> {
         let Some(mut rest) = self.rest.take() else { return Ok(None) };
         if rest.is_open() {
             let Some(closed) = rest.closed(conn, self.table)? else { return Ok(None) };
             rest = closed;
         }
-        let mut range = self.first_of(conn, rest.clone())?;
+        let mut range = match cut(&rest, self.rows)? {
+            Some(range) => range,
+            None => self.first_of(conn, rest.clone())?,
+        };
         let is_weighed = self.light.checked_rem(self.weighs) == Some(0);
         self.light = self.light.wrapping_add(1);
         if is_weighed {

@@ -12,6 +12,7 @@ use crate::db::{Datum, DbError, Position, Range, Table};
 use crate::exchange::digest::RangeCheck;
 use crate::job::error::Result;
 use crate::job::state::Counters;
+use crate::pages::Edits;
 
 /// The derived values of one range.
 #[derive(Clone, Debug)]
@@ -115,12 +116,15 @@ impl ChangeBatch {
         self.edits.is_some() && !self.needs_statement
     }
 
-    /// As [`Self::split_at`] about so many `rows` and at most `most`, so that no draft is cut.
-    pub(crate) fn split_between_drafts(self, rows: u64, most: u64) -> (Self, Option<Self>) {
-        let [count, most] = [rows, most].map(|rows| usize::try_from(rows).unwrap_or(usize::MAX));
-        let Some((cells, first)) = &self.edits else { return self.split_at(rows) };
-        let rows = cells.edits.end_between_drafts(*first, count, most) - first;
-        self.split_at(rows as u64)
+    /// How many of its rows fit a transaction that has `taken` others, and should have about so many `rows` and at most
+    /// `most`. Only the first batch of a transaction may have to cut a draft; a later one may give none.
+    pub(crate) fn count_between_drafts(&self, taken: u64, rows: u64, most: u64) -> u64 {
+        let [count, most] =
+            [rows, most].map(|rows| usize::try_from(rows - taken).unwrap_or(usize::MAX));
+        let Some((cells, first)) = &self.edits else { return rows - taken };
+        let find_end =
+            if taken == 0 { Edits::end_between_drafts } else { Edits::end_of_whole_drafts };
+        (find_end(&cells.edits, *first, count, most) - first) as u64
     }
 
     /// Rolls back what [`Self::split_at`] has cut off.

@@ -112,7 +112,12 @@ impl DraftedQueue {
         while taken < count
             && let Some(DraftedKeys { keys, edits, next }) = self.0.front_mut()
         {
-            let end = edits.end_between_drafts(*next, count - taken, most.max(count) - taken);
+            let find_end =
+                if taken == 0 { Edits::end_between_drafts } else { Edits::end_of_whole_drafts };
+            let end = find_end(edits, *next, count - taken, most.max(count) - taken);
+            if end == *next {
+                break;
+            }
             taken += end - *next;
             batch.keys.push(keys[*next..end].to_vec());
             let (edits, numbers) = (Arc::clone(edits), *next..end);

@@ -24,7 +24,7 @@ use super::opened::Opened;
 use super::{Format, custody, prune};
 use crate::db::DbError;
 use check::Content;
-pub use edit::{Edited, Edits, Selection, Splice, Tree};
+pub use edit::{Edited, Edits, LeafSplitter, Selection, Splice, Tree};
 use run::{Branch, Run};
 
 /// The fewest leaves of a run. Shorter runs would seldom free a page.

@@ -52,7 +52,12 @@ impl Writer<'_> {
     ) -> Result<(Vec<ChangeBatch>, Option<ChangeBatch>)> {
         let (mut batches, mut next, mut taken) = (Vec::new(), first, 0);
         loop {
-            let (batch, rest) = next.split_between_drafts(rows - taken, rows_max.max(rows) - taken);
+            let count = next.count_between_drafts(taken, rows, rows_max.max(rows));
+            if count == 0 && taken > 0 {
+                self.waiting.push(Input::Derived(next));
+                return Ok((batches, None));
+            }
+            let (batch, rest) = next.split_at(count);
             taken += batch.writes();
             batches.push(batch);
             let has_room = rest.is_none() && taken < rows - rows / ROOM_SHARE;

@@ -6,7 +6,7 @@ use super::record::{StoredKey, compare};
 use super::tree::Tree;
 use crate::db::DbError;
 use crate::pages::access::{DEPTH_MAX, Pages};
-use crate::pages::format::Shape;
+use crate::pages::format::{Shape, read_u16};
 use crate::pages::opened::Opened;
 
 pub(super) struct Interior {
@@ -113,6 +113,12 @@ impl<'c> Cursor<'c> {
 
     pub fn open_leaf(&self) -> Result<Opened, DbError> {
         self.open(self.leaf(), true)
+    }
+
+    /// The rows of the current branch, as the header of its leaf states them.
+    pub fn count_rows(&self) -> Result<usize, DbError> {
+        let cells = self.pages.inspect(self.leaf(), |bytes| read_u16(bytes, 3).unwrap_or(0))?;
+        Ok(cells + usize::from(!self.tree.has_rowids() && !self.divider().is_empty()))
     }
 
     fn level_of_fence(&self) -> Option<usize> {

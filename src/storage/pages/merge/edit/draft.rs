@@ -113,7 +113,7 @@ impl<'d> Drafter<'d> {
         }))
     }
 
-    /// As [`Self::new`], without the edits of the first and of the last leaf that have any.
+    /// As [`Self::new`], without the edits of the first and of the last leaf if other edits may share that.
     pub fn between_ends(
         pages: &'d Pages<'d>,
         tree: &'d Tree,
@@ -124,15 +124,24 @@ impl<'d> Drafter<'d> {
         if !cursor.seek(edits[0].key)? {
             return Ok(None);
         }
-        let start = count_before(cursor, edits, cursor.fence());
+        let Some(in_first) = count_before(cursor, edits, cursor.fence()) else { return Ok(None) };
+        let has_every_row = |cursor: &Cursor<'_>, count: usize| {
+            Ok::<_, DbError>(!tree.adds && cursor.count_rows()? == count)
+        };
+        let next = if has_every_row(cursor, in_first)? { 0 } else { in_first };
+
         if !cursor.seek(edits[edits.len() - 1].key)? {
             return Ok(None);
         }
-        let end = match cursor.divider() {
+        let before_last = match cursor.divider() {
             [] => Some(0),
             divider => count_before(cursor, edits, divider),
         };
-        Ok(start.zip(end).map(|(next, end)| Self { edits: &edits[..end], next, ..drafter }))
+        let Some(mut end) = before_last else { return Ok(None) };
+        if has_every_row(cursor, edits.len() - end)? {
+            end = edits.len();
+        }
+        Ok(Some(Self { edits: &edits[..end], next, ..drafter }))
     }
 
     pub fn is_done(&self) -> bool {

@@ -22,6 +22,7 @@ mod cursor;
 mod draft;
 mod interior;
 mod maps;
+mod ranges;
 mod record;
 mod splice;
 #[cfg(test)]
@@ -35,6 +36,7 @@ use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
 use self::draft::{Draft, Drafter};
+pub use self::ranges::LeafSplitter;
 pub use self::splice::{Edited, Selection, Splice};
 pub use self::tree::Tree;
 use crate::db::{self, DbError, WalMark};
@@ -164,19 +166,26 @@ impl Edits {
     /// `most`. It cuts no draft if it can, because the writer would have to repeat that one.
     pub fn end_between_drafts(&self, start: usize, count: usize, most: usize) -> usize {
         let wanted = self.len().min(start.saturating_add(count.max(1)));
+        let end = self.end_of_whole_drafts(start, count.max(1), most);
+        if end > start && end.abs_diff(wanted) <= count / 3 { end } else { wanted }
+    }
+
+    /// As [`Self::end_between_drafts`], for a transaction that has other edits already. It never cuts a draft, so it may
+    /// take none.
+    pub fn end_of_whole_drafts(&self, start: usize, count: usize, most: usize) -> usize {
+        let wanted = self.len().min(start.saturating_add(count));
         let is_cut = |draft: &&Arc<Draft>| draft.edits.start < wanted && wanted < draft.edits.end;
-        let ends = self.drafts.iter().find(is_cut).map(|cut| [cut.edits.start, cut.edits.end]);
-        let is_near =
-            |end: &usize| *end > start && end - start <= most && end.abs_diff(wanted) <= count / 4;
-        let near = ends.into_iter().flatten().filter(is_near);
-        near.min_by_key(|end| end.abs_diff(wanted)).unwrap_or(wanted)
+        let Some(cut) = self.drafts.iter().find(is_cut) else { return wanted };
+        let ends = [cut.edits.start.max(start), cut.edits.end].into_iter();
+        let allowed = ends.filter(|end| end - start <= most);
+        allowed.min_by_key(|end| end.abs_diff(wanted)).unwrap_or(start)
     }
 
     /// Drafts the new leaves in the open snapshot of `conn`. Returns `None` if a statement should
     /// store these edits, because they are sparse or mostly declined, or their order is not known.
     ///
     /// `read_at` comes from [`WalMark::before_snapshot`]. The writer reads only those leaves again that were written since.
-    /// The first and the last leaf are left to the writer, because other edits may share them.
+    /// The first and the last leaf are left to the writer if other edits may share them.
     pub fn drafted(
         mut self,
         conn: &Connection,

@@ -9,7 +9,7 @@ use super::tree::{Field, Tree};
 use crate::db::record::{read_value, size_of_value, values};
 use crate::db::{self, Datum};
 use crate::pages::builder::{varint_bytes, write_varint};
-use crate::pages::format::{Shape, read_varint};
+use crate::pages::format::{Cell, Shape, read_varint};
 
 /// The key of a cell or of a divider.
 #[derive(Clone, Copy)]
@@ -20,13 +20,23 @@ pub(super) enum StoredKey<'k> {
 }
 
 impl<'k> StoredKey<'k> {
+    /// The key of a `cell` of a leaf, which was decoded from `bytes`.
+    #[inline]
+    pub fn of_cell(tree: &Tree, cell: &Cell, bytes: &'k [u8]) -> Self {
+        if tree.has_rowids() {
+            Self::Rowid(cell.rowid)
+        } else {
+            Self::Record(&bytes[cell.local.clone()])
+        }
+    }
+
     /// Decodes a divider, which lacks the child of its cell.
     pub fn of_divider(tree: &Tree, divider: &'k [u8], usable: usize) -> Option<Self> {
         if tree.has_rowids() {
             return Some(Self::Rowid(read_varint(divider, &mut 0)?.cast_signed()));
         }
         let cell = Shape { is_leaf: true, has_rowids: false }.cell(divider, 0, usable)?;
-        Some(Self::Record(&divider[cell.local]))
+        Some(Self::of_cell(tree, &cell, divider))
     }
 }
 

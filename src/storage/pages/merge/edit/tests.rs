@@ -454,7 +454,10 @@ fn the_audit_refuses_any_wrong_bit_and_any_missing_edit() {
             draft.leaves[leaf].page.set_pointer(at, word);
 
             let divider = draft.leaves[leaf].divider.clone();
-            draft.leaves[leaf].divider[dice.below(divider.len())] ^= 1 << dice.below(8);
+            match &mut draft.leaves[leaf].divider {
+                at_left_edge if at_left_edge.is_empty() => at_left_edge.push(1),
+                bytes => bytes[dice.below(divider.len())] ^= 1 << dice.below(8),
+            }
             assert!(!passes(&draft), "the divider of leaf {leaf}");
             draft.leaves[leaf].divider = divider;
         }
@@ -506,4 +509,157 @@ fn the_audit_refuses_wrong_interior_pages_and_wrong_numbers() {
         layout.leaves[0].swap(0, 1);
         assert!(!passes(&layout, &lent));
     }
+}
+
+/// Cuts `t` as a job does, and returns the ranges with whether each was cut by its leaves.
+fn cut_by_leaves(scene: &Scene, rows: u64) -> Vec<(db::Range, bool)> {
+    let (conn, mut ranges) = (&scene.conn, Vec::new());
+    let table = db::Table::read_to_index(conn, "t").expect("a table");
+    let tree = Tree::for_update(conn, "t", &["c".to_owned()], &[]).expect("an answer");
+    let mut leaves = LeafSplitter::new(tree.expect("a plain table"));
+    let (mut splitter, mut is_by_leaves) = (db::Splitter::new(&table, rows, None), false);
+    while let Some(range) = splitter
+        .next_range_by(conn, &mut |rest, rows| {
+            leaves.first_of(conn, rest, rows).inspect(|range| is_by_leaves = range.is_some())
+        })
+        .expect("a range")
+    {
+        ranges.push((range, is_by_leaves));
+        // It follows the row that was the last at the first cut.
+        scene.write("INSERT OR IGNORE INTO t (a, b) VALUES (x'ff', x'ff')");
+    }
+    ranges
+}
+
+#[test]
+fn ranges_of_leaves_have_each_row_once_whatever_the_keys() {
+    for seed in seeds() {
+        let mut dice = Dice(seed);
+        let page_bytes = dice.pick(&[512, 1024]);
+        let (kind, first, has_order) = dice.pick(&[
+            ("", "i * i - 9000", true),
+            ("TEXT", "printf('%x', i * 7919 % 10007)", true),
+            ("", "CASE i % 3 WHEN 0 THEN i / 9 WHEN 1 THEN 't' || char(0) || i ELSE zeroblob(i % 5) END", true),
+            ("", "printf('%d%.*c', i, iif(i % 4, 1, 900), 'k')", false),
+            ("", "i / 2.0", false),
+            ("REAL", "i", false),
+        ]);
+        let ending = dice.pick(&["", "WITHOUT ROWID", "WITHOUT ROWID"]);
+        let (count, rows) = (2000 + dice.below(1000), 300 + dice.below(200) as u64);
+        let scene = Scene::new(page_bytes, 0, &format!(
+            "CREATE TABLE t (c, b, a {kind}, PRIMARY KEY (a, b)) {ending}; {}
+             INSERT INTO t SELECT zeroblob({page_bytes} / 25), i, {first} FROM n; DELETE FROM t WHERE b % 11 = 0",
+            numbers(count)
+        ));
+        let table = db::Table::read_to_index(&scene.conn, "t").expect("a table");
+        let select = |sql: &str, range: &db::Range| -> Vec<i64> {
+            let bounds = params_from_iter(range.parameters());
+            scene.twin.all("", sql, bounds, |row| row.get(0)).expect(sql)
+        };
+        let whole = db::Range::beyond(None);
+        let expected = select(&table.select("b", db::Pick::Range(&whole)), &whole);
+
+        let (ranges, mut found) = (cut_by_leaves(&scene, rows), Vec::new());
+        for (range, is_by_leaves) in &ranges {
+            let own = select(&table.select("b", db::Pick::Range(range)), range);
+            let is_about_right = (rows / 2..2 * rows).contains(&(own.len() as u64));
+            assert!(is_about_right || !is_by_leaves || !has_order, "seed {seed}: {}", own.len());
+            found.extend(own);
+        }
+        assert_eq!(found, expected, "seed {seed}");
+        let by_leaves = ranges.iter().filter(|range| range.1).count();
+        if has_order || ending.is_empty() {
+            assert!(by_leaves + 3 >= ranges.len(), "seed {seed}: {by_leaves}");
+        } else if kind == "REAL" {
+            assert_eq!(by_leaves, 0, "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn a_worker_drafts_the_outer_leaves_only_if_it_edits_all_their_rows() {
+    for ending in ["", "WITHOUT ROWID"] {
+        let scene = Scene::new(
+            512,
+            0,
+            &format!(
+                "CREATE TABLE t (a INT PRIMARY KEY, b, c) {ending}; {} INSERT INTO t SELECT i, 'row ' || i, NULL FROM n",
+                numbers(3000)
+            ),
+        );
+        assert!(cut_by_leaves(&scene, 100).iter().all(|range| !range.1), "{ending}");
+        let (range, is_by_leaves) = cut_by_leaves(&scene, 500).swap_remove(2);
+        assert!(is_by_leaves);
+        let (after, through) = range.integers().expect("bounds");
+        let tree = Tree::for_update(&scene.conn, "t", &["c".to_owned()], &[]).expect("an answer");
+        for (is_first_whole, is_last_whole) in [(true, true), (true, false), (false, true)] {
+            let mut edits = Edits::with_capacity(tree.as_ref().expect("a plain table"), 0);
+            for key in after + 1 + i64::from(!is_first_whole)..through + i64::from(is_last_whole) {
+                let key = encoded(&[Datum::Integer(key)]);
+                edits.set(&key, &encoded(&[Datum::Null]), &key);
+            }
+            let edits = edits.drafted(&scene.conn, db::WalMark::default()).expect("drafts");
+            let edits = edits.expect("dense edits");
+            let (first, last) = (&edits.drafts[0], &edits.drafts[edits.drafts.len() - 1]);
+            assert_eq!(
+                (first.edits.start == 0, last.edits.end == edits.len()),
+                (is_first_whole, is_last_whole),
+                "{ending}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_transaction_cuts_a_draft_only_if_it_would_otherwise_be_far_from_its_size() {
+    let (scene, edits) = update_scene("");
+    let edits = edits.drafted(&scene.conn, db::WalMark::default()).expect("drafts").expect("dense");
+    let (start, end) = (edits.drafts[1].edits.start, edits.drafts[1].edits.end);
+    let (size, any) = (end - start, usize::MAX);
+    for (count, most, alone, after_others) in [
+        (size / 3, any, start + size / 3, start),
+        (size * 2 / 3, any, start + size * 2 / 3, end),
+        (size * 4 / 5, any, end, end),
+        (size * 4 / 5, size - 1, start + size * 4 / 5, start),
+        (size * 5 / 4, any, end, end),
+        (any, any, edits.len(), edits.len()),
+    ] {
+        assert_eq!(edits.end_between_drafts(start, count, most), alone, "{count} of {size}");
+        assert_eq!(edits.end_of_whole_drafts(start, count, most), after_others, "{count}");
+    }
+}
+
+#[test]
+fn an_interior_page_that_overflows_keeps_most_of_its_children() {
+    let scene = Scene::new(
+        1024,
+        2,
+        &format!(
+            "CREATE TABLE t (k INTEGER PRIMARY KEY, a, c) WITHOUT ROWID; {}
+         INSERT INTO t SELECT i * 7919 % 20011, zeroblob(30), NULL FROM n",
+            numbers(20_010)
+        ),
+    );
+    let tree = Tree::for_update(&scene.conn, "t", &["c".to_owned()], &[]).expect("an answer");
+    let mut edits = Edits::with_capacity(&tree.expect("a plain table"), 0);
+    for key in 1..=20_010 {
+        let [key, old, new] = [Datum::Integer(key), Datum::Null, Datum::Integer(1 << 40)];
+        edits.set(&encoded(&[key]), &encoded(&[old]), &encoded(&[new]));
+    }
+    // The last four characters of a path name a page within its parent.
+    let read_parents = || -> std::collections::HashMap<u32, u32> {
+        let sql = "WITH pages AS MATERIALIZED (SELECT * FROM dbstat WHERE name = 't')
+                   SELECT leaf.pageno, parent.pageno FROM pages AS leaf JOIN pages AS parent
+                   ON parent.path = substr(leaf.path, 1, length(leaf.path) - 4) WHERE leaf.pagetype = 'leaf'";
+        scene.conn.all("", sql, [], |row| row.try_into()).expect("pages").into_iter().collect()
+    };
+    let before = read_parents();
+    let edits = edits.drafted(&scene.conn, db::WalMark::default()).expect("drafts");
+    let all = Selection { edits: edits.expect("dense"), numbers: 0..20_010, omitted: Vec::new() };
+    assert!(scene.store(&all, &|| (), &|_, _| ()));
+    assert_eq!(scene.conn.setting::<String>("integrity_check").expect("a verdict"), "ok");
+
+    let after = read_parents();
+    let moved = before.iter().filter(|(leaf, parent)| after[leaf] != **parent).count();
+    assert!((1..before.len() / 4).contains(&moved), "{moved} of {}", before.len());
 }
