@@ -32,15 +32,22 @@ pub struct Placed {
 pub(super) struct PageSizer {
     /// The pages that fit into the time of a transaction.
     bytes: u64,
-    /// The leaves that the last one has edited.
+    /// The leaves that they have edited. Earlier transactions count less.
     edited_leaves: u64,
-    /// All the pages that it has written.
+    /// All the pages that those have written.
     written_pages: u64,
 }
 
 impl PageSizer {
     pub fn new() -> Self {
         Self { bytes: BYTES_FIRST, edited_leaves: 1, written_pages: 1 }
+    }
+
+    /// Takes the pages of a transaction. Pointer maps and interior pages vary between transactions. If the next one
+    /// followed that, it would often have to cut a range, and to record both parts again.
+    fn edited(&mut self, leaves: u64, pages: u64) {
+        self.edited_leaves = self.edited_leaves - self.edited_leaves / 4 + leaves;
+        self.written_pages = self.written_pages - self.written_pages / 4 + pages.max(leaves);
     }
 
     /// Takes how long the lock was held for so many `bytes`.
@@ -92,8 +99,7 @@ impl Pace<'_> {
             return self.after_ordered_batch(done, rows, bytes);
         }
         self.spent.rows_edited += edited.rows;
-        self.pages.edited_leaves = edited.leaves;
-        self.pages.written_pages = done.pages.max(edited.leaves);
+        self.pages.edited(edited.leaves, done.pages);
         self.sizer.discount = Duration::ZERO;
         self.learn_from_pages(self.wal.bytes(done.pages), done.hold);
         self.leave_turn(done, rows, bytes)
@@ -129,6 +135,18 @@ mod tests {
             let hold = write(&mut sizer);
             assert!(hold <= AIM && (number < 5 || hold > AIM * 3 / 4), "{number}: {hold:?}");
         }
+    }
+
+    #[test]
+    fn the_share_of_leaves_ignores_one_odd_transaction_and_follows_a_lasting_change() {
+        let mut sizer = PageSizer::new();
+        let mut percent = |count, pages| {
+            (0..count).for_each(|_| sizer.edited(40, pages));
+            100 * sizer.edited_leaves / sizer.written_pages
+        };
+        assert!((78..=82).contains(&percent(20, 50)));
+        assert!((62..=66).contains(&percent(1, 100)));
+        assert!((38..=42).contains(&percent(12, 100)));
     }
 
     #[test]
