@@ -99,7 +99,8 @@ pub fn set_instant(conn: &Connection, now: &str) -> Result<(), DbError> {
 
 /// Some arguments of a call, encoded one after another.
 pub fn packed(call: &Context<'_>, arguments: std::ops::Range<usize>) -> Vec<u8> {
-    let mut bytes = Vec::new();
+    const VALUE_BYTES_USUAL: usize = 32;
+    let mut bytes = Vec::with_capacity(arguments.len() * VALUE_BYTES_USUAL);
     arguments.for_each(|at| db::encode(call.get_raw(at), &mut bytes));
     bytes
 }
