@@ -53,6 +53,9 @@ impl ClockScan {
         column: &str,
         (after, through): KeySlice,
     ) -> Result<Option<Scanned>, DbError> {
+        if column.as_bytes() == LIFE {
+            return Ok(None);
+        }
         let (keys, source) = (after + 1..=through, &mut pages::pages_of(conn)?);
         let (mut excluded, mut deleted, mut is_usual) = (Vec::new(), Vec::new(), true);
         let locate = &mut |divider: &[u8]| match record::values(divider).next() {
@@ -78,7 +81,7 @@ impl ClockScan {
         };
         let root = Object::existing(conn, &self.clock)?.root();
         pages::walk_around(source, self.format, root, locate, visit)?;
-        if !is_usual || column.as_bytes() == LIFE {
+        if !is_usual {
             return Ok(None);
         }
 

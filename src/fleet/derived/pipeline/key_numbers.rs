@@ -142,6 +142,18 @@ mod tests {
     }
 
     #[test]
+    fn too_many_deleted_rows_are_not_counted() {
+        let mut deleted = DeletedKeys { keys: Some(Vec::new()), is_later: String::new() };
+        deleted.extend(&(0..).take(DELETED_MAX).collect::<Vec<i64>>());
+        assert_eq!(deleted.keys.as_ref().map(Vec::len), Some(DELETED_MAX));
+        let conn = Connection::open_in_memory().expect("a database");
+        for later in [&[i64::MAX][..], &[]] {
+            deleted.extend(later);
+            assert_eq!(deleted.count_now(&conn, &CrTable::named("t")).expect("an answer"), None);
+        }
+    }
+
+    #[test]
     fn no_write_of_the_application_hides_or_feigns_a_row_without_a_key_number() {
         let writes = [
             "",
