@@ -14,11 +14,12 @@ use rustix::time::{ClockId, clock_gettime};
 const FREE_USUAL: u32 = 40;
 /// Stops may have other causes, so they must not slow a job further than this.
 const FREE_MAX: u32 = 70;
-/// A look that finds a stop adds this much for each tick, to the share that a job leaves anyway. Any other subtracts one.
+/// A stop adds this much for each tick, to at least the usual share. A period without one subtracts one.
 const FREE_STEP: u32 = 8;
-const FREE_ANYWAY: u32 = 30;
 /// The usual period of a quota.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const PERIOD: Duration = Duration::from_millis(100);
+/// A stop comes at the end of a period. The job must notice it early in the next one, or that ends with a stop too.
+const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// `/proc/stat` counts in these. A single one may be the sum of many harmless delays.
 const TICK: Duration = Duration::from_millis(10);
 const REST_MAX: Duration = Duration::from_millis(10);
@@ -74,7 +75,8 @@ struct Headroom {
     /// The processor time at the last call, and the moment at which the process may have used that.
     used: Duration,
     due: Instant,
-    /// The result of [`stopped_time`] at the last look.
+    /// When the stops were last counted, and the result of [`stopped_time`] then.
+    counted_at: Instant,
     stopped: Duration,
     looked_at: Instant,
     /// The share that the stops ask for.
@@ -83,22 +85,26 @@ struct Headroom {
 
 impl Headroom {
     fn new(cores: u32, now: Instant, used: Duration, stopped: Duration) -> Self {
-        Self { cores, used, due: now, stopped, looked_at: now, free: 0 }
+        Self { cores, used, due: now, counted_at: now, stopped, looked_at: now, free: 0 }
     }
 
     fn look(&mut self, now: Instant, stopped_time: impl FnOnce() -> Duration) {
-        let looks = count_within(now - self.looked_at, LOOK_EVERY);
-        if looks == 0 {
+        if now - self.looked_at < LOOK_EVERY {
             return;
         }
-        let stopped = stopped_time();
-        let ticks = count_within(stopped.saturating_sub(self.stopped) / looks, TICK);
-        self.free = if ticks > 1 {
-            self.free.max(FREE_ANYWAY).saturating_add(FREE_STEP.saturating_mul(ticks)).min(FREE_MAX)
-        } else {
-            self.free.saturating_sub(looks)
+        self.looked_at = now;
+        let (periods, stopped) = (count_within(now - self.counted_at, PERIOD), stopped_time());
+        let ticks = count_within(stopped.saturating_sub(self.stopped) / periods.max(1), TICK);
+        self.free = match (ticks, periods) {
+            (0 | 1, 0) => return,
+            (0 | 1, _) => self.free.saturating_sub(periods),
+            _ => self
+                .free
+                .max(FREE_USUAL)
+                .saturating_add(FREE_STEP.saturating_mul(ticks))
+                .min(FREE_MAX),
         };
-        (self.stopped, self.looked_at) = (stopped, now);
+        (self.counted_at, self.stopped) = (now, stopped);
     }
 
     /// Takes the processor time that the process has `used`, and returns how long the caller should rest.
@@ -117,13 +123,13 @@ mod tests {
     use super::*;
 
     /// Works on two cores for a second, in pieces of 1 ms. Returns the percent of a core that this has used.
-    fn work(headroom: &mut Headroom, free_min: u32, ticks_per_look: u32) -> u128 {
-        let (began, before) = (headroom.due, headroom.used);
+    fn work(headroom: &mut Headroom, free_min: u32, ticks_per_period: u32) -> u128 {
+        let (began, before, stopped) = (headroom.due, headroom.used, headroom.stopped);
         let mut now = began;
         while now < began + Duration::from_secs(1) {
             now += Duration::from_millis(1);
-            let stopped = headroom.stopped + TICK * ticks_per_look;
-            headroom.look(now, || stopped);
+            let periods = count_within(now - began, PERIOD);
+            headroom.look(now, || stopped + TICK * ticks_per_period * periods);
             now += headroom.take_rest(now, headroom.used + Duration::from_millis(2), free_min);
         }
         headroom.used.saturating_sub(before).as_millis() / 10
@@ -138,6 +144,20 @@ mod tests {
         assert_eq!(work(&mut headroom, 0, 9), 130);
         let later = [(); 9].map(|()| work(&mut headroom, 0, 0));
         assert!(later.is_sorted() && later[0] < 150 && later[8] == 200, "{later:?}");
+    }
+
+    #[test]
+    fn a_stop_is_noticed_early_in_the_next_period_and_counts_once() {
+        let began = Instant::now();
+        let mut headroom = Headroom::new(2, began, Duration::ZERO, Duration::ZERO);
+        let mut free_at = |millis, ticks| {
+            headroom.look(began + Duration::from_millis(millis), || TICK * ticks);
+            headroom.free
+        };
+        assert_eq!(
+            [free_at(20, 1), free_at(40, 2), free_at(60, 2), free_at(140, 3)],
+            [0, 56, 56, 55]
+        );
     }
 
     #[test]
