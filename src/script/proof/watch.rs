@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use parking_lot::{Mutex, MutexGuard};
 use rusqlite::Connection;
 
-use crate::db::{DbError, interrupt};
+use crate::db::{DbError, interrupt, threads};
 
 /// Instructions of `SQLite` between two looks at the flags.
 const INSTRUCTIONS: u16 = 5000;
@@ -15,6 +15,8 @@ const INSTRUCTIONS: u16 = 5000;
 pub(crate) struct Watch {
     /// Ends the proof early.
     pub leave: Arc<AtomicBool>,
+    /// Whether another process has the database open.
+    pub has_neighbour: AtomicBool,
     gate: Mutex<()>,
     /// The connections that hold the snapshot.
     snapshots: AtomicU64,
@@ -79,9 +81,12 @@ impl Watch {
         self.instructions.store(0, Relaxed);
     }
 
-    /// Counts `rows` as done.
+    /// Counts `rows` as done, between two tasks of one of several threads.
     pub(super) fn pass(&self, rows: u64) {
         self.task.lock().rows_before += rows;
+        if self.has_neighbour.load(Relaxed) {
+            threads::leave_headroom_while_reading();
+        }
     }
 
     /// Waits while the job pauses. Returns whether the proof must end.

@@ -14,7 +14,9 @@ use parking_lot::{Condvar, Mutex};
 use rustix::process::{getpid, getpriority_process, setpriority_process};
 use rustix::time::{ClockId, clock_gettime};
 
-pub use self::headroom::{leave_headroom, leave_headroom_after_stops};
+pub use self::headroom::{
+    leave_headroom, leave_headroom_after_stops, leave_headroom_while_reading,
+};
 use crate::db::DbError;
 use crate::db::written::inheriting;
 

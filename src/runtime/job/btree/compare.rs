@@ -217,6 +217,7 @@ fn sum(
     // A cut-over has an integrity check for its copies.
     let searches_all = job.options.sql.prove && log.is_some();
     let counts_pending = matches!(expected, Expected::Scanned(..));
+    let has_neighbour = job.pace.has_neighbour();
     run_cancellable(job, &leave, &mut |_| Ok(()), move |progress| {
         let pending = log.map(|log| read_log(&readers[0], log)).transpose()?.unwrap_or_default();
         let reading = Reading {
@@ -225,6 +226,7 @@ fn sum(
             pending,
             counts_pending,
             searches_all,
+            has_neighbour,
             progress,
             sums: Mutex::new(sums),
         };
@@ -275,6 +277,7 @@ struct Reading<'r> {
     /// Whether the expected checksum is older than the pending writes.
     counts_pending: bool,
     searches_all: bool,
+    has_neighbour: bool,
     progress: &'r ReadProgress<'r>,
     sums: Mutex<Vec<Sums>>,
 }
@@ -305,6 +308,14 @@ impl<'r> Reading<'r> {
         Ok(parts)
     }
 
+    /// Reports so many `entries`, between two pieces of work.
+    fn pass(&self, entries: u64) {
+        self.progress.passed(entries);
+        if self.has_neighbour {
+            db::threads::leave_headroom_while_reading();
+        }
+    }
+
     /// Returns false if a pending write concerns the entry.
     fn add(&self, checksum: &mut Checksum, entry: &[u8]) -> bool {
         let one = Checksum::of(entry);
@@ -321,6 +332,7 @@ impl<'r> Reading<'r> {
             None => self.select_rows(conn, range)?,
         };
         self.sums.lock().iter_mut().zip(found).for_each(|(sums, more)| sums.expected.add(more));
+        self.pass(0);
         Ok(())
     }
 
@@ -373,7 +385,7 @@ impl<'r> Reading<'r> {
         let visit = &mut |_, record: &[u8]| {
             self.add(&mut checksum, index.read_held(record, &mut entry));
             if checksum.entries % REPORT_EVERY == 0 {
-                self.progress.passed(REPORT_EVERY);
+                self.pass(REPORT_EVERY);
             }
             Ok(())
         };
@@ -409,7 +421,7 @@ impl<'r> Reading<'r> {
             }
             read += 1;
             if read % REPORT_EVERY == 0 {
-                self.progress.passed(REPORT_EVERY);
+                self.pass(REPORT_EVERY);
             }
         };
         let imposter = match held {

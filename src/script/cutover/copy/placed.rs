@@ -10,7 +10,7 @@ use rusqlite::{Connection, params_from_iter};
 
 use crate::cutover::pace;
 use crate::db::quote::{all, ident};
-use crate::db::{DbError, Doing, KeyKind, Range, Splitter, Sql, Table};
+use crate::db::{DbError, Doing, KeyKind, Range, Splitter, Sql, Table, threads};
 use crate::job::Job;
 use crate::job::btree::order::RowOrder;
 use crate::job::btree::schema::Object;
@@ -63,7 +63,13 @@ fn read_all(job: &mut Job<'_>, name: &str) -> Result<bool> {
         hand_out(Range::beyond(end));
         Ok(())
     };
-    let work = |range: Range| readers.read(|conn| Ok(check.run(conn, &range)?));
+    let has_neighbour = job.pace.has_neighbour();
+    let work = |range: Range| {
+        if has_neighbour {
+            threads::leave_headroom_while_reading();
+        }
+        readers.read(|conn| Ok(check.run(conn, &range)?))
+    };
     let threads = job.threads_in_snapshot();
     std::thread::scope(|scope| {
         let mut results = ordered(scope, (threads, threads + RANGES_AHEAD), &cut, &work)?;

@@ -14,6 +14,8 @@ use rusqlite::Connection;
 use crate::db::crdt::crsqlite::numbers::{KeySlice, slices};
 use crate::db::crdt::crsqlite::publication::{CellSet, Publication, RANGE_ROWS, Survey};
 use crate::db::crdt::reader;
+use crate::db::locks::LockWatch;
+use crate::db::threads::leave_headroom_while_reading;
 use crate::db::{DbError, Splitter};
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::{Monitor, Progress, Stage};
@@ -85,6 +87,7 @@ fn survey_in_parallel(
     });
 
     let gaps = ReadGaps::new(db);
+    let has_neighbour = LockWatch::new(db).neighbour().is_some();
     let began = Instant::now();
     let readers = |tasks: usize| -> Result<Vec<_>, DbError> {
         (0..threads(options.tuning.threads).min(tasks)).map(|_| reader(db)).collect()
@@ -92,6 +95,9 @@ fn survey_in_parallel(
     let begin_read = || {
         if options.cancel.load(Ordering::Relaxed) {
             return Err(RunError::Interrupted { doing: "checking the file" });
+        }
+        if has_neighbour {
+            leave_headroom_while_reading();
         }
         Ok(gaps.begin_read())
     };

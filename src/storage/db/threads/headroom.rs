@@ -12,6 +12,8 @@ use rustix::time::{ClockId, clock_gettime};
 
 /// The share of one core that stays free, in percent.
 const FREE_USUAL: u32 = 40;
+/// The same while nothing is written, for which a host would charge.
+const FREE_READING: u32 = 20;
 /// Stops may have other causes, so they must not slow a job further than this.
 const FREE_MAX: u32 = 70;
 /// A stop adds this much for each tick, to at least the usual share. A period without one subtracts one.
@@ -28,6 +30,11 @@ const REST_MAX: Duration = Duration::from_millis(10);
 /// calls that between two pieces of work, outside any snapshot.
 pub fn leave_headroom() {
     rest(FREE_USUAL);
+}
+
+/// As [`leave_headroom`], for a stage that only reads. It rests less, and may do that within a long snapshot.
+pub fn leave_headroom_while_reading() {
+    rest(FREE_READING);
 }
 
 /// As [`leave_headroom`], but only if the system has lately been stopped.
@@ -139,6 +146,7 @@ mod tests {
     fn stops_widen_the_headroom_within_its_bound_until_they_end() {
         let mut headroom = Headroom::new(2, Instant::now(), Duration::ZERO, Duration::ZERO);
         assert_eq!(work(&mut headroom, 0, 1), 200);
+        assert_eq!(work(&mut headroom, FREE_READING, 0), 180);
         assert_eq!(work(&mut headroom, FREE_USUAL, 0), 160);
         assert!(work(&mut headroom, 0, 2) < 155);
         assert_eq!(work(&mut headroom, 0, 9), 130);
