@@ -67,19 +67,31 @@ impl Server {
 
     /// The same with other settings, such as `autovacuum=on`.
     pub fn start_with(settings: &'static [&'static str]) -> Self {
+        Self::start_on(free_port(), settings)
+    }
+
+    /// Another test process may take `port` before the server has bound it. The server then gets another one.
+    fn start_on(port: u16, settings: &'static [&'static str]) -> Self {
         let mut folder = tempfile::Builder::new();
         let folder = folder.prefix("dotfill-postgres-").tempdir_in(open_folder()).unwrap().keep();
         fs::set_permissions(&folder, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
         own(&folder);
         create_cluster(&folder);
         certificate(&folder);
-        let mut server = Self { port: free_port(), folder, child: None, settings };
-        server.go_on();
+        let mut server = Self { port, folder, child: None, settings };
+        while !server.try_to_listen() {
+            server.port = free_port();
+        }
         server
     }
 
     /// Starts it again after [`Server::stop`], on the same port.
     pub fn go_on(&mut self) {
+        eventually("the server gets its port again", || self.try_to_listen());
+    }
+
+    /// Starts the server, and returns false if its port is taken.
+    fn try_to_listen(&mut self) -> bool {
         assert!(self.child.is_none(), "it is running");
         let mut settings = vec![format!("port={}", self.port)];
         settings.push(format!("unix_socket_directories={}", self.folder.display()));
@@ -94,13 +106,31 @@ impl Server {
         // The supervisor outlives the test process, whose runner waits for the end of its output.
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
         command.current_dir(&self.folder);
-        self.child = Some(command.spawn().expect("sh starts"));
         let log = self.folder.join("log");
+        let read_log = || String::from_utf8_lossy(&fs::read(&log).unwrap_or_default()).into_owned();
+        let logged_before = read_log().len();
+        self.child = Some(command.spawn().expect("sh starts"));
+        let mut is_taken = false;
         eventually("the server answers", || {
             let running = self.child.as_mut().unwrap().try_wait().unwrap().is_none();
-            assert!(running, "{}", fs::read_to_string(&log).unwrap_or_default());
-            Sql::try_open(&self.url("postgres")).is_some()
+            assert!(running, "{}", read_log());
+            is_taken = read_log()[logged_before..].contains("could not create any TCP/IP sockets");
+            is_taken || self.answers_on_its_port()
         });
+        if let Some(mut supervisor) = self.child.take_if(|_| is_taken) {
+            // The end of its input would have it remove the folder.
+            supervisor.kill().unwrap();
+            supervisor.wait().unwrap();
+            eventually("the server is gone", || !self.folder.join("data/postmaster.pid").exists());
+        }
+        !is_taken
+    }
+
+    fn answers_on_its_port(&self) -> bool {
+        let own = [[self.folder.display().to_string()]];
+        Sql::try_open(&self.url("postgres")).is_some_and(|sql| {
+            sql.try_run("SHOW unix_socket_directories").is_ok_and(|rows| rows == own)
+        })
     }
 
     /// Ends it at once, as a crash does: no shutdown, no checkpoint.
@@ -291,4 +321,13 @@ fn certificate(folder: &Path) {
 
 pub fn free_port() -> u16 {
     TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
+}
+
+#[test]
+fn a_server_whose_port_is_taken_gets_another_one_and_has_its_own_databases() {
+    let (_, name) = shared().database();
+    let second = Server::start_on(shared().port, &[]);
+    assert_ne!(second.port, shared().port);
+    let found = format!("SELECT count(*) FROM pg_database WHERE datname = '{name}'");
+    assert_eq!(Sql::open(&second.url("postgres")).cell(&found), "0");
 }
