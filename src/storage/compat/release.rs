@@ -28,12 +28,14 @@ pub enum Release {
     Eighth,
     /// 2027-01.
     Ninth,
+    /// 2027-01.2, the first that edits pages.
+    Tenth,
     /// The release that this source builds.
     Current,
 }
 
 impl Release {
-    const ALL: [Self; 10] = [
+    const ALL: [Self; 11] = [
         Self::First,
         Self::Second,
         Self::Third,
@@ -43,6 +45,7 @@ impl Release {
         Self::Seventh,
         Self::Eighth,
         Self::Ninth,
+        Self::Tenth,
         Self::Current,
     ];
 
@@ -58,7 +61,8 @@ impl Release {
             Self::Seventh => "2026-12.6",
             Self::Eighth => "2026-12.7",
             Self::Ninth => "2027-01",
-            Self::Current => "2027-01.2",
+            Self::Tenth => "2027-01.2",
+            Self::Current => "2027-01.3",
         }
     }
 
@@ -74,6 +78,7 @@ impl Release {
             Self::Seventh => Some("e8031acb"),
             Self::Eighth => Some("aae0bbc7"),
             Self::Ninth => Some("5bafbe30"),
+            Self::Tenth => Some("074547e6"),
             Self::Current => None,
         }
     }
