@@ -82,7 +82,7 @@ impl<'m> Group<'m> {
             if ran.is_ok() {
                 observer.promises.lock().iter().for_each(|promise| monitor.warn(promise));
             }
-            Ok(ran.map_err(RunError::from))
+            Ok(ran.map(|full| full.report).map_err(RunError::from))
         })
     }
 

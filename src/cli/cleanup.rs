@@ -14,7 +14,7 @@ use super::args::Verb;
 use super::files::control::{Announced, Control};
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output, shrink};
-use crate::api::engine::{self, RunError};
+use crate::api::engine::{self, RunError, Stop};
 use crate::db::{self, Access};
 use crate::job::journal::STAYS_IN_WAL_MODE;
 use crate::job::state::{MigrationRow, Phase};
@@ -96,7 +96,7 @@ fn run_and_clean_up(context: &Context, command: Command) -> Result<Outcome, Fail
     let is_early = matches!(answer.outcome, Outcome::Stopped | Outcome::OverBudget);
     let text = if answer.outcome == Outcome::Done || is_early && has_only_ended_runs(context)? {
         // Like a budget, `--stage` limits the purge alone, and nobody has asked the command to stop.
-        let is_staged = reason.as_str().is_some_and(|reason| reason.starts_with("--stage"));
+        let is_staged = matches!(answer.stop, Some(Stop::Stage(_)));
         let outcome = if is_staged { Outcome::OverBudget } else { answer.outcome };
         clean_up(context, overlap, &mut about, outcome)?
     } else {

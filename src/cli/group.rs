@@ -117,7 +117,7 @@ pub(super) fn member_answers(group: &Migration, whole: &Answer) -> Vec<Answer> {
         let culprit = members[blamed.unwrap_or(at)].file.id.as_str();
         let ending = Ending::new(id, whole.outcome, whole.reason.as_deref());
         let failure = whole.failure.clone().map(|failure| failure.of(culprit));
-        Answer { failure, ..Answer::new(&ending, &own) }
+        Answer { failure, stop: whole.stop.clone(), ..Answer::new(&ending, &own) }
     };
     members.iter().map(|member| member.file.id.as_str()).enumerate().map(answer).collect()
 }

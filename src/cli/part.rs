@@ -11,6 +11,7 @@ use serde_json::{Map, Value};
 use super::Failure;
 use super::folder::Sequence;
 use super::outcome::{Ending, Outcome};
+use crate::job::error::Stop;
 use crate::migration::tools::ForeignKeys;
 use crate::migration::{HistoryRow, Migration};
 
@@ -82,6 +83,8 @@ pub(super) struct Answer {
     pub outcome: Outcome,
     /// Why it did not succeed.
     pub reason: Option<String>,
+    /// The same as a value, if a job of this process has stopped.
+    pub stop: Option<Stop>,
     /// The object that `--json` prints.
     pub json: String,
     /// The error, if the command ended with one; it has not been shown yet.
@@ -93,6 +96,7 @@ impl Answer {
         Self {
             outcome: ending.outcome,
             reason: ending.reason.filter(|_| ending.outcome != Outcome::Done).map(str::to_owned),
+            stop: None,
             json: ending.json(about).unwrap_or_default(),
             failure: None,
         }

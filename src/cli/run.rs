@@ -15,7 +15,7 @@ use crate::db::DbError;
 use crate::db::quote::ident;
 use crate::db::written::WriteMeter;
 use crate::job::pace::usage::Usage;
-use crate::job::report::{ChangeReport, RunReport};
+use crate::job::report::{ChangeReport, FullReport, RunReport};
 use crate::job::state::Mode;
 
 /// Runs the command.
@@ -39,7 +39,7 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
     let report = watch::beside(id, context, |show| match &deltas {
         None => engine::run_diagnosed(db, &migration, &options, show),
         Some(to) => {
-            Ok(engine::run_with_deltas(db, &migration, deltas::destination(to), &options, show)?)
+            Ok(engine::run_exporting(db, &migration, deltas::destination(to), &options, show)?)
         }
     });
     if report.as_ref().is_err_and(|failure| failure.outcome == Outcome::Diverged) {
@@ -49,13 +49,13 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
         Some(_) => super::script::verdict::with_switch(failure, db, migration.id.as_str()),
         None => failure,
     };
-    let report = report.map_err(|failure| match failure.outcome {
+    let full = report.map_err(|failure| match failure.outcome {
         // The refused file may not be the one that has switched.
         Outcome::Refused => failure,
         _ => explain(failure),
     })?;
-    super::script::list_left(context, &report.migration).map_err(explain)?;
-    tell(&report, &meter, context)
+    super::script::list_left(context, &full.report.migration).map_err(explain)?;
+    tell(&full, &meter, context).inspect(|_| context.note_stop(full.stop.as_ref()))
 }
 
 /// The JSON of a run: its report, and what that has no room for.
@@ -72,12 +72,12 @@ struct Metered<'r> {
 
 /// Tells what a run did.
 pub(super) fn tell(
-    report: &RunReport,
+    &FullReport { ref report, usage, .. }: &FullReport,
     meter: &WriteMeter,
     context: &Context,
 ) -> Result<Outcome, Failure> {
     let ending = Ending::new(&report.migration, report.outcome, report.reason.as_deref());
-    let (bytes_written, usage) = (report.script.is_none().then(|| meter.bytes()), Usage::take());
+    let bytes_written = report.script.is_none().then(|| meter.bytes());
     let metered = Metered { report, bytes_written, usage };
     super::agent::warn_beside_json(context, &report.migration);
     if let Some((group, script)) = context.part.group.as_ref().zip(report.script.as_ref()) {

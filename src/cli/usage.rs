@@ -2,6 +2,7 @@
 
 use super::Context;
 use crate::job::pace::usage::{Limit, Usage};
+use crate::job::throttle::Signal;
 
 /// With `-v`, the line that names the threads and what has limited them.
 pub(super) fn line(usage: Option<Usage>, context: &Context) -> Option<(&'static str, String)> {
@@ -11,7 +12,7 @@ pub(super) fn line(usage: Option<Usage>, context: &Context) -> Option<(&'static 
         Limit::Lock => "the write lock".to_owned(),
         Limit::Workers => "the workers".to_owned(),
         Limit::Disk => "the disk".to_owned(),
-        Limit::Flag => format!("a flag ({})", flag.unwrap_or_default()),
+        Limit::Flag => format!("a flag ({})", flag.map(Signal::as_str).unwrap_or_default()),
     };
     let noun = if threads == 1 { "thread" } else { "threads" };
     Some(("cores", format!("{threads} {noun}, {cores_busy:.1} cores busy; limited by {limit}")))

@@ -149,7 +149,7 @@ impl<'r, 'a> Runner<'r, 'a> {
             })?;
             self.job.pace.report_backlog(drain.backlog);
             self.drain = drain;
-            if let Some(value) = self.job.pace.after_transaction(done, 0) {
+            if let Some(value) = self.job.pace.after_commit(done, None) {
                 return Ok(value);
             }
             self.job.turn()?;
@@ -194,7 +194,7 @@ impl<'r, 'a> Runner<'r, 'a> {
                 .job
                 .session
                 .transact(|conn| Ok(budget.spend(|rows| conn.run(what, &sql, [rows]))?))?;
-            self.job.pace.after_transaction(done, 0);
+            self.job.pace.after_commit(done, None);
         }
         Ok(())
     }

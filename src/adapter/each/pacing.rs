@@ -16,6 +16,7 @@ use crate::job::Job;
 use crate::job::checkpointer::count_pages;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
+use crate::job::pace::Batch;
 use crate::job::session::Committed;
 use crate::job::state::ChangeRow;
 use crate::job::state::lease::Fence;
@@ -113,7 +114,7 @@ impl Pacing {
             pages,
             stop,
         };
-        job.pace.after_batch(done, report.rows, 0);
+        job.pace.after_commit(done, Batch::rows(report.rows));
         job.pace.passed(report.rows_passed.saturating_sub(self.rows_passed));
         self.rows_passed = report.rows_passed;
         if job.pace.is_staged() {

@@ -20,6 +20,7 @@ use crate::ending::Failure;
 use crate::job::Job;
 use crate::job::error::RunError;
 use crate::job::monitor::Stage;
+use crate::job::pace::Batch;
 
 const WHAT: &str = "undo the writes of a loop";
 
@@ -128,7 +129,7 @@ impl Undo {
                 Ok(entries)
             })?;
             let entries = done.value;
-            job.pace.after_batch(done, entries, 0);
+            job.pace.after_commit(done, Batch::rows(entries));
             job.pace.passed(entries);
             if entries < rows {
                 let cause = Miss::NotUndone.as_str();

@@ -16,7 +16,7 @@ use crate::job::monitor::{Monitor, Quiet};
 use crate::job::options::RunOptions;
 use crate::job::panics::caught;
 use crate::job::progress::LookOptions;
-use crate::job::report::{Cleared, RunReport};
+use crate::job::report::{Cleared, FullReport, RunReport};
 use crate::job::state::{MigrationRow, Phase};
 use crate::migration::Migration;
 
@@ -75,7 +75,7 @@ pub(super) trait Engine {
         claiming: Claiming,
         findings: Findings,
         monitor: &'a dyn Monitor,
-    ) -> Result<RunReport>;
+    ) -> Result<FullReport>;
 
     /// Adds what only this engine knows to the `report` of a migration that was closed before this run began.
     fn report_earlier_run(&self, _: &Connection, _: &Migration, _: &mut RunReport) -> Result<()> {

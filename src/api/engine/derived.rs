@@ -18,7 +18,7 @@ use crate::job::monitor::Monitor;
 use crate::job::options::RunOptions;
 use crate::job::panics::caught;
 use crate::job::progress::LookOptions;
-use crate::job::report::{Cleared, RunReport};
+use crate::job::report::{Cleared, FullReport, RunReport};
 use crate::job::state::proof::{is_unchanged, recorded};
 use crate::job::state::{MigrationRow, Phase};
 use crate::migration::Migration;
@@ -45,6 +45,17 @@ pub fn run_with_deltas(
     options: &RunOptions,
     monitor: &dyn Monitor,
 ) -> Result<RunReport> {
+    run_exporting(db, migration, destination, options, monitor).map(|full| full.report)
+}
+
+/// As [`run_with_deltas`], with the full report.
+pub(crate) fn run_exporting(
+    db: &Path,
+    migration: &Migration,
+    destination: Destination,
+    options: &RunOptions,
+    monitor: &dyn Monitor,
+) -> Result<FullReport> {
     caught("running a migration", || {
         check_has_changes(migration)?;
         preflight::check_options(migration, options)?;
@@ -99,7 +110,7 @@ impl Engine for DerivedEngine {
         claiming: Claiming,
         _: Findings,
         monitor: &'a dyn Monitor,
-    ) -> Result<RunReport> {
+    ) -> Result<FullReport> {
         let mut job = Planned::check(job, Purpose::Derive)?.claim(claiming, monitor)?;
         if let Err(error) = make_way(&mut job, &[]) {
             return job.end(Err(error));

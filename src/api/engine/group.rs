@@ -304,6 +304,7 @@ pub(super) fn roll_back_newest(
             .warn(&format!("the files before {id} are rolled back too; run them to finish {name}"));
     };
     let ran = super::run_diagnosed(db, &earlier, &again, monitor).inspect_err(|_| unfinished())?;
+    let ran = ran.report;
     if ran.outcome != Outcome::Complete {
         unfinished();
         return Ok(Some(RollbackReport { outcome: ran.outcome, reason: ran.reason, ..report }));

@@ -39,6 +39,8 @@ pub(crate) use choice::run_at_once;
 pub use choice::verify;
 pub(crate) use choice::{check_options, check_runnable, plan};
 pub use close::{CloseReport, close};
+#[cfg(feature = "cli")]
+pub(crate) use derived::run_exporting;
 pub use derived::run_with_deltas;
 pub(crate) use dotfill_fleet::commands::at_once::may_run_at_once;
 pub(crate) use dotfill_fleet::commands::close::derive_dirty_rows;

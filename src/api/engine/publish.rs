@@ -22,6 +22,7 @@ use crate::job::claim::Claiming;
 use crate::job::error::{Result, RunError, Stop, split_stop};
 use crate::job::monitor::{Monitor, Stage};
 use crate::job::options::RunOptions;
+use crate::job::pace::{Batch, BatchKind};
 use crate::job::panics::caught;
 use crate::job::report::Outcome;
 use crate::job::{Job, Start, Unclaimed, publication};
@@ -268,7 +269,7 @@ impl Publisher<'_, '_> {
             self.sent += Records { count, bytes };
 
             let pace = &mut self.job.pace;
-            pace.after_ordered_batch(done, rows, bytes);
+            pace.after_commit(done, Batch { bytes, ..Batch::new(BatchKind::Ordered, rows) });
             pace.passed(count);
             pace.end_after_stage(self.sent.count, self.total);
         }

@@ -59,7 +59,7 @@ pub(crate) fn revert(
         ..options.sql.clone()
     });
     let options = RunOptions { sql, close: true, ..options.clone() };
-    let report = super::run_diagnosed(db, &down, &options, monitor).inspect_err(|_| {
+    let full = super::run_diagnosed(db, &down, &options, monitor).inspect_err(|_| {
         // A way down that has failed leaves no record. Its own error matters more than that of the removal.
         let phase = db::open(db, Access::Read).and_then(|conn| Phase::of(&conn, down.id.as_str()));
         if phase.is_ok_and(|phase| phase == Some(Phase::Failed)) {
@@ -68,6 +68,7 @@ pub(crate) fn revert(
                 .and_then(|_| super::forget_with(db, down.id.as_str(), &plain));
         }
     })?;
+    let report = full.report;
     if report.outcome == Outcome::Complete {
         super::forget_with(db, down.id.as_str(), &options)?;
     }

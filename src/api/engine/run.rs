@@ -21,7 +21,7 @@ use crate::job::known::{check_same, rolled_back};
 use crate::job::monitor::Monitor;
 use crate::job::options::RunOptions;
 use crate::job::panics::caught;
-use crate::job::report::{Outcome, RunReport};
+use crate::job::report::{FullReport, Outcome, RunReport};
 use crate::job::state::lease::Holder;
 use crate::job::state::{MigrationRow, Phase};
 use crate::job::throttle::{Clock, SystemClock};
@@ -46,25 +46,26 @@ pub fn run(
     options: &RunOptions,
     monitor: &dyn Monitor,
 ) -> Result<RunReport> {
-    run_diagnosed(db, migration, options, monitor).map_err(|failed| failed.error.released())
+    let ran = run_diagnosed(db, migration, options, monitor);
+    ran.map(|full| full.report).map_err(|failed| failed.error.released())
 }
 
-/// As [`run`], with an error that keeps its [diagnosis](crate::job::diagnosis).
+/// As [`run`], with the full report, and an error that keeps its [diagnosis](crate::job::diagnosis).
 pub(crate) fn run_diagnosed(
     db: &Path,
     migration: &Migration,
     options: &RunOptions,
     monitor: &dyn Monitor,
-) -> Result<RunReport, CommandError> {
+) -> Result<FullReport, CommandError> {
     let options = &*super::group::without_skipping(migration, options);
     let naming = NamingMonitor(migration, monitor);
     let monitor: &dyn Monitor = if migration.roster().is_some() { &naming } else { monitor };
     let run = || {
-        let report = run_or_wait(db, migration, options, monitor)?;
-        if report.outcome == Outcome::Complete {
+        let full = run_or_wait(db, migration, options, monitor)?;
+        if full.report.outcome == Outcome::Complete {
             super::history::record_derived(db, migration, options)?;
         }
-        Ok(report)
+        Ok(full)
     };
     match caught("running a migration", run) {
         Err(RunError::Panicked { doing }) => {
@@ -82,7 +83,7 @@ fn run_or_wait(
     migration: &Migration,
     options: &RunOptions,
     monitor: &dyn Monitor,
-) -> Result<RunReport> {
+) -> Result<FullReport> {
     let began = Instant::now();
     let engine = engine_of(migration);
     engine.check_options(migration, options)?;
@@ -98,14 +99,14 @@ fn check_and_claim(
     Call { db, migration, options, monitor }: Call<'_>,
     claiming: Claiming,
     began: Instant,
-) -> Result<RunReport> {
+) -> Result<FullReport> {
     let engine = engine_of(migration);
     let migration = &*engine.local_share(Call { db, migration, options, monitor })?;
     let mut findings = Findings::default();
     if let Some(report) =
         engine.run_without_lease(Call { db, migration, options, monitor }, &mut findings)?
     {
-        return Ok(report);
+        return Ok(report.into());
     }
     // What is settled is told also of a file that cannot be written.
     let conn = match session::open(db) {
@@ -116,7 +117,7 @@ fn check_and_claim(
     if let Some(report) =
         conn.as_ref().map_or_else(|| settled(&db::open(db, Access::Read)?), settled)?
     {
-        return Ok(report.timed(began));
+        return Ok(report.timed(began).into());
     }
     let is_new_file = migration.script().is_some()
         && options.sql.rollback.is_none()
@@ -133,7 +134,7 @@ fn check_and_claim(
         let conn = db::open(db, Access::Read)?;
         let row = MigrationRow::read(&conn, migration.id.as_str())?;
         if row.is_some_and(|row| row.phase == Phase::Closed && row.digest == migration.digest) {
-            return Ok(report_closed(&conn, &call())?.timed(began));
+            return Ok(report_closed(&conn, &call())?.timed(began).into());
         }
     }
     result
@@ -164,7 +165,7 @@ fn claim_or_wait(
     mut findings: Findings,
     mut claiming: Claiming,
     began: Instant,
-) -> Result<RunReport> {
+) -> Result<FullReport> {
     let (engine, clock) = (engine_of(migration), SystemClock::new());
     let (mut first, mut altered, mut missed) = (None, 0, 0);
     loop {
@@ -192,14 +193,14 @@ fn claim_or_wait(
             }
             Err(RunError::Db(DbError::Interrupted { .. })) => {
                 let report = stopped(db, migration, &Stop::Interrupted)?;
-                return Ok(RunReport { attached: false, ..report }.timed(began));
+                return Ok(RunReport { attached: false, ..report }.timed(began).into());
             }
             other => return other,
         }
         let waiting = Waiting { db, migration, options, clock: &clock, monitor };
         match waiting.wait(&mut first)? {
             Ended::Free(expired) => claiming = Claiming::Now(expired),
-            Ended::Told(report) => return Ok(report.timed(began)),
+            Ended::Told(report) => return Ok(report.timed(began).into()),
         }
     }
 }
@@ -208,8 +209,8 @@ fn claim_or_wait(
 /// file. That run keeps the earlier choice about triggers, and the application's version of `SQLite`.
 pub(super) fn begin_again_after_rollback(
     Call { db, migration, options, monitor }: Call<'_>,
-    run: impl FnOnce(&RunOptions) -> Result<RunReport>,
-) -> Result<RunReport> {
+    run: impl FnOnce(&RunOptions) -> Result<FullReport>,
+) -> Result<FullReport> {
     options.check()?;
     let (id, mut options) = (migration.id.as_str(), options.clone());
     let conn = match session::open(db) {

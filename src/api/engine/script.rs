@@ -16,7 +16,7 @@ use crate::job::error::{Result, RunError, Stop, split_stop};
 use crate::job::monitor::Monitor;
 use crate::job::options::RunOptions;
 use crate::job::progress::LookOptions;
-use crate::job::report::{Cleared, RunReport};
+use crate::job::report::{Cleared, FullReport, RunReport};
 use crate::job::state::{MigrationRow, Phase};
 use crate::job::{Job, Start, Unclaimed};
 use crate::migration::Migration;
@@ -72,7 +72,7 @@ impl Engine for ScriptEngine {
         claiming: Claiming,
         findings: Findings,
         monitor: &'a dyn Monitor,
-    ) -> Result<RunReport> {
+    ) -> Result<FullReport> {
         let mut job = job.claim(claiming, Start::default(), monitor)?;
         let mut report = RunReport::new(job.id());
         let was_finished = MigrationRow::read(job.conn(), job.id()).is_ok_and(|row| {

@@ -82,7 +82,8 @@ fn switch_back(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
 
 /// Runs the migration that goes back until it is complete, or prepared if `options` asks for that.
 fn run_back(job: &Job<'_>, migration: &Migration, options: &RunOptions) -> Result<()> {
-    let report = super::run_diagnosed(&job.db, migration, options, &WithoutWarnings(job.monitor))?;
+    let report =
+        super::run_diagnosed(&job.db, migration, options, &WithoutWarnings(job.monitor))?.report;
     let is_prepared = options.sql.prepare && report.script.is_some_and(|script| script.prepared);
     if report.outcome == Outcome::Complete || is_prepared {
         return Ok(());

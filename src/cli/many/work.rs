@@ -484,7 +484,7 @@ fn run_at_once(migration: &Migration, context: &Context) -> Result<(), Failure> 
     let options = RunOptions { close: context.flags().close, ..context.options()? };
     let meter = crate::db::written::WriteMeter::start();
     match engine::run_at_once(&context.db, migration, &options, &Quiet) {
-        Ok(Some(report)) => run::tell(&report, &meter, context).map(drop),
+        Ok(Some(report)) => run::tell(&report.into(), &meter, context).map(drop),
         Ok(None) => Ok(()),
         Err(RunError::Db(error)) if error.is_busy() => Ok(()),
         Err(error) => Err(error.into()),

@@ -120,7 +120,8 @@ fn summarize(
         text = format!("{text}not started: {}\n", not_started.join(", "));
     }
     let with = |outcome| answers.iter().find(|answer| answer.outcome == outcome);
-    let (outcome, reason) = match Outcome::WORST_FIRST.into_iter().find_map(with) {
+    let worst = Outcome::WORST_FIRST.into_iter().find_map(with);
+    let (outcome, reason) = match worst {
         Some(Answer { failure: Some(failure), .. }) => {
             if !context.args.output.json && !context.part.is_one_of_many {
                 super::output::print(&text)?;
@@ -133,5 +134,7 @@ fn summarize(
         None if not_started.is_empty() => (Outcome::Done, None),
         None => (Outcome::Stopped, Some("interrupted by a signal")),
     };
-    context.tell(&Ending::none(outcome, reason), &about, || text)
+    context.tell(&Ending::none(outcome, reason), &about, || text)?;
+    context.note_stop(worst.and_then(|worst| worst.stop.as_ref()));
+    Ok(outcome)
 }

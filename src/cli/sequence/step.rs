@@ -124,7 +124,8 @@ impl<'s> Step<'s> {
 
     /// Reports a run that has already happened.
     pub fn tell(&self, report: &RunReport) -> Option<Answer> {
-        self.context.capture(|context| run::tell(report, &WriteMeter::start(), context))
+        let full = report.clone().into();
+        self.context.capture(|context| run::tell(&full, &WriteMeter::start(), context))
     }
 
     /// Why the command has nothing to do for this migration, if so. A file that was edited after

@@ -19,14 +19,14 @@ use crate::derived::pipeline::verify::Findings;
 use crate::derived::pipeline::wire::WireMeter;
 use crate::derived::pipeline::{index, seed};
 use crate::job::error::{Result, RunError, Stop, split_stop};
-use crate::job::report::{ChangeReport, IndexReport, RunReport};
+use crate::job::report::{ChangeReport, FullReport, IndexReport, RunReport};
 use crate::job::state::{self, ChangeRow, MigrationRow, ModeRow, Phase, ShippedRow};
 use crate::replica::epoch::Follower;
 use crate::replica::replicas::fed;
 use crate::replica::replicas::ship::{self, Ship};
 
 /// Runs a migration as the one who has its lease: fills, verifies, and leaves it open or closed.
-pub fn run_job<'a>(mut job: DerivedJob<'a>, ship: Option<Ship<'a>>) -> Result<RunReport> {
+pub fn run_job<'a>(mut job: DerivedJob<'a>, ship: Option<Ship<'a>>) -> Result<FullReport> {
     job.ships = ship.is_some();
     let report = RunReport::new(job.id());
     let result = (Run { job: &mut job, report, verified: Vec::new(), ship }).run();

@@ -68,8 +68,9 @@ use error::{Result, RunError, Stop};
 use journal::Journal;
 use monitor::Monitor;
 use options::RunOptions;
-use pace::Pace;
-use report::{Outcome, RunReport};
+use pace::usage::Usage;
+use pace::{Batch, Pace};
+use report::{FullReport, Outcome, RunReport};
 use session::Session;
 use state::Phase;
 use state::lease::Holder;
@@ -155,7 +156,7 @@ impl<'a> Job<'a> {
         self.turn()?;
         let done = self.session.transact(|_| Ok(begin()?));
         let done = done.map_err(|error| self.explain_interruption(error))?;
-        self.pace.after_bookkeeping(done);
+        self.pace.after_commit(done, Batch::BOOKKEEPING);
         Ok(())
     }
 
@@ -198,22 +199,28 @@ impl<'a> Job<'a> {
             Ok(Some(holder)) if holder.token != self.session.token() => RunError::Replaced,
             _ => error,
         });
+        let began = Instant::now();
         // If somebody else has the lease now, nothing of it is ours to give back.
         let ended = if let Err(RunError::Replaced) = result { Ok(()) } else { self.leave() };
+        // That is mostly the last checkpoint.
+        self.pace.spent.waited.checkpoints += began.elapsed();
         result.and_then(|value| ended.map(|()| value))
+    }
+
+    /// How the job has used the machine so far. After [`Self::end`], that includes its last checkpoint.
+    pub fn usage(&self) -> Usage {
+        self.pace.usage(self.threads())
     }
 
     /// Ends a run, and adds to the engine's report what the job has measured. The second half of `result` is the
     /// reason for which the run stopped early.
-    pub fn end_run(&mut self, result: Result<(RunReport, Option<Stop>)>) -> Result<RunReport> {
-        let began = Instant::now();
+    pub fn end_run(&mut self, result: Result<(RunReport, Option<Stop>)>) -> Result<FullReport> {
         let (mut report, stop) = self.end(result)?;
-        self.pace.record_usage(self.threads(), began.elapsed());
         if let Some(script) = &mut report.script {
             script.index_method = self.index_method.map(btree::Method::name);
             script.index_method_reason = self.index_method.and_then(btree::Method::reason);
             script.bytes_written = self.pace.bytes_written();
-            script.lock_seconds = self.pace.longest_lock().map(|time| time.as_secs_f64());
+            script.lock_seconds = self.pace.longest_lock.map(|time| time.as_secs_f64());
         }
         let report = RunReport {
             outcome: match stop {
@@ -228,7 +235,7 @@ impl<'a> Job<'a> {
             wal_bytes_max: self.pace.wal.peak_bytes(),
             ..report
         };
-        Ok(report.timed(self.started))
+        Ok(FullReport { report: report.timed(self.started), stop, usage: Some(self.usage()) })
     }
 
     /// The migration's id.

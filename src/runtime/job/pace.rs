@@ -1,6 +1,7 @@
 //! When the next batch may be written, and how large it may be: one place that asks the limits,
 //! the signals, the neighbours, the WAL, the operator and the budget.
 
+mod batch;
 mod controller;
 mod pauses;
 mod placing;
@@ -17,6 +18,7 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
+pub use self::batch::{Batch, BatchKind};
 pub use self::controller::{Backlog, planned_holds};
 use self::controller::{Company, Controller};
 use self::pauses::Contact;
@@ -32,7 +34,7 @@ use super::budget::TransactionBudget;
 use super::disk::Disk;
 use super::gap::{Gap, Margin};
 use super::options::RunOptions;
-use super::session::{Committed, Session};
+use super::session::Session;
 use super::wal::Wal;
 use crate::compat::Release;
 use crate::db::PinnedFile;
@@ -45,16 +47,6 @@ use crate::job::monitor::Monitor;
 use crate::job::readers::Readers;
 use crate::job::throttle::{Limits, SystemClock, Throttles, Work};
 use crate::migration::MigrationId;
-
-/// Pages that a small transaction writes whatever its rows are: of our own tables, and inner ones.
-const PAGES_OF_OURS: u64 = 16;
-/// What a row is estimated to weigh in a batch that is too small to be measured in pages.
-const ROW_BYTES_OF_SMALL_BATCH: u64 = 100;
-
-/// Whether a signal is `--rows-per-second` or `--bytes-per-second`.
-fn is_rate(signal: &str) -> bool {
-    signal.ends_with("per-second")
-}
 
 /// What a job does after a pause.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -101,11 +93,12 @@ pub struct Pace<'a> {
     pages: PageSizer,
     contact: Contact,
     waits: Waits,
-    spent: Spent,
+    pub(super) spent: Spent,
     batches: u64,
     stop: Option<Stop>,
     reporter: Reporter<'a>,
-    longest_lock: Option<Duration>,
+    /// See [`Self::note_lock`].
+    pub(super) longest_lock: Option<Duration>,
 }
 
 impl<'a> Pace<'a> {
@@ -179,10 +172,6 @@ impl<'a> Pace<'a> {
     /// Records that something without an online way has `held` the write lock.
     pub fn note_lock(&mut self, held: Duration) {
         self.longest_lock = self.longest_lock.max(Some(held));
-    }
-
-    pub(crate) fn longest_lock(&self) -> Option<Duration> {
-        self.longest_lock
     }
 
     /// Batches so far.
@@ -324,11 +313,6 @@ impl<'a> Pace<'a> {
         self.controller.lock_max()
     }
 
-    /// Says that the batch which is reported next has spent `time` on something else than its rows.
-    pub fn discount(&mut self, time: Duration) {
-        self.sizer.discount = time;
-    }
-
     /// Starts again with small batches, because the next rows cost something else than the last ones.
     pub fn forget_speed(&mut self) {
         self.sizer.forget_speed();
@@ -340,40 +324,6 @@ impl<'a> Pace<'a> {
         self.sizer.was_too_much(rows);
     }
 
-    /// After a commit: learns from it, and leaves the others their turn. Returns its value.
-    pub fn after_batch<T>(&mut self, done: Committed<T>, rows: u64, bytes: u64) -> T {
-        self.margin = Margin::Wide;
-        let value = self.learn(done, rows, bytes);
-        self.finish_gap();
-        value
-    }
-
-    /// As [`Self::after_tight_batch`], for one of many that write a b-tree in its order.
-    pub fn after_ordered_batch<T>(&mut self, done: Committed<T>, rows: u64, bytes: u64) -> T {
-        self.resume_ordered_batches();
-        self.learn(done, rows, bytes)
-    }
-
-    /// As [`Self::after_batch`], for batches of an even cost. It returns at once, so that the caller
-    /// can use the gap, and call [`Self::finish_gap`] before its next transaction.
-    pub fn after_tight_batch<T>(&mut self, done: Committed<T>, rows: u64, bytes: u64) -> T {
-        self.margin = Margin::TightBesideWorkers;
-        self.learn(done, rows, bytes)
-    }
-
-    fn learn<T>(&mut self, done: Committed<T>, rows: u64, bytes: u64) -> T {
-        self.sizer.held(rows, done.hold, self.hold());
-        self.sizer.weighed(rows, self.wal.bytes(done.pages));
-        self.leave_turn(done, rows, bytes)
-    }
-
-    /// Sizes the next batch as one of those of [`Self::after_ordered_batch`], although another kind of transaction
-    /// has come between them.
-    pub fn resume_ordered_batches(&mut self) {
-        // The job's readers work during the gap.
-        self.margin = if crate::db::threads::CAN_YIELD { Margin::Tight } else { Margin::Wide };
-    }
-
     /// What is left of the gap after the last batch.
     pub fn gap_left(&self) -> Duration {
         self.gap.left()
@@ -382,66 +332,5 @@ impl<'a> Pace<'a> {
     /// Waits until that gap has ended.
     pub fn finish_gap(&self) {
         self.gap.finish();
-    }
-
-    /// As [`Self::after_batch`], for a transaction that read `rows` rows and wrote only `written` of them. A limit on
-    /// rows per second counts the written ones.
-    pub fn after_scan<T>(&mut self, done: Committed<T>, rows: u64, written: u64) -> T {
-        let value = self.after_batch(done, rows, 0);
-        self.refund(rows.saturating_sub(written));
-        value
-    }
-
-    /// Counts further rows that the last batch has written for the limit on rows per second.
-    pub fn charge(&mut self, rows: u64) {
-        self.work.rows += rows;
-    }
-
-    /// Exempts rows of the last batch from the limit on rows per second, because they were read but not written.
-    pub fn refund(&mut self, rows: u64) {
-        self.work.rows -= rows.min(self.work.rows);
-    }
-
-    /// As [`Self::after_batch`], for a transaction that was sized by [`Self::budget`]: what its rows
-    /// cost says nothing of those of other batches.
-    pub fn after_transaction<T>(&mut self, done: Committed<T>, rows: u64) -> T {
-        self.margin = Margin::Wide;
-        let value = self.leave_turn(done, rows, 0);
-        self.finish_gap();
-        value
-    }
-
-    /// As [`Self::after_transaction`], for one without rows that work outside the lock follows. It returns at once:
-    /// the job's next transaction waits for the rest of the gap.
-    pub fn after_bookkeeping<T>(&mut self, done: Committed<T>) -> T {
-        self.margin = Margin::Wide;
-        self.leave_turn(done, 0, 0)
-    }
-
-    fn leave_turn<T>(&mut self, done: Committed<T>, rows: u64, bytes: u64) -> T {
-        self.batches += 1;
-        self.reporter.progress.locked += done.hold;
-        self.contact.listened = self.clock.elapsed();
-        self.work.rows += rows;
-        if rows > 0 {
-            // The pages of our own tables may be large, and must not shrink batches to single rows.
-            let pages = done.pages.saturating_sub(PAGES_OF_OURS).max(done.pages / 8);
-            self.last_batch = Work { rows, bytes: 2 * self.wal.bytes(pages) };
-        }
-        self.work.bytes += match bytes.max(self.wal.bytes(done.pages.saturating_sub(PAGES_OF_OURS)))
-        {
-            0 => (rows * ROW_BYTES_OF_SMALL_BATCH).min(self.wal.bytes(done.pages)),
-            bytes => bytes,
-        };
-        self.wal.after_commit(done.pages);
-        if done.stop {
-            self.stop(Stop::Requested);
-        }
-        self.controller.observe(self.clock.elapsed(), self.has_neighbour());
-        self.controller.observe_lock(done.waited, done.foreign_commits);
-        let gap = self.controller.gap(done.hold, self.margin);
-        self.spent.waited.writers += done.waited + gap;
-        self.gap.begin(gap);
-        done.value
     }
 }

@@ -9,6 +9,8 @@ use std::time::Instant;
 use serde::{Serialize, Serializer};
 
 pub use self::script::{CopyProof, RowsMatching, ScriptReport, StatementReport};
+use crate::job::error::Stop;
+use crate::job::pace::usage::Usage;
 use crate::job::state::{Mode, Phase};
 
 /// How a job ended.
@@ -90,6 +92,23 @@ pub struct RunReport {
     /// More about a SQL file; absent for other migrations.
     #[serde(flatten)]
     pub script: Option<ScriptReport>,
+}
+
+/// A [`RunReport`] with the facts that it has no field for, because it is released and exhaustive.
+#[derive(Clone, Debug)]
+pub struct FullReport {
+    pub report: RunReport,
+    /// Why this process's job has ended early.
+    pub stop: Option<Stop>,
+    /// `None` if this process has run no job.
+    pub usage: Option<Usage>,
+}
+
+/// For a run that has needed no job.
+impl From<RunReport> for FullReport {
+    fn from(report: RunReport) -> Self {
+        Self { report, stop: None, usage: None }
+    }
 }
 
 /// What a run did for one change.

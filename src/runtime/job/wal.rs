@@ -27,7 +27,7 @@ use crate::db::locks::LockWatch;
 use crate::db::{self, DbError, Doing, WalMark, beside, has_table, threads};
 use crate::job::error::{Result, RunError};
 use crate::job::readers::Readers;
-use crate::job::throttle::Pause;
+use crate::job::throttle::{Pause, Signal};
 
 /// Pages of WAL below which a job does not wait for a reader. Litestream keeps a read transaction
 /// open until the WAL has this many pages, so each would wait for the other.
@@ -285,7 +285,7 @@ impl Wal {
             ),
         };
         Ok(Some(Pause {
-            signal: "wal-bytes-max",
+            signal: Signal::WalBytesMax,
             seen: format!(
                 "{} ({who}), near the limit of {}",
                 in_mib(used),

@@ -8,6 +8,7 @@ use super::walk::Cursor;
 use super::{MOVING, in_snapshot, next_batch_pages};
 use crate::db::DbError;
 use crate::job::error::{Result, RunError};
+use crate::job::pace::Batch;
 use crate::job::upkeep::Upkeep;
 use crate::pages::access::{Header, Pages, Purpose};
 use crate::pages::freelist::Freelist;
@@ -287,7 +288,7 @@ impl<'c, 'a> Compactor<'c, 'a> {
             if !matches!(done, Err(RunError::SchemaChanged)) {
                 let done = done?;
                 let (written, moved) = done.value;
-                pace.after_batch(done, written, 0);
+                pace.after_commit(done, Batch::rows(written));
                 pace.passed(moved);
                 return Ok(());
             }

@@ -40,6 +40,7 @@ use crate::job::application::litestream_warning;
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor::{Monitor, Progress, Stage};
 use crate::job::options::RunOptions;
+use crate::job::pace::Batch;
 use crate::job::throttle::Limits;
 use crate::job::upkeep::Upkeep;
 use crate::pages::access::{Pages, Purpose};
@@ -338,7 +339,7 @@ fn vacuum_in_steps(job: &mut Upkeep<'_>) -> Result<()> {
             Ok(removed)
         })?;
 
-        let removed = job.pace.after_batch(done, done.value, 0);
+        let removed = job.pace.after_commit(done, Batch::rows(done.value));
         job.pace.passed(removed);
         left = if removed == 0 { 0 } else { left - removed };
     }

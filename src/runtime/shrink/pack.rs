@@ -8,6 +8,7 @@ use super::{PACKING, in_snapshot, next_batch_pages};
 use crate::db::schema::Objects;
 use crate::db::{DbError, Sql};
 use crate::job::error::Result;
+use crate::job::pace::Batch;
 use crate::job::upkeep::Upkeep;
 use crate::pages::access::{Pages, Purpose};
 use crate::pages::{LeafPath, Merge};
@@ -102,7 +103,7 @@ impl Tree<'_> {
         let done = done?;
         let merged = done.value.as_ref().filter(|merge| merge.frees_pages());
         let leaves = merged.map_or(0, |merge| merge.leaves as u64);
-        Ok(job.pace.after_batch(done, leaves, 0))
+        Ok(job.pace.after_commit(done, Batch::rows(leaves)))
     }
 
     /// `None` if the application has dropped the tree.

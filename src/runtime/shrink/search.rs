@@ -53,7 +53,7 @@ fn merge(job: &mut Upkeep<'_>, table: &str, mut begins: bool) -> Result<()> {
             let exists = is_fts5(conn, table)?;
             Ok(if exists { merge.step(conn, begins, budget)? } else { Segments::default() })
         })?;
-        let segments = job.pace.after_transaction(done, 0);
+        let segments = job.pace.after_commit(done, None);
         let passed = pages_left.saturating_sub(segments.pages - segments.oldest_pages);
         job.pace.passed(passed);
         (pages_left, has_work, begins) = (pages_left - passed, segments.is_merging, false);

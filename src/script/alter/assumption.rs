@@ -107,7 +107,7 @@ impl Assumption {
             conn.execute_batch(&format!("DROP TABLE IF EXISTS {log}; {create}")).doing(WHAT)?;
             Ok(self.triggers(log).create(conn)?)
         })?;
-        job.pace.after_transaction(done, 0);
+        job.pace.after_commit(done, None);
         require(self.holds(job)?)
     }
 

@@ -143,7 +143,7 @@ fn set_altering(runner: &mut Runner<'_, '_>, is_altering: bool) -> Result<()> {
         ledger.is_altering = is_altering;
         Ok(())
     })?;
-    runner.job.pace.after_transaction(done, 0);
+    runner.job.pace.after_commit(done, None);
     Ok(())
 }
 

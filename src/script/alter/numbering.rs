@@ -16,6 +16,7 @@ use crate::db::{self, DbError, Doing, KeyKind, Splitter, Sql, Table};
 use crate::job::btree;
 use crate::job::error::Result;
 use crate::job::monitor::Stage;
+use crate::job::pace::Batch;
 use crate::job::track::{self, Triggers};
 use crate::runner::Runner;
 use crate::statement::ledger::Ledger;
@@ -81,7 +82,7 @@ impl Numbering {
             conn.execute_batch(&format!("{create}; {index}")).doing(WHAT)?;
             Ok(self.triggers().create(conn)?)
         })?;
-        runner.job.pace.after_transaction(done, 0);
+        runner.job.pace.after_commit(done, None);
         Ok(())
     }
 
@@ -101,7 +102,8 @@ impl Numbering {
                 table.rows(&range)
             );
             let done = job.session.transact(|conn| Ok(range.run(conn, WHAT, &sql)?))?;
-            job.pace.after_scan(done, range.rows, done.value);
+            job.pace
+                .after_commit(done, Batch { rows_written: done.value, ..Batch::rows(range.rows) });
             job.pace.passed(range.rows);
         }
     }

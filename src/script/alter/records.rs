@@ -6,6 +6,7 @@ use crate::db::quote::ident;
 use crate::db::{self, Table};
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
+use crate::job::pace::Batch;
 use crate::job::throttle::ASK_EVERY;
 use crate::runner::Runner;
 use crate::runner::replicated::{self, RECORD_BYTES};
@@ -74,7 +75,10 @@ fn publish_table(runner: &mut Runner<'_, '_>, name: &str) -> Result<()> {
                 Ok(records)
             })?;
             let job = &mut *runner.job;
-            let records = job.pace.after_batch(done, batch.len() as u64, done.value * record_bytes);
+            let records = job.pace.after_commit(
+                done,
+                Batch { bytes: done.value * record_bytes, ..Batch::rows(batch.len() as u64) },
+            );
             sent += records;
             job.pace.passed(records);
             if job.pace.is_staged() {

@@ -19,6 +19,7 @@ use crate::analyse::rehearse::Step;
 use crate::connection::{Equipment, read_clock, set_instant};
 use crate::db::Sql;
 use crate::job::error::Result;
+use crate::job::pace::Batch;
 use crate::proof::Measured;
 use crate::runner::Runner;
 use crate::runner::conflicts::needs::check_is_free;
@@ -191,7 +192,7 @@ fn begin_new<'c>(
         }
         Ok(())
     })?;
-    runner.job.pace.after_bookkeeping(done);
+    runner.job.pace.after_commit(done, Batch::BOOKKEEPING);
     if instant::is_compared(file.steps) {
         set_instant(runner.job.conn(), &runner.ledger.now)?;
         runner.job.pace.readers.close_idle();

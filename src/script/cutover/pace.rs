@@ -19,7 +19,7 @@ pub(crate) fn transact<T>(
 ) -> Result<T> {
     job.turn()?;
     let done = job.session.transact(body)?;
-    Ok(job.pace.after_transaction(done, 0))
+    Ok(job.pace.after_commit(done, None))
 }
 
 /// Waits for the job's turn. Returns how many rows the next transaction may have.

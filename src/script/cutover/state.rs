@@ -2,6 +2,7 @@
 
 use super::tables::activity::{Activity, ProgressOf};
 use crate::job::error::Result;
+use crate::job::pace::Batch;
 use crate::runner::Runner;
 pub(crate) use crate::statement::ledger::cutover::*;
 
@@ -42,7 +43,7 @@ pub(crate) fn store(
             ledger.cutover = Some(state);
             Ok(next.map_or(Ok(()), |subject| activity.reset_progress(conn, subject))?)
         })?;
-        runner.job.pace.after_bookkeeping(done);
+        runner.job.pace.after_commit(done, Batch::BOOKKEEPING);
     }
     Ok(())
 }

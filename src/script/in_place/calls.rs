@@ -133,7 +133,7 @@ pub(crate) fn evaluate_whole<T: Send>(
             let done = job
                 .session
                 .transact(|conn| Ok(conn.run("save answers", &sql, (row.0, &row.1))?))?;
-            job.pace.after_transaction(done, 0);
+            job.pace.after_commit(done, None);
             job.pace.passed(answers);
         }
         job.options.functions.limit(job.pace.tuning().rows_per_second);

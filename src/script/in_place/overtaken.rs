@@ -123,7 +123,7 @@ fn list_in_source(
             let done = runner.transact(|conn, ledger| {
                 list_within(budget, unlisted, |row| ledger.leave(conn, step.position, row))
             })?;
-            unlisted = runner.job.pace.after_transaction(done, 0);
+            unlisted = runner.job.pace.after_commit(done, None);
         }
     }
 }

@@ -185,7 +185,7 @@ impl Pins {
                 let sql = format!("INSERT INTO {table} VALUES (?1, {position}, ?2)");
                 Ok(some.iter().try_for_each(|(digest, frame)| conn.run(WHAT, &sql, (digest, frame)).map(drop))?)
             })?;
-            runner.job.pace.after_transaction(done, 0);
+            runner.job.pace.after_commit(done, None);
         }
         Ok(())
     }

@@ -128,7 +128,7 @@ fn run_replicated(runner: &mut Runner<'_, '_>, step: &Step) -> Result<()> {
             Ok(ledger.save(conn)?)
         });
         if let Some(done) = done.map_err(|error| failure(runner.job.migration, step, error))? {
-            runner.job.pace.after_transaction(done, 0);
+            runner.job.pace.after_commit(done, None);
             runner.marks = RowStates::all(runner.job.conn(), &ledger)?;
             runner.ledger = ledger;
             return Ok(());

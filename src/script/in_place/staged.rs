@@ -269,7 +269,7 @@ pub(super) fn copy_in(
             }
             Ok(())
         })?;
-        runner.job.pace.after_transaction(done, 0);
+        runner.job.pace.after_commit(done, None);
     }
     Ok(first)
 }

@@ -26,6 +26,7 @@ use crate::job::budget::rows_within;
 use crate::job::error::Result;
 use crate::job::monitor::Stage;
 use crate::job::options::RunOptions;
+use crate::job::pace::{Batch, BatchKind};
 use crate::job::state::{self, ChangeRow, Phase};
 use crate::locked::deadline;
 use crate::locked::statement::{failure, note_unrecorded};
@@ -311,7 +312,10 @@ impl<'s> Walk<'s> {
                 self.save(conn, ledger, &mut change, rest)?;
                 Ok(written)
             })?;
-            runner.rows_written += runner.job.pace.after_transaction(done, rows.len() as u64);
+            runner.rows_written += runner
+                .job
+                .pace
+                .after_commit(done, Batch::new(BatchKind::Unsized, rows.len() as u64));
             runner.job.pace.passed(rows.len() as u64);
             if rest.is_none() {
                 return Ok(());

@@ -28,6 +28,7 @@ use crate::db::{self, Sql};
 use crate::job::budget::{TransactionBudget, rows_within};
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor::Stage;
+use crate::job::pace::{self, BatchKind};
 use crate::job::state::ChangeRow;
 use crate::locked::Limit;
 use crate::locked::deadline::Timer;
@@ -396,14 +397,16 @@ impl<'w> Writer<'w> {
                 runner.rows_written +=
                     change.counters.rows_written - self.change.counters.rows_written;
                 runner.job.pace.report_backlog(runner.drain.backlog);
-                runner.job.pace.discount(runner.drain.cost);
-                if writes_pages {
-                    runner.job.pace.after_edits(done, stored.attempted, 0, stored.edited);
+                let kind = if writes_pages {
+                    BatchKind::Edits(stored.edited)
                 } else if self.has_even_batches(runner) {
-                    runner.job.pace.after_tight_batch(done, stored.attempted, 0);
+                    BatchKind::Even
                 } else {
-                    runner.job.pace.after_batch(done, stored.attempted, 0);
-                }
+                    BatchKind::Rows
+                };
+                let (batch, overhead) =
+                    (pace::Batch::new(kind, stored.attempted), runner.drain.cost);
+                runner.job.pace.after_commit(done, pace::Batch { overhead, ..batch });
                 runner.job.pace.passed(passed);
                 self.change = change;
                 self.committed(runner, stored)

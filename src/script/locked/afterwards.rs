@@ -165,7 +165,7 @@ fn run_locked(runner: &mut Runner<'_, '_>, step: &Step) -> Result<()> {
         if limit == Limit::None {
             locked::warn_of_overrun(runner, step, done.hold);
         }
-        runner.job.pace.after_transaction(done, 0);
+        runner.job.pace.after_commit(done, None);
         Ok(Locked::Done)
     })
 }
@@ -197,7 +197,7 @@ fn free_pages(runner: &mut Runner<'_, '_>, pages: Option<u64>) -> Result<()> {
         let sql = format!("PRAGMA incremental_vacuum({})", left.min(PAGES_PER_STEP));
         runner.job.turn()?;
         let done = runner.transact(|conn, _| Ok(run_to_end(conn, &sql).doing(WHAT)?))?;
-        runner.job.pace.after_transaction(done, 0);
+        runner.job.pace.after_commit(done, None);
         left = left.saturating_sub(PAGES_PER_STEP);
     }
     Ok(())

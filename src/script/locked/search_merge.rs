@@ -35,7 +35,7 @@ pub(super) fn run(runner: &mut Runner<'_, '_>, step: &Step, table: &str) -> Resu
             }
             let done = done?;
             longest = longest.max(done.hold);
-            is_merging = runner.job.pace.after_transaction(done, 0).is_merging;
+            is_merging = runner.job.pace.after_commit(done, None).is_merging;
             Ok(Locked::Done)
         };
         if attempt(runner, limit)? == Locked::TooLong {

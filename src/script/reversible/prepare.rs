@@ -259,7 +259,7 @@ pub(super) fn in_batches(
         let done = runner.job.session.transact(|conn| {
             budget.spend(|rows| step(conn, rows).inspect(|did| is_done = *did < rows))
         })?;
-        runner.job.pace.after_transaction(done, 0);
+        runner.job.pace.after_commit(done, None);
     }
     Ok(())
 }

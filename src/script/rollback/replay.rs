@@ -26,6 +26,7 @@ use crate::db::{DbError, Sql};
 use crate::job::btree::{self, LargeIndexes};
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::{Monitor, Stage};
+use crate::job::pace::Batch;
 use crate::job::state::{ChangeRow, MigrationRow, Phase};
 use crate::runner::Runner;
 use crate::runner::conflicts::left::LeftRow;
@@ -185,7 +186,7 @@ fn reinstate_in_batches(runner: &mut Runner<'_, '_>) -> Result<()> {
     while runner.ledger.has_kept(runner.job.conn())? {
         runner.job.turn()?;
         let done = runner.transact(|conn, ledger| Ok(ledger.reinstate_one(conn)?))?;
-        runner.job.pace.after_transaction(done, 0);
+        runner.job.pace.after_commit(done, None);
     }
     Ok(())
 }
@@ -195,7 +196,7 @@ fn forget_stays_in_batches(runner: &mut Runner<'_, '_>) -> Result<()> {
         runner.job.turn()?;
         let done = runner
             .transact(|conn, ledger| Ok(Restorer::forget_stays(conn, ledger, FORGET_ROWS)?))?;
-        if runner.job.pace.after_transaction(done, 0) < FORGET_ROWS {
+        if runner.job.pace.after_commit(done, None) < FORGET_ROWS {
             return Ok(());
         }
     }
@@ -282,7 +283,7 @@ impl Replay<'_> {
                 Ok(cycles.restore((conn, ledger), &mut self.restorer, time, &mut warn)?)
             }) {
                 Err(RunError::TakenBack { .. }) => cycles.abandon_path(),
-                done => runner.job.pace.after_transaction(done?, 0),
+                done => runner.job.pace.after_commit(done?, None),
             }
         }
         self.note_cycles(&cycles);
@@ -383,7 +384,7 @@ impl Replay<'_> {
         });
         match done {
             Err(RunError::TakenBack { message }) => Err(self.blocked(&message)),
-            done => Ok(runner.job.pace.after_batch(done?, rows, 0)),
+            done => Ok(runner.job.pace.after_commit(done?, Batch::rows(rows))),
         }
     }
 

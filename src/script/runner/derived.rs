@@ -90,7 +90,7 @@ pub(crate) fn mark_stale_rows(runner: &mut Runner<'_, '_>) -> Result<()> {
                 ledger.carried[at].checkpoint = Some(range.through.to_text());
                 Ok(range.run(conn, WHAT, &format!("{insert} FROM {}", table.rows(&range)))?)
             })?;
-            runner.job.pace.after_transaction(done, 0);
+            runner.job.pace.after_commit(done, None);
         }
     }
     runner.transact(|_, ledger| {

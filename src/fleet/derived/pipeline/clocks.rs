@@ -29,6 +29,7 @@ use crate::derived::kind::column::clock_step::{ClockStep, Needed};
 use crate::job::Job;
 use crate::job::error::Result;
 use crate::job::monitor::Stage;
+use crate::job::pace::{Batch, BatchKind};
 use crate::job::session::Committed;
 use crate::job::state::ChangeRow;
 use crate::pages::{Edited, Edits};
@@ -249,9 +250,12 @@ impl<'s> ClockWriter<'s> {
     fn report_batch(&mut self, job: &mut Job<'_>, done: Committed<(u64, Edited)>, cells: usize) {
         let (cells, charged) = (cells as u64, self.written / CELLS_PER_ROW);
         let (written, edited) = done.value;
-        job.pace.after_edits(done, cells, 0, edited);
         self.written += written;
-        job.pace.refund(cells.saturating_sub(self.written / CELLS_PER_ROW - charged));
+        let rows_written = cells.min(self.written / CELLS_PER_ROW - charged);
+        job.pace.after_commit(
+            done,
+            Batch { rows_written, ..Batch::new(BatchKind::Edits(edited), cells) },
+        );
         job.pace.passed(0);
     }
 }

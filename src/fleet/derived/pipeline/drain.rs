@@ -12,7 +12,7 @@ use crate::derived::pipeline::DerivedJob;
 use crate::job::budget::TransactionBudget;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
-use crate::job::pace::Backlog;
+use crate::job::pace::{Backlog, Batch, BatchKind};
 use crate::job::session::{Committed, Session};
 use crate::job::state::{ChangeRow, Strategy, any_dirty, rows_dirty, side_table};
 
@@ -90,7 +90,7 @@ pub(crate) fn drain(
         job.touched.entry(change.n).or_default().add(&done.value.keys);
         job.pace.passed(notes);
     }
-    let drained = job.pace.after_transaction(done, notes);
+    let drained = job.pace.after_commit(done, Batch::new(BatchKind::Unsized, notes));
     // Postponed rows wait for their sources, and more of the lock would not help them.
     if drained.postponed == 0 {
         let left = estimate_notes(job.conn(), change.n)?;

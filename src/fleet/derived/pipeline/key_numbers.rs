@@ -111,7 +111,7 @@ pub(super) fn number_keys(
             let Some(range) = range? else { continue };
             let sql = cr.create_keys(table, &range);
             let done = job.session.transact(|conn| Ok(range.run(conn, "number keys", &sql)?))?;
-            job.pace.after_transaction(done, 0);
+            job.pace.after_commit(done, None);
             has_numbered = true;
         }
         Ok(has_numbered)

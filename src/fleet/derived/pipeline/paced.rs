@@ -5,6 +5,7 @@ use rusqlite::Connection;
 use crate::db::DbError;
 use crate::job::Job;
 use crate::job::error::Result;
+use crate::job::pace::Batch;
 
 /// Calls `write` for each of `rows`, and adds its committed results to `total`. Even without rows,
 /// it waits while the job is paused, and notices a request to stop.
@@ -22,7 +23,7 @@ pub(crate) fn write_each<T>(
         let done = job.session.transact_again(|conn| {
             Ok(rows[..count].iter().map(|row| write(conn, row)).sum::<Result<u64, _>>()?)
         })?;
-        *total += job.pace.after_batch(done, count as u64, 0);
+        *total += job.pace.after_commit(done, Batch::rows(count as u64));
         rows = &rows[count..];
     }
     Ok(())

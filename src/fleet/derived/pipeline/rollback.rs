@@ -14,6 +14,7 @@ use crate::derived::pipeline::DerivedJob;
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
+use crate::job::pace::Batch;
 use crate::job::report::Cleared;
 use crate::job::state::{ChangeRow, Phase, any_dirty, is_noted};
 
@@ -91,7 +92,7 @@ fn clear(
         match job.session.transact(|conn| subject.clear(conn, &range)) {
             Err(RunError::TooMuch) => job.pace.was_too_much(range.rows),
             done => {
-                *removed += job.pace.after_batch(done?, range.rows, 0);
+                *removed += job.pace.after_commit(done?, Batch::rows(range.rows));
                 job.pace.passed(range.rows);
                 left = if rest.is_some() { rest } else { splitter.next_range(job.conn())? };
             }
@@ -117,7 +118,7 @@ fn remove(job: &mut Job<'_>, Prepared { subject, mut change }: Prepared) -> Resu
             change.save(conn)?;
             subject.remove(conn, &change, may).map(Some)
         })?;
-        if let Some(kept) = job.pace.after_batch(done, 0, 0) {
+        if let Some(kept) = job.pace.after_commit(done, Batch::rows(0)) {
             return Ok(kept);
         }
     }

@@ -17,6 +17,7 @@ use crate::derived::pipeline::DerivedJob;
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
+use crate::job::pace::Batch;
 use crate::job::state::ChangeRow;
 
 /// Notes that one transaction settles, at most.
@@ -44,7 +45,7 @@ pub(crate) fn seed(job: &mut DerivedJob<'_>, ready: &mut Prepared) -> Result<()>
             ChangeRow { seeded: is_seeded, ..change.clone() }.save(conn)?;
             Ok(is_seeded)
         })?;
-        change.seeded = job.pace.after_batch(done, 0, 0);
+        change.seeded = job.pace.after_commit(done, Batch::rows(0));
     }
     Ok(())
 }
@@ -86,7 +87,7 @@ pub(super) fn restore_triggers(
             // No turn is taken: it could wait for the WAL, which this snapshot holds.
             for batch in keys.chunks(BATCH_KEYS) {
                 let done = job.session.transact_again(|conn| Ok(seeder.note_keys(conn, batch)?))?;
-                job.pace.after_transaction(done, 0);
+                job.pace.after_commit(done, None);
             }
         }
         Ok(reader.execute_batch("COMMIT").doing(what)?)
@@ -110,7 +111,7 @@ pub(crate) fn mark_recreated(job: &mut DerivedJob<'_>, subject: &Subject) -> Res
         for batch in keys.chunks(BATCH_KEYS) {
             job.turn()?;
             let done = job.session.transact(|conn| Ok(column.mark_dirty(conn, batch)?))?;
-            job.pace.after_transaction(done, 0);
+            job.pace.after_commit(done, None);
         }
         Ok(())
     })?;
@@ -130,7 +131,7 @@ fn seed_rows(
     while let Some(range) = splitter.next_range(job.conn())? {
         job.turn()?;
         let done = job.session.transact(|conn| Ok(seeder.note(conn, &range)?))?;
-        job.pace.after_scan(done, range.rows, 0);
+        job.pace.after_commit(done, Batch { rows_written: 0, ..Batch::rows(range.rows) });
         job.pace.passed(range.rows);
     }
     Ok(())
@@ -155,7 +156,7 @@ fn seed_clock(
             let done = job.session.transact_change(change, |conn, change| {
                 seeder.seed_slice(conn, cr, slice, change)
             })?;
-            job.pace.after_scan(done, rows, 0);
+            job.pace.after_commit(done, Batch { rows_written: 0, ..Batch::rows(rows) });
         }
         job.pace.passed(rows);
         Ok(())

@@ -21,6 +21,7 @@ use crate::derived::kind::rows::{ChangeBatch, Checked, DrainedKeys, Input, Then}
 use crate::job::Job;
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::ordered::Ordered;
+use crate::job::pace::{Batch, BatchKind};
 use crate::job::session::{Committed, Session};
 use crate::job::state::{ChangeRow, Counters, Strategy, any_dirty};
 use crate::pages::Edited;
@@ -213,8 +214,9 @@ impl<'w> Writer<'w> {
         writes: u64,
     ) {
         let (rows, (written, edited)) = (passed.max(writes), done.value);
-        job.pace.after_edits(done, rows, written * self.subject.value_bytes(), edited);
-        job.pace.refund(rows.saturating_sub(written));
+        let batch = Batch::new(BatchKind::Edits(edited), rows);
+        let bytes = written * self.subject.value_bytes();
+        job.pace.after_commit(done, Batch { rows_written: written.min(rows), bytes, ..batch });
         job.pace.total(self.shared.rows_total.load(Ordering::Relaxed));
         job.pace.passed(passed);
     }

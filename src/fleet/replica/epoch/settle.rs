@@ -41,6 +41,7 @@ use crate::derived::kind::set::mode::EpochSet;
 use crate::derived::kind::set::sql::SetStore;
 use crate::job::Job;
 use crate::job::error::Result;
+use crate::job::pace::Batch;
 use crate::job::state::{self, ClosedObjects, CohortRule, FleetRow, Mode, ModeRow};
 use crate::migration::OldWrites;
 
@@ -187,7 +188,7 @@ pub(super) fn take(job: &mut Job<'_>, sets: &[EpochSet], which: Take) -> Result<
             }
             let done = job.session.transact_again(|conn| which.decide(conn, set, &found))?;
             let notes = done.value.notes;
-            let mut some = job.pace.after_batch(done, notes, 0);
+            let mut some = job.pace.after_commit(done, Batch::rows(notes));
             left = left.saturating_sub(notes);
             let owed = std::mem::take(&mut some.owed);
             all += some;
@@ -236,7 +237,7 @@ fn compare_noted(job: &mut Job<'_>, set: &EpochSet, searches: &mut Schedule) -> 
         let done =
             job.session.transact_again(|conn| forms.compare_touched(conn, COMPARED_MAX, last))?;
         let notes = done.value;
-        taken += job.pace.after_batch(done, notes, 0);
+        taken += job.pace.after_commit(done, Batch::rows(notes));
         if notes == 0 {
             break;
         }

@@ -7,6 +7,7 @@ use rusqlite::Connection;
 use crate::db::{DbError, Sql};
 use crate::job::Job;
 use crate::job::error::Result;
+use crate::job::pace::{Batch, BatchKind};
 
 /// What is left of a transaction's share.
 pub struct Budget {
@@ -52,7 +53,7 @@ pub fn transact<T>(
         Ok(value)
     });
     let done = done.map_err(|error| job.explain_interruption(error))?;
-    Ok(job.pace.after_transaction(done, rows))
+    Ok(job.pace.after_commit(done, Batch::new(BatchKind::Unsized, rows)))
 }
 
 /// The pages of a table or an index, counted up to `limit`.

@@ -14,7 +14,7 @@ use super::merge::Chunk;
 use crate::db::{DbError, Doing, Inserts};
 use crate::job::Job;
 use crate::job::error::Result;
-use crate::job::pace::Placed;
+use crate::job::pace::{Batch, BatchKind};
 use crate::pages::{self, Leaves, Placing};
 
 /// How long a transaction of pages waits to become full, before it takes the lock.
@@ -211,7 +211,7 @@ impl Loader<'_> {
             Ok(self.save_end(conn)?)
         });
         let done = done.map_err(|error| job.explain_interruption(error))?;
-        job.pace.after_placing(done, Placed { bytes, rows });
+        job.pace.after_commit(done, Batch::new(BatchKind::Placed { bytes }, rows));
         Ok(chunks.iter().map(|chunk| chunk.skipped + chunk.count as u64).sum())
     }
 

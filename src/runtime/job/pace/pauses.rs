@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
-use super::{Next, Pace, is_rate};
+use super::{Next, Pace};
 use crate::db::DbError;
 use crate::db::free_space::in_mib;
 use crate::job::error::{Result, RunError, Stop};
@@ -13,7 +13,7 @@ use crate::job::monitor::Stage;
 use crate::job::session::Session;
 use crate::job::state;
 use crate::job::state::lease::Fence;
-use crate::job::throttle::{Clock, Pause, Verdict};
+use crate::job::throttle::{Clock, Pause, Signal, Verdict};
 
 /// The longest sleep between two looks at the cancel flag.
 const SLICE: Duration = Duration::from_millis(50);
@@ -73,7 +73,7 @@ impl Pace<'_> {
     pub fn must_pause(&mut self, session: &mut Session<'_>) -> Result<bool> {
         Ok(match self.verdict(session, Next::Reading)? {
             Verdict::Go => false,
-            Verdict::Pause(pause) => !is_rate(pause.signal),
+            Verdict::Pause(pause) => !pause.signal.is_rate(),
             Verdict::Stop(_) => true,
         })
     }
@@ -81,7 +81,7 @@ impl Pace<'_> {
     fn verdict(&mut self, session: &mut Session<'_>, next: Next) -> Result<Verdict> {
         if let Some(error) = self.hear(session)? {
             let (seen, wait) = (error.to_string(), Duration::from_millis(500));
-            return Ok(Verdict::Pause(Pause { signal: "limits", seen, wait }));
+            return Ok(Verdict::Pause(Pause { signal: Signal::Limits, seen, wait }));
         }
         let verdict =
             self.throttles.check(self.clock.now(), &self.paced_work(), &mut &*self.readers);
@@ -116,7 +116,7 @@ impl Pace<'_> {
 
     fn pause(&mut self, session: &mut Session<'_>, pause: &Pause) -> Result<()> {
         // A job that keeps to a rate is running, not paused.
-        let reason = (!is_rate(pause.signal)).then(|| pause.to_string());
+        let reason = (!pause.signal.is_rate()).then(|| pause.to_string());
         if reason.is_some() {
             self.wal.checkpointer().expect_wait(SLICE);
         }
@@ -136,8 +136,7 @@ impl Pace<'_> {
         self.pace_workers(session.conn());
         let slice = pause.wait.clamp(Duration::from_millis(1), SLICE);
         self.clock.sleep(slice);
-        *self.reporter.progress.pauses.entry(pause.signal.trim_end_matches(':')).or_default() +=
-            slice;
+        *self.reporter.progress.pauses.entry(pause.signal.as_str()).or_default() += slice;
         self.listen(session)
     }
 

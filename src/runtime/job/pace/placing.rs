@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use super::Pace;
 use crate::job::gap::Margin;
-use crate::job::session::Committed;
-use crate::pages::{Edited, Edits};
+use crate::pages::Edits;
 
 /// The pages that the first transaction writes, before anything is measured.
 const BYTES_FIRST: u64 = 96 << 10;
@@ -45,7 +44,7 @@ impl PageSizer {
 
     /// Takes the pages of a transaction. Pointer maps and interior pages vary between transactions. If the next one
     /// followed that, it would often have to cut a range, and to record both parts again.
-    fn edited(&mut self, leaves: u64, pages: u64) {
+    pub fn edited(&mut self, leaves: u64, pages: u64) {
         self.edited_leaves = self.edited_leaves - self.edited_leaves / 4 + leaves;
         self.written_pages = self.written_pages - self.written_pages / 4 + pages.max(leaves);
     }
@@ -81,32 +80,7 @@ impl Pace<'_> {
         edits.count_in(leaves.max(EDITED_LEAVES_MIN)).clamp(1, room.rows)
     }
 
-    /// As [`Self::after_ordered_batch`].
-    pub fn after_placing(&mut self, done: Committed<()>, placed: Placed) {
-        self.learn_from_pages(placed.bytes, done.hold);
-        self.leave_turn(done, placed.rows, 0);
-    }
-
-    /// As [`Self::after_ordered_batch`], for a transaction that may have `edited` pages.
-    pub fn after_edits<T>(
-        &mut self,
-        done: Committed<T>,
-        rows: u64,
-        bytes: u64,
-        edited: Edited,
-    ) -> T {
-        if edited.leaves == 0 {
-            return self.after_ordered_batch(done, rows, bytes);
-        }
-        self.spent.rows_edited += edited.rows;
-        self.pages.edited(edited.leaves, done.pages);
-        self.sizer.discount = Duration::ZERO;
-        self.learn_from_pages(self.wal.bytes(done.pages), done.hold);
-        self.leave_turn(done, rows, bytes)
-    }
-
-    fn learn_from_pages(&mut self, bytes: u64, hold: Duration) {
-        self.resume_ordered_batches();
+    pub(super) fn learn_from_pages(&mut self, bytes: u64, hold: Duration) {
         // A core that the writer shares with its workers makes its holds uneven.
         let margin = if self.controller.has_spare_cores { Margin::Tight } else { Margin::Wide };
         let bytes_max =

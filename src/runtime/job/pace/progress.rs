@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Pace, is_rate};
+use super::Pace;
 use crate::db::Sql;
 use crate::job::error::Result;
 use crate::job::monitor::{Bottleneck, Monitor, Progress, Stage};
 use crate::job::session::Session;
-use crate::job::throttle::{Clock, SystemClock};
+use crate::job::throttle::{Clock, Signal, SystemClock};
 use crate::migration::MigrationId;
 
 /// How often progress is shown at most.
@@ -59,8 +59,11 @@ impl Pace<'_> {
 
     /// The part of [`Self::paused`] that was spent keeping to a rate limit.
     pub fn throttled(&self) -> Duration {
-        let pauses = self.reporter.progress.pauses.iter();
-        pauses.filter(|(signal, _)| is_rate(signal)).map(|(_, time)| *time).sum()
+        Signal::RATES.into_iter().map(|signal| self.paused_for(signal)).sum()
+    }
+
+    pub(super) fn paused_for(&self, signal: Signal) -> Duration {
+        self.reporter.progress.pauses.get(signal.as_str()).copied().unwrap_or_default()
     }
 
     /// Begins a phase of `total` rows of which `done` are behind us.

@@ -27,12 +27,16 @@ pub fn least_deletion(page_bytes: u64) -> Option<(u64, u64)> {
 /// The time that such a batch gets for its rows.
 pub(super) const LEAST_DELETION_TIME: Duration = Duration::from_millis(6);
 
+/// The part of a `hold` from which the speed of its rows is learned. Its `overhead` displaces rows, but from no more
+/// than half of the `aim`.
+pub(super) fn without_excess(hold: Duration, overhead: Duration, aim: Duration) -> Duration {
+    hold.saturating_sub(overhead.saturating_sub(aim / 2))
+}
+
 #[derive(Debug)]
 pub(super) struct BatchSizer {
     /// `--batch-rows-max`.
     pub rows_max: u64,
-    /// The part of the next hold that is not spent on its rows.
-    pub discount: Duration,
     /// Replaces [`ROWS_MIN`] and [`BYTES_MIN`].
     pub floor: Option<(u64, u64)>,
     /// Rows per second of holds; `None` until one was measured.
@@ -50,7 +54,6 @@ impl BatchSizer {
     pub fn new(rows_max: u64) -> Self {
         Self {
             rows_max,
-            discount: Duration::ZERO,
             floor: None,
             rate: None,
             before_overrun: None,
@@ -104,8 +107,6 @@ impl BatchSizer {
     /// nothing else: its fixed cost would pass for slowness.
     #[expect(clippy::cast_precision_loss, reason = "an estimate of a speed")]
     pub fn held(&mut self, rows: u64, hold: Duration, aim: Duration) {
-        // Bookkeeping displaces rows, but from no more than half of the hold.
-        let hold = hold.saturating_sub(std::mem::take(&mut self.discount).saturating_sub(aim / 2));
         let granted = self.rows(aim);
         let overran = hold > aim.mul_f64(OVERRUN);
         let full = rows >= granted.div_ceil(2);
@@ -229,8 +230,8 @@ mod tests {
         let mut sizer = settled();
         for _ in 0..100 {
             let rows = sizer.rows(AIM);
-            sizer.discount = AIM * 3;
-            sizer.held(rows, AIM * 3 + Duration::from_micros(2 * rows), AIM);
+            let hold = AIM * 3 + Duration::from_micros(2 * rows);
+            sizer.held(rows, without_excess(hold, AIM * 3, AIM), AIM);
         }
         assert!((390..=400).contains(&sizer.rows(AIM)), "{sizer:?}");
     }

@@ -3,17 +3,13 @@
 //! Everything passes through the single writer, so the stage on which that spends most of its time
 //! is the limit.
 
-use std::cell::Cell;
 use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 use serde::Serialize;
 
 use super::Pace;
-
-thread_local! {
-    static OF_LAST_JOB: Cell<Option<Usage>> = const { Cell::new(None) };
-}
+use crate::job::throttle::Signal;
 
 words! {
     /// What has limited a job.
@@ -37,30 +33,23 @@ pub struct Usage {
     /// The processor time of the process, divided by the job's time.
     pub cores_busy: f64,
     pub limited_by: Limit,
-    /// The name of the flag, if that is the limit.
+    /// The flag, if that is the limit.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub flag: Option<&'static str>,
+    pub flag: Option<Signal>,
     /// The rows that were stored by editing their pages, and not by a statement.
     pub(crate) rows_edited: u64,
 }
 
-impl Usage {
-    /// That of the job which has last ended on this thread, once.
-    pub fn take() -> Option<Self> {
-        OF_LAST_JOB.take()
-    }
-}
-
 /// How long the writer has waited since the job began, apart from pauses.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Waited {
+pub(crate) struct Waited {
     /// In gaps, and for the write lock.
     pub writers: Duration,
     pub checkpoints: Duration,
 }
 
 #[derive(Debug)]
-pub(super) struct Spent {
+pub(crate) struct Spent {
     pub waited: Waited,
     pub rows_edited: u64,
     processor_before: Duration,
@@ -77,19 +66,16 @@ fn processor_time() -> Duration {
 }
 
 impl Pace<'_> {
-    /// Records the usage for [`Usage::take`]. The job has spent the time `leaving` on its last checkpoint.
-    pub(crate) fn record_usage(&self, threads: usize, leaving: Duration) {
-        let (all, progress) = (self.clock.elapsed(), &self.reporter.progress);
+    pub(crate) fn usage(&self, threads: usize) -> Usage {
+        let (all, locked) = (self.clock.elapsed(), self.reporter.progress.locked);
         let Waited { writers, checkpoints } = self.spent.waited;
-        let limited_by =
-            find_limit(all, progress.locked + writers, checkpoints + leaving, self.paused());
-        let longest_pause = progress.pauses.iter().max_by_key(|(_, time)| **time);
-        let flag = longest_pause.map(|(flag, _)| *flag).filter(|_| limited_by == Limit::Flag);
+        let limited_by = find_limit(all, locked + writers, checkpoints, self.paused());
+        let longest_pause = Signal::ALL.into_iter().max_by_key(|signal| self.paused_for(*signal));
+        let flag = longest_pause.filter(|_| limited_by == Limit::Flag);
         let processor = processor_time().saturating_sub(self.spent.processor_before);
         let cores_busy =
             (10.0 * processor.as_secs_f64() / all.as_secs_f64().max(1e-6)).round() / 10.0;
-        let rows_edited = self.spent.rows_edited;
-        OF_LAST_JOB.set(Some(Usage { threads, cores_busy, limited_by, flag, rows_edited }));
+        Usage { threads, cores_busy, limited_by, flag, rows_edited: self.spent.rows_edited }
     }
 }
 

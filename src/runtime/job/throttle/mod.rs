@@ -50,12 +50,35 @@ pub(crate) enum Verdict {
     Stop(String),
 }
 
+words! {
+    /// What asks for a pause. The word of a flag is its name.
+    pub enum Signal {
+        /// `dotfill pause`.
+        Requested = "paused",
+        /// The limits that an operator has stored are invalid.
+        Limits = "limits",
+        Corrosion = "corrosion",
+        Window = "window",
+        PauseWhen = "pause-when",
+        WalBytesMax = "wal-bytes-max",
+        RowsPerSecond = "rows-per-second",
+        BytesPerSecond = "bytes-per-second",
+    }
+}
+
+impl Signal {
+    /// A job that waits for one of these counts as running, not as paused.
+    pub(crate) const RATES: [Self; 2] = [Self::RowsPerSecond, Self::BytesPerSecond];
+
+    pub(crate) fn is_rate(self) -> bool {
+        Self::RATES.contains(&self)
+    }
+}
+
 /// Why a job pauses: `<signal> <seen>`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Pause {
-    /// The flag that asked for the pause, without its dashes; a signal that is not a flag ends with
-    /// a colon.
-    pub signal: &'static str,
+    pub signal: Signal,
     pub seen: String,
     /// When to ask again at the latest; asking earlier is always right.
     pub wait: Duration,
@@ -63,16 +86,14 @@ pub(crate) struct Pause {
 
 impl fmt::Display for Pause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.signal, self.seen)
+        let colon = if self.signal == Signal::Corrosion { ":" } else { "" };
+        write!(f, "{}{colon} {}", self.signal, self.seen)
     }
 }
 
-/// The signal of a pause that somebody has asked for.
-const REQUESTED: &str = "paused";
-
 /// Reads a [`Pause`] as leases and samples store it. Returns `by ada` if somebody has asked for it.
 pub fn read_requested_pause(stored: &str) -> Option<&str> {
-    stored.split_once(' ').filter(|(signal, _)| *signal == REQUESTED).map(|(_, seen)| seen)
+    stored.strip_prefix(Signal::Requested.as_str())?.strip_prefix(' ')
 }
 
 /// `paused by ada`, or `paused: REASON` for the text of any other [`Pause`].
@@ -156,7 +177,11 @@ impl Throttles {
         }
         let paused = self.tuning.paused.clone();
         paused
-            .map(|by| Pause { signal: REQUESTED, seen: format!("by {by}"), wait: ASK_EVERY })
+            .map(|by| Pause {
+                signal: Signal::Requested,
+                seen: format!("by {by}"),
+                wait: ASK_EVERY,
+            })
             .or_else(|| self.ask(now.monotonic, ask))
             .or_else(|| self.rate(now.monotonic, work))
             .map_or(Verdict::Go, Verdict::Pause)
@@ -175,11 +200,11 @@ impl Throttles {
             let cut = |text: &str| shorten_to_line(text, 60);
             let seen = truth.map(|value| format!("{} from {}", cut(&value), cut(sql)));
             let seen = seen.unwrap_or_else(|error| error);
-            Some(Pause { signal: "pause-when", seen, wait: ASK_EVERY })
+            Some(Pause { signal: Signal::PauseWhen, seen, wait: ASK_EVERY })
         });
         let pause = query.or_else(|| {
             let seen = self.corrosion.as_mut()?.judge(now, ask.backlog())?;
-            Some(Pause { signal: "corrosion:", seen, wait: ASK_EVERY })
+            Some(Pause { signal: Signal::Corrosion, seen, wait: ASK_EVERY })
         });
         self.asked = Some((now, pause.clone()));
         pause
@@ -187,8 +212,8 @@ impl Throttles {
 
     fn rate(&mut self, now: Duration, work: &Work) -> Option<Pause> {
         let limits = [
-            ("rows-per-second", self.tuning.rows_per_second, work.rows),
-            ("bytes-per-second", self.tuning.bytes_per_second, work.bytes),
+            (Signal::RowsPerSecond, self.tuning.rows_per_second, work.rows),
+            (Signal::BytesPerSecond, self.tuning.bytes_per_second, work.bytes),
         ];
         limits.into_iter().zip(&mut self.rates).find_map(|((signal, limit, total), rate)| {
             let wait = rate.wait(limit?, now, total);

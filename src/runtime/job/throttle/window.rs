@@ -19,7 +19,7 @@ use jiff::tz::TimeZone;
 use jiff::{Timestamp, Zoned};
 use serde::{Deserialize, Serialize};
 
-use super::{Pause, Verdict};
+use super::{Pause, Signal, Verdict};
 
 /// The times of day at which a job may write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,7 +55,7 @@ impl Window {
                 at.strftime("%Y-%m-%d %H:%M %Z")
             )),
             Err(error) => Verdict::Pause(Pause {
-                signal: "window",
+                signal: Signal::Window,
                 seen: format!("cannot tell the time of day: {error}"),
                 wait: Duration::from_secs(1),
             }),

@@ -26,7 +26,7 @@ use crate::db::{Position, Range, Splitter, threads};
 use crate::job::budget::rows_within;
 use crate::job::error::Result;
 use crate::job::ordered::{HandOut, Ordered, ordered};
-use crate::job::pace::Placed;
+use crate::job::pace::{Batch as PacedBatch, BatchKind, Placed};
 use crate::job::verifiers::Verifiers;
 use crate::lineage::index_types::CopyId;
 use crate::pages::{Format, Leaves, Placing};
@@ -275,7 +275,7 @@ fn place(
     })?;
     let bytes: u64 = batches.iter().map(Batch::bytes).sum();
     let rows = leaves.iter().map(|own| own.rows()).sum();
-    runner.job.pace.after_placing(done, Placed { bytes, rows });
+    runner.job.pace.after_commit(done, PacedBatch::new(BatchKind::Placed { bytes }, rows));
     super::count_passed(runner, passed);
     Ok(())
 }
@@ -319,7 +319,7 @@ fn store_range(
             }
             Ok(())
         })?;
-        runner.job.pace.after_batch(done, (end - first) as u64, 0);
+        runner.job.pace.after_commit(done, PacedBatch::rows((end - first) as u64));
         super::count_passed(runner, passed);
         if !file.is_repeatable(copy_table.copy) {
             let range = Range { after, through: checkpoint, rows: 0 };

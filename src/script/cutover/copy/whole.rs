@@ -62,7 +62,7 @@ fn synchronise(
                 }
                 Ok(())
             })?;
-            runner.job.pace.after_transaction(done, 0);
+            runner.job.pace.after_commit(done, None);
         }
         if is_first {
             super::count_passed(runner, new.len() as u64);

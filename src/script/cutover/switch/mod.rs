@@ -18,6 +18,7 @@ use super::special::spared_rows::SparedRows;
 use crate::connection::read_clock;
 use crate::db::{self, Doing, Sql};
 use crate::job::error::Result;
+use crate::job::pace::Batch;
 use crate::lineage::index_types::StepId;
 use crate::locked::statement;
 use crate::reversible::Gate;
@@ -116,7 +117,7 @@ fn try_switch(
     });
     let done = after_failure(runner.job.conn(), file, done, running)?;
     catch_up.writer.counters.adopt(runner, counters);
-    Ok(runner.job.pace.after_bookkeeping(done))
+    Ok(runner.job.pace.after_commit(done, Batch::BOOKKEEPING))
 }
 
 /// Returns `None` if the copies must catch up first.
@@ -149,7 +150,7 @@ fn try_rehearsal(
         Ok(Some(began.elapsed().as_secs_f64()))
     });
     let done = after_failure(runner.job.conn(), file, done, running)?;
-    Ok(runner.job.pace.after_bookkeeping(done))
+    Ok(runner.job.pace.after_commit(done, Batch::BOOKKEEPING))
 }
 
 /// Names the step that has failed, and makes the connection forget the schema that was rolled back.

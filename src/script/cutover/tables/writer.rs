@@ -17,6 +17,7 @@ use crate::job::Job;
 use crate::job::btree::BlobGuard;
 use crate::job::budget::rows_within;
 use crate::job::error::{Result, RunError};
+use crate::job::pace::Batch;
 use crate::lineage::index_types::CopyId;
 use crate::runner::Runner;
 
@@ -110,8 +111,8 @@ impl<'c> CopyWriter<'c> {
             })?;
             let count = done.value;
             match purpose {
-                Purpose::FirstCopy => runner.job.pace.after_batch(done, count as u64, 0),
-                Purpose::CatchUp => runner.job.pace.after_transaction(done, 0),
+                Purpose::FirstCopy => runner.job.pace.after_commit(done, Batch::rows(count as u64)),
+                Purpose::CatchUp => runner.job.pace.after_commit(done, None),
             };
             (changes, transactions) = (&changes[count..], transactions + 1);
             if self.has_indexes

@@ -171,7 +171,7 @@ pub(crate) fn complete_log(runner: &mut Runner<'_, '_>) -> Result<()> {
             ledger.moved_parent = ledger.moved_parent.take().or_else(|| moved.clone());
             next.append(conn, id, ledger)
         })?;
-        runner.job.pace.after_transaction(done, 0);
+        runner.job.pace.after_commit(done, None);
     }
     super::clean_up::discard(runner)
 }

@@ -172,7 +172,7 @@ fn list(
             }
             Ok(())
         })?;
-        runner.job.pace.after_transaction(done, 0);
+        runner.job.pace.after_commit(done, None);
     }
     Ok(())
 }

@@ -207,7 +207,7 @@ fn pick(
         }
         Ok(next.save(conn, ledger, 0)?)
     })?;
-    runner.job.pace.after_transaction(done, 0);
+    runner.job.pace.after_commit(done, None);
     progress.advance_to(runner, next);
     Ok(())
 }

@@ -28,6 +28,7 @@ use crate::in_place::store::OVERWRITES;
 use crate::in_place::write::{has_foreign_triggers, row_failure};
 use crate::in_place::{cold_pages, fan_out};
 use crate::job::error::{Result, RunError, Stop};
+use crate::job::pace;
 use crate::locked::deadline::{Timer, until_cancelled};
 use crate::locked::{self, Limit};
 use crate::migration::script::ParsedSql;
@@ -322,7 +323,7 @@ impl<'s> Sweeper<'s> {
         runner.job.pace.report_backlog(runner.drain.backlog);
         let (keys, hold) = (done.value.0, done.hold);
         if keys == 0 {
-            return Ok(runner.job.pace.after_transaction(done, 0).1);
+            return Ok(runner.job.pace.after_commit(done, None).1);
         }
         let written = next.rows_written() - progress.rows_written();
         if !self.has_statements_to_run() {
@@ -331,9 +332,10 @@ impl<'s> Sweeper<'s> {
             self.fan_out.committed(runner, step, dependent, hold);
         }
         self.note_commit(runner, keys, hold);
-        runner.job.pace.discount(runner.drain.cost);
-        let (_, records) = runner.job.pace.after_batch(done, keys as u64, 0);
-        runner.job.pace.charge(written.saturating_sub(keys as u64));
+        let (rows, overhead) = (keys as u64, runner.drain.cost);
+        let batch =
+            pace::Batch { rows_written: written.max(rows), overhead, ..pace::Batch::rows(rows) };
+        let (_, records) = runner.job.pace.after_commit(done, batch);
         progress.advance_to(runner, next);
         Ok(records)
     }

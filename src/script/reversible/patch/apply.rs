@@ -339,7 +339,7 @@ fn delete_patched(
         runner.job.turn()?;
         let delete = |conn: &Connection| Ok(range.run(conn, WHAT, &sql)?);
         let done = runner.job.session.transact(delete)?;
-        runner.job.pace.after_transaction(done, 0);
+        runner.job.pace.after_commit(done, None);
     }
     Ok(())
 }

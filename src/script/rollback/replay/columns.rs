@@ -170,7 +170,7 @@ impl Replay<'_> {
         runner.job.turn()?;
         let done =
             runner.transact(|conn, ledger| self.undo_schema(conn, ledger, first_id, None))?;
-        runner.job.pace.after_transaction(done, 0);
+        runner.job.pace.after_commit(done, None);
         Ok(self.restorer.read_schema_again(runner.job.conn())?)
     }
 

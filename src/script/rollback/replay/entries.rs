@@ -12,6 +12,7 @@ use crate::db::quote::ident;
 use crate::db::violation::RowError;
 use crate::db::{DbError, Doing};
 use crate::job::error::{Result, RunError};
+use crate::job::pace::Batch;
 use crate::rollback::restore::{Restored, Stay};
 use crate::rollback::{guard, records};
 use crate::runner::Runner;
@@ -87,7 +88,7 @@ impl Replay<'_> {
                 Err(RunError::TakenBack { .. }) => suspects = tried as u64 / 2,
                 done => {
                     let Some(done) = done? else { continue };
-                    *restored += runner.job.pace.after_batch(done, tried as u64, 0);
+                    *restored += runner.job.pace.after_commit(done, Batch::rows(tried as u64));
                     runner.job.pace.passed(tried as u64);
                     (undone, suspects) = (undone + tried, suspects.saturating_mul(2));
                     if undone >= block.entries.len() {

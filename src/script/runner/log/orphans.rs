@@ -96,7 +96,7 @@ pub(crate) fn note_missing_parents(
             runner.job.turn()?;
             let done =
                 runner.transact(|conn, ledger| Ok(ledger.leave(conn, MISSING_PARENTS, &row)?))?;
-            runner.job.pace.after_transaction(done, 0);
+            runner.job.pace.after_commit(done, None);
         }
     }
     runner.ledger.missing_parents.extend(found);

@@ -15,6 +15,7 @@ use crate::job::agent_indexes::record_build;
 use crate::job::btree::{self, NewIndex, Writers};
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor::Stage;
+use crate::job::pace::Batch;
 use crate::job::session::{Committed, Session};
 use crate::job::state;
 use crate::job::wal::syncing;
@@ -75,7 +76,7 @@ pub(crate) fn fill(job: &mut Job<'_>, ready: &mut PreparedIndex) -> Result<Optio
             Ok(done) => {
                 // What others need after it is a turn, and no gap as long as the build.
                 let done = Committed { hold: done.hold.min(GAP_MAX), ..done };
-                *ready = job.pace.after_batch(done, 0, 0);
+                *ready = job.pace.after_commit(done, Batch::rows(0));
                 job.pace.passed(ready.change.rows_total);
                 return Ok(Some(began.elapsed().as_secs_f64()));
             }

@@ -18,6 +18,7 @@ use crate::derived::kind::set::mode::add_columns;
 use crate::derived::pipeline::prepare::Prepared;
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
+use crate::job::pace::Batch;
 use crate::job::state::{self, ChangeRow};
 
 /// The rows whose clock rows one transaction corrects.
@@ -63,7 +64,7 @@ pub(crate) fn resolve(
                 subject.as_column().map_or(Ok(()), |column| reclaim_cells(conn, column, &range))?;
                 Ok(subject.as_set().map_or(Ok(()), |set| reclaim_adds(conn, set, &range))?)
             })?;
-            job.pace.after_scan(done, range.rows, 0);
+            job.pace.after_commit(done, Batch { rows_written: 0, ..Batch::rows(range.rows) });
         }
         "its derived values are managed again"
     } else if job.options.close {

@@ -46,6 +46,7 @@ use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
 use crate::job::ordered::{Cut, HandOut, ordered};
+use crate::job::pace::Batch;
 use crate::job::progress::ReadProgress;
 use crate::job::progress::interruptible;
 use crate::job::read_gaps::ReadGaps;
@@ -229,7 +230,7 @@ pub(crate) fn complete(
                         job.reload_schema(&ready.subject)?;
                         break;
                     }
-                    done => _ = job.pace.after_batch(done?, 0, 0),
+                    done => _ = job.pace.after_commit(done?, Batch::rows(0)),
                 }
             }
             drain_all(job, &ready.subject, &mut ready.change)?;

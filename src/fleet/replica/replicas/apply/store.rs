@@ -27,6 +27,7 @@ use crate::derived::pipeline::prepare::Prepared;
 use crate::exchange::segment::DeltaError;
 use crate::job::error::{Result, RunError};
 use crate::job::ordered::{Cut, Ordered, ordered};
+use crate::job::pace::{self, BatchKind};
 use crate::job::state::Phase;
 
 /// Rounds of writing again what a proof found missing.
@@ -181,8 +182,10 @@ impl Apply<'_, '_> {
         let (count, edited) = done.value.unwrap_or_default();
         let bytes = count.values * ready.subject.value_bytes();
         let weight = count.values.max(batch.weights().sum());
-        let written = self.job.pace.after_edits(done, weight, bytes, edited);
-        self.job.pace.refund(weight - count.values.max(batch.part.len() as u64));
+        let rows_written = count.values.max(batch.part.len() as u64);
+        let paced = pace::Batch::new(BatchKind::Edits(edited), weight);
+        let written =
+            self.job.pace.after_commit(done, pace::Batch { rows_written, bytes, ..paced });
         Ok(written.map(|(count, _)| count).inspect(|count| self.report.wrote(count)))
     }
 

@@ -7,6 +7,7 @@ use crate::derived::kind::Subject;
 use crate::derived::kind::deltas::Overwrite;
 use crate::derived::pipeline::DerivedJob;
 use crate::job::error::{Result, RunError};
+use crate::job::pace::Batch;
 use crate::job::state::ChangeRow;
 
 /// The keys that one transaction looks at.
@@ -28,7 +29,7 @@ pub(crate) fn clear(job: &mut DerivedJob<'_>, subject: &Subject, change: &Change
                 job.reload_schema(subject)?;
                 continue;
             }
-            done => job.pace.after_batch(done?, keys.len() as u64, 0),
+            done => job.pace.after_commit(done?, Batch::rows(keys.len() as u64)),
         }
         after = keys.last().cloned();
     }

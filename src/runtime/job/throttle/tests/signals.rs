@@ -81,7 +81,7 @@ fn the_window_wins_over_a_pause_and_a_pause_over_a_rate() {
     assert_eq!(paused(check(&tuning, 0)).to_string(), "paused by ann@edge");
     tuning.paused = None;
     assert_eq!(check(&tuning, 0), Verdict::Go);
-    assert_eq!(paused(check(&tuning, 2)).signal, "rows-per-second");
+    assert_eq!(paused(check(&tuning, 2)).signal, Signal::RowsPerSecond);
     tuning.rows_per_second = None;
     assert_eq!(check(&tuning, 9), Verdict::Go);
 }

@@ -25,6 +25,7 @@ use crate::cutover::tables::skipped::Heading;
 use crate::cutover::tables::writer::Purpose;
 use crate::db::{DbError, Sql};
 use crate::job::error::Result;
+use crate::job::pace::Batch;
 use crate::job::session::Committed;
 use crate::job::state::{ChangeRow, Phase, next_change_number};
 use crate::lineage::index_types::{CopyId, StepId};
@@ -140,7 +141,7 @@ impl<'c> Counters<'c> {
             change(&mut tally.progress);
             Ok(())
         })?;
-        runner.job.pace.after_bookkeeping(done);
+        runner.job.pace.after_commit(done, Batch::BOOKKEEPING);
         Ok(())
     }
 
@@ -153,7 +154,7 @@ impl<'c> Counters<'c> {
             tally.totals = totals;
             Ok(())
         })?;
-        runner.job.pace.after_transaction(done, 0);
+        runner.job.pace.after_commit(done, None);
         Ok(())
     }
 
@@ -210,7 +211,7 @@ impl<'c> Counters<'c> {
                     tally.written[step] = rows;
                     Ok(())
                 })?;
-                runner.job.pace.after_transaction(done, 0);
+                runner.job.pace.after_commit(done, None);
             }
         }
         Ok(())

@@ -24,6 +24,7 @@ use crate::job::btree::schema::Object;
 use crate::job::error::Result;
 use crate::job::monitor;
 use crate::job::ordered::{HandOut, Ordered, ordered};
+use crate::job::pace::{Batch, BatchKind};
 use crate::lineage::index_types::CopyId;
 use crate::runner::Runner;
 
@@ -119,7 +120,7 @@ fn save_checkpoints(
             tally.pass_unchanged(&range, steps);
             Ok(())
         })?;
-        runner.job.pace.after_transaction(done, range.rows);
+        runner.job.pace.after_commit(done, Batch::new(BatchKind::Unsized, range.rows));
         copy::count_passed(runner, range.rows);
     }
 }
