@@ -88,7 +88,7 @@ impl Readers {
     fn take_connection(&self) -> Result<Connection> {
         if self.writer.get().is_some_and(|writer| *writer != std::thread::current().id()) {
             threads::yield_to_others();
-            threads::leave_headroom_after_stops();
+            threads::leave_headroom();
         }
         while self.spent.pop().is_some() {}
         let idle = self.idle.lock().pop();

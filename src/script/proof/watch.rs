@@ -85,7 +85,7 @@ impl Watch {
     pub(super) fn pass(&self, rows: u64) {
         self.task.lock().rows_before += rows;
         if self.has_neighbour.load(Relaxed) {
-            threads::leave_headroom_while_reading();
+            threads::leave_headroom();
         }
     }
 

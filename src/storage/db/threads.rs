@@ -1,10 +1,10 @@
 //! Starting threads. Where the system allows no more of them, that is an error with its remedy and not
 //! a panic.
 
+mod groups;
 mod headroom;
 
 use std::cell::Cell;
-use std::path::Path;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{Builder, JoinHandle, Scope, ScopedJoinHandle};
@@ -14,9 +14,8 @@ use parking_lot::{Condvar, Mutex};
 use rustix::process::{getpid, getpriority_process, setpriority_process};
 use rustix::time::{ClockId, clock_gettime};
 
-pub use self::headroom::{
-    leave_headroom, leave_headroom_after_stops, leave_headroom_while_reading,
-};
+use self::groups::Groups;
+pub use self::headroom::{headroom_time, leave_headroom};
 use crate::db::DbError;
 use crate::db::written::inheriting;
 
@@ -30,30 +29,14 @@ const THREAD_BYTES: u64 = 16 << 20;
 /// its affinity and its container's quota. Together they take at most a quarter of its memory limit.
 pub fn default_count() -> usize {
     static BY_MEMORY: LazyLock<Option<usize>> = LazyLock::new(|| {
-        let groups = std::fs::read_to_string("/proc/self/cgroup").ok()?;
-        count_by_memory(Path::new("/sys/fs/cgroup"), &groups)
+        let bytes = Groups::of_process("memory").memory_limit()?;
+        usize::try_from((bytes / 4 / THREAD_BYTES).max(1)).ok()
     });
     cores().min(BY_MEMORY.unwrap_or(usize::MAX))
 }
 
 fn cores() -> usize {
     std::thread::available_parallelism().map_or(2, std::num::NonZero::get)
-}
-
-/// `groups` lists the control groups of a process below `root`. Their ancestors' limits apply too.
-fn count_by_memory(root: &Path, groups: &str) -> Option<usize> {
-    let limit = |line: &str| {
-        let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
-        let file = match controllers {
-            "" => "memory.max",
-            "memory" => "memory.limit_in_bytes",
-            _ => return None,
-        };
-        let read = |group| std::fs::read_to_string(root.join(controllers).join(group).join(file));
-        Path::new(group).ancestors().filter_map(|group| read(group).ok()?.trim().parse().ok()).min()
-    };
-    let bytes: u64 = groups.lines().filter_map(limit).min()?;
-    usize::try_from((bytes / 4 / THREAD_BYTES).max(1)).ok()
 }
 
 /// Starts a thread of `scope`.
@@ -186,6 +169,11 @@ pub fn processor_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }
 
+/// The same for all threads of the process.
+pub fn process_time() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default()
+}
+
 /// Limits how many threads of several stages work at the same time.
 pub struct Slots {
     free: Mutex<usize>,
@@ -250,23 +238,5 @@ mod tests {
             working.fetch_sub(1, Ordering::SeqCst);
         };
         std::thread::scope(|scope| (0..8).for_each(|_| drop(scope.spawn(work))));
-    }
-
-    #[test]
-    fn the_lowest_memory_limit_bounds_the_threads() {
-        let folder = tempfile::tempdir().expect("a folder");
-        for (file, limit) in [
-            ("pod/memory.max", "268435456\n"),
-            ("pod/job/memory.max", "max\n"),
-            ("memory/memory.limit_in_bytes", "1000\n"),
-        ] {
-            let path = folder.path().join(file);
-            std::fs::create_dir_all(path.parent().expect("a group")).expect("a folder");
-            std::fs::write(path, limit).expect("a file");
-        }
-
-        assert_eq!(count_by_memory(folder.path(), "0::/pod/job\n"), Some(4));
-        assert_eq!(count_by_memory(folder.path(), "3:cpu:/pod\n2:memory:/docker/1\n"), Some(1));
-        assert_eq!(count_by_memory(folder.path(), "0::/\n"), None);
     }
 }

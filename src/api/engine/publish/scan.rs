@@ -8,7 +8,7 @@ use crate::db::crdt::crsqlite::numbers::{KeySlice, slices};
 use crate::db::crdt::crsqlite::publication::{
     CellSet, PendingCell, Publication, RANGE_ROWS, Survey,
 };
-use crate::db::{Range, Splitter, threads};
+use crate::db::{Range, Splitter};
 use crate::job::Job;
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::ordered::{Cut, ordered};
@@ -73,13 +73,7 @@ fn collect<I: Send>(
     cut: Cut<'_, I>,
     read: &(dyn Fn(I) -> Result<Found> + Sync),
 ) -> Result<Pending> {
-    let (threads, has_neighbour) = (job.start_yielding_readers(), job.pace.has_neighbour());
-    let read = &|item| {
-        if has_neighbour {
-            threads::leave_headroom();
-        }
-        read(item)
-    };
+    let threads = job.start_yielding_readers();
     std::thread::scope(|scope| {
         let (mut pending, mut beaten) = (Pending::default(), Instant::now());
         for found in ordered(scope, (threads, 2 * threads), cut, read)? {

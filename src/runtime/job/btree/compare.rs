@@ -312,7 +312,7 @@ impl<'r> Reading<'r> {
     fn pass(&self, entries: u64) {
         self.progress.passed(entries);
         if self.has_neighbour {
-            db::threads::leave_headroom_while_reading();
+            db::threads::leave_headroom();
         }
     }
 

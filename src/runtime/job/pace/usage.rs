@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
-use rustix::time::{ClockId, clock_gettime};
 use serde::Serialize;
 
 use super::Pace;
+use crate::db::threads::{headroom_time, process_time};
 use crate::job::throttle::Signal;
 
 words! {
@@ -18,6 +18,8 @@ words! {
         Lock = "lock",
         /// It waited for the threads that read, compute and verify.
         Workers = "workers",
+        /// The same, while those rested because the system throttles.
+        Headroom = "headroom",
         /// It waited for checkpoints and syncs.
         Disk = "disk",
         /// A flag made it pause.
@@ -48,31 +50,30 @@ pub(crate) struct Waited {
     pub checkpoints: Duration,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Spent {
     pub waited: Waited,
     pub rows_edited: u64,
-    processor_before: Duration,
+    /// The process's processor time and headroom before the job.
+    before: [Duration; 2],
 }
 
 impl Spent {
     pub fn start() -> Self {
-        Self { waited: Waited::default(), rows_edited: 0, processor_before: processor_time() }
+        Self { before: [process_time(), headroom_time()], ..Self::default() }
     }
-}
-
-fn processor_time() -> Duration {
-    Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default()
 }
 
 impl Pace<'_> {
     pub(crate) fn usage(&self, threads: usize) -> Usage {
         let (all, locked) = (self.clock.elapsed(), self.reporter.progress.locked);
         let Waited { writers, checkpoints } = self.spent.waited;
-        let limited_by = find_limit(all, locked + writers, checkpoints, self.paused());
+        let [processor, rested] = self.spent.before;
+        let (processor, rested) =
+            (process_time().saturating_sub(processor), headroom_time().saturating_sub(rested));
+        let limited_by = find_limit([all, locked + writers, checkpoints, self.paused(), rested]);
         let longest_pause = Signal::ALL.into_iter().max_by_key(|signal| self.paused_for(*signal));
         let flag = longest_pause.filter(|_| limited_by == Limit::Flag);
-        let processor = processor_time().saturating_sub(self.spent.processor_before);
         let cores_busy =
             (10.0 * processor.as_secs_f64() / all.as_secs_f64().max(1e-6)).round() / 10.0;
         Usage { threads, cores_busy, limited_by, flag, rows_edited: self.spent.rows_edited }
@@ -80,14 +81,12 @@ impl Pace<'_> {
 }
 
 /// The workers get all the time that is not spent otherwise.
-fn find_limit(all: Duration, lock: Duration, disk: Duration, paused: Duration) -> Limit {
+fn find_limit([all, lock, disk, paused, rested]: [Duration; 5]) -> Limit {
     let workers = all.saturating_sub(lock + disk + paused);
-    let times = [
-        (workers, Limit::Workers),
-        (lock, Limit::Lock),
-        (disk, Limit::Disk),
-        (paused, Limit::Flag),
-    ];
+    // The least headroom takes a tenth of their time.
+    let of_workers = if rested > workers / 8 { Limit::Headroom } else { Limit::Workers };
+    let times =
+        [(workers, of_workers), (lock, Limit::Lock), (disk, Limit::Disk), (paused, Limit::Flag)];
     times.into_iter().max_by_key(|(time, _)| *time).map_or(Limit::Workers, |(_, limit)| limit)
 }
 
@@ -98,13 +97,13 @@ mod tests {
     #[test]
     fn the_limit_is_what_has_taken_most_of_the_time() {
         for (times, expected) in [
-            ([10, 6, 1, 0], Limit::Lock),
-            ([10, 3, 2, 1], Limit::Workers),
-            ([10, 3, 5, 0], Limit::Disk),
-            ([10, 2, 0, 9], Limit::Flag),
+            ([10, 6, 1, 0, 2], Limit::Lock),
+            ([10, 3, 2, 1, 0], Limit::Workers),
+            ([10, 3, 2, 1, 1], Limit::Headroom),
+            ([10, 3, 5, 0, 0], Limit::Disk),
+            ([10, 2, 0, 9, 0], Limit::Flag),
         ] {
-            let [all, lock, disk, paused] = times.map(Duration::from_secs);
-            assert_eq!(find_limit(all, lock, disk, paused), expected);
+            assert_eq!(find_limit(times.map(Duration::from_secs)), expected);
         }
     }
 }

@@ -66,7 +66,7 @@ fn read_all(job: &mut Job<'_>, name: &str) -> Result<bool> {
     let has_neighbour = job.pace.has_neighbour();
     let work = |range: Range| {
         if has_neighbour {
-            threads::leave_headroom_while_reading();
+            threads::leave_headroom();
         }
         readers.read(|conn| Ok(check.run(conn, &range)?))
     };

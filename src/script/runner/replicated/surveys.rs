@@ -15,7 +15,7 @@ use crate::db::crdt::crsqlite::numbers::{KeySlice, slices};
 use crate::db::crdt::crsqlite::publication::{CellSet, Publication, RANGE_ROWS, Survey};
 use crate::db::crdt::reader;
 use crate::db::locks::LockWatch;
-use crate::db::threads::leave_headroom_while_reading;
+use crate::db::threads::leave_headroom;
 use crate::db::{DbError, Splitter};
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::{Monitor, Progress, Stage};
@@ -97,7 +97,7 @@ fn survey_in_parallel(
             return Err(RunError::Interrupted { doing: "checking the file" });
         }
         if has_neighbour {
-            leave_headroom_while_reading();
+            leave_headroom();
         }
         Ok(gaps.begin_read())
     };
