@@ -29,6 +29,10 @@ VALUES = [
     "iif(src % 151, printf('%.*c', src % 40, 'é'), NULL)",
     "printf('%.*c', iif(src % 89, 3, 70000), 'w')",
 ]
+# Their affinities are NUMERIC, NUMERIC, INTEGER, NUMERIC, INTEGER and none.
+ODD_TYPES = ['""', "' '", "FLOATING POINT", "STRING", "CHARINT", "DOUBLE BLOB"]
+# SQLite shows NULL for the first four in a row that is older than the column.
+DEFAULTS = ["(json_array())", "(1 + 2)", "('a' COLLATE NOCASE)", "(upper('x'))", "(CAST(4 AS TEXT))", "-7", "bare"]
 
 
 class Scene:
@@ -49,9 +53,17 @@ class Scene:
         self.column = rng.choice(["", "TEXT", "INTEGER", "REAL", "NUMERIC"]) + rng.choice(["", "", " DEFAULT 'none'"])
         self.flags = ["--batch-rows-max", self.rows // rng.choice([2, 4, 7]), "--threads", rng.choice([2, 3])]
         self.writes = [self.choose_write(rng, number) for number in range(rng.randrange(25))]
-        # The last one does not fire for the new column.
-        events = ["AFTER UPDATE", "BEFORE UPDATE", "AFTER UPDATE OF n"]
+        # The last three do not fire for the new column.
+        events = ["AFTER UPDATE", "BEFORE UPDATE", "AFTER UPDATE OF c"]
+        events += ["AFTER UPDATE OF n", "AFTER INSERT", "BEFORE INSERT"]
         self.trigger = rng.choice(events) if not self.is_replicated and rng.random() < 0.3 else None
+        self.late_columns, self.virtual = [], None
+        if not self.is_replicated:
+            types = [*ODD_TYPES, "TEXT", "REAL", ""]
+            self.late_columns = [(rng.choice(types), rng.choice(DEFAULTS)) for _ in range(rng.randrange(4))]
+            self.virtual = rng.choice([None, None, "json_extract(src, '$')", "length(pad) > n"])
+        if self.kind == "in place" and rng.random() < 0.4:
+            self.column = rng.choice(ODD_TYPES)
         history.note(str({name: value for name, value in vars(self).items() if name != "writes"}))
 
     def select_rows(self, first, count):
@@ -92,6 +104,7 @@ class Scene:
         if self.is_replicated:
             db.execute("SELECT crsql_as_crr('t')")
         db.execute(f"INSERT INTO t {self.select_rows(1, self.rows)} FROM numbers")
+        self.add_late_columns(db)
         if self.trigger:
             db.execute(f"CREATE TRIGGER sees {self.trigger} ON t BEGIN REPLACE INTO seen VALUES (new.n); END")
         db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
@@ -102,6 +115,18 @@ class Scene:
         if self.kind == "applied":
             shutil.copy(history.folder / "start.db", history.folder / "source.db")
             history.run("run", "m.sql", "--db", "source.db", "--no-pages", "--deltas", "deltas").expect(0)
+
+    def add_late_columns(self, db):
+        """Leaves records of each length. Only an edit of the schema can give older rows an expression as a default."""
+        for number, (type_name, default) in enumerate(self.late_columns):
+            db.executescript(
+                f"ALTER TABLE t ADD COLUMN late{number} {type_name} DEFAULT 'to be replaced';"
+                f"UPDATE t SET late{number} = n WHERE n % {41 + 100 * number} = 0; PRAGMA writable_schema = ON"
+            )
+            db.execute("UPDATE sqlite_schema SET sql = replace(sql, ?, ?)", ["'to be replaced'", default])
+            db.execute("PRAGMA writable_schema = RESET")
+        if self.virtual:
+            db.execute(f"ALTER TABLE t ADD COLUMN computed AS ({self.virtual})")
 
     def connect(self, history, name):
         return (connect_with_crsqlite if self.is_replicated else connect)(history, name)

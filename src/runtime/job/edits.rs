@@ -5,12 +5,13 @@ use std::sync::Arc;
 use rusqlite::Connection;
 
 use super::Job;
-use super::error::Result;
+use super::error::{Result, RunError};
+use super::monitor::Monitor;
 use super::thresholds::thresholds;
 use crate::db::{DbError, Sql, Table, WalMark};
-use crate::pages::{Selection, Splice, Tree};
+use crate::pages::{Editable, Obstacle, Selection, Splice, Tree};
 
-type Describe<'d> = &'d dyn Fn(&Connection) -> Result<Option<Arc<Tree>>, DbError>;
+type Describe<'d> = &'d dyn Fn(&Connection) -> Result<Editable<Arc<Tree>>, DbError>;
 
 /// Selects the edits of a transaction, and has the planner plan them. Returns `None` if a statement must store them.
 pub type PlanEdits<'p> = &'p dyn Fn(&Connection, Planner) -> Result<Option<Splice>, DbError>;
@@ -22,19 +23,29 @@ impl Job<'_> {
         &mut self,
         table: &Table,
         describe: Describe<'_>,
-    ) -> Result<Option<Arc<Tree>>> {
+    ) -> Result<Editable<Arc<Tree>>> {
         let sql = format!("SELECT 1 FROM main.{} NOT INDEXED LIMIT 1 OFFSET ?1", table.sql());
-        if self.options.sql.no_pages
-            || !self.conn().has("count rows", &sql, [thresholds().paged_rows])?
-        {
-            return Ok(None);
+        if self.options.sql.no_pages {
+            return Ok(Err(Obstacle::Flag));
+        } else if self.has_refuted_edits() {
+            return Ok(Err(Obstacle::Refuted));
+        } else if !self.conn().has("count rows", &sql, [thresholds().paged_rows])? {
+            return Ok(Err(Obstacle::SmallTable));
         }
         self.session.prepare_triggers()?;
         Ok(describe(self.conn())?)
     }
 
+    /// Whether `SQLite` has contradicted an edit. Statements then store all further rows.
+    pub fn has_refuted_edits(&self) -> bool {
+        matches!(self.session.editing, Editing::Refuted)
+    }
+
     /// Plans the pages of the next transaction during the gap, and ends that if there are any.
     pub fn plan_edits(&mut self, plan: PlanEdits<'_>) -> Result<Option<PlannedEdits>> {
+        if self.has_refuted_edits() {
+            return Ok(None);
+        }
         // Rows that are much larger than their predecessors exceed this. A statement then finds out how many of them fit.
         let pages_max = usize::try_from(self.pace.budget().pages).unwrap_or(usize::MAX);
         let conn = self.conn();
@@ -61,7 +72,38 @@ impl Job<'_> {
         } else {
             afresh()?
         };
-        Ok(planned.inspect(|_| self.session.expect_raw_pages()))
+        Ok(planned.inspect(|planned| {
+            self.session.expect_raw_pages();
+            self.session.editing = Editing::Next(Arc::clone(planned.splice.tree()));
+        }))
+    }
+}
+
+/// What a session knows of edits.
+#[derive(Default)]
+pub(super) enum Editing {
+    #[default]
+    None,
+    /// The next transaction edits this tree.
+    Next(Arc<Tree>),
+    Refuted,
+}
+
+impl Editing {
+    /// Takes the result of a transaction. If `SQLite` has contradicted its edits, warns, and returns the error after
+    /// which every writer repeats its rows with statements.
+    pub fn judge<T>(&mut self, done: Result<T>, monitor: &dyn Monitor) -> Result<T> {
+        let Self::Next(tree) = self else { return done };
+        let Some(difference) = tree.refutation() else {
+            *self = Self::None;
+            return done;
+        };
+        monitor.warn(&format!(
+            "{difference}, so that batch was rolled back, and the job continues with statements; \
+             this is a defect of dotfill, please report it with the table's definition"
+        ));
+        *self = Self::Refuted;
+        Err(RunError::TooMuch)
     }
 }
 

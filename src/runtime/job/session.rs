@@ -11,6 +11,7 @@ use rusqlite::hooks::Wal;
 
 use super::alarm::Alarm;
 use super::budget::TransactionBudget;
+use super::edits::Editing;
 use super::firing::Firing;
 use super::gap::{Gap, Margin, until_next_try};
 use super::lock_wait;
@@ -80,6 +81,7 @@ pub struct Session<'a> {
     within: Option<TransactionBudget>,
     /// Whether the next transaction writes raw pages.
     writes_raw_pages: bool,
+    pub(super) editing: Editing,
     cancel: Arc<AtomicBool>,
     agent_start: AgentStart,
 }
@@ -206,6 +208,7 @@ impl<'a> Session<'a> {
             sampled: None,
             within: None,
             writes_raw_pages: false,
+            editing: Editing::None,
             cancel: Arc::clone(cancel),
             agent_start: AgentStart::default(),
         };
@@ -220,6 +223,7 @@ impl<'a> Session<'a> {
         *self = Self {
             lease: self.lease.take(),
             paced_gap: self.paced_gap.take(),
+            editing: std::mem::take(&mut self.editing),
             agent_start: self.agent_start.clone(),
             ..new
         };
@@ -376,6 +380,7 @@ impl<'a> Session<'a> {
         if std::mem::take(&mut self.writes_raw_pages) && self.conn.is_autocommit() {
             self.forget_pages();
         }
+        let done = self.editing.judge(done, self.monitor);
         Ok(done?.map(|()| value.expect("what was committed has a value")))
     }
 

@@ -51,6 +51,10 @@ pub(super) fn is_free_name(name: &str) -> bool {
 /// `TEXT NOT NULL` it keeps `TEXT` as the type. A column may be declared without one.
 pub(super) fn plain_type(text: &str) -> Option<String> {
     let spelled = one_spelling(text);
+    // Unlike a missing type, an empty name has the affinity NUMERIC.
+    if spelled == "\"\"" {
+        return Some(spelled);
+    }
     if !spelled.chars().all(|c| c.is_ascii_alphanumeric() || "_ (),".contains(c)) {
         return None;
     }

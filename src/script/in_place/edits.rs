@@ -45,10 +45,11 @@ pub(super) fn find_tree(
         return Ok(None);
     }
     // The writer has triggers fire again before each transaction that needs them.
-    runner.job.find_editable_tree(table, &|conn| {
+    let tree = runner.job.find_editable_tree(table, &|conn| {
         db::fire_triggers(conn, false)?;
         Tree::for_update(conn, &table.name, &query.sets, &[])
-    })
+    })?;
+    Ok(tree.ok())
 }
 
 /// Drafts the leaves of a piece in the open snapshot of `conn`, if they need nothing else.
@@ -69,7 +70,7 @@ pub(super) fn draft(
         }
         edits.set(encoded(&row.key, &mut key), proposals.old(row), proposals.new_values(row));
     }
-    edits.drafted(conn, read_at)
+    Ok(edits.drafted(conn, read_at)?.ok())
 }
 
 fn encoded<'k>(key: &'k Key, buffer: &'k mut Vec<u8>) -> &'k [u8] {

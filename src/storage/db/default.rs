@@ -1,4 +1,4 @@
-//! What a cell holds if an insert does not name its column. `SQLite` itself says it.
+//! What a cell holds if an insert does not name its column, or its row is older than the column. `SQLite` itself says it.
 
 use super::{Affinity, Datum};
 
@@ -28,6 +28,23 @@ pub fn default_value(affinity: Affinity, default: Option<&str>) -> Option<Datum>
         let literal = format!("SELECT {value}");
         let read: Datum = conn.query_row(&literal, [], |row| row.get(0)).ok()?;
         (read == value).then_some(value)
+    })
+}
+
+/// What `SQLite` shows for such a column in a record that lacks it. It does not evaluate an expression for that, so this
+/// is NULL for `DEFAULT (json_array())`. Returns `None` if it does not accept the text.
+pub(crate) fn value_in_older_rows(affinity: Affinity, default: Option<&str>) -> Option<Datum> {
+    let Some(text) = default else { return Some(Datum::Null) };
+    // The text has lost its parentheses. Only a bare name, which stands for a string, must not get them back.
+    [format!("(\n{text}\n)"), format!("{text}\n")].iter().find_map(|default| {
+        let table = format!("CREATE TABLE t (k, c {} DEFAULT {default})", affinity.declaration());
+        let conn = crate::db::open_in_memory().ok()?;
+        conn.prepare(&table).ok()?;
+        let older = "CREATE TABLE t (k); INSERT INTO t VALUES (1); PRAGMA writable_schema = ON";
+        conn.execute_batch(older).ok()?;
+        conn.execute("UPDATE sqlite_schema SET sql = ?1", [table]).ok()?;
+        conn.execute_batch("PRAGMA writable_schema = RESET").ok()?;
+        conn.query_row("SELECT c FROM t", [], |row| row.get(0)).ok()
     })
 }
 
@@ -61,5 +78,23 @@ mod tests {
             assert_eq!(default_value(affinity, Some(default)), value, "{default}");
         }
         assert_eq!(default_value(Affinity::Text, None), Some(Datum::Null));
+    }
+
+    #[test]
+    fn an_older_row_shows_a_literal_default_and_null_for_an_expression() {
+        let text = |text: &str| Datum::Text(text.into());
+        for (affinity, default, value) in [
+            (Affinity::Text, "unnamed", text("unnamed")),
+            (Affinity::Text, "\"quoted\"", text("quoted")),
+            (Affinity::Text, "7 -- why", text("7")),
+            (Affinity::Real, "-2", Datum::Real(-2.0)),
+            (Affinity::Blob, "CAST('5' AS INT)", Datum::Integer(5)),
+            (Affinity::Text, "json_array()", Datum::Null),
+            (Affinity::Integer, "1 + 2", Datum::Null),
+            (Affinity::Text, "'a' COLLATE NOCASE", Datum::Null),
+            (Affinity::Text, "CURRENT_TIMESTAMP", Datum::Null),
+        ] {
+            assert_eq!(value_in_older_rows(affinity, Some(default)), Some(value), "{default}");
+        }
     }
 }

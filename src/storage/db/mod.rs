@@ -66,6 +66,7 @@ pub use begin::{begin_snapshot, ensure_snapshot, repair_found};
 pub use datum::{Datum, encode, from_json};
 pub use datum::{decode, decode_all, encode_all, encoded, hex, order, to_json, unhex};
 pub use default::default_value;
+pub(crate) use default::value_in_older_rows;
 pub use error::DbError;
 pub use error::{Doing, is_busy, is_row_error, is_statement_error};
 pub use extension::load_extension;

@@ -181,7 +181,7 @@ impl Table {
         let (definitions, options) = items(&words);
         let (without_rowid, strict) = (has(options, "without"), has(options, "strict"));
         let what = format!("read the definition of {sql}");
-        let columns = read_columns(conn, &what, &sql, &definitions)?;
+        let columns = read_columns(conn, &what, &name, &definitions)?;
         let (terms, is_rowid) = read_key(conn, &what, &sql, &columns)?;
         if lasting && terms.is_empty() {
             return refused(
@@ -479,17 +479,26 @@ fn read_columns(
     table: &str,
     definitions: &[&[Token]],
 ) -> Result<Vec<Column>, DbError> {
-    let mut columns = conn.all(what, &format!("PRAGMA table_xinfo({table})"), [], |row| {
-        Ok(Column {
-            name: row.get(1)?,
-            type_name: one_spelling(&row.get::<_, String>(2)?),
-            not_null: row.get(3)?,
-            default: row.get(4)?,
-            key_position: row.get(5)?,
-            generated: row.get::<_, i64>(6)? >= 2,
-            reads: Vec::new(),
-        })
-    })?;
+    let mut columns =
+        conn.all(what, &format!("PRAGMA table_xinfo({})", ident(table)), [], |row| {
+            let (name, mut type_name): (String, _) =
+                (row.get(1)?, one_spelling(&row.get::<_, String>(2)?));
+            // The pragma shows the type `""` like a missing one, but its affinity is NUMERIC.
+            if type_name.is_empty()
+                && conn.column_metadata(None, table, name.as_str()).is_ok_and(|it| it.0.is_some())
+            {
+                type_name = ident("");
+            }
+            Ok(Column {
+                name,
+                type_name,
+                not_null: row.get(3)?,
+                default: row.get(4)?,
+                key_position: row.get(5)?,
+                generated: row.get::<_, i64>(6)? >= 2,
+                reads: Vec::new(),
+            })
+        })?;
     if !columns.iter().any(|column| column.generated) {
         return Ok(columns);
     }

@@ -39,7 +39,10 @@ use rusqlite::{Connection, ffi};
 
 pub use self::append::append;
 pub use self::fill::Fill;
-pub use self::merge::{Edited, Edits, LeafPath, LeafSplitter, Merge, Selection, Splice, Tree};
+pub use self::merge::{
+    Editable, Edited, Edits, LeafPath, LeafSplitter, Merge, Obstacle, Selection, Splice, Tree,
+    find_obstacle_to_update,
+};
 pub use self::pack::{Leaves, Packer};
 pub use self::place::Placing;
 pub use self::place::place;

@@ -24,7 +24,10 @@ use super::opened::Opened;
 use super::{Format, custody, prune};
 use crate::db::DbError;
 use check::Content;
-pub use edit::{Edited, Edits, LeafSplitter, Selection, Splice, Tree};
+pub use edit::{
+    Editable, Edited, Edits, LeafSplitter, Obstacle, Selection, Splice, Tree,
+    find_obstacle_to_update,
+};
 use run::{Branch, Run};
 
 /// The fewest leaves of a run. Shorter runs would seldom free a page.

@@ -59,9 +59,10 @@ impl Target {
         let columns = std::slice::from_ref(&self.column);
         let key = self.table.key.iter().filter(|_| compares_key).map(|key| key.name.clone());
         let key: Vec<String> = key.collect();
-        job.find_editable_tree(&self.table, &|conn| {
+        let tree = job.find_editable_tree(&self.table, &|conn| {
             Tree::for_update(conn, &self.table.name, columns, &key)
-        })
+        })?;
+        Ok(tree.ok())
     }
 
     /// Drafts the leaves that hold the values of `rows`. The key of each is the row's position,
@@ -91,7 +92,7 @@ impl Target {
             new.extend_from_slice(compared);
             edits.set(position, &old, &new);
         }
-        Ok(edits.drafted(conn, read_at)?.map(|edits| Arc::new(CellEdits { edits, unchanged })))
+        Ok(edits.drafted(conn, read_at)?.ok().map(|edits| Arc::new(CellEdits { edits, unchanged })))
     }
 
     fn split_key<'k>(&self, key: &'k [u8]) -> (&'k [u8], &'k [u8]) {

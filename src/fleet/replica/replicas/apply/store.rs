@@ -169,7 +169,9 @@ impl Apply<'_, '_> {
         })?;
         let Some(planned) = planned else { return Ok(false) };
         match self.commit(batch, Way::Pages(planned)) {
-            Err(RunError::SchemaChanged | RunError::TakenBack { .. }) => Ok(false),
+            Err(RunError::SchemaChanged | RunError::TooMuch | RunError::TakenBack { .. }) => {
+                Ok(false)
+            }
             written => Ok(written?.is_some()),
         }
     }

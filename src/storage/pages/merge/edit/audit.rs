@@ -1,7 +1,8 @@
 //! Checks every page that edits write, before it is written.
 //!
 //! It decodes pages and records by itself, and compares them with the former pages and with the
-//! values that the caller has given. So it shares no mistake with the code that has built them.
+//! values that the caller has given. It shares only the description of the table with the code that
+//! has built them, and [`super::read_back`] checks that.
 
 mod records;
 
@@ -32,6 +33,12 @@ pub(super) fn check_draft(
     for (former, page) in draft.former.iter().zip(originals) {
         before.read_branch(&former.divider, page, false).ok_or("a leaf is malformed")?;
     }
+    let applied = draft.edits.clone().filter(|at| draft.declined.binary_search(at).is_err());
+    let applied = applied.map(|at| &edits[at]);
+    if draft.leaves.is_empty() {
+        let is_right = !tree.adds && has_set(tree, &before.all, &before.all, applied);
+        return if is_right { Ok(()) } else { Err("leaves that stay lack their edits") };
+    }
     let mut after = Rows::new(tree, usable, rows);
     for leaf in &draft.leaves {
         after.read_branch(&leaf.divider, leaf.page.bytes(), true).ok_or(MALFORMED)?;
@@ -46,8 +53,6 @@ pub(super) fn check_draft(
     if after.all.iter().any(|row| row.has_chain) != draft.has_chains {
         return Err("the overflow pages of edited leaves are not known");
     }
-    let applied = draft.edits.clone().filter(|at| draft.declined.binary_search(at).is_err());
-    let applied = applied.map(|at| &edits[at]);
     let is_right = if tree.adds {
         let fence = Row::read(&draft.fence, false, usable);
         has_added(tree, (&before.all, &after.all), fence.as_ref(), applied)

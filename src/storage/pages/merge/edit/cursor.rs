@@ -22,9 +22,11 @@ pub(super) enum Below {
     Interior(usize),
     /// A leaf that a draft replaces: the draft's number, and the leaf's among its former ones.
     Leaf(usize, usize),
+    /// A leaf whose edits change nothing.
+    Kept,
 }
 
-/// A *branch* is a leaf with the divider before it. Without rowids, that divider is a record.
+/// It is at one branch. Without rowids, the divider of that is a record.
 pub(super) struct Cursor<'c> {
     pub pages: &'c Pages<'c>,
     tree: &'c Tree,

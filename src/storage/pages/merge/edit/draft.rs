@@ -5,10 +5,11 @@ use std::ops::Range;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::cursor::Cursor;
-use super::record::{Record, StoredKey, compare};
+use super::read_back::{RowKind, Sample};
+use super::record::{Record, StoredKey, compare, count_fields};
 use super::tree::Tree;
 use super::{Edit, audit};
-use crate::db::DbError;
+use crate::db::{self, DbError};
 use crate::pages::Format;
 use crate::pages::access::Pages;
 use crate::pages::builder::{Builder, rowid_divider};
@@ -40,12 +41,21 @@ pub(super) struct Draft {
     pub former: Vec<Former>,
     /// The divider after the last former leaf.
     pub fence: Vec<u8>,
+    /// Empty if the edits store what the former leaves have.
     pub leaves: Vec<Packed>,
+    /// Whether it ends only because the next leaf changes and its own do not, or the other way round.
+    pub is_continued: bool,
+    pub samples: Vec<Sample>,
     /// Whether any of its records has overflow pages.
     pub has_chains: bool,
 }
 
 impl Draft {
+    /// The leaves that its rows have afterwards.
+    pub fn count_leaves(&self) -> usize {
+        self.leaves.len().max(self.former.len())
+    }
+
     pub fn size(&self) -> usize {
         self.leaves.iter().map(|leaf| leaf.page.bytes().len()).sum()
     }
@@ -87,6 +97,10 @@ pub(super) struct Drafter<'d> {
     next: usize,
     declined: Vec<usize>,
     has_chains: bool,
+    /// Whether an edit of the last branch has changed its row, or was declined.
+    has_changed: bool,
+    /// The last changed row of each kind: the number of its edit, and that of its cell.
+    sampled: Vec<(RowKind, usize, usize)>,
     cells: Cells,
     record: Record,
 }
@@ -108,6 +122,8 @@ impl<'d> Drafter<'d> {
             next: 0,
             declined: Vec::new(),
             has_chains: false,
+            has_changed: false,
+            sampled: Vec::new(),
             cells: Cells { bytes, ends: Vec::new() },
             record: Record::default(),
         }))
@@ -156,7 +172,8 @@ impl<'d> Drafter<'d> {
         if !self.cursor.seek(self.edits[first].key)? {
             return Ok(None);
         }
-        let mut fence = Vec::new();
+        self.sampled.clear();
+        let (mut fence, mut changes, mut is_continued) = (Vec::new(), false, false);
         while former.len() < LEAVES_MAX && (former.is_empty() || self.cursor.advance()?) {
             let Some(count) =
                 count_before(&self.cursor, &self.edits[self.next..], self.cursor.fence())
@@ -167,15 +184,24 @@ impl<'d> Drafter<'d> {
                 break;
             }
             let (leaf, divider) = (self.cursor.open_leaf()?, self.cursor.divider().to_vec());
+            let before = (self.next, self.cells.ends.len(), self.declined.len(), self.has_chains);
             if self.merge_branch(&divider, &leaf, self.next + count).is_none() {
                 return Ok(None);
             }
+            if self.has_changed != changes && !former.is_empty() {
+                (self.next, self.has_chains, is_continued) = (before.0, before.3, true);
+                self.cells.ends.truncate(before.1);
+                self.declined.truncate(before.2);
+                break;
+            }
+            changes = self.has_changed;
             fence = self.cursor.fence().to_vec();
             former.push(Former { page: self.cursor.leaf(), hash: xxh3_128(leaf.bytes()), divider });
             opened.push(leaf);
         }
 
-        let Some(leaves) = self.pack(&former) else { return Ok(None) };
+        let packed = if changes { self.pack(&former) } else { Some(Default::default()) };
+        let Some((leaves, samples)) = packed else { return Ok(None) };
         let draft = Draft {
             edits: first..self.next,
             declined: std::mem::take(&mut self.declined),
@@ -183,6 +209,8 @@ impl<'d> Drafter<'d> {
             former,
             fence,
             leaves,
+            is_continued,
+            samples,
             has_chains: std::mem::take(&mut self.has_chains),
         };
         let originals: Vec<&[u8]> = opened.iter().map(Opened::bytes).collect();
@@ -194,6 +222,7 @@ impl<'d> Drafter<'d> {
 
     /// Merges the edits before number `end` with the cells of one branch.
     fn merge_branch(&mut self, divider: &[u8], leaf: &Opened, end: usize) -> Option<()> {
+        self.has_changed = false;
         if !self.tree.has_rowids() && !divider.is_empty() {
             self.merge_cell(leaf.shape, divider, end)?;
         }
@@ -220,10 +249,14 @@ impl<'d> Drafter<'d> {
                 std::cmp::Ordering::Less => self.add_record(),
                 std::cmp::Ordering::Greater => break,
                 std::cmp::Ordering::Equal => {
+                    let start = self.cells.bytes.len();
                     is_replaced = !self.tree.adds
                         && cell.spilled_bytes == 0
                         && self.record.set_fields(&self.tree.fields, record, edit).is_some()
                         && self.record.write_cell(rowid, usable, &mut self.cells.bytes).is_some();
+                    if !is_replaced || self.cells.bytes[start..] != bytes[..cell.end] {
+                        self.note_change(is_replaced.then(|| count_fields(record)));
+                    }
                     self.finish_edit(is_replaced);
                     break;
                 }
@@ -243,7 +276,21 @@ impl<'d> Drafter<'d> {
         let is_added = self.tree.adds
             && self.record.set_all(&self.tree.fields, &self.edits[self.next]).is_some()
             && self.record.write_cell(None, usable, &mut self.cells.bytes).is_some();
+        self.note_change(is_added.then_some(0));
         self.finish_edit(is_added);
+    }
+
+    /// Notes that the next edit changes a record of so many `fields`; `None` if it is declined.
+    #[inline]
+    fn note_change(&mut self, fields: Option<usize>) {
+        self.has_changed = true;
+        let Some(fields) = fields else { return };
+        let value = db::decode(self.edits[self.next].new).map(|(value, _)| value.data_type());
+        let row = (RowKind { fields, value }, self.next, self.cells.ends.len());
+        match self.sampled.iter_mut().find(|earlier| earlier.0 == row.0) {
+            Some(earlier) => *earlier = row,
+            None => self.sampled.push(row),
+        }
     }
 
     #[inline]
@@ -257,7 +304,7 @@ impl<'d> Drafter<'d> {
     }
 
     /// Spreads the cells evenly over as few leaves as hold them, but no fewer than there were.
-    fn pack(&self, former: &[Former]) -> Option<Vec<Packed>> {
+    fn pack(&self, former: &[Former]) -> Option<(Vec<Packed>, Vec<Sample>)> {
         let (has_rowids, cells) = (self.tree.has_rowids(), &self.cells);
         let is_divider_a_cell = !has_rowids && !former.first()?.divider.is_empty();
         let first = usize::from(is_divider_a_cell);
@@ -273,6 +320,14 @@ impl<'d> Drafter<'d> {
         let mut counts = least.max(former.len())..=cells.ends.len();
         let spans = counts.find_map(|leaves| self.spread(first, weight, leaves))?;
 
+        let samples = self.sampled.iter().map(|(kind, edit, cell)| Sample {
+            kind: *kind,
+            key: self.edits[*edit].key.to_vec(),
+            new: self.edits[*edit].new.to_vec(),
+            leaf: spans.iter().position(|span| span.contains(cell)),
+        });
+        let samples = samples.collect();
+
         let shape = Shape { is_leaf: true, has_rowids };
         let mut leaves: Vec<Packed> = Vec::with_capacity(spans.len());
         for span in spans {
@@ -285,7 +340,7 @@ impl<'d> Drafter<'d> {
             page.extend(span.map(|at| cells.get(at)));
             leaves.push(Packed { divider, page });
         }
-        Some(leaves)
+        Some((leaves, samples))
     }
 
     /// The cells of each of so many `leaves`, if those from `start` on fit, which have that `weight`.

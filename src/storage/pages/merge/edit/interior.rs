@@ -46,6 +46,11 @@ impl Layout {
         builder.build(Some(interiors[0].number), &branches, 0);
         builder.layout
     }
+
+    /// The numbers of all its pages.
+    pub fn numbers(&self) -> impl Iterator<Item = u32> {
+        self.leaves.iter().flatten().copied().chain(self.interiors.iter().map(|page| page.0))
+    }
 }
 
 struct LayoutBuilder<'b, 'a> {
@@ -74,6 +79,7 @@ impl<'b> LayoutBuilder<'b, '_> {
             let own = former(*place);
             let new = match *below {
                 Below::Leaf(draft, leaf) => self.number_leaves(draft, leaf),
+                Below::Kept => continue,
                 Below::Interior(at) => self.replace_interior(&self.interiors[at], own),
             };
             if !matches!(new[..], [only] if only.divider == own.divider) {

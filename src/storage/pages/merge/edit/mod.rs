@@ -4,15 +4,20 @@
 //! ```text
 //! a worker:    Edits --> draft new leaves in a snapshot --> audit
 //! the writer:  Splice::plan: confirm those drafts, and draft what they lack
-//!              Splice::apply: borrow pages --> new interior pages --> audit --> write
+//!              Splice::apply: borrow pages --> new interior pages --> audit --> write --> read back
 //! ```
 //!
-//! An edit *sets* fields of a record, or *adds* a record. An edit that is not known to be safe is
-//! *declined*, and the caller stores it with a statement.
+//! # Terms
+//! - An *edit* sets fields of a record, or adds a record. One that is not known to be safe is
+//!   *declined*, and the caller stores it with a statement.
+//! - A *branch* is a leaf with the divider before it, and a *fence* is the divider after a leaf.
+//! - A *draft* has the new leaves for some neighbouring ones. If its edits change nothing, it has none.
+//! - A *selection* is the part of a list of edits that one transaction stores.
+//! - A *graft* has the drafts of one b-tree, and a *splice* all grafts of a transaction.
 //!
 //! # Invariants
-//! - A draft replaces neighbouring leaves by at least as many. Each former leaf keeps its number,
-//!   so no page becomes free.
+//! - A draft replaces neighbouring leaves by at least as many, or leaves them alone. Each former
+//!   leaf keeps its number, so no page becomes free.
 //! - A draft is written only if its leaves, the dividers before them and the divider after the
 //!   last one are as they were read.
 //! - Overflow pages stay where they are. A record that has or would need some is declined.
@@ -22,7 +27,10 @@ mod cursor;
 mod draft;
 mod interior;
 mod maps;
+mod obstacle;
+mod plain;
 mod ranges;
+mod read_back;
 mod record;
 mod splice;
 #[cfg(test)]
@@ -36,6 +44,8 @@ use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
 use self::draft::{Draft, Drafter};
+pub use self::obstacle::{Editable, Obstacle};
+pub use self::plain::find_obstacle_to_update;
 pub use self::ranges::LeafSplitter;
 pub use self::splice::{Edited, Selection, Splice};
 pub use self::tree::Tree;
@@ -157,7 +167,7 @@ impl Edits {
             // They are all in the two leaves that are left to the writer.
             (self.len() as u64, 2)
         } else {
-            (sum(|draft| draft.edits.len()), sum(|draft| draft.leaves.len()))
+            (sum(|draft| draft.edits.len()), sum(Draft::count_leaves))
         };
         leaves.saturating_mul(edits) / own_leaves
     }
@@ -181,8 +191,7 @@ impl Edits {
         allowed.min_by_key(|end| end.abs_diff(wanted)).unwrap_or(start)
     }
 
-    /// Drafts the new leaves in the open snapshot of `conn`. Returns `None` if a statement should
-    /// store these edits, because they are sparse or mostly declined, or their order is not known.
+    /// Drafts the new leaves in the open snapshot of `conn`, unless a statement should store these edits.
     ///
     /// `read_at` comes from [`WalMark::before_snapshot`]. The writer reads only those leaves again that were written since.
     /// The first and the last leaf are left to the writer if other edits may share them.
@@ -190,31 +199,44 @@ impl Edits {
         mut self,
         conn: &Connection,
         read_at: WalMark,
-    ) -> Result<Option<Arc<Self>>, DbError> {
-        if self.is_empty() || !self.is_ascending() || !self.entries.iter().all(Self::is_ascending) {
-            return Ok(None);
+    ) -> Result<Editable<Arc<Self>>, DbError> {
+        if self.is_empty() {
+            return Ok(Err(Obstacle::Sparse));
+        } else if self.tree.refutation().is_some() {
+            return Ok(Err(Obstacle::Refuted));
+        } else if !self.is_ascending() || !self.entries.iter().all(Self::is_ascending) {
+            return Ok(Err(Obstacle::Unordered));
         }
         let _snapshot = db::ensure_snapshot(conn)?;
-        let Some(pages) = self.tree.open(conn)? else { return Ok(None) };
+        let Some(pages) = self.tree.open(conn)? else {
+            return Ok(Err(Obstacle::Other("the schema has changed")));
+        };
         let edits: Vec<Edit<'_>> = (0..self.len()).map(|at| self.get(at)).collect();
         let Some(mut drafter) = Drafter::between_ends(&pages, &self.tree, &edits)? else {
-            return Ok(None);
+            return Ok(Err(Obstacle::Unordered));
         };
 
         let (mut drafts, mut leaves, mut declined, mut bytes) = (Vec::new(), 0, 0, 0);
+        let mut runs = 0_usize;
         while !drafter.is_done() && bytes < DRAFTED_BYTES_MAX {
-            let Some(draft) = drafter.next()? else { return Ok(None) };
+            let Some(draft) = drafter.next()? else { return Ok(Err(Obstacle::Unordered)) };
             leaves += draft.former.len();
             declined += draft.declined.len();
             bytes += draft.size();
-            let is_sparse = leaves < DENSE_LEAVES * drafts.len().saturating_sub(DENSE_LEAVES);
-            if is_sparse || declined > self.len() / 4 {
-                return Ok(None);
+            if leaves < DENSE_LEAVES * runs.saturating_sub(DENSE_LEAVES) {
+                return Ok(Err(Obstacle::Sparse));
+            } else if declined > self.len() / 4 {
+                return Ok(Err(Obstacle::LargeRows));
             }
+            runs += usize::from(!draft.is_continued);
             drafts.push(Arc::new(draft));
         }
+        let bounds = [edits[0].key, edits[edits.len() - 1].key];
+        if let Some(column) = self.tree.queries.find_failing_column(conn, bounds)? {
+            return Ok(Err(Obstacle::Generated(column.to_owned())));
+        }
         (self.drafts, self.read_at) = (drafts, read_at);
-        Ok(Some(Arc::new(self)))
+        Ok(Ok(Arc::new(self)))
     }
 
     fn is_ascending(&self) -> bool {

@@ -82,6 +82,15 @@ fn compare_fields(key: &[u8], record: &[u8]) -> Option<Ordering> {
     Some(Ordering::Equal)
 }
 
+/// The number of values in a record. Each number in its header ends with a byte below 128.
+#[inline]
+pub(super) fn count_fields(record: &[u8]) -> usize {
+    let mut start = 0;
+    let end = read_varint(record, &mut start).and_then(|end| usize::try_from(end).ok());
+    let kinds = end.and_then(|end| record.get(start..end)).unwrap_or_default();
+    kinds.iter().filter(|byte| **byte < 0x80).count()
+}
+
 /// A record under construction.
 #[derive(Default)]
 pub(super) struct Record {

@@ -8,6 +8,7 @@ use rusqlite::{Connection, TransactionState};
 use super::cursor::{Below, Cursor, Interior};
 use super::draft::{Draft, Drafter};
 use super::interior::Layout;
+use super::read_back::Sample;
 use super::tree::Tree;
 use super::{DENSE_LEAVES, Edit, Edits, audit, maps};
 use crate::db::{self, DbError};
@@ -66,7 +67,7 @@ impl Selection {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Edited {
     pub rows: u64,
-    /// The new leaves of their table.
+    /// The leaves of their table that hold them.
     pub leaves: u64,
 }
 
@@ -75,6 +76,8 @@ struct Graft {
     tree: Arc<Tree>,
     interiors: Vec<Interior>,
     drafts: Vec<Arc<Draft>>,
+    /// The drafts without new leaves.
+    kept: Vec<Arc<Draft>>,
     new_pages: usize,
 }
 
@@ -106,10 +109,10 @@ impl Splice {
         let Some([declined, redrafted]) = planner.take_selections(&selections)? else {
             return Ok(None);
         };
-        if planner.drafts.iter().map(|draft| draft.former.len()).sum::<usize>() < DENSE_LEAVES {
+        let mut grafts = vec![planner.finish()];
+        if grafts[0].all_drafts().map(|draft| draft.former.len()).sum::<usize>() < DENSE_LEAVES {
             return Ok(None);
         }
-        let mut grafts = vec![planner.finish()];
 
         for (place, index) in tree.indexes.iter().enumerate() {
             let mut entries = Vec::new();
@@ -130,6 +133,10 @@ impl Splice {
         Ok(Some(Self { selections, declined, redrafted, grafts }))
     }
 
+    pub fn tree(&self) -> &Arc<Tree> {
+        &self.grafts[0].tree
+    }
+
     pub fn selections(&self) -> &[Selection] {
         &self.selections
     }
@@ -148,7 +155,7 @@ impl Splice {
     pub fn edited(&self) -> Edited {
         let selected = self.selections.iter().map(|it| it.numbers.len() - it.omitted.len());
         let rows = selected.sum::<usize>() - self.declined.iter().map(Vec::len).sum::<usize>();
-        let leaves: usize = self.grafts[0].drafts.iter().map(|draft| draft.leaves.len()).sum();
+        let leaves: usize = self.grafts[0].all_drafts().map(Draft::count_leaves).sum();
         Edited { rows: rows as u64, leaves: leaves as u64 }
     }
 
@@ -165,41 +172,84 @@ impl Splice {
     /// Writes the pages. Statements of the same transaction may use their table only if
     /// `statements_follow`. No savepoint may be open. After an error, the caller must roll back.
     /// It must empty the connection's cache once the transaction has ended in either way.
+    ///
+    /// If `SQLite` then reads a sampled row differently than expected, it fails, and the tree has its
+    /// [refutation](Tree::refutation).
     pub fn apply(&self, conn: &Connection, statements_follow: bool) -> Result<(), DbError> {
-        let tree = &self.grafts[0].tree;
+        let tree = self.tree();
         let before = Pages::open(conn, Purpose::Migrating)?;
         if !tree.is_current(&before) {
             return Err(before.failed_audit("the schema has changed since the pages were planned"));
         }
+        let samples = self.grafts[0].choose_samples();
+        let former = samples.iter().map(|(_, sample)| sample.read_former(conn, tree));
+        let former: Vec<_> = former.collect::<Result<_, _>>()?;
+
         let count = self.grafts.iter().map(|graft| graft.new_pages).sum();
         let lent = if count > 0 { borrow(&before, tree.lender, count)? } else { Vec::new() };
         let pages = Pages::open(conn, Purpose::Migrating)?;
         custody::check_loan(&before.header, &pages, &lent)?;
 
-        let (mut unused, mut replaced) = (&lent[..], Vec::new());
+        let (mut unused, mut layouts) = (&lent[..], Vec::new());
         for graft in &self.grafts {
             let own = unused.split_off(..graft.new_pages);
             let own = own.ok_or_else(|| pages.failed_audit("it has borrowed too few pages"))?;
-            replaced.extend(graft.write(&pages, own)?);
+            layouts.push(graft.write(&pages, own)?);
         }
+
         // With `auto_vacuum = FULL`, the commit moves pages, and so parses them.
-        if statements_follow || pages.header.vacuums_at_commit {
-            // SQLite has marked the pages that it handed over as not parsed.
-            replaced.retain(|page| lent.binary_search(page).is_err());
-            pages.reparse(replaced)?;
+        let reads_any_page = statements_follow || pages.header.vacuums_at_commit;
+        let sampled = samples.iter().map(|(draft, it)| Some(layouts[0].leaves[*draft][it.leaf?]));
+        let mut needed: Vec<u32> = match sampled.collect::<Option<Vec<u32>>>() {
+            Some(leaves) if !reads_any_page => {
+                layouts[0].interiors.iter().map(|page| page.0).chain(leaves).collect()
+            }
+            _ => layouts.iter().flat_map(Layout::numbers).collect(),
+        };
+        // SQLite has marked the pages that it handed over as not parsed.
+        needed.retain(|page| lent.binary_search(page).is_err());
+        if !needed.is_empty() {
+            pages.reparse(needed)?;
+        }
+        for ((_, sample), former) in samples.iter().zip(former) {
+            if let Some(difference) = sample.find_difference(conn, tree, former.as_deref())? {
+                return Err(pages.failed_audit(tree.refutation.get_or_init(|| difference)));
+            }
         }
         Ok(())
     }
 }
 
 impl Graft {
+    fn all_drafts(&self) -> impl Iterator<Item = &Draft> {
+        self.drafts.iter().chain(&self.kept).map(Arc::as_ref)
+    }
+
     fn pages_read(&self) -> impl Iterator<Item = u32> {
-        let leaves = self.drafts.iter().flat_map(|draft| &draft.former).map(|leaf| leaf.page);
+        let leaves = self.all_drafts().flat_map(|draft| &draft.former).map(|leaf| leaf.page);
         self.interiors.iter().map(|interior| interior.number).chain(leaves)
     }
 
-    /// Writes its pages, of which the new ones get the numbers `lent`. Returns the numbers of all.
-    fn write(&self, pages: &Pages<'_>, lent: &[u32]) -> Result<Vec<u32>, DbError> {
+    /// One row of each kind, after the number of its draft. A row in a leaf is the cheaper one to read.
+    fn choose_samples(&self) -> Vec<(usize, &Sample)> {
+        let mut chosen: Vec<(usize, &Sample)> = Vec::new();
+        for (number, draft) in self.drafts.iter().enumerate() {
+            for sample in &draft.samples {
+                match chosen.iter_mut().find(|(_, other)| other.kind == sample.kind) {
+                    Some(other) if other.1.leaf.is_none() => *other = (number, sample),
+                    Some(_) => {}
+                    None => chosen.push((number, sample)),
+                }
+            }
+        }
+        chosen
+    }
+
+    /// Writes its pages, of which the new ones get the numbers `lent`.
+    fn write(&self, pages: &Pages<'_>, lent: &[u32]) -> Result<Layout, DbError> {
+        if self.drafts.is_empty() {
+            return Ok(Layout::default());
+        }
         let mut unused = lent.iter().copied();
         let allocate = &mut || unused.next().unwrap_or(0);
         let layout = Layout::new(pages.header.format(), &self.interiors, &self.drafts, allocate);
@@ -209,18 +259,17 @@ impl Graft {
         let leaves = self.drafts.iter().flat_map(|draft| &draft.leaves).map(|leaf| &leaf.page);
         let leaves = layout.leaves.iter().flatten().copied().zip(leaves);
         let all = leaves.chain(layout.interiors.iter().map(|(number, page)| (*number, page)));
-        let (mut statement, mut written) = (pages.writing(true)?, Vec::new());
+        let mut statement = pages.writing(true)?;
         let overwriting = db::Overwriting::begin(pages.conn);
         for (number, page) in all {
             pages.write_by(&mut statement, number, page.bytes())?;
-            written.push(number);
         }
         drop((overwriting, statement));
 
         if pages.header.has_auto_vacuum {
             self.update_maps(pages, &layout, lent)?;
         }
-        Ok(written)
+        Ok(layout)
     }
 
     fn update_maps(&self, pages: &Pages<'_>, layout: &Layout, lent: &[u32]) -> Result<(), DbError> {
@@ -244,6 +293,7 @@ struct Planner<'p> {
     cursor: Cursor<'p>,
     tree: &'p Arc<Tree>,
     drafts: Vec<Arc<Draft>>,
+    kept: Vec<Arc<Draft>>,
     pages_left: usize,
 }
 
@@ -254,7 +304,13 @@ impl<'p> Planner<'p> {
         pages_left: usize,
     ) -> Result<Option<Self>, DbError> {
         let cursor = Cursor::new(pages, tree)?;
-        Ok(cursor.map(|cursor| Self { cursor, tree, drafts: Vec::new(), pages_left }))
+        Ok(cursor.map(|cursor| Self {
+            cursor,
+            tree,
+            drafts: Vec::new(),
+            kept: Vec::new(),
+            pages_left,
+        }))
     }
 
     /// Takes the drafts that still hold, and drafts the edits between them. Returns the numbers
@@ -334,11 +390,14 @@ impl<'p> Planner<'p> {
             return Ok(false);
         }
 
+        let is_kept = draft.leaves.is_empty();
         for (leaf, (interior, place)) in places.into_iter().enumerate() {
-            cursor.interiors[interior].below.insert(place, Below::Leaf(self.drafts.len(), leaf));
+            let below = if is_kept { Below::Kept } else { Below::Leaf(self.drafts.len(), leaf) };
+            cursor.interiors[interior].below.insert(place, below);
         }
         self.pages_left -= draft.leaves.len();
-        self.drafts.push(Arc::clone(draft));
+        let list = if is_kept { &mut self.kept } else { &mut self.drafts };
+        list.push(Arc::clone(draft));
         Ok(true)
     }
 
@@ -348,7 +407,7 @@ impl<'p> Planner<'p> {
             new_pages += 1;
             u32::MAX
         });
-        let Self { cursor: Cursor { interiors, .. }, tree, drafts, .. } = self;
-        Graft { tree: Arc::clone(tree), interiors, drafts, new_pages }
+        let Self { cursor: Cursor { interiors, .. }, tree, drafts, kept, .. } = self;
+        Graft { tree: Arc::clone(tree), interiors, drafts, kept, new_pages }
     }
 }

@@ -170,7 +170,7 @@ fn set_fields_equal_an_update() {
             edits.set(&encoded(&old[..1]), &encoded(&old[1..]), &encoded(&new));
             values.push([&old[..], &new].concat());
         }
-        let Some(edits) =
+        let Ok(edits) =
             edits.drafted(&scene.conn, db::WalMark::before_snapshot(&scene.conn)).expect("drafts")
         else {
             continue;
@@ -254,10 +254,11 @@ fn only_a_statement_that_just_stores_its_record_gets_a_tree() {
     let has_tree = |schema: &str| {
         let scene = Scene::new(512, 0, schema);
         scene.conn.execute_batch("PRAGMA foreign_keys = ON").expect("a setting");
-        Tree::for_update(&scene.conn, "t", &["c".to_owned()], &[]).expect(schema).is_some()
+        Tree::for_update(&scene.conn, "t", &["c".to_owned()], &[]).expect(schema).is_ok()
     };
     for schema in [
         "CREATE TABLE t (a, c)",
+        "CREATE TABLE t (a, g AS (json(a)) NOT NULL UNIQUE, c, h AS (lower(c) || g))",
         "CREATE TABLE t (a UNIQUE CHECK (a > 0), c REAL NOT NULL DEFAULT 0)",
         "CREATE TABLE t (a INT, b TEXT, c ANY, PRIMARY KEY (b, a)) STRICT, WITHOUT ROWID",
         "CREATE TABLE t (a, c); CREATE TRIGGER r AFTER UPDATE OF a ON t BEGIN SELECT 1; END",
@@ -270,6 +271,8 @@ fn only_a_statement_that_just_stores_its_record_gets_a_tree() {
         "CREATE TABLE t (a, c CHECK (c IS NULL))",
         "CREATE TABLE t (a, c, CHECK (a < c))",
         "CREATE TABLE t (a, c, g AS (c) STORED)",
+        "CREATE TABLE t (a, c, g AS (c), h AS (abs(g)))",
+        "CREATE TABLE t (a ANY, c ANY, g INT AS (c)) STRICT",
         "CREATE TABLE p (k PRIMARY KEY); CREATE TABLE t (a, c REFERENCES p DEFERRABLE INITIALLY DEFERRED)",
         "CREATE TABLE t (a, c); CREATE INDEX i ON t (a) WHERE c",
         "CREATE TABLE t (a, c); CREATE INDEX i ON t (a + c)",

@@ -1,38 +1,33 @@
-//! Decides whether the records of a table may be edited without `SQLite`, and describes them.
-//!
-//! That is allowed only where the equal statement would do nothing but store the record: its
-//! bytecode must consist of known instructions. A trigger, a check, a foreign key or a further
-//! index adds others.
+//! Describes the records of a table that may be edited without `SQLite`.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use rusqlite::Connection;
 use rusqlite::types::{Type, ValueRef};
 
-use crate::db::explain::{Instruction, bytecode};
+use super::obstacle::{Editable, Obstacle};
+use super::plain::{
+    DOES_MORE, WHAT, find_obstacle_in_statement, find_obstacle_in_table, find_obstacle_to_update,
+};
+use super::read_back::Queries;
 use crate::db::keys::parameters;
 use crate::db::quote::{ident, list};
 use crate::db::record::stored_columns;
 use crate::db::schema::Object;
-use crate::db::{self, Affinity, Datum, DbError, Doing, KeyKind, Sql, Table};
+use crate::db::{self, Affinity, Datum, DbError, KeyKind, Sql, Table};
 use crate::pages::access::{Pages, Purpose};
 use crate::pages::place::LENDER;
 
-const WHAT: &str = "find out whether pages can be edited";
-
-/// Instructions that only find a row, move values, and store a record.
-const PLAIN: &str = "Init Goto Transaction TableLock Noop Halt HaltIfNull OpenWrite Close Variable \
-    Null SoftNull IsNull Integer Int64 Real String8 Copy SCopy IntCopy Column Rowid RealAffinity \
-    Affinity TypeCheck MakeRecord SeekRowid NotExists SeekGE IdxGT NotFound NoConflict \
-    FinishSeek Insert IdxInsert IdxDelete Delete";
-/// The result codes with which those may end: success, and a violated primary key.
-const PLAIN_HALTS: [i64; 2] = [0, 1555];
+/// Gives older records a wrong value for each column that they lack, so that tests can see [`super::read_back`] fail.
+/// This variable is no part of the interface.
+const SABOTAGE: &str = "DOTFILL_TEST_WRONG_DEFAULTS";
 
 /// One field of a record.
 pub(super) struct Field {
     /// The place of its value among those of an edit.
     pub given: Option<usize>,
-    /// What it holds in a record that is older than its column; `None` if that is not known.
+    /// What `SQLite` shows in a record that is older than its column, or stores in an added one; `None` if that is
+    /// not known.
     pub default: Option<Datum>,
     /// A `REAL` column stores a whole number as an integer.
     pub is_real: bool,
@@ -78,6 +73,10 @@ pub struct Tree {
     /// All fields of an added record, or those up to the last one that is set.
     pub(super) fields: Vec<Field>,
     pub(super) indexes: Vec<Index>,
+    /// Empty for an index.
+    pub(super) queries: Queries,
+    /// See [`Self::refutation`].
+    pub(super) refutation: OnceLock<String>,
 }
 
 impl Tree {
@@ -88,25 +87,23 @@ impl Tree {
         table: &str,
         columns: &[String],
         compared: &[String],
-    ) -> Result<Option<Arc<Self>>, DbError> {
+    ) -> Result<Editable<Arc<Self>>, DbError> {
         let _snapshot = db::ensure_snapshot(conn)?;
         let table = Table::read_to_index(conn, table)?;
-        let given = [columns, compared].concat();
-        let Some(mut tree) = Self::describe(conn, &table, &given)? else { return Ok(None) };
-        let is_key = |name: &String| table.column(name).is_none_or(|it| it.key_position > 0);
-        let row = list(table.scan.terms.iter().map(|term| term.sql.clone()));
-        let sql = format!(
-            "UPDATE main.{} SET {} WHERE ({row}) = ({})",
-            table.sql(),
-            list(columns.iter().map(|name| format!("{} = ?", ident(name)))),
-            list(table.scan.terms.iter().map(|_| "?".to_owned())),
-        );
-        if columns.iter().any(is_key) || !is_plain(conn, &sql, &[tree.root])? {
-            return Ok(None);
+        if let Some(obstacle) = find_obstacle_to_update(conn, &table, columns)? {
+            return Ok(Err(obstacle));
         }
-        let last = tree.fields.iter().rposition(|field| field.given.is_some());
-        tree.fields.truncate(last.map_or(0, |last| last + 1));
-        Ok(Some(Arc::new(tree)))
+        let tree = Self::describe(conn, &table, &[columns, compared].concat())?;
+        Ok(tree.map(|mut tree| {
+            let last = tree.fields.iter().rposition(|field| field.given.is_some());
+            tree.fields.truncate(last.map_or(0, |last| last + 1));
+            tree.set_defaults(&table, db::value_in_older_rows);
+            if std::env::var_os(SABOTAGE).is_some() {
+                let others = tree.fields.iter_mut().filter(|field| field.given.is_none());
+                others.for_each(|field| field.default = Some(Datum::Blob(SABOTAGE.into())));
+            }
+            Arc::new(tree)
+        }))
     }
 
     /// For edits that add rows with these `columns` to a table without rowids, and to its indexes.
@@ -114,25 +111,31 @@ impl Tree {
         conn: &Connection,
         table: &str,
         columns: &[String],
-    ) -> Result<Option<Arc<Self>>, DbError> {
+    ) -> Result<Editable<Arc<Self>>, DbError> {
         let _snapshot = db::ensure_snapshot(conn)?;
         let table = Table::read_to_index(conn, table)?;
-        let Some(mut tree) = Self::describe(conn, &table, columns)? else { return Ok(None) };
-        let is_known = |field: &Field| field.given.is_some() || field.default.is_some();
-        if tree.key_fields == 0 || !tree.fields.iter().all(is_known) {
-            return Ok(None);
+        if let Some(obstacle) = find_obstacle_in_table(conn, &table)? {
+            return Ok(Err(obstacle));
         }
-        tree.adds = true;
+        let mut tree = match Self::describe(conn, &table, columns)? {
+            Ok(tree) => Self { adds: true, ..tree },
+            Err(obstacle) => return Ok(Err(obstacle)),
+        };
+        tree.set_defaults(&table, db::default_value);
+        let is_known = |field: &Field| field.given.is_some() || field.default.is_some();
+        let computes = table.columns.iter().any(|column| column.generated);
+        if tree.key_fields == 0 || computes || !tree.fields.iter().all(is_known) {
+            return Ok(Err(DOES_MORE));
+        }
 
-        let stored = stored_columns(conn, &table)?;
         let sql = "SELECT name, \"unique\" OR partial FROM pragma_index_list(?1, 'main') \
                    WHERE origin <> 'pk'";
         let indexes: Vec<(String, bool)> =
             conn.all(WHAT, sql, [&table.name], |row| row.try_into())?;
         for (name, is_special) in indexes {
-            match tree.describe_index(conn, &stored, &name)? {
+            match tree.describe_index(conn, &name)? {
                 Some(index) if !is_special => tree.indexes.push(index),
-                _ => return Ok(None),
+                _ => return Ok(Err(Obstacle::Index(name))),
             }
         }
 
@@ -141,25 +144,22 @@ impl Tree {
         let sql = format!("INSERT INTO main.{} ({names}) VALUES ({values})", table.sql());
         let roots: Vec<u32> =
             tree.indexes.iter().map(|index| index.tree.root).chain([tree.root]).collect();
-        Ok(is_plain(conn, &sql, &roots)?.then(|| Arc::new(tree)))
+        let obstacle = find_obstacle_in_statement(conn, &table, &sql, &roots)?;
+        Ok(obstacle.map_or_else(|| Ok(Arc::new(tree)), Err))
     }
 
+    /// Its fields have no defaults yet.
     fn describe(
         conn: &Connection,
         table: &Table,
         columns: &[String],
-    ) -> Result<Option<Self>, DbError> {
-        let has_plain_order = table.key_kind != KeyKind::WithoutRowid
-            || table.key.iter().all(|key| key.collation == "BINARY")
-                && table.scan.terms.iter().all(|term| !term.descending);
-        if !has_plain_order
-            || table.columns.iter().any(|column| column.generated)
-            || conn.setting::<String>("encoding")? != "UTF-8"
-            || crate::pages::obstacle(conn)?.is_some()
-        {
-            return Ok(None);
+    ) -> Result<Editable<Self>, DbError> {
+        if let Some(clause) = crate::pages::obstacle(conn)? {
+            return Ok(Err(Obstacle::Other(clause)));
         }
-        let Some(lender) = Object::named(conn, LENDER)? else { return Ok(None) };
+        let Some(lender) = Object::named(conn, LENDER)? else {
+            return Ok(Err(Obstacle::Other("dotfill's own tables are missing")));
+        };
 
         let field = |name: &String| {
             let column = table.column(name)?;
@@ -173,20 +173,23 @@ impl Tree {
             };
             Some(Field {
                 given: columns.iter().position(|given| given.eq_ignore_ascii_case(name)),
-                default: db::default_value(affinity, column.default.as_deref()),
+                default: None,
                 is_real: affinity == Affinity::Real,
                 not_null: column.not_null,
                 only,
             })
         };
-        let fields: Option<Vec<Field>> = stored_columns(conn, table)?.iter().map(field).collect();
+        let stored = stored_columns(conn, table)?;
+        let fields: Option<Vec<Field>> = stored.iter().map(field).collect();
         // A key may name a column twice, and a statement may set one twice.
         let is_one_to_one = |fields: &Vec<Field>| {
-            fields.len() == table.columns.len()
+            fields.len() == table.stored_columns().count()
                 && fields.iter().filter(|field| field.given.is_some()).count() == columns.len()
         };
-        let Some(fields) = fields.filter(is_one_to_one) else { return Ok(None) };
-        Ok(Some(Self {
+        let Some(fields) = fields.filter(is_one_to_one) else {
+            return Ok(Err(Obstacle::Other("it or the table's key names a column twice")));
+        };
+        Ok(Ok(Self {
             root: Object::existing(conn, &table.name)?.root(),
             lender: lender.root(),
             schema_version: Pages::open(conn, Purpose::Migrating)?.header.schema_version,
@@ -194,19 +197,25 @@ impl Tree {
             adds: false,
             fields,
             indexes: Vec::new(),
+            queries: Queries::new(table, stored, columns),
+            refutation: OnceLock::new(),
         }))
     }
 
-    /// Returns `None` unless each term of the index is one of the `stored` columns, in plain order.
-    fn describe_index(
-        &self,
-        conn: &Connection,
-        stored: &[String],
-        name: &str,
-    ) -> Result<Option<Index>, DbError> {
+    fn set_defaults(&mut self, table: &Table, find: fn(Affinity, Option<&str>) -> Option<Datum>) {
+        for (field, name) in self.fields.iter_mut().zip(&self.queries.columns) {
+            let column = table.column(name);
+            field.default =
+                column.and_then(|it| find(table.affinity_of(name), it.default.as_deref()));
+        }
+    }
+
+    /// Returns `None` unless each term of the index is a stored column, in plain order.
+    fn describe_index(&self, conn: &Connection, name: &str) -> Result<Option<Index>, DbError> {
         let sql = "SELECT iif(NOT \"desc\" AND upper(coll) = 'BINARY', name, NULL) \
                    FROM pragma_index_xinfo(?1, 'main') ORDER BY seqno";
         let terms: Vec<Option<String>> = conn.all(WHAT, sql, [name], |row| row.get(0))?;
+        let stored = &self.queries.columns;
         let field = |term: &Option<String>| stored.iter().position(|it| Some(it) == term.as_ref());
         let Some(fields) = terms.iter().map(field).collect::<Option<Vec<_>>>() else {
             return Ok(None);
@@ -218,9 +227,16 @@ impl Tree {
             key_fields: fields.len(),
             fields: (0..fields.len()).map(any).collect(),
             indexes: Vec::new(),
+            queries: Queries::default(),
+            refutation: OnceLock::new(),
             ..*self
         };
         Ok(Some(Index { tree: Arc::new(tree), fields }))
+    }
+
+    /// How `SQLite` has contradicted an edit of this tree, if it has. That transaction has failed.
+    pub fn refutation(&self) -> Option<&str> {
+        self.refutation.get().map(String::as_str)
     }
 
     pub(super) fn has_rowids(&self) -> bool {
@@ -236,23 +252,4 @@ impl Tree {
     pub(super) fn is_current(&self, pages: &Pages<'_>) -> bool {
         pages.header.schema_version == self.schema_version && pages.header.is_in_wal_mode
     }
-}
-
-/// Whether `sql` only stores records, in exactly the trees with these `roots`.
-fn is_plain(conn: &Connection, sql: &str, roots: &[u32]) -> Result<bool, DbError> {
-    let program = match bytecode(conn, sql) {
-        // It needs a function or a collation that only the application has.
-        Err(error) if db::is_statement_error(&error) => return Ok(false),
-        program => program.doing(WHAT)?,
-    };
-    let is_known = |one: &Instruction| {
-        PLAIN.split_whitespace().any(|name| name == one.opcode)
-            && (one.opcode != "Halt" || PLAIN_HALTS.contains(&one.p1))
-    };
-    let opened = program.iter().filter(|one| one.opcode == "OpenWrite");
-    let mut opened: Vec<i64> = opened.map(|one| one.p2).collect();
-    let mut roots: Vec<i64> = roots.iter().copied().map(i64::from).collect();
-    opened.sort_unstable();
-    roots.sort_unstable();
-    Ok(opened == roots && program.iter().all(is_known))
 }

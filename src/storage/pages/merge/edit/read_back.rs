@@ -1,0 +1,127 @@
+//! Has `SQLite` read a sample of the edited rows, before and after their pages are replaced.
+//!
+//! The audit takes defaults, affinities and the order of fields from the same [`Tree`] as the drafter. This check takes
+//! the former row, the new one and the columns' affinities from `SQLite`.
+
+use rusqlite::types::{ToSqlOutput, Type};
+use rusqlite::{Connection, params_from_iter};
+
+use super::tree::Tree;
+use crate::db::quote::{all, ident, list};
+use crate::db::{self, DbError, Table};
+use crate::pages::is_damage;
+
+const WHAT: &str = "read edited rows back";
+
+/// Each transaction checks one row of each kind.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) struct RowKind {
+    /// The number of fields in its former record; 0 if it is added.
+    pub fields: usize,
+    /// The type of its first new value.
+    pub value: Option<Type>,
+}
+
+/// An edit that has changed its row.
+pub(super) struct Sample {
+    pub kind: RowKind,
+    pub key: Vec<u8>,
+    pub new: Vec<u8>,
+    /// Which new leaf of its draft has the row; `None` if it is a divider.
+    pub leaf: Option<usize>,
+}
+
+/// The queries for one table. Those for a row select the columns in the order of their fields.
+#[derive(Default)]
+pub(super) struct Queries {
+    pub columns: Vec<String>,
+    former_row: String,
+    /// Finds no row in which a given value has a type that its column would have converted.
+    new_row: String,
+    /// Each virtual column, with the query that computes it for the rows between two keys.
+    generated: Vec<(String, String)>,
+}
+
+impl Queries {
+    pub fn new(table: &Table, stored: Vec<String>, given: &[String]) -> Self {
+        let from = format!("FROM main.{} NOT INDEXED WHERE", table.sql());
+        let names = list(stored.iter().map(|name| ident(name)));
+        let former_row = format!("SELECT {names} {from} {}", table.scan.is_at());
+        // Numbers sort before all texts. A comparison applies the column's affinity, unless a `+` takes that off.
+        let fit = given.iter().map(|name| {
+            format!("({0} < '' COLLATE BINARY) IS (+{0} < '' COLLATE BINARY)", ident(name))
+        });
+        let between = table.scan.between().unwrap_or_default();
+        let generated = table.columns.iter().filter(|column| column.generated).map(|column| {
+            (column.name.clone(), format!("SELECT count({}) {from} {between}", ident(&column.name)))
+        });
+        Self {
+            columns: stored,
+            new_row: format!("{former_row} AND {}", all(fit)),
+            former_row,
+            generated: generated.collect(),
+        }
+    }
+
+    /// A virtual column that `SQLite` cannot compute for some row between two encoded keys. An `UPDATE` of that row fails.
+    pub fn find_failing_column(
+        &self,
+        conn: &Connection,
+        bounds: [&[u8]; 2],
+    ) -> Result<Option<&str>, DbError> {
+        for (name, sql) in &self.generated {
+            match read_row(conn, sql, &bounds.concat()) {
+                Err(error) if error.is_statement_error() => return Ok(Some(name)),
+                computed => computed?,
+            };
+        }
+        Ok(None)
+    }
+}
+
+impl Sample {
+    /// The encoded values of the row; `None` if it does not exist yet.
+    pub fn read_former(&self, conn: &Connection, tree: &Tree) -> Result<Option<Vec<u8>>, DbError> {
+        read_row(conn, &tree.queries.former_row, &self.key)
+    }
+
+    /// How the written row differs from the `former` one with this edit, if it does.
+    pub fn find_difference(
+        &self,
+        conn: &Connection,
+        tree: &Tree,
+        former: Option<&[u8]>,
+    ) -> Result<Option<String>, DbError> {
+        let found = match read_row(conn, &tree.queries.new_row, &self.key) {
+            Err(error) if is_damage(&error) => None,
+            found => found?,
+        };
+        let Some(found) = found.filter(|_| former.is_none() == tree.adds) else {
+            return Ok(Some(
+                "SQLite does not find an edited row, or would convert its value".to_owned(),
+            ));
+        };
+        let added = [&self.key[..], &self.new].concat();
+        let (mut expected, mut found) =
+            (db::decode_all(former.unwrap_or(&added)), db::decode_all(&found));
+        let differs = |(at, _): &(usize, &String)| {
+            let given = tree.fields.get(*at).and_then(|field| field.given).filter(|_| !tree.adds);
+            let kept = expected.next();
+            found.next() != given.map_or(kept, |given| db::decode_all(&self.new).nth(given))
+        };
+        Ok(tree.queries.columns.iter().enumerate().find(differs).map(|(_, name)| {
+            format!("SQLite reads an unexpected value in column {} of an edited row", ident(name))
+        }))
+    }
+}
+
+/// The encoded values of the first row. The query stops there, so it reads no further page.
+fn read_row(conn: &Connection, sql: &str, parameters: &[u8]) -> Result<Option<Vec<u8>>, DbError> {
+    let parameters = params_from_iter(db::decode_all(parameters).map(ToSqlOutput::Borrowed));
+    let mut values = None;
+    db::scan(conn, (WHAT, sql), parameters, &mut |row| {
+        values = Some(row.bytes().to_vec());
+        Ok(false)
+    })?;
+    Ok(values)
+}
