@@ -227,7 +227,7 @@ pub fn patchset(keys: Keys, options: &Options) -> Outcome<std::path::PathBuf> {
         let mut python = Command::new(&options.python);
         python.arg(&options.patchset).arg("make").arg(&db).arg(VALUE).arg(path);
         let (_, output) = run(python)?;
-        if output.status.success() { Ok(()) } else { fail(crate::work::complaint(&output)) }
+        if output.status.success() { Ok(()) } else { fail(crate::tool::complaint(&output)) }
     })
 }
 

@@ -208,7 +208,7 @@ fn plain_race(keys: Keys, options: &Options) -> Race {
         python.arg(&options.patchset).arg("apply").arg(patchset).arg(&db);
         let (_, output) = run(python)?;
         if !output.status.success() {
-            return fail(crate::work::complaint(&output));
+            return fail(crate::tool::complaint(&output));
         }
         expect_values(&db, options)?;
         sqlite::remove(&db)?;

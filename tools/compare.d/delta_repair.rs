@@ -104,7 +104,7 @@ fn printed_digest(options: &Options, migration: &Path, db: &Path) -> Outcome<Vec
     let mut digest = std::process::Command::new(&options.dotfill);
     digest.arg("digest").arg(migration).arg("--db").arg(db);
     let (_, output) = run(digest)?;
-    if output.status.success() { Ok(output.stdout) } else { fail(crate::work::complaint(&output)) }
+    if output.status.success() { Ok(output.stdout) } else { fail(crate::tool::complaint(&output)) }
 }
 
 fn command(

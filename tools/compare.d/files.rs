@@ -13,8 +13,7 @@ use crate::load::Moment;
 use crate::options::Options;
 use crate::table::Table;
 use crate::targets::{Target, target};
-use crate::tool::run;
-use crate::work::complaint;
+use crate::tool::{complaint, run};
 
 const FILES: usize = 200;
 const ROWS: usize = 1000;

@@ -1,13 +1,12 @@
 //! The databases that every contestant gets a fresh copy of: made once per size, from a fixed
-//! seed, and kept. A replicated one is filled through cr-sqlite's own triggers, so that its clock
-//! rows are the genuine ones.
+//! seed, and kept.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use rusqlite::{Connection, params};
 
-use crate::failed::{Failed, Outcome};
+use crate::failed::Outcome;
 use crate::options::Options;
 use crate::sqlite;
 
@@ -16,39 +15,6 @@ const FORMAT: u32 = 1;
 const ROWS_PER_TRANSACTION: u64 = 10_000;
 const NOTE_CHARS: usize = 86;
 const REGIONS: [&str; 6] = ["eu-west", "eu-fra", "us-east", "us-ord", "ap-nrt", "sa-gru"];
-
-/// Which database.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Layout {
-    /// A table that nobody replicates.
-    Plain,
-    /// A cr-sqlite table without the column.
-    Replicated,
-    /// The same, its empty column added by `crsql_begin_alter` and `crsql_commit_alter`.
-    ReplicatedWithColumn,
-}
-
-impl Layout {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Plain => "plain",
-            Self::Replicated => "crsqlite",
-            Self::ReplicatedWithColumn => "crsqlite-column",
-        }
-    }
-
-    /// The extension's path where this layout needs it.
-    ///
-    /// # Errors
-    /// The layout needs the extension and none was given.
-    pub fn extension(self, options: &Options) -> Outcome<Option<&Path>> {
-        match (self, options.crsqlite.as_deref()) {
-            (Self::Plain, _) => Ok(None),
-            (_, Some(path)) => Ok(Some(path)),
-            (_, None) => Err(Failed("no cr-sqlite extension; give --crsqlite FILE".into())),
-        }
-    }
-}
 
 /// A pseudo-random sequence that is the same everywhere (splitmix64).
 pub struct Random(pub u64);
@@ -64,10 +30,10 @@ impl Random {
     }
 }
 
-/// The database of this layout and size, made if it is not there.
-pub fn fixture(layout: Layout, options: &Options) -> Outcome<PathBuf> {
-    let name = format!("{}-{}-{}-{FORMAT}.db", layout.name(), options.rows, options.page_size);
-    kept(options.work.join(name), |path| make(layout, path, options))
+/// The plain table of the size that was asked for, made if it is not there.
+pub fn plain(options: &Options) -> Outcome<PathBuf> {
+    let name = format!("plain-{}-{}-{FORMAT}.db", options.rows, options.page_size);
+    kept(options.work.join(name), |path| make(path, options))
 }
 
 /// The database at `path`, which `make` makes unless an earlier call has.
@@ -83,21 +49,16 @@ pub fn kept(path: PathBuf, make: impl FnOnce(&Path) -> Outcome<()>) -> Outcome<P
     Ok(path)
 }
 
-fn make(layout: Layout, path: &Path, options: &Options) -> Outcome<()> {
-    let extension = layout.extension(options)?;
-    if layout == Layout::ReplicatedWithColumn {
-        std::fs::copy(fixture(Layout::Replicated, options)?, path)?;
-    }
-    let connection = sqlite::connect(path, extension)?;
-    match layout {
-        Layout::Plain => create(&connection, options)?,
-        Layout::Replicated => {
-            create_replicated(&connection, options)?;
-        }
-        Layout::ReplicatedWithColumn => alter(&connection)?,
-    }
+fn make(path: &Path, options: &Options) -> Outcome<()> {
+    let connection = sqlite::connect(path, None)?;
+    connection.pragma_update(None, "page_size", options.page_size)?;
+    connection.query_row("PRAGMA journal_mode = WAL", [], |_| Ok(()))?;
+    connection.execute_batch(
+        "CREATE TABLE machines(id INTEGER NOT NULL PRIMARY KEY, app TEXT, region TEXT, note TEXT)",
+    )?;
+    insert(&connection, options.rows)?;
     sqlite::checkpoint(&connection)?;
-    sqlite::close(connection, extension)
+    sqlite::close(connection, None)
 }
 
 /// Adds the column as cr-sqlite documents it.
@@ -105,28 +66,6 @@ pub fn alter(connection: &Connection) -> Outcome<()> {
     connection.query_row("SELECT crsql_begin_alter('machines')", [], |_| Ok(()))?;
     connection.execute_batch("ALTER TABLE machines ADD COLUMN owner TEXT")?;
     connection.query_row("SELECT crsql_commit_alter('machines')", [], |_| Ok(()))?;
-    Ok(())
-}
-
-fn create(connection: &Connection, options: &Options) -> Outcome<()> {
-    create_empty(connection, options)?;
-    insert(connection, options.rows)
-}
-
-fn create_replicated(connection: &Connection, options: &Options) -> Outcome<()> {
-    create_empty(connection, options)?;
-    connection.query_row("SELECT crsql_as_crr('machines')", [], |_| Ok(()))?;
-    insert(connection, options.rows)
-}
-
-fn create_empty(connection: &Connection, options: &Options) -> Outcome<()> {
-    connection.pragma_update(None, "page_size", options.page_size)?;
-    // cr-sqlite makes its own tables when it is loaded, before a page size can be chosen.
-    connection.execute_batch("VACUUM")?;
-    connection.query_row("PRAGMA journal_mode = WAL", [], |_| Ok(()))?;
-    connection.execute_batch(
-        "CREATE TABLE machines(id INTEGER NOT NULL PRIMARY KEY, app TEXT, region TEXT, note TEXT)",
-    )?;
     Ok(())
 }
 

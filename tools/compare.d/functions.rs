@@ -7,15 +7,13 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use crate::failed::{Outcome, fail};
-use crate::fixture::{self, Layout};
 use crate::interference::Other;
 use crate::load::Moment;
 use crate::options::Options;
 use crate::table::Table;
 use crate::targets::{Target, target};
-use crate::work::child;
 use crate::writer::now_us;
-use crate::{sqlite, tool};
+use crate::{fixture, sqlite, tool};
 
 const PYTHON: &str = include_str!("functions.py");
 /// The microseconds that a call of `fold` should take.
@@ -127,14 +125,9 @@ fn measure(way: &Way, file: &Path, options: &Options) -> Outcome<Sample> {
     let rows = (options.rows / way.divisor).max(1);
     let db = database(rows, options)?;
     let command = command(way, file, &db, options)?;
-    let other = way.foreground.then(|| Other::start(Layout::Plain, &db, rows, options));
-    let mut other = other.transpose()?;
+    let other = way.foreground.then(|| Other::with_step(&db, rows, 1)).transpose()?;
     let began = now_us()?;
-    let (took, _) = child(command, &db, &mut |mark| {
-        if let (crate::work::Mark::Ended, Some(other)) = (mark, &mut other) {
-            other.read_all();
-        }
-    })?;
+    let (seconds, anonymous_bytes) = tool::run_watched(command)?;
     let notes = other.map(Other::finish).transpose()?.unwrap_or_default();
     let mut latencies: Vec<u64> =
         notes.iter().filter(|note| note.due_us >= began).map(|note| note.latency_us).collect();
@@ -145,14 +138,13 @@ fn measure(way: &Way, file: &Path, options: &Options) -> Outcome<Sample> {
         return fail(format!("WRONG DATA: {}", way.name));
     }
     sqlite::remove(&db)?;
-    let (seconds, anonymous_bytes) = (took.seconds, took.anonymous_bytes.unwrap_or(0));
     Ok(Sample { name: way.name, rows, seconds, anonymous_bytes, foreground_p99_ms: p99 })
 }
 
 /// The first `rows` rows of the plain table, with an empty column `owner`.
 fn database(rows: u64, options: &Options) -> Outcome<PathBuf> {
     let db = options.work.join("functions.db");
-    fixture::copy(&fixture::fixture(Layout::Plain, options)?, &db)?;
+    fixture::copy(&fixture::plain(options)?, &db)?;
     let connection = sqlite::connect(&db, None)?;
     connection.execute_batch("ALTER TABLE machines ADD COLUMN owner")?;
     if connection.execute("DELETE FROM machines WHERE id > ?", [rows])? > 0 {

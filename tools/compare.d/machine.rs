@@ -30,17 +30,3 @@ fn cpu() -> String {
     let model = text.lines().find_map(|line| line.strip_prefix("model name")?.split_once(':'));
     model.map_or_else(|| std::env::consts::ARCH.into(), |(_, name)| name.trim().into())
 }
-
-/// Microseconds per row that an expression costs, without writing anything.
-pub fn cost_us(fixture: &std::path::Path, value: &str) -> Outcome<f64> {
-    let connection = crate::sqlite::connect(fixture, None)?;
-    let rows: i64 = connection.query_row("SELECT count(*) FROM machines", [], |row| row.get(0))?;
-    let seconds = |expression: &str| -> Outcome<f64> {
-        let began = std::time::Instant::now();
-        let sql = format!("SELECT sum(length({expression})) FROM machines");
-        connection.query_row(&sql, [], |_| Ok(()))?;
-        Ok(began.elapsed().as_secs_f64())
-    };
-    let reading = seconds("note")?;
-    Ok((seconds(value)? - reading) * 1e6 / rows as f64)
-}

@@ -1,9 +1,7 @@
-//! `tools/compare`: dotfill and the other ways to give a column a value, side by side, in one run,
+//! `tools/compare`: dotfill and the other ways to do the same jobs, side by side, in one run,
 //! on the same data. Started by the bash script of that name, which sets up what is needed.
 #![allow(clippy::cast_precision_loss, reason = "what is shown has four digits")]
 
-mod check;
-mod contestant;
 mod delta_bytes;
 mod delta_data;
 mod delta_races;
@@ -19,7 +17,6 @@ mod load;
 mod machine;
 mod options;
 mod processor;
-mod races;
 mod record;
 mod report;
 mod results;
@@ -30,20 +27,15 @@ mod table;
 mod targets;
 mod tool;
 mod watch;
-mod work;
 mod writer;
 
 use std::process::ExitCode;
 
 use clap::Parser;
 
-use contestant::{COSTLY, Contestant, EXPENSIVE, PLAIN, REPLICATED};
 use failed::{Failed, Outcome};
-use fixture::Layout;
-use interference::{Felt, SCENES, interfere};
-use load::Moment;
 use options::{Child, Cli, Options, Part};
-use results::{Results, Turns};
+use results::Results;
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
@@ -76,30 +68,10 @@ fn compare(options: &Options) -> Outcome<ExitCode> {
 }
 
 fn measure(options: &Options) -> Outcome<Results> {
-    let machine = machine::machine()?;
-    let mut turns = Vec::new();
-    if options.wants(Part::Plain) {
-        turns.push(take_turns("Plain table", &PLAIN, options)?);
-    }
-    if options.wants(Part::Crsqlite) {
-        turns.push(take_turns("cr-sqlite table", &REPLICATED, options)?);
-    }
-    if options.wants(Part::Expensive) {
-        turns.push(take_turns(&expensive_title(options)?, &COSTLY, options)?);
-    }
-    for race in races::RACES.iter().filter(|race| options.wants_race(race.ids[1])) {
-        turns.push(take_turns(race.title, &race.contestants(), options)?);
-    }
-    let began = Moment::now()?;
-    let foreground = options.wants(Part::Foreground).then(|| play_all(options));
-    let foreground_others = began.others_since()?;
     Ok(Results {
-        machine,
+        machine: machine::machine()?,
         rows: options.rows,
         repeat: options.repeat,
-        turns,
-        foreground,
-        foreground_others,
         indexed: options.wants(Part::Indexed).then(|| indexed::indexed(options)).transpose()?,
         applications: options
             .wants(Part::Applications)
@@ -126,25 +98,4 @@ fn measure(options: &Options) -> Outcome<Results> {
         .transpose()?,
         deltas: options.wants(Part::Deltas).then(|| deltas::deltas(options)).transpose()?,
     })
-}
-
-fn take_turns(title: &str, contestants: &[Contestant], options: &Options) -> Outcome<Turns> {
-    let began = Moment::now()?;
-    // The first contestant is the base line of the others.
-    let chosen =
-        contestants.iter().enumerate().filter(|(i, one)| *i == 0 || options.includes(one.id));
-    let standings = rounds::rounds(&chosen.map(|(_, one)| *one).collect::<Vec<_>>(), options);
-    let others = began.others_since()?;
-    Ok(Turns { title: title.into(), standings, others })
-}
-
-fn play_all(options: &Options) -> Vec<Felt> {
-    let scenes = SCENES.iter().filter(|scene| options.includes(scene.id));
-    scenes.map(|scene| interfere(*scene, options)).collect()
-}
-
-fn expensive_title(options: &Options) -> Outcome<String> {
-    let fixture = fixture::fixture(Layout::Plain, options)?;
-    let cost = machine::cost_us(&fixture, EXPENSIVE)?;
-    Ok(format!("Expensive transform: {cost:.2} us per row, plain table"))
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
-/// Compares dotfill with the other ways to give a column a value, on the same data.
+/// Compares dotfill with the other ways to do the same jobs, on the same data.
 #[derive(Parser, Debug)]
 #[command(
     name = "tools/compare",
@@ -33,9 +33,6 @@ pub struct Options {
     /// Rounds; in each, every contestant of a part runs once, in turn (medians are reported)
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     pub repeat: u32,
-    /// Seconds of foreground samples to collect per contestant
-    #[arg(long, default_value_t = 30)]
-    pub foreground_seconds: u64,
     /// Seconds after which a run on the table with indexes counts as failed
     #[arg(long, default_value_t = 1800)]
     pub seconds_max: u64,
@@ -45,7 +42,7 @@ pub struct Options {
     /// Run only this part (may be repeated)
     #[arg(long, value_enum)]
     pub only: Vec<Part>,
-    /// Run only the contestant or scene with this id of the JSON, and its base line (may be repeated)
+    /// Run only the job or application with this id (may be repeated)
     #[arg(long, value_delimiter = ',')]
     pub id: Vec<String>,
     /// Write everything that was measured to this file, as JSON
@@ -80,34 +77,19 @@ impl Options {
         self.only.is_empty() || self.only.contains(&part)
     }
 
-    /// Whether the contestant or scene with this id was asked for.
+    /// Whether the job or application with this id was asked for.
     pub fn includes(&self, id: &str) -> bool {
         self.id.is_empty() || self.id.iter().any(|wanted| wanted == id)
-    }
-
-    /// Whether the race was asked for in which dotfill has this id.
-    pub fn wants_race(&self, id: &str) -> bool {
-        self.wants(Part::Races) && self.includes(id)
     }
 }
 
 /// A part of the comparison.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// Plain `SQLite` tables
-    Plain,
-    /// Tables replicated by cr-sqlite
-    Crsqlite,
-    /// A transform of about 3 us per row
-    Expensive,
-    /// Whole migration files against the same SQL in one go: several columns, an index, statements
-    Races,
     /// Jobs beside applications as servers have them, against plain SQL and a hand-written loop.
     /// Its jobs: fill, purge, replace, index. Its applications: calm, busy, durable, orm, ingest,
     /// bulk, deferred, reports, long-read, full-cores, cold. `--id` chooses among both
     Applications,
-    /// The waits of a writer beside a derived column
-    Foreground,
     /// Everyday migrations of a table with indexes, alone and beside a writer, as Markdown tables. Its ids: column,
     /// append, expire, indexed-column, purge, copy, rebuild, convert, index, drop-column, few-rows, duplicates,
     /// add-fill-drop, counter, fts5, two-tables
@@ -173,8 +155,6 @@ pub struct Writer {
     /// The distance between the ids of those rows
     #[arg(long, default_value_t = 1)]
     pub step: u64,
-    #[arg(long)]
-    pub crsqlite: Option<PathBuf>,
     /// The job on the table with indexes beside which it writes
     #[arg(long)]
     pub job: Option<String>,

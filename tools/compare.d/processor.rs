@@ -30,16 +30,6 @@ impl Processor {
             writer_seconds: seconds(&format!("/proc/{id}/task/{id}/stat"))?,
         })
     }
-
-    /// The share of the writer, from 0 to 1.
-    pub fn writer_share(self) -> f64 {
-        self.writer_seconds / self.seconds.max(f64::MIN_POSITIVE)
-    }
-
-    /// The least time that the same work takes on so many cores.
-    pub fn seconds_on(self, cores: u32) -> f64 {
-        self.writer_seconds.max(self.seconds / f64::from(cores))
-    }
 }
 
 /// Estimates the time of a process on more cores, from samples of its threads' processor times.

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::failed::{Failed, Outcome, fail};
 use crate::options::Options;
-use crate::work::complaint;
+use crate::watch::Watch;
 
 /// Runs `dotfill ARGUMENTS --json`, which must exit with `code`; its seconds, from start to exit,
 /// and what it printed.
@@ -43,4 +43,27 @@ pub fn run(mut command: Command) -> Outcome<(f64, Output)> {
     let began = Instant::now();
     let output = command.output().map_err(|error| Failed(format!("{program}: {error}")))?;
     Ok((began.elapsed().as_secs_f64(), output))
+}
+
+/// Runs a program that must succeed. Returns its seconds, and the peak of its anonymous memory.
+pub fn run_watched(mut command: Command) -> Outcome<(f64, u64)> {
+    let program = command.get_program().to_string_lossy().into_owned();
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
+    let began = Instant::now();
+    let child = command.spawn().map_err(|error| Failed(format!("{program}: {error}")))?;
+    let watch = Watch::memory(child.id());
+    let output = child.wait_with_output()?;
+    let (seconds, peaks) = (began.elapsed().as_secs_f64(), watch.finish()?);
+    if output.status.success() {
+        Ok((seconds, peaks.anonymous_bytes))
+    } else {
+        fail(complaint(&output))
+    }
+}
+
+/// The last line of what a program that failed complained of.
+pub fn complaint(output: &Output) -> String {
+    let said = String::from_utf8_lossy(&output.stderr);
+    let last = said.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("said nothing");
+    format!("{}: {last}", output.status)
 }

@@ -1,5 +1,4 @@
-//! Looks every 5 ms at what a job takes while it runs: the size of the WAL, and the anonymous
-//! memory of a process.
+//! Looks every 5 ms at the memory of a process.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,10 +12,7 @@ const EVERY: Duration = Duration::from_millis(5);
 
 /// The largest values that were seen.
 #[derive(Clone, Copy, Debug, Default)]
-#[expect(clippy::struct_field_names, reason = "each name says its unit")]
 pub struct Peaks {
-    /// Size of the file.
-    pub file_bytes: u64,
     /// Anonymous resident memory of the process.
     pub anonymous_bytes: u64,
     /// All its resident memory.
@@ -30,31 +26,17 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Watches the size of a file.
-    pub fn file(path: PathBuf) -> Self {
-        Self::start(move |peaks| {
-            let seen = std::fs::metadata(&path).map_or(0, |metadata| metadata.len());
-            peaks.file_bytes = peaks.file_bytes.max(seen);
-        })
-    }
-
     /// Watches the memory of a process.
     pub fn memory(process: u32) -> Self {
         let status = PathBuf::from(format!("/proc/{process}/status"));
-        Self::start(move |peaks| {
-            let (anonymous, resident) = memory_bytes(&status);
-            peaks.anonymous_bytes = peaks.anonymous_bytes.max(anonymous);
-            peaks.resident_bytes = peaks.resident_bytes.max(resident);
-        })
-    }
-
-    fn start(mut look: impl FnMut(&mut Peaks) + Send + 'static) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
         let thread = spawn(move || {
             let mut peaks = Peaks::default();
             while !stopped.load(Ordering::Relaxed) {
-                look(&mut peaks);
+                let (anonymous, resident) = memory_bytes(&status);
+                peaks.anonymous_bytes = peaks.anonymous_bytes.max(anonymous);
+                peaks.resident_bytes = peaks.resident_bytes.max(resident);
                 sleep(EVERY);
             }
             peaks

@@ -48,7 +48,7 @@ impl Note {
 
 /// Writes until the standard input ends, then prints what was noted.
 pub fn write_until_told(writer: &Writer) -> Outcome<()> {
-    let connection = sqlite::connect(&writer.db, writer.crsqlite.as_deref())?;
+    let connection = sqlite::connect(&writer.db, None)?;
     let job = JOBS.iter().find(|job| Some(job.id) == writer.job.as_deref());
     let period = job.map_or(PERIOD, |job| Duration::from_secs(1) / job.writes_per_second());
     let (mut random, mut numbers) = (Random(7), 0..);
@@ -60,7 +60,7 @@ pub fn write_until_told(writer: &Writer) -> Outcome<()> {
     println!("{READY}");
     std::io::stdout().flush()?;
     let notes = write_on_schedule(write, period, &end_of_input())?;
-    sqlite::close(connection, writer.crsqlite.as_deref())?;
+    sqlite::close(connection, None)?;
     let mut out = std::io::stdout().lock();
     notes.iter().try_for_each(|note| writeln!(out, "{}", note.line()))?;
     Ok(())

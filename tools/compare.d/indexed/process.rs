@@ -8,8 +8,8 @@ use serde::Serialize;
 
 use crate::failed::{Failed, Outcome, fail};
 use crate::processor::{Processor, Projection};
+use crate::tool::complaint;
 use crate::watch::Watch;
-use crate::work::complaint;
 
 const LOOK_EVERY: Duration = Duration::from_millis(2);
 
