@@ -73,6 +73,17 @@ fn each_run_has_its_own_now() {
 }
 
 #[test]
+fn a_purge_that_ends_at_its_stage_is_still_shrunk() {
+    for files in ["m.sql", "m.sql n.sql"] {
+        let program = program("-- dotfill: repeat\nDELETE FROM t WHERE n > 0");
+        program.write("n.sql", "-- dotfill: repeat\nDELETE FROM today");
+        let flags = "--no-undo --stage 50 --batch-rows-max 10 --shrink --json";
+        let result = program.ends(4, &format!("run {files} {flags}")).json();
+        assert!(result["shrink"].is_object(), "{files}: {result}");
+    }
+}
+
+#[test]
 fn many_nights_leave_no_more_than_one() {
     for flags in ["", "--no-undo --close --shrink --pack"] {
         let program = program(PURGE);
