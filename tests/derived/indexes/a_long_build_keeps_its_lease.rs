@@ -8,24 +8,30 @@ use std::time::Duration;
 use dotfill::engine::Outcome;
 use dotfill::monitor::{Monitor, Progress, Stage};
 
-use crate::common::{PlainDb, dotfill, migration_file, plain_db};
+use crate::common::{PlainDb, dotfill, migration_file, plain_db, with_enough_time};
 use crate::indexes::scene::{assert_proven, index, sql};
 use crate::job::Job;
 
 /// Rows whose entries take more than a second to make: each hashes some kilobytes.
 const REST: &str = "expressions = ['length(hex(zeroblob(n * 1000)))']";
 
-fn slow() -> PlainDb {
-    plain_db(
+fn slow(factor: u32) -> PlainDb {
+    plain_db(&format!(
         "CREATE TABLE t (id INTEGER PRIMARY KEY, n INT);
-         WITH RECURSIVE i(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM i WHERE i < 6000)
-         INSERT INTO t SELECT i, 200 FROM i;",
-    )
+         WITH RECURSIVE i(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM i WHERE i < 6000 * {factor})
+         INSERT INTO t SELECT i, 200 FROM i;"
+    ))
 }
 
 #[test]
 fn those_who_wait_get_its_proof() {
-    let db = slow();
+    with_enough_time("the build takes longer than a lease period", |factor| {
+        build_by_three(&slow(factor)) > 1.0
+    });
+}
+
+/// Returns the seconds for which the build has held the lock.
+fn build_by_three(db: &PlainDb) -> f64 {
     let toml = format!("id = \"m\"\n{}", crate::indexes::scene::section(REST));
     let file = migration_file(db.folder(), &toml);
     let start = || {
@@ -50,9 +56,9 @@ fn those_who_wait_get_its_proof() {
         }
     }
     assert_eq!(built, 1, "built once");
-    assert!(held > 1.0, "premise: the build takes longer than a lease period ({held} s)");
     assert_proven(&Job::new(db.db(), index(REST)));
     dotfill(&["close", &file, "--db", db.db()]).expect_code(0);
+    held
 }
 
 /// Sets the job's signal a moment after the build has begun.
@@ -74,7 +80,7 @@ impl Monitor for Signal {
 
 #[test]
 fn a_signal_ends_it_with_nothing_written() {
-    let db = slow();
+    let db = slow(1);
     let job = Job::new(db.db(), index(REST));
     let report =
         job.run_to(Outcome::Interrupted, &Signal(std::sync::Arc::clone(&job.options.cancel)));

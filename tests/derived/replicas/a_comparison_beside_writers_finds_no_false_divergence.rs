@@ -8,7 +8,7 @@ use dotfill::engine::{self, Against, CompareOptions, RunOptions, Verdict};
 use dotfill::monitor::Quiet;
 use rusqlite::Connection;
 
-use crate::common::plain_db;
+use crate::common::{eventually, plain_db};
 use crate::job::{Job, one_column, threads};
 
 const ROWS: i64 = 20_000;
@@ -16,13 +16,13 @@ const ROWS: i64 = 20_000;
 /// Writes of each application in one round, at most: else a busy machine never catches up with them.
 const WRITES: usize = 250;
 
-fn write(job: &Job, done: &AtomicBool, allowed: &AtomicUsize, seed: i64) {
+fn write(job: &Job, done: &AtomicBool, allowed: &AtomicUsize, written: &AtomicUsize, seed: i64) {
     let conn = Connection::open(&job.db).unwrap();
     conn.busy_timeout(Duration::from_secs(30)).unwrap();
-    let (mut n, mut written) = (seed, 0);
+    let mut n = seed;
     while !done.load(Ordering::Relaxed) {
         std::thread::sleep(Duration::from_millis(1));
-        if written >= allowed.load(Ordering::Relaxed) {
+        if written.load(Ordering::Relaxed) >= allowed.load(Ordering::Relaxed) {
             continue;
         }
         n = (n * 48_271) % 2_147_483_647;
@@ -35,7 +35,7 @@ fn write(job: &Job, done: &AtomicBool, allowed: &AtomicUsize, seed: i64) {
             _ => "UPDATE t SET src = 's' || ?2, target = 'v' WHERE n = ?1",
         };
         conn.execute(sql, (id, n % 100)).unwrap();
-        written += 1;
+        written.fetch_add(1, Ordering::Relaxed);
     }
 }
 
@@ -54,6 +54,7 @@ fn on_a_table_that_is_walked_by_rowid() {
     jobs.iter_mut().for_each(|job| job.options = RunOptions::default());
     jobs.iter().for_each(|job| drop(job.run()));
     let (done, allowed) = (AtomicBool::new(false), &AtomicUsize::new(0));
+    let written = [0, 0].map(AtomicUsize::new);
     /// Ends the writers, also where a comparison fails.
     struct End<'e>(&'e AtomicBool);
     impl Drop for End<'_> {
@@ -62,18 +63,22 @@ fn on_a_table_that_is_walked_by_rowid() {
         }
     }
     std::thread::scope(|scope| {
-        let writers: Vec<_> = (jobs.iter().zip([11, 17]))
-            .map(|(job, seed)| {
+        let writers: Vec<_> = (jobs.iter().zip([11, 17]).zip(&written))
+            .map(|((job, seed), written)| {
                 scope.spawn({
                     let done = &done;
-                    move || write(job, done, allowed, seed)
+                    move || write(job, done, allowed, written, seed)
                 })
             })
             .collect();
         let end = End(&done);
         let mut in_flight = 0;
         for round in 0..20 {
+            let before = written[0].load(Ordering::Relaxed);
             allowed.fetch_add(WRITES, Ordering::Relaxed);
+            eventually("the application writes", || {
+                written[0].load(Ordering::Relaxed) > before + 20
+            });
             let [here, there] = [&jobs[round % 2], &jobs[1 - round % 2]];
             let other = Against::Replica(there.db.clone());
             let options = CompareOptions { threads: 2, diff: None, ..CompareOptions::default() };
