@@ -53,10 +53,17 @@ fn this_program() -> Command {
 /// Runs this test in a child; true if that was killed.
 #[track_caller]
 pub fn killed(point: u64, folder: &Path) -> bool {
+    killed_with(&[], point, folder)
+}
+
+/// The same with further environment variables, such as [`super::cores`].
+#[track_caller]
+pub fn killed_with(env: &[(&str, &str)], point: u64, folder: &Path) -> bool {
     let output = this_program()
         .args([std::thread::current().name().expect("the name of this test"), "--exact"])
         .env(ORDERS, serde_json::json!([CALLS.get(), point, folder]).to_string())
         .envs(super::extension::known())
+        .envs(env.iter().copied())
         .output()
         .expect("the child starts");
     let said = String::from_utf8_lossy(&output.stdout);

@@ -44,3 +44,9 @@ pub fn folder_in_memory() -> tempfile::TempDir {
 pub fn is_long_run() -> bool {
     std::env::var_os("DOTFILL_TEST_LONG").is_some()
 }
+
+/// The environment in which dotfill sees two or four cores. With more than two, it paces a job differently.
+/// The parity of the seed's bits decides, which is independent of whatever a test chooses by a remainder.
+pub fn cores(seed: u64) -> [(&'static str, &'static str); 1] {
+    [("DOTFILL_TEST_CORES", if seed.count_ones().is_multiple_of(2) { "2" } else { "4" })]
+}

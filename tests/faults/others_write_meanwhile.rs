@@ -7,7 +7,7 @@ use std::thread::scope;
 use std::time::Duration;
 
 use crate::cases::Case;
-use crate::common::{Client, eventually, row_lines};
+use crate::common::{Client, cores, eventually, row_lines};
 use crate::scene::Scene;
 use crate::shim::Fault;
 
@@ -62,14 +62,15 @@ fn rows(place: &Path) -> Vec<String> {
 
 #[track_caller]
 fn check(case: Case) {
-    let scene = Scene::new(case);
+    let mut scene = Scene::new(case);
     let whole = scene.copy("whole");
     let count = scene.call(&whole, None).operations.len();
     beside(&whole, || {});
     assert_eq!(scene.again(&whole), None);
     let want = rows(&whole);
     let mut killed = 0;
-    for at in (1..=count).step_by(count / KILLS) {
+    for (round, at) in (0..).zip((1..=count).step_by(count / KILLS)) {
+        scene.env = cores(round).into();
         let place = scene.copy("copy");
         beside(&place, || {
             let ended = scene.call(&place, Some(Fault { at, action: "before" }));
@@ -106,9 +107,20 @@ impl Drop for Over<'_> {
 /// Everybody takes the write lock as often as possible and holds it for a while.
 #[track_caller]
 fn storm(case: Case) {
-    let scene = Scene::new(case);
-    let (still, stormy) = (scene.copy("still"), scene.copy("stormy"));
+    let mut scene = Scene::new(case);
+    let still = scene.copy("still");
     assert_eq!(scene.call(&still, None).code, Some(0));
+    let want = scene.dump(&still);
+    for seed in [0, 1] {
+        scene.env = cores(seed).into();
+        let stormy = scene.copy(&format!("stormy{seed}"));
+        call_in_storm(&scene, &stormy);
+        assert_eq!(scene.compare(&stormy, &want), None, "{:?}", scene.env);
+    }
+}
+
+#[track_caller]
+fn call_in_storm(scene: &Scene, stormy: &Path) {
     let path = stormy.join("t.db");
     let (done, taken) = (AtomicBool::new(false), AtomicU64::new(0));
     scope(|scope| {
@@ -126,11 +138,10 @@ fn storm(case: Case) {
         }
         let over = Over(&done);
         eventually("the storm has begun", || taken.load(Ordering::Relaxed) > 3);
-        let ended = scene.call(&stormy, None);
+        let ended = scene.call(stormy, None);
         drop(over);
         assert_eq!(ended.code, Some(0), "{}", ended.stderr);
     });
-    assert_eq!(scene.compare(&stormy, &scene.dump(&still)), None);
 }
 
 mod in_a_storm_of_locks {

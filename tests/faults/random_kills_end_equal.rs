@@ -8,6 +8,7 @@
 use std::time::{Duration, Instant};
 
 use crate::cases::{Before, Case, Tables};
+use crate::common::cores;
 use crate::scene::Scene;
 use crate::shim::Fault;
 
@@ -109,12 +110,13 @@ fn however_often_a_command_is_killed() {
     let minutes = number("DOTFILL_SOAK_MINUTES").map(|n| Duration::from_secs(n * 60));
     let first = number("DOTFILL_TEST_SEED").unwrap_or(1);
     let began = Instant::now();
-    let cases: Vec<Known> = CASES.into_iter().map(Known::new).collect();
+    let mut cases: Vec<Known> = CASES.into_iter().map(Known::new).collect();
     let (mut killed, mut rounds) = (0, 0);
     while killed < cycles && minutes.is_none_or(|minutes| began.elapsed() < minutes) {
         let seed = first + rounds;
         let mut random = Random(seed);
-        let case = &cases[usize::try_from(seed % cases.len() as u64).unwrap()];
+        let case = &mut cases[usize::try_from(seed % CASES.len() as u64).unwrap()];
+        case.scene.env = cores(seed).into();
         match case.round(&mut random) {
             Ok(met) => killed += met as u64,
             Err(problem) => {
@@ -125,4 +127,17 @@ fn however_often_a_command_is_killed() {
     }
     println!("{killed} kills in {rounds} rounds, {:.0?}: all ended equal", began.elapsed());
     assert!(killed >= cycles || minutes.is_some(), "premise: {killed} kills");
+}
+
+#[test]
+fn the_seed_chooses_the_cores_on_any_machine() {
+    let (tables, before, command) =
+        (Tables::Plain, Before::Rows, "run @m.toml --db @t.db --json --batch-rows-max 7");
+    let mut scene = Scene::new(Case { tables, before, command, done: None });
+    for (seed, threads) in [(0, 2), (1, 4)] {
+        scene.env = cores(seed).into();
+        let ended = scene.call(&scene.copy(&format!("seed{seed}")), None);
+        let report: serde_json::Value = serde_json::from_str(&ended.stdout).unwrap();
+        assert_eq!(report["usage"]["threads"], threads, "{report}");
+    }
 }

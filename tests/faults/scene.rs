@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 use crate::cases::{Before, Case, Tables};
 use crate::common::{Client, Output, dotfill, eventually, row_lines, start};
-use crate::shim::{Ended, Fault, call};
+use crate::shim::{Ended, Fault, call_with};
 
 const MIGRATION: &str = "id = \"m\"
 [[change]]
@@ -135,13 +135,15 @@ impl Case {
 /// The folders of one case.
 pub struct Scene {
     pub case: Case,
+    /// Further environment variables of its command.
+    pub env: Vec<(&'static str, &'static str)>,
     folder: TempDir,
 }
 
 impl Scene {
     /// The template of a case.
     pub fn new(case: Case) -> Self {
-        let scene = Self { case, folder: TempDir::new().unwrap() };
+        let scene = Self { case, env: Vec::new(), folder: TempDir::new().unwrap() };
         let template = scene.place("template");
         fs::create_dir(&template).unwrap();
         let migration = match case.tables {
@@ -215,7 +217,7 @@ impl Scene {
     /// The command in a copy, to its end.
     #[track_caller]
     pub fn call(&self, place: &Path, fault: Option<Fault>) -> Ended {
-        call(&words(place, self.case.command), place, fault)
+        call_with(&self.env, &words(place, self.case.command), place, fault)
     }
 
     /// The command again, after a fault: what is wrong where it does not complete.

@@ -126,9 +126,20 @@ pub fn record(args: &[String], folder: &Path) -> Vec<Recorded> {
 /// Runs `dotfill ARGS..` to its end, with a fault of the operations below `folder`.
 #[track_caller]
 pub fn call(args: &[String], folder: &Path, fault: Option<Fault>) -> Ended {
+    call_with(&[], args, folder, fault)
+}
+
+/// The same with further environment variables.
+#[track_caller]
+pub fn call_with(
+    env: &[(&str, &str)],
+    args: &[String],
+    folder: &Path,
+    fault: Option<Fault>,
+) -> Ended {
     let log = folder.with_extension("log");
     let mut command = watched(args, folder, &log);
-    command.stdout(Stdio::piped());
+    command.envs(env.iter().copied()).stdout(Stdio::piped());
     if let Some(Fault { at, action }) = fault {
         command.env("FAULT_AT", at.to_string()).env("FAULT_ACTION", action);
     }

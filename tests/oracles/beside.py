@@ -35,7 +35,7 @@ def transaction(history, db):
 def pace(history, rows):
     """Returns flags that spread `rows` over several batches, with time for the application between them."""
     batch = max(1, rows // history.random.choice([4, 6, 10]))
-    return ["--batch-rows-max", batch, "--rows-per-second", batch * 60, "--threads", history.random.choice([1, 2, 3])]
+    return ["--batch-rows-max", batch, "--rows-per-second", batch * 60, "--threads", history.threads(1, 2, 3)]
 
 
 def accompany(history, process, db, write, may_interrupt=True):

@@ -123,7 +123,7 @@ def rates_and_sizes_hold(history):
     value = {"--rows-per-second": rows, "--bytes-per-second": 2 * size, "--wal-bytes-max": size}.get(limit, 2 << 20)
     value = int(value * random.uniform(0.5, 1))
     began, wal = time.monotonic(), [0]
-    run = history.start("run", *job, limit, value, "--threads", random.randint(1, 3))
+    run = history.start("run", *job, limit, value, "--threads", history.threads(1, 2, 3))
     eventually("it ends", lambda: wal.append((history.folder / "app.db-wal").stat().st_size) or run.code is not None)
     seconds = time.monotonic() - began
     if limit == "--bytes-written-max":

@@ -102,6 +102,8 @@ class History:
 
     def __init__(self, program, seed, root):
         self.program, self.seed, self.random = program, seed, random.Random(seed)
+        # With more than two cores, dotfill paces a job differently. Oracles choose other things by `seed % N`.
+        self.cores = 4 if seed.bit_count() % 2 else 2
         self.folder, self.logs = root / "work", root / "logs"
         self.folder.mkdir()
         self.logs.mkdir()
@@ -116,12 +118,17 @@ class History:
         """Records a step, which is printed if the history fails."""
         self.steps.append(f"{time.monotonic() - self.began:7.2f} {step}")
 
+    def threads(self, *counts):
+        """One of `counts` for `--threads`. On four cores it is two more, so that the job uses those."""
+        return self.random.choice(counts) + self.cores - 2
+
     def start(self, *arguments, env=None, **options):
         """Starts dotfill in the history's folder. The `options` are those of `Popen`."""
         arguments = [str(argument) for argument in arguments]
         name = f"p{len(self.processes)}"
         self.note(f"{name}: dotfill {shlex.join(arguments)}")
-        self.processes.append(Process(name, [self.program, *arguments], self.folder, self.logs, env or {}, **options))
+        env = {"DOTFILL_TEST_CORES": str(self.cores)} | (env or {})
+        self.processes.append(Process(name, [self.program, *arguments], self.folder, self.logs, env, **options))
         return self.processes[-1]
 
     def run(self, *arguments, env=None):

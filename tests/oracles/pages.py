@@ -51,7 +51,7 @@ class Scene:
         self.width = self.page_bytes // rng.choice([12, 30])
         self.value = rng.choice(VALUES)
         self.column = rng.choice(["", "TEXT", "INTEGER", "REAL", "NUMERIC"]) + rng.choice(["", "", " DEFAULT 'none'"])
-        self.flags = ["--batch-rows-max", self.rows // rng.choice([2, 4, 7]), "--threads", rng.choice([2, 3])]
+        self.flags = ["--batch-rows-max", self.rows // rng.choice([2, 4, 7]), "--threads", history.threads(2, 3)]
         self.writes = [self.choose_write(rng, number) for number in range(rng.randrange(25))]
         # The last three do not fire for the new column.
         events = ["AFTER UPDATE", "BEFORE UPDATE", "AFTER UPDATE OF c"]

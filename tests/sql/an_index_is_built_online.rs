@@ -174,7 +174,8 @@ fn random_definitions_survive_random_writes_and_kills() {
             (if is_unique { "UNIQUE " } else { "" }, pick(&mut dice, &CONDITIONS));
         let sql = format!("CREATE {unique}INDEX i ON t ({}) {condition}", terms.join(", "));
         std::fs::write(folder.path().join("m.sql"), &sql).unwrap();
-        kills += u64::from(kill::killed(seed * 100 + 1 + dice.below(9), folder.path()));
+        let (cores, point) = (crate::common::cores(seed), seed * 100 + 1 + dice.below(9));
+        kills += u64::from(kill::killed_with(&cores, point, folder.path()));
         run_beside_a_writer(folder.path(), seed, u64::MAX / 2);
         assert_eq!(
             contents(&db)["'i'"],

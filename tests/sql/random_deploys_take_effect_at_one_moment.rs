@@ -2,12 +2,13 @@
 //! writes in between, and some deploys end with a migration that fails. The model gets the same
 //! writes, and then each migration in one transaction.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
 use dotfill::{Migration, Options};
 
-use crate::common::{is_long_run, kill};
+use crate::common::{cores, is_long_run, kill};
 use crate::random_files_end_as_in_one_go::Dice;
 use crate::random_files_take_effect_at_one_moment::{file, random_write, schema, seeds, visible};
 use crate::scene::{AfterCommit, connect};
@@ -71,7 +72,7 @@ fn check(seed: u64) -> u64 {
 
     let mut kills = 0;
     while kills < 4
-        && kill::killed(1 + dice.below(14), folder.path())
+        && kill::killed_with(&cores(seed), 1 + dice.below(14), folder.path())
         && connect(&live).prepare("SELECT * FROM late").is_err()
     {
         kills += 1;
@@ -118,9 +119,29 @@ fn with_kills_and_a_failing_member() {
     assert!(kills > 0, "premise: some deploys are killed before their switch");
 }
 
+/// Kills the process at the first commit of its `nth` rollback.
+fn killed_in_rollback(db: &Path, nth: usize) -> Options {
+    let (db, mut seen) = (db.to_owned(), BTreeSet::new());
+    let killer = AfterCommit(parking_lot::Mutex::new(move || {
+        seen.extend(rolling_back(&db));
+        if seen.len() == nth {
+            std::process::abort();
+        }
+    }));
+    Options::new().monitor(Arc::new(killer))
+}
+
+fn rolling_back(db: &Path) -> Option<String> {
+    let sql = "SELECT id FROM _dotfill_migrations WHERE phase GLOB 'rolling?back'";
+    connect(db).query_row(sql, [], |row| row.get(0)).ok()
+}
+
 /// The deploy first discards a member that was prepared alone, and later the group that fails.
 #[test]
 fn a_kill_at_any_commit_of_a_failing_deploy_is_resumed() {
+    /// The number of commits depends on the machine's speed, so counting them can miss a short rollback.
+    const IN_ROLLBACK: [u64; 2] = [1001, 1002];
+
     let deploy = Deploy {
         schema: "CREATE TABLE a (k INTEGER PRIMARY KEY); INSERT INTO a
             WITH n(k) AS (SELECT 1 UNION ALL SELECT k + 1 FROM n LIMIT 110) SELECT k FROM n"
@@ -131,29 +152,32 @@ fn a_kill_at_any_commit_of_a_failing_deploy_is_resumed() {
             .into(),
         is_together: false,
     };
-    if let Some((_, commits, folder)) = kill::orders() {
-        let _ = deploy.run(&folder, killed_after(commits));
+    if let Some((_, point, folder)) = kill::orders() {
+        let options = match IN_ROLLBACK.iter().position(|own| *own == point) {
+            Some(at) => killed_in_rollback(&folder.join("live.db"), at + 1),
+            None => killed_after(point),
+        };
+        let _ = deploy.run(&folder, options);
         return;
     }
 
-    let mut interrupted = std::collections::BTreeSet::new();
-    for commits in 1..200 {
+    let mut interrupted = BTreeSet::new();
+    for point in IN_ROLLBACK.into_iter().chain(1..200) {
         let folder = crate::common::folder_in_memory();
         let [live, model] = ["live.db", "model.db"].map(|name| folder.path().join(name));
         connect(&live).execute_batch(&deploy.schema).unwrap();
         std::fs::copy(&live, &model).unwrap();
         let first = Migration::parse(FIRST, "0.sql".as_ref()).unwrap();
         let _prepared = dotfill::run(&live, &first, &Options::new().prepare(true));
-        if !kill::killed(commits, folder.path()) {
+        if !kill::killed(point, folder.path()) {
             break;
         }
-        let sql = "SELECT id FROM _dotfill_migrations WHERE phase GLOB 'rolling?back'";
-        interrupted.extend(connect(&live).query_row(sql, [], |row| row.get::<_, String>(0)));
+        interrupted.extend(rolling_back(&live));
 
         let error = deploy.run(folder.path(), Options::new()).unwrap_err().to_string();
-        assert!(error.starts_with("2.sql"), "after {commits} commits: {error}");
+        assert!(error.starts_with("2.sql"), "killed at {point}: {error}");
         assert_eq!(deploy.run_plain(&model), Some(2));
-        assert_eq!(visible(&live), visible(&model), "after {commits} commits");
+        assert_eq!(visible(&live), visible(&model), "killed at {point}");
     }
     assert_eq!(interrupted.len(), 2, "premise: both rollbacks are killed: {interrupted:?}");
 }

@@ -138,7 +138,8 @@ fn random_files_end_as_in_one_go() {
         let before = contents(&scene.db);
         let Some(wanted) = scene.in_one_go() else { continue };
         for _ in 0..dice.below(3) {
-            kills += u64::from(kill::killed(1 + dice.below(24), scene.folder.path()));
+            let (cores, point) = (crate::common::cores(seed), 1 + dice.below(24));
+            kills += u64::from(kill::killed_with(&cores, point, scene.folder.path()));
         }
         scene.options.tuning.batch_rows_max =
             [1, 3, 20_000][usize::try_from(dice.below(3)).expect("small")];

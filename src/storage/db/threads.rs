@@ -35,8 +35,12 @@ pub fn default_count() -> usize {
     cores().min(BY_MEMORY.unwrap_or(usize::MAX))
 }
 
+/// With more than two cores, a job paces itself differently. So that tests run both ways on any machine,
+/// `DOTFILL_TEST_CORES` replaces their number. That variable is no part of the interface.
 fn cores() -> usize {
-    std::thread::available_parallelism().map_or(2, std::num::NonZero::get)
+    let chosen = std::env::var("DOTFILL_TEST_CORES").ok().and_then(|cores| cores.parse().ok());
+    let found = || std::thread::available_parallelism().map_or(2, std::num::NonZero::get);
+    chosen.map_or_else(found, |cores: usize| cores.clamp(1, 256))
 }
 
 /// Starts a thread of `scope`.

@@ -308,7 +308,9 @@ fn compare_histories<V: Version>(start: fn() -> V, rounds: usize) {
         let mut history = History::new(&mut version, folder, seed, &case);
         for _ in 0..history.dice.below(3) {
             (0..20).for_each(|_| history.act());
-            kills += usize::from(kill::killed(1 + history.dice.below(45) as u64, folder));
+            let point = 1 + history.dice.below(45) as u64;
+            kills +=
+                usize::from(kill::killed_with(&crate::common::cores(seed as u64), point, folder));
         }
         let application = AfterCommit::new(|_| history.act());
         command(folder, &case, &application);
