@@ -111,7 +111,7 @@ manual! {
         exit_codes "exit-codes": "exit codes and JSON output",
         application "application": "driver settings, `--pause-readers`, and rarer requirements",
         sqlite_versions "sqlite-versions": "an application with another SQLite than dotfill's",
-        tuning "tuning": "limits, monitoring, and several processes at once",
+        tuning "tuning": "going faster, limits, monitoring, and several processes at once",
         disk_space "disk-space": "the disk that a migration needs; purges and `shrink`",
         backups "backups": "backup methods and Litestream during a migration",
         many_databases "many-databases": "one command for thousands of databases",

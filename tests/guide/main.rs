@@ -81,8 +81,10 @@ fn a_wrong_page_names_the_one_that_was_meant() {
     let refused = common::dotfill(&["guide", "flets"]).expect_code(2);
     assert!(refused.stderr.contains("'fleets'"), "{}", refused.stderr);
     assert!(!refused.stderr.contains("glossary"), "{}", refused.stderr);
-    let [asked, tuning] = ["performance", "tuning"].map(|name| common::dotfill(&["guide", name]));
-    assert_eq!(asked.expect_code(0).stdout, tuning.stdout);
+    for names in [["performance", "tuning"], ["slow", "tuning"], ["ensure", "postgres"]] {
+        let [asked, page] = names.map(|name| common::dotfill(&["guide", name]));
+        assert_eq!(asked.expect_code(0).stdout, page.stdout);
+    }
 }
 
 #[test]

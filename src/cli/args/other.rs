@@ -107,8 +107,15 @@ pub struct Guide {
 }
 
 /// Subjects that people ask `guide` for, each with its page.
-const SUBJECTS: [(&str, &str); 3] =
-    [("performance", "tuning"), ("speed", "tuning"), ("threads", "tuning")];
+const SUBJECTS: [(&str, &str); 7] = [
+    ("cockroachdb", "postgres"),
+    ("ensure", "postgres"),
+    ("performance", "tuning"),
+    ("postgresql", "postgres"),
+    ("slow", "tuning"),
+    ("speed", "tuning"),
+    ("threads", "tuning"),
+];
 
 fn page_names() -> impl Iterator<Item = &'static str> {
     PAGES.iter().map(|page| page.name).chain(SUBJECTS.map(|(subject, _)| subject))
