@@ -20,7 +20,7 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
     let Command::Ensure(args) = &context.args.command else {
         return Err(Failure::refused("the arguments are not those of `dotfill ensure`"));
     };
-    with_changes(context, &|changes| apply(changes, args, context))
+    with_changes(context, args.file.mixed, &|changes| apply(changes, args, context))
 }
 
 fn apply(changes: &Changes, args: &Ensure, context: &Context) -> Result<Outcome, Failure> {
@@ -32,17 +32,17 @@ fn apply(changes: &Changes, args: &Ensure, context: &Context) -> Result<Outcome,
         ensure::apply(changes, &target, &call)
     })?;
     let id = changes.id();
-    let mut about = to_json(&report);
+    let mut about = to_json(changes, &report);
     about["attached"] = json!(report.has_attached());
     about["seconds"] = json!(began.elapsed().as_secs_f64());
     context.tell(&Ending::done(id), &about, || {
-        format!("{id}: done and verified on {}", described(&report))
+        format!("{id}: done and verified on {}", described(changes, &report))
     })
 }
 
 /// Runs `status --url`: 0 when all is verified, 5 if a build is running, else 4.
-pub fn status(url: &str, context: &Context) -> Result<Outcome, Failure> {
-    with_changes(context, &|changes| inspect(changes, url, context))
+pub fn status(url: &str, is_mixed: bool, context: &Context) -> Result<Outcome, Failure> {
+    with_changes(context, is_mixed, &|changes| inspect(changes, url, context))
 }
 
 fn inspect(changes: &Changes, url: &str, context: &Context) -> Result<Outcome, Failure> {
@@ -53,13 +53,14 @@ fn inspect(changes: &Changes, url: &str, context: &Context) -> Result<Outcome, F
     let (outcome, reason) = match phase {
         State::Verified => (Outcome::Done, None),
         State::Building => (Outcome::InProgress, Some("a build is running")),
+        State::Locked => (Outcome::Stopped, Some("another session has a lock on a table")),
         _ => (Outcome::Stopped, Some("an index or constraint is missing, invalid or different")),
     };
     let id = changes.id();
-    let mut about = to_json(&report);
+    let mut about = to_json(changes, &report);
     (about["id"], about["phase"]) = (json!(id), json!(phase));
     context.tell(&Ending::new(id, outcome, reason), &list("migrations", &[about]), || {
-        format!("{id} on {}", described(&report))
+        format!("{id} on {}", described(changes, &report))
     })
 }
 
@@ -67,6 +68,7 @@ fn inspect(changes: &Changes, url: &str, context: &Context) -> Result<Outcome, F
 /// [`Migration::load`] would refuse.
 fn with_changes(
     context: &Context,
+    is_mixed: bool,
     work: &dyn Fn(&Changes) -> Result<Outcome, Failure>,
 ) -> Result<Outcome, Failure> {
     let path = Path::new(context.name());
@@ -76,7 +78,7 @@ fn with_changes(
     let text = Migration::read(path)?;
     let id = script::id(path)
         .map_err(|problem| Failure::refused(format!("{}: {problem}", path.display())))?;
-    let changes = Changes::of_sql(id.as_str(), path, &text).map_err(Failure::from);
+    let changes = Changes::of_sql(id.as_str(), path, &text, is_mixed).map_err(Failure::from);
     changes.and_then(|changes| work(&changes)).map_err(|failure| failure.of(id.as_str()))
 }
 
@@ -96,19 +98,21 @@ fn call<'a>(context: &'a Context, monitor: &'a dyn Monitor) -> Call<'a> {
     }
 }
 
-fn to_json(report: &Report) -> Value {
+fn to_json(changes: &Changes, report: &Report) -> Value {
     let (indexes, constraints): (Vec<&Item>, Vec<&Item>) =
         report.items.iter().partition(|item| matches!(item.name, Name::Index(_)));
     let Report { url, server, .. } = report;
-    json!({ "url": url, "server": server, "indexes": indexes, "constraints": constraints })
+    let left = changes.left();
+    json!({ "url": url, "server": server, "indexes": indexes, "constraints": constraints, "left": left })
 }
 
-/// The server, and a line for each index and constraint.
-fn described(report: &Report) -> String {
+/// The server, and a line for each index and constraint, and for each other statement.
+fn described(changes: &Changes, report: &Report) -> String {
     let lines = report.items.iter().map(|one| {
         let what = match (one.state, &one.name) {
             (State::Verified, _) => "valid, as the file says",
             (State::Building, _) => "being built",
+            (State::Locked, _) => "not verified, and its table is locked",
             (State::Invalid, Name::Index(_)) => {
                 "INVALID after a failed build; `dotfill ensure` rebuilds it"
             }
@@ -128,7 +132,10 @@ fn described(report: &Report) -> String {
         };
         format!("  {} on {}: {what}{more}\n", one.name.as_str(), one.table)
     });
-    format!("{} ({})\n{}", report.url, report.server, lines.collect::<String>())
+    let left = changes.left().iter().map(|one| {
+        format!("  line {}: left to your migration tool: {}\n", one.line, one.statement)
+    });
+    format!("{} ({})\n{}", report.url, report.server, lines.chain(left).collect::<String>())
 }
 
 impl From<Fault> for Failure {

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use super::constraint::Rule;
 use super::index::IndexText;
+use super::sql_file::{Contents, LeftStatement};
 use super::table::{Dialect, TableName};
 use super::wanted::{Kind, Wanted};
 use super::{Call, Fault, Link, Nature, sql_file};
@@ -13,7 +14,7 @@ use crate::migration::{Change, Migration};
 /// The indexes and constraints of a file, in its order.
 pub(crate) struct Changes {
     id: String,
-    all: Vec<Wanted>,
+    contents: Contents,
 }
 
 impl Changes {
@@ -21,8 +22,14 @@ impl Changes {
     pub(crate) fn of(migration: &Migration) -> Result<Self, Fault> {
         let id = migration.id.as_str();
         if migration.script().is_some() {
-            let text = migration.text.strip_prefix(MARKER).unwrap_or(&migration.text);
-            return Self::of_sql(id, &migration.path, text);
+            // A loaded migration has LF for each CRLF, also inside literals. Its file has the bytes.
+            let Migration { path, text, .. } = migration;
+            let is_source =
+                |saved: &String| Migration::parse(saved, path).is_ok_and(|one| one.text == *text);
+            let saved =
+                path.is_file().then(|| Migration::read(path).ok()).flatten().filter(is_source);
+            let text = saved.as_ref().unwrap_or(text);
+            return Self::of_sql(id, path, text.strip_prefix(MARKER).unwrap_or(text), false);
         }
         let wanted = |(n, change): (usize, &Change)| {
             let (name, kind) = match change {
@@ -45,12 +52,13 @@ impl Changes {
             })
         };
         let all = migration.changes.iter().enumerate().map(wanted).collect::<Result<_, _>>()?;
-        Ok(Self { id: id.to_owned(), all })
+        Ok(Self { id: id.to_owned(), contents: Contents { all, ..Contents::default() } })
     }
 
-    /// Reads the `text` of the SQL file at `path`. Refused if it has another kind of statement.
-    pub(crate) fn of_sql(id: &str, path: &Path, text: &str) -> Result<Self, Fault> {
-        Ok(Self { id: id.to_owned(), all: sql_file::read(path, text)? })
+    /// Reads the `text` of the SQL file at `path`. Another kind of statement is refused, unless the file
+    /// `is_mixed`.
+    pub(crate) fn of_sql(id: &str, path: &Path, text: &str, is_mixed: bool) -> Result<Self, Fault> {
+        Ok(Self { id: id.to_owned(), contents: sql_file::read(path, text, is_mixed)? })
     }
 
     pub(crate) fn id(&self) -> &str {
@@ -58,11 +66,21 @@ impl Changes {
     }
 
     pub(super) fn all(&self) -> &[Wanted] {
-        &self.all
+        &self.contents.all
+    }
+
+    /// What a mixed file leaves to the migration tool.
+    pub(crate) fn left(&self) -> &[LeftStatement] {
+        &self.contents.left
+    }
+
+    /// The statements that give a session the settings of the file.
+    pub(super) fn settings(&self) -> &[String] {
+        &self.contents.settings
     }
 
     pub(super) fn is_sql(&self) -> bool {
-        self.all.iter().any(|wanted| wanted.statement.is_some())
+        self.all().iter().any(|wanted| wanted.statement.is_some())
     }
 
     /// Refuses what the server would misunderstand, and has it parse each statement of a SQL file.
@@ -73,7 +91,7 @@ impl Changes {
         call: &Call<'_>,
     ) -> Result<(), Fault> {
         let mut kept = None;
-        for wanted in &self.all {
+        for wanted in self.all() {
             wanted.check(dialect).map_err(|fault| wanted.blame(fault))?;
             let Some(statement) = &wanted.statement else { continue };
             let parsed = call.ask(call.limits.reconnect_max, || {

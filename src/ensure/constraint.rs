@@ -11,6 +11,7 @@
 //! Partitions are validated one after the other, so that a later call continues where a build has ended.
 
 mod catalog;
+pub(super) mod existing;
 mod sql;
 
 use catalog::Catalog;

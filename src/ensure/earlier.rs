@@ -172,7 +172,7 @@ impl State {
     fn of(state: report::State) -> Self {
         match state {
             report::State::Verified => Self::Proven,
-            report::State::Building => Self::Building,
+            report::State::Building | report::State::Locked => Self::Building,
             report::State::Invalid => Self::Invalid,
             report::State::Missing => Self::Missing,
             report::State::Different => Self::Different,

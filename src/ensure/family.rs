@@ -6,7 +6,7 @@ use serde::Deserialize;
 
 use super::locks::{Blocks, Claim, oids};
 use super::postgres::literal;
-use super::table::{Dialect, Place, Table};
+use super::table::{Dialect, Place, Table, TableName};
 use super::{Fault, Session};
 use crate::db::quote;
 
@@ -126,6 +126,22 @@ impl Family {
             next += 1;
         }
         all
+    }
+
+    /// For each of these names, whether it means a member other than the table itself.
+    pub fn has_partitions(
+        &self,
+        session: &Session,
+        names: &[&TableName],
+    ) -> Result<Vec<bool>, Fault> {
+        if self.members.len() == 1 || names.is_empty() {
+            return Ok(vec![false; names.len()]);
+        }
+        let tables = quote::list(names.iter().map(|name| format!("{}::oid", name.oid_sql())));
+        let sql = format!("/* look for partitions */ SELECT ARRAY[{tables}]::text[] AS oids");
+        let tables: Vec<Option<String>> = session.value(&sql, &[])?.unwrap_or_default();
+        let is_below = |oid: &String| self.members[1..].iter().any(|member| member.oid == *oid);
+        Ok(tables.iter().map(|oid| oid.as_ref().is_some_and(is_below)).collect())
     }
 
     /// The locks of a statement that reaches the member at `n` and all below it.

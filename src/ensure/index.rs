@@ -1,6 +1,8 @@
 //! An index that a file asks for: its SQL, and what the server makes of it.
 
 mod catalog;
+pub(super) mod existing;
+mod shape;
 mod tree;
 
 use std::collections::{BTreeSet, HashSet};
@@ -21,6 +23,8 @@ use crate::migration::{IndexChange, Term};
 /// An index as a file has it.
 pub(super) struct IndexText {
     pub unique: bool,
+    /// Whether the file says `ON ONLY`.
+    pub is_only: bool,
     /// What follows the table in `CREATE INDEX`.
     pub tail: String,
     /// Known for a TOML file only.
@@ -72,7 +76,7 @@ impl IndexText {
             nulls_distinct: index.nulls_distinct,
         };
         let tail = format!("{using}({terms}){include}{nulls}{filter}");
-        Self { unique: index.unique, tail, keys: Some(keys) }
+        Self { unique: index.unique, is_only: false, tail, keys: Some(keys) }
     }
 
     /// The statement that creates it on `table`, which is quoted. `how` is empty or `CONCURRENTLY `.
@@ -309,7 +313,7 @@ mod tests {
     #[test]
     fn a_printed_index_keeps_the_tablespace_of_the_file() {
         let tail = "(a) tablespace \"Fast\" -- why\n WHERE tablespace > 0".to_owned();
-        let text = IndexText { unique: false, tail, keys: None };
+        let text = IndexText { unique: false, is_only: false, tail, keys: None };
         let printed = text.with_tablespace("USING btree (a) WHERE (tablespace > 0)");
         assert_eq!(printed, "USING btree (a) tablespace \"Fast\" WHERE (tablespace > 0)");
     }

@@ -36,6 +36,8 @@ pub struct Link {
     pub(super) patience: Patience,
     /// The settings that a pooler gives its sessions, if this link goes around it.
     pub(super) pooler_settings: Vec<(String, String)>,
+    /// The statements that apply the settings of a mixed file.
+    pub(super) file_settings: Vec<String>,
 }
 
 /// What ends the wait for an answer.
@@ -94,6 +96,7 @@ impl Link {
             tls,
             patience: Patience::default(),
             pooler_settings: Vec::new(),
+            file_settings: Vec::new(),
         })
     }
 
@@ -122,7 +125,7 @@ impl Link {
         Err(Fault::of_all(faults).during(&format!("connect to {}", self.target)))
     }
 
-    /// Connects, and applies the settings that the pooler, the URL and the environment name.
+    /// Connects, and applies the settings that the pooler, the URL, the environment and the file name.
     pub(super) fn enter(&self) -> Result<Session, Fault> {
         let session = self.open()?;
         for (name, value) in &self.pooler_settings {
@@ -131,6 +134,9 @@ impl Link {
         }
         for (name, value) in &self.target.settings {
             session.run(&format!("SET {name} = {}", quote::text(value)), &[])?;
+        }
+        for statement in &self.file_settings {
+            session.run(&format!("/* apply the file's settings */ {statement}"), &[])?;
         }
         Ok(session)
     }

@@ -15,7 +15,8 @@ use std::time::{Duration, Instant};
 
 use serde::Deserialize;
 
-use super::postgres::{DETAILED, literal};
+use super::deadlock::Deadlock;
+use super::postgres::{ADVISORY_WAITER, DETAILED, literal};
 use super::step::{Step, StepKind};
 use super::{Fault, Nature, Session};
 use crate::db::quote;
@@ -151,18 +152,21 @@ fn claimed(claims: &[Claim], blocks: Blocks) -> String {
 pub(super) fn await_idle(
     session: &Session,
     claims: &[Claim],
+    deadlock: &Deadlock<'_>,
     may_continue: &mut dyn FnMut() -> bool,
 ) -> Result<(), Fault> {
     #[derive(Deserialize)]
     struct Holder {
         id: String,
         who: String,
+        advisory_waiter: Option<String>,
     }
     let conflicts = CONFLICTS
         .replace("{shared}", &claimed(claims, Blocks::Writers))
         .replace("{exclusive}", &claimed(claims, Blocks::Everyone));
     let sql = format!(
-        "/* look for open transactions */ SELECT l.virtualtransaction AS id, {DETAILED} AS who
+        "/* look for open transactions */ SELECT l.virtualtransaction AS id, {DETAILED} AS who,
+           {ADVISORY_WAITER} AS advisory_waiter
          FROM pg_locks l LEFT JOIN pg_stat_activity a ON a.pid = l.pid
          WHERE {conflicts} AND (l.pid IS NULL OR a.usesysid IS NOT NULL) ORDER BY l.pid"
     );
@@ -170,6 +174,7 @@ pub(super) fn await_idle(
     let (mut lasting, began) = (holders()?, Instant::now());
     while let Some(Holder { who, .. }) = lasting.first() {
         if began.elapsed() >= IDLE_MAX || !may_continue() {
+            deadlock.observe(lasting.iter().find_map(|holder| holder.advisory_waiter.clone()));
             return Err(Fault::new(Nature::Queued, format!("{who} has a lock on the table")));
         }
         std::thread::sleep(IDLE_LOOK_EVERY);

@@ -2,7 +2,8 @@
 //! number of callers may run at once: one builds, all get the same verdict, and none reports success
 //! before the object is valid and matches the migration file.
 //!
-//! `changes` reads a TOML or SQL file. `job` repeats "look, then act" for one change. `server` does the
+//! `changes` reads a TOML or SQL file, and `jobs` goes through it. `existing` recognises the objects that need
+//! no work. For each other one, `job` repeats "look, then act". `server` does the
 //! looking and acting, with `index` and `constraint` for the kind of change, and `postgres` and
 //! `cockroach` for the kind of server. `seen` decides what an observation means, and `locks` when writers
 //! may be locked out. `target`, `tls` and `link` connect as `libpq` does.
@@ -17,11 +18,16 @@ mod call;
 mod changes;
 pub mod cockroach;
 mod constraint;
+mod cursor;
+mod deadlock;
 mod earlier;
+mod existing;
+mod expression;
 mod family;
 mod fault;
 mod index;
 mod job;
+mod jobs;
 mod link;
 mod locks;
 mod pooler;
@@ -30,6 +36,7 @@ pub(crate) mod report;
 mod seen;
 mod server;
 mod session;
+mod shared;
 mod sql_file;
 mod step;
 mod table;
@@ -40,8 +47,8 @@ mod tokens;
 pub mod verdict;
 mod wanted;
 
-use job::Job;
-use server::Server;
+use jobs::Jobs;
+use shared::Shared;
 use table::Dialect;
 
 use crate::job::panics::caught_or;
@@ -61,9 +68,6 @@ pub(crate) use call::{Call, Limits};
 pub(crate) use changes::Changes;
 pub(crate) use fault::Nature;
 
-/// How often a call goes through its file, while others change what it has verified.
-const PASSES_MAX: usize = 20;
-
 /// Makes every index and constraint of a file exist, valid and as the file says. Works in the order
 /// of the file, and stops at the first failure.
 pub(crate) fn apply(
@@ -71,14 +75,7 @@ pub(crate) fn apply(
     target: &Target,
     call: &Call<'_>,
 ) -> Result<report::Report, Fault> {
-    let work = |jobs: &mut [Job<'_>]| {
-        if changes.is_sql() {
-            // The first job does this anyway, before it changes anything.
-            jobs.iter_mut().skip(1).try_for_each(Job::try_definition)?;
-        }
-        verify_all(jobs)
-    };
-    caught_or(|| with_jobs(changes, target, call, &work), Fault::panicked)
+    caught_or(|| with_jobs(changes, target, call, true), Fault::panicked)
 }
 
 /// Reports the state of every index and constraint of a file, and changes none.
@@ -87,49 +84,24 @@ pub(crate) fn inspect(
     target: &Target,
     call: &Call<'_>,
 ) -> Result<report::Report, Fault> {
-    let work = |jobs: &mut [Job<'_>]| jobs.iter_mut().try_for_each(Job::observe);
-    caught_or(|| with_jobs(changes, target, call, &work), Fault::panicked)
+    caught_or(|| with_jobs(changes, target, call, false), Fault::panicked)
 }
 
 fn with_jobs(
     changes: &Changes,
     target: &Target,
     call: &Call<'_>,
-    work: &dyn Fn(&mut [Job<'_>]) -> Result<(), Fault>,
+    may_build: bool,
 ) -> Result<report::Report, Fault> {
-    let (link, server) = call.reach(changes.id(), target)?;
+    let (mut link, server) = call.reach(changes.id(), target)?;
     let is_cockroach = server.starts_with("CockroachDB");
     let dialect = if is_cockroach { Dialect::Cockroach } else { Dialect::Postgres };
     changes.check(&link, dialect, call)?;
-    let job = |wanted| Job::new(wanted, call, Server::new(&link, wanted, dialect));
-    let mut jobs: Vec<_> = changes.all().iter().map(job).collect();
-    work(&mut jobs)?;
-    let items = jobs.into_iter().map(Job::report).collect();
-    Ok(report::Report { url: target.to_string(), server, items })
-}
-
-/// Runs the jobs until all their objects are valid at one moment. A build may take hours, in which
-/// others may drop or replace what was verified before it.
-fn verify_all(jobs: &mut [Job<'_>]) -> Result<(), Fault> {
-    for _ in 0..PASSES_MAX {
-        let (mut is_current, mut witnesses) = (true, Vec::new());
-        for n in 0..jobs.len() {
-            if n > 0 {
-                jobs[n - 1].rest();
-            }
-            let was_immediate = jobs[n].run()?;
-            is_current &= was_immediate || n == 0;
-            witnesses.extend(jobs[n].witness());
-        }
-        let Some(last) = jobs.last_mut() else { return Ok(()) };
-        if is_current && last.confirm(&witnesses) {
-            return Ok(());
-        }
-        last.rest();
-    }
-    let problem = "the file is not verified: its indexes or constraints changed each time that they \
-                   were read; the same command continues";
-    Err(Fault::new(Nature::Stopped, problem))
+    link.file_settings = changes.settings().to_vec();
+    let shared = Shared::new(link, dialect, call.monitor);
+    let mut jobs = Jobs::new(changes, &shared, call);
+    if may_build { jobs.verify_all() } else { jobs.observe_all() }?;
+    Ok(report::Report { url: target.to_string(), server, items: jobs.report(may_build) })
 }
 
 /// A random number, for jitter and for names that must differ.

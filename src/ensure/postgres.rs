@@ -18,6 +18,7 @@
 
 use serde::Deserialize;
 
+use super::seen::Activity;
 use super::table::Table;
 use super::tokens::{placed, tokens};
 use super::{Fault, Session};
@@ -88,6 +89,23 @@ pub(super) const DETAILED: &str = "CASE WHEN a.pid IS NULL
           || left(regexp_replace(a.query, '\\s+', ' ', 'g'), 120),
         'what it does is hidden from this role; GRANT pg_read_all_stats shows it')) || ')' END";
 
+/// `pid 4711`, if that session waits for an advisory lock, and the one with the lock `l` is it or waits for it,
+/// perhaps through others.
+pub(super) const ADVISORY_WAITER: &str = "(WITH RECURSIVE chain(pid) AS (
+      SELECT l.pid UNION SELECT unnest(pg_blocking_pids(pid)) FROM chain)
+    SELECT 'pid ' || min(w.pid) FROM chain JOIN pg_locks w USING (pid)
+    WHERE w.locktype = 'advisory' AND NOT w.granted)";
+
+/// The [`Activity`] of the session `a`, which has the lock `l` and the progress `p`. The server reports no
+/// progress of a validation, so that is known by its text. A caller that waits for the application's
+/// transactions builds nothing. If the text is hidden from this role, the build lock counts as a build.
+const ACTIVITY: &str = "CASE WHEN p.pid IS NOT NULL THEN 'building'
+    WHEN a.query ~ '^/[*] (look for open transactions|[a-z ]+ [*]/ DO E.DECLARE statements)' THEN 'idle'
+    WHEN a.state = 'active' AND a.wait_event IS DISTINCT FROM 'relation'
+      AND a.query ~* '(validate|add)[[:space:]]+constraint' THEN 'building'
+    WHEN l.locktype <> 'advisory' THEN 'idle'
+    WHEN a.state IS NULL THEN 'building' ELSE 'preparing' END";
+
 /// Whether `l` is the build lock of the table `$1`, or one of its three spares. The key is `dotf`, plus the
 /// number of the spare, and the table's OID.
 const IS_BUILD_LOCK: &str = "l.locktype = 'advisory' AND l.granted AND l.objsubid = 1
@@ -106,6 +124,7 @@ const BLOCKER: &str = "/* look for other builds */ SELECT
     CASE WHEN l.locktype = 'advisory' THEN {brief} || ' has the build lock'
          WHEN x.relname = $3 THEN {brief} || ' builds it'
          ELSE {detailed} || ' has or wants a lock on the table' END AS who,
+    {activity} AS activity, {advisory_waiter} AS advisory_waiter,
     EXISTS (SELECT FROM pg_locks WHERE pid = l.pid AND locktype = 'relation' AND NOT granted
         AND mode IN ('AccessShareLock', 'RowShareLock', 'ShareUpdateExclusiveLock'))
       AND EXISTS (SELECT FROM unnest(pg_blocking_pids(l.pid)) b LEFT JOIN pg_stat_activity o
@@ -138,6 +157,9 @@ const BLOCKER: &str = "/* look for other builds */ SELECT
 #[derive(Deserialize)]
 pub(super) struct Blocker {
     pub who: String,
+    pub activity: Activity,
+    /// See [`ADVISORY_WAITER`].
+    pub advisory_waiter: Option<String>,
     /// Whether it waits for a lock on the table itself.
     pub queued: bool,
     pub progress: Option<IndexProgress>,
@@ -152,10 +174,20 @@ impl Blocker {
         name: &str,
     ) -> Result<Option<Self>, Fault> {
         let sql = BLOCKER.replace("{brief}", BRIEF).replace("{detailed}", DETAILED);
+        let sql = sql.replace("{activity}", ACTIVITY).replace("{advisory_waiter}", ADVISORY_WAITER);
         let sql =
             sql.replace("{is_build_lock}", IS_BUILD_LOCK).replace("{is_abandoned}", IS_ABANDONED);
         Ok(session.ask(&sql, &[&table.oid, next, name])?.pop())
     }
+}
+
+/// Whether all of these SQL conditions hold in one snapshot.
+pub(super) fn holds(session: &Session, conditions: &[String]) -> Result<bool, Fault> {
+    if conditions.is_empty() {
+        return Ok(true);
+    }
+    let sql = format!("/* read the catalog again */ SELECT {} AS holds", conditions.join(" AND "));
+    Ok(session.value(&sql, &[])?.unwrap_or(false))
 }
 
 /// A text literal that means the same whatever `standard_conforming_strings` is.

@@ -68,6 +68,8 @@ words! {
         Refused = "refused",
         /// A build has failed permanently.
         Failed = "failed",
+        /// Another session has a lock on the table, and nothing is being built.
+        Locked = "locked",
         /// It exists, but is INVALID or NOT VALID.
         Invalid = "invalid",
         Missing = "missing",

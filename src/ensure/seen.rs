@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::report::State;
 use super::verdict::Verdict;
@@ -19,10 +19,27 @@ pub(super) struct Seen {
     pub found: Option<Found>,
     /// Who else holds the build lock, builds on the table or blocks a build, in words.
     pub in_way: Option<String>,
+    /// What that session does.
+    pub activity: Activity,
+    /// The session that it waits for, if that one waits for an advisory lock.
+    pub advisory_waiter: Option<String>,
     /// The permanent failure of an earlier build, if it counts for this caller.
     pub verdict: Option<Verdict>,
     /// The progress of another process's build.
     pub progress: Option<IndexProgress>,
+}
+
+/// What a session that is in the way does.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Activity {
+    /// It has or wants a lock, or nobody is in the way.
+    #[default]
+    Idle,
+    /// It has the build lock, and is before or between its statements.
+    Preparing,
+    /// It builds an index, or validates a constraint.
+    Building,
 }
 
 /// An index or constraint as it is now.
@@ -59,7 +76,8 @@ impl Seen {
             Some(index) if !index.differences.is_empty() => State::Different,
             Some(index) if index.whole => State::Verified,
             _ if self.verdict.is_some() => State::Failed,
-            _ if self.in_way.is_some() => State::Building,
+            _ if self.activity != Activity::Idle => State::Building,
+            _ if self.in_way.is_some() => State::Locked,
             Some(_) => State::Invalid,
             None => State::Missing,
         }
@@ -69,7 +87,7 @@ impl Seen {
     pub fn reason(&self) -> Option<String> {
         let (state, index) = (self.state(), self.found.as_ref());
         match (state, index, &self.verdict) {
-            (State::Building, ..) => Some(self.to_string()),
+            (State::Building | State::Locked, ..) => Some(self.to_string()),
             (State::Failed, _, Some(verdict)) => Some(verdict.message.clone()),
             (
                 State::Different,

@@ -3,17 +3,21 @@
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
+use serde_json::json;
+
 use super::cockroach::heartbeat::Heartbeat;
 use super::cockroach::jobs::Job;
 use super::cockroach::lease::Lease;
+use super::family::Family;
 use super::postgres::Blocker;
-use super::seen::{Found, Seen};
+use super::seen::{Activity, Found, Seen};
 use super::session::{as_json, parsed};
+use super::shared::Shared;
 use super::step::{Inspection, Step, StepKind, Work};
 use super::table::{Dialect, Place, Table, TableName, describe_missing};
 use super::verdict::{Example, Verdict};
 use super::wanted::{Learnt, Wanted};
-use super::{Fault, Link, Nature, Session, cockroach, locks, postgres};
+use super::{Fault, Nature, Session, cockroach, locks, postgres};
 use crate::job::monitor::IndexProgress;
 
 /// Time until the next look at a build's progress if no session could be opened for it.
@@ -27,7 +31,7 @@ pub(super) type ShouldContinue<'a> =
     &'a mut dyn FnMut(Option<&IndexProgress>) -> Result<bool, Fault>;
 
 pub(super) struct Server<'a> {
-    link: &'a Link,
+    pub shared: &'a Shared<'a>,
     wanted: &'a Wanted,
     pub dialect: Dialect,
     session: Option<Session>,
@@ -53,11 +57,11 @@ pub(super) struct Server<'a> {
 
 impl<'a> Server<'a> {
     /// Connects to nothing yet.
-    pub fn new(link: &'a Link, wanted: &'a Wanted, dialect: Dialect) -> Self {
+    pub fn new(shared: &'a Shared<'a>, wanted: &'a Wanted) -> Self {
         Self {
-            link,
+            shared,
             wanted,
-            dialect,
+            dialect: shared.dialect,
             session: None,
             has_lock: false,
             lease: None,
@@ -96,7 +100,7 @@ impl<'a> Server<'a> {
     /// is learnt from the server again.
     pub fn look(&mut self, afresh: bool) -> Result<Seen, Fault> {
         let (wanted, dialect) = (self.wanted, self.dialect);
-        let session = self.session.take().map_or_else(|| dialect.connect(self.link), Ok)?;
+        let session = self.session.take().map_or_else(|| self.shared.session(), Ok)?;
         let session = &*self.session.insert(session);
         let missing = |table: &TableName| {
             let problem = Some(describe_missing(session, table)?);
@@ -107,11 +111,10 @@ impl<'a> Server<'a> {
         let Some(table) = dialect.find(session, &wanted.table, index)? else {
             return missing(&wanted.table);
         };
-        let stays = |name: &TableName, table: &Table| format!("{} = {}", name.oid_sql(), table.oid);
-        let (mut tables_stay, mut referenced) = (vec![stays(&wanted.table, &table)], None);
+        let (mut tables_stay, mut referenced) = (vec![wanted.table.witness(&table)], None);
         if let Some(name) = wanted.referenced_table() {
             let Some(found) = dialect.find(session, name, "")? else { return missing(name) };
-            tables_stay.push(stays(name, &found));
+            tables_stay.push(name.witness(&found));
             referenced = Some(found);
         }
         if afresh || tables_stay != self.tables_stay {
@@ -170,9 +173,16 @@ impl<'a> Server<'a> {
         };
         let name = self.wanted.name.as_str();
         if self.dialect == Dialect::Postgres {
-            let blocker = Blocker::find(session, table, next, name)?;
-            let (in_way, progress) = blocker.map(|one| (one.who, one.progress)).unzip();
-            return Ok((Seen { in_way, progress: progress.flatten(), ..Seen::default() }, None));
+            let Some(Blocker { who, activity, advisory_waiter, progress, .. }) =
+                Blocker::find(session, table, next, name)?
+            else {
+                return Ok((Seen::default(), None));
+            };
+            let in_way = Some(who);
+            return Ok((
+                Seen { in_way, activity, advisory_waiter, progress, ..Seen::default() },
+                None,
+            ));
         }
         let key = self.wanted.key(table, self.dialect);
         let lease = self.lease.get_or_insert_with(|| Lease::ours(&table.schema, &key));
@@ -181,7 +191,8 @@ impl<'a> Server<'a> {
         let holder = holder.flatten().map(|who| format!("{who} has the build lock"));
         let in_way = holder.or_else(|| job.as_ref().map(|job| format!("job {} builds it", job.id)));
         let progress = job.as_ref().map(|job| job.progress(name));
-        Ok((Seen { in_way, progress, ..Seen::default() }, job))
+        let activity = if in_way.is_some() { Activity::Building } else { Activity::Idle };
+        Ok((Seen { in_way, activity, progress, ..Seen::default() }, job))
     }
 
     /// SQL conditions that hold while what the last look has `found` stays so. `CockroachDB` has none.
@@ -191,14 +202,15 @@ impl<'a> Server<'a> {
         all.filter(|_| self.dialect == Dialect::Postgres).cloned().collect()
     }
 
-    /// Whether all of these SQL conditions hold in one snapshot.
-    pub fn holds(&self, conditions: &[String]) -> Result<bool, Fault> {
-        if conditions.is_empty() {
-            return Ok(true);
-        }
-        let sql =
-            format!("/* read the catalog again */ SELECT {} AS holds", conditions.join(" AND "));
-        Ok(self.place()?.session.value(&sql, &[])?.unwrap_or(false))
+    /// Whether the last look has found a table of verdicts.
+    pub fn has_verdicts(&self) -> bool {
+        self.table.as_ref().is_some_and(|table| table.has_verdicts)
+    }
+
+    /// Which of the tables with these names are below the one that the last look has found.
+    pub fn partitions_among(&self, names: &[&TableName]) -> Result<Vec<bool>, Fault> {
+        let Place { session, table, .. } = self.place()?;
+        Family::partitions(session, table)?.has_partitions(session, names)
     }
 
     /// Takes the build lock if it is free; never waits for it.
@@ -220,7 +232,9 @@ impl<'a> Server<'a> {
         self.has_lock = has_lock;
         match &self.lease {
             Some(_) if has_lock && self.heartbeat.is_some() => {}
-            Some(lease) if has_lock => self.heartbeat = Some(Heartbeat::start(self.link, lease)?),
+            Some(lease) if has_lock => {
+                self.heartbeat = Some(Heartbeat::start(&self.shared.link, lease)?)
+            }
             _ => self.heartbeat = None,
         }
         Ok(())
@@ -235,6 +249,12 @@ impl<'a> Server<'a> {
     /// Whether the last build has failed on a row, judged by the look after it.
     pub fn has_read_rows(&self) -> bool {
         self.failed.as_ref().is_some_and(|step| step.has_read_rows(&self.next))
+    }
+
+    /// Whether the statement that has ended the last build creates an index or validates a constraint.
+    pub fn was_building(&self) -> bool {
+        let builds = |step: &Step| matches!(step.kind, StepKind::Build | StepKind::Validate);
+        self.failed.as_ref().is_some_and(builds)
     }
 
     /// How many objects a build has left that `work` would remove.
@@ -290,8 +310,9 @@ impl<'a> Server<'a> {
             return Ok(());
         } else if let Some(blocker) = Blocker::find(session, table, &step.table, &self.wanted.name)?
         {
-            return Err(Fault::new(Nature::Queued, blocker.who));
-        } else if !self.holds(step.is_needed.as_slice())? {
+            let details = json!({ "is_builder": blocker.activity != Activity::Idle });
+            return Err(Fault { details, ..Fault::new(Nature::Queued, blocker.who) });
+        } else if !postgres::holds(session, step.is_needed.as_slice())? {
             return Err(Fault::new(Nature::Queued, "another session has changed the table"));
         }
         Ok(())
@@ -307,7 +328,9 @@ impl<'a> Server<'a> {
         let session = self.place()?.session;
         let mut timeout = "'0'";
         if let StepKind::Brief(claims) = &step.kind {
-            locks::await_idle(session, claims, &mut || should_continue(None).unwrap_or(false))?;
+            locks::await_idle(session, claims, &self.shared.deadlock, &mut || {
+                should_continue(None).unwrap_or(false)
+            })?;
             timeout = locks::TIMEOUT;
         }
         let ran = with_timeout(session, timeout, || self.run_while(step, watcher, should_continue));
@@ -337,7 +360,7 @@ impl<'a> Server<'a> {
         let every = Duration::from_millis(if dialect == Dialect::Postgres { 250 } else { 1000 });
         let (mut next, mut is_queued, mut is_cancelled) = (Instant::now(), false, false);
         let connect = || {
-            let mut link = self.link.clone();
+            let mut link = self.shared.link.clone();
             link.patience.answer_max = WATCHER_ANSWER_MAX;
             dialect.connect(&link)
         };
@@ -345,6 +368,8 @@ impl<'a> Server<'a> {
             let session = watcher.take().map_or_else(connect, Ok)?;
             let seen = if dialect == Dialect::Postgres {
                 let ours = Blocker::find(&session, table, &step.table, name)?;
+                let waiter = ours.as_ref().and_then(|ours| ours.advisory_waiter.clone());
+                self.shared.deadlock.observe(waiter);
                 ours.map_or((None, false), |ours| (ours.progress, ours.queued))
             } else {
                 (Job::find(&session, table, name)?.map(|job| job.progress(name)), false)
@@ -375,7 +400,7 @@ impl<'a> Server<'a> {
 
     /// Cancelling a statement on `CockroachDB` does not end the job that it has started.
     fn cancel_job(&self, table: &Table) -> Result<(), Fault> {
-        let cancelled = self.dialect.connect(self.link).and_then(|session| {
+        let cancelled = self.dialect.connect(&self.shared.link).and_then(|session| {
             let job = Job::find(&session, table, &self.wanted.name)?;
             job.map_or(Ok(()), |job| job.cancel(&session))
         });
@@ -411,6 +436,14 @@ impl<'a> Server<'a> {
             with_timeout(place.session, &timeout, || place.session.work(&query, should_continue))?;
         let examples: Vec<Example> = parsed(&rows)?;
         Ok(examples.into_iter().map(|one| (one.clone(), learnt.describe(&one))).collect())
+    }
+
+    /// Releases the build lock, and leaves a connection that has none to the next change.
+    pub fn hand_over(&mut self) {
+        if let Some(session) = self.session.take().filter(|_| !self.has_lock) {
+            self.shared.keep(session);
+        }
+        self.rest();
     }
 
     /// Closes the connection and releases the build lock.

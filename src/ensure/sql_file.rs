@@ -1,11 +1,22 @@
 //! Finds the indexes and constraints in a SQL file. Reads only what each one is called and which tables it
-//! concerns. The rest stays text, which the server parses.
+//! concerns. The rest stays text, byte for byte, which the server parses.
 
-use std::collections::HashMap;
+mod later;
+mod sections;
+mod settings;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{HashMap, HashSet};
 use std::path::Path;
+
+use later::Reach;
+use serde::Serialize;
+use settings::Settings;
 
 use super::Fault;
 use super::constraint::{Check, Key, Rule};
+use super::cursor::{Cursor, Problem};
 use super::index::IndexText;
 use super::table::TableName;
 use super::tokens::{Placed, Token, placed};
@@ -27,319 +38,376 @@ const REMEDIES: [(&[&str], &str); 5] = [
     (&["do"], "write CREATE INDEX or ADD CONSTRAINT without the block: ensure skips what exists"),
 ];
 
-/// A problem, and the byte at which it is.
-type Problem = (usize, String);
+/// What to do about the rest.
+const USE_MIXED: &str = "if your migration tool runs this file, pass --mixed";
 
-/// The changes in the `text` of the file at `path`.
-pub(super) fn read(path: &Path, text: &str) -> Result<Vec<Wanted>, Fault> {
-    let file = path.display();
+/// What a SQL file asks for.
+#[derive(Default)]
+pub(super) struct Contents {
+    pub all: Vec<Wanted>,
+    pub left: Vec<LeftStatement>,
+    /// The statements that give a session the settings under which the file creates its objects.
+    pub settings: Vec<String>,
+}
+
+/// A statement of a mixed file, or an action of one, that only the migration tool runs.
+#[derive(Serialize)]
+pub(crate) struct LeftStatement {
+    pub line: usize,
+    /// Its beginning.
+    pub statement: String,
+}
+
+/// Reads the `text` of the file at `path`. Other statements are refused, unless the file `is_mixed`.
+pub(super) fn read(path: &Path, text: &str, is_mixed: bool) -> Result<Contents, Fault> {
+    let file = path.display().to_string();
     if text.len() > FILE_BYTES_MAX {
         let problem = format!("a migration file has at most {FILE_BYTES_MAX} bytes; split it up");
         return Err(Fault::refused(format!("{file}: {problem}")));
     }
-    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
-    let line_ends: Vec<_> = text.match_indices(['\n', '\r']).map(|(at, _)| at).collect();
-    let at = |byte: usize| format!("{file}:{}", 1 + line_ends.partition_point(|end| *end < byte));
-    changes(&text, &at)
-        .map_err(|(byte, problem)| Fault::refused(format!("{}: {problem}", at(byte))))
+    let text = text.trim_start_matches('\u{feff}');
+    let line_ends = text.match_indices(['\n', '\r']).map(|(at, _)| at);
+    let line_ends = line_ends.filter(|at| !text[*at..].starts_with("\r\n")).collect();
+    let lines = Lines { file, ends: line_ends };
+    let read_up = |up: &str| Reader::new(&lines, is_mixed).read(up);
+    let contents = match sections::without_down(text) {
+        Ok(up) => read_up(&up),
+        Err(unclear) if is_mixed => Err(unclear),
+        // A comment above nothing but further indexes and constraints begins no down section.
+        Err(unclear) => read_up(&sections::without_marked_down(text))
+            .map_err(|other| if other.0 < unclear.0 { other } else { unclear }),
+    };
+    contents.map_err(|(byte, problem)| Fault::refused(format!("{}: {problem}", lines.place(byte))))
 }
 
-fn changes(text: &str, at: &dyn Fn(usize) -> String) -> Result<Vec<Wanted>, Problem> {
-    if let Some(byte) = text.find('\0') {
-        return Err((byte, "the file has a NUL byte; save it as UTF-8".to_owned()));
+struct Lines {
+    file: String,
+    ends: Vec<usize>,
+}
+
+impl Lines {
+    fn number(&self, byte: usize) -> usize {
+        1 + self.ends.partition_point(|end| *end < byte)
     }
-    let tokens = placed(text);
-    if let Some(last) = tokens.last().filter(|last| last.token == Token::Unclosed) {
-        let problem = "this quote or comment is never closed; close it";
-        return Err((last.bytes.start, problem.to_owned()));
+
+    /// `FILE:LINE`.
+    fn place(&self, byte: usize) -> String {
+        format!("{}:{}", self.file, self.number(byte))
     }
-    let (mut all, mut names) = (Vec::new(), HashMap::new());
-    for tokens in tokens.split(|one| one.token == Token::Mark(';')).filter(|one| !one.is_empty()) {
-        let whole = Cursor::new(text, tokens);
-        let mut statement = Some(whole.rest().to_owned());
-        for (byte, name, table, kind) in whole.changes()? {
-            let is_index = matches!(kind, Kind::Index(_));
-            // The name of an index is unique in its schema, and that of a constraint in its table.
-            let scope = table.parts()[..table.parts().len() - usize::from(is_index)].to_vec();
-            if let Some(other) = names.insert((is_index, scope, name.clone()), byte) {
-                let problem =
-                    format!("{name:?} is also created at {}; remove or rename one", at(other));
-                return Err((byte, problem));
-            } else if all.len() == CHANGES_MAX {
-                let problem = format!("a file has at most {CHANGES_MAX} indexes and constraints");
-                return Err((byte, format!("{problem}; split it up")));
+}
+
+/// An index or constraint as a statement has it.
+struct Object {
+    byte: usize,
+    name: String,
+    table: TableName,
+    kind: Kind,
+}
+
+/// Reads the statements of a file in turn.
+struct Reader<'a> {
+    lines: &'a Lines,
+    is_mixed: bool,
+    contents: Contents,
+    /// The byte of each object, by whether it is an index, the scope of its name, and its name.
+    names: HashMap<(bool, Vec<String>, String), usize>,
+    /// For each object, the names in its definition.
+    mentions: Vec<HashSet<String>>,
+    settings: Settings,
+    /// The temporary tables, which only the migration tool's session sees.
+    temporaries: HashSet<String>,
+}
+
+impl<'a> Reader<'a> {
+    fn new(lines: &'a Lines, is_mixed: bool) -> Self {
+        Self {
+            lines,
+            is_mixed,
+            contents: Contents::default(),
+            names: HashMap::new(),
+            mentions: Vec::new(),
+            settings: Settings::default(),
+            temporaries: HashSet::new(),
+        }
+    }
+
+    fn read(mut self, text: &str) -> Result<Contents, Problem> {
+        if let Some(byte) = text.find('\0') {
+            return Err((byte, "the file has a NUL byte; save it as UTF-8".to_owned()));
+        }
+        let tokens = placed(text);
+        if let Some(last) = tokens.last().filter(|last| last.token == Token::Unclosed) {
+            let problem = "this quote or comment is never closed; close it";
+            return Err((last.bytes.start, problem.to_owned()));
+        }
+        let mut rest = &tokens[..];
+        while !rest.is_empty() {
+            let (own, after) = rest.split_at(statement_length(Cursor::new(text, rest)));
+            let has_end = after.first().is_some_and(|next| next.token == Token::Mark(';'));
+            rest = &after[usize::from(has_end)..];
+            if !own.is_empty() {
+                self.statement(Cursor::new(text, own))?;
             }
-            let (on_failure, statement) = (OnFailure::default(), statement.take());
-            all.push(Wanted { at: at(byte), name, table, kind, on_failure, statement });
         }
-    }
-    if all.is_empty() {
-        let remedy = "write CREATE INDEX or ALTER TABLE .. ADD CONSTRAINT";
-        return Err((0, format!("the file has no statement; {remedy}")));
-    }
-    Ok(all)
-}
-
-/// The tokens of a statement, or of a part of one, that are still to be read.
-#[derive(Clone, Copy)]
-struct Cursor<'a> {
-    text: &'a str,
-    tokens: &'a [Placed],
-    /// The byte at which the statement or part begins.
-    start: usize,
-}
-
-impl<'a> Cursor<'a> {
-    fn new(text: &'a str, tokens: &'a [Placed]) -> Self {
-        Self { text, tokens, start: tokens.first().map_or(0, |first| first.bytes.start) }
+        if self.contents.all.is_empty() && !self.is_mixed {
+            let remedy = "write CREATE INDEX or ALTER TABLE .. ADD CONSTRAINT";
+            return Err((0, format!("the file has no statement; {remedy}")));
+        }
+        Ok(self.contents)
     }
 
-    /// What the statement creates: where each object is, its name, its table and its definition.
-    fn changes(mut self) -> Result<Vec<(usize, String, TableName, Kind)>, Problem> {
-        let unique = self.skip("create unique index");
-        if unique || self.skip("create index") {
-            self.skip("concurrently");
-            self.skip("if not exists");
-            let name = self.own_name(&["on"], "CREATE INDEX name ON")?;
-            self.require("on")?;
-            // Success needs a valid index, so the partitions get theirs in spite of `ONLY`.
-            let (table, _) = self.relation()?;
-            let text = IndexText { unique, tail: self.rest().to_owned(), keys: None };
-            return Ok(vec![(self.start, name, table, Kind::Index(text))]);
-        }
-        let whole = self;
-        if !self.skip("alter table") || self.starts_with("all in") {
-            return Err(whole.refuse(whole));
-        }
-        self.skip("if exists");
-        let (table, is_only) = self.relation()?;
-        let actions = self.tokens.split(|one| one.depth == 0 && one.token == Token::Mark(','));
-        let change = |(n, tokens): (usize, &'a [Placed])| {
-            let mut action = Cursor::new(self.text, tokens);
-            if n == 0 || tokens.is_empty() {
-                action.start = self.start;
+    fn statement(&mut self, whole: Cursor<'_>) -> Result<(), Problem> {
+        let mut rest = whole;
+        let unique = rest.skip("create unique index");
+        if unique || rest.skip("create index") {
+            match index(rest, unique)? {
+                Meaning::Object(object) if !self.is_temporary(&object.table) => {
+                    self.take(object, Some(whole.rest()))
+                }
+                Meaning::Other(refusal) if !self.is_mixed => Err(refusal),
+                _ => self.leave(whole.start, whole.summary(), &[]),
             }
-            let (name, rule) = action.constraint(whole, is_only)?;
-            Ok((action.start, name, table.clone(), Kind::Constraint(rule)))
-        };
-        actions.enumerate().map(change).collect()
-    }
-
-    /// Reads an action of `statement`, which is an `ALTER TABLE`.
-    fn constraint(mut self, statement: Self, is_only: bool) -> Result<(String, Rule), Problem> {
-        let action = self;
-        let is_unnamed = self.starts_with("add check") || self.starts_with("add foreign key");
-        if !self.skip(if is_unnamed { "add" } else { "add constraint" }) {
-            return Err(statement.refuse(action));
-        }
-        let name = self.own_name(&["check", "foreign"], "ADD CONSTRAINT name")?;
-        let rule = if self.skip("check") {
-            let condition = self.parenthesised()?.rest().to_owned();
-            Rule::Check(Check { condition, options: self.options()?, is_only })
-        } else if self.skip("foreign key") {
-            let columns = self.parenthesised()?.names()?;
-            self.require("references")?;
-            let (references, _) = self.relation()?;
-            let has_list = self.tokens.first().is_some_and(|next| next.token == Token::Mark('('));
-            let referenced_columns = if has_list { self.parenthesised()?.names()? } else { vec![] };
-            let options = self.options()?;
-            Rule::Key(Key { columns, references, referenced_columns, options, is_only })
-        } else if self.starts_with("unique") {
-            let problem = "ensure adds no UNIQUE constraint; write CREATE UNIQUE INDEX instead";
-            return Err((self.start, problem.to_owned()));
+        } else if rest.skip("alter table") && !rest.starts_with("all in") {
+            self.alter_table(whole, rest)
+        } else if self.is_mixed {
+            self.other_statement(whole)
         } else {
-            return Err(statement.refuse(action));
-        };
-        Ok((name, rule))
+            Err(refuse(whole, false))
+        }
     }
 
-    /// The rest of a constraint, without `NOT VALID`: it is validated in any case.
-    fn options(mut self) -> Result<String, Problem> {
-        let mut options = Vec::new();
-        while let Some((first, rest)) = self.tokens.split_first() {
-            if self.starts_with("not enforced") {
-                let problem =
-                    "a constraint that is NOT ENFORCED is never valid; remove these words";
-                return Err((first.bytes.start, problem.to_owned()));
-            } else if !self.skip("not valid") {
-                options.push(&self.text[first.bytes.clone()]);
-                self.tokens = rest;
+    /// `rest` follows `ALTER TABLE` in the `whole` statement.
+    fn alter_table<'t>(&mut self, whole: Cursor<'t>, mut rest: Cursor<'t>) -> Result<(), Problem> {
+        rest.skip("if exists");
+        let (table, is_only) = rest.relation()?;
+        let (head, mut statement) = (whole.until(rest).summary(), Some(whole.rest()));
+        for (n, mut action) in rest.list().enumerate() {
+            if n == 0 || action.tokens.is_empty() {
+                action.start = whole.start;
+            }
+            match constraint(action, &table, is_only)? {
+                Meaning::Object(object) if !self.is_temporary(&table) => {
+                    self.take(object, statement.take())?
+                }
+                Meaning::Other(refusal) if !self.is_mixed => return Err(refusal),
+                _ => {
+                    check_hides_nothing(action)?;
+                    let reach = later::of_action(&table, action);
+                    let shown = format!("{head} {}", action.summary());
+                    self.leave(action.start, shown, reach.as_slice())?;
+                }
             }
         }
-        Ok(options.join(" "))
+        Ok(())
     }
 
-    /// Refuses this statement because of `part`, which is itself or one of its actions.
-    fn refuse(self, part: Self) -> Problem {
-        let is_meant = |starts: &[&str]| starts.iter().any(|words| part.starts_with(words));
-        let is_action = part.tokens.len() < self.tokens.len();
-        // `SET` as an action changes the table.
-        let remedy = REMEDIES.iter().find(|(starts, _)| is_meant(starts));
-        let remedy = remedy.filter(|_| !is_action || part.starts_with("validate"));
-        let remedy = remedy.map_or("move it to a file that your migration tool runs", |one| one.1);
-        let words = part.rest().split_whitespace().collect::<Vec<_>>().join(" ");
-        let cut = words.floor_char_boundary(60);
-        let shown = format!("{}{}", &words[..cut], if cut < words.len() { " .." } else { "" });
-        let problem = format!(
-            "ensure does not run {}`{shown}`; from a SQL or TOML file it only builds indexes (CREATE \
-             INDEX), checks and foreign keys (ALTER TABLE .. ADD CONSTRAINT); {remedy}",
-            if is_action { "ALTER TABLE with " } else { "" }
-        );
-        (part.start, problem)
-    }
-
-    /// The name of the object to create, which none of the keywords `sequels` may replace.
-    fn own_name(&mut self, sequels: &[&str], example: &str) -> Result<String, Problem> {
-        if sequels.iter().any(|keyword| self.starts_with(keyword)) {
-            let problem = "callers find an index or constraint by its name, and this one has none";
-            return Err((self.start, format!("{problem}; write {example}")));
+    fn other_statement(&mut self, whole: Cursor<'_>) -> Result<(), Problem> {
+        let mut rest = whole;
+        // `pg_dump` encloses its output in these two.
+        let is_foreign = rest.skip_mark('\\') && !rest.skip_any(&["restrict", "unrestrict"]);
+        if is_foreign || whole.starts_with("copy") && whole.contains("from stdin") {
+            let problem = "only psql understands this; move it to a file of its own";
+            return Err((whole.start, format!("`{}`: {problem}", whole.summary())));
         }
-        self.name()
-    }
-
-    /// Reads `[ONLY] schema.table [*]`, and says whether it has `ONLY`.
-    fn relation(&mut self) -> Result<(TableName, bool), Problem> {
-        let is_only = self.skip("only");
-        let is_enclosed = is_only && self.skip_mark('(');
-        let mut parts = vec![self.name()?];
-        while self.skip_mark('.') {
-            parts.push(self.name()?);
-        }
-        self.skip_mark(if is_enclosed { ')' } else { '*' });
-        Ok((TableName::exact(parts), is_only))
-    }
-
-    /// Reads all of a list of names.
-    fn names(mut self) -> Result<Vec<String>, Problem> {
-        let mut names = vec![self.name()?];
-        while self.skip_mark(',') {
-            names.push(self.name()?);
-        }
-        if self.tokens.is_empty() { Ok(names) } else { Err(self.expected("a list of columns")) }
-    }
-
-    fn name(&mut self) -> Result<String, Problem> {
-        let has_escapes = self.tokens.get(1).is_some_and(|next| next.token == Token::Mark('&'));
-        let name = self.tokens.first().and_then(|first| first.token.folded());
-        let name = name.filter(|name| !name.is_empty() && !has_escapes);
-        let name = name.ok_or_else(|| self.expected("a plain or double-quoted name"))?;
-        self.tokens = &self.tokens[1..];
-        Ok(name)
-    }
-
-    /// Reads a pair of parentheses, and returns what they enclose.
-    fn parenthesised(&mut self) -> Result<Self, Problem> {
-        let depth = self.tokens.first().map(|first| first.depth);
-        if !self.skip_mark('(') {
-            return Err(self.expected("("));
-        }
-        let end = self.tokens.iter().position(|one| Some(one.depth) == depth);
-        let end = end.ok_or_else(|| Self { tokens: &[], ..*self }.expected(")"))?;
-        let inner = Self { tokens: &self.tokens[..end], ..*self };
-        self.tokens = &self.tokens[end + 1..];
-        Ok(inner)
-    }
-
-    /// The text from the next token to the last one.
-    fn rest(self) -> &'a str {
-        let ends = self.tokens.first().zip(self.tokens.last());
-        ends.map_or("", |(first, last)| &self.text[first.bytes.start..last.bytes.end])
-    }
-
-    fn starts_with(mut self, keywords: &str) -> bool {
-        self.skip(keywords)
-    }
-
-    /// Skips all of `keywords`, or none.
-    fn skip(&mut self, keywords: &str) -> bool {
-        let mut tokens = self.tokens.iter();
-        let mut is_next = |word| tokens.next().is_some_and(|next| next.token.is_in_any_case(word));
-        let is_there = keywords.split(' ').all(&mut is_next);
-        if is_there {
-            self.tokens = tokens.as_slice();
-        }
-        is_there
-    }
-
-    fn skip_mark(&mut self, mark: char) -> bool {
-        let is_there = self.tokens.first().is_some_and(|first| first.token == Token::Mark(mark));
-        self.tokens = &self.tokens[usize::from(is_there)..];
-        is_there
-    }
-
-    fn require(&mut self, keyword: &str) -> Result<(), Problem> {
-        if self.skip(keyword) { Ok(()) } else { Err(self.expected(&keyword.to_uppercase())) }
-    }
-
-    fn expected(self, what: &str) -> Problem {
-        let (byte, found) =
-            self.tokens.first().map_or((self.start, "nothing".to_owned()), |first| {
-                (first.bytes.start, format!("`{:.60}`", &self.text[first.bytes.clone()]))
+        check_hides_nothing(whole)?;
+        self.settings.follow(whole)?;
+        let mut reaches = later::of_statement(whole);
+        if rest.skip("create") {
+            rest.skip_any(&["global", "local"]);
+            if rest.skip_any(&["temp table", "temporary table"]) {
+                rest.skip("if not exists");
+                self.temporaries.extend(rest.path()?.pop());
+            }
+        } else if rest.skip("drop table") {
+            reaches.retain(|one| {
+                !matches!(one, Reach::Relation(path) if self.temporaries.remove(&path.join(".")))
             });
-        (byte, format!("expected {what}, and found {found}; correct the statement"))
+        }
+        // The key of `\restrict` is no part of what the file does.
+        let is_command = whole.starts_with_mark('\\');
+        let shown = if is_command { whole.until(rest) } else { whole };
+        self.leave(whole.start, shown.summary(), &reaches)
+    }
+
+    fn is_temporary(&self, table: &TableName) -> bool {
+        self.is_mixed
+            && (self.temporaries.contains(&table.shown) || table.shown.starts_with("pg_temp."))
+    }
+
+    /// `statement` is given with the first object that it creates.
+    fn take(&mut self, object: Object, statement: Option<&str>) -> Result<(), Problem> {
+        let Object { byte, name, table, kind } = object;
+        let is_index = matches!(kind, Kind::Index(_));
+        // The name of an index is unique in its schema, and that of a constraint in its table.
+        let scope = table.parts()[..table.parts().len() - usize::from(is_index)].to_vec();
+        let settings = self.settings.in_force();
+        let first = self.contents.all.first().filter(|_| settings != self.contents.settings);
+        if let Some(Wanted { at, .. }) = first {
+            let problem = "the search path, role or a format of dates has changed since";
+            return Err((byte, format!("{problem} {at}; split the file there")));
+        } else if let Some(other) = self.names.insert((is_index, scope, name.clone()), byte) {
+            let other = self.lines.place(other);
+            return Err((
+                byte,
+                format!("{name:?} is also created at {other}; remove or rename one"),
+            ));
+        } else if self.contents.all.len() == CHANGES_MAX {
+            let problem = format!("a file has at most {CHANGES_MAX} indexes and constraints");
+            return Err((byte, format!("{problem}; split it up")));
+        }
+        let (at, statement) = (self.lines.place(byte), statement.map(str::to_owned));
+        let wanted = Wanted { at, name, table, kind, on_failure: OnFailure::default(), statement };
+        self.mentions.push(later::mentions(&wanted));
+        self.contents.all.push(wanted);
+        self.contents.settings = settings;
+        Ok(())
+    }
+
+    /// Lists a statement for the migration tool. Refused if it `reaches` an earlier object.
+    fn leave(&mut self, byte: usize, statement: String, reaches: &[Reach]) -> Result<(), Problem> {
+        for reach in reaches {
+            let mut objects = self.contents.all.iter().zip(&self.mentions);
+            if let Some((wanted, _)) = objects.find(|(one, names)| reach.includes(one, names)) {
+                let problem = format!(
+                    "`{statement}` could remove or rename the {} {:?} of {}, or something that it \
+                     needs, and ensure would then build it again; move that statement before it, or \
+                     to a later file",
+                    wanted.noun(),
+                    wanted.name,
+                    wanted.at
+                );
+                return Err((byte, problem));
+            }
+        }
+        self.contents.left.push(LeftStatement { line: self.lines.number(byte), statement });
+        Ok(())
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const FILE: &str = "\u{feff}/* a /* nested; */ comment */ create unique index concurrently if not \
-        exists \"A;b\"\r\n ON ONLY Shop.\"U.s\" USING gin ((a::text || $x$;$x$)) WHERE b = E'\\';' -- c\r\n;;\
-        ALTER TABLE IF EXISTS t ADD CONSTRAINT c CHECK (a IN (1, 2)) NOT VALID NO INHERIT,\r\n\
-        ADD CONSTRAINT \u{e9} FOREIGN KEY (A, \"B\") REFERENCES s.p ON DELETE SET NULL (a)";
-
-    #[test]
-    fn names_are_read_and_the_rest_stays_text() {
-        let described = |wanted: &Wanted| {
-            let text = match &wanted.kind {
-                Kind::Index(text) => text.tail.clone(),
-                Kind::Constraint(rule) => rule.clause(),
-            };
-            format!("{} {} {:?} {text}", wanted.at, wanted.name, wanted.table.parts())
-        };
-        let all = read(Path::new("m.sql"), FILE).expect("a valid file");
-        assert_eq!(
-            all.iter().map(described).collect::<Vec<_>>(),
-            [
-                "m.sql:1 A;b [\"shop\", \"U.s\"] USING gin ((a::text || $x$;$x$)) WHERE b = E'\\';'",
-                "m.sql:3 c [\"t\"] CHECK (a IN (1, 2)\n) NO INHERIT",
-                "m.sql:4 \u{e9} [\"t\"] FOREIGN KEY (\"a\", \"B\") REFERENCES \"s.p\" ON DELETE SET NULL ( a )",
-            ]
-        );
+/// How many tokens the next statement has, without its semicolon. As in `psql`, parentheses and the body
+/// of `BEGIN ATOMIC` may have semicolons, and a command with a backslash ends with its line.
+fn statement_length(rest: Cursor<'_>) -> usize {
+    if rest.starts_with_mark('\\') {
+        let line = rest.text[rest.start..].split(['\n', '\r']).next().unwrap_or_default();
+        return rest.tokens.partition_point(|one| one.bytes.start < rest.start + line.len());
     }
+    let mut open_blocks = 0_usize;
+    let is_end = |at: Cursor<'_>| {
+        if at.starts_with("begin atomic") || open_blocks > 0 && at.starts_with("case") {
+            open_blocks += 1;
+        } else if at.starts_with("end") {
+            open_blocks = open_blocks.saturating_sub(1);
+        }
+        open_blocks == 0 && at.tokens[0].depth == 0 && at.starts_with_mark(';')
+    };
+    rest.suffixes().position(is_end).unwrap_or(rest.tokens.len())
+}
 
-    #[test]
-    fn a_file_may_end_anywhere() {
-        for (end, _) in FILE.char_indices() {
-            match read(Path::new("m.sql"), &FILE[..end]) {
-                Ok(all) => assert!((1..=3).contains(&all.len())),
-                Err(fault) => assert!(fault.text.starts_with("m.sql:"), "{fault}"),
-            }
+/// Refuses a statement that is left to the migration tool if an index or constraint may be hidden in it, as
+/// after a missing semicolon or parenthesis.
+fn check_hides_nothing(statement: Cursor<'_>) -> Result<(), Problem> {
+    let starts = ["create index", "create unique index", "alter table"];
+    let is_start = |one: &Cursor<'_>| one.starts_with_any(&starts);
+    statement.suffixes().skip(1).find(is_start).map_or(Ok(()), |inner| {
+        let problem = "is inside another statement; end that one, with a semicolon";
+        Err((inner.start, format!("`{}` {problem}", inner.summary())))
+    })
+}
+
+/// What a `CREATE INDEX` or an action of `ALTER TABLE` is to `ensure`.
+enum Meaning {
+    Object(Object),
+    /// Only a mixed file may have it; any other gets this refusal.
+    Other(Problem),
+}
+
+/// Reads what follows `CREATE INDEX`.
+fn index(mut rest: Cursor<'_>, unique: bool) -> Result<Meaning, Problem> {
+    rest.skip("concurrently");
+    rest.skip("if not exists");
+    if rest.starts_with("on") {
+        return Ok(Meaning::Other(refuse_unnamed(rest, "CREATE INDEX name ON")));
+    }
+    let name = rest.name()?;
+    rest.require("on")?;
+    // Success needs a valid index, so the partitions get theirs in spite of `ONLY`.
+    let (table, is_only) = rest.relation()?;
+    let text = IndexText { unique, is_only, tail: rest.rest().to_owned(), keys: None };
+    Ok(Meaning::Object(Object { byte: rest.start, name, table, kind: Kind::Index(text) }))
+}
+
+/// Reads an action of `ALTER TABLE`.
+fn constraint(action: Cursor<'_>, table: &TableName, is_only: bool) -> Result<Meaning, Problem> {
+    let mut rest = action;
+    let unnamed =
+        ["add check", "add foreign key", "add constraint check", "add constraint foreign"];
+    if rest.starts_with_any(&unnamed) {
+        return Ok(Meaning::Other(refuse_unnamed(rest, "ADD CONSTRAINT name")));
+    } else if !rest.skip("add constraint") {
+        return Ok(Meaning::Other(refuse(action, true)));
+    }
+    let name = rest.name()?;
+    if let Some(words) = rest.suffixes().find(is_not_enforced) {
+        let problem = "a constraint that is NOT ENFORCED is never valid; remove these words";
+        return Ok(Meaning::Other((words.start, problem.to_owned())));
+    }
+    let rule = if rest.skip("check") {
+        let condition = rest.parenthesised()?.rest().to_owned();
+        Rule::Check(Check { condition, options: options(rest), is_only })
+    } else if rest.skip("foreign key") {
+        let columns = rest.parenthesised()?.names()?;
+        rest.require("references")?;
+        let (references, _) = rest.relation()?;
+        let has_list = rest.starts_with_mark('(');
+        let referenced_columns = if has_list { rest.parenthesised()?.names()? } else { vec![] };
+        Rule::Key(Key { columns, references, referenced_columns, options: options(rest), is_only })
+    } else if rest.starts_with("unique") {
+        let problem = "ensure adds no UNIQUE constraint; write CREATE UNIQUE INDEX instead";
+        return Ok(Meaning::Other((action.start, format!("{problem}, or {USE_MIXED}"))));
+    } else {
+        return Ok(Meaning::Other(refuse(action, true)));
+    };
+    Ok(Meaning::Object(Object {
+        byte: action.start,
+        name,
+        table: table.clone(),
+        kind: Kind::Constraint(rule),
+    }))
+}
+
+/// Inside parentheses, `enforced` is a column.
+fn is_not_enforced(words: &Cursor<'_>) -> bool {
+    words.tokens[0].depth == 0 && words.starts_with("not enforced")
+}
+
+/// The rest of a constraint, without `NOT VALID`: it is validated in any case.
+fn options(mut rest: Cursor<'_>) -> String {
+    let mut options = Vec::new();
+    while let Some((Placed { bytes, .. }, after)) = rest.tokens.split_first() {
+        if !rest.skip("not valid") {
+            options.push(&rest.text[bytes.clone()]);
+            rest.tokens = after;
         }
     }
+    options.join(" ")
+}
 
-    #[test]
-    fn other_statements_are_refused_with_their_line_and_a_remedy() {
-        for (statement, words) in [
-            ("UPDATE t SET a = b::text", "your migration tool"),
-            ("ALTER TABLE t ADD COLUMN a int", "ALTER TABLE with `ADD COLUMN a int`"),
-            ("ALTER TABLE t ADD CONSTRAINT c CHECK (a), SET UNLOGGED", "your migration tool"),
-            ("ALTER TABLE t ADD CONSTRAINT c PRIMARY KEY (a)", "your migration tool"),
-            ("ALTER TABLE t ADD CONSTRAINT c UNIQUE (a)", "CREATE UNIQUE INDEX"),
-            ("ALTER TABLE t VALIDATE CONSTRAINT c", "validates every constraint"),
-            ("ALTER TABLE t ADD CHECK (a)", "ADD CONSTRAINT name"),
-            ("ALTER TABLE t ADD CONSTRAINT c CHECK (a) NOT ENFORCED", "never valid"),
-            ("ALTER TABLE t ADD CONSTRAINT c CHECK ((a)", "expected )"),
-            ("BEGIN", "part of a transaction"),
-            ("CREATE INDEX CONCURRENTLY ON t (a)", "CREATE INDEX name ON"),
-            ("CREATE INDEX U&\"\\0061\" ON t (a)", "double-quoted name"),
-            ("CREATE INDEX I ON u (b)", "also created at m.sql:1"),
-            ("/* CREATE INDEX j ON t (b);", "never closed"),
-        ] {
-            let text = format!("CREATE INDEX i ON t (a);\n{statement};");
-            let problem = read(Path::new("m.sql"), &text).err().expect(statement).text;
-            assert!(problem.starts_with("m.sql:2: ") && problem.contains(words), "{problem}");
-        }
-    }
+/// Refuses a statement, or an action of `ALTER TABLE`.
+fn refuse(part: Cursor<'_>, is_action: bool) -> Problem {
+    let remedy = REMEDIES.iter().find(|(starts, _)| part.starts_with_any(starts));
+    // `SET` as an action changes the table.
+    let remedy = remedy.filter(|_| !is_action || part.starts_with("validate"));
+    let remedy = remedy.map(|(_, remedy)| format!("{remedy}; or, ")).unwrap_or_default();
+    let problem = format!(
+        "ensure does not run {}`{}`; from a SQL or TOML file it only builds indexes (CREATE INDEX), \
+         checks and foreign keys (ALTER TABLE .. ADD CONSTRAINT); {remedy}{USE_MIXED}",
+        if is_action { "ALTER TABLE with " } else { "" },
+        part.summary()
+    );
+    (part.start, problem)
+}
+
+fn refuse_unnamed(part: Cursor<'_>, example: &str) -> Problem {
+    let problem = "callers find an index or constraint by its name, and this one has none";
+    (part.start, format!("{problem}; write {example}"))
 }

@@ -24,7 +24,7 @@ pub(super) struct Table {
     /// Such as `RANGE (at)`.
     pub partitioned_by: Option<String>,
     /// Why the change is impossible on it.
-    problem: Option<String>,
+    pub problem: Option<String>,
     /// The privilege that the role lacks for a build.
     pub forbidden: Option<String>,
     /// False if the table of verdicts is known not to exist.
@@ -68,6 +68,11 @@ impl TableName {
     pub fn oid_sql(&self) -> String {
         let find = |name: String| format!("to_regclass({})", postgres::literal(&name));
         format!("coalesce({})", quote::list(self.quoted().into_iter().map(find)))
+    }
+
+    /// The SQL condition that it still means `table`.
+    pub fn witness(&self, table: &Table) -> String {
+        format!("{} = {}", self.oid_sql(), table.oid)
     }
 }
 

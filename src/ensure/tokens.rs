@@ -55,17 +55,25 @@ pub(super) fn tokens(sql: &str) -> Vec<Token> {
 }
 
 pub(super) fn placed(sql: &str) -> Vec<Placed> {
-    let (mut all, mut start, mut depth) = (Vec::new(), 0, 0_usize);
-    while start < sql.len() {
-        let rest = &sql[start..];
-        let (token, length) = first_token(rest).unwrap_or((Some(Token::Unclosed), rest.len()));
+    let (mut all, mut depth) = (Vec::new(), 0_usize);
+    for (token, bytes) in pieces(sql) {
         let opens = token == Some(Token::Mark('('));
         depth = depth.saturating_sub(usize::from(token == Some(Token::Mark(')'))));
-        all.extend(token.map(|token| Placed { token, bytes: start..start + length, depth }));
+        all.extend(token.map(|token| Placed { token, bytes, depth }));
         depth += usize::from(opens);
-        start += length;
     }
     all
+}
+
+/// All of `sql` in pieces: each is a token, or else a comment or one character of white space.
+pub(super) fn pieces(sql: &str) -> impl Iterator<Item = (Option<Token>, Range<usize>)> {
+    let mut end = 0;
+    std::iter::from_fn(move || {
+        let (start, rest) = (end, sql.get(end..).filter(|rest| !rest.is_empty())?);
+        let (token, length) = first_token(rest).unwrap_or((Some(Token::Unclosed), rest.len()));
+        end += length;
+        Some((token, start..end))
+    })
 }
 
 /// The byte at which `keyword` first occurs outside of parentheses.
@@ -84,7 +92,7 @@ fn first_token(sql: &str) -> Option<(Option<Token>, usize)> {
         }
         '\'' => (Some(Token::Literal), quoted_length(sql, false)?),
         'e' | 'E' if sql[1..].starts_with('\'') => {
-            (Some(Token::Literal), 1 + quoted_length(&sql[1..], true)?)
+            (Some(Token::Literal), 1 + escaped_length(&sql[1..])?)
         }
         '-' if sql.starts_with("--") => (None, sql.find(['\n', '\r']).unwrap_or(sql.len())),
         '/' if sql.starts_with("/*") => (None, comment_length(sql)?),
@@ -126,6 +134,19 @@ fn quoted_length(sql: &str, has_escapes: bool) -> Option<usize> {
         };
     }
     None
+}
+
+/// The length of a literal with escapes. They also hold where a quote on a later line continues it.
+fn escaped_length(sql: &str) -> Option<usize> {
+    let mut length = quoted_length(sql, true)?;
+    loop {
+        let next = sql[length..].trim_ascii_start();
+        let start = sql.len() - next.len();
+        if !next.starts_with('\'') || !sql[length..start].contains(['\n', '\r']) {
+            return Some(length);
+        }
+        length = start + quoted_length(next, true)?;
+    }
 }
 
 /// Block comments nest.

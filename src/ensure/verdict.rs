@@ -107,6 +107,16 @@ impl Verdict {
         })
     }
 
+    /// The keys of all verdicts in the table's schema; `None` if they cannot be read.
+    pub(super) fn keys(place: Place<'_>) -> Result<Option<Vec<String>>, Fault> {
+        let table = table_name(place);
+        let sql = format!("/* read the verdicts */ SELECT ARRAY(SELECT index_name FROM {table})");
+        match place.session.value(&sql, &[]) {
+            Err(fault) if is_unreadable(&fault) => Ok(None),
+            keys => keys,
+        }
+    }
+
     /// Records it, in place of an older one.
     pub(super) fn write(&self, place: Place<'_>, key: &str) -> Result<(), Fault> {
         let (table, session) = (table_name(place), place.session);

@@ -73,6 +73,16 @@ impl Wanted {
         }
     }
 
+    /// Its table, and the one that it refers to.
+    pub fn tables(&self) -> impl Iterator<Item = &TableName> {
+        [&self.table].into_iter().chain(self.referenced_table())
+    }
+
+    /// Whether it is an index `ON ONLY` a table, whose parts the file may create under names of their own.
+    pub fn may_have_named_parts(&self) -> bool {
+        matches!(&self.kind, Kind::Index(text) if text.is_only)
+    }
+
     /// The key of its verdict and its lease within a schema. The names of constraints are unique per table
     /// only, and on `CockroachDB` those of indexes too.
     pub fn key(&self, table: &Table, dialect: Dialect) -> String {
@@ -98,8 +108,7 @@ impl Wanted {
         {
             return Err(Fault::refused("check closes a parenthesis that it has not opened"));
         }
-        let tables = [&self.table].into_iter().chain(self.referenced_table());
-        let mut names = tables.flat_map(TableName::parts).chain([&self.name]);
+        let mut names = self.tables().flat_map(TableName::parts).chain([&self.name]);
         match names.find(|name| name.len() > NAME_BYTES_MAX) {
             Some(long) if dialect == Dialect::Postgres => Err(Fault::refused(format!(
                 "the name {long:?} has {} bytes, and PostgreSQL keeps {NAME_BYTES_MAX}; choose a \

@@ -41,6 +41,18 @@ fn times_out_building(timeout_ms: u32) -> bool {
 }
 
 #[test]
+fn callers_that_only_wait_for_a_transaction_report_no_build() {
+    let mut scene = Scene::new(UNIQUE);
+    scene.sql_file("ALTER TABLE users ADD CONSTRAINT c CHECK (id > 0)");
+    let _writer = scene.writer();
+    let callers: Vec<_> = (0..3).map(|_| scene.start(&["--timeout", "2s"])).collect();
+    for caller in callers {
+        assert_eq!(caller.end().expect_code(4).json["building"], false);
+    }
+    scene.ensure(&["--no-wait"]).expect_code(4).expect_words(&["has a lock on the table"]);
+}
+
+#[test]
 fn a_table_that_is_locked_altogether_is_waited_for() {
     let scene = Scene::new(UNIQUE);
     let locker = Sql::open(&scene.url);

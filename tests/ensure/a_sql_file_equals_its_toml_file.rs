@@ -30,8 +30,10 @@ fn objects(sql: &Sql) -> Vec<Vec<String>> {
 fn the_result_is_that_of_running_the_statements() {
     let (mut scene, plain) = (Scene::new(UNIQUE), Scene::new(UNIQUE));
     scene.sql.run(TABLES);
-    plain.sql.run(&format!("{TABLES}; {STATEMENTS}"));
-    let saved = STATEMENTS.replace("index if", "index concurrently if").replace('\n', "\r\n");
+    // One line end is inside a literal.
+    let statements = STATEMENTS.replace('\n', "\r\n");
+    plain.sql.run(&format!("{TABLES}; {statements}"));
+    let saved = statements.replace("index if", "index concurrently if");
     scene.sql_file(&format!("\u{feff}{saved} NOT VALID -- the end"));
     scene.status().expect_code(4);
     let built = scene.ensure(&[]).expect_complete();

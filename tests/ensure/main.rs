@@ -12,8 +12,10 @@ mod sql;
 mod standin;
 
 mod a_build_begun_by_others_is_waited_for;
+mod a_call_with_nothing_to_do_is_cheap;
 mod a_killed_caller_loses_nothing;
 mod a_lock_held_by_others_is_named;
+mod a_mixed_file_gives_its_indexes_and_constraints;
 mod a_panic_is_an_error;
 mod a_partitioned_table_is_indexed_by_its_partitions;
 mod a_pooler_that_shares_sessions_is_gone_around;
@@ -33,6 +35,7 @@ mod constraints_are_validated;
 mod eight_callers_build_once;
 mod every_kind_of_index_is_built;
 mod every_role_gets_the_same_verdict;
+mod migrators_record_only_valid_steps;
 mod no_output_has_a_password;
 mod one_build_per_table_at_a_time;
 mod other_releases_are_understood;

@@ -254,7 +254,7 @@ impl Server {
 }
 
 /// The folder of the server's programs; a missing server fails with what helps.
-fn binaries() -> PathBuf {
+pub fn binaries() -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let found = Command::new(root.join("tools/postgres")).output().expect("tools/postgres starts");
     assert!(found.status.success(), "{}", String::from_utf8_lossy(&found.stderr));

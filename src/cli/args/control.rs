@@ -180,6 +180,8 @@ pub struct Status {
     /// The server that `ensure` migrates
     #[arg(long, requires = "migration")]
     pub url: Option<String>,
+    #[command(flatten)]
+    pub file: super::other::ServerFile,
 }
 
 #[derive(Args)]

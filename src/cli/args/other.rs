@@ -74,6 +74,16 @@ pub struct Ensure {
     /// Keep finished partitions even if rows fail the build
     #[arg(long, id = "keep-partitions")]
     pub keep_partitions: bool,
+    #[command(flatten)]
+    pub file: ServerFile,
+}
+
+// How `ensure` and `status --url` read a SQL file.
+#[derive(Args)]
+pub struct ServerFile {
+    /// Take a SQL file's indexes and constraints, and list its other statements
+    #[arg(long, requires = "url")]
+    pub mixed: bool,
 }
 
 #[derive(Args)]

@@ -119,8 +119,8 @@ in transaction mode is bypassed, or refused. `dotfill guide postgres` has the de
 
 Exit codes: 0 every index and constraint is valid and matches the file; 1 a build failed
 permanently, or the server is unreachable; 2 refused: the name has another definition, or the server
-rejects this one; 4 interrupted (Ctrl-C rolls the build back, SIGTERM leaves it running), or timed
-out with no build running; 5 a build is still running after --timeout, or with --no-wait.";
+rejects this one; 4 interrupted (Ctrl-C rolls the build back, SIGTERM leaves it running), or gave
+up with no build running; 5 a build is still running after --timeout, or with --no-wait.";
 
 pub const COMPLETIONS_HELP: &str = "\
 To install them:

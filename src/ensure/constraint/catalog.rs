@@ -147,11 +147,7 @@ impl<'a> Catalog<'a> {
             differences: differs.into_iter().collect(),
             statement: add(name, &table, &row.definition),
             drop: drop_statement(&table, &row.name),
-            witness: Some(format!(
-                "(SELECT convalidated FROM pg_constraint WHERE oid = {} AND conname = {})",
-                row.oid,
-                literal(name)
-            )),
+            witness: Some(witness(&row.oid, name)),
             ..wanted
         })
     }
@@ -302,6 +298,12 @@ impl<'a> Catalog<'a> {
         };
         Step::new(StepKind::Validate, &table.oid, sql)
     }
+}
+
+/// The SQL condition that the constraint with this OID is valid, and has this name.
+pub(super) fn witness(oid: &str, name: &str) -> String {
+    let name = literal(name);
+    format!("(SELECT convalidated FROM pg_constraint WHERE oid = {oid} AND conname = {name})")
 }
 
 fn comment(table: &Member, name: &str, value: &str) -> String {

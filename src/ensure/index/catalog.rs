@@ -6,6 +6,7 @@ use serde::Deserialize;
 
 use super::Keys;
 use crate::ensure::family::Family;
+use crate::ensure::postgres::literal;
 use crate::ensure::table::{Dialect, Place};
 use crate::ensure::tokens::find_keyword;
 use crate::ensure::{Fault, cockroach};
@@ -83,7 +84,7 @@ const KEYS: &str =
 pub(super) struct Index {
     pub oid: String,
     /// The OID of its table.
-    table: String,
+    pub table: String,
     /// Its name, unquoted; its schema is that of its table.
     pub name: String,
     /// Whether it is valid, ready and live.
@@ -117,6 +118,14 @@ impl Index {
         });
         told.collect()
     }
+}
+
+/// The SQL condition that the index with this OID is valid, and has the quoted name `path`.
+pub(super) fn witness(oid: &str, path: &str) -> String {
+    format!(
+        "(SELECT indisvalid FROM pg_index WHERE indexrelid = {oid} AND indexrelid = to_regclass({}))",
+        literal(path)
+    )
 }
 
 fn read(place: Place<'_>, table: &str, name: &str, partitions: &str) -> Result<Vec<Index>, Fault> {

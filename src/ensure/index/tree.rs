@@ -12,7 +12,7 @@
 
 use std::collections::HashSet;
 
-use super::catalog::Index;
+use super::catalog::{self, Index};
 use super::{Definition, Form};
 use crate::db::quote;
 use crate::ensure::Fault;
@@ -388,11 +388,7 @@ impl<'a> Tree<'a> {
             },
             statement: index.statement.clone(),
             drop: self.drop_statement(index, dialect),
-            witness: Some(format!(
-                "(SELECT indisvalid FROM pg_index WHERE indexrelid = {} AND indexrelid = to_regclass({}))",
-                index.oid,
-                literal(&self.path(0, index))
-            )),
+            witness: Some(catalog::witness(&index.oid, &self.path(0, index))),
             ..begun
         })
     }

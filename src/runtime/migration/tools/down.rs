@@ -93,7 +93,7 @@ enum Mark {
 }
 
 /// The text with the lines blanked that dbmate, goose and sql-migrate run only on the way down.
-pub(crate) fn without_marked_down(text: &str) -> String {
+pub fn without_marked_down(text: &str) -> String {
     let mut up = String::with_capacity(text.len());
     let (mut is_down, mut checked) = (false, 0);
     for line in text.split_inclusive('\n') {
@@ -139,7 +139,7 @@ fn marker(line: &str) -> Option<Mark> {
 
 /// The text with the lines blanked that follow a plain heading such as `-- Down`, in a file that has no tool's markers.
 /// Fails where such a comment may also be prose: to guess wrong would skip statements, or run the way down.
-pub(crate) fn without_headed_down(text: &str) -> Result<String, Malformed> {
+pub fn without_headed_down(text: &str) -> Result<String, Malformed> {
     if text.lines().any(|line| matches!(marker(line), Some(Mark::Up | Mark::Down))) {
         return check_is_closed(text).map(|()| text.to_owned());
     }

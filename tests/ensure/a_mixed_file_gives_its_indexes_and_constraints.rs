@@ -1,0 +1,102 @@
+//! `--mixed`: the files of a migration tool, and dumps.
+
+use std::process::Command;
+
+use serde_json::json;
+
+use crate::common::dotfill;
+use crate::scene::{Scene, UNIQUE};
+use crate::server::binaries;
+
+#[test]
+fn other_statements_are_listed_and_never_run() {
+    let mut scene = Scene::new(UNIQUE);
+    scene.sql_file(
+        "-- +goose Up
+         ALTER TABLE users ADD COLUMN code text, ADD CONSTRAINT positive CHECK (id > 0);
+         DELETE FROM users WHERE email <> 'secret'::text;
+         CREATE INDEX users_email ON users (email);
+         -- +goose Down
+         DROP INDEX users_email;",
+    );
+    scene.ensure(&[]).expect_code(2).expect_words(&["m.sql:2: ", "--mixed"]);
+    let output = scene.ensure(&["--mixed"]).expect_complete();
+    let left = json!([
+        { "line": 2, "statement": "ALTER TABLE users ADD COLUMN code text" },
+        { "line": 3, "statement": "DELETE FROM users WHERE email <> .." },
+    ]);
+    assert_eq!(output.json["left"], left);
+    assert_eq!(output.json["constraints"][0]["how"], "built");
+    assert_eq!(scene.sql.cell("SELECT count(*) FROM users"), "2000");
+    assert!(scene.sql.try_run("SELECT code FROM users").is_err());
+    let status = dotfill(&["status", &scene.file, "--url", &scene.url, "--mixed"]).expect_code(0);
+    assert!(status.stdout.contains("line 3: left to your migration tool: DELETE"));
+
+    scene.sql_file("UPDATE users SET gone = NULL");
+    assert_eq!(scene.ensure(&["--mixed"]).expect_complete().json["indexes"], json!([]));
+    scene.sql_file("CREATE INDEX i ON users (gone);\nDROP INDEX i");
+    scene.ensure(&["--mixed"]).expect_code(2).expect_words(&["m.sql:2: ", "could remove"]);
+    assert_eq!(scene.sql.cell("SELECT to_regclass('i')"), "NULL");
+}
+
+#[test]
+fn the_settings_of_the_file_decide_what_it_means() {
+    let mut scene = Scene::new(UNIQUE);
+    scene.sql.run("CREATE SCHEMA shop; CREATE TABLE shop.users (at timestamptz)");
+    scene.sql_file(
+        "SELECT set_config('search_path', 'shop', false); BEGIN; SET LOCAL search_path = public; COMMIT;
+         SET TIME ZONE -3; CREATE INDEX i ON users (at) WHERE at > '2020-01-01'; RESET ALL",
+    );
+    scene.ensure(&["--mixed"]).expect_complete();
+    let found = scene.sql.cell("SET TIME ZONE 0; SELECT pg_get_indexdef('shop.i'::regclass)");
+    assert!(found.contains("2020-01-01 03:00:00+00"), "{found}");
+}
+
+#[test]
+fn a_dump_is_found_where_it_was_made_and_built_once_elsewhere() {
+    let mut scene = Scene::new(UNIQUE);
+    let objects =
+        "CREATE INDEX a_whole ON events (k); CREATE UNIQUE INDEX z_whole ON events (k, id);
+      ALTER TABLE events ADD CONSTRAINT owned FOREIGN KEY (id) REFERENCES users;
+      CREATE INDEX lines ON users (id) WHERE email <> E'\\r\\n'; COMMENT ON INDEX lines IS 'x'";
+    scene.sql.run(&format!(
+        "CREATE TABLE events (id int, k int) PARTITION BY LIST (k);
+         CREATE TABLE one PARTITION OF events FOR VALUES IN (1);
+         CREATE TABLE mid PARTITION OF events DEFAULT PARTITION BY LIST (k);
+         CREATE TABLE rest PARTITION OF mid DEFAULT; {objects}"
+    ));
+    let mut pg_dump = Command::new(binaries().join("pg_dump"));
+    let dump = pg_dump.args([&scene.url, "--section=post-data"]).output().unwrap();
+    assert!(dump.status.success(), "{dump:?}");
+    scene.sql_file(str::from_utf8(&dump.stdout).unwrap());
+    let list = "SELECT pg_get_indexdef(indexrelid), indisvalid,
+        (SELECT inhparent::regclass FROM pg_inherits WHERE inhrelid = indexrelid)
+      FROM pg_index WHERE indexrelid >= 16384 AND indrelid::regclass::text !~ 'toast' ORDER BY 1";
+    let before = scene.sql.run(list);
+    for how in ["found", "built"] {
+        let output = scene.ensure(&["--mixed"]).expect_complete();
+        let indexes = output.json["indexes"].as_array().unwrap();
+        assert!(indexes.len() == 9 && indexes.iter().all(|one| one["how"] == how), "{indexes:?}");
+        assert_eq!(output.json["constraints"][0]["how"], how);
+        assert_eq!(scene.sql.run(list), before);
+        scene
+            .sql
+            .run("DROP INDEX a_whole, z_whole, lines; ALTER TABLE events DROP CONSTRAINT owned");
+    }
+}
+
+#[test]
+fn named_parts_come_first_also_if_their_tables_are_to_come() {
+    let mut scene = Scene::new(UNIQUE);
+    scene.sql_file("CREATE INDEX whole ON ONLY events (k); CREATE INDEX part ON one (k)");
+    let mut caller = scene.start(&["--timeout", "1m"]);
+    caller.wait_for("waiting until it is created");
+    scene.sql.run(
+        "CREATE TABLE events (k int) PARTITION BY LIST (k); CREATE TABLE one PARTITION OF events DEFAULT",
+    );
+    caller.end().expect_complete();
+    assert_eq!(
+        scene.sql.run("SELECT indexname FROM pg_indexes WHERE tablename = 'one'"),
+        [["part"]]
+    );
+}
