@@ -10,7 +10,7 @@ use indicatif::MultiProgress;
 use super::Failure;
 use super::advice::Advice;
 use super::args::control::Run;
-use super::args::{Args, Cli};
+use super::args::{Args, Cli, Verb};
 use super::name::{id, is_id};
 use super::part::Part;
 use crate::api::inspect::doctor::shell::word;
@@ -46,7 +46,7 @@ impl Context {
 
     /// Whether this part of the command keeps processing changed rows.
     pub(super) fn follows(&self) -> bool {
-        self.part.follow.unwrap_or(self.flags().follow)
+        self.args.verb != Verb::Plan && self.part.follow.unwrap_or(self.flags().follow)
     }
 
     pub(super) fn advice(&self) -> Advice<'_> {

@@ -17,7 +17,8 @@ use crate::db::quote::ident;
 use crate::exchange::segment::{ChangeSurvey, Scope, Survey, survey};
 use crate::job::monitor::{Monitor, Progress, Stage};
 use crate::job::options::RunOptions;
-use crate::replica::replicas::apply::{ApplyReport, Deltas};
+use crate::job::pace::usage::Usage;
+use crate::replica::replicas::apply::{ApplyReport, Deltas, apply_with_usage};
 use crate::replica::replicas::export::{Destination, ExportOptions, ExportReport};
 use crate::replica::replicas::snapshot::{SnapshotReport, SnapshotTo};
 
@@ -113,13 +114,22 @@ pub fn apply(args: &Apply, context: &Context) -> Result<Outcome, Failure> {
         "-" => Deltas::Stream(Box::new(std::io::stdin())),
         folder => Deltas::Folder(PathBuf::from(folder)),
     };
-    let report =
-        context.with_progress(|show| engine::apply(&context.db, deltas, &options, show))?;
+    let (report, usage) =
+        context.with_progress(|show| apply_with_usage(&context.db, deltas, &options, show))?;
     let ending = Ending::new(&report.migration, report.outcome, report.reason.as_deref());
-    context.tell(&ending, &report, || applied(&report, context))
+    let about = Applied { report: &report, usage };
+    context.tell(&ending, &about, || applied(&about, context))
 }
 
-fn applied(report: &ApplyReport, context: &Context) -> String {
+/// The JSON of `apply`.
+#[derive(serde::Serialize)]
+struct Applied<'r> {
+    #[serde(flatten)]
+    report: &'r ApplyReport,
+    usage: Usage,
+}
+
+fn applied(&Applied { report, usage }: &Applied<'_>, context: &Context) -> String {
     let (count, id, phase) = (units::count, &report.migration, report.phase.as_str());
     let rows = output::counted(
         format!("{} of {} written", count(report.rows_written), count(report.rows)),
@@ -144,6 +154,7 @@ fn applied(report: &ApplyReport, context: &Context) -> String {
             units::throttled_work_time(report.seconds, rate, paused, report.throttled_seconds),
         ),
     ];
+    lines.extend(super::usage::line(Some(usage), context));
     let outcome = Outcome::from(report.outcome);
     let command = |verb| context.advice().command_for(verb, id).to_string();
     let (next, what) = match phase {

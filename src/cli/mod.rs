@@ -169,6 +169,7 @@ fn report(failure: &Failure, args: &Args, meter: &WriteMeter) -> u8 {
     if args.output.json {
         // The message follows on standard error in any case.
         let _ = earlier::json::failure(&failure.ending(), &failure.printed_details())
+            .map(|line| earlier::json::with_warnings(line, log::warnings()))
             .map(|line| if args.streams() { output::explain(&line) } else { output::print(&line) });
     }
     // A line break may come from a name or a value: what follows it must not pass for a line of ours.

@@ -103,6 +103,7 @@ impl Context {
             together: flags.ways.together,
             member_history: std::collections::BTreeMap::new(),
             atomic: flags.ways.atomic || flags.ways.together,
+            atomic_if_cheaper: flags.ways.atomic_if_cheaper,
             prepare: flags.ways.prepare,
             no_proof: flags.ways.no_proof,
             no_pages: flags.ways.no_pages,
@@ -160,27 +161,19 @@ impl Context {
     }
 }
 
-/// The options of the run that is planned. `plan` lacks the flags of `run`, so it refuses only what
-/// no flag would allow.
+/// The options of the run that is planned. Unlike `run --dry-run`, `plan` does not ask for the
+/// flags that only give access, such as `--crsqlite`.
 pub(super) fn run_options(context: &Context, id: &str) -> Result<RunOptions, Failure> {
     let user_triggers_skipped = match &context.flags().job.user_triggers {
         Some(policy) => policy == "skip",
         None => triggers::was_skipped(&db::open(&context.db, db::Access::Read)?, id)?,
     };
-    if context.flags().dry_run {
-        let close = context.flags().close;
-        let options = RunOptions { close, user_triggers_skipped, ..context.options()? };
-        options.check()?;
-        return Ok(options);
+    let close = context.flags().close;
+    let mut options = RunOptions { close, user_triggers_skipped, ..context.options()? };
+    options.check()?;
+    if !context.flags().dry_run {
+        options.crsqlite.get_or_insert_default();
+        options.user_triggers_allowed = true;
     }
-    let crsqlite = Some(context.flags().job.crsqlite.clone().unwrap_or_default());
-    Ok(RunOptions {
-        crsqlite,
-        agent: context.flags().job.agent.clone(),
-        user_triggers_allowed: true,
-        user_triggers_skipped,
-        tuning: context.options()?.tuning,
-        sql: context.sql_options(),
-        ..RunOptions::default()
-    })
+    Ok(options)
 }

@@ -120,17 +120,13 @@ pub(super) fn traffic(traffic: Traffic) -> String {
     section(&format!("orders and reports of `dotfill fleet`, from start to close{note}:"), &lines)
 }
 
-/// What each new index costs online, and whether a run builds it that way.
+/// Whether a run builds each new index online, and what that costs.
 fn online_indexes(plan: &Plan, options: &RunOptions) -> String {
     let ways = |index: &IndexPlan| {
         let ways =
             engine::IndexWays::estimate(index.cost.lock_seconds, index.cost.file_bytes, options);
-        let [_, online, advice] = super::script::index_ways(&ways);
-        format!(
-            "\nindex {} without the lock\n{}",
-            ident(&index.name),
-            output::aligned(&[online, advice])
-        )
+        let lines = super::script::index_way(&ways, options.sql.online_indexes);
+        format!("\nhow `run` builds {}\n{}", ident(&index.name), output::aligned(&lines))
     };
     plan.indexes.iter().filter(|index| !index.exists).map(ways).collect()
 }

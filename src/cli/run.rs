@@ -66,7 +66,7 @@ struct Metered<'r> {
     /// The report of a SQL file has this key itself.
     #[serde(skip_serializing_if = "Option::is_none")]
     bytes_written: Option<u64>,
-    /// `None` if this process has run no job.
+    /// `None` if another process has done the work.
     usage: Option<Usage>,
 }
 
@@ -78,12 +78,17 @@ pub(super) fn tell(
 ) -> Result<Outcome, Failure> {
     let ending = Ending::new(&report.migration, report.outcome, report.reason.as_deref());
     let bytes_written = report.script.is_none().then(|| meter.bytes());
+    let without_job = || Usage::without_job(context.part.began.elapsed());
+    let usage = usage.or_else(|| (!report.attached).then(without_job));
     let metered = Metered { report, bytes_written, usage };
     super::agent::warn_beside_json(context, &report.migration);
     if let Some((group, script)) = context.part.group.as_ref().zip(report.script.as_ref()) {
         let (members, mut about) = (engine::member_reports(group, report), json!(metered));
         if context.part.in_folder.is_some() {
             about["members"] = json!(members);
+            for member in about["members"].as_array_mut().into_iter().flatten() {
+                member["usage"] = json!(usage);
+            }
         }
         let texts: String = members.iter().map(super::script::ran_member).collect();
         return context

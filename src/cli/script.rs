@@ -6,7 +6,7 @@ pub(super) mod verdict;
 use std::io::{BufWriter, Write};
 use std::path::Path;
 
-pub(super) use self::plan::{index_ways, plan, plan_in_order, tell_plan};
+pub(super) use self::plan::{index_way, plan, plan_in_order, tell_plan};
 use super::outcome::Outcome;
 use super::output::copy_method;
 use super::units::rows;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde::Serialize;
 use serde_json::Value;
 
+use super::earlier::json::with_warnings;
 use super::group::name_members;
 use super::outcome::{Ending, Outcome};
 use super::output::{explain, json, print, write};
@@ -34,7 +35,11 @@ impl Context {
                 return Ok(ending.outcome);
             }
         }
-        let text = if self.args.output.json { json(ending, about)? } else { text() };
+        let text = if self.args.output.json {
+            with_warnings(json(ending, about)?, super::log::warnings())
+        } else {
+            text()
+        };
         if self.args.streams() { explain(&text) } else { print(&text) }?;
         Ok(ending.outcome)
     }

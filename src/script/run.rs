@@ -10,8 +10,7 @@ use super::application::watch_late_blobs;
 use super::check::{Checked, check, continued, starts_afresh};
 use super::in_place::{batches, follow, overtaken, rebuild};
 use super::in_place::{plain, purge, virtual_rows};
-use super::plan::cheaper::{self, Choice};
-use super::plan::warning_if_wasteful;
+use super::plan::cheaper::{Choice, Chooser};
 use super::rollback::rowids;
 use super::runner::Runner;
 use super::way::{self, Decision, Fallback, Occasion, Pending, Way};
@@ -90,9 +89,9 @@ impl Runner<'_, '_> {
         self.record_proof()
     }
 
-    /// Replaces the `decision` to purge in place by a copy that writes far less, if one may be taken.
+    /// Replaces the `decision` to run in place by a copy that writes far less, if one may be taken.
     fn prefer_fewer_writes(&mut self, steps: &[Step], decision: Decision) -> Result<Decision> {
-        let pending = Pending {
+        let pending = &Pending {
             conn: self.job.conn(),
             schema: None,
             migration: self.job.migration,
@@ -100,18 +99,25 @@ impl Runner<'_, '_> {
             steps,
             options: self.job.options,
         };
-        let choice = cheaper::choose(&pending, &self.job.db, &decision, self.remaining())?;
-        self.has_weighed_copy = choice.is_some();
-        match choice {
-            Some(Choice::Copy(copy)) => {
+        let chooser =
+            Chooser { pending, db: &self.job.db, earlier: &[], remaining: self.remaining() };
+        let (warnings, advice) = match chooser.choose(&decision)? {
+            Choice::Copy(copy) => {
                 self.ledger.way = Some(copy.recorded());
                 return Ok(copy);
             }
-            Some(Choice::Wasteful(warning)) => {
-                let path = self.job.migration.path.display();
-                self.job.monitor.warn(&format!("{path}:{}: {warning}", warning.line));
+            Choice::Prevented(warning) => (vec![warning], String::new()),
+            Choice::Unchanged(warnings) => {
+                let end = if self.ledger.can_roll_back() { "rollback" } else { "forget" };
+                (
+                    warnings,
+                    format!(". To change over, interrupt this run and use `dotfill {end}` first"),
+                )
             }
-            Some(Choice::InPlace) | None => {}
+        };
+        for warning in warnings {
+            let (file, line) = self.job.migration.locate(warning.line);
+            self.job.monitor.warn(&format!("{}:{line}: {warning}{advice}", file.path.display()));
         }
         if self.ledger.way_for_fewer_writes() == Some(Way::CutOver) && self.ledger.done.is_empty() {
             // A signal ends the estimate too, and must not cost the copies of an earlier run.
@@ -214,10 +220,9 @@ impl Runner<'_, '_> {
                     super::in_place::crsql::run(self, rest)
                 }
                 _ if let Some(part) = &step.rebuild => rebuild::run(self, rest, part),
-                _ if let Some(count) = purge::run(self, rest, warning_if_wasteful)? => Ok(count),
+                _ if let Some(count) = purge::run(self, rest)? => Ok(count),
                 How::Batched { batched, create } => {
-                    batches::run(self, rest, batched, create.as_deref(), warning_if_wasteful)
-                        .map(|()| 1)
+                    batches::run(self, rest, batched, create.as_deref()).map(|()| 1)
                 }
                 _ if step.walks_virtual_table => virtual_rows::run(self, step).map(|()| 1),
                 How::Plain { .. } => plain::run_neighbours(self, rest),

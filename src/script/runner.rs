@@ -43,8 +43,6 @@ pub(super) struct Runner<'r, 'a> {
     pub route: Route,
     /// Whether the file runs in place if its cut-over gives up.
     pub has_fallback: bool,
-    /// Whether this run has compared its batches with a copy, so that no statement needs to.
-    pub has_weighed_copy: bool,
     place: Cell<Option<counters::Place>>,
 }
 
@@ -78,7 +76,6 @@ impl<'r, 'a> Runner<'r, 'a> {
             rows_in_copies: 0,
             route: Route::Local,
             has_fallback: false,
-            has_weighed_copy: false,
             place: Cell::new(None),
         })
     }

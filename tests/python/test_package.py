@@ -38,6 +38,17 @@ class Package(Scene):
         dotfill.forget("m", db=self.db)
         self.assertEqual(self.rows("SELECT a FROM t"), [("a b",), ("c",)])
 
+    def test_a_cheaper_copy_calls_functions_too(self):
+        self.rows(
+            "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 20000) "
+            "INSERT INTO t SELECT printf('x%08x', x * 2654435761 % 4294967296) FROM c"
+        )
+        self.rows("CREATE INDEX by_a ON t (a)")
+        self.write("m.sql", "UPDATE t SET a = capwords(a);")
+        result = dotfill.run(self.file, db=self.db, functions=string, atomic_if_cheaper=True, batch_rows_max=40)
+        self.assertEqual(result.way, "cut-over")
+        self.assertEqual(self.rows("SELECT count(*) FROM t WHERE a GLOB 'X*'"), [(20000,)])
+
     def test_mistakes_are_named(self):
         with self.assertRaisesRegex(dotfill.Refused, "no-such-flag"):
             dotfill.run(self.file, db=self.db, no_such_flag=1)

@@ -5,6 +5,7 @@
 #[allow(dead_code, unused_imports, reason = "each test program uses a part of it")]
 mod common;
 
+mod a_cheaper_copy_is_taken_on_request;
 mod a_copy_is_made_of_pages;
 mod a_copy_takes_indexes_over;
 mod a_cut_over_checks_and_counts;
@@ -68,6 +69,7 @@ mod no_unchecked_write_goes_back;
 mod no_write_is_lost;
 mod older;
 mod plain_rows_are_stored_by_sets;
+mod plan_knows_the_limits_of_its_sample;
 mod plan_reviews_a_file;
 #[path = "../faults/power_cut.rs"]
 mod power_cut;

@@ -193,3 +193,44 @@ fn a_definition_in_latin_1_is_packed_and_named_in_a_refusal() {
         program.ends(1, command).says(&["table \"caf", "not valid UTF-8"]);
     }
 }
+
+#[test]
+fn the_json_has_the_warnings_that_quiet_hides() {
+    let program = program("UPDATE t SET note = 'b';");
+    program.ask("CREATE TABLE _litestream_seq (id, seq); CREATE TABLE _litestream_lock (id)");
+    program.write("failing.sql", "UPDATE t SET note = json('{');");
+    program.write("all/1.sql", "UPDATE t SET note = 'c'; CREATE TABLE more (n);");
+    for (code, command) in
+        [(0, "plan m.sql"), (0, "run m.sql"), (0, "plan all"), (1, "run failing.sql")]
+    {
+        let ended = program.ends(code, &format!("{command} --quiet --json"));
+        let warnings = ended.json()["warnings"].as_array().unwrap().clone();
+        let about_backup = warnings.iter().filter(|one| one.to_string().contains("Litestream"));
+        assert_eq!(Vec::from_iter(about_backup.map(|one| &one["name"])), ["log"], "{ended:?}");
+        assert!(!ended.text.contains("WARN"), "{ended:?}");
+    }
+    // A check that has passed before still passes.
+    program.ends(0, "plan all --deny all --json");
+}
+
+#[test]
+fn every_run_and_apply_has_its_usage() {
+    let program = program("ALTER TABLE t ADD twice INTEGER; UPDATE t SET twice = 2 * n;");
+    program.write("all/1.sql", "CREATE TABLE u (n); INSERT INTO u VALUES (1);");
+    program.write("group/2.sql", "ALTER TABLE u ADD m; UPDATE u SET m = n;");
+    program.write("group/3.sql", "ALTER TABLE u DROP n;");
+    for command in ["run all", "run group --together"] {
+        let result = program.ends(0, &format!("{command} --json")).json();
+        assert_eq!(result["warnings"], serde_json::json!([]), "{result}");
+        for file in result["migrations"].as_array().unwrap() {
+            assert_eq!(file["usage"]["rows_edited"], 0, "{result}");
+        }
+    }
+
+    program.ask("INSERT INTO t SELECT value, value, 'a' FROM generate_series(1001, 20000)");
+    std::fs::copy(program.path("a.db"), program.path("before.db")).unwrap();
+    program.ends(0, "run m.sql --derive --deltas deltas");
+    program.ask(&format!(".restore '{}'", program.path("before.db").display()));
+    let applied = program.ends(0, "apply deltas --json").json();
+    assert!(applied["usage"]["rows_edited"].as_u64() > Some(10_000), "{applied}");
+}

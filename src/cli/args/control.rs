@@ -12,9 +12,9 @@ use super::sql::{Application, UserCode, Waivers, WayBack, Ways};
 use super::{text, time, values};
 use crate::cli::files::Portion;
 use crate::job::state::Mode;
-use crate::migration::parse_bytes;
 
-const NOT_WITH_DERIVE: [&str; 5] = ["atomic", "prepare", "reversible", "in-place", "no-undo"];
+const NOT_WITH_DERIVE: [&str; 6] =
+    ["atomic", "atomic-if-cheaper", "prepare", "reversible", "in-place", "no-undo"];
 
 #[derive(Args)]
 pub struct Init {
@@ -28,53 +28,25 @@ pub struct Init {
     pub kind: String,
 }
 
+/// `flag_groups` arranges their help.
 #[derive(Args)]
-#[command(after_help = text::PLAN_HELP)]
 pub struct Plan {
-    #[command(flatten)]
-    pub target: Folder,
     /// Estimate the cost for this many replicas
     #[arg(long, value_name = "N", default_value = "1")]
     #[arg(value_parser = value_parser!(u64).range(1..))]
     pub replicas: u64,
-    #[arg(long, conflicts_with_all = NOT_WITH_DERIVE, help = text::DERIVE)]
-    pub derive: bool,
-    /// The cr-sqlite extension, which then judges the file's tables
-    #[arg(long, value_name = "PATH")]
-    pub crsqlite: Option<PathBuf>,
-    #[arg(long, value_name = "FILE", help = text::AGENT)]
-    pub agent: Option<PathBuf>,
-    #[arg(long, id = "online-indexes", help = text::ONLINE_INDEXES)]
-    pub online_indexes: bool,
     /// Count all rows instead of sampling them
     #[arg(long)]
     pub exact: bool,
-    #[arg(long, id = "temp-dir", value_name = "DIR", help = text::TEMP_DIR)]
-    pub temp_dir: Option<PathBuf>,
-    #[arg(long, id = "disk-reserve", value_name = "SIZE", value_parser = parse_bytes)]
-    #[arg(help = text::DISK_RESERVE)]
-    pub disk_reserve: Option<u64>,
-    #[arg(long, id = "user-triggers", value_name = "POLICY", value_parser = ["allow", "skip"])]
-    #[arg(hide_possible_values = true, help = text::USER_TRIGGERS)]
-    pub user_triggers: Option<String>,
-    #[command(flatten)]
-    pub waivers: Waivers,
-    #[command(flatten)]
-    pub ways: Ways,
     /// Exit with 6 if the file has one of these warnings: all, or names such as dropped-column
     #[arg(long, value_name = "WARNINGS", value_parser = values::warning(), value_delimiter = ',')]
     #[arg(hide_possible_values = true)]
     pub deny: Vec<String>,
-    #[arg(long, id = "wal-bytes-max", value_name = "SIZE", value_parser = parse_bytes)]
-    #[arg(help = text::WAL_BYTES_MAX)]
-    pub wal_bytes_max: Option<u64>,
     #[command(flatten)]
-    pub code: UserCode,
-    #[command(flatten)]
-    pub application: Application,
+    pub run: Run,
 }
 
-/// The arguments of `run` and `adapter`. `flag_groups` arranges their help.
+/// The arguments of `run`, `plan` and `adapter`. `flag_groups` arranges their help.
 #[derive(Args, Clone, Default)]
 #[command(after_help = "Example: dotfill run changes.sql --db app.db")]
 #[command(after_long_help = format!("{}\n\n{}", text::RUN_HELP, text::EXIT_CODES))]

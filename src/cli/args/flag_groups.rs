@@ -1,20 +1,28 @@
-//! The order and the headings of the flags in the help of `run` and `adapter`.
+//! The order and the headings of the flags in the help of `run`, `plan` and `adapter`.
 //!
 //! Other commands share most of these flags, but have few enough for the headings of their structs.
 
 use clap::Command;
-use clap::builder::Resettable;
+use clap::builder::{Resettable, StyledStr};
+
+use super::text::PLAN_HELP;
 
 /// What `run -h` shows; `--help` has the rest.
 const FIRST_FLAGS: &str = "migration db close atomic together prepare prove reversible no-undo \
                            max-lock shrink derive crsqlite";
 
+/// What `plan --help` leaves out of the flags of `run`: they change little or nothing in a plan.
+const HIDDEN_IN_PLAN: &str = "follow node close forget deltas shrink pack optimize-fts retry left \
+    baseline create record unrecord recorded-if listen on-event first max-failures recheck threads \
+    hold-ms batch-rows-max records-per-transaction rows-per-second bytes-per-second pause-when \
+    window pause-readers stage bytes-written-max nodes-percent lease-seconds no-wait linked";
+
 /// Each task with its flags, the common tasks first.
 const TASKS: [(&str, &str); 13] = [
     (
         "SQL files",
-        "repeat atomic prepare in-place max-lock online-indexes foreign-keys double-quoted-text \
-         user-triggers",
+        "repeat atomic atomic-if-cheaper prepare in-place max-lock online-indexes foreign-keys \
+         double-quoted-text user-triggers",
     ),
     ("The proof", "prove no-proof"),
     ("Keeping or discarding old values", "reversible no-undo drop-anyway"),
@@ -40,12 +48,32 @@ const TASKS: [(&str, &str); 13] = [
     ("Replicas", "derive node deltas crsqlite agent records-per-transaction nodes-percent"),
 ];
 
-/// Groups the flags of `run` by task.
-pub(super) fn group_by_task(mut run: Command) -> Command {
-    run = run.mut_args(|arg| {
+pub(super) fn arrange_for_run(run: Command) -> Command {
+    group_by_task(run.mut_args(|arg| {
         let is_first = FIRST_FLAGS.split(' ').any(|name| arg.get_id() == name);
         arg.hide_short_help(!is_first)
-    });
+    }))
+}
+
+pub(super) fn arrange_for_plan(plan: Command) -> Command {
+    let no_node = |_: &str| Err::<String, _>("a node has no plan; name a migration instead");
+    group_by_task(plan)
+        .mut_args(|arg| {
+            let is_hidden = HIDDEN_IN_PLAN.split(' ').any(|name| arg.get_id() == name);
+            match arg.get_id().as_str() {
+                "migration" => {
+                    arg.required_unless_present(Resettable::<clap::Id>::Reset).required(true)
+                }
+                "node" => arg.value_parser(no_node).hide(true),
+                _ if is_hidden => arg.hide(true),
+                _ => arg,
+            }
+        })
+        .after_help(format!("Takes the other flags of `run` too.\n\n{PLAN_HELP}"))
+        .after_long_help(Resettable::<StyledStr>::Reset)
+}
+
+fn group_by_task(mut run: Command) -> Command {
     let flags = TASKS.iter().flat_map(|(task, flags)| flags.split(' ').map(|flag| (*task, flag)));
     // `mut_arg` moves its argument to the end, and headings appear in the order of the arguments.
     for (place, (task, flag)) in flags.enumerate() {

@@ -29,7 +29,8 @@ pub struct Args {
 
 impl Args {
     pub(super) fn read(verb: Verb, matches: &ArgMatches) -> clap::error::Result<Self> {
-        let is_dry_run = verb == Verb::Plan && matches.ids().any(|id| id == "dry-run");
+        // Only `plan` itself has that flag.
+        let is_dry_run = verb == Verb::Plan && matches.ids().all(|id| id != "exact");
         let typed = if is_dry_run { Verb::Run } else { verb };
         let mut command = typed.read(matches)?;
         if let Command::Demo(demo) = &mut command {

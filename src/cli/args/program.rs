@@ -68,7 +68,8 @@ pub fn definition(word: &str) -> Option<&'static Command> {
 fn describe(verb: Verb) -> Command {
     let empty = Command::new(first_word(verb));
     match verb {
-        Verb::Run => flag_groups::group_by_task(verb.describe(empty)),
+        Verb::Run => flag_groups::arrange_for_run(verb.describe(empty)),
+        Verb::Plan => flag_groups::arrange_for_plan(verb.describe(empty)),
         Verb::Adapter => flag_groups::hide_for_adapter(verb.describe(empty)),
         Verb::FleetStart => with_subcommands(empty)
             .about("Control a migration on every node of a cluster, from any one of them")

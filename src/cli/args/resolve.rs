@@ -5,7 +5,7 @@
 use super::commands::Command;
 use super::control::{Plan, Rollback, Run};
 use super::other::Shrink;
-use super::pace::{Job, Limits, WriteLimits};
+use super::pace::{Job, Limits};
 use super::sets::{QuarantineDrop, QuarantineReplay};
 use super::shared::{Databases, Folder, One, Several};
 use super::sql::Ways;
@@ -51,18 +51,7 @@ fn partial_job(command: &Command) -> Job {
             pause_readers: args.pause_readers,
             ..none
         },
-        Command::Plan(args) => Job {
-            limits: Limits {
-                writes: WriteLimits { wal_bytes_max: args.wal_bytes_max, ..WriteLimits::default() },
-                ..Limits::default()
-            },
-            crsqlite: args.crsqlite.clone(),
-            agent: args.agent.clone(),
-            user_triggers: args.user_triggers.clone(),
-            temp_dir: args.temp_dir.clone(),
-            disk_reserve: args.disk_reserve,
-            ..none
-        },
+        Command::Plan(args) => args.run.job.clone(),
         Command::Shrink(Shrink { job, .. }) => Job {
             threads: job.threads,
             limits: Limits {
@@ -81,10 +70,9 @@ fn partial_job(command: &Command) -> Job {
 
 fn without_job(command: &Command) -> Run {
     match command {
-        Command::Run(args) | Command::Adapter(args) => {
+        Command::Run(args) | Command::Adapter(args) | Command::Plan(Plan { run: args, .. }) => {
             Run { close: args.close || args.forget, ..args.clone() }
         }
-        Command::Plan(args) => of_plan(args),
         Command::Rollback(args) => of_rollback(args),
         Command::Shrink(args) => Run {
             pack: args.pack,
@@ -163,18 +151,6 @@ fn of_several(args: &Several) -> Run {
 
 fn of_folder(args: &Folder) -> Run {
     Run { tool: args.tool.clone(), ..of_several(&args.files) }
-}
-
-fn of_plan(args: &Plan) -> Run {
-    Run {
-        derive: args.derive,
-        online_indexes: args.online_indexes,
-        ways: args.ways.clone(),
-        waivers: args.waivers.clone(),
-        code: args.code.clone(),
-        application: args.application.clone(),
-        ..of_folder(&args.target)
-    }
 }
 
 fn of_rollback(args: &Rollback) -> Run {

@@ -16,6 +16,9 @@ pub struct Ways {
     /// Make the file take effect at one moment, even if it could run in place
     #[arg(long)]
     pub atomic: bool,
+    /// Run a file as with --atomic if that writes at most half as much
+    #[arg(long, id = "atomic-if-cheaper", conflicts_with = "in-place")]
+    pub atomic_if_cheaper: bool,
     /// Make all pending files take effect at one moment, or none
     #[arg(long, conflicts_with = "in-place")]
     pub together: bool,

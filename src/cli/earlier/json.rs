@@ -10,6 +10,7 @@ use super::tree::{Object, Tree};
 use crate::cli::outcome::Ending;
 use crate::compat::Release;
 use crate::compat::file::STRATEGY;
+use crate::job::report::planned::Warning;
 
 /// The command that this process runs.
 pub(super) static VERB: OnceLock<String> = OnceLock::new();
@@ -145,7 +146,22 @@ fn with_old_keys(json: String) -> serde_json::Result<String> {
     }
 }
 
-/// The same for a command that ended with an error.
+/// Appends `warnings` to those of the object in `line`.
+pub fn with_warnings(line: String, warnings: Option<Vec<Warning>>) -> String {
+    let extended = warnings.map(|warnings| {
+        let mut all: Object = serde_json::from_str(&line)?;
+        let mut list = match all.get("warnings") {
+            Some(Tree::Array(own)) => own.clone(),
+            _ => Vec::new(),
+        };
+        list.extend(serde_json::from_str::<Vec<Tree>>(&serde_json::to_string(&warnings)?)?);
+        all.set("warnings", Tree::Array(list));
+        serde_json::to_string(&all)
+    });
+    extended.and_then(Result::ok).map_or(line, |text| text + "\n")
+}
+
+/// The JSON of a command that ended with an error.
 pub fn failure(ending: &Ending<'_>, details: &Map<String, Value>) -> serde_json::Result<String> {
     Ok(with_error(&ending.json(details)?, ending.outcome.code())? + "\n")
 }

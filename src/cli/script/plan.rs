@@ -182,7 +182,7 @@ fn planned(plan: &ScriptPlan, context: &Context) -> String {
     let statements: String = plan
         .statements
         .iter()
-        .map(|one| planned_statement(one, plan.switch_seconds.is_none(), context.args.replicas()))
+        .map(|one| planned_statement(one, plan.switch_seconds.is_none(), context))
         .collect();
     format!("{head}{statements}{}\nin all\n{}", review(plan), output::aligned(&lines))
 }
@@ -280,10 +280,17 @@ fn lock(plan: &ScriptPlan) -> String {
     format!("about {} at a time{exception}", units::estimate(plan.lock_seconds))
 }
 
-fn planned_statement(plan: &StatementPlan, is_in_place: bool, replicas: u64) -> String {
+/// The first line about a statement. `None` for an index that is built online, which has its own.
+fn summary(plan: &StatementPlan, is_in_place: bool) -> Option<(&'static str, String)> {
     let about = if plan.is_exact { "" } else { "about " };
     let how = if is_in_place { ", in batches" } else { "" };
-    let mut lines = vec![match &plan.verb {
+    Some(match &plan.verb {
+        _ if plan.is_untried => {
+            ("rows", "not tried, because an earlier statement fails".to_owned())
+        }
+        Some(_) if plan.failure.is_some() && plan.rows_matching == 0 => {
+            ("rows", "not counted".to_owned())
+        }
         None if plan.is_upkeep && !is_in_place => (
             "runs",
             format!(
@@ -317,10 +324,20 @@ fn planned_statement(plan: &StatementPlan, is_in_place: bool, replicas: u64) -> 
         None if plan.merges_search_index => {
             ("merge", "rewrites the search index in short steps".to_owned())
         }
+        None if plan.index_ways.as_ref().is_some_and(|ways| ways.is_online) => return None,
         None => {
             ("lock", format!("one transaction of about {}", units::estimate(plan.lock_seconds)))
         }
-    }];
+    })
+}
+
+fn planned_statement(plan: &StatementPlan, is_in_place: bool, context: &Context) -> String {
+    let replicas = context.args.replicas();
+    let mut lines = Vec::from_iter(summary(plan, is_in_place));
+    if plan.may_miss_rows && !plan.is_untried {
+        let doubt = "perhaps far off: the sample lacks rows that this depends on; --exact has all";
+        lines.push(("", doubt.to_owned()));
+    }
     lines.extend(
         plan.sample
             .iter()
@@ -345,7 +362,8 @@ fn planned_statement(plan: &StatementPlan, is_in_place: bool, replicas: u64) -> 
             format!("about {} more while the old rows exist", units::bytes(plan.copy_bytes)),
         ));
     }
-    lines.extend(plan.index_ways.iter().filter(|_| is_in_place).flat_map(index_ways));
+    let index = plan.index_ways.iter().filter(|_| is_in_place);
+    lines.extend(index.flat_map(|ways| index_way(ways, context.flags().online_indexes)));
     if let Some(fleet) = &plan.fleet {
         let (records, others) =
             (units::count(fleet.change_records), replicas.saturating_sub(1).max(1));
@@ -370,34 +388,26 @@ fn planned_statement(plan: &StatementPlan, is_in_place: bool, replicas: u64) -> 
     format!("\nline {}: {}\n{}", plan.line, plan.sql, output::aligned(&lines))
 }
 
-/// Both ways to build an index, and which one a run takes.
-pub(in crate::cli) fn index_ways(ways: &engine::IndexWays) -> [(&'static str, String); 3] {
-    let (locking, index) = (units::estimate(ways.locking_seconds), units::bytes(ways.index_bytes));
-    let (online, disk, wal) = (
-        units::estimate(ways.online_seconds),
-        units::bytes(ways.online_bytes),
-        units::bytes(ways.online_wal_bytes),
-    );
-    let advice = if ways.is_online {
-        "`run` builds it online, because of --online-indexes or a lock above --max-lock"
+/// How a run builds an index, and what that costs. `is_requested` stands for `--online-indexes`.
+pub(in crate::cli) fn index_way(
+    ways: &engine::IndexWays,
+    is_requested: bool,
+) -> [(&'static str, String); 2] {
+    let (way, seconds, disk, wal) = if ways.is_online {
+        let lock = units::estimate(ways.locking_seconds);
+        let why = if is_requested {
+            "of --online-indexes".to_owned()
+        } else {
+            format!("a lock of about {lock} would exceed --max-lock")
+        };
+        let way = format!("built online, in locks of milliseconds, because {why}");
+        (way, ways.online_seconds, ways.online_bytes, ways.online_wal_bytes)
     } else {
-        "`run` builds it under the lock; --online-indexes avoids that"
+        let way = "built under the write lock; --online-indexes avoids that".to_owned();
+        (way, ways.locking_seconds, ways.index_bytes, ways.index_bytes)
     };
-    [
-        (
-            "locking",
-            format!(
-                "about {locking}, all of it under the write lock; {index} of disk, {index} of WAL"
-            ),
-        ),
-        (
-            "online",
-            format!(
-                "about {online} or more, locks of milliseconds; {disk} of disk meanwhile, up to {wal} of WAL"
-            ),
-        ),
-        ("advice", advice.to_owned()),
-    ]
+    let (time, disk, wal) = (units::estimate(seconds), units::bytes(disk), units::bytes(wal));
+    [("index", way), ("cost", format!("about {time}; {disk} of disk, and up to {wal} of WAL"))]
 }
 
 fn sample(row: &SampleRow) -> String {

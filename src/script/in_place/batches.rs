@@ -27,18 +27,12 @@ use crate::runner::reading::Reading;
 use crate::statement::key::Key;
 use crate::statement::ledger::{Current, Ledger};
 
-/// Calls its last argument, which writes the rows of a statement, and may advise the user meanwhile.
-pub(crate) type Advise =
-    fn(&mut Runner<'_, '_>, (&Step, &Batched, &ChangeRow), Work<'_>) -> Result<()>;
-pub(crate) type Work<'w> = &'w mut dyn FnMut(&mut Runner<'_, '_>) -> Result<()>;
-
 /// Runs the first of `steps`, whose rehearsal is `rehearsed`.
 pub(crate) fn run(
     runner: &mut Runner<'_, '_>,
     steps: &[Step],
     rehearsed: &Batched,
     create: Option<&str>,
-    advise: Advise,
 ) -> Result<()> {
     let step = &steps[0];
     crate::analyse::settings::set_up(runner.job.conn(), &step.statement)?;
@@ -63,12 +57,8 @@ pub(crate) fn run(
         }?;
         stragglers::visit(runner, writer, &reading)
     };
-    let mut had_parents = false;
-    advise(runner, (step, &batched, &writer.change.clone()), &mut |runner| {
-        ((), had_parents) =
-            runner.job.pace.wal.checkpointer().beside(|| verifying(runner, &mut writer, write))?;
-        Ok(())
-    })?;
+    let ((), had_parents) =
+        runner.job.pace.wal.checkpointer().beside(|| verifying(runner, &mut writer, write))?;
     capture::uninstall(runner.job.conn())?;
     stragglers::list_left(runner, &writer, &reading)?;
     let change = ChangeRow { filled: true, phase: Phase::Following, ..writer.change.clone() };

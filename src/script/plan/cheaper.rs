@@ -1,19 +1,21 @@
-//! Chooses a copy for a purge whose batches would write far more.
+//! Compares the batches of a file with a copy, and takes the copy, or warns, where they would write
+//! far more.
 //!
-//! Each batch writes the index pages of its rows again, while a copy writes the rows that stay
-//! once. Nobody has asked for that copy, so it is taken only where it is known to give the same
-//! result.
+//! Each batch writes the index pages of its rows again, while a copy writes each row once. A
+//! cut-over also converts the rows that the application writes meanwhile, and batches do not. So
+//! without `--atomic-if-cheaper` only a purge is copied, where that is known to give the same result.
 
 mod company;
 mod estimate;
+mod screening;
 
 use std::path::Path;
 use std::time::Duration;
 
 use self::company::Company;
 use self::estimate::{CopyCost, Estimate};
-use crate::analyse::Verb;
-use crate::analyse::rehearse::Step;
+use self::screening::{is_purge, may_scatter};
+use crate::analyse::rehearse::{Step, copy_schema};
 use crate::check::judge;
 use crate::compat::Release;
 use crate::cutover::{Survey, blob_handles};
@@ -37,134 +39,200 @@ const MARGIN: u64 = 2;
 /// How fast a copy is assumed to read its tables and to write, on a slow machine.
 const BYTES_PER_SECOND: u64 = 8 << 20;
 
-/// The result of comparing the batches of a purge with a copy.
+/// The result of comparing the batches of a file with a copy.
 pub(crate) enum Choice {
-    InPlace,
+    /// The decision stays. Each warning names a statement for which `--atomic` would write far less.
+    Unchanged(Vec<Warning>),
     Copy(Decision),
-    /// A copy would write far less, but may not be taken.
-    Wasteful(Warning),
+    /// A copy is allowed and would write far less, but something prevents it.
+    Prevented(Warning),
 }
 
-/// Returns `None` unless the file is a purge that is free to leave its `decision` to run in place.
-pub(crate) fn choose(
-    pending: &Pending<'_>,
-    db: &Path,
-    decision: &Decision,
-    remaining: Remaining,
-) -> Result<Option<Choice>> {
-    if pending.ledger.way_for_fewer_writes() == Some(Way::InPlace) {
-        return Ok(Some(Choice::InPlace));
-    }
-    if !matches!(decision, Decision::InPlace { .. }) || !is_candidate(pending)? {
-        return Ok(None);
-    }
-    // The batches report whatever fails for them too.
-    Ok(compare(pending, db, remaining).unwrap_or(Some(Choice::InPlace)))
+/// What may follow if the batches turn out to be wasteful.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Remedy {
+    /// The cut-over of `--atomic`, which `--atomic-if-cheaper` allows.
+    CutOver,
+    /// A copy that leaves the rows and the undo log of the batches.
+    PurgeByCopy,
+    Warning,
 }
 
-/// Whether the file only deletes and archives rows, and no flag asks for its batches.
-fn is_candidate(pending: &Pending<'_>) -> Result<bool> {
-    let Pending { steps, options, .. } = *pending;
-    let is_part_of_purge = |step: &Step| match step.batched() {
-        Some(one) => one.verb != Verb::Update && one.is_repeatable && !step.calls_functions,
-        None => step.writes().next().is_none() || step.ddl().is_some(),
-    };
-    Ok(steps.iter().filter_map(Step::batched).any(|one| one.verb == Verb::Delete)
-        && steps.iter().all(is_part_of_purge)
-        && options.tuning.rows_per_second.is_none()
-        && options.tuning.batch_rows_max >= Tuning::default().batch_rows_max
-        && !options.sql.skip_errors
-        && !options.sql.no_proof
-        && !Release::Eighth.is_selected()
-        && pending.may_prefer_cut_over()?)
+/// A file that is about to run.
+pub(crate) struct Chooser<'c> {
+    pub pending: &'c Pending<'c>,
+    pub db: &'c Path,
+    /// In the plan of a folder, the steps of the files before it, which the database has not seen.
+    pub earlier: &'c [&'c Step],
+    pub remaining: Remaining,
 }
 
-/// Returns `None` for a small database that nobody seems to use: its batches are large.
-fn compare(pending: &Pending<'_>, db: &Path, remaining: Remaining) -> Result<Option<Choice>> {
-    let company = Company::watch(db)?;
-    let is_small = is_small_and_idle(pending.conn);
-    let in_place = || (!is_small).then_some(Choice::InPlace);
-    let Some(estimate) = Estimate::of_wasteful(pending, db, is_small)? else {
-        return Ok(in_place());
-    };
-    if estimate.beside_writers < MARGIN * estimate.by_copy {
-        return Ok(in_place());
+impl Chooser<'_> {
+    pub fn choose(&self, decision: &Decision) -> Result<Choice> {
+        let choice = self.remedy(decision)?.and_then(|remedy| self.compare(remedy));
+        Ok(choice.unwrap_or(Choice::Unchanged(Vec::new())))
     }
-    let step = &pending.steps[estimate.costliest];
-    let predicate = "deletes so many rows that a copy of the others writes far less";
-    let reason = Reason { cause: Cause::Writes, ..Reason::of_step(step, predicate) };
-    let mut decision = pending.cut_over_if_possible(reason, Fallback::InPlace, None).ok();
 
-    let (mut by_copy, mut obstacle) = (estimate.by_copy, Some("these tables cannot be copied now"));
-    if let Some(Decision::CutOver { survey, .. }) = &decision {
-        let cost = estimate.with_overhead(pending, survey)?;
-        by_copy = cost.bytes_written;
-        if estimate.beside_writers < MARGIN * by_copy {
-            return Ok(in_place());
+    /// As [`Self::choose`], for a caller that needs no warnings about single statements.
+    pub(super) fn choose_way(&self, decision: &Decision) -> Result<Option<Choice>> {
+        let remedy = self.remedy(decision)?.filter(|remedy| *remedy != Remedy::Warning);
+        Ok(remedy.and_then(|remedy| self.compare(remedy)))
+    }
+
+    /// `None` if the file has no batches that could be wasteful, or has already given up a copy.
+    fn remedy(&self, decision: &Decision) -> Result<Option<Remedy>> {
+        let (pending, options) = (self.pending, self.pending.options);
+        let purges_by = pending.ledger.way_for_fewer_writes();
+        if !matches!(decision, Decision::InPlace { .. }) || purges_by == Some(Way::InPlace) {
+            return Ok(None);
         }
-        obstacle = find_obstacle(pending, (db, survey), (&estimate, &cost), remaining)?;
-    }
-    let is_wasteful_alone = !is_small && estimate.alone >= MARGIN * by_copy;
-    // Waiting for the application is only worth its time if that decides the way.
-    let is_open = obstacle.is_none() && !is_wasteful_alone;
-    let saved_bytes = is_open.then(|| estimate.beside_writers - by_copy);
-    let has_company = company.appears(saved_bytes, &pending.options.cancel)?;
-    if !has_company && !is_wasteful_alone {
-        return Ok(in_place());
-    }
-    let bytes = if has_company { estimate.beside_writers } else { estimate.alone };
-    let Some(why) = obstacle else {
-        if let Some(Decision::CutOver { fallback, .. }) = &mut decision {
-            *fallback = Fallback::Batches { bytes };
-        }
-        return Ok(decision.map(Choice::Copy));
-    };
-    let message = format!(
-        "in place, this purge writes about {} MiB; a copy would write about {} MiB, but {why}",
-        bytes >> 20,
-        estimate.by_copy.div_ceil(1 << 20)
-    );
-    let remedy = "`plan --atomic` describes that copy";
-    let warning = Concern::WriteAmplification.warning(step.statement.line, message, remedy);
-    Ok(Some(Choice::Wasteful(warning)))
-}
-
-/// Why the copy of `survey` may not be taken, although it writes less.
-fn find_obstacle(
-    pending: &Pending<'_>,
-    (db, survey): (&Path, &Survey),
-    (estimate, cost): (&Estimate, &CopyCost),
-    remaining: Remaining,
-) -> Result<Option<&'static str>> {
-    let rate = pending.options.tuning.bytes_per_second.unwrap_or(BYTES_PER_SECOND);
-    let seconds = estimate.tables / BYTES_PER_SECOND + cost.bytes_written / rate.max(1);
-    Ok(match why_results_differ(pending, survey)? {
-        Some(why) => Some(why),
-        None if remaining.bytes.is_some_and(|left| left < MARGIN * cost.bytes_written) => {
-            Some("it needs over half of --bytes-written-max")
-        }
-        None if remaining
-            .time
-            .is_some_and(|left| left <= Duration::from_secs(MARGIN * seconds)) =>
+        let scatters = may_scatter(pending, self.earlier)?;
+        if scatters
+            && options.sql.atomic_if_cheaper
+            && purges_by.is_none()
+            && pending.is_free_to_cut_over()?
         {
-            Some("it may not finish within --window")
+            return Ok(Some(Remedy::CutOver));
         }
-        None if space_for_rows(pending.conn)?.is_some_and(|space| space.lacks(cost.disk)) => {
-            Some("the disk may be too small for it and its proof")
+        let needs_batches = options.tuning.rows_per_second.is_some()
+            || options.tuning.batch_rows_max < Tuning::default().batch_rows_max
+            || options.sql.skip_errors
+            || options.sql.no_proof
+            || Release::Eighth.is_selected();
+        // After earlier files, a purge would find other rows than the database has now.
+        let may_copy = is_purge(pending.steps) && !needs_batches && self.earlier.is_empty();
+        if may_copy && pending.may_prefer_cut_over()? {
+            return Ok(Some(Remedy::PurgeByCopy));
         }
-        None if !suits_application(pending, db)? => {
-            Some("its indexes may not suit the application's SQLite")
+        Ok(scatters.then_some(Remedy::Warning))
+    }
+
+    /// Also `None` if the estimate fails: the batches report whatever fails for them too.
+    fn compare(&self, remedy: Remedy) -> Option<Choice> {
+        let company = Company::watch(self.db).ok()?;
+        let is_small = is_small_and_idle(self.pending.conn);
+        let estimate = Estimate::of_wasteful(self, remedy, is_small).ok()??;
+        if remedy != Remedy::Warning {
+            return self.weigh_copy(remedy, &estimate, (&company, is_small)).ok()?;
         }
-        None if may_miss_blob_handle(pending, survey)? => {
-            Some("it could miss a write through a BLOB handle")
+        let has_company = company.appears(None, &self.pending.options.cancel).ok()?;
+        let begun = self.pending.ledger.running().len();
+        let statements = self.pending.steps.iter().zip(&estimate.statements).skip(begun);
+        let warnings = statements.filter_map(|(step, written)| {
+            written.as_ref()?.advice(step.statement.line, has_company)
+        });
+        Some(Choice::Unchanged(warnings.collect()))
+    }
+
+    /// `None` unless the copy writes far less. A database that `is_small` seems unused too.
+    fn weigh_copy(
+        &self,
+        remedy: Remedy,
+        estimate: &Estimate,
+        (company, is_small): (&Company, bool),
+    ) -> Result<Option<Choice>> {
+        let (pending, by_default) = (self.pending, remedy == Remedy::PurgeByCopy);
+        let (alone, beside_writers) = (estimate.alone(), estimate.beside_writers());
+        let rows_and_indexes = estimate.copy_bytes(&[])?;
+        // The survey may find that indexes are taken over, but not if rows are deleted.
+        if by_default && beside_writers < MARGIN * rows_and_indexes {
+            return Ok(None);
         }
-        None => None,
-    })
+        let step = &pending.steps[estimate.costliest()];
+        let reason = if by_default {
+            let predicate = "deletes so many rows that a copy of the others writes far less";
+            Reason { cause: Cause::Writes, ..Reason::of_step(step, predicate) }
+        } else {
+            Reason::of_step(step, "would write far more in place (--atomic-if-cheaper)")
+        };
+        let mut decision = pending.cut_over_if_possible(reason, Fallback::InPlace, None).ok();
+
+        let (mut by_copy, mut obstacle) =
+            (rows_and_indexes, Some("these tables cannot be copied now"));
+        if let Some(Decision::CutOver { survey, .. }) = &decision {
+            let cost = estimate.with_overhead(pending, survey)?;
+            by_copy = cost.bytes_written;
+            if beside_writers < MARGIN * by_copy {
+                return Ok(None);
+            }
+            obstacle = self.find_obstacle(remedy, survey, (estimate, &cost))?;
+        }
+        let is_wasteful_alone = !(is_small && by_default) && alone >= MARGIN * by_copy;
+        // Waiting for the application is only worth its time if that decides the way.
+        let is_open = obstacle.is_none() && !is_wasteful_alone;
+        let saved_bytes = is_open.then(|| beside_writers - by_copy);
+        let has_company = company.appears(saved_bytes, &pending.options.cancel)?;
+        let bytes = if has_company { beside_writers } else { alone };
+        if !has_company && !is_wasteful_alone || bytes < MARGIN * by_copy {
+            return Ok(None);
+        }
+        let Some(why) = obstacle else {
+            if by_default && let Some(Decision::CutOver { fallback, .. }) = &mut decision {
+                *fallback = Fallback::Batches { bytes };
+            }
+            return Ok(decision.map(Choice::Copy));
+        };
+        let message = format!(
+            "in place, this {} writes about {} MiB; a copy would write about {} MiB, but {why}",
+            if by_default { "purge" } else { "file" },
+            bytes >> 20,
+            rows_and_indexes.min(by_copy).div_ceil(1 << 20)
+        );
+        let remedy = "`plan --atomic` describes that copy";
+        let warning = Concern::WriteAmplification.warning(step.statement.line, message, remedy);
+        Ok(Some(Choice::Prevented(warning)))
+    }
+
+    /// Why the copy of `survey` may not be taken, although it writes less.
+    fn find_obstacle(
+        &self,
+        remedy: Remedy,
+        survey: &Survey,
+        (estimate, cost): (&Estimate, &CopyCost),
+    ) -> Result<Option<&'static str>> {
+        let (pending, copies) = (self.pending, &survey.plan.copies);
+        let by_default = remedy == Remedy::PurgeByCopy;
+        // The next run continues any other cut-over.
+        let remaining = Some(self.remaining).filter(|_| by_default || pending.ledger.repeats);
+        let rate = pending.options.tuning.bytes_per_second.unwrap_or(BYTES_PER_SECOND);
+        let seconds = estimate.tables / BYTES_PER_SECOND + cost.bytes_written / rate.max(1);
+        let exceeds_budget =
+            |left: Remaining| left.bytes.is_some_and(|left| left < MARGIN * cost.bytes_written);
+        let exceeds_window = |left: Remaining| {
+            left.time.is_some_and(|left| left <= Duration::from_secs(MARGIN * seconds))
+        };
+        Ok(Some(match () {
+            () if copies.iter().any(|copy| copy.storage().is_none()) => {
+                "it could miss a write to a search index"
+            }
+            () if copies.is_empty() || copies.iter().any(|copy| copy.why_whole.is_some()) => {
+                "it could not catch up with the application's writes"
+            }
+            () if by_default && let Some(why) = why_results_differ(pending, survey)? => why,
+            () if remaining.is_some_and(exceeds_budget) => {
+                "it needs over half of --bytes-written-max"
+            }
+            () if remaining.is_some_and(exceeds_window) => "it may not finish within --window",
+            () if space_for_rows(pending.conn)?.is_some_and(|space| space.lacks(cost.disk)) => {
+                "the disk may be too small for it and its proof"
+            }
+            () if !suits_application(pending, self.db)? => {
+                "its indexes may not suit the application's SQLite"
+            }
+            () if may_miss_blob_handle(pending, survey)? => {
+                "it could miss a write through a BLOB handle"
+            }
+            () => return Ok(None),
+        }))
+    }
 }
 
 fn may_miss_blob_handle(pending: &Pending<'_>, survey: &Survey) -> Result<bool, DbError> {
     let must_end = || is_cancelled(&pending.options.cancel);
     for name in survey.replaced_tables() {
+        if pending.schema.is_some() && !db::has_table(pending.conn, name)? {
+            continue;
+        }
         let table = Table::read_to_index(pending.conn, name)?;
         if blob_handles::may_write(pending.conn, &table, &must_end)? {
             return Ok(true);
@@ -173,19 +241,12 @@ fn may_miss_blob_handle(pending: &Pending<'_>, survey: &Survey) -> Result<bool, 
     Ok(false)
 }
 
-/// Why the rows or the rollback may not be those of the batches.
+/// Why the rows or the rollback of a purge may not be those of the batches.
 fn why_results_differ(
     pending: &Pending<'_>,
     survey: &Survey,
 ) -> Result<Option<&'static str>, DbError> {
     let Pending { conn, ledger, steps, options, .. } = *pending;
-    let copies = &survey.plan.copies;
-    if copies.iter().any(|copy| copy.storage().is_none()) {
-        return Ok(Some("it could miss a write to a search index"));
-    }
-    if copies.is_empty() || copies.iter().any(|copy| copy.why_whole.is_some()) {
-        return Ok(Some("it could not catch up with the application's writes"));
-    }
     let only_deletes = steps.iter().filter_map(Step::batched).all(|one| {
         one.effects.triggers.is_empty()
             && one.writes().all(|(_, writes)| !writes.inserts && writes.updates.is_empty())
@@ -211,7 +272,9 @@ fn why_results_differ(
 fn suits_application(pending: &Pending<'_>, db: &Path) -> Result<bool> {
     let mut options = pending.options.clone();
     options.sql.atomic = true;
-    let judged = judge(&db::crdt::reader(db)?, &mut None, pending.migration, &options);
+    let equipment = pending.ledger.equipment(&options);
+    let mut schema = pending.schema.map(|schema| copy_schema(schema, &equipment)).transpose()?;
+    let judged = judge(&db::crdt::reader(db)?, &mut schema, pending.migration, &options);
     Ok(judged.is_ok_and(|(_, steps, _)| {
         let mut warnings = steps.iter().flat_map(|step| &step.warnings);
         warnings.all(|warning| warning.name != Concern::ApplicationSqlite.as_str())

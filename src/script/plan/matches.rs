@@ -1,4 +1,5 @@
-//! Counts the rows of a selective statement in the real table, because the sample has too few of them to scale.
+//! Counts the rows of a selective statement in the real table, if the sample has too few of them to scale, or
+//! lacks rows on which their selection depends.
 //!
 //! No count is possible in a table that an earlier statement changes. There, and when the time runs
 //! out, `plan` scales the sample.
@@ -8,6 +9,7 @@ use std::time::Duration;
 use rusqlite::Connection;
 
 use super::sample::{Sample, TimeLimit};
+use super::step::misses_rows;
 use crate::analyse::Batched;
 use crate::analyse::query::Rows;
 use crate::analyse::rehearse::Step;
@@ -27,6 +29,8 @@ pub(super) struct Live<'c> {
     pub conn: &'c Connection,
     earlier: Vec<Step>,
     limit: TimeLimit,
+    /// The tables whose sample was computed from incomplete tables.
+    doubtful: Vec<String>,
 }
 
 /// The rows that a statement selects.
@@ -39,7 +43,7 @@ pub(super) struct Matches {
 
 impl<'c> Live<'c> {
     pub fn new(conn: &'c Connection) -> Self {
-        Self { conn, earlier: Vec::new(), limit: TimeLimit(COUNT_TIME) }
+        Self { conn, earlier: Vec::new(), limit: TimeLimit(COUNT_TIME), doubtful: Vec::new() }
     }
 
     /// Records that `step` has run on the sample.
@@ -54,7 +58,8 @@ impl<'c> Live<'c> {
     /// `None` if the sample suffices, or if the rows cannot be counted now and in time.
     pub fn count(&mut self, sample: &Sample, step: &Step) -> Option<Matches> {
         let batched = step.batched().filter(|_| step.hides.is_empty() && !step.reads_attached)?;
-        if sample.scale(&batched.driver()?.name) <= 1.0
+        let is_incomplete = misses_rows(sample, step);
+        if sample.scale(&batched.driver()?.name) <= 1.0 && !is_incomplete
             || batched.query.takes_every_row()
             || step.calls_functions
             || !self.is_current(sample, batched)
@@ -62,7 +67,7 @@ impl<'c> Live<'c> {
             return None;
         }
         let sampled = self.limit.run(&sample.conn, |conn| Matches::find(conn, batched))?;
-        if sampled.rows >= SAMPLED_MIN && !batched.query.is_ordered() {
+        if sampled.rows >= SAMPLED_MIN && !is_incomplete {
             return None;
         }
         let mut matches = self.limit.run(self.conn, |conn| Matches::find(conn, batched))?;
@@ -70,13 +75,41 @@ impl<'c> Live<'c> {
         Some(matches)
     }
 
+    /// Does `work` while the sample also has some of the `matches` of `batched`.
+    pub fn with_matches<T>(
+        &self,
+        sample: &mut Sample,
+        batched: &Batched,
+        matches: Option<&Matches>,
+        work: impl FnOnce(&mut Sample) -> T,
+    ) -> Result<T, DbError> {
+        match matches.zip(batched.driver()) {
+            Some((matches, table)) => {
+                sample.with_rows(self.conn, (&table.name, &matches.keys), work)
+            }
+            None => Ok(work(sample)),
+        }
+    }
+
+    /// Whether `step` depends on rows that the sample lacks, also through an earlier statement.
+    /// The same then holds for whatever reads its results.
+    pub fn note_doubt(&mut self, sample: &Sample, step: &Step) -> bool {
+        let is_doubtful = misses_rows(sample, step)
+            || step.reads().keys().any(|table| self.doubtful.contains(table));
+        self.doubtful.extend(step.written_tables().filter(|_| is_doubtful).map(str::to_owned));
+        is_doubtful
+    }
+
     /// Whether the real tables have what the statement will read.
     fn is_current(&self, sample: &Sample, batched: &Batched) -> bool {
         // `SQLite` would take the quoted name of a column that is not added yet for a text.
+        // Without quotes, the count only fails.
         let selection = ParsedSql::new(batched.query.keys_only().sql(Rows::All, false));
         let tokens = selection.tokens();
-        let is_named =
-            |column: &&String| tokens.all().any(|at| tokens.name(at).eq_ignore_ascii_case(column));
+        let is_named = |column: &&String| {
+            let mut quoted = tokens.all().filter(|at| tokens.word(*at).starts_with('"'));
+            quoted.any(|at| tokens.name(at).eq_ignore_ascii_case(column))
+        };
         batched.reads().iter().all(|(name, columns)| {
             let [Ok(now), Ok(then)] =
                 [self.conn, &sample.conn].map(|conn| Table::read_to_index(conn, name))

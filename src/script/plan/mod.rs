@@ -10,7 +10,6 @@ pub(crate) mod sample;
 mod stamps;
 mod step;
 mod trial;
-mod wasteful;
 mod way;
 mod written;
 
@@ -18,12 +17,11 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-use self::cheaper::Choice;
+use self::cheaper::{Choice, Chooser};
 use self::disk::Stages;
 use self::matches::Live;
 use self::stamps::Stamps;
 use self::step::{try_step, write_cost};
-pub(super) use self::wasteful::warning_if_wasteful;
 use super::check::judge;
 use super::locked::deadline::{is_cancelled, until_cancelled};
 use super::locked::estimate;
@@ -101,15 +99,6 @@ fn plan_each(
             }
         }
     }
-    // Later files would find other rows than the database has now.
-    if let Some((ledger, steps, decision)) = files.first_mut() {
-        let migration = migrations[0];
-        let pending = Pending { conn, schema: None, migration, ledger, steps, options };
-        let remaining = Remaining::new(options.sql.bytes_written_max, 0, &options.tuning);
-        if let Some(Choice::Copy(copy)) = cheaper::choose(&pending, db, decision, remaining)? {
-            *decision = copy;
-        }
-    }
     let mut plans = Vec::new();
     if let Some((first, ..)) = files.first() {
         let steps: Vec<&Step> = files.iter().flat_map(|(_, steps, _)| steps).collect();
@@ -120,21 +109,35 @@ fn plan_each(
         let mut schema = copy_schema(conn, &first.equipment(options))?;
         listen(&mut sample.conn, Some(&options.cancel))?;
         listen(&mut schema, Some(&options.cancel))?;
-        for ((ledger, steps, decision), migration) in files.into_iter().zip(migrations) {
-            let can_prepare = crate::way::why_replicated(conn, &steps)?.is_none();
-            let (reviewed, on_empty_tables) = review::review(&schema, &steps, can_prepare)?;
+        let remaining = Remaining::new(options.sql.bytes_written_max, 0, &options.tuning);
+        let mut earlier = Vec::new();
+        for ((ledger, steps, decision), migration) in files.iter().zip(migrations) {
+            let found = (!earlier.is_empty()).then_some(&schema);
+            let pending = &Pending { conn, schema: found, migration, ledger, steps, options };
+            let choice =
+                Chooser { pending, db, earlier: &earlier, remaining }.choose_way(decision)?;
+            earlier.extend(steps);
+            let decision = if let Some(Choice::Copy(copy)) = &choice { copy } else { decision };
+            let can_prepare = crate::way::why_replicated(conn, steps)?.is_none();
+            let (reviewed, on_empty_tables) = review::review(&schema, steps, can_prepare)?;
             let equipment = &ledger.equipment(options);
             let planned = plan_file(
                 &mut live,
                 &mut sample,
                 &mut stamps,
-                (ledger, &steps, &decision),
+                (ledger.clone(), steps, decision),
                 options,
             );
-            let tried =
-                way::Tried { conn, migration, steps: &steps, options, equipment, on_empty_tables };
+            let tried = way::Tried { conn, migration, steps, options, equipment, on_empty_tables };
             plans.push(planned.and_then(|mut plan| {
-                tried.describe(&decision, &mut plan)?;
+                tried.describe(decision, &mut plan)?;
+                // `--deny` must not fail a plan that has passed without that flag.
+                if options.sql.atomic_if_cheaper
+                    && let Some(Choice::Prevented(warning)) = &choice
+                {
+                    plan.warnings.retain(|other| other.name != warning.name);
+                    plan.warnings.push(warning.clone());
+                }
                 plan.warnings.extend(reviewed);
                 plan.warnings.extend(crate::warning::unclosed_comment(migration));
                 // One statement can give the same warning for each table that it writes.
@@ -202,7 +205,7 @@ fn plan_file(
             ledger.dropped_at.get_or_insert(step.statement.line);
         }
         let (seconds, footprint) =
-            try_step(live, sample, (steps, at), options, (&mut planned, &mut warnings))?;
+            try_step(live, sample, (steps, at, way), options, (&mut planned, &mut warnings))?;
         computing.push(seconds);
         let of_writes = write_cost(step, &planned).filter(|_| stamps.records_writes(step));
         planned.fleet = stamps.pass(conn, sample, &steps[at..])?.or(of_writes);

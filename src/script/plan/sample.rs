@@ -1,6 +1,7 @@
 //! A private database with the application's schema and some of its rows, on which `plan` really runs a file.
 
 mod large_rows;
+mod lookups;
 mod unseen;
 
 use std::collections::HashMap;
@@ -175,29 +176,39 @@ impl Sample {
             let is_lookup = has(&looked_up, name);
             let wanted =
                 if is_exact || is_lookup && rows <= LOOKUP_ROWS { rows } else { rows.min(ROWS) };
-            let is_read_in_place = wanted < rows && is_lookup && !has(&changed, name);
-            is_attached = is_attached || is_read_in_place && sample.attach(db);
-            let copied = if is_read_in_place && is_attached {
-                // Its name then means the real table.
-                sample
-                    .conn
-                    .execute_batch(&format!("DROP TABLE main.{}", table.sql()))
-                    .doing(WHAT)
-                    .map(|()| rows)?
-            } else {
-                let bytes_max = if is_exact { usize::MAX } else { BYTES_MAX };
-                let search = (extent == Extent::Balanced).then_some(&mut limit);
-                let runs = if wanted < rows {
-                    runs(source, &table, rows, search)
-                } else {
-                    vec![Run::default()]
-                };
-                let copied = sample.copy(source, &table, (&runs, wanted), bytes_max)?;
-                if copied < rows && extent == Extent::Balanced {
-                    large_rows::balance((source, &mut sample), &table, rows, &mut limit)?;
+            let mut read_in_place = |sample: &Self| {
+                let is_possible = is_lookup
+                    && !has(&changed, name)
+                    && lookups::needs_no_copy(source, &table.name, steps)?;
+                is_attached = is_attached || is_possible && sample.attach(db);
+                if is_possible && is_attached {
+                    // Its name then means the real table.
+                    let drop = format!("DROP TABLE main.{}", table.sql());
+                    sample.conn.execute_batch(&drop).doing(WHAT)?;
                 }
-                table.count_rows(&sample.conn)?
+                Ok::<_, DbError>(is_possible && is_attached)
             };
+            if wanted < rows && read_in_place(&sample)? {
+                sample.set_scale(name, 1.0);
+                continue;
+            }
+            let bytes_max = if is_exact { usize::MAX } else { BYTES_MAX };
+            let search = (extent == Extent::Balanced).then_some(&mut limit);
+            let runs = if wanted < rows {
+                runs(source, &table, rows, search)
+            } else {
+                vec![Run::default()]
+            };
+            let copied = sample.copy(source, &table, (&runs, wanted), bytes_max)?;
+            // Its rows are few, but too large.
+            if copied < rows && wanted == rows && !is_exact && read_in_place(&sample)? {
+                sample.set_scale(name, 1.0);
+                continue;
+            }
+            if copied < rows && extent == Extent::Balanced {
+                large_rows::balance((source, &mut sample), &table, rows, &mut limit)?;
+            }
+            let copied = table.count_rows(&sample.conn)?;
             sample.set_scale(name, ratio(rows.max(1), copied.max(1)));
         }
         sample.fill_search_indexes()?;

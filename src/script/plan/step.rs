@@ -15,12 +15,13 @@ use crate::job::options::RunOptions;
 use crate::job::report::planned::{FleetCost, SampleRow, StatementPlan, Warning};
 use crate::migration::script::Statement;
 use crate::runner::replicated;
+use crate::way::Way;
 
 /// Tries step number `at`. Returns the seconds that computing its rows takes without storing them, and its disk in place.
 pub(super) fn try_step(
     live: &mut Live<'_>,
     sample: &mut Sample,
-    (steps, at): (&[Step], usize),
+    (steps, at, way): (&[Step], usize, Way),
     options: &RunOptions,
     (planned, warnings): (&mut StatementPlan, &mut Vec<Warning>),
 ) -> Result<(f64, Footprint)> {
@@ -30,6 +31,7 @@ pub(super) fn try_step(
         planned.triggers.is_empty() && planned.cascades.is_empty() && !misses_rows(sample, step);
     sample.is_faithful &= counts::first_call(&step.sql).is_none() && step.hides.is_empty();
     let (is_faithful, before) = (sample.is_faithful, used_bytes(&sample.conn)?);
+    let is_doubtful = live.note_doubt(sample, step);
     let statement = Statement { foreign_keys: false, ..step.statement.clone() };
     settings::set_up(&sample.conn, &statement)?;
     let (mut computing, mut footprint) = (0.0, Footprint::default());
@@ -48,19 +50,16 @@ pub(super) fn try_step(
                 rows: matches.as_ref().map(|found| found.rows),
                 cascade: cascade.as_ref(),
             };
-            let mut trial = |sample: &mut Sample| {
+            let takes_all = batched.driver().is_some() && batched.query.takes_every_row();
+            planned.may_miss_rows = is_doubtful && matches.is_none() && !takes_all;
+            let tried = live.with_matches(sample, batched, matches.as_ref(), |sample| {
                 try_batched(sample, (batched, create.as_deref()), counted, options, planned)
-            };
-            let tried = match matches.zip(batched.driver()) {
-                Some((matches, table)) => {
-                    sample.with_rows(conn, (&table.name, &matches.keys), trial)?
-                }
-                None => trial(sample),
-            };
+            })?;
             planned.lock_seconds =
                 planned.lock_seconds.max(long.map_or(0.0, |long| long.lock.as_secs_f64()));
             tried.map(|(written, seconds)| {
                 (computing, footprint) = (seconds, written.footprint);
+                planned.seconds += if way == Way::InPlace { written.seconds() } else { 0.0 };
                 if let Some(cascade) = cascade.as_ref().filter(|_| transaction > 0) {
                     footprint.add_transaction(transaction, cascade.share_of_slowest());
                 }
@@ -77,7 +76,9 @@ pub(super) fn try_step(
     settings::restore(&sample.conn, &statement)?;
     match tried {
         // The earlier failure is the one to report.
-        Err(RunError::Db(DbError::Sql { .. })) if sample.lacks_a_change => planned.is_exact = false,
+        Err(RunError::Db(DbError::Sql { .. })) if sample.lacks_a_change => {
+            (planned.is_exact, planned.is_untried) = (false, true);
+        }
         Err(RunError::Db(error)) => {
             planned.failure.get_or_insert(step.explain_failure(row_error(error)?));
         }

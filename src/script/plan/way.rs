@@ -14,6 +14,7 @@ use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::job::report::planned::ScriptPlan;
 use crate::locked;
+use crate::locked::estimate::ratio;
 use crate::locked::long::LongLock;
 use crate::migration::Migration;
 use crate::runner::replicated;
@@ -48,6 +49,9 @@ impl Tried<'_> {
             | Decision::Locked { reason }
             | Decision::Unplanned { reason } => self.locked(reason, plan)?,
         }
+        if plan.switch_seconds.is_none() || !plan.copies.is_empty() {
+            self.throttle(plan);
+        }
         let mut indexes = plan.statements.iter().filter_map(|one| one.index_ways.as_ref());
         if !plan.copies.is_empty() || indexes.any(|ways| ways.is_online) {
             let method = Method::choose(self.conn, &self.options.sql)?;
@@ -55,6 +59,18 @@ impl Tried<'_> {
             plan.index_method_reason = method.reason();
         }
         Ok(())
+    }
+
+    /// Lengthens the statements that `--rows-per-second` or `--bytes-per-second` slows down.
+    fn throttle(&self, plan: &mut ScriptPlan) {
+        let tuning = &self.options.tuning;
+        for one in &mut plan.statements {
+            let of_rows = tuning.rows_per_second.map(|rate| ratio(one.rows_matching, rate));
+            let of_bytes = tuning.bytes_per_second.map(|rate| ratio(one.bytes_written, rate));
+            let seconds = of_rows.into_iter().chain(of_bytes).fold(one.seconds, f64::max);
+            plan.seconds += seconds - one.seconds;
+            one.seconds = seconds;
+        }
     }
 
     fn in_place(&self, plan: &mut ScriptPlan) -> Result<()> {

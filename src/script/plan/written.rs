@@ -42,6 +42,12 @@ const WASTEFUL: (u64, u64) = (10, 32 << 20);
 /// A b-tree with less [`scatter`] is in the order of the rows.
 const SCATTERED_MIN: f64 = 0.02;
 
+/// The time for each byte that is written: in the order of the file, all over it, and in the short transactions
+/// with which a job begins, including their gaps.
+const BYTE_SECONDS: [f64; 3] = [1e-9, 2.5e-9, 8e-9];
+/// For how long a job that has begun expects other writers.
+const WARY_SECONDS: f64 = 1.0;
+
 /// How much an index grows while all its entries move at random: the old pages become free only near the end.
 const MOVED_GROWTH: f64 = 0.7;
 
@@ -67,6 +73,19 @@ pub(super) struct Written {
 }
 
 impl Written {
+    /// The time of these writes in place, which the sample makes in memory and in one transaction.
+    pub fn seconds(self) -> f64 {
+        let [in_order, scattered, at_first] = BYTE_SECONDS;
+        let (alone, beside_writers) = (self.alone as f64, self.beside_writers as f64);
+        if !self.is_scattered {
+            return alone * in_order;
+        }
+        // A connection that only reads already makes the batches smaller than they are alone.
+        let (wary, later) =
+            (beside_writers * at_first, (alone * beside_writers).sqrt() * scattered);
+        wary.min(WARY_SECONDS) + later * (1.0 - WARY_SECONDS / wary.max(WARY_SECONDS))
+    }
+
     /// The advice to use `--atomic`, if that saves most of the writes. Other writers count if they `may_be_there`.
     pub fn advice(self, line: usize, may_be_there: bool) -> Option<Warning> {
         let (multiple, least) = WASTEFUL;

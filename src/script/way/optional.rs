@@ -63,6 +63,8 @@ pub(crate) fn try_cut_over(
     let consequence = if saves_writes {
         way.cause = Cause::Writes;
         "that writes far more"
+    } else if runner.job.options.sql.atomic_if_cheaper {
+        "that may write far more, and rows that the application writes may stay unconverted"
     } else {
         "a row then shares its transaction with its cascades, and rows that the application \
          writes may stay unconverted"

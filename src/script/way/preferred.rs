@@ -89,10 +89,13 @@ impl Pending<'_> {
     }
 
     /// Whether neither a flag nor an earlier run keeps the file in place.
+    pub(crate) fn is_free_to_cut_over(&self) -> Result<bool> {
+        Ok(self.ledger.done.is_empty() && self.why_forced_in_place()?.is_none())
+    }
+
+    /// The same for a cut-over that nobody has asked for: `--stage` is then meant to change some rows.
     pub(crate) fn may_prefer_cut_over(&self) -> Result<bool> {
-        Ok(self.ledger.done.is_empty()
-            && self.options.tuning.stage_percent.is_none()
-            && self.why_forced_in_place()?.is_none())
+        Ok(self.options.tuning.stage_percent.is_none() && self.is_free_to_cut_over()?)
     }
 
     /// The cut-over for one of these reasons. `None` unless its copies can catch up, and clearly fit on the

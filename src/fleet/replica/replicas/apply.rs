@@ -39,6 +39,7 @@ use crate::exchange::segment::{ChainHeader, ChainReader, ChainStats, Scope};
 use crate::job::error::{Result, split_stop};
 use crate::job::monitor::{Monitor, Stage};
 use crate::job::options::RunOptions;
+use crate::job::pace::usage::Usage;
 use crate::job::panics::caught;
 use crate::job::report::Outcome;
 use crate::job::state::{
@@ -72,6 +73,16 @@ pub fn apply(
     options: &RunOptions,
     monitor: &dyn Monitor,
 ) -> Result<ApplyReport> {
+    apply_with_usage(db, deltas, options, monitor).map(|(report, _)| report)
+}
+
+/// As [`apply`], with the way in which its job has used the machine.
+pub fn apply_with_usage(
+    db: &Path,
+    deltas: Deltas,
+    options: &RunOptions,
+    monitor: &dyn Monitor,
+) -> Result<(ApplyReport, Usage)> {
     caught("applying deltas", || {
         let place = match &deltas {
             Deltas::Folder(dir) => dir.display().to_string(),
@@ -91,7 +102,7 @@ pub fn apply(
             .and_then(|apply| apply.run(chain, known.again));
         let mut report = job.end(result)?;
         report.finish(&job)?;
-        Ok(report)
+        Ok((report, job.usage()))
     })
 }
 

@@ -64,6 +64,18 @@ impl Spent {
     }
 }
 
+impl Usage {
+    /// That of a process that has worked for so long in single transactions, without a job's threads.
+    pub fn without_job(time: Duration) -> Self {
+        let cores_busy = count_busy_cores(process_time(), time);
+        Self { threads: 1, cores_busy, limited_by: Limit::Lock, flag: None, rows_edited: 0 }
+    }
+}
+
+fn count_busy_cores(processor: Duration, all: Duration) -> f64 {
+    (10.0 * processor.as_secs_f64() / all.as_secs_f64().max(1e-6)).round() / 10.0
+}
+
 impl Pace<'_> {
     pub(crate) fn usage(&self, threads: usize) -> Usage {
         let (all, locked) = (self.clock.elapsed(), self.reporter.progress.locked);
@@ -74,8 +86,7 @@ impl Pace<'_> {
         let limited_by = find_limit([all, locked + writers, checkpoints, self.paused(), rested]);
         let longest_pause = Signal::ALL.into_iter().max_by_key(|signal| self.paused_for(*signal));
         let flag = longest_pause.filter(|_| limited_by == Limit::Flag);
-        let cores_busy =
-            (10.0 * processor.as_secs_f64() / all.as_secs_f64().max(1e-6)).round() / 10.0;
+        let cores_busy = count_busy_cores(processor, all);
         Usage { threads, cores_busy, limited_by, flag, rows_edited: self.spent.rows_edited }
     }
 }

@@ -114,6 +114,10 @@ pub struct StatementPlan {
     pub rows_matching: u64,
     /// Whether these numbers were counted, and not scaled from a sample.
     pub is_exact: bool,
+    /// Whether they may be far off, because the sample lacks rows on which the statement depends.
+    pub may_miss_rows: bool,
+    /// Whether it could not be tried, because an earlier statement fails. Its numbers are then 0.
+    pub is_untried: bool,
     /// A few of the rows that it writes.
     pub sample: Vec<SampleRow>,
     /// The first row of the sample for which it fails, and why.

@@ -24,7 +24,7 @@ use self::plan::Purge;
 use self::progress::Progress;
 pub(crate) use self::selection::count_matches;
 use self::sweep::Sweeper;
-use super::batches::{self, Advise};
+use super::batches;
 use super::verify::verifying_all;
 use super::write::{Source, Writer};
 use super::{calls, staged, stragglers};
@@ -45,11 +45,7 @@ use crate::statement::ledger::forms::Picks;
 
 /// Runs the purge with which `steps` begin, and returns the number of its statements. `None` if the first step is to
 /// run by itself, as one does that has begun that way.
-pub(crate) fn run(
-    runner: &mut Runner<'_, '_>,
-    steps: &[Step],
-    advise: Advise,
-) -> Result<Option<usize>> {
+pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<Option<usize>> {
     let purge = find(runner, steps)?;
     let deletes = purge.is_some() || steps[0].batched().is_some_and(|one| one.verb == Verb::Delete);
     runner.job.pace.expect_deletions(deletes);
@@ -74,15 +70,10 @@ pub(crate) fn run(
         }
     }
     runner.ignore_unused_columns(steps, purge.steps.len() == 1)?;
-    let (last, mut had_parents) = (purge.last(), false);
-    let change = progress.changes[last].clone();
-    advise(runner, (&steps[last], purge.statements[last], &change), &mut |runner| {
-        ((), had_parents) = runner.job.pace.wal.checkpointer().beside(|| {
-            verifying_all(runner, &purge.statements, |runner, to_verify| {
-                sweep_all(runner, &purge, &mut progress, &|record| _ = to_verify.send(record))
-            })
-        })?;
-        Ok(())
+    let ((), had_parents) = runner.job.pace.wal.checkpointer().beside(|| {
+        verifying_all(runner, &purge.statements, |runner, to_verify| {
+            sweep_all(runner, &purge, &mut progress, &|record| _ = to_verify.send(record))
+        })
     })?;
     finish(runner, &purge, progress, had_parents).map(|()| Some(purge.steps.len()))
 }

@@ -1,51 +1,57 @@
-//! What a purge writes in place and by a copy, from a sample. The undo log is the same for both.
+//! What a file writes in place and by a copy, from a sample. Neither figure has the undo log.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::screening::{copyable, has_fewer_matches, has_more_rows};
+use super::screening::{is_purge, reads_earlier_writes};
+use super::{Chooser, Remedy};
 use crate::analyse::Verb;
-use crate::analyse::rehearse::{How, Step, run_to_end};
+use crate::analyse::rehearse::{How, Step};
 use crate::cutover::Survey;
-use crate::db::{self, DbError, Doing, Sql, size};
+use crate::db::{self, DbError, Sql, size};
 use crate::in_place::purge::count_matches;
 use crate::job::error::Result;
 use crate::job::report::planned::StatementPlan;
 use crate::locked::deadline::is_cancelled;
 use crate::locked::estimate::ratio;
+use crate::plan::disk::Footprint;
+use crate::plan::matches::Live;
 use crate::plan::sample::{Extent, Sample, TimeLimit};
-use crate::plan::trial::{Counted, scaled, try_batched};
-use crate::plan::written::by_copy;
+use crate::plan::step::misses_rows;
+use crate::plan::trial::{Counted, scaled, try_batched, try_plain};
+use crate::plan::written::{Written, by_copy};
 use crate::way::Pending;
 
-/// Batches are wasteful beyond this multiple of their tables, and these bytes. The plain statement
-/// writes its tables at most twice.
-const WASTEFUL_MULTIPLE: u64 = 4;
+/// Batches are wasteful only beyond these bytes. Those of a purge must also exceed this multiple of
+/// their tables, unless the user has allowed a copy: the plain statement writes them at most twice.
 const WASTEFUL_BYTES: u64 = 16 << 20;
-/// Smaller tables are purged before an application that is absent now is likely to come.
+const WASTEFUL_MULTIPLE: u64 = 4;
+/// Smaller tables are done before an application that is absent now is likely to come.
 const IDLE_BYTES_MIN: u64 = 1 << 20;
-/// How long matching rows are counted: to spare the sample, and where the sample cannot tell.
-const QUICK_COUNT: Duration = Duration::from_millis(50);
+/// With fewer rows, the estimate for a warning costs about as much as the statement.
+const WARNED_ROWS_MIN: u64 = 10_000;
+/// How long the matching rows of a purge are counted where the sample cannot tell.
 const FULL_COUNT: Duration = Duration::from_secs(3);
-/// After this time the statements on the sample are given up.
+/// After these times the statements on the sample are given up: for a copy, and for a warning.
 const TRIAL_TIME_MAX: Duration = Duration::from_secs(15);
+const WARNING_TIME_MAX: Duration = Duration::from_secs(3);
 /// What a cut-over writes whatever its rows are, and for the fingerprint of each row that stays.
 const FIXED_BYTES: u64 = 1 << 20;
 const FINGERPRINT_BYTES: u64 = 48;
 
 /// Sizes in bytes.
-#[derive(Default)]
 pub(super) struct Estimate {
     /// The written tables, with their indexes.
     pub tables: u64,
-    /// In place, without other users of the database and beside them.
-    pub alone: u64,
-    pub beside_writers: u64,
-    pub by_copy: u64,
-    undo: u64,
-    /// The position of the step that writes most in place.
-    pub costliest: usize,
+    /// For each step of the file, what its batches write, if a copy could replace them.
+    pub statements: Vec<Option<Written>>,
+    /// `None` if the file keeps no undo log.
+    undo: Option<u64>,
+    /// As the file leaves it.
+    sample: Sample,
+    names: BTreeSet<String>,
 }
 
 /// What a whole cut-over needs, in bytes.
@@ -56,59 +62,88 @@ pub(super) struct CopyCost {
 
 impl Estimate {
     /// Returns `None` if the batches would not be wasteful even beside a writer.
-    pub fn of_wasteful(pending: &Pending<'_>, db: &Path, seems_idle: bool) -> Result<Option<Self>> {
-        let Pending { conn, ledger, steps, options, .. } = *pending;
+    pub fn of_wasteful(
+        chooser: &Chooser<'_>,
+        remedy: Remedy,
+        seems_idle: bool,
+    ) -> Result<Option<Self>> {
+        let Pending { conn, ledger, steps, options, .. } = *chooser.pending;
+        let all: Vec<&Step> = chooser.earlier.iter().copied().chain(steps).collect();
         let writes = steps.iter().filter(|step| step.batched().is_some());
-        let names: BTreeSet<&str> = writes.flat_map(Step::written_tables).collect();
+        let names: BTreeSet<String> =
+            writes.flat_map(Step::written_tables).map(str::to_owned).collect();
         let mut trees = Vec::new();
         for name in &names {
             trees.extend(size::trees_of(conn, name)?);
         }
         // At worst, a row has a page of its own in each b-tree, and each page is written twice.
-        let row_bytes = 2 * conn.setting::<u64>("page_size")? * trees.len() as u64;
-        if trees.len() < 2 || has_fewer_matches(pending, WASTEFUL_BYTES / row_bytes) {
+        let row_bytes = 2 * conn.setting::<u64>("page_size")? * trees.len().max(2) as u64;
+        let is_counted = is_purge(steps) && chooser.earlier.is_empty();
+        let writes_less =
+            |bytes: u64| is_counted && has_fewer_matches(conn, &all, bytes / row_bytes);
+        let may_be_wasteful = match remedy {
+            Remedy::CutOver => has_more_rows(conn, &all, WASTEFUL_BYTES / row_bytes),
+            Remedy::PurgeByCopy => trees.len() > 1,
+            Remedy::Warning => has_more_rows(conn, &all, WARNED_ROWS_MIN - 1),
+        };
+        if !may_be_wasteful || writes_less(WASTEFUL_BYTES) {
             return Ok(None);
         }
         let tables = size::estimated(conn, &trees)?.iter().sum();
-        let wasteful = WASTEFUL_BYTES.max(WASTEFUL_MULTIPLE * tables);
-        if seems_idle && tables < IDLE_BYTES_MIN || has_fewer_matches(pending, wasteful / row_bytes)
-        {
-            return Ok(None);
-        }
-
-        let fires = steps.iter().filter_map(Step::effects).any(|one| !one.triggers.is_empty());
-        let extent = if fires { Extent::Balanced } else { Extent::Quick };
-        let equipment = ledger.equipment(options);
-        let mut sample = Sample::take(conn, db, &Vec::from_iter(steps), &equipment, extent)?;
-        let deadline = Instant::now() + TRIAL_TIME_MAX;
-        let cancel = Arc::clone(&options.cancel);
-        let gives_up = move || Instant::now() > deadline || is_cancelled(&cancel);
-        db::interrupt::when(&mut sample.conn, 10_000, gives_up)?;
-
-        let mut estimate = Self { tables, ..Self::default() };
-        let planned = try_steps(pending, &mut sample)?;
-        let beside_writers = planned.iter().map(|one| one.bytes_written_beside_writers).sum();
-        if beside_writers < wasteful {
-            return Ok(None);
-        }
-        estimate.beside_writers = beside_writers;
-        estimate.alone = planned.iter().map(|one| one.bytes_written).sum();
-        estimate.costliest =
-            (0..planned.len()).max_by_key(|at| planned[*at].bytes_written).unwrap_or_default();
-        let keeps_undo = ledger.keeps_undo && !options.sql.no_undo;
-        if keeps_undo {
-            estimate.undo = planned.iter().map(|one| one.undo_bytes).sum();
-        }
-        // A copy has full pages. If this fails, its estimate is only too high.
-        let _ = sample.conn.execute_batch("VACUUM");
-        for name in names {
-            estimate.by_copy += by_copy(&sample, name, &[], true)?;
-            if keeps_undo {
-                let rows = db::count_rows(&sample.conn, &db::quote::ident(name))?;
-                estimate.by_copy += FINGERPRINT_BYTES * scaled(rows, sample.scale(name));
+        let mut wasteful = WASTEFUL_BYTES;
+        if remedy == Remedy::PurgeByCopy {
+            wasteful = wasteful.max(WASTEFUL_MULTIPLE * tables);
+            if seems_idle && tables < IDLE_BYTES_MIN || writes_less(wasteful) {
+                return Ok(None);
             }
         }
+
+        let mut sample = take_sample(chooser, &all, remedy)?;
+        let (mut statements, mut undo) = (Vec::new(), 0);
+        let tried = try_steps(chooser.pending, &all, remedy, &mut sample)?;
+        for (step, tried) in steps.iter().zip(&tried[chooser.earlier.len()..]) {
+            let is_copyable = copyable(conn, step)?.is_some();
+            statements.push(tried.map(|(written, _)| written).filter(|_| is_copyable));
+            undo += tried.map_or(0, |(_, undo_bytes)| undo_bytes);
+        }
+        let undo = (ledger.keeps_undo && !options.sql.no_undo).then_some(undo);
+        let estimate = Self { tables, statements, undo, sample, names };
+        if estimate.beside_writers() < wasteful {
+            return Ok(None);
+        }
+        if remedy != Remedy::Warning {
+            // A copy has full pages. If this fails, its estimate is only too high.
+            let _ = estimate.sample.conn.execute_batch("VACUUM");
+        }
         Ok(Some(estimate))
+    }
+
+    /// In place, without other users of the database.
+    pub fn alone(&self) -> u64 {
+        self.statements.iter().flatten().map(|written| written.alone).sum()
+    }
+
+    pub fn beside_writers(&self) -> u64 {
+        self.statements.iter().flatten().map(|written| written.beside_writers).sum()
+    }
+
+    /// The position of the step that writes most in place.
+    pub fn costliest(&self) -> usize {
+        let bytes = |at: &usize| self.statements[*at].map(|written| written.alone);
+        (0..self.statements.len()).max_by_key(bytes).unwrap_or_default()
+    }
+
+    /// The rows of the copies, their fingerprints, and all indexes but the `inherited` ones.
+    pub fn copy_bytes(&self, inherited: &[&str]) -> Result<u64, DbError> {
+        let (sample, mut bytes) = (&self.sample, 0);
+        for name in &self.names {
+            bytes += by_copy(sample, name, inherited, true)?;
+            if self.undo.is_some() {
+                let rows = db::count_rows(&sample.conn, &db::quote::ident(name))?;
+                bytes += FINGERPRINT_BYTES * scaled(rows, sample.scale(name));
+            }
+        }
+        Ok(bytes)
     }
 
     /// Adds the proof, and the removal of the former rows.
@@ -118,65 +153,83 @@ impl Estimate {
         survey: &Survey,
     ) -> Result<CopyCost, DbError> {
         let Pending { conn, ledger, steps, options, .. } = *pending;
-        let proof = survey.proof_cost(conn, steps, &ledger.equipment(options), options);
-        let proof = proof.unwrap_or_default();
+        let proof = (!options.sql.no_proof)
+            .then(|| survey.proof_cost(conn, steps, &ledger.equipment(options), options));
+        let proof = proof.flatten().unwrap_or_default();
         let writes_freed_pages = options.sql.no_pages
             || crate::pages::obstacle(conn)?.is_some()
             || steps.iter().any(|step| step.statement.settings.secure_delete);
         let freeing = if writes_freed_pages { 2 * self.tables } else { 0 };
+        let copies = FIXED_BYTES + self.copy_bytes(&survey.inherited_indexes())?;
         Ok(CopyCost {
-            bytes_written: FIXED_BYTES + self.by_copy + proof.bytes_written() + freeing,
-            disk: FIXED_BYTES + self.by_copy + proof.scratch_bytes.max(2 * self.undo),
+            bytes_written: copies + proof.bytes_written() + freeing,
+            disk: copies + proof.scratch_bytes.max(2 * self.undo.unwrap_or(0)),
         })
     }
 }
 
-/// Whether a quick count shows that the file writes fewer than `rows` rows, as on most nights.
-fn has_fewer_matches(pending: &Pending<'_>, rows: u64) -> bool {
-    let mut limit = TimeLimit(QUICK_COUNT);
-    let mut matches = 0;
-    let mut has_uncounted = false;
-    for (at, step) in pending.steps.iter().enumerate() {
-        let Some(batched) = step.batched().filter(|one| one.verb == Verb::Delete) else { continue };
-        matches +=
-            limit.run(pending.conn, |conn| count_matches(conn, batched, rows)).unwrap_or(rows);
-        has_uncounted |= batched.writes().count() > 1 || reads_earlier_writes(pending.steps, at);
-    }
-    let inserts =
-        pending.steps.iter().filter_map(Step::batched).any(|one| one.verb == Verb::Insert);
-    if has_uncounted { matches == 0 && !inserts } else { matches < rows }
-}
-
-fn reads_earlier_writes(steps: &[Step], at: usize) -> bool {
-    let is_written = |table: &String| {
-        steps[..at].iter().any(|step| step.batched().is_some() && step.changes(table))
+/// A sample for `steps`, whose statements end at a signal, or when their time is up.
+fn take_sample(chooser: &Chooser<'_>, steps: &[&Step], remedy: Remedy) -> Result<Sample> {
+    let Pending { conn, ledger, options, .. } = *chooser.pending;
+    let fires = steps.iter().filter_map(|step| step.effects()).any(|one| !one.triggers.is_empty());
+    let (extent, time) = match remedy {
+        Remedy::Warning => (Extent::Quick, WARNING_TIME_MAX),
+        _ if fires => (Extent::Balanced, TRIAL_TIME_MAX),
+        _ => (Extent::Quick, TRIAL_TIME_MAX),
     };
-    steps[at].reads().keys().any(is_written)
+    let mut sample = Sample::take(conn, chooser.db, steps, &ledger.equipment(options), extent)?;
+    let (deadline, cancel) = (Instant::now() + time, Arc::clone(&options.cancel));
+    let gives_up = move || Instant::now() > deadline || is_cancelled(&cancel);
+    db::interrupt::when(&mut sample.conn, 10_000, gives_up)?;
+    Ok(sample)
 }
 
-/// Runs the file on `sample`, whose rows then stand for those that stay.
-fn try_steps(pending: &Pending<'_>, sample: &mut Sample) -> Result<Vec<StatementPlan>> {
+/// Runs `steps` on `sample`, whose rows then stand for those that stay. Returns what the batches of
+/// each write, and the size of their undo log.
+fn try_steps(
+    pending: &Pending<'_>,
+    steps: &[&Step],
+    remedy: Remedy,
+    sample: &mut Sample,
+) -> Result<Vec<Option<(Written, u64)>>> {
     let mut options = pending.options.clone();
     options.sql.no_undo = true;
-    let mut limit = TimeLimit(FULL_COUNT);
-    let mut all = vec![StatementPlan::default(); pending.steps.len()];
-    for (at, (step, planned)) in pending.steps.iter().zip(&mut all).enumerate() {
-        let How::Batched { batched, create } = &step.how else {
-            if step.ddl().is_some() {
-                run_to_end(&sample.conn, &step.sql).doing("try a statement")?;
+    let (mut live, mut limit) = (Live::new(pending.conn), TimeLimit(FULL_COUNT));
+    let mut all = vec![None; steps.len()];
+    for (at, step) in steps.iter().enumerate() {
+        let mut planned = StatementPlan::default();
+        match &step.how {
+            // A call of the user's functions may cost money, which a warning is not worth.
+            How::Batched { .. } if step.calls_functions && remedy == Remedy::Warning => {}
+            How::Batched { batched, create } => {
+                let needs_count = remedy != Remedy::Warning && misses_rows(sample, step);
+                let (mut deleted, mut matches) = (None, None);
+                if needs_count && batched.verb == Verb::Delete {
+                    let count = |conn: &_| count_matches(conn, batched, u64::MAX);
+                    let is_current = !reads_earlier_writes(steps, at);
+                    deleted = is_current.then(|| limit.run(pending.conn, count)).flatten();
+                } else if needs_count && remedy == Remedy::CutOver {
+                    matches = live.count(sample, step);
+                }
+                let rows = deleted.or(matches.as_ref().map(|found| found.rows));
+                let (statement, counted) =
+                    ((&**batched, create.as_deref()), Counted { rows, cascade: None });
+                let (written, _) =
+                    live.with_matches(sample, batched, matches.as_ref(), |sample| {
+                        try_batched(sample, statement, counted, &options, &mut planned)
+                    })??;
+                if let Some((table, deleted)) = batched.target.as_ref().zip(deleted) {
+                    let staying = planned.rows_total.saturating_sub(deleted);
+                    sample.set_scale(&table.name, ratio(staying, table.count_rows(&sample.conn)?));
+                }
+                all[at] = Some((written, planned.undo_bytes));
             }
-            continue;
-        };
-        let needs_count = batched.verb == Verb::Delete
-            && crate::plan::step::misses_rows(sample, step)
-            && !reads_earlier_writes(pending.steps, at);
-        let count = || limit.run(pending.conn, |conn| count_matches(conn, batched, u64::MAX));
-        let counted = Counted { rows: needs_count.then(count).flatten(), cascade: None };
-        try_batched(sample, (batched, create.as_deref()), counted, &options, planned)?;
-        if let Some((table, deleted)) = batched.target.as_ref().zip(counted.rows) {
-            let staying = planned.rows_total.saturating_sub(deleted);
-            sample.set_scale(&table.name, ratio(staying, table.count_rows(&sample.conn)?));
+            How::Plain { .. } if step.ddl().is_some() || step.writes().next().is_some() => {
+                try_plain(sample, step, &options, &mut planned, &mut Footprint::default())?;
+            }
+            How::Plain { .. } | How::Afterwards => {}
         }
+        live.pass(step);
     }
     Ok(all)
 }
