@@ -345,9 +345,15 @@ fn advise_restart(fleet: &Fleet, context: &Context) -> Option<(String, &'static 
     if names.is_empty() || !environment(&reader(&context.db).ok()?).ok()?.corrosion {
         return None;
     }
+    let names = fleet::name_some(&names);
+    // Every node has the column by then, so its agent is only catching up with the publication.
+    if fleet.order.wanted.publisher.is_some() {
+        let why = "only if those writes stop arriving: it shows what the agent still lacks";
+        return Some((format!("`dotfill doctor` on {names}"), why));
+    }
     let why = "only if those writes do not arrive: an agent retries writes that have failed, as \
                before its reload, only when it starts; the order then continues";
-    Some((format!("restart the Corrosion agent on {}", fleet::name_some(&names)), why))
+    Some((format!("restart the Corrosion agent on {names}"), why))
 }
 
 /// The lines of the next step, if the Corrosion agents need it.

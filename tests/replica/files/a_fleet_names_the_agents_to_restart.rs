@@ -28,4 +28,16 @@ fn for_a_node_that_lacks_writes() {
             "{status}"
         );
     }
+
+    // During a publication, an agent that lacks writes is only catching up.
+    scene.on(
+        0,
+        "UPDATE dotfill_migrations SET wanted = json_set(wanted, '$.publisher', 'edge-1');
+         UPDATE dotfill_replicas SET says = 'paused: corrosion: 1 gap'",
+    );
+    let status = dotfill(&["fleet", "status", "m", "--db", &scene.db(0)]).expect_code(5).stdout;
+    assert!(
+        status.contains("`dotfill doctor` on edge-2") && !status.contains("restart"),
+        "{status}"
+    );
 }

@@ -67,10 +67,6 @@ pub(super) fn to_do(resolved: &Resolved) -> Vec<String> {
                 (false, _) => &[],
                 (true, true) => &[
                     "if a user writes the value that is already there, no change record is made",
-                    // Subscriptions follow change records, and one that is restored keeps what it had.
-                    "Corrosion's subscriptions and update streams do not report derived values: a \
-                     subscription that reads the column shows them when the row changes next, when \
-                     the subscription is made again, or after `dotfill publish`",
                     "the values get no clock rows, which saves about 40 bytes and a microsecond \
                      each: Corrosion's own schema change needs none, but a full \
                      crsql_commit_alter by hand would stamp the values as if a user had written \
@@ -95,6 +91,16 @@ pub(super) fn hints(resolved: &Resolved, row_bytes: u64, failure: Option<&str>) 
     let mut hints = Vec::new();
     if !resolved.target.strategy.writes_cells() {
         return hints;
+    }
+    let target = &resolved.target;
+    let is_replicated = matches!(target.layout, Layout::CrSqlite(_));
+    if resolved.environment.corrosion && is_replicated && target.strategy == Strategy::Derive {
+        hints.push(
+            "until `dotfill publish`, Corrosion's subscriptions do not show the derived values, \
+             even after a change of the row or when a client subscribes again; /v1/updates \
+             reports nothing until then, and then every row"
+                .to_owned(),
+        );
     }
     if let Some(failure) = failure {
         let then = if resolved.target.skip_errors {
