@@ -6,11 +6,11 @@ use super::{Context, output};
 use crate::api::inspect::doctor::describe_action;
 use crate::api::inspect::doctor::shell::word;
 use crate::db::DbError;
-use crate::db::crdt::corrosion::schema::CreateIndex;
+use crate::db::crdt::corrosion::schema::{CreateIndex, created_table};
 use crate::db::crdt::{environment, reader};
 use crate::db::quote::{ident, shown};
 use crate::derived::plan::SchemaStatement;
-use crate::job::agent_indexes::{Pending, list_pending, next_steps};
+use crate::job::agent_indexes::{Pending, list_pending, next_steps, schema_files};
 
 fn config(context: &Context) -> Option<&Path> {
     context.flags().job.agent.as_deref()
@@ -64,22 +64,47 @@ pub(super) fn schema_notes(
     }
     let (pending, mut notes) = (list_pending(&conn, None)?, Vec::new());
     for statement in statements {
-        let Some(index) = CreateIndex::parse(statement.sql.trim_start_matches("-- ")) else {
-            continue;
+        let own = CreateIndex::parse(statement.sql.trim_start_matches("-- "));
+        let is_printed = |one: &&Pending| match &own {
+            Some(index) => one.index.name.eq_ignore_ascii_case(&index.name),
+            None => one.index.table.eq_ignore_ascii_case(&statement.table),
         };
-        if let Some(one) =
-            pending.iter().find(|one| one.index.name.eq_ignore_ascii_case(&index.name))
-        {
-            let [action, why] = describe(one, context);
-            notes.push(format!("{why}; next: {action}"));
-        } else if !statement.exists {
-            notes.push(shown(&format!(
-                "index {}: the agent would build it while all writers wait; to build it online, \
-                 leave it out of the schema files for now; next: {}",
+        let steps = pending.iter().filter(is_printed).map(|one| describe(one, context));
+        let mut steps: Vec<_> =
+            steps.map(|[action, why]| format!("{why}; next: {action}")).collect();
+        let is_unbuilt = steps.is_empty() && !statement.exists && statement.sql.starts_with("-- ");
+        if let Some(index) = own.filter(|_| is_unbuilt) {
+            steps.push(shown(&format!(
+                "index {} is a comment, because the agent would build it while all writers wait; \
+                 to build it online, leave it so for now; next: {}",
                 ident(&index.name),
                 context.command("run")
             )));
         }
+        steps.retain(|step| !notes.contains(step));
+        notes.extend(steps);
     }
     Ok(notes)
+}
+
+/// Says where the `statements` belong whose tables the agent's schema files have already.
+pub(super) fn schema_places(
+    context: &Context,
+    statements: &[SchemaStatement],
+) -> Result<Vec<String>, DbError> {
+    let conn = reader(&context.db)?;
+    let Some(files) = schema_files(&conn)? else { return Ok(Vec::new()) };
+    let mut places = Vec::new();
+    for statement in statements.iter().filter(|one| !one.exists) {
+        if let Some(table) = created_table(&statement.sql)
+            && let Some(file) = files.file_of_table(&table)
+        {
+            places.push(shown(&format!(
+                "the agent takes the last definition of {table}: replace the one in {}, or save \
+                 this under a later name",
+                file.display()
+            )));
+        }
+    }
+    Ok(places)
 }

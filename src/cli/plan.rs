@@ -147,7 +147,8 @@ pub fn schema(context: &Context) -> Result<Outcome, Failure> {
         let note = if one.exists { "-- already exists\n" } else { "" };
         format!("{note}{}", one.sql)
     });
-    let text = text.chain(notes.iter().map(|note| format!("-- {note}\n")));
+    let places = super::agent::schema_places(context, &statements)?;
+    let text = text.chain(places.iter().chain(&notes).map(|note| format!("-- {note}\n")));
     context.tell_file(&Ending::done(migration.id.as_str()), &about, &text.collect::<String>())
 }
 

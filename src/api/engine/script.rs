@@ -9,8 +9,10 @@ use rusqlite::Connection;
 use super::choice::{Call, Engine, Findings};
 use super::{CloseReport, RollbackReport, close, rollback, way_back};
 use crate::compat::Release;
+use crate::db::quote::ident;
 use crate::db::{self, Access, make_durable};
 use crate::derived::plan::{self, Plan, PlanOptions};
+use crate::job::agent_indexes::{build_gone, list_gone};
 use crate::job::claim::Claiming;
 use crate::job::error::{Result, RunError, Stop, split_stop};
 use crate::job::monitor::Monitor;
@@ -84,13 +86,16 @@ impl Engine for ScriptEngine {
         let repeats = job.options.sql.repeats(job.migration);
         let ready = if job.options.close || repeats { way_back::give_up(&mut job) } else { Ok(()) };
         let mut tally = script::Tally::default();
+        let mut was_mended = false;
+        let ready = ready.and_then(|()| build_gone(&mut job)).map(|built| was_mended = built);
         let result = split_stop(ready.and_then(|()| script::run(&mut job, findings.0, &mut tally)))
             .and_then(|done| {
                 report.rows_written = tally.rows_written;
                 script::report(job.conn(), job.migration, &mut report)?;
                 if let Some(script) = &mut report.script {
                     script.still_matching = tally.still_matching;
-                    script.ran_earlier = was_finished && !repeats && report.rows_written == 0;
+                    script.ran_earlier =
+                        was_finished && !was_mended && !repeats && report.rows_written == 0;
                 }
                 Ok((report, done.err()))
             });
@@ -123,9 +128,14 @@ impl Engine for ScriptEngine {
     fn verify(&self, call: Call<'_, LookOptions>) -> Result<VerifyReport> {
         let Call { db, migration, options, .. } = call;
         let began = Instant::now();
-        let checked = script::verify_record(db, migration, options)?;
+        let mut checked = script::verify_record(db, migration, options)?;
         make_durable(db)?;
-        let unproven = script::why_unproven(&db::open(db, Access::Read)?, migration.id.as_str())?;
+        let (conn, id) = (db::open(db, Access::Read)?, migration.id.as_str());
+        if let Some(index) = list_gone(&conn, id)?.first() {
+            let gone = format!("index {} is gone; `run` builds it again", ident(&index.name));
+            checked.damage.get_or_insert(gone);
+        }
+        let unproven = script::why_unproven(&conn, id)?;
         let unproven = unproven.filter(|_| !Release::Fourth.is_selected());
         Ok(VerifyReport {
             migration: migration.id.to_string(),

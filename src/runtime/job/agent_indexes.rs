@@ -11,15 +11,23 @@
 //! 2. A reload records it.
 //! 3. The operator adds it to the files. A start before that would drop it.
 //! 4. A restart brings it into the agent's memory. A reload before that would fail.
+//!
+//! An index that is [`owned`] by its migration needs only the first.
 
-use std::path::Path;
+mod gone;
+pub mod owned;
+
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use rusqlite::Connection;
 
+pub use self::gone::{build_gone, list_gone};
 use super::state::{self, Phase};
-use crate::db::cluster::{Agent, SchemaFiles, agent_of};
-use crate::db::crdt::corrosion::schema::{CreateIndex, is_agents_table, recorded, recorded_index};
+use crate::db::cluster::{Agent, IndexPosition, SchemaFiles, WrittenIndex, agent_of};
+use crate::db::crdt::corrosion::schema::{
+    CreateIndex, is_agents_table, recorded, recorded_index, spell_table,
+};
 use crate::db::crdt::environment;
 use crate::db::quote::{ident, text};
 use crate::db::schema::Objects;
@@ -34,6 +42,11 @@ const START_ERROR: Duration = Duration::from_millis(100);
 /// The agent of the database, if it runs or `config` names it.
 fn find_agent(conn: &Connection, config: Option<&Path>) -> Result<Option<Agent>, DbError> {
     agent_of(Path::new(conn.path().unwrap_or_default()), config)
+}
+
+/// The schema files of the database's agent, if it runs and they can be read.
+pub fn schema_files(conn: &Connection) -> Result<Option<SchemaFiles>, DbError> {
+    Ok(find_agent(conn, None)?.and_then(|agent| agent.schema_files()))
 }
 
 /// Why the statement `sql` must not build its index on a table of the agent, and the remedy.
@@ -57,7 +70,9 @@ pub fn why_not_built(
         return Ok(None);
     }
     let files = find_agent(conn, config)?.and_then(|agent| agent.schema_files());
-    Ok(files.filter(|files| files.index(&index.name).is_some()).map(|_| {
+    let has_it =
+        |files: &SchemaFiles| files.index(&index.name, IndexPosition::AfterTable).is_some();
+    Ok(files.filter(has_it).map(|_| {
         let problem = format!(
             "the schema files of the Corrosion agent have index {name} already, so its reloads \
              would fail once dotfill has built it"
@@ -76,7 +91,7 @@ pub fn record_build(conn: &Connection, id: &str, name: &str) -> Result<(), DbErr
 /// What an index needs next. Earlier variants come first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Step {
-    /// The agent rejects it, or has recorded it although it is gone.
+    /// The agent rejects it or its position, or has recorded it although it is gone.
     Repair,
     RemoveFromFiles,
     Reload,
@@ -102,17 +117,19 @@ struct Build {
     name: String,
     migration: String,
     at: SystemTime,
+    /// The id of its event.
+    event: i64,
 }
 
 fn list_builds(conn: &Connection) -> Result<Vec<Build>, DbError> {
     if !has_table(conn, "_dotfill_events")? {
         return Ok(Vec::new());
     }
-    let sql = "SELECT detail, migration, CAST(unixepoch(at, 'subsec') * 1000 AS INTEGER) \
+    let sql = "SELECT detail, migration, CAST(unixepoch(at, 'subsec') * 1000 AS INTEGER), id \
                FROM _dotfill_events WHERE kind = ?1 ORDER BY id DESC";
     conn.all("read the events", sql, [EVENT], |row| {
         let at = SystemTime::UNIX_EPOCH + Duration::from_millis(row.get(2)?);
-        Ok(Build { name: row.get(0)?, migration: row.get(1)?, at })
+        Ok(Build { name: row.get(0)?, migration: row.get(1)?, at, event: row.get(3)? })
     })
 }
 
@@ -137,33 +154,32 @@ pub fn list_pending(conn: &Connection, config: Option<&Path>) -> Result<Vec<Pend
     if !environment(conn)?.corrosion {
         return Ok(Vec::new());
     }
-    let agent = find_agent(conn, config)?;
-    let parse = |all: Vec<(String, String)>| -> Vec<CreateIndex> {
-        all.iter().filter_map(|(_, sql)| CreateIndex::parse(sql)).collect()
-    };
-    let node = Node {
-        conn,
-        present: parse(Objects::indexes(conn).defined().named_definitions()?),
-        recorded: parse(recorded(conn, "index")?),
-        recorded_tables: recorded(conn, "table")?.into_iter().map(|(name, _)| name).collect(),
-        files: agent.as_ref().and_then(Agent::schema_files),
-        started_at: agent.as_ref().and_then(Agent::started_at),
-        builds: list_builds(conn)?,
-    };
-
-    let written = node.files.iter().flat_map(|files| &files.indexes).map(|(index, _)| index);
-    let mut seen: Vec<&str> = Vec::new();
-    let mut pending = Vec::new();
-    for index in node.present.iter().chain(&node.recorded).chain(written) {
-        if !seen.iter().any(|name| name.eq_ignore_ascii_case(&index.name))
-            && is_agents_table(conn, &index.table)?
-        {
-            seen.push(&index.name);
-            pending.extend(node.judge(index)?);
-        }
+    let (node, mut pending) = (Node::read(conn, config)?, Vec::new());
+    for index in node.list_indexes()? {
+        pending.extend(node.judge(&node.find_facts(index))?);
     }
     pending.sort_by_key(|one| one.step);
     Ok(pending)
+}
+
+/// An index as it belongs below its table in the schema files.
+#[derive(Clone, Debug)]
+pub struct IndexLine {
+    pub index: CreateIndex,
+    /// Whether the files must not have it yet.
+    pub is_comment: bool,
+}
+
+/// The indexes of the agent's tables, spelled so that the agent keeps those that exist.
+pub fn list_lines(conn: &Connection) -> Result<Vec<IndexLine>, DbError> {
+    let (node, mut lines) = (Node::read(conn, None)?, Vec::new());
+    for index in node.list_indexes()? {
+        let Facts { is_present, is_recorded, .. } = node.find_facts(index);
+        if !index.name.starts_with("_dotfill") && index.why_rejected(conn)?.is_none() {
+            lines.push(IndexLine { index: index.clone(), is_comment: is_present && !is_recorded });
+        }
+    }
+    Ok(lines)
 }
 
 /// What is known of the indexes of one node.
@@ -185,8 +201,8 @@ struct Facts<'f> {
     index: &'f CreateIndex,
     is_present: bool,
     is_recorded: bool,
-    /// Its statement in the schema files, with the time of that file.
-    written: Option<&'f (CreateIndex, SystemTime)>,
+    /// The statement that the agent would read for it.
+    written: Option<&'f WrittenIndex>,
     build: Option<&'f Build>,
 }
 
@@ -223,28 +239,101 @@ impl Facts<'_> {
     }
 }
 
-impl Node<'_> {
-    fn judge(&self, index: &CreateIndex) -> Result<Option<Pending>, DbError> {
+impl<'c> Node<'c> {
+    fn read(conn: &'c Connection, config: Option<&Path>) -> Result<Self, DbError> {
+        let agent = find_agent(conn, config)?;
+        let parse = |all: Vec<(String, String)>| -> Vec<CreateIndex> {
+            all.iter().filter_map(|(_, sql)| CreateIndex::parse(sql)).collect()
+        };
+        Ok(Self {
+            conn,
+            present: parse(Objects::indexes(conn).defined().named_definitions()?),
+            recorded: parse(recorded(conn, "index")?),
+            recorded_tables: recorded(conn, "table")?.into_iter().map(|(name, _)| name).collect(),
+            files: agent.as_ref().and_then(Agent::schema_files),
+            started_at: agent.as_ref().and_then(Agent::started_at),
+            builds: list_builds(conn)?,
+        })
+    }
+
+    /// Each index of the agent's tables once, in the database's spelling if it has one.
+    fn list_indexes(&self) -> Result<Vec<&CreateIndex>, DbError> {
+        let written = self.files.iter().flat_map(|files| files.indexes.iter().rev());
+        let written = written.filter(|one| one.position != IndexPosition::Hidden);
+        let mut all: Vec<&CreateIndex> = Vec::new();
+        for index in self.present.iter().chain(&self.recorded).chain(written.map(|it| &it.index)) {
+            if !all.iter().any(|seen| seen.name.eq_ignore_ascii_case(&index.name))
+                && is_agents_table(self.conn, &index.table)?
+            {
+                all.push(index);
+            }
+        }
+        Ok(all)
+    }
+
+    fn find_facts<'f>(&'f self, index: &'f CreateIndex) -> Facts<'f> {
         let is_it = |name: &String| name.eq_ignore_ascii_case(&index.name);
-        let facts = Facts {
+        Facts {
             index,
             is_present: self.present.iter().any(|one| is_it(&one.name)),
             is_recorded: self.recorded.iter().any(|one| is_it(&one.name)),
-            written: self.files.as_ref().and_then(|files| files.index(&index.name)),
+            written: self.find_written(index, IndexPosition::AfterTable),
             build: self.builds.iter().find(|build| is_it(&build.name)),
+        }
+    }
+
+    fn find_written(&self, index: &CreateIndex, position: IndexPosition) -> Option<&WrittenIndex> {
+        self.files.as_ref()?.index(&index.name, position)
+    }
+
+    /// The schema file that defines the table of `index`.
+    fn find_table(&self, index: &CreateIndex) -> Result<Option<PathBuf>, DbError> {
+        let Some(files) = &self.files else { return Ok(None) };
+        let table = spell_table(self.conn, &index.table)?;
+        Ok(table.and_then(|table| files.file_of_table(&table).map(Path::to_owned)))
+    }
+
+    fn judge(&self, facts: &Facts<'_>) -> Result<Option<Pending>, DbError> {
+        let index = facts.index;
+        let table_file = self.find_table(index)?;
+        let below = table_file.as_ref().map_or_else(
+            || "below its table".to_owned(),
+            |file| format!("below its table in {}", file.display()),
+        );
+        let movement = |written: &WrittenIndex, problem: &str| {
+            let (file, sql) = (written.file.display(), &index.sql);
+            facts.pending(Step::Repair, problem, &format!("move it from {file} to {below}: {sql};"))
         };
+        if let Some(written) = self.find_written(index, IndexPosition::BeforeTable) {
+            let problem = "the agent reads it before its table, or its table is spelled \
+                           differently, so reloads fail and a start skips the schema files";
+            return Ok(Some(movement(written, problem)));
+        }
         if let Some(why) = index.why_rejected(self.conn)? {
             return Ok(Some(facts.removal(&why)));
         }
+        if self.is_owned(facts)? {
+            return self.find_owned_step(facts);
+        }
+        if let Some(written) = self.find_written(index, IndexPosition::Hidden)
+            && facts.written.is_none()
+            && facts.is_recorded
+        {
+            let problem = "a later definition of its table hides it, so the agent drops it at its \
+                           next reload or start";
+            return Ok(Some(movement(written, problem)));
+        }
         // The agent leaves alone a table that its files lack.
+        let is_its_table = |name: &String| name.eq_ignore_ascii_case(&index.table);
         let is_managed = match &self.files {
-            Some(files) => files.tables.contains(&index.table),
-            None => facts.build.is_some() || self.recorded_tables.contains(&index.table),
+            Some(_) => table_file.is_some(),
+            None => facts.build.is_some() || self.recorded_tables.iter().any(is_its_table),
         };
-        if is_managed { self.find_step(&facts) } else { Ok(None) }
+        if is_managed { self.find_step(facts, &below) } else { Ok(None) }
     }
 
-    fn find_step(&self, facts: &Facts<'_>) -> Result<Option<Pending>, DbError> {
+    /// `below` says where the schema files need the index.
+    fn find_step(&self, facts: &Facts<'_>, below: &str) -> Result<Option<Pending>, DbError> {
         let Facts { index, build, .. } = *facts;
         let write = |verb: &str| format!("{verb} the agent's schema files: {};", index.sql);
         Ok(Some(match (facts.is_present, facts.is_recorded, facts.written) {
@@ -264,22 +353,25 @@ impl Node<'_> {
                 facts.pending(Step::Reload, problem, "corrosion reload")
             }
             (true, true, None) if self.files.is_some() => {
-                let problem = "the agent drops it at its next start, unless the schema files have \
-                               it; then restart the agent, and do not reload before that";
-                facts.pending(Step::WriteToFiles, problem, &write("add to"))
+                let problem = format!(
+                    "the agent drops it at its next start, unless the schema files have it \
+                     {below}; then restart the agent, and do not reload before that"
+                );
+                facts.pending(Step::WriteToFiles, &problem, &write("add to"))
             }
             (true, true, None) if self.is_open(build)? => {
                 let problem = "the agent drops it at its next start, unless the schema files have \
-                               it, and cannot reload between that edit and a restart; dotfill \
-                               cannot see those files, so `close` the migration once both are done";
+                               it below its table, and cannot reload between that edit and a \
+                               restart; dotfill cannot see those files, so `close` the migration \
+                               once both are done";
                 facts.pending(Step::WriteToFiles, problem, &write("add to"))
             }
-            (true, true, Some((other, _))) if !other.is_same(index) => {
+            (true, true, Some(written)) if !written.index.is_same(index) => {
                 let problem = "the schema files spell it differently, so the agent would build it \
                                again while all writers wait";
                 facts.pending(Step::WriteToFiles, problem, &write("write exactly this in"))
             }
-            (true, true, Some((_, written_at))) if self.needs_restart(build, *written_at)? => {
+            (true, true, Some(written)) if self.needs_restart(build, written.changed_at)? => {
                 let problem = "the agent has started before its schema files got the index, so \
                                reloads fail until it restarts";
                 facts.pending(Step::Restart, problem, RESTART)

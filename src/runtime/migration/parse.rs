@@ -227,7 +227,7 @@ fn set_source(s: &mut Section<'_>) -> SetSource {
 }
 
 fn index(s: &mut Section<'_>) -> IndexChange {
-    IndexChange {
+    let change = IndexChange {
         name: s.name("name", "a name for the index"),
         table: s.name("table", "the table to index"),
         terms: terms(s),
@@ -237,7 +237,10 @@ fn index(s: &mut Section<'_>) -> IndexChange {
         using: using(s),
         include: s.columns("include").unwrap_or_default(),
         nulls_distinct: s.flag("nulls_distinct", true),
-    }
+    };
+    // `Migration::owns_index` returns it, because that public struct cannot get a field.
+    s.flag("owned", false);
+    change
 }
 
 fn terms(s: &mut Section<'_>) -> IndexTerms {

@@ -38,7 +38,7 @@ const NAME: &str = "a name of 1 to 255 bytes that does not begin with sqlite_, _
                     and Corrosion";
 
 /// The keys that are younger than recorded digests, and their defaults.
-const YOUNG: [(&str, &str); 7] = [
+const YOUNG: [(&str, &str); 8] = [
     ("constraints", ""),
     ("on_failure", "revert"),
     ("fill_default", "true"),
@@ -46,6 +46,7 @@ const YOUNG: [(&str, &str); 7] = [
     ("using", "btree"),
     ("include", "[]"),
     ("nulls_distinct", "true"),
+    ("owned", "false"),
 ];
 
 /// A TOML file.

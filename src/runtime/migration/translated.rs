@@ -94,9 +94,23 @@ impl Migration {
     /// nothing, or a space and its constraints.
     #[doc(hidden, alias = "internal")]
     pub fn column_constraints(&self, change: usize) -> String {
-        let mut keys = self.said.get(change + 1).into_iter().flatten();
-        let said = keys.find(|said| said.key == "constraints");
-        let sql = said.and_then(|said| said.value.as_deref()).filter(|sql| !sql.is_empty());
+        let sql = self.value_of(change, "constraints").filter(|sql| !sql.is_empty());
         sql.map(|sql| format!(" {sql}")).unwrap_or_default()
+    }
+
+    /// Whether the index of change number `change` is to be hidden from a Corrosion agent.
+    #[doc(hidden, alias = "internal")]
+    pub fn owns_index(&self, change: usize) -> bool {
+        self.value_of(change, "owned") == Some("true")
+    }
+
+    /// Whether it is a SQL file that says so of its indexes.
+    #[doc(hidden, alias = "internal")]
+    pub fn is_marked_owning(&self) -> bool {
+        self.script().is_some_and(|script| script.owns_indexes)
+    }
+
+    fn value_of(&self, change: usize, key: &str) -> Option<&str> {
+        self.said.get(change + 1)?.iter().find(|said| said.key == key)?.value.as_deref()
     }
 }

@@ -143,9 +143,18 @@ impl<'t> Tokens<'t> {
 
     /// The items of a list that commas separate.
     pub fn items(&self, span: Span) -> Vec<Span> {
-        let commas = self.outer(span.clone()).filter(|at| self.is(*at, ","));
+        self.separated(span, ",")
+    }
+
+    /// The statements of a text that has no triggers.
+    pub(crate) fn statements(&self) -> Vec<Span> {
+        self.separated(self.all(), ";")
+    }
+
+    fn separated(&self, span: Span, sign: &str) -> Vec<Span> {
+        let signs = self.outer(span.clone()).filter(|at| self.is(*at, sign));
         let mut start = span.start;
-        let items = commas.chain([span.end]).map(|end| std::mem::replace(&mut start, end + 1)..end);
+        let items = signs.chain([span.end]).map(|end| std::mem::replace(&mut start, end + 1)..end);
         items.filter(|item| !item.is_empty()).collect()
     }
 

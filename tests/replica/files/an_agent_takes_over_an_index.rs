@@ -11,6 +11,7 @@ use crate::common::{corrosion_tables, dotfill};
 
 const INDEX: &str = "CREATE INDEX t_by_n ON t (n)";
 const TABLE: &str = "CREATE TABLE t (id INTEGER NOT NULL PRIMARY KEY, config TEXT, n INT);";
+const LEFT: &str = "SELECT count(*) || '' FROM sqlite_schema WHERE name LIKE '%t_by_n'";
 const RECORD: &str = "DELETE FROM __corro_schema; INSERT INTO __corro_schema \
                       SELECT tbl_name, type, name, sql, 'api' FROM sqlite_schema \
                       WHERE tbl_name = 't' AND type IN ('table', 'index') AND sql NOT NULL";
@@ -67,6 +68,7 @@ fn each_command_prints_the_one_next_step() {
     let scene = node(INDEX);
     let agent = Agent::start(&scene);
     scene.command("schema", 0, &[]).expect_words(&["to build it online", "next: dotfill run"]);
+    assert!(printed_schema(&scene).starts_with(&format!("-- {INDEX};\n")));
     scene.command("run", 0, &[]).expect_complete().expect_words(&["next: corrosion reload"]);
     assert_next(&scene, "corrosion reload");
     assert!(printed_schema(&scene).contains(&format!("\n-- {INDEX};\n")));
@@ -99,6 +101,8 @@ fn only_what_the_agent_is_known_to_accept_runs() {
         ("CREATE INDEX \"by n\" ON t (n)", "needs quotes"),
         ("CREATE INDEX i ON t (concat(n, config))", "may not know concat"),
         ("CREATE INDEX i ON t (n) WHERE n > 1_000", "may not know 1_000"),
+        ("CREATE INDEX i ON t (CAST(n AS))", "CAST without a type"),
+        ("CREATE INDEX \"plan\" ON t (n)", "keyword in quotes"),
         ("CREATE INDEX known ON t (n)", "already exists"),
         (INDEX, "have index \\\"t_by_n\\\" already"),
         ("DROP INDEX known", "restart the agent"),
@@ -143,4 +147,100 @@ fn the_repairs_that_doctor_prints_work() {
         assert!(Command::new("sh").args(["-c", repair]).status().unwrap().success(), "{repair}");
         scene.doctor(0).expect_code(0);
     }
+}
+
+#[test]
+fn a_printed_table_brings_its_indexes() {
+    let scene = node("-- dotfill: derive\nALTER TABLE t ADD c INT; UPDATE t SET c = n;");
+    let (known, new) = ("CREATE INDEX known ON t (config)", "CREATE INDEX new ON t (n, id)");
+    scene.on(0, &format!("{known}; {RECORD}; {INDEX}"));
+    write_files(&scene, &format!("{known}; {new}"));
+    let _agent = Agent::start(&scene);
+    let printed = printed_schema(&scene);
+    assert!(printed.contains(&format!("c INT);\n{known};\n-- {INDEX};\n{new};\n")), "{printed}");
+    assert!(printed.contains("app.sql, or save this under a later name"), "{printed}");
+}
+
+#[test]
+fn schema_files_are_read_in_the_order_of_their_names() {
+    let scene = node("");
+    scene.on(0, &format!("{INDEX}; {RECORD}"));
+    let config = "[db]\npath = '0.db'\nschema_paths = ['s']\n[api]\naddr = '127.0.0.1:0'\n";
+    std::fs::write(scene.path("c.toml"), config).unwrap();
+    std::fs::create_dir(scene.path("s")).unwrap();
+    let _agent = Agent::start(&scene);
+    let (commented, marked) = (format!("{TABLE} -- the table"), format!("\u{feff}{INDEX}"));
+    for (texts, problem) in [
+        (["", TABLE, INDEX], None),
+        ([TABLE, TABLE, INDEX], None),
+        ([INDEX, TABLE, ""], Some("a.sql to below its table in ")),
+        ([TABLE, INDEX, TABLE], Some("a later definition of its table hides it")),
+        (["", &commented, INDEX], Some("drops it at its next start")),
+        (["", TABLE, &marked], Some("without a byte order mark")),
+        (["SELECT 1", TABLE, INDEX], Some("neither a table nor an index")),
+    ] {
+        for (name, text) in ["s/a.sql", "s/b.sql", "s/c.sql"].into_iter().zip(texts) {
+            std::fs::write(scene.path(name), text).unwrap();
+        }
+        let found = scene.doctor(0).expect_code(problem.is_some().into());
+        found.expect_words(problem.as_slice());
+    }
+}
+
+#[test]
+fn a_derived_index_is_stored_as_its_file_has_it() {
+    let index = "CREATE INDEX t_by_n ON t (n DESC, lower(config)) WHERE n > 1";
+    let scene = node(index);
+    scene.command("run", 0, &["--derive"]).expect_complete();
+    let stored = "SELECT sql FROM sqlite_schema WHERE name = 't_by_n'";
+    scene.assert_everywhere(stored, index);
+}
+
+#[test]
+fn an_index_that_has_gone_is_noticed_and_built_again() {
+    let scene = node(INDEX);
+    scene.command("run", 0, &[]).expect_complete();
+    scene.on(0, "DROP INDEX t_by_n");
+    scene.doctor(0).expect_code(1).expect_words(&["t_by_n", "gone"]);
+    scene.command("verify", 0, &[]).expect_code(3).expect_words(&["t_by_n", "is gone"]);
+    scene.command("run", 0, &[]).expect_complete();
+    scene.assert_everywhere("SELECT sql FROM sqlite_schema WHERE name = 't_by_n'", INDEX);
+    scene.command("verify", 0, &[]).expect_code(0);
+
+    scene.other_file("run", "drop.sql", "DROP INDEX t_by_n", &[]).expect_complete();
+    scene.command("verify", 0, &[]).expect_code(0);
+    scene.command("run", 0, &[]).expect_complete();
+    scene.assert_everywhere(LEFT, "0");
+}
+
+#[test]
+fn an_owned_index_stays_hidden_from_the_agent() {
+    let scene = node(&format!("-- dotfill: own-indexes\n{INDEX}"));
+    let _agent = Agent::start(&scene);
+    let recorded = "SELECT group_concat(name) FROM __corro_schema";
+    scene.command("run", 0, &[]).expect_complete();
+    scene.on(0, RECORD);
+    scene.assert_everywhere(recorded, "t");
+    scene.doctor(0).expect_code(0);
+
+    write_files(&scene, INDEX);
+    scene.doctor(0).expect_code(1).expect_words(&["belongs to its migration", "remove index"]);
+    write_files(&scene, "");
+    scene.on(0, &format!("DROP TRIGGER dotfill_owns_1_t_by_n; {RECORD}"));
+    let found = scene.doctor(0).expect_code(1);
+    found.expect_words(&["upgrade of Corrosion"]);
+    let repair = found.json["findings"][0]["next"].as_str().unwrap();
+    assert!(Command::new("sh").args(["-c", repair]).status().unwrap().success(), "{repair}");
+    scene.on(0, RECORD);
+    scene.assert_everywhere(recorded, "t");
+    scene.doctor(0).expect_code(0);
+
+    scene.command("rollback", 0, &[]).expect_complete();
+    scene.assert_everywhere(LEFT, "0");
+}
+
+#[test]
+fn plan_says_that_subscriptions_stay_stale() {
+    let scene = node("-- dotfill: derive\nALTER TABLE t ADD c INT; UPDATE t SET c = n;");
+    scene.command("plan", 0, &[]).expect_words(&["subscriptions do not show the derived values"]);
 }

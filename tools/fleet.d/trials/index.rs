@@ -1,6 +1,8 @@
 //! The manual's way from a new column to its indexes, while clients write on every node that is up.
 //! For each index, the trial does only what dotfill prints.
 
+use std::path::Path;
+
 use super::publication::Clients;
 use super::scene::{REST_PATIENCE, ROWS, agree, ensure, no_records, rest};
 use super::services::scene;
@@ -47,7 +49,8 @@ pub fn story(options: &Options) -> Outcome<String> {
     let built = fleet.nodes.iter().map(indexes).collect::<Outcome<Vec<_>>>()?;
     for number in 0..fleet.nodes.len() {
         clients.avoid(&fleet, number);
-        clients.beside(false, || follow_doctor(&mut fleet, number))?;
+        let file = fleet.nodes[number].dir.join("schema/fleet.sql");
+        clients.beside(false, || follow_doctor(&mut fleet, number, &file))?;
     }
     give(&fleet, "close", &[])?;
 
@@ -71,23 +74,57 @@ pub fn story(options: &Options) -> Outcome<String> {
     Ok(format!("{} writes", clients.writes))
 }
 
-fn write_migration(fleet: &mut Fleet, name: &str, text: &str) -> Outcome<()> {
+/// An index that belongs to its order survives reloads and starts, and a new node builds it too.
+pub fn owned(options: &Options) -> Outcome<String> {
+    let (mut fleet, mut services) = scene(options, ROWS, schema::MIGRATION)?;
+    let file = "-- dotfill: own-indexes\nCREATE INDEX machines_by_app ON machines (app);";
+    write_migration(&mut fleet, "by-app.sql", file)?;
+    (0..fleet.nodes.len()).try_for_each(|number| services.start(&fleet, number))?;
+    let mut clients = Clients::new(&fleet);
+    let give =
+        |fleet: &Fleet, what, more: &[&str]| order(fleet, &fleet.nodes[0], what, more)?.expect(0);
+
+    clients.beside(false, || give(&fleet, "start", &["--nodes", &names(&fleet)]))?;
+    for number in 0..fleet.nodes.len() {
+        let built = indexes(&fleet.nodes[number])?;
+        fleet.nodes[number].tell(&["reload"])?;
+        restart(&mut fleet, number)?;
+        fleet.nodes[number].tell(&["reload"])?;
+        let (now, left) = (indexes(&fleet.nodes[number])?, next_steps(&fleet, number)?);
+        ensure(now.len() == 1 && now == built, format!("{built:?} have become {now:?}"))?;
+        ensure(left.is_empty(), format!("doctor asks for {left:?}"))?;
+    }
+
+    fleet.join_another(options)?;
+    let last = fleet.nodes.len() - 1;
+    services.start(&fleet, last)?;
+    let has_index = |fleet: &mut Fleet| Ok(indexes(&fleet.nodes[last])?.len() == 1);
+    fleet.wait_for(REST_PATIENCE, "the new node to build the index", has_index)?;
+
+    give(&fleet, "remove", &[])?;
+    for node in &fleet.nodes {
+        ensure(indexes(node)?.is_empty(), format!("{} has kept the index", node.name()))?;
+        node.tell(&["reload"])?;
+    }
+    Ok(format!("{} nodes", fleet.nodes.len()))
+}
+
+pub fn write_migration(fleet: &mut Fleet, name: &str, text: &str) -> Outcome<()> {
     fleet.migration = fleet.migration.with_file_name(name);
     Ok(std::fs::write(&fleet.migration, text)?)
 }
 
 /// The text and the root page of each index. One that the agent has built again has another text.
-fn indexes(node: &Node) -> Outcome<Vec<(String, u64)>> {
+pub fn indexes(node: &Node) -> Outcome<Vec<(String, u64)>> {
     let connection = census::open(&node.db())?;
-    let sql =
-        "SELECT sql, rootpage FROM sqlite_schema WHERE name GLOB 'machines_by_*' ORDER BY name";
+    let sql = "SELECT sql, rootpage FROM sqlite_schema WHERE name GLOB '*_by_*' AND name NOT GLOB '_*' ORDER BY name";
     let mut statement = connection.prepare(sql)?;
     let found = statement.query_map([], |row| row.try_into())?.collect::<Result<_, _>>();
     Ok(found?)
 }
 
 /// What `doctor` asks for because of indexes.
-fn next_steps(fleet: &Fleet, number: usize) -> Outcome<Vec<String>> {
+pub fn next_steps(fleet: &Fleet, number: usize) -> Outcome<Vec<String>> {
     let db = fleet.nodes[number].db();
     let report = program::run_plain(fleet, &["doctor", "--json", "--db", program::argument(&db)])?;
     let report = report.json()?;
@@ -100,15 +137,16 @@ fn next_steps(fleet: &Fleet, number: usize) -> Outcome<Vec<String>> {
     Ok(steps)
 }
 
-fn follow_doctor(fleet: &mut Fleet, number: usize) -> Outcome<()> {
+/// Takes the steps after a build, in which the index is added to the schema `file`.
+pub fn follow_doctor(fleet: &mut Fleet, number: usize, file: &Path) -> Outcome<()> {
     for _ in 0..STEPS {
         let steps = next_steps(fleet, number)?;
         ensure(!steps.is_empty(), "doctor has left out a step")?;
         for step in steps {
             let node = &fleet.nodes[number];
             if let Some(statement) = step.strip_prefix("add to the agent's schema files: ") {
-                let files = std::fs::read_to_string(node.dir.join("schema/fleet.sql"))?;
-                node.write_schema(&format!("{files}{statement}\n"))?;
+                let files = std::fs::read_to_string(file)?;
+                std::fs::write(file, format!("{files}{statement}\n"))?;
             } else if step == "corrosion reload" {
                 node.tell(&["reload"])?;
             } else if step == "restart the Corrosion agent" {
@@ -121,7 +159,7 @@ fn follow_doctor(fleet: &mut Fleet, number: usize) -> Outcome<()> {
     Ok(())
 }
 
-fn restart(fleet: &mut Fleet, number: usize) -> Outcome<()> {
+pub fn restart(fleet: &mut Fleet, number: usize) -> Outcome<()> {
     fleet.nodes[number].stop()?;
     fleet.nodes[number].start()?;
     let listens = |fleet: &mut Fleet| Ok(fleet.nodes[number].api.query("SELECT 1").is_ok());

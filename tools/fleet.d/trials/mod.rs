@@ -15,6 +15,7 @@ mod random;
 mod restored;
 mod rollout;
 mod scene;
+mod schema_files;
 mod services;
 mod set_clients;
 mod statement;
@@ -54,6 +55,8 @@ const TRIALS: &[Trial] = &[
     ("a SQL file is derived on every node, without change records", derived_file::file),
     ("a column goes from a canary to its publication, under writes", publication::story),
     ("a new column gets its indexes online, and every agent keeps them", index::story),
+    ("random schema files are read and printed as the agent needs them", schema_files::random),
+    ("an owned index needs no step of any agent, and is removed by one order", index::owned),
     ("a node restored from a backup older than the fill gets every value", restored::node),
     ("a node that joins after close is fed by export and apply", joiner::fed),
 ];

@@ -36,6 +36,8 @@ impl Services {
             .append(true)
             .open(node.dir.join("service.log"))?;
         service.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+        // The node may have joined later.
+        self.0.resize_with(self.0.len().max(number + 1), || None);
         self.0[number] = Some(service.spawn()?);
         Ok(())
     }

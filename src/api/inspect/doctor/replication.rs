@@ -7,7 +7,7 @@ use super::{Doctor, Finding, shell};
 use crate::db::crdt::crsqlite::damage::{self, Damage};
 use crate::db::crdt::crsqlite::former::Fate;
 use crate::db::{DbError, spelled_column};
-use crate::job::agent_indexes::{Pending, Step, list_pending};
+use crate::job::agent_indexes::{Pending, Step, list_gone, list_pending, schema_files};
 use crate::job::state::MigrationRow;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl};
@@ -33,7 +33,25 @@ impl Doctor<'_> {
                 self.findings.push(Finding::wrong(what, problem, remedy));
             }
         }
-        for pending in list_pending(&self.conn, None)? {
+        if self.environment.corrosion { self.agent_schema() } else { Ok(()) }
+    }
+
+    /// Whether the agent can read its schema files, and keeps every index.
+    fn agent_schema(&mut self) -> Result<(), DbError> {
+        if let Some((problem, remedy)) = schema_files(&self.conn)?.and_then(|files| files.flaw) {
+            self.findings.push(Finding::wrong("schema files", problem, remedy.to_owned()));
+        }
+        let steps = list_pending(&self.conn, None)?;
+        for row in MigrationRow::all(&self.conn)? {
+            for index in list_gone(&self.conn, &row.id)? {
+                if !steps.iter().any(|one| one.index.name.eq_ignore_ascii_case(&index.name)) {
+                    let what = format!("index {} of {}", index.name, index.table);
+                    let problem = "gone; if that was intended, close the migration or roll it back";
+                    self.findings.push(Finding::wrong(what, problem, self.command("run", &row.id)));
+                }
+            }
+        }
+        for pending in steps {
             let what = format!("index {} of {}", pending.index.name, pending.index.table);
             let next = describe_action(&pending, self.db);
             self.findings.push(match pending.step {

@@ -17,7 +17,7 @@ use crate::db::{DbError, Table, has_table, with_column};
 use crate::derived::kind::index::resolve::{Found, one_line, resolve_index};
 use crate::derived::kind::resolve::At;
 use crate::derived::kind::set::tables::{adds_schema, removes_schema};
-use crate::job::agent_indexes::{Pending, Step, list_pending};
+use crate::job::agent_indexes::{IndexLine, list_lines};
 use crate::job::error::{Result, RunError};
 use crate::migration::script::ParsedSql;
 use crate::migration::{Change, Migration, OrSetChange};
@@ -28,7 +28,7 @@ pub struct SchemaStatement {
     /// The table that it makes or alters, as the migration file names it.
     pub table: String,
     /// The statement, with the semicolon and a line break: on Corrosion as its schema files have it, with
-    /// the whole table, else what adds the column or makes the table by hand.
+    /// the whole table and its indexes, else what adds the column or makes the table by hand.
     pub sql: String,
     /// Whether this database has it already.
     pub exists: bool,
@@ -79,7 +79,8 @@ pub fn schema(path: &Path, migration: &Migration) -> Result<Vec<SchemaStatement>
         }
     }
     if corrosion {
-        fit_to_agent(&conn, migration, &mut statements)?;
+        check_agent_accepts(&conn, migration, &statements)?;
+        fit_indexes(&conn, &mut statements)?;
         for (name, sql) in TABLES {
             let (table, sql, exists) = (name.to_owned(), sql.to_owned(), has_table(&conn, name)?);
             statements.push(SchemaStatement { table, sql, exists });
@@ -88,14 +89,12 @@ pub fn schema(path: &Path, migration: &Migration) -> Result<Vec<SchemaStatement>
     Ok(statements)
 }
 
-/// Refuses what a Corrosion agent rejects in its schema files. An index that exists is spelled as
-/// it is stored, and is a comment while the files must not have it.
-fn fit_to_agent(
+/// Refuses what a Corrosion agent rejects in its schema files.
+fn check_agent_accepts(
     conn: &Connection,
     migration: &Migration,
-    statements: &mut [SchemaStatement],
+    statements: &[SchemaStatement],
 ) -> Result<()> {
-    let pending = list_pending(conn, None)?;
     for statement in statements {
         let index = CreateIndex::parse(&statement.sql);
         let rejection = match &index {
@@ -115,15 +114,40 @@ fn fit_to_agent(
                 "change that in the migration",
             ));
         }
+    }
+    Ok(())
+}
 
-        let is_it = |one: &&Pending| {
-            index.as_ref().is_some_and(|it| it.name.eq_ignore_ascii_case(&one.index.name))
+/// Makes the statements safe as a schema file. The agent drops every index that does not follow the
+/// last definition of its table, so a table brings its indexes. It would build a new index of an
+/// existing table while all writers wait, so that is a comment until dotfill has built it.
+fn fit_indexes(conn: &Connection, statements: &mut [SchemaStatement]) -> Result<(), DbError> {
+    let known = list_lines(conn)?;
+    let own: Vec<_> = statements.iter().flat_map(|one| CreateIndex::parse_all(&one.sql)).collect();
+    let is_same = |a: &CreateIndex, b: &CreateIndex| a.name.eq_ignore_ascii_case(&b.name);
+    let print = |IndexLine { index, is_comment }: &IndexLine| {
+        if *is_comment {
+            format!("-- {};\n", shown(&index.sql))
+        } else {
+            format!("{};\n", index.sql)
+        }
+    };
+    for statement in statements {
+        let Some(index) = CreateIndex::parse(&statement.sql) else {
+            let others = known.iter().filter(|line| {
+                line.index.table.eq_ignore_ascii_case(&statement.table)
+                    && !own.iter().any(|index| is_same(index, &line.index))
+            });
+            let others: String = others.map(print).collect();
+            statement.sql.push_str(&others);
+            continue;
         };
-        if let Some(Pending { index, step, .. }) = pending.iter().find(is_it) {
-            statement.sql = match step {
-                Step::RemoveFromFiles | Step::Reload => format!("-- {};\n", shown(&index.sql)),
-                Step::Repair | Step::WriteToFiles | Step::Restart => format!("{};\n", index.sql),
-            };
+        match known.iter().find(|line| is_same(&line.index, &index)) {
+            Some(line) => statement.sql = print(line),
+            None if has_table(conn, &statement.table)? => {
+                statement.sql = print(&IndexLine { index, is_comment: true });
+            }
+            None => {}
         }
     }
     Ok(())

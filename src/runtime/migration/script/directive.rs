@@ -7,6 +7,9 @@ pub const DERIVE: &str = "-- dotfill: derive";
 /// The comment that has the effect of `--repeat`.
 pub const REPEAT: &str = "-- dotfill: repeat";
 
+/// The comment that derives the file, and hides its indexes from a Corrosion agent.
+pub(super) const OWN_INDEXES: &str = "-- dotfill: own-indexes";
+
 /// The words after `dotfill:` of each such comment, with its line.
 pub fn all(text: &str) -> impl Iterator<Item = (usize, &str)> {
     marked_by(text, "--")
@@ -21,7 +24,7 @@ fn marked_by<'t>(text: &'t str, opener: &'static str) -> impl Iterator<Item = (u
     })
 }
 
-/// Whether the file begins with `directive`, which is [`DERIVE`] or [`REPEAT`]. One that is misplaced
+/// Whether the file begins with `directive`, which is a constant of this file. One that is misplaced
 /// or misspelled is an error with its line: if it were ignored, every row would be sent to every
 /// replica, or a nightly purge would run only once.
 pub(super) fn begins_with(

@@ -246,6 +246,7 @@ impl Script {
             statements: Vec::new(),
             unclosed_comment: None,
             is_derived: false,
+            owns_indexes: false,
             repeats: false,
             roster: None,
             members: Vec::new(),

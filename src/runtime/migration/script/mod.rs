@@ -50,6 +50,8 @@ pub struct Script {
     /// Whether it says that it must run as with `--derive`.
     #[doc(hidden, alias = "internal")]
     pub(crate) is_derived: bool,
+    /// Whether it says that its indexes are to be hidden from a Corrosion agent.
+    pub(crate) owns_indexes: bool,
     /// Whether it says that it must run as with `--repeat`.
     #[doc(hidden, alias = "internal")]
     pub repeats: bool,
@@ -153,7 +155,9 @@ fn single_file(text: &str, path: &Path) -> Result<Migration, MigrationError> {
         Err((line, problem)) if !is_stored => Err(refused(Some(line), problem)),
         said => Ok(said.unwrap_or(false)),
     };
-    let (is_derived, repeats) = (begins_with(directive::DERIVE)?, begins_with(directive::REPEAT)?);
+    let owns_indexes = begins_with(directive::OWN_INDEXES)?;
+    let is_derived = begins_with(directive::DERIVE)? || owns_indexes;
+    let repeats = begins_with(directive::REPEAT)?;
     let digests: String = statements.iter().map(|statement| statement.digest.as_str()).collect();
     Ok(Migration {
         id,
@@ -169,6 +173,7 @@ fn single_file(text: &str, path: &Path) -> Result<Migration, MigrationError> {
             statements,
             unclosed_comment,
             is_derived,
+            owns_indexes,
             repeats,
             ..Script::empty()
         }),

@@ -36,8 +36,10 @@ pub fn derive(conn: &Connection, file: &Migration, skips_errors: bool) -> Result
     }
     let id = file.id.as_str();
     let known = MigrationRow::read(conn, id)?.filter(|row| row.phase != Phase::RolledBack);
+    // The file's digest covers neither, so only a new translation shows whether they have changed.
+    let has_options = skips_errors || file.is_marked_owning();
     match &known {
-        Some(row) if translated::source_digest(&row.text) == Some(file.digest) && !skips_errors => {
+        Some(row) if translated::source_digest(&row.text) == Some(file.digest) && !has_options => {
             return Ok(translated::parse(&row.text, &file.path)?);
         }
         Some(row) if is_stored_sql(&row.text) => {
@@ -55,7 +57,10 @@ pub fn derive(conn: &Connection, file: &Migration, skips_errors: bool) -> Result
         }
         changes.push(fill.to_change(skips_errors));
     }
-    changes.extend(indexes);
+    for mut index in indexes {
+        index.keys.extend(file.is_marked_owning().then(|| ("owned", true.into())));
+        changes.push(index);
+    }
 
     if changes.is_empty() {
         return Err(RunError::refused(id, "it has nothing to derive", "leave out --derive"));

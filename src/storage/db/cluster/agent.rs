@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use process::{Process, is_same_file};
-pub use schema_files::SchemaFiles;
+pub use schema_files::{IndexPosition, SchemaFiles, WrittenIndex};
 use serde_json::Value;
 pub use start::AgentStart;
 use toml::Table;

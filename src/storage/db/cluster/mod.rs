@@ -39,7 +39,7 @@ use crate::db::quote::{ident, list, text};
 use crate::db::threads;
 use crate::db::{self, Access, Datum, DbError, Doing, Sql, has_table};
 
-pub use agent::{Agent, AgentStart, SchemaFiles};
+pub use agent::{Agent, AgentStart, IndexPosition, SchemaFiles, WrittenIndex};
 pub use cadence::Cadence;
 pub use milestone::{Milestone, members_outside, nodes_before};
 pub use report::{Answer, AtRest, Brief, Refusing, Report, RowDigests};

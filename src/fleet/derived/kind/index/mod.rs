@@ -18,6 +18,10 @@ pub struct IndexTarget {
     pub terms: Vec<String>,
     /// The terms as the statement that makes it lists them, each with its direction.
     pub listed: String,
+    /// What follows `CREATE INDEX` in the SQL file, where a Corrosion agent compares the spelling.
+    pub(crate) as_written: Option<String>,
+    /// Whether it is to be hidden from a Corrosion agent.
+    pub(crate) is_owned: bool,
     /// The condition of a partial index.
     pub filter: Option<String>,
     /// Whether two rows may not have the same terms.
@@ -39,10 +43,13 @@ impl IndexTarget {
 
     /// The statement that makes it.
     pub fn create(&self) -> String {
+        let unique = if self.unique { "UNIQUE " } else { "" };
+        if let Some(written) = &self.as_written {
+            return format!("CREATE {unique}INDEX {written}");
+        }
         let filter = self.filter.as_deref().map(Self::term);
         format!(
-            "CREATE {}INDEX {} ON {} ({}){}",
-            if self.unique { "UNIQUE " } else { "" },
+            "CREATE {unique}INDEX {} ON {} ({}){}",
             ident(&self.name),
             self.table.sql(),
             self.listed,

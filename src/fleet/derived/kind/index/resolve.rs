@@ -9,6 +9,7 @@ use rusqlite::config::DbConfig;
 
 use super::IndexTarget;
 use crate::db::crdt::Environment;
+use crate::db::crdt::corrosion::schema::is_bare_name;
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::expr::{self, NEVER_FAIL, never_fails};
 use crate::db::index::{IndexShape, IndexTerm, Named, named, term_of, value_of};
@@ -89,6 +90,9 @@ pub fn resolve_index(conn: &Connection, at: At<'_>, change: &IndexChange) -> Res
         case.check_harmless(&table, &fallible)?;
     }
     let mut target = case.target(table)?;
+    if environment.corrosion && at.0.is_translated() {
+        target.as_written = case.spell_as_written();
+    }
     target.shape = case.shape(&target, &planned)?;
     let found = Found::look(conn, &target)?;
     Ok(ResolvedIndex { target, found, replicated, planned, reads, fallible, environment })
@@ -277,12 +281,26 @@ impl Case<'_> {
             table,
             terms: parts.iter().map(value_of).collect(),
             listed: list(parts.iter().map(term_of)),
+            as_written: None,
+            is_owned: self.at.0.owns_index(self.at.1),
             filter: change.filter.clone(),
             unique: change.unique,
             evaluates,
             shape,
             stored_by,
         })
+    }
+
+    /// The statement of the SQL file from which the change was translated, after `CREATE INDEX`.
+    fn spell_as_written(&self) -> Option<String> {
+        let IndexChange { name, table, terms: IndexTerms::Expressions(terms), filter, .. } =
+            self.change
+        else {
+            return None;
+        };
+        let spell = |it: &str| if is_bare_name(self.conn, it) { it.to_owned() } else { ident(it) };
+        let filter = filter.as_ref().map(|sql| format!(" WHERE {sql}")).unwrap_or_default();
+        Some(format!("{} ON {} ({}){filter}", spell(name), spell(table), terms.join(", ")))
     }
 
     /// What the schema has once the index is built: read off an empty copy of the table.

@@ -11,7 +11,7 @@ use crate::db::{Doing, Sql};
 use crate::derived::kind::index::resolve::Found;
 use crate::derived::plan::rough_build_cost;
 use crate::job::Job;
-use crate::job::agent_indexes::record_build;
+use crate::job::agent_indexes::{owned, record_build};
 use crate::job::btree::{self, NewIndex, Writers};
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor::Stage;
@@ -98,13 +98,17 @@ pub(crate) fn fill(job: &mut Job<'_>, ready: &mut PreparedIndex) -> Result<Optio
     }
 }
 
-/// Records an index that a Corrosion agent has yet to take over.
+/// Records an index that a Corrosion agent has yet to take over, or hides it from the agent.
 fn record_for_agent(job: &mut Job<'_>, ready: &PreparedIndex) -> Result<()> {
-    let (id, name) = (job.id(), &ready.target.name);
-    if is_agents_table(job.conn(), &ready.target.table.name)?
-        && Found::look(job.conn(), &ready.target)? == Found::Absent
-    {
-        job.session.transact_again(|conn| Ok(record_build(conn, id, name)?))?;
+    let (id, target) = (job.id(), &ready.target);
+    if !is_agents_table(job.conn(), &target.table.name)? {
+        return Ok(());
+    }
+    if target.is_owned && owned::can_be_hidden(job.conn(), &target.name)? {
+        job.session.transact_again(|conn| Ok(owned::hide(conn, id, &target.name)?))?;
+    }
+    if Found::look(job.conn(), target)? == Found::Absent {
+        job.session.transact_again(|conn| Ok(record_build(conn, id, &target.name)?))?;
     }
     Ok(())
 }

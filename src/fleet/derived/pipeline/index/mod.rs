@@ -13,6 +13,7 @@ use crate::db::{Doing, Table};
 use crate::derived::kind::index::IndexTarget;
 use crate::derived::kind::index::resolve::Found;
 use crate::job::Job;
+use crate::job::agent_indexes::owned;
 use crate::job::btree::{self, LargeIndexes};
 use crate::job::error::Result;
 use crate::job::state::{self, ChangeKind, ChangeRow, IndexRow, Phase};
@@ -67,6 +68,9 @@ pub(crate) fn take_back(job: &mut Job<'_>, ready: &PreparedIndex) -> Result<Stri
         job.session.transact(|conn| {
             IndexRow { made: false, ..made.clone() }.save(conn)?;
             ChangeRow { phase: Phase::RolledBack, ..change.clone() }.save(conn)?;
+            if target.is_owned {
+                owned::reveal(conn, &target.name)?;
+            }
             Ok(match Found::look(conn, target)? {
                 Found::Same if made.made && recorded_index(conn, &target.name)?.is_some() => {
                     "stays: the Corrosion agent has recorded it, and drops it when it restarts \

@@ -2,9 +2,10 @@
 //!
 //! The agent parses the stored text of its tables and indexes whenever it starts, and exits if it
 //! does not accept one. Its parser matches names by their exact spelling, and writes them without
-//! quotes.
+//! quotes. A name that is also a keyword, such as `groups`, comes out of it in capitals.
 
 use rusqlite::Connection;
+use sqlite3_parser::dialect::{TokenType, keyword_token};
 
 use super::Known;
 use crate::db::crdt::crsqlite::CrTable;
@@ -20,6 +21,12 @@ const SCHEMA: Known = Known { name: "__corro_schema", columns: ["type", "name", 
 /// The keywords of an index. The agent compares every other word by its exact spelling.
 const KEYWORDS: &str = "and as asc between case cast collate desc distinct else end escape from \
                         glob in is like not null or then when where";
+
+/// The signs of an index, each in the one spelling that [`CreateIndex`] keeps.
+const SIGNS: &str = "( ) , + - * / % || & | << >> ~ < <= > >= = <> -> ->>";
+
+/// `SQLite` accepts `CAST(x AS)`, at which the agent's parser panics.
+const UNTYPED_CAST: &str = "it has a CAST without a type";
 
 /// The functions that every agent has, besides those that never fail.
 const FUNCTIONS: &str = "abs date datetime iif json_extract json_type json_valid julianday replace \
@@ -68,6 +75,41 @@ pub fn is_bare_name(conn: &Connection, name: &str) -> bool {
         && conn.prepare(&format!("SELECT 1 AS {name}")).is_ok()
 }
 
+/// Whether the agent's parser forgets how `word` was spelled, and writes it in capitals.
+fn is_capitalised(word: &str) -> bool {
+    use TokenType::{TK_CTIME_KW, TK_JOIN_KW, TK_LIKE_KW};
+    word.len() > 1
+        && word.bytes().all(|byte| byte.is_ascii_alphabetic())
+        && !matches!(
+            keyword_token(word.as_bytes()),
+            None | Some(TK_CTIME_KW | TK_JOIN_KW | TK_LIKE_KW)
+        )
+}
+
+/// The name at token `at`, as the agent spells it.
+fn read_name(tokens: &Tokens<'_>, at: usize) -> String {
+    let word = tokens.word(at);
+    if is_capitalised(word) { word.to_ascii_uppercase() } else { tokens.name(at) }
+}
+
+/// The table that `sql` creates, as the agent spells it. Returns `None` for another statement.
+pub fn created_table(sql: &str) -> Option<String> {
+    let tokens = Tokens::new(sql).ok()?;
+    let name = tokens.skip(0, "create table");
+    let (_, end) = tokens.qualified_name(tokens.skip(name, "if not exists"));
+    (name > 0).then(|| read_name(&tokens, end - 1))
+}
+
+/// The name of an existing `table` as the agent spells it.
+pub fn spell_table(conn: &Connection, table: &str) -> Result<Option<String>, DbError> {
+    let found = Objects::tables(conn).named(table).first()?;
+    Ok(found.and_then(|table| created_table(table.definition())))
+}
+
+fn has_untyped_cast(sql: &str) -> bool {
+    Tokens::new(sql).is_ok_and(|tokens| tokens.all().any(|at| tokens.skip(at, "as )") > at))
+}
+
 /// A `CREATE INDEX` statement, as the agent reads it.
 #[derive(Clone, Debug)]
 pub struct CreateIndex {
@@ -89,7 +131,7 @@ impl CreateIndex {
     pub fn parse(sql: &str) -> Option<Self> {
         let tokens = Tokens::new(sql).ok()?;
         let kind = tokens.skip(1, "unique");
-        let (name, on) = tokens.qualified_name(tokens.skip(kind + 1, "if not exists"));
+        let (_, on) = tokens.qualified_name(tokens.skip(kind + 1, "if not exists"));
         if !(tokens.is(0, "create") && tokens.is(kind, "index") && tokens.is(on, "on")) {
             return None;
         }
@@ -98,7 +140,7 @@ impl CreateIndex {
             "==" => "=".to_owned(),
             "!=" => "<>".to_owned(),
             "notnull" => "not null".to_owned(),
-            keyword if keyword == "isnull" || tokens.is_any(at, KEYWORDS) => keyword.to_owned(),
+            keyword if is_capitalised(keyword) || tokens.is_any(at, KEYWORDS) => keyword.to_owned(),
             _ => tokens.word(at).to_owned(),
         };
         let spaced = |at: usize| {
@@ -108,14 +150,20 @@ impl CreateIndex {
         };
         let closed = format!("{sql};");
         Some(Self {
-            name,
-            table: tokens.name(on + 1),
+            name: read_name(&tokens, on - 1),
+            table: read_name(&tokens, on + 1),
             is_unique: kind > 1,
             has_brackets: [on - 1, on + 1].iter().any(|at| tokens.word(*at).starts_with('[')),
             hides_semicolon: Tokens::new(&closed).ok()?.all() == tokens.all(),
             body: (on + 2..end).map(word).collect(),
             sql: (0..end).flat_map(spaced).collect(),
         })
+    }
+
+    /// The indexes that the statements in `sql` create.
+    pub fn parse_all(sql: &str) -> Vec<Self> {
+        let Ok(tokens) = Tokens::new(sql) else { return Vec::new() };
+        tokens.statements().into_iter().filter_map(|one| Self::parse(tokens.text(one))).collect()
     }
 
     /// Whether the agent takes both for the same index. Otherwise it drops one and builds the
@@ -128,12 +176,12 @@ impl CreateIndex {
     /// Why the agent fails to start or to reload with this index, as a clause that follows
     /// "because".
     pub fn why_rejected(&self, conn: &Connection) -> Result<Option<String>, DbError> {
-        let table = db::relation(conn, &self.table)?.map(|[_, name, _]| name);
-        Ok(Some(match table {
+        Ok(Some(match spell_table(conn, &self.table)? {
             _ if self.is_unique => "it is a unique index".to_owned(),
             _ if !is_bare_name(conn, &self.name) => "its name needs quotes".to_owned(),
             _ if self.has_brackets => "a name is in square brackets".to_owned(),
             _ if self.hides_semicolon => "its text ends in a comment".to_owned(),
+            _ if has_untyped_cast(&self.sql) => UNTYPED_CAST.to_owned(),
             Some(table) if table != self.table => format!("it does not spell its table {table}"),
             _ => return Ok(None),
         }))
@@ -156,9 +204,13 @@ impl CreateIndex {
                 first if next == "(" && (first.is_alphabetic() || "_\"`[".contains(first)) => {
                     never_fails(&own) || is_among(FUNCTIONS, &own) || is_among(KEYWORDS, &own)
                 }
-                _ => true,
+                first if first.is_alphabetic() || "_'\"`[".contains(first) => true,
+                _ => is_among(SIGNS, &own),
             }
         };
+        if is_capitalised(&self.name) && self.name != self.name.to_ascii_uppercase() {
+            return Ok(Some("its name is a keyword in quotes".to_owned()));
+        }
         let unknown = (0..self.body.len()).find(|at| !is_known(at)).map(|at| &self.body[at]);
         let unknown = unknown.map(|word| format!("the agent may not know {word}"));
         Ok(self.why_rejected(conn)?.or(unknown))
@@ -175,6 +227,8 @@ pub fn why_table_is_rejected(name: &str, sql: &str) -> Result<Option<String>, Db
     let has = |query: &str| scratch.has("read the table", query, [name]);
     let why = if !is_bare_name(&scratch, name) {
         "its name needs quotes"
+    } else if has_untyped_cast(sql) {
+        UNTYPED_CAST
     } else if has("SELECT 1 FROM pragma_foreign_key_list(?1)")? {
         "it has a foreign key"
     } else if has("SELECT 1 FROM pragma_index_list(?1) WHERE origin <> 'pk'")? {
@@ -212,6 +266,15 @@ mod tests {
         assert!(stored.is_same(&index(&index(same).sql)));
         for other in ["(A DESC", "(\"a\" DESC", "(a"] {
             assert!(!stored.is_same(&index(&stored.sql.replace("(a DESC", other))), "{other}");
+        }
+    }
+
+    #[test]
+    fn a_keyword_as_a_name_is_in_capitals_unless_it_has_quotes() {
+        let stored = index("CREATE INDEX PLAN ON GROUPS (ACTION, left)");
+        assert!(stored.is_same(&index("CREATE INDEX plan ON groups (action, left)")));
+        for other in ["plan ON \"groups\" (action, left)", "plan ON groups (action, LEFT)"] {
+            assert!(!stored.is_same(&index(&format!("CREATE INDEX {other}"))), "{other}");
         }
     }
 }
