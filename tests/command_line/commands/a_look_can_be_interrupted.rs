@@ -98,9 +98,11 @@ fn a_last_proof_ends_and_the_same_command_continues() {
 #[test]
 fn the_plan_of_a_sql_file_ends() {
     let folder = Folder::with_rows(2000);
-    let slow = "UPDATE t SET a = length(hex(zeroblob(8000000 + id)))";
-    for (sql, flag) in [(slow, "--exact"), (slow, "--atomic")] {
-        folder.write("m.sql", sql);
+    // A plan stops sampling after two seconds, but not within a row.
+    let count =
+        "WITH RECURSIVE n(i) AS (SELECT id UNION ALL SELECT i + 1 FROM n) SELECT max(i) FROM n";
+    folder.write("m.sql", format!("UPDATE t SET a = ({count})"));
+    for flag in ["--exact", "--atomic"] {
         let args = ["plan", &folder.arg("m.sql"), "--db", &folder.arg("t.db"), flag];
         ends_soon(command(&args), None).expect(4).says(&["interrupted", "nothing was written"]);
     }
