@@ -81,3 +81,9 @@ fn the_readme_links_to_every_page() {
         assert!(readme.contains(&format!("]: {path}\n")), "{path}");
     }
 }
+
+#[test]
+fn a_link_within_a_page_is_shown_as_its_words() {
+    let page = crate::common::dotfill(&["guide", "functions"]).expect_code(0).stdout;
+    assert!(page.contains("any program") && !page.contains("](#"), "{page}");
+}

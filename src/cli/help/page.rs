@@ -85,6 +85,7 @@ fn is_fold(line: &str) -> bool {
 }
 
 /// Turns each `[words][page]` into `words [page]`, which reads like the other references to pages.
+/// Of a link within the page, `[words](#heading)`, only the words remain.
 fn spell_links(text: &str) -> String {
     let mut text = text.to_owned();
     for page in crate::guide::PAGES {
@@ -95,6 +96,12 @@ fn spell_links(text: &str) -> String {
             text.replace_range(end..=end, " ");
             text.remove(start);
         }
+    }
+    while let Some(end) = text.find("](#")
+        && let Some((start, length)) = text[..end].rfind('[').zip(text[end..].find(')'))
+    {
+        text.replace_range(end..=end + length, "");
+        text.remove(start);
     }
     text
 }

@@ -223,6 +223,8 @@ impl Story {
         let set = if running { settings.in_force() } else { settings.asked.clone() };
         let Ok(tuning) = set.over(&Tuning::default()) else { return html! {} };
         let or_none = |limit: Option<String>| Some(limit.unwrap_or_else(|| "no limit".to_owned()));
+        let is_auto = !set.0.contains_key("hold-ms") && !settings.asked.0.contains_key("hold-ms");
+        let hold = if is_auto { "auto".to_owned() } else { format!("{} ms", tuning.hold_ms) };
         let limits = [
             (
                 "rows per second",
@@ -234,7 +236,7 @@ impl Story {
                 "bytes-per-second",
                 or_none(tuning.bytes_per_second.map(units::bytes)),
             ),
-            ("write lock per transaction", "hold-ms", Some(format!("{} ms", tuning.hold_ms))),
+            ("write lock per transaction", "hold-ms", Some(hold)),
             ("rows per transaction", "batch-rows-max", Some(units::count(tuning.batch_rows_max))),
             (
                 "change records per transaction",

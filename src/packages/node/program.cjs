@@ -36,6 +36,9 @@ function start(name, migrations, { signal, ...flags }) {
   const words = Object.entries(flags).flatMap(([key, values]) => {
     const flag = `--${key.replace(/[A-Z]/g, (letter) => `-${letter.toLowerCase()}`).replaceAll("_", "-")}`;
     const given = [values].flat().filter((value) => value !== false && value !== undefined && value !== null);
+    if (given.some((value) => typeof value === "function")) {
+      throw new DotfillError(`${key} cannot take a function; pass the path of a module that exports it`, 2);
+    }
     return given.map((value) => (value === true ? flag : `${flag}=${value}`));
   });
   const child = spawn(binary, [...name.split(" "), "--json", ...words, "--", ...migrations], {
