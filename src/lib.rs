@@ -114,8 +114,8 @@ pub use shrink::{ShrinkReport, TableSpace};
 pub mod types {
     #[doc(inline)]
     pub use crate::api::engine::{
-        ChangeReport, ChangeVerdict, Comparison, CopyProof, Difference, FleetCost, Held,
-        IndexReport, IndexVerdict, IndexWays, KeptColumn, LookOptions, Outcome, OutcomeCount,
+        ChangeReport, ChangeVerdict, Comparison, CopyProof, Difference, FillMethod, FleetCost,
+        Held, IndexReport, IndexVerdict, IndexWays, KeptColumn, LookOptions, Outcome, OutcomeCount,
         RowVerdict, RunOptions, SampleRow, ScriptPlan, ScriptReport, SetReport, Settings,
         SnapshotCounts, SqlOptions, StatementPlan, StatementReport, Verdict, Warning,
     };

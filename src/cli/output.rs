@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use super::outcome::Ending;
 use super::{Failure, units};
+use crate::api::engine::FillMethod;
 use crate::db::NamedFile;
 use crate::db::quote::shown;
 
@@ -147,6 +148,25 @@ pub(super) fn written(bytes: u64) -> (&'static str, String) {
 /// What the counts of a TOML migration count: with several changes, a row has a value for each.
 pub(super) fn unit(changes: usize) -> &'static str {
     if changes > 1 { "values" } else { "rows" }
+}
+
+/// How an `UPDATE` stores its rows, if its table is large.
+pub(super) fn fill_method(fill: &FillMethod) -> Option<String> {
+    let method = copy_method(fill.reason.as_deref());
+    let remedy = fill.remedy.as_ref().map(|remedy| format!("; {remedy}"));
+    fill.method.is_some().then(|| method + &remedy.unwrap_or_default())
+}
+
+/// The lines for the methods of statements, each after its line number. They name that if the methods differ.
+pub(super) fn fill_lines<'f>(
+    statements: impl Iterator<Item = (usize, &'f FillMethod)>,
+) -> Vec<(&'static str, String)> {
+    let all: Vec<_> =
+        statements.filter_map(|(line, fill)| Some((line, fill_method(fill)?))).collect();
+    if all.iter().all(|(_, method)| *method == all[0].1) {
+        return all.into_iter().take(1).map(|(_, method)| ("method", method)).collect();
+    }
+    all.into_iter().map(|(line, method)| ("method", format!("line {line}: {method}"))).collect()
 }
 
 /// How copies are written, given the reason for rows if there is one.

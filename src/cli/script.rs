@@ -41,12 +41,12 @@ fn detailed_proof(proof: &CopyProof) -> Option<String> {
     super::way::proof(proof, true).map(|line| line + &cost.unwrap_or_default())
 }
 
-/// The outcome of the proof. With `-v`, also its cost, and how copies and indexes were written.
+/// The outcome of the proof. With `-v`, also its cost, and how rows, copies and indexes were written.
 fn method_lines(script: &ScriptReport, is_verbose: bool) -> Vec<(&'static str, String)> {
     if !is_verbose {
         return Vec::from_iter(super::way::proof(&script.proof, false).map(|line| ("proof", line)));
     }
-    let mut lines = Vec::new();
+    let mut lines = output::fill_lines(script.statements.iter().map(|one| (one.line, &one.fill)));
     if script.copy_method.is_some() {
         lines.push(("method", copy_method(script.copy_method_reason.as_deref())));
     }

@@ -10,6 +10,7 @@ use crate::script::WayStatus;
 /// One sentence for each fact, apart from [`progress`] and [`seconds_left`].
 pub(super) fn lines(status: &WayStatus) -> Vec<String> {
     let mut lines = vec![crate::script::describe_way(&status.way, &status.way_reason)];
+    lines.extend(super::output::fill_method(&status.fill).map(|method| format!("fills {method}")));
     let began = status.last_run_at.as_deref().map(to_seconds);
     lines.extend(began.map(|at| format!("repeats; its last run began at {at} UTC")));
     let lock = status.switch_seconds.map(units::seconds);

@@ -492,6 +492,7 @@ fn summarise(
             line: statement.line,
             sql: statement.summary(),
             verb: change.and_then(ChangeRow::verb).map(str::to_owned),
+            fill: ledger.fill_method(position),
             is_done: position < ledger.done.len(),
             rows_total: change.map_or(0, |change| change.rows_total),
             rows_visited: counters.rows_passed,

@@ -8,7 +8,7 @@ use crate::analyse::Verb;
 use crate::analyse::rehearse::statements;
 use crate::db::DbError;
 use crate::job::monitor::Progress;
-use crate::job::report::CopyProof;
+use crate::job::report::{CopyProof, FillMethod};
 use crate::job::state::Phase;
 use crate::migration::Migration;
 use crate::reversible::WayBackStatus;
@@ -37,6 +37,9 @@ pub struct WayStatus {
     /// What the proof of its copies has shown.
     #[serde(flatten)]
     pub proof: CopyProof,
+    /// How the statement that has begun stores its rows.
+    #[serde(flatten)]
+    pub fill: FillMethod,
     /// Whether only the switch is left.
     pub prepared: bool,
     /// The recorded writes of the application that the copies do not have yet.
@@ -68,12 +71,14 @@ impl WayStatus {
         let Some(ledger) = Ledger::read(conn, id)? else { return Ok(None) };
         let proof = copy_proof(conn, &ledger)?;
         let way_back = WayBackStatus::read(conn, &ledger)?;
+        let fill = ledger.fill_method(ledger.done.len());
         let Some(recorded) = ledger.way else { return Ok(None) };
         let last_run_at = ledger.repeats.then(|| format!("{}Z", ledger.now.replace(' ', "T")));
         let status = Self {
             way: recorded.way.to_string(),
             way_reason: recorded.reason,
             proof,
+            fill,
             last_run_at,
             is_deleting: ledger.current.as_ref().is_some_and(|one| one.verb == Verb::Delete),
             ..Self::default()

@@ -17,6 +17,7 @@ mod a_file_cuts_over;
 mod a_file_is_followed;
 mod a_file_repeats;
 mod a_file_rolls_back_and_attaches;
+mod a_fill_edits_pages;
 mod a_job_outruns_a_heavy_writer;
 mod a_join_catches_up_at_any_size;
 mod a_missing_name_is_no_internal_error;

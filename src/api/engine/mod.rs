@@ -74,6 +74,6 @@ pub use crate::job::report::planned::{
     FleetCost, IndexWays, SampleRow, ScriptPlan, StatementPlan, Warning,
 };
 pub use crate::job::report::{ChangeReport, IndexReport, Outcome, RunReport, SetReport};
-pub use crate::job::report::{CopyProof, RowsMatching, ScriptReport, StatementReport};
+pub use crate::job::report::{CopyProof, FillMethod, RowsMatching, ScriptReport, StatementReport};
 pub(crate) use crate::script::at_once::run as run_files_at_once;
 pub use crate::script::{LeftRow, plan as plan_script, rows_left};

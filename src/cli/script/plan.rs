@@ -235,6 +235,7 @@ fn way(plan: &ScriptPlan) -> Vec<(&'static str, String)> {
         }
         None => {}
     }
+    lines.extend(output::fill_lines(plan.statements.iter().map(|one| (one.line, &one.fill))));
     if !plan.copies.is_empty() {
         lines.push(("copies", shown(&plan.copies.join(", "))));
     }

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use serde::{Serialize, Serializer};
 
-pub use self::script::{CopyProof, RowsMatching, ScriptReport, StatementReport};
+pub use self::script::{CopyProof, FillMethod, RowsMatching, ScriptReport, StatementReport};
 use crate::job::error::Stop;
 use crate::job::pace::usage::Usage;
 use crate::job::state::{Mode, Phase};

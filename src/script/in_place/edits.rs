@@ -1,5 +1,5 @@
 //! Stores a plain `UPDATE` as [edits of pages](crate::pages::Edits): readers draft the leaves of
-//! their ranges, and the writer confirms them during its gap.
+//! their ranges or stored proposals, and the writer confirms them during its gap.
 //!
 //! The undo log, the marks and the verification are those of the [feed](super::feed), which also
 //! stores the rows that an edit declines.
@@ -10,67 +10,135 @@ use std::sync::Arc;
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
-use super::feed::{Feed, Update};
+use super::feed::Feed;
 use super::proposal::Piece;
-use super::write::Writer;
+use super::write::{Source, Writer};
+use crate::analyse::{Batched, Verb};
 use crate::db::effects::is_application_trigger;
 use crate::db::schema::Objects;
-use crate::db::{self, DbError, WalMark};
+use crate::db::{self, DbError, Range, WalMark};
 use crate::job::edits::PlannedEdits;
 use crate::job::error::Result;
-use crate::pages::{Edits, Selection, Tree};
+use crate::pages::{Editable, Edits, Obstacle, Selection, Tree};
 use crate::runner::Runner;
+use crate::runner::conflicts::rules::{RowState, RowStates};
+use crate::runner::replicated::Route;
 use crate::statement::key::Key;
 
 /// A transaction takes a whole piece that exceeds its rows by at most one part in so many, and it
 /// cuts no piece once it is half full. A whole piece keeps the block that its reader has made.
 const TOLERANCE_SHARE: usize = 4;
 
-/// The statement's table, if storing a proposal does nothing but change its record.
+/// What keeps an `UPDATE` from editing pages, apart from its table's schema and its rows.
+pub(crate) fn find_obstacle(batched: &Batched, is_replicated: bool) -> Option<Obstacle> {
+    let clause = if !batched.effects.triggers.is_empty() {
+        return Some(Obstacle::Trigger);
+    } else if is_replicated {
+        "each write to a replicated table needs its change record"
+    } else if !batched.query.calls.is_empty() {
+        "it calls your own function"
+    } else if matches!(Feed::of(batched), Some(Feed::Update(_))) {
+        return None;
+    } else if batched.moves_rows() {
+        "it sets the table's key"
+    } else if batched.has_actions() {
+        return Some(Obstacle::ForeignKey);
+    } else if batched.clauses.conflict.is_some() || batched.may_replace() {
+        "it has a conflict clause"
+    } else {
+        "it sets several columns from one subquery, or very many columns"
+    };
+    Some(Obstacle::Other(clause))
+}
+
+/// The statement's table, if storing a proposal does nothing but change its record. Prepares the writer for edits, or
+/// tells it why there are none.
 pub(super) fn find_tree(
     runner: &mut Runner<'_, '_>,
-    writer: &Writer<'_>,
+    writer: &mut Writer<'_>,
 ) -> Result<Option<Arc<Tree>>> {
-    let query = &writer.batched.query;
-    let (Some(Feed::Update(_)), Some(table)) = (&writer.feed, &writer.batched.target) else {
+    let batched = writer.batched;
+    let Some(table) = batched.target.as_ref().filter(|_| batched.verb == Verb::Update) else {
         return Ok(None);
     };
-    if !writer.batched.effects.triggers.is_empty() {
-        return Ok(None);
-    }
-    // The statement fires none of the application's triggers, and those of this file ignore it.
+    let obstacle = find_obstacle(batched, !matches!(runner.route, Route::Local));
     let own = format!("_dotfill_watch_{}_", runner.ledger.n);
-    let others = Objects::triggers(runner.job.conn()).on_table(&table.name).not_prefixed(&own);
-    if !query.calls.is_empty() || !others.names()?.iter().all(|name| is_application_trigger(name)) {
-        return Ok(None);
-    }
-    // The writer has triggers fire again before each transaction that needs them.
     let tree = runner.job.find_editable_tree(table, &|conn| {
+        if let Some(obstacle) = &obstacle {
+            return Ok(Err(obstacle.clone()));
+        }
+        // The statement fires none of the application's triggers, and those of this file ignore it.
+        let others = Objects::triggers(conn).on_table(&table.name).not_prefixed(&own);
+        if !others.names()?.iter().all(|name| is_application_trigger(name)) {
+            return Ok(Err(Obstacle::Other("another migration tracks the writes to its table")));
+        }
+        // The writer has triggers fire again before each transaction that needs them.
         db::fire_triggers(conn, false)?;
-        Tree::for_update(conn, &table.name, &query.sets, &[])
+        Tree::for_update(conn, &table.name, &batched.query.sets, &[])
     })?;
+    writer.method.expect(tree.as_ref().err());
+    if tree.is_ok() {
+        runner.job.start_yielding_readers();
+        if let Some(Feed::Update(update)) =
+            writer.feed.as_mut().filter(|_| runner.ledger.keeps_undo)
+        {
+            update.add_sealer(runner.job.conn(), table)?;
+        }
+    }
     Ok(tree.ok())
 }
 
-/// Drafts the leaves of a piece in the open snapshot of `conn`, if they need nothing else.
+/// Drafts the leaves of a piece in the open snapshot of `conn`, or notes why a statement must store it.
 pub(super) fn draft(
     (conn, read_at): (&Connection, WalMark),
-    (tree, update): (&Arc<Tree>, &Update),
-    piece: &Piece,
-) -> Result<Option<Arc<Edits>>, DbError> {
+    (tree, feed, source): (&Arc<Tree>, &Feed, Source),
+    piece: &mut Piece,
+) -> Result<(), DbError> {
+    let Feed::Update(update) = feed else { return Ok(()) };
     let proposals = &piece.proposals;
-    if proposals.is_inexact || !piece.verdicts.is_empty() {
-        return Ok(None);
-    }
-    let (mut edits, mut key) = (Edits::with_capacity(tree, proposals.rows.len()), Vec::new());
-    for row in &proposals.rows {
-        // The undo log must then read the whole row back.
-        if update.empties_cell(proposals, row) {
-            return Ok(None);
+    let drafted: Editable<Arc<Edits>> = if proposals.is_inexact || !piece.verdicts.is_empty() {
+        Err(Obstacle::Other("some of its rows fail"))
+    } else if piece.next > 0 {
+        Err(Obstacle::Other("an earlier run has stored a part of these rows"))
+    } else if feed.accepts(source, piece) {
+        let (mut edits, mut key) = (Edits::with_capacity(tree, proposals.rows.len()), Vec::new());
+        for row in &proposals.rows {
+            edits.set(encoded(&row.key, &mut key), proposals.old(row), proposals.new_values(row));
         }
-        edits.set(encoded(&row.key, &mut key), proposals.old(row), proposals.new_values(row));
+        edits.drafted(conn, read_at)?
+    } else {
+        Err(Obstacle::Sparse)
+    };
+    match drafted {
+        Ok(edits) => {
+            update.seal(conn, &mut piece.proposals, 0..edits.len())?;
+            piece.edits = Some(edits);
+        }
+        Err(obstacle) => piece.obstacle = Some(obstacle),
     }
-    Ok(edits.drafted(conn, read_at)?.ok())
+    Ok(())
+}
+
+/// The waiting proposals before `end` whose rows have a mark, by their numbers. Drafted ones ascend, so one search finds all.
+pub(super) fn find_marked(
+    conn: &Connection,
+    marks: &RowStates,
+    piece: &Piece,
+    end: usize,
+) -> Result<Vec<(usize, RowState)>, DbError> {
+    let (rows, mut marked, mut end_of_searches) = (&piece.proposals.rows, Vec::new(), end);
+    if let (Some(edits), [first, .., last]) = (&piece.edits, &rows[piece.next..end]) {
+        let range =
+            Range { after: Some(first.key.position()), through: last.key.position(), rows: 0 };
+        for (key, mark) in marks.within(conn, &range, usize::MAX)? {
+            marked.extend(edits.find(encoded(&key, &mut Vec::new())).map(|at| (at, mark)));
+        }
+        end_of_searches = piece.next + 1;
+    }
+    for (at, row) in rows.iter().enumerate().take(end_of_searches).skip(piece.next) {
+        marked.extend(marks.get(conn, &row.key)?.map(|mark| (at, mark)));
+    }
+    Ok(marked)
 }
 
 fn encoded<'k>(key: &'k Key, buffer: &'k mut Vec<u8>) -> &'k [u8] {

@@ -8,7 +8,8 @@ use parking_lot::Mutex;
 use crate::db::Range;
 use crate::db::violation::RowError;
 use crate::function::Resolver;
-use crate::pages::Edits;
+use crate::pages::{Edits, Obstacle};
+use crate::runner::log::block::Fingerprint;
 use crate::statement::key::Key;
 
 /// The values of a row that gets one short text from a number.
@@ -33,6 +34,9 @@ pub(crate) struct Proposals {
     pub is_inexact: bool,
     /// Whether each had its parents when it was made; see [`super::parents`].
     pub had_parents: bool,
+    /// If they are drafted: for each one that [empties a cell](crate::runner::log::emptied), the fingerprint of its whole
+    /// row once it is stored. Empty if none needs that.
+    pub whole_rows: Vec<Option<Fingerprint>>,
 }
 
 impl Proposals {
@@ -105,6 +109,8 @@ pub(crate) struct Piece {
     pub block: Option<(std::ops::Range<usize>, Vec<u8>)>,
     /// One edit for each proposal, if their leaves are drafted.
     pub edits: Option<Arc<Edits>>,
+    /// Why they are not drafted, although the statement may edit pages.
+    pub obstacle: Option<Obstacle>,
     /// What the user's functions have answered, if the condition may have to be checked again.
     pub answers: Mutex<Resolver>,
 }

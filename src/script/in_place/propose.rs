@@ -94,7 +94,7 @@ impl Evaluation<'_> {
                     }
                 }
             }
-            push(query, row, key, into).map(|()| true)
+            push((conn, query), row, key, into).map(|()| true)
         })?;
         if !continues? {
             return Ok(false);
@@ -185,7 +185,7 @@ impl Piece {
     /// Puts one of `answers` in the place of each proposal's new value number `column`, which is a placeholder. `None`
     /// unless there is exactly one for each, and `SQLite` would return it unchanged.
     pub fn with_answers(self, query: &Query, column: usize, answers: &[&Datum]) -> Option<Self> {
-        let Proposals { mut rows, bytes: old, mut is_inexact, had_parents } = self.proposals;
+        let Proposals { mut rows, bytes: old, mut is_inexact, had_parents, .. } = self.proposals;
         let is_nan = |answer: &&Datum| matches!(answer, Datum::Real(real) if real.is_nan());
         if rows.len() != answers.len() || !self.verdicts.is_empty() || answers.iter().any(is_nan) {
             return None;
@@ -201,7 +201,8 @@ impl Piece {
             bytes.extend_from_slice(rest);
             row.bounds = [moved, moved + guards - start, moved + new - start, bytes.len()];
         }
-        Some(Self { proposals: Proposals { rows, bytes, is_inexact, had_parents }, ..self })
+        let proposals = Proposals { rows, bytes, is_inexact, had_parents, ..Proposals::default() };
+        Some(Self { proposals, ..self })
     }
 }
 
@@ -215,7 +216,7 @@ fn cut_short(piece: Piece, range: Range) -> Piece {
 
 #[inline]
 fn push(
-    query: &Query,
+    (conn, query): (&Connection, &Query),
     row: &ScannedRow<'_>,
     key: Key,
     into: &mut Proposals,
@@ -230,7 +231,7 @@ fn push(
     let mut affinities = query.affinities.iter().copied();
     let mut add = |value: ValueRef<'_>| {
         let affinity = affinities.next().unwrap_or(Affinity::Blob);
-        into.is_inexact |= !encode_as_stored(value, affinity, &mut into.bytes);
+        into.is_inexact |= !encode_converted(conn, value, affinity, &mut into.bytes);
     };
     for (width, column) in query.widths.iter().zip(column..) {
         match (*width, row.get(column)?) {
@@ -244,6 +245,27 @@ fn push(
     bounds[3] = into.bytes.len();
     into.rows.push(Proposal { key, bounds });
     Ok(())
+}
+
+/// As [`encode_as_stored`], but asks `SQLite` where only that can tell.
+#[inline]
+fn encode_converted(
+    conn: &Connection,
+    value: ValueRef<'_>,
+    affinity: Affinity,
+    out: &mut Vec<u8>,
+) -> bool {
+    let start = out.len();
+    if encode_as_stored(value, affinity, out) {
+        return true;
+    }
+    // After a failure, the statement that stores the value converts it.
+    let Ok(stored) = affinity.convert(conn, value) else { return false };
+    if let Some(stored) = stored {
+        out.truncate(start);
+        db::encode(stored.as_ref(), out);
+    }
+    true
 }
 
 /// Encodes the value that a column of this affinity stores for `value`. Where only `SQLite` can tell, encodes `value`
@@ -276,11 +298,20 @@ pub(super) fn encode_as_stored(value: ValueRef<'_>, affinity: Affinity, out: &mu
         }
         (ValueRef::Real(r), Integer | Numeric) => (value, r.fract().abs() > 0.0),
         (ValueRef::Real(r), Real) => (value, r != 0.0 || r.is_sign_positive()),
-        (ValueRef::Text(text), _) => (value, !may_be_number(text)),
+        (ValueRef::Text(text), _) => match short_integer(text) {
+            Some(n) if affinity == Real => (ValueRef::Real(n as f64), true),
+            Some(n) => (ValueRef::Integer(n), true),
+            None => (value, !may_be_number(text)),
+        },
         _ => (value, false),
     };
     db::encode(stored, out);
     is_exact
+}
+
+/// The number that `text` spells with nothing but a sign and so few digits that a `REAL` holds it exactly.
+fn short_integer(text: &[u8]) -> Option<i64> {
+    str::from_utf8(Some(text).filter(|text| text.len() <= 14)?).ok()?.parse().ok()
 }
 
 /// Whether a numeric column might take this text for a number.

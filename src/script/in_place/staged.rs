@@ -14,21 +14,21 @@ use std::path::{Path, PathBuf};
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
-use super::calls;
 use super::pins::Pins;
 use super::proposal::{Piece, Proposal, Proposals, Verdict};
 use super::propose::{Evaluation, PIECE_BYTES};
-use super::recheck;
 use super::write::{Source, Writer};
+use super::{calls, edits, recheck};
 use crate::analyse::query::Rows;
 use crate::analyse::rehearse::place;
 use crate::db::expr::row_error;
 use crate::db::mapped::SpillWriter;
 use crate::db::violation::RowError;
-use crate::db::{self, DbError, Pick, Position, Range, Splitter, Sql};
+use crate::db::{self, DbError, Pick, Position, Range, Splitter, Sql, WalMark};
 use crate::function;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
+use crate::job::ordered::{Cut, ordered};
 use crate::runner::Runner;
 use crate::runner::conflicts::left::{LeftRow, shown};
 use crate::runner::conflicts::rules::{RowState, RowStates};
@@ -40,6 +40,8 @@ use crate::statement::key::{Key, take};
 pub(super) const FRAME_ROWS: usize = 2000;
 /// The most rows that may fail in a statement that is evaluated whole: each takes evaluations of its own to find.
 const FAILURES_MAX: usize = 1000;
+/// The most threads that draft the leaves of stored proposals: bounds the memory.
+const DRAFTERS_MAX: usize = 8;
 
 /// The proposals of one snapshot, in a file without a name.
 pub(super) struct Spill {
@@ -117,22 +119,55 @@ pub(crate) fn run(
     calls::discard_answers(runner)?;
     let (table, marks, batched) =
         (runner.ledger.table("staged"), runner.marks.clone(), writer.batched);
-    let (mut next, total, id) =
+    let (start, total, id) =
         (writer.change.counters.rows_passed, writer.change.rows_total, runner.job.id());
-    let cold_pages = writer.cold_pages.clone();
-    writer.write_all(runner, &mut |_| {
-        if next >= total {
-            return Ok(None);
-        }
+    let drafting = edits::find_tree(runner, writer)?.zip(writer.feed.clone());
+    let (cold_pages, keeps_undo) = (writer.cold_pages.clone(), runner.ledger.keeps_undo);
+    let load = |next: u64| -> Result<(u64, Piece)> {
         let (piece, _) = reading.resolve(&batched.query.calls, |conn| {
+            let read_at = WalMark::before_snapshot(conn);
             let (skipped, proposals) = read_frame(conn, id, &table, next)?;
             let mut piece = Piece { proposals, next: skipped, others_seen, ..Piece::default() };
             recheck::before_lock(conn, batched, &marks, &mut piece)?;
+            if let Some((tree, feed)) = &drafting {
+                edits::draft((conn, read_at), (tree, feed, Source::Staged), &mut piece)?;
+                if piece.edits.is_some() {
+                    feed.prepare(Some(conn), &mut piece, usize::MAX, keeps_undo)?;
+                }
+            }
             Ok(piece)
         })?;
-        cold_pages.read(reading, &piece.proposals)?;
-        next += piece.waiting() as u64;
-        Ok(Some(piece))
+        if piece.edits.is_none() {
+            cold_pages.read(reading, &piece.proposals)?;
+        }
+        Ok((next, piece))
+    };
+    let cut: Cut<'_, u64> = &|hand_out| {
+        let (sql, mut next) =
+            (format!("SELECT min(first) FROM {table} WHERE first > ?1"), Some(start));
+        while let Some(first) = next.filter(|first| *first < total && hand_out(*first)) {
+            next = reading
+                .snapshot(|conn| Ok(conn.value("read stored proposals", &sql, [first])?))?;
+        }
+        Ok(())
+    };
+    let threads = runner.job.threads().min(DRAFTERS_MAX);
+    std::thread::scope(|scope| {
+        // Only drafts are worth other threads. A `DELETE` must be checked just before its write.
+        let ahead =
+            drafting.as_ref().map(|_| ordered(scope, (threads, 2 * threads + 4), cut, &load));
+        let (mut ahead, mut next) = (ahead.transpose()?, start);
+        writer.write_all(runner, &mut |_| {
+            if next >= total {
+                return Ok(None);
+            }
+            // If a frame is missing, loading it reports the damage.
+            let loaded = ahead.as_mut().and_then(Iterator::next).transpose()?;
+            let (_, piece) =
+                loaded.filter(|(first, _)| *first == next).map_or_else(|| load(next), Ok)?;
+            next += piece.waiting() as u64;
+            Ok(Some(piece))
+        })
     })
 }
 

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use rusqlite::Connection;
 
-use super::edits::Planned;
+use super::edits::{Planned, find_marked};
 use super::feed::{Feed, Written};
 use super::parents::Parents;
 use super::pins::Pins;
@@ -229,8 +229,7 @@ impl Batch<'_> {
             Some(Frontier::Snapshot(last)) => *last,
             _ => piece.last_write_id,
         };
-        for row in &piece.proposals.rows[piece.next..end] {
-            let Some(mark) = marks.get(conn, &row.key)? else { continue };
+        for (at, mark) in find_marked(conn, marks, piece, end)? {
             let verdict = match self.pass.and_then(|pass| pass.why_left(&mark)) {
                 Some(why) => Verdict::Left(why),
                 None if mark.note <= last_write_id => continue,
@@ -240,7 +239,7 @@ impl Batch<'_> {
                 None if self.gives_up && !mark.is_gone => Verdict::Left(KEEPS_CHANGING),
                 None => Verdict::Skipped,
             };
-            piece.verdicts.insert(row.key.clone(), verdict);
+            piece.verdicts.insert(piece.proposals.rows[at].key.clone(), verdict);
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ use super::parents::Parents;
 use super::proposal::Piece;
 use super::propose::{Evaluation, GRAIN_MAX, PIECE_BYTES};
 use super::range_cost::RangeCost;
-use super::write::Writer;
+use super::write::{Source, Writer};
 use super::{edits, recheck};
 use crate::analyse::Batched;
 use crate::db::{KeyKind, Range, Splitter, Sql, Table, WalMark};
@@ -92,8 +92,8 @@ impl Walk<'_> {
             if let Some(parents) = &self.parents {
                 piece.proposals.had_parents = parents.exist_for_all(conn, &piece.proposals)?;
             }
-            if let (Some(tree), Some(Feed::Update(update))) = (&self.tree, &self.feed) {
-                piece.edits = edits::draft((conn, read_at), (tree, update), &piece)?;
+            if let (Some(tree), Some(feed)) = (&self.tree, &self.feed) {
+                edits::draft((conn, read_at), (tree, feed, Source::Ranges), &mut piece)?;
             }
             took = began.elapsed();
             Ok(Piece { last_write_id, others_seen, ..piece })
@@ -167,9 +167,6 @@ pub(super) fn walk(
     // SQLite converts the text that a function returns to the database's encoding.
     let is_utf8 = runner.job.conn().setting::<String>("encoding")? == "UTF-8";
     let tree = edits::find_tree(runner, writer)?;
-    if tree.is_some() {
-        runner.job.start_yielding_readers();
-    }
     let edits_every_row = tree.is_some() && batched.query.takes_every_row();
     let lacks_rowids = table.key_kind == KeyKind::Rowid
         && !table.has_every_rowid(runner.job.conn(), rows_total)?;

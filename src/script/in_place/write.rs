@@ -12,6 +12,7 @@ use super::cold_pages::ColdPages;
 use super::edits::Planned;
 use super::fan_out;
 use super::feed::Feed;
+use super::method::Tally;
 use super::parents::Parents;
 use super::pins::Pins;
 use super::proposal::{Piece, Verdict};
@@ -72,6 +73,7 @@ pub(crate) struct Writer<'w> {
     /// As it was last committed.
     pub change: ChangeRow,
     pub feed: Option<Feed>,
+    pub(super) method: Tally,
     /// How the statement is tied to an earlier copy or a later `DELETE`.
     pub pins: Pins,
     pub parents: Parents,
@@ -118,6 +120,7 @@ impl<'w> Writer<'w> {
             pass: Self::pass(step, batched, &change, staged).filter(|_| source != Source::Followed),
             cold_pages: Arc::new(ColdPages::new(runner, batched, source)?),
             feed,
+            method: Tally::default(),
             others,
             finds_collisions: batched.may_replace(),
             to_verify: None,
@@ -211,6 +214,13 @@ impl<'w> Writer<'w> {
             balance.waiting += waited;
             if has_calls && is_walk {
                 balance.report(runner)?;
+            }
+            if is_walk {
+                self.method.record(
+                    runner,
+                    self.step.position,
+                    self.queue.is_empty() && has_ended,
+                )?;
             }
             if self.queue.is_empty() && has_ended {
                 runner.job.pace.finish_gap();
@@ -429,6 +439,8 @@ impl<'w> Writer<'w> {
 
     fn committed(&mut self, runner: &mut Runner<'_, '_>, stored: Stored) -> Result<()> {
         self.suspects = self.suspects.saturating_mul(2);
+        let obstacle = self.queue.front().and_then(|piece| piece.obstacle.as_ref());
+        self.method.count(stored.attempted, stored.edited.rows, obstacle);
         let mut written = Vec::new();
         for end in stored.ends {
             let Some(piece) = self.queue.front_mut() else { break };

@@ -5,6 +5,7 @@ pub(crate) mod cheaper;
 mod copies;
 mod dependents;
 mod disk;
+mod fill;
 mod matches;
 pub(crate) mod sample;
 mod stamps;
@@ -42,6 +43,7 @@ use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::job::panics::caught;
 use crate::job::progress::listen;
+use crate::job::report::FillMethod;
 use crate::job::report::planned::{ScriptPlan, StatementPlan, Warning};
 use crate::migration::Migration;
 use crate::migration::script::{Action, Temporary};
@@ -207,6 +209,10 @@ fn plan_file(
         let (seconds, footprint) =
             try_step(live, sample, (steps, at, way), options, (&mut planned, &mut warnings))?;
         computing.push(seconds);
+        if way != Way::InPlace || step.rebuild.is_some() || step.online_alter.is_some() {
+            planned.fill = FillMethod::default();
+        }
+        fill::judge_schema(conn, sample, (step, options), &mut planned.fill)?;
         let of_writes = write_cost(step, &planned).filter(|_| stamps.records_writes(step));
         planned.fleet = stamps.pass(conn, sample, &steps[at..])?.or(of_writes);
         let unsampled = written::beyond_the_sample(conn, step)?;

@@ -188,6 +188,8 @@ pub(super) fn try_batched(
     let scale = counted.rows.map_or(scale, |rows| ratio(rows, proposed));
     planned.rows_matching = proposed;
     planned.sample = shown_rows(conn, batched, &proposals)?;
+    planned.fill =
+        super::fill::judge_rows(sample, batched, &proposals, (matching, planned.rows_total))?;
     let dependents =
         &Dependent::all(sample, batched, counted.cascade, (matching, planned.rows_total))?;
     let before = Layout::read(conn, batched, dependents)?;

@@ -48,6 +48,7 @@ use crate::db::{self, DbError, Doing, KeyKind, Sql, SqliteVersion, Table};
 use crate::job::application::sqlite_version;
 use crate::job::monitor::Bottleneck;
 use crate::job::options::RunOptions;
+use crate::job::report::FillMethod;
 use crate::job::triggers;
 use crate::migration::script::Ddl;
 
@@ -143,6 +144,10 @@ pub(crate) struct Ledger {
     /// The positions of the statements that are known to have changed no orphans ([`crate::runner::log::orphans`]).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub had_parents: Vec<i64>,
+    /// How the last statements that update large tables store their rows, by their positions. It is only shown, and so
+    /// needs no version.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub fill_methods: Vec<(usize, FillMethod)>,
     /// Whether this run of the file is one of many.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub repeats: bool,
@@ -255,6 +260,12 @@ pub(crate) struct Record {
 }
 
 impl Ledger {
+    /// How the statement at `position` stores its rows; empty unless it has begun to update a large table.
+    pub fn fill_method(&self, position: usize) -> FillMethod {
+        let found = self.fill_methods.iter().find(|(own, _)| *own == position);
+        found.map(|(_, method)| method.clone()).unwrap_or_default()
+    }
+
     /// The ledger of a file that has not begun, with the present time.
     pub fn new(conn: &Connection) -> Result<Self, DbError> {
         let now = conn.value("read the time", "SELECT strftime('%Y-%m-%d %H:%M:%f')", [])?;

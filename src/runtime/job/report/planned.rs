@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
+use super::FillMethod;
 use crate::db::Datum;
 use crate::job::btree;
 use crate::job::options::RunOptions;
@@ -106,6 +107,9 @@ pub struct StatementPlan {
     #[serde(skip)]
     #[doc(hidden, alias = "internal")]
     pub merges_search_index: bool,
+    /// How it stores its rows, if it updates a large table in place.
+    #[serde(flatten)]
+    pub fill: FillMethod,
     /// Why it is evaluated whole before its first write, if it is.
     pub evaluated_whole: Option<String>,
     /// The rows that it goes through.

@@ -1,6 +1,8 @@
 //! The report of a run of a SQL file.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
+
+use crate::pages::Obstacle;
 
 /// What the statements of a SQL file have done, over all runs.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -126,6 +128,32 @@ pub struct CopyProof {
     pub rows_after: Option<u64>,
 }
 
+/// How an `UPDATE` in place stores the rows of a large table. All fields are `None` for other statements.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FillMethod {
+    /// `pages` if dotfill writes most rows into the table's pages itself, and otherwise `rows`.
+    #[serde(rename = "fill_method")]
+    pub method: Option<String>,
+    /// Why as rows: a clause that follows "because".
+    #[serde(rename = "fill_method_reason")]
+    pub reason: Option<String>,
+    /// What would allow pages, if anything does.
+    #[serde(rename = "fill_method_remedy")]
+    pub remedy: Option<String>,
+}
+
+impl FillMethod {
+    #[doc(hidden, alias = "internal")]
+    pub fn of(obstacle: Option<&Obstacle>) -> Self {
+        Self {
+            method: Some(if obstacle.is_some() { "rows" } else { "pages" }.to_owned()),
+            reason: obstacle.map(Obstacle::to_string),
+            remedy: obstacle.and_then(Obstacle::remedy).map(str::to_owned),
+        }
+    }
+}
+
 /// What one statement has done, over all runs.
 #[derive(Clone, Debug, Default, Serialize)]
 #[non_exhaustive]
@@ -136,6 +164,9 @@ pub struct StatementReport {
     pub sql: String,
     /// `update`, `delete`, `insert` or `rebuild` if it runs in batches; `None` if it runs in one transaction.
     pub verb: Option<String>,
+    /// How it stores its rows, if it updates a large table in place.
+    #[serde(flatten)]
+    pub fill: FillMethod,
     /// Whether it is done and verified.
     pub is_done: bool,
     /// The rows that it goes through.

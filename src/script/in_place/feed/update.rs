@@ -19,7 +19,7 @@ use crate::db::quote::{ident, list};
 use crate::db::{DbError, Doing, KeyKind, Sql, Table};
 use crate::in_place::proposal::{Proposal, Proposals};
 use crate::runner::log::block::{Block, Shape, Tables, fingerprint};
-use crate::runner::log::emptied::Defaults;
+use crate::runner::log::emptied::{Defaults, Sealer};
 use crate::runner::log::likeness::Describer;
 use crate::statement::key::{Key, take, values};
 use crate::statement::ledger::AddedColumn;
@@ -118,6 +118,7 @@ pub(crate) struct Update {
     shape: Shape,
     defaults: Defaults,
     describer: Option<Arc<Describer>>,
+    sealer: Option<Arc<Sealer>>,
 }
 
 impl Update {
@@ -143,6 +144,7 @@ impl Update {
             key_width,
             has_rowids: table.key_kind != KeyKind::WithoutRowid,
             describer: None,
+            sealer: None,
             defaults: Defaults::of(table, &columns),
             shape: Shape { table: table.name.clone(), verb: Verb::Update, columns, guards },
         })
@@ -174,6 +176,35 @@ impl Update {
         self.describer.is_some()
     }
 
+    /// Lets [`Self::seal`] find the fingerprints that an undo log needs.
+    pub fn add_sealer(&mut self, conn: &Connection, table: &Table) -> Result<(), DbError> {
+        self.sealer = Sealer::new(conn, table, &self.shape)?.map(Arc::new);
+        Ok(())
+    }
+
+    /// Reads [`Proposals::whole_rows`] for the proposals with these ascending `numbers`. Returns whether any has changed.
+    pub fn seal(
+        &self,
+        conn: &Connection,
+        proposals: &mut Proposals,
+        numbers: impl Iterator<Item = usize>,
+    ) -> Result<bool, DbError> {
+        let Some(sealer) = &self.sealer else { return Ok(false) };
+        let numbers: Vec<usize> =
+            numbers.filter(|at| self.empties_cell(proposals, &proposals.rows[*at])).collect();
+        if numbers.is_empty() {
+            return Ok(false);
+        }
+        let rows = numbers.iter().map(|at| &proposals.rows[*at]);
+        let rows: Vec<_> = rows.map(|row| (&row.key, proposals.new_values(row))).collect();
+        let (found, mut has_changed) = (sealer.fingerprint_rows(conn, &rows)?, false);
+        proposals.whole_rows.resize(proposals.rows.len(), None);
+        for (at, found) in numbers.into_iter().zip(found) {
+            has_changed |= proposals.whole_rows[at].replace(found) != Some(found);
+        }
+        Ok(has_changed)
+    }
+
     fn new_block(&self) -> Block {
         Block { shapes: vec![self.shape.clone()], ..Block::default() }
     }
@@ -188,9 +219,14 @@ impl Update {
     ) -> Result<Vec<u8>, DbError> {
         let mut block = self.new_block();
         block.entries.reserve(rows.size_hint().0);
-        for row in rows.map(|at| &proposals.rows[at]) {
+        let sealer = self.sealer.as_ref().filter(|_| !proposals.whole_rows.is_empty());
+        block.shapes.extend(sealer.map(|sealer| sealer.shape.clone()));
+        for at in rows {
+            let (row, whole) =
+                (&proposals.rows[at], proposals.whole_rows.get(at).copied().flatten());
             let old = if keeps_undo { proposals.old(row) } else { &[] };
-            block.push(0, (row.key.clone(), None), old, fingerprint(proposals.written(row)));
+            let written = whole.unwrap_or_else(|| fingerprint(proposals.written(row)));
+            block.push(usize::from(whole.is_some()), (row.key.clone(), None), old, written);
         }
         if let Some((describer, conn)) = self.describer.as_ref().zip(conn) {
             describer.describe(conn, &mut block, 0)?;
@@ -306,7 +342,7 @@ impl Update {
     }
 
     #[inline]
-    pub fn empties_cell(&self, proposals: &Proposals, row: &Proposal) -> bool {
+    fn empties_cell(&self, proposals: &Proposals, row: &Proposal) -> bool {
         self.defaults.is_emptied(proposals.old(row), values(proposals.new_values(row)))
     }
 

@@ -32,8 +32,18 @@ impl Batch<'_> {
 
         // A block may read its rows, so it is made before their pages are replaced.
         let mut blocks = Vec::new();
-        for (piece, Selection { numbers, omitted, .. }) in queue.iter_mut().zip(splice.selections())
-        {
+        for (number, piece) in queue.iter_mut().enumerate().take(splice.selections().len()) {
+            let Selection { numbers, omitted, .. } = &splice.selections()[number];
+            if !piece.proposals.whole_rows.is_empty() {
+                self.drain.mark_all_columns();
+                // Only a row in a confirmed draft is known to have the other cells that its reader has seen.
+                for unconfirmed in [splice.redrafted(), splice.declined()] {
+                    let unconfirmed = unconfirmed[number].iter().copied();
+                    if update.seal(conn, &mut piece.proposals, unconfirmed)? {
+                        piece.block = None;
+                    }
+                }
+            }
             let made = piece.block.take().filter(|(made, _)| made == numbers && omitted.is_empty());
             let wanted = numbers.clone().filter(|at| omitted.binary_search(at).is_err());
             let make =

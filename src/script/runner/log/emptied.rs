@@ -6,7 +6,7 @@
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
-use super::block::{Block, Shape, Tables, fingerprint, read_rows};
+use super::block::{Block, Fingerprint, Shape, Tables, fingerprint, read_rows};
 use crate::analyse::Verb;
 use crate::db::effects::application_triggers;
 use crate::db::{self, Affinity, Datum, DbError, Doing, Table};
@@ -49,6 +49,48 @@ impl Defaults {
                     && values(old).nth(at).is_some_and(|old| old != new && !is_empty(old))
             }
         })
+    }
+}
+
+/// Finds the fingerprints of [`Block::seal`] before the rows are written. They hold for as long as the other cells stay.
+#[derive(Debug)]
+pub(crate) struct Sealer {
+    table: Table,
+    /// That of the entries in which a cell is emptied.
+    pub shape: Shape,
+    /// The same without the written columns.
+    unwritten: Shape,
+}
+
+impl Sealer {
+    /// For a block that has only `shape`. Returns `None` if its fingerprints need no other cells.
+    pub fn new(conn: &Connection, table: &Table, shape: &Shape) -> Result<Option<Self>, DbError> {
+        let block = Block { shapes: vec![shape.clone()], ..Block::default() };
+        let others = block.other_columns(conn, table, shape)?;
+        if others.is_empty() || crate::compat::rollback::is_lenient() {
+            return Ok(None);
+        }
+        let shape = Shape { guards: [&shape.guards[..], &others].concat(), ..shape.clone() };
+        let unwritten = Shape { columns: Vec::new(), ..shape.clone() };
+        Ok(Some(Self { table: table.clone(), shape, unwritten }))
+    }
+
+    /// The fingerprint that the row at each key has once it holds the encoded values beside that key.
+    pub fn fingerprint_rows(
+        &self,
+        conn: &Connection,
+        rows: &[(&Key, &[u8])],
+    ) -> Result<Vec<Fingerprint>, DbError> {
+        let keys: Vec<&Key> = rows.iter().map(|(key, _)| *key).collect();
+        let (mut found, mut whole) = (vec![Fingerprint::default(); rows.len()], Vec::new());
+        read_rows(conn, &self.table, &self.unwritten, &keys, &mut |at, others| {
+            whole.clear();
+            whole.extend_from_slice(others);
+            whole.extend_from_slice(rows[at].1);
+            found[at] = fingerprint(&whole);
+        })
+        .doing("read the other cells of rows")?;
+        Ok(found)
     }
 }
 

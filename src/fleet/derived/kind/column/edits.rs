@@ -19,7 +19,7 @@ use crate::job::Job;
 use crate::job::edits::Planner;
 use crate::job::error::Result;
 use crate::job::state::{ChangeRow, Counters, Strategy};
-use crate::pages::{Edits, Selection, Splice, Tree};
+use crate::pages::{Edits, Obstacle, Selection, Splice, Tree};
 
 /// The edits for some [`PackedRows`], one for each.
 #[derive(Debug)]
@@ -62,6 +62,12 @@ impl Target {
         let tree = job.find_editable_tree(&self.table, &|conn| {
             Tree::for_update(conn, &self.table.name, columns, &key)
         })?;
+        if let Some(obstacle) = tree.as_ref().err().filter(|it| **it != Obstacle::SmallTable) {
+            let remedy = obstacle.remedy().filter(|_| *obstacle != Obstacle::ForeignKey);
+            let remedy = remedy.map(|remedy| format!("; {remedy}")).unwrap_or_default();
+            let column = self.column_sql();
+            job.monitor.note(&format!("fills {column} row by row, because {obstacle}{remedy}"));
+        }
         Ok(tree.ok())
     }
 

@@ -1,0 +1,81 @@
+//! Finds out whether a running `UPDATE` stores most of its rows as [edits](super::edits), and keeps that for `run` and `status`.
+
+use crate::job::error::Result;
+use crate::job::report::FillMethod;
+use crate::job::thresholds::thresholds;
+use crate::pages::Obstacle;
+use crate::runner::Runner;
+
+/// The ledger is saved with each statement, so it keeps the methods of only so many.
+const KEPT_MAX: usize = 64;
+/// The reason if the rows were drafted, and their transaction has not used that.
+const SMALL_BATCHES: Obstacle = Obstacle::Other("each batch changes only a few pages");
+
+/// The rows that this run has stored of one statement.
+#[derive(Default)]
+pub(super) struct Tally {
+    /// Whether the statement is an `UPDATE` of a large table. Others have no method.
+    applies: bool,
+    /// What keeps all its rows from being edits.
+    obstacle: Option<Obstacle>,
+    edited: u64,
+    /// The other rows, by their reasons.
+    unedited: Vec<(Obstacle, u64)>,
+}
+
+impl Tally {
+    /// Takes what is known before the first row.
+    pub fn expect(&mut self, obstacle: Option<&Obstacle>) {
+        (self.applies, self.obstacle) =
+            (obstacle != Some(&Obstacle::SmallTable), obstacle.cloned());
+    }
+
+    /// Counts a transaction that has stored so many `rows`, beginning with a piece that has this `obstacle`.
+    pub fn count(&mut self, rows: u64, edited: u64, obstacle: Option<&Obstacle>) {
+        self.edited += edited;
+        let reason = if edited > 0 {
+            Obstacle::LargeRows
+        } else {
+            obstacle.cloned().unwrap_or(SMALL_BATCHES)
+        };
+        let rows = rows.saturating_sub(edited);
+        match self.unedited.iter_mut().find(|(other, _)| *other == reason) {
+            Some((_, count)) => *count += rows,
+            None => self.unedited.push((reason, rows)),
+        }
+    }
+
+    /// Stores the method of statement number `position` if it has changed. The first batches are small, so a few rows
+    /// decide nothing unless the statement `has_ended`.
+    pub fn record(
+        &self,
+        runner: &mut Runner<'_, '_>,
+        position: usize,
+        has_ended: bool,
+    ) -> Result<()> {
+        if !self.applies {
+            return Ok(());
+        }
+        let unedited: u64 = self.unedited.iter().map(|(_, rows)| rows).sum();
+        let is_decided =
+            unedited + self.edited > if has_ended { 0 } else { thresholds().paged_rows };
+        let main = self.unedited.iter().max_by_key(|(_, rows)| *rows).map(|(obstacle, _)| obstacle);
+        let main = main.filter(|_| is_decided && unedited > self.edited);
+        let refuted = runner.job.has_refuted_edits().then_some(&Obstacle::Refuted);
+        let obstacle = self.obstacle.as_ref().or(refuted).or(main);
+
+        let (method, known) = (FillMethod::of(obstacle), runner.ledger.fill_method(position));
+        // What an earlier run has found stays until this one knows better.
+        if known == method || known.method.is_some() && obstacle.is_none() && !is_decided {
+            return Ok(());
+        }
+        runner.transact(|_, ledger| {
+            let methods = &mut ledger.fill_methods;
+            methods.retain(|(other, _)| *other != position);
+            methods.push((position, method.clone()));
+            methods.drain(..methods.len().saturating_sub(KEPT_MAX));
+            Ok(())
+        })?;
+        Ok(())
+    }
+}

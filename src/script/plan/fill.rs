@@ -1,0 +1,95 @@
+//! Predicts whether an `UPDATE` in place will [edit pages](crate::in_place::edits).
+
+use rusqlite::Connection;
+use rusqlite::config::DbConfig;
+
+use super::sample::Sample;
+use crate::analyse::rehearse::Step;
+use crate::analyse::{Batched, Verb};
+use crate::connection::enforce_foreign_keys;
+use crate::db::{DbError, Doing, Sql};
+use crate::in_place::edits::find_obstacle;
+use crate::in_place::proposal::Proposals;
+use crate::job::options::RunOptions;
+use crate::job::report::FillMethod;
+use crate::job::thresholds::thresholds;
+use crate::locked::estimate::ratio;
+use crate::pages::{self, Obstacle, find_obstacle_to_update};
+use crate::runner::replicated;
+use crate::statement::key::Key;
+
+const WHAT: &str = "find out whether pages can be edited";
+/// With fewer changed rows in an average leaf, over a quarter of the leaves have none, and edits are sparse.
+const DENSE_ROWS_PER_LEAF: f64 = 1.4;
+
+/// The method that the rows allow. The statement changes so many `matching` ones of a `total`, and `proposals` are some.
+pub(super) fn judge_rows(
+    sample: &Sample,
+    batched: &Batched,
+    proposals: &Proposals,
+    (matching, total): (u64, u64),
+) -> Result<FillMethod, DbError> {
+    let is_large = batched.verb == Verb::Update && total > thresholds().paged_rows;
+    let Some(table) = batched.target.as_ref().filter(|_| is_large) else {
+        return Ok(FillMethod::default());
+    };
+    let sql = "SELECT payload FROM dbstat WHERE name = ?1 AND aggregate = 1";
+    let bytes = sample.conn.first(WHAT, sql, [&table.name], |row| row.get(0))?.unwrap_or(0);
+    let rows_per_leaf = sample.page_bytes * ratio(table.count_rows(&sample.conn)?, bytes);
+    // The changed rows may all lie in one part of the table.
+    let spanned = match &proposals.rows[..] {
+        [first, .., last] if let (Key::Integer(a), Key::Integer(b)) = (&first.key, &last.key) => {
+            a.abs_diff(*b).min(total)
+        }
+        _ => total,
+    };
+    let obstacle = if rows_per_leaf < 1.0 {
+        Some(Obstacle::LargeRows)
+    } else {
+        let is_sparse = rows_per_leaf * ratio(matching, spanned) < DENSE_ROWS_PER_LEAF;
+        (is_sparse && matching > 0 && matching < spanned / 2).then_some(Obstacle::Sparse)
+    };
+    Ok(FillMethod::of(obstacle.as_ref()))
+}
+
+/// Corrects the result of [`judge_rows`] by the options, the `live` database and the schema of the sample.
+pub(super) fn judge_schema(
+    live: &Connection,
+    sample: &Sample,
+    (step, options): (&Step, &RunOptions),
+    method: &mut FillMethod,
+) -> Result<(), DbError> {
+    let Some(batched) = step.batched().filter(|_| method.method.is_some()) else { return Ok(()) };
+    let obstacle = if options.sql.no_pages {
+        Some(Obstacle::Flag)
+    } else if let Some(obstacle) =
+        find_obstacle(batched, replicated::written(live, step)?.is_some())
+    {
+        Some(obstacle)
+    } else if let Some(obstacle) = find_obstacle_in_schema(&sample.conn, step, batched)? {
+        Some(obstacle)
+    } else {
+        pages::obstacle(live)?.map(Obstacle::Other)
+    };
+    if obstacle.is_some() {
+        *method = FillMethod::of(obstacle.as_ref());
+    }
+    Ok(())
+}
+
+/// Asks with the settings of the job's writer, and then restores those of the sample.
+fn find_obstacle_in_schema(
+    conn: &Connection,
+    step: &Step,
+    batched: &Batched,
+) -> Result<Option<Obstacle>, DbError> {
+    let Some(table) = &batched.target else { return Ok(None) };
+    let triggers = DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER;
+    let (fires, enforces) = (conn.db_config(triggers).doing(WHAT)?, conn.setting("foreign_keys")?);
+    conn.set_db_config(triggers, false).doing(WHAT)?;
+    enforce_foreign_keys(conn, step.statement.foreign_keys)?;
+    let obstacle = find_obstacle_to_update(conn, table, &batched.query.sets);
+    enforce_foreign_keys(conn, enforces)?;
+    conn.set_db_config(triggers, fires).doing(WHAT)?;
+    obstacle
+}
