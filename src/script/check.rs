@@ -66,8 +66,9 @@ pub fn check(
         let mut warnings = super::application::warnings(migration, &steps);
         let allowed = crate::warning::allowed(migration);
         let states = if options.sql.in_place { intermediate_states(&steps) } else { Vec::new() };
-        for warning in states.into_iter().take(1).chain(crate::warning::unclosed_comment(migration))
-        {
+        let of_blobs = review::warn_of_blob_handles((&snapshot, &snapshot), &steps, &decision)?;
+        let others = of_blobs.into_iter().chain(crate::warning::unclosed_comment(migration));
+        for warning in states.into_iter().take(1).chain(others) {
             if !allowed.contains(&warning.name.as_str()) {
                 let place = format!("{}:{}", migration.path.display(), warning.line);
                 warnings.push(RunWarning::at(&place, &warning));

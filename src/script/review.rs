@@ -1,5 +1,6 @@
-//! Reviews a file by the schema alone, so the warnings are the same with and without rows.
+//! Reviews a file by the schema alone, so the warnings are the same with and without rows. Only [`blobs`] looks at rows.
 
+mod blobs;
 mod shape;
 mod table;
 mod versions;
@@ -8,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
+pub(super) use self::blobs::warn_of_blob_handles;
 use self::shape::{Shape, children, dependents};
 use self::table::{Change, Finding, subject};
 use self::versions::{Version, freed_name};
@@ -18,7 +20,7 @@ use crate::analyse::{attached, settings};
 use crate::connection::enforce_foreign_keys;
 use crate::db::explain::bytecode;
 use crate::db::quote::ident;
-use crate::db::{self, DbError, Table};
+use crate::db::{self, DbError};
 use crate::job::report::planned::Warning;
 use crate::locked::afterwards::{blocking_name, vacuum_alternative};
 use crate::migration::Migration;
@@ -40,22 +42,10 @@ pub(super) fn replaced_tables(migration: &Migration) -> impl Iterator<Item = &St
 
 /// The warnings about what `steps` may lose. `schema` is as for [`review`].
 pub(super) fn losses(schema: &Connection, steps: &[Step]) -> Result<Vec<Warning>, DbError> {
-    let mut all: Vec<_> = steps.iter().filter_map(|step| lost_blob_writes(schema, step)).collect();
     let is_loss = |warning: &Warning| LOSSES.iter().any(|loss| warning.name == loss.as_str());
-    all.extend(review(schema, steps, false)?.0.into_iter().filter(is_loss));
+    let mut all: Vec<_> = review(schema, steps, false)?.0.into_iter().filter(is_loss).collect();
     all.dedup_by_key(|warning| (warning.line, warning.to_string()));
     Ok(all)
-}
-
-/// The warning for a step that copies a table with BLOB columns. `schema` has that table.
-pub(super) fn lost_blob_writes(schema: &Connection, step: &Step) -> Option<Warning> {
-    let part = step.rebuild.as_ref().filter(|part| part.copies)?;
-    Table::read_to_index(schema, &part.table).ok()?.has_blobs().then(|| {
-        let message =
-            "a write through a BLOB handle (sqlite3_blob_write) during the copy can be lost";
-        let remedy = "see `dotfill guide rebuilds`";
-        Concern::ConcurrentWrite.warning(step.statement.line, message.to_owned(), remedy)
-    })
 }
 
 /// The warnings about `steps`, and how long their changes of the schema took. `schema` is an empty database with the schema that

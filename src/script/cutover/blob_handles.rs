@@ -6,14 +6,70 @@
 
 use rusqlite::{Connection, params_from_iter};
 
+use super::Survey;
 use crate::db::quote::{chain, ident};
 use crate::db::{Affinity, Column, DbError, KeyKind, Range, Sql, Table};
+use crate::lineage::index_types::ObjectId;
+use crate::lineage::{Operation, Role};
 
 const WHAT: &str = "look for blobs";
 
 /// A table is searched in so many short snapshots at most, each of at least so many rows.
 const RANGES_MAX: u64 = 4096;
 const RANGE_ROWS_MIN: u64 = 10_000;
+
+/// The rows that are searched for a warning, at each end of the table.
+const SAMPLE_ROWS: u32 = 10_000;
+
+/// A quick form of [`may_write`], for warnings. A column without a type counts only if it holds a blob, or if the table is too
+/// large to tell. `schema` has the `table`, and `live` has its rows if it exists already.
+pub(crate) fn may_hold_blobs(
+    (live, schema): (&Connection, &Connection),
+    table: &Table,
+) -> Result<bool, DbError> {
+    let columns = writable_columns(schema, table)?;
+    if columns.iter().any(|column| column.is_declared_blob()) {
+        return Ok(true);
+    }
+    // An earlier file of the same plan may create the table, or change its columns.
+    let Ok(present) = Table::read_to_index(live, &table.name) else { return Ok(false) };
+    if let Some(has_blob) = has_blob_sql(live, &present)? {
+        let (name, rowid) = (present.sql(), present.scan.columns());
+        for order in ["ASC", "DESC"] {
+            let rows = format!("main.{name} ORDER BY {rowid} {order} LIMIT {SAMPLE_ROWS}");
+            let sql = format!("SELECT 1 FROM (SELECT {has_blob} AS found FROM {rows}) WHERE found");
+            if live.has(WHAT, &sql, [])? {
+                return Ok(true);
+            }
+        }
+    }
+    let searched = u64::from(2 * SAMPLE_ROWS);
+    Ok(columns.iter().any(|column| is_for_blobs(table, column))
+        && (table.strict || present.count_rows_up_to(live, searched + 1)? > searched))
+}
+
+/// The tables whose rows a cut-over copies, by their names before the file, each with the first step that makes it do so.
+pub(crate) fn list_copied(survey: &Survey) -> Vec<(usize, &str)> {
+    let plan = &survey.plan;
+    let first_step = |at: ObjectId| {
+        let (is_computed, is_dropped) = (plan.computed.contains(&at), plan.objects[at].is_dropped);
+        let copies = |operation: &&Operation| match &operation.role {
+            Role::Rows(rows) => {
+                is_computed && rows.writes.contains(&at) || is_dropped && rows.reads.contains(&at)
+            }
+            Role::Define { object, visits_rows } => is_computed && *object == at && *visits_rows,
+            _ => false,
+        };
+        let step = plan.operations.iter().find(copies).map(|operation| operation.step.index());
+        step.or(is_computed.then_some(0))
+    };
+    let copied = |at| Some((first_step(at)?, plan.objects[at].former_name.as_deref()?));
+    plan.objects.keys().filter_map(copied).collect()
+}
+
+fn is_for_blobs(table: &Table, column: &Column) -> bool {
+    Affinity::of(&column.type_name, table.strict) == Affinity::Blob || column.is_declared_blob()
+}
 
 /// Whether a column that a handle can write is declared as `BLOB`, has no type, or holds a blob.
 /// Also true if the search `must_end` before it can tell.
@@ -22,11 +78,7 @@ pub(crate) fn may_write(
     table: &Table,
     must_end: &dyn Fn() -> bool,
 ) -> Result<bool, DbError> {
-    let is_for_blobs = |column: &&Column| {
-        Affinity::of(&column.type_name, table.strict) == Affinity::Blob
-            || column.type_name.to_ascii_uppercase().contains("BLOB")
-    };
-    if writable_columns(conn, table)?.iter().any(is_for_blobs) {
+    if writable_columns(conn, table)?.iter().any(|column| is_for_blobs(table, column)) {
         return Ok(true);
     }
     let Some(has_blob) = has_blob_sql(conn, table)? else { return Ok(false) };
@@ -50,7 +102,7 @@ pub(super) fn has_blob_sql(conn: &Connection, table: &Table) -> Result<Option<St
 
 fn writable_columns<'t>(conn: &Connection, table: &'t Table) -> Result<Vec<&'t Column>, DbError> {
     let sql = "SELECT term.name FROM pragma_index_list(?1) AS list, pragma_index_info(list.name) AS term \
-               WHERE term.name NOT NULL";
+               WHERE term.name NOT NULL AND list.name NOT GLOB '_dotfill*'";
     let indexed: Vec<String> = conn.all(WHAT, sql, [&table.name], |row| row.get(0))?;
     let is_writable = |column: &&Column| {
         table.key_kind != KeyKind::WithoutRowid && !indexed.contains(&column.name)

@@ -121,6 +121,7 @@ fn plan_each(
             earlier.extend(steps);
             let decision = if let Some(Choice::Copy(copy)) = &choice { copy } else { decision };
             let can_prepare = crate::way::why_replicated(conn, steps)?.is_none();
+            let of_blobs = review::warn_of_blob_handles((conn, &schema), steps, decision)?;
             let (reviewed, on_empty_tables) = review::review(&schema, steps, can_prepare)?;
             let equipment = &ledger.equipment(options);
             let planned = plan_file(
@@ -140,7 +141,7 @@ fn plan_each(
                     plan.warnings.retain(|other| other.name != warning.name);
                     plan.warnings.push(warning.clone());
                 }
-                plan.warnings.extend(reviewed);
+                plan.warnings.extend(of_blobs.into_iter().chain(reviewed));
                 plan.warnings.extend(crate::warning::unclosed_comment(migration));
                 // One statement can give the same warning for each table that it writes.
                 let mut seen = std::collections::BTreeSet::new();
@@ -190,7 +191,7 @@ fn plan_file(
                 "keep a backup if you may need the old contents",
             )
         }));
-        warnings.extend(warning(&sample.conn, &mut ledger, (steps, way), step));
+        warnings.extend(warning(&mut ledger, (steps, way), step));
         if let Some(upkeep) = step.upkeep() {
             let ignored = super::locked::afterwards::why_ignored(conn, upkeep)?;
             warnings.extend(ignored.map(|why| {
@@ -315,17 +316,12 @@ fn not_undone(
         .map(|[_, name, _]| format!("writes to {}, which is not an ordinary table", ident(&name))))
 }
 
-/// How a write of the application can stop `step`, or escape it.
-fn warning(
-    conn: &Connection,
-    ledger: &mut Ledger,
-    (steps, way): (&[Step], Way),
-    step: &Step,
-) -> Option<Warning> {
+/// How a write of the application can stop `step`.
+fn warning(ledger: &mut Ledger, (steps, way): (&[Step], Way), step: &Step) -> Option<Warning> {
     let warning =
         |message, remedy| Concern::ConcurrentWrite.warning(step.statement.line, message, remedy);
     if step.rebuild.is_some() {
-        return review::lost_blob_writes(conn, step);
+        return None;
     }
     let table = step
         .dropped_table()

@@ -32,6 +32,13 @@ pub struct Column {
     pub reads: Vec<String>,
 }
 
+impl Column {
+    #[doc(hidden, alias = "internal")]
+    pub fn is_declared_blob(&self) -> bool {
+        self.type_name.to_ascii_uppercase().contains("BLOB")
+    }
+}
+
 /// Type affinity, by the rules of `SQLite`'s document "Datatypes" section 3.1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Affinity {
@@ -329,8 +336,7 @@ impl Table {
     /// Whether it declares a BLOB column that the application could write through a BLOB handle.
     #[doc(hidden, alias = "internal")]
     pub fn has_blobs(&self) -> bool {
-        let is_blob = |column: &Column| column.type_name.to_ascii_uppercase().contains("BLOB");
-        self.key_kind != KeyKind::WithoutRowid && self.columns.iter().any(is_blob)
+        self.key_kind != KeyKind::WithoutRowid && self.columns.iter().any(Column::is_declared_blob)
     }
 
     /// The table's name, quoted.
