@@ -46,6 +46,7 @@ mod assigned_ids_keep_their_order;
 mod b_trees_are_placed_and_freed_as_pages;
 mod bad_files_are_refused;
 mod batches_give_the_plain_result;
+mod blob_handles_work_or_are_warned_of;
 mod bytes_written_are_counted_and_limited;
 mod catching_up_keeps_ids_apart;
 mod copies_are_verified_again;

@@ -20,7 +20,7 @@ use crate::runner::conflicts::virtual_tables;
 use crate::runner::conflicts::write_log::label;
 use crate::runner::log::capture::{self, Capture};
 use crate::runner::log::schema_undo::Inverse;
-use crate::statement::ledger::Ledger;
+use crate::statement::ledger::{Ledger, anchors};
 
 /// Stops before `step` drops writes that the file has not seen, or a table to which rows refer.
 pub(crate) fn check_drop(
@@ -254,6 +254,7 @@ pub(crate) fn change_schema(
     }
     if let Ddl::DropColumn { table, column } = ddl {
         crate::job::lasting::drop_refusals(conn, table, column)?;
+        anchors::release_column(conn, table, column)?;
     }
     strict::sparing_rows(conn, step, || run(conn).doing("change the schema"))?;
     inverse.map_or(Ok(()), |inverse| record(conn, ledger, step, &inverse))?;

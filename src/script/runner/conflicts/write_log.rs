@@ -131,7 +131,12 @@ impl Ledger {
     /// While the file tracks any table, keeps a `VACUUM` from renumbering those that `steps` write.
     pub fn anchor_written(&self, conn: &Connection, steps: &[Step]) -> Result<(), DbError> {
         let steps = steps.iter().filter(|_| !self.write_logs.is_empty());
-        self.anchor_keyless(conn, steps.flat_map(Step::written_tables))
+        self.anchor_keyless(conn, steps.clone().flat_map(Step::written_tables))?;
+        self.move_anchors(conn, |table| {
+            let writes = steps.clone().flat_map(Step::writes);
+            let own = writes.filter(|(name, _)| name.eq_ignore_ascii_case(table));
+            own.flat_map(|(_, writes)| &writes.updates).collect()
+        })
     }
 
     /// Removes all write logs.

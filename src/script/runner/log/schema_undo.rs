@@ -8,8 +8,8 @@ use crate::db::quote::{ident, list};
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql, Table};
 use crate::migration::script::{Ddl, ParsedSql, Rename};
-use crate::statement::ledger::Ledger;
 pub(crate) use crate::statement::ledger::forms::Inverse;
+use crate::statement::ledger::{Ledger, anchors};
 use crate::text::tokens::Tokens;
 
 /// What became of an [`Inverse`].
@@ -206,8 +206,9 @@ impl Inverse {
                 match is_written(conn, table, column, 0)? {
                     None => return Ok(Applied::Done),
                     Some(true) => return Ok(Applied::written_column(table, column)),
-                    Some(false) => (what, vec![drop]),
+                    Some(false) => anchors::release_column(conn, table, column)?,
                 }
+                (what, vec![drop])
             }
         };
         let mut done = statements.iter().try_for_each(|sql| execute(conn, sql));

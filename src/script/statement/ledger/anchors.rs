@@ -6,15 +6,18 @@
 //! An index of the application does as well if it has existed all the time. The order of `sqlite_schema` shows that, because
 //! `VACUUM` keeps the order of indexes: `_dotfill_since_<n>` is an empty index from a moment when the rowids were right.
 
+mod column;
+
 use std::collections::BTreeSet;
 
 use rusqlite::Connection;
 
+use self::column::Avoided;
 use super::Ledger;
 use super::cutover::prefix;
 use crate::db::quote::ident;
 use crate::db::schema::{Object, Objects};
-use crate::db::{DbError, Doing, Table};
+use crate::db::{DbError, Doing, Sql, Table};
 use crate::job::btree::schema;
 
 const WHAT: &str = "keep the rowids of a table without a key";
@@ -50,7 +53,8 @@ impl Ledger {
     /// Records which indexes exist now. No table that the records name may have been renumbered.
     pub fn date_indexes(&self, conn: &Connection) -> Result<(), DbError> {
         self.drop_index_date(conn)?;
-        conn.execute_batch(&declare_empty(&format!("_dotfill_since_{}", self.n), HOST)).doing(WHAT)
+        conn.execute_batch(&declare_empty(&format!("_dotfill_since_{}", self.n), HOST, None))
+            .doing(WHAT)
     }
 
     pub fn drop_index_date(&self, conn: &Connection) -> Result<(), DbError> {
@@ -80,16 +84,28 @@ impl Ledger {
             if !known.iter().any(|one| one.table.eq_ignore_ascii_case(table)) {
                 let name = free.next().expect("there are more names than anchors");
                 // On the table itself, the statement would read all rows.
-                conn.execute_batch(&declare_empty(&name, HOST)).doing(WHAT)?;
+                conn.execute_batch(&declare_empty(&name, HOST, None)).doing(WHAT)?;
                 names.push((name, Object::existing(conn, table)?.name));
             }
         }
         let mut rows = Vec::new();
         for (name, table) in names {
-            let sql = Some(declare_empty(&name, &table));
+            let sql = Some(declare_anchor(conn, &name, &table, Avoided::default())?);
             rows.push(Object { table, sql, ..Object::existing(conn, &name)? });
         }
         if rows.is_empty() { Ok(()) } else { schema::write(conn, &rows) }
+    }
+
+    /// Moves its anchors off the columns that are `updated` in their tables, and to a column if they have none yet.
+    pub fn move_anchors<'u>(
+        &self,
+        conn: &Connection,
+        updated: impl Fn(&str) -> Vec<&'u String>,
+    ) -> Result<(), DbError> {
+        self.anchors(conn).all()?.into_iter().try_for_each(|anchor| {
+            let updated = &updated(&anchor.table);
+            move_anchor(conn, anchor, Avoided { updated, dropped: None })
+        })
     }
 
     pub fn drop_anchors(&self, conn: &Connection) -> Result<(), DbError> {
@@ -119,6 +135,47 @@ pub(crate) fn list_keyless<'n>(
     Ok(keyless)
 }
 
-fn declare_empty(name: &str, table: &str) -> String {
-    format!("CREATE INDEX {name} ON {} (0) WHERE 0", ident(table))
+/// Moves the anchors of all files off a column that is about to be dropped.
+pub(crate) fn release_column(conn: &Connection, table: &str, column: &str) -> Result<(), DbError> {
+    let avoided = Avoided { updated: &[], dropped: Some(column) };
+    for anchor in Objects::indexes(conn).on_table(table).matching("_dotfill_cut_*_anchor*").all()? {
+        if read_column(conn, &anchor)?.is_some() {
+            move_anchor(conn, anchor, avoided)?;
+        }
+    }
+    Ok(())
+}
+
+/// An anchor is empty, so only its text changes.
+fn move_anchor(conn: &Connection, anchor: Object, avoided: Avoided<'_>) -> Result<(), DbError> {
+    if read_column(conn, &anchor)?.is_some_and(|column| !avoided.has(&column)) {
+        return Ok(());
+    }
+    let sql = Some(declare_anchor(conn, &anchor.name, &anchor.table, avoided)?);
+    if sql == anchor.sql { Ok(()) } else { schema::write(conn, &[Object { sql, ..anchor }]) }
+}
+
+fn read_column(conn: &Connection, anchor: &Object) -> Result<Option<String>, DbError> {
+    let sql = "SELECT name FROM pragma_index_info(?1, 'main') WHERE name NOT NULL";
+    conn.first(WHAT, sql, [&anchor.name], |row| row.get(0))
+}
+
+fn declare_anchor(
+    conn: &Connection,
+    name: &str,
+    table: &str,
+    avoided: Avoided<'_>,
+) -> Result<String, DbError> {
+    let column = match Table::read_to_index(conn, table) {
+        Ok(table) if table.is_keyless() => column::choose(conn, &table, avoided)?,
+        Ok(_) | Err(DbError::Unusable { .. }) => None,
+        Err(error) => return Err(error),
+    };
+    Ok(declare_empty(name, table, column.as_deref()))
+}
+
+fn declare_empty(name: &str, table: &str, column: Option<&str>) -> String {
+    // The column's own collation may exist only in the application.
+    let term = column.map_or_else(|| "0".to_owned(), |name| ident(name) + " COLLATE BINARY");
+    format!("CREATE INDEX {name} ON {} ({term}) WHERE 0", ident(table))
 }
