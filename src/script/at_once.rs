@@ -121,8 +121,8 @@ struct Shared {
 
 impl Shared {
     fn open(db: &Path) -> Result<Self, DbError> {
-        let conn = session::connect(db)?;
-        conn.execute_batch("PRAGMA wal_autocheckpoint = 1000").doing("configure the connection")?;
+        let mut conn = session::connect(db)?;
+        db::checkpoint_automatically(&mut conn)?;
         conn.busy_timeout(Duration::ZERO).doing("configure the connection")?;
         // A ledger that has no row yet has the number 0. Temporary tables serve all files in turn.
         Ledger::default().create_tables_in(&conn, "temp")?;

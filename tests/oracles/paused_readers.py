@@ -30,7 +30,7 @@ SUMS = "SELECT count(*), sum(hits), sum(price), (SELECT n FROM visits) FROM even
 class Application:
     def __init__(self, history):
         self.history = history
-        self.writer, *self.readers = (self.connect(history.folder / "a.db") for _ in range(3))
+        self.writer, *self.readers = (self.connect(history.folder / "a.db") for _ in range(6))
         self.mirror = self.connect(":memory:")
         for db in (self.writer, self.mirror):
             db.executescript(SCHEMA)
@@ -89,7 +89,7 @@ def play(history):
     sql, way = JOBS[history.seed % len(JOBS)]
     (history.folder / "m.sql").write_text(sql)
     rest = rng.choice([0, 0.002, 0.01])
-    readers = app.readers[: rng.randint(0, 2)]
+    readers = app.readers[: rng.choice([0, 1, 2, 4, 5])]
     history.note(f"rests of {rest} s, {len(readers)} readers")
     flags = [way, "--pause-readers", "--lease-seconds", 1, "--batch-rows-max", rng.choice([200, 2000])]
     for steps in [*(rng.randint(10, 150) for _ in range(rng.randint(1, 2))), float("inf")]:

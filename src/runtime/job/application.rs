@@ -13,7 +13,7 @@ use crate::db::application::syntax::unreadable;
 use crate::db::application::values::Values;
 use crate::db::application::{self, Definition};
 use crate::db::quote::ident;
-use crate::db::{DbError, SqliteVersion, has_table};
+use crate::db::{DbError, SqliteVersion, has_litestream};
 
 /// The version that warnings assume if the application's is unknown: that of Debian 12.
 const ASSUMED: SqliteVersion = SqliteVersion::minor(40);
@@ -46,7 +46,7 @@ impl super::Job<'_> {
 
 /// The warning for a database that Litestream replicates.
 pub fn litestream_warning(conn: &Connection) -> Result<Option<String>, DbError> {
-    Ok(has_table(conn, "_litestream_seq")?.then(|| LITESTREAM.to_owned()))
+    Ok(has_litestream(conn)?.then(|| LITESTREAM.to_owned()))
 }
 
 /// Something that a migration stores and the application's `SQLite` cannot use.

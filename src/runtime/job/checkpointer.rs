@@ -236,7 +236,9 @@ impl Checkpointer {
         let is_due = self.is_restart_due(mark);
         let insists =
             (is_large || full_generation.is_some()) && (is_due || locks.long_reader().is_none());
-        let is_copied = Restart { conn, locks, readers: &self.readers, insists }.prepare()?;
+        let restart = Restart { conn, locks, readers: &self.readers, insists };
+        let truncates = self.has_litestream || db::are_restarts_guarded(conn);
+        let is_copied = if truncates { restart.truncate() } else { restart.prepare() }?;
         if is_due {
             let ended = self.began.elapsed();
             *self.last_restart.lock() = Attempt { ended, cost: asked.elapsed(), full_generation };
@@ -405,6 +407,8 @@ pub(crate) fn checkpoint(conn: &Connection, mode: &str) -> Result<bool, DbError>
 pub(super) fn try_checkpoint(conn: &Connection, mode: &str) -> Result<Option<(u64, u64)>, DbError> {
     let result = conn.query_row(&format!("PRAGMA wal_checkpoint({mode})"), [], |row| {
         let (busy, log, done): (i64, i64, i64) = (row.get(0)?, row.get(1)?, row.get(2)?);
+        // Such a connection does not count the last frame that it has copied.
+        let done = if done + 1 == log && db::are_restarts_guarded(conn) { log } else { done };
         Ok((busy == 0).then_some((log.unsigned_abs(), done.unsigned_abs())))
     });
     match result {

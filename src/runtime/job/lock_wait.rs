@@ -12,6 +12,7 @@ use super::monitor::Monitor;
 use super::pace::slow;
 use super::throttle::SystemClock;
 use crate::db::locks::LockWatch;
+pub use crate::db::without_waiting;
 use crate::db::{self, DbError, Doing};
 
 /// How long one statement waits before its caller can look for signals.
@@ -30,7 +31,6 @@ thread_local! {
     /// When the current statement has first met a lock.
     static BLOCKED_AT: Cell<Option<Instant>> = const { Cell::new(None) };
     static IS_STALLED: Cell<bool> = const { Cell::new(false) };
-    static MAY_WAIT: Cell<bool> = const { Cell::new(true) };
     /// See [`waiting_for_readers`]: the time, and when it has begun.
     static READERS_WAIT: Cell<(Duration, Option<Instant>)> = const { Cell::new((ATTEMPT, None)) };
 }
@@ -39,14 +39,6 @@ thread_local! {
 /// for signals in between.
 pub(crate) fn give_up_soon(conn: &mut Connection) -> Result<(), DbError> {
     conn.busy_handler(Some(wait_for_lock)).doing("configure the connection")
-}
-
-/// Runs `work` so that a job's connection fails at once where it would wait for a lock.
-pub fn without_waiting<T>(work: impl FnOnce() -> T) -> T {
-    MAY_WAIT.set(false);
-    let done = work();
-    MAY_WAIT.set(true);
-    done
 }
 
 /// Runs a `checkpoint` that waits at most `time` for readers, once it has the write lock.
@@ -62,7 +54,7 @@ fn wait_for_lock(tries: i32) -> bool {
     let blocked_at = BLOCKED_AT.get().filter(|_| tries > 0).unwrap_or(now);
     BLOCKED_AT.set(Some(blocked_at));
     let waited = now - blocked_at;
-    if !MAY_WAIT.get() || waited >= ATTEMPT {
+    if !db::may_wait() || waited >= ATTEMPT {
         return false;
     }
     if db::holds_write_lock() {
@@ -107,6 +99,18 @@ pub(super) fn begin<'c>(
     }
 }
 
+fn describe_wait(db: &Path) -> String {
+    let locks = LockWatch::new(db);
+    if !db::lacks_read_mark(db) {
+        return slow::describe_lock(locks.writer());
+    }
+    format!(
+        "long reads use all read marks of the WAL, and --pause-readers needs one; the job \
+         continues when one of them ends ({})",
+        locks.readers().into_iter().map(db::locks::name).collect::<Vec<_>>().join(", ")
+    )
+}
+
 fn take_lock<'c>(
     conn: &'c Connection,
     cancel: &AtomicBool,
@@ -123,8 +127,7 @@ fn take_lock<'c>(
         }
         if asked.elapsed() >= report_after {
             report_after += SystemClock::real_time(slow::REPEAT_EVERY);
-            let holder = conn.path().and_then(|db| LockWatch::new(Path::new(db)).writer());
-            monitor.slow(&slow::describe_lock(holder));
+            monitor.slow(&describe_wait(Path::new(conn.path().unwrap_or_default())));
         }
         let begun = Transaction::new_unchecked(conn, TransactionBehavior::Immediate);
         IS_STALLED.set(false);

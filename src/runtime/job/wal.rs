@@ -24,7 +24,7 @@ use super::session::wal_pages;
 use crate::compat::Release;
 use crate::db::free_space::{FreeSpace, NEGLIGIBLE_BYTES, in_mib};
 use crate::db::locks::LockWatch;
-use crate::db::{self, DbError, Doing, WalMark, beside, has_table, threads};
+use crate::db::{self, DbError, Doing, WalMark, beside, threads};
 use crate::job::error::{Result, RunError};
 use crate::job::readers::Readers;
 use crate::job::throttle::{Pause, Signal};
@@ -88,7 +88,7 @@ impl Wal {
             conn.query_row("PRAGMA page_size", [], |row| row.get(0)).doing("read the page size")?;
         let page_bytes = page_bytes.unsigned_abs();
         // As many pages as the smallest limit holds of 4 KiB ones.
-        let floor_bytes = if has_table(conn, "_litestream_seq")? { 1024 * page_bytes } else { 0 };
+        let floor_bytes = if db::has_litestream(conn)? { 1024 * page_bytes } else { 0 };
         Ok(Self {
             path: beside(db, "-wal"),
             page_bytes,
@@ -248,13 +248,20 @@ impl Wal {
         let used = pages * (self.page_bytes + FRAME_HEADER_BYTES);
         self.added_pages = self.added_pages.min(pages);
         let is_full = used >= self.restart_bytes();
-        let is_crowded = pages >= CROWDED_PAGES && self.checkpointer.serves_neighbour(locks);
+        // A checkpoint of the application would not truncate the WAL, so even a slow job comes first.
+        let is_crowded = pages >= CROWDED_PAGES
+            && (self.checkpointer.serves_neighbour(locks)
+                || self.has_litestream() && locks.neighbour().is_some());
         let is_unguarded = is_crowded && !self.checkpointer.start();
         let is_near_limit =
             is_full && used + (self.max_bytes / 4).min(8 << 20) >= self.limit_bytes();
         let is_cramped = used >= affordable_bytes(self.space);
         if !is_full && !is_crowded {
             self.is_held = false;
+            if self.misleads_litestream(mark, locks) {
+                gap.finish();
+                self.checkpointer.prepare_restart(conn, locks)?;
+            }
         } else if is_near_limit
             || is_cramped
             || is_unguarded
@@ -293,6 +300,16 @@ impl Wal {
             ),
             wait: Duration::from_millis(100),
         }))
+    }
+
+    /// Whether Litestream is not running, and somebody else has restarted the WAL without truncating it.
+    fn misleads_litestream(&self, mark: WalMark, locks: &LockWatch) -> bool {
+        let has_old_frames = |pages| {
+            db::file_bytes(&self.path) > (pages + 1) * (self.page_bytes + FRAME_HEADER_BYTES)
+        };
+        self.has_litestream()
+            && mark.pages().is_some_and(has_old_frames)
+            && locks.readers().is_empty()
     }
 
     /// Fails if a reader of another process makes the WAL grow into the application's reserve.

@@ -22,6 +22,7 @@ const PAUSE: Duration = Duration::from_millis(10);
 thread_local! {
     /// Whether [`until_free`] will try again, after a look at its caller's flag.
     static TRIES_AGAIN: Cell<bool> = const { Cell::new(false) };
+    static MAY_WAIT: Cell<bool> = const { Cell::new(true) };
 }
 
 static ENDING: OnceLock<Arc<AtomicBool>> = OnceLock::new();
@@ -38,8 +39,24 @@ pub(super) fn is_ending() -> bool {
     ENDING.get().is_some_and(|cancel| cancel.load(Ordering::Relaxed))
 }
 
+/// Runs `work` so that our connections fail at once where they would wait for a lock.
+pub fn without_waiting<T>(work: impl FnOnce() -> T) -> T {
+    let before = MAY_WAIT.replace(false);
+    let done = work();
+    MAY_WAIT.set(before);
+    done
+}
+
+/// For a busy handler: false within [`without_waiting`].
+pub fn may_wait() -> bool {
+    MAY_WAIT.get()
+}
+
 /// The busy handler of our connections: true while a lock is worth another try.
 pub(super) fn wait_for_lock(tries: i32) -> bool {
+    if !may_wait() {
+        return false;
+    }
     let most = if is_ending() || TRIES_AGAIN.get() { Duration::from_millis(250) } else { PATIENCE };
     std::thread::sleep(PAUSE);
     PAUSE * tries.unsigned_abs() < most
@@ -116,12 +133,12 @@ pub fn until_free<T>(
 
 /// Says who kept us waiting since `began`.
 pub(super) fn busy(db: Option<&Path>, what: &str, began: Instant) -> DbError {
-    let holder = db.and_then(|db| LockWatch::new(db).blocker());
-    DbError::Busy {
-        doing: what.to_owned(),
-        holder: holder.map_or_else(|| "another connection".to_owned(), locks::name),
-        waited_ms: began.elapsed().as_millis(),
-    }
+    let holder = match db.and_then(|db| LockWatch::new(db).blocker()) {
+        _ if db.is_some_and(super::lacks_read_mark) => super::error::LONG_READS.to_owned(),
+        Some(pid) => locks::name(pid),
+        None => "another connection".to_owned(),
+    };
+    DbError::Busy { doing: what.to_owned(), holder, waited_ms: began.elapsed().as_millis() }
 }
 
 /// Begins a read transaction that lasts as long as the result, unless `conn` is in one already.

@@ -52,11 +52,7 @@ pub enum DbError {
     )]
     Thread { source: io::Error },
     /// Somebody else holds the write lock for longer than we were told to wait.
-    #[error(
-        "{doing}: {holder} has held the write lock for {waited_ms} ms; end its transaction (`dotfill \
-         doctor` shows who writes) or, if it uses `PRAGMA locking_mode = EXCLUSIVE`, have it close \
-         the database; then repeat the command"
-    )]
+    #[error("{doing}: {}", describe_busy(holder, *waited_ms))]
     Busy { doing: String, holder: String, waited_ms: u128 },
     /// dotfill, or the caller's monitor, panicked. The open transaction was rolled back.
     #[error(
@@ -99,6 +95,23 @@ const OF_FILE: [(ErrorCode, &str); 7] = [
     (ErrorCode::ReadOnly, "; make the file and its folder writable for this user"),
     (ErrorCode::FileLockingProtocolFailed, ""),
 ];
+
+/// The `holder` of [`DbError::Busy`] if `--pause-readers` has found no read mark.
+pub(super) const LONG_READS: &str = "long reads";
+
+fn describe_busy(holder: &str, waited_ms: u128) -> String {
+    if holder == LONG_READS {
+        return format!(
+            "{holder} have used all read marks of the WAL for {waited_ms} ms, and --pause-readers \
+             needs one; end one of those reads, then repeat the command"
+        );
+    }
+    format!(
+        "{holder} has held the write lock for {waited_ms} ms; end its transaction (`dotfill \
+         doctor` shows who writes) or, if it uses `PRAGMA locking_mode = EXCLUSIVE`, have it close \
+         the database; then repeat the command"
+    )
+}
 
 impl DbError {
     #[doc(hidden, alias = "internal")]

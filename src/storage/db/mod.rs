@@ -29,6 +29,7 @@ pub mod index;
 mod inserts;
 pub mod interrupt;
 pub mod keys;
+mod litestream;
 pub mod locks;
 pub mod mapped;
 pub mod marker;
@@ -61,7 +62,7 @@ pub mod witness;
 pub mod written;
 
 pub use application::SqliteVersion;
-pub use begin::{begin, begin_unless, end_waits_with, until_free};
+pub use begin::{begin, begin_unless, end_waits_with, may_wait, until_free, without_waiting};
 pub use begin::{begin_snapshot, ensure_snapshot, repair_found};
 pub use datum::{Datum, encode, from_json};
 pub use datum::{decode, decode_all, encode_all, encoded, hex, order, to_json, unhex};
@@ -75,6 +76,7 @@ pub use file::{
     sync_beside, sync_database, used_bytes,
 };
 pub use inserts::{Inserts, Lending};
+pub use litestream::{checkpoint_automatically, has_litestream};
 pub use memory::{JOURNAL_BYTES_MAX, PagesWritten, release_free_memory};
 pub use memory::{with_large_statement_journals, with_reused_memory, without_memory_statistics};
 pub use names::{NamedFile, PinnedFile, check_single};
@@ -94,9 +96,9 @@ pub use table::{
     COLLATIONS, COLUMNS_MAX, Column, KeyColumn, KeyKind, ROWID, ScanKey, ScanTerm, count_rows,
     definition, has_table, relation, rows_of, spelled_column,
 };
-pub(crate) use vfs::Overwriting;
-pub use vfs::pause_readers;
+pub(crate) use vfs::overwrite_pages;
 pub use vfs::{
     Overlay, Piece, ReadShared, ShiftedClock, Snapshot, WalMark, holds_write_lock,
     keep_checkpoint_lock, truncate_wal,
 };
+pub use vfs::{are_restarts_guarded, lacks_read_mark, pause_readers};

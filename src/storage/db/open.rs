@@ -12,8 +12,8 @@ use rusqlite::{Connection, ErrorCode, OpenFlags};
 
 use super::application::settings::Choice;
 use super::{
-    DbError, Doing, absent, application, begin, beside, clock, file, names, reserved, scratch,
-    unlocked, vfs,
+    DbError, Doing, absent, application, begin, beside, clock, file, litestream, names, reserved,
+    scratch, unlocked, vfs,
 };
 
 /// The first bytes of every database.
@@ -176,6 +176,7 @@ fn configure(mut conn: Connection, path: &Path, access: Access) -> Result<Connec
     absent::name_collations(&conn).doing(format!("read the schema of {}", path.display()))?;
     if access == Access::Write {
         reserved::check_connection(&conn, path)?;
+        litestream::configure(&mut conn)?;
     }
     // With `auto_vacuum`, the root of a new table takes the place of a page that is in use. That page's rows would stay in
     // the root's free space, where no later `secure_delete` reaches them.

@@ -213,6 +213,12 @@ impl<'c> Pages<'c> {
         statement.run(values.into_iter()).doing("write a page")
     }
 
+    /// As [`Self::write_whole`] for each of these `pages`, but need not read them. The caller must have no savepoint open.
+    pub(super) fn overwrite(&self, pages: &[(u32, &[u8])]) -> Result<(), DbError> {
+        assert!(pages.iter().all(|(page, _)| self.exists(*page)), "the pages are part of the file");
+        crate::db::overwrite_pages(self.conn, pages)
+    }
+
     /// Has `SQLite` parse the `replaced` b-tree pages again, so that SQL may use them.
     ///
     /// The connection keeps the parsed header of each cached page, and `sqlite_dbpage` does not

@@ -155,3 +155,30 @@ fn doctor_names_exclusive_locking_mode() {
     let said = call(&["doctor", "--db", &folder.arg("t.db")]);
     assert!(said.code != 0 && said.stdout.contains("locking_mode = EXCLUSIVE"), "{said:?}");
 }
+
+#[test]
+fn with_paused_readers_a_job_waits_while_long_reads_hold_all_read_marks() {
+    let folder = Folder::with_rows(2000);
+    let app = folder.conn();
+    let write = "UPDATE t SET a = a || 'x' WHERE id = 1";
+    let begin_read = |_| {
+        app.execute_batch(write).unwrap();
+        let reader = folder.conn();
+        reader.execute_batch("BEGIN; SELECT count(*) FROM t").unwrap();
+        reader
+    };
+    let mut readers: Vec<_> = (0..4).map(begin_read).collect();
+    let running = folder.start("run", &["--pause-readers", "--json"]);
+    // Each of these shares the mark of the last read, however long it lasts.
+    for _ in 0..30 {
+        app.execute_batch(write).unwrap();
+        app.execute_batch("BEGIN; SELECT count(*) FROM t").unwrap();
+        std::thread::sleep(Duration::from_millis(50));
+        app.execute_batch(&format!("{write}; COMMIT")).unwrap();
+    }
+    assert_eq!(folder.number("SELECT count(*) FROM sqlite_schema"), 1);
+
+    // The other three stay.
+    readers.remove(0);
+    assert_eq!(running.end().expect(0).json()["rows_written"], 2000);
+}

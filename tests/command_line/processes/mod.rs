@@ -1,6 +1,7 @@
 //! Signals, locks and other processes.
 
 mod a_failed_row_is_told_to_everyone_who_waits;
+mod a_job_does_not_mislead_litestream;
 mod a_job_that_pauses_writes_nothing;
 mod a_run_can_be_stopped_and_continued;
 mod a_signal_is_heard_while_others_hold_the_lock;

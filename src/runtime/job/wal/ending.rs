@@ -46,7 +46,8 @@ impl Wal {
     }
 
     /// At the end of a job. Writers would wait while the whole file is truncated, and then make it
-    /// grow again. On a disk that is nearly full, they need the space more.
+    /// grow again. On a disk that is nearly full, they need the space more. Litestream, if it is not
+    /// running, would skip the job's pages after the application's next checkpoint.
     pub(crate) fn end(
         &self,
         conn: &Connection,
@@ -60,7 +61,7 @@ impl Wal {
         self.checkpointer.stop()?;
         let space = FreeSpace::at(&self.path);
         let is_cramped = space.is_some_and(|space| space.room() < db::file_bytes(&self.path));
-        if has_neighbour && has_writers && !is_cramped {
+        if has_neighbour && has_writers && !is_cramped && !self.has_litestream() {
             checkpoint(conn, "PASSIVE")?;
         } else {
             Self::finish(conn)?;

@@ -64,6 +64,24 @@ impl Restart<'_> {
         Ok(true)
     }
 
+    /// As [`Self::prepare`], for a database with Litestream's tables, whose WAL restarts only by truncation.
+    pub fn truncate(&self) -> Result<bool, DbError> {
+        if !self.copy_present_pages()? {
+            return Ok(false);
+        }
+        // That was Litestream's own checkpoint. After a truncation it would upload the whole database.
+        let (pages, copied) = count_pages(self.conn);
+        if pages == copied && !self.locks.readers().is_empty() {
+            return Ok(true);
+        }
+        let _stopped = self.readers.stop();
+        // The second copy takes what was written during the first, so that little is left for the lock.
+        if self.copy_present_pages()? {
+            waiting_for_readers(LOCKED_READ, || checkpoint(self.conn, "TRUNCATE"))?;
+        }
+        Ok(true)
+    }
+
     /// Whether the commits since `before`, with so many `pages`, each fill a usual WAL. Further rounds
     /// would gain nothing, and such an application waits for a checkpoint after each commit anyway.
     fn has_large_commits(&self, before: WalMark, pages: u64) -> bool {

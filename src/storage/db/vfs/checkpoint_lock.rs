@@ -6,12 +6,10 @@ use std::ffi::c_int;
 
 use rusqlite::{Connection, ffi};
 
-use super::{main_file, methods};
+use super::{LOCK, UNLOCK, main_file, methods};
 
 /// Its number among the locks of the WAL index.
 const CHECKPOINT_LOCK: c_int = 1;
-const LOCK: c_int = ffi::SQLITE_SHM_LOCK | ffi::SQLITE_SHM_EXCLUSIVE;
-const UNLOCK: c_int = ffi::SQLITE_SHM_UNLOCK | ffi::SQLITE_SHM_EXCLUSIVE;
 
 /// What a connection does with the lock after a checkpoint.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 //! writes cost a bulk update about a quarter of its time.
 //!
 //! It is `SQLite`'s Unix VFS, with some methods of the database file and its WAL replaced; locking is unchanged,
-//! except after [`keep_checkpoint_lock`] and [`pause_readers`].
+//! except after [`keep_checkpoint_lock`], [`guard_restarts`] and [`pause_readers`].
 //! [`gather`] decides which writes may wait, and [`ahead`] what is read early. The writes to every file are counted, see
 //! [`written`]. Temporary files are [`nameless`].
 //!
@@ -28,6 +28,7 @@ mod overlay;
 mod overwriting;
 mod own_pages;
 mod read_marks;
+mod restart_guard;
 mod wal;
 mod wal_growth;
 mod write_lock;
@@ -50,10 +51,13 @@ use self::data_sync::DataSync;
 use self::gather::Gather;
 use self::new_pages::NewPages;
 pub use self::overlay::{Overlay, Piece, ReadShared, Snapshot};
-pub(crate) use self::overwriting::Overwriting;
+pub(crate) use self::overwriting::overwrite_pages;
 use self::own_pages::OwnPages;
 use self::read_marks::ReadMarks;
-pub use self::read_marks::pause_readers;
+pub use self::read_marks::{lacks_read_mark, pause_readers};
+use self::restart_guard::RestartGuard;
+pub use self::restart_guard::are_restarts_guarded;
+pub(crate) use self::restart_guard::guard_restarts;
 pub use self::wal::{WalMark, truncate_wal};
 use self::wal_growth::WalGrowth;
 use self::write_lock::WriteLock;
@@ -63,8 +67,12 @@ use super::written;
 const NAME: &CStr = c"dotfill";
 const UNIX: &CStr = c"unix";
 
-/// The number of the write lock among the locks of the WAL index.
+/// The numbers of the write lock and of the first read mark among the locks of the WAL index.
 const WRITE_LOCK: c_int = 0;
+const FIRST_MARK: c_int = 3;
+/// The requests for an exclusive one of those locks.
+const LOCK: c_int = ffi::SQLITE_SHM_LOCK | ffi::SQLITE_SHM_EXCLUSIVE;
+const UNLOCK: c_int = ffi::SQLITE_SHM_UNLOCK | ffi::SQLITE_SHM_EXCLUSIVE;
 
 /// The name of the VFS, which is registered on the first call. `None` if the application around us has made another
 /// VFS the default: its connections and ours must then use the same one.
@@ -115,8 +123,9 @@ struct Buffers {
     wal: Cell<Option<*mut sqlite3_file>>,
     /// Set during a checkpoint that makes the database file grow.
     new_pages: RefCell<Option<NewPages>>,
-    /// See [`Overwriting`].
-    is_overwriting: Cell<bool>,
+    /// Whether the next read gets a placeholder: see [`overwriting`].
+    skips_read: Cell<bool>,
+    restart_guard: Cell<RestartGuard>,
 }
 
 impl Buffers {
@@ -250,13 +259,17 @@ unsafe extern "C" fn lock_index(db: *mut sqlite3_file, at: c_int, n: c_int, flag
         }
         methods(db).buffers.forget_reads();
         let keeping = &methods(db).buffers.checkpoint_lock;
-        let code = checkpoint_lock::pass_on(keeping, (at, n, flags), &|at, n, flags| {
+        let pass_on = |at, n, flags| {
             let real = || real!(xShmLock(db, at, n, flags));
             match &*methods(db).buffers.read_marks.borrow() {
                 Some(read_marks) => read_marks.lock(at, n, flags, &real),
                 None => real(),
             }
-        });
+        };
+        if (n, flags) == (1, UNLOCK) {
+            restart_guard::before_unlock(db, at, &|at, flags| pass_on(at, 1, flags));
+        }
+        let code = checkpoint_lock::pass_on(keeping, (at, n, flags), &pass_on);
         if at == WRITE_LOCK && code == ffi::SQLITE_OK {
             methods(db).buffers.write_lock.set(flags & ffi::SQLITE_SHM_LOCK != 0);
         }
@@ -354,8 +367,8 @@ unsafe fn read_with(
     // SAFETY: see above. The bytes may be uninitialised, and are only written.
     unsafe {
         let to = std::slice::from_raw_parts_mut(to.cast(), usize::try_from(n).unwrap_or(0));
-        if methods(file).buffers.is_overwriting.get() {
-            to.fill(0);
+        if methods(file).buffers.skips_read.take() {
+            overwriting::fill_placeholder(to);
             return ffi::SQLITE_OK;
         }
         let mut new_pages = methods(file).buffers.new_pages.borrow_mut();
@@ -408,6 +421,9 @@ unsafe extern "C" fn write(
     // SAFETY: see `methods`; SQLite passes `n` readable bytes.
     unsafe {
         let data = std::slice::from_raw_parts(from.cast(), usize::try_from(n).unwrap_or(0));
+        if overwriting::is_placeholder(data) {
+            return ffi::SQLITE_IOERR_WRITE;
+        }
         methods(wal).buffers.wal_ahead.borrow_mut().forget();
         if !methods(wal).buffers.wal_growth.borrow_mut().allows(data, at.unsigned_abs()) {
             return ffi::SQLITE_FULL;

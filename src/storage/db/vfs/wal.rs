@@ -157,6 +157,19 @@ pub(super) fn uncopied_frames(conn: &Connection) -> Result<Range<u32>, c_int> {
     read_index(conn).map(|words| words[COPIED_WORD]..words[COMMITTED_WORD])
 }
 
+/// If all frames count as copied, lowers that count by `frames`, at most to 0.
+///
+/// # Safety
+/// `db` is an open database file with a writable WAL index, and its connection holds the checkpoint lock.
+pub(super) unsafe fn uncopy_frames(db: *mut sqlite3_file, frames: u32) {
+    // SAFETY: see above. A checkpoint has mapped the first region already.
+    let Ok(words) = (unsafe { map_file_region(db, 0) }) else { return };
+    let copied = words[COPIED_WORD].load(Ordering::Acquire);
+    if copied == words[COMMITTED_WORD].load(Ordering::Acquire) {
+        words[COPIED_WORD].fetch_min(copied.saturating_sub(frames), Ordering::SeqCst);
+    }
+}
+
 /// Reads the first words of the WAL index, in ascending order.
 fn read_index(conn: &Connection) -> Result<[u32; COPIED_WORD + 1], c_int> {
     let words = map_region(conn, 0)?;
@@ -183,12 +196,22 @@ fn map_region(
     conn: &Connection,
     number: u32,
 ) -> Result<&[AtomicU32; REGION_FRAMES as usize], c_int> {
-    let (file, methods) = find_file(conn, ffi::SQLITE_FCNTL_FILE_POINTER)?;
+    let (file, _) = find_file(conn, ffi::SQLITE_FCNTL_FILE_POINTER)?;
+    // SAFETY: the file stays open as long as the connection.
+    unsafe { map_file_region(file, number) }
+}
+
+/// # Safety
+/// `file` is a database file with methods, and stays open while the result is used.
+unsafe fn map_file_region<'f>(
+    file: *mut sqlite3_file,
+    number: u32,
+) -> Result<&'f [AtomicU32; REGION_FRAMES as usize], c_int> {
     let mut region = null_mut::<c_void>();
     // SAFETY: a file in WAL mode has these methods. A region is aligned, and stays mapped while the connection is in
     // that mode. Other processes write these words atomically.
     unsafe {
-        let map = methods.xShmMap.ok_or(ffi::SQLITE_IOERR_SHMMAP)?;
+        let map = (*(*file).pMethods).xShmMap.ok_or(ffi::SQLITE_IOERR_SHMMAP)?;
         check(map(file, number.cast_signed(), INDEX_REGION_BYTES, 0, &raw mut region))?;
         region.cast::<[AtomicU32; _]>().as_ref().ok_or(ffi::SQLITE_IOERR_SHMMAP)
     }

@@ -1,6 +1,6 @@
 //! Tells whether this thread keeps others from writing a database, so that it does not pause meanwhile.
 
-use std::cell::Cell;
+use std::cell::RefCell;
 use std::sync::Arc;
 
 thread_local! {
@@ -10,11 +10,15 @@ thread_local! {
 
 /// Whether a connection holds the write lock of its database, with a WAL or with a rollback journal.
 #[derive(Default)]
-pub(super) struct WriteLock(Cell<Option<Arc<()>>>);
+pub(super) struct WriteLock(RefCell<Option<Arc<()>>>);
 
 impl WriteLock {
     pub fn set(&self, is_held: bool) {
-        self.0.set(TAKEN.try_with(Arc::clone).ok().filter(|_| is_held));
+        self.0.replace(TAKEN.try_with(Arc::clone).ok().filter(|_| is_held));
+    }
+
+    pub fn is_held(&self) -> bool {
+        self.0.borrow().is_some()
     }
 }
 

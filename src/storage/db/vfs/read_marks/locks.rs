@@ -4,7 +4,7 @@
 //! # Invariants
 //! - The lock on a mark is the stronger of what our connections hold and what a pause holds. Each
 //!   change is one system call, so the mark of a snapshot is never free in between.
-//! - A mark's value changes only under an exclusive lock that no snapshot shares.
+//! - A mark's value rises only under an exclusive lock that no snapshot shares. A lower value only holds checkpoints back.
 //! - The count of copied frames is only ever lowered, and only while no checkpoint or restart can run.
 
 use std::ffi::c_short;
@@ -25,8 +25,6 @@ const MARK_VALUES: usize = 100;
 const WRITE_BYTE: usize = 120;
 const MARK_BYTES: usize = 123;
 const OPEN_BYTE: usize = 128;
-/// The value of a mark that no reader joins.
-const UNUSED: u32 = u32::MAX;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Level {
@@ -43,8 +41,8 @@ struct Mark {
     held: Level,
     /// A pause shares the mark of another process, so that no new reader can update its value.
     paused: Level,
-    /// The newest frame with which a transaction may have joined that process's holders.
-    joined: Option<u32>,
+    /// How often new transactions were found able to join that process's holders.
+    joins: u64,
     /// Its snapshots, while a long read of another process holds it.
     ignored: Option<Snapshots>,
 }
@@ -54,8 +52,8 @@ struct Mark {
 pub(super) struct Snapshots {
     /// It changes when the WAL restarts.
     salt: Option<u32>,
-    oldest: Option<u32>,
-    newest: Option<u32>,
+    value: Option<u32>,
+    joins: u64,
 }
 
 struct Pause {
@@ -67,21 +65,13 @@ pub(super) struct Locks {
     file: File,
     marks: [Mark; MARKS],
     pause: Option<Pause>,
-    /// Another process's mark, from which the last attempt could not divert new readers.
-    undiverted: Option<usize>,
     /// When every reader that has waited for the last pause has tried again.
     gap_end: Instant,
 }
 
 impl Locks {
     pub fn new(file: File) -> Self {
-        Self {
-            file,
-            marks: Default::default(),
-            pause: None,
-            undiverted: None,
-            gap_end: Instant::now(),
-        }
+        Self { file, marks: Default::default(), pause: None, gap_end: Instant::now() }
     }
 
     /// Changes how one of our connections holds a mark. Returns false if another prevents that.
@@ -111,17 +101,12 @@ impl Locks {
                 }
             }
         }
-        let undiverted = self.undiverted.take();
-        // With no mark of ours, new readers always join, and waiting for them would not end.
-        if (1..MARKS).any(|at| self.is_ours(at)) && !(1..MARKS).all(|at| self.is_ours(at)) {
-            let joinable = self.joinable();
-            if let Some(from) = joinable.filter(|_| diverts) {
-                self.divert_new_readers(from);
-            }
-            self.undiverted = self.joinable();
-            for at in undiverted.into_iter().chain(joinable) {
-                self.marks[at].joined = self.read(LAST_FRAME);
-            }
+        // In an empty WAL all snapshots are equal, and no mark can be lower than another.
+        if let Some(at) = self.joinable().filter(|_| self.read(LAST_FRAME) != Some(0)) {
+            self.marks[at].joins += 1;
+        }
+        if diverts {
+            self.divert_new_readers();
         }
         std::array::from_fn(|at| {
             let is_foreign = !self.is_ours(at);
@@ -136,25 +121,40 @@ impl Locks {
         self.marks[at].paused == Level::Exclusive
     }
 
+    /// Whether there is a mark at which new readers can be made to wait.
+    pub fn has_mark(&self) -> bool {
+        (1..MARKS).any(|at| self.is_ours(at))
+    }
+
     /// A reader that cannot update a mark shares the last of those with the newest frame. Returns
     /// that one if another process holds it.
-    pub fn joinable(&self) -> Option<usize> {
+    fn joinable(&self) -> Option<usize> {
         let last_frame = self.read(LAST_FRAME)?;
         (1..MARKS)
             .max_by_key(|at| self.value(*at).filter(|frame| *frame <= last_frame))
             .filter(|at| !self.is_ours(*at))
     }
 
-    fn is_spare(&self, at: usize) -> bool {
-        self.is_ours(at) && self.marks[at].holders == 0
-    }
-
-    /// Updates one of our marks, as a reader would. A later mark with the same frame wins, so it takes the
-    /// next one after `from`, and leaves the others for further diversions.
-    fn divert_new_readers(&self, from: usize) {
-        let spare = (from..MARKS).chain(1..from).find(|at| self.is_spare(*at));
-        if let Some((at, last_frame)) = spare.zip(self.read(LAST_FRAME)) {
+    /// Makes one of our marks the one that new readers join. It stays ahead of the others after the pause, so a long read
+    /// gets no new company.
+    fn divert_new_readers(&mut self) {
+        let Some(last_frame) = self.joinable().and(self.read(LAST_FRAME)) else { return };
+        // The last of equal marks wins.
+        let is_spare = |at: &usize| self.is_ours(*at) && self.marks[*at].holders == 0;
+        if let Some(at) = (1..MARKS).rfind(is_spare) {
             self.write(MARK_VALUES + 4 * at, last_frame);
+        }
+        // Our own snapshots may hold all of ours, or the other mark is later and as new.
+        let can_win = |at| self.value(at).is_some_and(|frame| (1..=last_frame).contains(&frame));
+        if !(1..MARKS).any(|at| self.is_ours(at) && can_win(at)) {
+            return;
+        }
+        for _ in 1..MARKS {
+            let is_pinned = |at: &usize| self.marks[*at].paused == Level::Shared;
+            let Some(at) = self.joinable().filter(is_pinned) else { break };
+            // Any mixture of the old bytes and zeros is a lower value too.
+            self.write(MARK_VALUES + 4 * at, 0);
+            self.marks[at].joins += 1;
         }
     }
 
@@ -162,8 +162,7 @@ impl Locks {
     /// declares the last frames not copied, as a recovery does with all. The next checkpoint copies them again.
     pub fn divert_from_first_mark(&self) {
         // A checkpoint needs the first mark for itself, and a restart all the others.
-        let is_stable =
-            self.marks[0].paused == Level::Shared && (1..MARKS).any(|at| self.is_ours(at));
+        let is_stable = self.marks[0].paused == Level::Shared && self.has_mark();
         let copied = self.read(COPIED_FRAMES).filter(|copied| is_stable && *copied > 0);
         if let Some(copied) = copied.filter(|copied| self.read(LAST_FRAME) == Some(*copied)) {
             // Only one byte changes, so nobody reads a mixture of two values.
@@ -186,16 +185,8 @@ impl Locks {
         self.pause.as_mut().map(|pause| pause.deadline = Instant::now() + limit).is_some()
     }
 
-    /// Ends the pause. As after a checkpoint, readers begin with an early mark, from which they can be diverted.
+    /// Ends the pause, and leaves only the locks of our own connections.
     pub fn resume(&mut self) {
-        for at in (2..MARKS).filter(|at| self.is_spare(*at)) {
-            self.write(MARK_VALUES + 4 * at, UNUSED);
-        }
-        self.release_marks();
-    }
-
-    /// Leaves only the locks of our own connections.
-    pub fn release_marks(&mut self) {
         let Some(pause) = self.pause.take() else { return };
         for at in 0..MARKS {
             self.store(at, Mark { paused: Level::Free, ..self.marks[at] });
@@ -225,7 +216,7 @@ impl Locks {
     }
 
     pub fn snapshots(&self, at: usize) -> Snapshots {
-        Snapshots { salt: self.read(SALT), oldest: self.value(at), newest: self.marks[at].joined }
+        Snapshots { salt: self.read(SALT), value: self.value(at), joins: self.marks[at].joins }
     }
 
     /// A number that stays the same while a mark is held. The first mark has no frame of its own.
@@ -290,52 +281,64 @@ mod tests {
         unsafe { libc::fcntl(file.as_raw_fd(), libc::F_OFD_SETLK, &raw const lock) == 0 }
     }
 
+    /// The other process holds these marks, with these `values`.
+    fn create(last_frame: u32, values: &[(usize, u32)]) -> (tempfile::NamedTempFile, Locks) {
+        let other = tempfile::NamedTempFile::new().expect("a file");
+        other.as_file().set_len(136).expect("a header");
+        let locks = Locks::new(other.reopen().expect("a descriptor"));
+        locks.write(LAST_FRAME, last_frame);
+        for (at, value) in values {
+            locks.write(MARK_VALUES + 4 * at, *value);
+            assert!(lock_as_other(other.as_file(), *at, Level::Shared));
+        }
+        (other, locks)
+    }
+
     #[test]
-    fn a_long_read_is_awaited_again_only_if_a_newer_snapshot_can_have_joined_it() {
-        for (at, is_joinable) in [(1, false), (MARKS - 1, true)] {
-            let other = tempfile::NamedTempFile::new().expect("a file");
-            other.as_file().set_len(136).expect("a header");
-            let write = |offset: usize, frame: u32| {
-                other.as_file().write_at(&frame.to_ne_bytes(), offset as u64).expect("a write");
-            };
-            write(LAST_FRAME, 7);
-            write(MARK_VALUES + 4 * at, 7);
-            assert!(lock_as_other(other.as_file(), at, Level::Shared));
-            let mut locks = Locks::new(other.reopen().expect("a descriptor"));
-            assert!(locks.pause(PATIENCE, true)[at]);
-            for (frame, is_awaited) in [(7, false), (8, is_joinable), (9, false)] {
+    fn a_long_read_is_ignored_only_while_no_new_transaction_can_join_it() {
+        for at in 1..MARKS {
+            let (_other, mut locks) = create(7, &[(at, 7)]);
+            for (diverts, is_awaited) in [(false, true), (true, true), (false, false)] {
                 locks.ignore(at);
-                write(LAST_FRAME, frame);
-                assert_eq!(locks.pause(PATIENCE, true)[at], is_awaited, "mark {at}, frame {frame}");
+                assert_eq!(locks.pause(PATIENCE, diverts)[at], is_awaited, "mark {at}");
+                locks.resume();
             }
+            locks.write(LAST_FRAME, 8);
+            assert!(!locks.pause(PATIENCE, true)[at], "mark {at}");
         }
     }
 
     #[test]
-    fn overlapping_readers_are_diverted_from_each_mark_to_the_next() {
+    fn long_reads_on_all_marks_are_awaited_until_one_ends_even_if_our_snapshot_takes_its_mark() {
+        let (other, mut locks) = create(9, &[(1, 2), (2, 8), (3, 4), (4, 6)]);
+        for _ in 0..3 {
+            (1..MARKS).for_each(|at| locks.ignore(at));
+            assert_eq!(locks.pause(PATIENCE, true), [false, false, true, false, false]);
+            assert!(!locks.has_mark());
+        }
+        assert!(locks.change_holder(3, Level::Free, Level::Shared));
+        assert!(lock_as_other(other.as_file(), 3, Level::Free));
+        locks.pause(PATIENCE, true);
+        assert_eq!((locks.joinable(), locks.value(3)), (None, Some(4)));
+        (1..MARKS).for_each(|at| locks.ignore(at));
+        assert_eq!(locks.pause(PATIENCE, true), [false; MARKS]);
+    }
+
+    #[test]
+    fn overlapping_readers_are_diverted_from_any_mark() {
         for (frames, copied) in [(7_u32, 6), (0x300, 0x200)] {
-            let other = tempfile::NamedTempFile::new().expect("a file");
-            other.as_file().set_len(136).expect("a header");
-            let mut locks = Locks::new(other.reopen().expect("a descriptor"));
-            for offset in [LAST_FRAME, COPIED_FRAMES, MARK_VALUES + 4] {
-                locks.write(offset, frames);
-            }
-            assert!((0..2).all(|at| lock_as_other(other.as_file(), at, Level::Shared)));
-            locks.divert_from_first_mark();
-            assert_eq!(locks.read(COPIED_FRAMES), Some(frames), "a checkpoint may be running");
-            for next in 2..MARKS {
+            for at in 1..MARKS {
+                let (other, mut locks) = create(frames, &[(at, frames)]);
+                locks.write(COPIED_FRAMES, frames);
+                assert!(lock_as_other(other.as_file(), 0, Level::Shared));
+                locks.divert_from_first_mark();
+                assert_eq!(locks.read(COPIED_FRAMES), Some(frames), "a checkpoint may be running");
+                locks.pause(PATIENCE, false);
+                assert_eq!(locks.joinable(), Some(at));
                 locks.pause(PATIENCE, true);
                 locks.divert_from_first_mark();
                 assert_eq!((locks.joinable(), locks.read(COPIED_FRAMES)), (None, Some(copied)));
-                locks.release_marks();
-                assert!(lock_as_other(other.as_file(), next, Level::Shared));
-                locks.pause(PATIENCE, false);
-                assert_eq!(locks.joinable(), Some(next));
             }
-            assert!((2..MARKS).all(|at| lock_as_other(other.as_file(), at, Level::Free)));
-            locks.pause(PATIENCE, false);
-            locks.resume();
-            assert!((2..MARKS).all(|at| locks.value(at) == Some(UNUSED)));
         }
     }
 
@@ -360,7 +363,7 @@ mod tests {
                     let value = locks.value(at);
                     let awaited = locks.pause(PATIENCE, true);
                     prop_assert_eq!(awaited, model.map(|mark| mark[3] != Level::Free));
-                    prop_assert!(model[at] == [Level::Free; 4] || locks.value(at) == value);
+                    prop_assert!(model[at] == [Level::Free; 4] || locks.value(at) <= value);
                     paused = model.map(|mark| LEVELS[2 - mark[3] as usize]);
                 } else if who == 5 {
                     locks.extend_pause(Duration::ZERO);

@@ -10,7 +10,9 @@
 //!    [`DRAIN`] it lets new ones begin, and after [`PATIENCE`] it holds them back again. A mark that
 //!    is held for all of [`PATIENCE`], and that no newer snapshot can have joined, belongs to a long
 //!    read. It is ignored until that ends. That time counts from when no new reader can join it.
-//! 3. It takes the write lock, and releases the marks after that lock, or after [`HOLD_MAX`].
+//! 3. If long reads hold all marks, new transactions share one of theirs, and can be neither held back
+//!    nor told from those. The writer then gets `SQLITE_BUSY` until a mark is free.
+//! 4. It takes the write lock, and releases the marks after that lock, or after [`HOLD_MAX`].
 //!
 //! Without a WAL, as at the switch to one, the writer takes the exclusive lock in one step, when nobody reads.
 //!
@@ -27,7 +29,7 @@ use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
@@ -37,20 +39,20 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use rusqlite::ffi;
 
 use self::locks::{Level, Locks, MARKS};
-use super::WRITE_LOCK;
+use super::{FIRST_MARK, WRITE_LOCK};
 use crate::db::{DbError, threads};
 
-/// The number of the first read mark among the locks of the WAL index.
-const FIRST_MARK: c_int = 3;
 /// How long new transactions are held back while earlier ones finish.
 const DRAIN: Duration = Duration::from_millis(25);
 /// How long the writer waits for a transaction. It also exceeds a waiter's sleep after a pause.
 const PATIENCE: Duration = Duration::from_millis(100);
-/// When the writer stops waiting: after a long read, a transaction beside it, and one that joined that.
+/// When an attempt fails: after a long read, a transaction beside it, and one that joined that.
 const WAIT_MAX: Duration = PATIENCE.saturating_mul(4);
 /// When readers continue although the write lock is still held.
 const HOLD_MAX: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_micros(100);
+/// Between two attempts while long reads hold all marks.
+const SLOW_POLL: Duration = Duration::from_millis(2);
 
 static IS_ENABLED: AtomicBool = AtomicBool::new(false);
 /// The databases whose WAL is open, by device and inode.
@@ -74,6 +76,13 @@ pub(super) fn is_enabled() -> bool {
     IS_ENABLED.load(Ordering::Relaxed)
 }
 
+/// Whether the last attempt to write `db` has failed because long reads hold all marks.
+pub fn lacks_read_mark(db: &Path) -> bool {
+    let Ok(file) = std::fs::metadata(db) else { return false };
+    let open = OPEN.lock();
+    open.get(&(file.dev(), file.ino())).is_some_and(|it| it.lacks_mark.load(Ordering::Relaxed))
+}
+
 /// What the connections of this process to one database share.
 struct Database {
     shm: PathBuf,
@@ -81,6 +90,8 @@ struct Database {
     locks: Mutex<Option<Locks>>,
     /// Whether one of the connections has the write lock, or is pausing readers to get it.
     has_writer: AtomicBool,
+    /// See [`lacks_read_mark`].
+    lacks_mark: AtomicBool,
 }
 
 /// The marks of one connection, while its WAL is open.
@@ -103,7 +114,10 @@ impl ReadMarks {
             return Ok(None);
         }
         let file = std::fs::metadata(OsStr::from_bytes(db))?;
-        let new = || Arc::new(Database { shm, locks: Mutex::new(None), has_writer: false.into() });
+        let new = || {
+            let (has_writer, lacks_mark) = Default::default();
+            Arc::new(Database { shm, locks: Mutex::new(None), has_writer, lacks_mark })
+        };
         let database = Arc::clone(OPEN.lock().entry((file.dev(), file.ino())).or_insert_with(new));
         Ok(Some(Self { database, held: Default::default(), is_writer: Cell::new(false) }))
     }
@@ -190,7 +204,8 @@ impl ReadMarks {
         Ok(code)
     }
 
-    /// Locks the marks. Returns false, without them, if another process writes or checkpoints.
+    /// Locks the marks. Returns false, without them, if another process writes or checkpoints, or if
+    /// new transactions cannot be held back.
     fn pause(&self) -> io::Result<bool> {
         let gap = self.locks()?.gap_left();
         sleep(gap);
@@ -207,20 +222,28 @@ impl ReadMarks {
             if held[0] && waited >= DRAIN {
                 locks.divert_from_first_mark();
             }
-            let open_mark = locks.joinable().filter(|_| admits_readers);
             for (mark, (seen, since)) in first_seen.iter_mut().enumerate() {
                 let snapshots = held[mark].then(|| locks.snapshots(mark));
-                if snapshots.is_none() || snapshots != *seen || open_mark == Some(mark) {
+                if snapshots.is_none() || snapshots != *seen {
                     (*seen, *since) = (snapshots, waited);
                 } else if waited >= *since + PATIENCE {
                     locks.ignore(mark);
                 }
             }
-            if !held.contains(&true) || waited >= WAIT_MAX {
+            let lacks_mark = !locks.has_mark()
+                && (waited >= WAIT_MAX || self.database.lacks_mark.load(Ordering::Relaxed));
+            self.database.lacks_mark.store(lacks_mark, Ordering::Relaxed);
+            if !held.contains(&true) {
                 return Ok(true);
             }
+            if lacks_mark || waited >= WAIT_MAX {
+                locks.resume();
+                drop(locks);
+                sleep(SLOW_POLL);
+                return Ok(false);
+            }
             if admits_readers {
-                locks.release_marks();
+                locks.resume();
             }
             drop(locks);
             sleep(POLL);

@@ -259,12 +259,8 @@ impl Graft {
         let leaves = self.drafts.iter().flat_map(|draft| &draft.leaves).map(|leaf| &leaf.page);
         let leaves = layout.leaves.iter().flatten().copied().zip(leaves);
         let all = leaves.chain(layout.interiors.iter().map(|(number, page)| (*number, page)));
-        let mut statement = pages.writing(true)?;
-        let overwriting = db::Overwriting::begin(pages.conn);
-        for (number, page) in all {
-            pages.write_by(&mut statement, number, page.bytes())?;
-        }
-        drop((overwriting, statement));
+        let all: Vec<_> = all.map(|(number, page)| (number, page.bytes())).collect();
+        pages.overwrite(&all)?;
 
         if pages.header.has_auto_vacuum {
             self.update_maps(pages, &layout, lent)?;
