@@ -63,7 +63,7 @@ fn only_a_copy_that_is_allowed_safe_and_far_cheaper_is_planned() {
         (tags, "INSERT INTO tags SELECT email FROM users", FLAG, "cut-over", ""),
         ("", "UPDATE users SET note = 'b'", FLAG, "in place", ""),
         ("", "UPDATE users SET email = lower(email) WHERE id % 1000 = 1", FLAG, "in place", ""),
-        ("", LOWER, "--atomic-if-cheaper --follow", "in place", "with --atomic"),
+        ("", LOWER, "--atomic-if-cheaper --drop-anyway", "in place", "with --atomic"),
         ("ALTER TABLE users ADD photo BLOB", LOWER, FLAG, "in place", "BLOB handle"),
         ("", ranking, FLAG, "in place", "could not catch up"),
     ] {

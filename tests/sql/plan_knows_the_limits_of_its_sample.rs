@@ -128,7 +128,7 @@ fn the_time_includes_scattered_writes_and_limits() {
 #[test]
 fn plan_takes_the_flags_of_run_and_writes_nothing() {
     let program = Program::new(CALLS);
-    program.write("m.sql", "UPDATE calls SET tool = upper(tool);");
+    program.write("m.sql", "UPDATE calls SET tool = 'none' WHERE tool IS NULL;");
     let before = std::fs::read(program.path("a.db")).unwrap();
     for flags in [
         "--close --threads 1 --rows-per-second 5k --hold-ms 5 --stage 10 --no-wait",

@@ -200,6 +200,8 @@ fn the_json_has_the_warnings_that_quiet_hides() {
     program.ask("CREATE TABLE _litestream_seq (id, seq); CREATE TABLE _litestream_lock (id)");
     program.write("failing.sql", "UPDATE t SET note = json('{');");
     program.write("all/1.sql", "UPDATE t SET note = 'c'; CREATE TABLE more (n);");
+    // A warning of the log fails no check.
+    program.ends(0, "plan all --deny all --json");
     for (code, command) in
         [(0, "plan m.sql"), (0, "run m.sql"), (0, "plan all"), (1, "run failing.sql")]
     {
@@ -209,8 +211,6 @@ fn the_json_has_the_warnings_that_quiet_hides() {
         assert_eq!(Vec::from_iter(about_backup.map(|one| &one["name"])), ["log"], "{ended:?}");
         assert!(!ended.text.contains("WARN"), "{ended:?}");
     }
-    // A check that has passed before still passes.
-    program.ends(0, "plan all --deny all --json");
 }
 
 #[test]

@@ -13,7 +13,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use self::company::Company;
-use self::estimate::{CopyCost, Estimate};
+use self::estimate::{CopyCost, Estimate, IDLE_BYTES_MIN};
 use self::screening::{is_purge, may_scatter};
 use crate::analyse::rehearse::{Step, copy_schema};
 use crate::check::judge;
@@ -159,7 +159,8 @@ impl Chooser<'_> {
         }
         let is_wasteful_alone = !(is_small && by_default) && alone >= MARGIN * by_copy;
         // Waiting for the application is only worth its time if that decides the way.
-        let is_open = obstacle.is_none() && !is_wasteful_alone;
+        let is_brief = is_small && estimate.tables < IDLE_BYTES_MIN;
+        let is_open = obstacle.is_none() && !is_wasteful_alone && !is_brief;
         let saved_bytes = is_open.then(|| beside_writers - by_copy);
         let has_company = company.appears(saved_bytes, &pending.options.cancel)?;
         let bytes = if has_company { beside_writers } else { alone };

@@ -29,7 +29,7 @@ use crate::way::Pending;
 const WASTEFUL_BYTES: u64 = 16 << 20;
 const WASTEFUL_MULTIPLE: u64 = 4;
 /// Smaller tables are done before an application that is absent now is likely to come.
-const IDLE_BYTES_MIN: u64 = 1 << 20;
+pub(super) const IDLE_BYTES_MIN: u64 = 1 << 20;
 /// With fewer rows, the estimate for a warning costs about as much as the statement.
 const WARNED_ROWS_MIN: u64 = 10_000;
 /// How long the matching rows of a purge are counted where the sample cannot tell.

@@ -78,7 +78,7 @@ pub(super) fn has_more_rows(conn: &Connection, steps: &[&Step], rows: u64) -> bo
     };
     steps.iter().filter_map(|step| step.batched()).any(|batched| match batched.driver() {
         Some(driver) if batched.verb == Verb::Insert => is_large(&driver.name),
-        Some(_) => batched.effects.direct.keys().any(is_large),
+        Some(_) => batched.writes().any(|(table, _)| is_large(table)),
         None => batched.reads().keys().any(is_large),
     })
 }
