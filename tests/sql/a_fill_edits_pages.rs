@@ -153,6 +153,20 @@ fn emptied_converted_and_staged_values_are_edits_and_are_rolled_back() {
 }
 
 #[test]
+fn a_scan_for_many_matches_does_not_fail_for_a_row_that_the_index_passes_over() {
+    for unmatched in ["'1'", "'no JSON'"] {
+        let rest = format!(
+            "UPDATE t SET n = id * 7 % 1000; CREATE INDEX by_n ON t (n, note);
+             UPDATE t SET note = {unmatched} WHERE n = 999; ALTER TABLE t ADD COLUMN c;
+             CREATE TABLE picked AS SELECT value FROM generate_series(1, 700)"
+        );
+        let sql = "UPDATE t SET c = id WHERE json_type(note) = 'integer' AND n IN picked";
+        let (_, report) = run_as_plain(&schema("", &rest), sql, "");
+        assert_eq!(rows_edited(&report), ROWS * 7 / 10);
+    }
+}
+
+#[test]
 fn a_new_row_with_the_key_of_an_emptied_one_gets_no_old_value() {
     let (program, _) = run_as_plain(&schema("", ""), "UPDATE t SET note = NULL", "");
     program.ask("REPLACE INTO t VALUES (6000, -1, NULL)");

@@ -28,6 +28,7 @@ mod range_cost;
 pub(crate) mod rebuild;
 pub(crate) mod recheck;
 pub(crate) mod rewrites;
+mod scanning;
 pub(crate) mod staged;
 pub(crate) mod stale;
 pub(crate) mod store;

@@ -18,7 +18,7 @@ use super::pins::Pins;
 use super::proposal::{Piece, Proposal, Proposals, Verdict};
 use super::propose::{Evaluation, PIECE_BYTES};
 use super::write::{Source, Writer};
-use super::{calls, edits, recheck};
+use super::{calls, edits, recheck, scanning};
 use crate::analyse::query::Rows;
 use crate::analyse::rehearse::place;
 use crate::db::expr::row_error;
@@ -220,6 +220,8 @@ pub(super) fn stage(
     let statement = (writer.step.position, &writer.batched.query.calls);
     let walked =
         RowStates::of_driver(&marks, writer.batched).filter(|_| writer.source == Source::Ranges);
+    let scans = writer.source == Source::Staged
+        && scanning::is_faster(runner, writer.batched, writer.change.rows_total)?;
     let evaluated = calls::evaluate_whole(runner, reading, statement, |conn| {
         if let Some(marks) = walked
             && marks.has_unread_move(conn)?
@@ -227,7 +229,8 @@ pub(super) fn stage(
             return Ok(None);
         }
         let pinned = writer.pins.take(conn)?;
-        Ok(Some((evaluate(conn, (writer, &marks), &db, (skips_errors, at.clone()))?, pinned)))
+        let evaluated = evaluate(conn, (writer, &marks), (&db, scans), (skips_errors, at.clone()))?;
+        Ok(Some((evaluated, pinned)))
     });
     let Some((Evaluated { spill, seen, failures }, pinned)) = evaluated? else { return Ok(false) };
     if let Some((key, message)) = failures.first().filter(|_| !skips_errors) {
@@ -312,7 +315,7 @@ pub(super) fn copy_in(
 fn evaluate(
     conn: &Connection,
     (writer, marks): (&Writer<'_>, &[RowStates]),
-    db: &Path,
+    (db, mut scans): (&Path, bool),
     (skips_errors, at): (bool, String),
 ) -> Result<Evaluated> {
     let batched = writer.batched;
@@ -343,7 +346,7 @@ fn evaluate(
         }
         _ => (&batched.query, Rows::All),
     };
-    let parents = &writer.parents;
+    let (parents, whole) = (&writer.parents, Range::beyond(None));
     let push = |spill: &mut Spill, proposals: &mut Proposals| {
         proposals.had_parents = parents.exist_for_all(conn, proposals)?;
         if proposals.had_parents || parents.is_empty() || writer.step.statement.foreign_keys {
@@ -364,6 +367,7 @@ fn evaluate(
                 Ok(true)
             }
         };
+        let rows = if scans { Rows::Some(Pick::Range(&whole)) } else { rows };
         let message = match evaluation.run(conn, rows, &mut proposals, between) {
             Ok(_) => {
                 return Ok(Evaluated {
@@ -374,6 +378,10 @@ fn evaluate(
             }
             Err(error) => row_error(error)?,
         };
+        // The condition may fail for a row that the index passes over.
+        if std::mem::take(&mut scans) {
+            continue;
+        }
         let found = if failures.is_empty() {
             let by_ranges = Evaluation { query: &batched.query, ..evaluation };
             failing_rows(conn, by_ranges, rest.after.clone(), skips_errors)?
