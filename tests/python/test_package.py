@@ -1,6 +1,8 @@
 """The functions of the package, their results and their exceptions."""
 
+import contextlib
 import json
+import sqlite3
 import string
 
 import dotfill
@@ -45,7 +47,10 @@ class Package(Scene):
         )
         self.rows("CREATE INDEX by_a ON t (a)")
         self.write("m.sql", "UPDATE t SET a = capwords(a);")
-        result = dotfill.run(self.file, db=self.db, functions=string, atomic_if_cheaper=True, batch_rows_max=40)
+        with contextlib.closing(sqlite3.connect(self.db)) as application:
+            application.execute("PRAGMA journal_mode = WAL")
+            application.execute("SELECT count(*) FROM t").fetchall()
+            result = dotfill.run(self.file, db=self.db, functions=string, atomic_if_cheaper=True, quiet=True)
         self.assertEqual(result.way, "cut-over")
         self.assertEqual(self.rows("SELECT count(*) FROM t WHERE a GLOB 'X*'"), [(20000,)])
 
