@@ -272,6 +272,19 @@ ALTER_DATABASES = {
     "alter-publishing": [HOSTS, f"{REPLICATE} --bytes-written-max 1100000"],
 }
 
+# An index is postponed, and a trigger stops the run while a new table is filled aside.
+BULK_DATABASES = {
+    "bulk-half": [
+        "CREATE TABLE parts(id INTEGER PRIMARY KEY, n);"
+        "INSERT INTO parts SELECT value, value FROM generate_series(1, 24);",
+        "run pairs.sql --stage 10 --batch-rows-max 2",
+        "CREATE TRIGGER stop AFTER UPDATE ON _dotfill_scripts WHEN NEW.state ->> 'void_after' "
+        "BEGIN UPDATE _dotfill_lease SET stop = 1; END;",
+        "run pairs.sql --stage 100",
+        "DROP TRIGGER stop; DELETE FROM parts WHERE id > 3;",
+    ]
+}
+
 # Keys whose values scripts compare with a word. tests/releases/scripts.rs has the same list.
 WORDS = {"outcome", "phase", "mode", "verdict", "delivery", "strategy", "way", "severity", "name", "evaluated_by"}
 
@@ -339,11 +352,13 @@ def record_databases(program: Path, out: Path, sql_only: bool) -> None:
         databases |= PUBLICATION_DATABASES
     if out.name >= "2027-01":
         databases |= ALTER_DATABASES | WRITES_DATABASES
+    if out.name >= "2027-01.3":
+        databases |= BULK_DATABASES
     for name, steps in databases.items():
         with scene(program) as here:
             if name in SHORTCUT_DATABASES:
                 here.environment["DOTFILL_TEST_THRESHOLDS"] = "shortcuts"
-            elif name in JOIN_DATABASES:
+            elif name in JOIN_DATABASES | BULK_DATABASES:
                 here.environment["DOTFILL_TEST_THRESHOLDS"] = "low"
             for step in steps:
                 here.step(step)

@@ -178,6 +178,7 @@ pub(super) fn remove_all(conn: &Connection, ledger: &Ledger) -> Result<(), DbErr
     crate::reversible::forget(conn, ledger)?;
     super::cutover::forget(conn, ledger)?;
     crate::alter::forget(conn, ledger)?;
+    crate::runner::aside::forget(conn, ledger)?;
     crate::runner::replicated::drop_redirects(conn, ledger)?;
     ledger.write_logs.iter().try_for_each(|write_log| write_log.remove(conn))?;
     ledger.remove(conn)

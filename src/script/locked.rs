@@ -178,7 +178,7 @@ pub(crate) fn apply<'s>(
         written.push(rows.map_err(|error| failed_index::name_row(conn, step, error))?);
         settings::end_member(conn, &step.statement)?;
         virtual_tables::forget_removed(ledger, step);
-        ledger.done.push(step.statement.digest.clone());
+        ledger.note_done(step);
     }
     edits.finish(conn)?;
     settings::drop_temporary_objects(conn)?;

@@ -9,7 +9,7 @@ use rusqlite::Connection;
 use super::application::watch_late_blobs;
 use super::check::{Checked, check, continued, starts_afresh};
 use super::in_place::{batches, follow, overtaken, rebuild};
-use super::in_place::{plain, purge, virtual_rows};
+use super::in_place::{plain, postponed, purge, virtual_rows};
 use super::plan::cheaper::{Choice, Chooser};
 use super::rollback::rowids;
 use super::runner::Runner;
@@ -46,8 +46,10 @@ use crate::statement::ledger::Ledger;
 impl Runner<'_, '_> {
     /// Runs the statements that are left, and records that the file is verified.
     fn run_statements(&mut self, checked: Option<Decision>) -> Result<()> {
+        super::runner::aside::discard(self)?;
         let (migration, ledger) = (self.job.migration, &self.ledger);
         let mut scratch = copy_schema(self.job.conn(), &ledger.equipment(self.job.options))?;
+        postponed::rehearse(self, &scratch)?;
         let mut steps = rehearse(&mut scratch, migration, ledger.start(), self.job.options)?;
         self.job.guard_matching(&Definition::all(&scratch)?);
         check_intact(self.job.conn(), migration, ledger)?;
@@ -60,6 +62,9 @@ impl Runner<'_, '_> {
         let decision = pending.decide(Occasion::Run(checked))?;
         if matches!(decision, Decision::InPlace { .. }) {
             virtual_rows::mark(conn, ledger, &mut steps, options)?;
+        } else if !ledger.postponed.is_empty() {
+            postponed::build_due(self, &[])?;
+            return self.run_statements(None);
         }
         if ledger.keeps_undo {
             for warning in describe_deleted_sets(conn, &steps)? {
@@ -207,6 +212,7 @@ impl Runner<'_, '_> {
         self.track_and_count(steps)?;
         let mut rest = steps;
         while let Some(step) = rest.first() {
+            postponed::build_due(self, rest)?;
             self.record_members()?;
             self.route(replicated::written(self.job.conn(), step)?.is_some())?;
             self.guard_virtual_tables(rest)?;
@@ -220,6 +226,7 @@ impl Runner<'_, '_> {
                     super::in_place::crsql::run(self, rest)
                 }
                 _ if let Some(part) = &step.rebuild => rebuild::run(self, rest, part),
+                _ if postponed::postpone(self, rest)? => Ok(1),
                 _ if let Some(count) = purge::run(self, rest)? => Ok(count),
                 How::Batched { batched, create } => {
                     batches::run(self, rest, batched, create.as_deref()).map(|()| 1)
@@ -231,6 +238,7 @@ impl Runner<'_, '_> {
             self.job.monitor.deleting(None);
             rest = &rest[taken..];
         }
+        postponed::build_due(self, &[])?;
         overtaken::list(self)
     }
 
@@ -493,7 +501,7 @@ fn summarise(
             sql: statement.summary(),
             verb: change.and_then(ChangeRow::verb).map(str::to_owned),
             fill: ledger.fill_method(position),
-            is_done: position < ledger.done.len(),
+            is_done: position < ledger.done.len() && !ledger.postponed.contains(&position),
             rows_total: change.map_or(0, |change| change.rows_total),
             rows_visited: counters.rows_passed,
             rows_written: counters.rows_written,
@@ -576,7 +584,8 @@ fn start(job: &mut Job<'_>) -> Result<Option<Ledger>> {
             )?;
             ledger
         };
-        let is_finished = ledger.done.len() == statements(migration).len();
+        let is_finished =
+            ledger.done.len() == statements(migration).len() && ledger.postponed.is_empty();
         // A file that is finished keeps its undo log.
         ledger.keeps_undo &= !options.sql.no_undo || is_finished || ledger.is_reversible;
         ledger.adopt(conn, id, options)?;

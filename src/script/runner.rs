@@ -1,5 +1,6 @@
 //! What every way to run a file, and its rollback, works with: the job, the ledger, and transactions that save both.
 
+pub(crate) mod aside;
 pub(super) mod conflicts;
 mod counters;
 pub(crate) mod derived;

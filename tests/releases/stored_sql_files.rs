@@ -17,6 +17,7 @@ fn each(name: &str, id: &str, test: impl Fn(&Scene)) {
         "index-half" => &all[2..3],
         _ if name.starts_with("keyless-") || name.starts_with("cause-") => &all[7..],
         "writes-half" => &all[8..],
+        "bulk-half" => &all[10..],
         "replaced-done" => &all[7..],
         "purge-first-half" | "purge-second-half" => &all[6..],
         "virtual-half" | "virtual-rows-half" | "back-typeless" => &all[5..],
@@ -267,6 +268,25 @@ fn a_purge_that_has_given_up_its_copy_stays_in_place() {
         let report = scene.done("run thin.sql --close");
         assert_eq!(report["way_reason"], "the copy of an earlier run did not finish");
         assert_eq!(scene.rows("SELECT id FROM hits ORDER BY 1"), "19845 19846");
+    });
+}
+
+#[test]
+fn a_postponed_index_and_a_table_that_is_filled_aside_are_finished_or_rolled_back() {
+    let stored = "SELECT state ->> 'version', state ->> 'postponed', state ->> 'void_after' > 0 \
+                  FROM _dotfill_scripts";
+    let created = "SELECT name FROM sqlite_schema WHERE name IN ('by_code', 'pairs') ORDER BY 1";
+    each("bulk-half", "pairs", |scene| {
+        assert_eq!(scene.rows(stored), "9:[2]:1");
+        scene.done("run pairs.sql --close");
+        assert_eq!(scene.rows("SELECT * FROM pairs ORDER BY rowid"), "2:1 3:2 4:3");
+        assert_eq!(scene.rows("SELECT * FROM parts ORDER BY id"), "1:2:-2 2:3:-3 3:4:-4");
+        assert_eq!(scene.rows(created), "by_code pairs");
+    });
+    each("bulk-half", "pairs", |scene| {
+        scene.done("rollback pairs.sql");
+        assert_eq!(scene.rows("SELECT * FROM parts ORDER BY id"), "1:1 2:2 3:3");
+        assert_eq!(scene.rows(created), "");
     });
 }
 

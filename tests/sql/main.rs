@@ -67,6 +67,7 @@ mod later_writes_are_kept_or_reported;
 mod locks_keep_their_promise;
 mod long_files_and_folders;
 mod many_tables_switch_at_once;
+mod new_tables_and_indexes_are_built_in_bulk;
 mod no_unchecked_write_goes_back;
 mod no_write_is_lost;
 mod older;

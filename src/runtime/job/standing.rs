@@ -56,7 +56,7 @@ const NUMBERED: &str = "answers changed cohort dirty disagree ended former front
     excohort user witness";
 
 /// The tables and triggers whose names begin with `_dotfill_KIND_N`.
-const FAMILIES: [&str; 5] = ["back", "btree", "cut", "rebuild", "watch"];
+const FAMILIES: [&str; 6] = ["back", "btree", "cut", "fill", "rebuild", "watch"];
 
 /// Whether dotfill gives this name to a table, view or trigger that it may drop. The prefix alone does not say so: a
 /// user may have called a copy `_dotfill_backup`. A new kind of table must be added to these lists.

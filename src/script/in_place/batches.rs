@@ -49,6 +49,7 @@ pub(crate) fn run(
     writer.pins = pins;
     writer.parents = Parents::of(runner.job.conn(), &batched)?;
     let reading = Reading::new(runner);
+    super::bulk::run(runner, &mut writer, &reading)?;
     let write = |runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>| {
         if is_whole {
             staged::run(runner, writer, &reading)

@@ -34,7 +34,7 @@ pub(super) fn build_online(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Resul
             ledger.write_logs.iter().try_for_each(|write_log| write_log.drop_triggers(conn))?;
             change_schema(conn, &mut ledger, step, None, &|_| Ok(()))?;
             create()?;
-            ledger.done.push(step.statement.digest.clone());
+            ledger.note_done(step);
             ledger.verified = ledger.last_record(conn)?;
             ledger.track_writes(conn, &wanted)?;
             Ok(ledger.save(conn)?)

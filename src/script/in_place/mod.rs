@@ -4,6 +4,7 @@
 //! `SQLite`'s own plan where that decides new ids or conflicts.
 
 pub(crate) mod batches;
+pub(crate) mod bulk;
 pub(crate) mod calls;
 pub(crate) mod cascade;
 mod cold_pages;
@@ -21,6 +22,7 @@ pub(super) mod overtaken;
 mod parents;
 pub(crate) mod pins;
 pub mod plain;
+pub(crate) mod postponed;
 pub(crate) mod proposal;
 pub(crate) mod propose;
 pub(crate) mod purge;

@@ -27,7 +27,7 @@ struct Lookup {
 }
 
 /// Whether the parent's columns are unique. `SQLite` can enforce no other key.
-fn is_indexed(conn: &Connection, key: &ForeignKey) -> bool {
+pub(super) fn is_indexed(conn: &Connection, key: &ForeignKey) -> bool {
     let is_named = |name: &String| key.columns.iter().any(|(_, to)| to.eq_ignore_ascii_case(name));
     let unique =
         Table::read_to_index(conn, &key.parent).and_then(|table| unique_keys(conn, &table));

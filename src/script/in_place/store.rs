@@ -34,7 +34,7 @@ use crate::statement::key::{Key, bind};
 use crate::statement::ledger::Ledger;
 
 pub(super) const CHANGED_SINCE: &str = "changed after the statement read it";
-const PARENT_GONE: &str = "the application has deleted the row that it would refer to";
+pub(super) const PARENT_GONE: &str = "the application has deleted the row that it would refer to";
 const KEEPS_CHANGING: &str = "the application keeps changing it";
 pub(super) const OVERWRITES: &str =
     "storing it would overwrite or delete a row that the application has written";

@@ -7,6 +7,8 @@ use super::sample::Sample;
 use crate::analyse::rehearse::Step;
 use crate::analyse::{Batched, Verb};
 use crate::connection::enforce_foreign_keys;
+use crate::db::quote::ident;
+use crate::db::schema::Objects;
 use crate::db::{DbError, Doing, Sql};
 use crate::in_place::edits::find_obstacle;
 use crate::in_place::proposal::Proposals;
@@ -52,10 +54,11 @@ pub(super) fn judge_rows(
     Ok(FillMethod::of(obstacle.as_ref()))
 }
 
-/// Corrects the result of [`judge_rows`] by the options, the `live` database and the schema of the sample.
+/// Corrects the result of [`judge_rows`] by the options, the `live` database and the schema of the sample, without the
+/// `postponed` indexes.
 pub(super) fn judge_schema(
     live: &Connection,
-    sample: &Sample,
+    (sample, postponed): (&Sample, &[String]),
     (step, options): (&Step, &RunOptions),
     method: &mut FillMethod,
 ) -> Result<(), DbError> {
@@ -66,7 +69,9 @@ pub(super) fn judge_schema(
         find_obstacle(batched, replicated::written(live, step)?.is_some())
     {
         Some(obstacle)
-    } else if let Some(obstacle) = find_obstacle_in_schema(&sample.conn, step, batched)? {
+    } else if let Some(obstacle) =
+        find_obstacle_in_schema(&sample.conn, (step, batched), postponed)?
+    {
         Some(obstacle)
     } else {
         pages::obstacle(live)?.map(Obstacle::Other)
@@ -80,10 +85,15 @@ pub(super) fn judge_schema(
 /// Asks with the settings of the job's writer, and then restores those of the sample.
 fn find_obstacle_in_schema(
     conn: &Connection,
-    step: &Step,
-    batched: &Batched,
+    (step, batched): (&Step, &Batched),
+    postponed: &[String],
 ) -> Result<Option<Obstacle>, DbError> {
     let Some(table) = &batched.target else { return Ok(None) };
+    let mut dropped = Vec::new();
+    for name in postponed {
+        dropped.extend(Objects::indexes(conn).named(name).definitions()?);
+        conn.execute_batch(&format!("DROP INDEX IF EXISTS main.{}", ident(name))).doing(WHAT)?;
+    }
     let triggers = DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER;
     let (fires, enforces) = (conn.db_config(triggers).doing(WHAT)?, conn.setting("foreign_keys")?);
     conn.set_db_config(triggers, false).doing(WHAT)?;
@@ -91,5 +101,6 @@ fn find_obstacle_in_schema(
     let obstacle = find_obstacle_to_update(conn, table, &batched.query.sets);
     enforce_foreign_keys(conn, enforces)?;
     conn.set_db_config(triggers, fires).doing(WHAT)?;
+    dropped.iter().try_for_each(|sql| conn.execute_batch(sql)).doing(WHAT)?;
     obstacle
 }

@@ -38,6 +38,7 @@ use crate::db::effects::describe_writes;
 use crate::db::expr::row_error;
 use crate::db::quote::ident;
 use crate::db::{self, DbError};
+use crate::in_place::bulk::InBulk;
 use crate::job::allowance::Remaining;
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
@@ -207,13 +208,19 @@ fn plan_file(
         {
             ledger.dropped_at.get_or_insert(step.statement.line);
         }
-        let (seconds, footprint) =
-            try_step(live, sample, (steps, at, way), options, (&mut planned, &mut warnings))?;
+        let (seconds, footprint) = try_step(
+            live,
+            sample,
+            (steps, at, way),
+            (&ledger, options),
+            (&mut planned, &mut warnings),
+        )?;
         computing.push(seconds);
         if way != Way::InPlace || step.rebuild.is_some() || step.online_alter.is_some() {
             planned.fill = FillMethod::default();
         }
-        fill::judge_schema(conn, sample, (step, options), &mut planned.fill)?;
+        let postponed = InBulk::of((&ledger, options), steps, at).indexes;
+        fill::judge_schema(conn, (sample, &postponed), (step, options), &mut planned.fill)?;
         let of_writes = write_cost(step, &planned).filter(|_| stamps.records_writes(step));
         planned.fleet = stamps.pass(conn, sample, &steps[at..])?.or(of_writes);
         let unsampled = written::beyond_the_sample(conn, step)?;

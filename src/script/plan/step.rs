@@ -9,12 +9,14 @@ use crate::analyse::rehearse::{How, Step};
 use crate::analyse::{counts, settings};
 use crate::db::expr::row_error;
 use crate::db::{self, DbError, used_bytes};
+use crate::in_place::bulk::InBulk;
 use crate::in_place::cascade::{Cascade, Search};
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::job::report::planned::{FleetCost, SampleRow, StatementPlan, Warning};
 use crate::migration::script::Statement;
 use crate::runner::replicated;
+use crate::statement::ledger::Ledger;
 use crate::way::Way;
 
 /// Tries step number `at`. Returns the seconds that computing its rows takes without storing them, and its disk in place.
@@ -22,7 +24,7 @@ pub(super) fn try_step(
     live: &mut Live<'_>,
     sample: &mut Sample,
     (steps, at, way): (&[Step], usize, Way),
-    options: &RunOptions,
+    (ledger, options): (&Ledger, &RunOptions),
     (planned, warnings): (&mut StatementPlan, &mut Vec<Warning>),
 ) -> Result<(f64, Footprint)> {
     let (conn, step) = (live.conn, &steps[at]);
@@ -46,7 +48,9 @@ pub(super) fn try_step(
             let transaction = cascade
                 .as_ref()
                 .map_or(Ok(0), |cascade| largest_transaction((conn, sample), cascade, options))?;
+            let in_bulk = InBulk::of((ledger, options), steps, at);
             let counted = Counted {
+                in_bulk: Some(&in_bulk).filter(|_| way == Way::InPlace),
                 rows: matches.as_ref().map(|found| found.rows),
                 cascade: cascade.as_ref(),
             };

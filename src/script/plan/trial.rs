@@ -20,6 +20,7 @@ use crate::db::expr::row_error;
 use crate::db::quote::ident;
 use crate::db::{self, Datum, DbError, Doing, Range, Sql, used_bytes};
 use crate::function::AskOptions;
+use crate::in_place::bulk::InBulk;
 use crate::in_place::cascade::Cascade;
 use crate::in_place::feed::Feed;
 use crate::in_place::proposal::{Proposal, Proposals};
@@ -28,6 +29,7 @@ use crate::in_place::staged::failing_rows;
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::job::report::planned::{IndexWays, SampleRow, StatementPlan};
+use crate::job::thresholds::thresholds;
 use crate::locked::estimate::ratio;
 use crate::migration::script::{Action, Ddl, Temporary};
 use crate::runner::conflicts::left::shown;
@@ -140,6 +142,8 @@ pub(super) fn scaled(count: u64, scale: f64) -> u64 {
 pub(super) struct Counted<'c> {
     pub rows: Option<u64>,
     pub cascade: Option<&'c Cascade>,
+    /// What it builds in bulk, if it runs in place.
+    pub in_bulk: Option<&'c InBulk>,
 }
 
 /// Returns what the statement writes, and the seconds that computing its rows takes without storing them.
@@ -192,12 +196,18 @@ pub(super) fn try_batched(
         super::fill::judge_rows(sample, batched, &proposals, (matching, planned.rows_total))?;
     let dependents =
         &Dependent::all(sample, batched, counted.cascade, (matching, planned.rows_total))?;
-    let before = Layout::read(conn, batched, dependents)?;
+    let mut before = Layout::read(conn, batched, dependents)?;
+    let in_bulk = counted.in_bulk.filter(|_| matching >= thresholds().bulk_rows);
+    if let Some(in_bulk) = in_bulk {
+        before.leave_out(in_bulk);
+    }
     let (writing, blocks) = try_storing(sample, batched, &proposals, planned)?;
     let after = Layout::read(conn, batched, dependents)?;
     let trial = Trial { batched, before, after, blocks: &blocks, dependents, scale };
     let mut written = trial.estimate(sample, &options.tuning, !options.sql.no_undo);
-    if planned.evaluated_whole.is_some() {
+    if in_bulk.is_some_and(|in_bulk| in_bulk.fills_table) {
+        written = written.in_bulk();
+    } else if planned.evaluated_whole.is_some() {
         // Its proposals are sorted and staged before its first write, which then reuses their pages.
         let staged = scaled(proposals.size() as u64, scale);
         written.footprint.temporary = staged.saturating_sub(written.footprint.grown);

@@ -22,6 +22,7 @@ use crate::analyse::{Batched, Verb};
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::db::{DbError, KeyKind, Sql, Table};
+use crate::in_place::bulk::InBulk;
 use crate::job::pace::{least_deletion, planned_holds};
 use crate::job::report::planned::Warning;
 use crate::job::throttle::Tuning;
@@ -86,6 +87,17 @@ impl Written {
         wary.min(WARY_SECONDS) + later * (1.0 - WARY_SECONDS / wary.max(WARY_SECONDS))
     }
 
+    /// The same for a statement that fills its table in bulk, if batches would not just append its rows.
+    pub fn in_bulk(self) -> Self {
+        if !self.is_scattered {
+            return self;
+        }
+        // The workspace has the rows, and an index for the hand-over.
+        let bytes = self.by_copy + self.table;
+        let footprint = Footprint::of_copy(self.footprint.grown, self.table + self.table / 2);
+        Self { alone: bytes, beside_writers: bytes, footprint, is_scattered: false, ..self }
+    }
+
     /// The advice to use `--atomic`, if that saves most of the writes. Other writers count if they `may_be_there`.
     pub fn advice(self, line: usize, may_be_there: bool) -> Option<Warning> {
         let (multiple, least) = WASTEFUL;
@@ -112,6 +124,7 @@ impl Written {
 
 /// A table's own b-tree, or one of its indexes, in the sample.
 struct Tree {
+    name: String,
     bytes: f64,
     /// Whether the statement changes entries of it.
     is_changed: bool,
@@ -179,6 +192,13 @@ impl Layout {
         }
         Ok(Self { tables, used_bytes: crate::db::used_bytes(conn)? })
     }
+
+    /// Has the statement change none of the indexes that are postponed. Their growth still counts.
+    pub fn leave_out(&mut self, in_bulk: &InBulk) {
+        for tree in self.tables.iter_mut().flat_map(|table| &mut table.trees) {
+            tree.is_changed &= !in_bulk.has_index(&tree.name);
+        }
+    }
 }
 
 impl Trees {
@@ -192,7 +212,13 @@ impl Trees {
         let rows = order(&format!("NOT INDEXED ORDER BY {}", table.scan.order()));
         let count = rows.len().max(1) as f64;
         let bytes = size(conn, &table.name)?.0;
-        let mut trees = vec![Tree { bytes, is_changed: true, share: 1.0, order: rows }];
+        let mut trees = vec![Tree {
+            name: table.name.clone(),
+            bytes,
+            is_changed: true,
+            share: 1.0,
+            order: rows,
+        }];
         for (name, is_changed) in indexes(conn, &table, updated)? {
             let (bytes, entries) = size(conn, &name)?;
             let order = if is_changed {
@@ -200,7 +226,7 @@ impl Trees {
             } else {
                 Vec::new()
             };
-            trees.push(Tree { bytes, is_changed, share: (entries / count).min(1.0), order });
+            trees.push(Tree { name, bytes, is_changed, share: (entries / count).min(1.0), order });
         }
         Ok(Self { table, trees })
     }

@@ -197,6 +197,7 @@ pub fn rollback(job: &mut Job<'_>, make_way: MakeWay, cleared: &mut Cleared) -> 
     crate::statement::history::check_roll_back(job)?;
     if let Some(ledger) = ledger {
         let mut runner = Runner::new(job, ledger)?;
+        runner.retry_on_schema_change(crate::runner::aside::discard)?;
         indexes::check(&mut runner)?;
         rowids::with_anchors(&mut runner, |runner| replay_log(runner, phase, make_way, cleared))?;
         list_left(runner.job.conn(), &runner.ledger, cleared)?;

@@ -21,6 +21,7 @@
 //! likenesses in blocks. Version 5 adds [`Current::virtual_rowids`], and is written only with it.
 //! Version 6 does the same for [`Current::picks`], and version 7 for [`cutover::Pass::renumbering`]. Earlier versions are read as they are.
 //! Version 8 is also written with [`Ledger::is_altering`] and [`Ledger::unpublished`].
+//! Version 9 is written only with [`Ledger::postponed`] or [`Ledger::void_after`].
 
 pub(crate) mod anchors;
 pub(crate) mod cutover;
@@ -41,7 +42,7 @@ use self::digests::Digests;
 use self::forms::{TableEnd, WriteLog};
 use self::way::{Cause, Recorded, Way};
 use crate::analyse::Verb;
-use crate::analyse::rehearse::Start;
+use crate::analyse::rehearse::{Start, Step};
 use crate::connection::Equipment;
 use crate::db::witness;
 use crate::db::{self, DbError, Doing, KeyKind, Sql, SqliteVersion, Table};
@@ -61,7 +62,10 @@ const VERSION_WITH_PICKS: u32 = 6;
 const VERSION_WITH_RENUMBERING: u32 = 7;
 /// The version while the way has [`Cause::Writes`], which an earlier release cannot read.
 /// Also during an online alter: that release would leave its triggers, and rows without records.
-const VERSION_MAX: u32 = 8;
+const VERSION_WITH_ALTER: u32 = 8;
+/// The version while an index is postponed, or a table is filled aside. An earlier release would never build that index,
+/// and would take the records of that fill for committed ones.
+const VERSION_MAX: u32 = 9;
 
 /// The tables that every file has, without their number.
 const TABLES: [&str; 6] = ["undo", "staged", "answers", "left", "rowids", "indexed_rowids"];
@@ -85,6 +89,15 @@ pub(crate) struct Ledger {
     pub done: Digests,
     /// The statement after these, if it has begun.
     pub current: Option<Current>,
+    /// The positions of the statements in `done` whose indexes are not built yet: see [`crate::in_place::postponed`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub postponed: Vec<usize>,
+    /// While the current statement fills its table [aside](crate::runner::aside): the last record of the undo log before that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub void_after: Option<i64>,
+    /// The position of the last statement that has begun to do so without success, and how often it has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fill_attempts: Option<(usize, u32)>,
     /// The line of the first statement that has dropped a column, or a table that the file has not created.
     pub dropped_at: Option<usize>,
     /// A parent whose rows a cut-over may have given each other's keys, if more statements have run since.
@@ -407,13 +420,26 @@ impl Ledger {
         let version = passes
             .find(|pass| pass.renumbering.is_some())
             .map_or(version, |_| VERSION_WITH_RENUMBERING);
-        let version = self.way_for_fewer_writes().map_or(version, |_| VERSION_MAX);
-        let version =
-            if self.is_altering || !self.unpublished.is_empty() { VERSION_MAX } else { version };
+        let version = self.way_for_fewer_writes().map_or(version, |_| VERSION_WITH_ALTER);
+        let version = if self.is_altering || !self.unpublished.is_empty() {
+            VERSION_WITH_ALTER
+        } else {
+            version
+        };
+        let is_in_bulk = !self.postponed.is_empty() || self.void_after.is_some();
+        let version = if is_in_bulk { VERSION_MAX } else { version };
         let rest = Self { version, done: Digests::default(), ..self.clone() };
         let state = self.done.inserted_into(serde_json::to_string(&rest).unwrap_or_default());
         let sql = "UPDATE _dotfill_scripts SET state = ?2 WHERE n = ?1";
         conn.run("write the checkpoint", sql, (self.n, state)).map(drop)
+    }
+
+    /// Records that `step` has taken effect: the next statement, or one that was postponed.
+    pub fn note_done(&mut self, step: &Step) {
+        match self.postponed.iter().position(|position| *position == step.position) {
+            Some(at) => _ = self.postponed.remove(at),
+            None => self.done.push(step.statement.digest.clone()),
+        }
     }
 
     /// See [`Current::picks`].

@@ -27,6 +27,14 @@ use crate::pages;
 /// A transaction of pages has whole leaves, so it cannot keep to a lower `--batch-rows-max`.
 const BATCH_ROWS_MIN: u64 = 8192;
 
+/// Whether a limit needs smaller batches than one of pages.
+pub(crate) fn needs_small_batches(tuning: &Tuning) -> bool {
+    tuning.rows_per_second.is_some()
+        || tuning.bytes_per_second.is_some()
+        || tuning.stage_percent.is_some_and(|percent| percent < 100.0)
+        || tuning.batch_rows_max < BATCH_ROWS_MIN
+}
+
 /// Why no copy of a file is written as pages, as a clause that follows "because"; `None` if those
 /// are for which [`why_copy_has_rows`] has no reason. `copies` has the progress of each.
 pub(crate) fn why_rows(
@@ -46,11 +54,7 @@ pub(crate) fn why_rows(
     if !reasons.contains(&None) {
         return Ok(reasons.first().copied().unwrap_or(Some("the tables are small")));
     }
-    let is_limited = tuning.rows_per_second.is_some()
-        || tuning.bytes_per_second.is_some()
-        || tuning.stage_percent.is_some_and(|percent| percent < 100.0)
-        || tuning.batch_rows_max < BATCH_ROWS_MIN;
-    if is_limited {
+    if needs_small_batches(tuning) {
         return Ok(Some("a rate, --stage or --batch-rows-max needs small batches"));
     }
     let has_sorted_keys =

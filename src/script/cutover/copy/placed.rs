@@ -28,7 +28,7 @@ const RANGES_AHEAD: usize = 32;
 ///
 /// # Errors
 /// [`RunError::Unverified`] if it is damaged.
-pub(super) fn check(job: &mut Job<'_>, name: &str) -> Result<()> {
+pub(crate) fn check(job: &mut Job<'_>, name: &str) -> Result<()> {
     let id = job.id().to_owned();
     let damaged = |problem: String| RunError::Unverified {
         migration: id.clone(),

@@ -11,6 +11,7 @@ use crate::analyse::Verb;
 use crate::analyse::rehearse::{How, Step};
 use crate::cutover::Survey;
 use crate::db::{self, DbError, Sql, size};
+use crate::in_place::bulk::InBulk;
 use crate::in_place::purge::count_matches;
 use crate::job::error::Result;
 use crate::job::report::planned::StatementPlan;
@@ -212,8 +213,12 @@ fn try_steps(
                     matches = live.count(sample, step);
                 }
                 let rows = deleted.or(matches.as_ref().map(|found| found.rows));
-                let (statement, counted) =
-                    ((&**batched, create.as_deref()), Counted { rows, cascade: None });
+                // The steps of earlier files come first.
+                let own = (at + pending.steps.len()).checked_sub(steps.len());
+                let file = (pending.ledger, pending.options);
+                let in_bulk = own.map(|own| InBulk::of(file, pending.steps, own));
+                let counted = Counted { rows, cascade: None, in_bulk: in_bulk.as_ref() };
+                let statement = (&**batched, create.as_deref());
                 let (written, _) =
                     live.with_matches(sample, batched, matches.as_ref(), |sample| {
                         try_batched(sample, statement, counted, &options, &mut planned)

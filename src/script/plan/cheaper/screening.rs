@@ -9,6 +9,7 @@ use crate::analyse::{Batched, Verb};
 use crate::db::effects::TableWrites;
 use crate::db::quote::ident;
 use crate::db::{KeyKind, Sql, Table};
+use crate::in_place::bulk::InBulk;
 use crate::in_place::purge::count_matches;
 use crate::job::error::Result;
 use crate::migration::script::Ddl;
@@ -33,11 +34,14 @@ pub(super) fn is_purge(steps: &[Step]) -> bool {
 /// Whether a statement that has not begun changes a b-tree that may be in another order than its
 /// rows. `earlier` are the steps of earlier files that have not run.
 pub(super) fn may_scatter(pending: &Pending<'_>, earlier: &[&Step]) -> Result<bool> {
-    let Pending { conn, ledger, steps, .. } = *pending;
+    let Pending { conn, ledger, steps, options, .. } = *pending;
     for (at, step) in steps.iter().enumerate().skip(ledger.running().len()) {
         let Some(batched) = copyable(conn, step)? else { continue };
-        for (name, writes) in batched.writes() {
-            let mut before = earlier.iter().copied().chain(&steps[..at]);
+        let in_bulk = InBulk::of((ledger, options), steps, at);
+        let is_built =
+            |step: &&Step| !step.given_name().is_some_and(|name| in_bulk.has_index(&name));
+        for (name, writes) in batched.writes().filter(|_| !in_bulk.fills_table) {
+            let mut before = earlier.iter().copied().chain(steps[..at].iter().filter(is_built));
             if before.any(|step| adds_tree(step, name)) || changes_index(conn, name, writes)? {
                 return Ok(true);
             }

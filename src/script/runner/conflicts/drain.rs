@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
-use super::rules::{Pass, RowStates};
+use super::rules::{Pass, RowStates, Write};
 use super::unused::UnusedColumns;
 use crate::db::DbError;
 use crate::job::budget::TransactionBudget;
@@ -46,6 +46,18 @@ impl Drain {
         pass: Option<&Pass>,
         budget: TransactionBudget,
     ) -> Result<Option<Instant>, DbError> {
+        self.run_showing(conn, all, pass, budget, &mut |_, _| {})
+    }
+
+    /// As [`Self::run`], and shows each write with the name of its table, whether or not it has got a mark.
+    pub fn run_showing(
+        &mut self,
+        conn: &Connection,
+        all: &[RowStates],
+        pass: Option<&Pass>,
+        budget: TransactionBudget,
+        see: &mut dyn FnMut(&str, Write),
+    ) -> Result<Option<Instant>, DbError> {
         let began = Instant::now();
         let mut waiting = Vec::new();
         for marks in all {
@@ -66,6 +78,9 @@ impl Drain {
                 left = if step.notes == 0 { 0 } else { left.saturating_sub(step.notes) };
                 taken += step.notes;
                 pages += step.marks;
+                for write in step.writes {
+                    see(&marks.table.name, write);
+                }
             }
             left_in_all += left;
         }

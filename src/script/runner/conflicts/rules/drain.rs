@@ -25,6 +25,14 @@ struct Note {
 pub(crate) struct Drained {
     pub notes: u64,
     pub marks: u64,
+    pub writes: Vec<Write>,
+}
+
+/// A write to the row at `key`. One that moves a row is a write to both keys.
+pub(crate) struct Write {
+    pub note: i64,
+    pub verb: Verb,
+    pub key: Key,
 }
 
 impl RowStates {
@@ -66,6 +74,9 @@ impl RowStates {
             let changed = row.get_ref(3)?.as_str()?.split_terminator(',');
             let key = Key::in_row(row, 5..5 + width);
             let former_key = Key::in_row(row, 5 + width..5 + 2 * width);
+            let keys =
+                std::iter::once(&former_key).chain(Some(&key).filter(|key| **key != former_key));
+            drained.writes.extend(keys.map(|key| Write { note: id, verb, key: key.clone() }));
             if verb != Verb::Update || key != former_key || !changed.clone().all(is_unused) {
                 let changed = changed.map(str::to_owned).collect();
                 found.push(Note { id, verb, changed, key, former_key, is_passed: row.get(4)? });

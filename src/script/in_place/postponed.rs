@@ -1,0 +1,290 @@
+//! Postpones an index that the file creates until after its last write to that index's columns. Each row of a batch
+//! would otherwise dirty a leaf of its own.
+//!
+//! The `CREATE INDEX` counts as done, and [`Ledger::postponed`] has its position until the index exists. Its undo record is
+//! written then. An index waits only for statements that are known to run the same without it.
+
+use rusqlite::Connection;
+
+use super::{bulk, plain};
+use crate::analyse::fallible::index_may_fail;
+use crate::analyse::rehearse::{How, Step, statements};
+use crate::analyse::{Batched, Verb, settings};
+use crate::cutover::needs_small_batches;
+use crate::db::foreign_keys::references_to;
+use crate::db::schema::{Object, Objects};
+use crate::db::{self, DbError, Doing, Sql, Table};
+use crate::job::btree;
+use crate::job::error::Result;
+use crate::job::options::RunOptions;
+use crate::job::thresholds::thresholds;
+use crate::migration::Migration;
+use crate::migration::script::{Action, Ddl, ParsedSql, Statement};
+use crate::runner::Runner;
+use crate::runner::replicated;
+use crate::statement::ledger::Ledger;
+
+/// The most statements for which an index waits.
+const STATEMENTS_MAX: usize = 256;
+
+/// An index that constrains nothing.
+struct Index {
+    name: String,
+    table: String,
+    /// Its tokens from the first parenthesis on, which include its columns.
+    words: Vec<String>,
+}
+
+impl Index {
+    fn created_by(step: &Step) -> Option<Self> {
+        let (Some(Ddl::Create { name, .. }), Some(table)) = (step.ddl(), step.indexed_table())
+        else {
+            return None;
+        };
+        let tokens = step.sql.tokens();
+        let terms = tokens.find(tokens.all(), "(")?..tokens.all().end;
+        let words = terms.map(|at| tokens.name(at)).collect();
+        let is_plain = !tokens.is(1, "unique") && !index_may_fail(&step.sql);
+        (is_plain && step.is_effective && step.rebuild.is_none()).then(|| Self {
+            name: name.clone(),
+            table,
+            words,
+        })
+    }
+
+    fn is_on(&self, table: &str) -> bool {
+        self.table.eq_ignore_ascii_case(table)
+    }
+
+    fn has_any<'c>(&self, columns: impl IntoIterator<Item = &'c String>) -> bool {
+        let has = |column: &String| self.words.iter().any(|word| word.eq_ignore_ascii_case(column));
+        columns.into_iter().any(has)
+    }
+
+    /// Whether `batched` changes its entries.
+    fn is_written_by(&self, batched: &Batched) -> bool {
+        let Some(table) = batched.target.as_ref().filter(|table| self.is_on(&table.name)) else {
+            return false;
+        };
+        let names = table.columns.iter().map(|column| column.name.clone());
+        let indexed: Vec<String> = names.filter(|name| self.has_any([name])).collect();
+        batched.verb == Verb::Insert
+            || table.with_bases(&indexed).iter().any(|name| batched.query.sets.contains(name))
+    }
+
+    /// Whether `step` has the same cost and the same result without it.
+    fn is_unused_by(&self, step: &Step) -> bool {
+        let batched = match (&step.how, step.ddl()) {
+            _ if step.rebuild.is_some() => return false,
+            (How::Batched { batched, .. }, _) => batched,
+            (How::Plain { .. }, Some(Ddl::Create { kind, .. })) => {
+                return kind == "table" || kind == "index" || !step.sql.mentions(&[&self.table]);
+            }
+            (How::Plain { .. }, Some(Ddl::AddColumn { .. })) => return true,
+            (How::Plain { effects, reads }, None) => {
+                return matches!(step.statement.action, Action::Header(_))
+                    || step.statement.action == Action::Rows
+                        && step.sql.inserts_values()
+                        && effects.triggers.is_empty()
+                        && !step.sql.clauses().replaces()
+                        && !reads.keys().any(|table| self.is_on(table));
+            }
+            _ => return false,
+        };
+        // The walk of an UPDATE uses no index of its table, and its order does not matter.
+        let is_walk = batched.verb == Verb::Update
+            && !batched.query.is_ordered()
+            && !batched.moves_rows()
+            && !self.has_any(&batched.join_keys);
+        let reads = if is_walk { batched.other_reads.clone() } else { batched.reads() };
+        // An index also covers a query that reads only the key.
+        let is_read = reads.iter().any(|(table, columns)| {
+            self.is_on(table)
+                && (self.has_any(columns) || batched.verb == Verb::Insert && columns.len() <= 1)
+        });
+        batched.verb != Verb::Delete
+            && !is_read
+            && !batched.may_replace()
+            && batched.writes().all(|(table, _)| table.eq_ignore_ascii_case(&batched.clauses.table))
+    }
+
+    /// How many of the `later` statements run before it is built. `counts` says whether the write of one is worth that.
+    fn delay(&self, later: &[Step], counts: &dyn Fn(usize, &Batched) -> bool) -> usize {
+        let mut of_file = later.split_inclusive(|step| step.statement.settings.ends_member);
+        let near = of_file.next().unwrap_or_default().iter().take(STATEMENTS_MAX);
+        let mut passed = near.take_while(|step| self.is_unused_by(step)).count();
+        // The inserts before a DELETE may share its batches.
+        let has_verb = |at: usize, verb| {
+            later.get(at).and_then(Step::batched).is_some_and(|one| one.verb == verb)
+        };
+        if has_verb(passed, Verb::Delete) {
+            while passed > 0 && has_verb(passed - 1, Verb::Insert) {
+                passed -= 1;
+            }
+        }
+        let is_write = |at: &usize| {
+            later[*at].batched().is_some_and(|one| self.is_written_by(one) && counts(*at, one))
+        };
+        let Some(last) = (0..passed).rfind(is_write) else { return 0 };
+        // A later run checks the rest of the file without the index.
+        if later.iter().any(|step| step.sql.mentions(&[&self.name])) { 0 } else { last + 1 }
+    }
+}
+
+/// Whether the index at `position` cannot wait after the statement `done`, which has the position `at`. The application may
+/// need the successor of a dropped index, and a group records each of its files when that is done.
+fn ends_wait(position: usize, (at, done): (usize, &Statement)) -> bool {
+    if at < position {
+        return matches!(&done.action, Action::Schema(Ddl::Drop { kind, .. }) if kind == "index");
+    }
+    done.settings.ends_member
+}
+
+/// The names of the indexes that earlier `steps` create, and that do not exist yet while `steps[at]` writes many rows.
+pub(super) fn list_waiting(
+    (ledger, options): (&Ledger, &RunOptions),
+    steps: &[Step],
+    at: usize,
+) -> Vec<String> {
+    let waiting = (at.saturating_sub(STATEMENTS_MAX)..at).filter_map(|own| {
+        let index = Index::created_by(&steps[own])?;
+        let counts = |write: usize, _: &Batched| {
+            !bulk::is_expected((ledger, options), steps, own + 1 + write)
+        };
+        let mut done = steps[..=own].iter().map(|step| &step.statement).enumerate();
+        let waits = own + index.delay(&steps[own + 1..], &counts) >= at;
+        (waits && !done.any(|done| ends_wait(own, done))).then_some(index.name)
+    });
+    waiting.collect()
+}
+
+/// Whether the index of `step` should wait for the first of the `later` statements.
+fn should_wait(runner: &Runner<'_, '_>, step: &Step, later: &[Step]) -> Result<bool> {
+    let (conn, migration) = (runner.job.conn(), runner.job.migration);
+    let Some(index) = Index::created_by(step) else { return Ok(false) };
+    let is_large = |name: &str| {
+        let rows = thresholds().bulk_rows;
+        let table = Table::read_to_index(conn, name);
+        table.and_then(|table| table.count_rows_up_to(conn, rows)).is_ok_and(|count| count >= rows)
+    };
+    let is_new =
+        runner.ledger.created.iter().any(|one| one.until.is_none() && index.is_on(&one.table));
+    let options = runner.job.options;
+    let counts = |_, batched: &Batched| {
+        // A bulk fill builds the index itself, and the application never sees the rows without it.
+        let is_built_aside = is_new && bulk::is_allowed(batched, options);
+        // Each parent that the application deletes would scan the table, for as long as the batches take.
+        let may_take_long = batched.verb == Verb::Insert || needs_small_batches(&options.tuning);
+        !is_built_aside
+            && batched.sources.iter().any(|name| is_large(name))
+            && (!may_take_long || finds_children(conn, &index).is_ok_and(|finds| !finds))
+    };
+    let delay = index.delay(later, &counts);
+    for passed in &later[..delay] {
+        if replicated::begins_unit(conn, passed)?
+            || replicated::written(conn, passed)?.is_some()
+            || changes_parent_key(conn, &index, passed)?
+            || is_searched_by_trigger(conn, &index, passed)?
+        {
+            return Ok(false);
+        }
+    }
+    let done = statements(migration).iter().enumerate();
+    Ok(delay > 0 && !done.take(later[0].position).any(|done| ends_wait(step.position, done)))
+}
+
+/// Whether `index` begins with a column of a foreign key.
+fn finds_children(conn: &Connection, index: &Index) -> Result<bool, DbError> {
+    let sql = "SELECT 1 FROM pragma_foreign_key_list(?1) WHERE \"from\" = ?2 COLLATE NOCASE";
+    conn.has("list foreign keys", sql, (&index.table, index.words.get(1)))
+}
+
+/// Whether `SQLite` may search `index` for the children of the rows that `step` updates.
+fn changes_parent_key(conn: &Connection, index: &Index, step: &Step) -> Result<bool, DbError> {
+    let Some(batched) = step.batched() else { return Ok(false) };
+    let Ok(table) = Table::read_to_index(conn, &batched.clauses.table) else { return Ok(false) };
+    let unique = db::replace::Collisions::all(conn, &table)?;
+    let mut updated = batched.writes().flat_map(|(_, writes)| &writes.updates);
+    Ok(updated.any(|column| unique.columns().contains(column))
+        && references_to(conn, &table.name)?.iter().any(|key| index.is_on(&key.child)))
+}
+
+/// Whether a trigger that `step` fires may search `index`, also through a view.
+fn is_searched_by_trigger(conn: &Connection, index: &Index, step: &Step) -> Result<bool, DbError> {
+    let Some(effects) = step.effects().filter(|effects| !effects.triggers.is_empty()) else {
+        return Ok(false);
+    };
+    let Ok(table) = Table::read_to_index(conn, &index.table) else { return Ok(true) };
+    let indexed = table.columns.iter().filter(|column| index.has_any([&column.name]));
+    let indexed: Vec<&str> = indexed.map(|column| column.name.as_str()).collect();
+    let mut objects = Objects::of(conn).kinds(&["trigger", "view"]).all()?.into_iter();
+    Ok(objects.any(|one| {
+        (one.kind == "view" || effects.triggers.contains_key(&one.name))
+            && ParsedSql::new(one.definition()).mentions(&indexed)
+    }))
+}
+
+/// Postpones the first of `steps` if it creates an index that should wait. Returns whether it has.
+pub(crate) fn postpone(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<bool> {
+    let step = &steps[0];
+    let Some(Ddl::Create { name, .. }) = step.ddl() else { return Ok(false) };
+    if !should_wait(runner, step, &steps[1..])?
+        || btree::is_building(runner.job.conn(), runner.job.id(), name)?
+    {
+        return Ok(false);
+    }
+    runner.transact(|_, ledger| {
+        ledger.done.push(step.statement.digest.clone());
+        ledger.postponed.push(step.position);
+        Ok(())
+    })?;
+    Ok(true)
+}
+
+/// The statements of the postponed indexes, as steps for the database of `conn`.
+fn list_steps(
+    conn: &Connection,
+    (migration, options): (&Migration, &RunOptions),
+    ledger: &Ledger,
+) -> Result<Vec<Step>, DbError> {
+    let mut steps = Vec::new();
+    for position in ledger.postponed.iter().copied() {
+        let Some(statement) = statements(migration).get(position) else { continue };
+        let statement = settings::resolve(statement, ledger.start(), options);
+        let sql = statement.text.clone();
+        let mut step = Step::new(position, statement, sql, How::default());
+        // The application may have created it meanwhile.
+        step.is_effective = Object::named(conn, &step.given_name().unwrap_or_default())?.is_none();
+        steps.push(step);
+    }
+    Ok(steps)
+}
+
+/// Creates the postponed indexes in `scratch`, so that the rest of the file is planned as in its first run.
+pub(crate) fn rehearse(runner: &Runner<'_, '_>, scratch: &Connection) -> Result<(), DbError> {
+    let file = (runner.job.migration, runner.job.options);
+    for step in list_steps(scratch, file, &runner.ledger)?.iter().filter(|step| step.is_effective) {
+        match scratch.execute_batch(&step.sql) {
+            // Building the index reports that.
+            Err(error) if db::is_statement_error(&error) => {}
+            created => created.doing("copy the schema")?,
+        }
+    }
+    Ok(())
+}
+
+/// Builds the postponed indexes that need not wait for the first of the `later` statements.
+pub(crate) fn build_due(runner: &mut Runner<'_, '_>, later: &[Step]) -> Result<()> {
+    if runner.ledger.current.is_some() && !later.is_empty() {
+        return Ok(());
+    }
+    let file = (runner.job.migration, runner.job.options);
+    for step in list_steps(runner.job.conn(), file, &runner.ledger)? {
+        if !should_wait(runner, &step, later)? {
+            runner.route(false)?;
+            // Only the index runs. The others tell which tables stay tracked.
+            plain::run_neighbours(runner, &[&[step], later].concat())?;
+        }
+    }
+    Ok(())
+}
