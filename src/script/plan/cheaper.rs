@@ -26,6 +26,7 @@ use crate::job::allowance::Remaining;
 use crate::job::disk::space_for_rows;
 use crate::job::error::Result;
 use crate::job::journal::is_small_and_idle;
+use crate::job::panics::caught;
 use crate::job::report::planned::Warning;
 use crate::job::throttle::Tuning;
 use crate::locked::deadline::is_cancelled;
@@ -111,7 +112,8 @@ impl Chooser<'_> {
     fn compare(&self, remedy: Remedy) -> Option<Choice> {
         let company = Company::watch(self.db).ok()?;
         let is_small = is_small_and_idle(self.pending.conn);
-        let estimate = Estimate::of_wasteful(self, remedy, is_small).ok()??;
+        let estimate = caught("estimating", || Estimate::of_wasteful(self, remedy, is_small));
+        let estimate = estimate.ok()??;
         if remedy != Remedy::Warning {
             return self.weigh_copy(remedy, &estimate, (&company, is_small)).ok()?;
         }
