@@ -9,6 +9,7 @@ pub(crate) mod prefetch;
 pub(crate) mod reading;
 pub(super) mod replicated;
 pub(crate) mod wal_limit;
+pub(crate) mod wasteful;
 
 use std::cell::Cell;
 

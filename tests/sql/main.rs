@@ -31,6 +31,7 @@ mod a_replaced_runner_reports_its_successors_result;
 mod a_replicated_table_gets_change_records;
 mod a_reused_key_gets_no_old_value;
 mod a_reversible_file_goes_back;
+mod a_rollback_drops_what_is_new;
 mod a_rollback_keeps_later_writes;
 mod a_rollback_loses_nothing;
 mod a_search_index_catches_up;

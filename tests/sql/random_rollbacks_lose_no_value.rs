@@ -2,12 +2,14 @@
 //! in a table or in the undo log, unless the application has removed it. `DOTFILL_TEST_FILES=N` tries more seeds.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use dotfill::engine::{self, RunError};
 use rusqlite::Connection;
 
 use crate::random_files_end_as_in_one_go::{Dice, TABLES};
-use crate::scene::{AfterCommit, Scene, connect, seed_count};
+use crate::scene::{AfterCommit, Scene, assert_same, connect, contents, seed_count};
 
 /// Every value is a word such as `<0042>`, so that it can be found anywhere. Counts each one in `bytes`.
 fn count_values(bytes: &[u8], counts: &mut BTreeMap<String, u32>) {
@@ -213,5 +215,108 @@ fn no_value_is_lost() {
     assert!(
         with_kept > seeds / 2 && blocked > 0,
         "premise: {with_kept} rollbacks kept rows, {blocked} were blocked"
+    );
+}
+
+/// Statements that only add, each with what the application can write there. `#` numbers their names.
+const ADDITIONS: [(&str, [&str; 2]); 5] = [
+    ("ALTER TABLE t ADD x# TEXT; UPDATE t SET x# = a WHERE k % 5", CELL_WRITES),
+    (
+        "ALTER TABLE t ADD x# TEXT DEFAULT 'none'; CREATE INDEX i# ON t (x#); UPDATE t SET x# = b;
+         UPDATE t SET x# = x# || '!' WHERE k % 2",
+        CELL_WRITES,
+    ),
+    ("CREATE TABLE n# (k INTEGER PRIMARY KEY, x TEXT UNIQUE); INSERT INTO n# SELECT k, a FROM t", ROW_WRITES),
+    (
+        "CREATE TABLE n# (k TEXT, x TEXT, PRIMARY KEY (k DESC)) WITHOUT ROWID; CREATE INDEX i# ON n# (x);
+         INSERT INTO n# SELECT k, b FROM t; UPDATE n# SET x = x || '!' WHERE k % 3",
+        ROW_WRITES,
+    ),
+    ("CREATE TABLE n# AS SELECT k, a AS x FROM t; DELETE FROM n# WHERE k % 40 = 0", ROW_WRITES),
+];
+const CELL_WRITES: [&str; 2] =
+    ["UPDATE t SET x# = $a WHERE k = $k", "INSERT INTO t (k, x#) VALUES (-$k, $a)"];
+const ROW_WRITES: [&str; 2] =
+    ["UPDATE n# SET x = $a WHERE k = $k", "INSERT INTO n# VALUES (-$k, $a)"];
+
+/// Writes that leave what is new alone. Their rows are not those of the writes above.
+const OTHER_WRITES: [&str; 4] = [
+    "UPDATE t SET b = 'changed' WHERE k = $k + 500",
+    "DELETE FROM t WHERE k = $k + 1000",
+    "INSERT OR IGNORE INTO t (k) VALUES ($k + 5000)",
+    "DELETE FROM n0 WHERE k = $k + 1000",
+];
+
+/// Large enough to be dropped whole. A twin of the database gets only the application's other writes.
+#[test]
+fn what_is_new_goes_unless_it_holds_a_value_of_the_application() {
+    let (mut dropped_whole, mut stayed) = (0, 0);
+    for seed in 0..seed_count(16) {
+        let dice = &mut Dice(seed);
+        let schema = format!(
+            "CREATE TABLE t {}; WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 2200)
+             INSERT INTO t (k, a, b) SELECT x, 'a' || (x * 48271 % 65537), 'b' || (x % 7) FROM c",
+            dice.pick(&TABLES).replace('@', "TEXT").replace("z DEFAULT", "z TEXT DEFAULT")
+        );
+        let chosen: Vec<_> = (0..=seed % 2).map(|_| ADDITIONS[dice.below(5) as usize]).collect();
+        let numbered = |at: usize, sql: &str| sql.replace('#', &at.to_string());
+        let statements = chosen.iter().enumerate().map(|(at, (sql, _))| numbered(at, sql));
+        let sql = statements.collect::<Vec<_>>().join(";\n");
+        let (mut scene, twin) = (Scene::new(&schema, &sql), Scene::new(&schema, ""));
+        (scene.options.sql.atomic, scene.options.tuning.batch_rows_max) =
+            (dice.below(3) == 0, 1000);
+        scene.run();
+        scene.options.sql.max_lock = (dice.below(2) == 0).then_some(Duration::ZERO);
+        scene.options.tuning.batch_rows_max = 40;
+
+        let (conn, owed, history) = (connect(&scene.db), BTreeSet::new(), Vec::new());
+        let mut application =
+            Application { conn, dice: Dice(!seed), owed, lost: None, values: 0, history };
+        let at = dice.below(chosen.len() as u64) as usize;
+        let own_write = numbered(at, dice.pick(&chosen[at].1));
+        let (write_at, stop_at, mut commits) = (dice.below(16), 1 + dice.below(30), 0);
+        let mut write = |commit: u64| {
+            let (k, other) =
+                (1 + application.dice.below(400), application.dice.pick(&OTHER_WRITES));
+            if commit == write_at && seed % 4 < 2 {
+                let value = application.value();
+                application.execute(own_write.replace("$k", &k.to_string()).replace("$a", &value));
+            } else if commit < 20 {
+                let other = other.replace("$k", &k.to_string());
+                let _ = application.conn.execute_batch(&other);
+                let _ = connect(&twin.db).execute_batch(&other);
+                application.history.push(other);
+            }
+        };
+        write(0);
+        let cancel = &scene.options.cancel;
+        let monitor = AfterCommit(parking_lot::Mutex::new(|| {
+            commits += 1;
+            write(commits);
+            cancel.fetch_or(commits == stop_at, Relaxed);
+        }));
+        while {
+            engine::rollback(&scene.db, &scene.migration(), &scene.options, &monitor).expect(&sql);
+            cancel.swap(false, Relaxed)
+        } {}
+
+        let story = format!("seed {seed}:\n{schema};\n{sql};\n{}", application.history.join(";\n"));
+        if application.owed.is_empty() {
+            assert_same(&contents(&scene.db), &contents(&twin.db), &story);
+            dropped_whole += u64::from(commits < 50);
+            continue;
+        }
+        let holder = if own_write.contains(" t ") { "x# FROM t" } else { "x FROM n#" };
+        let values = scene.read(&numbered(at, &format!("SELECT DISTINCT {holder}")));
+        let mut values: Vec<_> = values.split(',').collect();
+        values.retain(|value| !["NULL", "none"].contains(value));
+        assert_eq!(values, Vec::from_iter(&application.owed), "{story}");
+        let old_cells = "SELECT quote(k) || quote(a) || quote(b) FROM t WHERE k + 0 > 0 ORDER BY 1";
+        assert!(scene.read(old_cells) == twin.read(old_cells), "{story}");
+        stayed += 1;
+    }
+    assert!(
+        dropped_whole > 2 && stayed > 2,
+        "premise: {dropped_whole} dropped whole, {stayed} stayed"
     );
 }

@@ -1,4 +1,4 @@
-//! The sizes at which a cut-over or an index takes other code. None of them changes a result.
+//! The sizes at which a cut-over, an index or a rollback takes other code. None of them changes a result.
 //!
 //! Tests have small tables. So that they also run the code for large ones, `DOTFILL_TEST_THRESHOLDS=low` lowers these
 //! for a process, and the value `shortcuts` lowers `copied_rows`. That variable is no part of the interface.
@@ -42,6 +42,8 @@ pub struct Thresholds {
     pub(crate) bucket_marks: usize,
     /// The renamed tables from which the switch hides its own tables from the statements.
     pub hiding_renames: usize,
+    /// The rows from which a rollback drops a new table or column without emptying it first.
+    pub dropped_rows: u64,
 }
 
 impl Thresholds {
@@ -65,6 +67,7 @@ impl Thresholds {
         run_bytes: 8 << 20,
         bucket_marks: 128,
         hiding_renames: 4,
+        dropped_rows: 2000,
     };
 
     const LOW: Self = Self {
@@ -87,6 +90,7 @@ impl Thresholds {
         run_bytes: 1 << 10,
         bucket_marks: 2,
         hiding_renames: 1,
+        dropped_rows: 5,
     };
 }
 

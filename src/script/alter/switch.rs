@@ -19,6 +19,11 @@ pub(crate) trait LockedStep {
         false
     }
 
+    /// Prepares for [`Self::check`], before the rows are copied.
+    fn begin(&self, _: &mut Runner<'_, '_>) -> Result<()> {
+        Ok(())
+    }
+
     /// Makes the checks that need the tables' rows.
     fn check(&self, _: &Connection, _: &Ledger) -> Result<()> {
         Ok(())
@@ -68,6 +73,7 @@ impl Substitute for Switch<'_> {
     }
 
     fn begin(&self, runner: &mut Runner<'_, '_>) -> Result<()> {
+        self.locked.begin(runner)?;
         self.logs(runner.ledger.n).try_for_each(|(one, log)| one.establish(runner.job, &log))
     }
 

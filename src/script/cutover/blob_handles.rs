@@ -100,7 +100,11 @@ pub(super) fn has_blob_sql(conn: &Connection, table: &Table) -> Result<Option<St
     Ok((!columns.is_empty() && !table.strict).then_some(has_blob))
 }
 
-fn writable_columns<'t>(conn: &Connection, table: &'t Table) -> Result<Vec<&'t Column>, DbError> {
+/// The columns that a handle can open.
+pub(crate) fn writable_columns<'t>(
+    conn: &Connection,
+    table: &'t Table,
+) -> Result<Vec<&'t Column>, DbError> {
     let sql = "SELECT term.name FROM pragma_index_list(?1) AS list, pragma_index_info(list.name) AS term \
                WHERE term.name NOT NULL AND list.name NOT GLOB '_dotfill*'";
     let indexed: Vec<String> = conn.all(WHAT, sql, [&table.name], |row| row.get(0))?;

@@ -43,6 +43,10 @@ pub(super) struct Copies {
 }
 
 impl Copies {
+    pub fn is_empty(&self) -> bool {
+        self.lost.is_empty()
+    }
+
     /// Adds a row of `table`, whose `key` columns may be among its `cells`.
     pub fn add<'v>(
         &mut self,

@@ -8,12 +8,17 @@
 
 mod columns;
 mod entries;
+mod outline;
+mod statement;
+mod whole;
 
 use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 
 use rusqlite::Connection;
 
+use self::outline::Outline;
+use self::statement::Meter;
 use super::moved;
 use super::replaced::replacements;
 use super::restore::{Cycles, ROLLBACK, Restorer};
@@ -90,6 +95,13 @@ struct Replay<'r> {
     may_have_cycles: bool,
     /// How often the kept records may still be tried again.
     retries: u32,
+    /// The rows that the file has written.
+    total: u64,
+    outline: Outline,
+    /// The tables, in lower case, that cannot be dropped [`whole`], nor their columns.
+    undroppable: HashSet<String>,
+    /// Set until the current statement has had its warning, if it may need one.
+    meter: Option<Meter>,
 }
 
 /// Undoes the whole log, and adds the rows that it restores to `restored`.
@@ -126,6 +138,10 @@ pub(super) fn undo_all(runner: &mut Runner<'_, '_>, restored: &mut u64) -> Resul
         waiting: Waiting::Nothing,
         may_have_cycles: false,
         retries: RETRIES,
+        total,
+        outline: Outline::default(),
+        undroppable: HashSet::new(),
+        meter: None,
     };
     let is_atomic = replay.is_atomic && replay.needs_one_lock(runner, &inverses)?;
     replay.is_atomic = is_atomic;
@@ -251,7 +267,7 @@ impl Replay<'_> {
             && next.is_none_or(|record| !record.is_rows);
         if is_due {
             (self.waiting, self.retries) = (Waiting::Nothing, self.retries - 1);
-            self.restorer = Restorer::new(conn, ledger)?;
+            (self.restorer, self.outline) = (Restorer::new(conn, ledger)?, Outline::default());
             // The kept records get the ids of those that are undone.
             self.replacements.retain(|id| next.is_some_and(|record| *id <= record.id));
         }
@@ -267,7 +283,7 @@ impl Replay<'_> {
         next: Option<&Record>,
     ) -> Result<Option<Cycles>, DbError> {
         let is_due = next.is_none_or(|record| !record.is_rows)
-            && ledger.cutover.is_some()
+            && ledger.has_had_cut_over()
             && self.retries > 0
             && self.obstacle.is_none()
             && std::mem::take(&mut self.may_have_cycles);
@@ -297,6 +313,7 @@ impl Replay<'_> {
     }
 
     fn undo_in_batches(&mut self, runner: &mut Runner<'_, '_>, restored: &mut u64) -> Result<()> {
+        whole::remove_watch(runner)?;
         reinstate_in_batches(runner)?;
         let mut position = None;
         loop {
@@ -317,13 +334,25 @@ impl Replay<'_> {
             if self.obstacle.is_some() && (!record.is_rows || position != Some(record.position)) {
                 break;
             }
-            position = Some(record.position);
+            let is_next_statement = position.replace(record.position) != Some(record.position);
             if record.is_rows {
+                if is_next_statement {
+                    // That may delete or change the record.
+                    if self.begin_statement(runner, &record, restored)? {
+                        position = None;
+                    }
+                    continue;
+                }
+                // An interrupted rollback may have left the copy of an online alter.
+                alter::clean_up(runner)?;
                 let block = self.block(runner.job.conn(), &runner.ledger, &record)?;
                 self.undo_block(runner, (&record, &block), restored)?;
             } else {
                 runner.route(false)?;
-                self.undo_last_changes(runner)?;
+                if !self.drop_large_columns(runner, restored)? {
+                    self.undo_last_changes(runner)?;
+                }
+                position = None;
             }
         }
         self.obstacle.take().map_or(Ok(()), |obstacle| Err(self.blocked(&obstacle)))

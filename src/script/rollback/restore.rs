@@ -417,6 +417,25 @@ impl Restorer {
         Ok(row)
     }
 
+    /// Whether an entry about a row of `table` may be held, or may name its row by a former rowid.
+    pub fn has_notes_about(
+        &mut self,
+        conn: &Connection,
+        ledger: &Ledger,
+        table: &str,
+    ) -> Result<bool, DbError> {
+        let sql = format!(
+            "SELECT 1 FROM {} WHERE position IN ({DOUBTFUL_KEYS}, {NEW_ROWIDS}) AND table_name = lower(?1)",
+            ledger.table("left")
+        );
+        Ok(self.has_notes(conn, ledger)? && conn.has(WHAT, &sql, [table])?)
+    }
+
+    /// Whether an inserted row may be the only copy of a value that was not restored.
+    pub fn has_lost_values(&self) -> bool {
+        !self.copies.is_empty()
+    }
+
     fn has_notes(&mut self, conn: &Connection, ledger: &Ledger) -> Result<bool, DbError> {
         if self.has_notes.is_none() {
             let sql = format!("SELECT 1 FROM {} WHERE position < {ROLLBACK}", ledger.table("left"));

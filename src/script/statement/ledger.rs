@@ -194,6 +194,7 @@ pub(crate) struct Ledger {
 }
 
 /// A table that the file has created. Dropping it destroys nothing that a rollback would restore.
+/// A rollback adds one for the records whose table or columns it has dropped whole.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Created {
     pub table: String,
@@ -288,6 +289,11 @@ impl Ledger {
     /// Whether its way is a cut-over. One that is a single transaction has no [`Self::cutover`].
     pub fn cuts_over(&self) -> bool {
         self.way.as_ref().is_some_and(|recorded| recorded.way == Way::CutOver)
+    }
+
+    /// Whether a cut-over may have written its undo log. An online alter replaces [`Self::cutover`].
+    pub(crate) fn has_had_cut_over(&self) -> bool {
+        self.cutover.is_some() || self.cuts_over()
     }
 
     /// Whether an option of an earlier run has asked for a cut-over that has not switched. That outlasts its copies.

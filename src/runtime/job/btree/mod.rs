@@ -49,7 +49,9 @@ pub(crate) use build::prefers_online;
 pub use build::{build, build_recorded, can_build, takes_online_way};
 pub use existing::{ExistingIndex, Judgement, are_sound, judge_existing};
 pub use holder::{forget, is_building, is_recording_writes};
-pub use remove::{LargeIndexes, abandon, drop_index, drop_table, drop_tables, finish_drops};
+pub use remove::{
+    LargeIndexes, abandon, drop_index, drop_table, drop_table_after, drop_tables, finish_drops,
+};
 
 use rusqlite::Connection;
 

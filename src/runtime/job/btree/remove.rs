@@ -45,14 +45,21 @@ const TINY_PAGES: u64 = 8;
 
 /// Drops a table that only we use, if it exists. It may have indexes, but neither triggers nor foreign keys.
 pub fn drop_table(job: &mut Job<'_>, name: &str) -> Result<()> {
-    job.retry_after_schema_change(|job| {
-        let mut outdated = 0;
-        while !try_drop_table(job, name, outdated < WHOLE_PLANS_MAX)? {
-            outdated += 1;
-        }
-        Ok(())
-    })?;
+    job.retry_after_schema_change(|job| drop_table_after(job, name, &mut |_| Ok(())))?;
     job.retry_after_schema_change(finish_drops)
+}
+
+/// Runs in the transaction that drops a table, before the statement. It must not read that table.
+type BeforeDrop<'b> = &'b mut dyn FnMut(&Connection) -> Result<()>;
+
+/// Drops a table in the transaction of `before`, which must leave it without triggers and turn foreign keys off. Leaves a
+/// change of the schema to its caller, and the pages to [`finish_drops`].
+pub fn drop_table_after(job: &mut Job<'_>, name: &str, before: BeforeDrop<'_>) -> Result<()> {
+    let mut outdated = 0;
+    while !try_drop_table(job, name, outdated < WHOLE_PLANS_MAX, before)? {
+        outdated += 1;
+    }
+    Ok(())
 }
 
 /// As [`drop_table`] for each of `names`. Nearly empty ones share their transactions, and so their gaps.
@@ -84,7 +91,12 @@ pub fn drop_tables(job: &mut Job<'_>, names: &[String]) -> Result<()> {
 }
 
 /// Returns false, and changes nothing, if it has planned to free whole b-trees and that plan is outdated.
-fn try_drop_table(job: &mut Job<'_>, name: &str, plans_whole_trees: bool) -> Result<bool> {
+fn try_drop_table(
+    job: &mut Job<'_>,
+    name: &str,
+    plans_whole_trees: bool,
+    before: BeforeDrop<'_>,
+) -> Result<bool> {
     let mut objects = Object::of_table(job.conn(), name)?;
     if objects.is_empty() {
         return Ok(true);
@@ -104,6 +116,7 @@ fn try_drop_table(job: &mut Job<'_>, name: &str, plans_whole_trees: bool) -> Res
         if !whole.free(conn)? {
             return Ok(false);
         }
+        before(conn)?;
         take_records(conn, id, &large)?;
         conn.execute_batch(&format!("DROP TABLE {}", ident(name))).doing(WHAT)?;
         Ok(true)

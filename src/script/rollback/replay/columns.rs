@@ -31,7 +31,7 @@ const ATTEMPTS_MAX: usize = 3;
 const MICROSECONDS_PER_ENTRY: u64 = 2;
 
 /// An inverse with the id of its record.
-type Undo = (i64, Inverse);
+pub(super) type Undo = (i64, Inverse);
 
 /// How long `undos` would hold the write lock because of replicated tables, roughly.
 fn estimate(conn: &Connection, undos: &[Undo]) -> Result<Duration, DbError> {
@@ -111,7 +111,7 @@ fn list_statements(conn: &Connection, inverse: &Inverse) -> Option<Vec<(Ddl, Str
 }
 
 /// The changes of the schema at the end of the log, the latest first.
-fn list_last_undos(conn: &Connection, ledger: &Ledger) -> Result<Vec<Undo>, DbError> {
+pub(super) fn list_last_undos(conn: &Connection, ledger: &Ledger) -> Result<Vec<Undo>, DbError> {
     let last = last_record(conn, ledger)?.map_or(0, |record| record.id);
     let all = Inverse::all(conn, ledger)?.into_iter().zip((1..=last).rev());
     Ok(all.map_while(|(undo, id)| (undo.0 == id).then_some(undo)).collect())

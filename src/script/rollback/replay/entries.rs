@@ -88,6 +88,7 @@ impl Replay<'_> {
                 Err(RunError::TakenBack { .. }) => suspects = tried as u64 / 2,
                 done => {
                     let Some(done) = done? else { continue };
+                    self.measure_batch(runner.job, tried as u64, done.pages);
                     *restored += runner.job.pace.after_commit(done, Batch::rows(tried as u64));
                     runner.job.pace.passed(tried as u64);
                     (undone, suspects) = (undone + tried, suspects.saturating_mul(2));
@@ -115,6 +116,19 @@ impl Replay<'_> {
     /// Undoes the entries of a block before the last `undone`, from the end, and saves the checkpoint. Counts them in
     /// `tried`, and returns how many were restored.
     pub(super) fn undo_entries(
+        &mut self,
+        conn: &Connection,
+        ledger: &Ledger,
+        (record, block, undone): (&Record, &Block, usize),
+        limit: Limit,
+        tried: &mut usize,
+    ) -> Result<u64, DbError> {
+        let restored = self.restore_entries(conn, ledger, (record, block, undone), limit, tried)?;
+        save(conn, ledger, record, undone + *tried, block.entries.len()).map(|()| restored)
+    }
+
+    /// As [`Self::undo_entries`], without the checkpoint.
+    pub(super) fn restore_entries(
         &mut self,
         conn: &Connection,
         ledger: &Ledger,
@@ -184,7 +198,6 @@ impl Replay<'_> {
             let part = block.part(kept.iter().map(|at| &block.entries[*at]));
             ledger.keep(conn, ("rows", enforces), &part.encode(true)?)?;
         }
-        save(conn, ledger, record, undone + *tried, block.entries.len())?;
         Ok((*tried - kept.len()) as u64)
     }
 

@@ -53,7 +53,8 @@ type Visit<'v> = &'v mut dyn FnMut(&Row<'_>, &Entry) -> Result<(), DbError>;
 impl Restorer {
     /// Looks at the records up to the next change of the schema, unless it has done so.
     pub fn find_lost_parents(&mut self, conn: &Connection, ledger: &Ledger) -> Result<(), DbError> {
-        if self.lost_parents.is_some() || ledger.cutover.is_none() || self.foreign_keys.is_empty() {
+        if self.lost_parents.is_some() || !ledger.has_had_cut_over() || self.foreign_keys.is_empty()
+        {
             return Ok(());
         }
         let pending = Pending { conn, ledger, foreign_keys: &self.foreign_keys };
