@@ -270,7 +270,7 @@ impl Pending<'_> {
         if let Some((at, why)) = &survey.plan.obstacle {
             return Ok(Some((&self.steps[*at], why.clone())));
         }
-        let counting = self.steps.iter().find(|step| counts::first_call(&step.sql).is_some());
+        let counting = self.steps.iter().find(|step| counts::are_read_by(step));
         if let Some(step) = counting.filter(|_| !survey.plan.copies.is_empty()) {
             return Ok(Some((step, "it depends on the order of all writes".to_owned())));
         }

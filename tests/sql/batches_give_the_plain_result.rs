@@ -197,6 +197,22 @@ fn a_count_that_a_definition_reads_is_right_or_refused() {
 }
 
 #[test]
+fn a_count_that_is_only_selected_does_not_lock_the_file() {
+    let rows = "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 500)
+        INSERT INTO t SELECT 1000 + x, x, 'a' FROM c";
+    for (query, way) in [
+        ("SELECT changes()", "cut-over"),
+        ("SELECT printf('%d rows', total_changes())", "cut-over"),
+        ("SELECT id FROM t WHERE changes() = 1 AND rowid = last_insert_rowid()", "cut-over"),
+        // This one fails the file if no row was updated.
+        ("SELECT abs(-9223372036854775807 - (changes() = 0))", "locked"),
+    ] {
+        let sql = format!("UPDATE t SET n = n + 1; {query}; ALTER TABLE t DROP note");
+        assert_eq!(way_of(rows, &sql), way, "{query}");
+    }
+}
+
+#[test]
 fn a_statement_counts_the_rows_of_its_own_table() {
     let schema = "CREATE TABLE parts (id INTEGER PRIMARY KEY, item, url); CREATE INDEX i ON parts (item);
         INSERT INTO parts (item) SELECT a.id FROM t AS a, t AS b WHERE b.n <= 4;

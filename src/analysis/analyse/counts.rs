@@ -7,6 +7,7 @@ use rusqlite::Connection;
 
 use super::Refusal;
 use super::creation::Creation;
+use super::queries::is_only_output;
 use super::rehearse::{Step, run_to_end};
 use crate::compat::Release;
 use crate::db::explain::bytecode;
@@ -28,10 +29,7 @@ pub struct Counts {
 
 impl Counts {
     pub fn new(steps: &[Step]) -> Self {
-        Self {
-            are_read: steps.iter().any(|step| first_call(&step.sql).is_some()),
-            ..Self::default()
-        }
+        Self { are_read: steps.iter().any(are_read_by), ..Self::default() }
     }
 
     /// Runs `sql`, which calls the functions itself and does not store calls in a definition. `is_counted` says that
@@ -67,8 +65,14 @@ impl Counts {
     }
 }
 
+/// Whether the file's result can depend on a counter that `step` reads. Entity Framework writes
+/// `SELECT changes()` after each of its statements.
+pub fn are_read_by(step: &Step) -> bool {
+    first_call(&step.sql).is_some() && !is_only_output(step)
+}
+
 /// The first of those three functions that `sql` calls.
-pub fn first_call(sql: &ParsedSql) -> Option<&str> {
+pub(super) fn first_call(sql: &ParsedSql) -> Option<&str> {
     calls(sql).next().map(|(_, name)| name)
 }
 

@@ -63,7 +63,7 @@ pub(crate) fn mark(
     // These statements rely on sharing a transaction with their neighbours.
     let needs_neighbours = |step: &Step| {
         step.dropped_table().is_some()
-            || counts::first_call(&step.sql).is_some()
+            || counts::are_read_by(step)
             || step.refilled_table().is_some() && step.batched().is_none()
     };
     for at in 0..steps.len() {

@@ -31,7 +31,7 @@ pub(super) fn try_step(
     // The sample lacks rows that triggers read, and enforces no foreign keys.
     sample.is_faithful &=
         planned.triggers.is_empty() && planned.cascades.is_empty() && !misses_rows(sample, step);
-    sample.is_faithful &= counts::first_call(&step.sql).is_none() && step.hides.is_empty();
+    sample.is_faithful &= !counts::are_read_by(step) && step.hides.is_empty();
     let (is_faithful, before) = (sample.is_faithful, used_bytes(&sample.conn)?);
     let is_doubtful = live.note_doubt(sample, step);
     let statement = Statement { foreign_keys: false, ..step.statement.clone() };

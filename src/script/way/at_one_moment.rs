@@ -60,7 +60,7 @@ pub(crate) fn cut_over_or_lock(
         survey = Survey::copying_all(runner.job.conn(), &runner.ledger, steps, options)?;
         if survey.plan.obstacle.is_some()
             || survey.plan.is_trivial()
-            || steps.iter().any(|step| counts::first_call(&step.sql).is_some())
+            || steps.iter().any(counts::are_read_by)
         {
             return Err(error);
         }

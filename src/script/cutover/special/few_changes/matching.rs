@@ -47,7 +47,7 @@ pub(crate) fn narrow(
     input: &PlanInput<'_>,
     replan: &mut dyn FnMut(Vec<Narrowed>) -> Result<Plan>,
 ) -> Result<Option<Plan>> {
-    let counts = input.steps.iter().any(|step| counts::first_call(&step.sql).is_some());
+    let counts = input.steps.iter().any(counts::are_read_by);
     if input.shortcuts == Shortcuts::Forbidden
         || input.switch_rows_max == 0
         || counts

@@ -30,7 +30,7 @@ struct Constant<'p> {
 
 /// The statements that `plan` computes, if all of them seem quick. A statement that does not compile before the file is not.
 pub(crate) fn find(plan: &Plan, input: &PlanInput<'_>, facts: &mut Facts) -> Option<IndexedWrites> {
-    let is_plain = |step: &Step| !step.calls_functions && counts::first_call(&step.sql).is_none();
+    let is_plain = |step: &Step| !step.calls_functions && !counts::are_read_by(step);
     let last = plan.operations.iter().rposition(|one| plan.is_computed(one))?;
     let keeps_plans = |one: &Operation| matches!(one.role, Role::Rows(_));
     if !input.steps.iter().all(is_plain) || !plan.operations[..last].iter().all(keeps_plans) {
