@@ -304,7 +304,11 @@ impl Pending<'_> {
         } else if !locked::can_run(self.conn, self.ledger, self.steps)? {
             (
                 format!("{text}, and your functions are never called under the lock"),
-                "split the file, or pass --in-place",
+                if step.rebuild.is_some() {
+                    "split the file"
+                } else {
+                    "split the file, or pass --in-place"
+                },
             )
         } else {
             return Ok(reason);

@@ -32,7 +32,7 @@ pub(crate) fn run_locked(
     if runner.ledger.cutover.as_ref().is_some_and(|state| state.is_open() && state.takes_shortcut) {
         cutover::discard(runner)?;
     }
-    try_lock(runner, steps, reason)
+    try_lock(runner, steps, reason, None)
 }
 
 /// Runs `steps` as `survey` plans them, or under the lock if the copies cannot catch up.
@@ -81,12 +81,12 @@ pub(crate) fn cut_over_or_lock(
             Err(blocked.with_effect(Effect::Unchanged).into())
         }
         Outcome::Impossible((step, why)) => {
-            try_lock(runner, steps, &Reason::not_online(&steps[step], &why))
+            try_lock(runner, steps, &Reason::not_online(&steps[step], &why), Some(&survey))
         }
         Outcome::Overtaken => {
             let (step, why) = survey.why_overtaken();
             let why = format!("cannot catch up with the application's writes: {why}");
-            try_lock(runner, steps, &Reason::of_step(&steps[step], &why))
+            try_lock(runner, steps, &Reason::of_step(&steps[step], &why), Some(&survey))
         }
     }
 }
@@ -108,8 +108,22 @@ fn run_trivial(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<()> {
     })
 }
 
+/// Whether `--in-place` avoids what has stopped the copies of `survey` at the `blamed` step. A
+/// rebuild is copied in the same way with that flag.
+fn can_run_in_place(steps: &[Step], blamed: &Step, survey: Option<&Survey>) -> bool {
+    let copies = survey.iter().flat_map(|survey| &survey.plan.copies);
+    let whole = copies.filter_map(|copy| copy.why_whole).map(|(at, _)| &steps[at]);
+    steps.iter().all(|step| step.not_in_place.is_none())
+        && whole.chain([blamed]).all(|step| step.rebuild.is_none())
+}
+
 /// Runs `steps` under the lock if that is short enough, or for as long as nobody notices.
-fn try_lock(runner: &mut Runner<'_, '_>, steps: &[Step], reason: &Reason) -> Result<()> {
+fn try_lock(
+    runner: &mut Runner<'_, '_>,
+    steps: &[Step],
+    reason: &Reason,
+    survey: Option<&Survey>,
+) -> Result<()> {
     // Until its first turn, a job assumes that others write.
     runner.job.turn()?;
     let (options, conn) = (&runner.job.options.sql, runner.job.conn());
@@ -142,12 +156,11 @@ fn try_lock(runner: &mut Runner<'_, '_>, steps: &[Step], reason: &Reason) -> Res
         String::new()
     };
     let idle = "run the file while the application writes nothing";
-    let remedy =
-        if runner.ledger.is_reversible || steps.iter().any(|step| step.not_in_place.is_some()) {
-            format!("{allow}{}{idle}", if can_run { "or " } else { "" })
-        } else {
-            format!("{allow}{idle}, or pass --in-place")
-        };
+    let remedy = if runner.ledger.is_reversible || !can_run_in_place(steps, step, survey) {
+        format!("{allow}{}{idle}", if can_run { "or " } else { "" })
+    } else {
+        format!("{allow}{idle}, or pass --in-place")
+    };
     let at = place(runner.job.migration, &step.statement);
     let blocked = Class::Blocked.diagnose(at, &reason.text, remedy);
     Err(blocked.of_kind(Kind::Lock).with_effect(Effect::Unchanged).into())
