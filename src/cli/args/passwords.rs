@@ -2,9 +2,8 @@
 //! in JSON, so a password in it is replaced before the arguments are read.
 
 use std::ffi::OsString;
-use std::path::Path;
 
-use crate::cli::files::url::is_keyword_list;
+use crate::cli::files::url::{is_keyword_list, names_files};
 
 const HIDDEN: &str = "***";
 /// What shows that a URL or a list of pairs names a database server.
@@ -27,7 +26,7 @@ pub(super) fn hide_misplaced(mut args: Vec<OsString>) -> Vec<OsString> {
             || SERVER_WORDS.iter().any(|word| value.to_ascii_lowercase().contains(word));
         if is_server
             && !(is_url && takes_url && n < flags_end)
-            && let Some(value) = without_password(value).filter(|_| !Path::new(value).exists())
+            && let Some(value) = without_password(value).filter(|_| !names_files(value))
         {
             args[n] = format!("{flag}{value}").into();
         }

@@ -231,6 +231,14 @@ pub(crate) fn is_next_match(first: &Path, word: &Path) -> bool {
                     || word.is_file() && may_be_database(word)))
 }
 
+/// Whether `pattern` is one, and matches a file. It opens none.
+pub(super) fn has_match(pattern: &Path) -> bool {
+    let mut search = Search::new(&|_| true);
+    is_pattern(pattern.as_os_str())
+        && search.add_matches(pattern).is_ok()
+        && search.listed.files.len() + search.listed.empty > 0
+}
+
 pub(super) fn is_pattern(text: &OsStr) -> bool {
     text.as_bytes().iter().any(|byte| b"*?[".contains(byte))
 }

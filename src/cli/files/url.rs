@@ -17,8 +17,21 @@ pub(crate) fn is_keyword_list(text: &str) -> bool {
     keywords.contains(&first.trim()) && (has_more || first.trim() == "password")
 }
 
-/// The problem, if `text` names a server. It does not repeat `text`, which may have a password.
+/// Whether `text` is the path of a file, begins with an existing folder, or is a pattern with a match.
+/// Folders such as `service=mail/tenant=a b` look like connection parameters.
+pub(crate) fn names_files(text: &str) -> bool {
+    let path = Path::new(text);
+    path.symlink_metadata().is_ok()
+        || path.iter().next().is_some_and(|first| Path::new(first).is_dir())
+        || super::search::has_match(path)
+}
+
+/// The problem, if `text` names a server and no files. It does not repeat `text`, which may have a password.
 pub(super) fn names_server(text: &str) -> Option<String> {
+    describe_server(text).filter(|_| !names_files(text))
+}
+
+fn describe_server(text: &str) -> Option<String> {
     if is_keyword_list(text) {
         return Some(format!("connection parameters name no SQLite file; {USE_ENSURE}"));
     }

@@ -48,6 +48,30 @@ fn odd_names_linked_folders_and_unquoted_patterns_are_migrated() {
 }
 
 #[test]
+fn folders_that_look_like_connection_parameters_are_paths() {
+    let tenants = Tenants::new(0, 3);
+    let prepare = "for t in 'tenant=a b' 'password=c d'; do mkdir -p \"service=mail/$t\"; cp t.db \"service=mail/$t\"; done
+                   find service=mail -name t.db > list";
+    tenants.0.shell(prepare).expect(0);
+    for (db, verified) in [
+        ("- < list", "2 databases verified"),
+        ("@list", "2 databases verified"),
+        ("'service=mail/*=? ?/t.db'", "2 databases verified"),
+        ("'service=*/password=c d/*.db' --db 'service=*/tenant=a b/t.db'", "2 databases verified"),
+    ] {
+        tells(&tenants.call(&format!("run m.toml --db {db}")).expect(0), &[verified]);
+    }
+    tenants.assert_filled("service=mail/tenant=a b/t.db");
+
+    let said = tenants.0.shell("echo 'service=web password=sec*ret' | dotfill run m.toml --db -");
+    let text = format!("{said:?}");
+    assert!(
+        said.code != 0 && text.contains("connection parameters") && !text.contains("sec*"),
+        "{text}"
+    );
+}
+
+#[test]
 fn the_journal_does_not_overwrite_another_file() {
     let tenants = Tenants::new(1, 3);
     tenants.0.write("labels.files", "tenants/0.db\n");
