@@ -10,6 +10,7 @@ use std::process::Command;
 
 use crate::page::{Reader, blocks};
 use crate::printed::is_as_shown;
+use crate::release::Release;
 
 /// Examples whose former result was wrong: the page, a part of the commands, and the reason. The rest of such a page
 /// is not played.
@@ -87,23 +88,36 @@ fn play(commit: &str) {
     assert!(breaks.is_empty(), "{}", breaks.join("\n\n"));
 }
 
-macro_rules! releases {
-    ($($name:ident $commit:literal)*) => {
+/// The releases are dealt out to so many tests, which run side by side.
+const SHARES: usize = 9;
+
+/// The commits of every ninth release, from number `first` on.
+fn share(first: usize) -> impl Iterator<Item = &'static str> {
+    let releases = Release::ALL.into_iter().filter(|release| *release > Release::First);
+    releases.filter_map(Release::commit).skip(first).step_by(SHARES)
+}
+
+macro_rules! shares {
+    ($($name:ident $first:literal)*) => {
         $(#[test]
         fn $name() {
-            play($commit);
+            share($first).for_each(play);
         })*
+
+        #[test]
+        fn every_release_with_examples_is_in_one_share() {
+            let mut played: Vec<_> = [$($first),*].into_iter().flat_map(share).collect();
+            let mut all: Vec<_> = Release::ALL[1..].iter().filter_map(|one| one.commit()).collect();
+            played.sort_unstable();
+            all.sort_unstable();
+            assert_eq!(played, all);
+        }
     };
 }
 
-releases! {
-    of_2026_12 "ebacf3c"
-    of_2026_12_2 "30d5802"
-    of_2026_12_3 "bcd8b598"
-    of_2026_12_4 "ffefeacb"
-    of_2026_12_5 "057e0a7a"
-    of_2026_12_6 "e8031acb"
-    of_2026_12_7 "aae0bbc7"
+shares! {
+    of_share_0 0 of_share_1 1 of_share_2 2 of_share_3 3 of_share_4 4
+    of_share_5 5 of_share_6 6 of_share_7 7 of_share_8 8
 }
 
 #[test]

@@ -35,7 +35,7 @@ pub enum Release {
 }
 
 impl Release {
-    const ALL: [Self; 11] = [
+    pub(crate) const ALL: [Self; 11] = [
         Self::First,
         Self::Second,
         Self::Third,
@@ -67,7 +67,7 @@ impl Release {
     }
 
     /// The commit from which an earlier release was built.
-    const fn commit(self) -> Option<&'static str> {
+    pub(crate) const fn commit(self) -> Option<&'static str> {
         match self {
             Self::First => Some("45f0268"),
             Self::Second => Some("ebacf3c"),
