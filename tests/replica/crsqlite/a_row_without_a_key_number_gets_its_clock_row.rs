@@ -55,19 +55,21 @@ fn among_dense_keys_exactly_the_filled_cells_get_one() {
     assert_eq!(replica.count(&format!("{counts} WHERE id IN (50, 70, 90, 133.5)")), 0);
 }
 
-/// A large table is searched only if its rows and its key numbers do not add up.
+/// A large table is searched only if its keys differ from the numbered ones.
 #[test]
-fn in_a_large_table_a_deleted_row_does_not_stand_in_for_it() {
-    for flags in [&[][..], &["--no-pages"]] {
+fn in_a_large_table_no_other_key_stands_in_for_it() {
+    let unnumbered = "DELETE FROM machines__crsql_clock WHERE key = 7; DELETE FROM machines__crsql_pks WHERE id = 7";
+    // As after a change of the row's key that no trigger has seen.
+    let rekeyed = "UPDATE machines__crsql_pks SET id = 9000 WHERE id = 7";
+    for (flags, damage) in [(&[][..], unnumbered), (&["--no-pages"], unnumbered), (&[], rekeyed)] {
         let replica = Replica::machines();
         replica.insert_machines(4300);
         replica.alter("machines", "ALTER TABLE machines ADD COLUMN owner TEXT");
         replica
-            .execute_batch(
-                "DELETE FROM machines__crsql_clock WHERE col_name = 'owner' OR key = 7;
-                 DELETE FROM machines__crsql_pks WHERE id = 7;
-                 DELETE FROM machines WHERE id = 4200;",
-            )
+            .execute_batch(&format!(
+                "DELETE FROM machines__crsql_clock WHERE col_name = 'owner'; {damage};
+                 DELETE FROM machines WHERE id = 4200;"
+            ))
             .unwrap();
 
         let file = migration_file(replica.folder(), DERIVE);
@@ -75,6 +77,6 @@ fn in_a_large_table_a_deleted_row_does_not_stand_in_for_it() {
             .expect_complete();
 
         let versions = [6, 7, 4200, 4300].map(|id| replica.owner_version(id));
-        assert_eq!(versions, [Some(0), Some(0), None, Some(0)], "{flags:?}");
+        assert_eq!(versions, [Some(0), Some(0), None, Some(0)], "{flags:?} {damage}");
     }
 }

@@ -1,20 +1,23 @@
 //! Gives a key number to each row that was written without cr-sqlite's triggers.
 //!
-//! Searching reads the table beside the index of its key numbers. A large table is spared that if its rows and the
-//! deleted ones add up to the key numbers.
+//! Searching reads the table beside the index of its key numbers. A large table is spared that if the hashes of
+//! its keys add up to those of the numbered keys that are not deleted. Counts would miss a changed key.
 
+use std::collections::HashMap;
+use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
 
 use rusqlite::{Connection, params_from_iter};
 
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::crdt::crsqlite::numbers::{MARKS_DELETED, SLICE_KEYS};
+use crate::db::quote::list;
 use crate::db::{self, DbError, Range, Splitter, Sql, Table};
 use crate::job::Job;
 use crate::job::error::Result;
 use crate::job::ordered::{Cut, ordered};
 
-const WHAT: &str = "count cr-sqlite's keys";
+const WHAT: &str = "compare cr-sqlite's keys";
 /// A table with more deleted rows is searched in any case.
 const DELETED_MAX: usize = 1 << 20;
 
@@ -45,35 +48,53 @@ impl DeletedKeys {
         }
     }
 
-    /// How many rows are deleted by now. A deletion that another site has sent meanwhile may be missing.
-    fn count_now(&self, conn: &Connection, cr: &CrTable) -> Result<Option<u64>, DbError> {
-        let Some(keys) = &self.keys else { return Ok(None) };
+    /// The key numbers that were deleted or inserted here since the pass began, and whether each is
+    /// deleted now. What another site has sent meanwhile may be missing.
+    fn read_later(&self, conn: &Connection, cr: &CrTable) -> Result<HashMap<i64, bool>, DbError> {
         let (clock, is_later) = (&cr.clock, &self.is_later);
         let sql = format!(
             "SELECT key, {MARKS_DELETED} FROM {clock} WHERE {is_later} AND +col_name = '-1'"
         );
-        let mut count = keys.len() as u64;
-        db::scan_values(conn, (WHAT, &sql), [], &mut |row| {
-            let was_deleted =
-                row.get(0)?.as_i64().is_ok_and(|key| keys.binary_search(&key).is_ok());
-            count = count + u64::from(row.get(1)?.as_i64() == Ok(1)) - u64::from(was_deleted);
-            Ok(true)
-        })?;
-        Ok(Some(count))
+        Ok(conn.all(WHAT, &sql, [], |row| <(i64, bool)>::try_from(row))?.into_iter().collect())
     }
 
-    /// Whether a large `table` has one row for each key number that is not deleted.
-    fn explain_count(
+    /// Whether a large `table` is known to have exactly the keys whose numbers are not deleted.
+    fn has_same_keys(
         &self,
         conn: &Connection,
         cr: &CrTable,
         table: &Table,
     ) -> Result<bool, DbError> {
-        let _snapshot = db::ensure_snapshot(conn)?;
-        let rows = table.count_rows(conn)?;
-        let all = self.count_now(conn, cr)?.map(|deleted| rows + deleted);
-        Ok(rows > SLICE_KEYS.unsigned_abs() && all == Some(db::count_rows(conn, &cr.pks)?))
+        let (_snapshot, small) = (db::ensure_snapshot(conn)?, SLICE_KEYS.unsigned_abs());
+        let is_large = table.count_rows_up_to(conn, small + 1)? > small;
+        let Some(deleted) = self.keys.as_ref().filter(|_| is_large) else { return Ok(false) };
+        let (later, keys) = (self.read_later(conn, cr)?, list(table.keys()));
+
+        let mut sum = 0_u64;
+        db::scan(conn, (WHAT, &format!("SELECT {keys} FROM {}", table.sql())), [], &mut |row| {
+            sum = sum.wrapping_add(hash(row.bytes()));
+            Ok(true)
+        })?;
+        let numbered = format!("SELECT __crsql_key, {keys} FROM {}", cr.pks);
+        db::scan(conn, (WHAT, &numbered), [], &mut |row| {
+            let number = row.value(0).as_i64()?;
+            if !later
+                .get(&number)
+                .copied()
+                .unwrap_or_else(|| deleted.binary_search(&number).is_ok())
+            {
+                sum = sum.wrapping_sub(hash(row.span(&(1..row.len()))));
+            }
+            Ok(true)
+        })?;
+        Ok(sum == 0)
     }
+}
+
+fn hash(key: &[u8]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(key);
+    hasher.finish()
 }
 
 /// Numbers those rows, and returns whether there was one.
@@ -84,7 +105,7 @@ pub(super) fn number_keys(
     deleted: &DeletedKeys,
 ) -> Result<bool> {
     let (readers, threads) = (Arc::clone(&job.pace.readers), job.start_yielding_readers());
-    if readers.read_long(|conn| Ok(deleted.explain_count(conn, cr, table)?))? {
+    if readers.read_long(|conn| Ok(deleted.has_same_keys(conn, cr, table)?))? {
         return Ok(false);
     }
     let rows = SLICE_KEYS.unsigned_abs();
@@ -126,10 +147,10 @@ mod tests {
     fn is_explained(has_site_versions: bool, writes: &str) -> bool {
         let conn = Connection::open_in_memory().expect("a database");
         conn.execute_batch(
-            "CREATE TABLE t (id INTEGER PRIMARY KEY); CREATE TABLE t__crsql_pks (__crsql_key INTEGER PRIMARY KEY);
+            "CREATE TABLE t (id INTEGER PRIMARY KEY); CREATE TABLE t__crsql_pks (__crsql_key INTEGER PRIMARY KEY, id);
              CREATE TABLE t__crsql_clock (key, col_name, col_version, db_version, site_id, PRIMARY KEY (key, col_name));
-             WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 5000) INSERT INTO t__crsql_pks SELECT i FROM n;
-             INSERT INTO t SELECT * FROM t__crsql_pks WHERE rowid > 2;
+             WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 5000) INSERT INTO t__crsql_pks SELECT i, i FROM n;
+             INSERT INTO t SELECT id FROM t__crsql_pks WHERE rowid > 2;
              INSERT INTO t__crsql_clock VALUES (1, '-1', 2, 7, 0), (2, '-1', 2, 5, 1)",
         )
         .expect("a replica");
@@ -138,18 +159,17 @@ mod tests {
         deleted.extend(&[1, 2]);
         conn.execute_batch(writes).expect(writes);
         let table = Table::read_to_index(&conn, "t").expect("a table");
-        deleted.explain_count(&conn, &cr, &table).expect("an answer")
+        deleted.has_same_keys(&conn, &cr, &table).expect("an answer")
     }
 
     #[test]
-    fn too_many_deleted_rows_are_not_counted() {
+    fn too_many_deleted_rows_are_not_kept() {
         let mut deleted = DeletedKeys { keys: Some(Vec::new()), is_later: String::new() };
         deleted.extend(&(0..).take(DELETED_MAX).collect::<Vec<i64>>());
         assert_eq!(deleted.keys.as_ref().map(Vec::len), Some(DELETED_MAX));
-        let conn = Connection::open_in_memory().expect("a database");
         for later in [&[i64::MAX][..], &[]] {
             deleted.extend(later);
-            assert_eq!(deleted.count_now(&conn, &CrTable::named("t")).expect("an answer"), None);
+            assert_eq!(deleted.keys, None);
         }
     }
 
@@ -157,7 +177,7 @@ mod tests {
     fn no_write_of_the_application_hides_or_feigns_a_row_without_a_key_number() {
         let writes = [
             "",
-            "INSERT INTO t VALUES (6000); INSERT INTO t__crsql_pks VALUES (5001)",
+            "INSERT INTO t VALUES (6000); INSERT INTO t__crsql_pks VALUES (5001, 6000)",
             "DELETE FROM t WHERE id = 9; INSERT INTO t__crsql_clock VALUES (9, '-1', 2, 8, 0)",
             "INSERT INTO t VALUES (2); REPLACE INTO t__crsql_clock VALUES (2, '-1', 3, 8, 0)",
             "REPLACE INTO t__crsql_clock VALUES (1, '-1', 4, 8, 0), (3, 'cell', 2, 9, 0)",
@@ -165,8 +185,11 @@ mod tests {
         for has_site_versions in [false, true] {
             for writes in writes {
                 assert!(is_explained(has_site_versions, writes), "{writes}");
-                let unnumbered = format!("INSERT INTO t VALUES (7000); {writes}");
-                assert!(!is_explained(has_site_versions, &unnumbered), "{writes}");
+                for unseen in ["INSERT INTO t VALUES (7000)", "UPDATE t SET id = 7000 WHERE id = 7"]
+                {
+                    let writes = format!("{unseen}; {writes}");
+                    assert!(!is_explained(has_site_versions, &writes), "{writes}");
+                }
             }
         }
     }
