@@ -28,6 +28,7 @@ use crate::job::report::planned::Warning;
 use crate::job::throttle::Tuning;
 use crate::migration::script::Upkeep;
 use crate::runner::log::block::Block;
+use crate::runner::wasteful::wasteful_bytes;
 use crate::statement::key::Key;
 use crate::warning::Concern;
 
@@ -38,8 +39,6 @@ const PAGE_SECONDS: f64 = 12e-6;
 const SEARCH_SECONDS: f64 = 1.5e-6;
 /// Pages of dotfill's own tables that each batch writes.
 const OWN_PAGES: f64 = 5.0;
-/// In place is wasteful beyond this multiple of the table, and these bytes, if a copy writes less than half as much.
-const WASTEFUL: (u64, u64) = (10, 32 << 20);
 /// A b-tree with less [`scatter`] is in the order of the rows.
 const SCATTERED_MIN: f64 = 0.02;
 
@@ -100,8 +99,7 @@ impl Written {
 
     /// The advice to use `--atomic`, if that saves most of the writes. Other writers count if they `may_be_there`.
     pub fn advice(self, line: usize, may_be_there: bool) -> Option<Warning> {
-        let (multiple, least) = WASTEFUL;
-        let limit = (multiple * self.table).max(least).max(2 * self.by_copy);
+        let limit = wasteful_bytes(self.table).max(2 * self.by_copy);
         let (bytes, when) = match self.alone {
             _ if !self.is_scattered => return None,
             alone if alone > limit => (alone, ""),
