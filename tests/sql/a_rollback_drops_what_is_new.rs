@@ -132,12 +132,13 @@ fn a_rollback_that_stops_after_any_commit_continues() {
             scene.run();
             conn.execute_batch("UPDATE t SET views = 0 WHERE id = 1").unwrap();
             scene.options.sql.max_lock = max_lock;
-            let cancel = &scene.options.cancel;
-            let (report, _) = roll_back(&scene, 20, |commit| {
+            // An online alter copies so small a table in batches.
+            let (cancel, rows) = (&scene.options.cancel, max_lock.map_or(20, |_| 2000));
+            let (report, _) = roll_back(&scene, rows, |commit| {
                 cancel.fetch_or(commit == moment, Relaxed);
             });
             cancel.store(false, Relaxed);
-            let (last, commits) = roll_back(&scene, 20, |_| {});
+            let (last, commits) = roll_back(&scene, rows, |_| {});
             assert!(last.kept.is_empty() && commits < FEW_COMMITS, "{last:?}, {commits} commits");
             assert_same(&contents(&scene.db), &before, &format!("after commit {moment}: {sql}"));
             if report.outcome == Outcome::Complete {
