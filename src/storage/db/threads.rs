@@ -28,11 +28,15 @@ const THREAD_BYTES: u64 = 16 << 20;
 /// The threads of a job unless the user sets them: one for each core that the process may use, by
 /// its affinity and its container's quota. Together they take at most a quarter of its memory limit.
 pub fn default_count() -> usize {
-    static BY_MEMORY: LazyLock<Option<usize>> = LazyLock::new(|| {
-        let bytes = Groups::of_process("memory").memory_limit()?;
-        usize::try_from((bytes / 4 / THREAD_BYTES).max(1)).ok()
-    });
-    cores().min(BY_MEMORY.unwrap_or(usize::MAX))
+    let by_memory = |bytes: u64| usize::try_from((bytes / 4 / THREAD_BYTES).max(1)).ok();
+    cores().min(memory_limit().and_then(by_memory).unwrap_or(usize::MAX))
+}
+
+/// The bytes of memory that the process's container allows.
+pub(super) fn memory_limit() -> Option<u64> {
+    static LIMIT: LazyLock<Option<u64>> =
+        LazyLock::new(|| Groups::of_process("memory").memory_limit());
+    *LIMIT
 }
 
 /// With more than two cores, a job paces itself differently. So that tests run both ways on any machine,

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use rusqlite::ffi;
 
 use super::ahead::Ahead;
+use super::hot_pages::HotPages;
 use super::nameless::Content;
 use crate::db::temporary::TemporaryFile;
 use crate::db::{scratch, written};
@@ -42,13 +43,15 @@ pub(super) struct BufferedFile {
     pending: Vec<u8>,
     start: u64,
     ahead: Ahead,
+    hot: HotPages,
 }
 
 impl BufferedFile {
     pub fn create() -> Result<Self, c_int> {
         let (folder, created) = scratch::create_with(TemporaryFile::create);
         let file = created.map_err(|error| failure(&folder, &error, ffi::SQLITE_CANTOPEN))?;
-        Ok(Self { file, folder, size: 0, pending: Vec::new(), start: 0, ahead: Ahead::default() })
+        let (ahead, hot) = Default::default();
+        Ok(Self { file, folder, size: 0, pending: Vec::new(), start: 0, ahead, hot })
     }
 
     fn pending_end(&self) -> u64 {
@@ -87,7 +90,7 @@ impl Content for BufferedFile {
     fn read(&mut self, to: &mut [u8], offset: u64) -> Result<(), c_int> {
         let end = offset + to.len() as u64;
         let shared = offset.max(self.start)..end.min(self.pending_end());
-        if shared != (offset..end) {
+        if shared != (offset..end) && !self.hot.has(offset, to.len()) {
             super::check(self.ahead.read(to, offset.cast_signed(), &mut |to, at| {
                 let failed = read_padded(&self.file, to, at.unsigned_abs()).err();
                 failed.map_or(0, |error| failure(&self.folder, &error, ffi::SQLITE_IOERR_READ))
@@ -97,11 +100,16 @@ impl Content for BufferedFile {
             let from = |first| (shared.start - first) as usize..(shared.end - first) as usize;
             to[from(offset)].copy_from_slice(&self.pending[from(self.start)]);
         }
+        self.hot.read(to, offset);
         if end > self.size { Err(ffi::SQLITE_IOERR_SHORT_READ) } else { Ok(()) }
     }
 
     #[expect(clippy::cast_possible_truncation, reason = "a small constant")]
     fn write(&mut self, data: &[u8], mut offset: u64) -> Result<(), c_int> {
+        if self.hot.write(data, offset) {
+            self.size = self.size.max(offset + data.len() as u64);
+            return Ok(());
+        }
         for part in data.chunks(WRITE_BYTES as usize) {
             if offset != self.pending_end() || offset / WRITE_BYTES != self.start / WRITE_BYTES {
                 self.flush()?;
@@ -120,6 +128,7 @@ impl Content for BufferedFile {
         cut.map_err(|error| failure(&self.folder, &error, ffi::SQLITE_IOERR_TRUNCATE))?;
         self.pending.truncate(bytes.saturating_sub(self.start).try_into().unwrap_or(usize::MAX));
         self.ahead.forget();
+        self.hot.truncate(bytes);
         self.size = bytes;
         Ok(())
     }
@@ -141,7 +150,11 @@ mod tests {
             let hash = blake3::hash(&step.to_le_bytes());
             let [kind, jump, place, length, value, ..] = *hash.as_bytes();
             let at = &mut places[usize::from(kind % 2)];
-            *at = if jump < 12 { usize::from(place) * 1000 } else { *at };
+            *at = match jump {
+                0..12 => usize::from(place) * 1000,
+                12..120 => usize::from(place % 8) * 4096,
+                _ => *at,
+            };
             let mut bytes = vec![value; [24, 1024, 4096][usize::from(length % 3)]];
             let end = *at + bytes.len();
             if kind == 0 {

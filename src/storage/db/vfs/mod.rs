@@ -22,6 +22,7 @@ mod checkpoint_lock;
 mod clock;
 mod data_sync;
 mod gather;
+mod hot_pages;
 mod nameless;
 mod new_pages;
 mod overlay;
