@@ -186,6 +186,7 @@ fn analyse_clauses(
     batched.separate_own_reads(scratch)?;
     batched.sources = batched.find_sources(scratch);
     batched.query.follows_plan = order::differs_from_plan(&batched, scratch)?;
+    batched.query.sorts_afterwards = order::costs_an_index(&batched.query, scratch);
     Ok(Some(batched))
 }
 

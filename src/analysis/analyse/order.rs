@@ -9,7 +9,7 @@ use std::ops::Range;
 use rusqlite::Connection;
 
 use super::constants::uncorrelated;
-use super::query::{Rows, declared};
+use super::query::{Query, Rows, declared};
 use super::{Batched, Refusal, TWIN, reads};
 use crate::db::effects::{Trigger, application_triggers};
 use crate::db::explain::query_plan;
@@ -86,6 +86,18 @@ pub(crate) fn differs_from_plan(batched: &Batched, scratch: &Connection) -> Resu
     let (table, how) = outermost.split_once(" USING ").unwrap_or((outermost, "PRIMARY KEY"));
     let is_driver = table.split_once(' ').is_some_and(|(_, name)| driver.is_called(name));
     Ok(!is_driver || !how.contains("PRIMARY KEY"))
+}
+
+/// Whether `SQLite` builds an automatic index only to find all rows of `query` in the driver's order. Filling one with random
+/// keys writes a page for each row, and sorting the result does not.
+pub(crate) fn costs_an_index(query: &Query, scratch: &Connection) -> bool {
+    let indexes = |query: &Query| {
+        let plan = query_plan(scratch, &query.sql(Rows::All, false), []).unwrap_or_default();
+        plan.iter().filter(|line| line.text.contains(" USING AUTOMATIC ")).count()
+    };
+    let (ordered, mut sorted) = (indexes(query), query.clone());
+    sorted.sorts_afterwards = true;
+    ordered > 0 && indexes(&sorted) < ordered
 }
 
 /// Whether an `INSERT` of `select` into `columns` leaves the `INTEGER PRIMARY KEY` of `target` to `SQLite`.

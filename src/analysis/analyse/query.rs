@@ -23,6 +23,7 @@ pub struct Driver {
 
 /// The `SELECT` that proposes the changes of a statement.
 #[derive(Clone, Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct Query {
     pub driver: Option<Driver>,
     with: String,
@@ -45,6 +46,8 @@ pub struct Query {
     pub keeps_last: bool,
     /// Whether all rows come in the order of `SQLite`'s own plan, which is not that of the driver.
     pub(crate) follows_plan: bool,
+    /// Whether a plan that `SQLite` chooses sorts its rows at the end, and need not find them in the driver's order.
+    pub(crate) sorts_afterwards: bool,
     /// Whether `SQLite` also chooses the plan for a range, as is best for a very large one.
     plans_ranges: bool,
     /// A query for the keys of further rows that every range has.
@@ -222,7 +225,7 @@ impl Query {
 
     /// The same query over the driver alone.
     pub(crate) fn without_joins(&self) -> Self {
-        Self { joins: String::new(), ..self.clone() }
+        Self { joins: String::new(), sorts_afterwards: false, ..self.clone() }
     }
 
     /// The same query without values: it tells which rows match.
@@ -273,7 +276,9 @@ impl Query {
         }
         let is_unordered = self.follows_plan && matches!(rows, Rows::All);
         if !is_unordered && !order.get(..5).is_some_and(|word| word.eq_ignore_ascii_case("order")) {
-            order = format!("ORDER BY {} {order}", scan.order());
+            // The plus sign keeps the order from deciding the plan.
+            let sign = if self.sorts_afterwards && hint.is_empty() { "+" } else { "" };
+            order = format!("ORDER BY {} {order}", scan.sorted(sign, false));
         }
         conditions.extend(skips.then(|| format!("NOT _dotfill_skips({key})")));
         conditions.extend(self.filter.condition.iter().map(|condition| format!("({condition})")));
