@@ -71,6 +71,7 @@ mod many_tables_switch_at_once;
 mod new_tables_and_indexes_are_built_in_bulk;
 mod no_unchecked_write_goes_back;
 mod no_write_is_lost;
+mod nothing_grows_faster_than_its_table;
 mod older;
 mod plain_rows_are_stored_by_sets;
 mod plan_knows_the_limits_of_its_sample;

@@ -11,7 +11,9 @@ use super::analyse::file::PlannedFile;
 use super::analyse::survey::Survey;
 use super::special::counters::Counters;
 use super::special::{assigned_ids, inherited_indexes, instant, utf16};
-use super::state::{self, CopyProgress, Rollback, Scope, State, UnchangedIndexes, VERSION};
+use super::state::{
+    self, CopyProgress, Rollback, Scope, State, UnchangedIndexes, VERSION, VERSION_WITHOUT_MARKS,
+};
 use super::tables::CutoverTables;
 use super::verify::drift;
 use super::{clean_up, copy, pace};
@@ -53,7 +55,7 @@ pub(super) fn initial_state(
     let is_undoable =
         scope == Scope::File && crate::locked::can_roll_back_after(&runner.ledger, steps);
     State {
-        version: VERSION,
+        version: if plan.unread.is_empty() { VERSION_WITHOUT_MARKS } else { VERSION },
         scope,
         digest: plan.digest(steps, equipment),
         facts: survey.facts.clone(),
@@ -95,7 +97,7 @@ pub(super) fn begin_or_continue<'c>(
         }
         if is_usable {
             runner.job.monitor.note("the application has written so many rows that catching up would take longer: the copy begins again");
-        } else if stored.is_open() && stored.version < VERSION {
+        } else if stored.is_open() && stored.version < initial.version {
             runner.job.monitor.note("this release plans the file differently, or the file or its tables have changed: the copy begins again");
         } else if stored.is_open() {
             runner.job.monitor.note("the file or its tables have changed: the copy begins again");
@@ -142,17 +144,18 @@ fn continue_stored(
         }
     })?;
     let has_activity = tables.activity.exists(runner.job.conn())?;
-    if has_activity && state::of(runner).version == VERSION {
+    if has_activity && state::of(runner).version >= initial.version {
         return Ok(());
     }
     pace::transact(runner.job, |conn| {
         if !has_activity {
             tables.activity.create(conn)?;
         }
+        tables.logs.iter().try_for_each(|log| log.triggers(conn)?.create(conn))?;
         Ok(tables.logs.iter().try_for_each(|log| log.create_rowid_trigger(conn))?)
     })?;
     // This stores the schema's new version, so that the next run does not blame that change on the application.
-    state::update(runner, |stored| stored.version = VERSION)
+    state::update(runner, |stored| stored.version = initial.version)
 }
 
 fn begin_new<'c>(

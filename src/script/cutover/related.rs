@@ -1,5 +1,7 @@
 //! Tells the check of a way back which source rows belong together with some written ones.
 
+use std::collections::BTreeMap;
+
 use rusqlite::Connection;
 
 use super::analyse::flow::{Dependents, Flow, Selection, VALUES};
@@ -24,6 +26,8 @@ impl RelatedRows for Plan {
             }
 
             let is_partial = self.select_values(conn, flow, images)?;
+            // These rows keep their references, so they need all of their ancestors.
+            let flow = Flow { cut_references: BTreeMap::new(), ..flow.clone() };
             for (at, node) in flow.nodes.iter().enumerate() {
                 let rows = if is_partial {
                     flow.rows(&self.sources, "live", at, Selection::Values)

@@ -58,6 +58,7 @@ pub(crate) use self::differences::Differences;
 pub(crate) use self::narrowed::{NarrowedStep, with_sorted_sets};
 pub(crate) use self::parts::{CopyMaker, Memory, PartMaker, Rewrites};
 use self::scratch::Source;
+pub(crate) use self::unindexed::BulkWrite;
 use self::usage::{TableId, Usage};
 use self::watch::SnapshotGuard;
 pub(crate) use self::watch::Watch;

@@ -1,4 +1,4 @@
-//! Runs a large `INSERT` or `DELETE` without the indexes of its table, and has `SQLite` rebuild them afterwards.
+//! Runs a large `INSERT` or `DELETE` in a private database without the indexes of its table, and has `SQLite` rebuild them afterwards.
 //!
 //! Keeping an index on random keys current costs a read and a write for each row once it outgrows the cache; `REINDEX` sorts.
 //! The result is the same if the statement never reads those indexes, and if a duplicate can only make it fail: `REINDEX`
@@ -11,23 +11,53 @@ use super::layout::Layout;
 use super::plain::{CACHE_KIB, execute};
 use super::usage::{COPIES_RECORD, Instruction};
 use crate::analyse::keyless::without_keys;
+use crate::db::explain::bytecode;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, KeyKind, Sql};
 use crate::job::btree::schema::{Object, replace};
+use crate::job::thresholds::thresholds;
+use crate::migration::script::ParsedSql;
 
 /// The threads that sort beside the one that reads and writes.
 const SORTER_THREADS: u64 = 1;
 
 /// A statement that either only inserts into one table, or only deletes from it.
 #[derive(Debug)]
-pub(super) struct BulkWrite {
+pub(crate) struct BulkWrite {
     table: String,
     inserts: bool,
+    /// Whether it sorts in the longest runs, on one thread. That is slower, but `SQLite` then writes the entries only once.
+    spares_disk: bool,
 }
 
 impl BulkWrite {
+    /// The rows from which a table that is loaded into a private database gains by it. Smaller indexes stay in memory, where
+    /// sorting them would write a file.
+    pub fn rows_min() -> u64 {
+        32 * thresholds().reindexed_rows
+    }
+
+    /// For an `INSERT` that copies the rows of another database's table into `table`, and fails for a duplicate.
+    pub fn filling(table: &str) -> Self {
+        Self { table: table.to_owned(), inserts: true, spares_disk: true }
+    }
+
+    /// As [`Self::of`], for a statement that uses only ordinary b-trees, and writes those of one table.
+    pub fn of_statement(conn: &Connection, sql: &ParsedSql) -> Result<Option<Self>, DbError> {
+        // The statement itself reports why it does not compile.
+        let Ok(program) = bytecode(conn, sql) else { return Ok(None) };
+        let program: Vec<Instruction> = program.into_iter().map(Instruction::from).collect();
+        let name = db::relation(conn, &sql.clauses().table)?.map(|[_, name, _]| name);
+        let reads_schema = sql.tokens().all().any(|at| {
+            let word = sql.tokens().name(at).to_ascii_lowercase();
+            ["sqlite_", "pragma_", "dbstat"].iter().any(|prefix| word.starts_with(prefix))
+        });
+        let Some(name) = name.filter(|_| !reads_schema) else { return Ok(None) };
+        Ok(Self::of(conn, &name, &program)?.map(|bulk| Self { spares_disk: true, ..bulk }))
+    }
+
     /// Returns `None` unless the `program` that writes `table` is known to give the same rows without its indexes.
-    pub fn of(
+    pub(super) fn of(
         conn: &Connection,
         table: &str,
         program: &[Instruction],
@@ -56,11 +86,25 @@ impl BulkWrite {
         let is_bulk = uses(own, &[if inserts { "NewRowid" } else { "Rewind" }])
             && !program.iter().any(|one| one.is_any(&["RowCell"]))
             && !(inserts && uses(own, &["Column"]));
-        Ok((is_safe && is_bulk).then(|| Self { table: own.name.clone(), inserts }))
+        Ok((is_safe && is_bulk).then(|| Self {
+            table: own.name.clone(),
+            inserts,
+            spares_disk: false,
+        }))
     }
 
     /// Runs the statement `sql`. After an error, the caller must roll back.
     pub fn run(&self, conn: &Connection, sql: &str) -> Result<(), DbError> {
+        self.run_by(conn, sql, &|| execute(conn, sql).map(|()| conn.changes())).map(drop)
+    }
+
+    /// As [`Self::run`], with a function that runs `sql` and returns how many rows that has written.
+    pub fn run_by(
+        &self,
+        conn: &Connection,
+        sql: &str,
+        write: &dyn Fn() -> Result<u64, DbError>,
+    ) -> Result<u64, DbError> {
         let (objects, table) =
             (Object::of_table(conn, &self.table)?, format!("main.{}", ident(&self.table)));
         let key = Layout::of_table(conn, &self.table)?.key_kind;
@@ -72,24 +116,25 @@ impl BulkWrite {
             }
             _ => None,
         };
-        let Some(bare) = bare else { return execute(conn, sql) };
+        let Some(bare) = bare else { return write() };
         let columns = self.columns(conn)?;
         replace(conn, &objects, &[bare])?;
         // The key of a STRICT table also refuses NULL.
         if self.columns(conn)? != columns || !checks_each_row(conn, sql) {
             replace(conn, &objects, &objects)?;
-            return execute(conn, sql);
+            return write();
         }
-        execute(conn, sql)?;
+        let written = write()?;
         let count = format!("SELECT count(*) FROM {table}");
-        let rows = if self.inserts { conn.changes() } else { conn.value(WHAT, &count, [])? };
+        let rows = if self.inserts { written } else { conn.value(WHAT, &count, [])? };
         replace(conn, &objects, &objects)?;
         // Only this thread notices the use of a collation that the application alone has.
         let may_collate = objects
             .iter()
             .flat_map(|one| &one.sql)
             .any(|sql| sql.to_ascii_lowercase().contains("collate"));
-        reindex(conn, &table, rows, if may_collate { 0 } else { SORTER_THREADS })
+        let threads = if may_collate || self.spares_disk { 0 } else { SORTER_THREADS };
+        reindex(conn, &table, (!self.spares_disk).then_some(rows), threads).map(|()| written)
     }
 
     fn columns(&self, conn: &Connection) -> Result<Vec<Vec<db::Datum>>, DbError> {
@@ -99,10 +144,12 @@ impl BulkWrite {
 }
 
 /// `SQLite` sorts runs as large as its cache, and small ones take about a third less time. It merges sixteen in one pass.
-fn reindex(conn: &Connection, table: &str, rows: u64, threads: u64) -> Result<(), DbError> {
+/// Without the number of `rows`, the runs are as large as the memory allows.
+fn reindex(conn: &Connection, table: &str, rows: Option<u64>, threads: u64) -> Result<(), DbError> {
     const ENTRY_BYTES: u64 = 96;
     let (before, all): (i64, u64) = (conn.setting("cache_size")?, CACHE_KIB.into());
-    let run = (rows * ENTRY_BYTES / 16 / 1024).clamp(2 << 10, all / 2 / (threads + 1));
+    let run = rows.map_or(u64::MAX, |rows| rows * ENTRY_BYTES / 16 / 1024);
+    let run = run.clamp(2 << 10, all / 2 / (threads + 1));
     // Changed pages may use the rest of the memory.
     let sizes = format!(
         "PRAGMA cache_size = -{run}; PRAGMA cache_spill = -{}; PRAGMA threads = {threads}",

@@ -380,6 +380,13 @@ pub(super) struct Instruction {
 /// The instructions that copy a whole record without decoding it.
 pub(super) const COPIES_RECORD: &[&str] = &["RowCell", "RowData"];
 
+impl From<db::explain::Instruction> for Instruction {
+    fn from(one: db::explain::Instruction) -> Self {
+        let operands = [one.p1, one.p2, one.p3];
+        Self { address: one.address.into(), opcode: one.opcode, operands, text: one.p4 }
+    }
+}
+
 impl Instruction {
     pub fn is_any(&self, opcodes: &[&str]) -> bool {
         opcodes.contains(&self.opcode.as_str())

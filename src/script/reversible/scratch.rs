@@ -16,6 +16,7 @@ use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
 use crate::job::Job;
 use crate::job::error::Result;
 use crate::migration::script::Action;
+use crate::proof::BulkWrite;
 
 pub(super) const WHAT: &str = "compare the former rows with those of the down file";
 
@@ -114,10 +115,45 @@ impl<'s> Scratch<'s> {
         let limit = i64::try_from(rows).unwrap_or(-1);
         for name in self.logs().map(|log| &log.table.name).chain(&self.down.unlogged) {
             let table = Table::read_to_index(live, name)?;
-            let (name, columns) = (table.sql(), loaded_columns(&table));
-            self.execute(&format!("INSERT INTO main.{name} ({columns}) SELECT {columns} FROM live.{name} NOT INDEXED LIMIT {limit}"))?;
+            self.copy_rows(&table, &format!("NOT INDEXED LIMIT {limit}"))?;
         }
         Ok(())
+    }
+
+    /// Copies the rows of a table of `live` that the `clauses` after its name select. Many rows get their indexes afterwards.
+    pub fn copy_rows(&self, table: &Table, clauses: &str) -> Result<(), DbError> {
+        let (name, columns) = (table.sql(), loaded_columns(table));
+        let sql = format!(
+            "INSERT INTO main.{name} ({columns}) SELECT {columns} FROM live.{name} {clauses}"
+        );
+        if self.is_large(&format!("live.{name} {clauses}"))? {
+            BulkWrite::filling(&table.name).run(&self.conn, &sql)
+        } else {
+            self.execute(&sql)
+        }
+    }
+
+    /// Whether the `rows` that follow `FROM` are worth building indexes again.
+    fn is_large(&self, rows: &str) -> Result<bool, DbError> {
+        let sql = format!("SELECT 1 FROM (SELECT 1 FROM {rows}) LIMIT 1 OFFSET ?1");
+        self.conn.has(WHAT, &sql, [BulkWrite::rows_min()])
+    }
+
+    /// Runs a step whose tables may have all of their rows.
+    pub fn run_in_bulk(&self, step: &Step) -> Result<(), DbError> {
+        let sql = step.whole_sql();
+        let is_plain = step.statement.action == Action::Rows
+            && !step.calls_functions
+            && ["insert", "delete"].iter().any(|word| step.begins_with(word));
+        if !is_plain {
+            return self.run(step);
+        }
+        settings::with(&self.conn, &step.statement, || {
+            match BulkWrite::of_statement(&self.conn, &sql)? {
+                Some(bulk) => bulk.run(&self.conn, &sql),
+                None => run_to_end(&self.conn, &sql).doing(WHAT),
+            }
+        })
     }
 
     /// Sets the rows of a table aside that the file has left unchanged: they are its former rows.
@@ -164,7 +200,7 @@ impl<'s> Scratch<'s> {
                 table.scan.terms[0].sql
             ))?;
         }
-        match self.run(step) {
+        match self.run_in_bulk(step) {
             Err(DbError::Sql { source, .. }) if db::is_row_error(&source) => {
                 let problem = format!(
                     "it fails for the rows that the file has left: {}",

@@ -3,7 +3,7 @@
 //! A result is partitioned by its *partition key*: some columns whose values are functions of a source row. The rows with one
 //! value of the partition key are computed together, from the source rows that have it and those that these reach.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rusqlite::Connection;
 
@@ -76,6 +76,11 @@ pub(crate) struct Flow {
     pub keeps_keys: bool,
     /// Whether its assigned ids are the only record of an order across values of the partition key. A new row must then be the last.
     pub is_one_list: bool,
+    /// The sources whose [unread](super::unread) columns reach the result, and only through a slice.
+    pub carried: BTreeSet<SourceId>,
+    /// Unread columns by which a source refers to itself. A slice sets them to NULL in the rows whose references it need not
+    /// check, so it needs no ancestors but the parents.
+    pub cut_references: BTreeMap<SourceId, BTreeSet<usize>>,
 }
 
 impl Flow {
@@ -94,6 +99,8 @@ impl Flow {
             ids: IdOrigin::Given,
             keeps_keys: false,
             is_one_list: false,
+            carried: BTreeSet::new(),
+            cut_references: BTreeMap::new(),
         };
         let ids = ids(sources, &object.parts, shape).filter(|_| slicing == Slicing::Allowed);
         flow.ids = ids.unwrap_or(IdOrigin::Given);
@@ -123,6 +130,8 @@ impl Flow {
             ids: IdOrigin::Given,
             keeps_keys: false,
             is_one_list: false,
+            carried: BTreeSet::new(),
+            cut_references: BTreeMap::new(),
         };
         if let Some(source) = part.root().map(|root| &sources[root]) {
             let is_rowid = source.table.key_kind != KeyKind::WithoutRowid;
@@ -230,6 +239,15 @@ impl Flow {
         flow
     }
 
+    /// The columns that a slice sets to NULL in the rows of node number `at`: see [`Self::cut_references`].
+    pub fn cut_columns(&self, at: usize) -> Option<&BTreeSet<usize>> {
+        let has_parents =
+            |node: &Node| node.reach == Reach::Ancestors && node.anchor == Anchor::Node(at);
+        let node = &self.nodes[at];
+        let is_cut = node.anchor != Anchor::Root && !self.nodes.iter().any(has_parents);
+        self.cut_references.get(&node.source).filter(|_| is_cut)
+    }
+
     /// The numbers of its roots.
     pub fn roots(&self) -> impl Iterator<Item = usize> {
         (0..self.nodes.len()).filter(|at| self.nodes[*at].anchor == Anchor::Root)
@@ -273,10 +291,11 @@ impl Flow {
             (Anchor::Everywhere, _) => return Some(format!("{table} WHERE {}", filter(node, ""))),
             (Anchor::Node(anchor), _) => {
                 let rows = self.rows_given(sources, schema, anchor, selection, found)?;
+                let is_transitive = node.reach == Reach::Path
+                    || node.reach == Reach::Ancestors
+                        && !self.cut_references.contains_key(&node.source);
                 match &node.keys[..] {
-                    [key] if matches!(node.reach, Reach::Ancestors | Reach::Path) => {
-                        transitive(&table, key, Direction::Forward, &rows)
-                    }
+                    [key] if is_transitive => transitive(&table, key, Direction::Forward, &rows),
                     _ => reached(&table, source, node, &rows),
                 }
             }

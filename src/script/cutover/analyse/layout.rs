@@ -97,6 +97,7 @@ impl Plan {
                 inheritance: Inheritance::default(),
                 kept: None,
                 roll_up: None,
+                copied_cells: Vec::new(),
                 why_whole,
             });
         }

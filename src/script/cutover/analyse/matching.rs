@@ -1,10 +1,10 @@
 //! The SQL that finds the rows of a source whose keys match those of other rows.
 
-use rusqlite::Connection;
+use rusqlite::{Connection, StatementStatus};
 
-use crate::db::DbError;
 use crate::db::explain::{PlanLine, query_plan};
 use crate::db::quote::{all, ident, list};
+use crate::db::{DbError, Doing};
 use crate::lineage::{Key, Node, Reach, Source};
 
 /// The direction in which a key is followed.
@@ -144,8 +144,34 @@ pub(crate) fn is_indexed(
 ) -> Result<bool, DbError> {
     let condition = all(terms.iter().map(|term| format!("{term} IS ?1")));
     let sql = format!("SELECT 1 FROM main.{} WHERE {condition}", ident(table));
-    let plan = crate::db::Doing::doing(query_plan(conn, &sql, [0]), "look for an index")?;
+    let plan = query_plan(conn, &sql, [0]).doing("look for an index")?;
     Ok(plan.first().is_some_and(PlanLine::is_search))
+}
+
+/// As [`is_indexed`], and that index leaves few rows to the other expressions. One on a tenant or a state alone would make
+/// each search go through a large part of the table. The values of the first rows show that.
+pub(crate) fn is_found_quickly(
+    conn: &Connection,
+    table: &str,
+    terms: &[String],
+) -> Result<bool, DbError> {
+    const SEARCHES: u64 = 3;
+    /// The instructions that a search may take: enough to pass over about 200 rows, and for each row that it finds.
+    const STEPS: (u64, u64) = (1000, 30);
+    let is_indexed = is_indexed(conn, table, terms)?;
+    if !is_indexed || terms.len() == 1 {
+        return Ok(is_indexed);
+    }
+    let (table, numbered) = (ident(table), terms.iter().zip(1..));
+    let values = list(numbered.clone().map(|(term, n)| format!("{term} AS _dotfill_v{n}")));
+    let condition = all(numbered.map(|(term, n)| format!("{term} IS _dotfill_v{n}")));
+    let sql = format!(
+        "SELECT count(*) FROM (SELECT {values} FROM main.{table} LIMIT {SEARCHES}) CROSS JOIN main.{table} WHERE {condition}"
+    );
+    let mut search = conn.prepare(&sql).doing("try an index")?;
+    let found: u64 = search.query_row([], |row| row.get(0)).doing("try an index")?;
+    let steps = u64::from(search.get_status(StatementStatus::VmStep).cast_unsigned());
+    Ok(steps <= SEARCHES * STEPS.0 + found * STEPS.1)
 }
 
 /// The clause that reads the rows of `table` with the `condition` of a partial `index` through that index. It is empty if `SQLite`
@@ -163,8 +189,6 @@ pub(crate) fn filter(node: &Node, prefix: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use rusqlite::StatementStatus;
-
     use super::*;
     use crate::db::Table;
     use crate::job::thresholds::thresholds;

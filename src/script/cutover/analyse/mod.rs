@@ -10,6 +10,7 @@
 //! | [`guards`] | which statements would have another meaning in a cut-over |
 //! | [`refills`] | whether an existing search index gets a copy in place of its triggers |
 //! | [`unused`] | which columns a slice need not load |
+//! | [`unread`] | which columns affect no other value, so that their writes need no slice |
 //! | [`groups`] | which tables a slice need not create |
 //!
 //! The result is a [`plan::Plan`]. [`survey`] adds its cost, and is what the rest of dotfill asks.
@@ -30,5 +31,6 @@ pub(super) mod matching;
 pub(super) mod plan;
 pub(super) mod refills;
 pub(super) mod survey;
+pub(super) mod unread;
 pub(super) mod unused;
 mod variant;

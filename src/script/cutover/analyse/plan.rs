@@ -10,11 +10,11 @@ use typed_index_collections::TiVec;
 use super::checks::Check;
 use super::flow::Flow;
 use super::groups::Groups;
+use super::unread::CopiedCell;
 use super::variant::Variant;
 use crate::analyse::rehearse::{Step, copy_schema};
 use crate::connection::Equipment;
 use crate::cutover::shortcut::Shortcuts;
-use crate::cutover::special::assigned_ids;
 use crate::cutover::special::dangling::Reference;
 use crate::cutover::special::few_changes::{self, Narrowed};
 use crate::cutover::special::indexed_writes::IndexedWrites;
@@ -22,9 +22,10 @@ use crate::cutover::special::inherited_indexes::Inheritance;
 use crate::cutover::special::kept_records::{self, KeptRecords};
 use crate::cutover::special::roll_ups::RollUp;
 use crate::cutover::special::row_counts::CountQuery;
+use crate::cutover::special::{assigned_ids, instant};
 use crate::cutover::tables::storage::Storage;
 use crate::db::schema::Objects;
-use crate::db::{self, Doing, Table};
+use crate::db::{self, Doing, Sql, Table};
 use crate::function::Remembered;
 use crate::job::btree::twin::Index;
 use crate::job::error::Result;
@@ -56,6 +57,7 @@ pub(crate) struct CopyPlan {
     /// Set if it stays empty, because its table keeps its records.
     pub kept: Option<KeptRecords>,
     pub(crate) roll_up: Option<RollUp>,
+    pub(crate) copied_cells: Vec<CopiedCell>,
     /// Why it cannot catch up row by row, if it cannot: the step, and the reason.
     pub why_whole: Option<(StepId, &'static str)>,
 }
@@ -138,6 +140,8 @@ pub(crate) struct Plan {
     pub definitions: Vec<SchemaEntry>,
     /// For each source, the columns that slices need not load.
     pub unused: TiVec<SourceId, BTreeSet<usize>>,
+    /// The columns on which no other value depends, if that spares slices: see [`super::unread`].
+    pub unread: BTreeMap<SourceId, BTreeSet<usize>>,
     pub groups: Groups,
     /// The most rows of a table that counts as small.
     pub small: u64,
@@ -255,6 +259,7 @@ impl Plan {
             references: Vec::new(),
             definitions,
             unused: TiVec::new(),
+            unread: BTreeMap::new(),
             groups: Groups::default(),
             small,
             obstacle,
@@ -271,11 +276,6 @@ impl Plan {
                 Inheritance::of(&plan, &plan.copies[at], [schema, &scratch])?;
             plan.copies[at].roll_up = RollUp::of(&plan, &plan.copies[at], input.steps);
         }
-        plan.unused = super::unused::columns(&plan);
-        if assigned_ids::depend_on_query_plan(&plan) {
-            // SQLite may scan an index on columns that nothing names, and the ids then follow its order.
-            plan.unused.iter_mut().for_each(BTreeSet::clear);
-        }
         plan.groups = Groups::of(&plan, input.steps);
         plan.add_prebuilt(schema, input.equipment)?;
         plan.references = Reference::all(&plan, input.live, input.steps);
@@ -287,7 +287,38 @@ impl Plan {
         if plan.obstacle.is_none() {
             kept_records::mark(&mut plan, input, [schema, &scratch])?;
         }
+        plan.mark_needless_columns(input, [schema, &scratch])?;
         Ok(plan)
+    }
+
+    fn mark_needless_columns(
+        &mut self,
+        input: &PlanInput<'_>,
+        schemas: [&Connection; 2],
+    ) -> Result<()> {
+        self.unused = super::unused::columns(self);
+        if assigned_ids::depend_on_query_plan(self) {
+            // SQLite may scan an index on columns that nothing names, and the ids then follow its order.
+            self.unused.iter_mut().for_each(BTreeSet::clear);
+        } else if !instant::is_compared(input.steps)
+            && input.live.setting::<String>("encoding")? == "UTF-8"
+        {
+            // Only slices check a written row against the present time, and its texts for invalid UTF-16.
+            self.mark_unread(input.steps);
+        }
+        // The check of an inherited index must know which values a slice leaves out.
+        for at in self.copies.keys() {
+            if !self.copies[at].flow.cut_references.is_empty() {
+                self.copies[at].inheritance = Inheritance::of(self, &self.copies[at], schemas)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The flows of the copies and of all checks.
+    pub(super) fn flows(&self) -> impl Iterator<Item = &Flow> {
+        let checked = self.all_checks.iter().flat_map(|check| &check.flows);
+        self.copies.iter().map(|copy| &copy.flow).chain(checked)
     }
 
     /// Whether it reads tables that another plan for the same file would copy, or relies on a search index being current.
@@ -365,9 +396,7 @@ impl Plan {
             .iter()
             .filter(|one| one.index.is_unique)
             .map(|one| (one.source, Vec::new()));
-        let checked = self.all_checks.iter().flat_map(|check| &check.flows);
-        let flows = self.copies.iter().map(|copy| &copy.flow).chain(checked);
-        let nodes = flows.flat_map(|flow| &flow.nodes).map(|node| {
+        let nodes = self.flows().flat_map(|flow| &flow.nodes).map(|node| {
             let filter = node.filter.iter().filter(|_| node.anchor == Anchor::Everywhere);
             (
                 node.source,

@@ -1,8 +1,8 @@
 //! The columns that slices need not load. Counting the children of a row then reads an index, and not each child.
 //!
 //! A column is left out only if all of this is known:
-//! - the file neither writes nor alters its table, and traces every statement that reads it;
-//! - neither `SQLite`'s authorizer nor the tracing has seen a statement read the column;
+//! - the file writes no row of its table, checks none against a new definition, and traces every statement that reads it;
+//! - neither `SQLite`'s authorizer nor the tracing has seen a statement read the column, and no change of that table names it;
 //! - no `CREATE UNIQUE INDEX` or generated column of the table has it;
 //! - no key has it, unless nothing reads that key, refers to it or can scan it. The rowid then keeps the rows apart;
 //! - no other index has it by which a statement may go, since an index decides the order of `group_concat`, of `LIMIT 1`
@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use typed_index_collections::TiVec;
 
 use super::plan::{Plan, SchemaEntry};
-use crate::db::{Affinity, COLLATIONS};
+use crate::db::{Affinity, COLLATIONS, KeyKind};
 use crate::lineage::index_types::{ObjectId, SourceId};
 use crate::lineage::{Anchor, Node, Role, Source};
 use crate::migration::script::ParsedSql;
@@ -51,7 +51,7 @@ fn of_source(plan: &Plan, number: SourceId) -> Option<BTreeSet<usize>> {
     if !source.is_large() || has_generated || plan.computed.contains(&object) {
         return None;
     }
-    let read = read_columns(plan, object)?;
+    let read = read_columns(plan, object, source)?;
     let is_read = |at: usize| read.contains(&source.columns[at].name.to_ascii_lowercase());
     // A table whose rows are only found by equality is searched, so no index is scanned for its order.
     let others = plan.computed.iter().flat_map(|at| &plan.objects[*at].parts);
@@ -71,7 +71,10 @@ fn of_source(plan: &Plan, number: SourceId) -> Option<BTreeSet<usize>> {
     };
     let indexes: Vec<&SchemaEntry> =
         plan.definitions.iter().filter(is_own).filter(may_be_used).collect();
-    let rowid = plan.objects[object].shape.as_ref()?.rowid();
+    plan.objects[object].shape.as_ref()?;
+    let rowid = (0..source.columns.len())
+        .find(|at| source.column_sql(*at) == source.table.scan.terms[0].sql)
+        .filter(|_| source.table.key_kind != KeyKind::WithoutRowid);
     // An index of unread columns does not cover a search by another column, so SQLite does not scan it instead of the table.
     let is_by_column = |node: &&Node| {
         let mut read = (0..source.columns.len()).filter(|at| Some(*at) != rowid && is_read(*at));
@@ -107,9 +110,9 @@ fn is_parent(plan: &Plan, source: &Source) -> bool {
         || plan.operations.iter().any(|one| refers(&one.sql))
 }
 
-/// The names in lower case of the columns of `object` that the file reads. `None` if it does anything else to that table
-/// but drop it.
-fn read_columns(plan: &Plan, object: ObjectId) -> Option<BTreeSet<&String>> {
+/// The names in lower case of the columns of `object` that the file reads, or names in a change of its definition. `None` if
+/// it may use any of them.
+fn read_columns(plan: &Plan, object: ObjectId, source: &Source) -> Option<BTreeSet<String>> {
     let mut read = BTreeSet::new();
     for operation in &plan.operations {
         match &operation.role {
@@ -119,14 +122,16 @@ fn read_columns(plan: &Plan, object: ObjectId) -> Option<BTreeSet<&String>> {
                 {
                     return None;
                 }
-                read.extend(
-                    rows.columns.iter().filter(|(at, _)| *at == object).map(|(_, name)| name),
-                );
+                let own = rows.columns.iter().filter(|(at, _)| *at == object);
+                read.extend(own.map(|(_, name)| name.clone()));
             }
+            Role::Define { object: other, visits_rows: true } if *other == object => return None,
             Role::Define { object: other, .. } | Role::CreateIndex { object: other, .. }
                 if *other == object =>
             {
-                return None;
+                let named =
+                    source.columns.iter().filter(|one| operation.sql.mentions(&[&one.name]));
+                read.extend(named.map(|one| one.name.to_ascii_lowercase()));
             }
             _ => {}
         }

@@ -10,6 +10,7 @@ use crate::cutover::slice::input::SliceLimit;
 use crate::cutover::special::assigned_ids::{IdTracker, SpentRange};
 use crate::cutover::special::{cutoffs, instant, utf16};
 use crate::cutover::tables::CutoverTables;
+use crate::cutover::tables::rows::RowBuffer;
 use crate::cutover::tables::unreached::Unreached;
 use crate::cutover::tables::write_log::{self, Dirty, Images};
 use crate::job::error::Result;
@@ -21,6 +22,8 @@ pub(super) struct Affected<'t> {
     pub images: Vec<Images<'t>>,
     pub spent: Vec<SpentRange>,
     pub dirty: TiVec<CopyId, Dirty>,
+    /// The keys of the rows that only need their [`super::copied_cells`].
+    pub with_cells: TiVec<CopyId, RowBuffer>,
     /// See [`cutoffs::spare_written_rows`].
     are_spared: bool,
 }
@@ -84,7 +87,9 @@ impl<'t> Affected<'t> {
                 images.extend(log.first_images(conn, images_max)?);
             }
             let are_spared = cutoffs::spare_written_rows(conn, slices, &images)?;
-            for copy in &plan.copies {
+            let mut with_cells = TiVec::new();
+            for (copy, no_veto) in plan.copies.iter().zip(&tables.no_veto) {
+                with_cells.push(write_log::with_written_cells(conn, copy, &images)?);
                 let mut logs = images.clone();
                 // Otherwise a row that the file's instant leaves out may matter at the present time.
                 if let Some(roll_up) = copy.roll_up.as_ref().filter(|_| are_spared)
@@ -93,7 +98,7 @@ impl<'t> Affected<'t> {
                 {
                     logs.remove(at);
                 }
-                dirty.push(write_log::dirty(conn, &plan.sources, &copy.flow, &logs)?);
+                dirty.push(write_log::dirty(conn, &plan.sources, &copy.flow, &logs, no_veto)?);
             }
             let spent = ids.spent.mark_dirty(conn, &mut dirty)?;
             // Copies that can only be computed whole may share random values, so they are always computed together.
@@ -101,7 +106,7 @@ impl<'t> Affected<'t> {
             if whole().any(|at| matches!(dirty[at], Dirty::All)) {
                 whole().for_each(|at| dirty[at] = Dirty::All);
             }
-            Ok(Self { images, spent, dirty, are_spared })
+            Ok(Self { images, spent, dirty, with_cells, are_spared })
         })
     }
 }

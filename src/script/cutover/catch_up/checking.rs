@@ -18,7 +18,7 @@ use crate::cutover::slice::failure::RowFailure;
 use crate::cutover::slice::input::{SliceInput, SliceLimit};
 use crate::cutover::state::{self, Verification, Work};
 use crate::cutover::tables::rows::RowBuffer;
-use crate::cutover::tables::write_log::{self, Dirty, Images, SourceLog};
+use crate::cutover::tables::write_log::{self, Dirty, Images, NoVeto, SourceLog};
 use crate::job::error::{Result, RunError};
 use crate::job::thresholds::thresholds;
 use crate::job::throttle::SystemClock;
@@ -173,7 +173,7 @@ fn judge(
 ) -> Result<Verdict> {
     let judge_flow = |flow: &Flow| -> Result<Verdict> {
         let dirty = slices.read_within(limit, |conn| {
-            Ok(write_log::dirty(conn, &slices.plan.sources, flow, logs)?)
+            Ok(write_log::dirty(conn, &slices.plan.sources, flow, logs, &NoVeto::default())?)
         })?;
         let Dirty::Values(values) = dirty else { return Ok(Verdict::Undecided) };
         for values in values.chunks(thresholds().slice_values) {

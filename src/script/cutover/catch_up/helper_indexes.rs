@@ -1,7 +1,7 @@
 //! Builds temporary indexes, without which each round, or the switch, would scan a large table.
 
 use crate::cutover::analyse::flow::{Flow, Lookup};
-use crate::cutover::analyse::matching::is_indexed;
+use crate::cutover::analyse::matching::is_found_quickly;
 use crate::cutover::analyse::plan::Plan;
 use crate::cutover::tables::CutoverTables;
 use crate::db::quote::ident;
@@ -54,7 +54,7 @@ fn build_one(
     terms: &[String],
     writers: Writers,
 ) -> Result<()> {
-    if terms.is_empty() || is_indexed(job.conn(), table, terms)? {
+    if terms.is_empty() || is_found_quickly(job.conn(), table, terms)? {
         return Ok(());
     }
     let on = format!("{} ({})", ident(table), terms.join(", "));

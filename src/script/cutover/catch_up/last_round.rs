@@ -6,6 +6,7 @@ use std::time::Duration;
 use rusqlite::Connection;
 
 use super::affected::{Affected, remove_images};
+use super::copied_cells;
 use crate::cutover::analyse::plan::{CopyPlan, Plan};
 use crate::cutover::slice::SliceRunner;
 use crate::cutover::slice::failure::{OnFailure, RowFailure, describe_partition};
@@ -94,7 +95,7 @@ impl LastRound<'_> {
         let plan = self.slices.plan;
         let affected = Affected::read(self.slices, self.tables, ids, self.bounds.images, limit)?;
         affected.check_instant(self.slices, self.tables, limit)?;
-        let Affected { images, dirty, .. } = affected;
+        let Affected { images, dirty, with_cells, .. } = affected;
         let is_small = |at: CopyId| {
             let mut nodes = plan.copies[at].flow.nodes.iter();
             nodes.all(|node| !plan.sources[node.source].is_large())
@@ -134,6 +135,16 @@ impl LastRound<'_> {
         }
         if !whole.is_empty() && !self.recompute_whole(&whole, limit)? {
             return Ok(false);
+        }
+        for (at, keys) in with_cells.iter_enumerated() {
+            for (number, keys) in keys.chunks(thresholds().slice_values).enumerate() {
+                if number > 0 && limit.is_over() {
+                    return Ok(false);
+                }
+                let changes =
+                    copied_cells::changes(self.conn, plan, &self.tables.copies[at], &keys)?;
+                self.writer.apply(self.conn, at, &changes)?;
+            }
         }
         plan.copies.keys().try_for_each(|at| self.recompute_newest_blobs(at))?;
         self.retry_collisions()?;

@@ -6,8 +6,10 @@
 mod affected;
 pub(super) mod checking;
 mod cold_pages;
+mod copied_cells;
 pub(super) mod duplicates;
 mod helper_indexes;
+mod lag;
 mod last_round;
 pub(super) mod repeat;
 mod store;
@@ -26,7 +28,7 @@ use self::store::store_slices;
 use super::analyse::plan::{CopyPlan, Plan};
 use super::slice::SliceRunner;
 use super::slice::input::SliceLimit;
-use super::slice::partitions::compute_partitions;
+use super::slice::partitions::{Computed, compute_partitions, compute_together};
 use super::special::assigned_ids::{self, IdTracker};
 use super::special::kept_records;
 use super::state::State;
@@ -37,6 +39,7 @@ use super::tables::write_log::{Dirty, Images};
 use super::tables::writer::{CopyWriter, Purpose};
 use super::{copy, pace};
 use crate::cutover::setback::Setback;
+use crate::db::Doing;
 use crate::job::Job;
 use crate::job::error::Result;
 use crate::job::ordered::{Cut, ordered};
@@ -49,7 +52,11 @@ use crate::runner::Runner;
 /// written often is then stored once, and more rows share a page.
 const LONG_ROUND: u64 = 8;
 
+/// If a slice loads so many rows for each of its values, the next one would probably load the same groups again.
+const SHARED_ROWS_PER_VALUE: u64 = 8;
+
 /// What one round has done.
+#[derive(Default)]
 struct Round {
     /// The images that the logs had when it began.
     backlog: u64,
@@ -57,6 +64,10 @@ struct Round {
     was_whole: bool,
     /// Whether it has taken the whole backlog.
     took_all: bool,
+    /// About how many images it has taken, the names of their tables, and the rows that its slices have loaded.
+    images: u64,
+    tables: Vec<String>,
+    loaded: u64,
 }
 
 /// Keeps filled copies current. The later stages use it to repair rows, and to take in the last writes.
@@ -101,11 +112,11 @@ impl<'c> CatchUp<'c> {
         let backlog = tables.backlog(runner.job.conn())?;
         if backlog == 0 && self.ids.spent.find_new(runner.job.conn())?.is_empty() {
             self.checker.repeat_due(runner)?;
-            return Ok(Round { backlog, was_whole: false, took_all: true });
+            return Ok(Round { took_all: true, ..Round::default() });
         }
         self.build_helper_indexes(runner.job)?;
         tables.block_indexes.build(runner.job, slices, &tables.logs)?;
-        let images = self.round_images(backlog);
+        let (images, loaded_before) = (self.round_images(backlog), slices.loaded_rows());
         let mut affected =
             Affected::read(slices, tables, &self.ids, images, &SliceLimit::default())?;
         affected.check_instant(slices, tables, &SliceLimit::default())?;
@@ -120,6 +131,17 @@ impl<'c> CatchUp<'c> {
         if !whole.is_empty() {
             self.recompute_whole(runner, &whole)?;
         }
+        for (at, keys) in affected.with_cells.iter_enumerated() {
+            self.copy_cells(runner, at, keys)?;
+        }
+        let round = Round {
+            backlog,
+            was_whole: !whole.is_empty(),
+            took_all: backlog <= images,
+            images: images.min(backlog),
+            tables: affected.images.iter().map(|one| one.log.source.table.name.clone()).collect(),
+            loaded: slices.loaded_rows() - loaded_before,
+        };
         self.ids.spent.record(runner, &affected.spent)?;
         self.checker.check_writes(runner, &affected.images)?;
         for images in affected.images {
@@ -134,7 +156,19 @@ impl<'c> CatchUp<'c> {
         if backlog <= images {
             self.checker.repeat_due(runner)?;
         }
-        Ok(Round { backlog, was_whole: !whole.is_empty(), took_all: backlog <= images })
+        Ok(round)
+    }
+
+    /// Gives the rows of a copy with these `keys` their [`copied_cells`].
+    fn copy_cells(&self, runner: &mut Runner<'_, '_>, at: CopyId, keys: &RowBuffer) -> Result<()> {
+        for keys in keys.chunks(thresholds().slice_values) {
+            let snapshot = runner.job.conn().unchecked_transaction().doing("begin a snapshot")?;
+            let changes =
+                copied_cells::changes(&snapshot, self.slices.plan, &self.tables.copies[at], &keys)?;
+            drop(snapshot);
+            self.writer.store(runner, at, &changes, Purpose::CatchUp)?;
+        }
+        Ok(())
     }
 
     /// The most images of each log that a round takes.
@@ -224,11 +258,45 @@ impl<'c> CatchUp<'c> {
         at: CopyId,
         values: &RowBuffer,
     ) -> Result<bool> {
-        let (slices, copy_table, limit) =
-            (self.slices, &self.tables.copies[at], SliceLimit::default());
+        let (slices, copy_table, size) =
+            (self.slices, &self.tables.copies[at], thresholds().slice_values);
         if assigned_ids::occur_in(copy_table.copy) {
             return self.ids.try_recompute(runner, &self.writer, at, values);
         }
+        let copy = copy_table.copy;
+        if values.len() <= 2 * size || copy.flow.nodes.len() == 1 || copy.kept.is_some() {
+            return self.recompute_in_slices(runner, at, values);
+        }
+
+        let loaded_before = slices.loaded_rows();
+        if !self.recompute_in_slices(runner, at, &values.iter().take(size).collect())? {
+            return Ok(false);
+        }
+        let rest: RowBuffer = values.iter().skip(size).collect();
+        if slices.loaded_rows() - loaded_before > SHARED_ROWS_PER_VALUE * size as u64
+            && let Some(slice) = pace::read_long(runner.job, |limit| {
+                compute_together(slices, copy_table, &rest, limit)
+            })?
+        {
+            let read = |values: RowBuffer| {
+                let rows =
+                    copy_table.read_matching(&slice.conn, &copy_table.in_slice(), &values)?;
+                Ok(Some((values, Computed { rows, skipped: Vec::new() })))
+            };
+            return store_slices(runner, &mut self.writer, slices, at, rest.chunks(size).map(read));
+        }
+        self.recompute_in_slices(runner, at, &rest)
+    }
+
+    /// As [`Self::try_recompute`], with a few values in each slice.
+    fn recompute_in_slices(
+        &mut self,
+        runner: &mut Runner<'_, '_>,
+        at: CopyId,
+        values: &RowBuffer,
+    ) -> Result<bool> {
+        let (slices, copy_table, limit) =
+            (self.slices, &self.tables.copies[at], SliceLimit::default());
         let cold_pages = &self.cold_pages;
         let prefetches = copy_table.copy.storage().is_some() && runner.job.pace.has_company();
         let compute = |values: RowBuffer| {

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::CatchUp;
+use super::lag::Lag;
 use super::last_round::{Bounds, LAST_IMAGES};
 use crate::analyse::doubts::Doubt;
 use crate::cutover::{pace, state};
@@ -23,8 +24,6 @@ const VAIN_TIME_MAX: Duration = Duration::from_secs(6);
 const NEARLY_THERE: u64 = 32;
 /// After so many rounds that have taken all writes and left as many, the last round may take more.
 const STALLS_MAX: u32 = 3;
-/// For how long the backlog must grow before that is reported.
-const FALLING: Duration = Duration::from_secs(5);
 /// How often a prepared cut-over that follows catches up, and checks for duplicates.
 const FOLLOW_EVERY: Duration = Duration::from_millis(20);
 const SETTLE_EVERY: Duration = Duration::from_secs(5);
@@ -36,7 +35,7 @@ pub(crate) fn converge(
     mut attempt: impl FnMut(&mut Runner<'_, '_>, &mut CatchUp<'_>) -> Result<bool>,
 ) -> Result<bool> {
     let (mut whole_rounds, mut attempts, mut vain_rounds) = (0, 0, 0);
-    let (mut least, mut last_gain) = (u64::MAX, Instant::now());
+    let (mut lag, start) = (Lag::new(Duration::ZERO), Instant::now());
     let mut stalls = 0;
     let mut vain_time = Duration::ZERO;
     // One write may affect a whole chain of such rows, which no last round has the time for.
@@ -49,7 +48,7 @@ pub(crate) fn converge(
         && vain_time < VAIN_TIME_MAX
     {
         let began = Instant::now();
-        let round = catch_up.round(runner)?;
+        let (round, least) = (catch_up.round(runner)?, lag.least());
         whole_rounds += u32::from(round.was_whole);
         vain_rounds += u32::from(runner.has_fallback && round.backlog >= least);
         if has_related_rows && round.backlog >= least {
@@ -58,10 +57,8 @@ pub(crate) fn converge(
         if round.backlog < least / 2 {
             stalls = 0;
         }
-        if round.backlog < least || round.backlog <= LAST_IMAGES {
-            (least, last_gain) = (round.backlog, Instant::now());
-        }
-        report_falling(runner, last_gain)?;
+        lag.note_round(&round, start.elapsed());
+        report_lag(runner, lag.warning(start.elapsed()).as_deref())?;
         // The switch is shortest once further rounds gain nothing.
         let mut left = catch_up.tables.backlog(runner.job.conn())?;
         if left <= NEARLY_THERE || left <= catch_up.last_bounds.images && left * 2 > round.backlog {
@@ -69,6 +66,7 @@ pub(crate) fn converge(
             if attempt(runner, catch_up)? {
                 return Ok(true);
             }
+            lag.note_miss();
             runner.job.pace.finish_gap();
             // The job waits for an application that only writes too much at present.
             attempts += u32::from(left <= LAST_IMAGES);
@@ -90,13 +88,14 @@ pub(crate) fn converge(
 /// Keeps catching up until another run asks for the lease.
 pub(crate) fn follow(runner: &mut Runner<'_, '_>, catch_up: &mut CatchUp<'_>) -> Result<()> {
     let mut settled = Instant::now();
-    let (mut least, mut last_gain) = (u64::MAX, Instant::now());
+    let (mut lag, start) = (Lag::new(Duration::ZERO), Instant::now());
     while runner.job.session.fence()? == Fence::Ours {
         let (began, round) = (Instant::now(), catch_up.round(runner)?);
-        if round.backlog < least || round.backlog <= LAST_IMAGES || round.was_whole {
-            (least, last_gain) = (round.backlog, Instant::now());
+        if round.was_whole {
+            lag = Lag::new(start.elapsed());
         }
-        report_falling(runner, last_gain)?;
+        lag.note_round(&round, start.elapsed());
+        report_lag(runner, lag.warning(start.elapsed()).as_deref())?;
         if round.backlog > 0
             && settled.elapsed() > SETTLE_EVERY
             && pace::transact(runner.job, |conn| catch_up.last_round(conn))?
@@ -118,13 +117,10 @@ pub(crate) fn follow(runner: &mut Runner<'_, '_>, catch_up: &mut CatchUp<'_>) ->
     Ok(())
 }
 
-/// Reports that the copies fall behind if the backlog has not shrunk for a while.
-fn report_falling(runner: &mut Runner<'_, '_>, last_gain: Instant) -> Result<()> {
-    let is_falling = last_gain.elapsed() > FALLING;
-    if is_falling && !state::of(runner).is_falling_behind {
-        runner.job.monitor.warn(
-            "the application writes faster than the copy catches up; raise --hold-ms, or let the application write less for a while",
-        );
+/// Gives the `warning` that the copies fall behind once, and stores for `status` whether they do.
+fn report_lag(runner: &mut Runner<'_, '_>, warning: Option<&str>) -> Result<()> {
+    if let Some(warning) = warning.filter(|_| !state::of(runner).is_falling_behind) {
+        runner.job.monitor.warn(warning);
     }
-    state::update(runner, |state| state.is_falling_behind = is_falling)
+    state::update(runner, |state| state.is_falling_behind = warning.is_some())
 }

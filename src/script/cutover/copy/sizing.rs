@@ -3,16 +3,20 @@
 use rusqlite::{Connection, params_from_iter};
 
 use crate::cutover::analyse::flow::{Lookup, Selection};
-use crate::cutover::analyse::matching::is_indexed;
+use crate::cutover::analyse::matching::is_found_quickly;
 use crate::cutover::analyse::plan::{CopyPlan, Plan};
 use crate::cutover::slice::SliceRunner;
 use crate::cutover::state::CopyProgress;
-use crate::db::{Doing, Splitter};
+use crate::db::{Doing, Range, Splitter};
 use crate::job::Job;
 use crate::job::error::Result;
 use crate::job::thresholds::thresholds;
 use crate::lineage::index_types::SourceId;
 use crate::lineage::{Anchor, Reach};
+
+/// A sample has so many neighbouring rows, from each of so many places.
+const SAMPLE_ROWS: u64 = 256;
+const PLACES: u64 = 3;
 
 /// Counts the rows of a copy, and decides whether ranges are the cheaper way to compute it.
 pub(crate) fn initial_progress(
@@ -30,18 +34,38 @@ pub(crate) fn initial_progress(
     for Lookup { source, terms, .. } in flow.lookups().iter().filter(is_large) {
         by_ranges = by_ranges
             && !terms.is_empty()
-            && is_indexed(conn, &plan.sources[*source].table.name, terms)?;
+            && is_found_quickly(conn, &plan.sources[*source].table.name, terms)?;
     }
-    // Large groups are spread over all ranges, each of which would load them again.
-    if by_ranges {
-        let Sample { roots, reached } = sample(conn, plan, copy)?;
-        for (source, loaded) in reached {
-            by_ranges &= loaded <= 16 * roots
-                || loaded.saturating_mul(rows_total / roots) <= 8 * count(source)?;
-        }
-    }
-
+    by_ranges = by_ranges && !loads_rows_often(conn, plan, copy, rows_total)?;
     Ok(CopyProgress { by_ranges, rows_total, ..CopyProgress::default() })
+}
+
+/// Whether ranges would load the same rows again and again: those of groups that are spread over the table, or of long chains.
+fn loads_rows_often(
+    conn: &Connection,
+    plan: &Plan,
+    copy: &CopyPlan,
+    rows_total: u64,
+) -> Result<bool> {
+    let is_wasteful = |Sample { roots, reached }: &Sample| -> Result<bool> {
+        for (source, loaded) in reached {
+            // The file runs for each row of its own table, and only looks the others up. Only ranges can skip a row.
+            let is_own = *source == copy.flow.nodes[0].source && plan.sources[*source].is_large();
+            let (per_root, passes) = if is_own && !plan.skips_errors { (2, 2) } else { (16, 8) };
+            if *loaded > per_root * roots
+                && loaded.saturating_mul(rows_total / roots)
+                    > passes * plan.sources[*source].table.count_rows(conn)?
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    };
+    let small = sample(conn, plan, copy, SAMPLE_ROWS)?;
+    // A group of neighbours may be larger than the sample, and still small beside a slice.
+    Ok(is_wasteful(&small)?
+        && (small.root_rows() <= SAMPLE_ROWS
+            || is_wasteful(&sample(conn, plan, copy, small.root_rows())?)?))
 }
 
 pub(super) fn slice_rows(job: &Job<'_>) -> u64 {
@@ -51,31 +75,50 @@ pub(super) fn slice_rows(job: &Job<'_>) -> u64 {
 /// The root rows of a slice of `copy`. With the rows that they reach they make a slice of the usual size, so it
 /// stays in memory and its snapshot is short.
 pub(crate) fn root_rows(job: &Job<'_>, slices: &SliceRunner<'_>, copy: &CopyPlan) -> Result<u64> {
-    let Sample { roots, reached } = sample(job.conn(), slices.plan, copy)?;
-    let all = reached.iter().fold(roots, |all, (_, rows)| all.saturating_add(*rows));
-    Ok((thresholds().slice_rows * roots / all).clamp(16, slice_rows(job)))
+    Ok(sample(job.conn(), slices.plan, copy, SAMPLE_ROWS)?.root_rows().clamp(16, slice_rows(job)))
 }
 
-/// What a slice for the first rows of a copy would load.
+/// What some slices of a copy would load together.
 struct Sample {
     /// The rows of the root table; at least 1.
     roots: u64,
-    /// The rows that those reach in each source.
+    /// The rows that those reach by each link, with their source.
     reached: Vec<(SourceId, u64)>,
 }
 
-fn sample(conn: &Connection, plan: &Plan, copy: &CopyPlan) -> Result<Sample> {
-    let (flow, mut reached) = (&copy.flow, Vec::new());
-    let first = Splitter::new(plan.root_table(copy), 256, None).next_range(conn)?;
-    let Some(range) = first else { return Ok(Sample { roots: 1, reached }) };
-    for (at, node) in flow.nodes.iter().enumerate() {
-        let rows = flow.rows(&plan.sources, "main", at, Selection::Range(0, &range));
-        let (Anchor::Node(_), Some(rows)) = (node.anchor, rows) else { continue };
-        let mut counting =
-            conn.prepare(&format!("SELECT count(*) FROM {rows}")).doing("count rows")?;
-        let bounds = params_from_iter(range.parameters().take(counting.parameter_count()));
-        reached
-            .push((node.source, counting.query_row(bounds, |row| row.get(0)).unwrap_or(u64::MAX)));
+impl Sample {
+    fn root_rows(&self) -> u64 {
+        let all = self.reached.iter().fold(self.roots, |all, (_, rows)| all.saturating_add(*rows));
+        thresholds().slice_rows * self.roots / all
     }
-    Ok(Sample { roots: range.rows.max(1), reached })
+}
+
+/// Samples slices of so many `rows`. The first rows alone would not do: they have no ancestors yet.
+fn sample(conn: &Connection, plan: &Plan, copy: &CopyPlan, rows: u64) -> Result<Sample> {
+    let (flow, table) = (&copy.flow, plan.root_table(copy));
+    let links =
+        flow.nodes.iter().enumerate().filter(|(_, node)| matches!(node.anchor, Anchor::Node(_)));
+    let mut ranges = Vec::new();
+    if links.clone().next().is_some() {
+        for place in Range::dividing(conn, table, thresholds().slice_rows, PLACES)? {
+            ranges.extend(Splitter::new(table, rows, place.after).next_range(conn)?);
+        }
+    }
+    let mut reached = Vec::new();
+    for (at, node) in links {
+        let mut loaded = 0_u64;
+        for range in &ranges {
+            let Some(rows) = flow.rows(&plan.sources, "main", at, Selection::Range(0, range))
+            else {
+                continue;
+            };
+            let mut counting =
+                conn.prepare(&format!("SELECT count(*) FROM {rows}")).doing("count rows")?;
+            let bounds = params_from_iter(range.parameters().take(counting.parameter_count()));
+            loaded = loaded
+                .saturating_add(counting.query_row(bounds, |row| row.get(0)).unwrap_or(u64::MAX));
+        }
+        reached.push((node.source, loaded));
+    }
+    Ok(Sample { roots: ranges.iter().map(|range| range.rows).sum::<u64>().max(1), reached })
 }

@@ -18,6 +18,7 @@ use crate::job::error::{Result, RunError};
 use crate::lineage::index_types::{ObjectId, StepId};
 use crate::lineage::{Operation, Role, Use};
 use crate::migration::script::{Ddl, ParsedSql};
+use crate::proof::BulkWrite;
 
 /// A statement's failure.
 struct Failed(RunError);
@@ -71,7 +72,9 @@ pub(super) fn run_file(
             }
         };
         if runs {
-            let written = slice.ids.watch(conn, operation, || execute(slices, conn, operation));
+            let written = slice
+                .ids
+                .watch(conn, operation, || execute(slices, conn, operation, slice.is_whole));
             let written =
                 written.map_err(|error| name_statement(slices.file(), operation.step, error))?;
             slice.written[operation.step] += if operation.is_refill() { 0 } else { written };
@@ -104,16 +107,30 @@ fn only_hides(slices: &SliceRunner<'_>, at: usize, object: ObjectId) -> bool {
 }
 
 /// Runs one operation. Returns how many rows it has written.
-fn execute(slices: &SliceRunner<'_>, conn: &Connection, operation: &Operation) -> Result<u64> {
+fn execute(
+    slices: &SliceRunner<'_>,
+    conn: &Connection,
+    operation: &Operation,
+    is_whole: bool,
+) -> Result<u64> {
     let statement = &slices.steps[operation.step].statement;
     settings::set_up(conn, statement)?;
     let run = |sql: &str| db::absent::naming_functions(conn, || run_to_end(conn, sql)).doing(WHAT);
-    let Role::Rows(_) = operation.role else {
+    let Role::Rows(rows) = &operation.role else {
         return Ok(run(&operation.sql).map(|()| 0)?);
     };
     let indexes = LookupIndexes::create(conn, &operation.sql)?;
+    let is_bulk = is_whole
+        && rows.size >= BulkWrite::rows_min()
+        && rows.writes.len() == 1
+        && indexes.is_empty()
+        && !slices.steps[operation.step].calls_functions;
+    let bulk =
+        is_bulk.then(|| BulkWrite::of_statement(conn, &operation.sql)).transpose()?.flatten();
     let written = slices.functions.run(conn, &operation.sql, |sql| {
-        run(sql).map(|()| conn.changes()).map_err(|error| Failed(error.into()))
+        let write = || run(sql).map(|()| conn.changes());
+        let written = bulk.as_ref().map_or_else(write, |bulk| bulk.run_by(conn, sql, &write));
+        written.map_err(|error| Failed(error.into()))
     });
     if db::absent::has_compared() {
         return Err(RunError::TakenBack { message: db::absent::NEEDS_COLLATION.to_owned() });

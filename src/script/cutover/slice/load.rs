@@ -1,13 +1,14 @@
 //! Gives a slice its source rows, and the indexes, views and triggers that its statements need.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering::Relaxed;
 
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
 use super::failure::name_statement;
 use super::input::{SliceInput, SliceLimit};
-use super::table::{Loading, RowTally, SliceTable};
+use super::table::{Loading, Order, RowTally, Selected, SliceTable};
 use super::{Capacity, Slice, SliceRunner, Statements, WHAT};
 use crate::cutover::analyse::checks::Check;
 use crate::cutover::analyse::flow::{Flow, Found, Selection, VALUES};
@@ -22,7 +23,7 @@ use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing};
 use crate::job::error::{Result, RunError};
 use crate::lineage::index_types::{SourceId, StepId};
-use crate::lineage::{Reach, Role, Use};
+use crate::lineage::{Anchor, Reach, Role, Use};
 use crate::statement::key::bind;
 
 /// A private database with `input`, before the file; and what must run there.
@@ -65,6 +66,7 @@ fn open_loaded(
         ids: SliceIds::new(input),
         indexed_values: Vec::new(),
         searches: input.searches(),
+        is_whole: input.part().is_none(),
         checked: input.checks(slices.plan).iter().map(|check| check.operation).collect(),
     };
     let _ = db::absent::has_compared();
@@ -178,40 +180,60 @@ fn load_rows(
     let tally = RowTally::register(conn)?;
     for (number, selections) in selections(slices, input, &found) {
         let source = &slices.plan.sources[number];
-        let value = |at: usize| {
-            let is_unused = !slices.loads_all && slices.plan.unused[number].contains(&at);
-            if is_unused { filler(source, at) } else { source.column_sql(at) }
-        };
-        let table = SliceTable::new(conn, slices.plan, number, loading, &value)?;
-        selections.iter().try_for_each(|rows| table.load(conn, rows, range, &tally))?;
+        let table = SliceTable::new(conn, slices.plan, number, loading)?;
+        for (rows, cut) in &selections {
+            let value = |at: usize| match () {
+                () if cut.is_some_and(|columns| columns.contains(&at)) => "NULL".to_owned(),
+                () if !slices.loads_all && slices.plan.unused[number].contains(&at) => {
+                    filler(source, at)
+                }
+                () => source.column_sql(at),
+            };
+            slices.loaded.fetch_add(table.load(conn, rows, &value, range, &tally)?, Relaxed);
+        }
         table.finish(conn)?;
     }
     Ok(())
 }
 
-/// For each source of `input`, the texts that follow `FROM` for its rows.
-fn selections(
+/// Some rows of a source, and the columns that are NULL in their place: see [`Flow::cut_columns`].
+type CutRows<'i> = (Selected, Option<&'i BTreeSet<usize>>);
+
+/// The rows of each source of `input`, in the order of loading. The first that has a row decides its values.
+fn selections<'i>(
     slices: &SliceRunner<'_>,
-    input: SliceInput<'_>,
+    input: SliceInput<'i>,
     found: &Found,
-) -> BTreeMap<SourceId, Vec<String>> {
-    let (sources, mut all) = (&slices.plan.sources, BTreeMap::<_, Vec<String>>::new());
+) -> BTreeMap<SourceId, Vec<CutRows<'i>>> {
+    let (sources, mut all) = (&slices.plan.sources, BTreeMap::<_, Vec<CutRows<'i>>>::new());
     if let Some((flow, selection, _)) = input.part() {
-        for (at, node) in flow.nodes.iter().enumerate() {
+        let mut nodes: Vec<_> = flow.nodes.iter().enumerate().collect();
+        nodes.sort_by_key(|(at, _)| flow.cut_columns(*at).is_some());
+        for (at, node) in nodes {
             let Some(rows) = flow.rows_given(sources, "live", at, selection, found) else {
                 continue;
             };
-            let limit = if node.reach == Reach::Any { " LIMIT 1" } else { "" };
-            let (rows, of_source) = (rows + limit, all.entry(node.source).or_default());
-            of_source.extend((!of_source.contains(&rows)).then_some(rows));
+            let rows = match (node.anchor, selection) {
+                _ if node.reach == Reach::Any => {
+                    Selected { sql: rows + " LIMIT 1", order: Order::Stored }
+                }
+                (Anchor::Root, Selection::Range(..)) => {
+                    Selected { sql: rows, order: Order::Stored }
+                }
+                _ => Selected { sql: rows, order: Order::Any },
+            };
+            let of_source = all.entry(node.source).or_default();
+            if of_source.iter().all(|(other, _)| other.sql != rows.sql) {
+                of_source.push((rows, flow.cut_columns(at)));
+            }
         }
         return all;
     }
     let checked = input.checks(slices.plan).into_iter().flat_map(|check| &check.sources);
     let nodes = input.copies().iter().flat_map(|copy| &copy.flow.nodes);
     for source in nodes.map(|node| node.source).chain(checked.copied()) {
-        let table = sources[source].table.sql();
-        all.insert(source, vec![format!("live.{table} NOT INDEXED WHERE 1")]);
+        let sql = format!("live.{} NOT INDEXED WHERE 1", sources[source].table.sql());
+        all.insert(source, vec![(Selected { sql, order: Order::WholeTable }, None)]);
     }
     all
 }

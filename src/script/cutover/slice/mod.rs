@@ -17,7 +17,7 @@ mod tests;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use rusqlite::Connection;
 use typed_index_collections::TiVec;
@@ -69,6 +69,8 @@ pub(crate) struct SliceRunner<'w> {
     /// Whether slices also load the columns that seem to be unused.
     loads_all: bool,
     index_check: SliceCheck,
+    /// The source rows of all slices so far.
+    loaded: Arc<AtomicU64>,
 }
 
 /// A private database with some source rows, in which the file runs.
@@ -81,6 +83,8 @@ pub(crate) struct Slice {
     indexed_values: Vec<u128>,
     /// See [`SliceInput::searches`].
     searches: bool,
+    /// Whether it has all rows of its sources.
+    is_whole: bool,
     /// The operations that it runs to see whether they fail. It ends with the last of them.
     checked: BTreeSet<usize>,
     /// It has no table, and runs no operation, of any other group.
@@ -126,12 +130,18 @@ impl<'w> SliceRunner<'w> {
             awaited: job.options.sql.awaited.clone(),
             adds_values: "",
             loads_all: false,
+            loaded: Arc::default(),
             index_check: tables.inherited.slice_check(),
         })
     }
 
     pub fn file(&self) -> PlannedFile<'w> {
         PlannedFile { plan: self.plan, steps: self.steps, migration: self.migration }
+    }
+
+    /// How many source rows it and its variants have loaded into slices.
+    pub fn loaded_rows(&self) -> u64 {
+        self.loaded.load(Ordering::Relaxed)
     }
 
     /// A runner for the ranges of `copy`, with the shortcuts that its proof or its verification will check.

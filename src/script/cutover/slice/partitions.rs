@@ -7,13 +7,13 @@ use rusqlite::Connection;
 use super::blame::is_caused_by_a_root;
 use super::failure::{OnFailure, RowFailure, describe_key, describe_partition};
 use super::input::{SliceInput, SliceLimit};
-use super::{Slice, SliceRunner, Statements, load};
+use super::{Slice, SliceRunner, Statements, WHAT, load};
 use crate::cutover::analyse::flow::Selection;
 use crate::cutover::analyse::plan::CopyPlan;
 use crate::cutover::tables::copy_table::CopyTable;
 use crate::cutover::tables::rows::{self, RowBuffer, RowChange};
 use crate::cutover::tables::skipped::Skipped;
-use crate::db::Sql;
+use crate::db::{Doing, Sql};
 use crate::job::error::{Result, RunError};
 
 /// How far a slice follows the look-ups of the rows that it looks up, and how many values it may then have.
@@ -101,6 +101,28 @@ pub(crate) fn compute_partitions(
         rows.iter().for_each(|row| computed.rows.push(row));
     }
     Ok(Some(computed))
+}
+
+/// Computes one slice for any number of `values`, which loads each group only once. `None` if a statement fails there: only
+/// small slices can name the row, or skip it.
+pub(crate) fn compute_together(
+    slices: &SliceRunner<'_>,
+    copy_table: &CopyTable<'_>,
+    values: &RowBuffer,
+    limit: &SliceLimit,
+) -> Result<Option<Slice>> {
+    let copy = copy_table.copy;
+    let slice = match slices.compute(SliceInput::Part(copy, Selection::Values, values), limit) {
+        Err(error) if error.is_of_statement() => return Ok(None),
+        slice => slice?,
+    };
+    // The result is searched once for each value.
+    if !copy.flow.partition_key.contains(&copy.shape.key()[0]) {
+        let (table, terms) = (copy_table.in_slice(), copy_table.partition_key().join(", "));
+        let index = format!("CREATE INDEX main._dotfill_partitions ON {table} ({terms})");
+        slice.conn.execute_batch(&index).doing(WHAT)?;
+    }
+    Ok(Some(slice))
 }
 
 /// Computes a slice in which the rows that `values` look up have their own look-ups too, and so on. `None` if those

@@ -21,8 +21,10 @@ use crate::cutover::tables::storage::{Storage, Twin};
 use crate::db::quote::list;
 use crate::db::{self, DbError, Doing, Range};
 use crate::job::btree::schema;
+use crate::job::thresholds::thresholds;
 use crate::lineage::index_types::SourceId;
 use crate::lineage::{Source, TableShape};
+use crate::proof::BulkWrite;
 
 /// How the rows get into their table.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -62,28 +64,53 @@ impl RowTally {
     }
 }
 
+/// The rows that one query has selected, and those of them that the slice did not have.
+struct Inserted {
+    selected: u64,
+    new: u64,
+}
+
+/// Some rows of a source.
+pub(crate) struct Selected {
+    /// The text that follows `FROM`. It has a `WHERE`, and may use the bounds of a range.
+    pub sql: String,
+    pub order: Order,
+}
+
+/// The order in which a query finds its rows. Beyond the cache, any b-tree with another order costs a page for each row.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Order {
+    /// That of the table.
+    Stored,
+    /// The same, and they are all of its rows.
+    WholeTable,
+    Any,
+}
+
 /// The table of one source in a slice, while it is loaded.
 pub(crate) struct SliceTable<'p> {
     source: &'p Source,
-    /// The text of its `INSERT` before the rows, and after them.
-    insert: [String; 2],
     twin: Option<(String, Storage)>,
 }
 
 impl<'p> SliceTable<'p> {
-    /// `value` gives the SQL for the column with a number.
     pub fn new(
         conn: &Connection,
         plan: &'p Plan,
         number: SourceId,
         loading: Loading,
-        value: &dyn Fn(usize) -> String,
     ) -> Result<Self, DbError> {
         let source = &plan.sources[number];
         let twin = match loading {
             Loading::Direct if !source.columns.iter().any(|column| column.is_stored) => None,
             _ => create_twin(conn, plan, number)?,
         };
+        Ok(Self { source, twin })
+    }
+
+    /// The `INSERT` of the `rows` that follow `FROM`.
+    fn insert_sql(&self, rows: &str, value: &dyn Fn(usize) -> String) -> String {
+        let Self { source, twin } = self;
         let is_loaded = |at: &usize| {
             !source.columns[*at].is_generated || twin.is_some() && source.columns[*at].is_stored
         };
@@ -95,35 +122,62 @@ impl<'p> SliceTable<'p> {
         values[counted] = format!("_dotfill_selected({})", values[counted]);
         let table = twin.as_ref().map_or_else(|| source.table.sql(), |(name, _)| name.clone());
         // OR FAIL overrides the table's own conflict clauses. Only a row that is there already is left out.
-        let insert = [
-            format!(
-                "INSERT OR FAIL INTO main.{table} ({}) SELECT {}",
-                names.join(", "),
-                values.join(", ")
-            ),
-            format!(
-                "ON CONFLICT ({}) DO UPDATE SET {1} = {1} WHERE _dotfill_repeated()",
-                list(terms.iter().map(|term| format!("{}{}", term.sql, term.collate))),
-                names[counted]
-            ),
-        ];
-        Ok(Self { source, insert, twin })
+        format!(
+            "INSERT OR FAIL INTO main.{table} ({}) SELECT {} FROM {rows} \
+             ON CONFLICT ({}) DO UPDATE SET {3} = {3} WHERE _dotfill_repeated()",
+            names.join(", "),
+            values.join(", "),
+            list(terms.iter().map(|term| format!("{}{}", term.sql, term.collate))),
+            names[counted]
+        )
     }
 
-    /// Loads `rows`, the text that follows `FROM`. It has a `WHERE`, and may use the bounds of `range`.
+    /// Loads `rows`, and returns how many of them are new. `value` gives the SQL for the column with a number.
     pub fn load(
         &self,
         conn: &Connection,
-        rows: &str,
+        rows: &Selected,
+        value: &dyn Fn(usize) -> String,
         range: Option<&Range>,
         tally: &RowTally,
-    ) -> Result<(), DbError> {
-        let [head, tail] = &self.insert;
-        let mut insert = conn.prepare(&format!("{head} FROM {rows} {tail}")).doing(WHAT)?;
+    ) -> Result<u64, DbError> {
+        let sql = |clause: &str| self.insert_sql(&format!("{} {clause}", rows.sql), value);
+        let insert = |sql: &str| self.insert(conn, sql, range, tally);
+        let (table, unsorted_max) = (&self.source.table, 2 * thresholds().slice_rows);
+        match rows.order {
+            Order::WholeTable
+                if self.twin.is_none() && self.source.rows >= BulkWrite::rows_min() =>
+            {
+                let sql = sql("");
+                BulkWrite::filling(&table.name).run_by(conn, &sql, &|| Ok(insert(&sql)?.new))
+            }
+            Order::Any if self.source.is_large() => {
+                // A few rows fit into the cache, and are not worth sorting.
+                let first = insert(&sql(&format!("LIMIT {unsorted_max}")))?;
+                if first.selected < unsorted_max {
+                    return Ok(first.new);
+                }
+                // The plus signs keep SQLite from scanning the table for its order.
+                let sorted = sql(&format!("ORDER BY {}", table.scan.sorted("+", false)));
+                Ok(first.new + insert(&sorted)?.new)
+            }
+            _ => Ok(insert(&sql(""))?.new),
+        }
+    }
+
+    fn insert(
+        &self,
+        conn: &Connection,
+        sql: &str,
+        range: Option<&Range>,
+        tally: &RowTally,
+    ) -> Result<Inserted, DbError> {
+        let mut insert = conn.prepare(sql).doing(WHAT)?;
         let bounds = range.into_iter().flat_map(Range::parameters).take(insert.parameter_count());
-        let inserted = insert.execute(params_from_iter(bounds)).doing(WHAT)?;
-        match tally.take_missing(inserted as u64) {
-            0 => Ok(()),
+        let new = insert.execute(params_from_iter(bounds)).doing(WHAT)? as u64;
+        let selected = tally.selected.load(Relaxed);
+        match tally.take_missing(new) {
+            0 => Ok(Inserted { selected, new }),
             missing => Err(DbError::unusable(
                 conn.path().unwrap_or_default(),
                 format!(

@@ -14,13 +14,14 @@ pub(super) mod write_log;
 pub(super) mod writer;
 
 use rusqlite::Connection;
+use typed_index_collections::TiVec;
 
 use self::activity::Activity;
 use self::block_index::BlockIndexes;
 use self::copy_table::{CopyTable, CopyTables};
 use self::skipped::SkippedRows;
 use self::unique::{Suspects, UniqueIndex, UniqueIndexes};
-use self::write_log::SourceLog;
+use self::write_log::{NoVeto, SourceLog};
 use super::analyse::plan::{CopyPlan, Plan};
 use super::special::assigned_ids::KeptIds;
 use super::special::few_changes::Candidates;
@@ -53,6 +54,7 @@ pub(crate) struct CutoverTables<'p> {
     pub skipped: SkippedRows,
     pub activity: Activity,
     pub block_indexes: BlockIndexes,
+    pub no_veto: TiVec<CopyId, NoVeto>,
 }
 
 impl<'p> CutoverTables<'p> {
@@ -68,6 +70,7 @@ impl<'p> CutoverTables<'p> {
         let inherited = InheritedIndexes::new(plan, &copies, state.indexes);
         let log = |(at, columns)| {
             SourceLog::new(at, &plan.sources[at], format!("{prefix}log{at}"), columns)
+                .marking(plan.unread.get(&at))
         };
         let kept_ids = KeptIds::new(plan, format!("{prefix}ids"));
         let (mut prebuilt, mut uniques) = (Vec::new(), Vec::new());
@@ -121,6 +124,7 @@ impl<'p> CutoverTables<'p> {
             skipped: SkippedRows::new(&prefix, ledger),
             activity: Activity::of(ledger.n),
             block_indexes: BlockIndexes::default(),
+            no_veto: copies.iter().map(|_| NoVeto::default()).collect(),
             prefix,
             copies,
             logs,
@@ -162,7 +166,10 @@ impl<'p> CutoverTables<'p> {
             }
         }
         for log in &self.logs {
-            if !log.triggers(conn)?.lost(conn)?.is_empty() {
+            // Triggers that mark no write, as those of version 5, only cause more slices.
+            let has_all =
+                |log: &SourceLog<'_>| Ok::<_, DbError>(log.triggers(conn)?.lost(conn)?.is_empty());
+            if !has_all(log)? && !has_all(&log.clone().marking(None))? {
                 return Ok(false);
             }
         }

@@ -2,14 +2,20 @@
 //!
 //! The log has an image of each row before and after it was written: its key, and the columns by which other rows find
 //! it, under their own names. Its triggers only copy values, so they cannot fail.
+//!
+//! Its column `_dotfill_same` is 1 for an `UPDATE` that leaves the image as it was, and 2 if that has changed only
+//! [unread](crate::cutover::analyse::unread) columns. Up to version 5 of the cut-over, no trigger has written a 2.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 use rusqlite::Connection;
 
 use super::rows::RowBuffer;
 use crate::cutover::analyse::flow::{Dependents, Flow};
 use crate::cutover::analyse::matching::{Direction, compared, filter};
+use crate::cutover::analyse::plan::CopyPlan;
 use crate::cutover::special::utf16;
 use crate::cutover::state;
 use crate::db::quote::{all, ident, list};
@@ -25,12 +31,17 @@ const WHAT: &str = "read the application's writes";
 /// The most values of one partition key that are held in memory. If more are affected, all rows are computed again.
 const DIRTY_MAX: usize = 1 << 20;
 
+/// The value of `_dotfill_same` for a write of unread columns.
+const UNREAD: u8 = 2;
+
 #[derive(Clone, Debug)]
 pub(crate) struct SourceLog<'p> {
     pub number: SourceId,
     pub source: &'p Source,
     pub name: String,
     columns: Vec<usize>,
+    /// The other columns that an `UPDATE` must leave as they are to count as [`UNREAD`]; `None` if none counts so.
+    compared: Option<Vec<usize>>,
     /// A name of its own rowid. It has no declared key, which a session of the application would record.
     id: &'static str,
 }
@@ -60,7 +71,29 @@ impl<'p> SourceLog<'p> {
         let is_free =
             |id: &&str| !columns.iter().any(|at| source.columns[*at].name.eq_ignore_ascii_case(id));
         let id = ["_rowid_", "oid", "rowid"].into_iter().find(is_free).unwrap_or("_rowid_");
-        Self { number, source, name, columns: columns.into_iter().collect(), id }
+        Self { number, source, name, columns: columns.into_iter().collect(), compared: None, id }
+    }
+
+    /// The same log with triggers that mark the writes of these `unread` columns, or mark none.
+    pub fn marking(self, unread: Option<&BTreeSet<usize>>) -> Self {
+        let compared = unread.map(|unread| {
+            let is_compared = |at: &usize| {
+                !unread.contains(at)
+                    && !self.columns.contains(at)
+                    && !self.source.columns[*at].is_generated
+            };
+            (0..self.source.columns.len()).filter(is_compared).collect()
+        });
+        Self { compared, ..self }
+    }
+
+    /// The condition that an `UPDATE` leaves these columns as they are.
+    fn keeps(&self, columns: &[usize]) -> String {
+        all(columns.iter().map(|at| {
+            let [old, new] =
+                ["OLD", "NEW"].map(|row| format!("{row}.{}", self.source.column_sql(*at)));
+            self.source.columns[*at].affinity.identical_sql(&old, &new)
+        }))
     }
 
     fn names(&self, row: &str) -> Vec<String> {
@@ -78,21 +111,23 @@ impl<'p> SourceLog<'p> {
         track::declare_log(&self.name, &format!("{columns}, _dotfill_same"))
     }
 
-    /// `_dotfill_same` is true for an `UPDATE` that leaves the image as it was.
     pub fn triggers(&self, conn: &Connection) -> Result<Triggers, DbError> {
         let (table, insert) = (&self.source.table, format!("INSERT INTO {}", self.name));
         let (on, old, new) = (table.sql(), self.names("OLD."), self.names("NEW."));
-        let same = all(old
-            .iter()
-            .zip(&new)
-            .zip(&self.columns)
-            .map(|((old, new), at)| self.source.columns[*at].affinity.identical_sql(old, new)));
+        let same = self.keeps(&self.columns);
+        let mark = match self.compared.as_deref() {
+            None => same.clone(),
+            Some([]) => format!("CASE WHEN {same} THEN {UNREAD} ELSE 0 END"),
+            Some(others) => {
+                format!("CASE WHEN {same} THEN 1 + ({}) ELSE 0 END", self.keeps(others))
+            }
+        };
         let (old, new) = (old.join(", "), new.join(", "));
         let mut triggers = Triggers::new(format!("{}_", self.name));
         triggers.add("insert", "AFTER INSERT", &on, &[], &format!("{insert} VALUES ({new}, 0);\n"));
         triggers.add("delete", "AFTER DELETE", &on, &[], &format!("{insert} VALUES ({old}, 0);\n"));
         let both = format!(
-            "{insert} SELECT {old}, 0 WHERE NOT ({same});\n{insert} VALUES ({new}, {same});\n"
+            "{insert} SELECT {old}, 0 WHERE NOT ({same});\n{insert} VALUES ({new}, {mark});\n"
         );
         triggers.add("update", "AFTER UPDATE", &on, &[], &both);
         for one in Collisions::all(conn, table)?.triggers(
@@ -206,12 +241,51 @@ pub(crate) enum Dirty {
     All,
 }
 
-/// The rows of `flow` that the images in `logs` affect. The caller must hold one snapshot.
+/// Remembers that no row vetoes the slices of one flow, because only a scan can show that. A later one has an image, so
+/// it is valid as long as [`dirty`] sees every image with it.
+#[derive(Default)]
+pub(crate) struct NoVeto(AtomicBool);
+
+/// The keys of the rows of `copy` whose [`CopyPlan::copied_cells`] the images in `logs` may have changed.
+pub(crate) fn with_written_cells(
+    conn: &Connection,
+    copy: &CopyPlan,
+    logs: &[Images<'_>],
+) -> Result<RowBuffer, DbError> {
+    let mut keys = RowBuffer::default();
+    let is_root = |images: &&Images<'_>| {
+        !copy.copied_cells.is_empty() && images.log.number == copy.flow.nodes[0].source
+    };
+    if let Some(images) = logs.iter().find(is_root) {
+        let select = images.select(&images.log.source.table.scan.columns());
+        keys.read(conn, &format!("{select} AND _dotfill_same = {UNREAD}"), [])?;
+    }
+    let mut sorted = keys.sorted();
+    sorted.dedup();
+    Ok(sorted.into_iter().collect())
+}
+
+/// The rows of `flow` that need a slice because of the images in `logs`. The caller must hold one snapshot.
 pub(crate) fn dirty(
     conn: &Connection,
     sources: &Sources,
     flow: &Flow,
     logs: &[Images<'_>],
+    no_veto: &NoVeto,
+) -> Result<Dirty, DbError> {
+    let dirty = find_dirty(conn, sources, flow, logs, no_veto);
+    if !matches!(dirty, Ok(Dirty::Values(_))) {
+        no_veto.0.store(false, Relaxed);
+    }
+    dirty
+}
+
+fn find_dirty(
+    conn: &Connection,
+    sources: &Sources,
+    flow: &Flow,
+    logs: &[Images<'_>],
+    no_veto: &NoVeto,
 ) -> Result<Dirty, DbError> {
     let (mut values, mut queries) = (RowBuffer::default(), 0);
     let mut concerned = flow
@@ -225,7 +299,7 @@ pub(crate) fn dirty(
     if concerned.peek().is_none() {
         return Ok(Dirty::Values(values));
     }
-    if flow.is_vetoed(conn, sources)? {
+    if !no_veto.0.swap(true, Relaxed) && flow.is_vetoed(conn, sources)? {
         return Ok(Dirty::All);
     }
     // Without an index on a key, as on the day of a roll-up, a partition is costly. A row that is never read affects none.
@@ -240,7 +314,10 @@ pub(crate) fn dirty(
             Reach::Rows | Reach::One if lacks_index => log.passes_filter(node),
             _ => "1".to_owned(),
         };
-        let images = format!("main.{} WHERE {} <= ?1 AND {matters}", log.name, log.id);
+        let carries = node.anchor == Anchor::Root && flow.carried.contains(&node.source);
+        let is_read = if carries { "1".to_owned() } else { format!("_dotfill_same <> {UNREAD}") };
+        let images =
+            format!("main.{} WHERE {} <= ?1 AND {is_read} AND {matters}", log.name, log.id);
         let is_all = match flow.dependents(sources, "main", at, &images) {
             _ if node.reach == Reach::Any => Ok(false),
             Dependents::All(sql) => conn.has(WHAT, &sql, [last]),

@@ -25,7 +25,7 @@ use super::copy;
 use super::slice::failure::OnFailure;
 use super::state::{self, Stage, Verification};
 use super::tables::rows::{RowBuffer, RowChange};
-use super::tables::write_log::{self, Dirty, Images};
+use super::tables::write_log::{self, Dirty, Images, NoVeto};
 use super::tables::writer::{Purpose, check_same};
 use crate::db::Doing;
 use crate::job::error::Result;
@@ -122,14 +122,21 @@ fn without_logged(
     catch_up.build_helper_indexes(runner.job)?;
     let logs: Vec<_> =
         catch_up.tables.logs.iter().map(|log| Images { log, last: i64::MAX }).collect();
-    let dirty = slices.readers.read_long(|conn| {
+    let (dirty, with_cells) = slices.readers.read_long(|conn| {
         slices.equipment.equip(conn)?;
         let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
-        Ok(write_log::dirty(&snapshot, &slices.plan.sources, &copy_table.copy.flow, &logs)?)
+        let (sources, copy) = (&slices.plan.sources, copy_table.copy);
+        let dirty = write_log::dirty(&snapshot, sources, &copy.flow, &logs, &NoVeto::default())?;
+        Ok((dirty, write_log::with_written_cells(&snapshot, copy, &logs)?))
     })?;
     match dirty {
         Dirty::All => keys.clear(),
         Dirty::Values(values) => values.iter().for_each(|key| _ = keys.remove(key)),
+    }
+    // Catching up would correct only the unread columns of these rows.
+    let written: RowBuffer = with_cells.iter().filter(|key| keys.remove(*key)).collect();
+    if !written.is_empty() {
+        catch_up.recompute(runner, at, &written)?;
     }
     Ok(keys.iter().map(Vec::as_slice).collect())
 }

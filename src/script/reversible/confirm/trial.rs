@@ -20,6 +20,7 @@ use crate::job::Job;
 use crate::job::error::Result;
 use crate::migration::script::{Action, Ddl, ParsedSql};
 use crate::migration::{Migration, MigrationError};
+use crate::proof::BulkWrite;
 use crate::reversible::down::{Down, drop_all, rehearse_plainly};
 use crate::reversible::follow::Stop;
 use crate::reversible::intact::CarriedTable;
@@ -240,10 +241,10 @@ impl<'t> Trial<'t> {
         (self.extent, self.loaded) =
             (extent, if is_whole { self.used_tables()? } else { Vec::new() });
         for name in &self.loaded {
-            self.copy(&Table::read_to_index(self.live, name)?, "1")?;
+            self.scratch.copy_rows(&Table::read_to_index(self.live, name)?, "NOT INDEXED")?;
         }
         for rows in written.filter(|rows| !self.loaded.contains(&rows.log.table.name)) {
-            self.copy(&rows.log.table, &rows.selection())?;
+            self.scratch.copy_rows(&rows.log.table, &format!("WHERE {}", rows.selection()))?;
         }
         (0..self.down.old.len()).try_for_each(|number| self.load_loss(number, is_whole))
     }
@@ -279,13 +280,6 @@ impl<'t> Trial<'t> {
         Ok(tables.map(|table| table.name.clone()).collect())
     }
 
-    fn copy(&self, table: &Table, condition: &str) -> Result<(), DbError> {
-        let (name, columns) = (table.sql(), loaded_columns(table));
-        self.scratch.execute(&format!(
-            "INSERT INTO main.{name} ({columns}) SELECT {columns} FROM live.{name} WHERE {condition}"
-        ))
-    }
-
     /// Copies the rows of `table` that `rows` selects after `FROM`, unless it has them already.
     pub fn add_rows(&self, table: &Table, rows: &str) -> Result<(), DbError> {
         if !self.owns(&table.name) {
@@ -318,7 +312,13 @@ impl<'t> Trial<'t> {
 
         self.run(&self.back)?;
         redefine_tables(&self.scratch.conn, self.subject)?;
-        self.scratch.execute(&fills.join(";"))?;
+        for (table, sql) in fills {
+            if self.is_partial() {
+                self.scratch.execute(&sql)?;
+            } else {
+                BulkWrite::filling(&table).run(&self.scratch.conn, &sql)?;
+            }
+        }
         self.has_gone_back = true;
         Ok(())
     }
@@ -328,9 +328,9 @@ impl<'t> Trial<'t> {
         self.run(&self.up)
     }
 
-    /// Saves the rows that a patched table gets, and returns the statement that inserts them.
+    /// Saves the rows that a patched table gets, and returns its name with the statement that inserts them.
     /// They are the patched former rows; on a second way back, with the cells of the file's result.
-    fn set_aside(&self, at: usize, pair: &CarriedTable<'_>) -> Result<String> {
+    fn set_aside(&self, at: usize, pair: &CarriedTable<'_>) -> Result<(String, String)> {
         let (table, present) = (&pair.pairing.table, pair.log.table.sql());
         let (saved, columns) = (format!("_dotfill_patched{at}"), loaded_columns(table));
         let mut names: Vec<String> = table.columns.iter().map(|one| ident(&one.name)).collect();
@@ -342,9 +342,10 @@ impl<'t> Trial<'t> {
             let terms = table.scan.terms.iter();
             let is_pair =
                 all(terms.map(|term| format!("a.{0} = d.{0}{1}", term.sql, term.collate)));
+            // A covering index would give the keys in another order than that in which they are stored.
             format!(
                 "CREATE TEMP TABLE {saved} AS SELECT {values} \
-                 FROM main.{present} AS d CROSS JOIN live.{} AS a ON {is_pair}",
+                 FROM main.{present} AS d NOT INDEXED CROSS JOIN live.{} AS a ON {is_pair}",
                 pair.former_rows
             )
         } else {
@@ -354,7 +355,8 @@ impl<'t> Trial<'t> {
             format!("UPDATE {saved} SET {} FROM main.{present} AS d WHERE {is_pair}", list(sets))
         };
         self.scratch.execute(&sql)?;
-        Ok(format!("INSERT INTO main.{} ({columns}) SELECT * FROM {saved}", table.sql()))
+        let insert = format!("INSERT INTO main.{} ({columns}) SELECT * FROM {saved}", table.sql());
+        Ok((table.name.clone(), insert))
     }
 
     fn run(&self, steps: &Rehearsed) -> Result<()> {
@@ -369,7 +371,11 @@ impl<'t> Trial<'t> {
                 Action::Rows => LookupIndexes::create(conn, &step.whole_sql())?,
                 _ => LookupIndexes::default(),
             };
-            self.scratch.run(step)?;
+            if matches!(self.extent, Extent::Tables | Extent::IndexedTables) && indexes.is_empty() {
+                self.scratch.run_in_bulk(step)?;
+            } else {
+                self.scratch.run(step)?;
+            }
             indexes.remove(conn)?;
         }
         Ok(settings::drop_temporary_objects(conn)?)

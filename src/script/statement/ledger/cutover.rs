@@ -1,6 +1,6 @@
 //! What a database keeps of a cut-over.
 //!
-//! # Format (version 5)
+//! # Format (version 6)
 //! [`State`] is the member `cutover` of the file's ledger. Everything else has a name that begins with
 //! `_dotfill_cut_<n>_`, where `n` is the ledger's number:
 //!
@@ -37,6 +37,8 @@
 //! Versions 1 to 3 have no trigger `log<s>_replace_rowid`; a run that continues adds it.
 //! Versions 1 to 4 have no `has_pages`, `why_rows` or `rows_repeated`. Their copies have only rows, to which a run
 //! that continues may add pages.
+//! In versions 1 to 5, no trigger `log<s>_update` marks the writes of unread columns; a run that continues replaces it.
+//! A cut-over that has no such trigger is still stored as version 5.
 
 mod flags;
 
@@ -51,7 +53,8 @@ use super::forms::{Inverse, Shape};
 use crate::lineage::Facts;
 use crate::lineage::index_types::CopyId;
 
-pub(crate) const VERSION: u32 = 5;
+pub(crate) const VERSION: u32 = 6;
+pub(crate) const VERSION_WITHOUT_MARKS: u32 = 5;
 
 /// How far a cut-over is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

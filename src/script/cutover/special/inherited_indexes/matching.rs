@@ -105,16 +105,26 @@ impl Inheritance {
             source: source.table.name.clone(),
             columns: before.iter().zip(&columns).map(names).collect(),
         });
-        let query = |shape: &TableShape, columns: Vec<usize>, rows: String| {
-            let columns = list(columns.iter().map(|at| shape.column_sql(*at)));
+        let query = |shape: &TableShape, columns: String, rows: String| {
             format!("SELECT {columns} FROM {rows} ORDER BY {}", shape.table.scan.order())
         };
         // Loading a slice can already convert a value, if the column's type was edited.
         let (table, key) = (source.table.sql(), source.table.scan.columns());
-        let loaded = format!("live.{table} WHERE ({key}) IN (SELECT {key} FROM main.{table})");
+        let is_loaded = format!("({key}) IN (SELECT {key} FROM main.{table}");
+        let as_loaded =
+            |at: &usize| match (shape.column_sql(*at), copy.flow.cut_references.get(&root)) {
+                (column, Some(cut)) if cut.contains(at) => {
+                    format!(
+                        "CASE WHEN {is_loaded} WHERE {column} IS NULL) THEN NULL ELSE {column} END"
+                    )
+                }
+                (column, _) => column,
+            };
+        let loaded = format!("live.{table} WHERE {is_loaded})");
         let result = format!("main.{} NOT INDEXED", ident(&copy.name));
-        let source_query = query(&shape, before, loaded);
-        let result_query = query(&copy.shape, Vec::from_iter(columns), result);
+        let source_query = query(&shape, list(before.iter().map(as_loaded)), loaded);
+        let stored = list(columns.iter().map(|at| copy.shape.column_sql(*at)));
+        let result_query = query(&copy.shape, stored, result);
         Ok(Self { indexes, source_query, result_query, kept })
     }
 }
