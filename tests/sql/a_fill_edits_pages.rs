@@ -204,18 +204,20 @@ fn rows_that_the_application_writes_before_their_cell_is_emptied_are_rolled_back
 #[test]
 fn plan_run_and_status_name_the_obstacle_and_its_remedy_removes_it() {
     let trigger = "ALTER TABLE t ADD c; CREATE TRIGGER r AFTER UPDATE ON t BEGIN DELETE FROM t WHERE id = 0; END";
-    for (rest, condition, reason, remedy) in [
-        ("ALTER TABLE t ADD c CHECK (c > 0)", "", "a CHECK", None),
-        ("ALTER TABLE t ADD c; CREATE INDEX by_c ON t (c)", "", "the index \"by_c\"", None),
-        ("ALTER TABLE t ADD c REFERENCES t", "", "a foreign key", Some("--foreign-keys off")),
-        (trigger, "", "a trigger", Some("--user-triggers skip")),
-        ("ALTER TABLE t ADD c", "WHERE n % 150 = 0", "far apart", None),
+    let large =
+        "DELETE FROM t WHERE id > 4500; UPDATE t SET note = zeroblob(4200); ALTER TABLE t ADD c";
+    for (rest, reason, remedy) in [
+        ("ALTER TABLE t ADD c CHECK (c > 0)", "a CHECK", None),
+        ("ALTER TABLE t ADD c; CREATE INDEX by_c ON t (c)", "the index \"by_c\"", None),
+        ("ALTER TABLE t ADD c REFERENCES t", "a foreign key", Some("--foreign-keys off")),
+        (trigger, "a trigger", Some("--user-triggers skip")),
+        (large, "do not fit into one page", None),
     ] {
         let program = Program::new(&schema("", rest));
-        program.write("m.sql", &format!("UPDATE t SET c = id {condition}"));
+        program.write("m.sql", "UPDATE t SET c = id");
         let words = ["row by row, because", reason, remedy.unwrap_or_default()];
         program.ends(0, "plan m.sql").says(&words);
-        if condition.is_empty() {
+        if rest != large {
             program.call("run m.sql --stage 50");
             program.call("status").says(&words);
             program.call("status --json").says(&[r#""fill_method":"rows""#]);

@@ -3,7 +3,7 @@
 use crate::job::error::Result;
 use crate::job::report::FillMethod;
 use crate::job::thresholds::thresholds;
-use crate::pages::Obstacle;
+use crate::pages::{Edited, Obstacle};
 use crate::runner::Runner;
 
 /// The ledger is saved with each statement, so it keeps the methods of only so many.
@@ -31,14 +31,12 @@ impl Tally {
     }
 
     /// Counts a transaction that has stored so many `rows`, beginning with a piece that has this `obstacle`.
-    pub fn count(&mut self, rows: u64, edited: u64, obstacle: Option<&Obstacle>) {
-        self.edited += edited;
-        let reason = if edited > 0 {
-            Obstacle::LargeRows
-        } else {
-            obstacle.cloned().unwrap_or(SMALL_BATCHES)
-        };
-        let rows = rows.saturating_sub(edited);
+    pub fn count(&mut self, rows: u64, edited: Edited, obstacle: Option<&Obstacle>) {
+        self.edited += edited.rows;
+        // A transaction of edits leaves only the declined rows to a statement.
+        let reason = if edited.leaves > 0 { Some(&Obstacle::LargeRows) } else { obstacle };
+        let (reason, rows) =
+            (reason.cloned().unwrap_or(SMALL_BATCHES), rows.saturating_sub(edited.rows));
         match self.unedited.iter_mut().find(|(other, _)| *other == reason) {
             Some((_, count)) => *count += rows,
             None => self.unedited.push((reason, rows)),

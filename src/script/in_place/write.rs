@@ -440,7 +440,7 @@ impl<'w> Writer<'w> {
     fn committed(&mut self, runner: &mut Runner<'_, '_>, stored: Stored) -> Result<()> {
         self.suspects = self.suspects.saturating_mul(2);
         let obstacle = self.queue.front().and_then(|piece| piece.obstacle.as_ref());
-        self.method.count(stored.attempted, stored.edited.rows, obstacle);
+        self.method.count(stored.attempted, stored.edited, obstacle);
         let mut written = Vec::new();
         for end in stored.ends {
             let Some(piece) = self.queue.front_mut() else { break };

@@ -11,25 +11,21 @@ use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::db::{DbError, Doing, Sql};
 use crate::in_place::edits::find_obstacle;
-use crate::in_place::proposal::Proposals;
 use crate::job::options::RunOptions;
 use crate::job::report::FillMethod;
 use crate::job::thresholds::thresholds;
 use crate::locked::estimate::ratio;
 use crate::pages::{self, Obstacle, find_obstacle_to_update};
 use crate::runner::replicated;
-use crate::statement::key::Key;
 
 const WHAT: &str = "find out whether pages can be edited";
-/// With fewer changed rows in an average leaf, over a quarter of the leaves have none, and edits are sparse.
-const DENSE_ROWS_PER_LEAF: f64 = 1.4;
 
-/// The method that the rows allow. The statement changes so many `matching` ones of a `total`, and `proposals` are some.
+/// The method that the size of the table allows, which has a `total` of so many rows, and the size of those. Only a run
+/// finds out whether the changed rows are near enough to each other.
 pub(super) fn judge_rows(
     sample: &Sample,
     batched: &Batched,
-    proposals: &Proposals,
-    (matching, total): (u64, u64),
+    total: u64,
 ) -> Result<FillMethod, DbError> {
     let is_large = batched.verb == Verb::Update && total > thresholds().paged_rows;
     let Some(table) = batched.target.as_ref().filter(|_| is_large) else {
@@ -37,21 +33,8 @@ pub(super) fn judge_rows(
     };
     let sql = "SELECT payload FROM dbstat WHERE name = ?1 AND aggregate = 1";
     let bytes = sample.conn.first(WHAT, sql, [&table.name], |row| row.get(0))?.unwrap_or(0);
-    let rows_per_leaf = sample.page_bytes * ratio(table.count_rows(&sample.conn)?, bytes);
-    // The changed rows may all lie in one part of the table.
-    let spanned = match &proposals.rows[..] {
-        [first, .., last] if let (Key::Integer(a), Key::Integer(b)) = (&first.key, &last.key) => {
-            a.abs_diff(*b).min(total)
-        }
-        _ => total,
-    };
-    let obstacle = if rows_per_leaf < 1.0 {
-        Some(Obstacle::LargeRows)
-    } else {
-        let is_sparse = rows_per_leaf * ratio(matching, spanned) < DENSE_ROWS_PER_LEAF;
-        (is_sparse && matching > 0 && matching < spanned / 2).then_some(Obstacle::Sparse)
-    };
-    Ok(FillMethod::of(obstacle.as_ref()))
+    let overflows = ratio(bytes, table.count_rows(&sample.conn)?) > sample.page_bytes;
+    Ok(FillMethod::of(overflows.then_some(&Obstacle::LargeRows)))
 }
 
 /// Corrects the result of [`judge_rows`] by the options, the `live` database and the schema of the sample, without the

@@ -192,8 +192,7 @@ pub(super) fn try_batched(
     let scale = counted.rows.map_or(scale, |rows| ratio(rows, proposed));
     planned.rows_matching = proposed;
     planned.sample = shown_rows(conn, batched, &proposals)?;
-    planned.fill =
-        super::fill::judge_rows(sample, batched, &proposals, (matching, planned.rows_total))?;
+    planned.fill = super::fill::judge_rows(sample, batched, planned.rows_total)?;
     let dependents =
         &Dependent::all(sample, batched, counted.cascade, (matching, planned.rows_total))?;
     let mut before = Layout::read(conn, batched, dependents)?;

@@ -159,14 +159,22 @@ fn set_fields_equal_an_update() {
              ALTER TABLE t ADD COLUMN last DEFAULT 6; UPDATE t SET pad = pad || '!' WHERE k % 5 = 0",
             numbers(rows)
         ));
+        // One in so many rows changes. If the other records are complete, some leaves stay as they are.
+        let period = dice.pick(&[1, 1, 15, 70]);
+        if period > 1 {
+            scene.write("UPDATE t SET last = last");
+        }
         let tree = Tree::for_update(&scene.conn, "t", &COLUMNS.map(String::from), &[]);
         let mut edits = Edits::with_capacity(&tree.expect("an answer").expect("a plain table"), 0);
         let (mut values, longest) = (Vec::new(), dice.pick(&[2, 20, page_bytes / 6]));
         for old in
             scene.twin.all("", "SELECT k, late, real FROM t ORDER BY k", [], cells).expect("rows")
         {
-            let new =
-                [random_value(&mut dice, longest), Datum::Real(dice.pick(&[0.25, 8.0, 1e18]))];
+            let new = if dice.below(period) == 0 {
+                [random_value(&mut dice, longest), Datum::Real(dice.pick(&[0.25, 8.0, 1e18]))]
+            } else {
+                [old[1].clone(), old[2].clone()]
+            };
             edits.set(&encoded(&old[..1]), &encoded(&old[1..]), &encoded(&new));
             values.push([&old[..], &new].concat());
         }
@@ -258,7 +266,7 @@ fn only_a_statement_that_just_stores_its_record_gets_a_tree() {
     };
     for schema in [
         "CREATE TABLE t (a, c)",
-        "CREATE TABLE t (a, g AS (json(a)) NOT NULL UNIQUE, c, h AS (lower(c) || g))",
+        "CREATE TABLE t (a, g AS (json(a)) NOT NULL UNIQUE, c, h AS (lower(c) || a))",
         "CREATE TABLE t (a UNIQUE CHECK (a > 0), c REAL NOT NULL DEFAULT 0)",
         "CREATE TABLE t (a INT, b TEXT, c ANY, PRIMARY KEY (b, a)) STRICT, WITHOUT ROWID",
         "CREATE TABLE t (a, c); CREATE TRIGGER r AFTER UPDATE OF a ON t BEGIN SELECT 1; END",
