@@ -162,6 +162,18 @@ fn a_printed_table_brings_its_indexes() {
 }
 
 #[test]
+fn a_table_whose_name_is_a_keyword_is_the_agents_too() {
+    let index = "CREATE INDEX by_key ON groups (key)";
+    let (scene, table) =
+        (node(index), "CREATE TABLE groups (id INT NOT NULL PRIMARY KEY, key TEXT)");
+    scene.on(0, &format!("{}; SELECT crsql_as_crr('GROUPS')", table.to_uppercase()));
+    write_files(&scene, table);
+    let _agent = Agent::start(&scene);
+    assert!(printed_schema(&scene).starts_with(&format!("-- {index};\n")));
+    scene.command("run", 0, &[]).expect_complete().expect_words(&["next: corrosion reload"]);
+}
+
+#[test]
 fn schema_files_are_read_in_the_order_of_their_names() {
     let scene = node("");
     scene.on(0, &format!("{INDEX}; {RECORD}"));

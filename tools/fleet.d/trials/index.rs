@@ -96,6 +96,7 @@ pub fn owned(options: &Options) -> Outcome<String> {
     }
 
     fleet.join_another(options)?;
+    fleet.wait_until_joined()?;
     let last = fleet.nodes.len() - 1;
     services.start(&fleet, last)?;
     let has_index = |fleet: &mut Fleet| Ok(indexes(&fleet.nodes[last])?.len() == 1);
@@ -117,7 +118,8 @@ pub fn write_migration(fleet: &mut Fleet, name: &str, text: &str) -> Outcome<()>
 /// The text and the root page of each index. One that the agent has built again has another text.
 pub fn indexes(node: &Node) -> Outcome<Vec<(String, u64)>> {
     let connection = census::open(&node.db())?;
-    let sql = "SELECT sql, rootpage FROM sqlite_schema WHERE name GLOB '*_by_*' AND name NOT GLOB '_*' ORDER BY name";
+    let sql = "SELECT sql, rootpage FROM sqlite_schema \
+               WHERE type = 'index' AND name GLOB '[^_]*_by_*' ORDER BY name";
     let mut statement = connection.prepare(sql)?;
     let found = statement.query_map([], |row| row.try_into())?.collect::<Result<_, _>>();
     Ok(found?)

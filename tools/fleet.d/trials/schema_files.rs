@@ -67,7 +67,8 @@ fn play(fleet: &mut Fleet, random: &mut Random, table: &str) -> Outcome<()> {
     let saved = folder.join(format!("{}-{table}.sql", pick(random, &["m", "n"])));
     save_schema(fleet, &saved)?;
     fleet.nodes[0].tell(&["reload"])?;
-    ensure(indexes(&fleet.nodes[0])? == before, "the printed schema has changed the indexes")?;
+    let kept = indexes(&fleet.nodes[0])?;
+    ensure(kept == before, format!("with the printed schema, {before:?} have become {kept:?}"))?;
 
     program::run(fleet, &fleet.nodes[0], "run", &[])?.expect(0)?;
     let built = indexes(&fleet.nodes[0])?;

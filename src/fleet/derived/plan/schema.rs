@@ -144,7 +144,7 @@ fn fit_indexes(conn: &Connection, statements: &mut [SchemaStatement]) -> Result<
         };
         match known.iter().find(|line| is_same(&line.index, &index)) {
             Some(line) => statement.sql = print(line),
-            None if has_table(conn, &statement.table)? => {
+            None if CrTable::exists(conn, &statement.table)? => {
                 statement.sql = print(&IndexLine { index, is_comment: true });
             }
             None => {}
