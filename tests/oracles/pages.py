@@ -64,6 +64,8 @@ class Scene:
             self.virtual = rng.choice([None, None, "json_extract(src, '$')", "length(pad) > n"])
         if self.kind == "in place" and rng.random() < 0.4:
             self.column = rng.choice(ODD_TYPES)
+        # A statement with such a subquery is evaluated whole before its first write.
+        self.condition = rng.choice(["", " WHERE n IN (SELECT n FROM picked)"]) if self.kind == "in place" else ""
         history.note(str({name: value for name, value in vars(self).items() if name != "writes"}))
 
     def select_rows(self, first, count):
@@ -104,13 +106,14 @@ class Scene:
         if self.is_replicated:
             db.execute("SELECT crsql_as_crr('t')")
         db.execute(f"INSERT INTO t {self.select_rows(1, self.rows)} FROM numbers")
+        db.execute("CREATE TABLE picked AS SELECT n FROM t WHERE n % 4")
         self.add_late_columns(db)
         if self.trigger:
             db.execute(f"CREATE TRIGGER sees {self.trigger} ON t BEGIN REPLACE INTO seen VALUES (new.n); END")
         db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
         directive = "" if self.kind == "in place" else "-- dotfill: derive\n"
         (history.folder / "m.sql").write_text(
-            f"{directive}ALTER TABLE t ADD COLUMN c {self.column};\nUPDATE t SET c = {self.value};\n"
+            f"{directive}ALTER TABLE t ADD COLUMN c {self.column};\nUPDATE t SET c = {self.value}{self.condition};\n"
         )
         if self.kind == "applied":
             shutil.copy(history.folder / "start.db", history.folder / "source.db")
