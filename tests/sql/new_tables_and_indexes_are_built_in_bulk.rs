@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 
 use dotfill::engine::{self, Outcome, RunOptions};
 use dotfill::migration::Migration;
+use dotfill::monitor::{Monitor, Progress};
 use rusqlite::Connection;
 use serde_json::Value;
 
@@ -130,6 +131,11 @@ impl Application {
         self.conn.prepare(&sql).is_ok_and(|mut query| query.exists([]).unwrap())
     }
 
+    /// Whether the job has begun to work in bulk, and has not left that to batches.
+    fn has_ended_in_bulk(&self) -> bool {
+        self.has_seen_bulk && self.holds("state ->> 'fill_attempts' ISNULL")
+    }
+
     /// Spreads the writes over the commits of a bulk fill. Batches get all of them before their first row.
     fn after_commit(&mut self, is_bulk: bool) {
         let is_watched = "state ->> '$.current.sql' LIKE '%watched%' \
@@ -156,6 +162,21 @@ impl Application {
     }
 }
 
+/// Prints the job's notes, which say why a fill has gone to batches.
+struct Noting<'m>(AfterCommit<'m>);
+
+impl Monitor for Noting<'_> {
+    fn progress(&self, _: &Progress) {}
+
+    fn note(&self, message: &str) {
+        eprintln!("{message}");
+    }
+
+    fn commit(&self, done: bool) {
+        self.0.commit(done);
+    }
+}
+
 /// Runs the file beside `application`. With `stop`, it ends after so many commits from the first write on.
 fn run(scene: &Scene, application: &mut Application, mut stop: Option<u64>) -> Outcome {
     let (options, count) = (&scene.options, application.writes.len());
@@ -166,7 +187,7 @@ fn run(scene: &Scene, application: &mut Application, mut stop: Option<u64>) -> O
             stop = stop.map(|left| left.saturating_sub(1));
         }
     });
-    let report = engine::run(&scene.db, &scene.migration(), options, &monitor);
+    let report = engine::run(&scene.db, &scene.migration(), options, &Noting(monitor));
     options.cancel.store(false, Ordering::Relaxed);
     match report {
         Err(engine::RunError::Interrupted { .. }) => Outcome::Interrupted,
@@ -205,7 +226,7 @@ fn alone_each_fill_gives_the_rows_and_the_ids_of_the_plain_file() {
         scene.in_one_go().expect(sql);
         let mut application = Application::new(&scene, &[], 0);
         assert_eq!(run(&scene, &mut application, None), Outcome::Complete);
-        assert!(application.has_seen_bulk, "premise: {sql}");
+        assert!(application.has_ended_in_bulk(), "premise: {sql}");
         let plain = scene.folder.path().join("plain.db");
         assert_same(&result(&scene.db, true), &result(&plain, true), &sql);
         scene.rollback();
@@ -243,11 +264,13 @@ fn a_random_history_ends_in_bulk_as_in_batches() {
         let is_stopped = run(&bulk, &mut application, stop) != Outcome::Complete;
         if is_stopped && dice.below(2) == 0 {
             application.write(usize::MAX);
+            // The child may do the whole fill.
+            application.has_seen_bulk = true;
             kill::killed(1 + dice.below(25), bulk.folder.path());
         }
         if !is_stopped || dice.below(4) > 0 {
             assert_eq!(run(&bulk, &mut application, None), Outcome::Complete);
-            assert!(application.has_seen_bulk || writes_new, "premise: {about}");
+            assert!(application.has_ended_in_bulk() || writes_new, "premise: {about}");
             assert_same(&result(&bulk.db, false), &result(&former.db, false), &about);
         }
         application.write(usize::MAX);

@@ -19,7 +19,7 @@ use crate::in_place::propose::{Evaluation, PIECE_BYTES};
 use crate::in_place::staged::{FRAME_ROWS, read_frame};
 use crate::in_place::vanished::Replaceable;
 use crate::in_place::write::{Source, Writer};
-use crate::job::error::Result;
+use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
 use crate::job::thresholds::thresholds;
 use crate::runner::Runner;
@@ -62,13 +62,29 @@ pub(super) fn is_written(conn: &Connection, marks: Option<&RowStates>) -> Result
     Ok(marks.any(conn, "mark ->> 'is_gone' IS NOT 1")? || conn.has(WHAT, &unread, [])?)
 }
 
-/// Evaluates a statement that walks its driver, for all rows but the `skipped` ones.
+/// The rows of the driver that the walk would pass over. An inserted one counts before it has its mark, so that it
+/// cannot make the fill fail.
+fn list_skipped(
+    conn: &Connection,
+    writer: &Writer<'_>,
+    marks: &[RowStates],
+) -> Result<HashSet<Key>, DbError> {
+    let source = RowStates::of_driver(marks, writer.batched).zip(writer.pass.as_ref());
+    let Some((source, pass)) = source else { return Ok(HashSet::new()) };
+    let mut skipped = source.skipped(conn, pass, &Range::beyond(None))?;
+    let (key, notes) = (source.table.scan.over('k'), source.write_log.notes());
+    let inserted = format!("SELECT {} FROM {notes} WHERE verb = 'insert'", key.columns());
+    skipped.extend(conn.all(WHAT, &inserted, [], |row| Ok(Key::in_row(row, 0..key.terms.len())))?);
+    Ok(skipped)
+}
+
+/// Evaluates a statement that walks its driver. `marks` include those of that table.
 fn evaluate(
     conn: &Connection,
-    batched: &Batched,
-    skipped: &HashSet<Key>,
+    (writer, marks): (&Writer<'_>, &[RowStates]),
     take: Take<'_>,
 ) -> Result<(), DbError> {
+    let (batched, skipped) = (writer.batched, &list_skipped(conn, writer, marks)?);
     let virtual_tables = Objects::virtual_tables(conn).names()?;
     // The plan of a range may search a virtual table again for each row.
     let query = if virtual_tables.iter().any(|name| batched.other_reads.contains_key(name)) {
@@ -125,7 +141,7 @@ pub(super) fn is_worthwhile(
     {
         return Ok(false);
     }
-    let ledger = runner.ledger.clone();
+    let (ledger, marks) = (runner.ledger.clone(), runner.marks.clone());
     let probe = |conn: &Connection| {
         let needed = thresholds().bulk_rows.max(table.count_rows(conn)? / EARLIER_ROWS_PER_ROW);
         let (mut count, mut is_scattered, mut last) = (0, has_index || key.is_none(), Datum::Null);
@@ -142,11 +158,15 @@ pub(super) fn is_worthwhile(
         if writer.source == Source::Staged {
             read_staged(conn, (writer, &ledger), &mut |proposals| Ok(take(&proposals)))?;
         } else {
-            evaluate(conn, batched, &HashSet::new(), &mut |proposals| Ok(take(proposals)))?;
+            evaluate(conn, (writer, &marks), &mut |proposals| Ok(take(proposals)))?;
         }
         Ok(count >= needed && is_scattered)
     };
-    reading.long_snapshot(runner, probe)
+    match reading.long_snapshot(runner, probe) {
+        // The batches name the row.
+        Err(RunError::Db(error)) if error.is_row_error() => Ok(false),
+        probed => probed,
+    }
 }
 
 /// Builds the whole result in a workspace, with its undo records.
@@ -211,10 +231,8 @@ fn may_update_earlier_rows(conn: &Connection, batched: &Batched, table: &Table) 
 impl Loaded {
     /// Evaluates the statement for all rows of its driver, whose marks are `source`.
     fn walk(&mut self, conn: &Connection, writer: &Writer<'_>, source: &RowStates) -> Result<()> {
-        let (table, all) = (&source.table, Range::beyond(None));
-        let skipped = writer.pass.as_ref().map(|pass| source.skipped(conn, pass, &all));
-        let skipped = skipped.transpose()?.unwrap_or_default();
-        evaluate(conn, writer.batched, &skipped, &mut |proposals| {
+        let table = &source.table;
+        evaluate(conn, (writer, std::slice::from_ref(source)), &mut |proposals| {
             let rows = proposals.rows.iter().map(|row| (&row.key, proposals.new_values(row)));
             self.workspace.insert(rows).map(|()| true)
         })?;

@@ -3,6 +3,8 @@
 //!
 //! A log has candidates. Whoever reads one looks whether its row still exists.
 
+use std::ffi::CStr;
+
 use rusqlite::types::Type;
 use rusqlite::{Connection, params_from_iter};
 
@@ -80,7 +82,7 @@ impl Removals {
             let mut terms = Vec::new();
             for (child, to) in &key.columns {
                 let described = conn.column_metadata(Some("main"), &*parent.name, &**to);
-                let collation = described.doing(WHAT)?.1.map(|name| name.to_string_lossy());
+                let collation = described.doing(WHAT)?.1.map(CStr::to_string_lossy);
                 let collation = ident(collation.as_deref().unwrap_or("BINARY"));
                 terms.push(format!("{} COLLATE {collation}", ident(child)));
             }
