@@ -189,6 +189,15 @@ WALK_DATABASES = {"virtual-rows-half": [NOTES, f"run notes.sql {HALF}"]}
 VISITS = "CREATE TABLE visits(person INTEGER); INSERT INTO visits SELECT value FROM generate_series(1, 60, 2);"
 JOIN_DATABASES = {"join-prepared": [VISITS, f"run visitors.sql {PREPARE}", ROW_WRITES]}
 
+# Since 2027-01.3, the log of a large join marks the writes of a column that the file does not read.
+MARKED_DATABASES = {
+    "marked-prepared": [
+        "ALTER TABLE people ADD seen;" + VISITS.replace("60", "4010"),
+        "run visitors.sql --prepare",
+        ROW_WRITES + "UPDATE people SET seen = 1;",
+    ]
+}
+
 # Their undo logs also describe updated rows. The application replaces the last member, an admin, and adds one.
 MEMBERS = (
     "CREATE TABLE members(id INTEGER PRIMARY KEY, name, role, seen, mail);"
@@ -353,7 +362,7 @@ def record_databases(program: Path, out: Path, sql_only: bool) -> None:
     if out.name >= "2027-01":
         databases |= ALTER_DATABASES | WRITES_DATABASES
     if out.name >= "2027-01.3":
-        databases |= BULK_DATABASES
+        databases |= BULK_DATABASES | MARKED_DATABASES
     for name, steps in databases.items():
         with scene(program) as here:
             if name in SHORTCUT_DATABASES:

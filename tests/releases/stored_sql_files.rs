@@ -19,6 +19,7 @@ fn each(name: &str, id: &str, test: impl Fn(&Scene)) {
         "writes-half" => &all[8..],
         "bulk-half" => &all[10..],
         "replaced-done" => &all[7..],
+        "marked-prepared" => &all[10..],
         "purge-first-half" | "purge-second-half" => &all[6..],
         "virtual-half" | "virtual-rows-half" | "back-typeless" => &all[5..],
         _ if ["back-", "shortcut-", "reused-", "join-"]
@@ -192,6 +193,14 @@ fn the_prepared_copy_of_a_search_index_is_switched_to_or_discarded() {
 #[test]
 fn a_prepared_join_keeps_its_driving_table() {
     each("join-prepared", "visitors", |scene| {
+        assert_eq!(scene.done("run visitors.sql --close")["rows_written"], 0);
+        assert_eq!(scene.rows("SELECT * FROM visitors ORDER BY id"), "1:Al 3:Cy 7:Gus");
+    });
+}
+
+#[test]
+fn a_prepared_join_continues_with_its_marked_writes() {
+    each("marked-prepared", "visitors", |scene| {
         assert_eq!(scene.done("run visitors.sql --close")["rows_written"], 0);
         assert_eq!(scene.rows("SELECT * FROM visitors ORDER BY id"), "1:Al 3:Cy 7:Gus");
     });

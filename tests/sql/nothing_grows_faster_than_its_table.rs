@@ -63,7 +63,6 @@ fn cost_with(program: &Program, thresholds: &str, line: &str) -> Cost {
         let bytes = text.lines().find_map(|line| line.strip_prefix(name)).unwrap();
         bytes.parse::<u64>().unwrap() >> 10
     });
-    eprintln!("{line}: read {read} KiB, wrote {written} KiB, of {} KiB", size(program));
     Cost { read, written }
 }
 
