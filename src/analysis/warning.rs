@@ -63,6 +63,8 @@ words! {
         ReplicatedUnique = "replicated-unique",
         /// The result depends on foreign keys, which the file's tool is only assumed to have off.
         AssumedForeignKeys = "assumed-foreign-keys",
+        /// A write through a BLOB handle can be lost, or fail.
+        BlobHandle = "blob-handle",
     }
 }
 

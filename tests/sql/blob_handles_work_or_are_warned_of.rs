@@ -101,7 +101,9 @@ fn every_copy_of_a_table_that_may_hold_blobs_is_warned_of() {
         }
         program.write("m.sql", FILL);
         assert!(!program.ends(0, "plan m.sql").text.contains(LOST), "a fill copies nothing");
-        program.write("m.sql", files[0]);
+        program.write("m.sql", &format!("-- dotfill: allow dropped-column\n{}", files[0]));
+        program.ends(0, "plan m.sql --deny all");
+        program.ends(if warns { 6 } else { 0 }, "plan m.sql --deny blob-handle");
         let said = program.ends(0, "run m.sql").text;
         assert_eq!(said.matches(LOST).count(), usize::from(warns), "{columns}\n{said}");
     }

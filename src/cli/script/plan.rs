@@ -73,6 +73,7 @@ fn denied(context: &Context, plan: &ScriptPlan) -> Option<String> {
         Concern::ReplicatedUnique,
         Concern::AssumedForeignKeys,
         Concern::LetterCase,
+        Concern::BlobHandle,
     ]
     .map(Concern::as_str);
     let is_new = |name: &str| {

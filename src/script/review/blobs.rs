@@ -1,7 +1,5 @@
 //! Warns of what a file does to the application's BLOB handles.
 
-use std::collections::BTreeSet;
-
 use rusqlite::Connection;
 
 use crate::analyse::rehearse::Step;
@@ -13,6 +11,7 @@ use crate::migration::script::Ddl;
 use crate::warning::Concern;
 use crate::way::Decision;
 
+const LOST: &str = "a write through a BLOB handle (sqlite3_blob_write) during the copy can be lost";
 const REMEDY: &str = "see `dotfill guide limits`";
 
 /// `schema` has the tables as the `steps` find them, and `live` has the rows.
@@ -30,21 +29,24 @@ pub(crate) fn warn_of_blob_handles(
             }
         }
     }
-    let mut found = BTreeSet::new();
+    let mut found = Vec::new();
     for (step, name) in copied {
-        if let Ok(table) = Table::read_to_index(schema, name)
-            && may_hold_blobs((live, schema), &table)?
-        {
-            let message =
-                "a write through a BLOB handle (sqlite3_blob_write) during the copy can be lost";
-            found.insert((step.statement.line, message.to_owned()));
-        }
+        let Ok(table) = Table::read_to_index(schema, name) else { continue };
+        // Files allow and deny this case by the name that it has had since before the others.
+        let concern = if step.rebuild.is_some() && table.has_blobs() {
+            Concern::ConcurrentWrite
+        } else if may_hold_blobs((live, schema), &table)? {
+            Concern::BlobHandle
+        } else {
+            continue;
+        };
+        found.push(concern.warning(step.statement.line, LOST.to_owned(), REMEDY));
     }
     if matches!(decision, Decision::InPlace { .. }) {
-        found.extend(list_blocked(schema, steps));
+        found.extend(warn_of_blocked(schema, steps));
     }
-    let warning = |(line, message)| Concern::ConcurrentWrite.warning(line, message, REMEDY);
-    Ok(found.into_iter().map(warning).collect())
+    found.dedup_by_key(|warning| (warning.line, warning.to_string()));
+    Ok(found)
 }
 
 /// The table that `step` copies as a part of a rebuild, or as an online alter.
@@ -55,8 +57,8 @@ fn copied_table(step: &Step) -> Option<&str> {
     }
 }
 
-/// The lines and messages for tables that have no column for an anchor.
-fn list_blocked(schema: &Connection, steps: &[Step]) -> Vec<(usize, String)> {
+/// The warnings for tables that have no column for an anchor.
+fn warn_of_blocked(schema: &Connection, steps: &[Step]) -> Vec<Warning> {
     let is_blocked = |name: &&str| {
         Table::read_to_index(schema, name).is_ok_and(|table| {
             table.is_keyless() && table.stored_columns().all(Column::is_declared_blob)
@@ -69,7 +71,7 @@ fn list_blocked(schema: &Connection, steps: &[Step]) -> Vec<(usize, String)> {
                 "{} has no key and only BLOB columns, so a BLOB handle may be unable to write it until the file has finished",
                 ident(name)
             );
-            (step.statement.line, message)
+            Concern::BlobHandle.warning(step.statement.line, message, REMEDY)
         }));
     }
     found
