@@ -55,8 +55,7 @@ pub fn order(args: &replicas::Order, context: &Context) -> Result<Outcome, Failu
             _ => change_limits(&mut wanted.limits, &cluster, context),
         })?;
     }
-    let done = Conclusion { outcome: Outcome::Done, reason: None, is_in_table: false };
-    tell(&id, &fleet::look(db, &id)?, done, &hints, context)
+    tell(&id, &fleet::look(db, &id)?, Conclusion::DONE, &hints, context)
 }
 
 /// The request of a command that the nodes have to answer.
@@ -65,6 +64,7 @@ fn request(id: &str, context: &Context) -> Result<Option<Request>, Failure> {
         Command::FleetStart(args) => Request::Start {
             file: Box::new(file_to_start(id, context)?),
             nodes: args.nodes.clone(),
+            rolling: args.rolling,
         },
         Command::FleetMode(args) => {
             let readiness = context.readiness();
@@ -136,7 +136,12 @@ struct Conclusion {
     is_in_table: bool,
 }
 
+impl Conclusion {
+    const DONE: Self = Self { outcome: Outcome::Done, reason: None, is_in_table: false };
+}
+
 /// Waits until every node has carried out the order, a node fails, the order is replaced, or a signal arrives.
+/// `--rolling` waits only until the operator may ship the schema files.
 fn wait(
     id: &str,
     order: &Order,
@@ -144,6 +149,7 @@ fn wait(
     context: &Context,
 ) -> Result<(Fleet, Conclusion), Failure> {
     let began = Instant::now();
+    let ends_muted = matches!(&context.args.command, Command::FleetStart(args) if args.rolling);
     context.with_progress(|show| {
         loop {
             let fleet = fleet::look(&context.db, id)?;
@@ -163,6 +169,9 @@ fn wait(
             if fleet.is_done() || fleet.reports.iter().any(has_failed) || context.is_cancelled() {
                 let verdict = judge(&fleet);
                 return Ok::<_, Failure>((fleet, verdict));
+            }
+            if ends_muted && fleet.list_awaited_columns().is_some() {
+                return Ok((fleet, Conclusion::DONE));
             }
             let cadence = fleet.order.wanted.cadence();
             let is_overdue = began.elapsed() > cadence.grace() + cadence.reading_delay() + SILENT;
@@ -277,6 +286,9 @@ fn tell(
         node["file"] = json!(answer.map(|answer| &answer.file));
         node["done"] = json!(fleet.standing(report) == Standing::Done);
         node["rows"] = json!(fleet.rows(report));
+        if let Some(rolling) = answer.and_then(|answer| answer.rolling.as_ref()) {
+            (node["muted"], node["lacks"]) = (json!(rolling.muted), json!(rolling.lacks));
+        }
         node
     };
     let Order { wanted, stamp } = &fleet.order;
@@ -363,6 +375,11 @@ fn next_for_agents(
     outcome: Outcome,
     context: &Context,
 ) -> Option<Vec<(&'static str, String)>> {
+    if let Some(columns) = fleet.list_awaited_columns().filter(|_| outcome != Outcome::Failed) {
+        let action = format!("add {} to the schema files, and reload", columns.join(", "));
+        let why = "in any order of nodes; clients may write it once `fleet status` exits with 0";
+        return Some(output::next(action, why).to_vec());
+    }
     match outcome {
         Outcome::InProgress if first_silent(fleet).is_none() => {
             advise_restart(fleet, context).map(|(action, why)| output::next(action, why).to_vec())

@@ -8,6 +8,7 @@
 //! - A report answers one order. A report about an earlier order satisfies nothing.
 
 mod hints;
+pub(crate) mod mute;
 mod orders;
 mod requests;
 mod says;

@@ -6,9 +6,10 @@ use std::time::Duration;
 use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 
+use super::mute::ColumnName;
 use crate::api::inspect::doctor::shell::word;
 use crate::db::cluster::{Cadence, Cluster, FORMAT, Stamp};
-use crate::db::has_table;
+use crate::db::{DbError, has_table};
 use crate::job::error::{Result, RunError};
 use crate::job::settings::asker;
 use crate::job::state::{Mode, ObjectKey};
@@ -43,6 +44,9 @@ pub struct Wanted {
     /// Nodes that are no longer waited for. One that returns takes part again.
     pub dropped: Vec<String>,
     pub end: Option<End>,
+    /// The columns that no node sends until every node has them. Earlier releases refuse this key.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub rolling: Vec<ColumnName>,
     /// The node that publishes the closed migration. Earlier releases refuse this key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub publisher: Option<String>,
@@ -118,6 +122,15 @@ impl Order {
         }
         let text = Cluster::orders(conn)?.into_iter().find(|(one, _)| one == id);
         text.map(|(_, text)| Self::parse(id, &text)).transpose()
+    }
+
+    /// The orders that this database has received and this release can read, with their ids.
+    pub(crate) fn list_readable(conn: &Connection) -> Result<Vec<(String, Self)>, DbError> {
+        if !has_table(conn, "dotfill_migrations")? {
+            return Ok(Vec::new());
+        }
+        let parse = |(id, text): (String, String)| Self::parse(&id, &text).ok().map(|it| (id, it));
+        Ok(Cluster::orders(conn)?.into_iter().filter_map(parse).collect())
     }
 
     /// Parses the JSON of an order. One of format 1 is identified by its text.

@@ -3,6 +3,7 @@
 
 mod ending;
 mod modes;
+mod rolling;
 
 use std::path::Path;
 use std::sync::atomic::AtomicBool;
@@ -21,7 +22,7 @@ use crate::migration::Migration;
 /// A request that every node has to answer.
 #[derive(Clone, Debug)]
 pub enum Request {
-    Start { file: Box<Migration>, nodes: Vec<String> },
+    Start { file: Box<Migration>, nodes: Vec<String>, rolling: bool },
     Mode(ModeRequest),
     Close { anyway: bool },
     Publish { limits: Limits, anyway: bool },
@@ -51,7 +52,8 @@ pub fn give(
         && fleet.is_done()
         && publication::survey(&conn, id)?.is_some_and(|survey| survey.pending.count > 0);
     let wanted = match request {
-        Request::Start { file, nodes } => judge.start(&file, nodes)?,
+        Request::Start { file, nodes, rolling: false } => judge.start(&file, nodes)?,
+        Request::Start { file, nodes, .. } => judge.roll(&file, judge.start(&file, nodes)?)?,
         Request::Mode(request) => judge.mode(request)?,
         Request::Close { anyway } => judge.close(anyway)?,
         Request::Publish { limits, anyway } => judge.publish(limits, anyway, has_more)?,

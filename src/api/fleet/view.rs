@@ -108,6 +108,19 @@ impl Fleet {
         self.reports.iter().all(|report| self.standing(report) == Standing::Done)
     }
 
+    /// The columns that some agents have yet to add, once no node would send them too early.
+    pub fn list_awaited_columns(&self) -> Option<Vec<&str>> {
+        let mut columns = Vec::new();
+        for report in &self.reports {
+            let answer = report.answer_to(&self.order.stamp.order)?;
+            let rolling = answer.rolling.as_ref().filter(|it| it.muted || it.verified)?;
+            columns.extend(rolling.lacks.iter().map(String::as_str));
+        }
+        columns.sort_unstable();
+        columns.dedup();
+        Some(columns).filter(|it| !it.is_empty() && self.order.wanted.end != Some(End::Remove))
+    }
+
     /// Where a node stands.
     pub fn standing(&self, report: &Report) -> Standing {
         if report.format() == 1 {

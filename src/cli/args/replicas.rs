@@ -131,6 +131,9 @@ pub struct FleetStart {
     /// The nodes, by the names that `run --node` gives them: edge-1,edge-2
     #[arg(long, value_name = "NAMES", value_delimiter = ',', required = true)]
     pub nodes: Vec<String>,
+    /// On Corrosion, before the reloads: no node sends the new column until every node has it
+    #[arg(long)]
+    pub rolling: bool,
 }
 
 #[derive(Args)]

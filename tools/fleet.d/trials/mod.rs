@@ -13,6 +13,7 @@ mod proof;
 mod publication;
 mod random;
 mod restored;
+mod rolling;
 mod rollout;
 mod scene;
 mod schema_files;
@@ -57,6 +58,8 @@ const TRIALS: &[Trial] = &[
     ("a new column gets its indexes online, and every agent keeps them", index::story),
     ("random schema files are read and printed as the agent needs them", schema_files::random),
     ("an owned index needs no step of any agent, and is removed by one order", index::owned),
+    ("a rolling add fails no merge, however late an agent reloads", rolling::story),
+    ("a rolling add ends equal under shuffled reloads, restarts and kills", rolling::shuffled),
     ("a node restored from a backup older than the fill gets every value", restored::node),
     ("a node that joins after close is fed by export and apply", joiner::fed),
 ];

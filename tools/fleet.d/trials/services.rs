@@ -27,6 +27,12 @@ old_writes = \"reject\"
 pub struct Services(Vec<Option<Child>>);
 
 impl Services {
+    pub fn start_all(fleet: &Fleet) -> Outcome<Self> {
+        let mut services = Self(Vec::new());
+        (0..fleet.nodes.len()).try_for_each(|number| services.start(fleet, number))?;
+        Ok(services)
+    }
+
     pub fn start(&mut self, fleet: &Fleet, number: usize) -> Outcome<()> {
         let node = &fleet.nodes[number];
         let mut service = node.command(&fleet.dotfill);

@@ -1,5 +1,7 @@
 //! What `fleet close`, `fleet remove` and `fleet publish` require of a migration.
 
+use rusqlite::Connection;
+
 use super::Judge;
 use crate::api::fleet::orders::{End, Wanted};
 use crate::api::fleet::view::{Fleet, name_some};
@@ -86,19 +88,12 @@ impl Judge<'_> {
             return Ok(());
         }
 
-        let names = [wanted.nodes.as_slice(), wanted.dropped.as_slice()].concat();
-        let reports = Report::of_nodes(Report::all(&conn, self.id)?, names);
-        let mut members = live_members(&conn)?;
-        if environment(&conn)?.corrosion {
-            members.extend(site(&conn, self.id)?.0.map(|own| (own, "this node".to_owned())));
-        }
-        members.retain(|(site, _)| reports.iter().all(|report| report.site != *site));
-        // The site of a node that has never reported is unknown.
-        if members.len() <= reports.iter().filter(|report| report.site.is_empty()).count() {
+        let outside = self.list_members_outside(&conn, wanted)?;
+        if outside.is_empty() {
             return Ok(());
         }
 
-        let addresses: Vec<&str> = members.iter().map(|(_, address)| address.as_str()).collect();
+        let addresses: Vec<&str> = outside.iter().map(String::as_str).collect();
         self.refuse(
             format!(
                 "the cluster has nodes that have not run it ({}), and would not get its values",
@@ -110,6 +105,26 @@ impl Judge<'_> {
                 self.hints.command("close", &["--anyway"])
             ),
         )
+    }
+
+    /// The addresses of the agent's live members, if some of them are no nodes of `wanted`.
+    pub(super) fn list_members_outside(
+        &self,
+        conn: &Connection,
+        wanted: &Wanted,
+    ) -> Result<Vec<String>> {
+        let names = [wanted.nodes.as_slice(), wanted.dropped.as_slice()].concat();
+        let reports = Report::of_nodes(Report::all(conn, self.id)?, names);
+        let mut members = live_members(conn)?;
+        if environment(conn)?.corrosion {
+            members.extend(site(conn, self.id)?.0.map(|own| (own, "this node".to_owned())));
+        }
+        members.retain(|(site, _)| reports.iter().all(|report| report.site != *site));
+        // The site of a node that has never reported is unknown.
+        if members.len() <= reports.iter().filter(|report| report.site.is_empty()).count() {
+            return Ok(Vec::new());
+        }
+        Ok(members.into_iter().map(|(_, address)| address).collect())
     }
 
     /// Makes this node the publisher. That also moves an unfinished publication here, and repeats a

@@ -39,7 +39,7 @@ use crate::migration::Migration;
 use crate::replica::epoch::{is_left, sets_in, site};
 
 /// The names of the nodes whose report matches, if there are any.
-fn names(peers: &[Report], matches: impl Fn(&Report) -> bool) -> Option<String> {
+pub(super) fn names(peers: &[Report], matches: impl Fn(&Report) -> bool) -> Option<String> {
     let names: Vec<&str> =
         peers.iter().filter(|peer| matches(peer)).map(|peer| peer.node.as_str()).collect();
     (!names.is_empty()).then(|| name_some(&names))

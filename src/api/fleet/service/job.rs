@@ -9,7 +9,7 @@ use rusqlite::Connection;
 
 use crate::api::fleet::orders::{End, Order, REMOVED};
 use crate::api::fleet::view::DIGEST_DIGITS;
-use crate::db::cluster::{Cadence, Milestone, Refusing, Report, RowDigests};
+use crate::db::cluster::{Cadence, Milestone, Refusing, Report, Rolling, RowDigests};
 use crate::db::crdt::positions::Position;
 use crate::db::{DbError, hex};
 use crate::job::publication::needed_milestone;
@@ -101,6 +101,9 @@ pub(super) struct Attempt {
     /// The versions of outsiders to which the reported positions were raised, and how often.
     pub raised_to: Position,
     pub raises: u32,
+    /// How far this node is with a rolling add, and whether the worker may begin that migration.
+    pub rolling: Option<Rolling>,
+    pub may_derive: bool,
 }
 
 /// The result of a check for late rows.
@@ -192,6 +195,12 @@ impl State {
     /// Whether the database has no migration because it was closed and then forgotten.
     pub fn stays_closed(&self) -> bool {
         self.was_closed && self.order.wanted.end == Some(End::Close) && !self.is_outdated()
+    }
+
+    /// Whether this node may still mute columns of the order.
+    pub fn may_be_muted(&self) -> bool {
+        let is_unmuted = self.attempt.rolling.as_ref().is_some_and(|own| !own.muted);
+        !self.order.wanted.rolling.is_empty() && !is_unmuted
     }
 
     /// The shortest time between two readings of all reports.

@@ -16,6 +16,7 @@ mod plan;
 mod positions;
 mod publishing;
 mod reporter;
+mod rolling;
 mod worker;
 
 use std::collections::HashMap;

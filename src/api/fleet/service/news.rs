@@ -70,5 +70,6 @@ fn is_urgent(told: &Answer, now: &Answer) -> bool {
         || (&told.failure, &told.closing) != (&now.failure, &now.closing)
         || (told.reads_brief, told.version_3) != (now.reads_brief, now.version_3)
         || (told.rule, told.derived, told.published) != (now.rule, now.derived, now.published)
+        || (now.rolling.is_some() && told.rolling != now.rolling)
         || (now.refusing.is_some() && told.refusing != now.refusing)
 }

@@ -73,8 +73,12 @@ impl Node<'_> {
             self.apply_limits(job, &state)?;
             Self::record_refusing(job, conn, local.mode)?;
         }
+        let rollout = self.roll(job, conn, &state, local.as_ref()).inspect_err(|error| {
+            job.update(&state, |attempt| attempt.waits_for = error.to_string());
+        })?;
         let next = match &local {
             Some(_) if state.removes() => Next::Act,
+            _ if rollout.is_some() => Next::WaitFor(rollout.unwrap_or_default()),
             Some(local) if local.row.phase == Phase::Following => {
                 self.next(job, conn, &state, local)?
             }

@@ -75,7 +75,8 @@ impl Node<'_> {
         let failure = failure(state, local.as_ref(), status.as_ref()).map(shorten);
         let is_sound = failure.is_none()
             && status.as_ref().is_none_or(|status| is_closed || status.problem.is_none());
-        let done = is_sound && self.is_done(job, conn, state, local.as_ref())?;
+        let done =
+            is_sound && !state.may_be_muted() && self.is_done(job, conn, state, local.as_ref())?;
         let refusing = local.as_ref().map(|local| audience.refusing(local.mode));
 
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "0 to 100")]
@@ -113,6 +114,7 @@ impl Node<'_> {
             flags: self.flags.clone(),
             brief: is_brief.then(|| Brief(updated_at, percent, says.clone())),
             reads_brief: !is_brief,
+            rolling: state.attempt.rolling.clone(),
         };
         Ok(Report {
             site: audience.site.clone(),
@@ -163,7 +165,7 @@ fn phase(state: &State, local: Option<&Local>) -> &'static str {
             Phase::Filling.as_str()
         }
         Some(local) => local.row.phase.as_str(),
-        None if state.order.wanted.end == Some(End::Remove) => REMOVED,
+        None if state.order.wanted.end == Some(End::Remove) && !state.may_be_muted() => REMOVED,
         None if state.stays_closed() => Phase::Closed.as_str(),
         None => "",
     }

@@ -151,7 +151,8 @@ impl Node<'_> {
             None if job.state.lock().stays_closed() => return Ok(()),
             None => {
                 self.begin_run(job, state)?;
-                if state.order.wanted.end == Some(End::Remove) {
+                let is_early = !state.order.wanted.rolling.is_empty() && !state.attempt.may_derive;
+                if is_early || state.order.wanted.end == Some(End::Remove) {
                     return Ok(());
                 }
                 state.order.wanted.migration(id)?

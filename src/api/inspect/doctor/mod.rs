@@ -7,6 +7,7 @@ mod corrosion;
 mod file;
 mod leftover;
 mod migration;
+mod muted;
 mod publication;
 mod replication;
 pub(crate) mod shell;
@@ -116,6 +117,7 @@ fn examine_once(db: &Path, by_framework: ByFramework<'_>) -> Result<Vec<Finding>
     doctor.findings.push(cr_sqlite(&doctor.environment, misfit));
     doctor.replication()?;
     doctor.corrosion()?;
+    doctor.muted_columns()?;
     doctor.leftovers(changes.iter().flatten())?;
     doctor.kept_triggers()?;
     doctor.check_finished_sets()?;

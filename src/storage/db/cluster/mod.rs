@@ -42,7 +42,7 @@ use crate::db::{self, Access, Datum, DbError, Doing, Sql, has_table};
 pub use agent::{Agent, AgentStart, IndexPosition, SchemaFiles, WrittenIndex};
 pub use cadence::Cadence;
 pub use milestone::{Milestone, members_outside, nodes_before};
-pub use report::{Answer, AtRest, Brief, Refusing, Report, RowDigests};
+pub use report::{Answer, AtRest, Brief, Refusing, Report, Rolling, RowDigests};
 pub use stamp::Stamp;
 
 /// The format of the orders and reports that this release writes. It also reads format 1.

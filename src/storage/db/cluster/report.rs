@@ -89,6 +89,24 @@ pub struct Answer {
     /// Set in a whole report of a node that can read brief ones.
     #[serde(skip_serializing_if = "Not::not")]
     pub reads_brief: bool,
+    /// Present if the order adds columns before the agents have them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rolling: Option<Rolling>,
+}
+
+/// How far a node is with a rolling add.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Rolling {
+    /// Whether it sends none of the new columns, and refuses writes of them.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub muted: bool,
+    /// Those that its agent has yet to add, as `table.column`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub lacks: Vec<String>,
+    /// Whether it has derived and verified its rows.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub verified: bool,
 }
 
 /// The values of `updated_at`, `percent` and `says` in a brief report.
