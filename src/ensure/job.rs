@@ -120,9 +120,9 @@ impl<'a> Job<'a> {
                     None => self.server.partitions_among(names).map(Some),
                 });
                 if answer.is_ok() {
-                    self.server.hand_over()
+                    self.server.hand_over();
                 } else {
-                    self.server.rest()
+                    self.server.rest();
                 }
                 answer
             });

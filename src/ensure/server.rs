@@ -233,7 +233,7 @@ impl<'a> Server<'a> {
         match &self.lease {
             Some(_) if has_lock && self.heartbeat.is_some() => {}
             Some(lease) if has_lock => {
-                self.heartbeat = Some(Heartbeat::start(&self.shared.link, lease)?)
+                self.heartbeat = Some(Heartbeat::start(&self.shared.link, lease)?);
             }
             _ => self.heartbeat = None,
         }

@@ -187,7 +187,7 @@ impl<'a> Reader<'a> {
             }
             match constraint(action, &table, is_only)? {
                 Meaning::Object(object) if !self.is_temporary(&table) => {
-                    self.take(object, statement.take())?
+                    self.take(object, statement.take())?;
                 }
                 Meaning::Other(refusal) if !self.is_mixed => return Err(refusal),
                 _ => {
