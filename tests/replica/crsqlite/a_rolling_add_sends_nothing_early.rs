@@ -100,16 +100,19 @@ fn no_node_sends_the_column_until_every_node_has_derived_it() {
 
 #[test]
 fn only_a_value_is_refused_whatever_the_name_and_the_default_in_the_schema_files() {
-    for (column, declared, in_files) in
-        [("oid", "", ""), ("owner", "", "NOT NULL DEFAULT ''"), ("owner", "DEFAULT 7", "DEFAULT 7")]
-    {
+    for (column, declared, in_files) in [
+        ("plan", "", ""),
+        ("owner", "", "NOT NULL DEFAULT ''"),
+        ("owner", "DEFAULT 7", "DEFAULT 7"),
+    ] {
         let (scene, services) = of_corrosion();
         let file = COLUMN.replace("column = \"owner\"", &format!("column = \"{column}\""));
         let keys = format!("strategy = \"derive\"\nconstraints = \"{declared}\"\n");
         start(&scene, &(file + &keys)).expect_code(0);
         drop(services);
         write_as_old_client(&scene, 0, 10);
-        reload(&scene.nodes[0], &format!("{column} TEXT {in_files}"));
+        // The agent writes a name that is also a keyword in capitals.
+        reload(&scene.nodes[0], &format!("{} TEXT {in_files}", column.replace("plan", "PLAN")));
         assert_refuses(&scene.nodes[0], column);
         write_as_old_client(&scene, 0, 20);
     }
