@@ -67,6 +67,28 @@ fn the_wal_keeps_its_limit_and_restarts_only_by_truncation() {
 }
 
 #[test]
+fn the_wal_keeps_its_limit_beside_reads_that_overlap() {
+    let (folder, _app) = create(TABLE);
+    let (readers, done) = ([(); 3].map(|()| folder.conn()), &AtomicBool::new(false));
+    let said = std::thread::scope(|scope| {
+        scope.spawn(move || {
+            for reader in readers.iter().cycle().take_while(|_| !done.load(Ordering::Relaxed)) {
+                if !reader.is_autocommit() {
+                    reader.execute_batch("COMMIT").unwrap();
+                }
+                reader.execute_batch("BEGIN; SELECT 1 FROM visits LIMIT 0").unwrap();
+                std::thread::sleep(Duration::from_millis(5));
+            }
+        });
+        let said = folder.run("run", &["--wal-bytes-max", "4MiB", "--json"]);
+        done.store(true, Ordering::Relaxed);
+        said
+    });
+    let report = said.expect(0).json();
+    assert!(report["wal_bytes_max"].as_u64().unwrap() < 8 << 20, "{report}");
+}
+
+#[test]
 fn no_command_lets_the_next_commit_restart_the_wal_in_place() {
     let (folder, app) = create(TABLE);
     folder.write("small.sql", "CREATE TABLE notes (body); PRAGMA wal_checkpoint(RESTART);");

@@ -18,6 +18,9 @@ const ROUNDS_MAX: u32 = 8;
 const BRIEF_READ: Duration = Duration::from_millis(20);
 /// The same under the write lock.
 const LOCKED_READ: Duration = Duration::from_millis(5);
+/// The same for a truncation that is overdue. New reads avoid the WAL only while it waits, so overlapping ones must end
+/// within this time.
+const TRUNCATION_READ: Duration = Duration::from_millis(80);
 /// How long the checkpoint of another process is waited for.
 const FOREIGN_CHECKPOINT: Duration = Duration::from_millis(100);
 const POLL: Duration = Duration::from_micros(500);
@@ -77,7 +80,8 @@ impl Restart<'_> {
         let _stopped = self.readers.stop();
         // The second copy takes what was written during the first, so that little is left for the lock.
         if self.copy_present_pages()? {
-            waiting_for_readers(LOCKED_READ, || checkpoint(self.conn, "TRUNCATE"))?;
+            let patience = if self.insists { TRUNCATION_READ } else { LOCKED_READ };
+            waiting_for_readers(patience, || checkpoint(self.conn, "TRUNCATE"))?;
         }
         Ok(true)
     }
