@@ -281,6 +281,16 @@ fn a_random_history_ends_in_bulk_as_in_batches() {
 }
 
 #[test]
+fn a_file_that_ignores_checks_keeps_the_rows_that_fail_them() {
+    let scene = scene(
+        "PRAGMA ignore_check_constraints = ON; CREATE TABLE built (item TEXT PRIMARY KEY, n CHECK (n % 2));
+         INSERT OR IGNORE INTO built SELECT id, n FROM items",
+    );
+    scene.run();
+    assert_eq!(scene.read("SELECT count(*) FROM built"), ROWS.to_string());
+}
+
+#[test]
 fn a_row_that_fails_is_reported_by_the_batches() {
     for (columns, words) in [
         ("item TEXT PRIMARY KEY, n CHECK (n <> 31676)", "CHECK constraint failed"),
@@ -296,6 +306,18 @@ fn a_row_that_fails_is_reported_by_the_batches() {
         scene.rollback();
         assert_same(&result(&scene.db, false), &before, &columns);
     }
+}
+
+#[test]
+fn a_key_that_begins_with_a_constant_is_filled_in_bulk() {
+    let scene = scene(
+        "CREATE TABLE built (kind TEXT, item TEXT, PRIMARY KEY (kind, item)) WITHOUT ROWID;
+         INSERT INTO built SELECT 'item', id FROM items AS watched",
+    );
+    let mut application = Application::new(&scene, &[], 0);
+    assert_eq!(run(&scene, &mut application, None), Outcome::Complete);
+    assert!(application.has_ended_in_bulk());
+    assert_eq!(scene.read("SELECT count(*) FROM built"), ROWS.to_string());
 }
 
 #[test]
@@ -317,6 +339,23 @@ fn a_row_whose_parent_is_deleted_meanwhile_is_left_out_and_listed() {
         children
     );
     assert_eq!(scene.keys_left().join(",").replace('\'', ""), children);
+}
+
+#[test]
+fn an_index_of_a_new_table_waits_for_an_update_of_its_rows() {
+    let scene = scene(
+        "CREATE TABLE built (item TEXT, n INTEGER); CREATE INDEX by_item ON built (item);
+         INSERT INTO built SELECT id, n FROM items; UPDATE built AS watched SET item = upper(item)",
+    );
+    let before = contents(&scene.db);
+    scene.in_one_go().expect("the plain file");
+    let mut application = Application::new(&scene, &[], 0);
+    assert_eq!(run(&scene, &mut application, None), Outcome::Complete);
+    assert!(application.has_seen_bulk);
+    let plain = scene.folder.path().join("plain.db");
+    assert_same(&result(&scene.db, true), &result(&plain, true), &"after the run");
+    scene.rollback();
+    assert_same(&contents(&scene.db), &before, &"after the rollback");
 }
 
 #[test]
@@ -342,6 +381,23 @@ fn an_index_keeps_its_place_if_it_constrains_or_is_searched() {
         assert_eq!(run(&scene, &mut application, None), Outcome::Complete);
         assert!(!application.has_seen_bulk, "{index}; {rest}");
     }
+}
+
+#[test]
+fn a_deleted_parent_of_many_rows_leaves_the_fill_to_batches() {
+    let scene = scene(&FILLS[11].replace("n % 500", "n % 2"));
+    let conn = connect(&scene.db);
+    let monitor = AfterCommit::new(move |_| {
+        if conn.prepare("SELECT 1 FROM _dotfill_fill_1").and_then(|mut rows| rows.exists([]))
+            == Ok(true)
+        {
+            conn.execute_batch("DELETE FROM labels WHERE id = 1").unwrap();
+        }
+    });
+    engine::run(&scene.db, &scene.migration(), &scene.options, &monitor).unwrap();
+    let even = scene.read("SELECT count(*) FROM items WHERE n % 2 = 0");
+    assert_eq!(scene.read("SELECT count(*) FROM built"), even);
+    assert_eq!(scene.keys_left(), Vec::<String>::new());
 }
 
 #[test]

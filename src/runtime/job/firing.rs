@@ -36,7 +36,9 @@ pub fn is_logged(conn: &Connection, table: &str) -> Result<bool, DbError> {
 fn is_of_other_migration(trigger: &str, file: i64) -> bool {
     let name = trigger.trim_start_matches("_dotfill_");
     match name.split_once('_') {
-        Some(("watch" | "cut" | "back" | "keys", rest)) => !rest.starts_with(&format!("{file}_")),
+        Some(("watch" | "cut" | "back" | "keys" | "fill", rest)) => {
+            !rest.starts_with(&format!("{file}_"))
+        }
         Some(("kept", _)) => true,
         _ => name.starts_with(|first: char| first.is_ascii_digit()),
     }
@@ -160,5 +162,16 @@ impl Firing {
             )?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_of_other_migration;
+
+    #[test]
+    fn the_bulk_fill_of_another_file_learns_of_deleted_parents() {
+        assert!(is_of_other_migration("_dotfill_fill_12_gone_0_delete", 1));
+        assert!(!is_of_other_migration("_dotfill_fill_1_gone_0_delete", 1));
     }
 }

@@ -170,13 +170,23 @@ fn should_wait(runner: &Runner<'_, '_>, step: &Step, later: &[Step]) -> Result<b
     let is_new =
         runner.ledger.created.iter().any(|one| one.until.is_none() && index.is_on(&one.table));
     let options = runner.job.options;
-    let counts = |_, batched: &Batched| {
+    let fills_its_table = |one: &Batched| {
+        one.verb == Verb::Insert
+            && index.is_on(&one.clauses.table)
+            && one.sources.iter().any(|name| is_large(name))
+    };
+    let counts = |at: usize, batched: &Batched| {
+        // The table may still be empty now.
+        let follows_fill = is_new
+            && batched.verb == Verb::Update
+            && later[..at].iter().any(|step| step.batched().is_some_and(fills_its_table));
         // A bulk fill builds the index itself, and the application never sees the rows without it.
         let is_built_aside = is_new && bulk::is_allowed(batched, options);
         // Each parent that the application deletes would scan the table, for as long as the batches take.
-        let may_take_long = batched.verb == Verb::Insert || needs_small_batches(&options.tuning);
+        let may_take_long =
+            batched.verb == Verb::Insert || follows_fill || needs_small_batches(&options.tuning);
         !is_built_aside
-            && batched.sources.iter().any(|name| is_large(name))
+            && (follows_fill || batched.sources.iter().any(|name| is_large(name)))
             && (!may_take_long || finds_children(conn, &index).is_ok_and(|finds| !finds))
     };
     let delay = index.delay(later, &counts);

@@ -28,6 +28,8 @@ const CANDIDATES_FIRST: u64 = 16;
 const CANDIDATES_MAX: u64 = 1 << 12;
 /// The transactions after which that happens.
 const DOUBLING_ROUNDS: u64 = 16;
+/// The most source rows that are withdrawn for one parent. That holds the write lock.
+const CHILDREN_MAX: usize = 2000;
 
 /// One transaction before the exchange.
 struct Round<'r> {
@@ -205,6 +207,9 @@ impl Round<'_> {
             let sources = if let Some(reference) = &removals.reference {
                 let found =
                     self.loaded.workspace.find_sources(&reference.condition(), &candidate)?;
+                if found.len() > CHILDREN_MAX {
+                    return Err(declined("the application has removed the parent of many rows"));
+                }
                 found.iter().try_for_each(|key| self.leave(key, PARENT_GONE))?;
                 found
             } else {

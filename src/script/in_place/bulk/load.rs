@@ -32,6 +32,8 @@ const WHAT: &str = "read the rows for a new table";
 
 /// A fill writes the earlier rows of its table again. So many of those cost as much as one row of a batch.
 const EARLIER_ROWS_PER_ROW: u64 = 16;
+/// So many rows with the same first term of their key are scattered by its other terms.
+const EQUAL_ROWS_MAX: u64 = 1000;
 /// Instructions of `SQLite` between two looks at the flags that end the workspace's statements.
 const INSTRUCTIONS: i32 = 10_000;
 
@@ -145,11 +147,14 @@ pub(super) fn is_worthwhile(
     let probe = |conn: &Connection| {
         let needed = thresholds().bulk_rows.max(table.count_rows(conn)? / EARLIER_ROWS_PER_ROW);
         let (mut count, mut is_scattered, mut last) = (0, has_index || key.is_none(), Datum::Null);
+        let mut equal_rows = 0;
         let mut take = |proposals: &Proposals| {
             for row in proposals.rows.iter().filter(|_| !has_index) {
                 let first = values(proposals.new_values(row)).nth(key.unwrap_or(0));
                 let first = first.unwrap_or(ValueRef::Null);
-                is_scattered |= db::order(first, last.as_ref()).is_lt();
+                let order = db::order(first, last.as_ref());
+                equal_rows = if order.is_eq() { equal_rows + 1 } else { 0 };
+                is_scattered |= order.is_lt() || equal_rows > EQUAL_ROWS_MAX && table.key.len() > 1;
                 last = Datum::from(first);
             }
             count += proposals.rows.len() as u64;

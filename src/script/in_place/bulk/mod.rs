@@ -102,7 +102,12 @@ pub(super) fn is_expected(
     // A purge inserts in the batches of its DELETE.
     let mut verbs = steps[at..].iter().map(|step| step.batched().map(|one| one.verb));
     let may_be_purge = verbs.find(|verb| *verb != Some(Verb::Insert)) == Some(Some(Verb::Delete));
-    is_new && step.rebuild.is_none() && !may_be_purge
+    is_new && step.rebuild.is_none() && !may_be_purge && !ignores_checks(step)
+}
+
+/// The workspace cannot do the same, because it has `CHECK` constraints of its own.
+fn ignores_checks(step: &Step) -> bool {
+    step.statement.settings.is_on("ignore_check_constraints")
 }
 
 /// Whether the statement and the flags allow a bulk fill, if the file has created the table.
@@ -203,6 +208,7 @@ pub(super) fn run(
     }
     let why = match obstacle_in_file(batched, runner.job.options, runner.job.pace.tuning()) {
         Some(why) => Some(why),
+        None if ignores_checks(writer.step) => Some("the file ignores CHECK constraints"),
         None => obstacle_in_database(runner, table)?,
     };
     let (monitor, at) =
