@@ -13,7 +13,7 @@ mod stored;
 mod stored_sql_files;
 
 /// Every release, oldest first.
-const RELEASES: [&str; 9] = [
+const RELEASES: [&str; 10] = [
     "2026-11",
     "2026-12",
     "2026-12.2",
@@ -23,10 +23,11 @@ const RELEASES: [&str; 9] = [
     "2026-12.6",
     "2026-12.7",
     "2027-01",
+    "2027-01.2",
 ];
 
 /// The next release. Until it is published, only the databases of its SQL files are recorded.
-const NEXT: &str = "2027-01.2";
+const NEXT: &str = "2027-01.3";
 
 #[test]
 fn every_recorded_release_is_tested() {
