@@ -100,7 +100,7 @@ fn each_file_of_a_folder_gets_the_way_that_its_plan_names() {
     for command in ["plan", "run"] {
         let result = site.json(0, &format!("{command} all {FLAG}"));
         let ways = result["migrations"].as_array().unwrap().iter().map(|file| &file["way"]);
-        assert_eq!(Vec::from_iter(ways), ["in place", "cut-over", "in place"], "{result}");
+        assert_eq!(ways.collect::<Vec<_>>(), ["in place", "cut-over", "in place"], "{result}");
     }
 }
 

@@ -104,7 +104,7 @@ fn an_index_has_one_way_and_one_reason() {
     let flags = ["--max-lock 1m", "--max-lock 1m --online-indexes", "--max-lock 1ms"];
     for (flags, way) in flags.into_iter().zip(ways) {
         let text = program.ends(0, &format!("plan m.sql {flags}")).text;
-        assert_eq!(Vec::from_iter(ways.into_iter().filter(|one| text.contains(one))), [way]);
+        assert_eq!(ways.into_iter().filter(|one| text.contains(one)).collect::<Vec<_>>(), [way]);
         assert_eq!(text.contains("one transaction of"), way == ways[0], "{text}");
     }
 }

@@ -258,7 +258,8 @@ fn what_is_new_goes_unless_it_holds_a_value_of_the_application() {
              INSERT INTO t (k, a, b) SELECT x, 'a' || (x * 48271 % 65537), 'b' || (x % 7) FROM c",
             dice.pick(&TABLES).replace('@', "TEXT").replace("z DEFAULT", "z TEXT DEFAULT")
         );
-        let chosen: Vec<_> = (0..=seed % 2).map(|_| ADDITIONS[dice.below(5) as usize]).collect();
+        let chosen: Vec<_> =
+            (0..=seed % 2).map(|_| ADDITIONS[usize::try_from(dice.below(5)).unwrap()]).collect();
         let numbered = |at: usize, sql: &str| sql.replace('#', &at.to_string());
         let statements = chosen.iter().enumerate().map(|(at, (sql, _))| numbered(at, sql));
         let sql = statements.collect::<Vec<_>>().join(";\n");
@@ -272,7 +273,7 @@ fn what_is_new_goes_unless_it_holds_a_value_of_the_application() {
         let (conn, owed, history) = (connect(&scene.db), BTreeSet::new(), Vec::new());
         let mut application =
             Application { conn, dice: Dice(!seed), owed, lost: None, values: 0, history };
-        let at = dice.below(chosen.len() as u64) as usize;
+        let at = usize::try_from(dice.below(chosen.len() as u64)).unwrap();
         let own_write = numbered(at, dice.pick(&chosen[at].1));
         let (write_at, stop_at, mut commits) = (dice.below(16), 1 + dice.below(30), 0);
         let mut write = |commit: u64| {

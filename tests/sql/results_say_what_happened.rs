@@ -208,7 +208,7 @@ fn the_json_has_the_warnings_that_quiet_hides() {
         let ended = program.ends(code, &format!("{command} --quiet --json"));
         let warnings = ended.json()["warnings"].as_array().unwrap().clone();
         let about_backup = warnings.iter().filter(|one| one.to_string().contains("Litestream"));
-        assert_eq!(Vec::from_iter(about_backup.map(|one| &one["name"])), ["log"], "{ended:?}");
+        assert_eq!(about_backup.map(|one| &one["name"]).collect::<Vec<_>>(), ["log"], "{ended:?}");
         assert!(!ended.text.contains("WARN"), "{ended:?}");
     }
 }

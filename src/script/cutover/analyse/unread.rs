@@ -255,7 +255,7 @@ impl<'p> Usage<'p> {
                     match steps[operation.step].ddl() {
                         Some(Ddl::DropColumn { .. } | Ddl::RenameTable { .. }) => {}
                         _ if operation.sql.tokens().is(0, "create") => {
-                            self.read_table(&operation.sql)?
+                            self.read_table(&operation.sql)?;
                         }
                         _ => self.read.extend(self.named_in(&operation.sql)?),
                     }

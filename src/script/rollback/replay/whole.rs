@@ -309,7 +309,9 @@ impl Attempt<'_, '_> {
         }
         alter::clean_up(runner)?;
         self.begin(runner)?;
-        warning.iter().for_each(|warning| runner.job.monitor.warn(warning));
+        if let Some(warning) = &warning {
+            runner.job.monitor.warn(warning);
+        }
 
         let mut ledger = runner.ledger.clone();
         let mut finish = |conn: &Connection| {

@@ -133,7 +133,7 @@ mod tests {
         let mut reaching_the_file = |pages: &[u64]| {
             pages.iter().filter(|page| !hot.write(&[7; 4096], *page * PAGE_BYTES)).count()
         };
-        assert_eq!(reaching_the_file(&Vec::from_iter(0..100)), 100);
+        assert_eq!(reaching_the_file(&(0..100).collect::<Vec<_>>()), 100);
         let scattered = [9, 7, 5, 3, 1, 8, 6, 4, 2, 0];
         assert_eq!([(); 4].map(|()| reaching_the_file(&scattered)), [10, 10, 4, 4]);
 
