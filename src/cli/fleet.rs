@@ -99,13 +99,26 @@ fn request(id: &str, context: &Context) -> Result<Option<Request>, Failure> {
 fn file_to_start(id: &str, context: &Context) -> Result<Migration, Failure> {
     let path = Path::new(context.name());
     if context.name() != id || path.is_file() {
+        if matches!(&context.args.command, Command::FleetStart(args) if args.retire) {
+            let file = Migration::load(path)?;
+            let refusal =
+                || Failure::refused(format!("{id}: --retire takes a SQL file that drops columns"));
+            return file.script().is_some().then_some(file).ok_or_else(refusal);
+        }
         let migration = super::derive::translate_if_asked(context, Migration::load(path)?)?;
         fleet::check_is_derived(&migration)?;
         return Ok(migration);
     }
     match fleet::look(&context.db, id) {
+        Ok(fleet) if fleet.order.wanted.retire.is_some() => {
+            Ok(Migration::parse(&fleet.order.wanted.file, Path::new(id))?)
+        }
         Ok(fleet) => Ok(fleet.order.wanted.migration(id)?),
-        Err(_) => context.migration(),
+        Err(_) => {
+            let migration = context.migration()?;
+            fleet::check_is_derived(&migration)?;
+            Ok(migration)
+        }
     }
 }
 
@@ -326,6 +339,7 @@ fn table(id: &str, fleet: &Fleet) -> String {
             format!("verified, in {mode}{share} for named objects ({})", wanted.objects.len())
         }
         (None, Some(mode)) => format!("verified, in {mode}{}", share.unwrap_or_default()),
+        (None, None) if wanted.retire.is_some() => "retired".to_owned(),
         (None, None) => "verified".to_owned(),
     };
     let limits = wanted.limits.to_string();
@@ -413,6 +427,9 @@ fn next(id: &str, fleet: &Fleet, outcome: Outcome, hints: &Hints) -> Option<(Str
             hints.drop_node(node),
             format!("only if {node} is gone permanently; otherwise start its service"),
         ));
+    }
+    if wanted.retire.is_some() {
+        return None;
     }
     let can_publish = fleet.reports.iter().all(|report| Milestone::Closed.is_reached_by(report));
     if outcome == Outcome::Done && can_publish && wanted.publisher.is_none() {

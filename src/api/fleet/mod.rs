@@ -11,6 +11,7 @@ mod hints;
 pub(crate) mod mute;
 mod orders;
 mod requests;
+mod retirement;
 mod says;
 mod service;
 mod summary;

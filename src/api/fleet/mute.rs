@@ -1,5 +1,5 @@
 //! The triggers that *mute* a column: a node merges what others send of it, and sends nothing.
-//! `service/rolling.rs` decides when a node has them.
+//! `service/rolling.rs` and `service/retiring.rs` decide when a node has them.
 //!
 //! # Invariants
 //! - They can be created before the column exists, and act from the reload that adds it.

@@ -7,9 +7,10 @@ use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 
 use super::mute::ColumnName;
+use super::retirement::{LIMITS, Retirement};
 use crate::api::inspect::doctor::shell::word;
 use crate::db::cluster::{Cadence, Cluster, FORMAT, Stamp};
-use crate::db::{DbError, has_table};
+use crate::db::{DbError, has_table, quote};
 use crate::job::error::{Result, RunError};
 use crate::job::settings::asker;
 use crate::job::state::{Mode, ObjectKey};
@@ -47,6 +48,9 @@ pub struct Wanted {
     /// The columns that no node sends until every node has them. Earlier releases refuse this key.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub rolling: Vec<ColumnName>,
+    /// Present if the file's drops are carried out as a retirement. Earlier releases refuse it too.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retire: Option<Retirement>,
     /// The node that publishes the closed migration. Earlier releases refuse this key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub publisher: Option<String>,
@@ -166,7 +170,21 @@ impl Order {
         let text = serde_json::to_string(&stamped).map_err(|error| {
             RunError::refused(id, error.to_string(), "name another file with --export")
         })?;
-        Ok(cluster.order(id, &text)?)
+        let Some(Retirement { ends, .. }) = &self.wanted.retire else {
+            return Ok(cluster.order(id, &text)?);
+        };
+        // Only the first write ends those orders, because their ids may be used again.
+        let is_first =
+            Self::read(&cluster.reader()?, id)?.is_none_or(|it| it.wanted.retire.is_none());
+        let (id, text) = (quote::text(id), quote::text(&text));
+        let ends = quote::list(ends.iter().filter(|_| is_first).map(|end| quote::text(end)));
+        Ok(cluster.write(&[
+            format!(
+                "INSERT INTO dotfill_migrations (id, wanted) VALUES ({id}, {text}) \
+                 ON CONFLICT (id) DO UPDATE SET wanted = excluded.wanted"
+            ),
+            format!("DELETE FROM dotfill_migrations WHERE id IN ({ends})"),
+        ])?)
     }
 
     /// Replaces the migration's order, and fails if another operator's order wins at the same moment.
@@ -199,6 +217,15 @@ pub fn amend(
     let conn = cluster.reader()?;
     let mut order = Order::read(&conn, id)?.ok_or_else(|| not_started(id))?;
     change(&mut order.wanted)?;
+    let unknown = order.wanted.limits.0.keys().find(|name| !LIMITS.contains(&name.as_str()));
+    if let Some(name) = unknown.filter(|_| order.wanted.retire.is_some()) {
+        let remedy = "use --rows-per-second, --hold-ms, --batch-rows-max or `fleet pause`";
+        return Err(RunError::refused(
+            id,
+            format!("a retirement does not follow --{name}"),
+            remedy,
+        ));
+    }
     order.sign(&conn)?;
     order.publish(cluster, id)
 }

@@ -3,6 +3,7 @@
 
 mod ending;
 mod modes;
+mod retiring;
 mod rolling;
 
 use std::path::Path;
@@ -22,10 +23,20 @@ use crate::migration::Migration;
 /// A request that every node has to answer.
 #[derive(Clone, Debug)]
 pub enum Request {
-    Start { file: Box<Migration>, nodes: Vec<String>, rolling: bool },
+    /// A SQL file that is not translated retires the columns that it drops.
+    Start {
+        file: Box<Migration>,
+        nodes: Vec<String>,
+        rolling: bool,
+    },
     Mode(ModeRequest),
-    Close { anyway: bool },
-    Publish { limits: Limits, anyway: bool },
+    Close {
+        anyway: bool,
+    },
+    Publish {
+        limits: Limits,
+        anyway: bool,
+    },
     Remove,
 }
 
@@ -52,8 +63,19 @@ pub fn give(
         && fleet.is_done()
         && publication::survey(&conn, id)?.is_some_and(|survey| survey.pending.count > 0);
     let wanted = match request {
-        Request::Start { file, nodes, rolling: false } => judge.start(&file, nodes)?,
-        Request::Start { file, nodes, .. } => judge.roll(&file, judge.start(&file, nodes)?)?,
+        Request::Start { file, nodes, rolling } => {
+            judge.check_uses_no_retired_column(&file)?;
+            let wanted = judge.start(&file, nodes)?;
+            match file.script() {
+                Some(script) => judge.retire(script, wanted)?,
+                None if rolling => judge.roll(&file, wanted)?,
+                None => wanted,
+            }
+        }
+        _ if before.wanted.retire.is_some() => judge.refuse(
+            "it retires a column, which is permanent",
+            "leave the order as it is: new and restored nodes need it",
+        )?,
         Request::Mode(request) => judge.mode(request)?,
         Request::Close { anyway } => judge.close(anyway)?,
         Request::Publish { limits, anyway } => judge.publish(limits, anyway, has_more)?,

@@ -118,7 +118,7 @@ impl Fleet {
         }
         columns.sort_unstable();
         columns.dedup();
-        Some(columns).filter(|it| !it.is_empty() && self.order.wanted.end != Some(End::Remove))
+        (!columns.is_empty() && self.order.wanted.end != Some(End::Remove)).then_some(columns)
     }
 
     /// Where a node stands.

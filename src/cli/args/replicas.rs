@@ -134,6 +134,9 @@ pub struct FleetStart {
     /// On Corrosion, before the reloads: no node sends the new column until every node has it
     #[arg(long)]
     pub rolling: bool,
+    /// On Corrosion, in place of the file's DROP COLUMN: empty the column permanently, and refuse writes
+    #[arg(long, conflicts_with_all = ["rolling", "derive"])]
+    pub retire: bool,
 }
 
 #[derive(Args)]

@@ -211,3 +211,13 @@ pub(crate) fn cost(
         could_be_derived: derive::has_derivable_values(batched),
     })
 }
+
+/// Why a derived column still needs `column`, as its source or its target.
+pub fn why_column_is_needed(
+    conn: &Connection,
+    table: &str,
+    column: &str,
+) -> Result<Option<String>, DbError> {
+    let drop = Ddl::DropColumn { table: table.to_owned(), column: column.to_owned() };
+    sources::why_needed(conn, &drop, false)
+}

@@ -11,7 +11,9 @@ const OWNERS: &str = "SELECT group_concat(id || owner, ' ') FROM machines";
 
 pub fn of_corrosion() -> (Scene, [Service; 2]) {
     let scene = Scene::new();
-    scene.nodes.iter().for_each(|node| corrosion_tables(node));
+    for node in &scene.nodes {
+        corrosion_tables(node);
+    }
     let services = [Service::of("a", &scene.nodes[0]), Service::of("b", &scene.nodes[1])];
     (scene, services)
 }

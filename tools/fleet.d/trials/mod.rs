@@ -13,6 +13,7 @@ mod proof;
 mod publication;
 mod random;
 mod restored;
+mod retired;
 mod rolling;
 mod rollout;
 mod scene;
@@ -60,6 +61,8 @@ const TRIALS: &[Trial] = &[
     ("an owned index needs no step of any agent, and is removed by one order", index::owned),
     ("a rolling add fails no merge, however late an agent reloads", rolling::story),
     ("a rolling add ends equal under shuffled reloads, restarts and kills", rolling::shuffled),
+    ("a column's life ends with a retired source, also on late nodes", retired::story),
+    ("a retirement ends equal under shuffled reloads, restarts and kills", retired::shuffled),
     ("a node restored from a backup older than the fill gets every value", restored::node),
     ("a node that joins after close is fed by export and apply", joiner::fed),
 ];

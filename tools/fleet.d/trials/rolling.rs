@@ -23,20 +23,27 @@ const FILE: &str = "-- dotfill: own-indexes\n\
                     UPDATE machines SET owner = 'o-' || app;\n\
                     CREATE INDEX machines_by_owner ON machines (owner);\n";
 
-/// Clients that do not know the new column. Each write takes a row of its own.
-pub struct OldClients {
+/// The application. Each write takes a row of its own.
+pub struct Writers {
     apis: Vec<Api>,
     /// Whether agents are stopped meanwhile, so that a write may get no answer.
     expects_outages: bool,
+    /// Whether its clients write the source, and not the new column.
+    pub are_old: bool,
     pub writes: u64,
     /// The `state` of each row whose write was confirmed.
     states: BTreeMap<String, String>,
 }
 
-impl OldClients {
+impl Writers {
     pub fn new(fleet: &Fleet, expects_outages: bool) -> Self {
         let apis = fleet.nodes.iter().map(Node::client).collect();
-        Self { apis, expects_outages, writes: 0, states: BTreeMap::new() }
+        Self { apis, expects_outages, are_old: true, writes: 0, states: BTreeMap::new() }
+    }
+
+    /// Writes no more on the node with this number.
+    pub fn avoid(&mut self, number: usize) {
+        self.apis.remove(number);
     }
 
     /// Writes on each node in turn while `work` runs. A refused write ends the trial.
@@ -61,11 +68,14 @@ impl OldClients {
         let n = self.writes;
         let (old, new, state) = (schema::key(n), format!("new{n}"), format!("s{n}"));
         let set = format!("UPDATE machines SET state = '{state}'");
-        let into = "INTO machines (id, app, state) VALUES";
+        let column = if self.are_old { "app" } else { "owner" };
+        let into = format!("INTO machines (id, {column}, state) VALUES");
         let (key, sql) = match n % 4 {
             0 => (&new, format!("INSERT {into} ('{new}', 'a', '{state}'), ('x{n}', 'b', '')")),
             1 => (&old, format!("REPLACE {into} ('{old}', 'again', '{state}')")),
-            2 => (&old, format!("{set}, app = 'changed' WHERE id = '{old}'")),
+            2 => (&old, format!("{set}, {column} = 'changed' WHERE id = '{old}'")),
+            // No key may change while the fleet closes.
+            _ if !self.are_old => (&old, format!("{set} WHERE id = '{old}'")),
             _ => (&new, format!("{set}, id = '{new}' WHERE id = '{old}'")),
         };
         match self.apis[usize::try_from(n)? % self.apis.len()].execute(&sql) {
@@ -161,7 +171,7 @@ pub fn check_merges(fleet: &Fleet) -> Outcome<()> {
 }
 
 /// A user writes the column, the fleet closes, and all nodes must be equal and complete.
-fn finish(fleet: &mut Fleet, clients: &OldClients) -> Outcome<String> {
+fn finish(fleet: &mut Fleet, clients: &Writers) -> Outcome<String> {
     fleet.nodes[1].api.execute("UPDATE machines SET owner = 'ann' WHERE id = 'm0000000'")?;
     fleet.wait_until_joined()?;
     rest(fleet)?;
@@ -182,7 +192,7 @@ fn finish(fleet: &mut Fleet, clients: &OldClients) -> Outcome<String> {
 /// The trial: the agents reload one after the other, and none is restarted.
 pub fn story(options: &Options) -> Outcome<String> {
     let (mut fleet, mut services, files) = scene(options)?;
-    let mut clients = OldClients::new(&fleet, false);
+    let mut clients = Writers::new(&fleet, false);
     clients.beside(|| {
         start(&fleet)?;
         // The first node must refuse writes without its service, too.
@@ -204,7 +214,7 @@ pub fn story(options: &Options) -> Outcome<String> {
 /// The trial: each node gets the files by a reload or a start, between kills of agents and services.
 pub fn shuffled(options: &Options) -> Outcome<String> {
     let (mut fleet, mut services, files) = scene(options)?;
-    let (mut clients, mut random) = (OldClients::new(&fleet, true), Random(options.seed));
+    let (mut clients, mut random) = (Writers::new(&fleet, true), Random(options.seed));
     let mut steps: Vec<(usize, u64)> = Vec::new();
     for step in (0..fleet.nodes.len()).flat_map(|number| [0, 1, 2].map(|kind| (number, kind))) {
         steps.insert(usize::try_from(random.below(steps.len() as u64 + 1))?, step);

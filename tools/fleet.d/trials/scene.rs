@@ -72,12 +72,19 @@ pub fn drain(fleet: &Fleet) -> Outcome<u64> {
 /// Fails unless all nodes hold the same rows, every cell without a clock row is the derived value,
 /// and dotfill's own proof says so on each.
 pub fn agree(fleet: &Fleet) -> Outcome<()> {
-    let mut all = Vec::new();
     for node in &fleet.nodes {
-        all.push((node, census::contents(&node.db())?));
         let wrong = census::wrong(&node.db())?;
         ensure(wrong == 0, format!("{}: {wrong} cells of ours hold something else", node.name()))?;
         program::run(fleet, node, "verify", &["--json"])?.expect(0)?;
+    }
+    agree_on_rows(fleet)
+}
+
+/// Fails unless all nodes hold the same rows.
+pub fn agree_on_rows(fleet: &Fleet) -> Outcome<()> {
+    let mut all = Vec::new();
+    for node in &fleet.nodes {
+        all.push((node, census::contents(&node.db())?));
     }
     for pair in all.windows(2) {
         let names = format!("{} and {}", pair[0].0.name(), pair[1].0.name());

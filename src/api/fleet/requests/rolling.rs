@@ -3,6 +3,7 @@
 use super::Judge;
 use crate::api::fleet::mute::{ColumnName, keeps_a_record};
 use crate::api::fleet::orders::{End, Wanted};
+use crate::api::fleet::retirement::list_retired;
 use crate::api::fleet::view::name_some;
 use crate::db::Table;
 use crate::db::crdt::corrosion::schema::is_agents_table;
@@ -24,7 +25,7 @@ impl Judge<'_> {
             if table.column(&change.column).is_some() || !is_agents_table(&conn, &table.name)? {
                 continue;
             }
-            if !keeps_a_record(&table, &[]) {
+            if !keeps_a_record(&table, &list_retired(&conn)?) {
                 return self.refuse(
                     format!(
                         "table {} replicates only its key, so its inserts need the new column's record",

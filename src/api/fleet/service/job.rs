@@ -104,6 +104,8 @@ pub(super) struct Attempt {
     /// How far this node is with a rolling add, and whether the worker may begin that migration.
     pub rolling: Option<Rolling>,
     pub may_derive: bool,
+    /// Whether the order's columns were found muted and empty.
+    pub is_retired: bool,
 }
 
 /// The result of a check for late rows.

@@ -16,6 +16,7 @@ mod plan;
 mod positions;
 mod publishing;
 mod reporter;
+mod retiring;
 mod rolling;
 mod worker;
 
@@ -125,7 +126,9 @@ impl Node<'_> {
             order.wanted.nodes.sort_unstable();
             order.write(&self.cluster, id)?;
         }
-        if !order.wanted.nodes.iter().any(|name| name == self.name) {
+        // A new node retires a column without being named, or it would send it to all others.
+        if order.wanted.retire.is_none() && !order.wanted.nodes.iter().any(|name| name == self.name)
+        {
             if let Some(job) = jobs.remove(id) {
                 job.end();
             }

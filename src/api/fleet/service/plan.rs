@@ -73,12 +73,16 @@ impl Node<'_> {
             self.apply_limits(job, &state)?;
             Self::record_refusing(job, conn, local.mode)?;
         }
-        let rollout = self.roll(job, conn, &state, local.as_ref()).inspect_err(|error| {
+        let for_columns = match &state.order.wanted.retire {
+            Some(retirement) => Self::plan_retirement(job, conn, &state, retirement).map(Some),
+            None => self.roll(job, conn, &state, local.as_ref()).map(|it| it.map(Next::WaitFor)),
+        };
+        let for_columns = for_columns.inspect_err(|error| {
             job.update(&state, |attempt| attempt.waits_for = error.to_string());
         })?;
         let next = match &local {
             Some(_) if state.removes() => Next::Act,
-            _ if rollout.is_some() => Next::WaitFor(rollout.unwrap_or_default()),
+            _ if for_columns.is_some() => for_columns.unwrap_or(Next::Nothing),
             Some(local) if local.row.phase == Phase::Following => {
                 self.next(job, conn, &state, local)?
             }

@@ -79,9 +79,9 @@ impl Node<'_> {
             is_sound && !state.may_be_muted() && self.is_done(job, conn, state, local.as_ref())?;
         let refusing = local.as_ref().map(|local| audience.refusing(local.mode));
 
+        let is_whole = is_closed || state.attempt.is_retired;
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "0 to 100")]
-        let percent =
-            status.as_ref().map_or(if is_closed { 100 } else { 0 }, |it| it.percent as u8);
+        let percent = status.as_ref().map_or(if is_whole { 100 } else { 0 }, |it| it.percent as u8);
         let is_publishing = done && is_closed && publication::is_under_way(conn, &job.id)?;
         let config = self.options.agent.as_deref();
         let steps = if done { next_steps(conn, config, &job.id)? } else { Vec::new() };
@@ -137,7 +137,8 @@ impl Node<'_> {
     ) -> Result<bool> {
         let (wanted, attempt) = (&state.order.wanted, &state.attempt);
         let Some(local) = local else {
-            return Ok(wanted.end == Some(End::Remove) || state.stays_closed());
+            let has_ended = wanted.end == Some(End::Remove) || state.stays_closed();
+            return Ok(has_ended || attempt.is_retired);
         };
         Ok(match (local.row.phase, wanted.end) {
             _ if state.removes() || attempt.may_reopen => false,
@@ -167,6 +168,8 @@ fn phase(state: &State, local: Option<&Local>) -> &'static str {
         Some(local) => local.row.phase.as_str(),
         None if state.order.wanted.end == Some(End::Remove) && !state.may_be_muted() => REMOVED,
         None if state.stays_closed() => Phase::Closed.as_str(),
+        None if state.attempt.is_retired => "retired",
+        None if state.order.wanted.retire.is_some() => "retiring",
         None => "",
     }
 }

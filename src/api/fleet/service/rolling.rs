@@ -89,7 +89,7 @@ impl Node<'_> {
         let (id, columns) = (&job.id, &state.order.wanted.rolling);
         if columns.is_empty() {
             // This node may have missed the removal of an earlier order with that id.
-            return self.set_triggers(conn, id, &Triggers::new(String::new())).map(|()| None);
+            return self.unmute(conn, id).map(|()| None);
         }
 
         let local = local.filter(|_| !state.is_outdated());
@@ -124,6 +124,10 @@ impl Node<'_> {
             Verdict::Mute(what) => what,
             Verdict::Undecided(what) => Some(what),
         })
+    }
+
+    pub(super) fn unmute(&self, conn: &Connection, id: &str) -> Result<()> {
+        self.set_triggers(conn, id, &Triggers::new(String::new()))
     }
 
     /// Gives the order `id` exactly the `wanted` triggers.

@@ -10,7 +10,7 @@ use super::closing::LateRows;
 use super::job::{Job, Local, State, Trouble};
 use super::plan::{Step, next_step};
 use crate::api::engine::{self, AdvanceOptions, Condition, LookOptions, Outcome, RunOptions};
-use crate::api::fleet::orders::End;
+use crate::api::fleet::orders::{End, Wanted};
 use crate::api::inspect::doctor::shell::word;
 use crate::compat::Release;
 use crate::db::threads;
@@ -124,7 +124,7 @@ impl Node<'_> {
 
     /// The same for a step whose order the nodes have agreed on. Their positions say more than a
     /// job can check.
-    fn agreed_options(&self, job: &Job) -> RunOptions {
+    pub(super) fn agreed_options(&self, job: &Job) -> RunOptions {
         let mut options = self.run_options(job);
         options.sql.anyway = true;
         options
@@ -152,7 +152,8 @@ impl Node<'_> {
             None => {
                 self.begin_run(job, state)?;
                 let is_early = !state.order.wanted.rolling.is_empty() && !state.attempt.may_derive;
-                if is_early || state.order.wanted.end == Some(End::Remove) {
+                let Wanted { end, retire, .. } = &state.order.wanted;
+                if is_early || retire.is_some() || *end == Some(End::Remove) {
                     return Ok(());
                 }
                 state.order.wanted.migration(id)?
@@ -187,7 +188,10 @@ impl Node<'_> {
     }
 
     fn act(&self, job: &Job, state: &State) -> Result<Blocked> {
-        let Some(local) = state.local(&self.cluster.reader()?, &job.id)? else { return Ok(None) };
+        let Some(local) = state.local(&self.cluster.reader()?, &job.id)? else {
+            let Some(retirement) = &state.order.wanted.retire else { return Ok(None) };
+            return Ok(self.retire(job, retirement)?.map(|why| self.trouble(&why, GATE_PATIENCE)));
+        };
         let migration = Migration::parse(&local.row.text, Path::new(&job.id))?;
         if state.removes() {
             return self.remove(job, &migration, &local);

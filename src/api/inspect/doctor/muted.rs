@@ -1,4 +1,4 @@
-//! Whether the columns of a rolling add are muted as their order needs it.
+//! Whether new and retired columns are muted as their orders need it.
 
 use super::{Doctor, Finding, shell};
 use crate::api::fleet::{End, Order, mute};
@@ -13,8 +13,19 @@ impl Doctor<'_> {
         for (id, Order { wanted, .. }) in Order::list_readable(&self.conn)? {
             let is_muting = mute::is_muting(&self.conn, &id)?;
             let is_ahead = wanted.end != Some(End::Remove) && Phase::of(&self.conn, &id)?.is_none();
-            for column in &wanted.rolling {
+            if wanted.retire.is_some() || !wanted.rolling.is_empty() {
                 strays.retain(|name| !name.starts_with(&mute::prefix(&id)));
+            }
+            if let Some(retirement) = &wanted.retire {
+                let what = format!("retirement {id}");
+                self.findings.push(if retirement.is_complete(&self.conn, &id)? {
+                    Finding::ok(what, "its columns are empty, and writes of them are refused")
+                } else {
+                    let detail = "this node's service has yet to mute or empty its columns";
+                    Finding::owed(what, detail, shell::dotfill("fleet status", &id, self.db))
+                });
+            }
+            for column in &wanted.rolling {
                 let what = format!("column {column}");
                 if is_muting {
                     let detail = "muted: writes of it are refused until every node has derived it";

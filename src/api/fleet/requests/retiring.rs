@@ -1,0 +1,135 @@
+//! What `fleet start --retire` requires: the gates of a drop, for the whole fleet.
+
+use rusqlite::Connection;
+
+use super::Judge;
+use crate::api::fleet::mute::ColumnName;
+use crate::api::fleet::orders::{End, Order, Wanted};
+use crate::api::fleet::retirement::{Retirement, list_retired};
+use crate::api::fleet::view::Fleet;
+use crate::db::cluster::{Cluster, Report};
+use crate::job::error::Result;
+use crate::job::publication::derived_columns;
+use crate::job::state::Phase;
+use crate::migration::script::{Action, Ddl};
+use crate::migration::{Change, Migration, Script};
+use crate::script::why_column_is_needed;
+
+/// An order that is not being removed, with its id and its migration.
+type Standing = (String, Order, Migration);
+
+impl Judge<'_> {
+    /// Makes `wanted` retire the columns that `script` drops.
+    pub(super) fn retire(&self, script: &Script, mut wanted: Wanted) -> Result<Wanted> {
+        if wanted.retire.is_some() {
+            return Ok(wanted);
+        }
+        let mut columns = Vec::new();
+        for statement in &script.statements {
+            let Action::Schema(Ddl::DropColumn { table, column }) = &statement.action else {
+                let problem = format!("line {} is no ALTER TABLE .. DROP COLUMN", statement.line);
+                return self.refuse(problem, "give --retire a file with only such statements");
+            };
+            columns.push(ColumnName { table: table.clone(), column: column.clone() });
+        }
+
+        let conn = self.cluster.reader()?;
+        let (standing, ended): (Vec<_>, Vec<_>) = list_standing(&conn)?
+            .into_iter()
+            .partition(|(_, _, file)| !columns.iter().any(|column| column.is_used_by(file)));
+        for order in &ended {
+            self.check_may_end(&conn, order, &standing, &wanted)?;
+        }
+        let earlier = list_retired(&conn)?;
+        let retired = [earlier.as_slice(), columns.as_slice()].concat();
+        for column in &columns {
+            let why = if earlier.iter().any(|it| it.is(&column.table, &column.column)) {
+                Some("another order retires it".to_owned())
+            } else if let Some(why) = why_column_is_needed(&conn, &column.table, &column.column)? {
+                Some(why)
+            } else {
+                column.why_kept(&conn, &retired)?
+            };
+            if let Some(why) = why {
+                return self.refuse(format!("column {column} cannot be retired"), why);
+            }
+        }
+        let ends = ended.into_iter().map(|(id, ..)| id).collect();
+        wanted.retire = Some(Retirement { columns, ends });
+        Ok(wanted)
+    }
+
+    /// A node that ran the order afterwards would derive from empty cells, so the order is deleted.
+    /// Everything that it made must reach a new node without it.
+    fn check_may_end(
+        &self,
+        conn: &Connection,
+        (id, order, file): &Standing,
+        others: &[Standing],
+        wanted: &Wanted,
+    ) -> Result<()> {
+        let fleet = Fleet::read(conn, id, order.clone())?;
+        let is_published = order.wanted.publisher.is_some()
+            || Phase::of(conn, id)?.is_some() && derived_columns(conn, id)?.is_empty();
+        if order.wanted.end != Some(End::Close) || !is_published || !fleet.is_done() {
+            return self.refuse(
+                format!("migration {id} uses the column, and is not published on every node"),
+                format!(
+                    "first complete `dotfill fleet close {id}` and `dotfill fleet publish {id}`"
+                ),
+            );
+        }
+        let is_left_out = |report: &&Report| !wanted.nodes.contains(&report.node);
+        if let Some(Report { node, .. }) = fleet.reports.iter().find(is_left_out) {
+            return self.refuse(format!("node {node} has the column too"), "add it to --nodes");
+        }
+
+        let is_ordered = |name: &str| {
+            let mut changes = others.iter().flat_map(|(_, _, file)| &file.changes);
+            changes.any(
+                |it| matches!(it, Change::Index(index) if index.name.eq_ignore_ascii_case(name)),
+            )
+        };
+        for (at, change) in file.changes.iter().enumerate() {
+            match change {
+                Change::Index(index) if file.owns_index(at) && !is_ordered(&index.name) => {
+                    return self.refuse(
+                        format!(
+                            "the order of {id} ends with the column, but new nodes need it for index {}",
+                            index.name
+                        ),
+                        "first `fleet start --no-wait` a file with only that index and \
+                         `-- dotfill: own-indexes`; nodes take it over after the retirement",
+                    );
+                }
+                Change::Index(_) | Change::Column(_) => {}
+                _ => {
+                    let problem = format!("the order of {id} uses the column, and also has a set");
+                    return self.refuse(problem, "leave the column unused");
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses a migration that would use a retired column.
+    pub(super) fn check_uses_no_retired_column(&self, file: &Migration) -> Result<()> {
+        let retired = list_retired(&self.cluster.reader()?)?;
+        retired.iter().find(|column| column.is_used_by(file)).map_or(Ok(()), |column| {
+            self.refuse(format!("column {column} is retired, and empty"), "use another column")
+        })
+    }
+}
+
+fn list_standing(conn: &Connection) -> Result<Vec<Standing>> {
+    let mut standing = Vec::new();
+    for (id, text) in Cluster::orders(conn)? {
+        let order = Order::parse(&id, &text)?;
+        let wanted = &order.wanted;
+        if wanted.end != Some(End::Remove) && wanted.retire.is_none() && !wanted.file.is_empty() {
+            let file = wanted.migration(&id)?;
+            standing.push((id, order, file));
+        }
+    }
+    Ok(standing)
+}
