@@ -2,11 +2,13 @@
 
 use std::path::Path;
 
+use rusqlite::Connection;
+
 use super::{Context, output};
 use crate::api::inspect::doctor::describe_action;
 use crate::api::inspect::doctor::shell::word;
 use crate::db::DbError;
-use crate::db::crdt::corrosion::schema::{CreateIndex, created_table};
+use crate::db::crdt::corrosion::schema::{CreateIndex, created_table, is_agents_table};
 use crate::db::crdt::{environment, reader};
 use crate::db::quote::{ident, shown};
 use crate::derived::plan::SchemaStatement;
@@ -53,6 +55,31 @@ pub(super) fn warn_beside_json(context: &Context, id: &str) {
     }
 }
 
+/// The index of `statement`, if the agent would have to build it on an existing table.
+fn find_unbuilt(
+    conn: &Connection,
+    statement: &SchemaStatement,
+) -> Result<Option<CreateIndex>, DbError> {
+    let is_unbuilt = !statement.exists && is_agents_table(conn, &statement.table)?;
+    Ok(CreateIndex::parse(&statement.sql).filter(|_| is_unbuilt))
+}
+
+/// The `statements` as a schema file, with which a reload builds no index while all writers wait.
+pub(super) fn schema_text(
+    context: &Context,
+    statements: &[SchemaStatement],
+) -> Result<String, DbError> {
+    let conn = reader(&context.db)?;
+    let print = |statement: &SchemaStatement| {
+        Ok(match find_unbuilt(&conn, statement)? {
+            Some(index) => format!("-- {};\n", shown(&index.sql)),
+            None if statement.exists => format!("-- already exists\n{}", statement.sql),
+            None => statement.sql.clone(),
+        })
+    };
+    statements.iter().map(print).collect()
+}
+
 /// The next steps for the indexes among the `statements` that `schema` prints.
 pub(super) fn schema_notes(
     context: &Context,
@@ -72,11 +99,12 @@ pub(super) fn schema_notes(
         let steps = pending.iter().filter(is_printed).map(|one| describe(one, context));
         let mut steps: Vec<_> =
             steps.map(|[action, why]| format!("{why}; next: {action}")).collect();
-        let is_unbuilt = steps.is_empty() && !statement.exists && statement.sql.starts_with("-- ");
-        if let Some(index) = own.filter(|_| is_unbuilt) {
+        if steps.is_empty()
+            && let Some(index) = find_unbuilt(&conn, statement)?
+        {
             steps.push(shown(&format!(
-                "index {} is a comment, because the agent would build it while all writers wait; \
-                 to build it online, leave it so for now; next: {}",
+                "index {}: the agent would build it while all writers wait; to build it online, \
+                 leave it out of the schema files for now; next: {}",
                 ident(&index.name),
                 context.command("run")
             )));

@@ -143,13 +143,10 @@ pub fn schema(context: &Context) -> Result<Outcome, Failure> {
     if !notes.is_empty() {
         about["next"] = json!(notes);
     }
-    let text = statements.iter().map(|one| {
-        let note = if one.exists { "-- already exists\n" } else { "" };
-        format!("{note}{}", one.sql)
-    });
     let places = super::agent::schema_places(context, &statements)?;
-    let text = text.chain(places.iter().chain(&notes).map(|note| format!("-- {note}\n")));
-    context.tell_file(&Ending::done(migration.id.as_str()), &about, &text.collect::<String>())
+    let comments: String = places.iter().chain(&notes).map(|note| format!("-- {note}\n")).collect();
+    let text = super::agent::schema_text(context, &statements)? + &comments;
+    context.tell_file(&Ending::done(migration.id.as_str()), &about, &text)
 }
 
 /// The plan, as lines of at most 100 columns.

@@ -119,8 +119,8 @@ fn check_agent_accepts(
 }
 
 /// Makes the statements safe as a schema file. The agent drops every index that does not follow the
-/// last definition of its table, so a table brings its indexes. It would build a new index of an
-/// existing table while all writers wait, so that is a comment until dotfill has built it.
+/// last definition of its table, so a table brings its indexes. An index that exists is spelled as
+/// it is stored, and is a comment while the files must not have it.
 fn fit_indexes(conn: &Connection, statements: &mut [SchemaStatement]) -> Result<(), DbError> {
     let known = list_lines(conn)?;
     let own: Vec<_> = statements.iter().flat_map(|one| CreateIndex::parse_all(&one.sql)).collect();
@@ -142,12 +142,8 @@ fn fit_indexes(conn: &Connection, statements: &mut [SchemaStatement]) -> Result<
             statement.sql.push_str(&others);
             continue;
         };
-        match known.iter().find(|line| is_same(&line.index, &index)) {
-            Some(line) => statement.sql = print(line),
-            None if CrTable::exists(conn, &statement.table)? => {
-                statement.sql = print(&IndexLine { index, is_comment: true });
-            }
-            None => {}
+        if let Some(line) = known.iter().find(|line| is_same(&line.index, &index)) {
+            statement.sql = print(line);
         }
     }
     Ok(())
