@@ -47,6 +47,7 @@ impl Scene {
             "shout.down.sql",
             "spans.sql",
             "notes.sql",
+            "pairs.sql",
             "negate.sql",
             "thin.sql",
             "tokens.sql",

@@ -8,6 +8,8 @@ use crate::program::Program;
 use crate::scene::Scene;
 
 const ROWS: u64 = 12_000;
+/// Without a limit, a fast machine derives so few rows in one transaction, and edits no pages.
+const DERIVE: &str = "--derive --batch-rows-max 3000";
 const FILL: &str = "ALTER TABLE t ADD COLUMN twice INTEGER; UPDATE t SET twice = 2 * n;";
 
 /// The table `t`, after which `rest` has run.
@@ -50,7 +52,7 @@ fn rows_that_are_older_than_a_column_keep_what_sqlite_shows_for_it() {
         UPDATE t SET tags = 'own' WHERE id % 50 = 0; PRAGMA writable_schema = ON;
         UPDATE sqlite_schema SET sql = replace(sql, '''was''', '(json_array())') WHERE name = 't';
         PRAGMA writable_schema = RESET; CREATE INDEX by_tags ON t (tags)";
-    for (ending, flags) in [("", ""), ("WITHOUT ROWID", ""), ("", "--derive")] {
+    for (ending, flags) in [("", ""), ("WITHOUT ROWID", ""), ("", DERIVE)] {
         let (program, report) = run_as_plain(&schema(ending, older), FILL, flags);
         assert!(rows_edited(&report) > ROWS / 2, "{report}");
         assert_eq!(program.ask("SELECT count(tags), sum(size) FROM t NOT INDEXED"), "240|36000.0");
@@ -64,7 +66,7 @@ fn rows_that_are_older_than_a_column_keep_what_sqlite_shows_for_it() {
 #[test]
 fn a_column_with_an_empty_type_name_stores_numbers() {
     let schema = schema("", "ALTER TABLE t ADD COLUMN code \"\"");
-    for flags in ["", "--derive"] {
+    for flags in ["", DERIVE] {
         let sql = "UPDATE t SET code = printf('%d', n) WHERE code IS NULL";
         let (program, _) = run_as_plain(&schema, sql, flags);
         assert_eq!(program.ask("SELECT DISTINCT typeof(code) FROM t"), "integer");
@@ -80,7 +82,7 @@ fn edits_that_sqlite_contradicts_are_not_committed_and_statements_continue() {
         let schema = schema(ending, one_older);
         let (source, _) = run_as_plain(&schema, FILL, "--derive --deltas deltas");
         let apply = format!("apply {}", source.path("deltas").display());
-        for command in ["run m.sql", "run m.sql --derive", &apply] {
+        for command in ["run m.sql", &format!("run m.sql {DERIVE}"), &apply] {
             let program = Program::new(&schema);
             program.write("m.sql", FILL);
             let mut sabotaged = program.command(&format!("{command} --threads 2"));

@@ -34,8 +34,12 @@ fn every_page_is_wrapped_and_whole() {
         };
         let source: Vec<&str> = page.text.lines().filter(|line| !is_mark(line)).collect();
 
+        // The target of a link within the page is not shown.
+        let text = source.join("\n");
+        let parts = text.split("](#").enumerate();
+        let parts = parts.map(|(at, it)| if at == 0 { it } else { it.split_once(')').unwrap().1 });
         let found = words(&shown);
-        for (word, count) in words(&source.join("\n")) {
+        for (word, count) in words(&parts.collect::<Vec<_>>().join(" ")) {
             assert!(found.get(word) >= Some(&count), "{} loses {word:?}:\n{shown}", page.name);
         }
         for line in shown.lines().filter(|line| line.chars().count() > 60) {
