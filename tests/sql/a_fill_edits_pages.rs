@@ -9,7 +9,7 @@ use crate::scene::Scene;
 
 const ROWS: u64 = 12_000;
 /// Without a limit, a fast machine derives so few rows in one transaction, and edits no pages.
-const DERIVE: &str = "--derive --batch-rows-max 3000";
+const DERIVE: &str = "--derive --hold-ms 2";
 const FILL: &str = "ALTER TABLE t ADD COLUMN twice INTEGER; UPDATE t SET twice = 2 * n;";
 
 /// The table `t`, after which `rest` has run.
