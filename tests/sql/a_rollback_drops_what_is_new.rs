@@ -76,6 +76,28 @@ fn what_the_application_has_not_written_takes_few_commits() {
 }
 
 #[test]
+fn a_table_that_is_too_large_for_one_drop_is_freed_afterwards() {
+    let keyed = "CREATE TABLE n (x TEXT PRIMARY KEY, c INT) WITHOUT ROWID; CREATE INDEX i ON n (c);
+                 INSERT INTO n SELECT token, nullif(id % 9, 0) FROM t";
+    for sql in [TABLE, keyed] {
+        let mut scene = scene_of(30_000, "", sql);
+        let before = contents(&scene.db);
+        scene.run();
+        let application = connect(&scene.db);
+        application.execute_batch("SELECT count(*) FROM t").unwrap();
+        scene.options.sql.max_lock = Some(Duration::from_millis(4));
+        let (report, _) = roll_back(&scene, 2000, |_| {});
+        assert_eq!(report.rows_cleared, 30_000, "{sql}");
+        assert_same(&contents(&scene.db), &before, &sql);
+        assert_eq!(scene.read("PRAGMA integrity_check"), "ok");
+        assert_eq!(
+            scene.read("SELECT count(*) FROM sqlite_schema WHERE name GLOB '*btree_*'"),
+            "0"
+        );
+    }
+}
+
+#[test]
 fn the_report_is_that_of_the_batches() {
     for (rows, sql) in [(100, COLUMN), (2100, COLUMN), (100, TABLE), (2100, TABLE)] {
         let scene = scene_of(rows, "", sql);

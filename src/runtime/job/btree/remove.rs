@@ -55,8 +55,10 @@ type BeforeDrop<'b> = &'b mut dyn FnMut(&Connection) -> Result<()>;
 /// Drops a table in the transaction of `before`, which must leave it without triggers and turn foreign keys off. Leaves a
 /// change of the schema to its caller, and the pages to [`finish_drops`].
 pub fn drop_table_after(job: &mut Job<'_>, name: &str, before: BeforeDrop<'_>) -> Result<()> {
+    // Only dotfill's own b-trees are freed where they are. Those of another table go to holders first.
+    let plans_max = if name.starts_with("_dotfill_") { WHOLE_PLANS_MAX } else { 0 };
     let mut outdated = 0;
-    while !try_drop_table(job, name, outdated < WHOLE_PLANS_MAX, before)? {
+    while !try_drop_table(job, name, outdated < plans_max, before)? {
         outdated += 1;
     }
     Ok(())
