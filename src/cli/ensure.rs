@@ -41,7 +41,8 @@ fn apply(changes: &Changes, args: &Ensure, context: &Context) -> Result<Outcome,
 }
 
 /// Runs `status --url`: 0 when all is verified, 5 if a build is running, else 4.
-pub fn status(url: &str, is_mixed: bool, context: &Context) -> Result<Outcome, Failure> {
+pub fn status(url: &str, context: &Context) -> Result<Outcome, Failure> {
+    let is_mixed = matches!(&context.args.command, Command::Status(args) if args.file.mixed);
     with_changes(context, is_mixed, &|changes| inspect(changes, url, context))
 }
 

@@ -22,7 +22,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Runs `status`; with `--watch` again and again until nothing runs.
 pub fn run(args: &control::Status, context: &Context) -> Result<Outcome, Failure> {
     if let Some(url) = args.url.as_ref() {
-        return ensure::status(url, args.file.mixed, context);
+        return ensure::status(url, context);
     }
     let (id, watch) = (context.id_if_any()?, args.watch);
     let reader = StatusReader::open(&context.db)?;
