@@ -99,8 +99,8 @@ pub fn owned(options: &Options) -> Outcome<String> {
     fleet.wait_until_joined()?;
     let last = fleet.nodes.len() - 1;
     services.start(&fleet, last)?;
-    let has_index = |fleet: &mut Fleet| Ok(indexes(&fleet.nodes[last])?.len() == 1);
-    fleet.wait_for(REST_PATIENCE, "the new node to build the index", has_index)?;
+    give(&fleet, "start", &["--nodes", &names(&fleet)])?;
+    ensure(indexes(&fleet.nodes[last])?.len() == 1, "the new node has not built the index")?;
 
     give(&fleet, "remove", &[])?;
     for node in &fleet.nodes {

@@ -77,12 +77,16 @@ fn play(fleet: &mut Fleet, random: &mut Random, table: &str) -> Outcome<()> {
         follow_doctor(fleet, 0, &saved)?;
         program::run(fleet, &fleet.nodes[0], "close", &["--anyway"])?.expect(0)?;
     }
+    // With `auto_vacuum`, the tables that `close` drops give their root pages to the newest index.
+    let closed = indexes(&fleet.nodes[0])?;
+    let has_same_texts = closed.iter().map(|it| &it.0).eq(built.iter().map(|it| &it.0));
+    ensure(has_same_texts, format!("with doctor's steps, {built:?} have become {closed:?}"))?;
     save_schema(fleet, &saved)?;
     fleet.nodes[0].tell(&["reload"])?;
     restart(fleet, 0)?;
     fleet.nodes[0].tell(&["reload"])?;
     let (now, left) = (indexes(&fleet.nodes[0])?, next_steps(fleet, 0)?);
-    ensure(now == built, format!("{built:?} have become {now:?}"))?;
+    ensure(now == closed, format!("{closed:?} have become {now:?}"))?;
     ensure(left.is_empty(), format!("doctor still asks for {left:?}"))
 }
 
