@@ -346,3 +346,21 @@ fn a_rollback_checks_a_table_with_random_keys_without_a_page_for_each_row() {
     assert_eq!(program.ask("SELECT sum(hits), sum(seen), count(*) FROM logins"), "0|1|70000");
     assert!(written < 6 * size, "{written} KiB for {size}");
 }
+
+#[test]
+fn a_rollback_checks_a_table_without_rowid_and_builds_its_index_by_sorting() {
+    let schema = format!(
+        "CREATE TABLE logins (id INT PRIMARY KEY, token TEXT, hits INT, seen INT) WITHOUT ROWID; CREATE TABLE hits (login INT);
+         {} INSERT INTO logins SELECT x, {TOKEN} || printf('%.400c', 'k'), 0, 0 FROM c;
+         CREATE UNIQUE INDEX by_token ON logins (token, token);
+         INSERT INTO hits SELECT id / 2 FROM logins; CREATE INDEX by_login ON hits (login)",
+        series(70_000)
+    );
+    let sql = "UPDATE logins SET hits = c.n FROM (SELECT login, count(*) AS n FROM hits GROUP BY login) AS c WHERE c.login = id";
+    let program = twins(&schema, sql);
+    cost_with(&program, "usual", "run m.sql --reversible");
+    program.ask("UPDATE logins SET seen = 1 WHERE id = 7");
+    let (written, size) = (cost_with(&program, "usual", "rollback m.sql").written, size(&program));
+    assert_eq!(program.ask("SELECT sum(hits), sum(seen), count(*) FROM logins"), "0|1|70000");
+    assert!(written < 5 * size, "{written} KiB for {size}");
+}

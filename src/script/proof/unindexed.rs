@@ -109,16 +109,10 @@ impl BulkWrite {
             (Object::of_table(conn, &self.table)?, format!("main.{}", ident(&self.table)));
         let key = Layout::of_table(conn, &self.table)?.key_kind;
         let appends = self.inserts && conn.has(WHAT, &format!("SELECT 1 FROM {table}"), [])?;
-        let bare = match &objects[..] {
-            [own, _, ..] if !appends && key != KeyKind::WithoutRowid => {
-                let sql = own.sql.as_deref().and_then(|sql| without_keys(sql, key));
-                sql.map(|sql| Object { sql: Some(sql), ..own.clone() })
-            }
-            _ => None,
-        };
-        let Some(bare) = bare else { return write() };
+        let bare = if appends { None } else { self.split(&objects, key) };
+        let Some((bare, rebuilt)) = bare else { return write() };
         let columns = self.columns(conn)?;
-        replace(conn, &objects, &[bare])?;
+        replace(conn, &objects, &bare)?;
         // The key of a STRICT table also refuses NULL.
         if self.columns(conn)? != columns || !checks_each_row(conn, sql) {
             replace(conn, &objects, &objects)?;
@@ -134,7 +128,25 @@ impl BulkWrite {
             .flat_map(|one| &one.sql)
             .any(|sql| sql.to_ascii_lowercase().contains("collate"));
         let threads = if may_collate || self.spares_disk { 0 } else { SORTER_THREADS };
-        reindex(conn, &table, (!self.spares_disk).then_some(rows), threads).map(|()| written)
+        for object in rebuilt {
+            let name = format!("main.{}", ident(&object.name));
+            reindex(conn, &name, (!self.spares_disk).then_some(rows), threads)?;
+        }
+        Ok(written)
+    }
+
+    /// Of a table and its indexes: the schema during the statement, and what `REINDEX` gets afterwards.
+    /// `None` if no index can be left out.
+    fn split(&self, objects: &[Object], key: KeyKind) -> Option<(Vec<Object>, Vec<Object>)> {
+        let [own, _, ..] = objects else { return None };
+        if key != KeyKind::WithoutRowid {
+            let sql = without_keys(own.sql.as_deref()?, key)?;
+            return Some((vec![Object { sql: Some(sql), ..own.clone() }], vec![own.clone()]));
+        }
+        // The definition stays, because a UNIQUE constraint can decide the order of the primary key's b-tree.
+        let is_declared = |one: &Object| one.kind == "table" || one.sql.is_none();
+        let (bare, rebuilt): (Vec<_>, Vec<_>) = objects.iter().cloned().partition(is_declared);
+        (self.inserts && !rebuilt.is_empty()).then_some((bare, rebuilt))
     }
 
     fn columns(&self, conn: &Connection) -> Result<Vec<Vec<db::Datum>>, DbError> {
@@ -145,7 +157,7 @@ impl BulkWrite {
 
 /// `SQLite` sorts runs as large as its cache, and small ones take about a third less time. It merges sixteen in one pass.
 /// Without the number of `rows`, the runs are as large as the memory allows.
-fn reindex(conn: &Connection, table: &str, rows: Option<u64>, threads: u64) -> Result<(), DbError> {
+fn reindex(conn: &Connection, name: &str, rows: Option<u64>, threads: u64) -> Result<(), DbError> {
     const ENTRY_BYTES: u64 = 96;
     let (before, all): (i64, u64) = (conn.setting("cache_size")?, CACHE_KIB.into());
     let run = rows.map_or(u64::MAX, |rows| rows * ENTRY_BYTES / 16 / 1024);
@@ -156,7 +168,7 @@ fn reindex(conn: &Connection, table: &str, rows: Option<u64>, threads: u64) -> R
         all - run * (threads + 1)
     );
     conn.execute_batch(&sizes).doing(WHAT)?;
-    let done = execute(conn, &format!("REINDEX {table}"));
+    let done = execute(conn, &format!("REINDEX {name}"));
     done.and(
         conn.execute_batch(&format!(
             "PRAGMA cache_size = {before}; PRAGMA cache_spill = 1; PRAGMA threads = 0"
