@@ -19,6 +19,7 @@ use crate::db::{self, Sql};
 use crate::job::allowance::Remaining;
 use crate::job::budget::TransactionBudget;
 use crate::job::error::Result;
+use crate::job::pace::Batch;
 use crate::job::session::Committed;
 use crate::job::{Job, restart};
 use crate::runner::conflicts::drain::Drain;
@@ -114,6 +115,17 @@ impl<'r, 'a> Runner<'r, 'a> {
             body(conn, ledger).map(|made| value = Some(made))
         }))?;
         Ok(done.map(|()| value.expect("what was committed has a value")))
+    }
+
+    /// As [`Job::commit`], with the ledger.
+    pub fn commit<T>(
+        &mut self,
+        batch: impl Into<Option<Batch>>,
+        body: impl FnOnce(&Connection, &mut Ledger) -> Result<T>,
+    ) -> Result<T> {
+        self.job.turn()?;
+        let done = self.transact(body)?;
+        Ok(self.job.pace.after_commit(done, batch))
     }
 
     /// Compiled once, and not for each body.

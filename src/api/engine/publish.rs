@@ -129,7 +129,7 @@ fn run_job(
             rows_left: total.saturating_sub(sent.count) + survey.missing.count,
             rows_late: survey.missing.count + survey.inserted.count,
             triggers_removed: publication::has_rule_ended(job.conn(), job.id())?,
-            batches: job.pace.batches(),
+            batches: job.pace.batches,
             seconds: job.started.elapsed().as_secs_f64(),
         })
     })

@@ -60,7 +60,7 @@ impl Job<'_> {
             }))
         };
         let Some(first) = afresh()? else { return Ok(None) };
-        self.pace.finish_gap();
+        self.pace.gap.finish();
 
         // The application usually commits during the gap. Whatever follows from that is also done before the lock.
         let planned = if first.selected_at.is_current(conn) {

@@ -126,12 +126,12 @@ impl<'a> Job<'a> {
     /// Waits until the next batch may be written. Returns how many rows it may have.
     pub fn turn(&mut self) -> Result<u64> {
         let rows = self.turn_without_gap();
-        self.pace.finish_gap();
+        self.pace.gap.finish();
         rows
     }
 
     /// As [`Self::turn`], but returns while the gap for other writers still lasts, so that the caller can prepare its
-    /// batch meanwhile. The caller ends the gap with [`Pace::finish_gap`].
+    /// batch meanwhile. The caller ends the gap with `pace.gap.finish()`.
     pub fn turn_without_gap(&mut self) -> Result<u64> {
         self.pace.before_batch(&mut self.session)
     }
@@ -140,7 +140,7 @@ impl<'a> Job<'a> {
     /// commits meanwhile. The next transaction then finds those pages in the cache, and usually need not read them.
     pub fn read_in_gap<T>(&self, read: impl Fn(&Connection) -> T) -> Result<ReadInGap<T>> {
         let (mut version, mut found) = (self.session.data_version()?, read(self.conn()));
-        self.pace.finish_gap();
+        self.pace.gap.finish();
         let now = self.session.data_version()?;
         if now != version {
             (version, found) = (now, read(self.conn()));
@@ -148,16 +148,24 @@ impl<'a> Job<'a> {
         Ok(ReadInGap { found, version })
     }
 
+    /// Waits for the job's turn, commits `body`, and reports that to the pace as `batch`.
+    pub fn commit<T>(
+        &mut self,
+        batch: impl Into<Option<Batch>>,
+        body: impl FnOnce(&Connection) -> Result<T>,
+    ) -> Result<T> {
+        self.turn()?;
+        let done = self.session.transact(body)?;
+        Ok(self.pace.after_commit(done, batch))
+    }
+
     /// Has `begin` begin snapshots under the write lock, so that all see the same rows. They can be read during the gap.
     pub fn begin_snapshots(
         &mut self,
         begin: &mut dyn FnMut() -> Result<(), DbError>,
     ) -> Result<()> {
-        self.turn()?;
-        let done = self.session.transact(|_| Ok(begin()?));
-        let done = done.map_err(|error| self.explain_interruption(error))?;
-        self.pace.after_commit(done, Batch::BOOKKEEPING);
-        Ok(())
+        let done = self.commit(Batch::BOOKKEEPING, |_| Ok(begin()?));
+        done.map_err(|error| self.explain_interruption(error))
     }
 
     /// Waits for `time`, and ends early with an error if the job is asked to stop.
@@ -229,7 +237,7 @@ impl<'a> Job<'a> {
                 Some(_) => Outcome::Interrupted,
             },
             reason: stop.as_ref().map(Stop::reason).or(report.reason),
-            batches: self.pace.batches(),
+            batches: self.pace.batches,
             paused_seconds: self.pace.paused().as_secs_f64(),
             throttled_seconds: self.pace.throttled().as_secs_f64(),
             wal_bytes_max: self.pace.wal.peak_bytes(),
@@ -281,7 +289,7 @@ impl<'a> Job<'a> {
     /// Leaves the WAL small, and gives the lease back.
     fn leave(&mut self) -> Result<()> {
         let has_writers = self.session.has_seen_writer();
-        self.pace.finish_gap();
+        self.pace.gap.finish();
         let settled = self.pace.settle_wal(&self.session);
         if let Err(error) = self.pulse.stop() {
             self.monitor.warn(&format!("the heartbeat could not be written: {error}"));

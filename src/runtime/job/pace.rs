@@ -89,12 +89,12 @@ pub struct Pace<'a> {
     budget_bytes: Option<u64>,
     /// Set during an attempt that the job can give up.
     pub allowance: Option<super::allowance::Allowance>,
-    pub(super) gap: Gap,
+    pub gap: Gap,
     pages: PageSizer,
     contact: Contact,
     waits: Waits,
     pub(super) spent: Spent,
-    batches: u64,
+    pub batches: u64,
     stop: Option<Stop>,
     reporter: Reporter<'a>,
     /// See [`Self::note_lock`].
@@ -174,11 +174,6 @@ impl<'a> Pace<'a> {
         self.longest_lock = self.longest_lock.max(Some(held));
     }
 
-    /// Batches so far.
-    pub fn batches(&self) -> u64 {
-        self.batches
-    }
-
     /// What the job has written to the database, its WAL and temporary files.
     pub fn bytes_written(&self) -> u64 {
         // The meter counts nothing under a foreign VFS.
@@ -241,7 +236,7 @@ impl<'a> Pace<'a> {
         }
     }
 
-    /// Waits until the next batch may be written, except for [`Self::finish_gap`]. Returns how many rows it may have.
+    /// Waits until the next batch may be written, except for the gap. Returns how many rows it may have.
     ///
     /// # Errors
     /// `RunError::Stopped` if the job is to end.
@@ -322,15 +317,5 @@ impl<'a> Pace<'a> {
     /// A batch of `rows` rows was not written, because it would have been too large.
     pub fn was_too_much(&mut self, rows: u64) {
         self.sizer.was_too_much(rows);
-    }
-
-    /// What is left of the gap after the last batch.
-    pub fn gap_left(&self) -> Duration {
-        self.gap.left()
-    }
-
-    /// Waits until that gap has ended.
-    pub fn finish_gap(&self) {
-        self.gap.finish();
     }
 }

@@ -267,7 +267,7 @@ fn run_stages(
     report.awaits_checkpoint = !wait_until_shortened(db, job)?;
     (report.bytes_after, report.bytes_free) = measure(job.session.conn())?;
     report.bytes_packable = survey::estimate(job.session.conn());
-    (report.bytes_written, report.batches) = (job.pace.bytes_written(), job.pace.batches());
+    (report.bytes_written, report.batches) = (job.pace.bytes_written(), job.pace.batches);
     Ok(())
 }
 

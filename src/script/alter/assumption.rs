@@ -101,13 +101,11 @@ impl Assumption {
 
     /// Begins an empty `log` of exceptions, and then checks all rows.
     pub(super) fn establish(&self, job: &mut Job<'_>, log: &str) -> Result<()> {
-        job.turn()?;
-        let done = job.session.transact(|conn| {
+        job.commit(None, |conn| {
             let create = track::declare_log(log, "unused");
             conn.execute_batch(&format!("DROP TABLE IF EXISTS {log}; {create}")).doing(WHAT)?;
             Ok(self.triggers(log).create(conn)?)
         })?;
-        job.pace.after_commit(done, None);
         require(self.holds(job)?)
     }
 

@@ -77,12 +77,10 @@ impl Numbering {
         });
         let create = track::declare_log(name, &list(columns));
         let index = format!("CREATE INDEX {name}_index ON {name} ({})", list(self.table.keys()));
-        runner.job.turn()?;
-        let done = runner.transact(|conn, _| {
+        runner.commit(None, |conn, _| {
             conn.execute_batch(&format!("{create}; {index}")).doing(WHAT)?;
             Ok(self.triggers().create(conn)?)
         })?;
-        runner.job.pace.after_commit(done, None);
         Ok(())
     }
 

@@ -74,11 +74,9 @@ fn publish_table(runner: &mut Runner<'_, '_>, name: &str) -> Result<()> {
                 ledger.records_made = Some((cells.min(sent + records), cells));
                 Ok(records)
             })?;
-            let job = &mut *runner.job;
-            let records = job.pace.after_commit(
-                done,
-                Batch { bytes: done.value * record_bytes, ..Batch::rows(batch.len() as u64) },
-            );
+            let (job, rows, bytes) =
+                (&mut *runner.job, batch.len() as u64, done.value * record_bytes);
+            let records = job.pace.after_commit(done, Batch { bytes, ..Batch::rows(rows) });
             sent += records;
             job.pace.passed(records);
             if job.pace.is_staged() {

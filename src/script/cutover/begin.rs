@@ -16,7 +16,7 @@ use super::state::{
 };
 use super::tables::CutoverTables;
 use super::verify::drift;
-use super::{clean_up, copy, pace};
+use super::{clean_up, copy};
 use crate::analyse::rehearse::Step;
 use crate::connection::{Equipment, read_clock, set_instant};
 use crate::db::Sql;
@@ -147,7 +147,7 @@ fn continue_stored(
     if has_activity && state::of(runner).version >= initial.version {
         return Ok(());
     }
-    pace::transact(runner.job, |conn| {
+    runner.job.commit(None, |conn| {
         if !has_activity {
             tables.activity.create(conn)?;
         }
@@ -177,8 +177,7 @@ fn begin_new<'c>(
     state.disk_bytes = Some(survey.disk_bytes(conn)?);
     state.filled = drift::find_filled_columns(&tables.logs, conn)?;
     let mut counters = Counters::new(file, &state);
-    runner.job.turn()?;
-    let done = runner.transact(|conn, ledger| {
+    runner.commit(Batch::BOOKKEEPING, |conn, ledger| {
         let is_way_back = crate::reversible::is_way_back(&file.migration.text);
         check_is_free(conn, file.migration.id.as_str(), (ledger, file.steps), &|_| is_way_back)?;
         ledger.renew_witnesses(conn)?;
@@ -195,7 +194,6 @@ fn begin_new<'c>(
         }
         Ok(())
     })?;
-    runner.job.pace.after_commit(done, Batch::BOOKKEEPING);
     if instant::is_compared(file.steps) {
         set_instant(runner.job.conn(), &runner.ledger.now)?;
         runner.job.pace.readers.close_idle();

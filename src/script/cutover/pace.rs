@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use rusqlite::Connection;
-
 use super::slice::input::SliceLimit;
 use super::state;
 use crate::job::Job;
@@ -11,16 +9,6 @@ use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError};
 use crate::job::ordered::Ordered;
 use crate::runner::Runner;
-
-/// Runs one small transaction when it is the job's turn.
-pub(crate) fn transact<T>(
-    job: &mut Job<'_>,
-    body: impl FnOnce(&Connection) -> Result<T>,
-) -> Result<T> {
-    job.turn()?;
-    let done = job.session.transact(body)?;
-    Ok(job.pace.after_commit(done, None))
-}
 
 /// Waits for the job's turn. Returns how many rows the next transaction may have.
 pub(crate) fn next_batch_rows(runner: &mut Runner<'_, '_>) -> Result<usize> {

@@ -173,8 +173,7 @@ impl Pins {
     pub fn store(runner: &mut Runner<'_, '_>, position: usize, frames: &Frames) -> Result<()> {
         let table = runner.ledger.table("pins");
         for (part, some) in frames.chunks(FRAMES).enumerate() {
-            runner.job.turn()?;
-            let done = runner.transact(|conn, _| {
+            runner.commit(None, |conn, _| {
                 if part == 0 {
                     let sql = format!(
                         "CREATE TABLE IF NOT EXISTS {table} (statement TEXT, copy INTEGER, data BLOB);
@@ -185,7 +184,6 @@ impl Pins {
                 let sql = format!("INSERT INTO {table} VALUES (?1, {position}, ?2)");
                 Ok(some.iter().try_for_each(|(digest, frame)| conn.run(WHAT, &sql, (digest, frame)).map(drop))?)
             })?;
-            runner.job.pace.after_commit(done, None);
         }
         Ok(())
     }

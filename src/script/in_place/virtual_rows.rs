@@ -312,11 +312,9 @@ impl<'s> Walk<'s> {
                 self.save(conn, ledger, &mut change, rest)?;
                 Ok(written)
             })?;
-            runner.rows_written += runner
-                .job
-                .pace
-                .after_commit(done, Batch::new(BatchKind::Unsized, rows.len() as u64));
-            runner.job.pace.passed(rows.len() as u64);
+            let batch = Batch::new(BatchKind::Unsized, rows.len() as u64);
+            runner.rows_written += runner.job.pace.after_commit(done, batch);
+            runner.job.pace.passed(batch.rows);
             if rest.is_none() {
                 return Ok(());
             }

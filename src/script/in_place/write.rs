@@ -223,7 +223,7 @@ impl<'w> Writer<'w> {
                 )?;
             }
             if self.queue.is_empty() && has_ended {
-                runner.job.pace.finish_gap();
+                runner.job.pace.gap.finish();
                 self.send_to_verifiers();
                 return Ok(());
             } else if self.queue.is_empty() {
@@ -321,7 +321,7 @@ impl<'w> Writer<'w> {
         let updated = self.batched.driver().filter(|_| matches!(feed, Feed::Update(_)));
         let mut room = usize::try_from(rows).unwrap_or(usize::MAX);
         for piece in &mut self.queue {
-            if room == 0 || runner.job.pace.gap_left().is_zero() {
+            if room == 0 || runner.job.pace.gap.left().is_zero() {
                 break;
             }
             feed.prepare(Some(runner.job.conn()), piece, room, runner.ledger.keeps_undo)?;
@@ -345,7 +345,7 @@ impl<'w> Writer<'w> {
         if !writes_pages {
             self.use_gap(runner, rows)?;
         }
-        runner.job.pace.finish_gap();
+        runner.job.pace.gap.finish();
         self.send_to_verifiers();
         let (timer, options) = (self.set_limits(runner), runner.job.options);
         let changes_before = runner.job.conn().total_changes();
@@ -468,7 +468,7 @@ impl<'w> Writer<'w> {
         }
         self.unsent.extend(stored.records);
         // During the gap, the verifiers would take the core on which a waiting application wakes up.
-        if runner.job.pace.gap_left().is_zero() {
+        if runner.job.pace.gap.left().is_zero() {
             self.send_to_verifiers();
         }
         super::follow::check_settled(runner, self, &written)?;

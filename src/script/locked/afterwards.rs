@@ -195,9 +195,7 @@ fn free_pages(runner: &mut Runner<'_, '_>, pages: Option<u64>) -> Result<()> {
     let mut left = conn.setting::<u64>("freelist_count")?.min(pages.unwrap_or(u64::MAX));
     while left > 0 {
         let sql = format!("PRAGMA incremental_vacuum({})", left.min(PAGES_PER_STEP));
-        runner.job.turn()?;
-        let done = runner.transact(|conn, _| Ok(run_to_end(conn, &sql).doing(WHAT)?))?;
-        runner.job.pace.after_commit(done, None);
+        runner.commit(None, |conn, _| Ok(run_to_end(conn, &sql).doing(WHAT)?))?;
         left = left.saturating_sub(PAGES_PER_STEP);
     }
     Ok(())

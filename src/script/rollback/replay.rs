@@ -200,19 +200,16 @@ fn begin(conn: &Connection, ledger: &mut Ledger, id: &str) -> Result<()> {
 /// Moves the kept records back to the end of the log.
 fn reinstate_in_batches(runner: &mut Runner<'_, '_>) -> Result<()> {
     while runner.ledger.has_kept(runner.job.conn())? {
-        runner.job.turn()?;
-        let done = runner.transact(|conn, ledger| Ok(ledger.reinstate_one(conn)?))?;
-        runner.job.pace.after_commit(done, None);
+        runner.commit(None, |conn, ledger| Ok(ledger.reinstate_one(conn)?))?;
     }
     Ok(())
 }
 
 fn forget_stays_in_batches(runner: &mut Runner<'_, '_>) -> Result<()> {
     loop {
-        runner.job.turn()?;
-        let done = runner
-            .transact(|conn, ledger| Ok(Restorer::forget_stays(conn, ledger, FORGET_ROWS)?))?;
-        if runner.job.pace.after_commit(done, None) < FORGET_ROWS {
+        let forgotten = runner
+            .commit(None, |conn, ledger| Ok(Restorer::forget_stays(conn, ledger, FORGET_ROWS)?))?;
+        if forgotten < FORGET_ROWS {
             return Ok(());
         }
     }

@@ -85,12 +85,10 @@ pub(crate) fn mark_stale_rows(runner: &mut Runner<'_, '_>) -> Result<()> {
         let after = runner.ledger.carried[at].checkpoint.as_deref().and_then(Position::from_text);
         let mut splitter = Splitter::new(&table, MARKED_ROWS, after);
         while let Some(range) = splitter.next_range(runner.job.conn())? {
-            runner.job.turn()?;
-            let done = runner.transact(|conn, ledger| {
+            runner.commit(None, |conn, ledger| {
                 ledger.carried[at].checkpoint = Some(range.through.to_text());
                 Ok(range.run(conn, WHAT, &format!("{insert} FROM {}", table.rows(&range)))?)
             })?;
-            runner.job.pace.after_commit(done, None);
         }
     }
     runner.transact(|_, ledger| {

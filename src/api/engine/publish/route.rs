@@ -82,7 +82,7 @@ impl Route {
             Self::Extension => return publish_locally(job, column, cells, surveyed),
         };
 
-        job.pace.finish_gap();
+        job.pace.gap.finish();
         let fence = job.session.fence()?;
         if fence == Fence::Replaced {
             return Err(RunError::Replaced);

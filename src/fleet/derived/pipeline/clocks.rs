@@ -252,10 +252,8 @@ impl<'s> ClockWriter<'s> {
         let (written, edited) = done.value;
         self.written += written;
         let rows_written = cells.min(self.written / CELLS_PER_ROW - charged);
-        job.pace.after_commit(
-            done,
-            Batch { rows_written, ..Batch::new(BatchKind::Edits(edited), cells) },
-        );
+        let batch = Batch::new(BatchKind::Edits(edited), cells);
+        job.pace.after_commit(done, Batch { rows_written, ..batch });
         job.pace.passed(0);
     }
 }

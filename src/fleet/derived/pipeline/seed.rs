@@ -109,9 +109,7 @@ pub(crate) fn mark_recreated(job: &mut DerivedJob<'_>, subject: &Subject) -> Res
             keys => keys?,
         };
         for batch in keys.chunks(BATCH_KEYS) {
-            job.turn()?;
-            let done = job.session.transact(|conn| Ok(column.mark_dirty(conn, batch)?))?;
-            job.pace.after_commit(done, None);
+            job.commit(None, |conn| Ok(column.mark_dirty(conn, batch)?))?;
         }
         Ok(())
     })?;
@@ -129,9 +127,9 @@ fn seed_rows(
     let rows = job.pace.tuning().batch_rows_max.min(RANGE_ROWS);
     let mut splitter = Splitter::new(table, rows, None);
     while let Some(range) = splitter.next_range(job.conn())? {
-        job.turn()?;
-        let done = job.session.transact(|conn| Ok(seeder.note(conn, &range)?))?;
-        job.pace.after_commit(done, Batch { rows_written: 0, ..Batch::rows(range.rows) });
+        job.commit(Batch { rows_written: 0, ..Batch::rows(range.rows) }, |conn| {
+            Ok(seeder.note(conn, &range)?)
+        })?;
         job.pace.passed(range.rows);
     }
     Ok(())

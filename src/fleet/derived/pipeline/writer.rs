@@ -117,7 +117,7 @@ impl<'w> Writer<'w> {
             }
         }
         job.pace.wal.copy_now();
-        job.pace.finish_gap();
+        job.pace.gap.finish();
         // Values in another table may lie behind the last row.
         let end = self.changes[0].checkpoint_position();
         self.trailing.finish(self.subject.store().map(|_| Range::beyond(end)))
@@ -173,11 +173,11 @@ impl<'w> Writer<'w> {
         } else {
             (input, None)
         };
-        if !job.pace.gap_left().is_zero() && self.subject.store().is_none() {
+        if !job.pace.gap.left().is_zero() && self.subject.store().is_none() {
             // Pages that are read now need not be read under the lock. The transaction reports any error.
             job.read_in_gap(|conn| _ = input.range().count(conn, self.subject.table()))?;
         }
-        job.pace.finish_gap();
+        job.pace.gap.finish();
         if input.is_divisible() {
             let budget = job.pace.budget();
             job.session.within(budget);

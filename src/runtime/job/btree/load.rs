@@ -122,7 +122,7 @@ pub(super) fn load(
             job.pace.end_after_stage(done, total);
         }
     }
-    job.pace.finish_gap();
+    job.pace.gap.finish();
     Ok(loader.feed.checksum)
 }
 

@@ -65,17 +65,17 @@ pub(super) fn turn_of_waiters(waited: Duration, turns: u32) -> Option<Duration> 
 /// The gap after the last transaction. Work outside the lock counts towards it.
 /// A clone is the same gap.
 #[derive(Clone)]
-pub(super) struct Gap<C = SystemClock> {
+pub struct Gap<C = SystemClock> {
     clock: C,
     ends: Arc<Mutex<Duration>>,
 }
 
 impl<C: Clock> Gap<C> {
-    pub fn new(clock: C) -> Self {
+    pub(super) fn new(clock: C) -> Self {
         Self { clock, ends: Arc::default() }
     }
 
-    pub fn begin(&mut self, length: Duration) {
+    pub(super) fn begin(&mut self, length: Duration) {
         *self.ends.lock() = self.now() + length;
     }
 

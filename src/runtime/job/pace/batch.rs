@@ -89,7 +89,7 @@ impl Pace<'_> {
         self.spent.waited.writers += done.waited + gap;
         self.gap.begin(gap);
         if matches!(batch.kind, BatchKind::Rows | BatchKind::Unsized) {
-            self.finish_gap();
+            self.gap.finish();
         }
         done.value
     }

@@ -35,7 +35,7 @@ impl<'a> Reporter<'a> {
             monitor,
             progress: Progress { migration: migration.as_str().to_owned(), ..Progress::default() },
             shown: Instant::now(),
-            rate: RateMeter::new(),
+            rate: RateMeter::default(),
             storing: None,
         }
     }
@@ -71,7 +71,7 @@ impl Pace<'_> {
         let progress = &mut self.reporter.progress;
         (progress.phase, progress.rows_done, progress.rows_total) = (phase, done, total);
         (progress.paused, progress.bottleneck) = (None, None);
-        self.reporter.rate = RateMeter::new();
+        self.reporter.rate = RateMeter::default();
         self.controller.forget_backlog();
         // Each stage starts its own workers.
         if phase != Stage::Preparing && self.has_neighbour() {
@@ -112,29 +112,23 @@ impl Pace<'_> {
 
     /// Counts rows as passed, and shows it now and then.
     pub fn passed(&mut self, rows: u64) {
-        self.reporter.progress.rows_done += rows;
-        // Until they are counted, nothing is said of how many there are.
-        if self.reporter.progress.rows_total > 0
-            && self.reporter.progress.rows_done > self.reporter.progress.rows_total
-        {
-            // Others insert ahead of us: how many are left is not known, and it is not done.
-            self.reporter.progress.rows_total = self.reporter.progress.rows_done + 1;
+        let Progress { rows_done, rows_total, .. } = &mut self.reporter.progress;
+        *rows_done += rows;
+        // Zero means that they are not counted yet. If others insert ahead of the job, it is not done.
+        if (1..*rows_done).contains(rows_total) {
+            *rows_total = *rows_done + 1;
         }
         self.reporter.show(false);
     }
 }
 
 /// Rows per second over about the last two seconds.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct RateMeter {
     samples: std::collections::VecDeque<(Duration, u64)>,
 }
 
 impl RateMeter {
-    fn new() -> Self {
-        Self { samples: std::collections::VecDeque::with_capacity(32) }
-    }
-
     #[expect(clippy::cast_precision_loss, reason = "a rate for people")]
     fn update(&mut self, now: Duration, rows: u64) -> f64 {
         self.samples.push_back((now, rows));

@@ -23,7 +23,7 @@ pub(crate) fn search(runner: &mut Runner<'_, '_>, catch_up: &mut CatchUp<'_>) ->
         // A search returns a limited number of suspects, so those must be cleared before the next one finds others.
         if search == Work::Due
             && !repeat::converge(runner, catch_up, |runner, catch_up| {
-                pace::transact(runner.job, |conn| catch_up.last_round(conn))
+                runner.job.commit(None, |conn| catch_up.last_round(conn))
             })?
         {
             return Ok(false);
@@ -45,7 +45,7 @@ fn find_suspects(
             search = Work::Due;
         }
         if !found.is_empty() {
-            pace::transact(job, |conn| {
+            job.commit(None, |conn| {
                 for values in found.iter() {
                     unique.suspects.add_duplicate(conn, number, values)?;
                 }

@@ -195,7 +195,7 @@ impl<'c> CatchUp<'c> {
         let mut has_more = true;
         while has_more {
             let time = job.pace.budget().time * 3 / 4;
-            has_more = pace::transact(job, |conn| {
+            has_more = job.commit(None, |conn| {
                 let began = Instant::now();
                 while remove_images(self.tables, conn, images, step)? {
                     if began.elapsed() > time {

@@ -6,7 +6,7 @@ use super::CatchUp;
 use super::lag::Lag;
 use super::last_round::{Bounds, LAST_IMAGES};
 use crate::analyse::doubts::Doubt;
-use crate::cutover::{pace, state};
+use crate::cutover::state;
 use crate::job::awaited::Awaited;
 use crate::job::error::Result;
 use crate::job::state::lease::Fence;
@@ -67,7 +67,7 @@ pub(crate) fn converge(
                 return Ok(true);
             }
             lag.note_miss();
-            runner.job.pace.finish_gap();
+            runner.job.pace.gap.finish();
             // The job waits for an application that only writes too much at present.
             attempts += u32::from(left <= LAST_IMAGES);
             left = catch_up.tables.backlog(runner.job.conn())?;
@@ -98,7 +98,7 @@ pub(crate) fn follow(runner: &mut Runner<'_, '_>, catch_up: &mut CatchUp<'_>) ->
         report_lag(runner, lag.warning(start.elapsed()).as_deref())?;
         if round.backlog > 0
             && settled.elapsed() > SETTLE_EVERY
-            && pace::transact(runner.job, |conn| catch_up.last_round(conn))?
+            && runner.job.commit(None, |conn| catch_up.last_round(conn))?
         {
             settled = Instant::now();
         }

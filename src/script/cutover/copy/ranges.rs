@@ -263,7 +263,9 @@ fn place(
     trees.extend(copy_table.fingerprints.iter().map(|one| (one.name.as_str(), &fingerprints[..])));
     let passed: u64 = batches.iter().map(|batch| batch.passed).sum();
     let placing = Placing::prepare(runner.job.conn(), &trees)?;
-    let done = writer.counters.transact(runner, at, |conn, _, tally| {
+    let kind = BatchKind::Placed { bytes: batches.iter().map(Batch::bytes).sum() };
+    let paced = PacedBatch::new(kind, leaves.iter().map(|own| own.rows()).sum());
+    writer.counters.commit(runner, (at, Some(paced)), |conn, _, tally| {
         placing.apply(conn)?;
         for batch in batches {
             tally.add(&batch.counts);
@@ -273,9 +275,6 @@ fn place(
         tally.progress.has_pages = true;
         Ok(())
     })?;
-    let bytes: u64 = batches.iter().map(Batch::bytes).sum();
-    let rows = leaves.iter().map(|own| own.rows()).sum();
-    runner.job.pace.after_commit(done, PacedBatch::new(BatchKind::Placed { bytes }, rows));
     super::count_passed(runner, passed);
     Ok(())
 }
@@ -309,7 +308,8 @@ fn store_range(
         let passed =
             if is_last { result.passed } else { result.passed * end as u64 / total as u64 }
                 - credited;
-        let done = writer.counters.transact(runner, at, |conn, ledger, tally| {
+        let paced = PacedBatch::rows((end - first) as u64);
+        writer.counters.commit(runner, (at, Some(paced)), |conn, ledger, tally| {
             copy_table.append(conn, rows.clone(), (first..end).map(|row| fingerprints.get(row)))?;
             tally.progress.checkpoint = Some(checkpoint.to_text());
             tally.progress.rows_done += passed;
@@ -319,7 +319,6 @@ fn store_range(
             }
             Ok(())
         })?;
-        runner.job.pace.after_commit(done, PacedBatch::rows((end - first) as u64));
         super::count_passed(runner, passed);
         if !file.is_repeatable(copy_table.copy) {
             let range = Range { after, through: checkpoint, rows: 0 };

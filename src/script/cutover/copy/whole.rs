@@ -51,7 +51,7 @@ fn synchronise(
             read_back(runner.job.conn(), runner.job.id(), copy_table, &range, &new)?;
         }
         if is_first || next.is_none() {
-            let done = writer.counters.transact(runner, at, |conn, _, tally| {
+            writer.counters.commit(runner, (at, None), |conn, _, tally| {
                 // A copy that is computed whole skips no row.
                 skipped.remove(conn, at, None)?;
                 if is_first {
@@ -62,7 +62,6 @@ fn synchronise(
                 }
                 Ok(())
             })?;
-            runner.job.pace.after_commit(done, None);
         }
         if is_first {
             super::count_passed(runner, new.len() as u64);

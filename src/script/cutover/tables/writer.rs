@@ -110,10 +110,8 @@ impl<'c> CopyWriter<'c> {
                 Purpose::CatchUp => self.apply_within(conn, at, changes, time),
             })?;
             let count = done.value;
-            match purpose {
-                Purpose::FirstCopy => runner.job.pace.after_commit(done, Batch::rows(count as u64)),
-                Purpose::CatchUp => runner.job.pace.after_commit(done, None),
-            };
+            let batch = matches!(purpose, Purpose::FirstCopy).then(|| Batch::rows(count as u64));
+            runner.job.pace.after_commit(done, batch);
             (changes, transactions) = (&changes[count..], transactions + 1);
             if self.has_indexes
                 && (changes.is_empty() || transactions % search_index::SEGMENTS_BEFORE_MERGE == 0)
@@ -185,12 +183,11 @@ impl<'c> CopyWriter<'c> {
             return Ok(());
         }
         let counters = self.counters.clone();
-        self.counters.transact(runner, at, |conn, ledger, tally| {
+        self.counters.commit(runner, (at, None), |conn, ledger, tally| {
             counters.count_skipped(conn, at, -list.remove(conn, at, Some(keys))?)?;
             counters.count_skipped(conn, at, skipped.len().try_into().unwrap_or(0))?;
             Ok(list.add(conn, ledger, at, tally.heading, skipped)?)
-        })?;
-        Ok(())
+        })
     }
 }
 

@@ -162,8 +162,7 @@ fn list(
         if keys.is_empty() {
             continue;
         }
-        runner.job.turn()?;
-        let done = runner.transact(|conn, ledger| {
+        runner.commit(None, |conn, ledger| {
             for key in keys {
                 let reason = "it was inserted since, and may have the new form".to_owned();
                 let (table, key) = (table.name.clone(), key.to_string());
@@ -172,7 +171,6 @@ fn list(
             }
             Ok(())
         })?;
-        runner.job.pace.after_commit(done, None);
     }
     Ok(())
 }

@@ -4,7 +4,6 @@
 //! The table `answers` has the blocks of [`crate::function::Remembered::take_unsaved`].
 
 use crate::cutover::begin::Origin;
-use crate::cutover::pace;
 use crate::cutover::slice::SliceRunner;
 use crate::cutover::state::{self, State};
 use crate::db::{self, Doing, Sql};
@@ -45,7 +44,7 @@ impl<'c> Answers<'c> {
         }
         let table = &self.table;
         while let Some(block) = self.functions.take_unsaved()? {
-            pace::transact(runner.job, |conn| {
+            runner.job.commit(None, |conn| {
                 conn.execute_batch(&format!("CREATE TABLE IF NOT EXISTS {table} (data)"))
                     .doing(WHAT)?;
                 Ok(conn.run(WHAT, &format!("INSERT INTO {table} VALUES (?1)"), [block])?)

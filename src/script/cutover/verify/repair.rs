@@ -8,7 +8,6 @@ use typed_index_collections::TiVec;
 use crate::cutover::analyse::file::PlannedFile;
 use crate::cutover::analyse::plan::{CopyLayout, CopyPlan};
 use crate::cutover::catch_up::CatchUp;
-use crate::cutover::pace;
 use crate::cutover::special::assigned_ids;
 use crate::cutover::state::{self, Verification};
 use crate::cutover::tables::rows::RowBuffer;
@@ -97,10 +96,10 @@ pub(super) fn list_differences(
     forget_differences(runner)?;
     let table = differences_table(runner.ledger.n);
     let create = format!("CREATE TABLE {table} (line, table_name, key, reason)");
-    pace::transact(runner.job, |conn| Ok(conn.execute_batch(&create).doing(WHAT)?))?;
+    runner.job.commit(None, |conn| Ok(conn.execute_batch(&create).doing(WHAT)?))?;
     let insert = format!("INSERT INTO {table} VALUES (?1, ?2, ?3, ?4)");
     let mut store = |rows: Vec<(usize, String, String, String)>| {
-        pace::transact(runner.job, |conn| {
+        runner.job.commit(None, |conn| {
             Ok(rows.into_iter().try_for_each(|row| conn.run(WHAT, &insert, row).map(drop))?)
         })
     };

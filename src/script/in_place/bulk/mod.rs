@@ -264,15 +264,13 @@ impl Fill {
         twin.name = aside::twin(&runner.ledger);
         let removals = Removals::all(conn, writer.batched, &table, &twin.name)?;
         let fill = Self { table, twin, storage, removals };
-        runner.job.turn()?;
-        let done = runner.transact(|conn, ledger| {
+        runner.commit(None, |conn, ledger| {
             let position = ledger.done.len();
             let earlier = ledger.fill_attempts.filter(|(at, _)| *at == position);
             ledger.fill_attempts = Some((position, earlier.map_or(0, |(_, count)| count) + 1));
             ledger.void_after = Some(ledger.last_record(conn)?);
             Ok(fill.create(conn)?)
         })?;
-        runner.job.pace.after_commit(done, None);
         for (index, own) in fill.indexes().iter().zip(&fill.storage.indexes) {
             if !btree::can_build(runner.job, index)? {
                 return Err(declined(&format!(

@@ -336,10 +336,7 @@ fn delete_patched(
     let is_patched = tables.is_patched(&name, &identity);
     while let Some(range) = ranges.next_range(runner.job.conn())? {
         let sql = format!("DELETE FROM {name} WHERE {} AND {is_patched}", twin.scan.within(&range));
-        runner.job.turn()?;
-        let delete = |conn: &Connection| Ok(range.run(conn, WHAT, &sql)?);
-        let done = runner.job.session.transact(delete)?;
-        runner.job.pace.after_commit(done, None);
+        runner.job.commit(None, |conn| Ok(range.run(conn, WHAT, &sql)?))?;
     }
     Ok(())
 }

@@ -167,10 +167,7 @@ impl Replay<'_> {
             }
         }
         alter::clean_up(runner)?;
-        runner.job.turn()?;
-        let done =
-            runner.transact(|conn, ledger| self.undo_schema(conn, ledger, first_id, None))?;
-        runner.job.pace.after_commit(done, None);
+        runner.commit(None, |conn, ledger| self.undo_schema(conn, ledger, first_id, None))?;
         Ok(self.restorer.read_schema_again(runner.job.conn())?)
     }
 

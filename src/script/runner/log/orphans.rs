@@ -93,10 +93,7 @@ pub(crate) fn note_missing_parents(
                 reason: serde_json::to_string(part).unwrap_or_default(),
                 matches: None,
             };
-            runner.job.turn()?;
-            let done =
-                runner.transact(|conn, ledger| Ok(ledger.leave(conn, MISSING_PARENTS, &row)?))?;
-            runner.job.pace.after_commit(done, None);
+            runner.commit(None, |conn, ledger| Ok(ledger.leave(conn, MISSING_PARENTS, &row)?))?;
         }
     }
     runner.ledger.missing_parents.extend(found);

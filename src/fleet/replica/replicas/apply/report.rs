@@ -139,7 +139,7 @@ impl ApplyReport {
         let row = MigrationRow::read(job.conn(), &self.migration)?;
         self.rows_unchanged = self.rows_right.saturating_sub(self.rows_written + self.rows_dirty);
         self.phase = row.map_or_else(String::new, |row| row.phase.to_string());
-        self.batches = job.pace.batches();
+        self.batches = job.pace.batches;
         self.wal_bytes_max = job.pace.wal.peak_bytes();
         self.paused_seconds = job.pace.paused().as_secs_f64();
         self.throttled_seconds = job.pace.throttled().as_secs_f64();

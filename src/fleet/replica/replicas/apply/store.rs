@@ -427,7 +427,7 @@ impl Store<'_, '_, '_> {
         while self.unjudged > 0 {
             self.judge_next()?;
         }
-        self.apply.job.pace.finish_gap();
+        self.apply.job.pace.gap.finish();
         Ok(())
     }
 }

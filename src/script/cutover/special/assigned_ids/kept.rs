@@ -122,7 +122,7 @@ impl KeptIds {
     pub fn commit(&self, job: &mut Job<'_>) -> Result<()> {
         // Each of these ids is on another page.
         for ids in self.fresh().chunks(64) {
-            pace::transact(job, |conn| Ok(self.write(conn, ids)?))?;
+            job.commit(None, |conn| Ok(self.write(conn, ids)?))?;
             let fresh = &mut self.known.lock().fresh;
             for (name, id) in ids {
                 if fresh.get(name) == Some(id) {
@@ -297,7 +297,7 @@ pub(crate) fn keep(job: &mut Job<'_>, slices: &SliceRunner<'_>) -> Result<()> {
             "DELETE FROM {0} WHERE numbering = ?1 AND row IN (SELECT row FROM {0} WHERE numbering = ?1 LIMIT {BATCH_IDS})",
             kept_ids.name()
         );
-        while pace::transact(job, |conn| Ok(conn.run(WHAT, &sql, [n])?))? > 0 {}
+        while job.commit(None, |conn| Ok(conn.run(WHAT, &sql, [n])?))? > 0 {}
         let copies: Vec<_> =
             plan.copies.iter().filter(|copy| copy.object == plan.numberings[n].object).collect();
         // The file runs on all rows, and stops before the first statement that reads these ids.
@@ -305,7 +305,7 @@ pub(crate) fn keep(job: &mut Job<'_>, slices: &SliceRunner<'_>) -> Result<()> {
         let counter = counter(&slice, &plan.numberings[n].table)?;
         let highest = store_ids(job, kept_ids, n, &slice)?.max(counter);
         kept_ids.known.lock().highest.push(highest);
-        pace::transact(job, |conn| Ok(kept_ids.write(conn, &[])?))?;
+        job.commit(None, |conn| Ok(kept_ids.write(conn, &[])?))?;
     }
     Ok(())
 }
@@ -321,6 +321,6 @@ fn store_ids(job: &mut Job<'_>, kept_ids: &KeptIds, n: usize, slice: &Connection
             ids.by_ref().take(BATCH_IDS / 2).collect::<rusqlite::Result<_>>().doing(WHAT)?;
         let Some(last) = batch.iter().map(|(_, id)| *id).max() else { return Ok(highest) };
         highest = highest.max(last);
-        pace::transact(job, |conn| Ok(kept_ids.write(conn, &batch)?))?;
+        job.commit(None, |conn| Ok(kept_ids.write(conn, &batch)?))?;
     }
 }

@@ -26,7 +26,6 @@ use crate::cutover::tables::writer::Purpose;
 use crate::db::{DbError, Sql};
 use crate::job::error::Result;
 use crate::job::pace::Batch;
-use crate::job::session::Committed;
 use crate::job::state::{ChangeRow, Phase, next_change_number};
 use crate::lineage::index_types::{CopyId, StepId};
 use crate::locked;
@@ -90,13 +89,13 @@ impl<'c> Counters<'c> {
         Ok(())
     }
 
-    /// Runs `body` in a transaction that also saves the progress of a copy and the counters of its statements.
-    pub fn transact(
+    /// Commits `body` as `batch`, with the progress of a copy and the counters of its statements.
+    pub fn commit(
         &mut self,
         runner: &mut Runner<'_, '_>,
-        at: CopyId,
+        (at, batch): (CopyId, Option<Batch>),
         body: impl FnOnce(&Connection, &Ledger, &mut Tally) -> Result<()>,
-    ) -> Result<Committed<()>> {
+    ) -> Result<()> {
         let (PlannedFile { plan, steps, .. }, mut next) = (self.file, self.clone());
         let last = plan.last_step(&plan.copies[at]);
         let heading = Heading {
@@ -128,7 +127,8 @@ impl<'c> Counters<'c> {
             Ok(())
         })?;
         self.adopt(runner, next);
-        Ok(done)
+        runner.job.pace.after_commit(done, batch);
+        Ok(())
     }
 
     pub fn update_progress(
@@ -137,25 +137,21 @@ impl<'c> Counters<'c> {
         at: CopyId,
         change: impl FnOnce(&mut CopyProgress),
     ) -> Result<()> {
-        let done = self.transact(runner, at, |_, _, tally| {
+        self.commit(runner, (at, Some(Batch::BOOKKEEPING)), |_, _, tally| {
             change(&mut tally.progress);
             Ok(())
-        })?;
-        runner.job.pace.after_commit(done, Batch::BOOKKEEPING);
-        Ok(())
+        })
     }
 
     /// Forgets the checkpoint and the counts of a copy that stores no rows.
     pub fn start_again(&mut self, runner: &mut Runner<'_, '_>, at: CopyId) -> Result<()> {
         let totals = Some(vec![0; self.file.steps.len()].into());
-        let done = self.transact(runner, at, |_, _, tally| {
+        self.commit(runner, (at, None), |_, _, tally| {
             let progress = &mut tally.progress;
             (progress.checkpoint, progress.is_copied, progress.rows_done) = (None, false, 0);
             tally.totals = totals;
             Ok(())
-        })?;
-        runner.job.pace.after_commit(done, None);
-        Ok(())
+        })
     }
 
     /// Records that a copy is about to get the rows of a `slice` that has all of them.
@@ -206,12 +202,11 @@ impl<'c> Counters<'c> {
             let Some(table) = emptied_table(plan, steps, step) else { continue };
             if row.counters.rows_written == 0 {
                 let rows = table.count_rows(runner.job.conn())?;
-                let done = self.transact(runner, copy, |_, _, tally| {
+                self.commit(runner, (copy, None), |_, _, tally| {
                     tally.written = vec![0; steps.len()].into();
                     tally.written[step] = rows;
                     Ok(())
                 })?;
-                runner.job.pace.after_commit(done, None);
             }
         }
         Ok(())

@@ -204,7 +204,7 @@ pub(crate) fn when_complete(
     then: &mut dyn FnMut(&Connection) -> Result<()>,
 ) -> Result<bool> {
     repeat::converge(runner, catch_up, |runner, catch_up| {
-        pace::transact(runner.job, |conn| {
+        runner.job.commit(None, |conn| {
             let is_complete = catch_up.last_round(conn)?;
             if is_complete {
                 then(conn)?;

@@ -116,11 +116,11 @@ fn save_checkpoints(
         pace::await_next(runner.job, checked)?;
         let Some(range) = checked.next().transpose()? else { return Ok(()) };
         runner.job.turn()?;
-        let done = writer.counters.transact(runner, at, |_, _, tally| {
+        let batch = Batch::new(BatchKind::Unsized, range.rows);
+        writer.counters.commit(runner, (at, Some(batch)), |_, _, tally| {
             tally.pass_unchanged(&range, steps);
             Ok(())
         })?;
-        runner.job.pace.after_commit(done, Batch::new(BatchKind::Unsized, range.rows));
         copy::count_passed(runner, range.rows);
     }
 }

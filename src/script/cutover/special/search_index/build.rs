@@ -62,7 +62,7 @@ pub(crate) fn build_all(
         for inner in FTS5_TABLES {
             load_inner(runner.job, slices, &private, copy_table, inner)?;
         }
-        pace::transact(runner.job, |conn| Ok(assemble(conn, copy_table, search)?))?;
+        runner.job.commit(None, |conn| Ok(assemble(conn, copy_table, search)?))?;
     }
     Ok(())
 }
@@ -78,9 +78,7 @@ fn load_inner(
     let (from, to) = (format!("{PRIVATE}_{inner}"), loaded(copy_table, inner));
     let Some(sql) = db::definition(private, "table", &from)? else { return Ok(()) };
     btree::drop_table(job, &to)?;
-    pace::transact(job, |conn| {
-        Ok(conn.execute_batch(&sql.replacen(&from, &to, 1)).doing(WHAT)?)
-    })?;
+    job.commit(None, |conn| Ok(conn.execute_batch(&sql.replacen(&from, &to, 1)).doing(WHAT)?))?;
     let mut select = private.prepare(&format!("SELECT * FROM {from}")).doing(WHAT)?;
     let columns = select.column_count();
     let (inserts, mut all) =
