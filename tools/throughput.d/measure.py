@@ -1,8 +1,9 @@
-"""Measures a backfill with default flags beside a writer of 100 updates a second. Prints medians as a Markdown table.
+"""Measures jobs beside a writer of 100 updates a second, and prints a Markdown table.
 
-The rival is the plain SQL in one transaction, with no writer beside it. Every result of dotfill is compared with the
-expression, and the last one is checked by `dotfill verify` and `PRAGMA integrity_check`. The databases are kept for the
-next call. $PYTHON must load SQLite extensions, and its SQLite is the rival's, so it should be a recent one.
+The rival is the plain SQL in one transaction, with no writer beside it. The waits of all rounds are pooled, and the other
+figures are medians. Every result of dotfill is checked by a query, and the last one by `dotfill verify` and
+`PRAGMA integrity_check`. The databases are kept for the next call. $PYTHON must load SQLite extensions, and its SQLite is
+the rival's, so it should be a recent one. Bytes are counted only on Linux.
 
 With --cores it prints the speed on each number of emulated cores instead. That needs Linux, and uses one real core.
 """
@@ -19,11 +20,11 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor
-from dataclasses import dataclass, fields
+from dataclasses import dataclass
 from pathlib import Path
 
 from emulator import Emulator, Machine, emulate, read_own_clock
-from scenes import SCENES, Scene
+from scenes import BACKFILLS, SCENES, SHAPES, Scene
 
 ROOT = Path(__file__).resolve().parents[2]
 WRITER = Path(__file__).with_name("writer.py")
@@ -32,16 +33,29 @@ IDLE_SECONDS = 2
 
 
 @dataclass(frozen=True)
+class Cost:
+    """What a job or its rival has taken."""
+
+    seconds: float
+    written: int
+    memory_mib: float = 0
+
+
+@dataclass(frozen=True)
 class Round:
     """The figures of one round."""
 
-    seconds: float
-    speed: float
-    p99_ms: float
-    longest_ms: float
-    idle_p99_ms: float
-    memory_mib: float
-    change_records: float
+    plain: Cost
+    ours: Cost
+    waits: list[float]
+    idle_waits: list[float]
+    change_records: int
+
+
+def count_written_bytes(pid: int) -> int:
+    """What a process has passed to `write`. It must not be reaped yet."""
+    counters = Path(f"/proc/{pid}/io")
+    return int(counters.read_text().split("wchar:")[1].split()[0]) if counters.exists() else 0
 
 
 @dataclass(frozen=True)
@@ -78,79 +92,86 @@ class Bench:
         query = "SELECT count(*) FROM hosts__crsql_clock WHERE col_name = 'added' AND +db_version > 0"
         return int(self.ask(query)) if self.scene.is_replicated else 0
 
-    def time_plain_sql(self, sends_changes: bool, clock: Callable[[], float] = time.monotonic) -> float:
-        self.restore()
-        start = clock()
+    def run_plain_sql(self, sql: str, clock: Callable[[], float]) -> Cost:
+        start, written = clock(), count_written_bytes(os.getpid())
         with self.scene.connect(self.db, self.crsqlite) as conn:
-            sql = self.scene.plain_sql(sends_changes=sends_changes)
             conn.executescript(f"PRAGMA cache_size = -65536; BEGIN; {sql} COMMIT")
-        return clock() - start
+        return Cost(clock() - start, count_written_bytes(os.getpid()) - written)
 
-    def call(self, command: str, flags: list[str], machine: Machine = REAL) -> float:
-        """Runs dotfill, and returns its peak memory in MiB."""
-        file = self.db.with_name("added.sql")
+    def time_rival(self, sends_changes: bool, clock: Callable[[], float] = time.monotonic) -> Cost:
+        self.restore()
+        cost = self.run_plain_sql(self.scene.plain_sql(sends_changes=sends_changes), clock)
+        return self.run_plain_sql(self.scene.plain_rollback, clock) if self.scene.plain_rollback else cost
+
+    def call(self, command: str, flags: list[str], machine: Machine = REAL) -> Cost:
+        file = self.db.with_name("job.sql")
         file.write_text(self.scene.migration())
         words = [str(self.dotfill), command, str(file), "--db", str(self.db), "--quiet", *flags]
+        start, written = time.monotonic(), 0
         with subprocess.Popen([*machine.launcher, *words], stdout=subprocess.DEVNULL) as process:
+            if sys.platform == "linux":
+                os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)
+                written = count_written_bytes(process.pid)
             _, status, usage = os.wait4(process.pid, 0)
         if status:
             sys.exit(f"error: `dotfill {command}` has failed")
-        return usage.ru_maxrss / 1024
+        return Cost((time.monotonic() - start) / machine.slowdown, written, usage.ru_maxrss / 1024)
 
     @contextlib.contextmanager
     def writer(self, machine: Machine = REAL) -> Iterator[list[float]]:
-        """Runs the writer during a block. Afterwards the list has its sorted waits."""
+        """Runs the writer during a block. Afterwards the list has its waits."""
         words = [*machine.launcher, sys.executable, "-B", str(WRITER), self.job, str(self.db), str(self.crsqlite)]
         with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
             assert process.stdout
             process.stdout.readline()
             waits: list[float] = []
-            time.sleep(0.3)
             yield waits
-            waits += sorted(map(float, process.communicate()[0].split()))
+            waits += map(float, process.communicate()[0].split())
         if process.returncode:
             sys.exit("error: the writer has failed")
 
-    def time_job(self, worker: ProcessPoolExecutor, machine: Machine = REAL) -> tuple[float, float, list[float]]:
-        """Returns the seconds of the job, its memory in MiB, and the writer's waits."""
+    def time_job(self, worker: ProcessPoolExecutor, machine: Machine = REAL) -> tuple[Cost, list[float]]:
+        """Also returns the writer's waits."""
+        command, flags = "run", [*self.scene.flags, *self.flags]
+        if self.scene.plain_rollback:
+            self.call(command, flags)
+            command, flags = "rollback", []
         with self.writer(machine) as waits:
-            start = time.monotonic()
-            memory_mib = self.call("run", self.flags, machine)
-            seconds = (time.monotonic() - start) / machine.slowdown
-        if worker.submit(self.ask, f"SELECT count(*) FROM hosts WHERE added IS NOT {self.scene.value}").result():
+            cost = self.call(command, flags, machine)
+        if worker.submit(self.ask, f"SELECT EXISTS ({self.scene.wrong})").result():
             sys.exit("error: dotfill has left wrong values")
-        return seconds, memory_mib, waits
+        return cost, waits
 
     def play_round(self, worker: ProcessPoolExecutor) -> Round:
-        plain_seconds = worker.submit(self.time_plain_sql, False).result()
+        plain = worker.submit(self.time_rival, False).result()
         self.restore()
         with self.writer() as idle:
             time.sleep(IDLE_SECONDS)
-        seconds, memory_mib, waits = self.time_job(worker)
-        records = worker.submit(self.count_change_records).result()
-        return Round(seconds, plain_seconds / seconds, p99(waits), waits[-1], p99(idle), memory_mib, records)
+        ours, waits = self.time_job(worker)
+        return Round(plain, ours, waits, idle, worker.submit(self.count_change_records).result())
 
     def play_emulated_round(self, worker: ProcessPoolExecutor, emulator: Emulator, cores: list[int]) -> list[float]:
         """Returns the speed on each number of cores. The plain SQL has one thread, so it needs no emulation."""
-        plain_seconds, speeds = worker.submit(self.time_plain_sql, False, read_own_clock).result(), []
+        plain, speeds = worker.submit(self.time_rival, False, read_own_clock).result(), []
         for count in cores:
             self.restore()
             with emulator.require_spare_time():
-                speeds.append(plain_seconds / self.time_job(worker, emulator.machine(count))[0])
+                speeds.append(plain.seconds / self.time_job(worker, emulator.machine(count))[0].seconds)
         return speeds
 
     def check_file(self, worker: ProcessPoolExecutor) -> None:
-        self.call("verify", [])
+        if not self.scene.plain_rollback:
+            self.call("verify", [])
         if (verdict := worker.submit(self.ask, "PRAGMA integrity_check(1)").result()) != "ok":
             sys.exit(f"error: dotfill has damaged the file: {verdict}")
 
 
 def p99(waits: list[float]) -> float:
-    return waits[len(waits) * 99 // 100]
+    return sorted(waits)[len(waits) * 99 // 100]
 
 
 def prepare(name: str, args: argparse.Namespace, worker: ProcessPoolExecutor) -> Bench:
-    original = args.work / f"{name}-{args.rows}.db"
+    original = args.work / f"{SCENES[name].layout}-{args.rows}.db"
     bench = Bench(name, args.dotfill.resolve(), args.crsqlite, original, args.flags.split())
     if not original.exists():
         unfinished = args.work / "unfinished.db"
@@ -165,27 +186,33 @@ def measure(name: str, args: argparse.Namespace, worker: ProcessPoolExecutor) ->
     bench = prepare(name, args, worker)
     rounds = [bench.play_round(worker) for _ in range(args.repeat)]
     bench.check_file(worker)
-    median = Round(*(statistics.median(getattr(one, field.name) for one in rounds) for field in fields(Round)))
-    records = f"{median.change_records:,.0f}" if bench.scene.is_replicated else ""
+    waits = [wait for one in rounds for wait in one.waits]
+    idle_waits = [wait for one in rounds for wait in one.idle_waits]
+
+    def median(figure: Callable[[Round], float]) -> float:
+        return statistics.median(map(figure, rounds))
+
+    records = f"{median(lambda one: one.change_records):,.0f}" if bench.scene.is_replicated else ""
     if bench.scene.is_replicated and args.update:
-        worker.submit(bench.time_plain_sql, True).result()
+        worker.submit(bench.time_rival, True).result()
         records += f" ({worker.submit(bench.count_change_records).result():,})"
     cells = [
         name,
-        f"{args.rows / median.seconds:,.0f}",
-        f"{median.speed:.2f}x",
-        f"{median.p99_ms:.1f} ({median.idle_p99_ms:.1f})",
-        f"{median.longest_ms:.0f}",
-        f"{median.memory_mib:.0f}",
+        f"{args.rows / median(lambda one: one.ours.seconds):,.0f}",
+        f"{median(lambda one: one.plain.seconds / one.ours.seconds):.2f}x",
+        f"{median(lambda one: one.ours.written / one.plain.written):.1f}x" if rounds[0].plain.written else "",
+        f"{p99(waits):.1f} ({p99(idle_waits):.1f})",
+        f"{max(waits):.0f}",
+        f"{median(lambda one: one.ours.memory_mib):.0f}",
         records,
     ]
     return f"| {' | '.join(cells)} |"
 
 
 def print_table(args: argparse.Namespace, worker: ProcessPoolExecutor) -> None:
-    print("| job | rows/s | speed | p99, ms (no job) | longest, ms | MiB | change records (`UPDATE`) |")
-    print("|---|--:|--:|--:|--:|--:|--:|", flush=True)
-    for name in args.jobs or SCENES:
+    print("| job | rows/s | speed | written | p99, ms (no job) | longest, ms | MiB | change records (`UPDATE`) |")
+    print("|---|--:|--:|--:|--:|--:|--:|--:|", flush=True)
+    for name in args.jobs:
         print(measure(name, args, worker), flush=True)
 
 
@@ -194,7 +221,7 @@ def print_scaling(args: argparse.Namespace, worker: ProcessPoolExecutor) -> None
     with emulate(args.work, args.patience) as emulator:
         print(*map(emulator.check, args.cores), "", sep="\n")
         print(f"| emulated cores | {' | '.join(map(str, args.cores))} |\n|---|{'--:|' * len(args.cores)}", flush=True)
-        for name in args.jobs or SCENES:
+        for name in args.jobs:
             bench = prepare(name, args, worker)
             rounds = [bench.play_emulated_round(worker, emulator, args.cores) for _ in range(args.repeat)]
             bench.check_file(worker)
@@ -217,7 +244,8 @@ def counts(text: str) -> list[int]:
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="tools/throughput", description=__doc__)
-    parser.add_argument("jobs", nargs="*", metavar="JOB", help=f"{', '.join(SCENES)}; all by default")
+    parser.add_argument("jobs", nargs="*", metavar="JOB", help=f"{', '.join(SCENES)}; the first five by default")
+    parser.add_argument("--shapes", action="store_true", help="measure all the other jobs by default")
     parser.add_argument("--rows", type=positive, default=1_000_000)
     parser.add_argument("--repeat", type=positive, default=5, help="the number of rounds")
     parser.add_argument("--update", action="store_true", help="also count the change records of an ordinary UPDATE")
@@ -229,6 +257,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--crsqlite", type=Path, help="the extension; by default that of tools/crsqlite")
     parser.add_argument("--work", type=Path, default=ROOT / "target/throughput", help="the folder of the databases")
     args = parser.parse_args()
+    args.jobs = args.jobs or list(SHAPES if args.shapes else BACKFILLS)
     if unknown := set(args.jobs) - set(SCENES):
         parser.error(f"there is no job {min(unknown)}; choose from {', '.join(SCENES)}")
     if args.chart and not (args.cores and args.chart.parent.is_dir()):

@@ -3,7 +3,7 @@
 import contextlib
 import sqlite3
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 COLUMNS = """
@@ -19,31 +19,45 @@ IMAGE = "json_extract(spec, '$.image')"
 SUMMARY = """(
     SELECT strftime('%Y-%W ', started, 'unixepoch') || group_concat(key || '=' || upper(value), ' ' ORDER BY key)
     FROM json_each(spec))"""
+YEAR = "strftime('%Y', started, 'unixepoch')"
+SETTINGS = "SELECT hosts.id, key, value FROM hosts, json_each(spec)"
+# The first 50,000 rows.
+IS_OLD = "started <= 1700250000"
 SILENCE = "SELECT crsql_internal_sync_bit(1);"
 
 
 @dataclass(frozen=True)
 class Scene:
-    """A job that gives the table `hosts` the column `added`."""
+    """A job on the table `hosts`."""
 
     # What the chart calls the job.
     label: str
-    value: str
+    sql: str
+    # A query that finds the rows which the job has left wrong.
+    wrong: str
+    flags: tuple[str, ...] = ()
+    # If this is set, the rollback is measured instead of the run, and this is its rival.
+    plain_rollback: str = ""
     is_replicated: bool = False
     # Corrosion's tables have no rowids, and its files have pointer maps.
     has_corrosion_layout: bool = False
+    has_service_index: bool = False
+
+    @property
+    def layout(self) -> str:
+        """Scenes with the same layout share a database."""
+        parts = {"crr": self.is_replicated, "corrosion": self.has_corrosion_layout, "indexed": self.has_service_index}
+        return "-".join(["hosts", *(name for name, applies in parts.items() if applies)])
 
     def migration(self) -> str:
-        header = "-- dotfill: derive\n" if self.is_replicated else ""
-        return f"{header}ALTER TABLE hosts ADD COLUMN added TEXT;\nUPDATE hosts SET added = {self.value};\n"
+        return ("-- dotfill: derive\n" if self.is_replicated else "") + self.sql
 
     def plain_sql(self, *, sends_changes: bool) -> str:
         """Without `sends_changes`, this is the least SQL that leaves the same rows and clock rows as dotfill."""
         if not self.is_replicated:
-            return self.migration()
-        add = """SELECT crsql_begin_alter('hosts'); ALTER TABLE hosts ADD COLUMN added TEXT;
-                 SELECT crsql_commit_alter('main', 'hosts', 1);"""
-        update = f"UPDATE hosts SET added = {self.value};"
+            return self.sql
+        alter, update = self.sql.splitlines()
+        add = f"SELECT crsql_begin_alter('hosts'); {alter} SELECT crsql_commit_alter('main', 'hosts', 1);"
         clocks = "INSERT INTO hosts__crsql_clock SELECT __crsql_key, 'added', 0, 0, 0, 0, '0' FROM hosts__crsql_pks;"
         return add + (update if sends_changes else SILENCE + update + clocks)
 
@@ -80,13 +94,45 @@ class Scene:
                         FROM hosts__crsql_pks NOT INDEXED
                         CROSS JOIN (VALUES ('checks', 3), ('service', 0), ('spec', 1), ('started', 2));
                     REPLACE INTO crsql_db_versions VALUES (crsql_site_id(), {rows})""")
+            if self.has_service_index:
+                conn.execute("CREATE INDEX hosts_service ON hosts (service)")
             conn.execute("PRAGMA journal_mode = WAL")
 
 
-SCENES = {
-    "fill": Scene("simple fill", DAY),
-    "fill-corrosion": Scene("fill, Corrosion", DAY, has_corrosion_layout=True),
-    "fill-costly": Scene("costly expression", SUMMARY),
-    "derive": Scene("derived column", IMAGE, is_replicated=True),
-    "derive-corrosion": Scene("derived, Corrosion", IMAGE, is_replicated=True, has_corrosion_layout=True),
+def fill(label: str, value: str, column_type: str = "TEXT", between: str = "") -> Scene:
+    """Gives the table the column `added`."""
+    sql = f"ALTER TABLE hosts ADD COLUMN added {column_type};{between}\nUPDATE hosts SET added = {value};\n"
+    return Scene(label, sql, f"SELECT 1 FROM hosts WHERE added IS NOT {value}")
+
+
+def update(label: str, column: str, value: str) -> Scene:
+    """Rewrites a column with a value that a second run would not change."""
+    return Scene(label, f"UPDATE hosts SET {column} = {value};", f"SELECT 1 FROM hosts WHERE {column} IS NOT {value}")
+
+
+INDEXED = replace(update("indexed column", "service", "upper(service)"), has_service_index=True)
+CHILDREN = f"""
+    CREATE TABLE settings (host TEXT NOT NULL REFERENCES hosts, name TEXT NOT NULL, value, PRIMARY KEY (host, name));
+    INSERT INTO settings {SETTINGS};"""
+BACKFILLS = {
+    "fill": fill("simple fill", DAY),
+    "fill-corrosion": replace(fill("fill, Corrosion", DAY), has_corrosion_layout=True),
+    "fill-costly": fill("costly expression", SUMMARY),
+    "derive": replace(fill("derived column", IMAGE), is_replicated=True),
+    "derive-corrosion": replace(fill("derived, Corrosion", IMAGE), is_replicated=True, has_corrosion_layout=True),
 }
+SHAPES = {
+    "converted": fill("converted value", YEAR, "INTEGER"),
+    "blank": update("emptied column", "spec", "'{}'"),
+    "index-then-fill": fill("index, then fill", IMAGE, between=" CREATE INDEX hosts_added ON hosts (added);"),
+    "indexed": INDEXED,
+    "indexed-if-cheaper": replace(INDEXED, label="indexed, as a copy", flags=("--atomic-if-cheaper",)),
+    "children": Scene("JSON into a table", CHILDREN, f"{SETTINGS} EXCEPT SELECT * FROM settings"),
+    "purge": Scene("purge", f"DELETE FROM hosts WHERE {IS_OLD};", f"SELECT 1 FROM hosts WHERE {IS_OLD}"),
+    "rollback": replace(
+        fill("rollback of a fill", DAY),
+        wrong="SELECT 1 FROM pragma_table_info('hosts') WHERE name = 'added'",
+        plain_rollback="ALTER TABLE hosts DROP COLUMN added;",
+    ),
+}
+SCENES = BACKFILLS | SHAPES
