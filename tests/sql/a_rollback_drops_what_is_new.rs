@@ -116,7 +116,9 @@ fn the_report_is_that_of_the_batches() {
 /// An idle connection and a short limit make the drop of a column an online alter.
 #[test]
 fn a_write_after_any_commit_stays() {
-    for (sql, table, is_online) in [(COLUMN, "t", false), (COLUMN, "t", true), (TABLE, "n", false)]
+    let unfilled = "ALTER TABLE t ADD x";
+    for (sql, table, is_online) in
+        [(COLUMN, "t", false), (COLUMN, "t", true), (unfilled, "t", true), (TABLE, "n", false)]
     {
         for moment in 1.. {
             let mut scene = scene_of(2100, "", sql);
@@ -142,6 +144,22 @@ fn a_write_after_any_commit_stays() {
             let values = scene.read(&format!("SELECT x FROM {table} WHERE x NOT NULL"));
             assert_eq!(values, "mine", "after commit {moment}, {is_online}: {sql}");
         }
+    }
+}
+
+#[test]
+fn only_a_blob_in_a_column_that_stays_keeps_a_drop_from_being_online() {
+    for (schema, is_online) in [("", true), ("UPDATE t SET token = x'01' WHERE id = 9", false)] {
+        let scene = scene_of(50_000, schema, "ALTER TABLE t ADD x");
+        let before = contents(&scene.db);
+        scene.run();
+        let application = connect(&scene.db);
+        application.execute_batch("UPDATE t SET views = 0 WHERE id = 1").unwrap();
+        let root = "SELECT rootpage FROM sqlite_schema WHERE name = 't'";
+        let former_root = scene.read(root);
+        roll_back(&scene, 2000, |_| {});
+        assert_same(&contents(&scene.db), &before, schema);
+        assert_eq!(scene.read(root) != former_root, is_online, "{schema}");
     }
 }
 

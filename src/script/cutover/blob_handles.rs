@@ -72,16 +72,18 @@ fn is_for_blobs(table: &Table, column: &Column) -> bool {
 }
 
 /// Whether a column that a handle can write is declared as `BLOB`, has no type, or holds a blob.
-/// Also true if the search `must_end` before it can tell.
+/// The `dropped` ones do not count. Also true if the search `must_end` before it can tell.
 pub(crate) fn may_write(
     conn: &Connection,
-    table: &Table,
+    (table, dropped): (&Table, &[String]),
     must_end: &dyn Fn() -> bool,
 ) -> Result<bool, DbError> {
-    if writable_columns(conn, table)?.iter().any(|column| is_for_blobs(table, column)) {
+    let mut columns = writable_columns(conn, table)?;
+    columns.retain(|column| !dropped.iter().any(|name| name.eq_ignore_ascii_case(&column.name)));
+    if columns.iter().any(|column| is_for_blobs(table, column)) {
         return Ok(true);
     }
-    let Some(has_blob) = has_blob_sql(conn, table)? else { return Ok(false) };
+    let Some(has_blob) = has_blob_in(table, &columns) else { return Ok(false) };
     for range in Range::dividing(conn, table, RANGE_ROWS_MIN, RANGES_MAX)? {
         let sql = format!("SELECT 1 FROM main.{} AND ({has_blob})", table.rows(&range));
         if must_end() || conn.has(WHAT, &sql, params_from_iter(range.parameters()))? {
@@ -93,11 +95,14 @@ pub(crate) fn may_write(
 
 /// The condition that a row of `table` has a blob which a handle can write; `None` if none can.
 pub(super) fn has_blob_sql(conn: &Connection, table: &Table) -> Result<Option<String>, DbError> {
-    let columns = writable_columns(conn, table)?;
+    Ok(has_blob_in(table, &writable_columns(conn, table)?))
+}
+
+fn has_blob_in(table: &Table, columns: &[&Column]) -> Option<String> {
     let is_blob = |column: &&Column| format!("typeof({}) = 'blob'", ident(&column.name));
     let has_blob = chain(columns.iter().map(is_blob), " OR ");
     // A strict table has blobs only in the columns that are declared for them.
-    Ok((!columns.is_empty() && !table.strict).then_some(has_blob))
+    (!columns.is_empty() && !table.strict).then_some(has_blob)
 }
 
 /// The columns that a handle can open.

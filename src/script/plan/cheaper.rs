@@ -237,7 +237,7 @@ fn may_miss_blob_handle(pending: &Pending<'_>, survey: &Survey) -> Result<bool, 
             continue;
         }
         let table = Table::read_to_index(pending.conn, name)?;
-        if blob_handles::may_write(pending.conn, &table, &must_end)? {
+        if blob_handles::may_write(pending.conn, (&table, &[]), &must_end)? {
             return Ok(true);
         }
     }

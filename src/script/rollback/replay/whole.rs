@@ -41,6 +41,8 @@ use crate::statement::ledger::{Created, Ledger};
 
 /// What `DROP COLUMN` takes for each byte of its table, about.
 const NANOSECONDS_PER_BYTE: u64 = 7;
+/// The longest such drop beside an application, unless `--max-lock` is given.
+const BRIEF_LOCK: Duration = Duration::from_millis(10);
 
 /// The longest chain of new tables that refer to each other and are dropped from its end.
 const REFERENCES_MAX: usize = 8;
@@ -77,12 +79,14 @@ fn find_long_lock(
     table: &str,
     columns: usize,
 ) -> Result<Option<Duration>, DbError> {
-    if columns < 2 && !runner.job.pace.has_company() {
+    let (has_company, options) = (runner.job.pace.has_company(), runner.job.options);
+    if columns < 2 && !has_company {
         return Ok(None);
     }
     let bytes = db::size::guessed(runner.job.conn(), table)? * columns as u64;
     let needed = Duration::from_nanos(bytes * NANOSECONDS_PER_BYTE);
-    Ok(alter::is_long(needed, runner.job.options).then_some(needed))
+    let disturbs = has_company && options.sql.max_lock.is_none() && needed > BRIEF_LOCK;
+    Ok((disturbs || alter::is_long(needed, options)).then_some(needed))
 }
 
 impl Replay<'_> {
@@ -249,16 +253,11 @@ impl Replay<'_> {
 /// Has the unfilled columns that hold only their defaults share the drop. Returns false if there
 /// are no records, and a column that must be dropped has a value.
 fn add_unwritten_columns(runner: &mut Runner<'_, '_>, removal: &mut Removal) -> Result<bool> {
-    let table = removal.table.clone();
-    let mut is_unwritten =
-        |column: &String| Assumption::unwritten(table.clone(), column.clone()).holds(runner.job);
-    for column in removal.columns.iter().filter(|_| removal.records.is_empty()) {
-        if !is_unwritten(column)? {
-            return Ok(false);
-        }
+    if removal.records.is_empty() && !removal.holds_defaults(runner.job)? {
+        return Ok(false);
     }
     for column in std::mem::take(&mut removal.unfilled) {
-        if is_unwritten(&column)? {
+        if Assumption::unwritten(removal.table.clone(), column.clone()).holds(runner.job)? {
             removal.columns.push(column);
         }
     }
@@ -299,7 +298,8 @@ impl Attempt<'_, '_> {
             && let Some(needed) = find_long_lock(runner, &table.name, columns.len())?
         {
             let Some(why) = self.drop_online(runner)? else { return Ok(()) };
-            warning = runner.job.pace.has_company().then(|| {
+            let is_long = alter::is_long(needed, runner.job.options);
+            warning = (is_long && runner.job.pace.has_company()).then(|| {
                 format!(
                     "the rollback drops a column of {} while other writers wait, because {why}; that takes about {} ms",
                     db::quote::shown(&table.sql()),
@@ -339,7 +339,9 @@ impl Attempt<'_, '_> {
     fn drop_online(&self, runner: &mut Runner<'_, '_>) -> Result<Option<String>> {
         let cancel = &runner.job.options.cancel;
         let must_end = || crate::locked::deadline::is_cancelled(cancel);
-        if blob_handles::may_write(runner.job.conn(), &self.removal.table, &must_end)? {
+        // The trial and the watch notice a blob in a dropped column.
+        let table = (&self.removal.table, &self.removal.columns[..]);
+        if blob_handles::may_write(runner.job.conn(), table, &must_end)? {
             return Ok(Some(
                 "a copy of the table could miss a write through a BLOB handle".to_owned(),
             ));

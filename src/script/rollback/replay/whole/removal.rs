@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use rusqlite::Connection;
 
+use crate::alter::Assumption;
 use crate::analyse::Verb;
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::effects::is_application_trigger;
@@ -11,6 +12,8 @@ use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::ident;
 use crate::db::schema::{Object, Objects};
 use crate::db::{self, DbError, KeyKind, Sql, Table};
+use crate::job::Job;
+use crate::job::error::Result;
 use crate::migration::script::Ddl;
 use crate::rollback::replay::columns::Undo;
 use crate::rollback::replay::outline::{
@@ -39,6 +42,16 @@ pub(super) struct Removal {
 impl Removal {
     pub fn is_of_table(&self) -> bool {
         self.columns.is_empty()
+    }
+
+    /// Whether every row has the defaults in the dropped columns.
+    pub fn holds_defaults(&self, job: &mut Job<'_>) -> Result<bool> {
+        for column in &self.columns {
+            if !Assumption::unwritten(self.table.clone(), column.clone()).holds(job)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// The indexes that are dropped before the columns.

@@ -79,6 +79,7 @@ pub(super) struct Trial<'t> {
     names: Vec<String>,
     /// The encoded defaults of the dropped columns.
     defaults: Vec<Vec<u8>>,
+    has_blob_default: bool,
     /// The numbers of the dropped columns that a BLOB handle can open.
     writable: Vec<usize>,
     seen: Vec<Seen>,
@@ -93,6 +94,9 @@ impl<'t> Trial<'t> {
         removal: &'t Removal,
     ) -> Result<Option<Outcome>> {
         let Some(mut trial) = Self::new(job.conn(), ledger, removal)? else { return Ok(None) };
+        if removal.records.is_empty() && !removal.is_of_table() && !trial.has_blob_default {
+            return Ok(removal.holds_defaults(job)?.then_some(trial.outcome));
+        }
         let mut ranges = Splitter::new(&removal.table, RANGE_ROWS, None).weighing(1);
         let (mut window, mut bytes) = (Window::new(), 0);
         while let Some(range) = ranges.next_range(job.conn())? {
@@ -122,6 +126,8 @@ impl<'t> Trial<'t> {
             names.extend(table.stored_columns().map(|column| column.name.clone()));
         }
         let defaults = Defaults::of(table, &names);
+        let has_blob_default =
+            defaults.values().iter().any(|one| matches!(one, db::Datum::Blob(_)));
         let defaults = defaults.values().chunks(1).map(db::encoded).collect();
         let writable = crate::cutover::blob_handles::writable_columns(conn, table)?;
         let writable = writable.iter().filter_map(|column| find(&names, &column.name)).collect();
@@ -135,7 +141,16 @@ impl<'t> Trial<'t> {
             }
         }
         let (seen, outcome) = (vec![Seen::default(); removal.records.len()], Outcome::default());
-        Ok(Some(Self { removal, ledger, names, defaults, writable, seen, outcome }))
+        Ok(Some(Self {
+            removal,
+            ledger,
+            names,
+            defaults,
+            has_blob_default,
+            writable,
+            seen,
+            outcome,
+        }))
     }
 
     /// Adds the rows of `range` to `window`, and returns the memory that they take.
