@@ -204,6 +204,22 @@ fn rows_that_the_application_writes_before_their_cell_is_emptied_are_rolled_back
 }
 
 #[test]
+fn plan_and_run_name_the_obstacle_of_a_derived_column() {
+    let file = "-- dotfill: derive\nUPDATE t SET c = id WHERE c IS NULL";
+    for index in ["", "CREATE INDEX by_c ON t (c)"] {
+        let program = Program::new(&schema("", &format!("ALTER TABLE t ADD c; {index}")));
+        program.write("m.sql", file);
+        let plan = program.ends(0, "plan m.sql --json").json();
+        let words = "row by row, because it must update the index";
+        assert_eq!(plan["changes"][0]["hints"].to_string().contains(words), !index.is_empty());
+        let run = program.ends(0, "run m.sql -v --threads 2");
+        if !index.is_empty() {
+            run.says(&[words]);
+        }
+    }
+}
+
+#[test]
 fn plan_run_and_status_name_the_obstacle_and_its_remedy_removes_it() {
     let trigger = "ALTER TABLE t ADD c; CREATE TRIGGER r AFTER UPDATE ON t BEGIN DELETE FROM t WHERE id = 0; END";
     let large =

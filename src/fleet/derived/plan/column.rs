@@ -15,7 +15,7 @@ use crate::db::crdt::crsqlite::publication::Publication;
 use crate::db::crdt::crsqlite::record::{Records, record_bytes};
 use crate::db::crdt::crsqlite::{CrTable, Publisher};
 use crate::db::quote::shown;
-use crate::db::{Doing, Splitter, used_bytes};
+use crate::db::{self, Doing, Splitter, Table, used_bytes};
 use crate::derived::kind::Write;
 use crate::derived::kind::column::Target;
 use crate::derived::kind::column::notes::{note_indexes, note_schema, refused_schema};
@@ -25,7 +25,9 @@ use crate::derived::kind::column::seed::Seeder;
 use crate::derived::kind::rows::{DrainedKeys, Input};
 use crate::job::error::{Result, RunError};
 use crate::job::state::{self, ChangeRow, Strategy};
+use crate::job::thresholds::thresholds;
 use crate::migration::ColumnChange;
+use crate::pages::{Obstacle, find_obstacle_to_update};
 
 /// Plans one column. Also returns what `publish` would write, if the column can be published.
 pub(super) fn plan_column(
@@ -101,6 +103,8 @@ pub(super) fn plan_column(
     };
     let can_publish = target.derived_in().is_some() && resolved.environment.site_versions;
     let publication = can_publish.then(|| derive.publication.of_sample(sample.rows, rows));
+    let mut hints = advice::hints(&resolved, sample.row_bytes, derive.failure.as_deref());
+    hints.extend(sample.find_obstacle(target)?.map(|one| target.describe_obstacle(&one)));
     let plan = ChangePlan {
         examples,
         table: target.table.name.clone(),
@@ -116,7 +120,7 @@ pub(super) fn plan_column(
         cells,
         costs,
         to_do: advice::to_do(&resolved),
-        hints: advice::hints(&resolved, sample.row_bytes, derive.failure.as_deref()),
+        hints,
         row_error: derive.failure.clone(),
         set: None,
         why: resolved.why,
@@ -145,6 +149,16 @@ struct Sample {
 }
 
 impl Sample {
+    /// What in the schema keeps a large fill from editing pages. The plan lists triggers separately.
+    fn find_obstacle(&self, target: &Target) -> Result<Option<Obstacle>> {
+        if target.strategy != Strategy::Derive || self.of <= thresholds().paged_rows {
+            return Ok(None);
+        }
+        let (conn, columns) = (&self.scratch.conn, std::slice::from_ref(&target.column));
+        db::fire_triggers(conn, false)?;
+        Ok(find_obstacle_to_update(conn, &Table::read(conn, &target.table.name)?, columns)?)
+    }
+
     fn take(
         conn: &Connection,
         migration: &str,

@@ -63,12 +63,17 @@ impl Target {
             Tree::for_update(conn, &self.table.name, columns, &key)
         })?;
         if let Some(obstacle) = tree.as_ref().err().filter(|it| **it != Obstacle::SmallTable) {
-            let remedy = obstacle.remedy().filter(|_| *obstacle != Obstacle::ForeignKey);
-            let remedy = remedy.map(|remedy| format!("; {remedy}")).unwrap_or_default();
-            let column = self.column_sql();
-            job.monitor.note(&format!("fills {column} row by row, because {obstacle}{remedy}"));
+            job.monitor.note(&self.describe_obstacle(obstacle));
         }
         Ok(tree.ok())
+    }
+
+    /// Says that the column is filled by statements, why, and what helps.
+    pub(crate) fn describe_obstacle(&self, obstacle: &Obstacle) -> String {
+        // Only a SQL file has the flag that turns foreign keys off.
+        let remedy = obstacle.remedy().filter(|_| *obstacle != Obstacle::ForeignKey);
+        let remedy = remedy.map(|remedy| format!("; {remedy}")).unwrap_or_default();
+        format!("fills {} row by row, because {obstacle}{remedy}", self.column_sql())
     }
 
     /// Drafts the leaves that hold the values of `rows`. The key of each is the row's position,
