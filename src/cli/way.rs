@@ -40,7 +40,7 @@ pub(super) fn lines(status: &WayStatus) -> Vec<String> {
         status.way_back.iter().map(|kept| format!("reversible: until `close` it keeps {kept}")),
     );
     if status.is_falling_behind {
-        lines.push("the application writes faster than the copy catches up".to_owned());
+        lines.push("the copy is not catching up".to_owned());
     }
     lines
 }

@@ -93,6 +93,8 @@ pub struct Pace<'a> {
     pages: PageSizer,
     contact: Contact,
     waits: Waits,
+    /// Why the present stage gains nothing, if its engine knows. `status` shows that as the reason for a slow job.
+    pub lag: Option<String>,
     pub(super) spent: Spent,
     pub batches: u64,
     stop: Option<Stop>,
@@ -148,6 +150,7 @@ impl<'a> Pace<'a> {
             pages: PageSizer::new(),
             contact: Contact::new(options.lease),
             waits: Waits::default(),
+            lag: None,
             spent: Spent::start(),
             batches: 0,
             stop: None,

@@ -73,6 +73,7 @@ impl Pace<'_> {
         (progress.paused, progress.bottleneck) = (None, None);
         self.reporter.rate = RateMeter::default();
         self.controller.forget_backlog();
+        self.lag = None;
         // Each stage starts its own workers.
         if phase != Stage::Preparing && self.has_neighbour() {
             crate::db::threads::look_for_saturation();

@@ -139,7 +139,7 @@ impl Pace<'_> {
             self.waits.told.insert(kind, now);
             self.monitor.slow(line);
         }
-        self.store_slowness(session, line.as_deref())
+        self.store_slowness(session, self.lag.clone().or(line).as_deref())
     }
 
     fn store_slowness(&mut self, session: &mut Session<'_>, line: Option<&str>) -> Result<()> {

@@ -117,10 +117,11 @@ pub(crate) fn follow(runner: &mut Runner<'_, '_>, catch_up: &mut CatchUp<'_>) ->
     Ok(())
 }
 
-/// Gives the `warning` that the copies fall behind once, and stores for `status` whether they do.
+/// Gives the `warning` that the copies fall behind once, and keeps it for `status`.
 fn report_lag(runner: &mut Runner<'_, '_>, warning: Option<&str>) -> Result<()> {
     if let Some(warning) = warning.filter(|_| !state::of(runner).is_falling_behind) {
         runner.job.monitor.warn(warning);
     }
+    runner.job.pace.lag = warning.map(str::to_owned);
     state::update(runner, |state| state.is_falling_behind = warning.is_some())
 }
