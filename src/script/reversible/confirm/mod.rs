@@ -123,7 +123,10 @@ impl<'c> Checks<'c> {
 
     fn extent(&self, trial: &Trial<'_>) -> Result<Extent> {
         let down = trial.down;
-        let runs_file = Self::written(&self.rows, trial).into_iter().any(RoundTrip::may_need_file);
+        let mut runs_file = false;
+        for table in Self::written(&self.rows, trial) {
+            runs_file |= table.may_need_file(trial)?;
+        }
         let combines_rows = down.up_flow.combines_rows || down.relies_on_cascade()?;
 
         Ok(if down.back_flow.combines_rows || combines_rows && runs_file {
@@ -144,7 +147,7 @@ impl<'c> Checks<'c> {
 
     fn run_on_all(&mut self, trial: &mut Trial<'_>) -> Result<()> {
         let rows = Self::written(&self.rows, trial);
-        rows.iter().try_for_each(|table| table.written.find(trial))?;
+        rows.iter().try_for_each(|table| table.find_written(trial))?;
         trial.load(self.extent(trial)?, rows.iter().map(|table| &table.written))?;
         let mut indexes = Vec::new();
         for index in &self.indexes {
@@ -159,7 +162,7 @@ impl<'c> Checks<'c> {
 
     fn run_on_recent(&mut self, trial: &mut Trial<'_>) -> Result<()> {
         let rows = Self::written(&self.rows, trial);
-        rows.iter().try_for_each(|table| table.written.find(trial))?;
+        rows.iter().try_for_each(|table| table.find_written(trial))?;
         recent::load(trial)?;
         self.keys.iter_mut().try_for_each(|key| key.collect_written(trial))?;
         self.indexes.iter().try_for_each(|index| index.save_loaded_rows(trial))?;

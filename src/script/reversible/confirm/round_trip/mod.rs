@@ -98,8 +98,16 @@ impl<'r> RoundTrip<'r> {
         self.columns.iter().filter(|(_, meaning)| !meaning.is_carried())
     }
 
-    pub fn may_need_file(&self) -> bool {
-        self.converted().next().is_some()
+    /// Collects the written rows and cells. All that follows needs them.
+    pub fn find_written(&self, trial: &Trial<'_>) -> Result<(), DbError> {
+        self.written.find(trial)?;
+        self.mark_dependent_numbers(trial)
+    }
+
+    /// Whether a row was deleted, or written in a column that one of the files sets.
+    pub fn may_need_file(&self, trial: &Trial<'_>) -> Result<bool, DbError> {
+        let is_open = format!("w.is_deleted OR {}", self.has_converted_write());
+        Ok(self.converted().next().is_some() && trial.has(&self.rows(&[], &is_open))?)
     }
 
     fn has_converted_write(&self) -> String {
@@ -161,7 +169,6 @@ impl<'r> RoundTrip<'r> {
     /// Compares the written rows with the restored ones. Returns whether the file must run.
     fn compare_restored(&self, trial: &Trial<'_>) -> Result<bool, DbError> {
         self.note_null_keys(trial)?;
-        self.mark_dependent_numbers(trial)?;
         let Some(keyed) = &self.keyed else {
             self.note_duplicates(trial)?;
             if let Some((_, pairing)) = self.down.predecessor(self.new) {
@@ -172,8 +179,7 @@ impl<'r> RoundTrip<'r> {
                 self.note_removed(trial, &self.rows_missing_in(&pairing.table, &names))?;
                 self.note_merged(trial, pairing, &names)?;
             }
-            let is_open = format!("w.is_deleted OR {}", self.has_converted_write());
-            return Ok(self.may_need_file() && trial.has(&self.rows(&[], &is_open))?);
+            return self.may_need_file(trial);
         };
 
         self.forget_restored_fates(trial, keyed)?;
