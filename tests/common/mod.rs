@@ -19,6 +19,7 @@ mod replica;
 mod rows;
 mod shell;
 pub mod steal;
+mod stored_order;
 pub mod tool;
 mod unprivileged;
 pub mod watch;
@@ -33,6 +34,7 @@ pub use records::{ChangeRecord, Records, versions};
 pub use replica::{Client, Clock, Replica};
 pub use rows::row_lines;
 pub use shell::sqlite_shell;
+pub use stored_order::assert_order_is_as_recorded;
 pub use unprivileged::{unprivileged, without_read_override};
 
 /// A temporary folder for a test that syncs often. It is on the disk only if the system has no other.

@@ -1,6 +1,8 @@
 //! `fleet start --retire` on replicas with Corrosion's tables.
 
-use crate::common::{Output, Records, Replica, corrosion_tables, merge, migration_file};
+use crate::common::{
+    Output, Records, Replica, assert_order_is_as_recorded, corrosion_tables, merge, migration_file,
+};
 use crate::crsqlite::a_rolling_add_sends_nothing_early::{doctor, of_corrosion, reload};
 use crate::crsqlite::fleet::{COLUMN, SCHEMA, Scene, Service};
 
@@ -60,6 +62,7 @@ fn every_row_still_reaches_a_new_node_and_late_records_are_emptied() {
     scene.until_done("drop");
     assert_eq!(scene.on_both(LEFT), ["0 0"; 2]);
     doctor(b).expect_words(&["its columns are empty"]);
+    assert_order_is_as_recorded(b, "2027-01.3/order-retire.txt");
 
     for sql in ["UPDATE machines SET app = 'x'", "INSERT INTO machines (id, app) VALUES (999, 'x')"]
     {

@@ -3,7 +3,10 @@
 
 use serde_json::Value;
 
-use crate::common::{Output, Records, Replica, corrosion_tables, dotfill, migration_file};
+use crate::common::{
+    Output, Records, Replica, assert_order_is_as_recorded, corrosion_tables, dotfill,
+    migration_file,
+};
 use crate::crsqlite::fleet::{COLUMN, Scene, Service};
 
 const TRIGGERS: &str = "SELECT count(*) || '' FROM sqlite_schema WHERE name GLOB '_dotfill_mute_*'";
@@ -75,6 +78,7 @@ fn no_node_sends_the_column_until_every_node_has_derived_it() {
     let said = start(&scene, COLUMN).expect_code(0).stdout;
     assert!(said.contains("add machines.owner to the schema files"), "{said}");
     doctor(a).expect_words(&["column machines.owner", "muted"]);
+    assert_order_is_as_recorded(a, "2027-01.3/order-rolling.txt");
     write_as_old_client(&scene, 0, 10);
 
     reload(b, "owner TEXT");

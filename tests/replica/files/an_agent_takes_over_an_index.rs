@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, SystemTime};
 
 use super::scene::Scene;
-use crate::common::{corrosion_tables, dotfill};
+use crate::common::{assert_order_is_as_recorded, corrosion_tables, dotfill};
 
 const INDEX: &str = "CREATE INDEX t_by_n ON t (n)";
 const TABLE: &str = "CREATE TABLE t (id INTEGER NOT NULL PRIMARY KEY, config TEXT, n INT);";
@@ -231,6 +231,7 @@ fn an_owned_index_stays_hidden_from_the_agent() {
     let _agent = Agent::start(&scene);
     let recorded = "SELECT group_concat(name) FROM __corro_schema";
     scene.command("run", 0, &[]).expect_complete();
+    assert_order_is_as_recorded(&scene.replica(0), "2027-01.3/index-owned.txt");
     scene.on(0, RECORD);
     scene.assert_everywhere(recorded, "t");
     scene.doctor(0).expect_code(0);
