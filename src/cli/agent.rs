@@ -66,13 +66,12 @@ fn find_unbuilt(
 
 /// The `statements` as a schema file, with which a reload builds no index while all writers wait.
 pub(super) fn schema_text(
-    context: &Context,
+    conn: &Connection,
     statements: &[SchemaStatement],
 ) -> Result<String, DbError> {
-    let conn = reader(&context.db)?;
     let print = |statement: &SchemaStatement| {
-        Ok(match find_unbuilt(&conn, statement)? {
-            Some(index) => format!("-- {};\n", shown(&index.sql)),
+        Ok(match find_unbuilt(conn, statement)? {
+            Some(index) => index.as_comment(),
             None if statement.exists => format!("-- already exists\n{}", statement.sql),
             None => statement.sql.clone(),
         })
@@ -82,14 +81,13 @@ pub(super) fn schema_text(
 
 /// The next steps for the indexes among the `statements` that `schema` prints.
 pub(super) fn schema_notes(
-    context: &Context,
+    (conn, context): (&Connection, &Context),
     statements: &[SchemaStatement],
 ) -> Result<Vec<String>, DbError> {
-    let conn = reader(&context.db)?;
-    if !environment(&conn)?.corrosion {
+    if !environment(conn)?.corrosion {
         return Ok(Vec::new());
     }
-    let (pending, mut notes) = (list_pending(&conn, None)?, Vec::new());
+    let (pending, mut notes) = (list_pending(conn, None)?, Vec::new());
     for statement in statements {
         let own = CreateIndex::parse(statement.sql.trim_start_matches("-- "));
         let is_printed = |one: &&Pending| match &own {
@@ -100,7 +98,7 @@ pub(super) fn schema_notes(
         let mut steps: Vec<_> =
             steps.map(|[action, why]| format!("{why}; next: {action}")).collect();
         if steps.is_empty()
-            && let Some(index) = find_unbuilt(&conn, statement)?
+            && let Some(index) = find_unbuilt(conn, statement)?
         {
             steps.push(shown(&format!(
                 "index {}: the agent would build it while all writers wait; to build it online, \
@@ -117,11 +115,10 @@ pub(super) fn schema_notes(
 
 /// Says where the `statements` belong whose tables the agent's schema files have already.
 pub(super) fn schema_places(
-    context: &Context,
+    conn: &Connection,
     statements: &[SchemaStatement],
 ) -> Result<Vec<String>, DbError> {
-    let conn = reader(&context.db)?;
-    let Some(files) = schema_files(&conn)? else { return Ok(Vec::new()) };
+    let Some(files) = schema_files(conn)? else { return Ok(Vec::new()) };
     let mut places = Vec::new();
     for statement in statements.iter().filter(|one| !one.exists) {
         if let Some(table) = created_table(&statement.sql)

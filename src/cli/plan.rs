@@ -139,13 +139,14 @@ pub fn schema(context: &Context) -> Result<Outcome, Failure> {
         .iter()
         .map(|one| json!({ "table": one.table, "sql": one.sql, "exists": one.exists }));
     let mut about = json!({ "statements": objects.collect::<Vec<_>>() });
-    let notes = super::agent::schema_notes(context, &statements)?;
+    let conn = crate::db::crdt::reader(&context.db)?;
+    let notes = super::agent::schema_notes((&conn, context), &statements)?;
     if !notes.is_empty() {
         about["next"] = json!(notes);
     }
-    let places = super::agent::schema_places(context, &statements)?;
+    let places = super::agent::schema_places(&conn, &statements)?;
     let comments: String = places.iter().chain(&notes).map(|note| format!("-- {note}\n")).collect();
-    let text = super::agent::schema_text(context, &statements)? + &comments;
+    let text = super::agent::schema_text(&conn, &statements)? + &comments;
     context.tell_file(&Ending::done(migration.id.as_str()), &about, &text)
 }
 

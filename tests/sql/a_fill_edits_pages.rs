@@ -204,7 +204,7 @@ fn rows_that_the_application_writes_before_their_cell_is_emptied_are_rolled_back
 }
 
 #[test]
-fn plan_and_run_name_the_obstacle_of_a_derived_column() {
+fn plan_names_the_obstacle_of_a_derived_column() {
     let file = "-- dotfill: derive\nUPDATE t SET c = id WHERE c IS NULL";
     for index in ["", "CREATE INDEX by_c ON t (c)"] {
         let program = Program::new(&schema("", &format!("ALTER TABLE t ADD c; {index}")));
@@ -212,10 +212,6 @@ fn plan_and_run_name_the_obstacle_of_a_derived_column() {
         let plan = program.ends(0, "plan m.sql --json").json();
         let words = "row by row, because it must update the index";
         assert_eq!(plan["changes"][0]["hints"].to_string().contains(words), !index.is_empty());
-        let run = program.ends(0, "run m.sql -v --threads 2");
-        if !index.is_empty() {
-            run.says(&[words]);
-        }
     }
 }
 

@@ -11,7 +11,7 @@ use crate::db::cluster::TABLES;
 use crate::db::crdt::corrosion::schema::{CreateIndex, is_bare_name, why_table_is_rejected};
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::crdt::{environment, reader};
-use crate::db::quote::{ident, shown, text};
+use crate::db::quote::{ident, text};
 use crate::db::schema::Objects;
 use crate::db::{DbError, Table, has_table, with_column};
 use crate::derived::kind::index::resolve::{Found, one_line, resolve_index};
@@ -126,11 +126,7 @@ fn fit_indexes(conn: &Connection, statements: &mut [SchemaStatement]) -> Result<
     let own: Vec<_> = statements.iter().flat_map(|one| CreateIndex::parse_all(&one.sql)).collect();
     let is_same = |a: &CreateIndex, b: &CreateIndex| a.name.eq_ignore_ascii_case(&b.name);
     let print = |IndexLine { index, is_comment }: &IndexLine| {
-        if *is_comment {
-            format!("-- {};\n", shown(&index.sql))
-        } else {
-            format!("{};\n", index.sql)
-        }
+        if *is_comment { index.as_comment() } else { format!("{};\n", index.sql) }
     };
     for statement in statements {
         let Some(index) = CreateIndex::parse(&statement.sql) else {

@@ -11,7 +11,7 @@ use super::Known;
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::crdt::environment;
 use crate::db::expr::never_fails;
-use crate::db::quote::ident;
+use crate::db::quote::{ident, shown};
 use crate::db::schema::Objects;
 use crate::db::{self, COLLATIONS, DbError, Doing, Sql, Table};
 use crate::text::tokens::Tokens;
@@ -127,6 +127,11 @@ pub struct CreateIndex {
 }
 
 impl CreateIndex {
+    /// Its line in a schema file that must not have it yet.
+    pub fn as_comment(&self) -> String {
+        format!("-- {};\n", shown(&self.sql))
+    }
+
     /// Returns `None` if `sql` is another statement.
     pub fn parse(sql: &str) -> Option<Self> {
         let tokens = Tokens::new(sql).ok()?;
