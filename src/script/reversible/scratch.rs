@@ -38,7 +38,8 @@ impl<'s> Scratch<'s> {
         for log in scratch.logs() {
             rewind(&scratch, log, was_renumbered(job.conn(), down.names)?)?;
         }
-        scratch.execute("COMMIT; DETACH live")?;
+        db::commit_private(&scratch.conn).doing(WHAT)?;
+        scratch.execute("DETACH live")?;
         for (at, pairing) in down.old.iter().enumerate().filter(|(_, one)| down.is_compared(one)) {
             scratch.copy_unchanged(at, pairing)?;
         }

@@ -83,7 +83,8 @@ pub use names::{NamedFile, PinnedFile, check_single};
 pub use open::open_with_our_vfs;
 pub use open::{Access, open};
 pub use open::{
-    attach_to_read, begins_as_database, fire_triggers, is_database, is_in_wal_mode, open_private,
+    attach_to_read, begins_as_database, commit_private, fire_triggers, is_database, is_in_wal_mode,
+    open_private,
 };
 pub use raw_pages::{forget_pages, open_in_memory, without_raw_pages};
 pub use scan::{Cells, LongQuery, ScannedRow, scan, scan_values};

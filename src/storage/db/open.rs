@@ -108,6 +108,14 @@ pub fn open_private(path: impl AsRef<Path>) -> rusqlite::Result<Connection> {
     open_with_our_vfs(path.as_ref(), OpenFlags::default()).map(super::without_raw_pages)
 }
 
+/// Commits in a private database without writing its cache. `SQLite` would write all changed pages once they fill a
+/// quarter of it, although nobody else reads that file.
+pub fn commit_private(conn: &Connection) -> rusqlite::Result<()> {
+    let size: i64 = conn.pragma_query_value(None, "cache_size", |row| row.get(0))?;
+    conn.pragma_update(None, "cache_size", 8 * size)?;
+    conn.execute_batch("COMMIT").and(conn.pragma_update(None, "cache_size", size))
+}
+
 /// Attaches the database at `path` to a private one, so that its rows can be read there.
 pub fn attach_to_read(conn: &mut Connection, path: &Path, schema: &str) -> Result<(), DbError> {
     conn.busy_handler(Some(begin::wait_for_lock)).doing(opening(path))?;

@@ -152,7 +152,8 @@ fn load(
     slice.indexed_values = slices.index_check.hash_sources(conn, input.copies())?;
     copy_bookkeeping(slice)?;
     conn.execute_batch("PRAGMA ignore_check_constraints = OFF").doing(WHAT)?;
-    conn.execute_batch("COMMIT; DETACH live; BEGIN").doing(WHAT).map_err(Into::into)
+    db::commit_private(conn).doing(WHAT)?;
+    conn.execute_batch("DETACH live; BEGIN").doing(WHAT).map_err(Into::into)
 }
 
 fn load_rows(

@@ -197,7 +197,7 @@ impl<'w> SliceRunner<'w> {
         let (mut slice, uses) = load::prepare(self, input, statements, limit)?;
         if let Some(step) = execute::run_file(self, &mut slice, &uses)? {
             // Deferred foreign keys are checked now.
-            let committed = slice.conn.execute_batch("COMMIT").doing(WHAT);
+            let committed = db::commit_private(&slice.conn).doing(WHAT);
             committed.map_err(|error| name_statement(self.file(), step, error.into()))?;
             for copy in input.copies() {
                 utf16::check_texts(self.file(), &slice.conn, copy)?;

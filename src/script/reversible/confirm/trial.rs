@@ -15,7 +15,7 @@ use crate::analyse::rehearse::{Step, copy_schema, statements};
 use crate::analyse::settings;
 use crate::db::quote::{all, ident, list};
 use crate::db::schema::Objects;
-use crate::db::{self, DbError, Sql, Table};
+use crate::db::{self, DbError, Doing, Sql, Table};
 use crate::job::Job;
 use crate::job::error::Result;
 use crate::migration::script::{Action, Ddl, ParsedSql};
@@ -201,7 +201,7 @@ impl<'t> Trial<'t> {
 
     /// Ends the snapshot, and returns the database, whose table of stops has the noted rows.
     pub fn end(self) -> Result<Connection, DbError> {
-        match self.scratch.execute("COMMIT") {
+        match db::commit_private(&self.scratch.conn).doing(WHAT) {
             Err(error) if !error.is_row_error() => Err(error),
             // A statement of the file may have ended the transaction, or left a deferred violation.
             _ => Ok(self.scratch.conn),
