@@ -158,7 +158,7 @@ fn only_a_blob_in_a_column_that_stays_keeps_a_drop_from_being_online() {
         let root = "SELECT rootpage FROM sqlite_schema WHERE name = 't'";
         let former_root = scene.read(root);
         roll_back(&scene, 2000, |_| {});
-        assert_same(&contents(&scene.db), &before, schema);
+        assert_same(&contents(&scene.db), &before, &schema);
         assert_eq!(scene.read(root) != former_root, is_online, "{schema}");
     }
 }

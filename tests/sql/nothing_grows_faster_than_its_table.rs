@@ -341,9 +341,10 @@ fn a_rollback_checks_a_table_with_random_keys_without_a_page_for_each_row() {
     let sql = "UPDATE logins SET hits = c.n FROM (SELECT login, count(*) AS n FROM hits GROUP BY login) AS c WHERE c.login = id";
     let program = twins(&schema, sql);
     cost_with(&program, "usual", "run m.sql --reversible");
-    program.ask("UPDATE logins SET seen = 1 WHERE id = 7");
+    // Only a run of the file shows whether the deleted row would return.
+    program.ask("UPDATE logins SET seen = 1 WHERE id = 7; DELETE FROM logins WHERE id = 69000");
     let (written, size) = (cost_with(&program, "usual", "rollback m.sql").written, size(&program));
-    assert_eq!(program.ask("SELECT sum(hits), sum(seen), count(*) FROM logins"), "0|1|70000");
+    assert_eq!(program.ask("SELECT sum(hits), sum(seen), count(*) FROM logins"), "0|1|69999");
     assert!(written < 6 * size, "{written} KiB for {size}");
 }
 
@@ -359,8 +360,65 @@ fn a_rollback_checks_a_table_without_rowid_and_builds_its_index_by_sorting() {
     let sql = "UPDATE logins SET hits = c.n FROM (SELECT login, count(*) AS n FROM hits GROUP BY login) AS c WHERE c.login = id";
     let program = twins(&schema, sql);
     cost_with(&program, "usual", "run m.sql --reversible");
-    program.ask("UPDATE logins SET seen = 1 WHERE id = 7");
+    // Only a run of the file shows whether the deleted row would return.
+    program.ask("UPDATE logins SET seen = 1 WHERE id = 7; DELETE FROM logins WHERE id = 69000");
     let (written, size) = (cost_with(&program, "usual", "rollback m.sql").written, size(&program));
-    assert_eq!(program.ask("SELECT sum(hits), sum(seen), count(*) FROM logins"), "0|1|70000");
+    assert_eq!(program.ask("SELECT sum(hits), sum(seen), count(*) FROM logins"), "0|1|69999");
     assert!(written < 5 * size, "{written} KiB for {size}");
+}
+
+#[test]
+fn a_rollback_loads_no_table_for_writes_that_the_file_does_not_convert() {
+    let program = twins(&posts(30_000, 50), NUMBER);
+    cost_with(&program, "usual", "run m.sql --reversible");
+    program.ask("UPDATE posts SET views = 1 WHERE id = 7");
+    let (written, size) = (cost_with(&program, "usual", "rollback m.sql").written, size(&program));
+    assert_eq!(program.ask("SELECT count(place), sum(views), count(*) FROM posts"), "0|1|30000");
+    assert!(written < size / 2, "{written} KiB for {size}");
+}
+
+#[test]
+fn an_upsert_beyond_its_cache_keeps_each_proposal_once() {
+    let totals = "CREATE TABLE totals (body TEXT PRIMARY KEY, n INT);
+        INSERT INTO totals SELECT body || forum, 1 FROM posts WHERE true ON CONFLICT DO UPDATE SET n = n + 1";
+    let program = twins(&posts(300_000, 100), totals);
+    let (written, size) = (run(&program, "").written, size(&program));
+    assert!(written < 3 * size / 2, "{written} KiB for {size}");
+}
+
+#[test]
+fn status_says_why_a_copy_is_not_catching_up() {
+    let program = twins(&posts(40_000, 2), NUMBER);
+    let application = connect(&program.path("a.db"));
+    let mut command = program.command("run m.sql --atomic --prepare --follow");
+    let mut job = command.env_remove("DOTFILL_TEST_THRESHOLDS").spawn().unwrap();
+    let names_cause = (0..1000).any(|_| {
+        std::thread::sleep(std::time::Duration::from_millis(50));
+        application.execute_batch("UPDATE posts SET at = at + 1 WHERE id <= 400").unwrap();
+        let status = program.call("status --json").json();
+        status["migrations"][0]["slow_reason"].as_str().is_some_and(|why| why.contains("the copy"))
+    });
+    job.kill().unwrap();
+    job.wait().unwrap();
+    assert!(names_cause, "{}", program.call("status --json").json());
+}
+
+#[test]
+fn a_replace_into_a_table_named_new_or_old_meets_only_its_own_row() {
+    let [plain, others @ ..] = ["latest", "new", "old"].map(|name| {
+        let schema = format!(
+            "{} CREATE TABLE {name} (forum INT UNIQUE, at INT); INSERT INTO {name} VALUES (0, 0), (-1, 0);",
+            posts(3000, 2000)
+        );
+        let sql = format!(
+            "REPLACE INTO {name} SELECT forum, at FROM posts; UPDATE OR REPLACE {name} SET forum = 5 WHERE forum = -1"
+        );
+        let program = twins(&schema, &sql);
+        let before = contents(&program.path("a.db"));
+        let written = run(&program, "--in-place").written;
+        program.ends(0, "rollback m.sql");
+        assert_same(&contents(&program.path("a.db")), &before, &name);
+        written
+    });
+    assert!(others.iter().all(|written| *written < 2 * plain), "{others:?} KiB, and {plain}");
 }

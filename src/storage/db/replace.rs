@@ -120,6 +120,24 @@ impl Collisions {
         ]
     }
 
+    /// As [`Self::triggers`], with an alias for a table that is named `new` or `old`, which would hide the trigger's
+    /// own row. Triggers that a later run compares with their stored text cannot use it.
+    pub fn aliased_triggers(
+        &self,
+        table: &Table,
+        insert: &str,
+        values: &str,
+    ) -> Vec<ReplaceTrigger> {
+        let mut triggers = self.triggers(table, insert, values);
+        if ["new", "old"].iter().any(|name| name.eq_ignore_ascii_case(&table.name)) {
+            let from = format!(" FROM {} ", table.sql());
+            for trigger in &mut triggers {
+                trigger.body = trigger.body.replace(&from, &format!("{from}AS stored "));
+            }
+        }
+        triggers
+    }
+
     fn add(&mut self, table: &Table, index: &UniqueIndex) {
         let reads = table.with_bases(&index.reads);
         // The index evaluates its expressions only for rows that match its WHERE, and so do we:

@@ -6,7 +6,7 @@
 //!   *contested* keys: those that may occur twice. The index of the twin would reveal a conflict that this has missed.
 
 use rusqlite::functions::FunctionFlags;
-use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::types::{ToSqlOutput, Value, ValueRef};
 use rusqlite::{Connection, params_from_iter};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -26,8 +26,8 @@ use crate::text::tokens::Tokens;
 /// The size of each of the two filters: 8 MiB. Of 6 million single keys, a few percent pass for contested.
 const FILTER_WORDS: usize = 1 << 20;
 
-/// Takes the key of a source row, and the new values of its proposal.
-type Store<'s> = &'s mut dyn FnMut(&Key, &[u8]) -> Result<(), DbError>;
+/// Takes the rowid under which a proposal has waited, the key of its source row, and its new values.
+type Store<'s> = &'s mut dyn FnMut(i64, &Key, &[u8]) -> Result<(), DbError>;
 
 /// Proposals that wait.
 pub(super) struct Waiting {
@@ -266,12 +266,22 @@ impl Waiting {
 
 /// Shows the proposals that have waited, in this `order`.
 pub(super) fn replay(conn: &Connection, order: &str, store: Store<'_>) -> Result<(), DbError> {
-    let sql = format!("SELECT source, proposal FROM _dotfill_waiting ORDER BY {order}");
+    let sql = format!("SELECT source, proposal, rowid FROM _dotfill_waiting ORDER BY {order}");
     let mut statement = conn.prepare(&sql).doing(WHAT)?;
     let mut rows = statement.raw_query();
     while let Some(row) = rows.next().doing(WHAT)? {
         let proposal = row.get_ref(1).and_then(|value| Ok(value.as_blob()?));
-        store(&read_source(row).doing(WHAT)?, proposal.doing(WHAT)?)?;
+        store(row.get(2).doing(WHAT)?, &read_source(row).doing(WHAT)?, proposal.doing(WHAT)?)?;
     }
     Ok(())
+}
+
+/// The new values of a proposal, given those or the rowid under which it has waited.
+pub(super) fn find_proposal(conn: &Connection, stored: Value) -> Result<Vec<u8>, DbError> {
+    match stored {
+        Value::Blob(values) => Ok(values),
+        rowid => {
+            conn.value(WHAT, "SELECT proposal FROM _dotfill_waiting WHERE rowid = ?1", [rowid])
+        }
+    }
 }

@@ -8,12 +8,12 @@ use std::ffi::CStr;
 use rusqlite::types::Type;
 use rusqlite::{Connection, params_from_iter};
 
+use super::declined;
 use super::workspace::Workspace;
-use super::{declined, rows};
 use crate::analyse::Batched;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{all, ident, list};
-use crate::db::replace::removes_unnoticed;
+use crate::db::replace::{Collisions, removes_unnoticed};
 use crate::db::{self, Datum, DbError, Doing, Sql, Table};
 use crate::in_place::parents::is_indexed;
 use crate::job::error::Result;
@@ -110,7 +110,7 @@ impl Removals {
         conn.execute_batch(&track::declare_log(&self.log, &declared)).doing(WHAT)?;
         let (insert, values) = (format!("INSERT INTO {}", self.log), self.columns.join(", "));
         let mut triggers = Triggers::new(format!("{}_", self.log));
-        for trigger in rows::collision_triggers(conn, table, &insert, &values)? {
+        for trigger in Collisions::all(conn, table)?.aliased_triggers(table, &insert, &values) {
             triggers.add(trigger.name, &trigger.event, &on, &[], &trigger.body);
         }
         if let Some(Reference { key, .. }) = &self.reference {

@@ -5,7 +5,6 @@ use rusqlite::{Connection, params_from_iter};
 use crate::analyse::Verb;
 use crate::db::keys::parameters;
 use crate::db::quote::{ident, list};
-use crate::db::replace::{Collisions, ReplaceTrigger};
 use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
 use crate::runner::log::block::{Block, Shape, fingerprint};
 use crate::statement::key::{Key, bind};
@@ -90,24 +89,6 @@ impl Inserter {
         bind(&mut statement, first, values).and_then(|_| statement.raw_execute()).doing(WHAT)?;
         Ok(())
     }
-}
-
-/// The triggers that run `{insert} SELECT {values}` for each row of `table` with which a write collides.
-pub(super) fn collision_triggers(
-    conn: &Connection,
-    table: &Table,
-    insert: &str,
-    values: &str,
-) -> Result<Vec<ReplaceTrigger>, DbError> {
-    let mut triggers = Collisions::all(conn, table)?.triggers(table, insert, values);
-    // Without an alias, such a table would hide the trigger's own row, and every row would collide.
-    if ["new", "old"].iter().any(|name| name.eq_ignore_ascii_case(&table.name)) {
-        let from = format!(" FROM {} ", table.sql());
-        for trigger in &mut triggers {
-            trigger.body = trigger.body.replace(&from, &format!("{from}AS stored "));
-        }
-    }
-    Ok(triggers)
 }
 
 /// The [`Digest`] of all rows of a table.

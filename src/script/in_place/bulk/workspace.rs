@@ -1,7 +1,8 @@
 //! The temporary database in which `SQLite` inserts the proposals of a fill. It also knows which rows each source row has
 //! given, so that those can be *withdrawn*.
 //!
-//! - `_dotfill_origins(number, source, proposal)`: one row for each proposal, with the key of its source row.
+//! - `_dotfill_origins(number, source, proposal)`: one row for each proposal, with the key of its source row. One that
+//!   has waited is there only as its rowid in `_dotfill_waiting`.
 //! - `_dotfill_hits(number, is_write, k..)`: with [`Method::Resolve`], the rows that it has written or collided with.
 //! - `_dotfill_blocks(data)`: the records for the undo log.
 //!
@@ -19,6 +20,7 @@ use super::{Fill, declined};
 use crate::analyse::Batched;
 use crate::analyse::order::assigns_ids;
 use crate::connection::Equipment;
+use crate::db::replace::Collisions;
 use crate::db::schema::Objects;
 use crate::db::{self, Datum, DbError, Doing, KeyKind, Sql, Table};
 use crate::job::error::Result;
@@ -164,18 +166,26 @@ impl Workspace {
 
     fn record_hits(&self) -> Result<(), DbError> {
         let (table, name) = (&self.table, self.table.sql());
-        let (insert, number) =
-            ("INSERT INTO _dotfill_hits", "(SELECT max(number) FROM _dotfill_origins)");
+        let (insert, number) = (
+            "INSERT INTO _dotfill_hits",
+            "(SELECT coalesce(max(number), 0) FROM _dotfill_origins)",
+        );
         let written = table.scan.qualified("NEW").columns();
-        let written = format!("{insert} VALUES ({number}, 1, {written});");
+        let written = format!(
+            "{insert} VALUES ({number}, 1, {written}) ON CONFLICT DO UPDATE SET is_write = 1;"
+        );
         let collided = format!("{number}, 0, {}", table.scan.columns());
-        let collisions = rows::collision_triggers(&self.conn, table, insert, &collided)?;
+        let collisions =
+            Collisions::all(&self.conn, table)?.aliased_triggers(table, insert, &collided);
         let triggers = ["AFTER INSERT", "AFTER UPDATE"]
             .map(|event| (event.to_owned(), written.clone()))
             .into_iter()
             .chain(collisions.into_iter().map(|trigger| (trigger.event, trigger.body)));
-        let keys = table.scan_declarations('k');
-        let hits = format!("CREATE TABLE _dotfill_hits (number INTEGER, is_write, {keys});");
+        let (keys, key) = (table.scan_declarations('k'), table.scan.over('k').columns());
+        let hits = format!(
+            "CREATE TABLE _dotfill_hits (number INTEGER, is_write, {keys}, \
+             PRIMARY KEY (number, {key}) ON CONFLICT IGNORE) WITHOUT ROWID;"
+        );
         let sql = triggers.enumerate().fold(hits, |sql, (at, (event, body))| {
             format!("{sql} CREATE TEMP TRIGGER hit_{at} {event} ON main.{name} BEGIN {body} END;")
         });
@@ -191,14 +201,15 @@ impl Workspace {
             return proposals
                 .try_for_each(|(source, values)| waiting.add(&self.conn, source, values));
         }
-        self.rows_written += self.store(proposals)?;
+        self.rows_written += self.store(proposals, None)?;
         Ok(())
     }
 
-    /// Returns how many of the proposals have written a row.
+    /// Returns how many of the proposals have written a row. A single one may have `waited` under a rowid.
     fn store<'p>(
         &self,
         proposals: impl Iterator<Item = (&'p Key, &'p [u8])>,
+        waited: Option<i64>,
     ) -> Result<u64, DbError> {
         let mut written = 0;
         let mut store = self.conn.prepare_cached(&self.store_sql).doing(WHAT)?;
@@ -206,7 +217,9 @@ impl Workspace {
         let mut note = self.conn.prepare_cached(note).doing(WHAT)?;
         for (source, values) in proposals {
             if self.method == Method::Resolve {
-                note.execute((None::<i64>, source_value(source), values)).doing(WHAT)?;
+                let proposal = waited.map_or(ValueRef::Blob(values), ValueRef::Integer);
+                note.execute((None::<i64>, source_value(source), ToSqlOutput::Borrowed(proposal)))
+                    .doing(WHAT)?;
             }
             let stored = bind(&mut store, 1, values).and_then(|_| store.raw_execute());
             written += stored.doing(WHAT)? as u64;
@@ -230,8 +243,9 @@ impl Workspace {
             };
             self.create_tables(live, &definitions)?;
             let mut written = 0;
-            conflicts::replay(&self.conn, &order, &mut |source, values| {
-                self.store(std::iter::once((source, values))).map(|rows| written += rows)
+            conflicts::replay(&self.conn, &order, &mut |rowid, source, values| {
+                self.store(std::iter::once((source, values)), Some(rowid))
+                    .map(|rows| written += rows)
             })?;
             self.rows_written = written;
         }
@@ -245,8 +259,7 @@ impl Workspace {
                 self.declared_key().1
             ),
             Method::Resolve => format!(
-                "CREATE INDEX _dotfill_hits_by_number ON _dotfill_hits (number);
-                 CREATE INDEX _dotfill_hits_by_key ON _dotfill_hits ({})",
+                "CREATE INDEX _dotfill_hits_by_key ON _dotfill_hits ({})",
                 self.table.scan.over('k').columns()
             ),
         };
@@ -349,8 +362,10 @@ impl Workspace {
         let mut repeated = Vec::new();
         for number in others {
             let sql = "DELETE FROM _dotfill_origins WHERE number = ?1 RETURNING source, proposal";
-            let read = |row: &rusqlite::Row<'_>| Ok((read_source(row)?, row.get::<_, Vec<u8>>(1)?));
-            repeated.extend(self.conn.all(WHAT, sql, [number], read)?);
+            let read = |row: &rusqlite::Row<'_>| Ok((read_source(row)?, row.get(1)?));
+            for (source, proposal) in self.conn.all(WHAT, sql, [number], read)? {
+                repeated.push((source, conflicts::find_proposal(&self.conn, proposal)?));
+            }
         }
         keys.iter().try_for_each(|key| self.remove_row(key))?;
         for key in &keys {

@@ -171,7 +171,7 @@ impl Capture {
             if colliding.iter().any(|colliding| colliding.eq_ignore_ascii_case(name)) {
                 capture.colliding.push(name.clone());
                 let call = capture.call(&table, Verb::Delete, (stored, Vec::new()), ["", ""]);
-                let found = Collisions::all(conn, &table)?.triggers(&table, "", &call);
+                let found = Collisions::all(conn, &table)?.aliased_triggers(&table, "", &call);
                 triggers.extend(
                     found.into_iter().map(|trigger| (trigger.event, table.sql(), trigger.body)),
                 );
