@@ -129,8 +129,7 @@ impl Undo {
                 Ok(entries)
             })?;
             let entries = done.value;
-            job.pace.after_commit(done, Batch::rows(entries));
-            job.pace.passed(entries);
+            job.pace.after_commit(done, Batch::rows(entries).passing(entries));
             if entries < rows {
                 let cause = Miss::NotUndone.as_str();
                 let is_left = format!("EXISTS (SELECT 1 FROM {missed} WHERE cause = '{cause}')");

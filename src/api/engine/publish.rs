@@ -268,9 +268,8 @@ impl Publisher<'_, '_> {
             left = Records { count: left.count - count, bytes: left.bytes - bytes };
             self.sent += Records { count, bytes };
 
-            let pace = &mut self.job.pace;
-            pace.after_commit(done, Batch { bytes, ..Batch::new(BatchKind::Ordered, rows) });
-            pace.passed(count);
+            let (pace, batch) = (&mut self.job.pace, Batch::new(BatchKind::Ordered, rows));
+            pace.after_commit(done, Batch { bytes, passed: count, ..batch });
             pace.end_after_stage(self.sent.count, self.total);
         }
         Ok(())

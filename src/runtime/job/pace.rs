@@ -37,11 +37,11 @@ use super::options::RunOptions;
 use super::session::Session;
 use super::wal::Wal;
 use crate::compat::Release;
-use crate::db::PinnedFile;
 use crate::db::crdt::environment;
 use crate::db::free_space::in_mib;
 use crate::db::locks::LockWatch;
 use crate::db::written::WriteMeter;
+use crate::db::{PinnedFile, threads};
 use crate::job::error::{Result, Stop};
 use crate::job::monitor::Monitor;
 use crate::job::readers::Readers;
@@ -98,7 +98,7 @@ pub struct Pace<'a> {
     pub(super) spent: Spent,
     pub batches: u64,
     stop: Option<Stop>,
-    reporter: Reporter<'a>,
+    reporter: Reporter,
     /// See [`Self::note_lock`].
     pub(super) longest_lock: Option<Duration>,
 }
@@ -154,7 +154,7 @@ impl<'a> Pace<'a> {
             spent: Spent::start(),
             batches: 0,
             stop: None,
-            reporter: Reporter::new(monitor, migration),
+            reporter: Reporter::new(migration),
             longest_lock: None,
         })
     }
@@ -162,6 +162,14 @@ impl<'a> Pace<'a> {
     /// Whether another process has the database open.
     pub fn has_neighbour(&self) -> bool {
         self.locks.neighbour().is_some()
+    }
+
+    /// Tells the workers that begin from now on how much of the machine they leave to an application.
+    fn look_at_machine(&self) {
+        if self.has_neighbour() {
+            threads::expect_application();
+            threads::look_for_saturation();
+        }
     }
 
     /// Whether others use the database. A process that has had it open during this job counts, because many applications

@@ -288,8 +288,7 @@ impl<'c, 'a> Compactor<'c, 'a> {
             if !matches!(done, Err(RunError::SchemaChanged)) {
                 let done = done?;
                 let (written, moved) = done.value;
-                pace.after_commit(done, Batch::rows(written));
-                pace.passed(moved);
+                pace.after_commit(done, Batch::rows(written).passing(moved));
                 return Ok(());
             }
         }

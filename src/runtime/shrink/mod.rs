@@ -339,8 +339,7 @@ fn vacuum_in_steps(job: &mut Upkeep<'_>) -> Result<()> {
             Ok(removed)
         })?;
 
-        let removed = job.pace.after_commit(done, Batch::rows(done.value));
-        job.pace.passed(removed);
+        let removed = job.pace.after_commit(done, Batch::rows(done.value).passing(done.value));
         left = if removed == 0 { 0 } else { left - removed };
     }
     Ok(())

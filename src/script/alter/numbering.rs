@@ -100,9 +100,8 @@ impl Numbering {
                 table.rows(&range)
             );
             let done = job.session.transact(|conn| Ok(range.run(conn, WHAT, &sql)?))?;
-            job.pace
-                .after_commit(done, Batch { rows_written: done.value, ..Batch::rows(range.rows) });
-            job.pace.passed(range.rows);
+            let batch = Batch::rows(range.rows).passing(range.rows);
+            job.pace.after_commit(done, Batch { rows_written: done.value, ..batch });
         }
     }
 

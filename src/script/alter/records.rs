@@ -74,11 +74,10 @@ fn publish_table(runner: &mut Runner<'_, '_>, name: &str) -> Result<()> {
                 ledger.records_made = Some((cells.min(sent + records), cells));
                 Ok(records)
             })?;
-            let (job, rows, bytes) =
-                (&mut *runner.job, batch.len() as u64, done.value * record_bytes);
-            let records = job.pace.after_commit(done, Batch { bytes, ..Batch::rows(rows) });
-            sent += records;
-            job.pace.passed(records);
+            let (job, paced) =
+                (&mut *runner.job, Batch::rows(batch.len() as u64).passing(done.value));
+            sent +=
+                job.pace.after_commit(done, Batch { bytes: done.value * record_bytes, ..paced });
             if job.pace.is_staged() {
                 job.pace.end_after_stage(sent, cells);
             }

@@ -313,8 +313,7 @@ impl<'s> Walk<'s> {
                 Ok(written)
             })?;
             let batch = Batch::new(BatchKind::Unsized, rows.len() as u64);
-            runner.rows_written += runner.job.pace.after_commit(done, batch);
-            runner.job.pace.passed(batch.rows);
+            runner.rows_written += runner.job.pace.after_commit(done, batch.passing(batch.rows));
             if rest.is_none() {
                 return Ok(());
             }

@@ -416,8 +416,7 @@ impl<'w> Writer<'w> {
                 };
                 let (batch, overhead) =
                     (pace::Batch::new(kind, stored.attempted), runner.drain.cost);
-                runner.job.pace.after_commit(done, pace::Batch { overhead, ..batch });
-                runner.job.pace.passed(passed);
+                runner.job.pace.after_commit(done, pace::Batch { overhead, passed, ..batch });
                 self.change = change;
                 self.committed(runner, stored)
             }

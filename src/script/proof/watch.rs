@@ -15,8 +15,6 @@ const INSTRUCTIONS: u16 = 5000;
 pub(crate) struct Watch {
     /// Ends the proof early.
     pub leave: Arc<AtomicBool>,
-    /// Whether another process has the database open.
-    pub has_neighbour: AtomicBool,
     gate: Mutex<()>,
     /// The connections that hold the snapshot.
     snapshots: AtomicU64,
@@ -84,9 +82,7 @@ impl Watch {
     /// Counts `rows` as done, between two tasks of one of several threads.
     pub(super) fn pass(&self, rows: u64) {
         self.task.lock().rows_before += rows;
-        if self.has_neighbour.load(Relaxed) {
-            threads::leave_headroom();
-        }
+        threads::leave_headroom();
     }
 
     /// Waits while the job pauses. Returns whether the proof must end.

@@ -189,8 +189,8 @@ fn store_losses(
         }
     }
     statements.push(triggers.sql());
-    runner.job.turn()?;
-    runner.transact(|conn, _| Ok(conn.execute_batch(&statements.join(";\n")).doing(WHAT)?))?;
+    runner
+        .commit(None, |conn, _| Ok(conn.execute_batch(&statements.join(";\n")).doing(WHAT)?))?;
     for (name, _) in losses.iter().flat_map(|loss| loss.cells.iter().chain(&loss.rows)) {
         load(runner, &scratch.conn, name)?;
     }

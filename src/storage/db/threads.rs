@@ -15,7 +15,7 @@ use rustix::process::{getpid, getpriority_process, setpriority_process};
 use rustix::time::{ClockId, clock_gettime};
 
 use self::groups::Groups;
-pub use self::headroom::{headroom_time, leave_headroom};
+pub use self::headroom::{expect_application, headroom_time, leave_headroom};
 use crate::db::DbError;
 use crate::db::written::inheriting;
 

@@ -254,7 +254,6 @@ impl<'s> ClockWriter<'s> {
         let rows_written = cells.min(self.written / CELLS_PER_ROW - charged);
         let batch = Batch::new(BatchKind::Edits(edited), cells);
         job.pace.after_commit(done, Batch { rows_written, ..batch });
-        job.pace.passed(0);
     }
 }
 

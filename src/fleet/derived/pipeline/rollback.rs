@@ -92,8 +92,8 @@ fn clear(
         match job.session.transact(|conn| subject.clear(conn, &range)) {
             Err(RunError::TooMuch) => job.pace.was_too_much(range.rows),
             done => {
-                *removed += job.pace.after_commit(done?, Batch::rows(range.rows));
-                job.pace.passed(range.rows);
+                *removed +=
+                    job.pace.after_commit(done?, Batch::rows(range.rows).passing(range.rows));
                 left = if rest.is_some() { rest } else { splitter.next_range(job.conn())? };
             }
         }

@@ -127,10 +127,8 @@ fn seed_rows(
     let rows = job.pace.tuning().batch_rows_max.min(RANGE_ROWS);
     let mut splitter = Splitter::new(table, rows, None);
     while let Some(range) = splitter.next_range(job.conn())? {
-        job.commit(Batch { rows_written: 0, ..Batch::rows(range.rows) }, |conn| {
-            Ok(seeder.note(conn, &range)?)
-        })?;
-        job.pace.passed(range.rows);
+        let batch = Batch { rows_written: 0, passed: range.rows, ..Batch::rows(range.rows) };
+        job.commit(batch, |conn| Ok(seeder.note(conn, &range)?))?;
     }
     Ok(())
 }

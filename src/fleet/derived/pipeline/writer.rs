@@ -216,9 +216,9 @@ impl<'w> Writer<'w> {
         let (rows, (written, edited)) = (passed.max(writes), done.value);
         let batch = Batch::new(BatchKind::Edits(edited), rows);
         let bytes = written * self.subject.value_bytes();
-        job.pace.after_commit(done, Batch { rows_written: written.min(rows), bytes, ..batch });
         job.pace.total(self.shared.rows_total.load(Ordering::Relaxed));
-        job.pace.passed(passed);
+        job.pace
+            .after_commit(done, Batch { rows_written: written.min(rows), passed, bytes, ..batch });
     }
 
     /// Has the whole range verified of which `batch` is the last part.

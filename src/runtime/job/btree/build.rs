@@ -368,7 +368,7 @@ fn build_all(
     let threads = if yields { job.threads() } else { job.threads_while_writing() }.min(THREADS_MAX);
     // One worker scans an index while the other merges the one before.
     let (workers, mut last_scan) = (threads.min(2), None);
-    let sorter = Sorter { readers: &readers, folder, threads, format, yields, leave: &leave };
+    let sorter = Sorter { readers: &readers, folder, threads, format, leave: &leave };
     let data_version = job.session.data_version()?;
     let (mut tasks, mut receivers) = ([Vec::new(), Vec::new()], Vec::new());
     for (at, (index, holder)) in indexes.iter().zip(holders.iter()).enumerate() {

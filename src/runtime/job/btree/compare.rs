@@ -217,7 +217,6 @@ fn sum(
     // A cut-over has an integrity check for its copies.
     let searches_all = job.options.sql.prove && log.is_some();
     let counts_pending = matches!(expected, Expected::Scanned(..));
-    let has_neighbour = job.pace.has_neighbour();
     run_cancellable(job, &leave, &mut |_| Ok(()), move |progress| {
         let pending = log.map(|log| read_log(&readers[0], log)).transpose()?.unwrap_or_default();
         let reading = Reading {
@@ -226,7 +225,6 @@ fn sum(
             pending,
             counts_pending,
             searches_all,
-            has_neighbour,
             progress,
             sums: Mutex::new(sums),
         };
@@ -277,7 +275,6 @@ struct Reading<'r> {
     /// Whether the expected checksum is older than the pending writes.
     counts_pending: bool,
     searches_all: bool,
-    has_neighbour: bool,
     progress: &'r ReadProgress<'r>,
     sums: Mutex<Vec<Sums>>,
 }
@@ -311,9 +308,7 @@ impl<'r> Reading<'r> {
     /// Reports so many `entries`, between two pieces of work.
     fn pass(&self, entries: u64) {
         self.progress.passed(entries);
-        if self.has_neighbour {
-            db::threads::leave_headroom();
-        }
+        db::threads::leave_headroom();
     }
 
     /// Returns false if a pending write concerns the entry.

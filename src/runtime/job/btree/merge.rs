@@ -54,9 +54,7 @@ impl Merger<'_> {
         let next = Mutex::new(buckets.iter().enumerate());
         let borders = Mutex::new(BTreeMap::new());
         let work = || loop {
-            if self.sorter.yields {
-                threads::leave_headroom();
-            }
+            threads::leave_headroom();
             let mut next = next.lock();
             let Some((number, bucket)) = next.next() else { return Ok(()) };
             let (out, chunks) = bounded(2 * marks_max);

@@ -58,8 +58,6 @@ pub(super) struct Sorter<'s> {
     pub threads: usize,
     /// That of the database, if the entries are packed into pages.
     pub format: Option<Format>,
-    /// Whether its threads leave some processor time to an application.
-    pub yields: bool,
     /// Set when the writer no longer listens.
     pub leave: &'s AtomicBool,
 }
@@ -151,9 +149,7 @@ impl Sorter<'_> {
         let mut has_more = true;
         while has_more {
             self.check_leave()?;
-            if self.yields {
-                threads::leave_headroom();
-            }
+            threads::leave_headroom();
             let mut spilled = Ok(());
             has_more = self.readers.read(|conn| {
                 let next = ranges.lock().as_mut().map(|ranges| ranges.next_range(conn));

@@ -45,6 +45,8 @@ pub struct Batch {
     pub rows: u64,
     /// The rows that count for `--rows-per-second`: fewer if some were only read, more if each has led to others.
     pub rows_written: u64,
+    /// The rows by which it advances the stage.
+    pub passed: u64,
     /// The bytes of its values, if they are known. They count if its pages are fewer.
     pub bytes: u64,
     /// The part of its hold that was not spent on its rows.
@@ -56,11 +58,15 @@ impl Batch {
 
     /// A batch that has written all of its `rows`, and has done nothing else.
     pub const fn new(kind: BatchKind, rows: u64) -> Self {
-        Self { kind, rows, rows_written: rows, bytes: 0, overhead: Duration::ZERO }
+        Self { kind, rows, rows_written: rows, passed: 0, bytes: 0, overhead: Duration::ZERO }
     }
 
     pub const fn rows(rows: u64) -> Self {
         Self::new(BatchKind::Rows, rows)
+    }
+
+    pub const fn passing(self, passed: u64) -> Self {
+        Self { passed, ..self }
     }
 }
 
@@ -79,6 +85,7 @@ impl Pace<'_> {
         };
         self.learn_size(batch, done.hold, done.pages);
         self.count_work(batch, done.hold, done.pages);
+        self.passed(batch.passed);
         if done.stop {
             self.stop(Stop::Requested);
         }

@@ -129,10 +129,14 @@ impl Pace<'_> {
         let (told, patience) = self.contact.told;
         if began || (self.contact.unseen && self.clock.elapsed() >= told + patience) {
             self.contact.told = (self.clock.elapsed(), if began { NEWS } else { patience * 4 });
-            self.tell_unless_locked(session)?;
+            // An agent that applies a large version may keep the lock for a minute, and a wait would miss a signal.
+            if self.locks.writer().is_none() {
+                self.contact.unseen = false;
+                self.record(session, |_| Ok(()))?;
+            }
         }
         self.reporter.progress.paused = reason;
-        self.reporter.show(false);
+        self.show_progress(false);
         self.pace_workers(session.conn());
         let slice = pause.wait.clamp(Duration::from_millis(1), SLICE);
         self.clock.sleep(slice);
@@ -157,17 +161,6 @@ impl Pace<'_> {
             Err(error) if error.is_busy() => Ok(()),
             Err(error) => Err(error.into()),
         }
-    }
-
-    /// Writes down why the job pauses; later where somebody is in a write transaction: an agent that
-    /// applies a large version may be for a minute, and waiting for the lock would not hear an
-    /// interrupt.
-    fn tell_unless_locked(&mut self, session: &mut Session<'_>) -> Result<()> {
-        if self.locks.writer().is_some() {
-            return Ok(());
-        }
-        self.contact.unseen = false;
-        self.record(session, |_| Ok(())).map(drop)
     }
 
     /// Stores something about the job in a transaction of its own. Returns false if the schema has
@@ -218,7 +211,7 @@ impl Pace<'_> {
                 break;
             }
             self.reporter.progress.paused = Some(reason);
-            self.reporter.show(false);
+            self.show_progress(false);
             self.clock.sleep(SLICE);
         }
         Ok(())
@@ -246,7 +239,7 @@ impl Pace<'_> {
         if self.reporter.progress.phase == Stage::Following {
             self.waits.restart(self.clock.elapsed(), self.spent.waited);
         }
-        self.reporter.show(false);
+        self.show_progress(false);
         self.store_progress(session)
     }
 }

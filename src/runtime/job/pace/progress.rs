@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use super::Pace;
 use crate::db::Sql;
 use crate::job::error::Result;
-use crate::job::monitor::{Bottleneck, Monitor, Progress, Stage};
+use crate::job::monitor::{Bottleneck, Progress, Stage};
 use crate::job::session::Session;
-use crate::job::throttle::{Clock, Signal, SystemClock};
+use crate::job::throttle::Signal;
 use crate::migration::MigrationId;
 
 /// How often progress is shown at most.
@@ -17,9 +17,7 @@ const SHOW: Duration = Duration::from_millis(100);
 const STORE: Duration = Duration::from_secs(1);
 
 /// The progress of one job, and when it was last reported.
-pub(super) struct Reporter<'a> {
-    clock: SystemClock,
-    monitor: &'a dyn Monitor,
+pub(super) struct Reporter {
     pub progress: Progress,
     /// In real time, because people read it.
     shown: Instant,
@@ -28,30 +26,23 @@ pub(super) struct Reporter<'a> {
     storing: Option<(String, Instant, u64)>,
 }
 
-impl<'a> Reporter<'a> {
-    pub fn new(monitor: &'a dyn Monitor, migration: &MigrationId) -> Self {
-        Self {
-            clock: SystemClock::new(),
-            monitor,
-            progress: Progress { migration: migration.as_str().to_owned(), ..Progress::default() },
-            shown: Instant::now(),
-            rate: RateMeter::default(),
-            storing: None,
-        }
-    }
-
-    pub fn show(&mut self, always: bool) {
-        if !always && self.shown.elapsed() < SHOW {
-            return;
-        }
-        self.shown = Instant::now();
-        self.progress.rows_per_second =
-            self.rate.update(self.clock.now().monotonic, self.progress.rows_done);
-        self.monitor.progress(&self.progress);
+impl Reporter {
+    pub fn new(migration: &MigrationId) -> Self {
+        let progress = Progress { migration: migration.as_str().to_owned(), ..Progress::default() };
+        Self { progress, shown: Instant::now(), rate: RateMeter::default(), storing: None }
     }
 }
 
 impl Pace<'_> {
+    pub(super) fn show_progress(&mut self, always: bool) {
+        let Reporter { progress, shown, rate, .. } = &mut self.reporter;
+        if always || shown.elapsed() >= SHOW {
+            *shown = Instant::now();
+            progress.rows_per_second = rate.update(self.clock.elapsed(), progress.rows_done);
+            self.monitor.progress(progress);
+        }
+    }
+
     /// Time spent in pauses that a signal or a limit asked for.
     pub fn paused(&self) -> Duration {
         self.reporter.progress.pauses.values().sum()
@@ -75,10 +66,10 @@ impl Pace<'_> {
         self.controller.forget_backlog();
         self.lag = None;
         // Each stage starts its own workers.
-        if phase != Stage::Preparing && self.has_neighbour() {
-            crate::db::threads::look_for_saturation();
+        if phase != Stage::Preparing {
+            self.look_at_machine();
         }
-        self.reporter.show(true);
+        self.show_progress(true);
     }
 
     /// Shows what limits the pace, until the next stage.
@@ -119,7 +110,7 @@ impl Pace<'_> {
         if (1..*rows_done).contains(rows_total) {
             *rows_total = *rows_done + 1;
         }
-        self.reporter.show(false);
+        self.show_progress(false);
     }
 }
 

@@ -42,9 +42,7 @@ impl Pace<'_> {
 
     /// Begins with these flags.
     pub(crate) fn begin(&mut self, tuning: Tuning) {
-        if self.has_neighbour() {
-            crate::db::threads::look_for_saturation();
-        }
+        self.look_at_machine();
         self.steering.base = tuning.clone();
         self.retune(tuning);
     }

@@ -63,11 +63,8 @@ fn read_all(job: &mut Job<'_>, name: &str) -> Result<bool> {
         hand_out(Range::beyond(end));
         Ok(())
     };
-    let has_neighbour = job.pace.has_neighbour();
     let work = |range: Range| {
-        if has_neighbour {
-            threads::leave_headroom();
-        }
+        threads::leave_headroom();
         readers.read(|conn| Ok(check.run(conn, &range)?))
     };
     let threads = job.threads_in_snapshot();

@@ -4,7 +4,6 @@
 //! an eighth of the WAL's limit, if a pause is due, or after a time if another process has the
 //! database open. A pause waits for that copy.
 
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use crate::job::Job;
@@ -34,7 +33,6 @@ impl<'w> Supervisor<'w> {
     pub fn new(job: &Job<'_>, watch: &'w Watch, cost: Cost) -> Self {
         let scan = Duration::from_millis(cost.snapshot_bytes / SCANNED_BYTES_PER_MS);
         let (pages, copied) = count_pages(job.conn());
-        watch.has_neighbour.store(job.pace.has_neighbour(), Relaxed);
         Self {
             watch,
             earlier_pages: pages.saturating_sub(copied),

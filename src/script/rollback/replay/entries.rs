@@ -89,8 +89,8 @@ impl Replay<'_> {
                 done => {
                     let Some(done) = done? else { continue };
                     self.measure_batch(runner.job, tried as u64, done.pages);
-                    *restored += runner.job.pace.after_commit(done, Batch::rows(tried as u64));
-                    runner.job.pace.passed(tried as u64);
+                    let batch = Batch::rows(tried as u64);
+                    *restored += runner.job.pace.after_commit(done, batch.passing(batch.rows));
                     (undone, suspects) = (undone + tried, suspects.saturating_mul(2));
                     if undone >= block.entries.len() {
                         return Ok(());

@@ -15,7 +15,7 @@ use crate::db::crdt::crsqlite::numbers::{KeySlice, slices};
 use crate::db::crdt::crsqlite::publication::{CellSet, Publication, RANGE_ROWS, Survey};
 use crate::db::crdt::reader;
 use crate::db::locks::LockWatch;
-use crate::db::threads::leave_headroom;
+use crate::db::threads::{expect_application, leave_headroom};
 use crate::db::{DbError, Splitter};
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::{Monitor, Progress, Stage};
@@ -87,7 +87,9 @@ fn survey_in_parallel(
     });
 
     let gaps = ReadGaps::new(db);
-    let has_neighbour = LockWatch::new(db).neighbour().is_some();
+    if LockWatch::new(db).neighbour().is_some() {
+        expect_application();
+    }
     let began = Instant::now();
     let readers = |tasks: usize| -> Result<Vec<_>, DbError> {
         (0..threads(options.tuning.threads).min(tasks)).map(|_| reader(db)).collect()
@@ -96,9 +98,7 @@ fn survey_in_parallel(
         if options.cancel.load(Ordering::Relaxed) {
             return Err(RunError::Interrupted { doing: "checking the file" });
         }
-        if has_neighbour {
-            leave_headroom();
-        }
+        leave_headroom();
         Ok(gaps.begin_read())
     };
 

@@ -30,10 +30,9 @@ const REST_MAX: Duration = Duration::from_millis(10);
 
 static HEADROOM: OnceLock<(Groups, Mutex<Headroom>)> = OnceLock::new();
 
-/// Rests for a moment if the system throttles, and this process has lately used nearly all that it may. Beside an
-/// application, a worker calls that between two pieces of work.
-pub fn leave_headroom() {
-    let (groups, headroom) = HEADROOM.get_or_init(|| {
+/// Has [`leave_headroom`] act from now on, because this process has seen an application.
+pub fn expect_application() {
+    HEADROOM.get_or_init(|| {
         let (groups, cores) = (Groups::of_process("cpu"), 100 * super::cores() as u64);
         // The cores are rounded from the quota, unless the affinity is narrower.
         let quota = groups.quota().filter(|quota| *quota < cores + 100);
@@ -41,6 +40,12 @@ pub fn leave_headroom() {
         let headroom = Headroom::new(quota.unwrap_or(cores), throttles, throttled_time(&groups));
         (groups, Mutex::new(headroom))
     });
+}
+
+/// Rests for a moment if the system throttles, and this process has lately used nearly all that it may. A worker calls
+/// that between two pieces of work.
+pub fn leave_headroom() {
+    let Some((groups, headroom)) = HEADROOM.get() else { return };
     let (mut headroom, now) = (headroom.lock(), Instant::now());
     headroom.look(now, || throttled_time(groups));
     let time = headroom.take_rest(now, process_time());

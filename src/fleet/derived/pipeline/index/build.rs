@@ -70,14 +70,14 @@ pub(crate) fn fill(job: &mut Job<'_>, ready: &mut PreparedIndex) -> Result<Optio
         ready.change.rows_total = look(job, &ready.target, examine)?;
         announce(job, ready)?;
         job.turn()?;
-        job.pace.stage(Stage::Building, 0, ready.change.rows_total);
+        let rows = ready.change.rows_total;
+        job.pace.stage(Stage::Building, 0, rows);
         let began = Instant::now();
         match syncing(&job.db, || build_index(&mut job.session, ready)) {
             Ok(done) => {
                 // What others need after it is a turn, and no gap as long as the build.
                 let done = Committed { hold: done.hold.min(GAP_MAX), ..done };
-                *ready = job.pace.after_commit(done, Batch::rows(0));
-                job.pace.passed(ready.change.rows_total);
+                *ready = job.pace.after_commit(done, Batch::rows(0).passing(rows));
                 return Ok(Some(began.elapsed().as_secs_f64()));
             }
             Err(RunError::SchemaChanged) => {}
