@@ -146,6 +146,31 @@ fn the_plan_is_right_within_a_factor_of_two() {
 }
 
 #[test]
+fn the_plan_expects_duplicates_and_conflicts_that_its_sample_lacks() {
+    let schema = "CREATE TABLE users (id INTEGER PRIMARY KEY, email TEXT, note TEXT);
+        WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 60000)
+        INSERT INTO users SELECT x, printf('%08x', n * n % 1000003 * 2654435761 % 4294967296), printf('%100d', x)
+          FROM (SELECT x, iif(x % 9, x, x / 9 * 4 + 1) AS n FROM c);
+        CREATE INDEX by_email ON users (email);
+        CREATE TABLE contacts (email TEXT PRIMARY KEY, note TEXT, uses INT);
+        INSERT OR IGNORE INTO contacts SELECT email, note, 0 FROM users WHERE id <= 50000 ORDER BY id * 7919 % 50021;";
+    for sql in [
+        "DELETE FROM users WHERE id IN (SELECT id FROM \
+         (SELECT id, row_number() OVER (PARTITION BY email ORDER BY id) AS place FROM users) WHERE place > 1)",
+        "INSERT INTO contacts SELECT email, '', 1 FROM users WHERE true ORDER BY email \
+         ON CONFLICT DO UPDATE SET uses = uses + 1",
+    ] {
+        let mut scene = Scene::new(schema, sql);
+        (scene.options.tuning.batch_rows_max, scene.options.tuning.hold_ms) = (100, 1000);
+        scene.options.sql.in_place = true;
+        let plan = engine::plan_script(&scene.db, &scene.migration(), &scene.options, false);
+        let (planned, written) =
+            (plan.unwrap().bytes_written, scene.run().script.unwrap().bytes_written);
+        assert!((written / 3..=written * 3).contains(&planned), "{planned}, {written}: {sql}");
+    }
+}
+
+#[test]
 fn the_plan_of_a_cut_over_is_right_within_a_factor_of_two() {
     for sql in [
         LOWER,

@@ -52,6 +52,7 @@ pub(super) fn try_step(
             let counted = Counted {
                 in_bulk: Some(&in_bulk).filter(|_| way == Way::InPlace),
                 rows: matches.as_ref().map(|found| found.rows),
+                allows_stand_ins: true,
                 cascade: cascade.as_ref(),
             };
             let takes_all = batched.driver().is_some() && batched.query.takes_every_row();

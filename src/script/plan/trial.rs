@@ -34,7 +34,7 @@ use crate::locked::estimate::ratio;
 use crate::migration::script::{Action, Ddl, Temporary};
 use crate::runner::conflicts::left::shown;
 use crate::runner::log::capture::{self, Capture};
-use crate::statement::key::{bind, values};
+use crate::statement::key::{Key, bind, values};
 use crate::statement::ledger::AddedColumn;
 
 /// The rows that are shown of each statement.
@@ -141,6 +141,8 @@ pub(super) fn scaled(count: u64, scale: f64) -> u64 {
 #[derive(Clone, Copy, Default)]
 pub(super) struct Counted<'c> {
     pub rows: Option<u64>,
+    /// Whether other rows of the sample may stand in for those, which makes the estimate rough.
+    pub allows_stand_ins: bool,
     pub cascade: Option<&'c Cascade>,
     /// What it builds in bulk, if it runs in place.
     pub in_bulk: Option<&'c InBulk>,
@@ -163,7 +165,7 @@ pub(super) fn try_batched(
     let stop = vec![Arc::clone(&options.cancel)];
     let ask = AskOptions { stop, calls_max: Some(CALLS_MAX), ..AskOptions::default() };
     let mut resolver = batched.query.calls.resolver(ask);
-    let Tried { proposals, is_all, failure, evaluating } =
+    let Tried { mut proposals, is_all, failure, evaluating } =
         resolver.resolve(|| try_evaluating(conn, batched, limit))?;
     planned.failure = failure;
     let widest = batched.reads().keys().map(|table| sample.scale(table)).fold(1.0, f64::max);
@@ -187,11 +189,16 @@ pub(super) fn try_batched(
     }
     let is_unscaled = |table: &String| (sample.scale(table) - 1.0).abs() < f64::EPSILON;
     planned.is_exact = is_all && batched.reads().keys().all(is_unscaled);
+    planned.sample = shown_rows(conn, batched, &proposals)?;
+    let found = scaled(proposals.rows.len() as u64, scale);
+    let rows = counted.rows.filter(|_| counted.allows_stand_ins);
+    let stand_ins = pick_stand_ins(conn, batched, (found, rows, planned.rows_total))?;
+    let (is_grouped, real_failure) = (stand_ins.is_some(), planned.failure.clone());
+    proposals = stand_ins.unwrap_or(proposals);
     let (proposed, scan_scale) = (proposals.rows.len() as u64, scale);
     let matching = counted.rows.unwrap_or(scaled(proposed, scale));
     let scale = counted.rows.map_or(scale, |rows| ratio(rows, proposed));
     planned.rows_matching = proposed;
-    planned.sample = shown_rows(conn, batched, &proposals)?;
     planned.fill = super::fill::judge_rows(sample, batched, planned.rows_total)?;
     let dependents =
         &Dependent::all(sample, batched, counted.cascade, (matching, planned.rows_total))?;
@@ -201,8 +208,11 @@ pub(super) fn try_batched(
         before.leave_out(in_bulk);
     }
     let (writing, blocks) = try_storing(sample, batched, &proposals, planned)?;
+    if is_grouped {
+        planned.failure = real_failure;
+    }
     let after = Layout::read(conn, batched, dependents)?;
-    let trial = Trial { batched, before, after, blocks: &blocks, dependents, scale };
+    let trial = Trial { batched, before, after, blocks: &blocks, dependents, scale, is_grouped };
     let mut written = trial.estimate(sample, &options.tuning, !options.sql.no_undo);
     if in_bulk.is_some_and(|in_bulk| in_bulk.fills_table) {
         written = written.in_bulk();
@@ -232,6 +242,31 @@ pub(super) fn try_batched(
         sample.set_scale(&batched.clauses.table, scale.max(sample.scale(&batched.clauses.table)));
     }
     Ok((written, computing))
+}
+
+/// Evenly spread rows of the sample, if a `DELETE` has `found` far fewer there than were `counted` among the `total`.
+/// That happens to duplicates, whose twins the sample lacks. Below a percent, the sample may simply have missed them.
+fn pick_stand_ins(
+    conn: &Connection,
+    batched: &Batched,
+    (found, counted, total): (u64, Option<u64>, u64),
+) -> Result<Option<Proposals>, DbError> {
+    let is_missed =
+        |rows: &u64| batched.verb == Verb::Delete && *rows > (4 * found).max(total / 100);
+    let Some((rows, table)) = counted.filter(is_missed).zip(batched.driver()) else {
+        return Ok(None);
+    };
+    let (scan, mut stand_ins, mut due) = (&table.scan, Proposals::default(), 0);
+    let sql = format!("SELECT {} FROM {} ORDER BY {}", scan.columns(), table.sql(), scan.order());
+    db::each_row(conn, ("read the sample", &sql), [], &mut |row| {
+        due += rows;
+        if due >= total {
+            due -= total;
+            stand_ins.push_empty(Key::in_row(row, 0..scan.terms.len()));
+        }
+        Ok(true)
+    })?;
+    Ok(Some(stand_ins))
 }
 
 /// The rows of a query that has taken too long to evaluate. If counting them does too, those of its largest table.

@@ -342,6 +342,8 @@ pub(super) struct Trial<'t> {
     pub dependents: &'t [Dependent],
     /// How many real rows one of its rows stands for.
     pub scale: f64,
+    /// Whether its rows stand in for those of a `DELETE` that goes group by group, and so in the order of no b-tree.
+    pub is_grouped: bool,
 }
 
 impl Trial<'_> {
@@ -372,7 +374,8 @@ impl Trial<'_> {
                 let share = dependent
                     .map_or((keys.len() as f64 / parents as f64).min(1.0), |one| one.share);
                 let spread = dirtied.first().map_or(0.0, |own| own.in_order / own.pages.max(1.0));
-                let trees = by_actions(sample, before, &sizes, (share, spread), rows);
+                let trees =
+                    by_actions(sample, before, &sizes, (share, spread), (rows, self.is_grouped));
                 if dependent.is_some_and(|one| one.deletes) {
                     freed += trees.iter().map(|tree| tree.emptied(share)).sum::<f64>()
                         * sample.page_bytes;
@@ -436,6 +439,18 @@ impl Trial<'_> {
         self.blocks.iter().filter_map(|block| Block::decode(block)).flat_map(of_target).collect()
     }
 
+    /// The share of an upsert's `rows` that update a row at an unrelated rowid. The samples of its source and its
+    /// target seldom meet, so each existing row is taken to be updated once.
+    fn share_of_conflicts(&self, sample: &Sample, target: &Trees, rows: usize) -> f64 {
+        let (table, scale) = (&target.table, sample.scale(&target.table.name));
+        let writes = self.batched.effects.direct.iter().find(|(name, _)| **name == table.name);
+        let updates = writes.is_some_and(|(_, writes)| !writes.updates.is_empty());
+        if !updates || table.key_kind != KeyKind::Rowid || scale <= 1.0 {
+            return 0.0;
+        }
+        (target.trees[0].order.len() as f64 * scale / (rows as f64 * self.scale).max(1.0)).min(1.0)
+    }
+
     fn in_target(
         &self,
         sample: &Sample,
@@ -452,7 +467,12 @@ impl Trial<'_> {
             let touched = keys.iter().filter_map(page_of).collect::<HashSet<_>>().len() as f64;
             let share = touched / (walked.len() as f64 / page_rows).ceil().max(1.0);
             let existing = share * sizes[at].0 / sample.page_bytes;
-            let removes = if verb == Verb::Insert { 0.0 } else { scatter(old, &positions) };
+            let removes = match verb {
+                Verb::Insert if at == 0 => self.share_of_conflicts(sample, before, keys.len()),
+                Verb::Insert => 0.0,
+                _ if self.is_grouped => old.share,
+                _ => scatter(old, &positions),
+            };
             let adds = verb == Verb::Insert || verb == Verb::Update && at > 0;
             Dirtied {
                 pages: f64::midpoint(sizes[at].0, sizes[at].1) / sample.page_bytes,
@@ -476,7 +496,7 @@ fn by_actions(
     child: &Trees,
     sizes: &[(f64, f64)],
     (share, spread): (f64, f64),
-    rows: f64,
+    (rows, is_grouped): (f64, bool),
 ) -> Vec<Dirtied> {
     let walked = &child.trees[0].order;
     let reached = share * walked.len() as f64 * sample.scale(&child.table.name);
@@ -488,7 +508,7 @@ fn by_actions(
             // The children of a parent share at most about one page with other rows.
             in_order: share * pages
                 + ((spread.min(1.0) - share).max(0.0) * pages).min(rows.min(reached)),
-            scattered: scatter(tree, &positions) * reached / rows,
+            scattered: if is_grouped { 1.0 } else { scatter(tree, &positions) } * reached / rows,
         }
     };
     child.trees.iter().zip(sizes).filter(|(tree, _)| tree.is_changed).map(dirtied).collect()

@@ -217,7 +217,10 @@ fn try_steps(
                 let own = (at + pending.steps.len()).checked_sub(steps.len());
                 let file = (pending.ledger, pending.options);
                 let in_bulk = own.map(|own| InBulk::of(file, pending.steps, own));
-                let counted = Counted { rows, cascade: None, in_bulk: in_bulk.as_ref() };
+                // A rough estimate must not change the way unless the user has asked for the cheaper one.
+                let allows_stand_ins = remedy == Remedy::CutOver;
+                let counted =
+                    Counted { rows, allows_stand_ins, cascade: None, in_bulk: in_bulk.as_ref() };
                 let statement = (&**batched, create.as_deref());
                 let (written, _) =
                     live.with_matches(sample, batched, matches.as_ref(), |sample| {
