@@ -1,9 +1,9 @@
 """Measures jobs beside a writer of 100 updates a second, and prints a Markdown table.
 
-The rival is the plain SQL in one transaction, with no writer beside it. The waits of all rounds are pooled, and the other
-figures are medians. Every result of dotfill is checked by a query, and the last one by `dotfill verify` and
-`PRAGMA integrity_check`. The databases are kept for the next call. $PYTHON must load SQLite extensions, and its SQLite is
-the rival's, so it should be a recent one. Bytes are counted only on Linux.
+The rival is the plain SQL in one transaction, with no writer beside it. The waits of all rounds are pooled, and the
+other figures are medians. Every result of dotfill is checked by a query, and the last one by `dotfill verify` and
+`PRAGMA integrity_check`. The databases are kept for the next call. $PYTHON must load SQLite extensions, and its SQLite
+is the rival's, so it should be a recent one. Bytes are counted only on Linux.
 
 With --cores it prints the speed on each number of emulated cores instead. That needs Linux, and uses one real core.
 """

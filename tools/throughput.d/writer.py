@@ -1,6 +1,6 @@
 """The application: `writer.py JOB DATABASE CRSQLITE` updates random rows until its standard input ends.
 
-It prints an empty line when it has warmed up, and at the end the wait of each write in ms, counted from when it was due.
+It prints an empty line once it is warm, and at the end the wait of each write in ms, counted from when it was due.
 """
 
 import random
