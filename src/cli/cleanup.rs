@@ -102,7 +102,7 @@ fn run_and_clean_up(context: &Context, command: Command) -> Result<Outcome, Fail
     } else {
         String::new()
     };
-    let ending = Ending { id: id.as_str(), ..Ending::none(answer.outcome, reason.as_str()) };
+    let ending = Ending { id: id.as_str(), outcome: answer.outcome, reason: reason.as_str() };
     context.tell(&ending, &about, || text)
 }
 

@@ -204,9 +204,7 @@ pub fn inspect(args: &Inspect, context: &Context) -> Result<Outcome, Failure> {
     };
     let outcome = if found.whole { Outcome::Done } else { Outcome::Failed };
     let (id, reason) = (found.migration.as_deref(), found.problem.as_deref());
-    context.tell(&Ending { id, outcome, reason, stop: None }, &machine(path, &found), || {
-        people(path, &found)
-    })
+    context.tell(&Ending { id, outcome, reason }, &machine(path, &found), || people(path, &found))
 }
 
 fn machine(path: &Path, found: &Survey) -> serde_json::Value {

@@ -96,7 +96,7 @@ impl Answer {
         Self {
             outcome: ending.outcome,
             reason: ending.reason.filter(|_| ending.outcome != Outcome::Done).map(str::to_owned),
-            stop: ending.stop.cloned(),
+            stop: None,
             json: ending.json(about).unwrap_or_default(),
             failure: None,
         }

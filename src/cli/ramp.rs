@@ -22,7 +22,7 @@ pub fn skip(context: &Context) -> Result<Option<Outcome>, Failure> {
     let reason =
         format!("this replica is at {place:.2} % of the ramp, and --nodes-percent is {percent}");
     let (outcome, about) = crate::cli::earlier::outside_ramp(context.args.verb);
-    let ending = Ending { id: id.as_deref(), outcome, reason: Some(&reason), stop: None };
+    let ending = Ending { id: id.as_deref(), outcome, reason: Some(&reason) };
     let name = ending.id.map(|id| format!("{id}: ")).unwrap_or_default();
     context.tell(&ending, &about, || format!("{name}nothing done: {reason}\n")).map(Some)
 }

@@ -55,7 +55,7 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
         _ => explain(failure),
     })?;
     super::script::list_left(context, &full.report.migration).map_err(explain)?;
-    tell(&full, &meter, context)
+    tell(&full, &meter, context).inspect(|_| context.note_stop(full.stop.as_ref()))
 }
 
 /// The JSON of a run: its report, and what that has no room for.
@@ -72,12 +72,11 @@ struct Metered<'r> {
 
 /// Tells what a run did.
 pub(super) fn tell(
-    &FullReport { ref report, ref stop, usage }: &FullReport,
+    &FullReport { ref report, usage, .. }: &FullReport,
     meter: &WriteMeter,
     context: &Context,
 ) -> Result<Outcome, Failure> {
     let ending = Ending::new(&report.migration, report.outcome, report.reason.as_deref());
-    let ending = Ending { stop: stop.as_ref(), ..ending };
     let bytes_written = report.script.is_none().then(|| meter.bytes());
     let without_job = || Usage::without_job(context.part.began.elapsed());
     let usage = usage.or_else(|| (!report.attached).then(without_job));

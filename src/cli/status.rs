@@ -33,7 +33,7 @@ pub fn run(args: &control::Status, context: &Context) -> Result<Outcome, Failure
             return Err(context.unknown(id));
         }
         let (outcome, reason) = summary(&all, &not_started);
-        let ending = Ending { id: id.as_deref(), outcome, reason: reason.as_deref(), stop: None };
+        let ending = Ending { id: id.as_deref(), outcome, reason: reason.as_deref() };
         if watch && !context.args.output.json {
             output::redraw()?;
         }

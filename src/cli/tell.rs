@@ -12,6 +12,7 @@ use super::outcome::{Ending, Outcome};
 use super::output::{explain, json, print, write};
 use super::part::Answer;
 use super::{Context, Failure};
+use crate::job::error::Stop;
 use crate::migration::Migration;
 
 impl Context {
@@ -55,6 +56,15 @@ impl Context {
         }
         if io::stdout().is_terminal() { print(text) } else { write(text) }?;
         Ok(ending.outcome)
+    }
+
+    /// Adds to the result that was just captured why its job has stopped.
+    pub(super) fn note_stop(&self, stop: Option<&Stop>) {
+        if let Some(captured) = &self.part.answer
+            && let Some(answer) = captured.lock().as_mut()
+        {
+            answer.stop = stop.cloned();
+        }
     }
 
     /// Has the failure of a group name the files and lines of its members.
@@ -103,5 +113,5 @@ fn tell_of_group(
 
     let mut plain = context.clone();
     plain.part.group = None;
-    plain.tell(&Ending { id: Some(&named), reason: reason.as_deref(), ..*ending }, &about, text)
+    plain.tell(&Ending::new(&named, ending.outcome, reason.as_deref()), &about, text)
 }

@@ -106,7 +106,7 @@ impl Failure {
 
     /// What it comes to, for machines.
     pub fn ending(&self) -> Ending<'_> {
-        Ending { id: self.id.as_deref(), ..Ending::none(self.outcome, Some(&self.message)) }
+        Ending { id: self.id.as_deref(), outcome: self.outcome, reason: Some(&self.message) }
     }
 }
 

@@ -71,15 +71,12 @@ pub struct Ending<'a> {
     pub outcome: Outcome,
     /// Why it is not done.
     pub reason: Option<&'a str>,
-    /// The same as a value, if a job of this process has stopped.
-    #[serde(skip)]
-    pub stop: Option<&'a engine::Stop>,
 }
 
 impl<'a> Ending<'a> {
     /// Of a command about the migration `id`.
     pub fn new(id: &'a str, outcome: impl Into<Outcome>, reason: Option<&'a str>) -> Self {
-        Self { id: Some(id), ..Self::none(outcome.into(), reason) }
+        Self { id: Some(id), outcome: outcome.into(), reason }
     }
 
     /// Done with the migration `id`.
@@ -89,7 +86,7 @@ impl<'a> Ending<'a> {
 
     /// Of a command that is about no migration, or about several.
     pub const fn none(outcome: Outcome, reason: Option<&'a str>) -> Self {
-        Self { id: None, outcome, reason, stop: None }
+        Self { id: None, outcome, reason }
     }
 
     /// The JSON object on one line: these keys, then those of `about`, which has to be a struct or a

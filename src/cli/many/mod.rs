@@ -109,7 +109,7 @@ pub fn run(files: &Files, context: &Context) -> Result<Outcome, Failure> {
     }
     let id = ids.first().filter(|_| context.part.sequence.is_none());
     let reason = (outcome != Outcome::Done).then_some(headline.as_str());
-    let ending = Ending { id: id.map(String::as_str), outcome, reason, stop: None };
+    let ending = Ending { id: id.map(String::as_str), outcome, reason };
     let (about, mut lines) = match verb {
         Verb::Plan => tally.estimate(all),
         _ => (tally.json(seconds), tally.lines(verb, journal, seconds)),

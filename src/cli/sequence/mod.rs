@@ -134,6 +134,7 @@ fn summarize(
         None if not_started.is_empty() => (Outcome::Done, None),
         None => (Outcome::Stopped, Some("interrupted by a signal")),
     };
-    let stop = worst.and_then(|worst| worst.stop.as_ref());
-    context.tell(&Ending { id: None, outcome, reason, stop }, &about, || text)
+    context.tell(&Ending::none(outcome, reason), &about, || text)?;
+    context.note_stop(worst.and_then(|worst| worst.stop.as_ref()));
+    Ok(outcome)
 }
