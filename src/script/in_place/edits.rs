@@ -74,7 +74,7 @@ pub(super) fn find_tree(
         }
         // The writer has triggers fire again before each transaction that needs them.
         db::fire_triggers(conn, false)?;
-        Tree::for_update(conn, &table.name, &batched.query.sets, &[])
+        Tree::try_for_update(conn, &table.name, &batched.query.sets, &[])
     })?;
     writer.method.expect(tree.as_ref().err());
     if tree.is_ok() {
@@ -105,7 +105,7 @@ pub(super) fn draft(
         for row in &proposals.rows {
             edits.set(encoded(&row.key, &mut key), proposals.old(row), proposals.new_values(row));
         }
-        edits.drafted(conn, read_at)?
+        edits.try_drafted(conn, read_at)?
     } else {
         Err(Obstacle::Sparse)
     };

@@ -44,7 +44,7 @@ impl<'s> ClockTree<'s> {
         let (clock, columns) =
             (CrTable::clock_name(&table.name), MANAGED_COLUMNS.map(String::from));
         let tree =
-            job.find_editable_tree(table, &|conn| Tree::for_insert(conn, &clock, &columns))?;
+            job.find_editable_tree(table, &|conn| Tree::try_for_insert(conn, &clock, &columns))?;
         let Ok(tree) = tree else { return Ok(None) };
         Ok(Some(Self { tree, step, column, scan: ClockScan::of(job.conn(), &table.name)? }))
     }
@@ -69,7 +69,7 @@ impl<'s> ClockTree<'s> {
         for key in &keys {
             edits.add(&[ValueRef::Integer(*key), self.column.into(), zero, zero, zero, zero]);
         }
-        Ok(edits.drafted(conn, read_at)?.ok().map(|edits| DraftedKeys { keys, edits, next: 0 }))
+        Ok(edits.try_drafted(conn, read_at)?.ok().map(|edits| DraftedKeys { keys, edits, next: 0 }))
     }
 
     /// As [`Self::draft`], for key numbers that were found in an earlier snapshot.

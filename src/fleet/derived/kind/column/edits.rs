@@ -60,7 +60,7 @@ impl Target {
         let key = self.table.key.iter().filter(|_| compares_key).map(|key| key.name.clone());
         let key: Vec<String> = key.collect();
         let tree = job.find_editable_tree(&self.table, &|conn| {
-            Tree::for_update(conn, &self.table.name, columns, &key)
+            Tree::try_for_update(conn, &self.table.name, columns, &key)
         })?;
         if let Some(obstacle) = tree.as_ref().err().filter(|it| **it != Obstacle::SmallTable) {
             job.monitor.note(&self.describe_obstacle(obstacle));
@@ -103,7 +103,10 @@ impl Target {
             new.extend_from_slice(compared);
             edits.set(position, &old, &new);
         }
-        Ok(edits.drafted(conn, read_at)?.ok().map(|edits| Arc::new(CellEdits { edits, unchanged })))
+        Ok(edits
+            .try_drafted(conn, read_at)?
+            .ok()
+            .map(|edits| Arc::new(CellEdits { edits, unchanged })))
     }
 
     fn split_key<'k>(&self, key: &'k [u8]) -> (&'k [u8], &'k [u8]) {

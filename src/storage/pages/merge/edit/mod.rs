@@ -32,6 +32,7 @@ mod plain;
 mod ranges;
 mod read_back;
 mod record;
+mod released;
 mod splice;
 #[cfg(test)]
 mod tests;
@@ -195,7 +196,7 @@ impl Edits {
     ///
     /// `read_at` comes from [`WalMark::before_snapshot`]. The writer reads only those leaves again that were written since.
     /// The first and the last leaf are left to the writer if other edits may share them.
-    pub fn drafted(
+    pub fn try_drafted(
         mut self,
         conn: &Connection,
         read_at: WalMark,

@@ -164,7 +164,7 @@ fn set_fields_equal_an_update() {
         if period > 1 {
             scene.write("UPDATE t SET last = last");
         }
-        let tree = Tree::for_update(&scene.conn, "t", &COLUMNS.map(String::from), &[]);
+        let tree = Tree::try_for_update(&scene.conn, "t", &COLUMNS.map(String::from), &[]);
         let mut edits = Edits::with_capacity(&tree.expect("an answer").expect("a plain table"), 0);
         let (mut values, longest) = (Vec::new(), dice.pick(&[2, 20, page_bytes / 6]));
         for old in
@@ -178,8 +178,9 @@ fn set_fields_equal_an_update() {
             edits.set(&encoded(&old[..1]), &encoded(&old[1..]), &encoded(&new));
             values.push([&old[..], &new].concat());
         }
-        let Ok(edits) =
-            edits.drafted(&scene.conn, db::WalMark::before_snapshot(&scene.conn)).expect("drafts")
+        let Ok(edits) = edits
+            .try_drafted(&scene.conn, db::WalMark::before_snapshot(&scene.conn))
+            .expect("drafts")
         else {
             continue;
         };
@@ -219,7 +220,7 @@ fn clock_scene(page_bytes: usize, auto_vacuum: usize, keys: usize) -> (Scene, Ed
          FROM n, (VALUES ('a'), ('z')) WHERE i % 13",
         numbers(keys)
     ));
-    let tree = Tree::for_insert(&scene.conn, "t", &["k", "name", "version"].map(String::from));
+    let tree = Tree::try_for_insert(&scene.conn, "t", &["k", "name", "version"].map(String::from));
     let mut edits = Edits::with_capacity(&tree.expect("an answer").expect("a plain table"), 0);
     for key in (0..).take(keys + 50) {
         edits.add(&[ValueRef::Integer(key), "new".into(), ValueRef::Integer(0)]);
@@ -235,7 +236,7 @@ fn added_records_and_their_index_entries_equal_an_insert() {
         let (scene, edits) =
             clock_scene(dice.pick(&[512, 1024, 4096]), dice.below(3), 700 + dice.below(2000));
         let edits = edits
-            .drafted(&scene.conn, db::WalMark::before_snapshot(&scene.conn))
+            .try_drafted(&scene.conn, db::WalMark::before_snapshot(&scene.conn))
             .expect("drafts")
             .expect("dense edits");
         let store = |conn: &Connection, at: usize| {
@@ -262,7 +263,7 @@ fn only_a_statement_that_just_stores_its_record_gets_a_tree() {
     let has_tree = |schema: &str| {
         let scene = Scene::new(512, 0, schema);
         scene.conn.execute_batch("PRAGMA foreign_keys = ON").expect("a setting");
-        Tree::for_update(&scene.conn, "t", &["c".to_owned()], &[]).expect(schema).is_ok()
+        Tree::try_for_update(&scene.conn, "t", &["c".to_owned()], &[]).expect(schema).is_ok()
     };
     for schema in [
         "CREATE TABLE t (a, c)",
@@ -299,7 +300,7 @@ fn a_value_that_violates_a_constraint_is_declined() {
         numbers(900)
     );
     let scene = Scene::new(512, 0, &schema);
-    let tree = Tree::for_update(&scene.conn, "t", &["c".to_owned()], &[]).expect("an answer");
+    let tree = Tree::try_for_update(&scene.conn, "t", &["c".to_owned()], &[]).expect("an answer");
     let mut edits = Edits::with_capacity(&tree.expect("a plain table"), 0);
     for key in 1..=900 {
         let new = match key {
@@ -314,7 +315,7 @@ fn a_value_that_violates_a_constraint_is_declined() {
         );
     }
     let edits = edits
-        .drafted(&scene.conn, db::WalMark::before_snapshot(&scene.conn))
+        .try_drafted(&scene.conn, db::WalMark::before_snapshot(&scene.conn))
         .expect("drafts")
         .expect("dense edits");
     let all = vec![Selection { edits, numbers: 0..900, omitted: Vec::new() }];
@@ -332,7 +333,7 @@ fn a_write_after_the_snapshot_of_a_draft_stays_whatever_the_wal_still_shows() {
         db::begin_snapshot(&scene.conn).expect("a snapshot");
         scene.write("UPDATE t SET a = 'ROW 1501' WHERE k = 1501");
         let mark = if is_marked_late { db::WalMark::before_snapshot(&scene.conn) } else { early };
-        let edits = edits.drafted(&scene.conn, mark).expect("drafts").expect("dense edits");
+        let edits = edits.try_drafted(&scene.conn, mark).expect("drafts").expect("dense edits");
         scene.conn.execute_batch("COMMIT").expect("its end");
         scene.write(then);
 
@@ -348,7 +349,7 @@ fn a_write_after_the_snapshot_of_a_draft_stays_whatever_the_wal_still_shows() {
 fn a_write_of_the_planning_transaction_stays() {
     let (Scene { conn, _folder, .. }, edits) = update_scene("");
     let edits = edits
-        .drafted(&conn, db::WalMark::before_snapshot(&conn))
+        .try_drafted(&conn, db::WalMark::before_snapshot(&conn))
         .expect("drafts")
         .expect("dense edits");
     conn.execute_batch("BEGIN; UPDATE t SET a = 'ROW 1501' WHERE k = 1501").expect("a write");
@@ -376,7 +377,7 @@ fn update_scene(ending: &str) -> (Scene, Edits) {
             numbers(3000)
         ),
     );
-    let tree = Tree::for_update(&scene.conn, "t", &["c".to_owned()], &[]).expect("an answer");
+    let tree = Tree::try_for_update(&scene.conn, "t", &["c".to_owned()], &[]).expect("an answer");
     let mut edits = Edits::with_capacity(&tree.expect("a plain table"), 0);
     for key in (1..=3000).filter(|key| key % 3 > 0) {
         let [key, old, new] = [Datum::Integer(key), Datum::Null, Datum::Integer(key << 20)];
@@ -393,7 +394,7 @@ fn scene_of_short_records() -> (Scene, Edits) {
          UPDATE t SET d = 'tail' WHERE rowid % 2",
         numbers(1000)
     ));
-    let tree = Tree::for_update(&scene.conn, "t", &["first", "second"].map(String::from), &[]);
+    let tree = Tree::try_for_update(&scene.conn, "t", &["first", "second"].map(String::from), &[]);
     let mut edits = Edits::with_capacity(&tree.expect("an answer").expect("a plain table"), 0);
     for key in 1..=1000 {
         let new = encoded(&[Datum::Integer(-key), Datum::Text(b"new".into())]);
@@ -414,7 +415,7 @@ fn integer_keys_of_every_width_compare_as_numbers() {
             scene.write(&format!("INSERT INTO t VALUES ({key}, {rest})"));
         }
         let _snapshot = db::ensure_snapshot(&scene.conn).expect("a snapshot");
-        let tree = Tree::for_update(&scene.conn, "t", &["rest".to_owned()], &[]);
+        let tree = Tree::try_for_update(&scene.conn, "t", &["rest".to_owned()], &[]);
         let tree = tree.expect("an answer").expect("a plain table");
         let pages = tree.open(&scene.conn).expect("pages").expect("current");
         let leaf = Opened::read(&pages, tree.root).expect("a leaf");
@@ -485,7 +486,7 @@ fn the_audit_refuses_wrong_interior_pages_and_wrong_numbers() {
     let mut dice = Dice(2);
     for (scene, edits) in [update_scene(""), update_scene("WITHOUT ROWID")] {
         let edits = edits
-            .drafted(&scene.conn, db::WalMark::before_snapshot(&scene.conn))
+            .try_drafted(&scene.conn, db::WalMark::before_snapshot(&scene.conn))
             .expect("drafts")
             .expect("dense edits");
         let _snapshot = db::ensure_snapshot(&scene.conn).expect("a snapshot");
@@ -526,7 +527,7 @@ fn the_audit_refuses_wrong_interior_pages_and_wrong_numbers() {
 fn cut_by_leaves(scene: &Scene, rows: u64) -> Vec<(db::Range, bool)> {
     let (conn, mut ranges) = (&scene.conn, Vec::new());
     let table = db::Table::read_to_index(conn, "t").expect("a table");
-    let tree = Tree::for_update(conn, "t", &["c".to_owned()], &[]).expect("an answer");
+    let tree = Tree::try_for_update(conn, "t", &["c".to_owned()], &[]).expect("an answer");
     let mut leaves = LeafSplitter::new(tree.expect("a plain table"));
     let (mut splitter, mut is_by_leaves) = (db::Splitter::new(&table, rows, None), false);
     while let Some(range) = splitter
@@ -602,14 +603,15 @@ fn a_worker_drafts_the_outer_leaves_only_if_it_edits_all_their_rows() {
         let (range, is_by_leaves) = cut_by_leaves(&scene, 500).swap_remove(2);
         assert!(is_by_leaves);
         let (after, through) = range.integers().expect("bounds");
-        let tree = Tree::for_update(&scene.conn, "t", &["c".to_owned()], &[]).expect("an answer");
+        let tree =
+            Tree::try_for_update(&scene.conn, "t", &["c".to_owned()], &[]).expect("an answer");
         for (is_first_whole, is_last_whole) in [(true, true), (true, false), (false, true)] {
             let mut edits = Edits::with_capacity(tree.as_ref().expect("a plain table"), 0);
             for key in after + 1 + i64::from(!is_first_whole)..through + i64::from(is_last_whole) {
                 let key = encoded(&[Datum::Integer(key)]);
                 edits.set(&key, &encoded(&[Datum::Null]), &key);
             }
-            let edits = edits.drafted(&scene.conn, db::WalMark::default()).expect("drafts");
+            let edits = edits.try_drafted(&scene.conn, db::WalMark::default()).expect("drafts");
             let edits = edits.expect("dense edits");
             let (first, last) = (&edits.drafts[0], &edits.drafts[edits.drafts.len() - 1]);
             assert_eq!(
@@ -624,7 +626,8 @@ fn a_worker_drafts_the_outer_leaves_only_if_it_edits_all_their_rows() {
 #[test]
 fn a_transaction_cuts_a_draft_only_if_it_would_otherwise_be_far_from_its_size() {
     let (scene, edits) = update_scene("");
-    let edits = edits.drafted(&scene.conn, db::WalMark::default()).expect("drafts").expect("dense");
+    let edits =
+        edits.try_drafted(&scene.conn, db::WalMark::default()).expect("drafts").expect("dense");
     let (start, end) = (edits.drafts[1].edits.start, edits.drafts[1].edits.end);
     let (size, any) = (end - start, usize::MAX);
     for (count, most, alone, after_others) in [
@@ -651,7 +654,7 @@ fn an_interior_page_that_overflows_keeps_most_of_its_children() {
             numbers(20_010)
         ),
     );
-    let tree = Tree::for_update(&scene.conn, "t", &["c".to_owned()], &[]).expect("an answer");
+    let tree = Tree::try_for_update(&scene.conn, "t", &["c".to_owned()], &[]).expect("an answer");
     let mut edits = Edits::with_capacity(&tree.expect("a plain table"), 0);
     for key in 1..=20_010 {
         let [key, old, new] = [Datum::Integer(key), Datum::Null, Datum::Integer(1 << 40)];
@@ -665,7 +668,7 @@ fn an_interior_page_that_overflows_keeps_most_of_its_children() {
         scene.conn.all("", sql, [], |row| row.try_into()).expect("pages").into_iter().collect()
     };
     let before = read_parents();
-    let edits = edits.drafted(&scene.conn, db::WalMark::default()).expect("drafts");
+    let edits = edits.try_drafted(&scene.conn, db::WalMark::default()).expect("drafts");
     let all = Selection { edits: edits.expect("dense"), numbers: 0..20_010, omitted: Vec::new() };
     assert!(scene.store(&all, &|| (), &|_, _| ()));
     assert_eq!(scene.conn.setting::<String>("integrity_check").expect("a verdict"), "ok");

@@ -82,7 +82,7 @@ pub struct Tree {
 impl Tree {
     /// For edits that set these `columns`. The values of `compared` columns follow theirs, and are
     /// the same before and after. Triggers count if they fire on `conn`.
-    pub fn for_update(
+    pub fn try_for_update(
         conn: &Connection,
         table: &str,
         columns: &[String],
@@ -107,7 +107,7 @@ impl Tree {
     }
 
     /// For edits that add rows with these `columns` to a table without rowids, and to its indexes.
-    pub fn for_insert(
+    pub fn try_for_insert(
         conn: &Connection,
         table: &str,
         columns: &[String],
