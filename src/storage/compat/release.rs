@@ -30,12 +30,14 @@ pub enum Release {
     Ninth,
     /// 2027-01.2, the first that edits pages.
     Tenth,
+    /// 2027-01.3, the first with bulk fills.
+    Eleventh,
     /// The release that this source builds.
     Current,
 }
 
 impl Release {
-    pub(crate) const ALL: [Self; 11] = [
+    pub(crate) const ALL: [Self; 12] = [
         Self::First,
         Self::Second,
         Self::Third,
@@ -46,6 +48,7 @@ impl Release {
         Self::Eighth,
         Self::Ninth,
         Self::Tenth,
+        Self::Eleventh,
         Self::Current,
     ];
 
@@ -62,7 +65,8 @@ impl Release {
             Self::Eighth => "2026-12.7",
             Self::Ninth => "2027-01",
             Self::Tenth => "2027-01.2",
-            Self::Current => "2027-01.3",
+            Self::Eleventh => "2027-01.3",
+            Self::Current => "2027-01.4",
         }
     }
 
@@ -79,6 +83,7 @@ impl Release {
             Self::Eighth => Some("aae0bbc7"),
             Self::Ninth => Some("5bafbe30"),
             Self::Tenth => Some("074547e6"),
+            Self::Eleventh => Some("9187aad6"),
             Self::Current => None,
         }
     }
