@@ -30,6 +30,7 @@ pub mod schema_edits;
 pub mod settings;
 mod step;
 pub mod strict;
+pub mod upsert;
 mod vectors;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -184,6 +185,7 @@ fn analyse_clauses(
         effects,
     };
     batched.separate_own_reads(scratch)?;
+    upsert::check(&batched, scratch)?;
     batched.sources = batched.find_sources(scratch);
     batched.query.follows_plan = order::differs_from_plan(&batched, scratch)?;
     batched.query.sorts_afterwards = order::costs_an_index(&batched.query, scratch);

@@ -45,7 +45,7 @@ pub struct Query {
     /// Whether a row may be proposed several times, of which the last counts.
     pub keeps_last: bool,
     /// Whether all rows come in the order of `SQLite`'s own plan, which is not that of the driver.
-    pub(crate) follows_plan: bool,
+    pub follows_plan: bool,
     /// Whether a plan that `SQLite` chooses sorts its rows at the end, and need not find them in the driver's order.
     pub(crate) sorts_afterwards: bool,
     /// Whether `SQLite` also chooses the plan for a range, as is best for a very large one.

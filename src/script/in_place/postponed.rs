@@ -9,6 +9,7 @@ use rusqlite::Connection;
 use super::{bulk, plain};
 use crate::analyse::fallible::index_may_fail;
 use crate::analyse::rehearse::{How, Step, statements};
+use crate::analyse::upsert::reads_table;
 use crate::analyse::{Batched, Verb, settings};
 use crate::cutover::needs_small_batches;
 use crate::db::foreign_keys::references_to;
@@ -26,6 +27,10 @@ use crate::statement::ledger::Ledger;
 
 /// The most statements for which an index waits.
 const STATEMENTS_MAX: usize = 256;
+
+/// The table-valued functions whose rows depend only on their arguments.
+const ROW_FUNCTIONS: [&str; 5] =
+    ["json_each", "json_tree", "jsonb_each", "jsonb_tree", "generate_series"];
 
 /// An index that constrains nothing.
 struct Index {
@@ -91,19 +96,16 @@ impl Index {
             }
             _ => return false,
         };
-        // The walk of an UPDATE uses no index of its table, and its order does not matter.
-        let is_walk = batched.verb == Verb::Update
-            && !batched.query.is_ordered()
+        // A walk uses no index of its table. Any other read may get its rows in the index's order, even of the key alone.
+        let is_walk = !batched.query.is_ordered()
+            && !batched.query.follows_plan
             && !batched.moves_rows()
-            && !self.has_any(&batched.join_keys);
+            && !self.has_any(&batched.join_keys)
+            && (batched.verb == Verb::Update || !self.has_any(&batched.own_reads));
         let reads = if is_walk { batched.other_reads.clone() } else { batched.reads() };
-        // An index also covers a query that reads only the key.
-        let is_read = reads.iter().any(|(table, columns)| {
-            self.is_on(table)
-                && (self.has_any(columns) || batched.verb == Verb::Insert && columns.len() <= 1)
-        });
         batched.verb != Verb::Delete
-            && !is_read
+            && !reads.keys().any(|table| self.is_on(table))
+            && !batched.looks_up_in_upsert()
             && !batched.may_replace()
             && batched.writes().all(|(table, _)| table.eq_ignore_ascii_case(&batched.clauses.table))
     }
@@ -190,8 +192,12 @@ fn should_wait(runner: &Runner<'_, '_>, step: &Step, later: &[Step]) -> Result<b
             && (!may_take_long || finds_children(conn, &index).is_ok_and(|finds| !finds))
     };
     let delay = index.delay(later, &counts);
-    for passed in &later[..delay] {
-        if replicated::begins_unit(conn, passed)?
+    if delay == 0 || is_named_in_schema(conn, &index)? {
+        return Ok(false);
+    }
+    for (at, passed) in later[..delay].iter().enumerate() {
+        if !reads_only_rows(conn, passed, &later[..at])?
+            || replicated::begins_unit(conn, passed)?
             || replicated::written(conn, passed)?.is_some()
             || changes_parent_key(conn, &index, passed)?
             || is_searched_by_trigger(conn, &index, passed)?
@@ -200,7 +206,32 @@ fn should_wait(runner: &Runner<'_, '_>, step: &Step, later: &[Step]) -> Result<b
         }
     }
     let done = statements(migration).iter().enumerate();
-    Ok(delay > 0 && !done.take(later[0].position).any(|done| ends_wait(step.position, done)))
+    Ok(!done.take(later[0].position).any(|done| ends_wait(step.position, done)))
+}
+
+/// Whether a view or a trigger may need `index`, by `INDEXED BY`.
+fn is_named_in_schema(conn: &Connection, index: &Index) -> Result<bool, DbError> {
+    let users = Objects::of(conn).kinds(&["trigger", "view"]).mentioning("indexed");
+    Ok(users.definitions()?.into_iter().any(|sql| ParsedSql::new(sql).mentions(&[&index.name])))
+}
+
+/// Whether `step` reads only ordinary tables, views and [`ROW_FUNCTIONS`]. The schema, the functions of pragmas and other
+/// virtual tables may show an index. The `earlier` steps have yet to run.
+fn reads_only_rows(conn: &Connection, step: &Step, earlier: &[Step]) -> Result<bool, DbError> {
+    for name in step.reads().keys() {
+        let is_it = |other: &str| other.eq_ignore_ascii_case(name);
+        let creator =
+            earlier.iter().find(|one| one.given_name().is_some_and(|given| is_it(&given)));
+        let is_ordinary = match (db::relation(conn, name)?, creator) {
+            (Some([kind, ..]), _) => kind == "table" || kind == "view",
+            (None, Some(creator)) => !creator.sql.has_phrase("create virtual"),
+            (None, None) => ROW_FUNCTIONS.into_iter().any(is_it),
+        };
+        if !is_ordinary || name.starts_with("sqlite_") {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Whether `index` begins with a column of a foreign key.
@@ -219,7 +250,7 @@ fn changes_parent_key(conn: &Connection, index: &Index, step: &Step) -> Result<b
         && references_to(conn, &table.name)?.iter().any(|key| index.is_on(&key.child)))
 }
 
-/// Whether a trigger that `step` fires may search `index`, also through a view.
+/// Whether a trigger that `step` fires may use `index`: it has a query, or names one of its columns.
 fn is_searched_by_trigger(conn: &Connection, index: &Index, step: &Step) -> Result<bool, DbError> {
     let Some(effects) = step.effects().filter(|effects| !effects.triggers.is_empty()) else {
         return Ok(false);
@@ -227,11 +258,15 @@ fn is_searched_by_trigger(conn: &Connection, index: &Index, step: &Step) -> Resu
     let Ok(table) = Table::read_to_index(conn, &index.table) else { return Ok(true) };
     let indexed = table.columns.iter().filter(|column| index.has_any([&column.name]));
     let indexed: Vec<&str> = indexed.map(|column| column.name.as_str()).collect();
-    let mut objects = Objects::of(conn).kinds(&["trigger", "view"]).all()?.into_iter();
-    Ok(objects.any(|one| {
-        (one.kind == "view" || effects.triggers.contains_key(&one.name))
-            && ParsedSql::new(one.definition()).mentions(&indexed)
-    }))
+    for name in effects.triggers.keys() {
+        // An earlier statement has yet to create it.
+        let Some(sql) = db::definition(conn, "trigger", name)? else { return Ok(true) };
+        let sql = ParsedSql::new(sql);
+        if reads_table(&sql.tokens()) || sql.mentions(&indexed) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Postpones the first of `steps` if it creates an index that should wait. Returns whether it has.

@@ -3,7 +3,8 @@
 //! Its proposals first wait in `_dotfill_waiting`. Then `SQLite` stores them in one of two ways:
 //! - If the table's own key is its only unique one, they are *sorted* by it. Those with equal keys keep their order.
 //! - If the table assigns rowids, they keep their order, and its unique indexes become partial. These have only the
-//!   *contested* keys: those that may occur twice. The index of the twin would reveal a conflict that this has missed.
+//!   *contested* keys: those that may occur twice. The index of the twin would reveal a conflict that this has missed,
+//!   unless another key removes one of the two rows. So `REPLACE` takes this way only with a single key.
 
 use rusqlite::functions::FunctionFlags;
 use rusqlite::types::{ToSqlOutput, Value, ValueRef};
@@ -17,6 +18,7 @@ use crate::analyse::Batched;
 use crate::analyse::order::assigns_ids;
 use crate::db::keys::parameters;
 use crate::db::quote::{ident, list};
+use crate::db::replace::Collisions;
 use crate::db::{DbError, Doing, KeyKind, Sql, Table};
 use crate::job::btree::twin::Index;
 use crate::statement::key::{Key, values};
@@ -87,6 +89,9 @@ impl Contested {
         definition: &str,
     ) -> Result<Option<Self>, DbError> {
         let (table, written) = (&fill.table, batched.written_columns());
+        if batched.may_replace() && count_keys(fill, batched) > 1 {
+            return Ok(None);
+        }
         let mut keys = Vec::new();
         for index in fill.storage.indexes.iter().filter(|index| index.is_unique) {
             let sql = "SELECT name FROM pragma_index_info(?1)";
@@ -107,11 +112,9 @@ impl Contested {
         if let Body::Insert { upsert, .. } = &mut clauses.body
             && !upsert.is_empty()
         {
-            let gives_rowid = written.iter().any(|name| {
-                table.column(name).is_none()
-                    || table.key_kind == KeyKind::Integer && *name == table.key[0].name
-            });
-            let ([(_, columns)], false) = (&keys[..], gives_rowid) else { return Ok(None) };
+            let ([(_, columns)], 1) = (&keys[..], count_keys(fill, batched)) else {
+                return Ok(None);
+            };
             let Some(without) = without_target(upsert, &columns[0].0) else { return Ok(None) };
             *upsert = without;
         }
@@ -178,6 +181,34 @@ impl Contested {
     }
 }
 
+/// Whether a proposal that collides with a row of `table` may be no error.
+pub(super) fn are_resolved(batched: &Batched, table: &Table) -> bool {
+    let is_upsert =
+        matches!(&batched.clauses.body, Body::Insert { upsert, .. } if !upsert.is_empty());
+    batched.clauses.conflict.is_some() || is_upsert || table.resolves_conflicts
+}
+
+/// The number of unique keys in which proposals can collide.
+fn count_keys(fill: &Fill, batched: &Batched) -> usize {
+    let table = &fill.table;
+    let is_rowid = |name: &String| {
+        table.column(name).is_none()
+            || table.key_kind == KeyKind::Integer && *name == table.key[0].name
+    };
+    let gives_key =
+        table.key_kind == KeyKind::WithoutRowid || batched.written_columns().iter().any(is_rowid);
+    fill.storage.indexes.iter().filter(|index| index.is_unique).count() + usize::from(gives_key)
+}
+
+/// Whether the proposals form groups, each with one key, that cannot affect each other.
+pub(super) fn has_separate_groups(
+    live: &Connection,
+    (fill, batched): (&Fill, &Batched),
+) -> Result<bool, DbError> {
+    Ok(count_keys(fill, batched) <= 1
+        && !updates_any(batched, Collisions::all(live, &fill.table)?.columns()))
+}
+
 fn updates_any(batched: &Batched, columns: &[String]) -> bool {
     let mut updated = batched.writes().flat_map(|(_, writes)| &writes.updates);
     updated.any(|name| name.eq_ignore_ascii_case("rowid") || columns.contains(name))
@@ -193,13 +224,11 @@ fn without_target(upsert: &str, column: &str) -> Option<String> {
 }
 
 /// The places of the key's terms in a proposal, if only proposals with equal keys affect each other.
-fn find_sole_key(fill: &Fill, batched: &Batched, upsert: &str) -> Option<Vec<usize>> {
+fn find_sole_key(fill: &Fill, batched: &Batched) -> Option<Vec<usize>> {
     let written = batched.written_columns();
     let names: Vec<String> = fill.table.key.iter().map(|key| key.name.clone()).collect();
-    let has_subquery = |tokens: Tokens<'_>| tokens.all().any(|at| tokens.is(at, "select"));
-    let is_sole = fill.storage.indexes.iter().all(|index| !index.is_unique)
-        && !updates_any(batched, &names)
-        && !Tokens::new(upsert).map_or(true, has_subquery);
+    let is_sole =
+        fill.storage.indexes.iter().all(|index| !index.is_unique) && !updates_any(batched, &names);
     names.iter().map(|name| written.iter().position(|it| it == name).filter(|_| is_sole)).collect()
 }
 
@@ -210,14 +239,14 @@ impl Waiting {
         (fill, batched): (&Fill, &Batched),
         definition: &str,
     ) -> Result<Option<Self>, DbError> {
-        let Body::Insert { columns, select, upsert, .. } = &batched.clauses.body else {
+        let Body::Insert { columns, select, .. } = &batched.clauses.body else {
             return Ok(None);
         };
         let table = &fill.table;
         let way = if table.key_kind == KeyKind::Rowid || assigns_ids(table, columns, select) {
             Contested::plan(live, (fill, batched), definition)?.map(Way::Contested)
         } else {
-            find_sole_key(fill, batched, upsert).map(Way::Sorted)
+            find_sole_key(fill, batched).map(Way::Sorted)
         };
         let Some(way) = way else { return Ok(None) };
         let (mut columns, mut count) = ("source, proposal".to_owned(), 2);

@@ -5,10 +5,10 @@ use std::time::Instant;
 
 use rusqlite::Connection;
 
-use super::load::Loaded;
+use super::earlier::EarlierRows;
+use super::load::{Loaded, Suspicion};
 use super::rows::{self, Inserter, Reader};
 use super::{Fill, IS_WRITTEN, declined};
-use crate::analyse::Verb;
 use crate::analyse::rehearse::Step;
 use crate::db::Position;
 use crate::in_place::store::{CHANGED_SINCE, PARENT_GONE};
@@ -18,6 +18,7 @@ use crate::job::error::Result;
 use crate::job::state::ChangeRow;
 use crate::runner::conflicts::left::{LeftRow, shown};
 use crate::runner::conflicts::rules::{Frontier, Pass, RowState, RowStates, Write};
+use crate::runner::reading::Reading;
 use crate::runner::{Runner, aside};
 use crate::statement::key::Key;
 use crate::statement::ledger::Ledger;
@@ -30,6 +31,8 @@ const CANDIDATES_MAX: u64 = 1 << 12;
 const DOUBLING_ROUNDS: u64 = 16;
 /// The most source rows that are withdrawn for one parent. That holds the write lock.
 const CHILDREN_MAX: usize = 2000;
+/// How often the earlier rows of the table are compared. Only the WAL's restarts and writes of equal values repeat that.
+const COMPARISONS_MAX: u32 = 10;
 
 /// One transaction before the exchange.
 struct Round<'r> {
@@ -41,20 +44,36 @@ struct Round<'r> {
     /// The marks and the rules of the table that the statement goes through.
     source: Option<(&'r RowStates, &'r Pass)>,
     is_whole: bool,
+    /// Whether the result depends on the order of the rows, so that none may be stored later.
+    keeps_order: bool,
 }
 
 /// Makes the twin's rows those of the table, and moves the checkpoint of `writer` past them.
 pub(super) fn run(
     runner: &mut Runner<'_, '_>,
     writer: &mut Writer<'_>,
+    reading: &Reading,
     fill: &Fill,
     mut loaded: Loaded,
 ) -> Result<()> {
     let marks = runner.marks.clone();
     let source = RowStates::of_driver(&marks, writer.batched).zip(writer.pass.as_ref());
     let (step, is_whole, mut rounds) = (writer.step, writer.source == Source::Staged, 0);
+    let keeps_order = super::conflicts::are_resolved(writer.batched, &fill.table);
+    let (mut earlier, mut comparisons) = (None, 0);
     let change = loop {
         runner.job.turn()?;
+        if earlier.is_none() {
+            let rows =
+                reading.long_snapshot(runner, |conn| Ok(EarlierRows::read(conn, &fill.table)?))?;
+            comparisons += 1;
+            if rows.digest != loaded.earlier_digest {
+                return Err(declined(IS_WRITTEN));
+            } else if comparisons > COMPARISONS_MAX {
+                return Err(declined("the application may have written to it"));
+            }
+            earlier = Some(rows);
+        }
         let (mut drain, mut budget) = (runner.drain.clone(), runner.job.pace.budget());
         // A note costs more in the twin than as a mark.
         (budget.time, budget.pages) = (budget.time / 4, budget.pages / 4);
@@ -63,11 +82,22 @@ pub(super) fn run(
             let mut writes = Vec::new();
             let see = &mut |table: &str, write| writes.push((table.to_owned(), write));
             let deadline = drain.run_showing(conn, &marks, writer.pass.as_ref(), budget, see)?;
-            let mut round =
-                Round { conn, ledger, fill, loaded: &mut loaded, step, source, is_whole };
+            let mut round = Round {
+                conn,
+                ledger,
+                fill,
+                loaded: &mut loaded,
+                step,
+                source,
+                is_whole,
+                keeps_order,
+            };
             writes.iter().try_for_each(|(table, write)| round.judge_write(table, write))?;
             let Some(deadline) = deadline else { return Ok(None) };
             if !round.judge_candidates(least, deadline)? {
+                return Ok(None);
+            }
+            if !earlier.take().is_some_and(|rows| rows.are_unwritten(conn)) {
                 return Ok(None);
             }
             exchange(conn, ledger, (fill, &loaded), &writer.change).map(Some)
@@ -114,23 +144,17 @@ impl Round<'_> {
     /// Follows one write of the application, whose note has become a mark.
     fn judge_write(&mut self, table: &str, write: &Write) -> Result<()> {
         if table == self.fill.table.name {
-            if write.verb != Verb::Delete {
-                return Err(declined(IS_WRITTEN));
-            }
-            // An earlier statement has inserted that row.
-            if write.note > self.loaded.table_note {
-                self.loaded.workspace.remove_row(&write.key)?;
-                rows::delete(self.conn, &self.fill.twin, &write.key)?;
-            }
+            return Err(declined(IS_WRITTEN));
         }
         if self.source.is_some_and(|(marks, _)| marks.table.name == table) {
-            self.judge_source(&write.key, false)?;
+            self.judge_source(&write.key, Suspicion::Written)?;
         }
         Ok(())
     }
 
-    /// Withdraws the source row at `key` if its mark says so, or if one of its proposals `has_lost_parent`.
-    fn judge_source(&mut self, key: &Key, has_lost_parent: bool) -> Result<()> {
+    /// Withdraws the source row at `key` if its mark says so, or if one of its proposals has lost its parent.
+    fn judge_source(&mut self, key: &Key, suspicion: Suspicion) -> Result<()> {
+        let has_lost_parent = suspicion == Suspicion::Orphaned;
         let mark = self.source.map(|(marks, _)| marks.get(self.conn, key)).transpose()?.flatten();
         let mut reason = has_lost_parent.then_some(PARENT_GONE);
         let mut is_overtaken = false;
@@ -140,11 +164,15 @@ impl Round<'_> {
                 let is_left = is_changed && (mark.has_moved || !mark.is_gone);
                 let why = pass.why_left(&mark).or(is_left.then_some(CHANGED_SINCE));
                 is_overtaken = is_changed || why.is_some();
-                let is_proposed = has_lost_parent || self.loaded.workspace.has_source(key)?;
+                let is_proposed =
+                    suspicion != Suspicion::Written || self.loaded.workspace.has_source(key)?;
                 reason = if is_overtaken { why.filter(|_| is_proposed) } else { reason };
             } else {
                 is_overtaken = is_changed || pass.skips(&mark);
-                if is_changed && !mark.is_gone && !pass.skips(&mark) {
+                let is_due = is_changed && !mark.is_gone && !pass.skips(&mark);
+                if is_due && self.keeps_order {
+                    reason = Some(CHANGED_SINCE);
+                } else if is_due {
                     marks.put(
                         self.conn,
                         key,
@@ -188,8 +216,8 @@ impl Round<'_> {
         let mut count = 0;
         while count < least || Instant::now() < deadline {
             count += 1;
-            if let Some((key, has_lost_parent)) = self.loaded.unjudged.pop() {
-                self.judge_source(&key, has_lost_parent)?;
+            if let Some((key, suspicion)) = self.loaded.unjudged.pop() {
+                self.judge_source(&key, suspicion)?;
             } else if !self.judge_removal()? {
                 return Ok(true);
             }

@@ -7,11 +7,13 @@ use std::sync::atomic::Ordering;
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
+use super::earlier::EarlierRows;
 use super::rows::{self, Digest};
 use super::workspace::Workspace;
 use super::{Fill, IS_WRITTEN, declined};
 use crate::analyse::Batched;
 use crate::analyse::query::Rows;
+use crate::db::replace::Collisions;
 use crate::db::schema::Objects;
 use crate::db::{self, Datum, DbError, KeyKind, Pick, Position, Range, Sql, Table};
 use crate::in_place::proposal::{Piece, Proposals};
@@ -50,18 +52,29 @@ pub(super) struct Loaded {
     /// The checkpoint after the fill, and the rows or the proposals before it.
     pub checkpoint: Option<Position>,
     pub rows_passed: u64,
-    /// The last note of the source that the proposals take into account, and the last one of the table.
+    /// The last note of the source that the proposals take into account.
     pub source_note: i64,
-    pub table_note: i64,
-    /// Source rows that have yet to be judged, each with whether one of its proposals has lost its parent.
-    pub unjudged: Vec<(Key, bool)>,
+    /// The digest of the table's [`EarlierRows`].
+    pub earlier_digest: u128,
+    /// Source rows that have yet to be judged.
+    pub unjudged: Vec<(Key, Suspicion)>,
 }
 
-/// Whether the application has inserted or updated a row of the table that has these `marks`, or nobody can tell.
+/// Why a source row has to be judged.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Suspicion {
+    /// The application has written it.
+    Written,
+    /// It no longer exists, and its proposals were dropped.
+    Vanished,
+    /// One of its proposals has lost its parent, and was dropped.
+    Orphaned,
+}
+
+/// Whether the application has written to the table that has these `marks`, or nobody can tell.
 pub(super) fn is_written(conn: &Connection, marks: Option<&RowStates>) -> Result<bool, DbError> {
     let Some(marks) = marks else { return Ok(true) };
-    let unread = format!("SELECT 1 FROM {} WHERE verb <> 'delete'", marks.write_log.notes());
-    Ok(marks.any(conn, "mark ->> 'is_gone' IS NOT 1")? || conn.has(WHAT, &unread, [])?)
+    Ok(marks.write_log.last_notes(conn)?.0 > 0 || marks.any(conn, "1")?)
 }
 
 /// The rows of the driver that the walk would pass over. An inserted one counts before it has its mark, so that it
@@ -186,8 +199,7 @@ pub(super) fn run(
     let (equipment, batched) = (ledger.equipment(runner.job.options), writer.batched);
     let flags = [Arc::clone(&runner.job.options.cancel), Arc::clone(&reading.leave)];
     reading.long_snapshot(runner, |conn| {
-        let own = RowStates::of(&marks, &fill.table.name);
-        if is_written(conn, own)? {
+        if is_written(conn, RowStates::of(&marks, &fill.table.name))? {
             return Err(declined(IS_WRITTEN));
         }
         let may_update = may_update_earlier_rows(conn, batched, &fill.table)?;
@@ -201,7 +213,7 @@ pub(super) fn run(
             checkpoint: None,
             rows_passed: writer.change.rows_total,
             source_note: ledger.current.as_ref().and_then(|one| one.staged).unwrap_or_default().0,
-            table_note: own.map_or(Ok((0, 0)), |marks| marks.write_log.last_notes(conn))?.0,
+            earlier_digest: EarlierRows::read(conn, &fill.table)?.digest,
             unjudged: Vec::new(),
         };
         let source = RowStates::of_driver(&marks, batched);
@@ -220,13 +232,14 @@ pub(super) fn run(
     })
 }
 
-/// Whether the statement may update rows that `table` has. Declines one that may remove or move them.
+/// Whether the statement may update rows that `table` has. Declines one that may remove them, or change their keys.
 fn may_update_earlier_rows(conn: &Connection, batched: &Batched, table: &Table) -> Result<bool> {
     if table.count_rows_up_to(conn, 1)? == 0 {
         return Ok(false);
     }
     let updated: Vec<&String> = batched.writes().flat_map(|(_, writes)| &writes.updates).collect();
-    let is_key = |name: &&String| table.column(name).is_none_or(|column| column.key_position > 0);
+    let unique = Collisions::all(conn, table)?;
+    let is_key = |name: &&String| table.column(name).is_none() || unique.columns().contains(name);
     if batched.may_replace() || updated.iter().any(is_key) {
         return Err(declined("the statement may replace rows that the table has"));
     }
@@ -245,7 +258,7 @@ impl Loaded {
         let last = format!("SELECT {key} FROM main.{} ORDER BY {backwards} LIMIT 1", table.sql());
         self.checkpoint = conn.first(WHAT, &last, [], db::cells)?.map(Position);
         self.rows_passed = table.count_rows(conn)?;
-        self.source_note = source.write_log.last_notes(conn)?.1;
+        self.source_note = source.write_log.last_notes(conn)?.0;
         Ok(())
     }
 
@@ -259,7 +272,7 @@ impl Loaded {
         let replaceable = Replaceable::of(conn, writer.batched)?;
         if let Some(source) = source {
             let marked = source.within(conn, &Range::beyond(None), usize::MAX)?;
-            self.unjudged.extend(marked.into_iter().map(|(key, _)| (key, false)));
+            self.unjudged.extend(marked.into_iter().map(|(key, _)| (key, Suspicion::Written)));
             replaceable.iter().try_for_each(|table| table.examine(conn, &source.write_log))?;
         }
         read_staged(conn, (writer, ledger), &mut |proposals| {
@@ -267,17 +280,10 @@ impl Loaded {
             replaceable.iter().try_for_each(|table| table.skip_vanished(conn, &mut piece, end))?;
             let (proposals, mut kept) = (&piece.proposals, Vec::with_capacity(end));
             for row in &proposals.rows {
-                // The hand-over judges a row that has a note or a mark.
-                let is_noted = |key: &Key| {
-                    let mark = source.map(|marks| marks.get(conn, key)).transpose()?.flatten();
-                    let has_note = source.map_or(Ok(false), |marks| marks.has_note(conn, key))?;
-                    Ok::<_, DbError>(has_note || mark.is_some())
-                };
-                if piece.verdicts.contains_key(&row.key) && !is_noted(&row.key)? {
-                    continue;
-                }
-                if proposals.had_parents && writer.parents.lacks_one(conn, proposals, row)? {
-                    self.unjudged.push((row.key.clone(), true));
+                if piece.verdicts.contains_key(&row.key) {
+                    self.unjudged.push((row.key.clone(), Suspicion::Vanished));
+                } else if proposals.had_parents && writer.parents.lacks_one(conn, proposals, row)? {
+                    self.unjudged.push((row.key.clone(), Suspicion::Orphaned));
                 } else {
                     kept.push((&row.key, proposals.new_values(row)));
                 }

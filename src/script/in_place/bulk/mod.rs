@@ -11,16 +11,18 @@
 //! | [`workspace`] | a temporary database in which `SQLite` inserts them: it assigns rowids, checks constraints and resolves conflicts |
 //! | [`place`] | copies the resulting rows as finished pages to a *twin* of the table, with their undo records |
 //! | [`removals`] | logs the parents and the source rows that the application removes |
+//! | [`earlier`] | notices writes to the table that no trigger records |
 //! | [`hand_over`] | takes out what the application's writes have overtaken, and exchanges the b-trees |
 //!
 //! The batch commits with that exchange, and the rules of any batch hold at that moment. A source row that has changed
-//! since the snapshot is left, or becomes a straggler.
+//! since the snapshot becomes a straggler. It is left if the statement is evaluated whole or resolves conflicts.
 //!
-//! A fill is *declined* if a row fails, or if the application inserts or updates a row of the table. Nothing has taken
+//! A fill is *declined* if a row fails, or if the application writes to the table in any way. Nothing has taken
 //! effect then, and the statement runs in ordinary batches, which name the failing row. After a stop, the next run
 //! [discards](crate::runner::aside) the twin and begins again.
 
 mod conflicts;
+mod earlier;
 mod hand_over;
 mod keyless;
 mod load;
@@ -131,6 +133,8 @@ fn obstacle_in_file(
         "the statement fires triggers or foreign key actions"
     } else if batched.defers_foreign_keys {
         "its rows refer to each other"
+    } else if batched.looks_up_in_upsert() {
+        "its ON CONFLICT clause has a subquery"
     } else if !batched.query.calls.is_empty() {
         "the statement calls your functions"
     } else {
@@ -249,7 +253,7 @@ fn fill(
     db::release_free_memory();
     btree::build(runner.job, &fill.indexes(), Writers::Nobody)?;
     place::store_blocks(runner, writer.step, &loaded.workspace)?;
-    hand_over::run(runner, writer, &fill, loaded)
+    hand_over::run(runner, writer, reading, &fill, loaded)
 }
 
 impl Fill {

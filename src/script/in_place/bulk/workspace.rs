@@ -57,20 +57,22 @@ pub(super) struct Workspace {
     store_sql: String,
     /// Takes the proposals until [`Self::finish`], if they are not stored at once.
     waiting: Option<Waiting>,
+    /// Whether the proposals for one row give the same result if they are stored again after all others.
+    may_repeat: bool,
     /// The proposals that have written a row.
     pub rows_written: u64,
 }
 
 impl Method {
     fn choose(batched: &Batched, table: &Table, definition: &str) -> Self {
-        let Body::Insert { columns, select, upsert, .. } = &batched.clauses.body else {
+        let Body::Insert { columns, select, .. } = &batched.clauses.body else {
             return Self::Resolve;
         };
         let names_rowid = |tokens: Tokens<'_>| {
             let is_rowid = |at: usize| db::ROWID.contains(&&*tokens.name(at).to_ascii_lowercase());
             tokens.all().any(|at| is_rowid(at) && !tokens.is(at.wrapping_sub(1), "without"))
         };
-        if batched.clauses.conflict.is_some() || !upsert.is_empty() || table.resolves_conflicts {
+        if conflicts::are_resolved(batched, table) {
             Self::Resolve
         } else if table.key_kind == KeyKind::Rowid || assigns_ids(table, columns, select) {
             Self::Append
@@ -122,7 +124,9 @@ impl Workspace {
         };
         let result = if method == Method::Sort { fill.twin.clone() } else { table.clone() };
         let store_sql = batched.query.store_sql(&batched.clauses);
-        let workspace = Self { conn, method, table, result, store_sql, waiting, rows_written: 0 };
+        let may_repeat = conflicts::has_separate_groups(live, (fill, batched))?;
+        let workspace =
+            Self { conn, method, table, result, store_sql, waiting, may_repeat, rows_written: 0 };
         if workspace.waiting.is_none() {
             workspace.create_tables(live, &workspace.list_definitions(live, fill)?)?;
         }
@@ -367,12 +371,15 @@ impl Workspace {
                 repeated.push((source, conflicts::find_proposal(&self.conn, proposal)?));
             }
         }
-        keys.iter().try_for_each(|key| self.remove_row(key))?;
+        if !repeated.is_empty() && !self.may_repeat {
+            return Err(declined("the application has changed a row that has met a conflict"));
+        }
+        keys.iter().try_for_each(|key| rows::delete(&self.conn, &self.result, key))?;
         for key in &keys {
             if let Some(earlier) = Reader::new(&self.table).get(live, key)? {
                 Inserter::new(&self.table).insert(&self.conn, key, &earlier)?;
-                self.remove_hits(key)?;
             }
+            self.remove_hits(key)?;
         }
         let last = "SELECT coalesce(max(number), 0) FROM _dotfill_origins";
         let last: i64 = self.conn.value(WHAT, last, [])?;
@@ -380,12 +387,6 @@ impl Workspace {
         let sql = format!("SELECT {} FROM _dotfill_hits WHERE number > ?1", side.columns());
         keys.extend(self.read_keys(&sql, last)?.into_iter().filter(|key| seen.insert(key.clone())));
         Ok(keys)
-    }
-
-    /// Deletes a row of the result. The proposals that have met it stay without effect.
-    pub fn remove_row(&self, key: &Key) -> Result<(), DbError> {
-        rows::delete(&self.conn, &self.result, key)?;
-        if self.method == Method::Resolve { self.remove_hits(key) } else { Ok(()) }
     }
 
     fn remove_hits(&self, key: &Key) -> Result<(), DbError> {
