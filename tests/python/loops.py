@@ -132,6 +132,17 @@ class Loops:
             with self.subTest(kind=name, way=way):
                 self.play(name, way)
 
+    def test_a_last_loop_warns_of_writes_that_decide_its_conflicts(self: Any) -> None:
+        self.write_both(*TABLES)
+        self.numbered(2, self.each(Loop(["INSERT OR REPLACE INTO copy VALUES ($id % 2, '$old')"])))
+        process = self.start(*self.UP, OPTIONS=json.dumps(SLOW))
+        self.wait_until("SELECT 1 FROM copy WHERE id = 1", process)
+        with contextlib.closing(sqlite3.connect(self.folder / "online.db", timeout=60)) as db:
+            db.executescript("BEGIN IMMEDIATE; UPDATE item SET old = 'edited' WHERE id = 1; DELETE FROM copy; COMMIT")
+        output = self.finish(process)
+        self.assertIn("1 rows of item after `each` had visited them (among their keys: 1)", output)
+        self.assertIn("may have written copy while", output)
+
     def pause_in_second_loop(
         self: Any, second: Loop, *later: object, is_one_migration: bool = False, awaits_pause: bool = False
     ) -> BaseProcess:

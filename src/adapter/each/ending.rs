@@ -161,6 +161,17 @@ impl Session<'_> {
             );
         }
 
+        if report.rows_reordered > 0 {
+            log::warn!(
+                "{migration}: the application has changed or deleted {} rows of {table} after `each` had \
+                 visited them (among their keys: {}). The function uses other rows too, and a second \
+                 visit comes after the later rows, without undoing the first. If the order of the visits \
+                 matters, as for a first or a latest value, check what it has stored for these rows",
+                report.rows_reordered,
+                report.reordered_examples
+            );
+        }
+
         for (looked_up, _) in report.tables.iter().filter(|(_, is_looked_up)| *is_looked_up) {
             log::warn!(
                 "{migration}: the application may have written {looked_up} while `each` was looking up \

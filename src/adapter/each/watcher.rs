@@ -139,7 +139,8 @@ impl Watcher {
         self.look_up(conn, cursor, &read)
     }
 
-    /// Has the writes of `sql` logged, and adds the cells that it sets in other tables to `watched`.
+    /// Has the writes of `sql` logged, and adds to `watched` the cells that it sets in other tables, and the
+    /// rows with which it may collide there.
     /// Returns whether it writes more than cells of the loop's table.
     fn learn_writes(
         &mut self,
@@ -177,6 +178,10 @@ impl Watcher {
                 is_shared |= writes.inserts || writes.deletes;
             } else {
                 watched.extend(writes.updates.iter().map(|column| ColumnName::new(name, column)));
+                if writes.inserts && (table.resolves_conflicts || resolves_conflicts(sql)) {
+                    let columns = table.stored_columns();
+                    watched.extend(columns.map(|column| ColumnName::new(name, &column.name)));
+                }
                 is_shared = true;
             }
             if self.is_logged {
@@ -211,6 +216,11 @@ impl Watcher {
             self.due.push(notes.add_named(inexact, &has_others));
         }
     }
+}
+
+/// Whether the rows that an `INSERT` stores depend on those that its table has.
+fn resolves_conflicts(sql: &ParsedSql) -> bool {
+    ["or ignore", "or replace", "replace into", "on conflict"].iter().any(|it| sql.has_phrase(it))
 }
 
 /// Whether a write may remove rows of `table` without firing its triggers.

@@ -1,7 +1,7 @@
 //! The query that the framework runs at the end of a batch, and the reading of its result.
 
 use super::{BATCH, Cursor, DIRTY};
-use crate::adapter::each::notes::Miss;
+use crate::adapter::each::notes::{Fact, Miss};
 
 /// What the framework's connection has seen at the end of a batch.
 pub(in crate::adapter::each) struct Report {
@@ -15,17 +15,23 @@ pub(in crate::adapter::each) struct Report {
     /// After the last batch: the rows whose present values the function has not seen.
     pub rows_left: u64,
     pub examples: String,
+    /// After the last batch of a repeatable loop whose visits reach other rows: the visited rows that the application has
+    /// written, and whose first visit was not undone.
+    pub rows_reordered: u64,
+    pub reordered_examples: String,
     /// After the last batch: the tables with a missed write, and whether the code has looked it up.
     pub tables: Vec<(String, bool)>,
 }
 
 impl Report {
     pub fn parse(text: &str) -> Option<Self> {
-        let mut parts = text.splitn(7, ' ');
+        let mut parts = text.splitn(8, ' ');
         let mut number = || parts.next()?.parse::<u64>().ok();
         let (rows, rows_passed, has_dirty) = (number()?, number()?, number()? > 0);
         let (data_version, has_missed, rows_left) = (number()?, number()? > 0, number()?);
+        let rows_reordered = number()?;
         let (tables, examples) = parts.next()?.split_once('\x1e')?;
+        let (reordered_examples, examples) = examples.split_once('\x1e')?;
         let tables = tables.split('\x1f').filter_map(|entry| entry.split_at_checked(1));
         Some(Self {
             rows,
@@ -35,6 +41,8 @@ impl Report {
             has_missed,
             rows_left,
             examples: examples.to_owned(),
+            rows_reordered,
+            reordered_examples: reordered_examples.to_owned(),
             tables: tables.map(|(flag, table)| (table.to_owned(), flag == "1")).collect(),
         })
     }
@@ -50,6 +58,15 @@ impl Cursor {
             format!("{} AS k FROM {}", self.side_key(), self.existing(DIRTY))
         };
         let left = format!("SELECT DISTINCT {left} AND {only_last}");
+        let reordered = format!(
+            "SELECT DISTINCT row_key AS k FROM {missed} WHERE {} AND {} AND cause = '{}'",
+            u8::from(is_last && self.is_repeatable),
+            self.notes.has(Fact::Shared),
+            Miss::Visited.as_str()
+        );
+        let examples = |rows: &str| {
+            format!("(SELECT coalesce(group_concat(k, ', '), '') FROM ({rows} LIMIT 20))")
+        };
         let tables = format!(
             "SELECT DISTINCT (cause = '{}') || table_name AS entry FROM {missed} WHERE {only_last}",
             Miss::LookedUp.as_str()
@@ -61,9 +78,12 @@ impl Cursor {
             "(SELECT data_version & 0xffffffff FROM pragma_data_version)".to_owned(),
             self.missed_sql(),
             format!("(SELECT count(*) FROM ({left}))"),
+            format!("(SELECT count(*) FROM ({reordered}))"),
             format!(
                 "(SELECT coalesce(group_concat(entry, char(31)), '') FROM ({tables})) || char(30) || \
-                 (SELECT coalesce(group_concat(k, ', '), '') FROM ({left} LIMIT 20))"
+                 {} || char(30) || {}",
+                examples(&reordered),
+                examples(&left)
             ),
         ];
         format!("SELECT {} AS report", parts.join(" || ' ' || "))
