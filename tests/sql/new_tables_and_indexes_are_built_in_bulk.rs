@@ -9,6 +9,7 @@ use dotfill::engine::{self, Outcome, RunOptions};
 use dotfill::migration::Migration;
 use dotfill::monitor::{Monitor, Progress};
 use rusqlite::Connection;
+use rusqlite::config::DbConfig;
 use serde_json::Value;
 
 use crate::common::watch::AfterCommit;
@@ -87,7 +88,14 @@ fn scene_in_batches(sql: &str) -> Scene {
 
 fn random_write(dice: &mut Dice, sql: &str, writes_new: bool) -> String {
     let (row, n) = (1 + dice.below(ROWS), 200_000 + dice.below(1 << 40));
+    let resolves_conflicts =
+        ["IGNORE", "REPLACE", "CONFLICT"].iter().any(|word| sql.contains(word));
     match dice.below(10) {
+        // Such a statement leaves a row that changes during a bulk fill, and batches have not read it yet.
+        3 | 5 | 8 | 9 if resolves_conflicts && !writes_new => {
+            format!("DELETE FROM items WHERE rowid = {row}")
+        }
+        3 | 5 if resolves_conflicts => format!("UPDATE items SET views = 1 WHERE rowid = {row}"),
         0 => format!("DELETE FROM items WHERE rowid = {row}"),
         1 => format!("DELETE FROM teams WHERE id = 't{}'", row % 900),
         2 => format!("DELETE FROM labels WHERE id = {}", row % 500),
@@ -117,13 +125,21 @@ struct Application {
     dice: Dice,
     /// Whether the job has been seen with a twin of the new table, or without the index that it has postponed.
     has_seen_bulk: bool,
+    /// Whether a write has changed the number of rows in the new table, as a cascade does.
+    has_written_new: bool,
 }
 
 impl Application {
     fn new(scene: &Scene, writes: &[String], seed: u64) -> Self {
         let conn = connect(&scene.db);
         conn.execute_batch("PRAGMA foreign_keys = ON").unwrap();
-        Self { conn, writes: writes.to_vec(), dice: Dice(seed), has_seen_bulk: false }
+        Self {
+            conn,
+            writes: writes.to_vec(),
+            dice: Dice(seed),
+            has_seen_bulk: false,
+            has_written_new: false,
+        }
     }
 
     fn holds(&self, condition: &str) -> bool {
@@ -155,9 +171,14 @@ impl Application {
         while count > 0
             && let Some(sql) = self.writes.pop()
         {
+            let count_new = |conn: &Connection| {
+                conn.query_row("SELECT count(*) FROM built", [], |row| row.get::<_, u64>(0)).ok()
+            };
+            let before = count_new(&self.conn);
             self.conn.execute_batch(&sql).expect(&sql);
+            self.has_written_new |= count_new(&self.conn) != before;
             // Batches take over then.
-            count = if sql.contains("INTO built") { usize::MAX } else { count - 1 };
+            count = if self.has_written_new { usize::MAX } else { count - 1 };
         }
     }
 }
@@ -270,7 +291,8 @@ fn a_random_history_ends_in_bulk_as_in_batches() {
         }
         if !is_stopped || dice.below(4) > 0 {
             assert_eq!(run(&bulk, &mut application, None), Outcome::Complete);
-            assert!(application.has_ended_in_bulk() || writes_new, "premise: {about}");
+            let may_decline = writes_new || application.has_written_new;
+            assert!(application.has_ended_in_bulk() || may_decline, "premise: {about}");
             assert_same(&result(&bulk.db, false), &result(&former.db, false), &about);
         }
         application.write(usize::MAX);
@@ -278,6 +300,141 @@ fn a_random_history_ends_in_bulk_as_in_batches() {
         bulk.rollback();
         assert_same(&result(&bulk.db, false), &result(&former.db, false), &about);
     }
+}
+
+/// Runs the file alone, expects the plain result, and returns whether anything was built in bulk or postponed.
+#[track_caller]
+fn run_as_plain(setup: &str, sql: &str) -> bool {
+    let scene =
+        Scene { options: RunOptions::default(), ..Scene::new(&(schema(ROWS) + setup), sql) };
+    scene.in_one_go().expect(sql);
+    let mut application = Application::new(&scene, &[], 0);
+    assert_eq!(run(&scene, &mut application, None), Outcome::Complete);
+    let plain = scene.folder.path().join("plain.db");
+    assert_same(&result(&scene.db, true), &result(&plain, true), &sql);
+    application.has_ended_in_bulk()
+}
+
+#[test]
+fn a_write_that_fires_no_trigger_stays() {
+    let few = "INSERT INTO built VALUES ('first', printf('%.9000c', 'x'))";
+    let many = "INSERT INTO built SELECT 'first', NULL UNION ALL SELECT id, id FROM teams";
+    let update = "UPDATE built SET n = substr(coalesce(n, ''), 2) || '!' WHERE item = 'first'";
+    let insert = "INSERT INTO built VALUES ('own', '!')";
+    for (earlier, write) in [(few, update), (many, update), ("SELECT 1", insert)] {
+        // The last of these commits directly precedes the exchange.
+        for wanted in 1.. {
+            let scene = scene(&format!(
+                "CREATE TABLE built (item TEXT UNIQUE, n); {earlier}; INSERT INTO built SELECT id, n FROM items AS watched"
+            ));
+            let (mut application, mut commits) = (Application::new(&scene, &[], 0), 0);
+            application
+                .conn
+                .set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false)
+                .unwrap();
+            let monitor = AfterCommit::new(|_| {
+                let has_twin = application.holds("state ->> 'void_after' NOTNULL");
+                commits += u64::from(has_twin);
+                if has_twin && commits == wanted {
+                    application.writes.push(write.to_owned());
+                    application.write(1);
+                }
+            });
+            engine::run(&scene.db, &scene.migration(), &scene.options, &monitor).unwrap();
+            drop(monitor);
+            if commits < wanted {
+                assert!(wanted > 3, "premise: {earlier}");
+                break;
+            }
+            let kept = scene.read("SELECT count(*) FROM built WHERE n LIKE '%!'");
+            assert_eq!(kept, "1", "after commit {wanted}: {earlier}; {write}");
+        }
+    }
+}
+
+#[test]
+fn a_replace_meets_every_conflict() {
+    // The second row collides only by its default, and the third removes it by the other key.
+    let setup = "UPDATE items SET tags = rowid; UPDATE items SET tags = 'none' WHERE rowid = 1;
+        UPDATE items SET tags = NULL, n = -1 WHERE rowid = 2; UPDATE items SET n = -1 WHERE rowid = 3";
+    for keys in ["n UNIQUE", "n"] {
+        let sql = format!(
+            "CREATE TABLE built (item TEXT NOT NULL DEFAULT 'none' UNIQUE, {keys});
+             REPLACE INTO built SELECT tags, n FROM items AS watched"
+        );
+        assert_eq!(run_as_plain(setup, &sql), keys == "n UNIQUE");
+    }
+}
+
+#[test]
+fn a_subquery_in_an_upsert_sees_the_rows_that_sqlite_shows_it() {
+    let setup = "CREATE VIEW totals AS SELECT count(*) AS total FROM built";
+    for value in [
+        "(SELECT count(*) FROM built)",
+        "n + (excluded.n % 7 IN (SELECT n % 7 FROM built WHERE rowid > 900))",
+        "n + ((item, n) IN built)",
+        "(SELECT total + excluded.n FROM totals)",
+        "(WITH one AS MATERIALIZED (SELECT count(*) AS total FROM built) SELECT total + excluded.n FROM one)",
+        "(SELECT other.item FROM built AS other WHERE other.n > excluded.n LIMIT 1)",
+        "(SELECT count(*) FROM labels WHERE id < excluded.n)",
+    ] {
+        let sql = format!(
+            "CREATE TABLE built (item TEXT UNIQUE, n INTEGER); CREATE INDEX built_by_n ON built (n);
+             INSERT INTO built SELECT iif(rowid % 9, id, team), n FROM items AS watched WHERE true
+             ON CONFLICT (item) DO UPDATE SET n = {value}"
+        );
+        let setup = if value.contains("totals") { setup } else { "" };
+        assert!(!run_as_plain(setup, &sql), "{value}");
+    }
+}
+
+#[test]
+fn an_index_is_not_postponed_for_a_statement_that_may_notice() {
+    let setup = "ALTER TABLE items ADD COLUMN code TEXT; CREATE VIEW objects AS SELECT name FROM sqlite_schema;
+        CREATE TABLE places (id INTEGER PRIMARY KEY, code TEXT, filler TEXT);
+        INSERT INTO places SELECT rowid, id, printf('%50s', id) FROM items;";
+    let count = "count(*) FROM sqlite_schema WHERE name GLOB 'by_*'";
+    let on_update =
+        |body: &str| format!("CREATE TRIGGER t AFTER UPDATE ON places BEGIN {body}; END");
+    for (objects, value, is_postponed) in [
+        (String::new(), "upper(code)", true),
+        (
+            String::new(),
+            "(SELECT name FROM labels, json_each('[1]'), (SELECT 'a' AS name) WHERE labels.id = watched.id)",
+            true,
+        ),
+        (on_update("UPDATE places SET filler = 'x' WHERE id = new.id"), "upper(code)", true),
+        (String::new(), &format!("(SELECT {count})"), false),
+        (String::new(), "(SELECT count(*) FROM objects WHERE name GLOB 'by_*')", false),
+        (
+            String::new(),
+            "(SELECT count(*) FROM pragma_index_list('places') WHERE name GLOB 'by_*')",
+            false,
+        ),
+        (String::new(), "(SELECT id FROM places LIMIT 1)", false),
+        (
+            on_update(&format!("UPDATE places SET filler = (SELECT {count}) WHERE id = new.id")),
+            "upper(code)",
+            false,
+        ),
+        (
+            "CREATE VIEW sorted AS SELECT id FROM places INDEXED BY by_code".to_owned(),
+            "upper(code)",
+            false,
+        ),
+    ] {
+        let sql = format!(
+            "CREATE INDEX by_code ON places (code); UPDATE places AS watched SET code = {value}"
+        );
+        assert_eq!(
+            run_as_plain(&format!("{setup} {objects}"), &sql),
+            is_postponed,
+            "{objects}; {sql}"
+        );
+    }
+    let hinted = "CREATE INDEX by_code ON places (code);
+        UPDATE places AS watched INDEXED BY by_code SET code = upper(code) WHERE code > ''";
+    assert!(!run_as_plain(setup, hinted));
 }
 
 #[test]
