@@ -29,8 +29,8 @@ const ENTRY_BYTES: f64 = 16.0;
 /// The suffixes of the tables in which virtual tables keep one row for each of theirs.
 const ROW_TABLES: [&str; 4] = ["content", "docsize", "rowid", "rowids"];
 
-/// The rows whose mean size is taken for all.
-const ROWS_MEASURED: u32 = 32;
+/// The rows, from all over a table, whose mean size is taken for all.
+const ROWS_MEASURED: u64 = 32;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Size {
@@ -307,19 +307,28 @@ fn measure(conn: &Connection, name: &str) -> Result<Size, DbError> {
 }
 
 fn size_of_rows(conn: &Connection, name: &str, rows: u64) -> Result<Size, DbError> {
-    let what = "measure a table";
     let indexes = Objects::indexes(conn).on_table(name).names()?.len();
     let (rows, indexes) = (ratio(rows, 1), ratio(indexes as u64, 1));
-    let columns = "SELECT name FROM pragma_table_info(?1)";
+    let measured: Vec<u64> = match Table::read_to_index(conn, name) {
+        _ if rows < 1.0 => Vec::new(),
+        Ok(table) => {
+            let sampled = table.sample_lengths(conn, ROWS_MEASURED)?;
+            sampled.iter().map(|lengths| lengths.iter().sum()).collect()
+        }
+        Err(_) => measure_first_rows(conn, name)?,
+    };
+    Ok(Size { rows, bytes: rows * ratio(measured.iter().sum(), measured.len() as u64), indexes })
+}
+
+/// The bytes of some rows of a table that cannot be divided, such as a virtual table's own.
+fn measure_first_rows(conn: &Connection, name: &str) -> Result<Vec<u64>, DbError> {
+    let (what, columns) = ("measure a table", "SELECT name FROM pragma_table_info(?1)");
     let columns = conn.all(what, columns, [name], |row| row.get::<_, String>(0))?;
     let lengths = list(columns.iter().map(|column| format!("octet_length({})", ident(column))));
     let sql = format!("SELECT {lengths} FROM {} LIMIT {ROWS_MEASURED}", ident(name));
-    let row_bytes = |row: &rusqlite::Row<'_>| {
+    conn.all(what, &sql, [], |row| {
         (0..columns.len()).map(|at| Ok(row.get::<_, Option<u64>>(at)?.unwrap_or(0))).sum()
-    };
-    let measured: Vec<u64> =
-        if rows > 0.0 { conn.all(what, &sql, [], row_bytes)? } else { Vec::new() };
-    Ok(Size { rows, bytes: rows * ratio(measured.iter().sum(), measured.len() as u64), indexes })
+    })
 }
 
 #[expect(clippy::cast_precision_loss, reason = "an estimate")]

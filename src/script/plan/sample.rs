@@ -17,7 +17,7 @@ use crate::connection::Equipment;
 use crate::db::keys::parameters;
 use crate::db::quote::{ident, list};
 use crate::db::schema::Objects;
-use crate::db::{self, Datum, DbError, Doing, KeyKind, Splitter, Sql, Table};
+use crate::db::{self, Datum, DbError, Doing, KeyKind, Range, Sql, Table};
 use crate::locked::deadline;
 use crate::locked::estimate::ratio;
 use crate::migration::script::ParsedSql;
@@ -63,39 +63,6 @@ impl TimeLimit {
         self.0 = left.saturating_sub(began.elapsed());
         found.ok()
     }
-}
-
-/// The `WHERE` clause at which a run of neighbours begins, with its parameters.
-#[derive(Default)]
-struct Run {
-    clause: String,
-    values: Vec<Datum>,
-}
-
-/// Runs that are spread over a table of so many `rows`. Without rowids that takes a `search`, or there is only one.
-fn runs(source: &Connection, table: &Table, rows: u64, search: Option<&mut TimeLimit>) -> Vec<Run> {
-    if table.key_kind != KeyKind::WithoutRowid {
-        let rowid = &table.scan.terms[0].sql;
-        let [first, last] =
-            ["min", "max"].map(|end| format!("(SELECT {end}({rowid}) FROM {})", table.sql()));
-        let clause =
-            |run| format!("WHERE {rowid} >= {first} + ({last} * 1.0 - {first}) * {run} / {RUNS}");
-        return (0..RUNS).map(|run| Run { clause: clause(run), values: Vec::new() }).collect();
-    }
-
-    let split = |conn: &Connection| {
-        let (mut splitter, mut runs) =
-            (Splitter::new(table, rows.div_ceil(RUNS), None), Vec::new());
-        while (runs.len() as u64) < RUNS
-            && let Some(range) = splitter.next_range(conn)?
-        {
-            let clause = format!("WHERE {}", table.scan.within(&range));
-            let values = range.after.into_iter().chain([range.through]).flat_map(|end| end.0);
-            runs.push(Run { clause, values: values.collect() });
-        }
-        Ok(runs)
-    };
-    search.and_then(|limit| limit.run(source, split)).unwrap_or_else(|| vec![Run::default()])
 }
 
 pub(crate) struct Sample {
@@ -193,11 +160,10 @@ impl Sample {
                 continue;
             }
             let bytes_max = if is_exact { usize::MAX } else { BYTES_MAX };
-            let search = (extent == Extent::Balanced).then_some(&mut limit);
             let runs = if wanted < rows {
-                runs(source, &table, rows, search)
+                Range::dividing(source, &table, 1, RUNS)?
             } else {
-                vec![Run::default()]
+                vec![Range::beyond(None)]
             };
             let copied = sample.copy(source, &table, (&runs, wanted), bytes_max)?;
             // Its rows are few, but too large.
@@ -233,17 +199,20 @@ impl Sample {
         self.conn.execute("ATTACH ?1 AS _dotfill_source", [db::file_uri(db, "mode=ro")]).is_ok()
     }
 
-    /// Copies about `wanted` rows of a table; returns how many.
+    /// Copies about `wanted` rows of a table, from the beginnings of `runs`; returns how many.
     fn copy(
         &self,
         source: &Connection,
         table: &Table,
-        (runs, wanted): (&[Run], u64),
+        (runs, wanted): (&[Range], u64),
         bytes_max: usize,
     ) -> Result<u64, DbError> {
         let (copying, mut copied) = (self.conn.unchecked_transaction().doing(WHAT)?, 0);
-        for Run { clause, values } in runs {
-            let clauses = format!("NOT INDEXED {clause} LIMIT {}", wanted / runs.len() as u64);
+        for run in runs {
+            let (within, rows) = (table.scan.within(run), wanted / runs.len() as u64);
+            let clauses = format!("NOT INDEXED WHERE {within} LIMIT {rows}");
+            let ends = run.after.iter().chain([&run.through]);
+            let values = &Vec::from_iter(ends.flat_map(|end| end.0.clone()));
             copied += self.copy_selected(
                 source,
                 table,

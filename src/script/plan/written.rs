@@ -256,6 +256,17 @@ fn size(conn: &Connection, name: &str) -> Result<(f64, f64), DbError> {
     Ok(found.unwrap_or_default())
 }
 
+/// The bytes of a copy of a table's own b-tree. Its leaves are full, also if a statement has shortened the rows.
+fn packed_size(sample: &Sample, name: &str) -> Result<f64, DbError> {
+    let sql = "SELECT total(pgsize), total(pgsize - unused) FILTER (WHERE pagetype = 'leaf'), \
+               total(ncell) FILTER (WHERE pagetype = 'leaf'), \
+               total(pgsize) FILTER (WHERE pagetype <> 'leaf') FROM dbstat WHERE name = ?1";
+    let found = sample.conn.first(WHAT, sql, [name], |row| row.try_into())?;
+    let (bytes, used, cells, other_pages): (f64, f64, f64, f64) = found.unwrap_or_default();
+    let cells_per_leaf = (sample.page_bytes * cells / used.max(1.0)).floor().max(1.0);
+    Ok(bytes.min((cells / cells_per_leaf).ceil().max(1.0) * sample.page_bytes + other_pages))
+}
+
 /// What a copy of a table writes: its rows and its indexes to the WAL and to the database, and the sort of the indexes.
 fn copying(rows_bytes: f64, index_bytes: f64) -> u64 {
     (2.0 * rows_bytes + 3.0 * index_bytes) as u64
@@ -282,7 +293,7 @@ pub(super) fn by_copy(
     let Ok(table) = Table::read_to_index(conn, name) else { return Ok(0) };
     let indexes = built_indexes(conn, &table, inherited)?.into_iter().map(|name| size(conn, &name));
     let index_bytes = indexes.map(|size| Ok(size?.0)).sum::<Result<f64, DbError>>()?;
-    let row_bytes = if stores_rows { size(conn, &table.name)?.0 } else { 0.0 };
+    let row_bytes = if stores_rows { packed_size(sample, &table.name)? } else { 0.0 };
     Ok(copying(scale * row_bytes, scale * index_bytes))
 }
 

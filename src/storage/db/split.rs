@@ -113,42 +113,6 @@ impl Range {
         Self { rows, ..Self::beyond(None) }.closed(conn, table)
     }
 
-    /// At most `parts_max` ranges of equally many rowids, and at least `rows_min`. A table without
-    /// rowids is walked instead. The first range has no beginning and the last no end, so together
-    /// they have every row of any snapshot.
-    #[doc(hidden, alias = "internal")]
-    pub fn dividing(
-        conn: &Connection,
-        table: &Table,
-        rows_min: u64,
-        parts_max: u64,
-    ) -> Result<Vec<Self>, DbError> {
-        let rowids = rowid_bounds(conn, table)?;
-        let span = match rowids {
-            Some((lowest, highest)) => highest.abs_diff(lowest),
-            None if conn.setting::<String>("encoding")? == "UTF-8" => table.count_rows(conn)?,
-            // The conversion from UTF-16 changes some keys, so ranges could overlap.
-            None => 0,
-        };
-        let parts = (span / rows_min).clamp(1, parts_max);
-
-        let (mut ranges, mut rest) = (Vec::new(), Some(Self::beyond(None)));
-        for part in 1..parts {
-            let Some(all) = rest.take() else { break };
-            let range;
-            (range, rest) = if let Some((lowest, _)) = rowids {
-                let through = lowest.saturating_add_unsigned(span / parts * part);
-                let (first, more) = all.split_at(Position(vec![Datum::Integer(through)]), 0);
-                (first, Some(more))
-            } else {
-                all.cut(conn, table, span / parts)?
-            };
-            ranges.push(range);
-        }
-        ranges.extend(rest);
-        Ok(ranges)
-    }
-
     /// Ends an open range at its last row; `None` if it has none.
     fn closed(self, conn: &Connection, table: &Table) -> Result<Option<Self>, DbError> {
         let (sql, after) = (last_sql(table, &self), params_from_iter(self.parameters()));

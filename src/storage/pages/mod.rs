@@ -20,6 +20,7 @@ mod append;
 pub mod audit;
 mod builder;
 mod custody;
+mod divide;
 mod fill;
 pub mod format;
 pub mod freelist;

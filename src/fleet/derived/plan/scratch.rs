@@ -18,8 +18,7 @@ use crate::db::keys::same;
 use crate::db::quote::{ident, list, text};
 use crate::db::schema::Objects;
 use crate::db::{
-    Datum, DbError, Doing, Pick, Position, Range, Splitter, Sql, Table, absent, beside, clock,
-    scratch, used_bytes,
+    DbError, Doing, Pick, Range, Splitter, Sql, Table, absent, beside, clock, scratch, used_bytes,
 };
 use crate::job::error::Result;
 
@@ -234,62 +233,24 @@ fn weight(value: &ToSqlOutput<'_>) -> u64 {
     }
 }
 
-/// A few stretches of a table, in order and disjoint, with at most `most` of its `rows` together:
-/// found by seeks if the table's order is a number, else by one walk of the b-tree.
+/// A few stretches of a table, in order and disjoint, with at most `most` of its `rows` together.
 pub(super) fn stretches(
     conn: &Connection,
     table: &Table,
     rows: u64,
     most: u64,
 ) -> Result<Vec<Range>, DbError> {
-    let next = |size, after| Splitter::new(table, size, after).next_range(conn);
     if rows <= most {
-        return Ok(next(most.max(1), None)?.into_iter().collect());
+        return Ok(Splitter::new(table, most.max(1), None).next_range(conn)?.into_iter().collect());
     }
     let size = (most / STRETCHES).max(1);
     let mut found: Vec<Range> = Vec::new();
-    for place in numbers(conn, table)? {
-        let after = match found.last().map(|range| range.through.0.as_slice()) {
-            Some([Datum::Integer(last)]) => place.max(*last),
-            _ => place,
-        };
-        found.extend(next(size, Some(Position(vec![Datum::Integer(after)])))?);
-    }
-    // A stretch that meets the table's end early says that the numbers are not spread evenly.
-    let is_spread = found.iter().rev().skip(1).all(|range| range.rows == size);
-    if is_spread && found.len() as u64 == STRETCHES {
-        return Ok(found);
-    }
-    found.clear();
-    let mut places = Splitter::new(table, (rows / STRETCHES).max(1), None);
-    let mut after = None;
-    while (found.len() as u64) < STRETCHES
-        && let Some(range) = next(size, after)?
-    {
-        found.push(range);
-        let Some(place) = places.next_range(conn)? else { break };
-        after = Some(place.through);
+    for place in Range::dividing(conn, table, size, STRETCHES)? {
+        let rest = Splitter::new(table, size, place.after);
+        let mut rest = if place.through.0.is_empty() { rest } else { rest.through(place.through) };
+        found.extend(rest.next_range(conn)?);
     }
     Ok(found)
-}
-
-/// Where the stretches of a table begin whose order is a number: each at the row after one of these, at
-/// even distances.
-fn numbers(conn: &Connection, table: &Table) -> Result<Vec<i64>, DbError> {
-    let [term] = table.scan.terms.as_slice() else { return Ok(Vec::new()) };
-    // Two subqueries are two seeks; min and max in one SELECT are a full scan.
-    let (key, name) = (&term.sql, table.sql());
-    let sql = format!("SELECT (SELECT min({key}) FROM {name}), (SELECT max({key}) FROM {name})");
-    let ends = conn.query_row(&sql, [], |row| Ok((row.get(0)?, row.get(1)?)));
-    let (Datum::Integer(min), Datum::Integer(max)) =
-        ends.doing(format!("find the first and last row of {name}"))?
-    else {
-        return Ok(Vec::new());
-    };
-    let (min, max) = (i128::from(min), i128::from(max));
-    let step = (max - min) / i128::from(STRETCHES);
-    let places = (0..STRETCHES).map(|i| i64::try_from(min + step * i128::from(i) - 1));
-    Ok(if term.descending { Vec::new() } else { places.flatten().collect() })
 }
 
 #[cfg(test)]
@@ -314,7 +275,7 @@ mod tests {
         let far = "CASE i WHEN 999 THEN 9223372036854775807 ELSE i END";
         let text = "CREATE TABLE t (id TEXT PRIMARY KEY, a) WITHOUT ROWID";
         for (schema, ids, last) in
-            [(integer, "i", "877"), (integer, far, "884"), (text, "printf('k%05d', i)", "'k00884'")]
+            [(integer, "i", "884"), (integer, far, "884"), (text, "printf('k%05d', i)", "'k00884'")]
         {
             let found = found(schema, ids, 1000);
             assert_eq!(found.len(), 8, "{ids}");

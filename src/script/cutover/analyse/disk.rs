@@ -9,13 +9,11 @@ use super::plan::Plan;
 use crate::analyse::Verb;
 use crate::analyse::rehearse::Step;
 use crate::db::free_space::in_mib;
-use crate::db::quote::{ident, list};
-use crate::db::{self, DbError, Sql, Table};
+use crate::db::{self, DbError, Table};
 use crate::job::disk::space_for_rows;
 
-const WHAT: &str = "measure the tables";
 /// The rows by which the columns of a table are weighed.
-const ROWS_WEIGHED: u32 = 256;
+const ROWS_WEIGHED: u64 = 256;
 
 /// Whether the copies may have far fewer rows than their sources.
 pub(super) fn may_drop_rows(steps: &[Step]) -> bool {
@@ -53,25 +51,16 @@ pub(super) fn why_too_small(conn: &Connection, plan: &Plan) -> Result<Option<Str
 fn bytes_in_copy(conn: &Connection, source: &str, copy: &Table) -> Result<u64, DbError> {
     // An earlier file may have yet to create it.
     let Ok(table) = Table::read_to_index(conn, source) else { return Ok(0) };
-    let lengths =
-        list(table.stored_columns().map(|column| format!("octet_length({})", ident(&column.name))));
     let is_kept =
         |name: &str| copy.stored_columns().any(|kept| kept.name.eq_ignore_ascii_case(name));
     let kept_columns: Vec<bool> =
         table.stored_columns().map(|column| is_kept(&column.name)).collect();
 
     let (mut kept, mut all) = (0, 1);
-    conn.all(
-        WHAT,
-        &format!("SELECT {lengths} FROM {} LIMIT {ROWS_WEIGHED}", table.sql()),
-        [],
-        |row| {
-            for (at, is_kept) in kept_columns.iter().enumerate() {
-                let bytes = 1 + row.get::<_, Option<u64>>(at)?.unwrap_or(0);
-                (kept, all) = (kept + u64::from(*is_kept) * bytes, all + bytes);
-            }
-            Ok(())
-        },
-    )?;
+    for lengths in table.sample_lengths(conn, ROWS_WEIGHED)? {
+        for (length, is_kept) in lengths.iter().zip(&kept_columns) {
+            (kept, all) = (kept + u64::from(*is_kept) * (1 + length), all + 1 + length);
+        }
+    }
     Ok(db::size::packed(conn, &table.name)? * (1000 * kept / all) / 1000)
 }

@@ -242,37 +242,3 @@ fn a_table_of_heavy_rows_is_read_about_once() {
     assert_eq!(rows[..32], [256; 32]);
     assert_eq!(rows[32..36], [256, 512, 1024, 1024]);
 }
-
-#[test]
-fn ranges_that_divide_a_table_have_each_row_once() {
-    let ends = "[-9223372036854775808, 0, 9223372036854775807]";
-    for (definition, ids, expected) in [
-        ("(id INTEGER PRIMARY KEY)", "[]", vec![0]),
-        ("(id INTEGER PRIMARY KEY)", "[1, 2, 3, 4]", vec![4]),
-        ("(id INTEGER PRIMARY KEY)", ends, vec![1, 1, 1]),
-        ("(id TEXT PRIMARY KEY)", "[1, 2, 3, 4, 5]", vec![3, 2]),
-        ("(id INTEGER PRIMARY KEY) WITHOUT ROWID", ends, vec![3]),
-        ("(id PRIMARY KEY DESC) WITHOUT ROWID", "[1, 2, 3, 4, 5, 6, 7]", vec![2, 2, 3]),
-        ("(id COLLATE NOCASE PRIMARY KEY) WITHOUT ROWID", "[1, 2, 3, 4]", vec![2, 2]),
-    ] {
-        let conn = Connection::open_in_memory().expect("a database");
-        let sql = format!(
-            "CREATE TABLE t {definition}; INSERT INTO t SELECT value FROM json_each('{ids}')"
-        );
-        conn.execute_batch(&sql).expect("a table");
-        let table = Table::read(&conn, "t").expect("a table");
-        let ranges = Range::dividing(&conn, &table, 2, 3).expect("ranges");
-        let rows = ranges.iter().map(|range| range.count(&conn, &table).expect("a count"));
-        assert_eq!(rows.collect::<Vec<_>>(), expected, "{sql}");
-    }
-}
-
-#[test]
-fn keys_in_utf16_do_not_divide_a_table() {
-    let conn = Connection::open_in_memory().expect("a database");
-    let sql = "PRAGMA encoding = 'UTF-16'; CREATE TABLE t (id PRIMARY KEY) WITHOUT ROWID;
-               INSERT INTO t VALUES ('a'), (CAST(x'00d8' AS TEXT)), ('b'), ('c')";
-    conn.execute_batch(sql).expect("a table");
-    let table = Table::read(&conn, "t").expect("a table");
-    assert_eq!(Range::dividing(&conn, &table, 1, 4).expect("ranges"), [Range::beyond(None)]);
-}

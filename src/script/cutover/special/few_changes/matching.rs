@@ -17,7 +17,7 @@ use crate::cutover::shortcut::Shortcuts;
 use crate::cutover::tables::storage::Storage;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::ident;
-use crate::db::{self, DbError, Sql};
+use crate::db::{self, DbError, Range, Sql};
 use crate::job::btree::twin::Index;
 use crate::job::error::Result;
 use crate::lineage::index_types::ObjectId;
@@ -33,7 +33,7 @@ const ROWS_MAX: u64 = 1000;
 const ENTRIES_MAX: u64 = 3000;
 /// How many entries a trigger that maintains a search index counts for.
 const SEARCH_ENTRIES: usize = 4;
-const SAMPLE_ROWS: u32 = 2000;
+const SAMPLE_ROWS: u64 = 2000;
 
 /// The functions that are cheap and give the same value each time, and the tokens that a parenthesis may follow.
 const CHEAP: &str = "abs coalesce date datetime hex ifnull iif instr json json_extract json_insert json_remove \
@@ -303,16 +303,17 @@ fn seems_few(plan: &Plan, live: &Connection, statement: &Narrowed) -> Result<boo
         let candidates_per_row = 1 + u64::from(statement.duplicates.is_some());
         return Ok(count(&statement.condition)? * candidates_per_row <= statement.rows_max);
     }
-    // Multiples of the golden ratio spread evenly, and follow no period of the data.
-    let (id, name) = (table.scan.columns(), table.sql());
-    let sql = format!(
-        "WITH RECURSIVE _dotfill_n(n) AS (SELECT 0 UNION ALL SELECT n + 1 FROM _dotfill_n LIMIT {SAMPLE_ROWS}) \
-         SELECT (SELECT min({id}) FROM main.{name} WHERE {id} >= _dotfill_at) FROM ( \
-         SELECT low + (1.0 * high - low) * (n * 618033 % 1000000) / 1e6 AS _dotfill_at FROM _dotfill_n, \
-         (SELECT min({id}) AS low FROM main.{name}), (SELECT max({id}) AS high FROM main.{name}))"
-    );
-    let sample = live.all(WHAT, &sql, [], |row| row.get::<_, Option<i64>>(0))?;
-    let sample: BTreeSet<i64> = sample.into_iter().flatten().collect();
+    let id = table.scan.columns();
+    let sql = format!("SELECT {id} FROM main.{} WHERE {id} >= ?1 ORDER BY 1 LIMIT 1", table.sql());
+    let mut sample = BTreeSet::new();
+    for (range, n) in Range::dividing(live, table, 1, SAMPLE_ROWS)?.iter().zip(0..) {
+        let Some(rowids) = range.rowids() else { continue };
+        // Multiples of the golden ratio follow no period of the data. The outer ranges have only one end.
+        let width = range.integers().map_or(0, |(after, through)| through.abs_diff(after));
+        let offset = u128::from(width) * (n * 618_033 % 1_000_000) / 1_000_000;
+        let start = rowids.start().saturating_add_unsigned(u64::try_from(offset).unwrap_or(0));
+        sample.extend(live.first(WHAT, &sql, [start], |row| row.get::<_, i64>(0))?);
+    }
     let found = count(&statement.condition_within(table, &sample))?;
     let at_least = found.saturating_sub(2 * found.isqrt());
     Ok(at_least == 0
