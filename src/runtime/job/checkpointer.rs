@@ -21,7 +21,7 @@ use crate::db::{self, Access, DbError, Doing, WalMark, keep_checkpoint_lock, thr
 use crate::job::error::{Result, RunError};
 use crate::job::lock_wait::give_up_soon;
 use crate::job::readers::Readers;
-use crate::job::wal::restart::Restart;
+use crate::job::wal::restart::{Readiness, Restart, Urgency};
 use crate::job::wal::schedule::{Attempt, CROWDED_PAGES, LARGE_PAGES};
 use crate::job::wal::writeback::Writeback;
 
@@ -218,10 +218,20 @@ impl Checkpointer {
         conn: &Connection,
         locks: &LockWatch,
     ) -> Result<bool, DbError> {
+        Ok(self.try_restart(conn, locks, Urgency::Usual)? != Readiness::Held)
+    }
+
+    /// As [`Self::prepare_restart`], for a caller that must know whether the WAL will restart.
+    pub(super) fn try_restart(
+        &self,
+        conn: &Connection,
+        locks: &LockWatch,
+        urgency: Urgency,
+    ) -> Result<Readiness, DbError> {
         let asked = Instant::now();
         let shared = self.conn.lock();
         shared.iter().for_each(|conn| self.keep_lock(conn, locks));
-        self.restart(shared.as_ref().unwrap_or(conn), locks, asked)
+        self.restart(shared.as_ref().unwrap_or(conn), locks, asked, urgency)
     }
 
     fn restart(
@@ -229,21 +239,22 @@ impl Checkpointer {
         conn: &Connection,
         locks: &LockWatch,
         asked: Instant,
-    ) -> Result<bool, DbError> {
+        urgency: Urgency,
+    ) -> Result<Readiness, DbError> {
         let is_large = count_pages(conn).0 >= LARGE_PAGES;
         let mark = WalMark::take(conn);
         let full_generation = self.full_generation(mark);
         let is_due = self.is_restart_due(mark);
         let insists =
             (is_large || full_generation.is_some()) && (is_due || locks.long_reader().is_none());
-        let restart = Restart { conn, locks, readers: &self.readers, insists };
+        let restart = Restart { conn, locks, readers: &self.readers, insists, urgency };
         let truncates = self.has_litestream || db::are_restarts_guarded(conn);
-        let is_copied = if truncates { restart.truncate() } else { restart.prepare() }?;
+        let readiness = if truncates { restart.truncate() } else { restart.prepare() }?;
         if is_due {
             let ended = self.began.elapsed();
             *self.last_restart.lock() = Attempt { ended, cost: asked.elapsed(), full_generation };
         }
-        Ok(is_copied)
+        Ok(readiness)
     }
 
     /// Whether the thread is to keep the checkpoint lock while the WAL has so many pages, and so many are copied.
@@ -360,7 +371,8 @@ impl Checkpointer {
             is_ours && !self.is_writer_active() && self.is_restart_due(WalMark::take(conn));
         // Our short reads are not stopped again and again while a long one lasts.
         if is_due && seen.rests_until.is_none() {
-            seen.rests_until = (!self.restart(conn, locks, began)?).then_some(began);
+            let readiness = self.restart(conn, locks, began, Urgency::Usual)?;
+            seen.rests_until = (readiness == Readiness::Held).then_some(began);
             return Ok(None);
         }
         let new_pages = pages.abs_diff(copied).min(pages.abs_diff(seen.tried));

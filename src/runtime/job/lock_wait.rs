@@ -54,7 +54,7 @@ fn wait_for_lock(tries: i32) -> bool {
     let blocked_at = BLOCKED_AT.get().filter(|_| tries > 0).unwrap_or(now);
     BLOCKED_AT.set(Some(blocked_at));
     let waited = now - blocked_at;
-    if !db::may_wait() || waited >= ATTEMPT {
+    if !db::may_wait() || waited >= ATTEMPT.max(READERS_WAIT.get().0) {
         return false;
     }
     if db::holds_write_lock() {

@@ -5,6 +5,7 @@
 //! grows with the disk: see [`limit_bytes`].
 
 mod ending;
+mod litestream;
 pub(super) mod restart;
 pub(super) mod schedule;
 pub(super) mod writeback;
@@ -17,6 +18,8 @@ use std::time::{Duration, Instant};
 use crossbeam::channel::{RecvTimeoutError, bounded};
 use rusqlite::Connection;
 
+use self::litestream::Litestream;
+use self::restart::{Readiness, Urgency};
 use self::schedule::CROWDED_PAGES;
 use super::checkpointer::{Checkpointer, count_pages};
 use super::gap::Gap;
@@ -64,7 +67,9 @@ pub struct Wal {
     is_fixed: bool,
     /// The lowest limit at which a job can work beside Litestream; 0 without Litestream.
     floor_bytes: u64,
-    /// Whether a reader kept the last checkpoint from completing.
+    /// `None` without its tables.
+    litestream: Option<Litestream>,
+    /// Whether a reader kept the last checkpoint from completing or, near the limit, the WAL from restarting.
     is_held: bool,
     /// The space on a disk that does not have plenty.
     space: Option<FreeSpace>,
@@ -94,6 +99,7 @@ impl Wal {
             page_bytes,
             max_bytes: max_bytes.max(floor_bytes),
             floor_bytes,
+            litestream: (floor_bytes > 0).then(|| Litestream::new(Instant::now())),
             is_held: false,
             space: None,
             peak_bytes: 0,
@@ -109,8 +115,7 @@ impl Wal {
     pub(crate) fn retune(&mut self, max_bytes: u64, is_fixed: bool, has_spare_cores: bool) {
         self.checkpointer.has_spare_cores.store(has_spare_cores, Relaxed);
         self.max_bytes = max_bytes.max(self.floor_bytes);
-        // Litestream ends its read by itself, and blocks writers if the WAL has become very large.
-        self.is_fixed = is_fixed || self.has_litestream() || Release::Eighth.is_selected();
+        self.is_fixed = is_fixed || Release::Eighth.is_selected();
         self.fit_into(self.space);
     }
 
@@ -122,12 +127,14 @@ impl Wal {
     }
 
     fn has_litestream(&self) -> bool {
-        self.floor_bytes > 0
+        self.litestream.is_some()
     }
 
     /// The size that the WAL may reach while a snapshot is open.
     pub fn limit_bytes(&self) -> u64 {
-        let space = if self.is_fixed { None } else { FreeSpace::at(&self.path) };
+        // Litestream ends its read by itself, and blocks writers if the WAL has become very large.
+        let is_replicated = self.litestream.as_ref().is_some_and(|it| !it.seems_absent());
+        let space = if self.is_fixed || is_replicated { None } else { FreeSpace::at(&self.path) };
         limit_bytes(self.max_bytes, space, db::file_bytes(&self.path))
     }
 
@@ -236,17 +243,22 @@ impl Wal {
         }
     }
 
-    /// Before a batch: prepares a restart of the WAL if one is due. A pause says who prevents it.
+    /// Before a batch: prepares a restart of the WAL if one is due. A pause says who prevents it. `max_lock` is the
+    /// user's limit, if there is one.
     pub(super) fn relieve(
         &mut self,
         conn: &Connection,
         locks: &LockWatch,
         gap: &Gap,
+        max_lock: Option<Duration>,
     ) -> Result<Option<Pause>, DbError> {
         let mark = WalMark::take(conn);
         let pages = mark.pages().unwrap_or_else(wal_pages);
         let used = pages * (self.page_bytes + FRAME_HEADER_BYTES);
         self.added_pages = self.added_pages.min(pages);
+        if let Some(litestream) = &mut self.litestream {
+            litestream.look(conn, pages, Instant::now());
+        }
         let is_full = used >= self.restart_bytes();
         // A checkpoint of the application would not truncate the WAL, so even a slow job comes first.
         let is_crowded = pages >= CROWDED_PAGES
@@ -270,7 +282,11 @@ impl Wal {
         {
             // A restart may take the write lock.
             gap.finish();
-            self.is_held = !self.checkpointer.prepare_restart(conn, locks)?;
+            self.is_held = if is_near_limit {
+                !self.restart_at_limit(conn, locks, max_lock)?
+            } else {
+                !self.checkpointer.prepare_restart(conn, locks)?
+            };
         }
         if self.is_held {
             self.check_may_grow(locks)?;
@@ -300,6 +316,28 @@ impl Wal {
             ),
             wait: Duration::from_millis(100),
         }))
+    }
+
+    /// Returns whether the next transaction restarts the WAL. A copy alone is not enough: beside overlapping reads, each
+    /// further batch would give them new pages to hold. Without commits, they soon stop using the WAL.
+    fn restart_at_limit(
+        &mut self,
+        conn: &Connection,
+        locks: &LockWatch,
+        max_lock: Option<Duration>,
+    ) -> Result<bool, DbError> {
+        let began = Instant::now();
+        let long_wait = self.litestream.as_ref().and_then(|it| it.long_wait(began));
+        let long_wait = long_wait.map(|time| time.min(max_lock.unwrap_or(time)));
+        let readiness =
+            self.checkpointer.try_restart(conn, locks, Urgency::AtLimit { long_wait })?;
+        if let Some(litestream) = self.litestream.as_mut()
+            && readiness == Readiness::InUse
+            && long_wait.is_some_and(|time| began.elapsed() >= time)
+        {
+            litestream.note_wait_in_vain(Instant::now());
+        }
+        Ok(readiness == Readiness::Ready)
     }
 
     /// Whether Litestream is not running, and somebody else has restarted the WAL without truncating it.

@@ -100,7 +100,7 @@ impl Backlog {
 #[derive(Debug, Default)]
 pub(super) struct Controller {
     /// `--max-lock`, if the user has set it.
-    max_lock: Option<Duration>,
+    pub max_lock: Option<Duration>,
     /// `--hold-ms`, if the user has set it.
     pub fixed_hold: Option<Duration>,
     /// Whether more than two threads work beside the writer.

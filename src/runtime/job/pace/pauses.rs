@@ -94,7 +94,8 @@ impl Pace<'_> {
             return Ok(verdict);
         }
         let began = self.clock.elapsed();
-        let pause = self.wal.relieve(session.conn(), &self.locks, &self.gap)?;
+        let max_lock = self.controller.max_lock;
+        let pause = self.wal.relieve(session.conn(), &self.locks, &self.gap, max_lock)?;
         self.spent.waited.checkpoints += self.clock.elapsed().saturating_sub(began);
         Ok(pause.map_or(Verdict::Go, Verdict::Pause))
     }
