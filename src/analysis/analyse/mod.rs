@@ -23,6 +23,7 @@ pub mod queries;
 pub mod query;
 mod quotes;
 pub mod rebuild;
+mod rebuilt_lookup;
 pub mod references;
 pub mod rehearse;
 pub mod rolled_back;
@@ -438,7 +439,9 @@ impl Batched {
         let once = steps.iter().any(|PlanLine { id, text, .. }| {
             repeats(text) && (!per_row.contains(id) || text.contains("SUBQUERY"))
         });
-        Ok((once || scans_again || !is_driver_first)
+        let rebuilds = rebuilt_lookup::exists(&steps, &per_row)
+            && rebuilt_lookup::reads_large_table(conn, &self.other_reads);
+        Ok((once || rebuilds || scans_again || !is_driver_first)
             .then_some("every batch would repeat a subquery or a join"))
     }
 

@@ -6,7 +6,7 @@
 use super::super::context::{Catalog, StatementState};
 use super::super::model::{
     Anchor, IdOf, Kind, Link, Nulls, Operation, Part, SortKey, TableShape, Target, Use, Value,
-    link_group, statements_from,
+    is_function_of, link_group, statements_from,
 };
 use crate::db::KeyKind;
 use crate::db::foreign_keys::references_to;
@@ -236,5 +236,13 @@ fn identifying_columns(catalog: &Catalog<'_>, shape: &TableShape, parts: &[Part]
         .chain(&first.alike)
         .collect();
     let is_grouping = |at: &usize| sql(first, *at).is_some_and(|sql| grouping.contains(&&sql));
-    candidates.iter().copied().filter(is_grouping).collect()
+    // A column such as `min(name)` decides a term such as `lower(name)`, so no other group has its value.
+    let is_term =
+        |term: &&&String| candidates.iter().any(|at| sql(first, *at).as_ref() == Some(**term));
+    let terms: Vec<&&String> = grouping.iter().filter(|term| !is_term(term)).collect();
+    let decides_term = |at: &usize| {
+        let Some(sql) = sql(first, *at) else { return false };
+        terms.iter().any(|term| term.contains(&sql) && is_function_of(term, std::iter::once(&sql)))
+    };
+    candidates.iter().copied().filter(|at| is_grouping(at) || decides_term(at)).collect()
 }
