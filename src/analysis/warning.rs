@@ -71,7 +71,13 @@ words! {
 impl Concern {
     /// A warning about the statement in `line`.
     pub fn warning(self, line: usize, message: String, remedy: impl Into<String>) -> Warning {
-        literal!(Warning { name: self.as_str().to_owned(), line, message, remedy: remedy.into() })
+        literal!(Warning {
+            name: self.as_str().to_owned(),
+            line,
+            message,
+            remedy: remedy.into(),
+            is_rough: false
+        })
     }
 
     /// Whether the author may intend it, so that a run prints the name by which a file allows it.

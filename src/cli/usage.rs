@@ -11,7 +11,7 @@ pub(super) fn line(usage: Option<Usage>, context: &Context) -> Option<(&'static 
     let limit = match limited_by {
         Limit::Lock => "the write lock".to_owned(),
         Limit::Workers => "the workers".to_owned(),
-        Limit::Headroom => "its headroom below a processor quota".to_owned(),
+        Limit::Headroom => "its headroom, because the system withholds processor time".to_owned(),
         Limit::Disk => "the disk".to_owned(),
         Limit::Flag => format!("a flag ({})", flag.map(Signal::as_str).unwrap_or_default()),
     };

@@ -74,6 +74,9 @@ pub fn check(
                 warnings.push(RunWarning::at(&place, &warning));
             }
         }
+        warnings.extend(super::in_place::unindexed::warn_of_time(
+            &snapshot, migration, &steps, options,
+        )?);
         let litestream = crate::job::application::litestream_warning(&snapshot)?;
         warnings.extend(litestream.map(|text| RunWarning { concern: None, text }));
         Ok(Checked { warnings, decision: Some(decision) })

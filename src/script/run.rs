@@ -113,17 +113,20 @@ impl Runner<'_, '_> {
             }
             Choice::Prevented(warning) => (vec![warning], String::new()),
             Choice::Unchanged(warnings) => {
-                let end = if self.ledger.can_roll_back() { "rollback" } else { "forget" };
-                (
-                    warnings,
-                    format!(". To change over, interrupt this run and use `dotfill {end}` first"),
-                )
+                let end = if self.ledger.can_roll_back() {
+                    "roll it back"
+                } else {
+                    "`dotfill forget` it"
+                };
+                (warnings, format!(". To use `--atomic`, stop this run and {end}"))
             }
         };
-        for warning in warnings {
+        for warning in &warnings {
             let (file, line) = self.job.migration.locate(warning.line);
+            let advice = if warning.remedy.starts_with("with --atomic") { &advice } else { "" };
             self.job.monitor.warn(&format!("{}:{line}: {warning}{advice}", file.path.display()));
         }
+        self.amplified = warnings;
         if self.ledger.way_for_fewer_writes() == Some(Way::CutOver) && self.ledger.done.is_empty() {
             // A signal ends the estimate too, and must not cost the copies of an earlier run.
             self.job.wait_while_paused()?;

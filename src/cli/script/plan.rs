@@ -82,7 +82,8 @@ fn denied(context: &Context, plan: &ScriptPlan) -> Option<String> {
     };
     let is_denied =
         |name: &&str| denied.iter().any(|one| one == name || one == "all" && !is_new(name));
-    let names = plan.warnings.iter().map(|warning| warning.name.as_str()).filter(is_denied);
+    let certain = plan.warnings.iter().filter(|warning| !warning.is_rough);
+    let names = certain.map(|warning| warning.name.as_str()).filter(is_denied);
     let names = Vec::from_iter(names.collect::<BTreeSet<_>>()).join(", ");
     (!names.is_empty()).then(|| {
         format!("--deny forbids these warnings; if they are intended, add the line `-- dotfill: allow {names}` to the file")

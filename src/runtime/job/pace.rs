@@ -95,6 +95,8 @@ pub struct Pace<'a> {
     waits: Waits,
     /// Why the present stage gains nothing, if its engine knows. `status` shows that as the reason for a slow job.
     pub lag: Option<String>,
+    /// What `plan` would name as the cause and the remedy if the present statement is slow.
+    pub known_cause: Option<String>,
     pub(super) spent: Spent,
     pub batches: u64,
     stop: Option<Stop>,
@@ -151,6 +153,7 @@ impl<'a> Pace<'a> {
             contact: Contact::new(options.lease),
             waits: Waits::default(),
             lag: None,
+            known_cause: None,
             spent: Spent::start(),
             batches: 0,
             stop: None,

@@ -1,21 +1,79 @@
-//! Finds the indexes that would spare a statement a scan for each row.
+//! Finds the indexes that would spare a statement a scan for each row. A running statement gives the same advice as `plan`.
 
 use rusqlite::Connection;
 
-use crate::analyse::rehearse::copy_schema;
+use crate::analyse::rehearse::{Step, copy_schema};
 use crate::analyse::{Batched, Verb};
 use crate::connection::Equipment;
+use crate::db::explain::PlanLine;
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
-use crate::db::{self, DbError, Doing};
+use crate::db::{self, DbError, Doing, Sql};
 use crate::job::options::RunOptions;
+use crate::runner::Runner;
+
+/// A scan of a smaller table does not explain a slow statement.
+const SCANNED_ROWS_MIN: u64 = 2000;
+
+pub(crate) struct AdvisedIndex {
+    table: String,
+    pub create: String,
+}
+
+/// Why a running statement is slow, as far as `plan` can tell beforehand.
+#[derive(Clone)]
+pub(super) struct Advice {
+    /// A clause that follows "because".
+    pub cause: String,
+    pub remedy: String,
+    /// Whether it is the reason for batches of few rows.
+    pub slows_readers: bool,
+}
+
+impl Advice {
+    /// That for `step`, which runs as `batched`, and `is_whole` if it is evaluated before its first write.
+    pub fn find(
+        runner: &Runner<'_, '_>,
+        (step, batched): (&Step, &Batched),
+        is_whole: bool,
+    ) -> Option<Self> {
+        let conn = runner.job.conn();
+        let is_large = |index: &AdvisedIndex| {
+            let sql =
+                format!("SELECT 1 FROM {} LIMIT 1 OFFSET {SCANNED_ROWS_MIN}", ident(&index.table));
+            conn.has("count rows", &sql, []).unwrap_or(false)
+        };
+        let is_correlated =
+            |plan: Vec<PlanLine>| plan.iter().any(|it| it.text.starts_with("CORRELATED"));
+        let may_repeat = !batched.other_reads.is_empty()
+            && (!is_whole || batched.query_plan(conn).is_ok_and(is_correlated));
+        // Advice is not worth a failure.
+        let indexes = may_repeat.then(|| advise_indexes(conn, batched, runner.job.options).ok());
+        if let Some(index) = indexes.into_iter().flatten().flatten().find(is_large) {
+            return Some(Self {
+                cause: format!("it reads all of table {} again and again", ident(&index.table)),
+                remedy: format!("it is faster with {}", index.create),
+                slows_readers: true,
+            });
+        }
+        let warning = runner.amplified.iter().find(|one| one.line == step.statement.line)?;
+        let (cause, remedy) = (warning.message.clone(), warning.remedy.clone());
+        Some(Self { cause, remedy, slows_readers: false })
+    }
+}
+
+impl std::fmt::Display for Advice {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}; {}", self.cause, self.remedy)
+    }
+}
 
 /// The indexes on one column that turn a scan, which is repeated for each row, into a search.
-pub(super) fn advise_indexes(
+pub(crate) fn advise_indexes(
     conn: &Connection,
     batched: &Batched,
     options: &RunOptions,
-) -> Result<Vec<String>, DbError> {
+) -> Result<Vec<AdvisedIndex>, DbError> {
     let Some(driver) = batched.driver() else { return Ok(Vec::new()) };
     let scans = |batched: &Batched, conn: &Connection| {
         let is_scan = |step: &str| {
@@ -55,7 +113,7 @@ pub(super) fn advise_indexes(
             .filter(|with| *with < left && (driver.name != *table || batched.verb != Verb::Delete))
         {
             left = fewer;
-            advised.push(create);
+            advised.push(AdvisedIndex { table: table.clone(), create });
         } else {
             trial.execute_batch("ROLLBACK TO trial").doing("try an index")?;
         }

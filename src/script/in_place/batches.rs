@@ -2,6 +2,7 @@
 
 use rusqlite::Connection;
 
+use super::advice::Advice;
 use super::parents::Parents;
 use super::pins::Pins;
 use super::range_cost::walk_or_stage;
@@ -48,6 +49,8 @@ pub(crate) fn run(
     )?;
     writer.pins = pins;
     writer.parents = Parents::of(runner.job.conn(), &batched)?;
+    writer.method.advice = Advice::find(runner, (step, &batched), is_whole);
+    runner.job.pace.known_cause = writer.method.advice.as_ref().map(Advice::to_string);
     let reading = Reading::new(runner);
     super::bulk::run(runner, &mut writer, &reading)?;
     let write = |runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>| {
@@ -60,6 +63,7 @@ pub(crate) fn run(
     };
     let ((), had_parents) =
         runner.job.pace.wal.checkpointer().beside(|| verifying(runner, &mut writer, write))?;
+    runner.job.pace.known_cause = None;
     capture::uninstall(runner.job.conn())?;
     stragglers::list_left(runner, &writer, &reading)?;
     let change = ChangeRow { filled: true, phase: Phase::Following, ..writer.change.clone() };

@@ -11,7 +11,7 @@ use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
 use super::feed::Feed;
-use super::proposal::Piece;
+use super::proposal::{Piece, Proposals};
 use super::write::{Source, Writer};
 use crate::analyse::{Batched, Verb};
 use crate::db::effects::is_application_trigger;
@@ -101,11 +101,7 @@ pub(super) fn draft(
     } else if piece.next > 0 {
         Err(Obstacle::Other("an earlier run has stored a part of these rows"))
     } else if feed.accepts(source, piece) {
-        let (mut edits, mut key) = (Edits::with_capacity(tree, proposals.rows.len()), Vec::new());
-        for row in &proposals.rows {
-            edits.set(encoded(&row.key, &mut key), proposals.old(row), proposals.new_values(row));
-        }
-        edits.try_drafted(conn, read_at)?
+        collect_edits(tree, proposals).try_drafted(conn, read_at)?
     } else {
         Err(Obstacle::Sparse)
     };
@@ -117,6 +113,14 @@ pub(super) fn draft(
         Err(obstacle) => piece.obstacle = Some(obstacle),
     }
     Ok(())
+}
+
+pub(crate) fn collect_edits(tree: &Arc<Tree>, proposals: &Proposals) -> Edits {
+    let (mut edits, mut key) = (Edits::with_capacity(tree, proposals.rows.len()), Vec::new());
+    for row in &proposals.rows {
+        edits.set(encoded(&row.key, &mut key), proposals.old(row), proposals.new_values(row));
+    }
+    edits
 }
 
 /// The waiting proposals before `end` whose rows have a mark, by their numbers. Drafted ones ascend, so one search finds all.

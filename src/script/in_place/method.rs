@@ -1,5 +1,6 @@
 //! Finds out whether a running `UPDATE` stores most of its rows as [edits](super::edits), and keeps that for `run` and `status`.
 
+use super::advice::Advice;
 use crate::job::error::Result;
 use crate::job::report::FillMethod;
 use crate::job::thresholds::thresholds;
@@ -18,6 +19,7 @@ pub(super) struct Tally {
     applies: bool,
     /// What keeps all its rows from being edits.
     obstacle: Option<Obstacle>,
+    pub advice: Option<Advice>,
     edited: u64,
     /// The other rows, by their reasons.
     unedited: Vec<(Obstacle, u64)>,
@@ -43,6 +45,17 @@ impl Tally {
         }
     }
 
+    fn describe(&self, obstacle: Option<&Obstacle>) -> FillMethod {
+        let mut method = FillMethod::of(obstacle);
+        let Some(advice) = &self.advice else { return method };
+        if advice.slows_readers && obstacle == Some(&SMALL_BATCHES) {
+            method.reason = Some(advice.cause.clone());
+        }
+        let others = method.remedy.iter().map(String::as_str);
+        method.remedy = Some(Vec::from_iter(others.chain([&*advice.remedy])).join("; "));
+        method
+    }
+
     /// Stores the method of statement number `position` if it has changed. The first batches are small, so a few rows
     /// decide nothing unless the statement `has_ended`.
     pub fn record(
@@ -62,7 +75,7 @@ impl Tally {
         let refuted = runner.job.has_refuted_edits().then_some(&Obstacle::Refuted);
         let obstacle = self.obstacle.as_ref().or(refuted).or(main);
 
-        let (method, known) = (FillMethod::of(obstacle), runner.ledger.fill_method(position));
+        let (method, known) = (self.describe(obstacle), runner.ledger.fill_method(position));
         // What an earlier run has found stays until this one knows better.
         if known == method || known.method.is_some() && obstacle.is_none() && !is_decided {
             return Ok(());

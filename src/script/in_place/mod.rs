@@ -3,6 +3,7 @@
 //! Without `ORDER BY`, rows go in the order in which their table stores them, or in the order of
 //! `SQLite`'s own plan where that decides new ids or conflicts.
 
+pub(crate) mod advice;
 pub(crate) mod batches;
 pub(crate) mod bulk;
 pub(crate) mod calls;

@@ -72,7 +72,7 @@ impl Pending {
         let notes = marks.map(|marks| marks.write_log.last_notes(runner.job.conn())).transpose()?;
         if runner.job.pace.has_company() || notes.is_some_and(|(last, _)| last > 0) {
             let at = place(runner.job.migration, &step.statement);
-            let advice = ". To change over, use `dotfill rollback` first";
+            let advice = ". To follow that advice, stop this run and roll it back";
             let advice = if runner.ledger.can_roll_back() { advice } else { "" };
             runner.job.monitor.warn(&format!("{at}: mixed-values: {warning}{advice}"));
             self.0 = None;

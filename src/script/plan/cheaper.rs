@@ -123,7 +123,30 @@ impl Chooser<'_> {
         let warnings = statements.filter_map(|(step, written)| {
             written.as_ref()?.advice(step.statement.line, has_company)
         });
-        Some(Choice::Unchanged(warnings.collect()))
+        let mut warnings: Vec<Warning> = warnings.collect();
+        self.check_advice(&mut warnings);
+        Some(Choice::Unchanged(warnings))
+    }
+
+    /// Replaces the advice to use `--atomic` among `warnings`, if the cut-over of the whole file would not work.
+    pub(super) fn check_advice(&self, warnings: &mut [Warning]) {
+        let is_advice = |one: &&mut Warning| one.name == Concern::WriteAmplification.as_str();
+        let mut advice = warnings.iter_mut().filter(is_advice).peekable();
+        // A statement that has begun must be rolled back first, so the rest of its file says nothing.
+        if advice.peek().is_none() || self.pending.ledger.current.is_some() {
+            return;
+        }
+        let reason = Reason::of_step(&self.pending.steps[0], "would write far more in place");
+        let remedy = match self.pending.cut_over_if_possible(reason, Fallback::Locked, None) {
+            Ok(Decision::CutOver { survey, .. }) if can_catch_up(&survey) => return,
+            Ok(Decision::CutOver { .. }) => {
+                "a copy (--atomic) could not catch up, so use one only while the application does not write these tables"
+            }
+            _ => {
+                "these tables cannot be copied online now, so run the file when the application writes little"
+            }
+        };
+        advice.for_each(|warning| remedy.clone_into(&mut warning.remedy));
     }
 
     /// `None` unless the copy writes far less. A database that `is_small` seems unused too.
@@ -182,7 +205,8 @@ impl Chooser<'_> {
             rows_and_indexes.min(by_copy).div_ceil(1 << 20)
         );
         let remedy = "`plan --atomic` describes that copy";
-        let warning = Concern::WriteAmplification.warning(step.statement.line, message, remedy);
+        let mut warning = Concern::WriteAmplification.warning(step.statement.line, message, remedy);
+        warning.is_rough = estimate.statements.iter().flatten().any(|written| written.is_rough);
         Ok(Some(Choice::Prevented(warning)))
     }
 
@@ -208,7 +232,7 @@ impl Chooser<'_> {
             () if copies.iter().any(|copy| copy.storage().is_none()) => {
                 "it could miss a write to a search index"
             }
-            () if copies.is_empty() || copies.iter().any(|copy| copy.why_whole.is_some()) => {
+            () if copies.is_empty() || !can_catch_up(survey) => {
                 "it could not catch up with the application's writes"
             }
             () if by_default && let Some(why) = why_results_differ(pending, survey)? => why,
@@ -228,6 +252,10 @@ impl Chooser<'_> {
             () => return Ok(None),
         }))
     }
+}
+
+fn can_catch_up(survey: &Survey) -> bool {
+    survey.plan.copies.iter().all(|copy| copy.why_whole.is_none())
 }
 
 fn may_miss_blob_handle(pending: &Pending<'_>, survey: &Survey) -> Result<bool, DbError> {

@@ -1,15 +1,13 @@
 //! Corrects the estimate of the time and the bytes written where tables are copied: in a cut-over, and in a rebuild.
 
-use std::time::Instant;
-
 use super::sample::Sample;
-use super::trial::scaled;
-use super::written::{built_indexes, by_copy, by_search_copy};
+use super::trial::{Stopwatch, scaled, sorting_factor};
+use super::written::{built_indexes, by_copy, by_search_copy, seconds_in_order};
 use crate::analyse::rehearse::Step;
 use crate::cutover::Survey;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql, Table};
-use crate::job::report::planned::StatementPlan;
+use crate::job::report::planned::{IndexWays, StatementPlan};
 use crate::locked::estimate::ratio;
 use crate::migration::script::Ddl;
 
@@ -17,7 +15,9 @@ use crate::migration::script::Ddl;
 /// verifies both, and writes them to the disk.
 const ROWS_FACTOR: f64 = 10.0;
 const INDEXES_FACTOR: f64 = 5.5;
-/// The same for rows that are only checked.
+/// How often a copy in parts goes through each row, on all threads: it loads it, runs the file, packs it, and verifies it.
+const PASSES_IN_PARTS: f64 = 4.0;
+/// The same as [`ROWS_FACTOR`] for rows that are only checked.
 const CHECK_FACTOR: f64 = 1.0;
 /// The most source rows that are charged for each row of a copy.
 const LOADED_MAX: f64 = 20.0;
@@ -28,12 +28,14 @@ const FINGERPRINT_BYTES: u32 = 16;
 
 /// Gives the statement that fills a copy the time and the bytes of that copy. The others that write it get no bytes, and
 /// only their seconds of `computing`. `sample` is as the file leaves it. Without the `survey` of a cut-over, only its rebuilds copy.
+///
+/// Returns the seconds of each statement, with its proof, if so many `threads` compute the copies in parts instead.
 pub(super) fn charge_copies(
     sample: &Sample,
-    (steps, computing): (&[Step], &[f64]),
+    (steps, computing, threads): (&[Step], &[f64], usize),
     planned: &mut [StatementPlan],
     survey: Option<&Survey>,
-) -> Result<(), DbError> {
+) -> Result<Vec<f64>, DbError> {
     let inherited = &survey.map(|survey| survey.plan.inherited_indexes()).unwrap_or_default();
     // The present name of each copy, and the number of the first step that writes it.
     let mut copies: Vec<(String, usize)> = Vec::new();
@@ -79,15 +81,19 @@ pub(super) fn charge_copies(
     }
     let stores_rows = survey.is_none_or(|survey| !survey.plan.keeps_records());
     let factor = if stores_rows { ROWS_FACTOR } else { CHECK_FACTOR };
+    let mut in_parts: Vec<f64> = planned.iter().map(|one| one.seconds).collect();
     for (table, at) in copies {
         let bytes = by_copy(sample, &table, inherited, stores_rows)?;
         planned[at].bytes_written += bytes;
-        planned[at].seconds +=
-            seconds_of_copy(sample, (&table, inherited), planned[at].rows_total, factor)?;
+        let trial = try_copy(sample, (&table, inherited), planned[at].rows_total)?;
+        planned[at].seconds += factor * trial.rows + INDEXES_FACTOR * trial.indexes;
+        in_parts[at] += PASSES_IN_PARTS * trial.rows / ratio(threads as u64, 1)
+            + IndexWays::ONLINE_SLOWDOWN * trial.indexes * sorting_factor(sample, &table)
+            + seconds_in_order(bytes);
         // Each of the small batches also writes some pages of dotfill's own tables.
         planned[at].bytes_written_beside_writers += bytes + bytes / 4;
     }
-    Ok(())
+    Ok(in_parts)
 }
 
 /// Adds the fingerprints of the copied rows, which a rollback needs: a table with the key and a hash of each.
@@ -112,25 +118,30 @@ pub(super) fn charge_fingerprints(
     Ok(stored)
 }
 
-/// How long a copy of a table takes, from a copy of its sample. Slices load all `source_rows`, also those that they
-/// leave out.
-fn seconds_of_copy(
+/// The seconds in which `SQLite` would copy the rows of a real table in memory, and build its indexes.
+#[derive(Default)]
+struct CopyTrial {
+    rows: f64,
+    indexes: f64,
+}
+
+/// Copies the sample of a table. Slices load all `source_rows`, also those that they leave out.
+fn try_copy(
     sample: &Sample,
     (name, inherited): (&str, &[&str]),
     source_rows: u64,
-    rows_factor: f64,
-) -> Result<f64, DbError> {
+) -> Result<CopyTrial, DbError> {
     let (conn, what) = (&sample.conn, "copy the sample");
-    let Ok(table) = Table::read_to_index(conn, name) else { return Ok(0.0) };
+    let Ok(table) = Table::read_to_index(conn, name) else { return Ok(CopyTrial::default()) };
     let loaded = ratio(source_rows, table.count_rows(conn)?).max(sample.scale(name));
     let measure = |sql: String| {
         let mut least = f64::MAX;
         for _ in 0..if sample.is_whole { 1 } else { MEASUREMENTS } {
             conn.execute_batch("SAVEPOINT measure").doing(what)?;
-            let began = Instant::now();
+            let began = Stopwatch::start();
             // A table that needs a function or a collation of the application is measured as far as it gets.
             let _ = conn.execute_batch(&sql);
-            least = least.min(began.elapsed().as_secs_f64());
+            least = least.min(began.seconds());
             if !conn.is_autocommit() {
                 conn.execute_batch("ROLLBACK TO measure; RELEASE measure").doing(what)?;
             }
@@ -145,5 +156,5 @@ fn seconds_of_copy(
     let indexes = measure(reindex.concat())?;
     // Of very few rows, the time is that of the statement itself.
     let loaded = loaded.min(LOADED_MAX * sample.scale(name));
-    Ok(loaded * rows_factor * rows + sample.scale(name) * INDEXES_FACTOR * indexes)
+    Ok(CopyTrial { rows: loaded * rows, indexes: sample.scale(name) * indexes })
 }

@@ -1,68 +1,99 @@
-//! Predicts whether an `UPDATE` in place will [edit pages](crate::in_place::edits).
+//! Predicts whether an `UPDATE` in place will [edit pages](crate::in_place::edits), and times that.
 
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
 use super::sample::Sample;
+use super::trial::Stopwatch;
 use crate::analyse::rehearse::Step;
 use crate::analyse::{Batched, Verb};
 use crate::connection::enforce_foreign_keys;
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::db::{DbError, Doing, Sql};
-use crate::in_place::edits::find_obstacle;
+use crate::in_place::edits::{collect_edits, find_obstacle};
+use crate::in_place::feed::Feed;
+use crate::in_place::proposal::Proposals;
 use crate::job::options::RunOptions;
 use crate::job::report::FillMethod;
 use crate::job::thresholds::thresholds;
 use crate::locked::estimate::ratio;
-use crate::pages::{self, Obstacle, find_obstacle_to_update};
+use crate::pages::{self, Obstacle, Tree, find_obstacle_to_update};
 use crate::runner::replicated;
 
 const WHAT: &str = "find out whether pages can be edited";
 
-/// The method that the size of the table allows, which has a `total` of so many rows, and the size of those. Only a run
-/// finds out whether the changed rows are near enough to each other.
-pub(super) fn judge_rows(
-    sample: &Sample,
-    batched: &Batched,
-    total: u64,
-) -> Result<FillMethod, DbError> {
-    let is_large = batched.verb == Verb::Update && total > thresholds().paged_rows;
-    let Some(table) = batched.target.as_ref().filter(|_| is_large) else {
-        return Ok(FillMethod::default());
-    };
-    let sql = "SELECT payload FROM dbstat WHERE name = ?1 AND aggregate = 1";
-    let bytes = sample.conn.first(WHAT, sql, [&table.name], |row| row.get(0))?.unwrap_or(0);
-    let overflows = ratio(bytes, table.count_rows(&sample.conn)?) > sample.page_bytes;
-    Ok(FillMethod::of(overflows.then_some(&Obstacle::LargeRows)))
+/// What is known of an `UPDATE` in place before its rows are.
+pub(super) struct Fill(Option<Obstacle>);
+
+impl Fill {
+    /// Judges `step` by the options, the `live` database and the schema of the sample, without the `postponed` indexes.
+    /// `None` for other statements.
+    pub fn judge(
+        live: &Connection,
+        (sample, postponed): (&Sample, &[String]),
+        step: &Step,
+        options: &RunOptions,
+    ) -> Result<Option<Self>, DbError> {
+        let is_copied = step.rebuild.is_some() || step.online_alter.is_some();
+        let batched = step.batched().filter(|one| one.verb == Verb::Update && !is_copied);
+        let Some(batched) = batched.filter(|_| !sample.lacks_a_change) else { return Ok(None) };
+        Ok(Some(Self(if options.sql.no_pages {
+            Some(Obstacle::Flag)
+        } else if let Some(obstacle) =
+            find_obstacle(batched, replicated::written(live, step)?.is_some())
+        {
+            Some(obstacle)
+        } else if let Some(obstacle) =
+            find_obstacle_in_schema(&sample.conn, (step, batched), postponed)?
+        {
+            Some(obstacle)
+        } else {
+            pages::obstacle(live)?.map(Obstacle::Other)
+        })))
+    }
+
+    /// The method for a table with a `total` of so many rows: small tables and very large rows rule out page edits. If there
+    /// are edits, also the seconds that those of the `proposals` take. Only a run finds out whether its rows are near
+    /// enough to each other.
+    pub fn try_on(
+        &self,
+        sample: &Sample,
+        batched: &Batched,
+        proposals: &Proposals,
+        total: u64,
+    ) -> Result<(FillMethod, Option<f64>), DbError> {
+        let Some(table) = batched.target.as_ref().filter(|_| total > thresholds().paged_rows)
+        else {
+            return Ok((FillMethod::default(), None));
+        };
+        let sql = "SELECT payload FROM dbstat WHERE name = ?1 AND aggregate = 1";
+        let bytes = sample.conn.first(WHAT, sql, [&table.name], |row| row.get(0))?.unwrap_or(0);
+        let overflows = ratio(bytes, table.count_rows(&sample.conn)?) > sample.page_bytes;
+        if let Some(obstacle) = self.0.as_ref().or(overflows.then_some(&Obstacle::LargeRows)) {
+            return Ok((FillMethod::of(Some(obstacle)), None));
+        }
+        // If the trial fails, the time of statements is an upper bound.
+        Ok((FillMethod::of(None), time_edits(sample, batched, proposals).ok().flatten()))
+    }
 }
 
-/// Corrects the result of [`judge_rows`] by the options, the `live` database and the schema of the sample, without the
-/// `postponed` indexes.
-pub(super) fn judge_schema(
-    live: &Connection,
-    (sample, postponed): (&Sample, &[String]),
-    (step, options): (&Step, &RunOptions),
-    method: &mut FillMethod,
-) -> Result<(), DbError> {
-    let Some(batched) = step.batched().filter(|_| method.method.is_some()) else { return Ok(()) };
-    let obstacle = if options.sql.no_pages {
-        Some(Obstacle::Flag)
-    } else if let Some(obstacle) =
-        find_obstacle(batched, replicated::written(live, step)?.is_some())
-    {
-        Some(obstacle)
-    } else if let Some(obstacle) =
-        find_obstacle_in_schema(&sample.conn, (step, batched), postponed)?
-    {
-        Some(obstacle)
-    } else {
-        pages::obstacle(live)?.map(Obstacle::Other)
+/// Does what a reader does after evaluating a range: drafts and audits its leaves, and makes its block of the undo log.
+fn time_edits(
+    sample: &Sample,
+    batched: &Batched,
+    proposals: &Proposals,
+) -> Result<Option<f64>, DbError> {
+    let (Some(table), Some(Feed::Update(feed))) = (&batched.target, Feed::of(batched)) else {
+        return Ok(None);
     };
-    if obstacle.is_some() {
-        *method = FillMethod::of(obstacle.as_ref());
-    }
-    Ok(())
+    let Some(tree) = Tree::for_trial(&sample.conn, &table.name, &batched.query.sets)? else {
+        return Ok(None);
+    };
+    let began = Stopwatch::start();
+    let is_drafted = collect_edits(&tree, proposals).try_drafting(&sample.conn)?;
+    feed.block(Some(&sample.conn), proposals, 0..proposals.rows.len(), true)?;
+    Ok(is_drafted.then(|| began.seconds()))
 }
 
 /// Asks with the settings of the job's writer, and then restores those of the sample.

@@ -1,12 +1,12 @@
 //! What a SQL file will do and cost: runs it on a [`Sample`] of the rows, and scales the result. Writes nothing.
 
-mod advice;
 pub(crate) mod cheaper;
 mod copies;
 mod dependents;
 mod disk;
 mod fill;
 mod matches;
+mod repeated_scans;
 pub(crate) mod sample;
 mod stamps;
 mod step;
@@ -38,13 +38,11 @@ use crate::db::effects::describe_writes;
 use crate::db::expr::row_error;
 use crate::db::quote::ident;
 use crate::db::{self, DbError};
-use crate::in_place::bulk::InBulk;
 use crate::job::allowance::Remaining;
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::job::panics::caught;
 use crate::job::progress::listen;
-use crate::job::report::FillMethod;
 use crate::job::report::planned::{ScriptPlan, StatementPlan, Warning};
 use crate::migration::Migration;
 use crate::migration::script::{Action, Temporary};
@@ -117,24 +115,25 @@ fn plan_each(
         for ((ledger, steps, decision), migration) in files.iter().zip(migrations) {
             let found = (!earlier.is_empty()).then_some(&schema);
             let pending = &Pending { conn, schema: found, migration, ledger, steps, options };
-            let choice =
-                Chooser { pending, db, earlier: &earlier, remaining }.choose_way(decision)?;
-            earlier.extend(steps);
+            let chooser = Chooser { pending, db, earlier: &earlier, remaining };
+            let choice = chooser.choose_way(decision)?;
             let decision = if let Some(Choice::Copy(copy)) = &choice { copy } else { decision };
             let can_prepare = crate::way::why_replicated(conn, steps)?.is_none();
             let of_blobs = review::warn_of_blob_handles((conn, &schema), steps, decision)?;
-            let (reviewed, on_empty_tables) = review::review(&schema, steps, can_prepare)?;
             let equipment = &ledger.equipment(options);
             let planned = plan_file(
                 &mut live,
                 &mut sample,
                 &mut stamps,
                 (ledger.clone(), steps, decision),
-                options,
+                &chooser,
             );
+            earlier.extend(steps);
+            // This applies the file to `schema`.
+            let (reviewed, on_empty_tables) = review::review(&schema, steps, can_prepare)?;
             let tried = way::Tried { conn, migration, steps, options, equipment, on_empty_tables };
-            plans.push(planned.and_then(|mut plan| {
-                tried.describe(decision, &mut plan)?;
+            plans.push(planned.and_then(|(mut plan, in_parts)| {
+                tried.describe(decision, &in_parts, &mut plan)?;
                 // `--deny` must not fail a plan that has passed without that flag.
                 if options.sql.atomic_if_cheaper
                     && let Some(Choice::Prevented(warning)) = &choice
@@ -162,13 +161,15 @@ fn plan_each(
     Ok(plans)
 }
 
+/// Also returns the seconds of each statement if its copies are computed in parts, and placed as pages.
 fn plan_file(
     live: &mut Live<'_>,
     sample: &mut Sample,
     stamps: &mut Stamps,
     (mut ledger, steps, decision): (Ledger, &[Step], &Decision),
-    options: &RunOptions,
-) -> Result<ScriptPlan> {
+    chooser: &Chooser<'_>,
+) -> Result<(ScriptPlan, Vec<f64>)> {
+    let options = chooser.pending.options;
     let mut plan =
         literal!(ScriptPlan { statements_done: ledger.done.len(), ..ScriptPlan::default() });
     let conn = live.conn;
@@ -216,11 +217,6 @@ fn plan_file(
             (&mut planned, &mut warnings),
         )?;
         computing.push(seconds);
-        if way != Way::InPlace || step.rebuild.is_some() || step.online_alter.is_some() {
-            planned.fill = FillMethod::default();
-        }
-        let postponed = InBulk::of((&ledger, options), steps, at).indexes;
-        fill::judge_schema(conn, (sample, &postponed), (step, options), &mut planned.fill)?;
         let of_writes = write_cost(step, &planned).filter(|_| stamps.records_writes(step));
         planned.fleet = stamps.pass(conn, sample, &steps[at..])?.or(of_writes);
         let unsampled = written::beyond_the_sample(conn, step)?;
@@ -229,6 +225,7 @@ fn plan_file(
         if way != Way::InPlace {
             warnings.retain(|warning| warning.name != Concern::WriteAmplification.as_str());
         }
+        chooser.check_advice(&mut warnings);
         planned.warnings = warnings.iter().map(Warning::to_string).collect();
         plan.warnings.extend(warnings);
         lock.map_or(Ok(()), |seconds| describe_unsampled(conn, step, seconds, &mut planned))?;
@@ -240,7 +237,9 @@ fn plan_file(
     }
     edits.finish(&sample.conn)?;
     let survey = decision.survey();
-    copies::charge_copies(sample, (steps, &computing), &mut plan.statements, survey)?;
+    let threads = crate::job::threads(options.tuning.threads);
+    let in_parts =
+        copies::charge_copies(sample, (steps, &computing, threads), &mut plan.statements, survey)?;
     let undoable = survey.filter(|_| ledger.can_roll_back() && !options.sql.no_undo);
     let fingerprints = undoable.map_or(Ok(0), |survey| {
         copies::charge_fingerprints(sample, survey, &mut plan.statements)
@@ -253,10 +252,8 @@ fn plan_file(
     }
     settings::drop_temporary_objects(&sample.conn)?;
     attached::detach_all(&sample.conn)?;
-    Ok(literal!(ScriptPlan {
-        point_of_no_return: ledger.dropped_at.filter(|_| !ledger.is_reversible),
-        ..plan
-    }))
+    plan.point_of_no_return = ledger.dropped_at.filter(|_| !ledger.is_reversible);
+    Ok((plan, in_parts))
 }
 
 /// For each of `steps` that goes through rows which no sample has, the seconds for which it holds the lock.

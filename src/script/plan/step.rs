@@ -2,6 +2,7 @@
 
 use super::dependents::largest_transaction;
 use super::disk::Footprint;
+use super::fill::Fill;
 use super::matches::Live;
 use super::sample::Sample;
 use super::trial::{Counted, scaled, try_batched, try_plain};
@@ -49,7 +50,12 @@ pub(super) fn try_step(
                 .as_ref()
                 .map_or(Ok(0), |cascade| largest_transaction((conn, sample), cascade, options))?;
             let in_bulk = InBulk::of((ledger, options), steps, at);
+            let fill = (way == Way::InPlace)
+                .then(|| Fill::judge(conn, (sample, &in_bulk.indexes), step, options))
+                .transpose()?
+                .flatten();
             let counted = Counted {
+                fill: fill.as_ref(),
                 in_bulk: Some(&in_bulk).filter(|_| way == Way::InPlace),
                 rows: matches.as_ref().map(|found| found.rows),
                 allows_stand_ins: true,

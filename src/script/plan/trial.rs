@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use rusqlite::{Connection, params_from_iter};
 
-use super::advice::advise_indexes;
 use super::dependents::Dependent;
 use super::disk::Footprint;
+use super::fill::Fill;
 use super::sample::{Sample, TimeLimit};
 use super::written::{self, Layout, Trial, Written};
 use crate::analyse::creation::Creation;
@@ -18,8 +18,10 @@ use crate::analyse::rehearse::{Step, run_to_end};
 use crate::analyse::{Batched, Verb, attached, queries};
 use crate::db::expr::row_error;
 use crate::db::quote::ident;
+use crate::db::threads::processor_time;
 use crate::db::{self, Datum, DbError, Doing, Range, Sql, used_bytes};
 use crate::function::AskOptions;
+use crate::in_place::advice::advise_indexes;
 use crate::in_place::bulk::InBulk;
 use crate::in_place::cascade::Cascade;
 use crate::in_place::feed::Feed;
@@ -43,6 +45,28 @@ const SHOWN: usize = 3;
 const EVALUATION_TIME: Duration = Duration::from_secs(2);
 /// How often each call of the user's functions in a statement is made at most: calls may be slow, or cost money.
 const CALLS_MAX: u64 = 32;
+/// With fewer rows, the time of a sort is mostly that of its statement.
+const SORTED_ROWS_MIN: u64 = 1000;
+
+/// Times a trial by the processor time of this thread. A trial takes about a millisecond and is scaled many thousand
+/// times, so a moment without a core would count as minutes.
+pub(super) struct Stopwatch(Duration);
+
+impl Stopwatch {
+    pub fn start() -> Self {
+        Self(processor_time())
+    }
+
+    pub fn seconds(&self) -> f64 {
+        processor_time().saturating_sub(self.0).as_secs_f64()
+    }
+}
+
+/// How much longer each row takes to sort in a real table than in its sample.
+pub(super) fn sorting_factor(sample: &Sample, table: &str) -> f64 {
+    let rows = db::count_rows(&sample.conn, &ident(table)).unwrap_or(0);
+    1.0 + sample.scale(table).max(1.0).ln() / ratio(rows.max(SORTED_ROWS_MIN), 1).ln()
+}
 
 pub(super) fn try_plain(
     sample: &mut Sample,
@@ -72,7 +96,7 @@ pub(super) fn try_plain(
         sample.is_faithful = false;
         return Ok(());
     }
-    let (before, began) = (used_bytes(&sample.conn)?, Instant::now());
+    let (before, began) = (used_bytes(&sample.conn)?, Stopwatch::start());
     tolerating_search_index(run_to_end(&sample.conn, &step.sql), ()).doing("try a statement")?;
     if let Some(ddl) = step.ddl() {
         AddedColumn::follow(&mut sample.added_columns, ddl);
@@ -86,14 +110,15 @@ pub(super) fn try_plain(
         }
         _ => step.indexed_table().or(step.dropped_table().map(str::to_owned)),
     };
-    let seconds = began.elapsed().as_secs_f64();
+    let seconds = began.seconds();
     let widest = step.reads().keys().map(|table| sample.scale(table)).fold(1.0, f64::max);
     let scale = table.map_or(widest, |table| sample.scale(&table));
     if step.statement.temporary == Temporary::Target && step.statement.action == Action::Rows {
         let table = &step.sql.clauses().table;
         sample.set_scale(table, scale.max(sample.scale(table)));
     }
-    planned.seconds = seconds * scale;
+    let sorting = step.indexed_table().map_or(1.0, |table| sorting_factor(sample, &table));
+    planned.seconds = seconds * scale * sorting;
     planned.lock_seconds = planned.seconds;
     let index_bytes = scaled(used_bytes(&sample.conn)?.saturating_sub(before), scale);
     let rewritten = match step.ddl() {
@@ -146,6 +171,8 @@ pub(super) struct Counted<'c> {
     pub cascade: Option<&'c Cascade>,
     /// What it builds in bulk, if it runs in place.
     pub in_bulk: Option<&'c InBulk>,
+    /// How it stores its rows, if it is an `UPDATE` in place.
+    pub fill: Option<&'c Fill>,
 }
 
 /// Returns what the statement writes, and the seconds that computing its rows takes without storing them.
@@ -161,7 +188,8 @@ pub(super) fn try_batched(
     planned.verb = Some(batched.verb.to_string());
     create.map_or(Ok(()), |create| run_to_end(conn, create)).doing("try a statement")?;
     planned.evaluated_whole = batched.why_whole(conn)?.map(str::to_owned);
-    planned.indexes_advised = advise_indexes(conn, batched, options)?;
+    let indexes = advise_indexes(conn, batched, options)?;
+    planned.indexes_advised = indexes.into_iter().map(|index| index.create).collect();
     let stop = vec![Arc::clone(&options.cancel)];
     let ask = AskOptions { stop, calls_max: Some(CALLS_MAX), ..AskOptions::default() };
     let mut resolver = batched.query.calls.resolver(ask);
@@ -199,7 +227,10 @@ pub(super) fn try_batched(
     let matching = counted.rows.unwrap_or(scaled(proposed, scale));
     let scale = counted.rows.map_or(scale, |rows| ratio(rows, proposed));
     planned.rows_matching = proposed;
-    planned.fill = super::fill::judge_rows(sample, batched, planned.rows_total)?;
+    let mut editing = None;
+    if let Some(fill) = counted.fill {
+        (planned.fill, editing) = fill.try_on(sample, batched, &proposals, planned.rows_total)?;
+    }
     let dependents =
         &Dependent::all(sample, batched, counted.cascade, (matching, planned.rows_total))?;
     let mut before = Layout::read(conn, batched, dependents)?;
@@ -221,6 +252,7 @@ pub(super) fn try_batched(
         let staged = scaled(proposals.size() as u64, scale);
         written.footprint.temporary = staged.saturating_sub(written.footprint.grown);
     }
+    written.is_rough = is_grouped || planned.may_miss_rows;
     planned.undo_bytes = trial.undo_bytes();
     (planned.bytes_written, planned.bytes_written_beside_writers) =
         (written.alone, written.beside_writers);
@@ -233,7 +265,10 @@ pub(super) fn try_batched(
     };
     let calling = resolver.work().seconds * ratio(1, options.functions.workers() as u64);
     let computing = scan_scale * (calling + evaluating * ratio(1, readers as u64));
-    planned.seconds = scale * writing + computing;
+    // All threads draft the edits, and read their rows again to verify them.
+    let threads = ratio(crate::job::threads(options.tuning.threads) as u64, 1);
+    let by_edits = editing.map(|editing| (editing + evaluating) / threads);
+    planned.seconds = scale * by_edits.unwrap_or(writing) + computing;
     let hold = Duration::from_millis(options.tuning.hold_ms).as_secs_f64();
     planned.lock_seconds = hold.max(writing * ratio(1, proposals.rows.len() as u64));
     sample.is_faithful &= is_all;
@@ -291,6 +326,7 @@ struct Tried {
 
 fn try_evaluating(conn: &Connection, batched: &Batched, limit: Duration) -> Result<Tried> {
     let (began, mut proposals, mut failure) = (Instant::now(), Proposals::default(), None);
+    let stopwatch = Stopwatch::start();
     let evaluation = Evaluation { query: &batched.query, skipped: &HashSet::new() };
     let done =
         evaluation.run(conn, Rows::All, &mut proposals, &mut |_| Ok(began.elapsed() < limit));
@@ -306,7 +342,7 @@ fn try_evaluating(conn: &Connection, batched: &Batched, limit: Duration) -> Resu
         (Err(error), _) if error.is_interrupted_statement() => false,
         (done, _) => done?,
     };
-    Ok(Tried { proposals, is_all, failure, evaluating: began.elapsed().as_secs_f64() })
+    Ok(Tried { proposals, is_all, failure, evaluating: stopwatch.seconds() })
 }
 
 fn shown_rows(
@@ -361,7 +397,7 @@ fn try_storing(
     if let Some(capture) = &mut capture {
         capture.added_columns.clone_from(added);
     }
-    let (began, mut events) = (Instant::now(), Vec::new());
+    let (began, mut events) = (Stopwatch::start(), Vec::new());
     conn.execute_batch("BEGIN").doing(what)?;
     let mut statement = conn.prepare(&batched.query.store_sql(&batched.clauses)).doing(what)?;
     for row in &proposals.rows {
@@ -394,7 +430,7 @@ fn try_storing(
         conn.execute_batch("COMMIT").doing(what)?;
     }
     capture::uninstall(conn)?;
-    Ok((began.elapsed().as_secs_f64(), blocks))
+    Ok((began.seconds(), blocks))
 }
 
 /// Takes `instead` for the error of a full-text index that is told to delete a row which it lacks: the index of the sample

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
+use super::repeated_scans;
 use crate::analyse::rehearse::{Step, place};
 use crate::check::intermediate_states;
 use crate::connection::Equipment;
@@ -21,9 +22,8 @@ use crate::runner::replicated;
 use crate::warning::Concern;
 use crate::way::{Decision, Reason};
 
-/// The time of a cut-over whose rows are computed once and placed as pages, as a share of the
-/// estimate for rows and their proof.
-const ONCE_SHARE: f64 = 0.6;
+/// If copies are computed in parts, their proof has about this share of that work.
+const PROOF_SHARE: f64 = 0.5;
 
 /// A file whose statements have been tried on the sample.
 pub(super) struct Tried<'t> {
@@ -37,18 +37,25 @@ pub(super) struct Tried<'t> {
 }
 
 impl Tried<'_> {
-    /// Corrects `plan`, which describes a run in place, for `decision`. Fails if `run` would refuse the lock.
-    pub fn describe(&self, decision: &Decision, plan: &mut ScriptPlan) -> Result<()> {
+    /// Corrects `plan`, which describes a run in place, for `decision`. Fails if `run` would refuse the lock. `in_parts`
+    /// has the seconds of each statement if its copies are computed in parts, and placed as pages.
+    pub fn describe(
+        &self,
+        decision: &Decision,
+        in_parts: &[f64],
+        plan: &mut ScriptPlan,
+    ) -> Result<()> {
         plan.way = decision.way().to_string();
         plan.way_line = decision.reason().line;
         plan.way_reason.clone_from(&decision.reason().text);
         match decision {
             Decision::InPlace { .. } | Decision::Maintenance { .. } => self.in_place(plan)?,
-            Decision::CutOver { survey, .. } => self.cut_over(survey, plan),
+            Decision::CutOver { survey, .. } => self.cut_over(survey, in_parts, plan),
             Decision::LongSwitch { reason, .. }
             | Decision::Locked { reason }
             | Decision::Unplanned { reason } => self.locked(reason, plan)?,
         }
+        repeated_scans::add(self.conn, (self.steps, decision.way()), self.equipment, plan)?;
         if plan.switch_seconds.is_none() || !plan.copies.is_empty() {
             self.throttle(plan);
         }
@@ -87,7 +94,7 @@ impl Tried<'_> {
         Ok(())
     }
 
-    fn cut_over(&self, survey: &Survey, plan: &mut ScriptPlan) {
+    fn cut_over(&self, survey: &Survey, in_parts: &[f64], plan: &mut ScriptPlan) {
         if survey.plan.is_trivial() {
             let inside =
                 self.steps.iter().zip(&plan.statements).filter(|(step, _)| step.upkeep().is_none());
@@ -114,11 +121,13 @@ impl Tried<'_> {
             plan.copy_method = Some(if why.is_some() { "rows" } else { "pages" });
             plan.copy_method_reason = why;
             if why.is_none() && cost.flatten().is_some_and(|cost| cost.is_in_parts) {
-                let copied = plan.statements.iter_mut().filter(|one| !one.is_upkeep);
-                for seconds in copied.map(|one| &mut one.seconds).chain(&mut plan.proof_seconds) {
-                    plan.seconds -= *seconds * (1.0 - ONCE_SHARE);
-                    *seconds *= ONCE_SHARE;
+                let mut proof = 0.0;
+                for (one, seconds) in plan.statements.iter_mut().zip(in_parts) {
+                    let own = if one.is_upkeep { 0.0 } else { seconds * PROOF_SHARE };
+                    (one.seconds, proof) = (seconds - own, proof + own);
                 }
+                plan.proof_seconds = Some(proof);
+                plan.seconds = in_parts.iter().sum();
             }
         }
         plan.tables_changed_in_switch =

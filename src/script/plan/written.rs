@@ -70,15 +70,17 @@ pub(super) struct Written {
     pub footprint: Footprint,
     /// Whether it changes a b-tree that is in another order than its rows.
     is_scattered: bool,
+    /// Whether the sample lacks rows on which these numbers depend.
+    pub is_rough: bool,
 }
 
 impl Written {
     /// The time of these writes in place, which the sample makes in memory and in one transaction.
     pub fn seconds(self) -> f64 {
-        let [in_order, scattered, at_first] = BYTE_SECONDS;
+        let [_, scattered, at_first] = BYTE_SECONDS;
         let (alone, beside_writers) = (self.alone as f64, self.beside_writers as f64);
         if !self.is_scattered {
-            return alone * in_order;
+            return seconds_in_order(self.alone);
         }
         // A connection that only reads already makes the batches smaller than they are alone.
         let (wary, later) =
@@ -116,8 +118,15 @@ impl Written {
         );
         let remedy =
             format!("with --atomic, a copy writes about {} MiB", self.by_copy.div_ceil(1 << 20));
-        Some(Concern::WriteAmplification.warning(line, message, remedy))
+        let mut warning = Concern::WriteAmplification.warning(line, message, remedy);
+        warning.is_rough = self.is_rough;
+        Some(warning)
     }
+}
+
+/// The time for so many `bytes` that are written in the order of the file.
+pub(super) fn seconds_in_order(bytes: u64) -> f64 {
+    bytes as f64 * BYTE_SECONDS[0]
 }
 
 /// A table's own b-tree, or one of its indexes, in the sample.

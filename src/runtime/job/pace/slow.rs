@@ -27,21 +27,31 @@ const EVENT: &str = "slow";
 /// How long `status` watches a write lock before it names its holder.
 const LOCK_WATCH: Duration = Duration::from_millis(250);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 enum Cause {
+    /// See [`Pace::known_cause`].
+    Known(String),
     Backlog,
     Cores,
-    Writers { percent: u128 },
-    Checkpoints { percent: u128 },
-    Reader { pid: Option<i32>, wal_bytes: u64 },
+    Writers {
+        percent: u128,
+    },
+    Checkpoints {
+        percent: u128,
+    },
+    Reader {
+        pid: Option<i32>,
+        wal_bytes: u64,
+    },
 }
 
 impl Cause {
     /// `hold` is what the job's transactions aim at.
-    fn describe(self, hold: Duration) -> String {
+    fn describe(&self, hold: Duration) -> String {
         let longer = (hold.as_millis() * 3).next_multiple_of(10).clamp(10, 1000);
         let remedy = format!("--hold-ms {longer} is faster, but its writes may wait much longer");
         match self {
+            Self::Known(line) => line.clone(),
             Self::Backlog => {
                 format!("the application writes about as fast as the job catches up; {remedy}")
             }
@@ -56,7 +66,7 @@ impl Cause {
                 "the job waits for checkpoints {percent} % of the time; with a larger \
                  --wal-bytes-max it needs fewer"
             ),
-            Self::Reader { pid, wal_bytes } => describe_reader(pid, wal_bytes),
+            Self::Reader { pid, wal_bytes } => describe_reader(*pid, *wal_bytes),
         }
     }
 }
@@ -128,10 +138,11 @@ impl Pace<'_> {
             (self.has_neighbour() && self.controller.expects_writes() && look_for_saturation())
                 .then_some(Cause::Cores)
         };
+        let known = self.known_cause.clone().map(Cause::Known);
         // No remedy makes a job faster than the user's own limits.
-        let of_speed = if is_limited { None } else { of_waits.or_else(of_cores) };
+        let of_speed = if is_limited { None } else { known.or(of_waits).or_else(of_cores) };
         let cause = self.controller.is_behind().then_some(Cause::Backlog).or(reader).or(of_speed);
-        let line = cause.map(|cause| cause.describe(self.hold()));
+        let line = cause.as_ref().map(|cause| cause.describe(self.hold()));
 
         if let Some((kind, line)) = cause.as_ref().map(discriminant).zip(line.as_ref())
             && self.waits.told.get(&kind).is_none_or(|at| now >= *at + REPEAT_EVERY)

@@ -82,6 +82,10 @@ pub struct Warning {
     pub message: String,
     /// What avoids it.
     pub remedy: String,
+    /// Whether it rests on an estimate that may be far off. `plan --deny` does not fail for such a warning.
+    #[serde(skip)]
+    #[doc(hidden, alias = "internal")]
+    pub is_rough: bool,
 }
 
 impl std::fmt::Display for Warning {
@@ -178,7 +182,8 @@ pub struct IndexWays {
 
 impl IndexWays {
     /// How many times as long as its statement an online build takes without other users of the database.
-    const ONLINE_SLOWDOWN: f64 = 1.5;
+    #[doc(hidden, alias = "internal")]
+    pub const ONLINE_SLOWDOWN: f64 = 1.5;
     /// A smaller index usually needs no temporary file.
     const SORTED_IN_MEMORY_BYTES: u64 = 8 << 20;
 

@@ -13,6 +13,7 @@ use super::selection::fill_batch;
 use super::ties::Tied;
 use super::verdicts::{Verdicts, select_keys, take_steps};
 use crate::analyse::Verb;
+use crate::db::threads::processor_time;
 use crate::db::violation::RowError;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::in_place::feed::Delete;
@@ -104,9 +105,19 @@ impl Batch<'_, '_> {
             let count = end_of_group(&rows[done..], wanted.max(self.work.floor.keys));
             let statement = self.work.sweep.selecting;
             *self.attempt = Attempt { rows: done..done + count, statement, ..Attempt::default() };
+            // Reading that clock is a system call, which only a batch with a floor is worth.
+            let is_timed = self.work.floor.keys > 0;
+            let clock = || is_timed.then(processor_time).unwrap_or_default();
+            let began = clock();
             let keys = self.judge(&rows[done..done + count])?;
-            self.run_statements(keys)?;
+            let keys = self.run_tied_statements(keys)?;
+            let searched = clock();
+            self.delete(&keys)?;
             self.work.floor.learn(count, std::mem::take(&mut self.steps));
+            if is_timed {
+                let deleting = clock().saturating_sub(searched);
+                self.work.floor.limit(count, searched.saturating_sub(began), deleting);
+            }
             done += count;
             if self.work.floor.keys > 0 {
                 break;
@@ -193,7 +204,8 @@ impl Batch<'_, '_> {
         marks.put(self.conn, key, &mark)
     }
 
-    fn run_statements(&mut self, mut keys: Vec<&Key>) -> Result<()> {
+    /// Returns the `keys` whose rows may be deleted afterwards.
+    fn run_tied_statements<'k>(&mut self, mut keys: Vec<&'k Key>) -> Result<Vec<&'k Key>> {
         let Sweep { tied, selection, .. } = self.work.sweep;
         for (number, one) in tied.iter().enumerate() {
             for some in keys.chunks(if one.needs_order { 1 } else { keys.len().max(1) }) {
@@ -209,7 +221,7 @@ impl Batch<'_, '_> {
                 keys.retain(|key| copied.contains(*key));
             }
         }
-        self.delete(&keys)
+        Ok(keys)
     }
 
     fn run_tied(&mut self, tied: &Tied) -> Result<()> {

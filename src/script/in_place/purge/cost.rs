@@ -3,11 +3,14 @@
 //! Batches grow until deleting takes as long as the scan. Only an explicit `--max-lock` stops the
 //! run for this.
 
+use std::time::Duration;
+
 use rusqlite::Connection;
 
 use super::plan::{Purge, Sweep};
 use super::selection::create_batch;
-use crate::analyse::rehearse::copy_schema;
+use crate::analyse::rehearse::{Step, copy_schema};
+use crate::connection::Equipment;
 use crate::db::explain::query_plan;
 use crate::db::quote::ident;
 use crate::db::{DbError, Table};
@@ -18,6 +21,9 @@ const STEPS_FREE: u64 = 10_000;
 const STEPS_PER_KEY: u64 = 400;
 /// Deleting a row takes about as long as this many instructions.
 pub(super) const STEPS_PER_DELETE: u64 = 100;
+/// The deletes of a batch take at most about so many times as long as its other statements. One delete can take a whole
+/// scan too, if a foreign key has no index.
+const DELETING_FACTOR: u128 = 4;
 /// A table with fewer rows needs no index.
 const SCANNED_ROWS_MAX: u64 = 2000;
 
@@ -53,20 +59,63 @@ impl Floor {
         self.keys =
             next.min(usize::try_from(self.fixed_steps / STEPS_PER_DELETE).unwrap_or(usize::MAX));
     }
+
+    /// Lowers it if so many `keys` have taken the processor longer for `deleting` than for `searching`.
+    pub fn limit(&mut self, keys: usize, searching: Duration, deleting: Duration) {
+        let most =
+            keys as u128 * DELETING_FACTOR * searching.as_nanos() / deleting.as_nanos().max(1);
+        self.keys = self.keys.min(usize::try_from(most).unwrap_or(usize::MAX).max(1));
+    }
+}
+
+/// For `plan`: the index that each purge among `steps` lacks, with the number of its first statement.
+pub(crate) fn advise_indexes(
+    conn: &Connection,
+    steps: &[Step],
+    equipment: &Equipment,
+) -> Vec<(usize, String)> {
+    let (mut advised, mut at) = (Vec::new(), 0);
+    while at < steps.len() {
+        let Some(purge) = Purge::find(conn, &steps[at..]) else {
+            at += 1;
+            continue;
+        };
+        for sweep in purge.sweeps.iter().filter(|sweep| !sweep.tied.is_empty()) {
+            let queries: Vec<String> = sweep.tied.iter().map(|one| one.sql.clone()).collect();
+            // Its tables may need an earlier statement. The run then names the index.
+            let index = find_index(conn, equipment, (&purge, sweep), &queries).ok().flatten();
+            let is_created = |index: &String| {
+                let mut tables = steps[..at].iter().filter_map(Step::indexed_table);
+                tables.any(|table| index.contains(&format!(" ON {} ", ident(&table))))
+            };
+            advised.extend(index.filter(|index| !is_created(index)).map(|index| (at, index)));
+        }
+        at += purge.steps.len();
+    }
+    advised
 }
 
 /// A `CREATE INDEX` that saves the `queries` of each batch a scan of a large table.
 pub(super) fn missing_index(
     runner: &Runner<'_, '_>,
-    (purge, sweep): (&Purge<'_>, &Sweep),
+    purge: (&Purge<'_>, &Sweep),
     queries: &[String],
 ) -> Result<Option<String>, DbError> {
     let conn = runner.job.conn();
-    let catalog = purge.catalog(conn, sweep.selecting);
     if count_scans(conn, queries) == 0 {
         return Ok(None);
     }
-    let scratch = copy_schema(conn, &runner.ledger.equipment(runner.job.options))?;
+    find_index(conn, &runner.ledger.equipment(runner.job.options), purge, queries)
+}
+
+fn find_index(
+    conn: &Connection,
+    equipment: &Equipment,
+    (purge, sweep): (&Purge<'_>, &Sweep),
+    queries: &[String],
+) -> Result<Option<String>, DbError> {
+    let catalog = purge.catalog(conn, sweep.selecting);
+    let scratch = copy_schema(conn, equipment)?;
     create_batch(&scratch, &sweep.selection.table)?;
     let (mut fewest, mut best) = (count_scans(&scratch, queries), None);
     for (name, columns) in purge.statements.iter().flat_map(|one| one.reads()) {

@@ -20,6 +20,7 @@ mod ties;
 mod verdicts;
 
 pub(crate) use self::bounds::{first_unsplittable, has_every_insert, warn_of_untied};
+pub(crate) use self::cost::advise_indexes;
 use self::plan::Purge;
 use self::progress::Progress;
 pub(crate) use self::selection::count_matches;

@@ -219,8 +219,13 @@ fn try_steps(
                 let in_bulk = own.map(|own| InBulk::of(file, pending.steps, own));
                 // A rough estimate must not change the way unless the user has asked for the cheaper one.
                 let allows_stand_ins = remedy == Remedy::CutOver;
-                let counted =
-                    Counted { rows, allows_stand_ins, cascade: None, in_bulk: in_bulk.as_ref() };
+                let counted = Counted {
+                    rows,
+                    allows_stand_ins,
+                    cascade: None,
+                    in_bulk: in_bulk.as_ref(),
+                    fill: None,
+                };
                 let statement = (&**batched, create.as_deref());
                 let (written, _) =
                     live.with_matches(sample, batched, matches.as_ref(), |sample| {

@@ -37,6 +37,7 @@ mod splice;
 #[cfg(test)]
 mod tests;
 mod tree;
+mod trial;
 
 use std::cmp::Ordering;
 use std::sync::Arc;

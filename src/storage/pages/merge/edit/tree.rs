@@ -93,11 +93,18 @@ impl Tree {
         if let Some(obstacle) = find_obstacle_to_update(conn, &table, columns)? {
             return Ok(Err(obstacle));
         }
-        let tree = Self::describe(conn, &table, &[columns, compared].concat())?;
-        Ok(tree.map(|mut tree| {
+        Self::describe_for_update(conn, &table, &[columns, compared].concat())
+    }
+
+    pub(super) fn describe_for_update(
+        conn: &Connection,
+        table: &Table,
+        columns: &[String],
+    ) -> Result<Editable<Arc<Self>>, DbError> {
+        Ok(Self::describe(conn, table, columns)?.map(|mut tree| {
             let last = tree.fields.iter().rposition(|field| field.given.is_some());
             tree.fields.truncate(last.map_or(0, |last| last + 1));
-            tree.set_defaults(&table, db::value_in_older_rows);
+            tree.set_defaults(table, db::value_in_older_rows);
             if std::env::var_os(SABOTAGE).is_some() {
                 let others = tree.fields.iter_mut().filter(|field| field.given.is_none());
                 others.for_each(|field| field.default = Some(Datum::Blob(SABOTAGE.into())));
