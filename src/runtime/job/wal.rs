@@ -331,13 +331,13 @@ impl Wal {
         let long_wait = long_wait.map(|time| time.min(max_lock.unwrap_or(time)));
         let readiness =
             self.checkpointer.try_restart(conn, locks, Urgency::AtLimit { long_wait })?;
+        let is_ready = readiness == Readiness::Ready;
         if let Some(litestream) = self.litestream.as_mut()
-            && readiness == Readiness::InUse
-            && long_wait.is_some_and(|time| began.elapsed() >= time)
+            && long_wait.is_some_and(|time| is_ready || began.elapsed() >= time)
         {
-            litestream.note_wait_in_vain(Instant::now());
+            litestream.note_long_wait(conn, is_ready, Instant::now());
         }
-        Ok(readiness == Readiness::Ready)
+        Ok(is_ready)
     }
 
     /// Whether Litestream is not running, and somebody else has restarted the WAL without truncating it.

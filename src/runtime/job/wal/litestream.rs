@@ -70,8 +70,13 @@ impl Litestream {
         (self.seems_absent && now >= self.long_wait_from).then_some(LONG_WAIT)
     }
 
-    pub fn note_wait_in_vain(&mut self, now: Instant) {
-        self.long_wait_from = now + LONG_WAIT_REST;
+    /// After a long wait. A truncation by the checkpointer's connection looks like another's write to `conn`.
+    pub fn note_long_wait(&mut self, conn: &Connection, has_truncated: bool, now: Instant) {
+        if has_truncated {
+            self.data_version = conn.setting("data_version").ok();
+        } else {
+            self.long_wait_from = now + LONG_WAIT_REST;
+        }
     }
 }
 
