@@ -2,7 +2,6 @@
 
 mod common;
 #[path = "../tools/compare.d/indexed/jobs.rs"]
-#[allow(dead_code, reason = "the targets and the writer are those of tools/compare")]
 mod jobs;
 
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};

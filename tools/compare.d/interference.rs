@@ -32,15 +32,15 @@ pub struct Other {
 impl Other {
     /// Starts it on a table whose ids are the multiples of `step`, and lets it write for a moment.
     pub fn with_step(db: &Path, rows: u64, step: u64) -> Outcome<Self> {
-        Self::spawn(db, rows, ["--step", &step.to_string()])
+        Self::spawn(db, rows, &["--step", &step.to_string()])
     }
 
     /// The same as the application of the table with indexes.
-    pub fn beside_job(job: &crate::indexed::jobs::Job, db: &Path, rows: u64) -> Outcome<Self> {
-        Self::spawn(db, rows, ["--job", job.id])
+    pub fn on_events(db: &Path, rows: u64) -> Outcome<Self> {
+        Self::spawn(db, rows, &["--events"])
     }
 
-    fn spawn(db: &Path, rows: u64, option: [&str; 2]) -> Outcome<Self> {
+    fn spawn(db: &Path, rows: u64, option: &[&str]) -> Outcome<Self> {
         let mut command = Command::new(std::env::current_exe()?);
         command.arg("foreground").arg("--db").arg(db).args(["--rows", &rows.to_string()]);
         command.args(option);

@@ -72,7 +72,6 @@ fn measure(options: &Options) -> Outcome<Results> {
         machine: machine::machine()?,
         rows: options.rows,
         repeat: options.repeat,
-        indexed: options.wants(Part::Indexed).then(|| indexed::indexed(options)).transpose()?,
         applications: options
             .wants(Part::Applications)
             .then(|| indexed::beside::measure_all(options))

@@ -90,11 +90,7 @@ pub enum Part {
     /// Its jobs: fill, purge, replace, index. Its applications: calm, busy, durable, orm, ingest,
     /// bulk, deferred, reports, long-read, full-cores, cold. `--id` chooses among both
     Applications,
-    /// Everyday migrations of a table with indexes, alone and beside a writer, as Markdown tables. Its ids: column,
-    /// append, expire, indexed-column, purge, copy, rebuild, convert, index, drop-column, few-rows, duplicates,
-    /// add-fill-drop, counter, fts5, two-tables
-    Indexed,
-    /// The rollback of a reversible rebuild of that table, after 10,000 later writes
+    /// The rollback of a reversible rebuild of a table with indexes, after 10,000 later writes
     Back,
     /// `dotfill shrink` against `VACUUM`
     Shrink,
@@ -155,7 +151,7 @@ pub struct Writer {
     /// The distance between the ids of those rows
     #[arg(long, default_value_t = 1)]
     pub step: u64,
-    /// The job on the table with indexes beside which it writes
+    /// Write the table with indexes instead
     #[arg(long)]
-    pub job: Option<String>,
+    pub events: bool,
 }

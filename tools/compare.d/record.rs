@@ -11,7 +11,6 @@ pub fn record(results: &Results, targets: &[Target]) -> Value {
         "machine": results.machine,
         "rows": results.rows,
         "repeat": results.repeat,
-        "indexed": results.indexed.as_ref().map(crate::indexed::Indexed::record),
         "applications": results.applications,
         "way_back": results.way_back,
         "shrinking": results.shrinking,

@@ -1,7 +1,6 @@
 //! Results for people, on standard output.
 
 use crate::results::Results;
-use crate::rounds::Fate;
 use crate::table::Table;
 use crate::targets::Target;
 
@@ -12,10 +11,6 @@ pub fn print(results: &Results, targets: &[Target]) {
         "{} UTC, {}, {} cores, SQLite {}; {} rows, medians of {} rounds",
         machine.date, machine.cpu, machine.cores, machine.sqlite, results.rows, results.repeat
     );
-    if let Some(indexed) = &results.indexed {
-        heading("A table with a random text key and three more indexes", indexed.others);
-        print!("{}", indexed.markdown());
-    }
     if let Some(applications) = &results.applications {
         heading("Jobs beside applications", applications.others);
         print!("{}", applications.table().render());
@@ -48,15 +43,6 @@ pub fn print(results: &Results, targets: &[Target]) {
 fn heading(title: &str, others: f64) {
     let percent = 100.0 * others;
     println!("\n{title} (others kept {percent:.0} % of the machine busy)\n");
-}
-
-/// What to say instead of numbers.
-pub fn trouble(fate: &Fate) -> Option<String> {
-    match fate {
-        Fate::Right => None,
-        Fate::Failed(why) => Some(format!("failed: {why}")),
-        Fate::Wrong(what) => Some(format!("WRONG DATA: {what}")),
-    }
 }
 
 fn target_table(targets: &[Target]) -> Table {

@@ -3,7 +3,6 @@
 use crate::deltas::Deltas;
 use crate::files::Files;
 use crate::functions::Functions;
-use crate::indexed::Indexed;
 use crate::indexed::beside::Beside;
 use crate::machine::Machine;
 
@@ -16,8 +15,6 @@ pub struct Results {
     pub rows: u64,
     /// Rounds.
     pub repeat: u32,
-    /// The part about a table with indexes.
-    pub indexed: Option<Indexed>,
     /// The part about jobs beside several applications.
     pub applications: Option<Beside>,
     /// The part about the way back.
@@ -39,8 +36,7 @@ pub struct Results {
 impl Results {
     /// Whether anyone said it was done and left wrong data.
     pub fn anyone_wrong(&self) -> bool {
-        self.indexed.as_ref().is_some_and(Indexed::anyone_wrong)
-            || self.applications.as_ref().is_some_and(Beside::anyone_wrong)
+        self.applications.as_ref().is_some_and(Beside::anyone_wrong)
             || self.way_back.as_ref().is_some_and(|back| back.difference.is_some())
             || self.deltas.as_ref().is_some_and(Deltas::anyone_wrong)
     }

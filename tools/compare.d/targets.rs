@@ -48,10 +48,6 @@ pub fn targets(results: &Results) -> Vec<Target> {
         Some(applications) => targets.extend(applications.targets()),
         None => targets.push(not_run("beside applications: against a hand-written loop")),
     }
-    match &results.indexed {
-        Some(indexed) => targets.extend(indexed.targets()),
-        None => targets.push(not_run("a table with indexes: speed, bytes, waits, memory")),
-    }
     match &results.files {
         Some(files) => targets.extend(files.targets()),
         None => targets.push(not_run("many files: speed, syncs, growth")),

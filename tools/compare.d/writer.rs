@@ -12,11 +12,10 @@ use rusqlite::{Connection, params};
 use crate::failed::Outcome;
 use crate::fixture::Random;
 use crate::indexed::application;
-use crate::indexed::jobs::JOBS;
 use crate::options::Writer;
 use crate::sqlite;
 
-/// The time between two transactions, unless a job has its own.
+/// The time between two transactions.
 pub const PERIOD: Duration = Duration::from_millis(10);
 /// What the writer says once its first transaction is done.
 pub const READY: &str = "ready";
@@ -49,17 +48,15 @@ impl Note {
 /// Writes until the standard input ends, then prints what was noted.
 pub fn write_until_told(writer: &Writer) -> Outcome<()> {
     let connection = sqlite::connect(&writer.db, None)?;
-    let job = JOBS.iter().find(|job| Some(job.id) == writer.job.as_deref());
-    let period = job.map_or(PERIOD, |job| Duration::from_secs(1) / job.writes_per_second());
     let (mut random, mut numbers) = (Random(7), 0..);
-    let write = &mut || match job.zip(numbers.next()) {
-        Some((job, n)) => application::write(&connection, job, writer.rows, n),
+    let write = &mut || match numbers.next().filter(|_| writer.events) {
+        Some(n) => application::write(&connection, writer.rows, n),
         None => change_one_row(&connection, &mut random, writer),
     };
     write()?;
     println!("{READY}");
     std::io::stdout().flush()?;
-    let notes = write_on_schedule(write, period, &end_of_input())?;
+    let notes = write_on_schedule(write, PERIOD, &end_of_input())?;
     sqlite::close(connection, None)?;
     let mut out = std::io::stdout().lock();
     notes.iter().try_for_each(|note| writeln!(out, "{}", note.line()))?;

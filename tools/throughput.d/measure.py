@@ -24,7 +24,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from emulator import Emulator, Machine, emulate, read_own_clock
-from scenes import BACKFILLS, SCENES, SHAPES, Scene
+from scenes import BACKFILLS, LARGE, SCENES, SHAPES, Scene
 
 ROOT = Path(__file__).resolve().parents[2]
 WRITER = Path(__file__).with_name("writer.py")
@@ -185,7 +185,8 @@ def measure(name: str, args: argparse.Namespace, worker: ProcessPoolExecutor) ->
     """Returns a row of the table."""
     bench = prepare(name, args, worker)
     rounds = [bench.play_round(worker) for _ in range(args.repeat)]
-    bench.check_file(worker)
+    if not args.no_check:
+        bench.check_file(worker)
     waits = [wait for one in rounds for wait in one.waits]
     idle_waits = [wait for one in rounds for wait in one.idle_waits]
 
@@ -206,6 +207,9 @@ def measure(name: str, args: argparse.Namespace, worker: ProcessPoolExecutor) ->
         f"{median(lambda one: one.ours.memory_mib):.0f}",
         records,
     ]
+    if bench.scene.is_large:
+        ours, plain = median(lambda one: one.ours.seconds), median(lambda one: one.plain.seconds)
+        cells[0] += f" in {ours:.1f} s (plain SQL: {plain:.1f} s)"
     return f"| {' | '.join(cells)} |"
 
 
@@ -224,7 +228,8 @@ def print_scaling(args: argparse.Namespace, worker: ProcessPoolExecutor) -> None
         for name in args.jobs:
             bench = prepare(name, args, worker)
             rounds = [bench.play_emulated_round(worker, emulator, args.cores) for _ in range(args.repeat)]
-            bench.check_file(worker)
+            if not args.no_check:
+                bench.check_file(worker)
             medians = speeds[bench.scene.label] = [statistics.median(column) for column in zip(*rounds, strict=True)]
             print(f"| {name} | {' | '.join(f'{speed:.2f}x' for speed in medians)} |", flush=True)
     if args.chart:
@@ -245,7 +250,9 @@ def counts(text: str) -> list[int]:
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="tools/throughput", description=__doc__)
     parser.add_argument("jobs", nargs="*", metavar="JOB", help=f"{', '.join(SCENES)}; the first five by default")
-    parser.add_argument("--shapes", action="store_true", help="measure all the other jobs by default")
+    parser.add_argument("--shapes", action="store_true", help="measure the everyday shapes by default")
+    parser.add_argument("--large", action="store_true", help="or the jobs that are meant for 100 million rows")
+    parser.add_argument("--no-check", action="store_true", help="skip `verify` and the integrity check, which are slow")
     parser.add_argument("--rows", type=positive, default=1_000_000)
     parser.add_argument("--repeat", type=positive, default=5, help="the number of rounds")
     parser.add_argument("--update", action="store_true", help="also count the change records of an ordinary UPDATE")
@@ -257,7 +264,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--crsqlite", type=Path, help="the extension; by default that of tools/crsqlite")
     parser.add_argument("--work", type=Path, default=ROOT / "target/throughput", help="the folder of the databases")
     args = parser.parse_args()
-    args.jobs = args.jobs or list(SHAPES if args.shapes else BACKFILLS)
+    args.jobs = args.jobs or list(LARGE if args.large else SHAPES if args.shapes else BACKFILLS)
     if unknown := set(args.jobs) - set(SCENES):
         parser.error(f"there is no job {min(unknown)}; choose from {', '.join(SCENES)}")
     if args.chart and not (args.cores and args.chart.parent.is_dir()):

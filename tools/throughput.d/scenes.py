@@ -13,6 +13,13 @@ ROW = """
     lower(hex(randomblob(8))), 'service-' || (number % 5000),
     json_object('region', 'r' || (number % 30), 'image', 'images/api:' || (number % 99991), 'cpus', 1 + number % 8),
     1700000000 + number * 5, 0"""
+NARROW_COLUMNS = """
+    id INTEGER PRIMARY KEY, service INTEGER NOT NULL, token TEXT NOT NULL, load REAL, started INTEGER NOT NULL,
+    checks INTEGER NOT NULL"""
+TOKEN = "printf('t-%012x', {0} * 11400714819 % 281474976710655)"
+NARROW_ROW = f"""
+    number, number * 2654435761 % 1000003, {TOKEN.format("number")}, number * 7919 % 100000 / 100.0,
+    1700000000 + number, 0"""
 DAY = "date(started, 'unixepoch')"
 IMAGE = "json_extract(spec, '$.image')"
 # Takes each row's JSON apart, and sorts its members.
@@ -42,11 +49,14 @@ class Scene:
     # Corrosion's tables have no rowids, and its files have pointer maps.
     has_corrosion_layout: bool = False
     has_service_index: bool = False
+    # The key is the rowid, and the rows are narrow, so that 100 million of them take about 7 GB.
+    is_large: bool = False
 
     @property
     def layout(self) -> str:
         """Scenes with the same layout share a database."""
         parts = {"crr": self.is_replicated, "corrosion": self.has_corrosion_layout, "indexed": self.has_service_index}
+        parts["large"] = self.is_large
         return "-".join(["hosts", *(name for name, applies in parts.items() if applies)])
 
     def migration(self) -> str:
@@ -73,17 +83,18 @@ class Scene:
                 conn.execute("SELECT crsql_finalize()")
 
     def create(self, path: Path, rows: int, crsqlite: Path) -> None:
-        """The keys arrive in random order, so the leaves are as full as those of a real table."""
+        """Text keys arrive in random order, so the leaves are as full as those of a real table."""
+        columns, row = (NARROW_COLUMNS, NARROW_ROW) if self.is_large else (COLUMNS, ROW)
         auto_vacuum, ending = ("INCREMENTAL", "WITHOUT ROWID") if self.has_corrosion_layout else ("NONE", "")
         with contextlib.closing(sqlite3.connect(path)) as conn:
-            conn.executescript(f"PRAGMA auto_vacuum = {auto_vacuum}; CREATE TABLE hosts ({COLUMNS}) {ending}")
+            conn.executescript(f"PRAGMA auto_vacuum = {auto_vacuum}; CREATE TABLE hosts ({columns}) {ending}")
         with self.connect(path, crsqlite) as conn:
             conn.executescript("PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA cache_size = -2000000")
             if self.is_replicated:
                 conn.executescript(f"SELECT crsql_as_crr('hosts'); {SILENCE}")
             conn.execute(
                 "WITH RECURSIVE numbers(number) AS (SELECT 1 UNION ALL SELECT number + 1 FROM numbers LIMIT ?) "
-                f"INSERT INTO hosts SELECT {ROW} FROM numbers",
+                f"INSERT INTO hosts SELECT {row} FROM numbers",
                 (rows,),
             )
             if self.is_replicated:
@@ -114,6 +125,8 @@ INDEXED = replace(update("indexed column", "service", "upper(service)"), has_ser
 CHILDREN = f"""
     CREATE TABLE settings (host TEXT NOT NULL REFERENCES hosts, name TEXT NOT NULL, value, PRIMARY KEY (host, name));
     INSERT INTO settings {SETTINGS};"""
+LAST_ID = "(SELECT max(id) FROM hosts)"
+WRONG_TOKENS = f"SELECT 1 WHERE (SELECT count(*) FROM hosts WHERE token = {TOKEN.format('id')}) <> {LAST_ID}"
 BACKFILLS = {
     "fill": fill("simple fill", DAY),
     "fill-corrosion": replace(fill("fill, Corrosion", DAY), has_corrosion_layout=True),
@@ -135,4 +148,20 @@ SHAPES = {
         plain_rollback="ALTER TABLE hosts DROP COLUMN added;",
     ),
 }
-SCENES = BACKFILLS | SHAPES
+LARGE = {
+    name: replace(scene, is_large=True, has_service_index=True)
+    for name, scene in {
+        "large-fill": fill("fill", "CAST(round(load * 100) AS INTEGER)", "INTEGER"),
+        "large-drop": Scene(
+            "dropped column",
+            "ALTER TABLE hosts DROP COLUMN load;",
+            f"SELECT 1 FROM pragma_table_info('hosts') WHERE name = 'load' UNION ALL {WRONG_TOKENS}",
+        ),
+        "large-index": Scene(
+            "index",
+            "CREATE INDEX hosts_token ON hosts (token);",
+            "SELECT 1 WHERE (SELECT count(*) FROM hosts INDEXED BY hosts_token WHERE token > '') <> " + LAST_ID,
+        ),
+    }.items()
+}
+SCENES = BACKFILLS | SHAPES | LARGE

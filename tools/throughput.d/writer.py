@@ -17,12 +17,10 @@ WRITES_PER_SECOND = 100
 WARM_UP_WRITES = 200
 
 
-def write(conn: sqlite3.Connection, choices: random.Random) -> None:
+def write(conn: sqlite3.Connection, choices: random.Random, last_id: int | str) -> None:
+    after = choices.randrange(last_id) if isinstance(last_id, int) else choices.randbytes(8).hex()
     conn.execute("BEGIN IMMEDIATE")
-    conn.execute(
-        "UPDATE hosts SET checks = checks + 1 WHERE id = (SELECT min(id) FROM hosts WHERE id > ?)",
-        (choices.randbytes(8).hex(),),
-    )
+    conn.execute("UPDATE hosts SET checks = checks + 1 WHERE id = (SELECT min(id) FROM hosts WHERE id > ?)", (after,))
     conn.execute("COMMIT")
 
 
@@ -31,14 +29,15 @@ def main() -> None:
     choices = random.Random()
     waits: list[float] = []
     with SCENES[job].connect(Path(db), Path(crsqlite)) as conn:
+        last_id = conn.execute("SELECT max(id) FROM hosts").fetchall()[0][0]
         for _ in range(WARM_UP_WRITES):
-            write(conn, choices)
+            write(conn, choices, last_id)
         print(flush=True)
         due = time.monotonic()
         while not waits or not select.select([sys.stdin], [], [], 0)[0]:
             due += choices.expovariate(WRITES_PER_SECOND)
             time.sleep(max(0.0, due - time.monotonic()))
-            write(conn, choices)
+            write(conn, choices, last_id)
             waits.append(1000 * (time.monotonic() - due))
     print(*waits)
 

@@ -5,33 +5,32 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-use super::jobs::{Job, event_id, noise};
+use super::jobs::{event_id, noise};
 use crate::failed::{Outcome, fail};
 use crate::sqlite;
 use crate::writer::Note;
 
 /// Makes write number `n` to a table of `rows` events.
-pub fn write(conn: &Connection, job: &Job, rows: u64, n: u64) -> rusqlite::Result<()> {
-    let sql = format!("UPDATE events SET {} WHERE id = ?1", job.assignment);
+pub fn write(conn: &Connection, rows: u64, n: u64) -> rusqlite::Result<()> {
+    let sql = "UPDATE events SET body = printf('%080d', ?2) WHERE id = ?1";
     let row = noise(n, 11).cast_unsigned() % rows;
-    conn.prepare_cached(&sql)?.execute((event_id(row), noise(n, 12))).map(drop)
+    conn.prepare_cached(sql)?.execute((event_id(row), noise(n, 12))).map(drop)
 }
 
 /// Makes the writes again that the application has noted, and the one before them.
-pub fn replay(db: &Path, job: &Job, rows: u64, notes: &[Note]) -> Outcome<()> {
+pub fn replay(db: &Path, rows: u64, notes: &[Note]) -> Outcome<()> {
     let mut conn = sqlite::connect(db, None)?;
     let all = conn.transaction()?;
     let done = (1..).zip(notes).filter(|(_, note)| note.done).map(|(n, _)| n);
-    std::iter::once(0).chain(done).try_for_each(|n| write(&all, job, rows, n))?;
+    std::iter::once(0).chain(done).try_for_each(|n| write(&all, rows, n))?;
     Ok(all.commit()?)
 }
 
 /// The application's objects in a schema, as one text.
-pub fn schema(conn: &Connection, name: &str) -> Outcome<String> {
+fn schema(conn: &Connection, name: &str) -> Outcome<String> {
     let sql = format!(
         "SELECT group_concat(replace(replace(sql, '\"', ''), ' ', ''), ';' ORDER BY name) FROM {name}.sqlite_schema \
-         WHERE name NOT GLOB '*_dotfill*' AND tbl_name NOT GLOB '_dotfill*' AND name NOT GLOB 'sqlite_*' \
-         AND NOT (type = 'table' AND name GLOB 'search_*')"
+         WHERE name NOT GLOB '*_dotfill*' AND tbl_name NOT GLOB '_dotfill*' AND name NOT GLOB 'sqlite_*'"
     );
     Ok(conn.prepare_cached(&sql)?.query_row([], |row| row.get(0))?)
 }
@@ -64,13 +63,10 @@ pub fn difference(ours: &Path, plain: &Path) -> Outcome<Option<String>> {
     Ok(None)
 }
 
-/// Compares every index, a full-text one included, with its table.
+/// Compares every index with its table.
 pub fn check_indexes(db: &Path) -> Outcome<()> {
     let conn = sqlite::connect(db, None)?;
     conn.pragma_update(None, "cache_size", -500_000)?;
-    if conn.table_exists(None, "search")? {
-        conn.execute("INSERT INTO search(search, rank) VALUES ('integrity-check', 1)", [])?;
-    }
     match texts(&conn, "PRAGMA integrity_check(1)")?.concat().as_str() {
         "ok" => Ok(()),
         problem => fail(problem),

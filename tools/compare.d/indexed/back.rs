@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use rusqlite::Connection;
 use serde::Serialize;
 
-use super::jobs::{JOBS, Job, event_id, noise};
+use super::jobs::{JOBS, event_id, noise};
 use super::{application, events, process};
 use crate::failed::{Failed, Outcome};
 use crate::interference::Other;
@@ -59,25 +59,19 @@ pub fn way_back(options: &Options) -> Outcome<WayBack> {
         .iter()
         .find(|job| job.id == "rebuild")
         .ok_or_else(|| Failed("no job rebuilds".into()))?;
-    let (exact, first) = trip(options, job, &job.sql(), &["rollback"])?;
+    let (exact, first) = trip(options, &job.sql(), &["rollback"])?;
     let lossy = job
         .sql()
         .replace("SELECT *", "SELECT id, account, email, upper(status), created, cents, body");
     // The later inserts write the converted column. This down file says that the old version can read their values.
     let down = options.work.join("job.down.sql");
     std::fs::write(&down, "SELECT 1;")?;
-    let (lossy, second) =
-        trip(options, job, &lossy, &["rollback", "--down", &down.to_string_lossy()])?;
+    let (lossy, second) = trip(options, &lossy, &["rollback", "--down", &down.to_string_lossy()])?;
     Ok(WayBack { exact, lossy, difference: first.or(second) })
 }
 
 /// Runs `sql`, writes, and goes back with the arguments `rollback`. Also returns what is wrong then.
-fn trip(
-    options: &Options,
-    job: &Job,
-    sql: &str,
-    rollback: &[&str],
-) -> Outcome<(Trip, Option<String>)> {
+fn trip(options: &Options, sql: &str, rollback: &[&str]) -> Outcome<(Trip, Option<String>)> {
     let [file, mirror, ours] =
         ["job.sql", "plain.db", "run.db"].map(|name| options.work.join(name));
     std::fs::write(&file, sql)?;
@@ -86,13 +80,13 @@ fn trip(
     let beside_writer = |arguments: &[&str]| -> Outcome<(f64, u64)> {
         let mut command = Command::new(&options.dotfill);
         command.args(arguments).arg("--quiet").arg(&file).arg("--db").arg(&ours);
-        let writer = Other::beside_job(job, &ours, options.rows)?;
+        let writer = Other::on_events(&ours, options.rows)?;
         let cost =
             process::measure(command, (0, Duration::from_secs(options.seconds_max)), &mut |_| {
                 Ok(())
             })?;
         let notes = writer.finish()?;
-        application::replay(&mirror, job, options.rows, &notes)?;
+        application::replay(&mirror, options.rows, &notes)?;
         Ok((cost.seconds, notes.iter().map(|note| note.latency_us).max().unwrap_or(0)))
     };
     let (up_seconds, _) = beside_writer(&["run", "--reversible"])?;
@@ -100,7 +94,7 @@ fn trip(
     let measured = [&*unlogged, &ours, &floor, &keys];
     // The numbers of these writes are beyond those of the writer.
     let update_seconds = write_later(measured, &mirror, &|conn, n| {
-        application::write(conn, job, options.rows, n + (1 << 32))
+        application::write(conn, options.rows, n + (1 << 32))
     })?;
     let insert_seconds = write_later(measured, &mirror, &|conn, n| insert(conn, options.rows + n))?;
     [unlogged, floor, keys].iter().try_for_each(|db| sqlite::remove(db))?;

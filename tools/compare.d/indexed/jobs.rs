@@ -1,5 +1,5 @@
 //! A table as applications have them, with a random text key and three more indexes, and everyday migrations of it.
-//! The benches include this file too.
+//! The benches include this file, and run all of those.
 
 use rusqlite::Connection;
 use rusqlite::functions::FunctionFlags;
@@ -8,31 +8,15 @@ use rusqlite::functions::FunctionFlags;
 #[derive(Clone, Copy, Debug)]
 pub struct Job {
     pub id: &'static str,
-    pub name: &'static str,
     /// In parts, which are joined.
     sql: &'static [&'static str],
+    #[allow(dead_code, reason = "only the benches read it")]
     pub flag: Option<&'static str>,
-    pub goal: Goal,
-    /// What the application assigns to a row; `?2` is a number that differs for each write.
-    pub assignment: &'static str,
-}
-
-/// What a job has to reach, besides the limits on waits and memory.
-#[derive(Clone, Copy, Debug)]
-pub enum Goal {
-    /// Speeds alone and beside 100 writes a second, and the bytes written alone as a multiple of the database.
-    Cost { speed: f64, live_speed: f64, written: f64 },
-    /// Beside 1,000 writes a second it can be prepared, and then switches within a second.
-    Switch,
 }
 
 impl Job {
     pub fn sql(&self) -> String {
         self.sql.join("\n")
-    }
-
-    pub fn writes_per_second(&self) -> u32 {
-        if matches!(self.goal, Goal::Switch) { 1000 } else { 100 }
     }
 }
 
@@ -52,123 +36,102 @@ const CONVERTED_EVENTS: &str =
 
 const REPLACE_EVENTS: &str = "DROP TABLE events; ALTER TABLE new_events RENAME TO events;";
 
-const BODY: &str = "body = printf('%080d', ?2)";
 const ATOMIC: Option<&str> = Some("--atomic");
 
-const fn cost(
-    (id, name): (&'static str, &'static str),
-    sql: &'static [&'static str],
-    flag: Option<&'static str>,
-    [speed, live_speed, written]: [f64; 3],
-) -> Job {
-    Job { id, name, sql, flag, goal: Goal::Cost { speed, live_speed, written }, assignment: BODY }
-}
-
-const fn switch((id, name): (&'static str, &'static str), sql: &'static [&'static str]) -> Job {
-    Job { id, name, sql, flag: None, goal: Goal::Switch, assignment: BODY }
+const fn job(id: &'static str, sql: &'static [&'static str], flag: Option<&'static str>) -> Job {
+    Job { id, sql, flag }
 }
 
 pub const JOBS: [Job; 17] = [
-    cost(
-        ("column", "add and fill a column"),
+    job(
+        "column",
         &["ALTER TABLE events ADD COLUMN day TEXT;", "UPDATE events SET day = date(created, 'unixepoch');"],
         None,
-        [1.2, 0.35, 2.0],
     ),
-    cost(
-        ("append", "`INSERT .. SELECT` into a new table"),
+    job(
+        "append",
         &[
             "CREATE TABLE sums(id INTEGER PRIMARY KEY, cents INTEGER);",
             "INSERT INTO sums SELECT rowid, cents FROM events;",
         ],
         None,
-        [0.7, 0.2, 0.5],
     ),
-    cost(
-        ("column-at-once", "add and fill a column at one moment"),
+    job(
+        "column-at-once",
         &["ALTER TABLE events ADD COLUMN day TEXT;", "UPDATE events SET day = date(created, 'unixepoch');"],
         ATOMIC,
-        [1.3, 1.1, 2.5],
     ),
-    cost(
-        ("expire", "delete the oldest 2 %"),
+    job(
+        "expire",
         &["DELETE FROM events WHERE rowid <= (SELECT max(rowid) / 50 FROM events);"],
         None,
-        [0.7, 0.1, 3.0],
     ),
-    cost(
-        ("indexed-column", "rewrite an indexed column"),
+    job(
+        "indexed-column",
         &["UPDATE events SET email = lower(email);"],
         ATOMIC,
-        [2.2, 1.3, 2.5],
     ),
-    cost(
-        ("purge", "delete three quarters"),
+    job(
+        "purge",
         &["DELETE FROM events WHERE status <> 'paid';"],
         ATOMIC,
-        [3.0, 1.8, 1.5],
     ),
-    cost(
-        ("copy", "copy into an indexed table"),
+    job(
+        "copy",
         &[
             "CREATE TABLE mails(event TEXT PRIMARY KEY NOT NULL, email TEXT);",
             "CREATE INDEX mails_email ON mails(email);",
             "INSERT INTO mails SELECT id, email FROM events;",
         ],
         ATOMIC,
-        [1.8, 1.1, 2.5],
     ),
-    cost(("rebuild", "rebuild to add a constraint"), &[NEW_EVENTS, REPLACE_EVENTS, INDEXES], None, [5.0, 2.0, 0.1]),
-    cost(("convert", "rebuild to convert a column"), &[CONVERTED_EVENTS, REPLACE_EVENTS, INDEXES], None, [3.0, 2.3, 2.0]),
-    cost(
-        ("index", "create an index"),
+    job("rebuild", &[NEW_EVENTS, REPLACE_EVENTS, INDEXES], None),
+    job("convert", &[CONVERTED_EVENTS, REPLACE_EVENTS, INDEXES], None),
+    job(
+        "index",
         &["CREATE INDEX events_status ON events(status, email);"],
         Some("--online-indexes"),
-        [1.7, 1.3, 1.0],
     ),
-    cost(("drop-column", "drop a column"), &["ALTER TABLE events DROP COLUMN cents;"], None, [1.1, 1.0, 2.0]),
-    cost(
-        ("few-rows", "change 0.1 % and rename a column"),
+    job("drop-column", &["ALTER TABLE events DROP COLUMN cents;"], None),
+    job(
+        "few-rows",
         &["UPDATE events SET status = 'held' WHERE cents < 100;", "ALTER TABLE events RENAME COLUMN status TO state;"],
         None,
-        [0.1, 0.05, 1.0],
     ),
-    cost(
-        ("duplicates", "delete duplicates, add a unique index"),
+    job(
+        "duplicates",
         &[
             "DELETE FROM events WHERE rowid NOT IN (SELECT min(rowid) FROM events GROUP BY email);",
             "CREATE UNIQUE INDEX events_one_email ON events(email);",
         ],
         None,
-        [0.7, 0.25, 2.0],
     ),
-    switch(
-        ("add-fill-drop", "replace a column: add, fill, drop"),
+    job(
+        "add-fill-drop",
         &[
             "ALTER TABLE events ADD COLUMN amount REAL;",
             "UPDATE events SET amount = cents / 100.0;",
             "ALTER TABLE events DROP COLUMN cents;",
         ],
+        None,
     ),
-    Job {
-        assignment: "account = ?2 % (SELECT max(id) FROM accounts)",
-        ..switch(
-            ("counter", "add a counter and its triggers"),
-            &[
-                "ALTER TABLE accounts ADD COLUMN events INTEGER NOT NULL DEFAULT 0;",
-                "UPDATE accounts SET events = (SELECT count(*) FROM events WHERE account = accounts.id);",
-                "CREATE TRIGGER count_insert AFTER INSERT ON events BEGIN
-                   UPDATE accounts SET events = events + 1 WHERE id = NEW.account; END;",
-                "CREATE TRIGGER count_delete AFTER DELETE ON events BEGIN
-                   UPDATE accounts SET events = events - 1 WHERE id = OLD.account; END;",
-                "CREATE TRIGGER count_update AFTER UPDATE OF account ON events BEGIN
-                   UPDATE accounts SET events = events - 1 WHERE id = OLD.account;
-                   UPDATE accounts SET events = events + 1 WHERE id = NEW.account; END;",
-            ],
-        )
-    },
-    switch(
-        ("fts5", "add an FTS5 index"),
+    job(
+        "counter",
+        &[
+            "ALTER TABLE accounts ADD COLUMN events INTEGER NOT NULL DEFAULT 0;",
+            "UPDATE accounts SET events = (SELECT count(*) FROM events WHERE account = accounts.id);",
+            "CREATE TRIGGER count_insert AFTER INSERT ON events BEGIN
+               UPDATE accounts SET events = events + 1 WHERE id = NEW.account; END;",
+            "CREATE TRIGGER count_delete AFTER DELETE ON events BEGIN
+               UPDATE accounts SET events = events - 1 WHERE id = OLD.account; END;",
+            "CREATE TRIGGER count_update AFTER UPDATE OF account ON events BEGIN
+               UPDATE accounts SET events = events - 1 WHERE id = OLD.account;
+               UPDATE accounts SET events = events + 1 WHERE id = NEW.account; END;",
+        ],
+        None,
+    ),
+    job(
+        "fts5",
         &[
             "CREATE VIRTUAL TABLE search USING fts5(email, body, content = 'events');",
             "INSERT INTO search(rowid, email, body) SELECT rowid, email, body FROM events;",
@@ -180,9 +143,10 @@ pub const JOBS: [Job; 17] = [
                INSERT INTO search(search, rowid, email, body) VALUES ('delete', OLD.rowid, OLD.email, OLD.body);
                INSERT INTO search(rowid, email, body) VALUES (NEW.rowid, NEW.email, NEW.body); END;",
         ],
+        None,
     ),
-    switch(
-        ("two-tables", "rebuild two tables together"),
+    job(
+        "two-tables",
         &[
             "CREATE TABLE new_accounts(id INTEGER PRIMARY KEY, name TEXT NOT NULL);",
             "INSERT INTO new_accounts SELECT id, upper(name) FROM accounts;",
@@ -191,6 +155,7 @@ pub const JOBS: [Job; 17] = [
             REPLACE_EVENTS,
             INDEXES,
         ],
+        None,
     ),
 ];
 

@@ -7,47 +7,28 @@ use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 use serde::Serialize;
 
 use crate::failed::{Failed, Outcome, fail};
-use crate::processor::{Processor, Projection};
+use crate::processor::Processor;
 use crate::tool::complaint;
 use crate::watch::Watch;
 
 const LOOK_EVERY: Duration = Duration::from_millis(2);
 
-/// What one or several processes have cost.
+/// What a process has cost.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct Cost {
     pub seconds: f64,
     pub processor_seconds: f64,
     pub writer_processor_seconds: f64,
-    /// The least time on [`Projection::CORES`] cores, if the process was given that many threads.
-    pub projected_seconds: Option<f64>,
     /// All that was passed to the kernel to be written.
     pub bytes_written: u64,
     pub resident_bytes_max: u64,
 }
 
-impl Cost {
-    /// With that of a process that ran afterwards.
-    pub fn then(self, next: Self) -> Self {
-        Self {
-            seconds: self.seconds + next.seconds,
-            processor_seconds: self.processor_seconds + next.processor_seconds,
-            writer_processor_seconds: self.writer_processor_seconds + next.writer_processor_seconds,
-            projected_seconds: self
-                .projected_seconds
-                .zip(next.projected_seconds)
-                .map(|(own, more)| own + more),
-            bytes_written: self.bytes_written + next.bytes_written,
-            resident_bytes_max: self.resident_bytes_max.max(next.resident_bytes_max),
-        }
-    }
-}
-
 /// A process that is killed when this is dropped.
-pub struct Running(Option<Child>);
+struct Running(Option<Child>);
 
 impl Running {
-    pub fn start(mut command: Command) -> Outcome<Self> {
+    fn start(mut command: Command) -> Outcome<Self> {
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
         let child = child.spawn();
         let named = |error| Failed(format!("{}: {error}", command.get_program().display()));
@@ -70,19 +51,11 @@ pub fn measure(
     (code, limit): (i32, Duration),
     meanwhile: &mut dyn FnMut(f64) -> Outcome<()>,
 ) -> Outcome<Cost> {
-    // Sampling takes processor time, so only the run that is made for it is sampled.
-    let mut projection =
-        command.get_args().any(|word| word == "--threads").then(Projection::default);
     let began = Instant::now();
     let mut running = Running::start(command)?;
     let child = running.0.as_ref().ok_or_else(|| Failed("no process".into()))?;
     let memory = Watch::memory(child.id());
-    let seconds = wait(child, began, limit, &mut |seconds| {
-        if let Some(projection) = &mut projection {
-            projection.sample(child.id());
-        }
-        meanwhile(seconds)
-    });
+    let seconds = wait(child, began, limit, meanwhile);
     let (resident_bytes_max, seconds) = (memory.finish()?.resident_bytes, seconds?);
     let (processor, bytes_written) = (Processor::of(child)?, bytes_written(child)?);
     let output = running.0.take().map(Child::wait_with_output).transpose()?;
@@ -93,7 +66,6 @@ pub fn measure(
         seconds,
         processor_seconds: processor.seconds,
         writer_processor_seconds: processor.writer_seconds,
-        projected_seconds: projection.map(|it| processor.seconds / it.busy_cores()),
         bytes_written,
         resident_bytes_max,
     })
