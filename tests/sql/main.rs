@@ -74,6 +74,7 @@ mod no_write_is_lost;
 mod nothing_grows_faster_than_its_table;
 mod older;
 mod plain_rows_are_stored_by_sets;
+mod plan_and_run_agree_on_costs;
 mod plan_knows_the_limits_of_its_sample;
 mod plan_reviews_a_file;
 #[path = "../faults/power_cut.rs"]

@@ -28,7 +28,7 @@ const LOOKUPS: [&str; 3] = [
 ];
 
 /// Each says whether its cost is independent of how many rows share a value.
-const FILLS: [(&str, bool); 11] = [
+const FILLS: [(&str, bool); 13] = [
     ("INSERT OR IGNORE INTO l (name) SELECT s FROM a", true),
     ("INSERT OR IGNORE INTO l (name) SELECT DISTINCT s FROM a WHERE v > 6 ORDER BY s DESC", true),
     (
@@ -54,6 +54,11 @@ const FILLS: [(&str, bool); 11] = [
     (
         "INSERT INTO l (name) SELECT DISTINCT s FROM a WHERE s LIKE 's_%' AND NOT EXISTS (SELECT 1 FROM l WHERE name = s)",
         true,
+    ),
+    ("INSERT OR IGNORE INTO l (name) SELECT min(s) FROM a GROUP BY lower(s)", false),
+    (
+        "INSERT OR IGNORE INTO l (name, n) SELECT max(s), count(*) FROM a GROUP BY rtrim(s, '1')",
+        false,
     ),
 ];
 

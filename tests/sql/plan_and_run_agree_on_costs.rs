@@ -1,0 +1,138 @@
+//! `plan` estimates the same on any keys, its advice works, and a run names the same remedies.
+
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+
+use crate::program::Program;
+
+#[track_caller]
+fn plan(program: &Program, sql: &str, flags: &str) -> Value {
+    program.write("m.sql", sql);
+    program.ends(0, &format!("plan m.sql --json {flags}")).json()
+}
+
+fn items(definition: &str, key: &str, width: &str) -> Program {
+    Program::new(&format!(
+        "CREATE TABLE items (serial INT, note TEXT, {definition};
+         INSERT INTO items SELECT value, printf('%*d', {width}, value), {key} FROM generate_series(1, 40000)"
+    ))
+}
+
+const ROWID: &str = "id INTEGER PRIMARY KEY)";
+
+#[test]
+fn the_share_of_matching_rows_depends_on_no_key_and_no_width() {
+    for (definition, key, width) in [
+        (ROWID, "iif(value = 40000, 1 << 50, value)", "50"),
+        (ROWID, "value * value * value", "50"),
+        (ROWID, "value", "iif(value > 36000, 900, 5)"),
+        ("id TEXT PRIMARY KEY) WITHOUT ROWID", "printf('%012d', value * value)", "50"),
+    ] {
+        let sql = "UPDATE items SET note = NULL WHERE serial > 20000";
+        let planned = plan(&items(definition, key, width), sql, "");
+        let rows = planned["statements"][0]["rows_matching"].as_u64().unwrap();
+        assert!((17_000..23_000).contains(&rows), "{key}, {width}: {rows}");
+    }
+}
+
+#[test]
+fn a_copy_without_a_wide_column_is_small() {
+    let program = items(ROWID, "value", "500");
+    let planned = plan(&program, "ALTER TABLE items DROP COLUMN note", "");
+    let ran = program.ends(0, "run m.sql --json -q").json();
+    let [planned, written] = [planned, ran].map(|json| json["bytes_written"].as_u64().unwrap());
+    assert!(planned < 3 * written, "{planned} for {written}");
+}
+
+#[test]
+fn the_index_that_children_lack_is_named_beforehand_in_any_way() {
+    let program = Program::new(
+        "CREATE TABLE runs (id INTEGER PRIMARY KEY); CREATE TABLE tests (run INT REFERENCES runs);
+         INSERT INTO runs SELECT value FROM generate_series(1, 5000);
+         INSERT INTO tests SELECT 1 + value % 5000 FROM generate_series(1, 100000)",
+    );
+    let purge = "DELETE FROM tests WHERE run IN (SELECT id FROM runs WHERE id > 100);
+        DELETE FROM runs WHERE id > 100";
+    let index = r#"CREATE INDEX "tests_run" ON "tests" ("run")"#;
+    for flags in ["", "--atomic"] {
+        let planned = plan(&program, purge, flags);
+        assert_eq!(planned["statements"][1]["indexes_advised"][0], index, "{planned}");
+    }
+    let followed = plan(&program, &format!("{index}; {purge}"), "");
+    assert!(!followed["statements"].to_string().contains(r#""indexes_advised":[""#), "{followed}");
+}
+
+#[test]
+fn a_copy_that_cannot_catch_up_is_not_advised() {
+    let program = Program::new(
+        "CREATE TABLE users (id INTEGER PRIMARY KEY, email TEXT);
+         INSERT INTO users SELECT value, printf('%08X@Example.com', value * 2654435761 % 4294967296)
+           FROM generate_series(1, 100000);
+         CREATE INDEX by_email ON users (email)",
+    );
+    for (sql, remedy) in [
+        ("UPDATE users SET email = lower(email)", "with --atomic"),
+        ("UPDATE users SET email = lower(email) || (SELECT sum(id) FROM users)", "not catch up"),
+    ] {
+        let planned = plan(&program, sql, "");
+        let mut warnings = planned["warnings"].as_array().unwrap().iter();
+        let warning = warnings.find(|one| one["name"] == "write-amplification").expect(sql);
+        assert!(warning["remedy"].as_str().unwrap().contains(remedy), "{warning}");
+        program.ends(6, "plan m.sql --deny write-amplification");
+    }
+}
+
+#[test]
+fn a_rough_estimate_warns_and_is_not_denied() {
+    let program = Program::new(
+        "CREATE TABLE users (id INTEGER PRIMARY KEY, email TEXT, token TEXT);
+         INSERT INTO users SELECT value, 'u' || (value * 7919 % 50021), hex(randomblob(16))
+           FROM generate_series(1, 100000);
+         CREATE INDEX by_email ON users (email); CREATE INDEX by_token ON users (token)",
+    );
+    let sql = "DELETE FROM users WHERE id NOT IN (SELECT min(id) FROM users GROUP BY email)";
+    let planned = plan(&program, sql, "--in-place --deny write-amplification");
+    assert!(planned["warnings"].to_string().contains("write-amplification"), "{planned}");
+}
+
+#[test]
+fn a_window_in_a_lookup_is_evaluated_once_and_a_recursion_of_one_row_is_not() {
+    let program = items(ROWID, "value", "5");
+    for (value, is_whole) in [
+        (
+            "SELECT next FROM (SELECT id, lead(serial) OVER (ORDER BY serial) AS next FROM items) AS f
+             WHERE f.id = items.id",
+            true,
+        ),
+        (
+            "WITH RECURSIVE n(i) AS (SELECT items.serial UNION ALL SELECT i / 2 FROM n WHERE i > 1)
+             SELECT count(*) FROM n",
+            false,
+        ),
+    ] {
+        let planned = plan(&program, &format!("UPDATE items SET note = ({value})"), "");
+        assert_eq!(planned["statements"][0]["evaluated_whole"].is_string(), is_whole, "{planned}");
+    }
+}
+
+#[test]
+fn a_running_fill_names_the_index_of_its_plan() {
+    let program = Program::new(
+        "CREATE TABLE users (id INTEGER PRIMARY KEY, spent INT); CREATE TABLE orders (buyer INT);
+         INSERT INTO users (id) SELECT value FROM generate_series(1, 100000);
+         INSERT INTO orders SELECT value FROM generate_series(1, 40000)",
+    );
+    let sql = "UPDATE users SET spent = (SELECT count(*) FROM orders WHERE buyer = users.id)";
+    let planned = plan(&program, sql, "");
+    let index = planned["statements"][0]["indexes_advised"][0].as_str().unwrap();
+    let mut running = program.command("run m.sql -q --threads 1").spawn().unwrap();
+    let (began, mut is_named) = (Instant::now(), false);
+    while !is_named && began.elapsed() < Duration::from_mins(1) {
+        std::thread::sleep(Duration::from_millis(100));
+        is_named = program.call("status").text.contains(index);
+    }
+    running.kill().unwrap();
+    running.wait().unwrap();
+    assert!(is_named, "{:?}", program.call("status"));
+}
