@@ -68,24 +68,27 @@ fn the_wal_keeps_its_limit_and_restarts_only_by_truncation() {
 
 #[test]
 fn the_wal_keeps_its_limit_beside_reads_that_overlap() {
-    let (folder, _app) = create(TABLE);
-    let (readers, done) = ([(); 3].map(|()| folder.conn()), &AtomicBool::new(false));
-    let said = std::thread::scope(|scope| {
-        scope.spawn(move || {
-            for reader in readers.iter().cycle().take_while(|_| !done.load(Ordering::Relaxed)) {
-                if !reader.is_autocommit() {
-                    reader.execute_batch("COMMIT").unwrap();
+    // Only a job that stops committing lets reads of 300 ms move off the WAL.
+    for (table, millis) in [(TABLE, 5), (TABLE, 100), ("other", 100)] {
+        let (folder, _app) = create(table);
+        let (readers, done) = ([(); 3].map(|()| folder.conn()), &AtomicBool::new(false));
+        let said = std::thread::scope(|scope| {
+            scope.spawn(move || {
+                for reader in readers.iter().cycle().take_while(|_| !done.load(Ordering::Relaxed)) {
+                    if !reader.is_autocommit() {
+                        reader.execute_batch("COMMIT").unwrap();
+                    }
+                    reader.execute_batch("BEGIN; SELECT 1 FROM visits LIMIT 0").unwrap();
+                    std::thread::sleep(Duration::from_millis(millis));
                 }
-                reader.execute_batch("BEGIN; SELECT 1 FROM visits LIMIT 0").unwrap();
-                std::thread::sleep(Duration::from_millis(5));
-            }
+            });
+            let said = folder.run("run", &["--wal-bytes-max", "4MiB", "--json"]);
+            done.store(true, Ordering::Relaxed);
+            said
         });
-        let said = folder.run("run", &["--wal-bytes-max", "4MiB", "--json"]);
-        done.store(true, Ordering::Relaxed);
-        said
-    });
-    let report = said.expect(0).json();
-    assert!(report["wal_bytes_max"].as_u64().unwrap() < 8 << 20, "{report}");
+        let report = said.expect(0).json();
+        assert!(report["wal_bytes_max"].as_u64().unwrap() < 8 << 20, "{table}, {millis}: {report}");
+    }
 }
 
 #[test]

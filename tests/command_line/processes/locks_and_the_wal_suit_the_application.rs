@@ -117,10 +117,9 @@ fn a_job_that_pauses_or_follows_leaves_checkpoints_to_the_application() {
             std::thread::sleep(Duration::from_millis(40));
             app.query_row("PRAGMA wal_checkpoint", [], |row| row.get::<_, bool>(0)).unwrap()
         };
-        // On a busy machine, one look of the job at the WAL can outlast several of these.
-        eventually(&format!("checkpoints succeed with {flags:?}"), || {
-            (0..20).filter(is_busy).count() < 5
-        });
+        // A rest begins with one last copy, which may still be under way.
+        eventually("the job's last copy has ended", || !is_busy(&0));
+        assert!((0..20).filter(is_busy).count() < 5, "{flags:?}");
         drop(running);
     }
 }
