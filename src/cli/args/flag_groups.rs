@@ -8,8 +8,8 @@ use clap::builder::{Resettable, StyledStr};
 use super::text::PLAN_HELP;
 
 /// What `run -h` shows; `--help` has the rest.
-const FIRST_FLAGS: &str = "migration db close atomic together prepare prove reversible no-undo \
-                           max-lock shrink derive crsqlite";
+const FIRST_FLAGS: &str = "migration db close atomic atomic-if-cheaper together prepare prove \
+                           reversible no-undo max-lock shrink derive crsqlite";
 
 /// What `plan --help` leaves out of the flags of `run`: they change little or nothing in a plan.
 const HIDDEN_IN_PLAN: &str = "follow node close forget deltas shrink pack optimize-fts retry left \

@@ -117,14 +117,18 @@ pub struct Guide {
 }
 
 /// Subjects that people ask `guide` for, each with its page.
-const SUBJECTS: [(&str, &str); 7] = [
+const SUBJECTS: [(&str, &str); 11] = [
     ("cockroachdb", "postgres"),
     ("ensure", "postgres"),
+    ("faster", "tuning"),
+    ("litestream", "backups"),
     ("performance", "tuning"),
     ("postgresql", "postgres"),
+    ("rename", "rolling-rename"),
     ("slow", "tuning"),
     ("speed", "tuning"),
     ("threads", "tuning"),
+    ("undo", "rollback"),
 ];
 
 fn page_names() -> impl Iterator<Item = &'static str> {
