@@ -37,6 +37,15 @@ fn the_share_of_matching_rows_depends_on_no_key_and_no_width() {
 }
 
 #[test]
+fn a_few_wide_rows_write_their_own_pages() {
+    let program = items(ROWID, "value", "iif(value <= 2000, 3000, 5)");
+    let planned = plan(&program, "UPDATE items SET note = 'gone' WHERE serial <= 2000", "");
+    // Each row has a page, which goes to the WAL and to the file.
+    let bytes = planned["bytes_written"].as_u64().unwrap();
+    assert!((2000 * 4096..2000 * 4096 * 4).contains(&bytes), "{bytes}");
+}
+
+#[test]
 fn a_copy_without_a_wide_column_is_small() {
     let program = items(ROWID, "value", "500");
     let planned = plan(&program, "ALTER TABLE items DROP COLUMN note", "");
@@ -87,7 +96,7 @@ fn a_copy_that_cannot_catch_up_is_not_advised() {
 fn a_rough_estimate_warns_and_is_not_denied() {
     let program = Program::new(
         "CREATE TABLE users (id INTEGER PRIMARY KEY, email TEXT, token TEXT);
-         INSERT INTO users SELECT value, 'u' || (value * 7919 % 50021), hex(randomblob(16))
+         INSERT INTO users SELECT value, 'u' || (value * value % 1000003 % 50021), hex(randomblob(16))
            FROM generate_series(1, 100000);
          CREATE INDEX by_email ON users (email); CREATE INDEX by_token ON users (token)",
     );

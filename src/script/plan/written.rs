@@ -19,7 +19,7 @@ use super::disk::Footprint;
 use super::sample::Sample;
 use crate::analyse::rehearse::Step;
 use crate::analyse::{Batched, Verb};
-use crate::db::quote::ident;
+use crate::db::quote::{chain, ident};
 use crate::db::schema::Objects;
 use crate::db::{DbError, KeyKind, Sql, Table};
 use crate::in_place::bulk::InBulk;
@@ -53,6 +53,9 @@ const MOVED_GROWTH: f64 = 0.7;
 
 /// How often an FTS5 index is written: to a private database as segments and then merged, to the WAL, and to the database.
 const SEARCH_WRITES: f64 = 4.0;
+
+/// What a row takes in its page besides its values and their types.
+const CELL_BYTES: u32 = 6;
 
 const WHAT: &str = "measure the sample";
 
@@ -145,6 +148,8 @@ struct Tree {
 struct Trees {
     table: Table,
     trees: Vec<Tree>,
+    /// The size of each row, in the order of the table.
+    row_bytes: Vec<f64>,
 }
 
 /// The tables that a statement writes, as the sample has them at one time. Its target is the first, if it has one.
@@ -235,7 +240,33 @@ impl Trees {
             };
             trees.push(Tree { name, bytes, is_changed, share: (entries / count).min(1.0), order });
         }
-        Ok(Self { table, trees })
+        let lengths = table
+            .stored_columns()
+            .map(|one| format!("ifnull(octet_length({}), 0) + 1", ident(&one.name)));
+        let sql = format!(
+            "SELECT {CELL_BYTES} + {} FROM main.{} NOT INDEXED ORDER BY {}",
+            chain(lengths.map(|length| format!("({length})")), " + "),
+            table.sql(),
+            table.scan.order()
+        );
+        let row_bytes = conn.all(WHAT, &sql, [], |row| row.get(0)).unwrap_or_default();
+        Ok(Self { table, trees, row_bytes })
+    }
+
+    /// The share of the table's own pages that hold the rows at `positions`. Wide rows are on more pages than narrow ones.
+    fn share_of_pages(&self, positions: impl Iterator<Item = usize>, page_bytes: f64) -> f64 {
+        let pages = (self.trees[0].bytes / page_bytes).max(1.0);
+        let pages_per_byte = pages / self.row_bytes.iter().sum::<f64>().max(1.0);
+        let mut end = 0.0;
+        let span = |bytes: &f64| {
+            let start = end;
+            end += bytes * pages_per_byte;
+            start as usize..(start + (end - start).max(1.0)) as usize
+        };
+        let spans: Vec<_> = self.row_bytes.iter().map(span).collect();
+        let touched: HashSet<usize> =
+            positions.filter_map(|at| spans.get(at).cloned()).flatten().collect();
+        (touched.len() as f64 / pages).min(1.0)
     }
 }
 
@@ -485,7 +516,12 @@ impl Trial<'_> {
             let page_rows = (walked.len() as f64 * sample.page_bytes / old.bytes).max(1.0);
             let page_of = |key: &Key| Some((*positions.get(key)? as f64 / page_rows) as usize);
             let touched = keys.iter().filter_map(page_of).collect::<HashSet<_>>().len() as f64;
-            let share = touched / (walked.len() as f64 / page_rows).ceil().max(1.0);
+            let share = if at == 0 && verb != Verb::Insert && !before.row_bytes.is_empty() {
+                let written = keys.iter().filter_map(|key| positions.get(key).copied());
+                before.share_of_pages(written, sample.page_bytes)
+            } else {
+                touched / (walked.len() as f64 / page_rows).ceil().max(1.0)
+            };
             let existing = share * sizes[at].0 / sample.page_bytes;
             let removes = match verb {
                 Verb::Insert if at == 0 => self.share_of_conflicts(sample, before, keys.len()),
