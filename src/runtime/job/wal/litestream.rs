@@ -9,6 +9,7 @@ use rusqlite::Connection;
 
 use super::LITESTREAM_PAGES;
 use crate::db::Sql;
+use crate::job::Pulse;
 
 /// For so long at first, a large WAL must go without a checkpoint of Litestream. It grows by [`BACKOFF`] after a mistake.
 const PATIENCE_FIRST: Duration = Duration::from_secs(4);
@@ -26,6 +27,7 @@ pub(super) struct Litestream {
     patience: Duration,
     seems_absent: bool,
     data_version: Option<i64>,
+    pulse: u64,
     long_wait_from: Instant,
 }
 
@@ -37,6 +39,7 @@ impl Litestream {
             patience: PATIENCE_FIRST,
             seems_absent: false,
             data_version: None,
+            pulse: 0,
             long_wait_from: now + UNWRITTEN_MIN,
         }
     }
@@ -59,7 +62,8 @@ impl Litestream {
         self.seems_absent |= now - self.overdue_since >= self.patience;
 
         let version = conn.setting("data_version").ok().or(self.data_version);
-        if std::mem::replace(&mut self.data_version, version) != version {
+        let has_beaten = std::mem::replace(&mut self.pulse, Pulse::mark()) != self.pulse;
+        if std::mem::replace(&mut self.data_version, version) != version && !has_beaten {
             self.long_wait_from = self.long_wait_from.max(now + UNWRITTEN_MIN);
         }
     }

@@ -6,6 +6,7 @@
 //! counter under its token and nothing else, and ends when the token is no longer the row's.
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -25,6 +26,9 @@ const TICK: (Duration, Duration) = (Duration::from_millis(20), Duration::from_se
 /// How long it waits for a lock: whoever ends the job waits for that.
 const TRY: Duration = Duration::from_millis(250);
 
+/// Rises before and after each beat of this process.
+static BEAT_EDGES: AtomicU64 = AtomicU64::new(0);
+
 /// Says whether a beat has to be postponed.
 type MustWait = Box<dyn Fn() -> bool + Send>;
 
@@ -36,6 +40,11 @@ pub(crate) struct Pulse {
 }
 
 impl Pulse {
+    /// A number that changes with each beat. The writer's connection would take a beat for another process's write.
+    pub fn mark() -> u64 {
+        BEAT_EDGES.load(Ordering::Relaxed)
+    }
+
     /// Begins to beat for the holder of `lease`. Where no thread is to be had, only the writer's
     /// transactions count heartbeats.
     pub fn start(db: &Path, lease: &Lease, period: Duration, must_wait: MustWait) -> Self {
@@ -95,11 +104,13 @@ impl Beating {
             if looks < 2 || (self.must_wait)() {
                 continue;
             }
+            BEAT_EDGES.fetch_add(1, Ordering::Relaxed);
             let beat = if beats < BEATS {
                 self.lease.beat(conn).map(|_| ())
             } else {
                 self.lease.fall_silent(conn)
             };
+            BEAT_EDGES.fetch_add(1, Ordering::Relaxed);
             match beat {
                 // Others have the lock: whoever would replace us needs it too.
                 Err(error) if error.is_busy() => {}
