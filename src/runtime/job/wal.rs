@@ -257,7 +257,7 @@ impl Wal {
         let used = pages * (self.page_bytes + FRAME_HEADER_BYTES);
         self.added_pages = self.added_pages.min(pages);
         if let Some(litestream) = &mut self.litestream {
-            litestream.look(conn, pages, Instant::now());
+            litestream.look(conn, (self.written_pages, pages), Instant::now());
         }
         let is_full = used >= self.restart_bytes();
         // A checkpoint of the application would not truncate the WAL, so even a slow job comes first.
@@ -333,9 +333,9 @@ impl Wal {
             self.checkpointer.try_restart(conn, locks, Urgency::AtLimit { long_wait })?;
         let is_ready = readiness == Readiness::Ready;
         if let Some(litestream) = self.litestream.as_mut()
-            && long_wait.is_some_and(|time| is_ready || began.elapsed() >= time)
+            && long_wait.is_some_and(|time| !is_ready && began.elapsed() >= time)
         {
-            litestream.note_long_wait(conn, is_ready, Instant::now());
+            litestream.note_wait_in_vain(Instant::now());
         }
         Ok(is_ready)
     }

@@ -16,6 +16,8 @@ const PATIENCE_FIRST: Duration = Duration::from_secs(4);
 const BACKOFF: u32 = 4;
 /// If nobody else has written for so long, a truncation may wait for overlapping reads, under the write lock.
 const UNWRITTEN_MIN: Duration = Duration::from_secs(4);
+/// For so long after its last batch, the job looks for such writes.
+const WATCH_MIN: Duration = Duration::from_millis(500);
 const LONG_WAIT: Duration = Duration::from_secs(2);
 /// The time after such a wait in vain.
 const LONG_WAIT_REST: Duration = Duration::from_secs(20);
@@ -27,6 +29,7 @@ pub(super) struct Litestream {
     patience: Duration,
     seems_absent: bool,
     data_version: Option<i64>,
+    written_pages: u64,
     pulse: u64,
     long_wait_from: Instant,
 }
@@ -39,6 +42,7 @@ impl Litestream {
             patience: PATIENCE_FIRST,
             seems_absent: false,
             data_version: None,
+            written_pages: 0,
             pulse: 0,
             long_wait_from: now + UNWRITTEN_MIN,
         }
@@ -48,8 +52,9 @@ impl Litestream {
         self.seems_absent
     }
 
-    /// Looks at the database of the job's writer, whose WAL has so many `pages`. A query that fails shows no change.
-    pub fn look(&mut self, conn: &Connection, pages: u64, now: Instant) {
+    /// Looks at the database of the job's writer, which has `written_pages` in all, and whose WAL has so many `pages`.
+    /// A query that fails shows no change.
+    pub fn look(&mut self, conn: &Connection, (written_pages, pages): (u64, u64), now: Instant) {
         let count = "SELECT total(seq) FROM _litestream_seq";
         let checkpoints = conn.value("look for Litestream", count, []).ok().or(self.checkpoints);
         let has_checkpointed = std::mem::replace(&mut self.checkpoints, checkpoints) != checkpoints;
@@ -62,10 +67,16 @@ impl Litestream {
         self.seems_absent |= now - self.overdue_since >= self.patience;
 
         let version = conn.setting("data_version").ok().or(self.data_version);
-        let has_beaten = std::mem::replace(&mut self.pulse, Pulse::mark()) != self.pulse;
-        if std::mem::replace(&mut self.data_version, version) != version && !has_beaten {
-            self.long_wait_from = self.long_wait_from.max(now + UNWRITTEN_MIN);
-        }
+        let is_written = std::mem::replace(&mut self.data_version, version) != version;
+        // The job's own pages, truncations and heartbeats change that version too, and hide the writes of others.
+        let quiet = if std::mem::replace(&mut self.written_pages, written_pages) != written_pages {
+            WATCH_MIN
+        } else if std::mem::replace(&mut self.pulse, Pulse::mark()) == self.pulse && is_written {
+            UNWRITTEN_MIN
+        } else {
+            Duration::ZERO
+        };
+        self.long_wait_from = self.long_wait_from.max(now + quiet);
     }
 
     /// How long a truncation may wait for readers now, if that is longer than usual. Litestream's own read would never
@@ -74,13 +85,8 @@ impl Litestream {
         (self.seems_absent && now >= self.long_wait_from).then_some(LONG_WAIT)
     }
 
-    /// After a long wait. A truncation by the checkpointer's connection looks like another's write to `conn`.
-    pub fn note_long_wait(&mut self, conn: &Connection, has_truncated: bool, now: Instant) {
-        if has_truncated {
-            self.data_version = conn.setting("data_version").ok();
-        } else {
-            self.long_wait_from = now + LONG_WAIT_REST;
-        }
+    pub fn note_wait_in_vain(&mut self, now: Instant) {
+        self.long_wait_from = now + LONG_WAIT_REST;
     }
 }
 
@@ -107,7 +113,7 @@ mod tests {
         ] {
             conn.execute("UPDATE _litestream_seq SET seq = seq + ?1", [checkpoints]).expect("one");
             let now = began + Duration::from_secs(seconds);
-            litestream.look(&conn, pages, now);
+            litestream.look(&conn, (0, pages), now);
             assert_eq!(litestream.seems_absent(), seems_absent, "after {seconds} s");
             assert_eq!(litestream.long_wait(now).is_some(), seems_absent, "after {seconds} s");
         }
