@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
@@ -107,7 +107,7 @@ impl Batch<'_, '_> {
             *self.attempt = Attempt { rows: done..done + count, statement, ..Attempt::default() };
             // Reading that clock is a system call, which only a batch with a floor is worth.
             let is_timed = self.work.floor.keys > 0;
-            let clock = || is_timed.then(processor_time).unwrap_or_default();
+            let clock = || if is_timed { processor_time() } else { Duration::ZERO };
             let began = clock();
             let keys = self.judge(&rows[done..done + count])?;
             let keys = self.run_tied_statements(keys)?;
