@@ -19,7 +19,7 @@ use super::disk::Footprint;
 use super::sample::Sample;
 use crate::analyse::rehearse::Step;
 use crate::analyse::{Batched, Verb};
-use crate::db::quote::ident;
+use crate::db::quote::{chain, ident};
 use crate::db::schema::Objects;
 use crate::db::{DbError, KeyKind, Sql, Table};
 use crate::in_place::bulk::InBulk;
@@ -54,6 +54,9 @@ const MOVED_GROWTH: f64 = 0.7;
 /// How often an FTS5 index is written: to a private database as segments and then merged, to the WAL, and to the database.
 const SEARCH_WRITES: f64 = 4.0;
 
+/// What a row takes in its page besides its values and their types.
+const CELL_BYTES: u32 = 6;
+
 const WHAT: &str = "measure the sample";
 
 /// The bytes that a statement writes.
@@ -70,15 +73,17 @@ pub(super) struct Written {
     pub footprint: Footprint,
     /// Whether it changes a b-tree that is in another order than its rows.
     is_scattered: bool,
+    /// Whether the sample lacks rows on which these numbers depend.
+    pub is_rough: bool,
 }
 
 impl Written {
     /// The time of these writes in place, which the sample makes in memory and in one transaction.
     pub fn seconds(self) -> f64 {
-        let [in_order, scattered, at_first] = BYTE_SECONDS;
+        let [_, scattered, at_first] = BYTE_SECONDS;
         let (alone, beside_writers) = (self.alone as f64, self.beside_writers as f64);
         if !self.is_scattered {
-            return alone * in_order;
+            return seconds_in_order(self.alone);
         }
         // A connection that only reads already makes the batches smaller than they are alone.
         let (wary, later) =
@@ -116,8 +121,15 @@ impl Written {
         );
         let remedy =
             format!("with --atomic, a copy writes about {} MiB", self.by_copy.div_ceil(1 << 20));
-        Some(Concern::WriteAmplification.warning(line, message, remedy))
+        let mut warning = Concern::WriteAmplification.warning(line, message, remedy);
+        warning.is_rough = self.is_rough;
+        Some(warning)
     }
+}
+
+/// The time for so many `bytes` that are written in the order of the file.
+pub(super) fn seconds_in_order(bytes: u64) -> f64 {
+    bytes as f64 * BYTE_SECONDS[0]
 }
 
 /// A table's own b-tree, or one of its indexes, in the sample.
@@ -136,6 +148,8 @@ struct Tree {
 struct Trees {
     table: Table,
     trees: Vec<Tree>,
+    /// The size of each row, in the order of the table.
+    row_bytes: Vec<f64>,
 }
 
 /// The tables that a statement writes, as the sample has them at one time. Its target is the first, if it has one.
@@ -226,7 +240,33 @@ impl Trees {
             };
             trees.push(Tree { name, bytes, is_changed, share: (entries / count).min(1.0), order });
         }
-        Ok(Self { table, trees })
+        let lengths = table
+            .stored_columns()
+            .map(|one| format!("ifnull(octet_length({}), 0) + 1", ident(&one.name)));
+        let sql = format!(
+            "SELECT {CELL_BYTES} + {} FROM main.{} NOT INDEXED ORDER BY {}",
+            chain(lengths.map(|length| format!("({length})")), " + "),
+            table.sql(),
+            table.scan.order()
+        );
+        let row_bytes = conn.all(WHAT, &sql, [], |row| row.get(0)).unwrap_or_default();
+        Ok(Self { table, trees, row_bytes })
+    }
+
+    /// The share of the table's own pages that hold the rows at `positions`. Wide rows are on more pages than narrow ones.
+    fn share_of_pages(&self, positions: impl Iterator<Item = usize>, page_bytes: f64) -> f64 {
+        let pages = (self.trees[0].bytes / page_bytes).max(1.0);
+        let pages_per_byte = pages / self.row_bytes.iter().sum::<f64>().max(1.0);
+        let mut end = 0.0;
+        let span = |bytes: &f64| {
+            let start = end;
+            end += bytes * pages_per_byte;
+            start as usize..(start + (end - start).max(1.0)) as usize
+        };
+        let spans: Vec<_> = self.row_bytes.iter().map(span).collect();
+        let touched: HashSet<usize> =
+            positions.filter_map(|at| spans.get(at).cloned()).flatten().collect();
+        (touched.len() as f64 / pages).min(1.0)
     }
 }
 
@@ -256,6 +296,17 @@ fn size(conn: &Connection, name: &str) -> Result<(f64, f64), DbError> {
     Ok(found.unwrap_or_default())
 }
 
+/// The bytes of a copy of a table's own b-tree. Its leaves are full, also if a statement has shortened the rows.
+fn packed_size(sample: &Sample, name: &str) -> Result<f64, DbError> {
+    let sql = "SELECT total(pgsize), total(pgsize - unused) FILTER (WHERE pagetype = 'leaf'), \
+               total(ncell) FILTER (WHERE pagetype = 'leaf'), \
+               total(pgsize) FILTER (WHERE pagetype <> 'leaf') FROM dbstat WHERE name = ?1";
+    let found = sample.conn.first(WHAT, sql, [name], |row| row.try_into())?;
+    let (bytes, used, cells, other_pages): (f64, f64, f64, f64) = found.unwrap_or_default();
+    let cells_per_leaf = (sample.page_bytes * cells / used.max(1.0)).floor().max(1.0);
+    Ok(bytes.min((cells / cells_per_leaf).ceil().max(1.0) * sample.page_bytes + other_pages))
+}
+
 /// What a copy of a table writes: its rows and its indexes to the WAL and to the database, and the sort of the indexes.
 fn copying(rows_bytes: f64, index_bytes: f64) -> u64 {
     (2.0 * rows_bytes + 3.0 * index_bytes) as u64
@@ -282,7 +333,7 @@ pub(super) fn by_copy(
     let Ok(table) = Table::read_to_index(conn, name) else { return Ok(0) };
     let indexes = built_indexes(conn, &table, inherited)?.into_iter().map(|name| size(conn, &name));
     let index_bytes = indexes.map(|size| Ok(size?.0)).sum::<Result<f64, DbError>>()?;
-    let row_bytes = if stores_rows { size(conn, &table.name)?.0 } else { 0.0 };
+    let row_bytes = if stores_rows { packed_size(sample, &table.name)? } else { 0.0 };
     Ok(copying(scale * row_bytes, scale * index_bytes))
 }
 
@@ -465,7 +516,12 @@ impl Trial<'_> {
             let page_rows = (walked.len() as f64 * sample.page_bytes / old.bytes).max(1.0);
             let page_of = |key: &Key| Some((*positions.get(key)? as f64 / page_rows) as usize);
             let touched = keys.iter().filter_map(page_of).collect::<HashSet<_>>().len() as f64;
-            let share = touched / (walked.len() as f64 / page_rows).ceil().max(1.0);
+            let share = if at == 0 && verb != Verb::Insert && !before.row_bytes.is_empty() {
+                let written = keys.iter().filter_map(|key| positions.get(key).copied());
+                before.share_of_pages(written, sample.page_bytes)
+            } else {
+                touched / (walked.len() as f64 / page_rows).ceil().max(1.0)
+            };
             let existing = share * sizes[at].0 / sample.page_bytes;
             let removes = match verb {
                 Verb::Insert if at == 0 => self.share_of_conflicts(sample, before, keys.len()),
