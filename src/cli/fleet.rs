@@ -10,7 +10,9 @@ use super::outcome::{Ending, Outcome};
 use super::progress::{STEPS, Show, Told};
 use super::{Context, Failure, output, settings, units};
 use crate::api::fleet::{self, End, Fleet, Hints, ModeRequest, Order, Request, Rows, Standing};
-use crate::db::cluster::{Cluster, Milestone, Report};
+use crate::api::inspect::doctor::shell::word;
+use crate::compat::Release;
+use crate::db::cluster::{Answer, Cluster, Milestone, Report};
 use crate::db::crdt::{environment, reader};
 use crate::job::error::Result;
 use crate::job::state::Mode;
@@ -30,7 +32,10 @@ const DESCRIBED_MAX: usize = 5;
 pub fn status(context: &Context) -> Result<Outcome, Failure> {
     let id = context.id()?;
     let fleet = fleet::look(&context.db, &id)?;
-    tell(&id, &fleet, judge(&fleet), &Hints::new(&id, &context.db, &fleet.flags), context)
+    // An earlier release did not look for nodes without an owned index.
+    let counts_outsiders = needs_all_at_once(&fleet) || !Release::Eleventh.is_selected();
+    let verdict = judge(&fleet, counts_outsiders);
+    tell(&id, &fleet, verdict, &Hints::new(&id, &context.db, &fleet.flags), context)
 }
 
 /// Runs a command that gives or amends an order.
@@ -51,7 +56,9 @@ pub fn order(args: &replicas::Order, context: &Context) -> Result<Outcome, Failu
         }
     } else {
         fleet::amend(&cluster, &id, |wanted| match &context.args.command {
-            Command::FleetDrop(args) => fleet::drop_node(wanted, &id, args.node.clone(), &hints),
+            Command::FleetDrop(args) => {
+                fleet::drop_node(&cluster, wanted, &id, args.node.clone(), &hints)
+            }
             _ => change_limits(&mut wanted.limits, &cluster, context),
         })?;
     }
@@ -98,19 +105,27 @@ fn request(id: &str, context: &Context) -> Result<Option<Request>, Failure> {
 /// The file that the argument names. An id stands for the file of the present order, if there is one.
 fn file_to_start(id: &str, context: &Context) -> Result<Migration, Failure> {
     let path = Path::new(context.name());
+    let retires = matches!(&context.args.command, Command::FleetStart(args) if args.retire);
     if context.name() != id || path.is_file() {
-        if matches!(&context.args.command, Command::FleetStart(args) if args.retire) {
+        if retires {
             let file = Migration::load(path)?;
             let refusal =
                 || Failure::refused(format!("{id}: --retire takes a SQL file that drops columns"));
             return file.script().is_some().then_some(file).ok_or_else(refusal);
         }
-        let migration = super::derive::translate_if_asked(context, Migration::load(path)?)?;
+        let file = Migration::load(path)?;
+        super::muted::check_drops_no_column(context, &file)?;
+        let migration = super::derive::translate_if_asked(context, file)?;
         fleet::check_is_derived(&migration)?;
         return Ok(migration);
     }
     match fleet::look(&context.db, id) {
         Ok(fleet) if fleet.order.wanted.retire.is_some() => {
+            if fleet.order.wanted.end == Some(End::Remove) && !retires {
+                return Err(Failure::refused(format!(
+                    "{id}: its retirement was removed; add --retire to empty the column permanently"
+                )));
+            }
             Ok(Migration::parse(&fleet.order.wanted.file, Path::new(id))?)
         }
         Ok(fleet) => Ok(fleet.order.wanted.migration(id)?),
@@ -179,8 +194,10 @@ fn wait(
                 matches!(fleet.standing(report), Standing::Failed(_))
                     && (report.answer.is_some() || began.elapsed() > STALE)
             };
-            if fleet.is_done() || fleet.reports.iter().any(has_failed) || context.is_cancelled() {
-                let verdict = judge(&fleet);
+            let lacks_node = needs_all_at_once(&fleet) && fleet.describe_outsider().is_some();
+            let has_ended = fleet.is_done() || lacks_node || fleet.reports.iter().any(has_failed);
+            if has_ended || context.is_cancelled() {
+                let verdict = judge(&fleet, lacks_node);
                 return Ok::<_, Failure>((fleet, verdict));
             }
             if ends_muted && fleet.list_awaited_columns().is_some() {
@@ -195,7 +212,16 @@ fn wait(
     })
 }
 
-fn judge(fleet: &Fleet) -> Conclusion {
+/// Whether the order allows no canary.
+fn needs_all_at_once(fleet: &Fleet) -> bool {
+    let wanted = &fleet.order.wanted;
+    wanted.retire.is_some() || !wanted.rolling.is_empty() && !fleet.is_done()
+}
+
+fn judge(fleet: &Fleet, counts_outsiders: bool) -> Conclusion {
+    if let Some(reason) = fleet.describe_outsider().filter(|_| counts_outsiders) {
+        return Conclusion { outcome: Outcome::Failed, reason: Some(reason), is_in_table: false };
+    }
     let failed = fleet.reports.iter().find_map(|report| match fleet.standing(report) {
         Standing::Failed(reason) => Some((report, reason)),
         _ => None,
@@ -306,8 +332,11 @@ fn tell(
     };
     let Order { wanted, stamp } = &fleet.order;
     let nodes: Vec<Value> = fleet.reports.iter().map(node).collect();
-    let about =
+    let mut about =
         json!({ "wanted": wanted, "order": stamp.order, "format": stamp.format, "nodes": nodes });
+    if !fleet.outside.is_empty() {
+        about["outside"] = json!(fleet.outside);
+    }
     context.tell(&Ending::new(id, outcome, reason.as_deref()), &about, || {
         let reason = reason.as_ref().filter(|_| !is_in_table);
         let mut lines: Vec<_> =
@@ -352,6 +381,12 @@ fn table(id: &str, fleet: &Fleet) -> String {
             if report.updated_at == 0 { String::new() } else { format!("{} %", report.percent) };
         let digest = fleet.rows(report).map(|rows| rows.to_string()).unwrap_or_default();
         let Report { node, phase, mode, mut says, .. } = report.clone();
+        let is_muted = report.answer.as_ref().is_some_and(Answer::is_muted);
+        let phase = match (is_muted, phase.is_empty()) {
+            (true, true) => "muted".to_owned(),
+            (true, false) => phase + ", muted",
+            (false, _) => phase,
+        };
         if report.format() == 1 {
             says = format!("(earlier release) {says}");
         }
@@ -416,6 +451,12 @@ fn next_for_agents(
 /// The command that helps now, and what it does.
 fn next(id: &str, fleet: &Fleet, outcome: Outcome, hints: &Hints) -> Option<(String, String)> {
     let wanted = &fleet.order.wanted;
+    if fleet.describe_outsider().is_some() && outcome != Outcome::InProgress {
+        let outside: Vec<&str> = fleet.outside.iter().map(|it| it.node.as_str()).collect();
+        let names = if outside.is_empty() { "NAMES".to_owned() } else { word(&outside.join(",")) };
+        let what = "adds the other nodes; `fleet drop` takes out a name that is wrong or gone";
+        return Some((hints.command("start", &["--nodes", &names]), what.to_owned()));
+    }
     if fleet.reports.iter().any(|report| matches!(fleet.standing(report), Standing::Failed(_))) {
         return Some((hints.repeat(wanted), "tries again, once the cause is corrected".to_owned()));
     }

@@ -26,6 +26,7 @@ mod load;
 mod log;
 mod many;
 mod modes;
+mod muted;
 mod name;
 mod objects;
 mod options;

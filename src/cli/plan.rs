@@ -135,6 +135,7 @@ fn online_indexes(plan: &Plan, options: &RunOptions) -> String {
 pub fn schema(context: &Context) -> Result<Outcome, Failure> {
     let migration = context.migration()?;
     let statements = plan::schema(&context.db, &migration)?;
+    super::muted::warn_of_unmuted(context, &migration)?;
     let objects = statements
         .iter()
         .map(|one| json!({ "table": one.table, "sql": one.sql, "exists": one.exists }));

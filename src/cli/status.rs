@@ -5,6 +5,7 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use super::args::control;
+use super::muted::Muted;
 use super::outcome::{Ending, Outcome, list};
 use super::shrink::steer::Standing;
 use super::{Context, Failure, ensure, output, settings, units};
@@ -29,7 +30,11 @@ pub fn run(args: &control::Status, context: &Context) -> Result<Outcome, Failure
     loop {
         let mut all = reader.read(id.as_deref())?;
         let not_started = select(&mut all, context)?;
+        let muted = Muted::list(context, id.as_deref())?;
         if let (Some(id), true) = (&id, all.is_empty()) {
+            for one in &muted {
+                log::warn!("{}", one.line().trim());
+            }
             return Err(context.unknown(id));
         }
         let (outcome, reason) = summary(&all, &not_started);
@@ -55,9 +60,10 @@ pub fn run(args: &control::Status, context: &Context) -> Result<Outcome, Failure
             })
             .collect::<Result<Vec<_>, Failure>>()?;
         let shrink = Standing::read(&context.db);
-        let about = Statuses { migrations: &all, not_started: &not_started, shrink };
+        let about = Statuses { migrations: &all, not_started: &not_started, shrink, muted };
         let ended = context.tell(&ending, &about, || {
             let text = render(&all, context)
+                + &about.muted.iter().map(Muted::line).collect::<String>()
                 + &about.shrink.as_ref().map(Standing::line).unwrap_or_default();
             match not_started[..] {
                 [] => text,
@@ -109,6 +115,8 @@ struct Statuses<'s> {
     not_started: &'s [&'s str],
     #[serde(skip_serializing_if = "Option::is_none")]
     shrink: Option<Standing>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    muted: Vec<Muted>,
 }
 
 /// For a folder or several files, keeps only their migrations, in their order. Returns the ids that

@@ -10,8 +10,9 @@
 mod hints;
 pub(crate) mod mute;
 mod orders;
+pub(crate) mod outside;
 mod requests;
-mod retirement;
+pub(crate) mod retirement;
 mod says;
 mod service;
 mod summary;

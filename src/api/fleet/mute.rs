@@ -14,13 +14,16 @@ use std::fmt;
 use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 
-use super::orders::new_id;
-use crate::db::crdt::crsqlite::CrTable;
+use super::orders::{Order, new_id};
+use super::retirement::has_begun_here;
 use crate::db::crdt::crsqlite::column::declared_column;
+use crate::db::crdt::crsqlite::{CrTable, misfit};
+use crate::db::crdt::environment;
 use crate::db::quote::{ident, text};
 use crate::db::{Affinity, Column, Datum, DbError, Table, default_value, spelled_column};
+use crate::job::error::RunError;
 use crate::job::track::{self, Triggers};
-use crate::migration::{Change, Migration};
+use crate::migration::{Change, Migration, Strategy};
 
 /// How the names of all these triggers begin. No state table knows them, so `forget` leaves them.
 pub(crate) const PREFIX: &str = "_dotfill_mute_";
@@ -43,7 +46,7 @@ impl ColumnName {
         Ok(spelled_column(conn, &self.table, &self.column)?.is_some())
     }
 
-    pub(super) fn is(&self, table: &str, column: &str) -> bool {
+    pub(crate) fn is(&self, table: &str, column: &str) -> bool {
         self.table.eq_ignore_ascii_case(table) && self.column.eq_ignore_ascii_case(column)
     }
 
@@ -57,7 +60,10 @@ impl ColumnName {
         migration.changes.iter().enumerate().find_map(|(at, change)| match change {
             Change::Column(it) if self.is(&it.table, &it.column) => {
                 let constraints = migration.column_constraints(at);
-                declared_column(&format!("{} {}{constraints}", ident(&it.column), it.type_name))
+                let sql = format!("{} {}{constraints}", ident(&it.column), it.type_name);
+                let mut column = declared_column(&sql)?;
+                column.generated |= !it.writable || it.strategy == Strategy::Generated;
+                Some(column)
             }
             _ => None,
         })
@@ -121,6 +127,10 @@ pub(super) fn add_triggers(
     triggers.add(&format!("{n}_update"), &update, &on, &[IS_LOCAL], &refusal);
 
     let present = table.column(&name.column);
+    // Its value is no user's, and it makes no record.
+    if present.or(declared).is_some_and(|column| column.generated) {
+        return;
+    }
     let default = default_of(table, present.or(declared));
     let (event, has_value) = match present {
         Some(_) => ("BEFORE INSERT", format!("NEW.{column} COLLATE BINARY IS NOT {default}")),
@@ -156,6 +166,27 @@ fn has_value_once_added(table: &Table, column: &str, default: &Datum) -> String 
 /// Whether the order `id` mutes anything on this node.
 pub(crate) fn is_muting(conn: &Connection, id: &str) -> Result<bool, DbError> {
     Ok(!track::names(conn, &prefix(id))?.is_empty())
+}
+
+/// The columns that this node mutes until other nodes are ready, each with the id of its order.
+pub(crate) fn list_muted(conn: &Connection) -> Result<Vec<(String, ColumnName)>, DbError> {
+    let mut muted = Vec::new();
+    for (id, Order { wanted, .. }) in Order::list_readable(conn)? {
+        if is_muting(conn, &id)? && !has_begun_here(conn, &id)? {
+            let columns = wanted.retire.map_or(wanted.rolling, |retirement| retirement.columns);
+            muted.extend(columns.into_iter().map(|column| (id.clone(), column)));
+        }
+    }
+    Ok(muted)
+}
+
+/// Refuses the order `id` if cr-sqlite may keep records where the triggers and the sweep miss them.
+pub(super) fn check_layout(conn: &Connection, id: &str) -> Result<(), RunError> {
+    misfit(conn, &environment(conn)?)?.map_or(Ok(()), |problem| {
+        let problem =
+            format!("the tables of cr-sqlite are neither those of 0.16 nor of 0.17: {problem}");
+        Err(RunError::refused(id, problem, "use a release of dotfill that knows this version"))
+    })
 }
 
 /// Whether the triggers of the order `id` are exactly the `wanted` ones.

@@ -7,10 +7,10 @@ use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 
 use super::mute::ColumnName;
-use super::retirement::{LIMITS, Retirement};
+use super::retirement::{Derivation, LIMITS, Retirement};
 use crate::api::inspect::doctor::shell::word;
 use crate::db::cluster::{Cadence, Cluster, FORMAT, Stamp};
-use crate::db::{DbError, has_table, quote};
+use crate::db::{DbError, has_table};
 use crate::job::error::{Result, RunError};
 use crate::job::settings::asker;
 use crate::job::state::{Mode, ObjectKey};
@@ -51,6 +51,10 @@ pub struct Wanted {
     /// Present if the file's drops are carried out as a retirement. Earlier releases refuse it too.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retire: Option<Retirement>,
+    /// What was derived from the retired columns. Release 2027-01.3, which would empty them without
+    /// an agreement, refuses this key; its own orders lack it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub derivations: Option<Vec<Derivation>>,
     /// The node that publishes the closed migration. Earlier releases refuse this key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub publisher: Option<String>,
@@ -170,21 +174,7 @@ impl Order {
         let text = serde_json::to_string(&stamped).map_err(|error| {
             RunError::refused(id, error.to_string(), "name another file with --export")
         })?;
-        let Some(Retirement { ends, .. }) = &self.wanted.retire else {
-            return Ok(cluster.order(id, &text)?);
-        };
-        // Only the first write ends those orders, because their ids may be used again.
-        let is_first =
-            Self::read(&cluster.reader()?, id)?.is_none_or(|it| it.wanted.retire.is_none());
-        let (id, text) = (quote::text(id), quote::text(&text));
-        let ends = quote::list(ends.iter().filter(|_| is_first).map(|end| quote::text(end)));
-        Ok(cluster.write(&[
-            format!(
-                "INSERT INTO dotfill_migrations (id, wanted) VALUES ({id}, {text}) \
-                 ON CONFLICT (id) DO UPDATE SET wanted = excluded.wanted"
-            ),
-            format!("DELETE FROM dotfill_migrations WHERE id IN ({ends})"),
-        ])?)
+        Ok(cluster.order(id, &text)?)
     }
 
     /// Replaces the migration's order, and fails if another operator's order wins at the same moment.

@@ -12,6 +12,7 @@ use std::sync::atomic::AtomicBool;
 pub use self::modes::ModeRequest;
 use super::hints::Hints;
 use super::orders::{End, Order, REMOVED, Wanted, new_id, not_started};
+use super::outside;
 use super::view::{Fleet, Standing};
 use crate::db::cluster::{Cluster, Report};
 use crate::job::error::{Result, RunError};
@@ -72,8 +73,11 @@ pub fn give(
                 None => wanted,
             }
         }
+        Request::Remove if before.wanted.retire.is_some() && !judge.has_begun_to_retire()? => {
+            Wanted { end: Some(End::Remove), ..before.wanted.clone() }
+        }
         _ if before.wanted.retire.is_some() => judge.refuse(
-            "it retires a column, which is permanent",
+            "it retires a column, which is permanent once a node has begun",
             "leave the order as it is: new and restored nodes need it",
         )?,
         Request::Mode(request) => judge.mode(request)?,
@@ -101,12 +105,20 @@ pub fn give(
 }
 
 /// Stops waiting for a node.
-pub fn drop_node(wanted: &mut Wanted, id: &str, node: String, hints: &Hints) -> Result<()> {
+pub fn drop_node(
+    cluster: &Cluster,
+    wanted: &mut Wanted,
+    id: &str,
+    node: String,
+    hints: &Hints,
+) -> Result<()> {
     if wanted.nodes == [node.as_str()] {
         let remedy = format!("`{}` adds others", hints.command("start", &["--nodes", "NAMES"]));
         return Err(RunError::refused(id, format!("{node} is its last node"), remedy));
     }
-    if !wanted.nodes.contains(&node) && !wanted.dropped.contains(&node) {
+    let outside = outside::filter_reports(&Report::all(&cluster.reader()?, id)?, wanted);
+    let known = outside.iter().map(|report| &report.node);
+    if !known.chain(&wanted.nodes).chain(&wanted.dropped).any(|one| *one == node) {
         let remedy = format!("its nodes are {}", wanted.nodes.join(", "));
         return Err(RunError::refused(id, format!("it has no node {node}"), remedy));
     }
@@ -154,7 +166,7 @@ impl Judge<'_> {
                 .refuse("--nodes has an empty name", "separate the names with single commas");
         }
         let before = self.wanted();
-        let mut wanted = if before.end == Some(End::Remove) {
+        let mut wanted = if before.end == Some(End::Remove) && !self.has_begun_to_retire()? {
             self.check_is_removed(&nodes)?;
             Wanted { dropped: before.dropped.clone(), ..Wanted::default() }
         } else {

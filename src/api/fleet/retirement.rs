@@ -3,32 +3,39 @@
 //! A drop is not safe there: a node that is restored from an older backup sends the column with
 //! every insert, and agents without the column could never merge those versions.
 //!
-//! # Definitions
-//! The *mark* of a column is a row of `crsql_master` with a key number. It is the checkpoint of the
-//! sweep, and is absent when nothing is left.
-//!
 //! # Invariants
-//! - The column is muted ([`mute`]) before its sweep begins, and stays so.
-//! - Every clock row of the column has at least the mark's number. Triggers lower the mark when a
-//!   node that is not muted yet sends the column, and when a row gets another key.
-//! - A batch makes no record, and a row keeps its last one. Nodes therefore need no agreement.
+//! - No node begins before all have agreed (`service/retiring.rs`).
+//! - The column is muted ([`mute`]) before its [`Sweep`] begins, and stays so.
+//! - A row keeps its cell while a column that was derived from it lacks its value.
+
+mod derivation;
+mod sweep;
 
 use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 
+pub use self::derivation::Derivation;
+pub(super) use self::sweep::Sweep;
 use super::mute::{self, ColumnName, keeps_a_record};
-use super::orders::Order;
+use super::orders::{End, Order};
+use crate::db::cluster::Report;
 use crate::db::crdt::corrosion::schema::is_agents_table;
 use crate::db::crdt::crsqlite::CrTable;
-use crate::db::crdt::crsqlite::follow::{delete_records_sql, keep_last_records_sql};
-use crate::db::quote::{ident, text};
+use crate::db::quote::ident;
 use crate::db::schema::Objects;
-use crate::db::{self, DbError, Doing, Sql, Table};
-use crate::job::track::Triggers;
-use crate::migration::{Change, Migration};
+use crate::db::{self, DbError, Doing, Table};
+use crate::job::error::RunError;
+use crate::job::state::{ChangeRow, Phase};
+use crate::job::track::{self, Triggers};
+use crate::migration::{Change, Migration, SetSource};
+use crate::script::why_column_is_needed;
 use crate::text::tokens::Tokens;
 
-const WHAT: &str = "empty a retired column";
+/// The phase that a node reports once its columns are empty.
+pub(super) const RETIRED: &str = "retired";
+
+/// How the name of a trigger ends that a column has only from the beginning of its sweep.
+const MERGE: &str = "_merge";
 
 /// The limits that a sweep follows.
 pub(super) const LIMITS: [&str; 4] = ["paused", "rows-per-second", "hold-ms", "batch-rows-max"];
@@ -37,14 +44,56 @@ pub(super) const LIMITS: [&str; 4] = ["paused", "rows-per-second", "hold-ms", "b
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retirement {
     pub columns: Vec<ColumnName>,
-    /// The published migrations that used them. Their orders are deleted, and nodes forget them.
+    /// The published migrations that used them. When it begins, their orders are deleted, and nodes
+    /// forget them.
     pub ends: Vec<String>,
+}
+
+/// The retirements that are not being removed, with their ids and derivations.
+pub(super) fn list_retirements(
+    conn: &Connection,
+) -> Result<Vec<(String, Retirement, Vec<Derivation>)>, DbError> {
+    let orders = Order::list_readable(conn)?.into_iter();
+    let standing = orders.filter(|(_, order)| order.wanted.end != Some(End::Remove));
+    let parts = |(id, Order { wanted, .. })| {
+        Some((id, wanted.retire?, wanted.derivations.unwrap_or_default()))
+    };
+    Ok(standing.filter_map(parts).collect())
 }
 
 /// The columns that the orders of this database retire.
 pub(super) fn list_retired(conn: &Connection) -> Result<Vec<ColumnName>, DbError> {
-    let orders = Order::list_readable(conn)?.into_iter();
-    Ok(orders.filter_map(|(_, order)| order.wanted.retire).flat_map(|it| it.columns).collect())
+    Ok(list_retirements(conn)?.into_iter().flat_map(|(_, it, _)| it.columns).collect())
+}
+
+/// Whether this node has begun to empty the columns of the retirement `id`.
+pub(super) fn has_begun_here(conn: &Connection, id: &str) -> Result<bool, DbError> {
+    Ok(track::names(conn, &mute::prefix(id))?.iter().any(|name| name.ends_with(MERGE)))
+}
+
+/// Whether a node reports that. Release 2027-01.3 reported only the end.
+pub(super) fn has_begun(report: &Report) -> bool {
+    let retiring = report.answer.as_ref().and_then(|answer| answer.retiring.as_ref());
+    report.phase == RETIRED || retiring.is_some_and(|it| it.begun)
+}
+
+/// Whether this node or another one has begun.
+pub(super) fn has_begun_anywhere(conn: &Connection, id: &str) -> Result<bool, DbError> {
+    Ok(has_begun_here(conn, id)? || Report::all(conn, id)?.iter().any(has_begun))
+}
+
+pub(super) fn has_agreed(report: &Report) -> bool {
+    report.answer.as_ref().and_then(|answer| answer.retiring.as_ref()).is_some_and(|it| it.agreed)
+}
+
+/// The refusal of migration `id`, which uses a `column` of the retirement `other`.
+pub(super) fn refuse_use(id: &str, column: &ColumnName, other: &str, has_begun: bool) -> RunError {
+    if has_begun {
+        let problem = format!("column {column} is retired by {other}, and empty");
+        return RunError::refused(id, problem, "use another column");
+    }
+    let remedy = format!("use another column, or first `dotfill fleet remove {other} --db FILE`");
+    RunError::refused(id, format!("column {column} is being retired by {other}"), remedy)
 }
 
 /// Whether `sql` may refer to `name`.
@@ -54,19 +103,22 @@ fn mentions(sql: &str, name: &str) -> bool {
 }
 
 impl ColumnName {
-    /// Whether `migration` derives this column, or derives another one from it.
+    /// Whether `migration` derives this column, or derives another one or a set from it.
     pub(super) fn is_used_by(&self, migration: &Migration) -> bool {
-        migration.changes.iter().any(|change| {
-            let Change::Column(it) = change else { return false };
-            let mut expressions = it.value.iter().chain(&it.filter);
-            self.is(&it.table, &it.column)
-                || self.table.eq_ignore_ascii_case(&it.table)
-                    && expressions.any(|sql| mentions(sql, &self.column))
+        migration.changes.iter().any(|change| match change {
+            Change::Column(it) => self.is(&it.table, &it.column) || Derivation::of(it).reads(self),
+            Change::OrSet(set) => match &set.source {
+                SetSource::Column { column, .. } => self.is(&set.table, column),
+                SetSource::Table { table, element, key } => {
+                    key.iter().flatten().chain([element]).any(|column| self.is(table, column))
+                }
+            },
+            _ => false,
         })
     }
 
-    /// Why the schema does not allow retiring this column along with all those that are `retired`.
-    pub(super) fn why_kept(
+    /// Why the schema does not allow muting this column along with all those that are `retired`.
+    pub(super) fn why_not_muted(
         &self,
         conn: &Connection,
         retired: &[ColumnName],
@@ -93,10 +145,12 @@ impl ColumnName {
         if column.and_then(|column| mute::constant_default(&table, column)).is_none() {
             return Ok(Some("it is generated, or its default is not a constant".into()));
         }
-        if !keeps_a_record(&table, retired) {
-            return Ok(Some("its table needs one column whose record carries an insert".into()));
-        }
+        let why = "its table needs one column whose record carries an insert";
+        Ok((!keeps_a_record(&table, retired)).then(|| why.to_owned()))
+    }
 
+    /// Names an index, a view or a trigger that would see the emptied cells.
+    pub(super) fn why_named(&self, conn: &Connection) -> Result<Option<String>, DbError> {
         let objects = Objects::of(conn).kinds(&["index", "view", "trigger"]);
         let user = objects.not_prefixed(mute::PREFIX).all()?.into_iter().find(|object| {
             let sql = object.definition();
@@ -108,71 +162,26 @@ impl ColumnName {
         Ok(user.map(|it| format!("{} {} names it, and has to go first", it.kind, it.name)))
     }
 
-    fn mark(&self) -> String {
-        let key = format!("dotfill.retired.{}.{}", ident(&self.table), ident(&self.column));
-        text(&key.to_ascii_lowercase())
-    }
-
-    /// The statement that has the sweep visit the keys from `number` on.
-    fn lower_mark(&self, number: &str) -> String {
-        format!(
-            "INSERT INTO crsql_master VALUES ({}, {number}) \
-             ON CONFLICT (key) DO UPDATE SET value = min(value, excluded.value)",
-            self.mark()
-        )
-    }
-
-    fn read_mark(&self, conn: &Connection) -> Result<Option<i64>, DbError> {
-        let sql = format!("SELECT value FROM crsql_master WHERE key = {}", self.mark());
-        conn.first(WHAT, &sql, [], |row| row.get(0))
-    }
-
-    /// Has the sweep visit every row. Call it in the transaction that creates the triggers.
-    pub(super) fn begin_sweep(&self, conn: &Connection) -> Result<(), DbError> {
-        conn.run(WHAT, &self.lower_mark("0"), []).map(drop)
-    }
-
-    /// Empties the next `rows` rows, and returns whether any may be left. The caller holds a write
-    /// transaction, on a connection that fires no trigger.
-    pub(super) fn sweep(
-        &self,
-        conn: &Connection,
-        table: &Table,
-        rows: u64,
-    ) -> Result<bool, DbError> {
-        let Some(first) = self.read_mark(conn)? else { return Ok(false) };
-        let pks = CrTable::named(&table.name).pks;
-        let after = format!(
-            "SELECT __crsql_key FROM {pks} WHERE __crsql_key >= ?1 ORDER BY 1 LIMIT 1 OFFSET ?2"
-        );
-        let next: Option<i64> = conn.first(WHAT, &after, (first, rows), |row| row.get(0))?;
-
-        let (on, column) = (table.sql(), ident(&self.column));
-        let default = mute::default_of(table, table.column(&self.column));
-        for sql in [
-            format!("{} AND own.key", keep_last_records_sql(&table.name, &self.column)),
-            format!("{} AND key", delete_records_sql(&table.name, &self.column)),
-            format!(
-                "UPDATE {on} SET {column} = {default} FROM {pks} WHERE {} \
-                 AND {on}.{column} COLLATE BINARY IS NOT {default} AND {pks}.__crsql_key",
-                table.has_key_of(&on, &table.keys_of(&format!("+{pks}")))
-            ),
-        ] {
-            let last = next.map_or(i64::MAX, |next| next - 1);
-            conn.run(WHAT, &format!("{sql} BETWEEN ?1 AND ?2"), (first, last))?;
-        }
-
-        conn.run(WHAT, &format!("DELETE FROM crsql_master WHERE key = {}", self.mark()), [])?;
-        if let Some(next) = next {
-            conn.run(WHAT, &self.lower_mark("?1"), [next])?;
-        }
-        Ok(next.is_some())
+    /// Names an open migration of this database that reads or writes the column.
+    fn why_followed(&self, conn: &Connection) -> Result<Option<String>, DbError> {
+        let open = ChangeRow::all_columns(conn)?.into_iter().find(|change| {
+            change.phase != Phase::Closed
+                && (self.is(&change.table, &change.column)
+                    || change.reads.iter().any(|source| source.is(&self.table, &self.column)))
+        });
+        Ok(open.map(|ChangeRow { migration, .. }| {
+            format!("migration {migration} uses it, and is not closed; first end that migration")
+        }))
     }
 }
 
 impl Retirement {
+    pub(super) fn is_used_by(&self, migration: &Migration) -> bool {
+        self.columns.iter().any(|column| column.is_used_by(migration))
+    }
+
     /// The columns that this node has. A new node may have left them out of its schema files.
-    pub(super) fn list_present(&self, conn: &Connection) -> Result<Vec<&ColumnName>, DbError> {
+    fn list_present(&self, conn: &Connection) -> Result<Vec<&ColumnName>, DbError> {
         let mut present = Vec::new();
         for column in &self.columns {
             present.extend(column.exists(conn)?.then_some(column));
@@ -180,34 +189,168 @@ impl Retirement {
         Ok(present)
     }
 
-    /// The triggers of the order `id`.
-    pub(super) fn triggers(&self, conn: &Connection, id: &str) -> Result<Triggers, DbError> {
+    /// The ids that it ends. A later order that does not use the columns may have taken one.
+    pub(super) fn list_ended(&self, conn: &Connection) -> Result<Vec<String>, DbError> {
+        let mut ended = self.ends.clone();
+        for (id, Order { wanted, .. }) in Order::list_readable(conn)? {
+            if !wanted.migration(&id).is_ok_and(|file| self.is_used_by(&file)) {
+                ended.retain(|end| *end != id);
+            }
+        }
+        Ok(ended)
+    }
+
+    /// The first reason that `why` gives for a column.
+    fn find_reason(
+        &self,
+        conn: &Connection,
+        why: impl Fn(&ColumnName) -> Result<Option<String>, DbError>,
+    ) -> Result<Option<String>, DbError> {
+        for column in self.list_present(conn)? {
+            if let Some(why) = why(column)? {
+                return Ok(Some(format!("column {column} is kept here: {why}")));
+            }
+        }
+        Ok(None)
+    }
+
+    pub(super) fn why_not_muted(&self, conn: &Connection) -> Result<Option<String>, DbError> {
+        let retired = list_retired(conn)?;
+        self.find_reason(conn, |column| column.why_not_muted(conn, &retired))
+    }
+
+    pub(super) fn why_followed(&self, conn: &Connection) -> Result<Option<String>, DbError> {
+        self.find_reason(conn, |column| column.why_followed(conn))
+    }
+
+    /// Why this database does not allow emptying the columns. It reads no rows.
+    pub(super) fn why_in_use(&self, conn: &Connection) -> Result<Option<String>, DbError> {
+        let named = self.find_reason(conn, |column| column.why_named(conn))?;
+        Ok(self.why_followed(conn)?.or(self.why_not_muted(conn)?).or(named))
+    }
+
+    /// As [`Self::why_in_use`], and also an order that was given at the same time.
+    pub(super) fn why_not_ready(&self, conn: &Connection) -> Result<Option<String>, DbError> {
+        for (id, Order { wanted, .. }) in Order::list_readable(conn)? {
+            let is_over = wanted.end == Some(End::Remove)
+                || wanted.end == Some(End::Close) && self.ends.contains(&id);
+            if !is_over && wanted.migration(&id).is_ok_and(|file| self.is_used_by(&file)) {
+                return Ok(Some(format!(
+                    "the column is kept here: the order of {id} uses it; take back one of the two \
+                     orders with `fleet remove`"
+                )));
+            }
+        }
+        self.why_in_use(conn)
+    }
+
+    /// As [`Self::why_not_ready`], and also a row that still needs its cell.
+    pub(super) fn why_not_agreed(
+        &self,
+        conn: &Connection,
+        derivations: &[Derivation],
+    ) -> Result<Option<String>, DbError> {
+        if let Some(why) = self.why_not_ready(conn)? {
+            return Ok(Some(why));
+        }
+        if let Some(why) = self.why_rows_need_it(conn, derivations)? {
+            return Ok(Some(why));
+        }
+        self.find_reason(conn, |it| why_column_is_needed(conn, &it.table, &it.column))
+    }
+
+    /// Reads every row, and describes those that lack a value which was derived from the columns.
+    pub(super) fn why_rows_need_it(
+        &self,
+        conn: &Connection,
+        derivations: &[Derivation],
+    ) -> Result<Option<String>, DbError> {
+        let sweeps = self.list_sweeps(conn, derivations)?;
+        sweeps.iter().find_map(|sweep| sweep.why_needed(conn).transpose()).transpose()
+    }
+
+    /// Describes the rows that the sweeps have kept.
+    pub(crate) fn why_rows_were_kept(
+        &self,
+        conn: &Connection,
+        derivations: &[Derivation],
+    ) -> Result<Option<String>, DbError> {
+        let sweeps = self.list_sweeps(conn, derivations)?;
+        sweeps.iter().find_map(|sweep| sweep.why_kept(conn).transpose()).transpose()
+    }
+
+    pub(super) fn list_sweeps(
+        &self,
+        conn: &Connection,
+        derivations: &[Derivation],
+    ) -> Result<Vec<Sweep>, DbError> {
+        let sweeps = Sweep::list(conn, &self.list_present(conn)?)?.into_iter();
+        sweeps.map(|sweep| sweep.guarded(conn, derivations)).collect()
+    }
+
+    /// The triggers of the order `id` until it begins.
+    pub(super) fn muting_triggers(&self, conn: &Connection, id: &str) -> Result<Triggers, DbError> {
         let mut triggers = Triggers::new(mute::prefix(id));
         for (n, name) in self.list_present(conn)?.into_iter().enumerate() {
             let table = Table::read(conn, &name.table)?;
             let why = format!("is retired by {id}, and cannot be written");
             mute::add_triggers(&mut triggers, n, (&table, name), None, &why);
+        }
+        Ok(triggers)
+    }
 
-            let clock = CrTable::named(&table.name).clock;
+    /// Its triggers from then on.
+    pub(super) fn triggers(&self, conn: &Connection, id: &str) -> Result<Triggers, DbError> {
+        let mut triggers = self.muting_triggers(conn, id)?;
+        for (n, name) in self.list_present(conn)?.into_iter().enumerate() {
+            let clock = CrTable::named(&Table::read(conn, &name.table)?.name).clock;
             let (is_own, lower) = (name.is_new_clock_row(), name.lower_mark("NEW.key") + ";\n");
             let stays = format!("NOT ({})", mute::IS_LOCAL_RECORD);
-            triggers.add(&format!("{n}_merge"), "AFTER INSERT", &clock, &[&is_own, &stays], &lower);
+            triggers.add(
+                &format!("{n}{MERGE}"),
+                "AFTER INSERT",
+                &clock,
+                &[&is_own, &stays],
+                &lower,
+            );
             triggers.add(&format!("{n}_move"), "AFTER UPDATE OF key", &clock, &[&is_own], &lower);
         }
         Ok(triggers)
     }
 
-    /// Whether this node has muted and emptied every column.
-    pub(crate) fn is_complete(&self, conn: &Connection, id: &str) -> Result<bool, DbError> {
+    /// Creates those triggers, and has the sweeps visit every row. The caller holds a write transaction.
+    pub(super) fn begin(&self, conn: &Connection, id: &str) -> Result<(), DbError> {
+        mute::replace(conn, id, &self.triggers(conn, id)?)?;
+        Sweep::list(conn, &self.list_present(conn)?)?.iter().try_for_each(|it| it.begin(conn))
+    }
+
+    /// Whether this node has muted the columns, and visited every row.
+    pub(crate) fn is_swept(&self, conn: &Connection, id: &str) -> Result<bool, DbError> {
         // The triggers and the first mark are committed together, so they are read in this order.
-        if !mute::is_current(conn, id, &self.triggers(conn, id)?)? {
-            return Ok(false);
-        }
-        for column in self.list_present(conn)? {
-            if column.read_mark(conn)?.is_some() {
-                return Ok(false);
+        Ok(mute::is_current(conn, id, &self.triggers(conn, id)?)?
+            && !self.any_sweep(conn, Sweep::has_marks)?)
+    }
+
+    /// Read it after [`Self::is_swept`], because the last batch may keep a row.
+    pub(super) fn has_kept_rows(&self, conn: &Connection) -> Result<bool, DbError> {
+        self.any_sweep(conn, Sweep::has_kept)
+    }
+
+    /// Whether this node has none of the columns.
+    pub(super) fn is_absent(&self, conn: &Connection) -> Result<bool, DbError> {
+        Ok(self.list_present(conn)?.is_empty())
+    }
+
+    fn any_sweep(
+        &self,
+        conn: &Connection,
+        holds: fn(&Sweep, &Connection) -> Result<bool, DbError>,
+    ) -> Result<bool, DbError> {
+        for sweep in Sweep::list(conn, &self.list_present(conn)?)? {
+            if holds(&sweep, conn)? {
+                return Ok(true);
             }
         }
-        Ok(true)
+        Ok(false)
     }
 }

@@ -5,6 +5,7 @@ use std::path::Path;
 use rusqlite::Connection;
 
 use super::orders::{End, Order, REMOVED, later_release, not_started};
+use super::outside;
 use super::says::{Topic, refusing};
 use crate::db::cluster::{Answer, FORMAT, Report};
 use crate::db::{self, Access};
@@ -58,6 +59,10 @@ pub struct Fleet {
     pub order: Order,
     /// The last report of each node; one that has never reported has no phase.
     pub reports: Vec<Report>,
+    /// The reports of nodes that the order needs, but does not name.
+    pub outside: Vec<Report>,
+    /// The addresses of such nodes, whether or not they have a service.
+    pub unnamed: Vec<String>,
     /// The flags that an order needs on this node, according to its service.
     pub flags: String,
 }
@@ -75,6 +80,7 @@ impl Fleet {
         let own_site = site(conn, id)?.0;
         let own = known.iter().find(|report| Some(&report.site) == own_site.as_ref());
         let flags = own.and_then(|report| Some(report.answer.as_ref()?.flags.clone()));
+        let outside = outside::filter_reports(&known, &order.wanted);
         let mut reports = Vec::new();
         for mut report in Report::of_nodes(known, order.wanted.nodes.clone()) {
             match report.format() {
@@ -95,7 +101,8 @@ impl Fleet {
             }
             reports.push(report);
         }
-        Ok(Self { order, reports, flags: flags.unwrap_or_default() })
+        let unnamed = outside::list_unnamed(conn, id, &order.wanted, &reports)?;
+        Ok(Self { order, reports, outside, unnamed, flags: flags.unwrap_or_default() })
     }
 
     /// The mode that a node has acknowledged.
@@ -106,6 +113,16 @@ impl Fleet {
     /// Whether every node has carried out the order.
     pub fn is_done(&self) -> bool {
         self.reports.iter().all(|report| self.standing(report) == Standing::Done)
+    }
+
+    /// Describes a node that the order needs, but does not name.
+    pub fn describe_outsider(&self) -> Option<String> {
+        if let Some(Report { node, says, .. }) = self.outside.first() {
+            return Some(format!("node {node} is outside the order: {says}"));
+        }
+        let unnamed: Vec<&str> = self.unnamed.iter().map(String::as_str).collect();
+        (!unnamed.is_empty())
+            .then(|| format!("the order needs every node, but lacks {}", name_some(&unnamed)))
     }
 
     /// The columns that some agents have yet to add, once no node would send them too early.

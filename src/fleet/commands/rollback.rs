@@ -8,6 +8,7 @@ use crate::job::Job;
 use crate::job::error::{Result, RunError};
 use crate::job::report::Cleared;
 use crate::job::state::{self, AppliedRow, ChangeRow, MigrationRow, Phase, ShippedRow};
+use crate::migration::Change;
 use crate::replica::epoch;
 
 /// Removes a migration, by its id, from the history table of the user's migration tool.
@@ -22,6 +23,12 @@ pub fn roll_back(
     let id = job.id();
     match job.phase()? {
         Some(Phase::RolledBack) => return Ok(()),
+        // No schema file has an owned index, so nothing else would drop it.
+        Some(Phase::Closed)
+            if (0..job.resolved.len()).all(|position| {
+                matches!(job.migration.changes[position], Change::Index(_))
+                    && job.migration.owns_index(position)
+            }) => {}
         Some(Phase::Closed)
             if job.resolved.iter().all(|change| matches!(change, ResolvedChange::Index(_))) =>
         {

@@ -21,7 +21,7 @@ use crate::db::crdt::crsqlite::CrTable;
 use crate::db::crdt::crsqlite::publication::{Publication, Survey};
 use crate::db::crdt::environment;
 use crate::db::keys::has_row_key;
-use crate::db::{DbError, Table, clock, definition, expr, has_table, marker, spelled_column};
+use crate::db::{DbError, Table, definition, has_table, marker, spelled_column};
 use crate::migration::{Change, Migration};
 
 const PUBLISHING: &str = "publishing";
@@ -69,12 +69,9 @@ pub fn of_change(conn: &Connection, change: &ChangeRow) -> Result<Publication, D
     // A text that does not parse was stored by a later release.
     let changes = Migration::parse(&text, Path::new(id)).map(|it| it.changes).unwrap_or_default();
     let Some(Change::Column(column)) = changes.get(change.position) else { return Ok(publication) };
-    let compile = |sql: &str| {
-        expr::judge(&publication.table, &change.column, sql).is_ok().then(|| clock::guarded(sql))
-    };
-    let value = column.value.as_deref().and_then(compile);
-    let filter = column.filter.as_deref().map_or_else(|| Some("1".to_owned()), compile);
-    if let Some((value, mut filter)) = value.zip(filter) {
+    if let Some((value, mut filter)) =
+        publication.compile(column.value.as_deref(), column.filter.as_deref())
+    {
         let refused = state::side_table("refused", change.n);
         if has_table(conn, &refused)? {
             let is_row = has_row_key(&refused, &publication.table);

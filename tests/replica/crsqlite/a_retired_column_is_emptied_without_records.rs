@@ -7,18 +7,18 @@ use crate::crsqlite::a_rolling_add_sends_nothing_early::{doctor, of_corrosion, r
 use crate::crsqlite::fleet::{COLUMN, SCHEMA, Scene, Service};
 
 /// The values and the clock rows of `app`.
-const LEFT: &str = "SELECT (SELECT count(app) FROM machines) || ' ' || count(*) \
+pub const LEFT: &str = "SELECT (SELECT count(app) FROM machines) || ' ' || count(*) \
                     FROM machines__crsql_clock WHERE col_name = 'app'";
 const ROWS: &str = "SELECT count(*) || ' ' || total(id) || ' ' || count(owner) FROM machines";
 
-fn retire(scene: &Scene, sql: &str, more: &[&str]) -> Output {
+pub fn retire(scene: &Scene, sql: &str, more: &[&str]) -> Output {
     let file = scene.folder.path().join("drop.sql");
     std::fs::write(&file, sql).unwrap();
     let words = ["start", file.to_str().unwrap(), "--nodes", "a,b", "--retire"];
     scene.command(0, &[&words, more].concat())
 }
 
-const DROP: &str = "ALTER TABLE machines DROP COLUMN APP;";
+pub const DROP: &str = "ALTER TABLE machines DROP COLUMN APP;";
 
 /// The records of `machines` that carry another column than `app`.
 fn other_records(node: &Replica) -> Vec<String> {
@@ -47,11 +47,11 @@ fn every_row_still_reaches_a_new_node_and_late_records_are_emptied() {
 
     drop(service_b);
     retire(&scene, DROP, &["--no-wait"]).expect_code(0);
+    scene.order(0, &["drop", "drop", "b"]);
     let is_empty = |node: &Replica| node.value::<String>(LEFT, []) == "0 0";
     scene.until("a empties", || is_empty(a));
     assert_eq!(other_records(a), before);
     doctor(b).expect_words(&["yet to mute"]);
-    scene.status(0, "drop").expect_code(5);
 
     // The node that is not muted yet writes behind the sweep.
     b.run("UPDATE machines SET app = 'late' WHERE id = 1", []);
@@ -59,10 +59,10 @@ fn every_row_still_reaches_a_new_node_and_late_records_are_emptied() {
     scene.replicate();
     scene.until("a empties again", || is_empty(a));
     let _b = Service::of("b", b);
+    scene.until("b empties", || is_empty(b));
     scene.until_done("drop");
-    assert_eq!(scene.on_both(LEFT), ["0 0"; 2]);
     doctor(b).expect_words(&["its columns are empty"]);
-    assert_order_is_as_recorded(b, "2027-01.3/order-retire.txt");
+    assert_order_is_as_recorded(b, "2027-01.4/order-retire.txt");
 
     for sql in ["UPDATE machines SET app = 'x'", "INSERT INTO machines (id, app) VALUES (999, 'x')"]
     {
@@ -121,7 +121,7 @@ fn the_gates_of_a_drop_hold_and_the_order_that_reads_the_column_ends() {
 #[test]
 fn a_node_that_missed_the_publication_keeps_the_source_of_its_unpublished_values() {
     let scene = Scene::new();
-    let [_a, service_b] = scene.start(COLUMN);
+    let [_a, service_b] = scene.start(&COLUMN.replace("|| app", "|| coalesce(app, '')"));
     let b = &scene.nodes[1];
     drop(service_b);
     for order in [&["drop", "owner", "b"][..], &["close", "owner"], &["publish", "owner"]] {
@@ -131,16 +131,46 @@ fn a_node_that_missed_the_publication_keeps_the_source_of_its_unpublished_values
         corrosion_tables(node);
     }
     retire(&scene, DROP, &["--no-wait"]).expect_code(0);
+    scene.order(0, &["drop", "drop", "b"]);
+    scene.until("a empties", || scene.nodes[0].value::<String>(LEFT, []) == "0 0");
+    scene.replicate();
     b.run("UPDATE machines SET app = 'late' WHERE id = 2", []);
+    // Its migration is open, and would derive this cell from the empty source.
+    scene.nodes[0].run("INSERT INTO machines (id) VALUES (4)", []);
     b.run("INSERT INTO machines (id, app) VALUES (3, 'only here')", []);
 
     let _b = Service::of("b", b);
     let says = || scene.status(0, "drop").json["nodes"][1]["says"].to_string();
-    scene.until("b names the gate", || says().contains("is kept here"));
-    assert_eq!(b.value::<String>("SELECT app FROM machines WHERE id = 3", []), "only here");
+    scene.until("b names the row", || says().contains("is kept here"));
+    scene.until("a has it", || scene.nodes[0].count("SELECT count(app) FROM machines") == 1);
+    assert_eq!(
+        scene.on_both("SELECT group_concat(app) FROM machines"),
+        ["only here"; 2],
+        "{}",
+        says()
+    );
+    doctor(b).expect_code(1).expect_words(&["machines.owner of row (3)", "UPDATE those cells"]);
 
     b.run("UPDATE machines SET owner = 'ann' WHERE id = 3", []);
     scene.until_done("drop");
     assert_eq!(scene.on_both(LEFT), ["0 0"; 2]);
     assert_eq!(scene.on_both("SELECT group_concat(owner) FROM machines"), ["o-web,o-db,ann"; 2]);
+}
+
+#[test]
+fn an_order_of_the_release_without_agreement_is_carried_out() {
+    let (scene, _services) = of_corrosion();
+    for node in &scene.nodes {
+        reload(node, "owner TEXT");
+    }
+    let recorded = include_str!("../../releases/fixtures/2027-01.3/order-retire.txt");
+    let by = "ann at 2027-01-03T10:00:00Z [format 2, run 1a2b3c4d5e6f, order 1a2b3c4d5e6f]";
+    scene.nodes[0].run("PRAGMA user_version = 2", []);
+    scene.nodes[0].run(
+        "INSERT INTO dotfill_migrations VALUES ('drop', json_set(?1, '$.by', ?2))",
+        [recorded.lines().next().unwrap(), by],
+    );
+    scene.until_done("drop");
+    assert_eq!(scene.on_both(LEFT), ["0 0"; 2]);
+    assert_order_is_as_recorded(&scene.nodes[1], "2027-01.3/order-retire.txt");
 }

@@ -34,6 +34,12 @@ impl Service {
         replica.run("PRAGMA user_version = 1", []);
         service
     }
+
+    #[cfg(target_os = "linux")]
+    pub fn bytes_written(&self) -> i64 {
+        let counts = std::fs::read_to_string(format!("/proc/{}/io", self.0.id())).unwrap();
+        counts.lines().find_map(|line| line.strip_prefix("wchar: ")).unwrap().parse().unwrap()
+    }
 }
 
 impl Drop for Service {

@@ -4,12 +4,14 @@ use rusqlite::Connection;
 
 use super::Judge;
 use crate::api::fleet::orders::{End, Wanted};
+use crate::api::fleet::outside::{has_only_owned_indexes, owned_indexes};
 use crate::api::fleet::view::{Fleet, name_some};
 use crate::compat::Release;
 use crate::db::cluster::Report;
 use crate::db::crdt::corrosion::live_members;
 use crate::db::crdt::crsqlite::CANNOT_PUBLISH;
 use crate::db::crdt::environment;
+use crate::db::quote::ident;
 use crate::job::error::Result;
 use crate::job::publication::{self, derived_columns};
 use crate::job::state::{Mode, Phase};
@@ -55,13 +57,18 @@ impl Judge<'_> {
         let before = self.wanted();
         // Release 2026-12 accepted the order, and its nodes forgot a closed migration.
         let is_accepted = before.end == Some(End::Remove) || Release::Second.is_selected();
-        if let Some(node) = self.closed_node().filter(|_| !is_accepted) {
+        let migration = before.migration(self.id)?;
+        let is_final = !is_accepted && !has_only_owned_indexes(&migration);
+        if let Some(node) = self.closed_node().filter(|_| is_final) {
+            let of_index = owned_indexes(&migration).next().map(|index| {
+                let sql = format!("DROP INDEX {};", ident(&index.name));
+                format!("; to drop only its index, `dotfill run` a file with {sql} on each node")
+            });
             return self.refuse(
                 format!("node {node} has closed it, or is about to, and closed values cannot be rolled back"),
-                format!("`{}` closes it on every node; then change the values with a new migration", self.hints.command("close", &[])),
+                format!("`{}` closes it on every node; then change the values with a new migration{}", self.hints.command("close", &[]), of_index.unwrap_or_default()),
             );
         }
-        let migration = before.migration(self.id)?;
         self.check_may_go_back(&migration, Mode::ReadNewWriteOld)?;
         let is_midway = |report: &Report| {
             Fleet::mode_of(report).is_some_and(|mode| mode.is_after(Mode::ReadNewWriteOld))

@@ -3,10 +3,10 @@
 use rusqlite::Connection;
 
 use super::Judge;
-use crate::api::fleet::mute::ColumnName;
+use crate::api::fleet::mute::{self, ColumnName};
 use crate::api::fleet::orders::{End, Order, Wanted};
-use crate::api::fleet::retirement::{Retirement, list_retired};
-use crate::api::fleet::view::Fleet;
+use crate::api::fleet::retirement::{self, Derivation, Retirement, list_retirements};
+use crate::api::fleet::view::{self, Fleet, name_some};
 use crate::db::cluster::{Cluster, Report};
 use crate::job::error::Result;
 use crate::job::publication::derived_columns;
@@ -19,9 +19,14 @@ use crate::script::why_column_is_needed;
 type Standing = (String, Order, Migration);
 
 impl Judge<'_> {
+    /// Whether the order is a retirement that a node is known to have begun.
+    pub(super) fn has_begun_to_retire(&self) -> Result<bool> {
+        Ok(retirement::has_begun_anywhere(&self.cluster.reader()?, self.id)?)
+    }
+
     /// Makes `wanted` retire the columns that `script` drops.
     pub(super) fn retire(&self, script: &Script, mut wanted: Wanted) -> Result<Wanted> {
-        if wanted.retire.is_some() {
+        if wanted.retire.is_some() && self.has_begun_to_retire()? {
             return Ok(wanted);
         }
         let mut columns = Vec::new();
@@ -34,13 +39,15 @@ impl Judge<'_> {
         }
 
         let conn = self.cluster.reader()?;
+        mute::check_layout(&conn, self.id)?;
         let (standing, ended): (Vec<_>, Vec<_>) = list_standing(&conn)?
             .into_iter()
             .partition(|(_, _, file)| !columns.iter().any(|column| column.is_used_by(file)));
         for order in &ended {
             self.check_may_end(&conn, order, &standing, &wanted)?;
         }
-        let earlier = list_retired(&conn)?;
+        let others = list_retirements(&conn)?.into_iter().filter(|(id, ..)| id != self.id);
+        let earlier: Vec<ColumnName> = others.flat_map(|(_, it, _)| it.columns).collect();
         let retired = [earlier.as_slice(), columns.as_slice()].concat();
         for column in &columns {
             let why = if earlier.iter().any(|it| it.is(&column.table, &column.column)) {
@@ -48,15 +55,31 @@ impl Judge<'_> {
             } else if let Some(why) = why_column_is_needed(&conn, &column.table, &column.column)? {
                 Some(why)
             } else {
-                column.why_kept(&conn, &retired)?
+                column.why_not_muted(&conn, &retired)?.or(column.why_named(&conn)?)
             };
             if let Some(why) = why {
                 return self.refuse(format!("column {column} cannot be retired"), why);
             }
         }
-        let ends = ended.into_iter().map(|(id, ..)| id).collect();
-        wanted.retire = Some(Retirement { columns, ends });
-        Ok(wanted)
+        let outside = self.list_members_outside(&conn, &wanted)?;
+        if !outside.is_empty() {
+            let addresses = name_some(&outside.iter().map(String::as_str).collect::<Vec<_>>());
+            return self.refuse(
+                format!("the cluster has nodes that the order does not name ({addresses})"),
+                "name every node in --nodes: a retirement empties the column on all of them",
+            );
+        }
+
+        let derivations = Derivation::list(&conn, ended.iter().map(|(.., file)| file), &columns)?;
+        let mut ends = wanted.retire.take().map(|it| it.ends).unwrap_or_default();
+        ends.extend(ended.into_iter().map(|(id, ..)| id));
+        ends.sort_unstable();
+        ends.dedup();
+        let retirement = Retirement { columns, ends };
+        if let Some(why) = retirement.why_rows_need_it(&conn, &derivations)? {
+            return self.refuse("no cell was emptied", why);
+        }
+        Ok(Wanted { retire: Some(retirement), derivations: Some(derivations), ..wanted })
     }
 
     /// A node that ran the order afterwards would derive from empty cells, so the order is deleted.
@@ -69,6 +92,13 @@ impl Judge<'_> {
         wanted: &Wanted,
     ) -> Result<()> {
         let fleet = Fleet::read(conn, id, order.clone())?;
+        for report in &fleet.reports {
+            if let view::Standing::Failed(why) = fleet.standing(report) {
+                let problem =
+                    format!("migration {id} uses the column, and fails on {}", report.node);
+                return self.refuse(problem, why);
+            }
+        }
         let is_published = order.wanted.publisher.is_some()
             || Phase::of(conn, id)?.is_some() && derived_columns(conn, id)?.is_empty();
         if order.wanted.end != Some(End::Close) || !is_published || !fleet.is_done() {
@@ -114,10 +144,14 @@ impl Judge<'_> {
 
     /// Refuses a migration that would use a retired column.
     pub(super) fn check_uses_no_retired_column(&self, file: &Migration) -> Result<()> {
-        let retired = list_retired(&self.cluster.reader()?)?;
-        retired.iter().find(|column| column.is_used_by(file)).map_or(Ok(()), |column| {
-            self.refuse(format!("column {column} is retired, and empty"), "use another column")
-        })
+        let conn = self.cluster.reader()?;
+        for (other, Retirement { columns, .. }, _) in list_retirements(&conn)? {
+            if let Some(column) = columns.iter().find(|column| column.is_used_by(file)) {
+                let has_begun = retirement::has_begun_anywhere(&conn, &other)?;
+                return Err(retirement::refuse_use(self.id, column, &other, has_begun));
+            }
+        }
+        Ok(())
     }
 }
 

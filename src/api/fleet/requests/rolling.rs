@@ -1,7 +1,7 @@
 //! What `fleet start --rolling` requires of a migration and of the cluster.
 
 use super::Judge;
-use crate::api::fleet::mute::{ColumnName, keeps_a_record};
+use crate::api::fleet::mute::{ColumnName, check_layout, keeps_a_record};
 use crate::api::fleet::orders::{End, Wanted};
 use crate::api::fleet::retirement::list_retired;
 use crate::api::fleet::view::name_some;
@@ -19,6 +19,7 @@ impl Judge<'_> {
             return Ok(wanted);
         }
         let conn = self.cluster.reader()?;
+        check_layout(&conn, self.id)?;
         for change in &file.changes {
             let Change::Column(change) = change else { continue };
             let table = Table::read(&conn, &change.table)?;
@@ -41,7 +42,7 @@ impl Judge<'_> {
             return self.refuse(
                 "--rolling is for a column that the Corrosion agents do not have yet, and this \
                  node lacks none",
-                format!("{WITHOUT}, or give the order on a node that has not reloaded"),
+                format!("give the order on a node that has not reloaded; if all have, {WITHOUT}"),
             );
         }
         let is_new = self.wanted().end == Some(End::Remove);

@@ -8,10 +8,12 @@ use parking_lot::Mutex;
 use rusqlite::Connection;
 
 use crate::api::fleet::orders::{End, Order, REMOVED};
+use crate::api::fleet::outside::{has_only_owned_indexes, owned_indexes};
 use crate::api::fleet::view::DIGEST_DIGITS;
-use crate::db::cluster::{Cadence, Milestone, Refusing, Report, Rolling, RowDigests};
+use crate::db::cluster::{Cadence, Milestone, Refusing, Report, Retiring, Rolling, RowDigests};
 use crate::db::crdt::positions::Position;
 use crate::db::{DbError, hex};
+use crate::job::agent_indexes::owned;
 use crate::job::publication::needed_milestone;
 use crate::job::state::{CohortRule, MigrationRow, ModeRow, Phase};
 use crate::migration::Migration;
@@ -104,6 +106,12 @@ pub(super) struct Attempt {
     /// How far this node is with a rolling add, and whether the worker may begin that migration.
     pub rolling: Option<Rolling>,
     pub may_derive: bool,
+    /// How far this node is with a retirement.
+    pub retiring: Option<Retiring>,
+    /// Why this node cannot mute or unmute the order's columns.
+    pub refusal: Option<String>,
+    /// Whether a removal may have left triggers or indexes that no migration here accounts for.
+    pub has_leftovers: bool,
     /// Whether the order's columns were found muted and empty.
     pub is_retired: bool,
 }
@@ -199,10 +207,21 @@ impl State {
         self.was_closed && self.order.wanted.end == Some(End::Close) && !self.is_outdated()
     }
 
-    /// Whether this node may still mute columns of the order.
-    pub fn may_be_muted(&self) -> bool {
+    /// Whether this node may still mute columns of a rolling add, or have something else to remove.
+    pub fn may_have_leftovers(&self) -> bool {
         let is_unmuted = self.attempt.rolling.as_ref().is_some_and(|own| !own.muted);
-        !self.order.wanted.rolling.is_empty() && !is_unmuted
+        !self.order.wanted.rolling.is_empty() && !is_unmuted || self.attempt.has_leftovers
+    }
+
+    /// Whether the order's file has only owned indexes, of which one has outlived `forget`.
+    pub fn has_orphaned_index(&self, conn: &Connection) -> Result<bool, DbError> {
+        let file = self.migration.as_deref().filter(|file| has_only_owned_indexes(file));
+        for index in file.into_iter().flat_map(owned_indexes) {
+            if owned::is_orphan(conn, &index.name)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// The shortest time between two readings of all reports.
@@ -220,7 +239,8 @@ impl State {
     fn begin(&mut self, id: &str, order: Order) {
         self.migration = order.wanted.migration(id).ok().map(Arc::new);
         let may_reopen = order.stamp.is_retry && order.wanted.end == Some(End::Close);
-        self.attempt = Attempt { began: Some(Instant::now()), may_reopen, ..Attempt::default() };
+        let (began, has_leftovers) = (Some(Instant::now()), order.wanted.end == Some(End::Remove));
+        self.attempt = Attempt { began, may_reopen, has_leftovers, ..Attempt::default() };
         self.order = order;
         if !self.is_outdated() {
             self.held = self.ordered();
@@ -252,6 +272,7 @@ impl Job {
             state.attempt.may_reopen = false;
             state.attempt.was_done = answer.done;
             state.attempt.is_published = answer.published;
+            state.attempt.retiring.clone_from(&answer.retiring);
             // The sites that an abridged position omits are lost. A later position is as safe.
             let closing = match &answer.closing {
                 Some(position) if position.is_abridged() => Some(Position::received(conn)?),

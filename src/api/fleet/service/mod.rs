@@ -12,6 +12,7 @@ mod idle;
 mod inspector;
 mod job;
 mod news;
+mod outside;
 mod plan;
 mod positions;
 mod publishing;
@@ -33,6 +34,7 @@ use self::idle::IdleWatch;
 use self::job::Job;
 use super::hints::Hints;
 use super::orders::Order;
+use super::retirement::has_begun_anywhere;
 use crate::db::cluster::{Cadence, Cluster, Report};
 use crate::db::threads;
 use crate::job::error::Result;
@@ -126,13 +128,14 @@ impl Node<'_> {
             order.wanted.nodes.sort_unstable();
             order.write(&self.cluster, id)?;
         }
-        // A new node retires a column without being named, or it would send it to all others.
-        if order.wanted.retire.is_none() && !order.wanted.nodes.iter().any(|name| name == self.name)
-        {
+        // A new node follows a retirement without being named, or it would send the column to all others.
+        let takes_part = order.wanted.nodes.iter().any(|name| name == self.name)
+            || order.wanted.retire.is_some() && has_begun_anywhere(conn, id)?;
+        if !takes_part {
             if let Some(job) = jobs.remove(id) {
                 job.end();
             }
-            return Ok(());
+            return self.stay_outside(conn, id, &order.wanted);
         }
         let job = if let Some(job) = jobs.get(id) {
             Arc::clone(job)

@@ -71,5 +71,6 @@ fn is_urgent(told: &Answer, now: &Answer) -> bool {
         || (told.reads_brief, told.version_3) != (now.reads_brief, now.version_3)
         || (told.rule, told.derived, told.published) != (now.rule, now.derived, now.published)
         || (now.rolling.is_some() && told.rolling != now.rolling)
+        || (now.retiring.is_some() && told.retiring != now.retiring)
         || (now.refusing.is_some() && told.refusing != now.refusing)
 }

@@ -13,7 +13,7 @@ use crate::api::fleet::orders::End;
 use crate::api::fleet::says;
 use crate::db::cluster::{Refusing, Report};
 use crate::db::crdt::positions::Position;
-use crate::job::error::Result;
+use crate::job::error::{Result, RunError};
 use crate::job::state::{ClosedObjects, CohortRule, FleetRow, Mode, ModeRow, Phase};
 use crate::replica::epoch::{Ack, waits_for_others};
 
@@ -74,12 +74,22 @@ impl Node<'_> {
             Self::record_refusing(job, conn, local.mode)?;
         }
         let for_columns = match &state.order.wanted.retire {
-            Some(retirement) => Self::plan_retirement(job, conn, &state, retirement).map(Some),
+            Some(retirement) => self.plan_retirement(job, conn, &state, retirement).map(Some),
             None => self.roll(job, conn, &state, local.as_ref()).map(|it| it.map(Next::WaitFor)),
         };
-        let for_columns = for_columns.inspect_err(|error| {
-            job.update(&state, |attempt| attempt.waits_for = error.to_string());
-        })?;
+        job.update(&state, |attempt| {
+            attempt.refusal = None;
+            match &for_columns {
+                Err(error @ RunError::Refused { .. }) => attempt.refusal = Some(error.to_string()),
+                Err(error) => attempt.waits_for = error.to_string(),
+                Ok(_) => {}
+            }
+        });
+        let for_columns = for_columns?;
+        if state.attempt.has_leftovers && state.order.wanted.retire.is_none() {
+            let has_index = local.is_some() || state.has_orphaned_index(conn)?;
+            job.update(&state, |attempt| attempt.has_leftovers = has_index);
+        }
         let next = match &local {
             Some(_) if state.removes() => Next::Act,
             _ if for_columns.is_some() => for_columns.unwrap_or(Next::Nothing),

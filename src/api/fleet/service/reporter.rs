@@ -10,6 +10,7 @@ use super::news::{is_due, is_final};
 use super::plan::next_step;
 use super::positions::Audience;
 use crate::api::fleet::orders::{End, REMOVED};
+use crate::api::fleet::retirement::RETIRED;
 use crate::api::fleet::says::{index_step, progress, refusing};
 use crate::api::inspect::status::{MigrationStatus, StatusReader};
 use crate::db::cluster::{Answer, Brief, FORMAT, Milestone, Report};
@@ -75,8 +76,9 @@ impl Node<'_> {
         let failure = failure(state, local.as_ref(), status.as_ref()).map(shorten);
         let is_sound = failure.is_none()
             && status.as_ref().is_none_or(|status| is_closed || status.problem.is_none());
-        let done =
-            is_sound && !state.may_be_muted() && self.is_done(job, conn, state, local.as_ref())?;
+        let done = is_sound
+            && !state.may_have_leftovers()
+            && self.is_done(job, conn, state, local.as_ref())?;
         let refusing = local.as_ref().map(|local| audience.refusing(local.mode));
 
         let is_whole = is_closed || state.attempt.is_retired;
@@ -115,6 +117,7 @@ impl Node<'_> {
             brief: is_brief.then(|| Brief(updated_at, percent, says.clone())),
             reads_brief: !is_brief,
             rolling: state.attempt.rolling.clone(),
+            retiring: state.attempt.retiring.clone(),
         };
         Ok(Report {
             site: audience.site.clone(),
@@ -166,9 +169,11 @@ fn phase(state: &State, local: Option<&Local>) -> &'static str {
             Phase::Filling.as_str()
         }
         Some(local) => local.row.phase.as_str(),
-        None if state.order.wanted.end == Some(End::Remove) && !state.may_be_muted() => REMOVED,
+        None if state.order.wanted.end == Some(End::Remove) && !state.may_have_leftovers() => {
+            REMOVED
+        }
         None if state.stays_closed() => Phase::Closed.as_str(),
-        None if state.attempt.is_retired => "retired",
+        None if state.attempt.is_retired => RETIRED,
         None if state.order.wanted.retire.is_some() => "retiring",
         None => "",
     }
@@ -197,6 +202,7 @@ fn failure(
         troubles(state).find(|trouble| trouble.is_failure()).map(|trouble| trouble.message.clone());
     let has_tried =
         state.attempt.has_retried && state.attempt.follows_since.is_none() && !state.removes();
+    let trouble = state.attempt.refusal.clone().or(trouble);
     trouble.or(late_rows).or(stuck).or_else(|| status?.failure.clone().filter(|_| has_tried))
 }
 

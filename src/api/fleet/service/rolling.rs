@@ -18,9 +18,10 @@ use super::Node;
 use super::closing::names;
 use super::job::{Job, Local, State};
 use crate::api::fleet::orders::End;
-use crate::api::fleet::{mute, says};
+use crate::api::fleet::retirement::has_begun_here;
+use crate::api::fleet::{mute, outside, says};
 use crate::db::cluster::{AgentStart, Report, Rolling};
-use crate::db::{self, Access, DbError, Doing};
+use crate::db::{self, Access, Doing};
 use crate::job::error::Result;
 use crate::job::state::Phase;
 use crate::job::track::Triggers;
@@ -105,7 +106,16 @@ impl Node<'_> {
             }
         }
         let has_begun = local.is_some() || own.verified;
-        let verdict = decide(state, &own, has_begun, &self.peers(conn, id)?);
+        let mut peers = self.peers(conn, id)?;
+        if own.muted {
+            // A node that has joined meanwhile may still lack the column.
+            peers.extend(outside::filter_reports(&Report::all(conn, id)?, &state.order.wanted));
+        }
+        let verdict = decide(state, &own, has_begun, &peers);
+        if matches!(verdict, Verdict::Mute(_)) && state.order.wanted.end != Some(End::Remove) {
+            mute::check_layout(conn, id)
+                .inspect_err(|_| job.update(state, |it| it.rolling = None))?;
+        }
         let may_derive = own.lacks.is_empty() && !matches!(verdict, Verdict::Undecided(_));
         own.muted = matches!(verdict, Verdict::Mute(_));
 
@@ -131,18 +141,29 @@ impl Node<'_> {
     }
 
     /// Gives the order `id` exactly the `wanted` triggers.
-    fn set_triggers(&self, conn: &Connection, id: &str, wanted: &Triggers) -> Result<()> {
+    pub(super) fn set_triggers(
+        &self,
+        conn: &Connection,
+        id: &str,
+        wanted: &Triggers,
+    ) -> Result<()> {
         if mute::is_current(conn, id, wanted)? {
             return Ok(());
         }
-        self.change_schema(conn, |tx| mute::replace(tx, id, wanted))
+        self.change_schema(conn, |tx| {
+            // The triggers of a retirement that has begun are permanent.
+            if has_begun_here(tx, id)? {
+                return Ok(());
+            }
+            Ok(mute::replace(tx, id, wanted)?)
+        })
     }
 
     /// Makes a brief `change` of the schema beside the agent, without a lease.
     pub(super) fn change_schema(
         &self,
         conn: &Connection,
-        change: impl FnOnce(&Connection) -> Result<(), DbError>,
+        change: impl FnOnce(&Connection) -> Result<()>,
     ) -> Result<()> {
         // An agent that has not committed since its reload would refuse merges after our change.
         self.cluster.write(&["UPDATE dotfill_replicas SET says = says WHERE 0".to_owned()])?;

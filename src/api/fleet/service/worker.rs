@@ -11,6 +11,7 @@ use super::job::{Job, Local, State, Trouble};
 use super::plan::{Step, next_step};
 use crate::api::engine::{self, AdvanceOptions, Condition, LookOptions, Outcome, RunOptions};
 use crate::api::fleet::orders::{End, Wanted};
+use crate::api::fleet::outside::has_only_owned_indexes;
 use crate::api::inspect::doctor::shell::word;
 use crate::compat::Release;
 use crate::db::threads;
@@ -153,10 +154,15 @@ impl Node<'_> {
                 self.begin_run(job, state)?;
                 let is_early = !state.order.wanted.rolling.is_empty() && !state.attempt.may_derive;
                 let Wanted { end, retire, .. } = &state.order.wanted;
-                if is_early || retire.is_some() || *end == Some(End::Remove) {
+                let conn = self.cluster.reader()?;
+                // A forgotten index is adopted, so that it can be rolled back.
+                let is_over = *end == Some(End::Remove) && !state.has_orphaned_index(&conn)?;
+                if is_early || retire.is_some() || is_over {
                     return Ok(());
                 }
-                state.order.wanted.migration(id)?
+                let migration = state.order.wanted.migration(id)?;
+                Self::check_may_start(&conn, id, &migration)?;
+                migration
             }
         };
         job.update(state, |attempt| {
@@ -190,7 +196,8 @@ impl Node<'_> {
     fn act(&self, job: &Job, state: &State) -> Result<Blocked> {
         let Some(local) = state.local(&self.cluster.reader()?, &job.id)? else {
             let Some(retirement) = &state.order.wanted.retire else { return Ok(None) };
-            return Ok(self.retire(job, retirement)?.map(|why| self.trouble(&why, GATE_PATIENCE)));
+            let why = self.retire(job, state, retirement)?;
+            return Ok(why.map(|why| self.trouble(&why, ERROR_PATIENCE)));
         };
         let migration = Migration::parse(&local.row.text, Path::new(&job.id))?;
         if state.removes() {
@@ -274,7 +281,7 @@ impl Node<'_> {
     /// Goes back to a mode in which the migration may end, rolls it back, and forgets it.
     fn remove(&self, job: &Job, migration: &Migration, local: &Local) -> Result<Blocked> {
         let id = &job.id;
-        if local.row.phase == Phase::Closed {
+        if local.row.phase == Phase::Closed && !has_only_owned_indexes(migration) {
             if Release::Second.is_selected() {
                 return engine::forget_with(self.db, id, &self.run_options(job)).map(|_| None);
             }

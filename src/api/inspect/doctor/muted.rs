@@ -1,11 +1,13 @@
-//! Whether new and retired columns are muted as their orders need it.
+//! Whether this node has what the orders need of every node: muted columns and owned indexes.
 
 use super::{Doctor, Finding, shell};
-use crate::api::fleet::{End, Order, mute};
+use crate::api::fleet::{End, Order, mute, outside};
 use crate::db::DbError;
+use crate::db::cluster::{Cluster, Report};
 use crate::db::quote::ident;
 use crate::job::state::Phase;
 use crate::job::track;
+use crate::replica::epoch::site;
 
 impl Doctor<'_> {
     pub(super) fn muted_columns(&mut self) -> Result<(), DbError> {
@@ -16,9 +18,16 @@ impl Doctor<'_> {
             if wanted.retire.is_some() || !wanted.rolling.is_empty() {
                 strays.retain(|name| !name.starts_with(&mute::prefix(&id)));
             }
-            if let Some(retirement) = &wanted.retire {
+            let add = shell::dotfill("fleet start", &id, self.db) + " --nodes NAME";
+            if let Some(retirement) =
+                wanted.retire.as_ref().filter(|_| is_muting || wanted.end != Some(End::Remove))
+            {
                 let what = format!("retirement {id}");
-                self.findings.push(if retirement.is_complete(&self.conn, &id)? {
+                let derivations = wanted.derivations.as_deref().unwrap_or_default();
+                let kept = retirement.why_rows_were_kept(&self.conn, derivations)?;
+                self.findings.push(if let Some(why) = kept {
+                    Finding::wrong(what, why, shell::dotfill("fleet status", &id, self.db))
+                } else if retirement.is_swept(&self.conn, &id)? {
                     Finding::ok(what, "its columns are empty, and writes of them are refused")
                 } else {
                     let detail = "this node's service has yet to mute or empty its columns";
@@ -36,7 +45,22 @@ impl Doctor<'_> {
                                   may lack it";
                     let next = "start this node's service, and reload only after it has reported";
                     self.findings.push(Finding::wrong(what, detail, next));
+                } else if is_ahead && outside::is_rolling(&Cluster::reports(&self.conn, &id)?) {
+                    let detail = "not muted, so this node sends it to nodes that may lack it; \
+                                  start this node's service, and add its name to the order";
+                    self.findings.push(Finding::wrong(what, detail, &add));
                 }
+            }
+            if is_ahead
+                && !is_muting
+                && !self.has_closed(&id)?
+                && let Some(index) = outside::find_missing_index(&self.conn, &id, &wanted)?
+            {
+                let detail = format!(
+                    "it is missing here, and belongs to the order of {id}, so no schema file has \
+                     it; start this node's service, and add its name to the order"
+                );
+                self.findings.push(Finding::wrong(format!("index {}", ident(&index)), detail, add));
             }
         }
 
@@ -49,5 +73,13 @@ impl Doctor<'_> {
             self.findings.push(Finding::wrong("triggers that mute a column", detail, next));
         }
         Ok(())
+    }
+
+    /// Whether this node has reported the migration as closed. It may have forgotten it since.
+    fn has_closed(&self, id: &str) -> Result<bool, DbError> {
+        let own = site(&self.conn, id)?.0.unwrap_or_default();
+        let is_closed =
+            |report: &Report| report.site == own && report.phase == Phase::Closed.as_str();
+        Ok(Cluster::reports(&self.conn, id)?.iter().any(is_closed))
     }
 }

@@ -61,7 +61,7 @@ impl Node<'_> {
     pub(super) fn is_owned(&self, facts: &Facts<'_>) -> Result<bool, DbError> {
         let is_handed_over = facts.is_recorded && facts.written.is_some();
         let name = &facts.index.name;
-        Ok(!is_handed_over && (self.has_trigger(name)? || self.has_owner(name)?))
+        Ok(!is_handed_over && (has_trigger(self.conn, name)? || has_owner(self.conn, name)?))
     }
 
     pub(super) fn find_owned_step(&self, facts: &Facts<'_>) -> Result<Option<Pending>, DbError> {
@@ -71,13 +71,13 @@ impl Node<'_> {
             ..facts.pending(Step::Repair, problem, "")
         };
         Ok(if facts.written.is_none() {
-            let is_hidden = self.has_trigger(name)? && !facts.is_recorded;
+            let is_hidden = has_trigger(self.conn, name)? && !facts.is_recorded;
             let problem = "the trigger that hides it from the agent was removed, as an upgrade of \
                            Corrosion may do; after a reload, the agent drops it at its next start";
             let (record, create) = (is_record_of(name, ""), create_trigger(name));
             let sql = format!("BEGIN; DELETE FROM __corro_schema WHERE {record}; {create} COMMIT;");
             (!is_hidden).then(|| repair(problem, sql))
-        } else if facts.is_present || self.has_owner(name)? {
+        } else if facts.is_present || has_owner(self.conn, name)? {
             Some(facts.removal_from_files(
                 "it belongs to its migration, so reloads fail and a start skips the schema files \
                  while they have it too",
@@ -88,21 +88,28 @@ impl Node<'_> {
             Some(repair(problem, drop_trigger(name)))
         })
     }
+}
 
-    fn has_trigger(&self, index: &str) -> Result<bool, DbError> {
-        Objects::triggers(self.conn).named(&trigger(index)).exists()
-    }
+fn has_trigger(conn: &Connection, index: &str) -> Result<bool, DbError> {
+    Objects::triggers(conn).named(&trigger(index)).exists()
+}
 
-    /// Whether a migration that is not rolled back has hidden the index.
-    fn has_owner(&self, index: &str) -> Result<bool, DbError> {
-        if !has_table(self.conn, "_dotfill_events")? {
-            return Ok(false);
-        }
-        let sql = "SELECT migration FROM _dotfill_events \
-                   WHERE kind = ?1 AND detail = ?2 COLLATE NOCASE ORDER BY id DESC";
-        let owner: Option<String> =
-            self.conn.first("read the events", sql, [EVENT, index], |row| row.get(0))?;
-        let Some(id) = owner else { return Ok(false) };
-        Ok(Phase::of(self.conn, &id)?.is_some_and(|phase| phase != Phase::RolledBack))
+/// Whether a migration that is not rolled back has hidden the index.
+fn has_owner(conn: &Connection, index: &str) -> Result<bool, DbError> {
+    if !has_table(conn, "_dotfill_events")? {
+        return Ok(false);
     }
+    let sql = "SELECT migration FROM _dotfill_events \
+               WHERE kind = ?1 AND detail = ?2 COLLATE NOCASE ORDER BY id DESC";
+    let owner: Option<String> =
+        conn.first("read the events", sql, [EVENT, index], |row| row.get(0))?;
+    let Some(id) = owner else { return Ok(false) };
+    Ok(Phase::of(conn, &id)?.is_some_and(|phase| phase != Phase::RolledBack))
+}
+
+/// Whether the `index` exists, and belonged to a migration that was forgotten.
+pub fn is_orphan(conn: &Connection, index: &str) -> Result<bool, DbError> {
+    Ok(has_trigger(conn, index)?
+        && !has_owner(conn, index)?
+        && Objects::indexes(conn).named(index).exists()?)
 }

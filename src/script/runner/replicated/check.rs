@@ -171,7 +171,8 @@ impl Checker<'_> {
             return Err(Refusal(format!(
                 "{subject}, and the Corrosion agent owns the schema, to which it can only add; put \
                  what `dotfill schema MIGRATION --db FILE` prints into the schema files of every \
-                 node, reload the agents, and repeat the command"
+                 node, reload the agents, and repeat the command; before you ship a new column, \
+                 mute it with `fleet start --rolling`, or merges fail between the reloads"
             )));
         }
 

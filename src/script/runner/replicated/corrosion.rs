@@ -70,9 +70,15 @@ pub(super) fn check(
         }
         (Ddl::Drop { kind, name }, _) if kind == "index" => why_index_stays(conn, name)?,
         _ => ddl.removes_from().filter(|table| tables.contains(table)).map(|table| {
+            let remedy = if matches!(ddl, Ddl::DropColumn { .. }) {
+                "`dotfill fleet start MIGRATION --retire --nodes NAMES --db FILE` empties the \
+                 column on every node instead, permanently"
+            } else {
+                "remove this statement, and leave the former one unused"
+            };
             format!(
                 "table {} is replicated, and {OWNED}, from which it cannot drop or rename a table \
-                 or a column; remove this statement, and leave the former one unused",
+                 or a column; {remedy}",
                 ident(table)
             )
         }),

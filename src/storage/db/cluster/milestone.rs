@@ -2,7 +2,7 @@
 
 use rusqlite::Connection;
 
-use super::{Cluster, Report, TABLES};
+use super::{Cluster, OUTSIDE, Report, TABLES};
 use crate::db::crdt::corrosion::live_members;
 use crate::db::{DbError, Sql, has_table};
 
@@ -58,7 +58,8 @@ pub fn members_outside(conn: &Connection, id: &str) -> Result<Vec<String>, DbErr
     if !has_order(conn, id, "IS NULL")? {
         return Ok(Vec::new());
     }
-    let reports = Report::all(conn, id)?;
+    let mut reports = Report::all(conn, id)?;
+    reports.retain(|report| report.phase != OUTSIDE);
     let mut members = live_members(conn)?;
     members.retain(|(site, _)| reports.iter().all(|report| report.site != *site));
     Ok(members.into_iter().map(|(_, address)| address).collect())

@@ -42,7 +42,7 @@ use crate::db::{self, Access, Datum, DbError, Doing, Sql, has_table};
 pub use agent::{Agent, AgentStart, IndexPosition, SchemaFiles, WrittenIndex};
 pub use cadence::Cadence;
 pub use milestone::{Milestone, members_outside, nodes_before};
-pub use report::{Answer, AtRest, Brief, Refusing, Report, Rolling, RowDigests};
+pub use report::{Answer, AtRest, Brief, OUTSIDE, Refusing, Report, Retiring, Rolling, RowDigests};
 pub use stamp::Stamp;
 
 /// The format of the orders and reports that this release writes. It also reads format 1.
@@ -143,8 +143,9 @@ impl Cluster {
                     format!(
                         "it has no table {name}, which carries the orders and reports of a fleet"
                     ),
-                    "add what `dotfill schema MIGRATION --db FILE` prints to the schema files of every \
-                     node, and reload every agent",
+                    "add only the tables dotfill_migrations and dotfill_replicas to the schema files \
+                     of every node, and reload every agent; a new column must wait for `fleet start \
+                     --rolling`; `dotfill schema MIGRATION --db FILE` prints those tables",
                 ));
             }
             // Another process may do the same at this moment.

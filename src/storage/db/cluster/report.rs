@@ -92,6 +92,35 @@ pub struct Answer {
     /// Present if the order adds columns before the agents have them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rolling: Option<Rolling>,
+    /// Present once the node is ready for the order's retirement.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retiring: Option<Retiring>,
+}
+
+impl Answer {
+    /// Whether the node mutes columns until the other nodes are ready.
+    pub fn is_muted(&self) -> bool {
+        self.rolling.as_ref().is_some_and(|it| it.muted)
+            || self.retiring.as_ref().is_some_and(|it| it.muted_at.is_some() && !it.begun)
+    }
+}
+
+/// The phase of a node that an order needs, but does not name.
+pub const OUTSIDE: &str = "outside";
+
+/// How far a node is with a retirement.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Retiring {
+    /// The last version of its own site, taken after it had muted the columns.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub muted_at: Option<i64>,
+    /// Whether it has those versions of all nodes, and no row or order needs the columns.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub agreed: bool,
+    /// Whether it has begun to empty them.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub begun: bool,
 }
 
 /// How far a node is with a rolling add.

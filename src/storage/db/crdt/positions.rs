@@ -134,7 +134,8 @@ impl Position {
         needed.0.iter().all(|(site, version)| self.of(site) >= *version)
     }
 
-    fn of(&self, site: &str) -> i64 {
+    /// The version of a site.
+    pub fn of(&self, site: &str) -> i64 {
         self.0.get(site).copied().unwrap_or(0)
     }
 

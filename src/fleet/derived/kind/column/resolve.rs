@@ -233,8 +233,9 @@ pub(crate) fn check_agent_has_columns(conn: &Connection, migration: &Migration) 
 /// How a Corrosion cluster gets the column.
 fn how_to_add(table: &Table, change: &ColumnChange, at: At<'_>) -> String {
     format!(
-        "add `{}` to table {} in the schema files of every node and reload every agent \
-         (`corrosion reload`), then run dotfill on each node",
+        "first `dotfill fleet start MIGRATION --rolling --nodes NAMES --db FILE`, so that no merge \
+         fails meanwhile; then add `{}` to table {} in the schema files of every node and reload \
+         every agent (`corrosion reload`); without services, run dotfill on each node afterwards",
         format!("{} {}{}", change.column, change.type_name, at.0.column_constraints(at.1))
             .trim_end(),
         table.name

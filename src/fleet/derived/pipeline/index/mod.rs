@@ -48,7 +48,13 @@ pub(crate) fn prepare(
         let change = ChangeRow::new(n, id, position, &target.table.name, name);
         let change = ChangeRow { kind: ChangeKind::Index, ..change };
         change.insert(conn)?;
-        unbuilt(n).save(conn)?;
+        let is_inherited = target.is_owned
+            && owned::is_orphan(conn, name)?
+            && Found::look(conn, &target)? == Found::Same;
+        if is_inherited {
+            owned::hide(conn, id, name)?;
+        }
+        IndexRow { made: is_inherited, ..unbuilt(n) }.save(conn)?;
         let detail = format!("index {} of {} is to be built", ident(name), target.table.sql());
         state::event(conn, id, "change-prepared", &detail)?;
         Ok(change)

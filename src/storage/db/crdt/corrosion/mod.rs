@@ -58,14 +58,15 @@ impl Known {
 const MEMBERS: Known =
     Known { name: "__corro_members", columns: ["actor_id", "address", "foca_state"] };
 
-/// Returns the site id and the address of each node that the agent believes to be alive. An agent
+/// Returns the site id and the address of each node that the agent has not declared down. An agent
 /// stores its members about once a minute.
 pub fn live_members(conn: &Connection) -> Result<Vec<(String, String)>, DbError> {
     if !MEMBERS.is_here(conn)? {
         return Ok(Vec::new());
     }
     let sql = "SELECT lower(hex(actor_id)), address FROM __corro_members \
-               WHERE iif(json_valid(foca_state), foca_state ->> 'state', NULL) = 'Alive' ORDER BY 2";
+               WHERE iif(json_valid(foca_state), foca_state ->> 'state', NULL) \
+               IN ('Alive', 'Suspect') ORDER BY 2";
     conn.all("read the agent's members", sql, [], |row| row.try_into())
 }
 

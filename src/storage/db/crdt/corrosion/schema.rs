@@ -110,6 +110,23 @@ fn has_untyped_cast(sql: &str) -> bool {
     Tokens::new(sql).is_ok_and(|tokens| tokens.all().any(|at| tokens.skip(at, "as )") > at))
 }
 
+/// The agent's parser reads `IS NOT DISTINCT FROM` as `IS`, and `IS DISTINCT FROM` as `IS NOT`.
+fn without_distinct(words: impl Iterator<Item = String>) -> Vec<String> {
+    let mut body = Vec::new();
+    for word in words {
+        body.push(word);
+        let ends_with =
+            |end: &[&str]| body.len() >= end.len() && body[body.len() - end.len()..] == *end;
+        if ends_with(&["is", "not", "distinct", "from"]) {
+            body.truncate(body.len() - 3);
+        } else if ends_with(&["is", "distinct", "from"]) {
+            body.truncate(body.len() - 2);
+            body.push("not".to_owned());
+        }
+    }
+    body
+}
+
 /// A `CREATE INDEX` statement, as the agent reads it.
 #[derive(Clone, Debug)]
 pub struct CreateIndex {
@@ -160,7 +177,7 @@ impl CreateIndex {
             is_unique: kind > 1,
             has_brackets: [on - 1, on + 1].iter().any(|at| tokens.word(*at).starts_with('[')),
             hides_semicolon: Tokens::new(&closed).ok()?.all() == tokens.all(),
-            body: (on + 2..end).map(word).collect(),
+            body: without_distinct((on + 2..end).map(word)),
             sql: (0..end).flat_map(spaced).collect(),
         })
     }
@@ -272,6 +289,14 @@ mod tests {
         for other in ["(A DESC", "(\"a\" DESC", "(a"] {
             assert!(!stored.is_same(&index(&stored.sql.replace("(a DESC", other))), "{other}");
         }
+    }
+
+    #[test]
+    fn distinct_from_is_another_spelling_of_is() {
+        let of = |operator: &str| index(&format!("CREATE INDEX i ON t (a) WHERE b {operator} 1"));
+        assert!(of("IS NOT DISTINCT FROM").is_same(&of("IS")));
+        assert!(of("is distinct from").is_same(&of("IS NOT")));
+        assert!(!of("IS NOT DISTINCT FROM").is_same(&of("IS NOT")));
     }
 
     #[test]

@@ -19,7 +19,7 @@ use super::CrTable;
 use super::numbers::json_array;
 use crate::db::keys::same;
 use crate::db::quote::{ident, text};
-use crate::db::{Affinity, Datum, DbError, Sql, Table, default_value};
+use crate::db::{Affinity, Datum, DbError, Sql, Table, clock, default_value, expr};
 
 pub use self::keys::{CellSet, PendingCell};
 pub use self::survey::{RANGE_ROWS, Survey};
@@ -97,6 +97,14 @@ impl Publication {
     /// Whether the column has another default than NULL, so that a value may need version 2.
     pub fn has_default(&self) -> bool {
         self.default != Some(Datum::Null)
+    }
+
+    /// The `value` and the `filter` of the column as SQL, if both can be computed on its table.
+    pub fn compile(&self, value: Option<&str>, filter: Option<&str>) -> Option<(String, String)> {
+        let compile = |sql: &str| {
+            expr::judge(&self.table, &self.column, sql).is_ok().then(|| clock::guarded(sql))
+        };
+        value.and_then(compile).zip(filter.map_or_else(|| Some("1".to_owned()), compile))
     }
 
     /// The condition that a cell differs from `value`, or is not empty although `filter` rejects

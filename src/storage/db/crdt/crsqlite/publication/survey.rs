@@ -60,7 +60,8 @@ impl Named {
         self.names.extend(names.into_iter().take(NAMED_MAX - self.names.len()));
     }
 
-    fn list(&self) -> String {
+    /// The names of the first cells.
+    pub fn list(&self) -> String {
         let more = if self.count > self.names.len() as u64 { ", and more" } else { "" };
         format!("{}{more}", self.names.join(", "))
     }
@@ -245,7 +246,7 @@ impl Publication {
     }
 
     /// Surveys the rows with these key numbers. A row whose expression fails derives no value.
-    fn survey_keys(
+    pub fn survey_keys(
         &self,
         conn: &Connection,
         keys: &[i64],

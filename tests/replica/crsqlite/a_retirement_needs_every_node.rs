@@ -1,0 +1,191 @@
+//! No cell is emptied before every node has agreed, and none that a row or an order still needs.
+
+use crate::common::{Replica, corrosion_tables, dotfill, migration_file};
+use crate::crsqlite::a_retired_column_is_emptied_without_records::{DROP, LEFT, retire};
+use crate::crsqlite::a_rolling_add_sends_nothing_early::{of_corrosion, reload, start};
+use crate::crsqlite::fleet::{COLUMN, Scene, Service};
+
+const APPS: &str = "SELECT coalesce(group_concat(app), '') FROM machines";
+const TRIGGERS: &str = "SELECT count(*) || '' FROM sqlite_schema WHERE name GLOB '_dotfill_mute_*'";
+
+/// Two nodes whose table has another column, so that `app` can be retired.
+fn scene() -> (Scene, [Service; 2]) {
+    let (scene, services) = of_corrosion();
+    for node in &scene.nodes {
+        reload(node, "owner TEXT");
+    }
+    (scene, services)
+}
+
+fn drop_file(scene: &Scene) -> String {
+    let file = scene.folder.path().join("drop.sql");
+    std::fs::write(&file, DROP).unwrap();
+    file.display().to_string()
+}
+
+/// Has the agent of `node` know `other` as a live member.
+pub fn add_member(node: &Replica, other: &Replica) {
+    let sql = "INSERT INTO __corro_members (actor_id, address, foca_state) \
+               VALUES (?1, '10.0.0.2:4001', '{\"state\":\"Alive\"}')";
+    node.run(sql, [other.site_id()]);
+}
+
+fn status_says(scene: &Scene, id: &str, words: &str) -> bool {
+    scene.status(0, id).stdout.contains(words)
+}
+
+#[test]
+fn a_canary_or_a_wrong_name_empties_nothing() {
+    let (scene, _services) = scene();
+    let file = drop_file(&scene);
+    let start = |nodes| scene.command(0, &["start", &file, "--retire", "--nodes", nodes, "--json"]);
+    scene
+        .command(0, &["start", &file, "--nodes", "a,b"])
+        .expect_code(2)
+        .expect_words(&["--retire"]);
+
+    // The agent has not stored its members yet, so only the service of b can object.
+    start("a").expect_code(1).expect_words(&["node b is outside the order"]);
+    scene.status(1, "drop").expect_code(1);
+    scene.command(0, &["remove", "drop"]).expect_code(0);
+    scene.command(0, &["start", "drop", "--nodes", "a,b"]).expect_code(2);
+
+    add_member(&scene.nodes[0], &scene.nodes[1]);
+    start("a").expect_code(2).expect_words(&["10.0.0.2:4001", "name every node"]);
+    start("a,typo").expect_code(1).expect_words(&["outside the order"]);
+    scene.order(0, &["start", "drop", "--nodes", "b"]);
+    scene.until("a waits", || status_says(&scene, "drop", "for typo to be ready"));
+    assert_eq!(scene.on_both(APPS), ["web,db"; 2]);
+    assert_eq!(scene.on_both(TRIGGERS), ["0"; 2]);
+
+    scene.order(0, &["drop", "drop", "typo"]);
+    scene.until_done("drop");
+    assert_eq!(scene.on_both(LEFT), ["0 0"; 2]);
+}
+
+#[test]
+fn a_live_member_without_a_service_is_waited_for_even_if_it_is_dropped() {
+    let (scene, [_a, service_b]) = scene();
+    drop(service_b);
+    add_member(&scene.nodes[0], &scene.nodes[1]);
+    retire(&scene, DROP, &["--no-wait"]).expect_code(0);
+    scene.order(0, &["drop", "drop", "b"]);
+    scene.until("a waits", || status_says(&scene, "drop", "10.0.0.2:4001 to be named"));
+    assert_eq!(scene.on_both(APPS), ["web,db"; 2]);
+}
+
+#[test]
+fn a_late_row_stops_the_retirement_until_it_has_its_value() {
+    let scene = Scene::new();
+    let _services = scene.start(COLUMN);
+    for order in ["close", "publish"] {
+        scene.command(0, &[order, "owner"]).expect_code(0);
+    }
+    for node in &scene.nodes {
+        corrosion_tables(node);
+    }
+    let [a, b] = &scene.nodes;
+    // The row has not reached the node that gives the order.
+    b.run("INSERT INTO machines (id, app) VALUES (3, 'billing')", []);
+    let extension = crate::common::extension().display().to_string();
+    let place = ["--db", a.db(), "--crsqlite", &extension, "--no-wait"];
+    let file = drop_file(&scene);
+    dotfill(&[&["fleet", "start", &file, "--retire", "--nodes", "a,b"][..], &place].concat())
+        .expect_code(0);
+    scene.until("the row is named", || status_says(&scene, "drop", "machines.owner of row (3)"));
+    assert_eq!(scene.on_both(APPS), ["web,db,billing"; 2]);
+    assert!(dotfill(&["status", "--db", a.db()]).stdout.contains("column machines.APP is muted"));
+
+    // A removal allows writes again, and the migration has kept its order.
+    scene.command(0, &["remove", "drop"]).expect_code(0);
+    assert_eq!(scene.on_both(TRIGGERS), ["0"; 2]);
+    assert!(status_says(&scene, "owner", "publisher"));
+    retire(&scene, DROP, &[]).expect_code(2);
+
+    // A user's empty cell needs no source.
+    for value in ["'x'", "NULL"] {
+        b.run(&format!("UPDATE machines SET owner = {value} WHERE id = 3"), []);
+    }
+    scene.replicate();
+    scene.until_done("owner");
+    retire(&scene, DROP, &[]).expect_code(0);
+    assert_eq!(scene.on_both(LEFT), ["0 0"; 2]);
+    assert_eq!(scene.on_both("SELECT group_concat(owner) FROM machines"), ["o-web,o-db"; 2]);
+}
+
+#[test]
+fn a_retirement_and_a_migration_that_meet_both_stop() {
+    let (scene, _services) = scene();
+    let extension = crate::common::extension().display().to_string();
+    let (column, drop) = (migration_file(scene.folder.path(), COLUMN), drop_file(&scene));
+    for (node, words) in scene.nodes.iter().zip([&[&*drop, "--retire"][..], &[&*column]]) {
+        let place = ["--nodes", "a,b", "--db", node.db(), "--crsqlite", &extension, "--no-wait"];
+        dotfill(&[&["fleet", "start"], words, &place].concat()).expect_code(0);
+    }
+    scene.until("the retirement stops", || status_says(&scene, "drop", "order of owner uses it"));
+    scene.until("the migration stops", || status_says(&scene, "owner", "is being retired by drop"));
+    assert_eq!(scene.on_both(APPS), ["web,db"; 2]);
+
+    scene.command(0, &["remove", "drop"]).expect_code(0);
+    scene.command(0, &["start", "owner", "--nodes", "a,b"]).expect_code(0);
+    assert_eq!(scene.on_both("SELECT group_concat(owner) FROM machines"), ["o-web,o-db"; 2]);
+}
+
+#[test]
+fn an_unknown_layout_is_refused_by_the_command_and_by_the_service() {
+    let (scene, _services) = scene();
+    let layout = "CREATE TABLE machines__crsql_v2_clock (cell_key INTEGER PRIMARY KEY)";
+    scene.nodes[1].run(layout, []);
+    let new_column = COLUMN.replace("column = \"owner\"", "column = \"team\"");
+    let new_column = new_column.replace("app", "id");
+    retire(&scene, DROP, &["--json"]).expect_code(1).expect_words(&["neither those of 0.16"]);
+    assert!(start(&scene, &new_column).expect_code(1).stdout.contains("neither those of 0.16"));
+    assert_eq!(scene.on_both(TRIGGERS)[1], "0");
+    assert_eq!(scene.on_both(APPS), ["web,db"; 2]);
+
+    scene.nodes[0].run(layout, []);
+    retire(&scene, DROP, &[]).expect_code(2).expect_words(&["neither those of 0.16"]);
+    let other = new_column.replace("id = \"owner\"", "id = \"other\"");
+    start(&scene, &other).expect_code(2).expect_words(&["neither those of 0.16"]);
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn two_columns_with_random_keys_are_emptied_with_few_writes() {
+    let (scene, [service_a, _b]) = of_corrosion();
+    for node in &scene.nodes {
+        node.execute_batch(
+            "CREATE TABLE hosts (id TEXT NOT NULL PRIMARY KEY, app TEXT, note TEXT, state TEXT) \
+             WITHOUT ROWID; SELECT crsql_as_crr('hosts')",
+        )
+        .unwrap();
+    }
+    drop(service_a);
+    let a = &scene.nodes[0];
+    a.run(
+        "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 8000) INSERT INTO hosts \
+         SELECT printf('%024d', i * 2654435761 % 4294967296), printf('%100d', i), 'n', 'up' FROM n",
+        [],
+    );
+    let size = a.count("SELECT page_count * page_size FROM pragma_page_count, pragma_page_size");
+    a.execute_batch("PRAGMA wal_checkpoint(TRUNCATE)").unwrap();
+    let file = scene.folder.path().join("drop.sql");
+    std::fs::write(&file, "ALTER TABLE hosts DROP app; ALTER TABLE hosts DROP note;").unwrap();
+    let extension = crate::common::extension().display().to_string();
+    let order = |words: &[&str]| {
+        dotfill(&[&["fleet"], words, &["--db", a.db(), "--crsqlite", &extension]].concat())
+            .expect_code(0)
+    };
+    order(&["start", file.to_str().unwrap(), "--retire", "--nodes", "a", "--no-wait"]);
+    // The machine's speed then sets no batch.
+    order(&["tune", "drop", "--batch-rows-max", "256", "--hold-ms", "1000"]);
+
+    let service = Service::of("a", a);
+    order(&["start", "drop", "--nodes", "a"]);
+    let left = "SELECT (SELECT count(app) + count(note) FROM hosts) + count(*) \
+                FROM hosts__crsql_clock WHERE col_name <> 'state'";
+    assert_eq!(a.count(left), 0);
+    // Plain SQL writes most of the file to the WAL, and again at the checkpoint.
+    let written = service.bytes_written();
+    assert!(written < 4 * size, "{written} bytes for a file of {size}");
+}
