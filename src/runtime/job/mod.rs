@@ -39,6 +39,7 @@ pub mod readers;
 pub mod report;
 pub mod request;
 pub mod restart;
+pub mod retired;
 pub mod search_merge;
 pub mod session;
 pub mod settings;

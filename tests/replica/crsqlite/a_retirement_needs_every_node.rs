@@ -114,6 +114,32 @@ fn a_late_row_stops_the_retirement_until_it_has_its_value() {
 }
 
 #[test]
+fn a_source_that_was_updated_after_the_publication_is_kept() {
+    let scene = Scene::new();
+    let _services = scene.start(COLUMN);
+    for order in ["close", "publish"] {
+        scene.command(0, &[order, "owner"]).expect_code(0);
+    }
+    for node in &scene.nodes {
+        corrosion_tables(node);
+    }
+    let a = &scene.nodes[0];
+    a.execute_batch(
+        "BEGIN IMMEDIATE; SELECT crsql_set_ts('9000000000000000000');
+         UPDATE machines SET app = 'billing' WHERE id = 1;
+         UPDATE machines SET app = 'mail', owner = 'ann' WHERE id = 2; COMMIT",
+    )
+    .unwrap();
+    retire(&scene, DROP, &[]).expect_code(2).expect_words(&["in 1 of the rows", "row (1)"]);
+
+    a.run("UPDATE machines SET owner = 'o-billing' WHERE id = 1", []);
+    retire(&scene, DROP, &[]).expect_code(0);
+    assert_eq!(scene.on_both("SELECT group_concat(owner) FROM machines"), ["o-billing,ann"; 2]);
+    let file = migration_file(scene.folder.path(), COLUMN);
+    dotfill(&["run", &file, "--db", a.db()]).expect_code(2).expect_words(&["is retired"]);
+}
+
+#[test]
 fn a_retirement_and_a_migration_that_meet_both_stop() {
     let (scene, _services) = scene();
     let extension = crate::common::extension().display().to_string();

@@ -5,6 +5,7 @@ mod application;
 mod backlog;
 mod cost;
 mod derived_file;
+mod disorder;
 mod fault;
 mod gate;
 mod index;
@@ -63,6 +64,7 @@ const TRIALS: &[Trial] = &[
     ("a rolling add ends equal under shuffled reloads, restarts and kills", rolling::shuffled),
     ("a column's life ends with a retired source, also on late nodes", retired::story),
     ("a retirement ends equal under shuffled reloads, restarts and kills", retired::shuffled),
+    ("a retirement loses nothing under shuffled, repeated and mistaken orders", disorder::shuffled),
     ("a node restored from a backup older than the fill gets every value", restored::node),
     ("a node that joins after close is fed by export and apply", joiner::fed),
 ];

@@ -17,21 +17,23 @@ use crate::program::{self, argument};
 
 const INDEX: &str =
     "-- dotfill: own-indexes\nCREATE INDEX machines_by_owner ON machines (owner);\n";
-const DROP: &str = "ALTER TABLE machines DROP COLUMN app;\n";
+pub const DROP: &str = "ALTER TABLE machines DROP COLUMN app;\n";
 const LEFT: &str = "SELECT (SELECT count(*) FROM machines WHERE app <> '') + count(*) \
                     FROM machines__crsql_clock WHERE col_name = 'app'";
+/// Longer than the nodes need to agree.
+const AGREEMENT: Duration = Duration::from_secs(8);
 
-fn count(node: &Node, sql: &str) -> Outcome<u64> {
+pub fn count(node: &Node, sql: &str) -> Outcome<u64> {
     Ok(census::open(&node.db())?.query_row(sql, [], |row| row.get(0))?)
 }
 
-fn choose_file(fleet: &mut Fleet, name: &str, text: &str) -> Outcome<()> {
+pub fn choose_file(fleet: &mut Fleet, name: &str, text: &str) -> Outcome<()> {
     fleet.migration = fleet.migration.with_file_name(name);
     Ok(std::fs::write(&fleet.migration, text)?)
 }
 
 /// Takes the new column to its publication. Returns a backup in which its migration is open.
-fn publish(fleet: &mut Fleet, files: &str, clients: &mut Writers) -> Outcome<PathBuf> {
+pub fn publish(fleet: &mut Fleet, files: &str, clients: &mut Writers) -> Outcome<PathBuf> {
     clients.beside(|| {
         rolling::start(fleet)?;
         for node in &fleet.nodes {
@@ -75,7 +77,7 @@ fn restore(fleet: &mut Fleet, services: &mut Services, number: usize, backup: &s
 }
 
 /// All nodes must be empty, equal and complete, and their agents must reload and restart.
-fn finish(fleet: &mut Fleet, clients: &Writers) -> Outcome<String> {
+pub fn finish(fleet: &mut Fleet, clients: &Writers) -> Outcome<String> {
     fleet.wait_until_joined()?;
     fleet.wait_for(REST_PATIENCE, "every node to be emptied", |fleet| {
         let left = fleet.nodes.iter().map(|node| count(node, LEFT));
@@ -115,12 +117,15 @@ pub fn story(options: &Options) -> Outcome<String> {
     clients.avoid(last);
     let records = fleet.nodes[0].api.local_records("machines")?;
     retire(&fleet, &["--no-wait"])?.expect(0)?;
+    std::thread::sleep(AGREEMENT);
+    ensure(count(&fleet.nodes[0], LEFT)? >= rolling::ROWS, "a node has begun without the last")?;
+    order(&fleet, &fleet.nodes[0], "status", &[])?.expect(5)?;
+    order(&fleet, &fleet.nodes[0], "drop", &[&fleet.nodes[last].name()])?.expect(0)?;
     let is_empty = |fleet: &mut Fleet| Ok(count(&fleet.nodes[0], LEFT)? == 0);
     let took = fleet.wait_for(REST_PATIENCE, "the first node to be emptied", is_empty)?;
     let made = fleet.nodes[0].api.local_records("machines")? - records;
     ensure(made == 0, format!("the retirement made {made} change records"))?;
     clients.beside(|| {
-        order(&fleet, &fleet.nodes[0], "status", &[])?.expect(5)?;
         restart(&mut fleet, last, false)?;
         wait_until_done(&mut fleet)?;
         restore(&mut fleet, &mut services, last, argument(&backup))?;

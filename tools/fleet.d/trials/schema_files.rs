@@ -22,7 +22,13 @@ const TERMS: [&str; 7] = [
     "cast({} AS int) + 1",
     "{} || 'x', id",
 ];
-const FILTERS: [&str; 4] = ["", "", " WHERE {} NOTNULL", " where {} != 'a' and id > 0"];
+const FILTERS: [&str; 5] = [
+    "",
+    "",
+    " WHERE {} IS NOT DISTINCT FROM 'a'",
+    " WHERE {} NOTNULL",
+    " where {} != 'a' and id > 0",
+];
 
 fn pick<'a>(random: &mut Random, all: &[&'a str]) -> &'a str {
     all[usize::try_from(random.below(all.len() as u64)).unwrap_or_default()]

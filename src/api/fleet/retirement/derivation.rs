@@ -9,11 +9,14 @@ use serde::{Deserialize, Serialize};
 use super::{list_retirements, mentions};
 use crate::api::fleet::mute::{self, ColumnName};
 use crate::db::crdt::crsqlite::publication::{Publication, Survey};
-use crate::db::quote::{chain, ident};
+use crate::db::quote::{chain, ident, list, text};
 use crate::db::{DbError, Table};
 use crate::job::publication::is_derived_column;
 use crate::job::state::{ChangeRow, MigrationRow};
 use crate::migration::{Change, ColumnChange, Migration};
+
+const REMEDY: &str = "stop the old clients, and UPDATE those cells; to keep what a cell holds, set \
+                      it to another value and back";
 
 /// How a column was derived. The order stores it, because it outlives the migration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -115,6 +118,36 @@ pub(super) fn list_guards(
     Ok(guards.collect())
 }
 
+/// Describes the rows in which one of `sources` was updated after the value of `guard` was published.
+/// Only a node that has every record can tell: a restored one may have an outdated source.
+pub(super) fn describe_updated(
+    conn: &Connection,
+    guard: &Publication,
+    sources: &[ColumnName],
+) -> Result<Option<String>, DbError> {
+    let Publication { cr, table, differs, .. } = guard;
+    let is_updated = format!(
+        "EXISTS (SELECT 1 FROM {0} AS source JOIN {0} AS target USING (key) WHERE key = {1} \
+         AND source.col_name COLLATE NOCASE IN ({2}) AND target.col_name = {3} COLLATE NOCASE \
+         AND source.col_version > 1 AND source.ts >= target.ts)",
+        cr.clock,
+        cr.key_of_row(table),
+        list(sources.iter().map(|source| text(&source.column))),
+        text(&guard.column),
+    );
+    let mut narrowed = guard.clone();
+    narrowed.differs = format!("CASE WHEN {is_updated} THEN {differs} ELSE 0 END");
+    let rows = narrowed.survey(conn)?.overtaken;
+    Ok((rows.count > 0).then(|| {
+        format!(
+            "it was updated after the publication in {} of the rows, so the column derived from \
+             it is outdated ({}); {REMEDY}",
+            rows.count,
+            rows.list()
+        )
+    }))
+}
+
 /// Whether a surveyed row lacks its derived value, or has one that no other node would receive.
 pub(super) fn needs_source(survey: &Survey) -> bool {
     survey.left() + survey.inserted.count > 0
@@ -132,10 +165,5 @@ pub(super) fn describe(survey: &Survey) -> Option<String> {
     } else {
         format!("{pending} of the values derived from it have no change record")
     };
-    needs_source(survey).then(|| {
-        format!(
-            "{problem}; stop the old clients, and UPDATE those cells; a cell that you set to a \
-             value and back stays empty"
-        )
-    })
+    needs_source(survey).then(|| format!("{problem}; {REMEDY}"))
 }

@@ -25,7 +25,9 @@
 
 use rusqlite::{Connection, params_from_iter};
 
-use super::derivation::{Derivation, describe, has_value, list_guards, needs_source};
+use super::derivation::{
+    Derivation, describe, describe_updated, has_value, list_guards, needs_source,
+};
 use crate::api::fleet::mute::{self, ColumnName};
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::crdt::crsqlite::follow::{delete_records_sql, keep_last_records_sql};
@@ -104,24 +106,30 @@ impl Sweep {
         Ok(!self.list_kept(conn, -1, 1)?.is_empty())
     }
 
-    /// Reads every row, and describes those that would be kept.
+    /// Reads every row, and describes those whose derived value is missing or outdated.
     pub(crate) fn why_needed(&self, conn: &Connection) -> Result<Option<String>, DbError> {
-        let mut survey = Survey::default();
         for guard in &self.guards {
-            survey += guard.survey(conn)?;
+            let survey = guard.survey(conn)?;
+            let why = match describe(&survey) {
+                None if survey.overtaken.count > 0 => describe_updated(conn, guard, &self.columns)?,
+                why => why,
+            };
+            if let Some(why) = why {
+                return Ok(Some(self.explain(&why)));
+            }
         }
-        Ok(self.describe(&survey))
+        Ok(None)
     }
 
     /// Describes the rows that were kept.
     pub(crate) fn why_kept(&self, conn: &Connection) -> Result<Option<String>, DbError> {
         let kept = self.list_kept(conn, -1, u64::from(u32::MAX))?;
-        Ok(self.describe(&self.survey(conn, &kept)?))
+        Ok(describe(&self.survey(conn, &kept)?).map(|why| self.explain(&why)))
     }
 
-    fn describe(&self, survey: &Survey) -> Option<String> {
+    fn explain(&self, why: &str) -> String {
         let names = list(self.columns.iter().map(ToString::to_string));
-        describe(survey).map(|why| format!("column {names} is kept here: {why}"))
+        format!("column {names} is kept here: {why}")
     }
 
     /// Visits the next `rows` rows, and returns whether there were any. The caller holds a write

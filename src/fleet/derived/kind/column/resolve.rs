@@ -15,7 +15,8 @@ use crate::db::quote::ident;
 use crate::db::{Affinity, Datum, DbError, Table, clock};
 use crate::derived::kind::resolve::{At, Origin, known_environment};
 use crate::job::error::Result;
-use crate::job::state::Strategy;
+use crate::job::retired::is_retired;
+use crate::job::state::{Phase, Strategy};
 use crate::migration::{Change, ColumnChange, Migration, OnError};
 
 /// The remedy for a value that a `column` change cannot express.
@@ -225,6 +226,27 @@ pub(crate) fn check_agent_has_columns(conn: &Connection, migration: &Migration) 
                 table.sql()
             );
             return Err(at.refused("column", problem, how_to_add(&table, change, at)));
+        }
+        if Phase::of(conn, migration.id.as_str())?.is_none() {
+            check_is_not_retired(conn, &table, change, at)?;
+        }
+    }
+    Ok(())
+}
+
+/// Refuses to derive from the emptied cells of a retired column, or to fill them.
+fn check_is_not_retired(
+    conn: &Connection,
+    table: &Table,
+    change: &ColumnChange,
+    at: At<'_>,
+) -> Result<()> {
+    let judge = |sql: &String| expr::judge(table, &change.column, sql).ok();
+    let judged = change.value.iter().chain(&change.filter).filter_map(judge);
+    for column in judged.flat_map(|it| it.sources).chain([change.column.clone()]) {
+        if is_retired(conn, &table.name, &column)? {
+            let problem = format!("column {} is retired, and empty", ident(&column));
+            return Err(at.refused("value", problem, "use another column"));
         }
     }
     Ok(())

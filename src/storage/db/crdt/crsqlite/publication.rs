@@ -64,7 +64,7 @@ pub enum Recheck {
 pub struct Publication {
     pub cr: CrTable,
     pub table: Table,
-    pub(crate) column: String,
+    pub column: String,
     /// The condition that a cell differs from its derived value; `0` if that cannot be computed.
     pub differs: String,
     /// Whether values are sent again whose record can lose to the default. Release 2026-12.6

@@ -43,6 +43,8 @@ pub struct Survey {
     /// Cells that an insert has left empty, although the expression gives a value. An old client
     /// makes the same record as a user who inserts the default.
     pub inserted: Named,
+    /// Cells whose record looks like that of a publication, and whose derived value is now another.
+    pub overtaken: Named,
     /// Cells that hold a default whose record was withdrawn here, and may still exist in a backup.
     withdrawn: u64,
 }
@@ -125,6 +127,7 @@ impl AddAssign for Survey {
         self.weak += other.weak;
         self.missing.add(other.missing.count, other.missing.names);
         self.inserted.add(other.inserted.count, other.inserted.names);
+        self.overtaken.add(other.overtaken.count, other.overtaken.names);
         self.withdrawn += other.withdrawn;
     }
 }
@@ -493,6 +496,11 @@ impl Publication {
         let wins_tie: bool = row.get(at + 2)?;
         let differs: bool = row.get(at + 3)?;
         let lacks_value = differs && (is_default || row.get_ref(1)? == ValueRef::Null);
+
+        let looks_published = clock == Clock::AloneAt1 || clock == Clock::AloneAt2 && !wins_tie;
+        if looks_published && differs && !lacks_value {
+            survey.overtaken.add(1, [self.name_cell(row)?]);
+        }
 
         let mut is_pending = false;
         match clock {
