@@ -176,7 +176,13 @@ impl Trial {
 pub fn shuffled(options: &Options) -> Outcome<String> {
     let (mut fleet, services, files) = rolling::scene(options)?;
     let mut clients = Writers::new(&fleet, true);
-    publish(&mut fleet, &files.replace("owner TEXT", "owner TEXT, team TEXT"), &mut clients)?;
+    publish(&mut fleet, &files, &mut clients)?;
+    // No client writes meanwhile, so the rival's column needs no muting.
+    for node in &fleet.nodes {
+        node.write_schema(&files.replace("owner TEXT", "owner TEXT, team TEXT"))?;
+        node.tell(&["reload"])?;
+    }
+    fleet.wait_until_joined()?;
     let random = Random(options.seed);
     let mut trial = Trial { fleet, services, random, has_named_all: false, late_rows: 0 };
     let mut steps = Vec::new();
