@@ -100,14 +100,28 @@ pub(super) fn for_new_columns(
         let declared = migration.and_then(|migration| name.declared_in(migration));
         let why =
             format!("cannot be written until every node has it; see `dotfill fleet status {id}`");
-        add_triggers(&mut triggers, n, (&table, name), declared.as_ref(), &why);
+        add_withholding(&mut triggers, n, (&table, name));
+        add_refusals(&mut triggers, n, (&table, name), declared.as_ref(), &why);
     }
     Ok(triggers)
 }
 
-/// Adds the triggers for column number `n` of an order. `declared` stands for the column until the
-/// table has it, and `why` follows its name in a refusal.
-pub(super) fn add_triggers(
+/// Adds the trigger that deletes this node's records of column number `n` of an order.
+pub(super) fn add_withholding(
+    triggers: &mut Triggers,
+    n: usize,
+    (table, name): (&Table, &ColumnName),
+) {
+    let clock = CrTable::named(&table.name).clock;
+    let when = [&name.is_new_clock_row(), IS_LOCAL_RECORD];
+    let delete =
+        format!("  DELETE FROM {clock} WHERE key = NEW.key AND col_name = NEW.col_name;\n");
+    triggers.add(&format!("{n}_clock"), "AFTER INSERT", &clock, &when, &delete);
+}
+
+/// Adds the triggers that refuse a value for it. `declared` stands for the column until the table
+/// has it, and `why` follows its name in a refusal.
+pub(super) fn add_refusals(
     triggers: &mut Triggers,
     n: usize,
     (table, name): (&Table, &ColumnName),
@@ -115,12 +129,6 @@ pub(super) fn add_triggers(
     why: &str,
 ) {
     let (on, column) = (table.sql(), ident(&name.column));
-    let clock = CrTable::named(&table.name).clock;
-    let when = [&name.is_new_clock_row(), IS_LOCAL_RECORD];
-    let delete =
-        format!("  DELETE FROM {clock} WHERE key = NEW.key AND col_name = NEW.col_name;\n");
-    triggers.add(&format!("{n}_clock"), "AFTER INSERT", &clock, &when, &delete);
-
     let message = text(&format!("dotfill: column {name} {why}"));
     let refusal = format!("  SELECT RAISE(ABORT, {message});\n");
     let update = format!("BEFORE UPDATE OF {column}");

@@ -288,20 +288,29 @@ impl Retirement {
         sweeps.map(|sweep| sweep.guarded(conn, derivations)).collect()
     }
 
-    /// The triggers of the order `id` until it begins.
-    pub(super) fn muting_triggers(&self, conn: &Connection, id: &str) -> Result<Triggers, DbError> {
+    /// The triggers of the order `id` until this node begins. Unless it `is_final`, they only refuse
+    /// values: the default of a `REPLACE` must reach the other nodes, in case the order is removed.
+    pub(super) fn muting_triggers(
+        &self,
+        conn: &Connection,
+        id: &str,
+        is_final: bool,
+    ) -> Result<Triggers, DbError> {
         let mut triggers = Triggers::new(mute::prefix(id));
         for (n, name) in self.list_present(conn)?.into_iter().enumerate() {
             let table = Table::read(conn, &name.table)?;
             let why = format!("is retired by {id}, and cannot be written");
-            mute::add_triggers(&mut triggers, n, (&table, name), None, &why);
+            mute::add_refusals(&mut triggers, n, (&table, name), None, &why);
+            if is_final {
+                mute::add_withholding(&mut triggers, n, (&table, name));
+            }
         }
         Ok(triggers)
     }
 
     /// Its triggers from then on.
     pub(super) fn triggers(&self, conn: &Connection, id: &str) -> Result<Triggers, DbError> {
-        let mut triggers = self.muting_triggers(conn, id)?;
+        let mut triggers = self.muting_triggers(conn, id, true)?;
         for (n, name) in self.list_present(conn)?.into_iter().enumerate() {
             let clock = CrTable::named(&Table::read(conn, &name.table)?.name).clock;
             let (is_own, lower) = (name.is_new_clock_row(), name.lower_mark("NEW.key") + ";\n");

@@ -80,12 +80,24 @@ fn a_node_without_an_owned_index_fails_status_and_doctor() {
 
 #[test]
 fn an_owned_index_is_dropped_after_close_and_after_forget() {
-    let (scene, _services) = of_corrosion();
+    let (scene, [_a, service_b]) = of_corrosion();
     scene.command(0, &["start", &index_file(&scene, "by-app"), "--nodes", "a,b"]).expect_code(0);
     scene.command(0, &["close", "by-app"]).expect_code(0);
     dotfill(&["forget", "by-app", "--db", scene.nodes[1].db()]).expect_code(0);
     scene.command(0, &["remove", "by-app"]).expect_code(0);
     assert_eq!(scene.on_both(INDEX), ["0"; 2]);
+
+    // The removed order leaves the index of a later one alone.
+    scene.command(0, &["start", &index_file(&scene, "again"), "--nodes", "a,b"]).expect_code(0);
+    scene.command(0, &["close", "again"]).expect_code(0);
+    dotfill(&["forget", "again", "--db", scene.nodes[1].db()]).expect_code(0);
+    drop(service_b);
+    let _b = Service::of("b", &scene.nodes[1]);
+    reload(&scene.nodes[0], "owner TEXT");
+    reload(&scene.nodes[1], "owner TEXT");
+    let file = migration_file(scene.folder.path(), COLUMN);
+    scene.command(0, &["start", &file, "--nodes", "a,b"]).expect_code(0);
+    assert_eq!(scene.on_both(INDEX), ["2"; 2]);
 }
 
 #[test]

@@ -96,6 +96,13 @@ fn a_late_row_stops_the_retirement_until_it_has_its_value() {
     assert_eq!(scene.on_both(APPS), ["web,db,billing"; 2]);
     assert!(dotfill(&["status", "--db", a.db()]).stdout.contains("column machines.APP is muted"));
 
+    // Until it begins, the nodes stay equal even in that column.
+    let again = "BEGIN; DELETE FROM machines WHERE id = 1; \
+                 INSERT INTO machines (id, owner) VALUES (1, 'o-web'); COMMIT";
+    a.execute_batch(again).unwrap();
+    scene.replicate();
+    assert_eq!(scene.on_both(APPS), ["db,billing"; 2]);
+
     // A removal allows writes again, and the migration has kept its order.
     scene.command(0, &["remove", "drop"]).expect_code(0);
     assert_eq!(scene.on_both(TRIGGERS), ["0"; 2]);

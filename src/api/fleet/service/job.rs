@@ -213,8 +213,12 @@ impl State {
         !self.order.wanted.rolling.is_empty() && !is_unmuted || self.attempt.has_leftovers
     }
 
-    /// Whether the order's file has only owned indexes, of which one has outlived `forget`.
+    /// Whether the order's file has only owned indexes, of which one has outlived `forget`. After a
+    /// complete removal, an index of that name belongs to another order.
     pub fn has_orphaned_index(&self, conn: &Connection) -> Result<bool, DbError> {
+        if !self.attempt.has_leftovers {
+            return Ok(false);
+        }
         let file = self.migration.as_deref().filter(|file| has_only_owned_indexes(file));
         for index in file.into_iter().flat_map(owned_indexes) {
             if owned::is_orphan(conn, &index.name)? {
@@ -272,6 +276,7 @@ impl Job {
             state.attempt.may_reopen = false;
             state.attempt.was_done = answer.done;
             state.attempt.is_published = answer.published;
+            state.attempt.has_leftovers &= answer.phase != REMOVED;
             state.attempt.retiring.clone_from(&answer.retiring);
             // The sites that an abridged position omits are lost. A later position is as safe.
             let closing = match &answer.closing {

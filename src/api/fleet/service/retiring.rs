@@ -207,8 +207,8 @@ impl Node<'_> {
 
         match step {
             Step::Check => job.update(state, |it| it.retiring = Some(Retiring::default())),
-            Step::Mute { .. } => {
-                let triggers = retirement.muting_triggers(&conn, id)?;
+            Step::Mute { is_late } => {
+                let triggers = retirement.muting_triggers(&conn, id, is_late)?;
                 self.change_for_order(&conn, job, state, |tx| mute::replace(tx, id, &triggers))?;
             }
             Step::Agree => {
@@ -332,8 +332,9 @@ impl Node<'_> {
 
             let paced = tuning.rows_per_second.map_or(0, |rate| rows * 1_000_000 / rate.max(1));
             threads::rest((held * REST_FACTOR).max(Duration::from_micros(paced)), &job.wake);
-            let hold = Duration::from_millis(tuning.hold_ms);
-            let is_short = held < if rows < ROWS_THRIFTY { hold.max(SMALL_HOLD) } else { hold };
+            let allowed = Duration::from_millis(tuning.hold_ms);
+            let is_short =
+                held < if rows < ROWS_THRIFTY { allowed.max(SMALL_HOLD) } else { allowed };
             rows = if is_short { rows + rows / 4 + 1 } else { (rows * 3 / 4).max(ROWS_FIRST) };
         }
         Err(RunError::Stopped(Stop::Interrupted))
