@@ -15,7 +15,8 @@ use crate::db::quote::ident;
 use crate::db::{Affinity, Datum, DbError, Table, clock};
 use crate::derived::kind::resolve::{At, Origin, known_environment};
 use crate::job::error::Result;
-use crate::job::state::Strategy;
+use crate::job::retired::is_retired;
+use crate::job::state::{Phase, Strategy};
 use crate::migration::{Change, ColumnChange, Migration, OnError};
 
 /// The remedy for a value that a `column` change cannot express.
@@ -226,6 +227,27 @@ pub(crate) fn check_agent_has_columns(conn: &Connection, migration: &Migration) 
             );
             return Err(at.refused("column", problem, how_to_add(&table, change, at)));
         }
+        if Phase::of(conn, migration.id.as_str())?.is_none() {
+            check_is_not_retired(conn, &table, change, at)?;
+        }
+    }
+    Ok(())
+}
+
+/// Refuses to derive from the emptied cells of a retired column, or to fill them.
+fn check_is_not_retired(
+    conn: &Connection,
+    table: &Table,
+    change: &ColumnChange,
+    at: At<'_>,
+) -> Result<()> {
+    let judge = |sql: &String| expr::judge(table, &change.column, sql).ok();
+    let judged = change.value.iter().chain(&change.filter).filter_map(judge);
+    for column in judged.flat_map(|it| it.sources).chain([change.column.clone()]) {
+        if is_retired(conn, &table.name, &column)? {
+            let problem = format!("column {} is retired, and empty", ident(&column));
+            return Err(at.refused("value", problem, "use another column"));
+        }
     }
     Ok(())
 }
@@ -233,8 +255,9 @@ pub(crate) fn check_agent_has_columns(conn: &Connection, migration: &Migration) 
 /// How a Corrosion cluster gets the column.
 fn how_to_add(table: &Table, change: &ColumnChange, at: At<'_>) -> String {
     format!(
-        "add `{}` to table {} in the schema files of every node and reload every agent \
-         (`corrosion reload`), then run dotfill on each node",
+        "first `dotfill fleet start MIGRATION --rolling --nodes NAMES --db FILE`, so that no merge \
+         fails meanwhile; then add `{}` to table {} in the schema files of every node and reload \
+         every agent (`corrosion reload`); without services, run dotfill on each node afterwards",
         format!("{} {}{}", change.column, change.type_name, at.0.column_constraints(at.1))
             .trim_end(),
         table.name
