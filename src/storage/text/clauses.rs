@@ -153,6 +153,16 @@ fn update(tokens: &Tokens<'_>, span: Span) -> Body {
     }
 }
 
+/// The assignments in all `DO UPDATE` clauses of an `INSERT`.
+pub(super) fn upsert_assignments(tokens: &Tokens<'_>) -> Vec<Assignment> {
+    let end = tokens.all().end;
+    let sets = tokens.outer(tokens.all()).filter(|at| tokens.is(*at, "set"));
+    let items = sets.flat_map(|set| {
+        tokens.items(set + 1..tokens.find(set..end, "where on returning ;").unwrap_or(end))
+    });
+    items.flat_map(|item| assignments(tokens, item)).collect()
+}
+
 fn assignments(tokens: &Tokens<'_>, item: Span) -> Vec<Assignment> {
     let mut value = tokens.close(item.start) + 2..item.end;
     let one = |name: usize, value: Span| Assignment {

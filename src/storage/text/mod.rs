@@ -9,4 +9,5 @@ pub mod parsed;
 pub mod select;
 pub mod term;
 pub mod tokens;
+pub mod trigger;
 pub mod type_name;

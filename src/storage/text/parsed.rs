@@ -6,7 +6,7 @@ use std::fmt;
 use std::ops::{Deref, Range};
 use std::sync::{Arc, OnceLock};
 
-use super::clauses::{Body, Clauses};
+use super::clauses::{Assignment, Body, Clauses, upsert_assignments};
 use super::tokens::{Place, Tokens};
 
 /// One SQL statement. It is parsed when it is first asked about, and all clones share the result.
@@ -72,6 +72,14 @@ impl ParsedSql {
         })
     }
 
+    /// What an `UPDATE` sets, or the upsert of an `INSERT`.
+    pub fn assignments(&self) -> Vec<Assignment> {
+        match &self.clauses().body {
+            Body::Update { sets, .. } => sets.clone(),
+            _ => upsert_assignments(&self.tokens()),
+        }
+    }
+
     /// Its calls, in the order of the text.
     pub fn calls(&self) -> &[Call] {
         self.0.calls.get_or_init(|| {
@@ -125,6 +133,11 @@ impl ParsedSql {
     /// Whether an `ADD COLUMN` makes `SQLite` check the existing rows.
     pub fn checks_rows(&self) -> bool {
         self.has_clause("check as")
+    }
+
+    /// Whether it is an `INSERT` or a `REPLACE`, given that it writes rows.
+    pub fn is_insert(&self) -> bool {
+        matches!(self.clauses().body, Body::Insert { .. } | Body::Values)
     }
 
     /// Whether it is `INSERT .. VALUES` or `DEFAULT VALUES`, given that it writes rows.

@@ -146,12 +146,24 @@ impl<'t> Tokens<'t> {
         self.separated(span, ",")
     }
 
+    /// The names in a list of columns.
+    pub(super) fn listed_names(&self, span: Span) -> Vec<String> {
+        self.items(span).iter().map(|item| self.name(item.start)).collect()
+    }
+
+    /// Where the name begins, if the text is a `CREATE` of this `kind`, such as `unique index`.
+    pub(super) fn created_name(&self, kind: &str) -> Option<usize> {
+        let start = self.skip(self.skip(1, "temp"), "temporary");
+        let end = self.skip(start, kind);
+        (self.is(0, "create") && end > start).then(|| self.skip(end, "if not exists"))
+    }
+
     /// The statements of a text that has no triggers.
     pub(crate) fn statements(&self) -> Vec<Span> {
         self.separated(self.all(), ";")
     }
 
-    fn separated(&self, span: Span, sign: &str) -> Vec<Span> {
+    pub(super) fn separated(&self, span: Span, sign: &str) -> Vec<Span> {
         let signs = self.outer(span.clone()).filter(|at| self.is(*at, sign));
         let mut start = span.start;
         let items = signs.chain([span.end]).map(|end| std::mem::replace(&mut start, end + 1)..end);

@@ -11,7 +11,8 @@ use crate::analyse::Verb;
 use crate::db::effects::application_triggers;
 use crate::db::{self, Affinity, Datum, DbError, Doing, Table};
 use crate::statement::key::{Key, values};
-use crate::text::tokens::Tokens;
+use crate::text::parsed::ParsedSql;
+use crate::text::trigger::CreateTrigger;
 
 /// The declared defaults of some columns.
 #[derive(Clone, Debug)]
@@ -156,31 +157,14 @@ impl Block {
         let mut excluded: Vec<String> =
             updates.flat_map(|other| &other.columns).chain(&shape.guards).cloned().collect();
         for trigger in application_triggers(conn)? {
-            let own = assignments(&trigger.sql)
-                .into_iter()
-                .filter(|(name, _)| name.eq_ignore_ascii_case(&table.name));
-            excluded.extend(own.map(|(_, column)| column));
+            // A trigger that is not understood may set any column.
+            let Some(trigger) = CreateTrigger::parse(&trigger.sql) else { return Ok(Vec::new()) };
+            let sets = trigger.writes_to(&table.name).flat_map(ParsedSql::assignments);
+            excluded.extend(sets.flat_map(|set| set.columns));
         }
         let names = table.stored_columns().map(|column| column.name.clone());
         Ok(names
             .filter(|name| !excluded.iter().any(|other| other.eq_ignore_ascii_case(name)))
             .collect())
     }
-}
-
-/// The columns that the `UPDATE`s and upserts in a trigger or a statement set, each after its table.
-pub(super) fn assignments(sql: &str) -> Vec<(String, String)> {
-    let Ok(tokens) = Tokens::new(sql) else { return Vec::new() };
-    let (mut target, mut columns) = (None, Vec::new());
-    for at in 2..tokens.all().end {
-        if tokens.is(at, "set") && tokens.is(at - 1, "update") {
-            // The target of an upsert is that of its `INSERT`.
-            target = (1..at).rev().find(|at| tokens.is(at - 1, "into"));
-        } else if tokens.is(at, "set") {
-            target = at.checked_sub(if tokens.is(at - 2, "as") { 3 } else { 1 });
-        } else if tokens.is(at + 1, "=") && tokens.is_any(at - 1, "set ,") {
-            columns.extend(target.map(|table| (tokens.name(table), tokens.name(at))));
-        }
-    }
-    columns
 }

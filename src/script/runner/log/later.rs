@@ -6,7 +6,6 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-use super::emptied::assignments;
 use crate::analyse::rehearse::statements;
 use crate::db::{DbError, Sql};
 use crate::job::claim::held_by;
@@ -135,8 +134,11 @@ impl Ledger {
     pub fn later_updates(&self, conn: &Connection) -> Result<LaterUpdates, DbError> {
         let all = self.later_files(conn)?.into_iter().flat_map(|file| file.statements);
         let writes = all.filter(|statement| statement.action == Action::Rows);
-        let mut columns: Vec<_> =
-            writes.flat_map(|statement| assignments(&statement.text)).collect();
+        let mut columns = Vec::new();
+        for Statement { text, .. } in writes {
+            let set = text.assignments().into_iter().flat_map(|set| set.columns);
+            columns.extend(set.map(|column| (text.clauses().table.clone(), column)));
+        }
         columns.sort_unstable();
         columns.dedup();
         Ok(LaterUpdates(columns))

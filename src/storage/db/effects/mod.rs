@@ -79,6 +79,15 @@ impl Effects {
         }
         Ok(effects)
     }
+
+    /// As [`Self::of`], for a caller that shares its connection, as inside a transaction.
+    #[expect(unsafe_code, reason = "rusqlite sets an authorizer only through a unique reference")]
+    pub fn of_shared(conn: &Connection, sql: &str) -> Result<Self, DbError> {
+        // SAFETY: `conn` keeps the handle open and on this thread, and the second `Connection` does not close it.
+        // No authorizer is running, because one gets no reference to its connection.
+        let same = unsafe { Connection::from_handle(conn.handle()) };
+        Self::of(&mut same.doing("list the triggers that a statement fires")?, sql)
+    }
 }
 
 /// A trigger as the schema stores it.

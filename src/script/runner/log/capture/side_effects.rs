@@ -18,7 +18,8 @@ use crate::db::{DbError, Table};
 use crate::runner::log::block::Shape;
 use crate::runner::log::sets::read_set_endings;
 use crate::statement::key::Key;
-use crate::text::tokens::Tokens;
+use crate::text::parsed::ParsedSql;
+use crate::text::trigger::CreateTrigger;
 
 /// What the events of a shape are, if they are side effects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,16 +71,16 @@ impl Capture {
         known: &Writes,
     ) -> Result<(), DbError> {
         for sql in read_set_endings(conn, objects)? {
-            let Ok(tokens) = Tokens::new(&sql) else { continue };
-            let Some(verb) = tokens.all().rfind(|at| tokens.is_any(*at, "insert delete")) else {
+            let Some(last) = CreateTrigger::parse(&sql).and_then(|mut one| one.statements.pop())
+            else {
                 continue;
             };
-            let Some(table) = self.tables.get(conn, &tokens.name(verb + 2))?.cloned() else {
+            let Some(table) = self.tables.get(conn, &last.clauses().table)?.cloned() else {
                 continue;
             };
             let stored: Vec<String> =
                 table.stored_columns().map(|column| column.name.clone()).collect();
-            if tokens.is(verb, "insert") {
+            if last.is_insert() {
                 let call = self.call(&table, Verb::Insert, (Vec::new(), stored), ["NEW.", "NEW."]);
                 self.add(conn, &table, "AFTER INSERT", ("", &call), None)?;
             } else if !known.get(&table.name).is_some_and(|writes| writes.deletes) {
@@ -228,12 +229,8 @@ impl Capture {
 
 /// Whether a trigger inserts into `table`. A rollback lets that trigger make the rows again.
 pub(crate) fn is_filled_by_triggers(conn: &Connection, table: &str) -> Result<bool, DbError> {
-    let inserts = |tokens: Tokens<'_>| {
-        tokens
-            .all()
-            .any(|at| tokens.is(at, "into") && tokens.name(at + 1).eq_ignore_ascii_case(table))
-    };
+    let inserts = |trigger: CreateTrigger| trigger.writes_to(table).any(ParsedSql::is_insert);
     Ok(application_triggers(conn)?
         .iter()
-        .any(|trigger| Tokens::new(&trigger.sql).is_ok_and(inserts)))
+        .any(|trigger| CreateTrigger::parse(&trigger.sql).is_some_and(inserts)))
 }
