@@ -88,6 +88,7 @@ mod random_files_meet_real_schemas;
 mod random_files_take_effect_at_one_moment;
 mod random_files_take_shortcuts;
 mod random_rollbacks_lose_no_value;
+mod random_spellings_change_no_row;
 mod random_writes_reach_a_rebuilt_table;
 mod random_writes_survive_the_way_back;
 mod real_files_catch_up;

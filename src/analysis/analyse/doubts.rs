@@ -225,7 +225,7 @@ fn follows_own_row(trigger: &Trigger, key: &ForeignKey) -> bool {
     key.columns.iter().all(|(from, to)| {
         let column = if is_on_parent { to } else { from };
         tokens.all().any(|at| {
-            tokens.is_any(at, "old new")
+            ["old", "new"].contains(&tokens.name(at).to_ascii_lowercase().as_str())
                 && tokens.is(at + 1, ".")
                 && tokens.name(at + 2).eq_ignore_ascii_case(column)
         })

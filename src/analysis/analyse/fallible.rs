@@ -1,6 +1,7 @@
 //! Whether the expressions of a statement can fail for some row. Whatever is not listed here can.
 
 use crate::migration::script::ParsedSql;
+use crate::text::index::CreateIndex;
 
 /// The functions that fail for no value, and the keywords that a parenthesis may follow.
 const NEVER_FAILS: &str = "lower upper trim ltrim rtrim length substr instr typeof coalesce ifnull nullif iif \
@@ -14,11 +15,11 @@ const OUTSIDE_INDEXES: &str = "avg char count date datetime dense_rank group_con
 
 /// Whether a `CREATE INDEX` has an expression that may fail.
 pub fn index_may_fail(sql: &ParsedSql) -> bool {
-    let tokens = sql.tokens();
-    let first = tokens.find(tokens.all(), "(").unwrap_or(0);
-    sql.is_malformed()
-        || sql.calls().iter().any(|call| call.at >= first && !tokens.is_any(call.at, NEVER_FAILS))
-        || (first..tokens.all().end).any(|at| tokens.is_any(at, "-> ->> like glob regexp match"))
+    let Some(body) = CreateIndex::parse(sql).map(|index| ParsedSql::new(index.body)) else {
+        return true;
+    };
+    body.calls().iter().any(|call| !NEVER_FAILS.split(' ').any(|name| name == call.name))
+        || body.has_any("-> ->> like glob regexp match")
 }
 
 /// The same for a statement that reads or writes rows, or for the definition of a view.

@@ -8,7 +8,7 @@ use super::{Batched, TWIN, reads};
 use crate::db::Table;
 use crate::db::quote::list;
 use crate::text::clauses::Body;
-use crate::text::tokens::Tokens;
+use crate::text::select::split_terms;
 
 /// Returns those columns of `table`, whose twin must exist. If that cannot be decided, it returns all that are read.
 pub(super) fn find(batched: &Batched, table: &Table, scratch: &mut Connection) -> BTreeSet<String> {
@@ -19,7 +19,7 @@ pub(super) fn find(batched: &Batched, table: &Table, scratch: &mut Connection) -
     let mut needs_join = |expression: &String| {
         alone.expression_over(TWIN, expression).is_none_or(|sql| reads(scratch, &sql).is_err())
     };
-    let terms = filter.condition.iter().flat_map(|condition| split_at_and(condition));
+    let terms = filter.condition.iter().flat_map(|condition| split_terms(condition, "and"));
     let joining = list(terms.map(|term| format!("({term}\n)")).filter(&mut needs_join));
     if joining.is_empty() || !batched.list_values().is_some_and(|values| needs_join(&values)) {
         return BTreeSet::new();
@@ -31,16 +31,4 @@ pub(super) fn find(batched: &Batched, table: &Table, scratch: &mut Connection) -
         }
         _ => batched.other_reads.get(&table.name).cloned().unwrap_or_default(),
     }
-}
-
-/// The terms that must all hold. A condition in which `AND` may mean something else stays whole.
-fn split_at_and(condition: &str) -> Vec<&str> {
-    let Ok(tokens) = Tokens::new(condition) else { return vec![condition] };
-    if tokens.outer(tokens.all()).any(|at| tokens.is_any(at, "OR BETWEEN CASE")) {
-        return vec![condition];
-    }
-    let ands = tokens.outer(tokens.all()).filter(|at| tokens.is(*at, "AND"));
-    let mut start = 0;
-    let term = |end: usize| tokens.text(std::mem::replace(&mut start, end + 1)..end);
-    ands.chain([tokens.all().end]).map(term).collect()
 }

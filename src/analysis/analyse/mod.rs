@@ -45,8 +45,8 @@ use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Doing, KeyKind, Pick, Position, Range, Sql, Table};
 use crate::function::{Calls, Functions};
 use crate::migration::script::ParsedSql;
+use crate::text::clauses::listed_columns;
 use crate::text::clauses::{Body, Clauses};
-use crate::text::tokens::Tokens;
 
 words! {
     /// What a statement does to rows.
@@ -224,13 +224,10 @@ impl Batched {
         let (Body::Insert { columns, .. }, Some(table)) = (&self.clauses.body, &self.target) else {
             return self.query.sets.clone();
         };
-        match Tokens::new(columns).ok().filter(|tokens| !tokens.all().is_empty()) {
-            Some(tokens) => {
-                let items = tokens.items(tokens.inside(0));
-                items.iter().map(|item| declared(table, &tokens.name(item.start))).collect()
-            }
-            None => table.stored_columns().map(|column| column.name.clone()).collect(),
+        if columns.is_empty() {
+            return table.stored_columns().map(|column| column.name.clone()).collect();
         }
+        listed_columns(columns).iter().map(|name| declared(table, name)).collect()
     }
 
     /// Whether an `UPDATE` computes its values from a column that it sets.

@@ -52,7 +52,7 @@ fn nest(tokens: &Tokens<'_>) -> (Edits, bool) {
         for open in subqueries(tokens, value.clone()) {
             let (subquery, results) = (open..tokens.close(open) + 1, results_of(tokens, open));
             let others: Vec<&Span> = results.iter().filter(|one| !is_json(tokens, one)).collect();
-            let can_quote = subquery == value
+            let can_quote = subquery == tokens.unwrapped(value.clone())
                 && others.iter().all(|one| is_unnamed(tokens, one))
                 && results.iter().any(|one| may_be_json(tokens, one));
             let has_json = others.len() < results.len();
@@ -97,7 +97,7 @@ fn subqueries(tokens: &Tokens<'_>, value: Span) -> Vec<usize> {
             let is_group = tokens.is_any(at - 1, BEFORE_GROUP);
             if tokens.is_subquery(at) {
                 found.extend(is_group.then_some(at));
-            } else if is_group || tokens.is_any(at - 1, PASS_ON) {
+            } else if is_group || tokens.calls_any(at - 1, PASS_ON) {
                 waiting.push(tokens.inside(at));
             }
         }
@@ -137,15 +137,17 @@ fn depends_on_plan(tokens: &Tokens<'_>, open: usize) -> bool {
 
 /// Whether `result` is one call that returns JSON, with or without an alias.
 fn is_json(tokens: &Tokens<'_>, result: &Span) -> bool {
-    let mut end = tokens.close(result.start + 1) + 1;
+    let start = result.clone().find(|at| !tokens.is(*at, "(")).unwrap_or(result.start);
+    let mut end = tokens.close(start + 1) + 1;
     for clause in ["filter", "over"] {
         if tokens.is(end, clause) {
             end = tokens.close(end + 1) + 1;
         }
     }
-    tokens.is_any(result.start, RETURN_JSON)
-        && tokens.is(result.start + 1, "(")
-        && tokens.skip(end, "as") + 1 >= result.end
+    let after = end + start - result.start;
+    tokens.calls_any(start, RETURN_JSON)
+        && (end..after).all(|at| tokens.is(at, ")"))
+        && tokens.skip(after, "as") + 1 >= result.end
 }
 
 /// Whether `result` is sure to be an expression without an alias.
@@ -157,9 +159,9 @@ fn is_unnamed(tokens: &Tokens<'_>, result: &Span) -> bool {
 
 /// Whether `result` may be JSON for some rows.
 fn may_be_json(tokens: &Tokens<'_>, result: &Span) -> bool {
-    let is_call = |at| tokens.is_any(at, RETURN_JSON) || tokens.is(at, "json_extract");
+    let is_call = |at| tokens.calls_any(at, RETURN_JSON) || tokens.calls_any(at, "json_extract");
     let last = result.end - 1;
     is_json(tokens, result)
         || (tokens.is_any(last, ") end") || tokens.is(last - 1, "->"))
-            && result.clone().any(|at| tokens.is(at, "->") || is_call(at) && tokens.is(at + 1, "("))
+            && result.clone().any(|at| tokens.is(at, "->") || is_call(at))
 }

@@ -4,7 +4,6 @@
 //! triggers. dotfill evaluates ahead of its writes, so nothing that `SET` reads may be written for another row.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
 
 use rusqlite::Connection;
 
@@ -16,8 +15,11 @@ use crate::db::explain::query_plan;
 use crate::db::quote::ident;
 use crate::db::replace::unique_keys;
 use crate::db::{DbError, Doing, KeyKind, Table};
-use crate::text::clauses::Body;
+use crate::text::clauses::{Body, listed_columns};
+use crate::text::parsed::ParsedSql;
+use crate::text::select::{ColumnName, Output, Select, split_terms};
 use crate::text::tokens::Tokens;
+use crate::text::trigger::CreateTrigger;
 
 const REMEDY: &str = "so its result depends on the order in which SQLite visits them; compute the values in a FROM \
                       clause: UPDATE .. SET c = s.c FROM (SELECT ..) AS s WHERE ..";
@@ -102,26 +104,28 @@ pub(crate) fn costs_an_index(query: &Query, scratch: &Connection) -> bool {
 
 /// Whether an `INSERT` of `select` into `columns` leaves the `INTEGER PRIMARY KEY` of `target` to `SQLite`.
 pub fn assigns_ids(target: &Table, columns: &str, select: &str) -> bool {
-    let (KeyKind::Integer, Ok(listed), Ok(select)) =
-        (target.key_kind, Tokens::new(columns), Tokens::new(select))
-    else {
+    if target.key_kind != KeyKind::Integer {
         return false;
-    };
+    }
     let names: Vec<String> = if columns.is_empty() {
         target.stored_columns().map(|column| column.name.clone()).collect()
     } else {
-        listed
-            .items(listed.inside(0))
-            .iter()
-            .map(|item| declared(target, &listed.name(item.start)))
-            .collect()
+        listed_columns(columns).iter().map(|name| declared(target, name)).collect()
     };
     let Some(at) = names.iter().position(|name| *name == target.key[0].name) else { return true };
-    let first = select.find(select.all(), "select").map_or(0, |keyword| keyword + 1);
-    select
-        .items(first..select.all().end)
-        .get(at)
-        .is_some_and(|value| select.is(value.start, "null"))
+    let outputs = Select::parse_first(select).map(|first| first.outputs()).unwrap_or_default();
+    // The columns after a `*` can only be counted from the end.
+    let is_named = |output: &&Output| output.star().is_none();
+    let from_end = || outputs.iter().rev().take_while(is_named).nth(names.len() - 1 - at);
+    let value = outputs.iter().take_while(is_named).nth(at).or_else(from_end);
+    value.is_some_and(|value| {
+        let sql = ParsedSql::new(&value.expression);
+        let tokens = sql.tokens();
+        tokens
+            .all()
+            .find(|at| !tokens.is_any(*at, "( cast"))
+            .is_some_and(|at| tokens.is(at, "null"))
+    })
 }
 
 /// The columns that storing one row may update in other rows of `table`, each with what updates it. Key columns are
@@ -154,47 +158,22 @@ fn written_in_other_rows(
 
 /// Whether each `UPDATE` of `table` in a trigger is limited, by one of `keys`, to the row that has fired it.
 fn keeps_to_its_row(trigger: &Trigger, table: &Table, keys: &[Vec<String>]) -> bool {
-    let Ok(tokens) = Tokens::new(&trigger.sql) else { return false };
-    let is_limited = |update: usize| {
-        let end = tokens.find(update..tokens.all().end, ";").unwrap_or(tokens.all().end);
-        let condition = tokens.find(update..end, "where").map_or(end..end, |at| at + 1..end);
-        let same = columns_of_own_row(&tokens, condition);
+    let is_limited = |sql: &ParsedSql| {
+        let Body::Update { filter, .. } = &sql.clauses().body else { return true };
+        let same = columns_of_own_row(filter.condition.as_deref().unwrap_or_default(), &table.name);
         keys.iter().any(|key| !key.is_empty() && key.iter().all(|column| same.contains(column)))
     };
-    let updates_table = |at: &usize| {
-        let name = if tokens.is(at + 1, "or") { at + 3 } else { at + 1 };
-        tokens.is(*at, "update") && tokens.name(name).eq_ignore_ascii_case(&table.name)
-    };
     trigger.table.eq_ignore_ascii_case(&table.name)
-        && tokens.all().filter(updates_table).all(is_limited)
+        && CreateTrigger::parse(&trigger.sql)
+            .is_some_and(|form| form.writes_to(&table.name).all(is_limited))
 }
 
-/// The columns, in lower case, that a condition requires to equal those of `NEW` or `OLD`.
-fn columns_of_own_row(tokens: &Tokens<'_>, condition: Range<usize>) -> BTreeSet<String> {
-    if tokens.find(condition.clone(), "or").is_some() {
-        return BTreeSet::new();
-    }
-    let is_trigger_row =
-        |side: &Range<usize>| side.len() == 3 && tokens.is_any(side.start, "new old");
-    let is_column =
-        |side: &Range<usize>| side.len() == 1 || side.len() == 3 && tokens.is(side.start + 1, ".");
-    let (mut same, mut start) = (BTreeSet::new(), condition.start);
-    let ands = tokens.outer(condition.clone()).filter(|at| tokens.is(*at, "and"));
-    for end in ands.chain([condition.end]) {
-        let term = std::mem::replace(&mut start, end + 1)..end;
-        if tokens.is(term.start, "(") && tokens.close(term.start) + 1 == term.end {
-            same.extend(columns_of_own_row(tokens, tokens.inside(term.start)));
-        } else if let Some(equals) = tokens.find(term.clone(), "= == is") {
-            let (left, right) = (term.start..equals, equals + 1..term.end);
-            let name = |side: &Range<usize>| tokens.name(side.end - 1).to_ascii_lowercase();
-            if is_column(&left)
-                && is_column(&right)
-                && is_trigger_row(&left) != is_trigger_row(&right)
-                && name(&left) == name(&right)
-            {
-                same.insert(name(&left));
-            }
-        }
-    }
-    same
+/// The columns of `table`, in lower case, that a condition requires to equal those of `NEW` or `OLD`.
+fn columns_of_own_row(condition: &str, table: &str) -> BTreeSet<String> {
+    let is_own = |row: &ColumnName, column: &ColumnName| {
+        row.is_of_trigger_row() && column.fits(table) && row.name == column.name
+    };
+    let terms = split_terms(condition, "and");
+    let pairs = terms.iter().flat_map(|term| ColumnName::parse_equated(term));
+    pairs.filter(|[a, b]| is_own(a, b) || is_own(b, a)).map(|[a, _]| a.name).collect()
 }

@@ -70,7 +70,7 @@ impl Scan {
             let (column, value) = match expression {
                 [column, sign, value @ ..]
                     if span.start == 0
-                        && tokens.is(*sign, "=")
+                        && tokens.is_any(*sign, "= ==")
                         && tokens.is_any(column.wrapping_sub(1), "set ,") =>
                 {
                     (Some(*column), value)
@@ -83,7 +83,9 @@ impl Scan {
             }
 
             let name = |at: usize| (tokens.name(at).to_ascii_lowercase(), origins.clone());
-            self.stored.extend(column.map(name));
+            // A row value is stored in all of its columns.
+            let columns = column.into_iter().flat_map(|at| at..=tokens.close(at));
+            self.stored.extend(columns.filter(|at| !tokens.is_any(*at, "( , )")).map(name));
             match value {
                 [.., keyword, alias] if tokens.is(*keyword, "as") && !tokens.is(*alias, "(") => {
                     self.names.extend([name(*alias)]);
@@ -115,7 +117,9 @@ impl Scan {
             }
         }
 
-        let has = |words| expression.iter().any(|at| tokens.is_any(*at, words));
+        let has = |words| {
+            expression.iter().any(|at| tokens.is_any(*at, words) || tokens.calls_any(*at, words))
+        };
         if !origins.is_empty()
             && (has(ORDERINGS)
                 || has(COMPARING_FUNCTIONS)
@@ -135,7 +139,7 @@ fn reads_present(tokens: &Tokens<'_>, at: usize) -> bool {
         return !is_negative(at + 2);
     }
 
-    let clock = CLOCKS.iter().find(|(name, ..)| tokens.is(at + 1, "(") && tokens.is(at, name));
+    let clock = CLOCKS.iter().find(|(name, ..)| tokens.calls_any(at, name));
     let Some(&(_, time, _)) = clock else { return false };
     let (inside, end) = (tokens.inside(at + 1), tokens.close(at + 1));
     let is_now = |at| tokens.is_any(at, "'now' \"now\" 'subsec' 'subsecond'");

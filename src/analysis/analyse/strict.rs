@@ -10,7 +10,7 @@ use crate::db::quote::ident;
 use crate::db::{DbError, Sql};
 use crate::job::btree::schema::{self, Object};
 use crate::migration::script::{Ddl, ParsedSql};
-use crate::text::tokens::Tokens;
+use crate::text::table::CreateTable;
 
 /// Checking fewer rows is faster than reading the schema twice more.
 const ROWS_MIN: u64 = 2000;
@@ -55,9 +55,6 @@ pub fn sparing_rows(
 
 /// What follows the columns in the definition of a `STRICT` table, and the same without that option.
 fn options_of(definition: &str) -> Option<(&str, &'static str)> {
-    let tokens = Tokens::new(definition).ok().filter(|tokens| tokens.is(1, "table"))?;
-    let close = tokens.close(tokens.find(tokens.all(), "(")?);
-    let has = |word: &str| tokens.find(close + 1..tokens.all().end, word).is_some();
-    let options = &definition[tokens.bytes(&(close..close + 1)).end..];
-    has("strict").then(|| (options, if has("without") { " WITHOUT ROWID" } else { "" }))
+    let table = CreateTable::parse(definition).filter(|table| table.is_strict)?;
+    Some((table.options, if table.is_without_rowid { " WITHOUT ROWID" } else { "" }))
 }

@@ -17,6 +17,7 @@ use super::syntax::{arms, ignores, operands, order_terms, unquoted};
 use crate::db::{self, DbError};
 use crate::migration::script::ParsedSql;
 use crate::text::clauses::{Body, Clauses};
+use crate::text::trigger::CreateTrigger;
 
 /// The operations with such values. [`super::Trace`] explains the three sets.
 #[derive(Default)]
@@ -122,12 +123,12 @@ pub(crate) fn varying_columns(
         if !varies(&trigger) {
             continue;
         }
-        let tokens = trigger.tokens();
-        let (begin, end) = (tokens.find(tokens.all(), "begin")?, tokens.find(tokens.all(), ";")?);
-        if varies(tokens.text(0..begin)) || !tokens.is(end + 1, "end") {
+        let CreateTrigger { when, statements, .. } = CreateTrigger::parse(&trigger)?;
+        let [only] = &statements[..] else { return None };
+        if when.is_some_and(|when| varies(&when)) {
             return None;
         }
-        all.extend(of_update(&ParsedSql::new(tokens.text(begin + 1..end)))?);
+        all.extend(of_update(only)?);
     }
     Some(all)
 }

@@ -63,7 +63,7 @@ impl Rehearsed {
 fn may_reach_rows(statement: &Statement, tracker: &Tracker) -> bool {
     match &statement.action {
         Action::Schema(Ddl::Drop { .. }) => true,
-        Action::Schema(Ddl::Create { .. }) if statement.text.tokens().is(1, "virtual") => true,
+        Action::Schema(Ddl::Create { .. }) if statement.text.creates_virtual_table() => true,
         _ => names(&statement.text).iter().any(|name| {
             tracker.is_live(name) || ["sqlite_schema", "sqlite_master"].contains(&name.as_str())
         }),

@@ -135,8 +135,7 @@ impl Noting<'_> {
 
 /// Every token as a name in lower case.
 pub(super) fn names(sql: &ParsedSql) -> Tables {
-    let tokens = sql.tokens();
-    tokens.all().map(|at| tokens.name(at).to_ascii_lowercase()).collect()
+    sql.names().map(|name| name.to_ascii_lowercase()).collect()
 }
 
 /// The tables and views among `words`, and those that their views, search indexes and triggers name.

@@ -15,6 +15,7 @@ use crate::job::options::RunOptions;
 use crate::locked::{deadline, estimate};
 use crate::migration::script::ParsedSql;
 use crate::text::clauses::Body;
+use crate::text::trigger::{CreateTrigger, Event};
 
 /// A shorter lock is not worth a word.
 const LOCK_MIN: Duration = Duration::from_millis(15);
@@ -279,21 +280,13 @@ impl Dependents<'_> {
     fn by_triggers(&self) -> Result<Vec<Branch>, DbError> {
         let (Batched { verb, clauses, effects, .. }, mut branches) = (self.batched, Vec::new());
         for name in effects.triggers.keys().filter(|_| *verb == Verb::Delete) {
-            let sql =
-                ParsedSql::new(db::definition(self.conn, "trigger", name)?.unwrap_or_default());
-            let tokens = sql.tokens();
-            let Some(mut start) = tokens.find(tokens.all(), "begin") else { continue };
-            let always_fires = tokens.find(0..start, "delete").is_some()
-                && tokens.find(0..start, "when").is_none()
-                && sql
-                    .owning_table()
-                    .is_some_and(|table| table.eq_ignore_ascii_case(&clauses.table));
-            while always_fires && let Some(end) = tokens.find(start + 1..tokens.all().end, ";") {
-                if tokens.is_any(start + 1, "update delete") {
-                    branches
-                        .extend(self.by_statement(&ParsedSql::new(tokens.text(start + 1..end)))?);
-                }
-                start = end;
+            let sql = db::definition(self.conn, "trigger", name)?.unwrap_or_default();
+            let Some(trigger) = CreateTrigger::parse(&sql) else { continue };
+            let always_fires = trigger.event == Event::Delete
+                && trigger.when.is_none()
+                && trigger.table.eq_ignore_ascii_case(&clauses.table);
+            for statement in trigger.writes().filter(|_| always_fires) {
+                branches.extend(self.by_statement(statement)?);
             }
         }
         Ok(branches)

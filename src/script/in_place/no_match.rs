@@ -72,9 +72,7 @@ pub(crate) fn matches_nothing(conn: &Connection, steps: &[Step], cancel: &Atomic
 fn has_no_effect(conn: &Connection, step: &Step) -> bool {
     match step.batched() {
         // It changes the schema, or a second evaluation could differ or cost money.
-        _ if step.is_effective || step.calls_functions || step.sql.has_any("random randomblob") => {
-            false
-        }
+        _ if step.is_effective || step.calls_functions || step.sql.is_random() => false,
         Some(batched) => {
             // `EXISTS` drops the query's order, for which SQLite would scan the table.
             let sql = format!("SELECT NOT EXISTS ({}\n)", batched.query.sql(Rows::All, false));

@@ -36,8 +36,8 @@ pub(crate) fn warning(migration: &Migration, step: &Step) -> Option<Warning> {
         let own = sets.filter(|column| batched.value_reads.contains(*column) && !is_new(column));
         list(own.map(|column| format!("{}.{}", ident(table), ident(column))))
     } else {
-        let overwrites = matches!(&batched.clauses.body, Body::Insert { upsert, .. }
-            if batched.may_replace() || upsert.to_ascii_lowercase().contains("update"));
+        let overwrites = matches!(&batched.clauses.body, Body::Insert { .. })
+            && (batched.may_replace() || !step.sql.assignments().is_empty());
         let reads_itself = batched.driver().is_some_and(|driver| driver.name == *table);
         (overwrites && reads_itself && !is_new(""))
             .then(|| format!("the rows of {}", ident(table)))?

@@ -70,7 +70,7 @@ fn only_looks_up(conn: &Connection, tokens: &Tokens<'_>, with: &str) -> bool {
     };
     // One that does not compile yet reads what an earlier neighbour creates.
     let subqueries = uncorrelated(conn, tokens, tokens.all(), with);
-    !tokens.all().any(|at| tokens.is_any(at, AGGREGATES) && tokens.is(at + 1, "("))
+    !tokens.all().any(|at| tokens.calls_any(at, AGGREGATES))
         && !subqueries.is_empty()
         && subqueries.into_iter().all(is_search)
 }

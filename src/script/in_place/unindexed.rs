@@ -10,6 +10,7 @@ use crate::db::quote::{all, ident, list};
 use crate::db::{self, DbError};
 use crate::job::options::RunOptions;
 use crate::locked::estimate;
+use crate::text::index::CreateIndex;
 use crate::warning::Concern;
 
 /// No table of a smaller database takes long to read.
@@ -74,9 +75,9 @@ pub(super) fn is_indexed(conn: &Connection, key: &ForeignKey) -> bool {
 /// Whether `step` creates an index that begins with a column of `key`.
 fn adds_index(step: &Step, key: &ForeignKey) -> bool {
     let begins_with_key = || {
-        let tokens = step.sql.tokens();
-        let first = tokens.name(tokens.find(tokens.all(), "(").map_or(0, |open| open + 1));
-        key.columns.iter().any(|(column, _)| column.eq_ignore_ascii_case(&first))
+        let index = CreateIndex::parse(&step.sql);
+        let first = index.as_ref().and_then(CreateIndex::first_column).unwrap_or_default();
+        key.columns.iter().any(|(column, _)| column.eq_ignore_ascii_case(first))
     };
     step.indexed_table().is_some_and(|table| table.eq_ignore_ascii_case(&key.child))
         && begins_with_key()

@@ -35,6 +35,7 @@ use crate::runner::Runner;
 use crate::runner::reading::Reading;
 use crate::statement::ledger::{Current, Ledger};
 use crate::text::clauses::Body;
+use crate::text::table::CreateVirtualTable;
 
 const WHAT: &str = "run a statement on a virtual table";
 /// The rowids that are in memory at once.
@@ -146,7 +147,8 @@ impl<'s> Walk<'s> {
         let relation = db::relation(conn, self.table)?.filter(|[kind, ..]| kind == "virtual");
         let Some([.., definition]) = relation else { return Ok(false) };
         let definition = ParsedSql::new(definition);
-        let uses = |module: &str| definition.has_phrase(&format!("using {module}"));
+        let table = CreateVirtualTable::parse(&definition);
+        let uses = |module: &str| table.as_ref().is_some_and(|table| table.module == module);
         Ok(!definition.has_any("rowid languageid")
             && (uses("fts5")
                 || (uses("fts3") || uses("fts4")) && !self.searches()

@@ -5,8 +5,8 @@ use rusqlite::Connection;
 use crate::analyse::rehearse::Step;
 use crate::db::quote::{all, list, shown};
 use crate::db::{self, DbError, Position, Sql, Table};
+use crate::text::index::CreateIndex;
 use crate::text::message::table_row;
-use crate::text::tokens::Span;
 
 const WHAT: &str = "look for the row that an index refuses";
 
@@ -26,16 +26,10 @@ pub(super) fn name_row(conn: &Connection, step: &Step, mut error: DbError) -> Db
 
 fn find_row(conn: &Connection, step: &Step) -> Option<String> {
     let table = Table::read_to_index(conn, &step.indexed_table()?).ok()?;
-    let tokens = step.sql.tokens();
-    let open = tokens.find(tokens.all(), "(")?;
-    let without_direction = |term: Span| {
-        let end = term.end - usize::from(term.len() > 1 && tokens.is_any(term.end - 1, "asc desc"));
-        format!("({})", tokens.text(term.start..end))
-    };
+    let index = CreateIndex::parse(&step.sql)?;
     let terms: Vec<String> =
-        tokens.items(tokens.inside(open)).into_iter().map(without_direction).collect();
-    let filter = tokens.find(tokens.all(), "where");
-    let filter = filter.map_or("1", |at| tokens.text(at + 1..tokens.all().end));
+        index.terms.iter().map(|term| format!("({})", term.expression)).collect();
+    let filter = index.condition.unwrap_or("1");
 
     let key = table.scan.columns();
     let source = format!("main.{} NOT INDEXED", table.sql());
@@ -52,7 +46,7 @@ fn find_row(conn: &Connection, step: &Step) -> Option<String> {
         Err(error) if error.is_row_error() => {
             format!("SELECT {key} FROM {rows} LIMIT 1 OFFSET {passed}")
         }
-        Ok(()) if tokens.is(1, "unique") => format!(
+        Ok(()) if index.is_unique => format!(
             "SELECT {key} FROM {source} WHERE ({filter}) AND {} GROUP BY {} HAVING count(*) > 1",
             all(terms.iter().map(|term| format!("{term} NOT NULL"))),
             terms.join(", ")

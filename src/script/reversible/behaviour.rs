@@ -16,6 +16,7 @@ use crate::db::quote::{all, chain, ident, text};
 use crate::db::{DbError, Sql};
 use crate::migration::script::{self, Ddl, ParsedSql};
 use crate::text::clauses::Body;
+use crate::text::trigger::{CreateTrigger, Event};
 
 /// What the trigger on the log of new table number `new` does about changed triggers.
 pub(super) fn stop_for_triggers(down: &Down<'_>, new: usize, stops: &Stops<'_>) -> String {
@@ -105,17 +106,14 @@ fn firing_condition(
     trigger: &Definition,
     position: &dyn Fn(&str) -> Option<usize>,
 ) -> String {
-    let sql = ParsedSql::new(trigger.sql.as_str());
-    let tokens = sql.tokens();
-    let event = tokens.find(tokens.all(), "insert update delete").unwrap_or_default();
-    if !tokens.is(event, "update") {
-        return format!("NEW.op = {}", if tokens.is(event, "insert") { INSERT } else { DELETE });
-    }
-
-    let names = tokens.items(event + 2..tokens.find(tokens.all(), "on").unwrap_or_default());
-    let columns: Option<Vec<usize>> =
-        names.iter().map(|name| position(&tokens.name(name.start))).collect();
-    let Some(columns) = columns.filter(|_| tokens.is(event + 1, "of")) else {
+    let names = match CreateTrigger::parse(&trigger.sql).map(|form| form.event) {
+        None => return "1".to_owned(),
+        Some(Event::Insert) => return format!("NEW.op = {INSERT}"),
+        Some(Event::Delete) => return format!("NEW.op = {DELETE}"),
+        Some(Event::Update(names)) => names,
+    };
+    let columns: Option<Vec<usize>> = names.iter().map(|name| position(name)).collect();
+    let Some(columns) = columns.filter(|_| !names.is_empty()) else {
         return format!("NEW.op = {UPDATE}");
     };
     // An update that has changed nothing may have set any column.
@@ -129,13 +127,8 @@ fn firing_condition(
 /// Whether a trigger on new table number `own` writes anything that exists after the rollback.
 /// One that sets a former column of its table from a new one only gives a write its old form.
 fn writes_former_cells(down: &Down<'_>, own: usize, trigger: &Definition) -> bool {
-    let sql = ParsedSql::new(trigger.sql.as_str());
-    let tokens = sql.tokens();
-    let bounds: Vec<usize> = tokens.all().filter(|at| tokens.is_any(*at, "begin ;")).collect();
-    let is_write = |pair: &&[usize]| tokens.is_any(pair[0] + 1, "insert replace update delete");
-
-    let writes = bounds.windows(2).filter(is_write).any(|pair| {
-        let statement = ParsedSql::new(tokens.text(pair[0] + 1..pair[1]));
+    let Some(form) = CreateTrigger::parse(&trigger.sql) else { return true };
+    let writes = form.writes().any(|statement| {
         let clauses = statement.clauses();
         let Some(new) = down.logged(&clauses.table) else {
             return down.target.iter().any(|object| is_same(&object.name, &clauses.table));
@@ -155,7 +148,7 @@ fn writes_former_cells(down: &Down<'_>, own: usize, trigger: &Definition) -> boo
                 || new == own && ParsedSql::new(set.value.as_str()).mentions(&added)
         })
     });
-    writes || sql.has_phrase("raise ( ignore")
+    writes || form.statements.iter().chain(&form.when).any(|sql| sql.has_phrase("raise ( ignore"))
 }
 
 /// An action of a foreign key that the former schema lacks, on rows or columns that it has.

@@ -26,6 +26,7 @@ use crate::job::track::{self, Triggers};
 use crate::runner::Runner;
 use crate::statement::ledger::Ledger;
 use crate::statement::ledger::way_back::RULES;
+use crate::text::table::CreateVirtualTable;
 
 const WHAT: &str = "store what the down file cannot restore";
 
@@ -343,7 +344,7 @@ fn notes(down: &Down<'_>) -> Vec<String> {
         )
     });
     let is_standalone = |one: &&crate::db::application::Definition| {
-        schema::is_virtual(one) && !one.sql.to_ascii_lowercase().contains("content")
+        CreateVirtualTable::parse(&one.sql).is_some_and(|table| table.content().is_none())
     };
     let dropped = after.iter().filter(is_standalone).map(|one| {
         format!("the virtual {} is dropped, with all that was written to it", one.title())

@@ -19,6 +19,10 @@ use crate::db::application::Definition;
 use crate::db::quote::ident;
 use crate::db::{self, Affinity, Datum, DbError, Doing, KeyKind, Sql, Table};
 use crate::job::btree::schema::{self, Object};
+use crate::text::index::CreateIndex;
+use crate::text::lexer::unquoted;
+use crate::text::parsed::ParsedSql;
+use crate::text::table::{Constraint, ConstraintKind, CreateTable};
 use crate::text::tokens::Tokens;
 
 const WHAT: &str = "restore the definition of a table";
@@ -88,9 +92,8 @@ fn has_whole_rows(down: &Down<'_>, pairing: &Pairing<'_>) -> bool {
 /// The former indexes of `table` that `source` has under the same name, and with the same terms.
 fn same_indexes(down: &Down<'_>, table: &Table, source: &str) -> Result<Vec<String>, DbError> {
     let terms = |sql: &str| {
-        let tokens = Tokens::new(sql).ok()?;
-        let terms = tokens.find(tokens.all(), "(")?..tokens.all().end;
-        Some((tokens.is(1, "unique"), spelling(&tokens, terms, table)))
+        let index = CreateIndex::parse(sql)?;
+        Some((index.is_unique, spelling(index.body, table)))
     };
     let is_former = |index: &Object| {
         let own = index.sql.as_deref().and_then(terms);
@@ -105,8 +108,9 @@ fn same_indexes(down: &Down<'_>, table: &Table, source: &str) -> Result<Vec<Stri
     Ok(indexes.filter(|one| one.kind == "index" && is_former(one)).map(|one| one.name).collect())
 }
 
-/// Some tokens, with one spelling for keywords and for the columns of `table`.
-fn spelling(tokens: &Tokens<'_>, span: std::ops::Range<usize>, table: &Table) -> Vec<String> {
+/// The tokens of an expression, with one spelling for keywords and for the columns of `table`.
+fn spelling(sql: &str, table: &Table) -> Vec<String> {
+    let Ok(tokens) = Tokens::new(sql) else { return vec![sql.to_owned()] };
     let word = |at: usize| {
         let word = tokens.word(at);
         // These words have another meaning in quotes.
@@ -118,7 +122,7 @@ fn spelling(tokens: &Tokens<'_>, span: std::ops::Range<usize>, table: &Table) ->
             _ => word.to_ascii_lowercase(),
         }
     };
-    span.map(word).collect()
+    tokens.unwrapped(tokens.all()).map(word).collect()
 }
 
 /// How a table stores its rows, and which rows it admits.
@@ -140,28 +144,30 @@ impl Form {
                    UNION ALL SELECT NULL, NULL, cid, hidden, pk, NULL, NULL FROM pragma_table_xinfo(?1) ORDER BY 1, 3";
         let layout = conn.all(WHAT, sql, [&table.name], db::cells)?;
         let text = db::definition(conn, "table", &table.name)?.unwrap_or_default();
-        let mut form =
-            Self { table, clauses: None, checks: BTreeSet::new(), has_counter: false, layout };
-        let Ok(tokens) = Tokens::new(&text) else { return Ok(form) };
-        let Some(open) = tokens.find(tokens.all(), "(") else { return Ok(form) };
-        let mut clauses = Vec::new();
-        for item in tokens.items(tokens.inside(open)) {
-            let mut own = Vec::new();
-            for at in tokens.outer(item) {
-                let expression = || spelling(&tokens, tokens.inside(at + 1), &form.table);
-                if tokens.is(at, "collate") {
-                    own.push(format!("collate {}", tokens.name(at + 1).to_ascii_lowercase()));
-                } else if tokens.is(at, "as") {
-                    own.extend(expression());
-                } else if tokens.is(at, "check") {
-                    form.checks.insert(expression());
-                }
+        let Some(definition) = CreateTable::parse(&text) else {
+            return Ok(Self {
+                table,
+                clauses: None,
+                checks: BTreeSet::new(),
+                has_counter: false,
+                layout,
+            });
+        };
+        let words = |clause: &Constraint<'_>| match clause.kind {
+            ConstraintKind::Collate => {
+                vec![format!("collate {}", unquoted(clause.argument).to_ascii_lowercase())]
             }
-            clauses.push(own);
-        }
-        clauses.truncate(form.table.columns.len());
-        let has_counter = tokens.all().any(|at| tokens.is(at, "autoincrement"));
-        Ok(Self { clauses: Some(clauses), has_counter, ..form })
+            ConstraintKind::Generated { .. } => spelling(clause.argument, &table),
+            _ => Vec::new(),
+        };
+        let clauses = |at| definition.constraints_of(at).flat_map(words).collect();
+        Ok(Self {
+            clauses: Some((0..table.columns.len()).map(clauses).collect()),
+            checks: definition.checks().map(|check| spelling(check, &table)).collect(),
+            has_counter: ParsedSql::new(definition.body).has_any("autoincrement"),
+            table,
+            layout,
+        })
     }
 
     /// The affinity and the clauses of a column, which decide how its values compare.

@@ -8,6 +8,7 @@ use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{ident, list};
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Sql};
+use crate::text::table::CreateTable;
 use crate::text::tokens::Tokens;
 
 const WHAT: &str = "read the schema";
@@ -110,15 +111,19 @@ fn foreign_keys(
 }
 
 fn checks(definition: &str) -> Vec<Vec<String>> {
-    let Ok(tokens) = Tokens::new(definition) else { return Vec::new() };
-    let word = |at: usize| match tokens.word(at) {
-        text if text.starts_with('\'') => text.to_owned(),
-        _ => tokens.name(at).to_ascii_lowercase(),
+    let words = |check: &str| {
+        let Ok(tokens) = Tokens::new(check) else { return vec![check.to_owned()] };
+        let word = |at: usize| match tokens.word(at) {
+            text if tokens.is_literal(at) => text.to_owned(),
+            _ => tokens.name(at).to_ascii_lowercase(),
+        };
+        // Some tools put the table's name before each column, and parentheses around everything.
+        let matters = |at: &usize| !tokens.is_any(*at, "( ) .") && !tokens.is(at + 1, ".");
+        tokens.all().filter(matters).map(word).collect()
     };
-    // Some tools put the table's name before each column, and parentheses around everything.
-    let matters = |at: &usize| !tokens.is_any(*at, "( ) .") && !tokens.is(at + 1, ".");
-    let starts = tokens.all().filter(|at| tokens.is(*at, "check") && tokens.is(at + 1, "("));
-    starts.map(|at| tokens.inside(at + 1).filter(matters).map(word).collect()).collect()
+    CreateTable::parse(definition)
+        .map(|table| table.checks().map(words).collect())
+        .unwrap_or_default()
 }
 
 /// For each view, and for the triggers of each table, why statements that use them do not compile; `None` if they do.

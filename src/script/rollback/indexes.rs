@@ -9,7 +9,6 @@ use crate::job::application::Application;
 use crate::job::error::{Result, RunError};
 use crate::runner::Runner;
 use crate::runner::log::schema_undo::Inverse;
-use crate::text::tokens::Tokens;
 
 /// Refuses to drop an index that a Corrosion agent has recorded, or to create one that it rejects.
 fn check_agent_accepts(runner: &Runner<'_, '_>, inverses: &[(i64, Inverse)]) -> Result<()> {
@@ -77,8 +76,7 @@ pub(super) fn check(runner: &mut Runner<'_, '_>) -> Result<()> {
 
 /// `sql` is a statement as `sqlite_schema` stores it. Returns `None` unless it creates an index.
 fn read_index(sql: &str) -> Option<Definition> {
-    let tokens = Tokens::new(sql).ok().filter(|tokens| tokens.is(0, "create"))?;
-    let at = (1..=2).find(|at| tokens.is(*at, "index"))?;
-    let (name, table) = (tokens.name(at + 1), tokens.name(at + 3));
+    let index = crate::text::index::CreateIndex::parse(sql)?;
+    let (name, table) = (index.name, index.table);
     Some(Definition { kind: "index".to_owned(), name, table, sql: sql.to_owned() })
 }

@@ -6,7 +6,7 @@
 use rusqlite::Connection;
 
 use super::{DbError, Sql};
-use crate::text::tokens::Tokens;
+use crate::text::table::CreateVirtualTable;
 
 /// The endings of the inner tables in which FTS5 can store its index and its content. Its options are in another.
 pub const FTS5_TABLES: [&str; 4] = ["data", "idx", "docsize", "content"];
@@ -16,18 +16,17 @@ fn read(conn: &Connection, name: &str) -> Result<Option<(String, Vec<&'static st
     let sql = "SELECT sql FROM sqlite_schema WHERE type = 'table' AND name = ?1 COLLATE NOCASE";
     let sql: Option<String> = conn.first("read the schema", sql, [name], |row| row.get(0))?;
     Ok(sql.and_then(|sql| {
-        let tokens = Tokens::new(&sql).ok().filter(|tokens| tokens.is(1, "virtual"))?;
-        let at = tokens.find(tokens.all(), "using")? + 1;
-        let (module, mut unused) = (tokens.name(at).to_ascii_lowercase(), Vec::new());
-        let arguments = tokens.is(at + 1, "(").then(|| tokens.items(tokens.inside(at + 1)));
-        for item in arguments.into_iter().flatten().filter(|item| tokens.is(item.start + 1, "=")) {
-            let option = tokens.name(item.start).to_ascii_lowercase();
+        let CreateVirtualTable { module, arguments } = CreateVirtualTable::parse(&sql)?;
+        let mut unused = Vec::new();
+        for argument in arguments {
+            let Some(value) = argument.value else { continue };
+            let option = argument.name.to_ascii_lowercase();
             match module.as_str() {
                 // FTS5 accepts any beginning of an option's name, and tries them in this order.
                 "fts5" if "content".starts_with(&option) => unused.push("content"),
                 "fts5" if "columnsize".starts_with(&option) => {
                     unused.retain(|ending| *ending != "docsize");
-                    unused.extend((tokens.name(item.start + 2) == "0").then_some("docsize"));
+                    unused.extend((value == "0").then_some("docsize"));
                 }
                 "fts4" if option == "content" => unused.push("content"),
                 _ => {}

@@ -10,6 +10,7 @@ use std::ops::Range;
 
 use super::quote::ident;
 use crate::text::lexer::{self, Malformed};
+use crate::text::table::CreateTable;
 
 /// Words that mean something else in an expression when they stand without quotes.
 const WORDS: &str = " and as between case cast collate current_date current_time current_timestamp \
@@ -99,12 +100,8 @@ fn name(text: &str) -> String {
 /// The statement that creates a table, with the definition of one more column behind those that it
 /// has.
 pub fn with_column(create: &str, definition: &str) -> String {
-    const CONSTRAINTS: [&str; 5] = ["constraint", "primary", "unique", "check", "foreign"];
-    let tokens = tokens(create);
-    let is_column =
-        |item: &&[Token]| item.first().is_some_and(|(a, _)| !CONSTRAINTS.contains(&&**a));
-    let last = items(&tokens).0.into_iter().take_while(is_column).last().and_then(<[_]>::last);
-    let (columns, rest) = create.split_at(last.map_or(create.len(), |(_, place)| place.end));
+    let end = CreateTable::parse(create).map_or(create.len(), |table| table.columns_end);
+    let (columns, rest) = create.split_at(end);
     let broken = if columns.contains('\n') { "\n  " } else { " " };
     format!("{columns},{broken}{definition}{rest}")
 }

@@ -1,6 +1,7 @@
 //! `UPDATE`, `DELETE` and `INSERT` cut into their clauses, each in the author's own text. Only statements that
 //! `SQLite` has compiled are cut, so nothing here reports a syntax error.
 
+use super::select::Select;
 use super::tokens::{Span, Tokens};
 
 /// A statement that writes rows.
@@ -79,7 +80,7 @@ pub fn after_with(tokens: &Tokens<'_>, span: Span) -> usize {
 }
 
 /// The end of the `WITH` clause at the beginning of `span`, and the names that it defines.
-fn with(tokens: &Tokens<'_>, span: Span) -> (usize, Vec<String>) {
+pub(super) fn with(tokens: &Tokens<'_>, span: Span) -> (usize, Vec<String>) {
     if !tokens.is(span.start, "with") {
         return (span.start, Vec::new());
     }
@@ -137,7 +138,7 @@ impl Clauses {
     }
 }
 
-fn after_index_hint(tokens: &Tokens<'_>, at: usize) -> usize {
+pub(super) fn after_index_hint(tokens: &Tokens<'_>, at: usize) -> usize {
     if tokens.is(at, "indexed") { at + 3 } else { tokens.skip(at, "not indexed") }
 }
 
@@ -187,7 +188,7 @@ fn assignments(tokens: &Tokens<'_>, item: Span) -> Vec<Assignment> {
     names.iter().zip(values).map(|(name, value)| one(name.start, value)).collect()
 }
 
-fn filter(tokens: &Tokens<'_>, span: Span) -> Filter {
+pub(super) fn filter(tokens: &Tokens<'_>, span: Span) -> Filter {
     let end = tokens.find(span.clone(), "returning order limit").unwrap_or(span.end);
     let order = tokens.find(span.clone(), "order limit").unwrap_or(span.end);
     Filter {
@@ -227,6 +228,11 @@ impl Filter {
     }
 }
 
+/// The names in the `columns` of an `INSERT`.
+pub fn listed_columns(columns: &str) -> Vec<String> {
+    Tokens::new(columns).map(|tokens| tokens.listed_names(tokens.inside(0))).unwrap_or_default()
+}
+
 /// Whether these result `columns` name `column`, or all columns.
 pub fn selects(columns: &str, column: &str) -> bool {
     let Ok(tokens) = Tokens::new(columns) else { return false };
@@ -242,37 +248,25 @@ impl RowByRow {
         defined: &[String],
         is_aggregate: &dyn Fn(&str, usize) -> bool,
     ) -> Option<Self> {
-        let (verb, names) = with(tokens, tokens.all());
-        let all = verb..tokens.all().end;
-        let combines = "distinct group having window union except intersect values";
-        let is_compound = tokens
-            .outer(all.clone())
-            .any(|at| tokens.find(at..at + 1, combines).is_some() && !tokens.is(at + 1, "from"));
-        let from = tokens.find(all.clone(), "from")?;
-        let from_end = tokens.find(all.clone(), "where order limit").unwrap_or(all.end);
-        if is_compound || tokens.is(from + 1, "(") || aggregates(tokens, all.clone(), is_aggregate)
-        {
+        let select = Select::cut(tokens)?;
+        let first = select.sources.first().filter(|source| source.is_named())?;
+        let mut defined = select.with_names.iter().chain(defined);
+        let combines_rows = select.is_distinct
+            || !select.group.is_empty()
+            || !select.having.is_empty()
+            || select.has_window_clause
+            || select.keeps_unmatched
+            || aggregates(tokens, with(tokens, tokens.all()).0..tokens.all().end, is_aggregate);
+        if combines_rows || defined.any(|name| name.eq_ignore_ascii_case(&first.name)) {
             return None;
-        }
-        let (table, mut at) = tokens.qualified_name(from + 1);
-        let is_defined = names.iter().chain(defined).any(|name| name.eq_ignore_ascii_case(&table));
-        let keeps_unmatched = tokens.find(at..from_end, "right full").is_some();
-        if is_defined || keeps_unmatched || tokens.is(at, "(") {
-            return None;
-        }
-        let mut alias = table.clone();
-        at = tokens.skip(at, "as");
-        if at < from_end && !tokens.is_any(at, ", join left inner cross natural indexed not") {
-            alias = tokens.name(at);
-            at += 1;
         }
         Some(Self {
-            with: tokens.text(0..verb).to_owned(),
-            columns: tokens.text(verb + 1..from).to_owned(),
-            table,
-            alias,
-            joins: tokens.text(after_index_hint(tokens, at)..from_end).to_owned(),
-            filter: filter(tokens, from_end..all.end),
+            table: first.name.clone(),
+            alias: first.alias.clone(),
+            with: select.with,
+            columns: select.columns,
+            joins: select.joins,
+            filter: select.filter,
         })
     }
 }

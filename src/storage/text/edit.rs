@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 /// Replaces ranges of bytes, which must not overlap. Insertions at the same place keep their order.
-pub(crate) fn replace_ranges(text: &str, mut edits: Vec<(Range<usize>, String)>) -> String {
+pub fn replace_ranges(text: &str, mut edits: Vec<(Range<usize>, String)>) -> String {
     edits.sort_by_key(|(place, _)| (place.start, place.end));
     let (mut edited, mut done) = (String::with_capacity(text.len()), 0);
     for (place, replacement) in edits {

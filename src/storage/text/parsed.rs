@@ -7,7 +7,10 @@ use std::ops::{Deref, Range};
 use std::sync::{Arc, OnceLock};
 
 use super::clauses::{Assignment, Body, Clauses, upsert_assignments};
+use super::index::CreateIndex;
+use super::table::CreateVirtualTable;
 use super::tokens::{Place, Tokens};
+use super::trigger::CreateTrigger;
 
 /// One SQL statement. It is parsed when it is first asked about, and all clones share the result.
 ///
@@ -114,20 +117,32 @@ impl ParsedSql {
 
     /// Whether any token is one of these names, with or without quotes.
     pub fn mentions(&self, names: &[&str]) -> bool {
+        self.names().any(|name| names.iter().any(|one| one.eq_ignore_ascii_case(&name)))
+    }
+
+    /// Every token as a name, without its quotes.
+    pub fn names(&self) -> impl Iterator<Item = String> {
         let tokens = self.tokens();
-        let mut all = tokens.all().map(|at| tokens.name(at));
-        all.any(|name| names.iter().any(|one| one.eq_ignore_ascii_case(&name)))
+        tokens.all().map(move |at| tokens.name(at))
     }
 
     /// Whether it calls one of `SQLite`'s random functions.
     pub fn is_random(&self) -> bool {
-        self.calls().iter().any(|call| self.tokens().is_any(call.at, "random randomblob"))
+        self.calls().iter().any(|call| matches!(call.name.as_str(), "random" | "randomblob"))
     }
 
     /// The table of a `CREATE INDEX` or a `CREATE TRIGGER`.
     pub fn owning_table(&self) -> Option<String> {
-        let tokens = self.tokens();
-        Some(tokens.qualified_name(tokens.find(tokens.all(), "on")? + 1).0)
+        let of_index = CreateIndex::parse(self).map(|index| index.table);
+        of_index.or_else(|| Some(CreateTrigger::parse(self)?.table))
+    }
+
+    pub fn creates_unique_index(&self) -> bool {
+        self.tokens().created_name("unique index").is_some()
+    }
+
+    pub fn creates_virtual_table(&self) -> bool {
+        self.tokens().created_name("virtual table").is_some()
     }
 
     /// Whether an `ADD COLUMN` makes `SQLite` check the existing rows.
@@ -178,9 +193,7 @@ impl ParsedSql {
 
     /// The table that the `content` option of a `CREATE VIRTUAL TABLE` names.
     pub fn content_table(&self) -> Option<String> {
-        let tokens = Some(self.tokens()).filter(|tokens| tokens.is(1, "virtual"))?;
-        let option = tokens.all().find(|at| tokens.is(*at, "content") && tokens.is(at + 1, "="))?;
-        Some(tokens.name(option + 2))
+        CreateVirtualTable::parse(self)?.content().map(str::to_owned)
     }
 }
 

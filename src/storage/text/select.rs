@@ -1,17 +1,27 @@
-//! A simple `SELECT` and a condition, cut into parts that keep the author's text and can be put together again.
+//! A `SELECT` and a condition, cut into parts that keep the author's text and can be put together again.
 
+use std::ops::Range;
+
+use super::clauses::{Filter, after_index_hint, filter, with};
 use super::parsed::ParsedSql;
 use super::tokens::{Span, Tokens};
 
 const JOIN_WORDS: &str = ", join left inner cross natural outer";
 
-/// One `SELECT` with a `FROM` clause, and without `WITH`, `WINDOW`, compound operators, and right or full joins.
+/// One `SELECT` without compound operators.
 #[derive(Clone, Debug)]
 pub struct Select {
+    /// The whole `WITH` clause, or nothing, and the names that it defines.
+    pub(super) with: String,
+    pub(super) with_names: Vec<String>,
     pub is_distinct: bool,
     pub columns: String,
     pub from: String,
     pub sources: Vec<Source>,
+    /// What follows the first source, its alias and its `INDEXED BY` in `from`.
+    pub(super) joins: String,
+    /// Whether it has a right or a full join.
+    pub(super) keeps_unmatched: bool,
     /// The terms of `WHERE` that `AND` joins.
     pub conditions: Vec<String>,
     pub group: Vec<String>,
@@ -19,12 +29,15 @@ pub struct Select {
     pub having: String,
     pub order: String,
     pub limit: String,
+    pub(super) has_window_clause: bool,
+    /// Its `WHERE`, `ORDER BY` and `LIMIT` as they were written.
+    pub(super) filter: Filter,
 }
 
 /// An item of a `FROM` clause.
 #[derive(Clone, Debug)]
 pub struct Source {
-    /// Empty for a subquery.
+    /// Empty for a subquery, a table-valued function, and a join in parentheses.
     pub name: String,
     pub subquery: Option<String>,
     pub alias: String,
@@ -37,6 +50,7 @@ pub struct Source {
 pub struct Output {
     pub expression: String,
     pub name: String,
+    pub has_alias: bool,
 }
 
 /// `name` or `qualifier.name`, in lower case.
@@ -55,28 +69,63 @@ pub struct Membership {
 }
 
 impl Select {
+    /// Cuts a `SELECT` that [`Self::sql`] can put together again. It reads tables or subqueries, and has no `WITH`, no
+    /// `WINDOW`, and no right or full join.
     pub fn parse(sql: &str) -> Option<Self> {
-        let tokens = Tokens::new(sql).ok().filter(|tokens| tokens.is(0, "select"))?;
-        if tokens.find(tokens.all(), "union except intersect window right full").is_some() {
+        let select = Self::cut(&Tokens::new(sql).ok()?)?;
+        let is_simple = select.with.is_empty()
+            && !select.has_window_clause
+            && !select.keeps_unmatched
+            && !select.sources.is_empty()
+            && select.sources.iter().all(|one| one.is_named() || one.subquery.is_some());
+        is_simple.then_some(select)
+    }
+
+    /// Cuts the first `SELECT` of any query. That names the result columns.
+    pub fn parse_first(sql: &str) -> Option<Self> {
+        let tokens = Tokens::new(sql).ok()?;
+        let end = tokens.find(tokens.all(), "union except intersect");
+        Self::cut_until(&tokens, end.unwrap_or_else(|| tokens.statement_end()))
+    }
+
+    pub(super) fn cut(tokens: &Tokens<'_>) -> Option<Self> {
+        if tokens.find(tokens.all(), "union except intersect").is_some() {
             return None;
         }
-        let mut end = tokens.all().end;
-        let [limit, order, having, group, filter, from] =
-            ["limit", "order", "having", "group", "where", "from"].map(|word| {
-                let start = tokens.find(0..end, word).unwrap_or(end);
+        Self::cut_until(tokens, tokens.statement_end())
+    }
+
+    fn cut_until(tokens: &Tokens<'_>, last: usize) -> Option<Self> {
+        let (verb, with_names) = with(tokens, 0..last);
+        if !tokens.is(verb, "select") {
+            return None;
+        }
+        let mut end = last;
+        let [limit, order, window, having, group, condition, from] =
+            ["limit", "order", "window", "having", "group", "where", "from"].map(|word| {
+                let start = tokens.find(verb..end, word).unwrap_or(end);
                 start..std::mem::replace(&mut end, start)
             });
         let text = |span: Span| tokens.text(span).to_owned();
+        let items = split_at_joins(tokens, from.start + 1..from.end);
+        let sources: Vec<_> = items.iter().map(|item| Source::cut(tokens, item)).collect();
+        let joins = sources.first().map_or(from.end, |(_, after)| *after);
         Some(Self {
-            is_distinct: tokens.is(1, "distinct"),
-            columns: text(1 + usize::from(tokens.is_any(1, "distinct all"))..end),
+            with: text(0..verb),
+            with_names,
+            is_distinct: tokens.is(verb + 1, "distinct"),
+            columns: text(verb + 1 + usize::from(tokens.is_any(verb + 1, "distinct all"))..end),
             from: text(from.start + 1..from.end),
-            sources: parse_sources(&tokens, from.start + 1..from.end)?,
-            conditions: split_terms(tokens.text(filter.start + 1..filter.end), "and"),
+            sources: sources.into_iter().map(|(source, _)| source).collect(),
+            joins: text(joins..from.end),
+            keeps_unmatched: items.iter().any(|item| item.is_joined_by(tokens, "right full")),
+            conditions: split_terms(tokens.text(condition.start + 1..condition.end), "and"),
             group: split_list(tokens.text(group.start + 2..group.end)),
             having: text(having),
             order: text(order),
             limit: text(limit),
+            has_window_clause: !window.is_empty(),
+            filter: filter(tokens, from.end..last),
         })
     }
 
@@ -91,13 +140,21 @@ impl Select {
     }
 
     pub fn outputs(&self) -> Vec<Output> {
-        split_list(&self.columns).into_iter().map(Output::parse).collect()
+        Output::parse_all(&self.columns)
     }
 
     /// Its only source, if that is `table`.
     pub fn only_source(&self, table: &str) -> Option<&Source> {
         let first = self.sources.first().filter(|_| self.sources.len() == 1);
         first.filter(|source| source.name.eq_ignore_ascii_case(table))
+    }
+
+    /// Its only source, if that has a name, and no clause but `WHERE` follows it.
+    pub fn filtered_source(&self) -> Option<&Source> {
+        let is_plain = !self.is_distinct
+            && self.group.is_empty()
+            && [&self.having, &self.order, &self.limit].iter().all(|clause| clause.is_empty());
+        self.sources.first().filter(|first| is_plain && self.sources.len() == 1 && first.is_named())
     }
 
     /// Its `ORDER BY` and `LIMIT`, or nothing if it has no limit.
@@ -118,61 +175,133 @@ impl Select {
     }
 }
 
-fn parse_sources(tokens: &Tokens<'_>, span: Span) -> Option<Vec<Source>> {
-    let (mut sources, mut at, mut is_left_joined) = (Vec::new(), span.start, false);
-    while at < span.end {
-        let end = tokens.find(at..span.end, JOIN_WORDS).unwrap_or(span.end);
-        if end == at {
-            is_left_joined |= tokens.is(at, "left");
-            at += 1;
-            continue;
-        }
-        let subquery = tokens.is_subquery(at).then(|| tokens.text(tokens.inside(at)).to_owned());
-        let (name, next) = match subquery {
-            Some(_) => (String::new(), tokens.close(at) + 1),
-            None => tokens.qualified_name(at),
-        };
-        if name == "(" || tokens.is(next, "(") {
-            return None;
-        }
-        let next = tokens.skip(next, "as");
-        let has_alias = next < end && !tokens.is_any(next, "on using indexed not");
-        let alias = if has_alias { tokens.name(next) } else { name.clone() };
-        let on = tokens.find(at..end, "on").map_or("", |on| tokens.text(on + 1..end));
-        sources.push(Source { name, subquery, alias, on: split_terms(on, "and"), is_left_joined });
-        (at, is_left_joined) = (end, false);
+/// An item of a `FROM` clause, and the comma or the words that join it to those before it.
+struct Joined {
+    operator: Span,
+    item: Span,
+}
+
+impl Joined {
+    fn is_joined_by(&self, tokens: &Tokens<'_>, words: &str) -> bool {
+        self.operator.clone().any(|at| tokens.is_any(at, words))
     }
-    (!sources.is_empty()).then_some(sources)
+}
+
+fn split_at_joins(tokens: &Tokens<'_>, from: Span) -> Vec<Joined> {
+    // A word such as `left` can also be a name.
+    let operator_at = |at: usize| {
+        let is_kind = |at: &usize| tokens.is_any(*at, "natural left right full outer inner cross");
+        let last = at + (at..at + 3).take_while(is_kind).count();
+        let is_join = tokens.is(last, "join") && !tokens.expects_operand(at);
+        (is_join || tokens.is(at, ",")).then_some(at..last + 1)
+    };
+    let (mut all, mut operator) = (Vec::new(), from.start..from.start);
+    while operator.end < from.end {
+        let next = tokens.outer(operator.end..from.end).find_map(operator_at);
+        let next = next.unwrap_or(from.end..from.end);
+        all.push(Joined { item: operator.end..next.start, operator });
+        operator = next;
+    }
+    all
+}
+
+impl Source {
+    /// Also returns the number of the token after its alias and its `INDEXED BY`.
+    fn cut(tokens: &Tokens<'_>, joined: &Joined) -> (Self, usize) {
+        let Span { start, end } = joined.item;
+        let (mut name, mut next) = if tokens.is(start, "(") {
+            (String::new(), start)
+        } else {
+            tokens.qualified_name(start)
+        };
+        let mut alias = name.clone();
+        if tokens.is(next, "(") {
+            (name, next) = (String::new(), tokens.close(next) + 1);
+        }
+        if next < end && !tokens.is_any(next, "on using indexed not") {
+            next = tokens.skip(next, "as") + 1;
+            alias = tokens.name(next - 1);
+        }
+        let on = tokens.find(next..end, "on").map_or("", |on| tokens.text(on + 1..end));
+        let source = Self {
+            name,
+            subquery: tokens
+                .is_subquery(start)
+                .then(|| tokens.text(tokens.inside(start)).to_owned()),
+            alias,
+            on: split_terms(on, "and"),
+            is_left_joined: joined.is_joined_by(tokens, "left"),
+        };
+        (source, after_index_hint(tokens, next))
+    }
+
+    /// Whether it is a table, a view or a common table expression.
+    pub(super) fn is_named(&self) -> bool {
+        !self.name.is_empty()
+    }
 }
 
 impl Output {
+    /// The columns in the list of a `SELECT`.
+    pub fn parse_all(columns: &str) -> Vec<Self> {
+        split_list(columns).into_iter().map(Self::parse).collect()
+    }
+
     fn parse(text: String) -> Self {
         let sql = ParsedSql::new(&text);
         let tokens = sql.tokens();
         let last = tokens.all().end.saturating_sub(1);
         let has_keyword = tokens.is(last.wrapping_sub(1), "as");
-        let follows_value =
-            tokens.is(last.wrapping_sub(1), ")") || tokens.column_name(&(0..last)).is_some();
-        let is_name = tokens.column_name(&(last..last + 1)).is_some()
-            && !tokens.is_any(last, "end isnull notnull")
-            && !tokens.is(0, "not");
-        if has_keyword || follows_value && is_name {
+        let is_name = (tokens.is_identifier(last) || tokens.word(last).starts_with('\''))
+            && !tokens.is_any(last, "isnull notnull")
+            && count_open_cases(&tokens, 0..last) == 0;
+        if has_keyword || is_name && !tokens.expects_operand(last) {
             let expression = tokens.text(0..last - usize::from(has_keyword)).to_owned();
-            return Self { expression, name: tokens.name(last).to_ascii_lowercase() };
+            return Self {
+                expression,
+                name: tokens.name(last).to_ascii_lowercase(),
+                has_alias: true,
+            };
         }
         let name = ColumnName::parse(&text).map(|column| column.name).unwrap_or_default();
-        Self { expression: text, name }
+        Self { expression: text, name, has_alias: false }
     }
+
+    /// If it is `*` or `table.*`, that as a column with the name `*`.
+    pub fn star(&self) -> Option<ColumnName> {
+        let tokens = Tokens::new(&self.expression).ok()?;
+        let last = tokens.all().last().filter(|last| tokens.is(*last, "*"))?;
+        Some(ColumnName::ending_at(&tokens, last))
+    }
+}
+
+/// The number of `CASE` expressions that begin in `span` and end after it.
+fn count_open_cases(tokens: &Tokens<'_>, span: Span) -> usize {
+    tokens.outer(span).fold(0, |open, at| step_cases(tokens, at, open))
+}
+
+/// How many `CASE` expressions are open after token `at`, if `open` are before it.
+fn step_cases(tokens: &Tokens<'_>, at: usize, open: usize) -> usize {
+    let closes = tokens.is(at, "end") && !tokens.expects_operand(at);
+    (open + usize::from(tokens.is(at, "case"))).saturating_sub(usize::from(closes))
 }
 
 impl ColumnName {
     pub fn parse(sql: &str) -> Option<Self> {
         let tokens = Tokens::new(sql).ok()?;
-        let name = tokens.column_name(&tokens.all())?.to_ascii_lowercase();
-        Some(Self {
-            qualifier: tokens.is(1, ".").then(|| tokens.name(0).to_ascii_lowercase()),
-            name,
-        })
+        tokens.column_name(&tokens.all())?;
+        Some(Self::ending_at(&tokens, tokens.unwrapped(tokens.all()).end - 1))
+    }
+
+    fn ending_at(tokens: &Tokens<'_>, last: usize) -> Self {
+        let lower = |at: usize| tokens.name(at).to_ascii_lowercase();
+        let qualifier = tokens.is(last.wrapping_sub(1), ".").then(|| lower(last.wrapping_sub(2)));
+        Self { qualifier, name: lower(last) }
+    }
+
+    /// Whether it is a column of `NEW` or `OLD`, given that it is in a trigger.
+    pub fn is_of_trigger_row(&self) -> bool {
+        matches!(self.qualifier.as_deref(), Some("new" | "old"))
     }
 
     /// Whether it may belong to the table that is called `alias`.
@@ -186,6 +315,19 @@ impl ColumnName {
         let sign = tokens.find(tokens.all(), signs)?;
         let side = |span: Span| Self::parse(tokens.text(span));
         Some([side(0..sign)?, side(sign + 1..tokens.all().end)?])
+    }
+
+    /// The pairs of columns that a term requires to be equal: one, or those of two row values.
+    pub fn parse_equated(term: &str) -> Vec<[Self; 2]> {
+        let Ok(tokens) = Tokens::new(term) else { return Vec::new() };
+        let Some(sign) = tokens.find(tokens.all(), "= == is") else { return Vec::new() };
+        let [left, right] = [0..sign, sign + 1..tokens.all().end].map(|side| {
+            let items = tokens.items(tokens.unwrapped(side)).into_iter();
+            items.map(|item| Self::parse(tokens.text(item))).collect::<Option<Vec<_>>>()
+        });
+        let pairs =
+            left.zip(right).into_iter().flat_map(|(left, right)| left.into_iter().zip(right));
+        pairs.map(<[Self; 2]>::from).collect()
     }
 }
 
@@ -225,8 +367,14 @@ pub fn parse_exists(term: &str) -> Option<&str> {
 /// The name, in lower case, and the arguments of an expression that is one call.
 pub fn parse_call(expression: &str) -> Option<(String, &str)> {
     let tokens = Tokens::new(expression).ok()?;
-    let name = tokens.call(0).filter(|_| tokens.close(1) + 1 == tokens.all().end)?;
-    Some((name, tokens.text(tokens.inside(1))))
+    let Span { start, end } = tokens.unwrapped(tokens.all());
+    let name = tokens.call(start).filter(|_| tokens.close(start + 1) + 1 == end)?;
+    Some((name, tokens.text(tokens.inside(start + 1))))
+}
+
+/// An expression without the parentheses around all of it.
+pub fn unwrap_parentheses(expression: &str) -> &str {
+    Tokens::new(expression).map_or(expression, |tokens| tokens.text(tokens.unwrapped(tokens.all())))
 }
 
 pub fn split_list(list: &str) -> Vec<String> {
@@ -239,35 +387,35 @@ pub fn split_terms(condition: &str, operator: &str) -> Vec<String> {
     let Ok(tokens) = Tokens::new(condition) else { return vec![condition.to_owned()] };
     let (mut terms, mut waiting) = (Vec::new(), vec![tokens.all()]);
     while let Some(span) = waiting.pop() {
-        let is_enclosed = tokens.is(span.start, "(") && tokens.close(span.start) + 1 == span.end;
-        if is_enclosed && !tokens.is_subquery(span.start) {
-            waiting.push(tokens.inside(span.start));
-        } else if let Some(at) = find_operator(&tokens, &span).filter(|at| tokens.is(*at, operator))
-        {
-            waiting.extend([at + 1..span.end, span.start..at]);
-        } else if !span.is_empty() {
-            terms.push(tokens.text(span).to_owned());
+        let operands = split_operands(&tokens, span, operator);
+        match &operands[..] {
+            [only] => {
+                terms.extend((!only.is_empty()).then(|| tokens.text(only.clone()).to_owned()))
+            }
+            _ => waiting.extend(operands.into_iter().rev()),
         }
     }
     terms
 }
 
-/// The first `OR` of a condition, or else its first `AND`, outside of `CASE` and `BETWEEN`.
-fn find_operator(tokens: &Tokens<'_>, span: &Span) -> Option<usize> {
-    let (mut cases, mut betweens, mut first_and) = (0, 0, None);
-    for at in tokens.outer(span.clone()) {
+/// The operands, with their own parentheses, if `operator` is the outermost of a condition. Otherwise the condition without its
+/// parentheses. The `operator` is `and` or `or`.
+pub fn split_operands(tokens: &Tokens<'_>, condition: Span, operator: &str) -> Vec<Span> {
+    let whole = tokens.unwrapped(condition);
+    let (mut all, mut start, mut cases, mut betweens) = (Vec::new(), whole.start, 0, 0_u32);
+    for at in tokens.outer(whole.clone()) {
+        cases = step_cases(tokens, at, cases);
         match tokens.word(at).to_ascii_lowercase().as_str() {
-            "case" => cases += 1,
-            "end" if cases > 0 => cases -= 1,
             _ if cases > 0 => {}
             "between" => betweens += 1,
             "and" if betweens > 0 => betweens -= 1,
-            "and" => first_and = first_and.or(Some(at)),
-            "or" => return Some(at),
+            word if word == operator => all.push(std::mem::replace(&mut start, at + 1)..at),
+            "or" => return Vec::from([whole]),
             _ => {}
         }
     }
-    first_and
+    all.push(start..whole.end);
+    all
 }
 
 /// The condition that all `terms` hold.
@@ -290,7 +438,9 @@ pub fn normalize(sql: &str, alias: &str) -> Vec<String> {
             subquery_end = subquery_end.max(tokens.close(at));
         }
         let is_inside = at < subquery_end;
-        if is_alias(at) && tokens.is(at + 1, ".") && !(is_inside && is_shadowed) {
+        if tokens.is(at + 1, ".") && tokens.is(at + 3, ".") && is_alias(at + 2) && !is_inside {
+            at += 1;
+        } else if is_alias(at) && tokens.is(at + 1, ".") && !(is_inside && is_shadowed) {
             words.extend(is_inside.then(String::new));
             at += 1;
         } else if tokens.is_literal(at) {
@@ -306,8 +456,45 @@ pub fn normalize(sql: &str, alias: &str) -> Vec<String> {
 /// An expression without subqueries, with `alias` and its dot removed from before its columns.
 pub fn unqualify(expression: &str, alias: &str) -> String {
     let Ok(tokens) = Tokens::new(expression) else { return expression.to_owned() };
-    let is_qualifier =
-        |at: &usize| tokens.is(at + 1, ".") && tokens.name(*at).eq_ignore_ascii_case(alias);
-    let qualifiers = tokens.all().filter(is_qualifier);
-    tokens.replaced(qualifiers.map(|at| (tokens.bytes(&(at..at + 2)), " ".to_owned())).collect())
+    tokens.replaced(find_qualifiers(&tokens, alias).map(|bytes| (bytes, " ".to_owned())).collect())
+}
+
+/// The bytes of each `alias.` or `schema.alias.` before a column.
+pub fn find_qualifiers(tokens: &Tokens<'_>, alias: &str) -> impl Iterator<Item = Range<usize>> {
+    let is_qualifier = move |at: &usize| {
+        tokens.is(at + 1, ".")
+            && !tokens.is(at + 3, ".")
+            && tokens.name(*at).eq_ignore_ascii_case(alias)
+    };
+    tokens.all().filter(is_qualifier).map(|at| {
+        let start = if tokens.is(at.wrapping_sub(1), ".") { at.saturating_sub(2) } else { at };
+        tokens.bytes(&(start..at + 2))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keywords_that_are_names_separate_nothing() {
+        let sql = "SELECT ALL a + end b, (main.t.c), t.'d', x COLLATE nocase, like m, a end, CASE WHEN a THEN end END \
+                   FROM t AS left JOIN u ON u.right = left LEFT OUTER JOIN v natural_v \
+                   WHERE CASE WHEN end > 1 AND a THEN 1 END AND (a BETWEEN 1 AND 2 AND (b OR c))";
+        let select = Select::parse(sql).expect("a select");
+        let names: Vec<String> = select.outputs().into_iter().map(|one| one.name).collect();
+        assert_eq!(names, ["b", "c", "d", "", "m", "end", ""]);
+        let sources = select.sources.iter().map(|one| (&*one.alias, one.is_left_joined));
+        assert!(sources.eq([("left", false), ("u", false), ("natural_v", true)]));
+        assert_eq!(select.sources[1].on, ["u.right = left"]);
+        assert_eq!(
+            select.conditions,
+            ["CASE WHEN end > 1 AND a THEN 1 END", "a BETWEEN 1 AND 2", "b OR c"]
+        );
+    }
+
+    #[test]
+    fn a_qualifier_goes_with_its_schema() {
+        assert_eq!(unqualify("main.t.a+'T'.b+u.t", "t"), " a+ b+u.t");
+    }
 }

@@ -10,6 +10,13 @@ use crate::text::lexer::{self, Malformed};
 /// Consecutive tokens, by their numbers.
 pub type Span = Range<usize>;
 
+/// The signs and reserved words that an operand or a name follows.
+const BEFORE_OPERAND: &str = "( , . = == != <> < <= > >= + - * / % || -> ->> & | ~ << >> all and as between case \
+    collate distinct else escape from having in is join limit not on or select set then when where";
+
+/// Further such words, which can be names themselves.
+const BEFORE_OPERAND_OR_NAME: &str = "by glob like match over regexp";
+
 /// Where a token is in its text.
 #[derive(Clone, Debug)]
 pub(crate) struct Place {
@@ -72,9 +79,26 @@ impl<'t> Tokens<'t> {
         words.split(' ').any(|word| self.is(at, word))
     }
 
-    /// Whether a token is a text or a number.
+    /// Whether a token is a text or a number. A string beside a dot is a name.
     pub fn is_literal(&self, at: usize) -> bool {
         self.word(at).starts_with(|first: char| first == '\'' || first.is_ascii_digit())
+            && !self.is_beside_dot(at)
+    }
+
+    fn is_beside_dot(&self, at: usize) -> bool {
+        self.is(at.wrapping_sub(1), ".") || self.is(at + 1, ".")
+    }
+
+    /// Whether an operand must begin at `at`. There, a word such as `end`, `desc` or `left` is a name.
+    pub(super) fn expects_operand(&self, at: usize) -> bool {
+        let Some(before) = at.checked_sub(1) else { return true };
+        let is_name = || {
+            before
+                .checked_sub(1)
+                .is_none_or(|it| self.is_any(it, BEFORE_OPERAND) && !self.is(it, "not"))
+        };
+        self.is_any(before, BEFORE_OPERAND)
+            || self.is_any(before, BEFORE_OPERAND_OR_NAME) && !is_name()
     }
 
     /// The number of the token after these `words`, if they stand at `at`; else `at`.
@@ -94,14 +118,42 @@ impl<'t> Tokens<'t> {
         (self.name(at), at + 1)
     }
 
-    /// The name of the column, if `span` is `column` or `table.column`.
+    /// The name of the column, if `span` is `column`, `table.column` or `schema.table.column`, with or without parentheses.
     pub fn column_name(&self, span: &Span) -> Option<String> {
-        let (name, end) = self.qualified_name(span.start);
-        let is_name =
-            self.word(end - 1).starts_with(|c: char| c.is_alphabetic() || "_\"`[".contains(c))
-                && !self.is_any(end - 1, "null current_time current_date current_timestamp")
-                && !self.word(end - 1).ends_with('\'');
-        (end == span.end && is_name).then_some(name)
+        let span = self.unwrapped(span.clone());
+        let last = span.clone().last()?;
+        let is_name = match span.len() {
+            1 => self.is_identifier(last),
+            3 | 5 => {
+                (span.start + 1..last).step_by(2).all(|at| self.is(at, ".")) && !self.is(last, "*")
+            }
+            _ => false,
+        };
+        is_name.then(|| self.name(last))
+    }
+
+    /// Whether a token is a name where an operand begins.
+    pub(super) fn is_identifier(&self, at: usize) -> bool {
+        let word = self.word(at);
+        word.starts_with(|c: char| c.is_alphabetic() || !c.is_ascii() || "_\"`[".contains(c))
+            && !self.is_any(at, "null current_time current_date current_timestamp")
+            && !word.ends_with('\'')
+    }
+
+    /// An expression without the parentheses around all of it. A subquery keeps its own.
+    pub fn unwrapped(&self, mut span: Span) -> Span {
+        while self.is(span.start, "(")
+            && self.close(span.start) + 1 == span.end
+            && !self.is_subquery(span.start)
+        {
+            span = self.inside(span.start);
+        }
+        span
+    }
+
+    /// The number of the token after a statement, which semicolons may follow.
+    pub(super) fn statement_end(&self) -> usize {
+        self.all().rfind(|at| !self.is(*at, ";")).map_or(0, |last| last + 1)
     }
 
     /// The bytes that some tokens take, with the comments between them.
@@ -135,9 +187,10 @@ impl<'t> Tokens<'t> {
     /// The first of these keywords that begins a clause in `span`.
     pub fn find(&self, span: Span, words: &str) -> Option<usize> {
         self.outer(span).find(|&at| {
-            let is_operator = self.is(at, "from") && self.is(at.wrapping_sub(1), "distinct");
-            let is_name = self.is(at, "window") && !self.is(at + 2, "as");
-            self.is_any(at, words) && !is_operator && !is_name
+            let is_operator = || self.is(at, "from") && self.is(at.wrapping_sub(1), "distinct");
+            let is_name =
+                || self.is(at, "window") && !self.is(at + 2, "as") || self.is_beside_dot(at);
+            self.is_any(at, words) && !is_operator() && !is_name()
         })
     }
 
@@ -178,6 +231,11 @@ impl<'t> Tokens<'t> {
     /// The name, in lower case, of the function that is called at `at`.
     pub fn call(&self, at: usize) -> Option<String> {
         (self.is(at + 1, "(") && !self.names_table(at)).then(|| self.name(at).to_ascii_lowercase())
+    }
+
+    /// Whether one of these functions, which are separated by spaces, is called at `at`. Its name may have quotes.
+    pub fn calls_any(&self, at: usize, names: &str) -> bool {
+        self.call(at).is_some_and(|called| names.split(' ').any(|name| name == called))
     }
 
     /// Whether the parenthesis after the name at `at` lists the columns of a table or a view.

@@ -38,7 +38,7 @@ impl FileTracer<'_> {
                 self.create_table(step, name, sql)?
             }
             (Ddl::Create { kind, name }, Some(object)) if kind == "index" => {
-                let is_unique = sql.tokens().is(1, "unique");
+                let is_unique = sql.creates_unique_index();
                 let Object { source, is_altered, .. } = self.catalog.objects[object];
                 let is_on_source = source.is_some() && !is_altered;
                 reload_shape(&mut self.catalog, object)?;

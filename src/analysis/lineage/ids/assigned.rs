@@ -13,6 +13,8 @@ use super::numbering::note_assigning;
 use crate::db::KeyKind;
 use crate::lineage::index_types::ObjectId;
 use crate::migration::script::ParsedSql;
+use crate::text::select::unwrap_parentheses;
+use crate::text::table::CreateTable;
 
 /// Marks the rowids that `SQLite` assigns to the written rows `added`, for which an `INSERT` names `columns`.
 pub(crate) fn mark_assigned(
@@ -162,12 +164,12 @@ fn names_in(upsert: Option<&Upsert<'_>>) -> Vec<String> {
 
 /// The words in the `CHECK` constraints of a table, apart from those that every assigned id meets.
 fn checked_names(definition: &ParsedSql) -> Vec<String> {
-    let tokens = definition.tokens();
-    let checks = tokens.all().filter(|at| tokens.is(*at, "check") && tokens.is(at + 1, "("));
-    let is_sign = |check: &std::ops::Range<usize>| {
-        let rest: String = check.clone().skip(1).map(|at| tokens.word(at)).collect();
+    let Some(table) = CreateTable::parse(definition) else { return definition.names().collect() };
+    let checks = table.checks().map(|check| ParsedSql::new(unwrap_parentheses(check)));
+    let is_sign = |check: &ParsedSql| {
+        let tokens = check.tokens();
+        let rest: String = tokens.all().skip(1).map(|at| tokens.word(at)).collect();
         [">0", ">=0", ">=1"].contains(&rest.as_str())
     };
-    let checks = checks.map(|at| tokens.inside(at + 1)).filter(|check| !is_sign(check));
-    checks.flatten().map(|at| tokens.name(at)).collect()
+    checks.filter(|check| !is_sign(check)).flat_map(|check| Vec::from_iter(check.names())).collect()
 }

@@ -8,6 +8,7 @@ use super::super::syntax::unquoted;
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Sql};
 use crate::migration::script::ParsedSql;
+use crate::text::table::{CreateVirtualTable, ModuleArgument};
 use crate::text::tokens::Tokens;
 
 /// The options that decide what an index stores. Its copy needs them from the beginning.
@@ -43,17 +44,13 @@ pub(super) enum Command {
 impl Search {
     /// Reads a `CREATE VIRTUAL TABLE`. `None` if it is not FTS5, or its index has a format that depends on its content.
     pub(crate) fn read(sql: &ParsedSql) -> Option<Self> {
-        let tokens = sql.tokens();
-        let module = tokens.find(tokens.all(), "using")? + 1;
-        if !tokens.name(module).eq_ignore_ascii_case("fts5") {
-            return None;
-        }
+        let table = CreateVirtualTable::parse(sql).filter(|table| table.module == "fts5")?;
         let (mut columns, mut arguments) = (Vec::new(), Vec::new());
         let (mut content, mut key) = (None, "rowid".to_owned());
         let mut has_content = true;
-        for item in tokens.items(tokens.inside(module + 1)) {
-            let (name, value) = (tokens.name(item.start), tokens.name(item.start + 2));
-            let option = tokens.is(item.start + 1, "=").then(|| name.to_ascii_lowercase());
+        for ModuleArgument { text, name, value } in table.arguments {
+            let option = value.is_some().then(|| name.to_ascii_lowercase());
+            let value = value.unwrap_or_default();
             match option.as_deref() {
                 Some("content") => {
                     (content, has_content) = (Some(value).filter(|table| !table.is_empty()), false);
@@ -61,7 +58,7 @@ impl Search {
                 Some("content_rowid") => key = value,
                 Some("tokenize" | "prefix" | "detail" | "columnsize" | "tokendata") | None => {
                     columns.extend(option.is_none().then_some(name));
-                    arguments.push(tokens.text(item).to_owned());
+                    arguments.push(text.to_owned());
                 }
                 Some(_) => return None,
             }

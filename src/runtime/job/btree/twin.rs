@@ -1,11 +1,15 @@
 //! Describes an index so that a twin of its table can have the same one, and exchanges the b-trees of two objects.
 
+use std::ops::Range;
+
 use rusqlite::Connection;
 
 use super::NewIndex;
 use super::schema::Object;
 use crate::db::quote::{ident, list};
 use crate::db::{DbError, Sql};
+use crate::text::index::CreateIndex;
+use crate::text::select::find_qualifiers;
 use crate::text::tokens::Tokens;
 
 const WHAT: &str = "read the definition of an index";
@@ -34,16 +38,15 @@ impl Index {
         let columns = conn
             .all(WHAT, sql, [&index.name], |row| <(Option<String>, String, bool)>::try_from(row))?;
         let text = unqualified(index.sql.as_deref().unwrap_or_default(), table);
-        let tokens =
-            Tokens::new(&text).map_err(|_| unsound(conn, table, "an index is not understood"))?;
-        let open = tokens.find(tokens.all(), "(").unwrap_or(0);
-        let items = tokens.items(tokens.inside(open));
+        // An automatic index has no text.
+        let form = CreateIndex::parse(&text);
+        if form.is_none() && index.sql.is_some() {
+            return Err(unsound(conn, table, "an index is not understood"));
+        }
         let term = |(at, (name, collation, descends)): (usize, (Option<String>, String, bool))| {
             let expression = || {
-                let item = items.get(at).cloned().unwrap_or_default();
-                let end =
-                    item.end - usize::from(tokens.is_any(item.end.wrapping_sub(1), "asc desc"));
-                format!("({})", tokens.text(item.start..end))
+                let term = form.as_ref().and_then(|form| form.terms.get(at));
+                format!("({})", term.map_or("", |term| term.expression))
             };
             (
                 format!(
@@ -54,12 +57,11 @@ impl Index {
                 descends,
             )
         };
-        let condition = tokens.close(open) + 2..tokens.all().end;
         Ok(Self {
             name: index.name.clone(),
-            is_unique: index.sql.is_none() || tokens.is(1, "unique"),
+            is_unique: form.as_ref().is_none_or(|form| form.is_unique),
             terms: columns.into_iter().enumerate().map(term).collect(),
-            condition: (!condition.is_empty()).then(|| tokens.text(condition).to_owned()),
+            condition: form.as_ref().and_then(|form| form.condition).map(str::to_owned),
         })
     }
 
@@ -90,18 +92,12 @@ impl Index {
 /// `sql` without the name of `table` before its columns.
 pub fn unqualified(sql: &str, table: &str) -> String {
     let Ok(tokens) = Tokens::new(sql) else { return sql.to_owned() };
-    let is_qualifier = |at: &usize| {
-        let name = tokens.name(*at);
-        tokens.is(at + 1, ".")
-            && (name.eq_ignore_ascii_case(table) || name.eq_ignore_ascii_case("main"))
+    let removal = |bytes: Range<usize>| {
+        // In `AND"t".a`, only the quote separates two words.
+        let follows_word = sql[..bytes.start].ends_with(char::is_alphanumeric);
+        (bytes, if follows_word { " " } else { "" }.to_owned())
     };
-    tokens.replaced(
-        tokens
-            .all()
-            .filter(is_qualifier)
-            .map(|at| (tokens.bytes(&(at..at + 2)), String::new()))
-            .collect(),
-    )
+    tokens.replaced(find_qualifiers(&tokens, table).map(removal).collect())
 }
 
 /// The rows of two tables or indexes, each with the b-tree of the other.

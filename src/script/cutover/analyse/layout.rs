@@ -22,6 +22,7 @@ use crate::job::error::Result;
 use crate::lineage::index_types::{ObjectId, StepId};
 use crate::lineage::{Facts, Kind, Operation, Role, TableShape, Use};
 use crate::migration::script::ParsedSql;
+use crate::text::index::CreateIndex;
 
 impl Plan {
     pub(crate) fn add_copies(
@@ -134,15 +135,8 @@ impl Plan {
 
 /// The text that `SQLite` stores for a `CREATE INDEX`, with `name` in place of its own unless that is empty.
 pub(crate) fn stored_index(sql: &ParsedSql, name: &str) -> String {
-    let tokens = sql.tokens();
-    let on = tokens.find(tokens.all(), "on").unwrap_or(1);
-    let unique = if tokens.is(1, "unique") { "UNIQUE " } else { "" };
-    let rest = |from: usize| tokens.text(from..tokens.all().end);
-    if name.is_empty() {
-        format!("CREATE {unique}INDEX {}", rest(on - 1))
-    } else {
-        format!("CREATE {unique}INDEX {name} {}", rest(on))
-    }
+    let name = Some(name).filter(|name| !name.is_empty());
+    CreateIndex::parse(sql).map(|index| index.stored_sql(name)).unwrap_or_default()
 }
 
 /// Why the b-trees of a table cannot be built here, if they cannot.

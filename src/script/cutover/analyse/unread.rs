@@ -18,7 +18,10 @@ use crate::analyse::rehearse::Step;
 use crate::lineage::index_types::{ObjectId, SourceId};
 use crate::lineage::{Anchor, Kind, Reach, Role, RowAccess, Source, Use};
 use crate::migration::script::{Ddl, ParsedSql};
-use crate::text::tokens::Tokens;
+use crate::text::clauses::Body;
+use crate::text::index::CreateIndex;
+use crate::text::select::{Output, Select};
+use crate::text::table::{ConstraintKind, CreateTable};
 
 /// The numbers of some columns of a source.
 type Columns = BTreeSet<usize>;
@@ -150,13 +153,9 @@ impl<'p> Usage<'p> {
         self.source.table.columns.iter().position(|one| one.name.eq_ignore_ascii_case(name))
     }
 
-    /// The columns that the tokens with these numbers name.
-    fn named(&self, tokens: &Tokens<'_>, places: impl Iterator<Item = usize>) -> Columns {
-        places.filter_map(|at| self.column(&tokens.name(at))).collect()
-    }
-
+    /// The columns that `sql` names.
     fn named_in(&self, sql: &ParsedSql) -> Option<Columns> {
-        (!sql.is_malformed()).then(|| self.named(&sql.tokens(), sql.tokens().all()))
+        (!sql.is_malformed()).then(|| sql.names().filter_map(|name| self.column(&name)).collect())
     }
 
     /// Goes through the statements that write rows, and finds the carriers.
@@ -185,15 +184,16 @@ impl<'p> Usage<'p> {
 
     /// If `sql` fills a new carrier: that table, and the columns that it only copies there.
     fn carried_by(&self, sql: &ParsedSql, rows: &RowAccess) -> Option<(ObjectId, Columns)> {
-        const OTHER_FORMS: &str = "with values distinct join on group having window order limit union except intersect returning";
-        let (tokens, at) = (sql.tokens(), *rows.writes.first()?);
-        let (target, select) = (&self.plan.objects[at], tokens.find(tokens.all(), "select")?);
-        let from = tokens.find(tokens.all(), "from")?;
+        let Body::Insert { select, upsert, create: None, .. } = &sql.clauses().body else {
+            return None;
+        };
+        let (query, at) = (Select::parse(select)?, *rows.writes.first()?);
+        let target = &self.plan.objects[at];
         let ([part], Some(shape)) = (&target.parts[..], &target.shape) else { return None };
-        let is_plain = tokens.is(0, "insert")
-            && !sql.has_any(OTHER_FORMS)
+        let is_plain = query.filtered_source().is_some()
+            && upsert.is_empty()
+            && !sql.has_any("with returning")
             && !sql.has_subquery()
-            && tokens.find(from..tokens.all().end, ",").is_none()
             && rows.writes.len() == 1
             && matches!(target.kind, Kind::Table)
             && target.source.is_none()
@@ -202,14 +202,13 @@ impl<'p> Usage<'p> {
             && shape.table.strict == self.source.table.strict;
         is_plain.then_some(())?;
 
-        let items = tokens.items(select + 1..from);
-        let stars = items.iter().filter(|item| tokens.is(item.end - 1, "*")).count();
+        let (outputs, select) = (query.outputs(), ParsedSql::new(select));
+        let stars = outputs.iter().filter_map(Output::star).count();
         let is_carried = |column: &usize| {
             let own = &self.source.table.columns[*column];
             let is_own = |name: &str| name.eq_ignore_ascii_case(&own.name);
-            let mentions = (select..tokens.all().end).filter(|at| is_own(&tokens.name(*at)));
-            let bare = items.iter().filter_map(|item| tokens.column_name(item));
-            let bare = bare.filter(|name| is_own(name)).count();
+            let mentions = select.names().filter(|name| is_own(name));
+            let bare = outputs.iter().filter(|one| !one.has_alias && is_own(&one.name)).count();
             let Some(place) = shape.table.columns.iter().position(|one| is_own(&one.name)) else {
                 return false;
             };
@@ -254,10 +253,7 @@ impl<'p> Usage<'p> {
                 Role::Define { object, .. } if self.carriers.contains(object) => {
                     match steps[operation.step].ddl() {
                         Some(Ddl::DropColumn { .. } | Ddl::RenameTable { .. }) => {}
-                        _ if operation.sql.tokens().is(0, "create") => {
-                            self.read_table(&operation.sql)?;
-                        }
-                        _ => self.read.extend(self.named_in(&operation.sql)?),
+                        _ => self.read_table(&operation.sql)?,
                     }
                 }
                 Role::CreateIndex { object, .. } if self.carriers.contains(object) => {
@@ -272,23 +268,20 @@ impl<'p> Usage<'p> {
         Some(())
     }
 
-    /// Notes the columns that the constraints and generated columns of a `CREATE TABLE` use.
+    /// Notes the columns that the constraints and generated columns of a `CREATE TABLE` use, or all that another statement names.
     fn read_table(&mut self, sql: &ParsedSql) -> Option<()> {
-        let tokens = (!sql.is_malformed()).then(|| sql.tokens())?;
-        for item in tokens.items(tokens.inside(tokens.find(tokens.all(), "(")?)) {
-            let has = |words| tokens.find(item.clone(), words).is_some();
-            // Only parentheses can name another column; a type such as TEXT or DATE may look like one.
-            let opening = tokens.outer(item.clone()).filter(|at| tokens.is(*at, "("));
-            let mut named = self.named(&tokens, opening.flat_map(|at| tokens.inside(at)));
-            let own = self.named(&tokens, item.clone().take(1));
-            if has("primary unique check as conflict") {
-                named.extend(own);
-            } else if has("foreign") {
-                self.references.append(&mut named);
-            } else if has("references") {
-                self.references.extend(own);
+        let Some(table) = CreateTable::parse(sql) else {
+            self.read.extend(self.named_in(sql)?);
+            return Some(());
+        };
+        for constraint in table.constraints.iter().filter(|one| one.kind != ConstraintKind::Collate)
+        {
+            let mut named = self.named_in(&ParsedSql::new(constraint.argument))?;
+            named.extend(constraint.column.and_then(|at| self.column(&table.columns[at])));
+            match constraint.kind {
+                ConstraintKind::ForeignKey => self.references.extend(named),
+                _ => self.read.extend(named),
             }
-            self.read.extend(named);
         }
         Some(())
     }
@@ -316,10 +309,11 @@ impl<'p> Usage<'p> {
     fn read_indexes(&mut self) {
         let mut used = Columns::new();
         for sql in &self.indexes {
-            let tokens = sql.tokens();
-            let first = tokens.find(tokens.all(), "(").unwrap_or(0);
-            let named = self.named(&tokens, first..tokens.all().end);
-            let is_plain = !tokens.is(1, "unique") && !sql.has_any("where");
+            let index = CreateIndex::parse(sql);
+            let body = ParsedSql::new(index.as_ref().map_or(sql.as_str(), |index| index.body));
+            let named =
+                self.named_in(&body).unwrap_or_else(|| (0..self.source.columns.len()).collect());
+            let is_plain = index.is_some_and(|index| !index.is_unique && index.condition.is_none());
             if !is_plain || !named.is_disjoint(&self.read) {
                 used.extend(named);
             }

@@ -17,6 +17,7 @@ use crate::db::{Affinity, COLLATIONS, KeyKind};
 use crate::lineage::index_types::{ObjectId, SourceId};
 use crate::lineage::{Anchor, Node, Role, Source};
 use crate::migration::script::ParsedSql;
+use crate::text::index::CreateIndex;
 
 /// For each source, the numbers of its unused columns.
 pub(crate) fn columns(plan: &Plan) -> TiVec<SourceId, BTreeSet<usize>> {
@@ -38,10 +39,9 @@ pub(crate) fn filler(source: &Source, at: usize) -> String {
 
 /// The number of the column with which an index of `source` begins, if it begins with a plain one.
 pub(crate) fn first_column(source: &Source, index: &SchemaEntry) -> Option<usize> {
-    let tokens = index.sql.tokens();
-    let first = tokens.find(tokens.all(), "(")? + 1;
-    let name = tokens.is_any(first + 1, ", ) asc desc collate").then(|| tokens.name(first))?;
-    source.columns.iter().position(|column| column.name.eq_ignore_ascii_case(&name))
+    let index = CreateIndex::parse(&index.sql)?;
+    let name = index.first_column()?;
+    source.columns.iter().position(|column| column.name.eq_ignore_ascii_case(name))
 }
 
 fn of_source(plan: &Plan, number: SourceId) -> Option<BTreeSet<usize>> {

@@ -9,6 +9,7 @@ use crate::job::btree::NewIndex;
 use crate::job::btree::schema::{self, Hidden, Object};
 use crate::job::btree::twin::{Index, swapped, unsound};
 use crate::lineage::{Column, TableShape};
+use crate::text::table::{ConstraintKind, CreateTable};
 use crate::text::tokens::Tokens;
 
 pub(crate) const WHAT: &str = "exchange a table with its copy";
@@ -47,25 +48,20 @@ impl Storage {
     ) -> Result<Self, DbError> {
         let table = &shape.table;
         let sql = db::definition(conn, "table", &table.name)?.unwrap_or_default();
-        let tokens = Tokens::new(&sql)
-            .map_err(|_| unsound(conn, &table.name, "its definition is not understood"))?;
-        let definitions = tokens.items(tokens.inside(tokens.find(tokens.all(), "(").unwrap_or(0)));
+        let definition = CreateTable::parse(&sql)
+            .ok_or_else(|| unsound(conn, &table.name, "its definition is not understood"))?;
         let mut items = Vec::new();
-        for (at, (column, definition)) in
-            shape.columns.iter().zip(definitions).take(table.columns.len()).enumerate()
-        {
+        for (at, column) in shape.columns.iter().take(table.columns.len()).enumerate() {
             let is_rowid = shape.rowid() == Some(at);
             let declared =
                 if is_rowid { "INTEGER PRIMARY KEY" } else { column.affinity.declaration() };
-            let generated =
-                tokens.find(definition, "as").filter(|_| is_computed(column)).map(|at| {
-                    let close = tokens.close(at + 1);
-                    format!(
-                        "{}{}",
-                        tokens.text(at..close + 1),
-                        if tokens.is(close + 1, "stored") { " STORED" } else { "" }
-                    )
-                });
+            let generated = definition.constraints_of(at).find_map(|one| match one.kind {
+                ConstraintKind::Generated { is_stored } if is_computed(column) => {
+                    let stored = if is_stored { " STORED" } else { "" };
+                    Some(format!("{}{stored}", &sql[one.bytes.clone()]))
+                }
+                _ => None,
+            });
             // A row that is older than its column has no value for it, and shows the default.
             let default = column.default.as_ref().map(|sql| match Tokens::new(sql) {
                 Ok(tokens) if tokens.all().len() == 1 => format!("DEFAULT {}", tokens.word(0)),

@@ -32,6 +32,7 @@ use crate::runner::log::block::Block;
 use crate::statement::key::Key;
 use crate::text::clauses::Body;
 use crate::text::parsed::ParsedSql;
+use crate::text::trigger::CreateTrigger;
 
 /// Whether the file has removed a row whose unique values no row holds now.
 enum Unpaired {
@@ -187,8 +188,8 @@ fn only_replaces(
         Body::Delete(_) => false,
     };
     let is_in_trigger = application_triggers(conn)?.iter().any(|trigger| {
-        let body = trigger.sql.to_ascii_uppercase().find("BEGIN").unwrap_or(0);
-        ParsedSql::new(&trigger.sql[body..]).mentions(&[&table.name])
+        CreateTrigger::parse(&trigger.sql)
+            .is_none_or(|form| form.statements.iter().any(|sql| sql.mentions(&[&table.name])))
     });
     let alters_keys = unique.iter().any(|name| former.column(name).is_none())
         || statements(file)

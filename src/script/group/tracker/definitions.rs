@@ -6,6 +6,7 @@ use crate::db::Table;
 use crate::db::schema::Object;
 use crate::group::usage::{ColumnName, Columns, Tables};
 use crate::migration::script::{Ddl, ParsedSql};
+use crate::text::trigger::CreateTrigger;
 
 impl Noting<'_> {
     pub(super) fn define(&mut self, ddl: &Ddl) {
@@ -54,9 +55,9 @@ impl Noting<'_> {
             return;
         }
 
-        let is_virtual = self.sql.tokens().is(1, "virtual");
+        let is_virtual = self.sql.creates_virtual_table();
         match kind {
-            "index" if self.sql.tokens().is(1, "unique") => {
+            "index" if self.sql.creates_unique_index() => {
                 self.constrain(&self.sql.owning_table().unwrap_or_default().to_ascii_lowercase());
             }
             "index" => {}
@@ -93,11 +94,10 @@ impl Noting<'_> {
         self.usage.overwritten.extend(rows());
         self.usage.constrained.extend(rows());
 
-        let tokens = self.sql.tokens();
-        let begin = tokens.find(tokens.all(), "begin").unwrap_or_default();
-        let body = ParsedSql::new(tokens.text(begin..tokens.all().end));
-        let words = names(&body);
-        let changes_rows = body.has_any("insert delete replace");
+        let body = CreateTrigger::parse(self.sql).map(|trigger| trigger.statements);
+        let body = body.unwrap_or_else(|| vec![self.sql.clone()]);
+        let words: Tables = body.iter().flat_map(names).collect();
+        let changes_rows = body.iter().any(|sql| sql.has_any("insert delete replace"));
         let is_written = |name: &ColumnName| changes_rows || words.contains(&name.column);
         let columns = all_columns(self.scratch, words.intersection(&tables));
         self.usage.maintained.extend(columns.into_iter().filter(is_written));
@@ -156,7 +156,7 @@ impl Noting<'_> {
         let definition = ParsedSql::new(object.definition());
         match kind {
             "table" => self.drop_table(name, &objects),
-            "index" if definition.tokens().is(1, "unique") => {
+            "index" if definition.creates_unique_index() => {
                 self.remove_rule(&Tables::from([object.table.clone()]));
             }
             "index" => {}

@@ -7,7 +7,9 @@ use crate::db::explain::bytecode;
 use crate::db::schema::Object;
 use crate::group::usage::{ColumnName, Columns, Tables};
 use crate::migration::script::ParsedSql;
-use crate::text::tokens::{Span, Tokens};
+use crate::text::clauses::{Body, Clauses, listed_columns};
+use crate::text::select::{Select, parse_call};
+use crate::text::tokens::Tokens;
 
 /// What a statement reads and writes, with its triggers and the actions of foreign keys.
 #[derive(Default)]
@@ -175,45 +177,46 @@ impl Noting<'_> {
         if has_triggers || !self.sql.tokens().is(0, "update") {
             return Access { read, deleted: written, has_triggers, ..Access::default() };
         }
-        let tokens = self.sql.tokens();
-        let assigned = tokens.all().filter(|at| tokens.is_any(at + 1, "= , )"));
-        let assigned: Columns =
-            assigned.map(|at| ColumnName::new(target, &tokens.name(at))).collect();
+        let assigned = self.sql.assignments().into_iter().flat_map(|set| set.columns);
+        let assigned: Columns = assigned.map(|column| ColumnName::new(target, &column)).collect();
         Access { updated: &assigned & &read, read, ..Access::default() }
     }
 
     /// Notes `INSERT INTO new SELECT .. FROM old`, as a rebuild has it. Returns false for another
     /// statement, and for one that computes a value from a column.
     fn copy(&mut self, target: &str) -> bool {
-        let tokens = self.sql.tokens();
-        let [Some(select), Some(from)] =
-            ["select", "from"].map(|word| tokens.find(tokens.all(), word))
-        else {
+        let Clauses { with, conflict: None, body, .. } = self.sql.clauses() else { return false };
+        let Body::Insert { columns: listed, select, upsert, create: None } = body else {
             return false;
         };
-        let (source, end) = tokens.qualified_name(from + 1);
-        let is_whole_table = tokens.skip(0, "insert into") > 0
-            && tokens.skip(end, ";") == tokens.all().end
-            && !tokens.is(select + 1, "distinct")
+        let Some(select) = Select::parse(select) else { return false };
+        let Some(source) = select.filtered_source().map(|source| &source.name) else {
+            return false;
+        };
+        let is_whole_table = with.is_empty()
+            && upsert.is_empty()
+            && select.conditions.is_empty()
             && !self.sql.has_subquery();
         if !is_whole_table || !self.usage.rebuilds.created.contains(target) {
             return false;
         }
 
-        let columns = all_columns(self.scratch, [&source]);
-        let list = tokens.qualified_name(2).1;
-        let targets =
-            if tokens.is(list, "(") { tokens.items(tokens.inside(list)) } else { Vec::new() };
-        let mut copied = Columns::from([ColumnName::rows_of(&source)]);
+        let (columns, targets) = (all_columns(self.scratch, [source]), listed_columns(listed));
+        let mut copied = Columns::from([ColumnName::rows_of(source)]);
         let mut is_plain = true;
-        for (at, item) in tokens.items(select + 1..from).into_iter().enumerate() {
-            let words = item.clone().filter(|at| !tokens.is_literal(*at));
+        for (at, output) in select.outputs().iter().enumerate() {
+            let value = ParsedSql::new(&output.expression);
+            let tokens = value.tokens();
+            let words =
+                tokens.all().filter(|at| !tokens.is_literal(*at) && !tokens.is(at + 1, "."));
             let words: Columns =
-                words.map(|at| ColumnName::new(&source, &tokens.name(at))).collect();
-            let used =
-                if tokens.is(item.end - 1, "*") { columns.clone() } else { &words & &columns };
-            let name = targets.get(at).map(|target| tokens.name(target.start));
-            if keeps_value(&tokens, &item, name.as_deref()) && (used.len() == 1 || item.len() <= 3)
+                words.map(|at| ColumnName::new(source, &tokens.name(at))).collect();
+            let is_star = output.star().is_some();
+            let used = if is_star { columns.clone() } else { &words & &columns };
+            let is_target =
+                |name: String| targets.get(at).is_none_or(|it| it.eq_ignore_ascii_case(&name));
+            if is_star && targets.is_empty()
+                || used.len() == 1 && kept_column(&output.expression).is_some_and(is_target)
             {
                 copied.extend(used);
             } else {
@@ -233,15 +236,16 @@ impl Noting<'_> {
     }
 }
 
-/// Whether an item of a query is the column `target` itself, at most with a default or a cast.
-fn keeps_value(tokens: &Tokens<'_>, item: &Span, target: Option<&str>) -> bool {
-    let is_wrapped =
-        tokens.is_any(item.start, "coalesce ifnull cast") && tokens.is(item.start + 1, "(");
-    let (name, after_name) = tokens.qualified_name(item.start + 2 * usize::from(is_wrapped));
-    let end = if is_wrapped { tokens.close(item.start + 1) + 1 } else { after_name };
-    (end == item.end || tokens.is(end, "as"))
-        && (!is_wrapped || tokens.is_any(after_name, ", as"))
-        && target.is_none_or(|target| target.eq_ignore_ascii_case(&name))
+/// The column that `expression` is, at most with a default or a cast.
+fn kept_column(expression: &str) -> Option<String> {
+    let value = match parse_call(expression) {
+        Some((name, arguments)) if ["coalesce", "ifnull", "cast"].contains(&name.as_str()) => {
+            arguments
+        }
+        _ => expression,
+    };
+    let tokens = Tokens::new(value).ok()?;
+    tokens.column_name(&(0..tokens.find(tokens.all(), ", as").unwrap_or(tokens.all().end)))
 }
 
 /// Whether a statement only adds rows that no write of the application can change.

@@ -72,12 +72,12 @@ impl Ranking<'_> {
 
     /// A query of the table itself that has no subquery, with no qualifiers in its columns and its order.
     fn parse_own(&self, query: &str) -> Option<Select> {
-        let select = Select::parse(query).filter(|_| !ParsedSql::new(query).has_subquery())?;
+        let mut select = Select::parse(query).filter(|_| !ParsedSql::new(query).has_subquery())?;
         let source = select.only_source(&self.selection.table.name)?;
         self.catalog.table(source)?;
-        let [columns, order] =
+        [select.columns, select.order] =
             [&select.columns, &select.order].map(|sql| unqualify(sql, &source.alias));
-        select.having.is_empty().then_some(Select { columns, order, ..select })
+        select.having.is_empty().then_some(select)
     }
 
     /// `id NOT IN (.. LIMIT n)`, `id NOT IN (SELECT max(id) ..)`, `id IN (.. LIMIT -1 OFFSET n)`, or a window.

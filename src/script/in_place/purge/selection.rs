@@ -57,7 +57,7 @@ impl Selection {
             .filter_map(|mut term| term.find(|at| !tokens.is_any(*at, "( +")));
         let has_ordinal = firsts.any(|at| tokens.is_literal(at)) && !select.limit.is_empty();
         let has_alias =
-            ParsedSql::new(&select.columns).has_clause("as") && !select.limit.is_empty();
+            select.outputs().iter().any(|one| one.has_alias) && !select.limit.is_empty();
         (!has_ordinal && !has_alias && catalog.is_uncorrelated(&selection.keys_sql()))
             .then_some(selection)
     }

@@ -10,7 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::db::{self, KeyKind, Table};
 use crate::migration::script::{Action, Ddl, ParsedSql, Statement};
+use crate::text::clauses::listed_columns;
 use crate::text::clauses::{Assignment, Body};
+use crate::text::table::CreateTable;
 
 /// A table and one of its columns, as they are before the first statement.
 pub(super) type Origin = (String, String);
@@ -325,32 +327,26 @@ impl Flow {
             table.rows = Rows::Other;
         }
 
-        let columns = ParsedSql::new(columns);
-        let tokens = columns.tokens();
-        let items = tokens.items(tokens.inside(0));
-        let names: Vec<String> = items.iter().map(|item| tokens.name(item.start)).collect();
-        table.insert(&names, &result, &unknown);
+        table.insert(&listed_columns(columns), &result, &unknown);
     }
 
     /// Follows `DO UPDATE SET`. A row of `VALUES` that only replaces a cell converts nothing.
     fn upsert(&self, table: &mut Relation, sql: &ParsedSql) {
-        let (tokens, unknown) = (sql.tokens(), self.computed(sql, sql));
-        let end = tokens.all().end;
-        for set in tokens.outer(tokens.all()).filter(|at| tokens.is(*at, "set")) {
-            for item in
-                tokens.items(set + 1..tokens.find(set..end, "where on returning").unwrap_or(end))
-            {
-                let sign = tokens.find(item.clone(), "=").unwrap_or(item.start);
-                let reads_row = (sign..item.end).any(|at| {
-                    table.value(&tokens.name(at)).is_some() && !tokens.is(at - 2, "excluded")
-                });
-                if !reads_row && matches!(sql.clauses().body, Body::Values) {
-                    continue;
-                }
-                for at in item.start..sign {
-                    if let Some(column) = table.column_mut(&tokens.name(at)) {
-                        column.value = column.value.combine(&unknown);
-                    }
+        let unknown = self.computed(sql, sql);
+        for set in sql.assignments() {
+            let value = ParsedSql::new(set.value);
+            let tokens = value.tokens();
+            let reads_row = tokens.all().any(|at| {
+                let is_proposed = tokens.is(at.wrapping_sub(1), ".")
+                    && tokens.name(at.wrapping_sub(2)).eq_ignore_ascii_case("excluded");
+                table.value(&tokens.name(at)).is_some() && !is_proposed
+            });
+            if !reads_row && sql.inserts_values() {
+                continue;
+            }
+            for name in &set.columns {
+                if let Some(column) = table.column_mut(name) {
+                    column.value = column.value.combine(&unknown);
                 }
             }
         }
@@ -372,11 +368,8 @@ impl Flow {
 
 /// The table that a `CREATE TABLE` declares; `None` if it is virtual.
 fn declared_table(sql: &ParsedSql) -> Option<Table> {
-    let tokens = Some(sql.tokens()).filter(|tokens| !tokens.is(1, "virtual"))?;
-    let open = tokens.find(tokens.all(), "(")?;
-    let create = format!("CREATE TABLE {}", tokens.text(open - 1..tokens.all().end));
-
+    let CreateTable { name, body, .. } = CreateTable::parse(sql)?;
     let conn = db::open_in_memory().ok()?;
-    db::absent::imitate(&conn, &create).ok()?;
-    Table::read_to_index(&conn, &tokens.name(open - 1)).ok()
+    db::absent::imitate(&conn, &format!("CREATE TABLE {} {body}", db::quote::ident(&name))).ok()?;
+    Table::read_to_index(&conn, &name).ok()
 }

@@ -229,7 +229,7 @@ impl Checker<'_> {
         let line = step.statement.line;
         if let Some(table) = step.indexed_table().filter(|table| self.tables.contains(table))
             && step.is_effective
-            && step.sql.tokens().is(1, "unique")
+            && step.sql.creates_unique_index()
         {
             let message = format!("table {} is replicated: {UNIQUE_STOPS_MERGES}", ident(&table));
             let remedy = "leave out UNIQUE";

@@ -27,6 +27,7 @@ use crate::migration::script::directive::{DERIVE, REPEAT};
 use crate::migration::script::{Action, Ddl, Statement, is_stored_sql};
 use crate::migration::translated::{self, TranslatedChange};
 use crate::text::clauses::{Assignment, Body};
+use crate::text::index::CreateIndex;
 
 /// Translates the SQL `file`; returns the stored translation if the database has begun with one.
 pub fn derive(conn: &Connection, file: &Migration, skips_errors: bool) -> Result<Migration> {
@@ -154,7 +155,7 @@ impl<'f> Translator<'f> {
         match &statement.action {
             Action::Schema(Ddl::AddColumn { table, .. }) => self.add_column(table, statement),
             Action::Schema(Ddl::Create { kind, name }) if kind == "index" => {
-                self.indexes.push(index_change(name, statement));
+                self.indexes.push(index_change(name, statement)?);
                 Ok(())
             }
             Action::Rows => self.update(statement),
@@ -259,20 +260,18 @@ fn check_syntax(statement: &Statement) -> Result<(), Refusal> {
     parsed.map(drop).map_err(|error| Refusal(format!("{error}; correct the statement")))
 }
 
-fn index_change(name: &str, statement: &Statement) -> TranslatedChange {
-    let tokens = statement.text.tokens();
-    let open = tokens.find(tokens.all(), "(").unwrap_or_default();
-    let terms = tokens.items(tokens.inside(open));
-    let terms: Vec<&str> = terms.into_iter().map(|term| tokens.text(term)).collect();
+fn index_change(name: &str, statement: &Statement) -> Result<TranslatedChange, Refusal> {
+    let index = CreateIndex::parse(&statement.text)
+        .ok_or_else(|| Refusal("syntax error in CREATE INDEX; correct the statement".to_owned()))?;
+    let terms: Vec<&str> = index.terms.iter().map(|term| term.text).collect();
 
     let mut keys = vec![
         ("kind", "index".into()),
         ("name", name.into()),
-        ("table", statement.text.owning_table().unwrap_or_default().into()),
+        ("table", index.table.into()),
         ("expressions", terms.into()),
-        ("unique", tokens.is(1, "unique").into()),
+        ("unique", index.is_unique.into()),
     ];
-    let filter = tokens.find(tokens.all(), "where");
-    keys.extend(filter.map(|at| ("where", tokens.text(at + 1..tokens.all().end).into())));
-    TranslatedChange { line: statement.line, keys }
+    keys.extend(index.condition.map(|condition| ("where", condition.into())));
+    Ok(TranslatedChange { line: statement.line, keys })
 }

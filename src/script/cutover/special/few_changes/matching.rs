@@ -24,7 +24,10 @@ use crate::lineage::index_types::ObjectId;
 use crate::lineage::{Column, Operation, Role, TableShape, Use};
 use crate::migration::script::ParsedSql;
 use crate::text::clauses::Body;
+use crate::text::select::{ColumnName, unwrap_parentheses};
+use crate::text::table::CreateVirtualTable;
 use crate::text::tokens::{Span, Tokens};
+use crate::text::trigger::{CreateTrigger, Event};
 
 const WHAT: &str = "estimate how many rows a statement changes";
 
@@ -243,14 +246,15 @@ fn entries_per_row(
         .definitions
         .iter()
         .filter(|one| one.kind == "trigger" && one.table.eq_ignore_ascii_case(table));
-    for tokens in triggers.map(|one| one.sql.tokens()) {
-        let Some(event) = tokens.find(tokens.all(), "insert update delete") else {
-            return Ok(None);
+    for trigger in triggers {
+        let Some(trigger) = CreateTrigger::parse(&trigger.sql) else { return Ok(None) };
+        let is_set = |column: &String| set.iter().any(|name| name.eq_ignore_ascii_case(column));
+        let fires = match &trigger.event {
+            Event::Insert => false,
+            Event::Update(of) => !deletes && (of.is_empty() || of.iter().any(is_set)),
+            Event::Delete => deletes,
         };
-        let columns = event..tokens.find(tokens.all(), "on").unwrap_or(event);
-        let fires = tokens.is(event, if deletes { "delete" } else { "update" })
-            && (!tokens.is(event + 1, "of") || is_written(tokens.text(columns)));
-        if fires && !only_maintains_search(schema, &tokens)? {
+        if fires && !only_maintains_search(schema, &trigger)? {
             return Ok(None);
         }
         entries += usize::from(fires) * SEARCH_ENTRIES;
@@ -259,35 +263,40 @@ fn entries_per_row(
 }
 
 /// Whether each statement of a trigger writes one entry of an FTS5 table, by its rowid.
-fn only_maintains_search(schema: &Connection, tokens: &Tokens<'_>) -> Result<bool, DbError> {
-    let Some(begin) = tokens.find(tokens.all(), "begin") else { return Ok(false) };
-    let mut start = begin + 1;
-    for end in tokens.all().filter(|at| tokens.is(*at, ";")) {
-        let verbs = ["insert into", "delete from", "update"].into_iter();
-        let target = verbs.fold(start, |at, words| tokens.skip(at, words));
-        let is_one_entry = if tokens.is(start, "insert") {
-            // Any other text may be a command that reads the whole index.
-            let is_command =
-                |at: usize| tokens.word(at).starts_with('\'') && !tokens.is_any(at, "'delete' ''");
-            tokens.is(target + 1, "(")
-                && tokens.inside(target + 1).any(|at| tokens.is(at, "rowid"))
-                && is_local(tokens, tokens.close(target + 1)..end)
-                && !(target..end).any(is_command)
-        } else {
-            let is_last = |words| tokens.skip(end.saturating_sub(6), words) + 1 == end;
-            ["where rowid = old .", "where rowid = new ."].into_iter().any(is_last)
-                && tokens.find(target..end, "from").is_none()
-                && is_local(tokens, target..end)
-        };
-        let definition = db::relation(schema, &tokens.name(target))?;
-        if !is_one_entry
-            || !definition.is_some_and(|[.., sql]| ParsedSql::new(sql).has_phrase("using fts5"))
+fn only_maintains_search(schema: &Connection, trigger: &CreateTrigger) -> Result<bool, DbError> {
+    let is_cheap = |sql: &ParsedSql| is_local(&sql.tokens(), sql.tokens().all());
+    let is_fts5 = |sql: &str| CreateVirtualTable::parse(sql).is_some_and(|it| it.module == "fts5");
+    for sql in &trigger.statements {
+        if !is_cheap(sql)
+            || !writes_one_entry(sql)
+            || !db::relation(schema, &sql.clauses().table)?.is_some_and(|[.., sql]| is_fts5(&sql))
         {
             return Ok(false);
         }
-        start = end + 1;
     }
-    Ok(tokens.is(start, "end") && is_local(tokens, 0..begin))
+    Ok(trigger.when.as_ref().is_none_or(is_cheap))
+}
+
+/// Whether a statement of a trigger names one entry of a full-text table.
+fn writes_one_entry(sql: &ParsedSql) -> bool {
+    let (tokens, clauses) = (sql.tokens(), sql.clauses());
+    let is_one = match &clauses.body {
+        Body::Values => {
+            // Any other text may be a command that reads the whole index.
+            let is_command =
+                |at: usize| tokens.word(at).starts_with('\'') && !tokens.is_any(at, "'delete' ''");
+            let mut columns = tokens.find(tokens.all(), "(").map_or(0..0, |at| tokens.inside(at));
+            columns.any(|at| tokens.is(at, "rowid")) && !tokens.all().any(is_command)
+        }
+        Body::Update { filter, from: None, .. } | Body::Delete(filter) => {
+            let condition = unwrap_parentheses(filter.condition.as_deref().unwrap_or_default());
+            ColumnName::parse_pair(condition, "=").is_some_and(|[own, row]| {
+                own.name == "rowid" && own.fits(&clauses.table) && row.is_of_trigger_row()
+            })
+        }
+        _ => false,
+    };
+    is_one && clauses.conflict.is_none()
 }
 
 /// Whether a sample from the whole table leaves it possible that the statement changes few rows. If the file would

@@ -10,6 +10,7 @@ use crate::db::{self, Affinity, DbError};
 use crate::job::btree::twin::unqualified;
 use crate::lineage::TableShape;
 use crate::migration::script::{ParsedSql, Statement};
+use crate::text::table::{ConstraintKind, CreateTable};
 
 /// The functions that mean the same in a query as in a `CHECK`, and the tokens that a parenthesis may follow.
 const SAME_IN_QUERIES: &str = "abs coalesce ifnull iif instr json_type json_valid length lower ltrim nullif rtrim substr \
@@ -119,23 +120,20 @@ fn refuses(shape: &TableShape, at: usize, value: &str) -> String {
 
 /// For each `CHECK` of a hop, that a row violates it. `None` if the hop checks anything that a query cannot.
 fn violations(old: &TableShape, hop: &Hop<'_>) -> Option<Vec<String>> {
-    let (tokens, pragmas) = (hop.definition.tokens(), &hop.statement.settings.pragmas);
-    if hop.statement.foreign_keys && hop.definition.has_any("references")
+    let (table, pragmas) = (CreateTable::parse(hop.definition)?, &hop.statement.settings.pragmas);
+    if hop.statement.foreign_keys && table.has(ConstraintKind::ForeignKey)
         || pragmas.iter().any(|(_, value, default)| value != default)
     {
         return None;
     }
-    let table = tokens.name(tokens.find(tokens.all(), "(")?.checked_sub(1)?);
-    let appended = &hop.shape.table.columns[old.table.columns.len()..];
-    let is_same = |at: usize| {
-        (tokens.call(at).is_none() || tokens.is_any(at, SAME_IN_QUERIES))
-            && !tokens
-                .is_any(at, "regexp match collate current_time current_date current_timestamp")
-            && appended.iter().all(|column| !column.name.eq_ignore_ascii_case(&tokens.name(at)))
+    let appended = hop.shape.table.columns[old.table.columns.len()..].iter();
+    let appended: Vec<&str> = appended.map(|column| column.name.as_str()).collect();
+    let violation = |check: &str| {
+        let sql = ParsedSql::new(check);
+        let is_same = sql.calls().iter().all(|call| sql.tokens().is_any(call.at, SAME_IN_QUERIES))
+            && !sql.has_any("regexp match collate current_time current_date current_timestamp")
+            && !sql.mentions(&appended);
+        is_same.then(|| format!("NOT ({})", unqualified(check, &table.name)))
     };
-    let violation = |at: usize| {
-        let sql = unqualified(tokens.text(tokens.inside(at + 1)), &table);
-        tokens.inside(at + 1).all(is_same).then(|| format!("NOT ({sql})"))
-    };
-    tokens.all().filter(|at| tokens.is(*at, "check")).map(violation).collect()
+    table.checks().map(violation).collect()
 }

@@ -21,8 +21,9 @@ use crate::job::btree::twin::Index;
 use crate::lineage::index_types::ObjectId;
 use crate::lineage::{Column, Operation, Role, TableShape, Use};
 use crate::migration::script::{Action, Ddl, ParsedSql};
-use crate::text::clauses::{Body, Filter, RowByRow};
-use crate::text::tokens::{Span, Tokens};
+use crate::text::clauses::{Body, Filter, RowByRow, listed_columns};
+use crate::text::select::{ColumnName, Output, parse_call, split_list, unwrap_parentheses};
+use crate::text::tokens::Tokens;
 
 /// The rows that planning searches for a value that would change. `run` searches all.
 const SAMPLE_ROWS: u64 = 2000;
@@ -177,12 +178,11 @@ fn cut_insert(step: &Step, target: &TableShape) -> Option<(RowByRow, Vec<usize>)
             && clauses.conflict.is_none()
             && select.filter == Filter::default()
             && !step.calls_functions;
-    let (names, count) = (Tokens::new(columns).ok()?, target.table.columns.len());
+    let count = target.table.columns.len();
     let mut filled: Vec<usize> = (0..count).collect();
     if !columns.is_empty() {
-        let number =
-            |item: &Span| target.position(&names.name(item.start)).filter(|at| *at < count);
-        filled = names.items(names.inside(0)).iter().map(number).collect::<Option<_>>()?;
+        let number = |name: &String| target.position(name).filter(|at| *at < count);
+        filled = listed_columns(columns).iter().map(number).collect::<Option<_>>()?;
     }
     is_plain.then_some((select, filled))
 }
@@ -209,14 +209,12 @@ fn match_values(
     targets: &[usize],
     [old, new, last]: [&TableShape; 3],
 ) -> Option<Vec<usize>> {
-    let (tokens, count) = (Tokens::new(&select.columns).ok()?, old.table.columns.len());
-    let mut values = Vec::new();
-    for item in tokens.items(tokens.all()) {
-        if tokens.is(item.end - 1, "*") {
+    let (mut values, count) = (Vec::new(), old.table.columns.len());
+    for output in Output::parse_all(&select.columns) {
+        if output.star().is_some() {
             values.extend(old.table.columns.iter().map(|column| ident(&column.name)));
         } else {
-            let end = tokens.find(item.clone(), "as").unwrap_or(item.end);
-            values.push(tokens.text(item.start..end).to_owned());
+            values.push(unwrap_parentheses(&output.expression).to_owned());
         }
     }
     let mut filled = Vec::new();
@@ -230,19 +228,16 @@ fn match_values(
             shows_default(last, at, value).then_some(())?;
             continue;
         }
-        let tokens = Tokens::new(value?).ok()?;
-        let mut read = tokens.all();
-        if tokens.is_any(0, "coalesce ifnull")
-            && tokens.is(1, "(")
-            && tokens.close(1) + 1 == read.end
-        {
-            let [first, second] = &tokens.items(tokens.inside(1))[..] else { return None };
+        let mut read = value?.clone();
+        if let Some((name, arguments)) = parse_call(value?) {
+            let [first, second] = <[String; 2]>::try_from(split_list(arguments)).ok()?;
             // An aggregate there would combine the rows.
-            second.clone().all(|at| tokens.call(at).is_none()).then_some(())?;
-            read = first.clone();
+            let is_fill = matches!(name.as_str(), "coalesce" | "ifnull")
+                && ParsedSql::new(second).calls().is_empty();
+            read = is_fill.then_some(first)?;
             filled.push(at);
         }
-        (old.position(&tokens.column_name(&read)?) == Some(at)).then_some(())?;
+        (old.position(&ColumnName::parse(&read)?.name) == Some(at)).then_some(())?;
     }
     Some(filled)
 }

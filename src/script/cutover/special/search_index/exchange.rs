@@ -13,7 +13,7 @@ use crate::job::btree::schema::{self, Object};
 use crate::job::btree::twin::swapped;
 use crate::job::error::Result;
 use crate::lineage::{Operation, Role};
-use crate::text::tokens::Tokens;
+use crate::text::table::CreateTable;
 
 /// Why an FTS5 table cannot get the b-trees of a copy: an index on an inner table would lack their rows, and a statement
 /// of the switch would find that table empty.
@@ -68,9 +68,8 @@ pub(crate) fn retire(conn: &Connection, name: &str, twin: &str) -> Result<(), Db
     for (inner, own) in db::full_text::fts5_tables(conn, name)? {
         let twin = format!("{twin}{inner}");
         let Some(sql) = db::definition(conn, "table", &own)? else { continue };
-        let Ok(tokens) = Tokens::new(&sql) else { continue };
-        conn.execute_batch(&format!("CREATE TABLE {twin} {}", tokens.text(3..tokens.all().end)))
-            .doing(storage::WHAT)?;
+        let Some(table) = CreateTable::parse(&sql) else { continue };
+        conn.execute_batch(&format!("CREATE TABLE {twin} {}", table.body)).doing(storage::WHAT)?;
         pairs.push((own, twin));
     }
     let rows =

@@ -24,7 +24,7 @@ use crate::runner::log::kept::KEPT;
 use crate::runner::log::schema_undo::Inverse;
 use crate::statement::ledger::Ledger;
 use crate::statement::ledger::cutover::prefix;
-use crate::text::tokens::Tokens;
+use crate::text::trigger::{CreateTrigger, Event};
 
 /// What one transaction drops, and the end of the log that is void afterwards.
 pub(super) struct Removal {
@@ -233,10 +233,8 @@ impl Search<'_> {
     fn has_trigger_for_any_update(&self, table: &Table) -> Result<bool, DbError> {
         let triggers = Objects::triggers(self.conn).on_table(&table.name);
         let fires = |(name, sql): &(String, String)| {
-            let is_for_any = Tokens::new(sql).ok().is_none_or(|tokens| {
-                let on = tokens.find(tokens.all(), "on");
-                on.is_none_or(|on| tokens.is(on.wrapping_sub(1), "update"))
-            });
+            let is_for_any = CreateTrigger::parse(sql)
+                .is_none_or(|form| form.event == Event::Update(Vec::new()));
             is_for_any && !(self.skips_triggers && is_application_trigger(name))
         };
         Ok(triggers.not_prefixed(&prefix(self.ledger.n)).named_definitions()?.iter().any(fires))

@@ -3,6 +3,7 @@
 use crate::db::{Affinity, Datum, default_value};
 use crate::migration::script::ParsedSql;
 use crate::migration::translated::end_of_literal;
+use crate::text::select::{split_operands, unqualify};
 use crate::text::tokens::{Span, Tokens};
 
 /// Which empty cells a statement asks for.
@@ -21,11 +22,8 @@ pub(super) struct Cell<'c> {
 
 /// An `UPDATE` whose expressions name their columns without the table or its alias.
 pub(super) fn without_qualifiers(sql: &ParsedSql) -> ParsedSql {
-    let (tokens, clauses) = (sql.tokens(), sql.clauses());
-    let own = clauses.alias.as_ref().unwrap_or(&clauses.table);
-    let is_own = |at: &usize| tokens.is(at + 1, ".") && tokens.name(*at).eq_ignore_ascii_case(own);
-    let removal = |at: usize| (tokens.bytes(&(at..at + 2)), " ".to_owned());
-    sql.edited(tokens.all().filter(is_own).map(removal).collect())
+    let clauses = sql.clauses();
+    sql.rewritten(unqualify(sql, clauses.alias.as_ref().unwrap_or(&clauses.table)))
 }
 
 impl Cell<'_> {
@@ -33,9 +31,7 @@ impl Cell<'_> {
     pub fn split(&self, condition: &str) -> (Option<Emptiness>, Option<String>) {
         let parsed = ParsedSql::new(condition);
         let tokens = parsed.tokens();
-        let whole = unwrapped(&tokens, tokens.all());
-        let is_disjunction = operands(&tokens, whole.clone(), "or").len() > 1;
-        let terms = if is_disjunction { vec![whole] } else { operands(&tokens, whole, "and") };
+        let terms = split_operands(&tokens, tokens.all(), "and");
 
         let (mut emptiness, mut rest) = (None, Vec::new());
         for term in terms {
@@ -50,8 +46,8 @@ impl Cell<'_> {
     /// Reads `c IS NULL`, `c = DEFAULT`, or both with `OR` between them.
     fn read_test(&self, tokens: &Tokens<'_>, term: Span) -> Option<Emptiness> {
         let mut found = Emptiness::default();
-        for test in operands(tokens, unwrapped(tokens, term), "or") {
-            let Span { start, end } = unwrapped(tokens, test);
+        for test in split_operands(tokens, term, "or") {
+            let Span { start, end } = tokens.unwrapped(test);
             tokens
                 .column_name(&(start..start + 1))
                 .filter(|one| one.eq_ignore_ascii_case(self.name))?;
@@ -70,35 +66,4 @@ impl Cell<'_> {
         }
         Some(found)
     }
-}
-
-/// `span` without the parentheses around all of it.
-fn unwrapped(tokens: &Tokens<'_>, mut span: Span) -> Span {
-    while tokens.is(span.start, "(")
-        && !tokens.is_subquery(span.start)
-        && tokens.close(span.start) + 1 == span.end
-    {
-        span = tokens.inside(span.start);
-    }
-    span
-}
-
-/// The operands of `AND` or `OR` in `span`. One inside `CASE` or of a `BETWEEN` separates nothing.
-fn operands(tokens: &Tokens<'_>, span: Span, operator: &str) -> Vec<Span> {
-    let (mut all, mut start, mut cases, mut betweens) = (Vec::new(), span.start, 0_u32, 0_u32);
-    for at in tokens.outer(span.clone()) {
-        if tokens.is(at, "case") {
-            cases += 1;
-        } else if cases > 0 {
-            cases -= u32::from(tokens.is(at, "end"));
-        } else if tokens.is(at, "between") {
-            betweens += 1;
-        } else if betweens > 0 {
-            betweens -= u32::from(tokens.is(at, "and"));
-        } else if tokens.is(at, operator) {
-            all.push(std::mem::replace(&mut start, at + 1)..at);
-        }
-    }
-    all.push(start..span.end);
-    all
 }
