@@ -437,7 +437,7 @@ fn check_compiles(scratch: &mut Connection, written: &ParsedSql) -> Result<(), R
 /// Refuses dotfill's own names.
 fn check_names(statement: &Statement) -> Result<(), Refusal> {
     let tokens = statement.text.tokens();
-    for at in tokens.all().filter(|at| !tokens.word(*at).starts_with('\'')) {
+    for at in tokens.all().filter(|at| !tokens.is_literal(*at)) {
         let name = tokens.name(at).to_ascii_lowercase();
         if name.starts_with("_dotfill") {
             return Err(Refusal(format!(

@@ -9,6 +9,7 @@ pub mod index;
 pub mod input;
 pub mod lexer;
 pub mod message;
+mod normal_form;
 pub mod parsed;
 pub mod select;
 pub mod table;

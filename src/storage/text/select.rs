@@ -3,10 +3,9 @@
 use std::ops::Range;
 
 use super::clauses::{Filter, after_index_hint, filter, with};
+pub use super::normal_form::normalize;
 use super::parsed::ParsedSql;
 use super::tokens::{Span, Tokens};
-
-const JOIN_WORDS: &str = ", join left inner cross natural outer";
 
 /// One `SELECT` without compound operators.
 #[derive(Clone, Debug)]
@@ -107,6 +106,7 @@ impl Select {
                 start..std::mem::replace(&mut end, start)
             });
         let text = |span: Span| tokens.text(span).to_owned();
+        let group = tokens.items(group.start + 2..group.end);
         let items = split_at_joins(tokens, from.start + 1..from.end);
         let sources: Vec<_> = items.iter().map(|item| Source::cut(tokens, item)).collect();
         let joins = sources.first().map_or(from.end, |(_, after)| *after);
@@ -120,7 +120,7 @@ impl Select {
             joins: text(joins..from.end),
             keeps_unmatched: items.iter().any(|item| item.is_joined_by(tokens, "right full")),
             conditions: split_terms(tokens.text(condition.start + 1..condition.end), "and"),
-            group: split_list(tokens.text(group.start + 2..group.end)),
+            group: group.into_iter().map(|term| text(tokens.unwrapped(term))).collect(),
             having: text(having),
             order: text(order),
             limit: text(limit),
@@ -281,7 +281,7 @@ fn count_open_cases(tokens: &Tokens<'_>, span: Span) -> usize {
 }
 
 /// How many `CASE` expressions are open after token `at`, if `open` are before it.
-fn step_cases(tokens: &Tokens<'_>, at: usize, open: usize) -> usize {
+pub(super) fn step_cases(tokens: &Tokens<'_>, at: usize, open: usize) -> usize {
     let closes = tokens.is(at, "end") && !tokens.expects_operand(at);
     (open + usize::from(tokens.is(at, "case"))).saturating_sub(usize::from(closes))
 }
@@ -336,12 +336,11 @@ impl Membership {
         let tokens = Tokens::new(term).ok()?;
         let (start, keyword) = (tokens.skip(0, "not"), tokens.find(tokens.all(), "in")?);
         let end = keyword - usize::from(tokens.is(keyword.wrapping_sub(1), "not"));
-        let is_row = tokens.is(start, "(") && tokens.close(start) + 1 == end;
-        let first =
-            if is_row { tokens.items(tokens.inside(start)).first()?.clone() } else { start..end };
+        let items = tokens.items(tokens.unwrapped(start..end));
+        let first = tokens.text(items.first()?.clone());
         Some(Self {
-            left: tokens.text(start..end).to_owned(),
-            column: ColumnName::parse(tokens.text(first))?,
+            left: if items.len() == 1 { first } else { tokens.text(start..end) }.to_owned(),
+            column: ColumnName::parse(first)?,
             is_negated: (start > 0) != (end < keyword),
             query: final_subquery(&tokens, keyword + 1)?.to_owned(),
         })
@@ -421,36 +420,6 @@ pub fn split_operands(tokens: &Tokens<'_>, condition: Span, operator: &str) -> V
 /// The condition that all `terms` hold.
 pub fn join_terms(terms: &[String]) -> String {
     if terms.is_empty() { "1".to_owned() } else { format!("({})", terms.join(") AND (")) }
-}
-
-/// A form of `sql` that disregards case, quotes, white space, and the `alias` by which it calls its table.
-pub fn normalize(sql: &str, alias: &str) -> Vec<String> {
-    let Ok(tokens) = Tokens::new(sql) else { return vec![sql.to_owned()] };
-    let is_alias = |at: usize| tokens.name(at).eq_ignore_ascii_case(alias);
-    // A subquery may give the same name to a table of its own.
-    let is_shadowed = tokens.all().any(|at| {
-        is_alias(at)
-            && (tokens.is_any(at + 1, "where on using") || tokens.is_any(at + 1, JOIN_WORDS))
-    });
-    let (mut words, mut at, mut subquery_end) = (Vec::new(), 0, 0);
-    while at < tokens.all().end {
-        if tokens.is_subquery(at) {
-            subquery_end = subquery_end.max(tokens.close(at));
-        }
-        let is_inside = at < subquery_end;
-        if tokens.is(at + 1, ".") && tokens.is(at + 3, ".") && is_alias(at + 2) && !is_inside {
-            at += 1;
-        } else if is_alias(at) && tokens.is(at + 1, ".") && !(is_inside && is_shadowed) {
-            words.extend(is_inside.then(String::new));
-            at += 1;
-        } else if tokens.is_literal(at) {
-            words.push(tokens.word(at).to_owned());
-        } else {
-            words.push(tokens.name(at).to_ascii_lowercase());
-        }
-        at += 1;
-    }
-    words
 }
 
 /// An expression without subqueries, with `alias` and its dot removed from before its columns.

@@ -17,6 +17,9 @@ const BEFORE_OPERAND: &str = "( , . = == != <> < <= > >= + - * / % || -> ->> & |
 /// Further such words, which can be names themselves.
 const BEFORE_OPERAND_OR_NAME: &str = "by glob like match over regexp";
 
+/// The keywords after which a string is a name.
+const BEFORE_NAME: &str = "abort as exists fail ignore index into join references replace rollback set table to trigger update view";
+
 /// Where a token is in its text.
 #[derive(Clone, Debug)]
 pub(crate) struct Place {
@@ -79,10 +82,18 @@ impl<'t> Tokens<'t> {
         words.split(' ').any(|word| self.is(at, word))
     }
 
-    /// Whether a token is a text or a number. A string beside a dot is a name.
+    /// Whether a token is a text or a number. A string is a name beside a dot, and after a keyword such as `INTO`.
+    /// In a list of names, it passes for a text.
     pub fn is_literal(&self, at: usize) -> bool {
-        self.word(at).starts_with(|first: char| first == '\'' || first.is_ascii_digit())
-            && !self.is_beside_dot(at)
+        let is_name = || {
+            let before = at.wrapping_sub(1);
+            self.is_beside_dot(at)
+                || self.is_any(before, BEFORE_NAME)
+                || self.is(before, "from") && !self.is(before.wrapping_sub(1), "distinct")
+        };
+        let word = self.word(at);
+        word.starts_with(|first: char| first.is_ascii_digit())
+            || word.starts_with('\'') && !is_name()
     }
 
     fn is_beside_dot(&self, at: usize) -> bool {

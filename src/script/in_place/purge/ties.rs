@@ -349,7 +349,7 @@ impl Tie<'_> {
                 db::relation(self.catalog.conn, &name)
                     .map_or(true, |found| found.is_some_and(|[kind, ..]| kind != "table"))
             };
-            !tokens.is_any(at, "random randomblob")
+            !tokens.calls_any(at, "random randomblob")
                 && !self.is_written(&name)
                 && !self.catalog.is_defined(&name)
                 && !is_view()
