@@ -125,7 +125,7 @@ fn close_and_empty_log(runner: &mut Runner<'_, '_>) -> Result<()> {
             Ok(true)
         })?;
         if is_closed {
-            stale::warn(runner)?;
+            stale::followed::warn(runner)?;
             return purge_log(runner);
         }
     }

@@ -8,7 +8,7 @@ use rusqlite::Connection;
 
 use super::application::watch_late_blobs;
 use super::check::{Checked, check, continued, starts_afresh};
-use super::in_place::{batches, follow, overtaken, rebuild};
+use super::in_place::{batches, follow, rebuild, stale};
 use super::in_place::{plain, postponed, purge, virtual_rows};
 use super::plan::cheaper::{Choice, Chooser};
 use super::rollback::rowids;
@@ -34,7 +34,7 @@ use crate::runner::conflicts::checks::check_intact;
 use crate::runner::conflicts::needs::{self, check_is_free};
 use crate::runner::conflicts::rules::RowStates;
 use crate::runner::conflicts::virtual_tables;
-use crate::runner::conflicts::write_log;
+use crate::runner::conflicts::write_log::{self, Role};
 use crate::runner::derived::mark_stale_rows;
 use crate::runner::log::orphans;
 use crate::runner::log::schema_undo::Inverse;
@@ -222,7 +222,7 @@ impl Runner<'_, '_> {
             self.ignore_unused_columns(rest, false)?;
             let mut next = rest[..plain::neighbours(rest)].iter().filter_map(Step::ddl);
             if next.any(|ddl| ddl.removes_from().is_some()) {
-                overtaken::list(self)?;
+                stale::list(self)?;
             }
             let taken = match &step.how {
                 _ if replicated::begins_unit(self.job.conn(), step)? => {
@@ -242,7 +242,8 @@ impl Runner<'_, '_> {
             rest = &rest[taken..];
         }
         postponed::build_due(self, &[])?;
-        overtaken::list(self)
+        stale::list(self)?;
+        stale::warn(self)
     }
 
     /// In a group that runs in place, records the members whose statements are done.
@@ -298,15 +299,16 @@ impl Runner<'_, '_> {
         }
         let mut wanted = write_log::wanted(steps);
         if self.ledger.follows {
-            wanted
-                .extend(follow::tables(self.job.migration).into_iter().map(|table| (table, true)));
+            let followed = follow::tables(self.job.migration).into_iter();
+            wanted.extend(followed.map(|table| (table, Role::Written)));
         }
         self.job.turn()?;
-        self.transact(|conn, ledger| {
+        let broken = self.transact(|conn, ledger| {
             // Of two files that have both passed their first check, the one without triggers gives way.
             if ledger.write_logs.is_empty() {
                 check_is_free(conn, id, (ledger, steps), &|_| false)?;
             }
+            let broken = ledger.forget_broken_lookups(conn)?;
             rowids::renew_witness(conn, ledger)?;
             ledger.track_writes(conn, &wanted)?;
             ledger.anchor_written(conn, steps)?;
@@ -317,8 +319,16 @@ impl Runner<'_, '_> {
             for change in changes {
                 ChangeRow { n: state::next_change_number(conn)?, ..change }.insert(conn)?;
             }
-            Ok(())
+            Ok(broken)
         })?;
+        for table in broken.value {
+            self.job.monitor.warn(&format!(
+                "table {} was dropped, renamed or rebuilt, so dotfill cannot tell whether the application has changed \
+                 the rows that {} looks up there; check the values that come from them",
+                db::quote::ident(&table),
+                self.job.migration.path.display()
+            ));
+        }
         self.forget_counters();
         self.marks = RowStates::all(self.job.conn(), &self.ledger)?;
         Ok(())

@@ -26,6 +26,7 @@ pub mod rebuild;
 mod rebuilt_lookup;
 pub mod references;
 pub mod rehearse;
+mod rivals;
 pub mod rolled_back;
 pub mod schema_edits;
 pub mod settings;
@@ -95,6 +96,8 @@ pub struct Batched {
     pub is_repeatable: bool,
     /// Whether foreign keys have to wait for the end of a batch: its table refers to itself.
     pub defers_foreign_keys: bool,
+    /// Whether a conflict clause may decide between two of its rows, or add them up.
+    pub rows_compete: bool,
 }
 
 impl From<rusqlite::Error> for Refusal {
@@ -174,6 +177,7 @@ fn analyse_clauses(
     let mut batched = Batched {
         defers_foreign_keys: scratch.has("list foreign keys", refers, [&clauses.table])?,
         is_repeatable: !sql.is_random(),
+        rows_compete: false,
         sources: Vec::new(),
         own_reads: BTreeSet::new(),
         value_reads: BTreeSet::new(),
@@ -187,6 +191,7 @@ fn analyse_clauses(
     };
     batched.separate_own_reads(scratch)?;
     upsert::check(&batched, scratch)?;
+    batched.rows_compete = rivals::exist(&batched, scratch)?;
     batched.sources = batched.find_sources(scratch);
     batched.query.follows_plan = order::differs_from_plan(&batched, scratch)?;
     batched.query.sorts_afterwards = order::costs_an_index(&batched.query, scratch);

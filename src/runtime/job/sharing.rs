@@ -37,6 +37,8 @@ pub type Needs = Vec<(Need, String)>;
 /// How a migration holds an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hold {
+    /// It only lists the rows that others write.
+    LooksUp,
     Reads,
     Writes,
     Copies,
@@ -55,6 +57,7 @@ impl Hold {
     fn excludes(self, need: Need) -> bool {
         use Need::{Alter, Make, Read, Remove, Replace, Touch, Write};
         match self {
+            Self::LooksUp => matches!(need, Remove | Replace),
             Self::Reads => matches!(need, Write | Remove | Replace),
             Self::Writes | Self::Copies => matches!(need, Read | Write | Alter | Remove | Replace),
             Self::WayBack => matches!(need, Write | Touch | Alter | Remove),
@@ -135,12 +138,14 @@ fn read_claims_of_sql_files(conn: &Connection) -> Result<Vec<Claim>, DbError> {
     }
     let is_kept = "state ->> '$.way_back.rollback.has_switched' IS NOT 1";
     let is_open = "state ->> '$.cutover.stage' NOT IN ('switched', 'discarding')";
+    let is_read = "NOT value ->> 'is_written' AND value ->> 'is_only_looked_up' IS NULL";
     for (hold, list, table, condition) in [
         (Hold::WayBack, "way_back.logged", "value", is_kept),
         (Hold::OwesRecords, "unpublished", "value", "1"),
         (Hold::Copies, "cutover.tables", "value", is_open),
         (Hold::Writes, "watches", "value ->> 'table'", "value ->> 'is_written'"),
-        (Hold::Reads, "watches", "value ->> 'table'", "NOT value ->> 'is_written'"),
+        (Hold::Reads, "watches", "value ->> 'table'", is_read),
+        (Hold::LooksUp, "watches", "value ->> 'table'", "value ->> 'is_only_looked_up'"),
     ] {
         let sql = format!(
             "SELECT migration, {table} FROM _dotfill_scripts, json_each(state, '$.{list}') \
@@ -193,7 +198,9 @@ impl Claim {
         let twice =
             format!("by migration {other} already: each would overwrite the other's values");
         match self.hold {
-            Hold::Reads => format!("migration {other} reads table {name}, and is not finished"),
+            Hold::LooksUp | Hold::Reads => {
+                format!("migration {other} reads table {name}, and is not finished")
+            }
             Hold::Writes => format!("migration {other} writes table {name}, and is not finished"),
             Hold::Copies => format!("migration {other} is rebuilding table {name}"),
             Hold::WayBack => format!(

@@ -6,6 +6,7 @@ use super::advice::Advice;
 use super::parents::Parents;
 use super::pins::Pins;
 use super::range_cost::walk_or_stage;
+use super::stale::conflicts::list_contested;
 use super::verify::verifying;
 use super::walk::walk;
 use super::write::{Source, Writer};
@@ -65,7 +66,11 @@ pub(crate) fn run(
         runner.job.pace.wal.checkpointer().beside(|| verifying(runner, &mut writer, write))?;
     runner.job.pace.known_cause = None;
     capture::uninstall(runner.job.conn())?;
+    if batched.rows_compete {
+        runner.transact_drained(writer.pass.as_ref(), |_, _| Ok(()))?;
+    }
     stragglers::list_left(runner, &writer, &reading)?;
+    list_contested(runner, step, &batched)?;
     let change = ChangeRow { filled: true, phase: Phase::Following, ..writer.change.clone() };
     runner.transact_drained(writer.pass.as_ref(), |conn, ledger| {
         Ok(record_done(conn, ledger, step, &change, had_parents)?)

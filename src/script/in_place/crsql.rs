@@ -31,7 +31,7 @@ use crate::migration::Migration;
 use crate::migration::script::crsql::{Control, ControlCall};
 use crate::migration::script::{Action, Ddl};
 use crate::runner::Runner;
-use crate::runner::conflicts::write_log;
+use crate::runner::conflicts::write_log::{self, Role};
 use crate::runner::log::capture;
 use crate::runner::log::schema_undo::Inverse;
 use crate::runner::replicated::{self, ReplicatedTables, Unit};
@@ -181,7 +181,7 @@ fn run_unit(runner: &mut Runner<'_, '_>, unit: &Unit<'_>, steps: &[Step]) -> Res
 fn run_locked(
     runner: &mut Runner<'_, '_>,
     unit: &Unit<'_>,
-    wanted: &[(String, bool)],
+    wanted: &[(String, Role)],
     needed: Duration,
     why: Option<String>,
 ) -> Result<()> {

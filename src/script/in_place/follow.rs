@@ -220,7 +220,7 @@ pub(crate) fn catch_up(runner: &mut Runner<'_, '_>, waits: bool) -> Result<()> {
     loop {
         let is_pending = is_any_pending(runner.job.conn(), &runner.marks)?;
         let is_behind = is_pending && apply_again(runner, &steps, &reading)?;
-        may_warn = may_warn && !(is_pending && super::stale::warn(runner)?);
+        may_warn = may_warn && !(is_pending && super::stale::followed::warn(runner)?);
         if runner.job.session.schema_changed()? {
             return Err(RunError::SchemaChanged);
         } else if waits && !is_behind {

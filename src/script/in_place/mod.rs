@@ -19,7 +19,6 @@ pub(crate) mod follow;
 pub mod index;
 mod method;
 pub(super) mod no_match;
-pub(super) mod overtaken;
 mod parents;
 pub(crate) mod pins;
 pub mod plain;

@@ -16,7 +16,7 @@ use crate::locked::{self, Limit, Locked, long};
 use crate::migration::script::Ddl;
 use crate::runner::Runner;
 use crate::runner::conflicts::rules::RowStates;
-use crate::runner::conflicts::write_log;
+use crate::runner::conflicts::write_log::{self, Role};
 use crate::runner::log::capture;
 use crate::runner::replicated::{self, Route};
 
@@ -83,7 +83,7 @@ pub(crate) fn run_neighbours(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Res
 fn transact(
     runner: &mut Runner<'_, '_>,
     group: &[Step],
-    (large, wanted): (&LargeIndexes, &[(String, bool)]),
+    (large, wanted): (&LargeIndexes, &[(String, Role)]),
     limit: Limit,
 ) -> Result<Locked> {
     let (migration, options) = (runner.job.migration, runner.job.options);

@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use super::proposal::{Piece, Proposals};
 use super::propose::Evaluation;
 use super::staged;
+use super::stale::conflicts::list_late;
 use super::write::Writer;
 use crate::analyse::query::Rows;
 use crate::db::threads::processor_time;
@@ -73,6 +74,7 @@ pub(super) fn walk_or_stage(
         }
         if is_whole_faster(runner, writer, reading, measured)? {
             for _ in 0..SNAPSHOTS_MAX {
+                list_late(runner, writer)?;
                 if staged::stage(runner, writer, reading)? {
                     return staged::run(runner, writer, reading);
                 }

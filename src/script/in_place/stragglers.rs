@@ -9,6 +9,7 @@ use rusqlite::Connection;
 use super::proposal::{Piece, Verdict};
 use super::propose::Evaluation;
 use super::recheck::{matching, others_seen};
+use super::stale::conflicts::list_late;
 use super::write::{Source, Writer};
 use crate::analyse::Batched;
 use crate::db::{DbError, Pick, Range};
@@ -107,6 +108,11 @@ pub(crate) fn visit(
     }
     // A row may have moved beyond the last range.
     runner.transact_drained(writer.pass.as_ref(), |_, _| Ok(()))?;
+    // Such rows would win or lose against those after them, so `list_left` takes them instead.
+    if writer.batched.rows_compete {
+        return Ok(());
+    }
+    list_late(runner, writer)?;
     writer.source = Source::Stragglers;
     store_picked(runner, writer, reading, &format!("todo = {}", writer.step.position), usize::MAX)
         .map(drop)

@@ -165,9 +165,13 @@ pub(crate) struct Ledger {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub repeats: bool,
     /// If it repeats, the positions of the finished statements that have shared their batches with a `DELETE`.
-    /// This key and the next three need no version: without them, a ledger is treated as in earlier releases.
+    /// This key, `follows_lost_copy` and the two after it need no version: without them, a ledger is treated as in earlier releases.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub purged: Vec<usize>,
+    /// The positions of the finished statements that have shared their batches with the next one. The key needs no
+    /// version: without it, more rows are listed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub joined: Vec<usize>,
     /// Whether the run before this one has ended in its cut-over, and lost its copies.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub follows_lost_copy: bool,

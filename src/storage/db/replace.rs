@@ -241,17 +241,48 @@ impl UniqueIndex {
     }
 }
 
+/// A unique index of a table, or its rowid.
+pub struct UniqueKey {
+    /// Its terms that are columns, each with its collation in upper case.
+    pub columns: Vec<(String, String)>,
+    /// Whether it has neither an expression nor a condition.
+    pub is_whole: bool,
+    pub is_rowid: bool,
+}
+
+impl UniqueKey {
+    pub fn all(conn: &Connection, table: &Table) -> Result<Vec<Self>, DbError> {
+        let of_index = |index: UniqueIndex| {
+            let count = index.terms.len();
+            let column = |(term, collation)| match term {
+                Indexed::Column(name) => Some((name, collation)),
+                Indexed::Expression(_) => None,
+            };
+            let columns: Vec<_> = index.terms.into_iter().filter_map(column).collect();
+            let is_whole = columns.len() == count && index.filter.is_none();
+            Self { columns, is_whole, is_rowid: false }
+        };
+        let mut keys: Vec<_> = unique_indexes(conn, table)?.into_iter().map(of_index).collect();
+        let rowid = match table.key_kind {
+            KeyKind::Integer => Some(table.key[0].name.as_str()),
+            KeyKind::Rowid => super::table::ROWID.into_iter().find(|it| table.column(it).is_none()),
+            KeyKind::WithoutRowid => None,
+        };
+        keys.extend(rowid.map(|name| Self {
+            columns: vec![(name.to_owned(), "BINARY".to_owned())],
+            is_whole: true,
+            is_rowid: true,
+        }));
+        Ok(keys)
+    }
+}
+
 /// The sets of columns, in lower case, that identify a row: the key, the names of the rowid, and the unique indexes
 /// that have neither an expression nor a condition.
 pub fn unique_keys(conn: &Connection, table: &Table) -> Result<Vec<Vec<String>>, DbError> {
-    let columns = |index: UniqueIndex| {
-        let column = |(term, _)| match term {
-            Indexed::Column(name) if index.filter.is_none() => Some(name.to_ascii_lowercase()),
-            Indexed::Column(_) | Indexed::Expression(_) => None,
-        };
-        index.terms.into_iter().map(column).collect()
-    };
-    let mut keys: Vec<_> = unique_indexes(conn, table)?.into_iter().filter_map(columns).collect();
+    let indexes = UniqueKey::all(conn, table)?.into_iter().filter(|it| it.is_whole && !it.is_rowid);
+    let names = |key: UniqueKey| key.columns.iter().map(|it| it.0.to_ascii_lowercase()).collect();
+    let mut keys: Vec<Vec<String>> = indexes.map(names).collect();
     keys.push(table.key.iter().map(|key| key.name.to_ascii_lowercase()).collect());
     let rowids = super::table::ROWID.into_iter().filter(|name| table.column(name).is_none());
     keys.extend(rowids.map(|name| vec![name.to_owned()]));

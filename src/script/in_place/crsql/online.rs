@@ -16,6 +16,7 @@ use crate::locked::statement::check_no_write_is_lost;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl};
 use crate::runner::conflicts::virtual_tables;
+use crate::runner::conflicts::write_log::Role;
 use crate::runner::replicated::{Unit, why_needed};
 use crate::statement::ledger::Ledger;
 
@@ -46,7 +47,7 @@ pub(super) struct UnitInSwitch<'u> {
     pub unit: &'u Unit<'u>,
     pub changes: &'u [Change],
     /// The tables that are tracked after it.
-    pub wanted: &'u [(String, bool)],
+    pub wanted: &'u [(String, Role)],
     pub migration: &'u Migration,
     pub options: &'u RunOptions,
     /// Whether the file can be rolled back after it.

@@ -14,6 +14,7 @@ use crate::job::options::RunOptions;
 use crate::locked;
 use crate::migration::script::Ddl;
 use crate::runner::Runner;
+use crate::runner::conflicts::write_log::Role;
 use crate::runner::replicated::Unit;
 use crate::statement::ledger::Ledger;
 
@@ -66,7 +67,7 @@ pub(super) fn plan(
 pub(crate) fn run(
     runner: &mut Runner<'_, '_>,
     group: &[Step],
-    wanted: &[(String, bool)],
+    wanted: &[(String, Role)],
 ) -> Result<bool> {
     let conn = runner.job.conn();
     let options = runner.job.options;

@@ -20,6 +20,7 @@ use crate::in_place::feed::Delete;
 use crate::in_place::pins::{NOT_COPIED, Pins};
 use crate::in_place::proposal::Verdict;
 use crate::in_place::recheck::NO_LONGER;
+use crate::in_place::stale::SAVED;
 use crate::in_place::store::{CHANGED_SINCE, OVERWRITES, touches_marked};
 use crate::job::error::{Result, RunError};
 use crate::job::state::ChangeRow;
@@ -139,6 +140,7 @@ impl Batch<'_, '_> {
             let mark = marks.map(|marks| marks.get(self.conn, key)).transpose()?.flatten();
             let (columns, last_note) = &self.work.placed_by;
             let why = match &mark {
+                Some(mark) if mark.has_moved => Some(CHANGED_SINCE),
                 Some(mark) if mark.is_gone => continue,
                 Some(mark) => self.work.pass.why_left(mark).or_else(|| {
                     (mark.note > *last_note && !mark.changed.is_disjoint(columns))
@@ -167,8 +169,11 @@ impl Batch<'_, '_> {
         }
         let rejected =
             self.work.verdicts.rejected(self.conn, (&keys, &changed), &mut self.steps)?;
+        let has_begun = self.changes[sweep.deleting].counters.rows_written > 0;
         for key in &rejected {
-            if self.work.lists_rejected {
+            if has_begun && sweep.shares_lookups && !sweep.is_entangled && !changed.contains(key) {
+                self.leave(sweep.deleting, key, SAVED, Some(false))?;
+            } else if self.work.lists_rejected {
                 self.leave(sweep.deleting, key, NO_LONGER, Some(sweep.is_entangled))?;
             }
         }

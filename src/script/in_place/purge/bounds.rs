@@ -127,12 +127,17 @@ fn scans_children(conn: &Connection, query: &str, levels: usize) -> bool {
     scanned.any(|alias| (0..levels).any(|level| alias == format!("t{level}")))
 }
 
-/// Whether `earlier` deletes or updates rows of another table by all that the condition of `delete` reads, as for children
-/// or totals. A `DELETE` that reads that other table, such as one of orphans, looks at the result instead.
+/// Whether `earlier` deletes or updates rows of another table by what the condition of `delete` reads, as for children
+/// or totals. A `DELETE` that only reads that other table, such as one of orphans, looks at the result instead.
 fn selects_same_rows(earlier: &Batched, delete: &Batched) -> bool {
     let (Some(own), mut reads) = (delete.driver(), delete.other_reads.clone()) else {
         return false;
     };
+    let mut of_own = delete.reads();
+    of_own.retain(|table, _| *table == own.name);
+    if earlier.verb == Verb::Insert || earlier.reached(&of_own).is_some() {
+        return false;
+    }
     // Every DELETE reads the keys of its rows.
     let is_cell = |name: &&String| own.column(name).is_some_and(|one| one.key_position == 0);
     let cells = delete.own_reads.iter().filter(is_cell).cloned();
@@ -140,10 +145,19 @@ fn selects_same_rows(earlier: &Batched, delete: &Batched) -> bool {
     let is_read = |(table, columns): (&String, &BTreeSet<String>)| {
         earlier.other_reads.get(table).is_some_and(|read| read.is_superset(columns))
     };
-    earlier.verb != Verb::Insert
-        && reads.values().any(|columns| !columns.is_empty())
-        && earlier.reached(&delete.reads()).is_none()
-        && reads.iter().all(is_read)
+    let mut changed = Reads::new();
+    while let Some(table) = earlier.reached(&reads).cloned() {
+        changed.extend(reads.remove_entry(&table));
+    }
+    // One column only links the rows, as in a test for orphans.
+    let repeats_lookup = changed.iter().any(|lookup @ (_, columns)| {
+        is_read(lookup) && (columns.len() > 1 || earlier.other_reads.contains_key(&own.name))
+    });
+    if repeats_lookup {
+        reads.iter().all(|read @ (_, columns)| columns.is_empty() || is_read(read))
+    } else {
+        reads.values().any(|columns| !columns.is_empty()) && reads.iter().all(is_read)
+    }
 }
 
 /// The first `DELETE` whose rows an earlier statement selects without belonging to its purge.

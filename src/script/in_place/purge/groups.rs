@@ -109,7 +109,12 @@ impl Groups {
 }
 
 /// Adds the simple queries in `sql` to `found`, with those of the views and common table expressions that they read.
-fn collect_selects(catalog: Catalog<'_>, sql: &str, depth: usize, found: &mut Vec<Select>) {
+pub(super) fn collect_selects(
+    catalog: Catalog<'_>,
+    sql: &str,
+    depth: usize,
+    found: &mut Vec<Select>,
+) {
     let Some(tokens) = Tokens::new(sql).ok().filter(|_| depth < DEPTH_MAX) else { return };
     for start in tokens.all().filter(|at| tokens.is(*at, "select")) {
         let last = tokens.all().end;

@@ -9,6 +9,7 @@ mod catalog;
 mod cost;
 mod groups;
 mod guards;
+mod lookups;
 mod narrow;
 mod newest;
 mod picks;
@@ -26,6 +27,7 @@ use self::progress::Progress;
 pub(crate) use self::selection::count_matches;
 use self::sweep::Sweeper;
 use super::batches;
+use super::stale::conflicts::{list_contested, list_deleted_totals};
 use super::verify::verifying_all;
 use super::write::{Source, Writer};
 use super::{calls, staged, stragglers};
@@ -38,6 +40,7 @@ use crate::job::state::{ChangeRow, Phase};
 use crate::locked::statement::failure;
 use crate::migration::script::ParsedSql;
 use crate::runner::Runner;
+use crate::runner::conflicts::write_log::Role;
 use crate::runner::log::capture;
 use crate::runner::reading::Reading;
 use crate::runner::replicated;
@@ -126,8 +129,8 @@ fn begin(
 ) -> Result<()> {
     let read = purge.sweeps.iter().flat_map(|sweep| sweep.reads.keys());
     let untracked: Vec<_> = read
-        .filter(|table| runner.ledger.write_log(table).is_none())
-        .map(|table| (table.clone(), false))
+        .filter(|table| runner.ledger.write_log(table).is_none_or(|log| log.is_only_looked_up))
+        .map(|table| (table.clone(), Role::Read))
         .collect();
     if !untracked.is_empty() {
         runner.transact(|conn, ledger| Ok(ledger.track_writes(conn, &untracked)?))?;
@@ -248,6 +251,11 @@ fn finish(
             let source = if picks.are_whole[at] { Source::Staged } else { Source::Ranges };
             let writer = Writer::new(runner, step, &batched, source)?;
             stragglers::list_left(runner, &writer, &Reading::new(runner))?;
+        } else {
+            list_contested(runner, step, one)?;
+            if purge.divides_groups(at) {
+                list_deleted_totals(runner, step, one)?;
+            }
         }
         let change = &mut progress.changes[at];
         if picks.are_whole[at] {
@@ -259,6 +267,7 @@ fn finish(
         (change.filled, change.phase, change.checkpoint) = (true, Phase::Following, None);
     }
     runner.transact_drained(None, |conn, ledger| {
+        ledger.joined.extend(purge.steps[..purge.last()].iter().map(|step| step.position));
         for (step, change) in purge.steps.iter().zip(&progress.changes) {
             batches::record_done(conn, ledger, step, change, had_parents)?;
             ledger.purged.extend(ledger.repeats.then_some(step.position));

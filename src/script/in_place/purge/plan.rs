@@ -8,6 +8,7 @@ use rusqlite::Connection;
 
 use super::catalog::Catalog;
 use super::groups::Groups;
+use super::lookups;
 use super::newest::furthest_first;
 use super::selection::Selection;
 use super::ties::{Link, Tie, Tied};
@@ -47,6 +48,8 @@ pub(super) struct Sweep {
     pub groups: Option<Groups>,
     /// Whether its own deletes can keep other rows from matching, whatever the batches are.
     pub is_entangled: bool,
+    /// Whether one write to another row can save several of its rows, so that some of them may be gone already.
+    pub shares_lookups: bool,
     /// A query whose last columns are the keys, if they must come in its order.
     pub ordered_sql: Option<String>,
     /// See [`furthest_first`]. It orders the rows within each group, or also the groups.
@@ -79,6 +82,14 @@ impl<'p> Purge<'p> {
 
     pub fn last(&self) -> usize {
         self.steps.len() - 1
+    }
+
+    /// Whether the roll-up with this number may add a group in several parts.
+    pub fn divides_groups(&self, at: usize) -> bool {
+        self.sweeps.iter().any(|sweep| {
+            sweep.groups.as_ref().is_some_and(|groups| groups.divisible_at.is_some())
+                && sweep.tied.iter().any(|one| one.at == at && one.groups.is_some())
+        })
     }
 
     pub fn catalog<'c>(&'c self, conn: &'c Connection, at: usize) -> Catalog<'c> {
@@ -175,7 +186,9 @@ impl<'p> Purge<'p> {
         let selection = selection.seeded(catalog, self.steps[selecting].position);
         let checked = selection.without_limit(catalog);
         let mut compared = Groups::of_condition(catalog, &checked);
-        let is_entangled = compared.take_if(|groups| groups.terms.is_empty()).is_some();
+        let is_entangled = compared.take_if(|groups| groups.terms.is_empty()).is_some()
+            || lookups::are_changed_by_deletes(conn, statement);
+        let shares_lookups = lookups::are_shared(catalog, statement, &checked);
         let rank =
             furthest_first(catalog, &checked).filter(|rank| !statement.query.calls.occur_in(rank));
         let ranks_groups =
@@ -194,6 +207,7 @@ impl<'p> Purge<'p> {
             tied,
             groups,
             is_entangled,
+            shares_lookups,
             copied: None,
             ordered_sql: None,
             rank,

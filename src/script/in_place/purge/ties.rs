@@ -9,13 +9,13 @@ use super::selection::{Selection, in_batch};
 use crate::analyse::order::assigns_ids;
 use crate::analyse::rehearse::Step;
 use crate::analyse::{Batched, Verb};
+use crate::db;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::ident;
-use crate::db::{self, Table};
 use crate::migration::script::ParsedSql;
 use crate::text::clauses::Body;
 use crate::text::select::{
-    ColumnName, Membership, Select, Source, join_terms, normalize, parse_exists, split_list,
+    ColumnName, Membership, Select, Source, join_terms, normalize, parse_exists,
 };
 use crate::text::tokens::Tokens;
 
@@ -84,10 +84,11 @@ impl Tie<'_> {
         let source =
             select.sources.iter().find(|one| one.name.eq_ignore_ascii_case(&root.table.name));
         let mut tied = Tied::default();
-        let has_conflicts =
-            clauses.conflict.is_some() || !upsert.is_empty() || target.resolves_conflicts;
-        let is_ordered = assigns_ids(target, columns, text)
-            || has_conflicts && select.group.is_empty() && !self.copies_key(&select, target);
+        // A join may give one row several copies, which collide with each other.
+        let may_collide =
+            batched.rows_compete || batched.resolves_conflicts() && select.sources.len() > 1;
+        let is_ordered =
+            assigns_ids(target, columns, text) || may_collide && select.group.is_empty();
         if catalog.combines_rows(&select) {
             let is_in_group_order = !select.group.is_empty() && select.order.is_empty();
             if !select.limit.is_empty() || is_ordered && !is_in_group_order {
@@ -108,30 +109,6 @@ impl Tie<'_> {
             "{with} INSERT {conflict} INTO main.{table} AS {alias} {columns} {select} {upsert}"
         );
         Some(tied)
-    }
-
-    /// Whether the copies cannot conflict with each other, because each unique key of `target` is one of their source.
-    fn copies_key(&self, select: &Select, target: &Table) -> bool {
-        let Some(source) = self.batched.driver().filter(|_| select.sources.len() == 1) else {
-            return false;
-        };
-        let values: Vec<String> = match select.columns.as_str() {
-            "*" => source.columns.iter().map(|column| ident(&column.name)).collect(),
-            columns => split_list(columns),
-        };
-        let written = self.batched.written_columns();
-        let origin = |name: &String| {
-            let at = written.iter().position(|one| one.eq_ignore_ascii_case(name))?;
-            Some(ColumnName::parse(values.get(at)?)?.name)
-        };
-        let keys = |table| db::replace::unique_keys(self.catalog.conn, table).unwrap_or_default();
-        let of_source = keys(source);
-        keys(target).iter().filter(|key| key.iter().all(|name| target.column(name).is_some())).all(
-            |key| {
-                let origins: Vec<String> = key.iter().filter_map(origin).collect();
-                of_source.iter().any(|key| key.iter().all(|name| origins.contains(name)))
-            },
-        )
     }
 
     fn restrict_delete(&self) -> Option<Tied> {

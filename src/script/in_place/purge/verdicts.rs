@@ -124,8 +124,9 @@ impl<'v> Verdicts<'v> {
             reads_virtual_table |= Objects::virtual_tables(conn).named(table).exists()?;
             let cells =
                 columns.iter().map(|name| format!("instr(',' || changed, ',{},')", label(name)));
-            // Inserts, deletes and changes of a hidden rowid name no column.
-            let matters = chain(cells.chain(["changed = ''".to_owned()]), " OR ");
+            // Inserts and changes of a hidden rowid name no column.
+            let others = "changed = '' OR verb = 'delete'".to_owned();
+            let matters = chain(cells.chain([others]), " OR ");
             watched
                 .extend(RowStates::of(&runner.marks, table).map(|marks| (marks.clone(), matters)));
         }

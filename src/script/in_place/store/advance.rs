@@ -8,7 +8,7 @@ use rusqlite::Connection;
 use super::{Batch, OVERWRITES};
 use crate::db::{DbError, Sql};
 use crate::in_place::proposal::{Piece, Verdict};
-use crate::in_place::stale::Unmatched;
+use crate::in_place::stale::followed::Unmatched;
 use crate::in_place::write::Source;
 use crate::job::state::ChangeRow;
 use crate::runner::conflicts::left::{LeftRow, shown};

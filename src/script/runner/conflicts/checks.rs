@@ -15,7 +15,7 @@ pub(crate) fn check_intact(
     ledger: &Ledger,
 ) -> Result<()> {
     let id = migration.id.as_str();
-    for write_log in &ledger.write_logs {
+    for write_log in ledger.write_logs.iter().filter(|one| !one.is_only_looked_up) {
         if !write_log.is_intact(conn)? {
             return Err(RunError::refused(
                 id,
@@ -36,7 +36,10 @@ pub(crate) fn check_intact(
         let is_used = driver == Some(&marks.table.name)
             || marks.write_log.last_notes(conn)?.0 > 0
             || marks.any(conn, "1")?;
-        if is_used && ledger.was_renumbered(conn, &marks.table)? {
+        if is_used
+            && !marks.write_log.is_only_looked_up
+            && ledger.was_renumbered(conn, &marks.table)?
+        {
             let table = marks.table.sql();
             return Err(lost(
                 id,

@@ -7,9 +7,10 @@
 //! - has inserted it, or has changed a cell that the statement sets;
 //! - has changed a cell after an earlier statement read that cell; for a `DELETE`, any cell of a row that was read;
 //! - has changed a cell that the statement reads, if the statement compares with `'now'`;
-//! - has made an earlier statement leave it alone.
+//! - has made an earlier statement leave it alone;
+//! - has changed or moved it so that it could only be stored late, if rows compete for a unique key.
 //!
-//! In the second and the last case, a statement that uses none of the cells concerned still visits
+//! In the second and the fourth case, a statement that uses none of the cells concerned still visits
 //! the row: it then gives the same values as if the write had come after the file.
 
 mod drain;
@@ -41,6 +42,9 @@ pub(crate) struct RowState {
     /// The row that had this key has another one now.
     #[serde(skip_serializing_if = "is_default")]
     pub has_moved: bool,
+    /// The declared key of a row that is gone, as SQL literals, if its table is walked by a hidden rowid.
+    #[serde(skip_serializing_if = "is_default")]
+    pub deleted_key: Option<String>,
     /// The columns that it has changed.
     #[serde(skip_serializing_if = "is_default")]
     pub changed: BTreeSet<String>,
@@ -122,6 +126,7 @@ pub(crate) struct Pass {
     reads: BTreeSet<String>,
     sets: BTreeSet<String>,
     compares_now: bool,
+    rows_compete: bool,
     /// Whether it only sets cells or inserts rows, and causes no other write.
     is_plain: bool,
     pub frontier: Frontier,
@@ -140,12 +145,22 @@ impl Pass {
             .collect();
         let sets = batched.query.sets.iter().map(|name| label(name)).collect();
         let Step { position, compares_now, .. } = *step;
-        let verb = batched.verb;
+        let Batched { verb, rows_compete, .. } = *batched;
         let is_plain = verb != Verb::Delete
             && batched.effects.triggers.is_empty()
             && batched.writes().count() == 1
             && !batched.may_replace();
-        Some(Self { position, verb, driver, reads, sets, compares_now, is_plain, frontier })
+        Some(Self {
+            position,
+            verb,
+            driver,
+            reads,
+            sets,
+            compares_now,
+            rows_compete,
+            is_plain,
+            frontier,
+        })
     }
 
     /// Why the statement leaves a row alone, if it does.
@@ -160,6 +175,8 @@ impl Pass {
             Some("the application changed it after the instant that 'now' is")
         } else if self.is_kept_from(mark) || self.verb == Verb::Delete && mark.is_behind {
             Some("changed after an earlier statement read it, or left alone by one")
+        } else if self.rows_compete && mark.todo_by == Some(self.position) {
+            Some("changed after the statement read it, and the order of the rows decides conflicts")
         } else {
             None
         }
@@ -210,7 +227,7 @@ pub(crate) struct RowStates {
 impl RowStates {
     /// The marks of every table that a file tracks.
     pub fn all(conn: &Connection, ledger: &Ledger) -> Result<Vec<Self>, DbError> {
-        let open = |write_log: &WriteLog| {
+        let open = |write_log: &WriteLog| -> Result<Self, DbError> {
             let table = Table::read_to_index(conn, &write_log.table)?;
             let scan = table.scan.over('k');
             let marks = write_log.marks();
@@ -219,7 +236,13 @@ impl RowStates {
             let put_sql = format!("INSERT OR REPLACE INTO {marks} VALUES ({values})");
             Ok(Self { write_log: write_log.clone(), table, scan, get_sql, put_sql })
         };
-        ledger.write_logs.iter().map(open).collect()
+        let mut all = Vec::new();
+        for write_log in &ledger.write_logs {
+            if !write_log.is_only_looked_up || write_log.is_intact(conn)? {
+                all.push(open(write_log)?);
+            }
+        }
+        Ok(all)
     }
 
     /// Those of one table among `all`.

@@ -1,8 +1,9 @@
 //! The triggers that record which rows the application writes while a file runs, and the tables that they record in.
 //!
 //! - `_dotfill_notes_<n>_<w>(id, verb, changed, k.., o..)`: one row for each write, with the row's key after and before
-//!   it. `changed` names the columns that hold another value, in hexadecimal, each followed by a comma. A note that has
-//!   been read is deleted; the last one stays without its verb, so that the numbers of notes only grow.
+//!   it. `changed` names the columns that hold another value, in hexadecimal, each followed by a comma. For a deleted
+//!   row it has the declared key as SQL literals, if `k` is a hidden rowid. A note that has been read is deleted; the last
+//!   one stays without its verb, so that the numbers of notes only grow.
 //! - `_dotfill_marks_<n>_<w>`: what those notes mean for each row ([`super::rules`]).
 //!
 //! The table of notes has no primary key, so that `SQLite`'s session extension ignores it: a session fails once a table
@@ -18,7 +19,7 @@ use crate::analyse::rehearse::Step;
 use crate::analyse::{Reads, Verb};
 use crate::db::quote::{ident, list};
 use crate::db::schema::Objects;
-use crate::db::{self, DbError, Doing, Sql, Table};
+use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
 use crate::job::track::{self, Triggers};
 use crate::migration::script::Ddl;
 use crate::statement::ledger::Ledger;
@@ -45,10 +46,18 @@ pub(crate) fn hide_own_writes(conn: &mut Connection, ledger: &Ledger) -> Result<
     .doing("configure the connection")
 }
 
-/// The tables that must be tracked from the first of `steps` on, by the names that they have then, and whether the
-/// file writes them.
-pub(crate) fn wanted(steps: &[Step]) -> Vec<(String, bool)> {
-    let (mut wanted, mut dropped): (Vec<(String, bool)>, Vec<String>) = (Vec::new(), Vec::new());
+/// Why a table is tracked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// Values come from its rows, as by a join. Its marks decide nothing, and are only listed.
+    LookedUp,
+    Read,
+    Written,
+}
+
+/// The tables that must be tracked from the first of `steps` on, by the names that they have then.
+pub(crate) fn wanted(steps: &[Step]) -> Vec<(String, Role)> {
+    let (mut wanted, mut dropped): (Vec<(String, Role)>, Vec<String>) = (Vec::new(), Vec::new());
     for step in steps.iter().rev() {
         if let Some(part) = &step.rebuild {
             // A rebuild notes the application's writes itself, and gives the table its name back.
@@ -56,7 +65,7 @@ pub(crate) fn wanted(steps: &[Step]) -> Vec<(String, bool)> {
                 step.batched().into_iter().flat_map(|batched| batched.other_reads.keys());
             let is_dropped =
                 |name: &&String| dropped.iter().any(|other| other.eq_ignore_ascii_case(name));
-            wanted.extend(looked_up.filter(is_dropped).map(|name| (name.clone(), true)));
+            wanted.extend(looked_up.filter(is_dropped).map(|name| (name.clone(), Role::Written)));
             dropped.push(part.table.clone());
             continue;
         }
@@ -73,20 +82,23 @@ pub(crate) fn wanted(steps: &[Step]) -> Vec<(String, bool)> {
         let is_dropped =
             |name: &&String| dropped.iter().any(|other| other.eq_ignore_ascii_case(name));
         if let crate::analyse::rehearse::How::Plain { reads, .. } = &step.how {
-            wanted.extend(reads.keys().filter(is_dropped).map(|name| (name.clone(), true)));
+            wanted
+                .extend(reads.keys().filter(is_dropped).map(|name| (name.clone(), Role::Written)));
         }
         let Some(batched) = step.batched() else { continue };
-        wanted.extend(batched.effects.direct.keys().map(|name| (name.clone(), true)));
+        wanted.extend(batched.effects.direct.keys().map(|name| (name.clone(), Role::Written)));
         // A trigger can delete a row that the application has written, or remove its reference to a deleted one.
         let by_triggers = batched.effects.triggers.values().flatten();
         let may_lose = by_triggers.filter(|(_, writes)| {
             writes.deletes || batched.verb == Verb::Delete && !writes.updates.is_empty()
         });
-        wanted.extend(may_lose.map(|(name, _)| (name.clone(), false)));
-        wanted.extend(batched.reads().keys().filter(is_dropped).map(|name| (name.clone(), true)));
-        wanted.extend(batched.sources.iter().map(|name| (name.clone(), false)));
-        let decides = batched.other_reads.keys().filter(|_| batched.verb == Verb::Delete);
-        wanted.extend(decides.map(|name| (name.clone(), false)));
+        wanted.extend(may_lose.map(|(name, _)| (name.clone(), Role::Read)));
+        wanted.extend(
+            batched.reads().keys().filter(is_dropped).map(|name| (name.clone(), Role::Written)),
+        );
+        wanted.extend(batched.sources.iter().map(|name| (name.clone(), Role::Read)));
+        let role = if batched.verb == Verb::Delete { Role::Read } else { Role::LookedUp };
+        wanted.extend(batched.other_reads.keys().map(|name| (name.clone(), role)));
     }
     wanted
 }
@@ -97,35 +109,77 @@ impl Ledger {
     pub fn track_writes(
         &mut self,
         conn: &Connection,
-        wanted: &[(String, bool)],
+        wanted: &[(String, Role)],
     ) -> Result<(), DbError> {
-        for (name, is_written) in wanted {
+        for (name, role) in wanted {
             if self.write_log(name).is_none() {
-                let Some([kind, table, _]) = db::relation(conn, name)? else { continue };
-                if kind != "table" || table.starts_with("sqlite_") {
-                    continue;
-                }
-                let suffixes = (1..).map(|w| format!("{}_{w}", self.n));
-                let mut free = suffixes.filter(|suffix| {
-                    self.write_logs.iter().all(|write_log| write_log.suffix != *suffix)
-                });
-                let write_log = WriteLog {
-                    suffix: free.next().unwrap_or_default(),
-                    table,
-                    is_written: false,
-                    read: None,
-                };
-                write_log.create_tables(conn)?;
-                self.write_logs.push(write_log);
+                self.begin_write_log(conn, name, *role)?;
             }
-            let write_logs = self
-                .write_logs
-                .iter_mut()
-                .filter(|write_log| write_log.table.eq_ignore_ascii_case(name));
-            write_logs.for_each(|write_log| write_log.is_written |= is_written);
+            let mut write_logs = self.write_logs.iter_mut();
+            let Some(write_log) = write_logs.find(|one| one.table.eq_ignore_ascii_case(name))
+            else {
+                continue;
+            };
+            write_log.is_written |= *role == Role::Written;
+            write_log.is_only_looked_up &= *role == Role::LookedUp;
         }
-        self.anchor_keyless(conn, wanted.iter().map(|(name, _)| name.as_str()))?;
+        let deciding = wanted.iter().filter(|(_, role)| *role != Role::LookedUp);
+        self.anchor_keyless(conn, deciding.map(|(name, _)| name.as_str()))?;
         self.write_logs.iter().try_for_each(|write_log| write_log.create_triggers(conn))
+    }
+
+    /// Creates the tables of a write log for `name`, if that is an ordinary table.
+    fn begin_write_log(
+        &mut self,
+        conn: &Connection,
+        name: &str,
+        role: Role,
+    ) -> Result<(), DbError> {
+        let Some([kind, name, _]) = db::relation(conn, name)? else { return Ok(()) };
+        let is_only_looked_up = role == Role::LookedUp;
+        if kind != "table"
+            || name.starts_with("sqlite_")
+            || is_only_looked_up && name.starts_with("_dotfill_")
+        {
+            return Ok(());
+        }
+        let table = match Table::read_to_index(conn, &name) {
+            // No trigger could name its rows.
+            Err(DbError::Unusable { .. }) if is_only_looked_up => return Ok(()),
+            table => table?,
+        };
+        let last_id = (role != Role::Written && table.key_kind == KeyKind::Integer).then(|| {
+            let sql = format!("SELECT max({}) FROM main.{}", table.scan.columns(), table.sql());
+            conn.value("read the last id", &sql, [])
+        });
+        let suffixes = (1..).map(|w| format!("{}_{w}", self.n));
+        let mut free =
+            suffixes.filter(|suffix| self.write_logs.iter().all(|one| one.suffix != *suffix));
+        let write_log = WriteLog {
+            suffix: free.next().unwrap_or_default(),
+            table: name,
+            is_written: false,
+            read: None,
+            is_only_looked_up,
+            last_id: last_id.transpose()?.flatten(),
+            notes_deleted_keys: table.key_kind == KeyKind::Rowid && !table.is_keyless(),
+        };
+        write_log.create_tables(conn, &table)?;
+        self.write_logs.push(write_log);
+        Ok(())
+    }
+
+    /// Removes the write logs of looked-up tables that the application has rebuilt, and returns their names.
+    pub fn forget_broken_lookups(&mut self, conn: &Connection) -> Result<Vec<String>, DbError> {
+        let mut broken = Vec::new();
+        for write_log in self.write_logs.iter().filter(|one| one.is_only_looked_up) {
+            if !write_log.is_intact(conn)? {
+                write_log.remove(conn)?;
+                broken.push(write_log.table.clone());
+            }
+        }
+        self.write_logs.retain(|write_log| !broken.contains(&write_log.table));
+        Ok(broken)
     }
 
     /// While the file tracks any table, keeps a `VACUUM` from renumbering those that `steps` write.
@@ -178,8 +232,7 @@ impl WriteLog {
         format!("_dotfill_watch_{}_{event}", self.suffix)
     }
 
-    fn create_tables(&self, conn: &Connection) -> Result<(), DbError> {
-        let table = Table::read_to_index(conn, &self.table)?;
+    fn create_tables(&self, conn: &Connection, table: &Table) -> Result<(), DbError> {
         let declarations = |prefix| table.scan_declarations(prefix);
         let (notes, marks, keys, former) =
             (self.notes(), self.marks(), declarations('k'), declarations('o'));
@@ -221,13 +274,19 @@ impl WriteLog {
         let key =
             |row: &str| list(table.scan.terms.iter().map(|term| format!("{row}.{}", term.sql)));
         let (new, old, first) = (key("NEW"), key("OLD"), &table.scan.terms[0].sql);
+        let deleted_key = if self.notes_deleted_keys {
+            let literals = table.keys().into_iter().map(|name| format!("quote(OLD.{name})"));
+            literals.collect::<Vec<_>>().join(" || ', ' || ")
+        } else {
+            "''".to_owned()
+        };
         let rows = [
             format!("VALUES (NULL, 'insert', '', {new}, {new})"),
             format!(
                 "SELECT NULL, 'update', changed, {new}, {old} FROM (SELECT {changed} AS changed) \
                  WHERE changed <> '' OR OLD.{first} <> NEW.{first}"
             ),
-            format!("VALUES (NULL, 'delete', '', {old}, {old})"),
+            format!("VALUES (NULL, 'delete', {deleted_key}, {old}, {old})"),
         ];
         let mut triggers = Triggers::new(self.trigger(""));
         for (event, row) in EVENTS.into_iter().zip(rows) {

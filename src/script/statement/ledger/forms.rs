@@ -16,6 +16,15 @@ pub(crate) struct WriteLog {
     pub is_written: bool,
     /// The columns that statements have read of all its rows, as their labels; `None` if none has read it.
     pub read: Option<BTreeSet<String>>,
+    /// Whether its marks only serve to list rows that statements look up. Other migrations may write such a table.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_only_looked_up: bool,
+    /// If the file only reads it, its highest `INTEGER PRIMARY KEY` when the log began.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_id: Option<i64>,
+    /// Whether it has version 3, in which the note of a deleted row has its declared key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub notes_deleted_keys: bool,
 }
 
 /// One kind of entry: what was done to which columns of a table.

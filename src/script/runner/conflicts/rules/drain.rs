@@ -14,6 +14,7 @@ struct Note {
     id: i64,
     verb: Verb,
     changed: BTreeSet<String>,
+    deleted_key: Option<String>,
     key: Key,
     former_key: Key,
     /// Whether the former key is not beyond the frontier.
@@ -71,7 +72,12 @@ impl RowStates {
         db::each_row(conn, (what, &sql), bounds, &mut |row| {
             let id = row.get(1)?;
             let verb = row.get(2)?;
-            let changed = row.get_ref(3)?.as_str()?.split_terminator(',');
+            let text = String::from_utf8_lossy(row.get_ref(3)?.as_bytes()?);
+            let (labels, deleted_key) = match verb {
+                Verb::Delete => ("", (!text.is_empty()).then(|| text.to_string())),
+                Verb::Insert | Verb::Update => (&*text, None),
+            };
+            let changed = labels.split_terminator(',');
             let key = Key::in_row(row, 5..5 + width);
             let former_key = Key::in_row(row, 5 + width..5 + 2 * width);
             let keys =
@@ -79,7 +85,8 @@ impl RowStates {
             drained.writes.extend(keys.map(|key| Write { note: id, verb, key: key.clone() }));
             if verb != Verb::Update || key != former_key || !changed.clone().all(is_unused) {
                 let changed = changed.map(str::to_owned).collect();
-                found.push(Note { id, verb, changed, key, former_key, is_passed: row.get(4)? });
+                let is_passed = row.get(4)?;
+                found.push(Note { id, verb, changed, deleted_key, key, former_key, is_passed });
             }
             drained.notes += 1;
             last = Some((row.get::<_, i64>(0)?, id));
@@ -109,6 +116,7 @@ impl RowStates {
         // A row that the application has inserted and deleted again was never read.
         let gone = RowState {
             is_gone: true,
+            deleted_key: note.deleted_key,
             is_behind: is_behind && !mark.is_inserted,
             note: note.id,
             ..RowState::default()
@@ -138,7 +146,7 @@ impl RowStates {
         if has_moved || !unread.is_empty() || pass.is_none_or(matters) {
             mark.note = note.id;
         }
-        (mark.is_gone, mark.follow_from) = (false, 0);
+        (mark.is_gone, mark.deleted_key, mark.follow_from) = (false, None, 0);
         mark.is_behind |= is_behind;
         if !unread.is_empty() {
             mark.add_hold(Some(Hold::default()));

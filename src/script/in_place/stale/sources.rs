@@ -6,64 +6,33 @@ use std::time::Duration;
 
 use rusqlite::{Connection, params_from_iter};
 
-use super::follow::analyse_again;
-use super::recheck::matching;
-use super::stragglers::list_within;
-use crate::analyse::rehearse::{Step, copy_schema, statements};
+use super::{Finding, WHAT, list_marked};
+use crate::analyse::rehearse::{Step, statements};
 use crate::analyse::{Batched, Verb};
 use crate::db::quote::{chain, ident};
 use crate::db::threads::processor_time;
-use crate::db::{DbError, Pick, Range, Sql};
-use crate::job::error::{Result, RunError};
+use crate::db::{DbError, Pick, Sql};
+use crate::in_place::recheck::matching;
+use crate::job::error::Result;
 use crate::migration::script::Action;
 use crate::runner::Runner;
-use crate::runner::conflicts::left::{LeftRow, shown};
 use crate::runner::conflicts::rules::{RowState, RowStates};
 use crate::runner::conflicts::write_log::label;
-use crate::runner::reading::Reading;
 use crate::statement::key::Key;
-use crate::statement::ledger::Ledger;
 use crate::text::clauses::{Assignment, Body};
 
-const WHAT: &str = "look for stale rows";
 const CHANGED: &str = "stale: the application changed it after the statement had read it";
 const DELETED: &str = "stale: the application deleted it, and its copy may remain";
 const INSERTED: &str = "inserted by the application after the statement had ended";
 const MAY_BE_MISSED: &str =
     "stale: the application wrote it, perhaps after the statement had read its table";
 
-/// The marks that one snapshot judges.
-const KEYS: usize = 512;
 /// Rows are no longer evaluated once they have taken a second beyond this time for each: every one
 /// may compute a whole subquery.
 const QUICK_ROW: Duration = Duration::from_millis(2);
 const SLOW_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// Lists such rows for all finished statements. Call it at the end of the file, and before a name
-/// that they use disappears.
-pub(crate) fn list(runner: &mut Runner<'_, '_>) -> Result<()> {
-    if runner.ledger.done.is_empty()
-        || !super::follow::is_any_pending(runner.job.conn(), &runner.marks)?
-    {
-        return Ok(());
-    }
-    runner.transact_drained(None, |_, _| Ok(()))?;
-
-    let mut scratch = copy_schema(runner.job.conn(), &runner.ledger.equipment(runner.job.options))?;
-    let done = statements(runner.job.migration).iter().take(runner.ledger.done.len());
-    for (position, _) in done.enumerate().filter(|(_, statement)| statement.action == Action::Rows)
-    {
-        match analyse_again(runner, &mut scratch, position) {
-            Ok(Some(step)) => list_for(runner, &step)?,
-            // A statement that no longer compiles had its rows listed before the schema changed.
-            Ok(None) | Err(RunError::Migration(_)) => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(())
-}
-
-fn list_for(runner: &mut Runner<'_, '_>, step: &Step) -> Result<()> {
+pub(super) fn list(runner: &mut Runner<'_, '_>, step: &Step) -> Result<()> {
     // A follower applies an UPDATE again, and a DELETE derives nothing.
     let derives = |batched: &&Batched| {
         batched.verb == Verb::Insert || batched.verb == Verb::Update && !runner.ledger.follows
@@ -81,95 +50,65 @@ fn list_for(runner: &mut Runner<'_, '_>, step: &Step) -> Result<()> {
         batched.sources.iter().filter(|table| batched.driver().is_some() || !is_purged(table))
     {
         if let Some(marks) = RowStates::of(&runner.marks, table).cloned() {
-            list_in_source(runner, step, batched, &marks)?;
+            let mut judge = Judge::new(runner, batched, &marks)?;
+            let onward = step.position..runner.ledger.done.len();
+            list_marked(runner, (step, onward), &marks, &mut |conn, key, mark| {
+                judge.timed(|judge| judge.why_outdated(conn, key, mark))
+            })?;
         }
     }
     Ok(())
 }
 
-fn list_in_source(
-    runner: &mut Runner<'_, '_>,
-    step: &Step,
-    batched: &Batched,
-    marks: &RowStates,
-) -> Result<()> {
-    let Some(last) = marks.last_key(runner.job.conn())? else { return Ok(()) };
-    let can_evaluate = batched.is_repeatable
-        && batched.query.calls.is_empty()
-        && batched.why_whole(runner.job.conn())?.is_none();
-    let (mut judge, reading) = (Judge { step, batched, marks, can_evaluate }, Reading::new(runner));
-    let mut slow_time = Duration::ZERO;
-
-    let mut rest = Range { after: None, through: last.position(), rows: 0 };
-    loop {
-        let found = marks.within(runner.job.conn(), &rest, KEYS)?;
-        let Some((through, _)) = found.last() else { return Ok(()) };
-        rest.after = Some(through.position());
-
-        let rows: Vec<LeftRow> = reading.snapshot(|conn| {
-            let rows = found.iter().map(|(key, mark)| {
-                let began = processor_time();
-                let row = judge.row(conn, &runner.ledger, key, mark);
-                slow_time += processor_time().saturating_sub(began + QUICK_ROW);
-                judge.can_evaluate &= slow_time < SLOW_TIME_MAX;
-                row
-            });
-            Ok(rows.filter_map(Result::transpose).collect::<Result<_, _>>()?)
-        })?;
-        let mut unlisted = &rows[..];
-        while !unlisted.is_empty() {
-            runner.job.turn()?;
-            let budget = runner.job.pace.budget();
-            let done = runner.transact(|conn, ledger| {
-                list_within(budget, unlisted, |row| ledger.leave(conn, step.position, row))
-            })?;
-            unlisted = runner.job.pace.after_commit(done, None);
-        }
-    }
-}
-
 /// Judges rows for one statement. What cannot be decided is listed.
 pub(super) struct Judge<'j> {
-    pub step: &'j Step,
-    pub batched: &'j Batched,
-    pub marks: &'j RowStates,
+    batched: &'j Batched,
+    marks: &'j RowStates,
     /// Whether evaluating the statement for one row is cheap and harmless.
-    pub can_evaluate: bool,
+    can_evaluate: bool,
+    slow_time: Duration,
 }
 
-impl Judge<'_> {
-    /// The entry for a row that is out of date, and that is not listed yet.
-    fn row(
-        &self,
-        conn: &Connection,
-        ledger: &Ledger,
-        key: &Key,
-        mark: &RowState,
-    ) -> Result<Option<LeftRow>, DbError> {
-        let Some((reason, matches)) = self.why_outdated(conn, key, mark)? else { return Ok(None) };
-        let (table, key) =
-            (self.marks.table.name.clone(), shown(conn, Some(&self.marks.table), key)?);
-
-        let sql = format!(
-            "SELECT 1 FROM {} WHERE position = ?1 AND table_name = ?2 AND key = ?3 AND (matches OR ?4)",
-            ledger.table("left")
-        );
-        for position in self.step.position..ledger.done.len() {
-            if conn.has(WHAT, &sql, (position, &table, &key, position == self.step.position))? {
-                return Ok(None);
-            }
-        }
-        let (line, reason) = (self.step.statement.line, reason.to_owned());
-        Ok(Some(LeftRow { line, table, key, reason, matches: Some(matches) }))
+impl<'j> Judge<'j> {
+    pub fn new(
+        runner: &Runner<'_, '_>,
+        batched: &'j Batched,
+        marks: &'j RowStates,
+    ) -> Result<Self, DbError> {
+        let can_evaluate = batched.is_repeatable
+            && batched.query.calls.is_empty()
+            && (batched.verb == Verb::Delete && !batched.query.is_ordered()
+                || batched.why_whole(runner.job.conn())?.is_none());
+        Ok(Self { batched, marks, can_evaluate, slow_time: Duration::ZERO })
     }
 
-    /// The reason, and whether the statement would write the row now.
+    pub fn under_lock(batched: &'j Batched, marks: &'j RowStates, can_evaluate: bool) -> Self {
+        Self { batched, marks, can_evaluate, slow_time: Duration::ZERO }
+    }
+
+    /// Judges one row, and evaluates no further ones if that has proved slow.
+    pub fn timed<T>(&mut self, judge: impl FnOnce(&Self) -> T) -> T {
+        let began = processor_time();
+        let verdict = judge(self);
+        self.slow_time += processor_time().saturating_sub(began + QUICK_ROW);
+        self.can_evaluate &= self.slow_time < SLOW_TIME_MAX;
+        verdict
+    }
+
+    /// False if the statement is known not to select the row now.
+    pub fn may_match(&self, conn: &Connection, key: &Key) -> Result<bool, DbError> {
+        let (query, position) = (self.batched.query.keys_only(), key.position());
+        Ok(!self.can_evaluate
+            || matching(conn, &query, Pick::One(&position.0))?
+                .is_none_or(|found| !found.is_empty()))
+    }
+
     fn why_outdated(
         &self,
         conn: &Connection,
         key: &Key,
         mark: &RowState,
-    ) -> Result<Option<(&'static str, bool)>, DbError> {
+    ) -> Result<Option<Finding>, DbError> {
         let Batched { verb, query, own_reads, value_reads, join_keys, .. } = self.batched;
         let has_driver = self.batched.driver().is_some();
         if mark.is_gone {
@@ -192,9 +131,7 @@ impl Judge<'_> {
             return Ok(None);
         }
 
-        let matches = !self.can_evaluate
-            || matching(conn, &query.keys_only(), Pick::One(&key.position().0))?
-                .is_none_or(|found| !found.is_empty());
+        let matches = self.may_match(conn, key)?;
         let reason = if mark.is_inserted { INSERTED } else { CHANGED };
         if *verb == Verb::Insert {
             return Ok((matches || !mark.is_inserted).then_some((reason, matches)));

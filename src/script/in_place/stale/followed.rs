@@ -7,7 +7,8 @@
 
 use rusqlite::Connection;
 
-use super::overtaken::Judge;
+use super::WHAT;
+use super::sources::Judge;
 use crate::analyse::Batched;
 use crate::analyse::rehearse::Step;
 use crate::db::quote::{ident, shown};
@@ -21,10 +22,9 @@ use crate::statement::key::Key;
 use crate::statement::ledger::Ledger;
 
 const REASON: &str = "stale: a cell that the statement reads has changed since, and the row no longer matches the WHERE";
-const WHAT: &str = "look for stale rows";
 
 /// A row that the application has written, and that does not match a followed statement.
-pub(super) struct Unmatched<'u> {
+pub(crate) struct Unmatched<'u> {
     pub marks: &'u RowStates,
     pub key: &'u Key,
     pub mark: &'u RowState,
@@ -52,7 +52,7 @@ impl Unmatched<'_> {
         let can_evaluate = batched.is_repeatable
             && batched.query.calls.is_empty()
             && batched.other_reads.is_empty();
-        let judge = Judge { step, batched, marks: self.marks, can_evaluate };
+        let judge = Judge::under_lock(batched, self.marks, can_evaluate);
         let is_stale = sources.any(|column| has_moved || mark.unread.contains(&label(column)))
             && judge.has_value(conn, key)?
             && judge.may_differ(conn, key)?;
