@@ -66,7 +66,7 @@ impl Pending<'_> {
         if !deletes
             || Release::Seventh.is_selected()
             || self.options.sql.skip_errors
-            || is_small_and_idle(self.conn)
+            || purge::ends_before_a_write(self.conn, self.options)
         {
             return None;
         }
@@ -105,11 +105,12 @@ impl Pending<'_> {
             return Ok(None);
         }
 
-        let reason = self
-            .long_cascade(cascades)
-            .or_else(|| self.first_reading_mixed_values())
-            .or_else(|| self.first_unsplittable_purge());
-        let Some(reason) = reason else { return Ok(None) };
+        let reason = self.long_cascade(cascades).or_else(|| self.first_reading_mixed_values());
+        // Only a purge is also better off if the switch runs it without a copy.
+        let needs_copy = reason.is_some();
+        let Some(reason) = reason.or_else(|| self.first_unsplittable_purge()) else {
+            return Ok(None);
+        };
 
         // Whatever prevents a cut-over, the file can still run in place.
         let Ok(decision) = self.cut_over_if_possible(reason, Fallback::InPlace, None) else {
@@ -119,7 +120,7 @@ impl Pending<'_> {
         let copies = &survey.plan.copies;
         // The proof and the undo log may need as much again.
         let needed = 2 * survey.disk_bytes(self.conn)?;
-        let is_better = !copies.is_empty()
+        let is_better = !(needs_copy && copies.is_empty())
             && copies.iter().all(|copy| copy.why_whole.is_none())
             && space_for_rows(self.conn)?.is_none_or(|space| !space.lacks(needed));
         Ok(is_better.then_some(decision))

@@ -20,11 +20,11 @@ use crate::in_place::feed::Delete;
 use crate::in_place::pins::{NOT_COPIED, Pins};
 use crate::in_place::proposal::Verdict;
 use crate::in_place::recheck::NO_LONGER;
-use crate::in_place::stale::SAVED;
+use crate::in_place::stale::{DELETED_EARLY, SAVED};
 use crate::in_place::store::{CHANGED_SINCE, OVERWRITES, touches_marked};
 use crate::job::error::{Result, RunError};
 use crate::job::state::ChangeRow;
-use crate::runner::conflicts::left::{LeftRow, shown};
+use crate::runner::conflicts::left::{LeftRow, shown_marked};
 use crate::runner::conflicts::rules::{Frontier, Pass, RowStates};
 use crate::runner::log::block::Block;
 use crate::runner::log::capture::{Capture, Event, Parameters, take_events};
@@ -135,13 +135,22 @@ impl Batch<'_, '_> {
         let (sweep, mut keys, mut changed) = (self.work.sweep, Vec::new(), Vec::new());
         let marks =
             self.marked.iter().copied().find(|one| one.table.name == sweep.selection.table.name);
+        let has_begun = self.changes[sweep.deleting].counters.rows_written > 0;
+        let statements = &self.work.purge.statements;
+        let has_copied =
+            has_begun && sweep.tied.iter().any(|one| statements[one.at].verb == Verb::Insert);
         let pins_apply = self.work.pins.are_in_force(self.conn, self.marks)?;
         for Picked { key, .. } in rows {
             let mark = marks.map(|marks| marks.get(self.conn, key)).transpose()?.flatten();
             let (columns, last_note) = &self.work.placed_by;
             let why = match &mark {
                 Some(mark) if mark.has_moved => Some(CHANGED_SINCE),
-                Some(mark) if mark.is_gone => continue,
+                Some(mark) if mark.is_gone => {
+                    if has_copied {
+                        self.leave(sweep.deleting, key, DELETED_EARLY, Some(false))?;
+                    }
+                    continue;
+                }
                 Some(mark) => self.work.pass.why_left(mark).or_else(|| {
                     (mark.note > *last_note && !mark.changed.is_disjoint(columns))
                         .then_some(CHANGED_SINCE)
@@ -169,7 +178,6 @@ impl Batch<'_, '_> {
         }
         let rejected =
             self.work.verdicts.rejected(self.conn, (&keys, &changed), &mut self.steps)?;
-        let has_begun = self.changes[sweep.deleting].counters.rows_written > 0;
         for key in &rejected {
             if has_begun && sweep.shares_lookups && !sweep.is_entangled && !changed.contains(key) {
                 self.leave(sweep.deleting, key, SAVED, Some(false))?;
@@ -194,17 +202,19 @@ impl Batch<'_, '_> {
         matches: Option<bool>,
     ) -> Result<(), DbError> {
         let (step, table) = (&self.work.purge.steps[at], &self.work.sweep.selection.table);
+        let marks = RowStates::of(self.marks, &table.name);
+        let mark = marks.map(|marks| marks.get(self.conn, key)).transpose()?.flatten();
+        let mut mark = mark.unwrap_or_default();
         let row = LeftRow {
             line: step.statement.line,
             table: table.name.clone(),
-            key: shown(self.conn, Some(table), key)?,
+            key: shown_marked(self.conn, table, key, &mark)?,
             reason: reason.to_owned(),
             matches,
         };
         self.ledger.leave(self.conn, step.position, &row)?;
         self.changes[at].counters.rows_skipped += u64::from(matches.is_none());
-        let Some(marks) = RowStates::of(self.marks, &table.name) else { return Ok(()) };
-        let mut mark = marks.get(self.conn, key)?.unwrap_or_default();
+        let Some(marks) = marks else { return Ok(()) };
         self.work.pass.leave(&mut mark);
         marks.put(self.conn, key, &mark)
     }
@@ -217,13 +227,15 @@ impl Batch<'_, '_> {
                 fill_batch(self.conn, &selection.table, some)?;
                 self.run_tied(one)?;
             }
-            if let Some(sql) = self.work.copied_sql.as_ref().filter(|_| number == 0) {
+            let copied = self.work.copied_sql.clone().filter(|_| number == 0);
+            let condition = one.changes_condition.then(|| self.work.verdicts.check_sql());
+            for sql in copied.iter().chain(&condition) {
                 fill_batch(self.conn, &selection.table, &keys)?;
-                let copied = select_keys(self.conn, sql, &mut self.steps)?;
+                let found = select_keys(self.conn, sql, &mut self.steps)?;
                 if self.work.guards_queries {
-                    self.guard(sql, copied.len() as u64)?;
+                    self.guard(sql, found.len() as u64)?;
                 }
-                keys.retain(|key| copied.contains(*key));
+                keys.retain(|key| found.contains(*key));
             }
         }
         Ok(keys)

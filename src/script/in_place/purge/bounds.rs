@@ -22,6 +22,7 @@ use crate::db::Sql;
 use crate::db::explain::query_plan;
 use crate::db::quote::{ident, list};
 use crate::job::journal::is_small_and_idle;
+use crate::job::options::RunOptions;
 use crate::runner::Runner;
 
 /// The most rows of a group that cannot be divided, and the most children of one row in one table.
@@ -193,10 +194,17 @@ pub(crate) fn has_every_insert(conn: &Connection, steps: &[Step]) -> bool {
     true
 }
 
+/// Whether a purge is unlikely to meet a write: no application is connected, and it takes only a moment.
+pub(crate) fn ends_before_a_write(conn: &Connection, options: &RunOptions) -> bool {
+    let tuning = &options.tuning;
+    tuning.rows_per_second.is_none() && tuning.bytes_per_second.is_none() && is_small_and_idle(conn)
+}
+
 /// Warns of an [untied](first_untied) `DELETE` in a file that runs in place beside an application.
 pub(crate) fn warn_of_untied(runner: &Runner<'_, '_>, steps: &[Step]) {
     let conn = runner.job.conn();
-    if let Some(step) = first_untied(conn, steps).filter(|_| !is_small_and_idle(conn)) {
+    let is_safe = ends_before_a_write(conn, runner.job.options);
+    if let Some(step) = first_untied(conn, steps).filter(|_| !is_safe) {
         runner.job.monitor.warn(&format!(
             "{}: an earlier statement selects these rows, and cannot share their batches, so a row that the application \
              saves meanwhile may have lost its children, or be counted already; put a DELETE of children directly before \

@@ -2,14 +2,17 @@
 
 use rusqlite::Connection;
 
-use super::catalog::Catalog;
+use super::catalog::{Catalog, DEPTH_MAX};
 use super::groups::collect_selects;
 use super::selection::Selection;
+use super::ties::Link;
 use crate::analyse::{Batched, Reads};
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{ident, list};
 use crate::db::replace::unique_keys;
 use crate::migration::script::ParsedSql;
+use crate::text::select::{ColumnName, Membership, Select, Source, split_terms};
+use crate::text::tokens::Tokens;
 
 /// Whether a row that the condition looks up may decide for several rows of `selection`. It does not if each subquery
 /// reads one other table, and is linked to the row by a unique key alone.
@@ -67,4 +70,93 @@ pub(super) fn are_changed_by_deletes(conn: &Connection, delete: &Batched) -> boo
         let mut own = keys.iter().filter(|key| key.child.eq_ignore_ascii_case(table));
         own.next().is_some_and(|key| key.columns.iter().all(is_read)) && own.next().is_none()
     })
+}
+
+/// Whether the condition of `root` reads the child table of `link` only for the children of its own row. Deleting the
+/// children of some rows then changes it for no other row.
+pub(super) fn read_only_own_children(catalog: Catalog<'_>, root: &Selection, link: &Link) -> bool {
+    let children = Children { catalog, root, link };
+    link.parent[0].eq_ignore_ascii_case(&root.table.name)
+        && catalog.is_unique(&root.table, &link.parent[1])
+        && root.limit.is_empty()
+        && root.conditions.iter().all(|term| children.are_own_in(term, 0))
+}
+
+struct Children<'c> {
+    catalog: Catalog<'c>,
+    root: &'c Selection,
+    link: &'c Link,
+}
+
+impl Children<'_> {
+    fn are_own_in(&self, term: &str, depth: usize) -> bool {
+        for operator in ["or", "and"] {
+            let parts = split_terms(term, operator);
+            if parts.len() > 1 {
+                return depth < DEPTH_MAX
+                    && parts.iter().all(|part| self.are_own_in(part, depth + 1));
+            }
+        }
+        let Some(selects) = self.list_selects(term) else { return false };
+        let is_member = Membership::parse(term).is_some_and(|member| {
+            !member.left.starts_with('(')
+                && self.is_key(&member.column)
+                && Select::parse(&member.query).is_some_and(|select| self.lists_parents(&select))
+        });
+        let reads_children = |select: &&Select| {
+            select.sources.iter().any(|one| one.name.eq_ignore_ascii_case(&self.link.child[0]))
+        };
+        let mut others = selects.iter().skip(usize::from(is_member)).filter(reads_children);
+        others.all(|select| self.is_correlated(select, selects.len() == 1))
+    }
+
+    /// The queries in `term`, from the outermost on. `None` unless they show all that it reads, and none hides the root.
+    fn list_selects(&self, term: &str) -> Option<Vec<Select>> {
+        let (tokens, mut selects) = (Tokens::new(term).ok()?, Vec::new());
+        collect_selects(self.catalog, term, 0, &mut selects);
+        let is_plain = |source: &Source| {
+            self.catalog.table(source).is_some_and(|table| table.name != self.root.table.name)
+                && !source.alias.eq_ignore_ascii_case(&self.root.alias)
+        };
+        let is_known = tokens.all().filter(|at| tokens.is(*at, "select")).count() == selects.len()
+            && !tokens.all().any(|at| tokens.is(at, "in") && !tokens.is(at + 1, "("))
+            && selects.iter().flat_map(|select| &select.sources).all(is_plain);
+        is_known.then_some(selects)
+    }
+
+    fn is_key(&self, column: &ColumnName) -> bool {
+        column.fits(&self.root.alias) && column.name == self.link.parent[1]
+    }
+
+    /// Whether `sql` is the column by which the only source of `select` refers to the root.
+    fn is_reference(&self, select: &Select, sql: &str) -> bool {
+        let source = select.only_source(&self.link.child[0]);
+        source.zip(ColumnName::parse(sql)).is_some_and(|(source, column)| {
+            column.fits(&source.alias) && column.name == self.link.child[1]
+        })
+    }
+
+    /// Whether `select` gives the parents of some children, and judges the children of each parent by themselves.
+    fn lists_parents(&self, select: &Select) -> bool {
+        let keeps_apart = match &select.group[..] {
+            [] => !self.catalog.combines_rows(select),
+            terms => terms.iter().any(|term| self.is_reference(select, term)),
+        };
+        keeps_apart && select.limit.is_empty() && self.is_reference(select, &select.columns)
+    }
+
+    /// Whether `select` takes only the children of the root's row. With other queries around it, the key needs a qualifier.
+    fn is_correlated(&self, select: &Select, is_alone: bool) -> bool {
+        let Some(source) = select.only_source(&self.link.child[0]) else { return false };
+        let is_link = |column: &ColumnName, key: &ColumnName| {
+            column.fits(&source.alias)
+                && column.name == self.link.child[1]
+                && self.is_key(key)
+                && (key.qualifier.is_some()
+                    || is_alone && self.catalog.locate(select, key).is_none())
+        };
+        let mut pairs =
+            select.conditions.iter().filter_map(|it| ColumnName::parse_pair(it, "= =="));
+        pairs.any(|[a, b]| is_link(&a, &b) || is_link(&b, &a))
+    }
 }

@@ -128,6 +128,7 @@ impl<'p> Purge<'p> {
             let tied = Tie { catalog, steps: self.steps, batched, root }.restrict()?;
             // No function is called under the lock.
             let has_calls = batched.query.calls.occur_in(&tied.sql);
+            let changes_condition = batched.reached(&self.statements[last].reads()).is_some();
             let defines_others = with(last).is_empty()
                 && !batched
                     .clauses
@@ -135,7 +136,7 @@ impl<'p> Purge<'p> {
                     .iter()
                     .any(|name| self.steps[last].sql.mentions(&[name]));
             (!has_calls && (at < first || with(at) == with(last) || defines_others))
-                .then_some(Tied { at, ..tied })
+                .then_some(Tied { at, changes_condition: changes_condition && first == 0, ..tied })
         };
         let tied: Vec<Tied> = (first..last).map(|at| tie(at, &root)).collect::<Option<_>>()?;
         let mut sweeps = Vec::new();
@@ -237,6 +238,27 @@ impl<'p> Purge<'p> {
         (own == root).then(|| copy.query.sql(Rows::All, false))
     }
 
+    /// Whether `tied` changes the condition of `sweep` only for the rows of its batch, by deleting their children.
+    fn deletes_own_children(&self, conn: &Connection, sweep: &Sweep, tied: &Tied) -> bool {
+        let (one, root) = (self.statements[tied.at], self.statements[sweep.selecting]);
+        let mut others = root.reads();
+        others.retain(|table, _| !table.eq_ignore_ascii_case(&one.clauses.table));
+        let is_own = |link: &Link| {
+            link.child[0].eq_ignore_ascii_case(&one.clauses.table)
+                && lookups::read_only_own_children(
+                    self.catalog(conn, sweep.selecting),
+                    &sweep.selection,
+                    link,
+                )
+        };
+        tied.changes_condition
+            && one.verb == Verb::Delete
+            && one.reached(&others).is_none()
+            && root.query.calls.is_empty()
+            && sweep.tied.iter().all(|other| other.orphans.is_none())
+            && tied.links.iter().any(is_own)
+    }
+
     /// Whether no batch writes what the statements read for another batch.
     fn keeps_batches_apart(&self, conn: &Connection, sweep: &Sweep) -> bool {
         let Ok(mut keys) = ForeignKey::all(conn) else { return false };
@@ -276,7 +298,9 @@ impl<'p> Purge<'p> {
             let is_read = |other: &Tied| one.reached(&self.statements[other.at].reads()).is_some();
             step.doubts.is_empty()
                 && !is_disturbed
-                && one.reached(&condition).is_none()
+                && (one.reached(&condition).is_none()
+                    || has_one_key(&one.clauses.table)
+                        && self.deletes_own_children(conn, sweep, tied))
                 && read.all(|table| {
                     table.eq_ignore_ascii_case(&one.clauses.table) || has_one_key(table)
                 })

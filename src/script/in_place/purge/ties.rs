@@ -34,6 +34,8 @@ pub(super) struct Tied {
     /// Whether the order of its groups does.
     pub needs_group_order: bool,
     pub links: Vec<Link>,
+    /// Whether it deletes children that the root's condition reads, so that a batch evaluates that again afterwards.
+    pub changes_condition: bool,
     /// The rows that it also deletes, although they have no parent.
     pub orphans: Option<Selection>,
 }

@@ -18,7 +18,7 @@ use crate::db::{self, DbError, Sql};
 use crate::job::error::{Result, RunError};
 use crate::migration::script::Action;
 use crate::runner::Runner;
-use crate::runner::conflicts::left::{LeftRow, shown};
+use crate::runner::conflicts::left::{LeftRow, shown_marked};
 use crate::runner::conflicts::rules::{RowState, RowStates};
 use crate::runner::reading::Reading;
 use crate::statement::key::Key;
@@ -30,6 +30,9 @@ const KEYS: usize = 512;
 
 pub(super) const SAVED: &str =
     "stale: the application saved it when rows that belong with it may have been deleted";
+
+pub(super) const DELETED_EARLY: &str =
+    "stale: the application deleted it when rows that belong with it may have been copied";
 
 /// The reasons that no count in the summary shows. Each has what the application has done, and what follows from that.
 const WARNINGS: [(&str, &str, &str); 3] = [
@@ -128,10 +131,7 @@ fn list_marked(
                 let row = LeftRow {
                     line: step.statement.line,
                     table: marks.table.name.clone(),
-                    key: match &mark.deleted_key {
-                        Some(key) => key.clone(),
-                        None => shown(conn, Some(&marks.table), key)?,
-                    },
+                    key: shown_marked(conn, &marks.table, key, mark)?,
                     reason: reason.to_owned(),
                     matches: Some(matches),
                 };

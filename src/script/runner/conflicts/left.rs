@@ -9,13 +9,14 @@
 //! or combines rows reads one snapshot, and leaves no row alone. It lists the inserts and updates
 //! that it may have missed, unless the file then deletes from their table. A row that it cannot
 //! store is listed under the key of the application's row that is in its way, or else under its
-//! number in the `SELECT`.
+//! number in the `SELECT`. [`crate::in_place::stale`] adds the rows whose result may be that of no plain run.
 
 use std::path::Path;
 
 use rusqlite::Connection;
 use serde::Serialize;
 
+use super::rules::RowState;
 use crate::db::{self, Access, DbError, Sql, Table};
 use crate::job::error::Result;
 use crate::runner::log::block::find_vacated_rowid;
@@ -61,6 +62,16 @@ pub(crate) fn shown(
     }
     let position = key.position();
     Ok(table.map_or(Ok(position.clone()), |table| position.key(conn, table))?.to_string())
+}
+
+/// As [`shown`], also for a row that the application has deleted.
+pub(crate) fn shown_marked(
+    conn: &Connection,
+    table: &Table,
+    key: &Key,
+    mark: &RowState,
+) -> Result<String, DbError> {
+    mark.deleted_key.clone().map_or_else(|| shown(conn, Some(table), key), Ok)
 }
 
 impl Ledger {

@@ -31,8 +31,6 @@ pub(crate) struct Drained {
 
 /// A write to the row at `key`. One that moves a row is a write to both keys.
 pub(crate) struct Write {
-    pub note: i64,
-    pub verb: Verb,
     pub key: Key,
 }
 
@@ -82,7 +80,7 @@ impl RowStates {
             let former_key = Key::in_row(row, 5 + width..5 + 2 * width);
             let keys =
                 std::iter::once(&former_key).chain(Some(&key).filter(|key| **key != former_key));
-            drained.writes.extend(keys.map(|key| Write { note: id, verb, key: key.clone() }));
+            drained.writes.extend(keys.map(|key| Write { key: key.clone() }));
             if verb != Verb::Update || key != former_key || !changed.clone().all(is_unused) {
                 let changed = changed.map(str::to_owned).collect();
                 let is_passed = row.get(4)?;
