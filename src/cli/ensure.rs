@@ -6,11 +6,12 @@ use std::time::Instant;
 use serde_json::{Value, json};
 
 use super::args::Command;
-use super::args::other::Ensure;
+use super::args::other::{Ensure, ServerFile};
 use super::outcome::{Ending, Outcome, list};
 use super::{Context, Failure, units};
+use crate::db::quote::shown;
 use crate::ensure::report::{Item, Name, Report, State};
-use crate::ensure::{self, Call, Changes, Fault, How, Limits, Nature, Target};
+use crate::ensure::{self, Call, Changes, Fault, How, Limits, Nature, Reading, Target};
 use crate::job::monitor::Monitor;
 use crate::migration::{Migration, script};
 use crate::text::input::has_extension;
@@ -20,7 +21,7 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
     let Command::Ensure(args) = &context.args.command else {
         return Err(Failure::refused("the arguments are not those of `dotfill ensure`"));
     };
-    with_changes(context, args.file.mixed, &|changes| apply(changes, args, context))
+    with_changes(context, reading(&args.file), &|changes| apply(changes, args, context))
 }
 
 fn apply(changes: &Changes, args: &Ensure, context: &Context) -> Result<Outcome, Failure> {
@@ -36,14 +37,24 @@ fn apply(changes: &Changes, args: &Ensure, context: &Context) -> Result<Outcome,
     about["attached"] = json!(report.has_attached());
     about["seconds"] = json!(began.elapsed().as_secs_f64());
     context.tell(&Ending::done(id), &about, || {
-        format!("{id}: done and verified on {}", described(changes, &report))
+        let has_unchecked = changes.left().iter().any(|one| !one.unchecked.is_empty());
+        let done =
+            if has_unchecked { "done, but not all is checked," } else { "done and verified" };
+        format!("{id}: {done} on {}", described(changes, &report))
     })
 }
 
 /// Runs `status --url`: 0 when all is verified, 5 if a build is running, else 4.
 pub fn status(url: &str, context: &Context) -> Result<Outcome, Failure> {
-    let is_mixed = matches!(&context.args.command, Command::Status(args) if args.file.mixed);
-    with_changes(context, is_mixed, &|changes| inspect(changes, url, context))
+    let reading = match &context.args.command {
+        Command::Status(args) => reading(&args.file),
+        _ => Reading::default(),
+    };
+    with_changes(context, reading, &|changes| inspect(changes, url, context))
+}
+
+fn reading(file: &ServerFile) -> Reading {
+    Reading { is_mixed: file.mixed, is_as_written: file.as_written }
 }
 
 fn inspect(changes: &Changes, url: &str, context: &Context) -> Result<Outcome, Failure> {
@@ -69,7 +80,7 @@ fn inspect(changes: &Changes, url: &str, context: &Context) -> Result<Outcome, F
 /// [`Migration::load`] would refuse.
 fn with_changes(
     context: &Context,
-    is_mixed: bool,
+    reading: Reading,
     work: &dyn Fn(&Changes) -> Result<Outcome, Failure>,
 ) -> Result<Outcome, Failure> {
     let path = Path::new(context.name());
@@ -79,7 +90,7 @@ fn with_changes(
     let text = Migration::read(path)?;
     let id = script::id(path)
         .map_err(|problem| Failure::refused(format!("{}: {problem}", path.display())))?;
-    let changes = Changes::of_sql(id.as_str(), path, &text, is_mixed).map_err(Failure::from);
+    let changes = Changes::of_sql(id.as_str(), path, &text, reading).map_err(Failure::from);
     changes.and_then(|changes| work(&changes)).map_err(|failure| failure.of(id.as_str()))
 }
 
@@ -103,14 +114,20 @@ fn to_json(changes: &Changes, report: &Report) -> Value {
     let (indexes, constraints): (Vec<&Item>, Vec<&Item>) =
         report.items.iter().partition(|item| matches!(item.name, Name::Index(_)));
     let Report { url, server, .. } = report;
-    let left = changes.left();
-    json!({ "url": url, "server": server, "indexes": indexes, "constraints": constraints, "left": left })
+    json!({
+        "url": url, "server": server, "indexes": indexes, "constraints": constraints,
+        "left": changes.left(), "down": changes.down(),
+    })
 }
 
 /// The server, and a line for each index and constraint, and for each other statement.
 fn described(changes: &Changes, report: &Report) -> String {
     let lines = report.items.iter().map(|one| {
         let what = match (one.state, &one.name) {
+            (State::Verified, Name::Index(_)) if one.unfinished => {
+                "INVALID until all partitions are attached, as the file says"
+            }
+            (State::Verified, _) if one.unfinished => "NOT VALID, as the file says",
             (State::Verified, _) => "valid, as the file says",
             (State::Building, _) => "being built",
             (State::Locked, _) => "not verified, and its table is locked",
@@ -134,9 +151,16 @@ fn described(changes: &Changes, report: &Report) -> String {
         format!("  {} on {}: {what}{more}\n", one.name.as_str(), one.table)
     });
     let left = changes.left().iter().map(|one| {
-        format!("  line {}: left to your migration tool: {}\n", one.line, one.statement)
+        let unchecked =
+            one.unchecked.iter().map(|what| format!("    not checked: {}\n", shown(what)));
+        let (line, statement) = (one.line, shown(&one.statement));
+        let head = format!("  line {line}: left to your migration tool: {statement}\n");
+        [head].into_iter().chain(unchecked).collect::<String>()
     });
-    format!("{} ({})\n{}", report.url, report.server, lines.chain(left).collect::<String>())
+    let down = changes.down().iter().map(super::script::down_line);
+    let down = down.map(|(line, text)| format!("  {line}: {text}\n"));
+    let lines: String = lines.chain(left).chain(down).collect();
+    format!("{} ({})\n{lines}", report.url, report.server)
 }
 
 impl From<Fault> for Failure {

@@ -9,6 +9,7 @@ use serde_json::json;
 use super::args::Verb;
 use super::outcome::{Ending, Outcome};
 use super::output::{unit, written};
+use super::script::{ran, ran_member};
 use super::{Context, Failure, deltas, output, units, watch};
 use crate::api::{engine, fleet};
 use crate::db::DbError;
@@ -17,6 +18,8 @@ use crate::db::written::WriteMeter;
 use crate::job::pace::usage::Usage;
 use crate::job::report::{ChangeReport, FullReport, RunReport};
 use crate::job::state::Mode;
+use crate::migration::Migration;
+use crate::migration::tools::down::DownStatement;
 
 /// Runs the command.
 pub fn run(context: &Context) -> Result<Outcome, Failure> {
@@ -55,7 +58,8 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
         _ => explain(failure),
     })?;
     super::script::list_left(context, &full.report.migration).map_err(explain)?;
-    tell(&full, &meter, context).inspect(|_| context.note_stop(full.stop.as_ref()))
+    tell_of(Some(&migration), &full, &meter, context)
+        .inspect(|_| context.note_stop(full.stop.as_ref()))
 }
 
 /// The JSON of a run: its report, and what that has no room for.
@@ -68,10 +72,27 @@ struct Metered<'r> {
     bytes_written: Option<u64>,
     /// `None` if another process has done the work.
     usage: Option<Usage>,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    down: &'r [DownStatement],
 }
 
 /// Tells what a run did.
 pub(super) fn tell(
+    full: &FullReport,
+    meter: &WriteMeter,
+    context: &Context,
+) -> Result<Outcome, Failure> {
+    let mut files = context.part.sequence.iter().flat_map(|sequence| sequence.migrations());
+    tell_of(files.find(|file| file.id.as_str() == full.report.migration), full, meter, context)
+}
+
+/// What a run of `file` leaves out.
+fn down_of(file: &Migration) -> &[DownStatement] {
+    file.script().map_or(&[], |script| &script.down)
+}
+
+fn tell_of(
+    file: Option<&Migration>,
     &FullReport { ref report, usage, .. }: &FullReport,
     meter: &WriteMeter,
     context: &Context,
@@ -80,28 +101,37 @@ pub(super) fn tell(
     let bytes_written = report.script.is_none().then(|| meter.bytes());
     let without_job = || Usage::without_job(context.part.began.elapsed());
     let usage = usage.or_else(|| (!report.attached).then(without_job));
-    let metered = Metered { report, bytes_written, usage };
+    let down = file.map(down_of).unwrap_or_default();
+    let metered = Metered { report, bytes_written, usage, down };
     super::agent::warn_beside_json(context, &report.migration);
     if let Some((group, script)) = context.part.group.as_ref().zip(report.script.as_ref()) {
         let (members, mut about) = (engine::member_reports(group, report), json!(metered));
+        let downs = || group.members().iter().map(|member| down_of(&member.file));
         if context.part.in_folder.is_some() {
             about["members"] = json!(members);
-            for member in about["members"].as_array_mut().into_iter().flatten() {
+            for (member, down) in about["members"].as_array_mut().into_iter().flatten().zip(downs())
+            {
                 member["usage"] = json!(usage);
+                if !down.is_empty() {
+                    member["down"] = json!(down);
+                }
             }
         }
-        let texts: String = members.iter().map(super::script::ran_member).collect();
+        let texts = members.iter().zip(downs()).map(|(one, down)| ran_member(one, down));
+        let texts: String = texts.collect();
         return context
-            .tell(&ending, &about, || texts + &super::script::ran(report, script, usage, context));
+            .tell(&ending, &about, || texts + &ran((report, script), &[], usage, context));
     }
     if let Some(script) = &report.script {
-        return context
-            .tell(&ending, &metered, || super::script::ran(report, script, usage, context));
+        return context.tell(&ending, &metered, || ran((report, script), down, usage, context));
     }
     context.tell(&ending, &metered, || render(&metered, context))
 }
 
-fn render(&Metered { report, bytes_written, usage }: &Metered<'_>, context: &Context) -> String {
+fn render(
+    &Metered { report, bytes_written, usage, .. }: &Metered<'_>,
+    context: &Context,
+) -> String {
     let deltas = context.flags().deltas.clone();
     let outcome = Outcome::from(report.outcome);
     let indexes: Vec<_> = report.changes.iter().filter_map(index).collect();

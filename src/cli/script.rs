@@ -23,6 +23,7 @@ use crate::migration::Migration;
 use crate::migration::script::Script;
 use crate::migration::script::directive::REPEAT;
 use crate::migration::script::group::{Joining, Member};
+use crate::migration::tools::down::DownStatement;
 use crate::migration::tools::folder;
 
 /// What a proof has shown, with its cost and its method.
@@ -57,16 +58,20 @@ fn method_lines(script: &ScriptReport, is_verbose: bool) -> Vec<(&'static str, S
     lines
 }
 
-/// The label and the result of each statement.
-fn statement_lines(script: &ScriptReport) -> Vec<(String, String)> {
+/// The label and the result of each statement, and then of those in `down` sections.
+fn statement_lines(script: &ScriptReport, down: &[DownStatement]) -> Vec<(String, String)> {
     let line = |one: &StatementReport| (format!("line {}", one.line), statement(one, script));
-    script.statements.iter().map(line).collect()
+    script.statements.iter().map(line).chain(down.iter().map(down_line)).collect()
+}
+
+pub(super) fn down_line(DownStatement { line, statement }: &DownStatement) -> (String, String) {
+    (format!("line {line}"), format!("down section, left out: {}", shown(statement)))
 }
 
 /// What a run has done for one member of a group.
-pub(super) fn ran_member(report: &RunReport) -> String {
+pub(super) fn ran_member(report: &RunReport, down: &[DownStatement]) -> String {
     let Some(script) = &report.script else { return String::new() };
-    let lines = statement_lines(script);
+    let lines = statement_lines(script, down);
     let lines: Vec<_> = lines.iter().map(|(label, text)| (label.as_str(), text.clone())).collect();
     format!("{}: {}\n{}", report.migration, headline(report, script), output::aligned(&lines))
 }
@@ -87,8 +92,8 @@ fn time(report: &RunReport, script: &ScriptReport) -> String {
 
 /// What a run has done. The statements of a group are listed by [`ran_member`].
 pub(super) fn ran(
-    report: &RunReport,
-    script: &ScriptReport,
+    (report, script): (&RunReport, &ScriptReport),
+    down: &[DownStatement],
     usage: Option<Usage>,
     context: &Context,
 ) -> String {
@@ -102,7 +107,7 @@ pub(super) fn ran(
     let own = match context.part.group {
         Some(_) => Vec::new(),
         None if is_idle => vec![("rows".to_owned(), "no rows deleted".to_owned())],
-        None => statement_lines(script),
+        None => statement_lines(script, down),
     };
     let mut lines: Vec<(&str, String)> =
         own.iter().map(|(label, text)| (label.as_str(), text.clone())).collect();

@@ -4,17 +4,38 @@ use std::path::Path;
 
 use super::constraint::Rule;
 use super::index::IndexText;
+use super::shared::Shared;
 use super::sql_file::{Contents, LeftStatement};
 use super::table::{Dialect, TableName};
-use super::wanted::{Kind, Wanted};
+use super::tokens::{self, Token};
+use super::wanted::{Kind, NAME_BYTES_MAX, Wanted};
 use super::{Call, Fault, Link, Nature, sql_file};
 use crate::migration::script::MARKER;
+use crate::migration::tools::down::DownStatement;
 use crate::migration::{Change, Migration};
 
 /// The indexes and constraints of a file, in its order.
 pub(crate) struct Changes {
     id: String,
     contents: Contents,
+    /// Known if a SQL file has a name that is too long for `PostgreSQL`.
+    cut: Option<Box<Cut>>,
+}
+
+/// A SQL file with its names as `PostgreSQL` cuts them.
+struct Cut {
+    changes: Result<Changes, Fault>,
+    /// Whether the long names have the same bytes in every encoding of a server.
+    is_ascii: bool,
+}
+
+/// How a SQL file is read.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Reading {
+    /// Other kinds of statements are listed, and not refused.
+    pub is_mixed: bool,
+    /// An object that the file leaves `NOT VALID` or without its partitions may stay so.
+    pub is_as_written: bool,
 }
 
 impl Changes {
@@ -29,7 +50,12 @@ impl Changes {
             let saved =
                 path.is_file().then(|| Migration::read(path).ok()).flatten().filter(is_source);
             let text = saved.as_ref().unwrap_or(text);
-            return Self::of_sql(id, path, text.strip_prefix(MARKER).unwrap_or(text), false);
+            return Self::of_sql(
+                id,
+                path,
+                text.strip_prefix(MARKER).unwrap_or(text),
+                Reading::default(),
+            );
         }
         let wanted = |(n, change): (usize, &Change)| {
             let (name, kind) = match change {
@@ -49,16 +75,50 @@ impl Changes {
                 kind,
                 on_failure: change.on_failure(),
                 statement: None,
+                unfinished: None,
             })
         };
         let all = migration.changes.iter().enumerate().map(wanted).collect::<Result<_, _>>()?;
-        Ok(Self { id: id.to_owned(), contents: Contents { all, ..Contents::default() } })
+        Ok(Self { id: id.to_owned(), contents: Contents { all, ..Contents::default() }, cut: None })
     }
 
-    /// Reads the `text` of the SQL file at `path`. Another kind of statement is refused, unless the file
-    /// `is_mixed`.
-    pub(crate) fn of_sql(id: &str, path: &Path, text: &str, is_mixed: bool) -> Result<Self, Fault> {
-        Ok(Self { id: id.to_owned(), contents: sql_file::read(path, text, is_mixed)? })
+    /// Reads the `text` of the SQL file at `path`.
+    pub(crate) fn of_sql(
+        id: &str,
+        path: &Path,
+        text: &str,
+        reading: Reading,
+    ) -> Result<Self, Fault> {
+        let text = text.trim_start_matches('\u{feff}');
+        let read = |text: &str| {
+            let mut contents = sql_file::read(path, text, reading.is_mixed)?;
+            for unfinished in contents.all.iter_mut().filter_map(|one| one.unfinished.as_mut()) {
+                unfinished.is_accepted = reading.is_as_written;
+            }
+            Ok::<_, Fault>(Self { id: id.to_owned(), contents, cut: None })
+        };
+        let (whole, cut) = (read(text)?, tokens::with_cut_names(text, NAME_BYTES_MAX));
+        let cut = (cut != text).then(|| {
+            let is_portable = |name: &str| name.is_ascii() || name.len() <= NAME_BYTES_MAX;
+            let is_ascii = tokens::tokens(text).iter().filter_map(Token::name).all(is_portable);
+            Box::new(Cut { changes: read(&cut), is_ascii })
+        });
+        Ok(Self { cut, ..whole })
+    }
+
+    /// The changes with their names as the server keeps them. If those are uncertain, [`Self::check`] refuses.
+    pub(super) fn with_names_of_server(
+        &self,
+        link: &Link,
+        dialect: Dialect,
+        call: &Call<'_>,
+    ) -> Result<&Self, Fault> {
+        let Some(cut) = self.cut.as_ref().filter(|_| dialect == Dialect::Postgres) else {
+            return Ok(self);
+        };
+        let sql = "/* read the encoding */ SELECT getdatabaseencoding() IN ('UTF8', 'SQL_ASCII')";
+        let is_same = cut.is_ascii || ask(call, || link.open()?.value(sql, &[]))? == Some(true);
+        if is_same { cut.changes.as_ref().map_err(Fault::clone) } else { Ok(self) }
     }
 
     pub(crate) fn id(&self) -> &str {
@@ -72,6 +132,10 @@ impl Changes {
     /// What a mixed file leaves to the migration tool.
     pub(crate) fn left(&self) -> &[LeftStatement] {
         &self.contents.left
+    }
+
+    pub(crate) fn down(&self) -> &[DownStatement] {
+        &self.contents.down
     }
 
     /// The statements that give a session the settings of the file.
@@ -94,7 +158,7 @@ impl Changes {
         for wanted in self.all() {
             wanted.check(dialect).map_err(|fault| wanted.blame(fault))?;
             let Some(statement) = &wanted.statement else { continue };
-            let parsed = call.ask(call.limits.reconnect_max, || {
+            let parsed = ask(call, || {
                 let session = kept.take().map_or_else(|| link.open(), Ok)?;
                 match session.parse(statement) {
                     Err(fault) if fault.may_pass() => return Err(fault),
@@ -106,12 +170,25 @@ impl Changes {
                 }
                 Ok(())
             });
-            parsed.map_err(|fault| {
-                let is_stopped = fault.may_pass() && call.is_ended();
-                let nature = if is_stopped { Nature::Stopped } else { fault.nature };
-                wanted.blame(Fault { nature, ..fault })
-            })?;
+            parsed.map_err(|fault| wanted.blame(fault))?;
         }
         Ok(())
     }
+
+    /// Refuses a file whose tables depend on a search path that cannot be followed.
+    pub(super) fn check_tables(&self, shared: &Shared<'_>, call: &Call<'_>) -> Result<(), Fault> {
+        let Contents { all, unfollowed, .. } = &self.contents;
+        if !unfollowed.concerns(all) {
+            return Ok(());
+        }
+        ask(call, || shared.with_session(|session| unfollowed.check(all, session, shared.dialect)))
+    }
+}
+
+/// Repeats `question` while its fault may pass.
+fn ask<T>(call: &Call<'_>, question: impl FnMut() -> Result<T, Fault>) -> Result<T, Fault> {
+    call.ask(call.limits.reconnect_max, question).map_err(|fault| {
+        let is_stopped = fault.may_pass() && call.is_ended();
+        Fault { nature: if is_stopped { Nature::Stopped } else { fault.nature }, ..fault }
+    })
 }

@@ -35,6 +35,8 @@ pub(super) struct Constraint<'a> {
     printed: Vec<String>,
     /// The table and the columns that a foreign key refers to.
     referenced: Option<(Table, Vec<String>)>,
+    /// Whether it may stay `NOT VALID`.
+    is_unfinished: bool,
 }
 
 /// The columns of a table's primary key; empty if it has none.
@@ -47,13 +49,14 @@ impl<'a> Constraint<'a> {
     pub fn learn(
         name: &'a str,
         rule: &'a Rule,
+        is_unfinished: bool,
         place: Place<'_>,
         referenced: Option<Table>,
     ) -> Result<Self, Fault> {
         // A temporary table cannot refer to a permanent one, so a foreign key is not tried on a copy.
         let (Rule::Key(key), Some(table)) = (rule, referenced) else {
             let (clause, printed) = (rule.clause(), print_check(&rule.clause(), place)?);
-            return Ok(Self { name, rule, clause, printed, referenced: None });
+            return Ok(Self { name, rule, clause, printed, referenced: None, is_unfinished });
         };
         let mut columns = key.referenced_columns.clone();
         if columns.is_empty() {
@@ -66,7 +69,8 @@ impl<'a> Constraint<'a> {
             )));
         }
         let clause = key.clause(&table.quoted(), &columns);
-        Ok(Self { name, rule, clause, printed: Vec::new(), referenced: Some((table, columns)) })
+        let referenced = Some((table, columns));
+        Ok(Self { name, rule, clause, printed: Vec::new(), referenced, is_unfinished })
     }
 
     fn matches(&self, row: &catalog::Row) -> bool {

@@ -150,7 +150,8 @@ impl<'a> Cursor<'a> {
 
     /// Its beginning on one line, for people. Ends before the first literal, which may be a password.
     pub fn summary(self) -> String {
-        let count = self.tokens.iter().take_while(|one| one.token != Token::Literal).count();
+        let is_shown = |one: &&Placed| !matches!(one.token, Token::Literal | Token::Unclosed);
+        let count = self.tokens.iter().take_while(is_shown).count();
         let head = Self { tokens: &self.tokens[..count], ..self }.rest();
         let words = head.split_whitespace().collect::<Vec<_>>().join(" ");
         let cut = words.floor_char_boundary(60);

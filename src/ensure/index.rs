@@ -15,6 +15,7 @@ use super::family::Family;
 use super::step::{Inspection, Work};
 use super::table::{Dialect, Place};
 use super::tokens::{Token, find_keyword, placed, tokens};
+use super::wanted::Unfinished;
 use super::{Fault, postgres};
 use crate::db::index::{term_of, value_of};
 use crate::db::quote;
@@ -50,6 +51,8 @@ pub(super) struct Definition<'a> {
     /// Whether `CREATE INDEX` on a partitioned table recognises the equal index of a partition. Some versions
     /// of the server miss one with expressions, and build another while writers wait.
     is_adopted: bool,
+    /// Known if partitions may lack it.
+    unfinished: Option<Unfinished>,
 }
 
 /// One way to write an index, and what the server makes of it.
@@ -100,6 +103,7 @@ impl IndexText {
 pub(super) fn learn<'a>(
     name: &'a str,
     text: &'a IndexText,
+    unfinished: Option<Unfinished>,
     place: Place<'_>,
 ) -> Result<Definition<'a>, Fault> {
     let (session, table) = (place.session, place.table);
@@ -152,7 +156,7 @@ pub(super) fn learn<'a>(
         place.on_partitioned_copy(Some(&key), |copy| create(copy, &text.tail))?;
     }
     let is_adopted = table.partitioned_by.is_none() || catalog::adopts_equal_parts(place)?;
-    Ok(Definition { name, text, forms, keys: text.keys.clone().or(keys), is_adopted })
+    Ok(Definition { name, text, forms, keys: text.keys.clone().or(keys), is_adopted, unfinished })
 }
 
 impl Definition<'_> {

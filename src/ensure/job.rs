@@ -14,6 +14,7 @@ use super::table::{Dialect, TableName};
 use super::verdict::{Cause, Verdict};
 use super::wanted::Wanted;
 use super::{Call, Fault, Nature, random};
+use crate::compat::Release;
 use crate::job::monitor::IndexProgress;
 
 /// How long a missing table is waited for without a timeout.
@@ -197,6 +198,7 @@ impl<'a> Job<'a> {
             name: self.wanted.reported_name(),
             table: self.wanted.table.shown.clone(),
             state: self.seen.state(),
+            unfinished: self.seen.found.as_ref().is_some_and(|found| found.is_unfinished),
             how,
             attempts: self.faults.len() + usize::from(self.has_built),
             seconds: self.spent.as_secs_f64(),
@@ -244,7 +246,8 @@ impl<'a> Job<'a> {
             }
             State::Building | State::Locked => {
                 self.server.shared.deadlock.observe(self.seen.advisory_waiter.clone());
-                self.wait(self.seen.in_way.clone().unwrap_or_default(), state == State::Building)?;
+                let is_builder = state == State::Building || self.seen.is_caller;
+                self.wait(self.seen.in_way.clone().unwrap_or_default(), is_builder)?;
             }
             State::Missing if self.seen.no_table => self.wait(reason, false)?,
             _ if self.server.has_lock => self.build()?,
@@ -286,8 +289,14 @@ impl<'a> Job<'a> {
         let verdict = &mut self.seen.verdict;
         let round = verdict.as_ref().map(|one| one.round.clone());
         let old = self.old.get_or_insert(round.unwrap_or_default());
+        // No row is read for a constraint that stays `NOT VALID`, or for an index without its partitions.
+        let is_partitioned = self.server.is_partitioned();
+        let unfinished = self.wanted.accepted_unfinished().filter(|one| one.attached == 0);
+        let ignores_rows = unfinished.is_some() && (is_partitioned || !self.wanted.is_index());
         verdict.take_if(|one| {
-            !one.is_about(&definition, meaning.as_deref()) || !one.counts(old, self.call.retry)
+            !one.is_about(&definition, meaning.as_deref())
+                || !one.counts(old, self.call.retry)
+                || ignores_rows && one.cause == Cause::Data
         });
         Ok(())
     }
@@ -305,6 +314,7 @@ impl<'a> Job<'a> {
             return Err(Fault::refused(why));
         } else if call.no_wait {
             let state = if self.seen.in_way.is_some() { self.seen.to_string() } else { why };
+            let is_builder = is_builder || Release::Tenth.is_selected();
             let nature = if is_builder { Nature::Building } else { Nature::Stopped };
             let fault = Fault::new(nature, format!("it is not verified: {state}"));
             return Err(Fault { details: json!({ "state": state }), ..fault });

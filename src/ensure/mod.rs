@@ -13,6 +13,7 @@
 //! itself makes of the file's text. An existing name is never enough: `IF NOT EXISTS` also accepts an
 //! INVALID index, another definition, and a build that is still running and may be rolled back.
 //! That holds for all objects of the file in one snapshot, which is the last thing that a call reads.
+//! With `--as-written`, an object that the file leaves `NOT VALID` or without its partitions need not be valid.
 
 mod call;
 mod changes;
@@ -33,6 +34,7 @@ mod locks;
 mod pooler;
 mod postgres;
 pub(crate) mod report;
+mod search_path;
 mod seen;
 mod server;
 mod session;
@@ -65,7 +67,7 @@ pub use session::Session;
 pub use target::Target;
 
 pub(crate) use call::{Call, Limits};
-pub(crate) use changes::Changes;
+pub(crate) use changes::{Changes, Reading};
 pub(crate) use fault::Nature;
 
 /// Makes every index and constraint of a file exist, valid and as the file says. Works in the order
@@ -96,9 +98,11 @@ fn with_jobs(
     let (mut link, server) = call.reach(changes.id(), target)?;
     let is_cockroach = server.starts_with("CockroachDB");
     let dialect = if is_cockroach { Dialect::Cockroach } else { Dialect::Postgres };
+    let changes = changes.with_names_of_server(&link, dialect, call)?;
     changes.check(&link, dialect, call)?;
     link.file_settings = changes.settings().to_vec();
     let shared = Shared::new(link, dialect, call.monitor);
+    changes.check_tables(&shared, call)?;
     let mut jobs = Jobs::new(changes, &shared, call);
     if may_build { jobs.verify_all() } else { jobs.observe_all() }?;
     Ok(report::Report { url: target.to_string(), server, items: jobs.report(may_build) })

@@ -124,6 +124,7 @@ const BLOCKER: &str = "/* look for other builds */ SELECT
     CASE WHEN l.locktype = 'advisory' THEN {brief} || ' has the build lock'
          WHEN x.relname = $3 THEN {brief} || ' builds it'
          ELSE {detailed} || ' has or wants a lock on the table' END AS who,
+    l.locktype = 'advisory' AS has_build_lock,
     {activity} AS activity, {advisory_waiter} AS advisory_waiter,
     EXISTS (SELECT FROM pg_locks WHERE pid = l.pid AND locktype = 'relation' AND NOT granted
         AND mode IN ('AccessShareLock', 'RowShareLock', 'ShareUpdateExclusiveLock'))
@@ -157,6 +158,7 @@ const BLOCKER: &str = "/* look for other builds */ SELECT
 #[derive(Deserialize)]
 pub(super) struct Blocker {
     pub who: String,
+    pub has_build_lock: bool,
     pub activity: Activity,
     /// See [`ADVISORY_WAITER`].
     pub advisory_waiter: Option<String>,

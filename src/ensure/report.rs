@@ -22,6 +22,9 @@ pub(crate) struct Item {
     /// Its table, as the file names it.
     pub table: String,
     pub state: State,
+    /// Whether it is not valid, and may stay so because the file leaves it that way.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub unfinished: bool,
     /// `None` if the caller only looked.
     pub how: Option<How>,
     /// How many builds this caller started.

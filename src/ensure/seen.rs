@@ -19,6 +19,8 @@ pub(super) struct Seen {
     pub found: Option<Found>,
     /// Who else holds the build lock, builds on the table or blocks a build, in words.
     pub in_way: Option<String>,
+    /// Whether that session has the build lock on `PostgreSQL`, and so is another caller.
+    pub is_caller: bool,
     /// What that session does.
     pub activity: Activity,
     /// The session that it waits for, if that one waits for an advisory lock.
@@ -45,8 +47,11 @@ pub(super) enum Activity {
 /// An index or constraint as it is now.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(super) struct Found {
-    /// Whether it is valid and complete, and is not being dropped.
+    /// Whether it is as valid and complete as the caller asks, and is not being dropped.
     pub whole: bool,
+    /// Whether it is not valid, and may stay so.
+    #[serde(skip)]
+    pub is_unfinished: bool,
     /// Whether it is a constraint, which checks new writes even while it is not valid.
     #[serde(skip)]
     pub is_enforced: bool,

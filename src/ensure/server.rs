@@ -173,14 +173,14 @@ impl<'a> Server<'a> {
         };
         let name = self.wanted.name.as_str();
         if self.dialect == Dialect::Postgres {
-            let Some(Blocker { who, activity, advisory_waiter, progress, .. }) =
+            let Some(Blocker { who, has_build_lock, activity, advisory_waiter, progress, .. }) =
                 Blocker::find(session, table, next, name)?
             else {
                 return Ok((Seen::default(), None));
             };
-            let in_way = Some(who);
+            let (in_way, is_caller) = (Some(who), has_build_lock);
             return Ok((
-                Seen { in_way, activity, advisory_waiter, progress, ..Seen::default() },
+                Seen { in_way, is_caller, activity, advisory_waiter, progress, ..Seen::default() },
                 None,
             ));
         }
@@ -205,6 +205,11 @@ impl<'a> Server<'a> {
     /// Whether the last look has found a table of verdicts.
     pub fn has_verdicts(&self) -> bool {
         self.table.as_ref().is_some_and(|table| table.has_verdicts)
+    }
+
+    /// Whether the table that the last look has found is partitioned.
+    pub fn is_partitioned(&self) -> bool {
+        self.table.as_ref().is_some_and(|table| table.partitioned_by.is_some())
     }
 
     /// Which of the tables with these names are below the one that the last look has found.
@@ -310,7 +315,8 @@ impl<'a> Server<'a> {
             return Ok(());
         } else if let Some(blocker) = Blocker::find(session, table, &step.table, &self.wanted.name)?
         {
-            let details = json!({ "is_builder": blocker.activity != Activity::Idle });
+            let is_builder = blocker.has_build_lock || blocker.activity != Activity::Idle;
+            let details = json!({ "is_builder": is_builder });
             return Err(Fault { details, ..Fault::new(Nature::Queued, blocker.who) });
         } else if !postgres::holds(session, step.is_needed.as_slice())? {
             return Err(Fault::new(Nature::Queued, "another session has changed the table"));

@@ -1,51 +1,45 @@
 //! Finds the indexes and constraints in a SQL file. Reads only what each one is called and which tables it
 //! concerns. The rest stays text, byte for byte, which the server parses.
 
+mod code;
 mod later;
+mod objects;
 mod sections;
 mod settings;
 #[cfg(test)]
 mod tests;
+mod unfollowed;
 
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
 
+pub(super) use code::Code;
 use later::Reach;
+use objects::{Meaning, Object, constraint, index, refuse};
+use sections::Sections;
 use serde::Serialize;
 use settings::Settings;
+use unfollowed::Role;
 
 use super::Fault;
-use super::constraint::{Check, Key, Rule};
 use super::cursor::{Cursor, Problem};
-use super::index::IndexText;
+use super::search_path::{self, Effect, Unfollowed};
 use super::table::TableName;
 use super::tokens::{Placed, Token, placed};
-use super::wanted::{Kind, Wanted};
+use super::wanted::{Kind, Unfinished, Wanted};
+use crate::migration::tools::down::DownStatement;
 use crate::migration::{FILE_BYTES_MAX, OnFailure};
 
 /// The most indexes and constraints of one file.
 const CHANGES_MAX: usize = 1000;
-
-/// What to do about other statements and actions, by their first words.
-const REMEDIES: [(&[&str], &str); 5] = [
-    (
-        &["begin", "start", "commit", "end"],
-        "remove it: a concurrent build cannot be part of a transaction",
-    ),
-    (&["set", "reset"], "remove it: ensure sets its own timeouts, and --url the search path"),
-    (&["validate"], "remove it: ensure validates every constraint that the file adds"),
-    (&["alter index"], "remove it: ensure builds and attaches the indexes of partitions itself"),
-    (&["do"], "write CREATE INDEX or ADD CONSTRAINT without the block: ensure skips what exists"),
-];
-
-/// What to do about the rest.
-const USE_MIXED: &str = "if your migration tool runs this file, pass --mixed";
 
 /// What a SQL file asks for.
 #[derive(Default)]
 pub(super) struct Contents {
     pub all: Vec<Wanted>,
     pub left: Vec<LeftStatement>,
+    pub down: Vec<DownStatement>,
+    pub unfollowed: Unfollowed,
     /// The statements that give a session the settings under which the file creates its objects.
     pub settings: Vec<String>,
 }
@@ -56,6 +50,9 @@ pub(crate) struct LeftStatement {
     pub line: usize,
     /// Its beginning.
     pub statement: String,
+    /// The indexes and constraints that it may create, in words.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unchecked: Vec<String>,
 }
 
 /// Reads the `text` of the file at `path`. Other statements are refused, unless the file `is_mixed`.
@@ -70,14 +67,24 @@ pub(super) fn read(path: &Path, text: &str, is_mixed: bool) -> Result<Contents, 
     let line_ends = line_ends.filter(|at| !text[*at..].starts_with("\r\n")).collect();
     let lines = Lines { file, ends: line_ends };
     let read_up = |up: &str| Reader::new(&lines, is_mixed).read(up);
-    let contents = match sections::without_down(text) {
-        Ok(up) => read_up(&up),
-        Err(unclear) if is_mixed => Err(unclear),
+    let marked = || sections::by_markers(text);
+    let contents = match sections::by_markers_and_headings(text) {
+        Ok(Sections { up, down }) => {
+            read_up(&up).map(|contents| Contents { down: list_down(&down, &lines), ..contents })
+        }
+        Err(unclear) if is_mixed || !list_down(&marked().down, &lines).is_empty() => Err(unclear),
         // A comment above nothing but further indexes and constraints begins no down section.
-        Err(unclear) => read_up(&sections::without_marked_down(text))
-            .map_err(|other| if other.0 < unclear.0 { other } else { unclear }),
+        Err(unclear) => {
+            read_up(&marked().up).map_err(|other| if other.0 < unclear.0 { other } else { unclear })
+        }
     };
     contents.map_err(|(byte, problem)| Fault::refused(format!("{}: {problem}", lines.place(byte))))
+}
+
+fn list_down(down: &str, lines: &Lines) -> Vec<DownStatement> {
+    let listed =
+        |one: Cursor<'_>| DownStatement { line: lines.number(one.start), statement: one.summary() };
+    statements(down, &placed(down)).into_iter().map(listed).collect()
 }
 
 struct Lines {
@@ -94,14 +101,6 @@ impl Lines {
     fn place(&self, byte: usize) -> String {
         format!("{}:{}", self.file, self.number(byte))
     }
-}
-
-/// An index or constraint as a statement has it.
-struct Object {
-    byte: usize,
-    name: String,
-    table: TableName,
-    kind: Kind,
 }
 
 /// Reads the statements of a file in turn.
@@ -140,15 +139,7 @@ impl<'a> Reader<'a> {
             let problem = "this quote or comment is never closed; close it";
             return Err((last.bytes.start, problem.to_owned()));
         }
-        let mut rest = &tokens[..];
-        while !rest.is_empty() {
-            let (own, after) = rest.split_at(statement_length(Cursor::new(text, rest)));
-            let has_end = after.first().is_some_and(|next| next.token == Token::Mark(';'));
-            rest = &after[usize::from(has_end)..];
-            if !own.is_empty() {
-                self.statement(Cursor::new(text, own))?;
-            }
-        }
+        statements(text, &tokens).into_iter().try_for_each(|one| self.statement(one))?;
         if self.contents.all.is_empty() && !self.is_mixed {
             let remedy = "write CREATE INDEX or ALTER TABLE .. ADD CONSTRAINT";
             return Err((0, format!("the file has no statement; {remedy}")));
@@ -160,12 +151,23 @@ impl<'a> Reader<'a> {
         let mut rest = whole;
         let unique = rest.skip("create unique index");
         if unique || rest.skip("create index") {
+            // This shows that there is no transaction, without which `SET LOCAL` does nothing.
+            if rest.starts_with("concurrently") && self.settings.has_local_path() {
+                let effect = Effect { changes_path: true, ..Effect::default() };
+                self.doubt(whole.start, "SET LOCAL".to_owned(), effect, self.contents.all.len());
+            }
             match index(rest, unique)? {
                 Meaning::Object(object) if !self.is_temporary(&object.table) => {
                     self.take(object, Some(whole.rest()))
                 }
                 Meaning::Other(refusal) if !self.is_mixed => Err(refusal),
-                _ => self.leave(whole.start, whole.summary(), &[]),
+                Meaning::Other(_) => self.leave(
+                    whole.start,
+                    whole.summary(),
+                    &[],
+                    Code::of_statement(whole).objects(),
+                ),
+                Meaning::Object(_) => self.leave(whole.start, whole.summary(), &[], Vec::new()),
             }
         } else if rest.skip("alter table") && !rest.starts_with("all in") {
             self.alter_table(whole, rest)
@@ -194,7 +196,11 @@ impl<'a> Reader<'a> {
                     check_hides_nothing(action)?;
                     let reach = later::of_action(&table, action);
                     let shown = format!("{head} {}", action.summary());
-                    self.leave(action.start, shown, reach.as_slice())?;
+                    let code = Code::of_statement(action);
+                    self.note_finished(&code);
+                    let unchecked =
+                        if self.is_temporary(&table) { Vec::new() } else { code.objects() };
+                    self.leave(action.start, shown, reach.as_slice(), unchecked)?;
                 }
             }
         }
@@ -210,8 +216,17 @@ impl<'a> Reader<'a> {
             return Err((whole.start, format!("`{}`: {problem}", whole.summary())));
         }
         check_hides_nothing(whole)?;
-        self.settings.follow(whole)?;
+        let code = Code::of_statement(whole);
+        self.follow_settings(whole, &code)?;
+        self.note_finished(&code);
         let mut reaches = later::of_statement(whole);
+        let mut unchecked = if whole.starts_with("do") { code.objects() } else { Vec::new() };
+        let is_opaque = reaches.iter().any(|reach| matches!(reach, Reach::Anything));
+        let has_calls = whole.starts_with_any(&["call", "select", "execute"])
+            || whole.starts_with("do") && code.runs_unseen_code();
+        if is_opaque && has_calls && unchecked.is_empty() {
+            unchecked.push("any index or constraint that its code creates".to_owned());
+        }
         if rest.skip("create") {
             rest.skip_any(&["global", "local"]);
             if rest.skip_any(&["temp table", "temporary table"]) {
@@ -226,7 +241,50 @@ impl<'a> Reader<'a> {
         // The key of `\restrict` is no part of what the file does.
         let is_command = whole.starts_with_mark('\\');
         let shown = if is_command { whole.until(rest) } else { whole };
-        self.leave(whole.start, shown.summary(), &reaches)
+        self.leave(whole.start, shown.summary(), &reaches, unchecked)
+    }
+
+    /// Follows what a statement does to the settings, and notes what cannot be followed.
+    fn follow_settings(&mut self, whole: Cursor<'_>, code: &Code) -> Result<(), Problem> {
+        let position = self.contents.all.len();
+        self.settings.follow(whole)?;
+        if self.settings.take_has_fixed_path() {
+            self.contents.unfollowed.end_at(position);
+        }
+        match unfollowed::role(whole, code, self.settings.has_set_path) {
+            Role::Inert => {}
+            Role::Defines(name, effect) => {
+                self.contents.unfollowed.functions.entry(name).or_default().push(effect);
+            }
+            Role::Runs(effect) => self.doubt(whole.start, whole.summary(), effect, position),
+            Role::SetsDefault => {
+                let effect = Effect { changes_path: true, ..Effect::default() };
+                self.doubt(whole.start, whole.summary(), effect, 0);
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes a statement that may change the search path of the objects from the position `first` on.
+    fn doubt(&mut self, byte: usize, summary: String, effect: Effect, first: usize) {
+        if effect.changes_path || !effect.calls.is_empty() {
+            let (at, objects) = (self.lines.place(byte), first..usize::MAX);
+            let statement = search_path::Statement { at, summary, effect, objects };
+            self.contents.unfollowed.statements.push(statement);
+        }
+    }
+
+    /// Notes which of the earlier objects some code validates, or gives a partition.
+    fn note_finished(&mut self, code: &Code) {
+        for name in code.validated() {
+            let named = self.contents.all.iter_mut().filter(|one| one.name == name);
+            named.filter(|one| !one.is_index()).for_each(|one| one.unfinished = None);
+        }
+        for name in code.attached_to() {
+            let named =
+                self.contents.all.iter_mut().filter(|one| one.name == name && one.is_index());
+            named.filter_map(|one| one.unfinished.as_mut()).for_each(|one| one.attached += 1);
+        }
     }
 
     fn is_temporary(&self, table: &TableName) -> bool {
@@ -236,7 +294,7 @@ impl<'a> Reader<'a> {
 
     /// `statement` is given with the first object that it creates.
     fn take(&mut self, object: Object, statement: Option<&str>) -> Result<(), Problem> {
-        let Object { byte, name, table, kind } = object;
+        let Object { byte, name, table, kind, is_unfinished } = object;
         let is_index = matches!(kind, Kind::Index(_));
         // The name of an index is unique in its schema, and that of a constraint in its table.
         let scope = table.parts()[..table.parts().len() - usize::from(is_index)].to_vec();
@@ -256,7 +314,9 @@ impl<'a> Reader<'a> {
             return Err((byte, format!("{problem}; split it up")));
         }
         let (at, statement) = (self.lines.place(byte), statement.map(str::to_owned));
-        let wanted = Wanted { at, name, table, kind, on_failure: OnFailure::default(), statement };
+        let (on_failure, unfinished) =
+            (OnFailure::default(), is_unfinished.then(Unfinished::default));
+        let wanted = Wanted { at, name, table, kind, on_failure, statement, unfinished };
         self.mentions.push(later::mentions(&wanted));
         self.contents.all.push(wanted);
         self.contents.settings = settings;
@@ -264,7 +324,13 @@ impl<'a> Reader<'a> {
     }
 
     /// Lists a statement for the migration tool. Refused if it `reaches` an earlier object.
-    fn leave(&mut self, byte: usize, statement: String, reaches: &[Reach]) -> Result<(), Problem> {
+    fn leave(
+        &mut self,
+        byte: usize,
+        statement: String,
+        reaches: &[Reach],
+        unchecked: Vec<String>,
+    ) -> Result<(), Problem> {
         for reach in reaches {
             let mut objects = self.contents.all.iter().zip(&self.mentions);
             if let Some((wanted, _)) = objects.find(|(one, names)| reach.includes(one, names)) {
@@ -279,9 +345,24 @@ impl<'a> Reader<'a> {
                 return Err((byte, problem));
             }
         }
-        self.contents.left.push(LeftStatement { line: self.lines.number(byte), statement });
+        self.contents.left.push(LeftStatement {
+            line: self.lines.number(byte),
+            statement,
+            unchecked,
+        });
         Ok(())
     }
+}
+
+fn statements<'a>(text: &'a str, mut rest: &'a [Placed]) -> Vec<Cursor<'a>> {
+    let mut all = Vec::new();
+    while !rest.is_empty() {
+        let (own, after) = rest.split_at(statement_length(Cursor::new(text, rest)));
+        let has_end = after.first().is_some_and(|next| next.token == Token::Mark(';'));
+        rest = &after[usize::from(has_end)..];
+        all.extend((!own.is_empty()).then(|| Cursor::new(text, own)));
+    }
+    all
 }
 
 /// How many tokens the next statement has, without its semicolon. As in `psql`, parentheses and the body
@@ -312,102 +393,4 @@ fn check_hides_nothing(statement: Cursor<'_>) -> Result<(), Problem> {
         let problem = "is inside another statement; end that one, with a semicolon";
         Err((inner.start, format!("`{}` {problem}", inner.summary())))
     })
-}
-
-/// What a `CREATE INDEX` or an action of `ALTER TABLE` is to `ensure`.
-enum Meaning {
-    Object(Object),
-    /// Only a mixed file may have it; any other gets this refusal.
-    Other(Problem),
-}
-
-/// Reads what follows `CREATE INDEX`.
-fn index(mut rest: Cursor<'_>, unique: bool) -> Result<Meaning, Problem> {
-    rest.skip("concurrently");
-    rest.skip("if not exists");
-    if rest.starts_with("on") {
-        return Ok(Meaning::Other(refuse_unnamed(rest, "CREATE INDEX name ON")));
-    }
-    let name = rest.name()?;
-    rest.require("on")?;
-    // Success needs a valid index, so the partitions get theirs in spite of `ONLY`.
-    let (table, is_only) = rest.relation()?;
-    let text = IndexText { unique, is_only, tail: rest.rest().to_owned(), keys: None };
-    Ok(Meaning::Object(Object { byte: rest.start, name, table, kind: Kind::Index(text) }))
-}
-
-/// Reads an action of `ALTER TABLE`.
-fn constraint(action: Cursor<'_>, table: &TableName, is_only: bool) -> Result<Meaning, Problem> {
-    let mut rest = action;
-    let unnamed =
-        ["add check", "add foreign key", "add constraint check", "add constraint foreign"];
-    if rest.starts_with_any(&unnamed) {
-        return Ok(Meaning::Other(refuse_unnamed(rest, "ADD CONSTRAINT name")));
-    } else if !rest.skip("add constraint") {
-        return Ok(Meaning::Other(refuse(action, true)));
-    }
-    let name = rest.name()?;
-    if let Some(words) = rest.suffixes().find(is_not_enforced) {
-        let problem = "a constraint that is NOT ENFORCED is never valid; remove these words";
-        return Ok(Meaning::Other((words.start, problem.to_owned())));
-    }
-    let rule = if rest.skip("check") {
-        let condition = rest.parenthesised()?.rest().to_owned();
-        Rule::Check(Check { condition, options: options(rest), is_only })
-    } else if rest.skip("foreign key") {
-        let columns = rest.parenthesised()?.names()?;
-        rest.require("references")?;
-        let (references, _) = rest.relation()?;
-        let has_list = rest.starts_with_mark('(');
-        let referenced_columns = if has_list { rest.parenthesised()?.names()? } else { vec![] };
-        Rule::Key(Key { columns, references, referenced_columns, options: options(rest), is_only })
-    } else if rest.starts_with("unique") {
-        let problem = "ensure adds no UNIQUE constraint; write CREATE UNIQUE INDEX instead";
-        return Ok(Meaning::Other((action.start, format!("{problem}, or {USE_MIXED}"))));
-    } else {
-        return Ok(Meaning::Other(refuse(action, true)));
-    };
-    Ok(Meaning::Object(Object {
-        byte: action.start,
-        name,
-        table: table.clone(),
-        kind: Kind::Constraint(rule),
-    }))
-}
-
-/// Inside parentheses, `enforced` is a column.
-fn is_not_enforced(words: &Cursor<'_>) -> bool {
-    words.tokens[0].depth == 0 && words.starts_with("not enforced")
-}
-
-/// The rest of a constraint, without `NOT VALID`: it is validated in any case.
-fn options(mut rest: Cursor<'_>) -> String {
-    let mut options = Vec::new();
-    while let Some((Placed { bytes, .. }, after)) = rest.tokens.split_first() {
-        if !rest.skip("not valid") {
-            options.push(&rest.text[bytes.clone()]);
-            rest.tokens = after;
-        }
-    }
-    options.join(" ")
-}
-
-/// Refuses a statement, or an action of `ALTER TABLE`.
-fn refuse(part: Cursor<'_>, is_action: bool) -> Problem {
-    let remedy = REMEDIES.iter().find(|(starts, _)| part.starts_with_any(starts));
-    // `SET` as an action changes the table.
-    let remedy = remedy.filter(|_| !is_action || part.starts_with("validate"));
-    let remedy = remedy.map(|(_, remedy)| format!("{remedy}; or, ")).unwrap_or_default();
-    let problem = format!(
-        "ensure does not run {}`{}`; from a SQL or TOML file it only builds indexes (CREATE INDEX), \
-         checks and foreign keys (ALTER TABLE .. ADD CONSTRAINT); {remedy}{USE_MIXED}",
-        if is_action { "ALTER TABLE with " } else { "" },
-        part.summary()
-    );
-    (part.start, problem)
-}
-
-fn refuse_unnamed(part: Cursor<'_>, example: &str) -> Problem {
-    let problem = "callers find an index or constraint by its name, and this one has none";
-    (part.start, format!("{problem}; write {example}"))
 }

@@ -3,6 +3,8 @@
 
 use std::ops::Range;
 
+use crate::db::quote;
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Token {
     /// A keyword, number or unquoted name, as written. Servers print keywords in upper case, and quote
@@ -74,6 +76,26 @@ pub(super) fn pieces(sql: &str) -> impl Iterator<Item = (Option<Token>, Range<us
         end += length;
         Some((token, start..end))
     })
+}
+
+/// `sql` with each name cut to at most `bytes_max`, as `PostgreSQL` reads it. Spaces keep all else in its place.
+pub(super) fn with_cut_names(sql: &str, bytes_max: usize) -> String {
+    let mut cut = String::with_capacity(sql.len());
+    for (token, bytes) in pieces(sql) {
+        let kept = |name: &str| name[..name.floor_char_boundary(bytes_max)].to_owned();
+        match token {
+            Some(Token::Word(name)) if !name.starts_with(|c: char| c.is_ascii_digit()) => {
+                cut.push_str(&kept(&name));
+            }
+            // After `U&`, escapes are longer than their characters.
+            Some(Token::Quoted(name)) if !cut.ends_with('&') => {
+                cut.push_str(&quote::ident(&kept(&name)))
+            }
+            _ => cut.push_str(&sql[bytes.clone()]),
+        }
+        cut.extend(std::iter::repeat_n(' ', bytes.end.saturating_sub(cut.len())));
+    }
+    cut
 }
 
 /// The byte at which `keyword` first occurs outside of parentheses.

@@ -25,6 +25,17 @@ pub(super) struct Wanted {
     pub on_failure: OnFailure,
     /// The statement that it comes from, in a SQL file.
     pub statement: Option<String>,
+    /// Known if a SQL file does not make it valid.
+    pub unfinished: Option<Unfinished>,
+}
+
+/// How a file leaves a `NOT VALID` constraint, or an index `ON ONLY` a table.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Unfinished {
+    /// How many partitions it attaches to the index.
+    pub attached: usize,
+    /// Whether that is enough for the caller.
+    pub is_accepted: bool,
 }
 
 pub(super) enum Kind {
@@ -49,6 +60,11 @@ impl Wanted {
             Kind::Index(text) => text.unique,
             Kind::Constraint(_) => true,
         }
+    }
+
+    /// How it may stay, if it need not become valid.
+    pub fn accepted_unfinished(&self) -> Option<Unfinished> {
+        self.unfinished.filter(|one| one.is_accepted)
     }
 
     pub fn noun(&self) -> &'static str {
@@ -121,11 +137,16 @@ impl Wanted {
 
     /// Asks the server how it understands the definition. `referenced` is the [`Self::referenced_table`].
     pub fn learn(&self, place: Place<'_>, referenced: Option<Table>) -> Result<Learnt<'_>, Fault> {
+        let unfinished = self.accepted_unfinished();
         Ok(match &self.kind {
-            Kind::Index(text) => Learnt::Index(index::learn(&self.name, text, place)?),
-            Kind::Constraint(rule) => {
-                Learnt::Constraint(Constraint::learn(&self.name, rule, place, referenced)?)
-            }
+            Kind::Index(text) => Learnt::Index(index::learn(&self.name, text, unfinished, place)?),
+            Kind::Constraint(rule) => Learnt::Constraint(Constraint::learn(
+                &self.name,
+                rule,
+                unfinished.is_some(),
+                place,
+                referenced,
+            )?),
         })
     }
 }

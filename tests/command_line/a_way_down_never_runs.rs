@@ -69,6 +69,47 @@ fn a_doubtful_file_is_refused_with_its_line_and_cause() {
 }
 
 #[test]
+fn only_an_exact_marker_begins_a_down_section() {
+    for (up, down) in [
+        ("-- Up: the counter", "-- Rollback:\n--   UPDATE p SET n = n - 1;"),
+        ("-- Up", "-- Rollback"),
+        ("-- Up", "-- Down:\n--   UPDATE p SET n = n - 1;"),
+        ("-- Do", "-- Undo"),
+        ("", "-- migrate:down is not needed"),
+        ("-- +goose Up", "-- +goose Down would be wrong"),
+    ] {
+        let error = parse(&format!("{up}\n{UP}\n{down}\nDELETE FROM p;")).unwrap_err();
+        assert!(error.starts_with("m.sql:3: ") && error.contains("may begin"), "{error}");
+    }
+    let project = Project::new(&[("a.sql", &format!("-- Up\n{UP}\n-- Rollback\nDELETE FROM p;"))]);
+    project.sql(TABLE);
+    project.0.shell("DOTFILL_COMPAT=2027-01.3 dotfill run m --db t.db").expect(0);
+    project.write("a.sql", &format!("-- Up\n{UP}\n-- migrate:down\n-- Rollback\nDELETE FROM p;"));
+    project.call("run m").expect(0);
+    assert_eq!(project.value(), 6);
+}
+
+#[test]
+fn run_lists_what_it_leaves_out() {
+    let files = [
+        ("1.sql", "-- Up\nUPDATE p SET n = n + 1;\n-- Down\nDELETE FROM p;"),
+        ("2.sql", "-- Up\nUPDATE p SET n = n * 2;\n-- Down\n\nDROP TABLE p;"),
+    ];
+    for command in ["run m/1.sql", "run m", "run m --together"] {
+        for (flag, listed) in [
+            ("", "down section, left out: DELETE FROM p"),
+            (" --json", r#""down":[{"line":4,"statement":"DELETE FROM p"}]"#),
+        ] {
+            let project = Project::new(&files);
+            project.sql(TABLE);
+            let said = project.call(&format!("{command}{flag}")).expect(0).stdout;
+            assert!(said.contains(listed), "{command}: {said}");
+            assert_eq!(said.contains("DROP TABLE p"), command != "run m/1.sql", "{said}");
+        }
+    }
+}
+
+#[test]
 fn a_doubtful_order_is_refused() {
     for [first, second] in [["20240301_b.sql", "20240105093000_a.sql"], ["B.sql", "a.sql"]] {
         let project = Project::new(&[(first, UP), (second, "UPDATE p SET n = n * 2")]);

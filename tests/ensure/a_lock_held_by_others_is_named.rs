@@ -1,5 +1,6 @@
 //! Somebody holds a lock that the build waits for: who, since when, and with which statement.
 
+use std::process::Command;
 use std::time::Duration;
 
 use crate::common::own_time::ends_within;
@@ -50,6 +51,23 @@ fn callers_that_only_wait_for_a_transaction_report_no_build() {
         assert_eq!(caller.end().expect_code(4).json["building"], false);
     }
     scene.ensure(&["--no-wait"]).expect_code(4).expect_words(&["has a lock on the table"]);
+}
+
+#[test]
+fn no_wait_exits_with_5_beside_a_caller_that_waits_for_a_transaction() {
+    let mut scene = Scene::new(UNIQUE);
+    scene.sql_file("ALTER TABLE users ADD CONSTRAINT c CHECK (id > 0)");
+    let caller = Sql::open(&scene.url);
+    caller
+        .run("SELECT pg_advisory_lock(1685025894::bigint << 32 | 'users'::regclass::oid::bigint)");
+    caller.run("/* look for open transactions */ SELECT 1");
+    scene.ensure(&["--no-wait"]).expect_code(5).expect_words(&["has the build lock"]);
+
+    caller.run("SELECT pg_advisory_unlock_all(); BEGIN; LOCK users IN SHARE MODE");
+    scene.ensure(&["--no-wait"]).expect_code(4);
+    let mut earlier = Command::new(env!("CARGO_BIN_EXE_dotfill"));
+    earlier.args(["ensure", &scene.file, "--url", &scene.url, "--no-wait"]);
+    assert_eq!(earlier.env("DOTFILL_COMPAT", "2027-01.2").output().unwrap().status.code(), Some(5));
 }
 
 #[test]

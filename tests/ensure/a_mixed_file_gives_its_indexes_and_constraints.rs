@@ -26,17 +26,53 @@ fn other_statements_are_listed_and_never_run() {
         { "line": 3, "statement": "DELETE FROM users WHERE email <> .." },
     ]);
     assert_eq!(output.json["left"], left);
+    assert_eq!(output.json["down"], json!([{ "line": 6, "statement": "DROP INDEX users_email" }]));
     assert_eq!(output.json["constraints"][0]["how"], "built");
     assert_eq!(scene.sql.cell("SELECT count(*) FROM users"), "2000");
     assert!(scene.sql.try_run("SELECT code FROM users").is_err());
     let status = dotfill(&["status", &scene.file, "--url", &scene.url, "--mixed"]).expect_code(0);
     assert!(status.stdout.contains("line 3: left to your migration tool: DELETE"));
+    assert!(status.stdout.contains("line 6: down section, left out: DROP INDEX users_email"));
 
     scene.sql_file("UPDATE users SET gone = NULL");
     assert_eq!(scene.ensure(&["--mixed"]).expect_complete().json["indexes"], json!([]));
     scene.sql_file("CREATE INDEX i ON users (gone);\nDROP INDEX i");
     scene.ensure(&["--mixed"]).expect_code(2).expect_words(&["m.sql:2: ", "could remove"]);
     assert_eq!(scene.sql.cell("SELECT to_regclass('i')"), "NULL");
+}
+
+#[test]
+fn an_index_that_is_not_checked_is_not_called_verified() {
+    let mut scene = Scene::new(UNIQUE);
+    scene.sql_file("DO $$ BEGIN CREATE INDEX IF NOT EXISTS by_day ON users (gone); END $$");
+    let said =
+        dotfill(&["ensure", &scene.file, "--url", &scene.url, "--mixed"]).expect_code(0).stdout;
+    assert!(said.contains("not checked: index by_day") && !said.contains("verified"), "{said}");
+    assert_eq!(scene.ensure(&["--mixed"]).json["left"][0]["unchecked"], json!(["index by_day"]));
+}
+
+#[test]
+fn names_are_cut_as_the_server_cuts_them() {
+    let mut scene = Scene::new(UNIQUE);
+    let (long, wide) = ("n".repeat(70), "\u{e9}".repeat(40));
+    let index = format!("CREATE INDEX IF NOT EXISTS \"{wide}\" ON t{long} (c{long});");
+    let file = format!(
+        "CREATE TABLE t{long} (c{long} int); {index}
+         ALTER TABLE t{long} ADD CONSTRAINT k{long} FOREIGN KEY (c{long}) REFERENCES users,
+           ADD CONSTRAINT small CHECK (c{long} < {});",
+        "9".repeat(70)
+    );
+    scene.sql.run(&file);
+    scene.sql_file(&file);
+    let json = scene.ensure(&["--mixed"]).expect_complete().json;
+    assert_eq!(json["indexes"][0]["index"], "\u{e9}".repeat(31));
+    for one in [&json["indexes"][0], &json["constraints"][0], &json["constraints"][1]] {
+        assert_eq!(one["how"], "found", "{json}");
+    }
+    scene.sql_file(&format!("{index}\n{}", index.replace("\" ON", "2\" ON")));
+    scene.ensure(&[]).expect_code(2).expect_words(&["m.sql:2: ", "also created"]);
+    scene.sql_file(&format!("{index}\nDROP INDEX \"{}\"", "\u{e9}".repeat(31)));
+    scene.ensure(&["--mixed"]).expect_code(2).expect_words(&["could remove"]);
 }
 
 #[test]

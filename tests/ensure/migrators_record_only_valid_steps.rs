@@ -25,14 +25,18 @@ fn block(start: &str) -> &'static str {
     bodies.find(|body| body.starts_with(start)).unwrap()
 }
 
-/// Runs eight migrators at once, and returns whether each has succeeded.
+/// Runs eight migrators of the first recipe at once, and returns whether each has succeeded.
 fn migrate(scene: &Scene, folder: &Path) -> Vec<bool> {
+    migrate_with(block("for step in"), scene, folder)
+}
+
+fn migrate_with(script: &str, scene: &Scene, folder: &Path) -> Vec<bool> {
     let program = Path::new(env!("CARGO_BIN_EXE_dotfill")).parent().unwrap();
     let path = std::env::var("PATH").unwrap();
     let path = format!("{}:{}:{path}", program.display(), binaries().display());
     let start = |_| {
         let mut command = Command::new("sh");
-        command.args(["-c", block("for step in")]).current_dir(folder).stdin(Stdio::null());
+        command.args(["-c", script]).current_dir(folder).stdin(Stdio::null());
         command.env("PATH", &path).env("DATABASE_URL", &scene.url).spawn().unwrap()
     };
     let migrators: Vec<_> = (0..8).map(start).collect();
@@ -68,6 +72,69 @@ fn the_recipe_of_the_manual_stops_eight_migrators_at_the_step_that_fails() {
     assert_eq!(migrate(&scene, folder.path()), [true; 8]);
     assert_eq!(scene.sql.run(recorded), [["0123456789", "t"]]);
     assert_eq!(shared().statements(&scene.database, "deadlock detected"), 0);
+}
+
+#[test]
+fn the_recipe_for_psql_runs_no_step_with_a_down_section() {
+    let (scene, folder) = (Scene::new(UNIQUE), tempfile::tempdir().unwrap());
+    fs::create_dir(folder.path().join("migrations")).unwrap();
+    fs::write(folder.path().join("migrate.psql"), block("-- migrate.psql")).unwrap();
+    for marker in [
+        "-- migrate:down",
+        "-- +goose Down",
+        "-- !Downs",
+        "--//@UNDO",
+        "---- create above / drop below ----",
+    ] {
+        let step = format!("SELECT 1;\n{marker}\nALTER TABLE users DROP gone;");
+        fs::write(folder.path().join("migrations/1.sql"), step).unwrap();
+        assert_eq!(migrate(&scene, folder.path()), [false; 8]);
+        assert_eq!(
+            scene.sql.cell("SELECT count(gone) + (SELECT count(*) FROM versions) FROM users"),
+            "0"
+        );
+    }
+}
+
+#[test]
+fn the_recipe_for_dbmate_starts_no_instance_without_the_index() {
+    let (scene, folder) = (Scene::new(UNIQUE), tempfile::tempdir().unwrap());
+    let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).unwrap();
+    let step = |name: &str, up: &str| {
+        let text =
+            format!("-- migrate:up transaction:false\n{up};\n-- migrate:down\nDROP TABLE users;\n");
+        write(&format!("db/migrations/{name}.sql"), &text);
+    };
+    fs::create_dir_all(folder.path().join("db/migrations")).unwrap();
+    write("dbmate.psql", block("-- dbmate.psql"));
+    write("steps.sh", block("# steps.sh"));
+    step("10_check", "ALTER TABLE users ADD CONSTRAINT late CHECK (id > 5) NOT VALID");
+    step(
+        "20_index",
+        "CREATE UNIQUE INDEX CONCURRENTLY IF NOT EXISTS users_email ON users (lower(email))",
+    );
+    step("30_name", "ALTER TABLE users ADD name text");
+    scene.sql.run("INSERT INTO users VALUES (0, 'USER7@example')");
+    let tools =
+        Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tools/migrators")).output().unwrap();
+    assert!(tools.status.success(), "{tools:?}");
+    let script = format!(
+        "PATH='{}/node_modules/.bin':$PATH PGSSLMODE=disable psql \"$DATABASE_URL\" -Xq -f dbmate.psql",
+        str::from_utf8(&tools.stdout).unwrap().trim()
+    );
+    let recorded = || {
+        scene.sql.cell("SELECT string_agg(version, ' ' ORDER BY version) FROM schema_migrations")
+    };
+
+    assert_eq!(migrate_with(&script, &scene, folder.path()), [false; 8]);
+    assert_eq!(recorded(), "10 20", "dbmate has recorded the step whose index failed");
+    scene.sql.run("DELETE FROM users WHERE id = 0");
+    assert_eq!(migrate_with(&script, &scene, folder.path()), [true; 8]);
+    assert_eq!([recorded(), scene.valid()], ["10 20 30", "t"]);
+
+    step("15_merged_late", "SELECT 1");
+    assert_eq!(migrate_with(&script, &scene, folder.path()), [false; 8]);
+    assert_eq!(recorded(), "10 20 30", "only the newest step may be unchecked");
 }
 
 #[test]

@@ -84,6 +84,9 @@ pub struct ServerFile {
     /// Take a SQL file's indexes and constraints, and list its other statements
     #[arg(long, requires = "url")]
     pub mixed: bool,
+    /// Do not finish what a SQL file leaves NOT VALID, or ON ONLY its table
+    #[arg(long, id = "as-written", requires = "url")]
+    pub as_written: bool,
 }
 
 #[derive(Args)]

@@ -141,13 +141,16 @@ impl<'a> Catalog<'a> {
             return is_begun.then_some(Found { partitions, ..wanted });
         };
         let differs = (!self.wanted.matches(row)).then(|| "another rule".to_owned());
+        // The caller that has marked it may still remove it.
+        let is_unfinished = self.wanted.is_unfinished && !row.is_valid() && !row.is_marked;
         Some(Found {
-            whole: row.is_valid(),
+            whole: is_unfinished || row.is_valid(),
+            is_unfinished,
             is_enforced: true,
             differences: differs.into_iter().collect(),
             statement: add(name, &table, &row.definition),
             drop: drop_statement(&table, &row.name),
-            witness: Some(witness(&row.oid, name)),
+            witness: Some(witness(&row.oid, name, !is_unfinished)),
             ..wanted
         })
     }
@@ -156,17 +159,25 @@ impl<'a> Catalog<'a> {
         let (Constraint { name, clause, .. }, table) = (self.wanted, self.member(0));
         match self.named(0) {
             None => {
+                let end = if self.wanted.is_unfinished { " NOT VALID" } else { "" };
                 let sql =
-                    format!("/* add the constraint */ {}", add(name, &table.quoted(), clause));
+                    format!("/* add the constraint */ {}{end}", add(name, &table.quoted(), clause));
                 Some(Step::new(StepKind::Validate, &table.oid, sql))
             }
-            Some(row) => (!row.is_valid()).then(|| self.validate(0, name, false)),
+            Some(row) if row.is_valid() || self.wanted.is_unfinished => None,
+            Some(_) => Some(self.validate(0, name, false)),
         }
     }
 
     pub fn build(&self) -> Vec<Step> {
         match self.named(0) {
             Some(row) if row.is_valid() || !self.wanted.matches(row) => Vec::new(),
+            Some(row) if self.wanted.is_unfinished => {
+                let statements = vec![comment(self.member(0), &row.name, "NULL")];
+                let brief = self.brief("keep the constraint", 0, statements, Blocks::Vacuum);
+                Vec::from_iter(row.is_marked.then(|| brief.into_step(&self.member(0).oid)))
+            }
+            None if self.wanted.is_unfinished => vec![self.add_unchecked(0, self.wanted.name)],
             Some(row) => {
                 // The table's own validation skips the partitions that are done.
                 let is_leaf = |n: &usize| {
@@ -248,7 +259,9 @@ impl<'a> Catalog<'a> {
     fn add_unchecked(&self, n: usize, name: &str) -> Step {
         let table = self.member(n);
         let add = add(name, &table.quoted(), &format!("{} NOT VALID", self.wanted.clause));
-        let statements = vec![add, comment(table, name, &quote::text(MARK))];
+        let mut statements = vec![add];
+        statements
+            .extend((!self.wanted.is_unfinished).then(|| comment(table, name, &quote::text(MARK))));
         let blocks = if self.referenced.is_some() { Blocks::Writers } else { Blocks::Everyone };
         self.brief("add the constraint", n, statements, blocks).into_step(&table.oid)
     }
@@ -300,10 +313,12 @@ impl<'a> Catalog<'a> {
     }
 }
 
-/// The SQL condition that the constraint with this OID is valid, and has this name.
-pub(super) fn witness(oid: &str, name: &str) -> String {
+/// The SQL condition that the constraint with this OID has this name, and stays valid if it `is_valid`.
+pub(super) fn witness(oid: &str, name: &str, is_valid: bool) -> String {
     let name = literal(name);
-    format!("(SELECT convalidated FROM pg_constraint WHERE oid = {oid} AND conname = {name})")
+    format!(
+        "(SELECT convalidated >= {is_valid} FROM pg_constraint WHERE oid = {oid} AND conname = {name})"
+    )
 }
 
 fn comment(table: &Member, name: &str, value: &str) -> String {

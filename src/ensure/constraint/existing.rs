@@ -57,7 +57,7 @@ pub(in crate::ensure) fn matching<'c, 'a>(
         if is_same {
             let name = &one.wanted.name;
             let statement = add(name, &one.table.quoted(), printed);
-            let witness = Some(catalog::witness(&row.oid, name));
+            let witness = Some(catalog::witness(&row.oid, name, true));
             matching.push((one, Found { whole: true, statement, witness, ..Found::default() }));
         }
     }

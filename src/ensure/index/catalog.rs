@@ -120,10 +120,10 @@ impl Index {
     }
 }
 
-/// The SQL condition that the index with this OID is valid, and has the quoted name `path`.
-pub(super) fn witness(oid: &str, path: &str) -> String {
+/// The SQL condition that the index with this OID has the quoted name `path`, and stays valid if it `is_valid`.
+pub(super) fn witness(oid: &str, path: &str, is_valid: bool) -> String {
     format!(
-        "(SELECT indisvalid FROM pg_index WHERE indexrelid = {oid} AND indexrelid = to_regclass({}))",
+        "(SELECT indisvalid >= {is_valid} FROM pg_index WHERE indexrelid = {oid} AND indexrelid = to_regclass({}))",
         literal(path)
     )
 }

@@ -63,7 +63,7 @@ pub(in crate::ensure) fn matching<'c, 'a>(
             && expression::are_same(session, &one.table, &pairs)?
         {
             let path = [&one.table.schema, &one.wanted.name].map(|part| quote::ident(part));
-            let witness = Some(catalog::witness(&row.oid, &path.join(".")));
+            let witness = Some(catalog::witness(&row.oid, &path.join("."), true));
             let statement = index.statement;
             matching.push((one, Found { whole: true, statement, witness, ..Found::default() }));
         }

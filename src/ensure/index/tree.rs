@@ -135,6 +135,19 @@ impl<'a> Tree<'a> {
         self.chosen[n].is_some_and(|index| self.is_complete(n, index))
     }
 
+    /// Whether a partition at any level below has no part of `index`.
+    fn lacks_part(&self, n: usize, index: &Index) -> bool {
+        self.children(n)
+            .any(|c| self.attached(c, index).is_none_or(|part| self.lacks_part(c, part)))
+    }
+
+    /// Whether the table's index may wait for further partitions, and has those that the file attaches.
+    fn stays_unfinished(&self, index: &Index) -> bool {
+        let attached = self.children(0).filter_map(|c| self.attached(c, index)).count();
+        self.definition.unfinished.is_some_and(|file| attached >= file.attached)
+            && self.lacks_part(0, index)
+    }
+
     fn has_foreign_child(&self, n: usize) -> bool {
         self.children(n).count() < self.member(n).children.len()
     }
@@ -182,8 +195,12 @@ impl<'a> Tree<'a> {
 
     /// The next steps of a build. Refused if it could not end without blocking writers.
     pub fn build(&self, taken: &mut Taken) -> Result<Vec<Step>, Fault> {
-        if self.is_done(0) || self.indexes[0].iter().any(|one| !self.definition.is_same(one)) {
+        let is_final = |one: &Index| !self.definition.is_same(one) || self.stays_unfinished(one);
+        let is_only = self.definition.unfinished.is_some_and(|file| file.attached == 0);
+        if self.is_done(0) || self.indexes[0].iter().any(is_final) {
             return Ok(Vec::new());
+        } else if is_only && self.member(0).is_partitioned() && self.indexes[0].is_empty() {
+            return Ok(vec![self.create_without_parts()]);
         }
         let mut steps = self.tidy();
         if !steps.is_empty() {
@@ -317,6 +334,15 @@ impl<'a> Tree<'a> {
         Brief { doing, statements, claims, is_unchanged, ..Brief::default() }.into_step(&member.oid)
     }
 
+    fn create_without_parts(&self) -> Step {
+        let table = self.member(0);
+        let only = format!("ONLY {}", table.quoted());
+        let statements = vec![self.create_sql("", self.definition.name, &only)];
+        let claims = vec![Claim(table.oid.clone(), Blocks::Writers)];
+        let doing = "create the index of the partitioned table";
+        Brief { doing, statements, claims, ..Brief::default() }.into_step(&table.oid)
+    }
+
     /// Attaches what the existing index of a partitioned table lacks.
     fn complete(&self, n: usize, index: &Index) -> Vec<Step> {
         let parts = self.children(n).filter_map(|child| Some((child, self.chosen[child]?)));
@@ -379,8 +405,10 @@ impl<'a> Tree<'a> {
             return free.any(|index| definition.is_same(index)).then_some(begun);
         };
         let is_same = definition.is_same(index);
+        let is_unfinished = self.stays_unfinished(index);
         Some(Found {
-            whole: self.is_complete(0, index),
+            whole: is_unfinished || self.is_complete(0, index),
+            is_unfinished,
             differences: if is_same {
                 vec![]
             } else {
@@ -388,7 +416,7 @@ impl<'a> Tree<'a> {
             },
             statement: index.statement.clone(),
             drop: self.drop_statement(index, dialect),
-            witness: Some(catalog::witness(&index.oid, &self.path(0, index))),
+            witness: Some(catalog::witness(&index.oid, &self.path(0, index), !is_unfinished)),
             ..begun
         })
     }

@@ -152,7 +152,14 @@ impl Job<'_> {
         let (mut details, old) = (json!(self.seen.verdict), self.old.clone().unwrap_or_default());
         let earlier = details["round"] == *old;
         let note = if earlier { " (found by an earlier call; nothing was tried now)" } else { "" };
-        let text = format!("{}{note}", details["verdict"].as_str().unwrap_or_default());
+        let is_overruled = self.wanted.unfinished.is_some_and(|one| !one.is_accepted)
+            && (self.server.is_partitioned() || !self.wanted.is_index());
+        let hint = if is_overruled {
+            "; or pass --as-written, since the file leaves it unfinished"
+        } else {
+            ""
+        };
+        let text = format!("{}{note}{hint}", details["verdict"].as_str().unwrap_or_default());
         details["earlier"] = json!(earlier);
         if let Some(details) = details.as_object_mut() {
             details.retain(|key, _| key != "meaning" && key != "keeps_partitions");

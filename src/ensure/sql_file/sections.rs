@@ -1,4 +1,4 @@
-//! Leaves the down sections out of a SQL file, by the rule that `run` has.
+//! Separates the down sections from the rest of a SQL file, by the rule that `run` has.
 //!
 //! That rule reads `SQLite`'s tokens, to which `a::text` is an error and `$$` no quote. So it gets an *outline* of
 //! the file: the same bytes and lines, with the comments, and with letters in place of what it would misread.
@@ -7,17 +7,23 @@ use crate::ensure::cursor::Problem;
 use crate::ensure::tokens::{Token, pieces};
 use crate::migration::tools::down;
 
-/// `text` with spaces in place of all down sections. Fails at a comment that may or may not begin one.
-pub(super) fn without_down(text: &str) -> Result<String, Problem> {
-    let outline = outline(text);
-    let up = down::without_headed_down(&outline).map_err(|error| (error.offset, error.problem))?;
-    Ok(keep_lines(text, &outline, &down::without_marked_down(&up)))
+/// The two parts of a file. Each has spaces in place of the other.
+pub(super) struct Sections {
+    pub up: String,
+    pub down: String,
 }
 
-/// `text` with spaces in place of the down sections that a tool's exact marker begins.
-pub(super) fn without_marked_down(text: &str) -> String {
+/// Fails at a comment that may or may not begin a down section.
+pub(super) fn by_markers_and_headings(text: &str) -> Result<Sections, Problem> {
     let outline = outline(text);
-    keep_lines(text, &outline, &down::without_marked_down(&outline))
+    let up = down::without_headed_down(&outline).map_err(|error| (error.offset, error.problem))?;
+    Ok(divide(text, &outline, &down::without_marked_down(&up)))
+}
+
+/// Knows only the markers of dbmate, goose and sql-migrate.
+pub(super) fn by_markers(text: &str) -> Sections {
+    let outline = outline(text);
+    divide(text, &outline, &down::without_marked_down(&outline))
 }
 
 fn outline(text: &str) -> String {
@@ -47,18 +53,17 @@ fn fill(text: &str, filler: char) -> impl Iterator<Item = char> {
     text.bytes().map(move |byte| if byte == b'\n' { '\n' } else { filler })
 }
 
-/// `text` with the lines blanked in which `up` differs from its `outline`. A marker ends a statement.
-fn keep_lines(text: &str, outline: &str, up: &str) -> String {
-    let mut kept = String::with_capacity(text.len());
+/// The lines of `text` in which `up` differs from its `outline` are down. A marker ends a statement.
+fn divide(text: &str, outline: &str, up: &str) -> Sections {
+    let mut sections = Sections { up: String::new(), down: String::new() };
     for (line, up) in outline.split_inclusive('\n').zip(up.split_inclusive('\n')) {
-        let own = &text[kept.len()..kept.len() + line.len()];
-        if line == up {
-            kept.push_str(own);
-        } else {
-            let is_marker = up.starts_with(';');
-            kept.extend(is_marker.then_some(';'));
-            kept.extend(fill(own, ' ').skip(usize::from(is_marker)));
-        }
+        let own = &text[sections.up.len()..][..line.len()];
+        let is_marker = line != up && up.starts_with(';');
+        let end = is_marker.then_some(';');
+        let blank: String =
+            end.into_iter().chain(fill(own, ' ').skip(usize::from(is_marker))).collect();
+        sections.up.push_str(if line == up { own } else { &blank });
+        sections.down.push_str(if line == up || is_marker { &blank } else { own });
     }
-    kept
+    sections
 }

@@ -27,6 +27,10 @@ pub(super) struct Settings {
     lasting: BTreeMap<&'static str, String>,
     /// Those of `SET LOCAL`, which end with the transaction.
     local: BTreeMap<&'static str, String>,
+    /// Whether any statement has set the search path or the role.
+    pub has_set_path: bool,
+    /// Whether the last statement has given the session a search path that depends on nothing before it.
+    has_fixed_path: bool,
 }
 
 impl Settings {
@@ -34,6 +38,14 @@ impl Settings {
     pub fn in_force(&self) -> Vec<String> {
         let all: BTreeMap<_, _> = self.lasting.iter().chain(&self.local).collect();
         all.into_values().rev().cloned().collect()
+    }
+
+    pub fn take_has_fixed_path(&mut self) -> bool {
+        std::mem::take(&mut self.has_fixed_path)
+    }
+
+    pub fn has_local_path(&self) -> bool {
+        self.local.contains_key("search_path")
     }
 
     pub fn follow(&mut self, mut statement: Cursor<'_>) -> Result<(), Problem> {
@@ -106,6 +118,9 @@ impl Settings {
             );
             return Err((value.start, problem));
         } else if name != "client_encoding" {
+            let is_relative = sql.contains("$user") || value.contains("from current");
+            self.has_fixed_path |= name == "search_path" && !is_local && !is_relative;
+            self.has_set_path |= matches!(name, "search_path" | "role" | "session_authorization");
             self.local.remove(name);
             (if is_local { &mut self.local } else { &mut self.lasting }).insert(name, sql);
         }

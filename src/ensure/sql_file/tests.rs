@@ -82,6 +82,9 @@ fn down_sections_are_left_out_whatever_the_line_ends_are() {
             let text = text.replace('\n', line_end);
             let file = read(Path::new("m.sql"), &text, true).expect(&text);
             assert!(file.left.is_empty() && file.all.len() == 1, "{text:?}");
+            let down: Vec<_> =
+                file.down.iter().map(|one| (one.line, one.statement.as_str())).collect();
+            assert_eq!(down[..2], [(6, "DROP INDEX i"), (6, "CREATE INDEX old ON t (a)")]);
             assert_eq!(file.all[0].statement, Some(up.replace('\n', line_end)));
             assert_eq!(names(&text, false), "i");
         }
@@ -94,6 +97,48 @@ fn an_unclear_heading_is_refused_unless_only_objects_follow() {
     assert_eq!(names(text, false), "i j");
     assert!(names(text, true).starts_with("m.sql:2: the comment"));
     assert!(names(&format!("{text} DROP INDEX i"), false).starts_with("m.sql:2: the comment"));
+    for up in ["-- Up: the search", "-- Up", "-- Do"] {
+        for advice in ["-- Rollback:", "-- Rollback", "-- Down:", "-- Undo"] {
+            let text = format!(
+                "{up}\nCREATE INDEX i ON t (a);\n{advice}\n--  DROP INDEX i;\nCREATE INDEX j ON t (b)"
+            );
+            assert_eq!(names(&text, false), "i j");
+            assert!(names(&text, true).starts_with("m.sql:3: the comment"), "{text}");
+        }
+    }
+    let prose = "CREATE INDEX i ON t (a);\n-- migrate:down is not needed\nCREATE INDEX j ON t (b);";
+    assert!(names(prose, false).starts_with("m.sql:2: the comment"));
+}
+
+#[test]
+fn a_statement_that_is_left_names_what_it_may_create() {
+    let by_code = "any index or constraint that its code creates";
+    for (statement, unchecked) in [
+        ("CREATE UNIQUE INDEX CONCURRENTLY ON t (a)", "unnamed index"),
+        ("ALTER TABLE t ADD CONSTRAINT \"K\" UNIQUE (a)", "constraint K"),
+        ("ALTER TABLE t ADD PRIMARY KEY (a)", "unnamed constraint"),
+        ("DO $$ BEGIN CREATE INDEX IF NOT EXISTS i ON t (a); END $$", "index i"),
+        ("DO 'BEGIN EXECUTE format(''CREATE INDEX %I ON t (a)'', 1); END'", "unnamed index"),
+        ("DO $$ BEGIN ALTER TABLE t ADD CONSTRAINT c CHECK (a); END $$", "constraint c"),
+        ("DO $$ BEGIN PERFORM index_all(); END $$", by_code),
+        ("CALL index_all()", by_code),
+        ("DO $$ BEGIN /* CREATE INDEX i ON t (a) */ CREATE TYPE e AS ENUM (); END $$", ""),
+        ("INSERT INTO notes VALUES ('CREATE INDEX i ON t (a)')", ""),
+        ("ALTER TABLE t ADD c int", ""),
+    ] {
+        let file = read(Path::new("m.sql"), statement, true).expect(statement);
+        assert_eq!(file.left[0].unchecked.concat(), unchecked, "{statement}");
+    }
+}
+
+#[test]
+fn code_may_end_anywhere() {
+    let code =
+        "DO $a$ EXECUTE E'\\'\u{e9}' || $$$$ || $\u{e9}$ '' $\u{e9}$; set_config('role', x) $a$";
+    assert!(Code::new(code).may_change_path());
+    for (end, _) in code.char_indices() {
+        assert!(Code::new(&code[..end]).calls().len() <= 1);
+    }
 }
 
 #[test]

@@ -245,6 +245,7 @@ impl Script {
         Self {
             statements: Vec::new(),
             unclosed_comment: None,
+            down: Vec::new(),
             is_derived: false,
             owns_indexes: false,
             repeats: false,

@@ -27,7 +27,7 @@ use self::temporary::Temporaries;
 pub use self::temporary::Temporary;
 pub use self::transactions::RolledBack;
 use self::transactions::{Control, Transactions};
-use super::tools::down;
+use super::tools::down::{self, DownStatement};
 use super::{Budget, FILE_BYTES_MAX, Migration, MigrationError, MigrationId, place};
 use crate::text::edit::shorten_to_line;
 pub use crate::text::parsed::ParsedSql;
@@ -47,6 +47,9 @@ pub struct Script {
     /// The line of a block comment that only the end of the file closes.
     #[doc(hidden, alias = "internal")]
     pub unclosed_comment: Option<usize>,
+    /// What it leaves out. The stored text of a file lacks a down section that follows a heading.
+    #[doc(hidden, alias = "internal")]
+    pub down: Vec<DownStatement>,
     /// Whether it says that it must run as with `--derive`.
     #[doc(hidden, alias = "internal")]
     pub(crate) is_derived: bool,
@@ -135,7 +138,8 @@ fn single_file(text: &str, path: &Path) -> Result<Migration, MigrationError> {
     check_is_up(path).map_err(|problem| refused(None, problem))?;
     let id = id(path).map_err(|problem| refused(None, problem))?;
     // A stored text keeps the meaning that it had when it ran.
-    let text = if is_stored { Ok(text) } else { saved::clean(&text) };
+    let given = if is_stored { text } else { saved::with_plain_ends(&text) };
+    let text = if is_stored { Ok(given.clone()) } else { saved::clean(&given) };
     let text = text.map_err(|(line, problem)| refused(Some(line), problem))?;
     let whole = down::without_marked_down(&text);
     let up = saved::before_unclosed_comment(&whole)
@@ -172,6 +176,7 @@ fn single_file(text: &str, path: &Path) -> Result<Migration, MigrationError> {
         script: Some(Script {
             statements,
             unclosed_comment,
+            down: list_down(&down::left_out(&given, &whole)),
             is_derived,
             owns_indexes,
             repeats,
@@ -185,10 +190,33 @@ pub(super) fn way_down(text: &str, path: &Path) -> Result<Migration, MigrationEr
     // The name of a down file gives no id.
     let neutral = "back.sql";
     let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
-    let read = migration(&format!("{MARKER}{}", down::only_down(&text)), Path::new(neutral));
+    let own = down::only_down(&text).map_err(|error| MigrationError {
+        at: place(path, Some(text[..error.offset].matches('\n').count() + 1)),
+        problem: error.problem,
+    })?;
+    let read = migration(&format!("{MARKER}{own}"), Path::new(neutral));
     let named = |at: String| at.replacen(neutral, &place(path, None), 1);
     read.map(|file| Migration { path: path.to_owned(), ..file })
         .map_err(|error| MigrationError { at: named(error.at), ..error })
+}
+
+/// The statements of the down sections `sql`. If they are malformed, they count as one.
+fn list_down(sql: &str) -> Vec<DownStatement> {
+    let places = match Tokens::new(sql) {
+        Ok(tokens) => split(&tokens).iter().map(|span| tokens.bytes(span)).collect(),
+        Err(_) => {
+            let rest = sql.trim_start_matches(|c: char| c == ';' || c.is_whitespace());
+            Vec::from_iter(Some(sql.len() - rest.len()..sql.len()))
+        }
+    };
+    let (mut line, mut counted) = (1, 0);
+    let listed = |place: std::ops::Range<usize>| {
+        line += sql[counted..place.start].matches('\n').count();
+        counted = place.start;
+        let statement = shorten_to_line(&sql[place], 60).replace(char::is_control, " ");
+        DownStatement { line, statement }
+    };
+    places.into_iter().map(listed).collect()
 }
 
 /// The statements of `sql` that do something; or a line and its problem.

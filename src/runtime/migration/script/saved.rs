@@ -11,16 +11,19 @@ const UNPRINTABLE: &str = "CANNOT BE WRITTEN AS SQL";
 /// The comment at which Drizzle cuts a file into statements.
 const BREAKPOINT: &str = "--> statement-breakpoint";
 
-/// The text that dotfill runs and stores: with LF, and without what follows a heading such as `-- Down`. A problem comes
-/// with its line.
-pub(super) fn clean(text: &str) -> Result<String, (usize, String)> {
+/// The text with LF as its line end, and with a semicolon for each breakpoint.
+pub(super) fn with_plain_ends(text: &str) -> String {
     let has_only_cr = !text.trim_end().contains('\n');
     let text = if has_only_cr { text.replace('\r', "\n") } else { text.to_owned() };
+    with_breakpoints_as_ends(&text)
+}
+
+/// The text that dotfill runs and stores: without what follows a heading such as `-- Down`. A problem comes with its line.
+pub(super) fn clean(text: &str) -> Result<String, (usize, String)> {
     let in_line = |text: &str, Malformed { offset, problem }| {
         (text[..offset].matches('\n').count() + 1, problem)
     };
-    let text = with_breakpoints_as_ends(&text);
-    let text = down::without_headed_down(&text).map_err(|error| in_line(&text, error))?;
+    let text = down::without_headed_down(text).map_err(|error| in_line(text, error))?;
     let up = down::without_marked_down(&text);
     let checked = before_unclosed_comment(&up).and_then(check);
     checked.map_err(|error| in_line(&up, error))?;

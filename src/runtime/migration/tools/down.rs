@@ -1,8 +1,14 @@
 //! What is a way down, which only `rollback` uses: a file by its name, or a part of a file by the comment above it.
 //! Letter case never counts.
+//!
+//! Only a tool's exact marker begins a down section. A comment that merely resembles one refuses the file, because a
+//! wrong guess would skip statements, or run the down section. `run` and `ensure` both ask here.
 
 use std::path::{Path, PathBuf};
 
+use serde::Serialize;
+
+use crate::compat::Release;
 use crate::text::input::{self, file_name, has_extension};
 use crate::text::lexer::{self, Malformed};
 use crate::text::tokens::Tokens;
@@ -11,6 +17,8 @@ use crate::text::tokens::Tokens;
 const DOWN: [&str; 6] = ["down", "downs", "downgrade", "undo", "rollback", "revert"];
 /// The same for a way up.
 const UP: [&str; 4] = ["up", "ups", "upgrade", "do"];
+/// The headings that are markers as a pair, as for node-sqlite, node-pg-migrate, Play and Aerich.
+const PAIRS: [(&str, &str); 3] = [("up", "down"), ("ups", "downs"), ("upgrade", "downgrade")];
 
 /// Whether a SQL file is the way down of another one. A tool's marker of a way up outweighs its name,
 /// if that tool could run it.
@@ -81,15 +89,32 @@ fn words(text: &str) -> Vec<&str> {
     text.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty()).collect()
 }
 
-/// What a line says about the lines after it.
+/// What a marker of dbmate, goose or sql-migrate says about the lines after it.
 #[derive(Clone, Copy, PartialEq)]
 enum Mark {
     Up,
     Down,
     /// It only ends a statement.
     End,
-    /// It may or may not begin a way down.
+}
+
+/// Any other comment that speaks of up or down. It has its word, unless that is followed by prose.
+#[derive(Clone, Copy, PartialEq)]
+enum Heading {
+    Up(Option<&'static str>),
+    Down(&'static str),
+    /// The marker of a tool that marks only the down section.
+    OnlyDown,
+    /// It may or may not begin a down section.
     Unclear,
+}
+
+/// A statement of a down section, which a command has left out.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct DownStatement {
+    pub line: usize,
+    /// Its beginning.
+    pub statement: String,
 }
 
 /// The text with the lines blanked that dbmate, goose and sql-migrate run only on the way down.
@@ -110,13 +135,20 @@ pub fn without_marked_down(text: &str) -> String {
 }
 
 /// The text with all lines blanked but those of its way down. A text without a way up is a way down as a whole.
-pub(crate) fn only_down(text: &str) -> String {
-    let is_marked = text.lines().any(|line| matches!(marker(line), Some(Mark::Up | Mark::Down)));
+/// Fails if it has a heading of a way up, and it is unclear where that ends.
+pub(crate) fn only_down(text: &str) -> Result<String, Malformed> {
+    let is_up = |line: &str| matches!(heading(line, false, || false), Some(Heading::Up(_)));
     let up = match without_headed_down(text) {
-        _ if is_marked => without_marked_down(text),
+        _ if is_marked(text) => without_marked_down(text),
         Ok(up) if up != text && has_statement(&up) => up,
-        _ => return text.to_owned(),
+        Err(error) if text[..error.offset].lines().any(is_up) => return Err(error),
+        _ => return Ok(text.to_owned()),
     };
+    Ok(left_out(text, &up))
+}
+
+/// The text with all lines blanked but those that its part `up` has blanked.
+pub(crate) fn left_out(text: &str, up: &str) -> String {
     let lines = text.split_inclusive('\n').zip(up.split_inclusive('\n'));
     lines
         .map(|(line, up)| match up {
@@ -125,6 +157,10 @@ pub(crate) fn only_down(text: &str) -> String {
             _ => "\n",
         })
         .collect()
+}
+
+fn is_marked(text: &str) -> bool {
+    text.lines().any(|line| matches!(marker(line), Some(Mark::Up | Mark::Down)))
 }
 
 fn marker(line: &str) -> Option<Mark> {
@@ -137,22 +173,48 @@ fn marker(line: &str) -> Option<Mark> {
     }
 }
 
-/// The text with the lines blanked that follow a plain heading such as `-- Down`, in a file that has no tool's markers.
-/// Fails where such a comment may also be prose: to guess wrong would skip statements, or run the way down.
+/// Whether a marker continues with more than its tool's options, as a sentence about that marker does.
+fn has_prose(marker: &str) -> bool {
+    let marker = marker.trim_start().trim_start_matches('-').to_ascii_lowercase();
+    let own = if marker.trim_start().starts_with('+') { 2 } else { 1 };
+    let is_option = |word: &str| word.starts_with("transaction:") || word == "notransaction";
+    !marker.split_whitespace().skip(own).all(is_option)
+}
+
+/// The text with the lines blanked that follow `-- Down` after `-- Up`, or the like, in a file that has no marker of
+/// dbmate, goose or sql-migrate. Fails at a comment that may or may not begin or end a down section.
 pub fn without_headed_down(text: &str) -> Result<String, Malformed> {
-    if text.lines().any(|line| matches!(marker(line), Some(Mark::Up | Mark::Down))) {
+    if is_marked(text) {
         return check_is_closed(text).map(|()| text.to_owned());
     }
+    // Up to that release, any heading of a way up made any heading of a way down a marker.
+    let is_lenient = Release::Eleventh.is_selected();
     let mut up = String::with_capacity(text.len());
-    let (mut has_up, mut is_down, mut checked, mut offset) = (false, false, 0, 0);
+    let (mut up_words, mut is_down, mut checked, mut offset) = (Vec::new(), false, 0, 0);
     for line in text.split_inclusive('\n') {
-        let mark = heading(line, has_up, || has_statement(&up))
+        let rest = &text[offset + line.len()..];
+        let mark = heading(line, !up_words.is_empty(), || has_statement(&up))
             .filter(|_| is_between_statements(&up[checked..]));
+        let is_marker = |word: &str| {
+            let is_pair =
+                PAIRS.iter().any(|(up, down)| *down == word && up_words.contains(&Some(*up)));
+            let is_likely = is_pair || !up_words.is_empty() && (is_lenient || word == "down");
+            // With a colon it may introduce advice, which is a comment.
+            is_pair && !line.contains(':') || is_likely && !begins_with_comment(rest)
+        };
         match mark {
-            Some(Mark::Up) => (has_up, is_down) = (true, false),
-            Some(Mark::Down) => is_down = true,
-            Some(Mark::Unclear) if !is_down && has_statement(&text[offset + line.len()..]) => {
-                return Err(unclear(line, offset, "put the line `-- migrate:down` above it"));
+            Some(Heading::Up(word)) if !is_down => up_words.push(word),
+            Some(Heading::Up(word)) if is_lenient || word.is_some() && up_words.contains(&word) => {
+                is_down = false;
+            }
+            Some(Heading::Up(_)) if has_statement(rest) => {
+                return Err(unclear("end", line, offset, "move what follows to the file's top"));
+            }
+            Some(Heading::OnlyDown) => is_down = true,
+            Some(Heading::Down(word)) if is_marker(word) => is_down = true,
+            Some(Heading::Down(_) | Heading::Unclear) if !is_down && has_statement(rest) => {
+                let remedy = "put the line `-- migrate:down` above it";
+                return Err(unclear("begin", line, offset, remedy));
             }
             _ => {}
         }
@@ -163,9 +225,15 @@ pub fn without_headed_down(text: &str) -> Result<String, Malformed> {
     Ok(up)
 }
 
-fn unclear(line: &str, offset: usize, remedy: &str) -> Malformed {
+/// Whether the first line with a word is a comment.
+fn begins_with_comment(text: &str) -> bool {
+    let first = text.lines().find(|line| line.contains(char::is_alphanumeric));
+    first.map(str::trim_start).is_some_and(|line| line.starts_with("--") || line.starts_with("/*"))
+}
+
+fn unclear(verb: &str, line: &str, offset: usize, remedy: &str) -> Malformed {
     let problem = format!(
-        "the comment {:?} may begin a down migration, which dotfill never runs; if it does, {remedy}, and \
+        "the comment {:?} may {verb} a down migration, which dotfill never runs; if it does, {remedy}, and \
          if not, reword it",
         line.trim().chars().take(60).collect::<String>()
     );
@@ -180,8 +248,17 @@ fn check_is_closed(text: &str) -> Result<(), Malformed> {
     for line in text.split_inclusive('\n') {
         let end = offset + line.len();
         match marker(line).filter(|_| is_down || Tokens::new(&text[checked..offset]).is_ok()) {
-            Some(Mark::Up) if open.is_some() => return Err(unclear(line, offset, REMEDY)),
+            Some(Mark::Up) if open.is_some() => return Err(unclear("begin", line, offset, REMEDY)),
             Some(Mark::Up) => (open, checked, is_down) = (Some(end), end, false),
+            // After their own marker of the way up, dbmate and sql-migrate ignore further words.
+            Some(Mark::Down)
+                if !is_down
+                    && has_prose(line)
+                    && (open.is_none() || line.contains("+goose"))
+                    && has_statement(&text[end..]) =>
+            {
+                return Err(unclear("begin", line, offset, REMEDY));
+            }
             Some(Mark::Down) => (open, is_down) = (None, true),
             _ => {}
         }
@@ -196,10 +273,10 @@ fn check_is_closed(text: &str) -> Result<(), Malformed> {
         for line in up[end..token.start].split_inclusive('\n').filter(|_| is_between) {
             let comment = line.to_ascii_lowercase();
             let is_heading = end > 0
-                && (matches!(heading(line, true, || true), Some(Mark::Down | Mark::Unclear))
+                && (!matches!(heading(line, true, || true), None | Some(Heading::Up(_)))
                     || matches!(words(&comment)[..], [word] if is_like(word, "down")));
             if is_heading || resembles_down_marker(&comment) {
-                return Err(unclear(line, offset, REMEDY));
+                return Err(unclear("begin", line, offset, REMEDY));
             }
             offset += line.len();
         }
@@ -243,29 +320,29 @@ pub(super) fn marker_problem(text: &str, up: &str) -> Option<String> {
     }
 }
 
-fn heading(line: &str, has_up: bool, follows_statement: impl Fn() -> bool) -> Option<Mark> {
+fn heading(line: &str, has_up: bool, follows_statement: impl Fn() -> bool) -> Option<Heading> {
     let line = line.trim();
     let is_comment = line.starts_with("--") || line.starts_with("/*") && line.ends_with("*/");
     let comment = is_comment.then(|| line.to_ascii_lowercase())?;
     let mut words = words(&comment);
-    // MyBatis and tern mark only the way down.
-    if comment.contains("@undo") && words == ["undo"]
+    // These are the markers of MyBatis and tern.
+    if comment.ends_with("@undo") && words == ["undo"]
         || words == ["create", "above", "drop", "below"]
     {
-        return Some(Mark::Down);
+        return Some(Heading::OnlyDown);
     }
     words.retain(|word| !["migrate", "migration", "script", "sql", "section"].contains(word));
+    let among = |known: &[&'static str]| known.iter().copied().find(|word| words == [*word]);
+    // At the top of a file, `-- Rollback:` introduces advice.
+    let is_heading = |word: &&str| word.starts_with("down") || follows_statement();
     match words[..] {
-        [word] if UP.contains(&word) => Some(Mark::Up),
-        // At the top of a file, `-- Rollback:` introduces advice.
-        [word] if DOWN.contains(&word) && (word.starts_with("down") || follows_statement()) => {
-            Some(if has_up { Mark::Down } else { Mark::Unclear })
-        }
-        ["down", ..] if has_up => Some(Mark::Unclear),
+        _ if let Some(word) = among(&UP) => Some(Heading::Up(Some(word))),
+        _ if let Some(word) = among(&DOWN).filter(is_heading) => Some(Heading::Down(word)),
+        ["down", ..] if has_up => Some(Heading::Unclear),
         [word @ ("up" | "down"), ..] if comment.contains(&format!("{word}:")) => {
-            Some(if word == "up" { Mark::Up } else { Mark::Unclear })
+            Some(if word == "up" { Heading::Up(None) } else { Heading::Unclear })
         }
-        _ => resembles_down_marker(&comment).then_some(Mark::Unclear),
+        _ => resembles_down_marker(&comment).then_some(Heading::Unclear),
     }
 }
 

@@ -166,8 +166,7 @@ fn is_other_toml(path: &Path) -> bool {
 /// The file that has the way down of a migration: its own if it marks one, else the one that its tool keeps beside it.
 pub fn way_down(path: &Path) -> Option<PathBuf> {
     let whole = text(path);
-    let own = down::only_down(&whole);
-    if own != whole && down::has_statement(&own) {
+    if down::only_down(&whole).is_ok_and(|own| own != whole && down::has_statement(&own)) {
         return Some(path.to_owned());
     }
     let name = file_name(path).to_lowercase();
