@@ -7,6 +7,10 @@ use crate::ensure::tokens::{Token, pieces};
 /// Deeper literals are only cut into words.
 const DEPTH_MAX: usize = 8;
 
+/// What may follow a `SET` that changes the search path without naming it. The marks begin a computed name.
+const OTHER_WAYS: [&str; 6] =
+    ["schema", "role", "authorization", "session_authorization", "|", "%"];
+
 /// The names and marks of some code. A `'` precedes the words of each literal.
 pub(in crate::ensure) struct Code {
     words: Vec<String>,
@@ -69,11 +73,9 @@ impl Code {
                 ["set_config", "(", "'", name, "," | ".", ..] => {
                     ["role", "session_authorization"].contains(name)
                 }
-                ["set_config", ..] | ["discard", "all", ..] => true,
                 ["set" | "reset", ..] if own.is_some_and(|own| own < n) => false,
-                ["set" | "reset", "|" | "%" | "schema" | "role" | "authorization", ..]
-                | ["set" | "reset", "session_authorization", ..]
-                | ["reset", "all", ..] => true,
+                ["set" | "reset", name, ..] if OTHER_WAYS.contains(name) => true,
+                ["set_config", ..] | ["discard" | "reset", "all", ..] => true,
                 ["execute", next, ..] => {
                     !["'", "format", "function", "procedure", "on"].contains(next)
                 }
