@@ -317,7 +317,9 @@ fn size_of_rows(conn: &Connection, name: &str, rows: u64) -> Result<Size, DbErro
         }
         Err(_) => measure_first_rows(conn, name)?,
     };
-    Ok(Size { rows, bytes: rows * ratio(measured.iter().sum(), measured.len() as u64), indexes })
+    let bytes = rows * ratio(measured.iter().sum(), measured.len() as u64);
+    // One huge row among those would stand for very many.
+    Ok(Size { rows, bytes: bytes.min(ratio(db::used_bytes(conn)?, 1)), indexes })
 }
 
 /// The bytes of some rows of a table that cannot be divided, such as a virtual table's own.

@@ -161,7 +161,7 @@ impl Sample {
             }
             let bytes_max = if is_exact { usize::MAX } else { BYTES_MAX };
             let runs = if wanted < rows {
-                Range::dividing(source, &table, 1, RUNS)?
+                Range::for_sample(source, &table, 1, RUNS)?
             } else {
                 vec![Range::beyond(None)]
             };

@@ -30,17 +30,28 @@ impl Range {
         rows_min: u64,
         parts_max: u64,
     ) -> Result<Vec<Self>, DbError> {
-        let _snapshot = db::ensure_snapshot(conn)?;
-        let has_rowids = table.key_kind != KeyKind::WithoutRowid;
-        let is_stored_order = table.key_kind != KeyKind::Rowid || !table.scan.stable;
-        let is_utf8 = conn.setting::<String>("encoding")? == "UTF-8";
         // The conversion from UTF-16 changes some keys, so ranges could overlap.
-        if !(is_utf8 || has_rowids && is_stored_order) {
+        if !has_exact_positions(conn, table)? {
             return Ok(vec![Self::beyond(None)]);
         }
+        Self::for_sample(conn, table, rows_min, parts_max)
+    }
+
+    /// As [`Self::dividing`], for a sample, which does not mind if ranges overlap.
+    #[doc(hidden, alias = "internal")]
+    pub fn for_sample(
+        conn: &Connection,
+        table: &Table,
+        rows_min: u64,
+        parts_max: u64,
+    ) -> Result<Vec<Self>, DbError> {
+        let _snapshot = db::ensure_snapshot(conn)?;
         let count_parts = |rows: u64| (rows / rows_min).clamp(1, parts_max);
-        let by_pages = (is_stored_order && RawPages::are_available())
-            .then(|| find_ends_by_pages(conn, table, parts_max, &count_parts));
+        let reads_pages = is_in_stored_order(table)
+            && has_exact_positions(conn, table)?
+            && RawPages::are_available();
+        let by_pages =
+            reads_pages.then(|| find_ends_by_pages(conn, table, parts_max, &count_parts));
         let ends = match by_pages {
             Some(Ok(Some(ends))) => ends,
             Some(Err(error)) if !is_damage(&error) => return Err(error),
@@ -65,7 +76,7 @@ impl Table {
     pub fn sample_lengths(&self, conn: &Connection, count: u64) -> Result<Vec<Vec<u64>>, DbError> {
         let length = |column: &Column| format!("ifnull(octet_length({}), 0)", ident(&column.name));
         let lengths: Vec<String> = self.stored_columns().map(length).collect();
-        let (ranges, mut rows) = (Range::dividing(conn, self, 1, count)?, Vec::new());
+        let (ranges, mut rows) = (Range::for_sample(conn, self, 1, count)?, Vec::new());
         let (columns, each) = (lengths.join(", "), count / ranges.len() as u64);
         for range in &ranges {
             let sql = format!("{} LIMIT {each}", self.select(&columns, Pick::Range(range)));
@@ -76,6 +87,16 @@ impl Table {
         }
         Ok(rows)
     }
+}
+
+fn is_in_stored_order(table: &Table) -> bool {
+    table.key_kind != KeyKind::Rowid || !table.scan.stable
+}
+
+/// Whether the positions of `table` are rowids, or keys in UTF-8.
+fn has_exact_positions(conn: &Connection, table: &Table) -> Result<bool, DbError> {
+    Ok(table.key_kind != KeyKind::WithoutRowid && is_in_stored_order(table)
+        || conn.setting::<String>("encoding")? == "UTF-8")
 }
 
 /// The last position of each range but the last.
@@ -293,11 +314,13 @@ mod tests {
     }
 
     #[test]
-    fn keys_in_utf16_do_not_divide_a_table() {
+    fn keys_in_utf16_divide_a_table_only_for_a_sample() {
         let conn = Connection::open_in_memory().expect("a database");
         let sql = "PRAGMA encoding = 'UTF-16'; CREATE TABLE t (id PRIMARY KEY) WITHOUT ROWID;
                    INSERT INTO t VALUES ('a'), (CAST(x'00d8' AS TEXT)), ('b'), ('c')";
         conn.execute_batch(sql).expect("a table");
         assert_eq!(count_rows_of_ranges(&conn, 1, 4), [4]);
+        let table = Table::read(&conn, "t").expect("a table");
+        assert!(Range::for_sample(&conn, &table, 1, 4).expect("ranges").len() > 1);
     }
 }

@@ -49,6 +49,24 @@ fn a_run_stops_and_continues() {
 }
 
 #[test]
+fn a_copy_that_loses_most_bytes_is_not_refused() {
+    let few_are_large =
+        "UPDATE t SET a = iif(id % 1000 = 7, hex(randomblob(1000000)), NULL); VACUUM";
+    for (before, sql) in
+        [("", "UPDATE t SET a = substr(a, 1, 10)"), (few_are_large, "ALTER TABLE t DROP COLUMN a")]
+    {
+        let folder = folder(sql);
+        folder.conn().execute_batch(before).unwrap();
+        on_volume(
+            &folder,
+            7000,
+            "dotfill run m.sql --db t.db --atomic --no-undo --disk-reserve 1MiB",
+        );
+        assert_eq!(folder.number("SELECT count(*) FROM t"), 4000, "{sql}");
+    }
+}
+
+#[test]
 fn repeating_a_stopped_run_does_not_use_up_the_reserve() {
     let run = "dotfill run m.sql --db t.db --disk-reserve 3MiB";
     let commands = format!("for try in $(seq 12); do {run} && exit 9; done; test $(free) -ge 3072");

@@ -245,7 +245,7 @@ pub(super) fn stretches(
     }
     let size = (most / STRETCHES).max(1);
     let mut found: Vec<Range> = Vec::new();
-    for place in Range::dividing(conn, table, size, STRETCHES)? {
+    for place in Range::for_sample(conn, table, size, STRETCHES)? {
         let rest = Splitter::new(table, size, place.after);
         let mut rest = if place.through.0.is_empty() { rest } else { rest.through(place.through) };
         found.extend(rest.next_range(conn)?);

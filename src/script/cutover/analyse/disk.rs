@@ -1,7 +1,7 @@
 //! Refuses a cut-over whose copies clearly do not fit on the disk. One that may fit begins, and
 //! stops by the job's disk rule if it does not.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rusqlite::Connection;
 
@@ -9,11 +9,10 @@ use super::plan::Plan;
 use crate::analyse::Verb;
 use crate::analyse::rehearse::Step;
 use crate::db::free_space::in_mib;
-use crate::db::{self, DbError, Table};
+use crate::db::quote::{ident, list};
+use crate::db::{self, DbError, Sql, Table};
 use crate::job::disk::space_for_rows;
-
-/// The rows by which the columns of a table are weighed.
-const ROWS_WEIGHED: u64 = 256;
+use crate::migration::script::ParsedSql;
 
 /// Whether the copies may have far fewer rows than their sources.
 pub(super) fn may_drop_rows(steps: &[Step]) -> bool {
@@ -24,8 +23,34 @@ pub(super) fn may_drop_rows(steps: &[Step]) -> bool {
     })
 }
 
-/// Why the disk is too small for copies that keep all rows, with the remedy.
-pub(super) fn why_too_small(conn: &Connection, plan: &Plan) -> Result<Option<String>, DbError> {
+/// The columns that get other values, which may be far shorter. Their names are in lower case.
+pub(super) fn list_rewritten_columns(steps: &[Step]) -> BTreeSet<String> {
+    let mut rewritten = BTreeSet::new();
+    for (step, batched) in steps.iter().filter_map(|step| Some((step, step.batched()?))) {
+        let is_kept = |name: &String| match batched.verb {
+            Verb::Update => batched.value_reads.contains(name) && shortens_nothing(&step.sql),
+            Verb::Insert | Verb::Delete => batched.query.selects(name),
+        };
+        let names = batched.written_columns().into_iter().filter(|name| !is_kept(name));
+        rewritten.extend(names.map(|name| name.to_ascii_lowercase()));
+    }
+    rewritten
+}
+
+/// Whether `sql` chooses no part of a value, and calls no function but those that change the case of letters.
+fn shortens_nothing(sql: &ParsedSql) -> bool {
+    let tokens = sql.tokens();
+    let mut calls = tokens.all().skip(1).filter(|at| tokens.is(*at, "("));
+    !sql.has_any("case -> ->>")
+        && calls.all(|at| tokens.is(at - 1, "lower") || tokens.is(at - 1, "upper"))
+}
+
+/// Why the disk is too small for copies that keep all rows, with the remedy. The `rewritten` columns count as empty.
+pub(super) fn why_too_small(
+    conn: &Connection,
+    plan: &Plan,
+    rewritten: &BTreeSet<String>,
+) -> Result<Option<String>, DbError> {
     let used = db::used_bytes(conn)?;
     let Some(space) = space_for_rows(conn)?.filter(|space| space.lacks(used)) else {
         return Ok(None);
@@ -33,8 +58,12 @@ pub(super) fn why_too_small(conn: &Connection, plan: &Plan) -> Result<Option<Str
 
     let mut copied = BTreeMap::new();
     for copy in plan.copies.iter().filter(|copy| copy.kept.is_none() && copy.storage().is_some()) {
+        let is_kept = |name: &str| {
+            copy.shape.table.stored_columns().any(|kept| kept.name.eq_ignore_ascii_case(name))
+                && !rewritten.contains(&name.to_ascii_lowercase())
+        };
         for root in plan.roots_of(copy) {
-            copied.insert(root, bytes_in_copy(conn, root, &copy.shape.table)?);
+            copied.insert(root, bytes_in_copy(conn, root, &is_kept)?);
         }
     }
     let needed = copied.values().sum();
@@ -47,20 +76,26 @@ pub(super) fn why_too_small(conn: &Connection, plan: &Plan) -> Result<Option<Str
     }))
 }
 
-/// The bytes of those columns of table `source` that `copy` has too.
-fn bytes_in_copy(conn: &Connection, source: &str, copy: &Table) -> Result<u64, DbError> {
+/// The bytes of table `source` without the columns that its copy loses. All rows are measured: a sample would miss a few
+/// large values, and so refuse a copy that fits.
+fn bytes_in_copy(
+    conn: &Connection,
+    source: &str,
+    is_kept: &dyn Fn(&str) -> bool,
+) -> Result<u64, DbError> {
     // An earlier file may have yet to create it.
     let Ok(table) = Table::read_to_index(conn, source) else { return Ok(0) };
-    let is_kept =
-        |name: &str| copy.stored_columns().any(|kept| kept.name.eq_ignore_ascii_case(name));
-    let kept_columns: Vec<bool> =
-        table.stored_columns().map(|column| is_kept(&column.name)).collect();
-
-    let (mut kept, mut all) = (0, 1);
-    for lengths in table.sample_lengths(conn, ROWS_WEIGHED)? {
-        for (length, is_kept) in lengths.iter().zip(&kept_columns) {
-            (kept, all) = (kept + u64::from(*is_kept) * (1 + length), all + 1 + length);
-        }
+    let lost = table.stored_columns().filter(|column| !is_kept(&column.name));
+    let sums = list(lost.map(|column| format!("sum(octet_length({}))", ident(&column.name))));
+    let mut lost_bytes = 0;
+    if !sums.is_empty() {
+        let sql = format!("SELECT {sums} FROM {}", table.sql());
+        lost_bytes = conn.first("measure a table", &sql, [], add_columns)?.unwrap_or(0);
     }
-    Ok(db::size::packed(conn, &table.name)? * (1000 * kept / all) / 1000)
+    Ok(db::size::packed(conn, &table.name)?.saturating_sub(lost_bytes))
+}
+
+fn add_columns(row: &rusqlite::Row<'_>) -> rusqlite::Result<u64> {
+    let columns = 0..row.as_ref().column_count();
+    columns.map(|at| Ok(row.get::<_, Option<u64>>(at)?.unwrap_or(0))).sum()
 }

@@ -1,7 +1,7 @@
 //! What a cut-over would do, and whether it can run now. Writes nothing.
 
 use std::cell::{Cell, OnceCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rusqlite::Connection;
@@ -55,6 +55,7 @@ pub(crate) struct Survey {
     pub has_begun: Cell<bool>,
     basis: Option<Basis>,
     may_drop_rows: bool,
+    rewritten_columns: BTreeSet<String>,
     /// How the triggers of the loops begin that end in the switch.
     loop_prefixes: Vec<String>,
     /// The estimated bytes of the b-trees that decide the size of the copies.
@@ -219,6 +220,7 @@ impl Survey {
             has_begun: Cell::new(false),
             basis: None,
             may_drop_rows: super::disk::may_drop_rows(steps),
+            rewritten_columns: super::disk::list_rewritten_columns(steps),
             loop_prefixes: options
                 .sql
                 .awaited
@@ -363,6 +365,6 @@ impl Survey {
         {
             return Ok(None);
         }
-        Ok(super::disk::why_too_small(conn, &self.plan)?)
+        Ok(super::disk::why_too_small(conn, &self.plan, &self.rewritten_columns)?)
     }
 }
