@@ -11,9 +11,10 @@ use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
 use super::feed::Feed;
+use super::method::Method;
 use super::proposal::{Piece, Proposals};
 use super::write::{Source, Writer};
-use crate::analyse::{Batched, Verb};
+use crate::analyse::Batched;
 use crate::db::effects::is_application_trigger;
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Range, WalMark};
@@ -22,7 +23,6 @@ use crate::job::error::Result;
 use crate::pages::{Editable, Edits, Obstacle, Selection, Tree};
 use crate::runner::Runner;
 use crate::runner::conflicts::rules::{RowState, RowStates};
-use crate::runner::replicated::Route;
 use crate::statement::key::Key;
 
 /// A transaction takes a whole piece that exceeds its rows by at most one part in so many, and it
@@ -30,7 +30,7 @@ use crate::statement::key::Key;
 const TOLERANCE_SHARE: usize = 4;
 
 /// What keeps an `UPDATE` from editing pages, apart from its table's schema and its rows.
-pub(crate) fn find_obstacle(batched: &Batched, is_replicated: bool) -> Option<Obstacle> {
+pub(super) fn find_obstacle(batched: &Batched, is_replicated: bool) -> Option<Obstacle> {
     let clause = if !batched.effects.triggers.is_empty() {
         return Some(Obstacle::Trigger);
     } else if is_replicated {
@@ -58,10 +58,10 @@ pub(super) fn find_tree(
     writer: &mut Writer<'_>,
 ) -> Result<Option<Arc<Tree>>> {
     let batched = writer.batched;
-    let Some(table) = batched.target.as_ref().filter(|_| batched.verb == Verb::Update) else {
+    let (Some(table), Method::Edits(obstacle)) = (&batched.target, writer.method.decided.clone())
+    else {
         return Ok(None);
     };
-    let obstacle = find_obstacle(batched, !matches!(runner.route, Route::Local));
     let own = format!("_dotfill_watch_{}_", runner.ledger.n);
     let tree = runner.job.find_editable_tree(table, &|conn| {
         if let Some(obstacle) = &obstacle {

@@ -17,7 +17,7 @@ pub(crate) mod fan_out;
 pub(crate) mod feed;
 pub(crate) mod follow;
 pub mod index;
-mod method;
+pub(crate) mod method;
 pub(super) mod no_match;
 pub(super) mod overtaken;
 mod parents;

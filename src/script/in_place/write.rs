@@ -120,7 +120,7 @@ impl<'w> Writer<'w> {
             pass: Self::pass(step, batched, &change, staged).filter(|_| source != Source::Followed),
             cold_pages: Arc::new(ColdPages::new(runner, batched, source)?),
             feed,
-            method: Tally::default(),
+            method: Tally::new(runner, (step, batched)),
             others,
             finds_collisions: batched.may_replace(),
             to_verify: None,

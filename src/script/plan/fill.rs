@@ -5,21 +5,20 @@ use rusqlite::config::DbConfig;
 
 use super::sample::Sample;
 use super::trial::Stopwatch;
+use crate::analyse::Batched;
 use crate::analyse::rehearse::Step;
-use crate::analyse::{Batched, Verb};
 use crate::connection::enforce_foreign_keys;
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::db::{DbError, Doing, Sql};
-use crate::in_place::edits::{collect_edits, find_obstacle};
+use crate::in_place::edits::collect_edits;
 use crate::in_place::feed::Feed;
+use crate::in_place::method::Method;
 use crate::in_place::proposal::Proposals;
-use crate::job::options::RunOptions;
 use crate::job::report::FillMethod;
 use crate::job::thresholds::thresholds;
 use crate::locked::estimate::ratio;
 use crate::pages::{self, Obstacle, Tree, find_obstacle_to_update};
-use crate::runner::replicated;
 
 const WHAT: &str = "find out whether pages can be edited";
 
@@ -27,23 +26,20 @@ const WHAT: &str = "find out whether pages can be edited";
 pub(super) struct Fill(Option<Obstacle>);
 
 impl Fill {
-    /// Judges `step` by the options, the `live` database and the schema of the sample, without the `postponed` indexes.
+    /// Judges `step` by its `method`, the `live` database and the schema of the sample, without the `postponed` indexes.
     /// `None` for other statements.
     pub fn judge(
         live: &Connection,
         (sample, postponed): (&Sample, &[String]),
-        step: &Step,
-        options: &RunOptions,
+        (step, method): (&Step, &Method),
     ) -> Result<Option<Self>, DbError> {
-        let is_copied = step.rebuild.is_some() || step.online_alter.is_some();
-        let batched = step.batched().filter(|one| one.verb == Verb::Update && !is_copied);
-        let Some(batched) = batched.filter(|_| !sample.lacks_a_change) else { return Ok(None) };
-        Ok(Some(Self(if options.sql.no_pages {
-            Some(Obstacle::Flag)
-        } else if let Some(obstacle) =
-            find_obstacle(batched, replicated::written(live, step)?.is_some())
-        {
-            Some(obstacle)
+        let is_tried = step.online_alter.is_none() && !sample.lacks_a_change;
+        let (Some(batched), Method::Edits(obstacle), true) = (step.batched(), method, is_tried)
+        else {
+            return Ok(None);
+        };
+        Ok(Some(Self(if obstacle.is_some() {
+            obstacle.clone()
         } else if let Some(obstacle) =
             find_obstacle_in_schema(&sample.conn, (step, batched), postponed)?
         {

@@ -10,11 +10,13 @@ use crate::analyse::rehearse::{How, Step};
 use crate::analyse::{counts, settings};
 use crate::db::expr::row_error;
 use crate::db::{self, DbError, used_bytes};
-use crate::in_place::bulk::InBulk;
+use crate::in_place::bulk::{self, InBulk};
 use crate::in_place::cascade::{Cascade, Search};
+use crate::in_place::method::Method;
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::job::report::planned::{FleetCost, SampleRow, StatementPlan, Warning};
+use crate::job::thresholds::thresholds;
 use crate::migration::script::Statement;
 use crate::runner::replicated;
 use crate::statement::ledger::Ledger;
@@ -40,7 +42,8 @@ pub(super) fn try_step(
     let (mut computing, mut footprint) = (0.0, Footprint::default());
     let tried = match &step.how {
         How::Batched { batched, create } => {
-            let may_copy = step.rebuild.is_none() && replicated::written(conn, step)?.is_none();
+            let is_replicated = replicated::written(conn, step)?.is_some();
+            let may_copy = step.rebuild.is_none() && !is_replicated;
             let (matches, cascade) = (
                 live.count(sample, step),
                 Cascade::count(conn, (steps, at), Search::Thorough, options)?,
@@ -49,11 +52,16 @@ pub(super) fn try_step(
             let transaction = cascade
                 .as_ref()
                 .map_or(Ok(0), |cascade| largest_transaction((conn, sample), cascade, options))?;
-            let in_bulk = InBulk::of((ledger, options), steps, at);
-            let fill = (way == Way::InPlace)
-                .then(|| Fill::judge(conn, (sample, &in_bulk.indexes), step, options))
-                .transpose()?
-                .flatten();
+            let mut method = match way {
+                Way::InPlace => Method::foresee((ledger, options), (steps, at), is_replicated),
+                _ => Method::Batches,
+            };
+            if method == Method::Bulk(None) {
+                method = Method::Bulk(bulk::obstacle_in_format(conn)?);
+            }
+            let fills_table = method == Method::Bulk(None);
+            let in_bulk = InBulk { fills_table, ..InBulk::of((ledger, options), steps, at) };
+            let fill = Fill::judge(conn, (sample, &in_bulk.indexes), (step, &method))?;
             let counted = Counted {
                 fill: fill.as_ref(),
                 in_bulk: Some(&in_bulk).filter(|_| way == Way::InPlace),
@@ -70,6 +78,13 @@ pub(super) fn try_step(
                 planned.lock_seconds.max(long.map_or(0.0, |long| long.lock.as_secs_f64()));
             tried.map(|(written, seconds)| {
                 (computing, footprint) = (seconds, written.footprint);
+                planned.is_in_bulk = written.is_in_bulk;
+                if let Method::Bulk(why) = method
+                    && written.is_scattered
+                    && planned.rows_matching >= thresholds().bulk_rows
+                {
+                    planned.why_not_in_bulk = why;
+                }
                 planned.seconds += if way == Way::InPlace { written.seconds() } else { 0.0 };
                 if let Some(cascade) = cascade.as_ref().filter(|_| transaction > 0) {
                     footprint.add_transaction(transaction, cascade.share_of_slowest());

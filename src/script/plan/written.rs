@@ -72,7 +72,9 @@ pub(super) struct Written {
     pub by_copy: u64,
     pub footprint: Footprint,
     /// Whether it changes a b-tree that is in another order than its rows.
-    is_scattered: bool,
+    pub is_scattered: bool,
+    /// Whether it avoids that by filling its table in bulk.
+    pub is_in_bulk: bool,
     /// Whether the sample lacks rows on which these numbers depend.
     pub is_rough: bool,
 }
@@ -99,7 +101,14 @@ impl Written {
         // The workspace has the rows, and an index for the hand-over.
         let bytes = self.by_copy + self.table;
         let footprint = Footprint::of_copy(self.footprint.grown, self.table + self.table / 2);
-        Self { alone: bytes, beside_writers: bytes, footprint, is_scattered: false, ..self }
+        Self {
+            alone: bytes,
+            beside_writers: bytes,
+            footprint,
+            is_scattered: false,
+            is_in_bulk: true,
+            ..self
+        }
     }
 
     /// The advice to use `--atomic`, if that saves most of the writes. Other writers count if they `may_be_there`.

@@ -34,6 +34,7 @@ mod workspace;
 use rusqlite::{Connection, ErrorCode};
 
 use self::removals::Removals;
+use super::method::Method;
 use super::write::{Source, Writer};
 use super::{postponed, staged};
 use crate::analyse::rehearse::{Step, place as place_of};
@@ -41,8 +42,8 @@ use crate::analyse::{Batched, Verb};
 use crate::cutover::{Storage, Twin, needs_small_batches};
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
-use crate::db::{self, DbError, Sql, Table};
-use crate::job::btree::{self, Method, NewIndex, Writers};
+use crate::db::{self, DbError, KeyKind, Sql, Table};
+use crate::job::btree::{self, NewIndex, Writers};
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::job::thresholds::thresholds;
@@ -51,7 +52,6 @@ use crate::lineage::TableShape;
 use crate::migration::script::Ddl;
 use crate::runner::conflicts::rules::RowStates;
 use crate::runner::reading::Reading;
-use crate::runner::replicated::Route;
 use crate::runner::{Runner, aside};
 use crate::statement::ledger::Ledger;
 
@@ -87,29 +87,40 @@ impl InBulk {
 }
 
 /// See [`InBulk::fills_table`].
-pub(super) fn is_expected(
-    (ledger, options): (&Ledger, &RunOptions),
-    steps: &[Step],
-    at: usize,
-) -> bool {
-    let step = &steps[at];
-    let Some(batched) = step.batched().filter(|one| is_allowed(one, options)) else { return false };
+pub(super) fn is_expected(file: (&Ledger, &RunOptions), steps: &[Step], at: usize) -> bool {
+    Method::foresee(file, (steps, at), false) == Method::Bulk(None)
+}
+
+/// Whether the statements that `ledger` has done have created `table`.
+pub(super) fn has_created(ledger: &Ledger, table: &str) -> bool {
+    ledger.created.iter().any(|one| one.until.is_none() && one.table.eq_ignore_ascii_case(table))
+}
+
+/// Whether `steps[at]` will insert into a table that the file has created, and by itself.
+pub(super) fn fills_new_table(ledger: &Ledger, steps: &[Step], at: usize) -> bool {
+    let Some(batched) = steps[at].batched() else { return false };
     let is_its = |name: &str| name.eq_ignore_ascii_case(&batched.clauses.table);
     let creates_it = |step: &Step| match step.schema_change() {
         Some(Ddl::Create { kind, name }) => step.is_effective && kind == "table" && is_its(&name),
         _ => false,
     };
-    let is_new = ledger.created.iter().any(|one| one.until.is_none() && is_its(&one.table))
-        || steps[..=at].iter().any(creates_it);
+    let is_new = has_created(ledger, &batched.clauses.table) || steps[..=at].iter().any(creates_it);
     // A purge inserts in the batches of its DELETE.
     let mut verbs = steps[at..].iter().map(|step| step.batched().map(|one| one.verb));
     let may_be_purge = verbs.find(|verb| *verb != Some(Verb::Insert)) == Some(Some(Verb::Delete));
-    is_new && step.rebuild.is_none() && !may_be_purge && !ignores_checks(step)
+    is_new && !may_be_purge
 }
 
-/// The workspace cannot do the same, because it has `CHECK` constraints of its own.
-fn ignores_checks(step: &Step) -> bool {
-    step.statement.settings.is_on("ignore_check_constraints")
+/// Why the file or the flags need batches, as a clause that follows "because".
+pub(super) fn find_obstacle(
+    (step, batched): (&Step, &Batched),
+    options: &RunOptions,
+    tuning: &Tuning,
+) -> Option<&'static str> {
+    // The workspace cannot ignore them, because it has `CHECK` constraints of its own.
+    let ignores_checks = step.statement.settings.is_on("ignore_check_constraints");
+    obstacle_in_file(batched, options, tuning)
+        .or(ignores_checks.then_some("the file ignores CHECK constraints"))
 }
 
 /// Whether the statement and the flags allow a bulk fill, if the file has created the table.
@@ -154,13 +165,19 @@ fn obstacle_in_database(runner: &Runner<'_, '_>, table: &Table) -> Result<Option
         "earlier runs have not finished it in one piece"
     } else if of_others.not_prefixed(&own).exists()? {
         "another migration tracks it"
-    } else if conn.setting::<String>("encoding")? != "UTF-8" {
-        "the database is in UTF-16"
     } else if load::is_written(conn, RowStates::of(&runner.marks, &table.name))? {
         IS_WRITTEN
     } else {
-        return Ok(Method::choose(conn, &runner.job.options.sql)?.reason());
+        return Ok(obstacle_in_format(conn)?);
     }))
+}
+
+/// The same for the format of its file.
+pub(crate) fn obstacle_in_format(conn: &Connection) -> Result<Option<&'static str>, DbError> {
+    if conn.setting::<String>("encoding")? != "UTF-8" {
+        return Ok(Some("the database is in UTF-16"));
+    }
+    crate::pages::obstacle(conn)
 }
 
 /// The error that ends a fill and rolls its open transaction back. `why` follows "because".
@@ -199,26 +216,29 @@ pub(super) fn run(
     reading: &Reading,
 ) -> Result<()> {
     let batched = writer.batched;
-    let Some(table) = batched.target.as_ref().filter(|_| batched.verb == Verb::Insert) else {
+    let (Some(table), Method::Bulk(why)) = (&batched.target, writer.method.decided.clone()) else {
         return Ok(());
     };
     let has_begun = writer.change.counters.rows_passed > 0
         || runner.ledger.verified < runner.ledger.last_record(runner.job.conn())?;
-    if has_begun
-        || runner.ledger.created_mut(&table.name).is_none()
-        || !matches!(runner.route, Route::Local)
-    {
+    if has_begun {
         return Ok(());
     }
-    let why = match obstacle_in_file(batched, runner.job.options, runner.job.pace.tuning()) {
-        Some(why) => Some(why),
-        None if ignores_checks(writer.step) => Some("the file ignores CHECK constraints"),
-        None => obstacle_in_database(runner, table)?,
-    };
+    let why = if why.is_some() { why } else { obstacle_in_database(runner, table)? };
     let (monitor, at) =
         (runner.job.monitor, place_of(runner.job.migration, &writer.step.statement));
+    // Batches that only append their rows write no more than a bulk fill.
+    let may_scatter = table.key_kind == KeyKind::WithoutRowid
+        || Objects::indexes(runner.job.conn())
+            .on_table(&table.name)
+            .not_prefixed("_dotfill")
+            .exists()?;
     let explain = |why: &str| {
-        monitor.note(&format!("{at}: table {} is filled in batches, because {why}", table.sql()));
+        let line = format!("{at}: table {} is filled in batches, because {why}", table.sql());
+        monitor.note(&line);
+        if may_scatter {
+            monitor.slow(&line);
+        }
     };
     if let Some(why) = why {
         if writer.change.rows_total >= thresholds().bulk_rows {
