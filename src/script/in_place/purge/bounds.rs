@@ -14,6 +14,7 @@ use rusqlite::Connection;
 use super::catalog::DEPTH_MAX;
 use super::groups::Groups;
 use super::plan::{Purge, Sweep};
+use super::reordering::Reordering;
 use super::selection::Selection;
 use super::ties::Link;
 use crate::analyse::rehearse::{Step, place};
@@ -198,11 +199,18 @@ pub(crate) fn first_unsplittable<'s>(
     steps: &'s [Step],
 ) -> Option<(&'s Step, String)> {
     if let Some(step) = first_untied(conn, steps) {
-        return Some((
-            step,
-            "deletes rows that an earlier statement selects in another way".to_owned(),
-        ));
+        let remedy = Reordering::of(steps, step, &selects_same_rows)
+            .filter(|other| first_untied(conn, &other.steps).is_none())
+            .filter(|other| first_unsplittable_tied(conn, &other.steps).is_none())
+            .map_or_else(String::new, |other| format!("; to avoid the copy, {other}"));
+        let why = "deletes rows that an earlier statement selects in another way";
+        return Some((step, format!("{why}{remedy}")));
     }
+    first_unsplittable_tied(conn, steps)
+}
+
+/// The same in a file without an [untied](first_untied) `DELETE`.
+fn first_unsplittable_tied<'s>(conn: &Connection, steps: &'s [Step]) -> Option<(&'s Step, String)> {
     if steps.iter().filter_map(Step::batched).any(|one| one.verb == Verb::Update) {
         return None;
     }

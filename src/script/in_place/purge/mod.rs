@@ -14,6 +14,7 @@ mod newest;
 mod picks;
 mod plan;
 mod progress;
+mod reordering;
 mod selection;
 mod sweep;
 mod ties;
