@@ -46,6 +46,15 @@ fn a_few_wide_rows_write_their_own_pages() {
 }
 
 #[test]
+fn overflow_pages_that_are_freed_are_not_written() {
+    let program = items(ROWID, "value", "iif(value <= 200, 60000, 5)");
+    let planned = plan(&program, "UPDATE items SET note = 'gone' WHERE serial <= 5000", "");
+    let ran = program.ends(0, "run m.sql --json -q").json();
+    let [planned, written] = [planned, ran].map(|json| json["bytes_written"].as_u64().unwrap());
+    assert!(planned < 3 * written, "{planned} for {written}");
+}
+
+#[test]
 fn a_copy_without_a_wide_column_is_small() {
     let program = items(ROWID, "value", "500");
     let planned = plan(&program, "ALTER TABLE items DROP COLUMN note", "");
@@ -172,4 +181,26 @@ fn a_table_without_rowids_in_utf16_is_sampled_all_over() {
     let planned = plan(&program, "UPDATE items SET serial = 0 WHERE serial <= 10000", "");
     let rows = planned["statements"][0]["rows_matching"].as_u64().unwrap();
     assert!((8000..12_000).contains(&rows), "{rows}");
+}
+
+#[test]
+fn moving_a_statement_is_advised_only_if_that_changes_no_result() {
+    let program = Program::new(
+        "CREATE TABLE teams (id INTEGER PRIMARY KEY, room INT); CREATE TABLE members (team INT);
+         CREATE TABLE notes (team INT, body TEXT); CREATE INDEX by_team ON members (team);
+         INSERT INTO teams SELECT value, value % 40 FROM generate_series(1, 10000);
+         INSERT INTO members SELECT id FROM teams;
+         INSERT INTO notes SELECT id, printf('%2000d', id) FROM teams",
+    );
+    let members = "DELETE FROM members WHERE team IN (SELECT id FROM teams WHERE room = 7);";
+    let teams = "DELETE FROM teams WHERE room = 7;";
+    let independent = "DELETE FROM notes WHERE team < 9;";
+    let dependent = "DELETE FROM notes WHERE team NOT IN (SELECT team FROM members);";
+    for (between, is_advised) in [(independent, true), (dependent, false)] {
+        let planned = plan(&program, &[members, between, teams].join("\n"), "");
+        let reason = planned["way_reason"].as_str().unwrap();
+        assert_eq!(planned["way"], "cut-over");
+        assert_eq!(reason.contains("move line 1 directly before"), is_advised, "{reason}");
+    }
+    assert_eq!(plan(&program, &[independent, members, teams].join("\n"), "")["way"], "in place");
 }

@@ -263,16 +263,25 @@ impl Trees {
     }
 
     /// The share of the table's own pages that hold the rows at `positions`. Wide rows are on more pages than narrow ones.
-    fn share_of_pages(&self, positions: impl Iterator<Item = usize>, page_bytes: f64) -> f64 {
+    /// The overflow pages that they have lost `after` the statement are freed without being written.
+    fn share_of_pages(
+        &self,
+        positions: impl Iterator<Item = usize>,
+        after: &Self,
+        page_bytes: f64,
+    ) -> f64 {
         let pages = (self.trees[0].bytes / page_bytes).max(1.0);
         let pages_per_byte = pages / self.row_bytes.iter().sum::<f64>().max(1.0);
         let mut end = 0.0;
-        let span = |bytes: &f64| {
+        let keeps_rows = after.row_bytes.len() == self.row_bytes.len();
+        let span = |(at, bytes): (usize, &f64)| {
             let start = end;
             end += bytes * pages_per_byte;
-            start as usize..(start + (end - start).max(1.0)) as usize
+            let left = if keeps_rows { after.row_bytes[at] } else { 0.0 };
+            let written = if *bytes > page_bytes { bytes.min(left) } else { *bytes };
+            start as usize..(start + (written * pages_per_byte).max(1.0)) as usize
         };
-        let spans: Vec<_> = self.row_bytes.iter().map(span).collect();
+        let spans: Vec<_> = self.row_bytes.iter().enumerate().map(span).collect();
         let touched: HashSet<usize> =
             positions.filter_map(|at| spans.get(at).cloned()).flatten().collect();
         (touched.len() as f64 / pages).min(1.0)
@@ -527,7 +536,7 @@ impl Trial<'_> {
             let touched = keys.iter().filter_map(page_of).collect::<HashSet<_>>().len() as f64;
             let share = if at == 0 && verb != Verb::Insert && !before.row_bytes.is_empty() {
                 let written = keys.iter().filter_map(|key| positions.get(key).copied());
-                before.share_of_pages(written, sample.page_bytes)
+                before.share_of_pages(written, after, sample.page_bytes)
             } else {
                 touched / (walked.len() as f64 / page_rows).ceil().max(1.0)
             };
