@@ -195,7 +195,7 @@ fn moving_a_statement_is_advised_only_if_that_changes_no_result() {
     let members = "DELETE FROM members WHERE team IN (SELECT id FROM teams WHERE room = 7);";
     let teams = "DELETE FROM teams WHERE room = 7;";
     let independent = "DELETE FROM notes WHERE team < 9;";
-    let dependent = "DELETE FROM notes WHERE team NOT IN (SELECT team FROM members);";
+    let dependent = "INSERT INTO notes SELECT team, 1 FROM members WHERE team < 9;";
     for (between, is_advised) in [(independent, true), (dependent, false)] {
         let planned = plan(&program, &[members, between, teams].join("\n"), "");
         let reason = planned["way_reason"].as_str().unwrap();
