@@ -15,6 +15,7 @@ mod newest;
 mod picks;
 mod plan;
 mod progress;
+mod reordering;
 mod selection;
 mod sweep;
 mod ties;
