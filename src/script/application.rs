@@ -16,7 +16,7 @@ use crate::db::application::values::Values;
 use crate::db::effects::TableWrites;
 use crate::db::expr::plain;
 use crate::db::quote::{ident, list};
-use crate::db::sql_tokens::{items, tokens};
+use crate::db::sql_tokens::tokens;
 use crate::db::{DbError, Sql, SqliteVersion};
 use crate::job::application::{Application, Mismatch};
 use crate::job::error::Result;
@@ -24,6 +24,7 @@ use crate::job::options::RunOptions;
 use crate::job::report::planned::Warning;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl, ParsedSql, Upkeep};
+use crate::text::index::CreateIndex;
 use crate::warning::{Concern, RunWarning};
 
 /// Refuses what the application could not use, or adds warnings to the steps if the options allow
@@ -258,14 +259,14 @@ fn misspelt_index_column(
     };
     let index = schema.iter().find(|one| kind == "index" && one.is(kind, name));
     let Some(Definition { sql, .. }) = index else { return Ok(None) };
-    let (words, what) = (tokens(sql), "read the columns of an index");
-    let terms = items(&words).0;
+    let terms = CreateIndex::parse(sql).map(|index| index.terms).unwrap_or_default();
+    let what = "read the columns of an index";
     let expressions = "SELECT seqno FROM pragma_index_xinfo(?1) WHERE cid = -2";
     for at in scratch.all(what, expressions, [name], |row| row.get::<_, usize>(0))? {
-        if let Some([(_, place)]) = terms.get(at).map(|term| crate::db::index::bare(term))
-            && sql[place.clone()].starts_with('"')
+        if let Some(term) =
+            terms.get(at).filter(|term| term.column.is_some() && term.bare.starts_with('"'))
         {
-            return Ok(Some(Refusal(format!("no such column: {}", &sql[place.clone()]))));
+            return Ok(Some(Refusal(format!("no such column: {}", term.bare))));
         }
     }
     Ok(None)

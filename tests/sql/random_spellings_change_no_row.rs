@@ -108,7 +108,7 @@ const NEW_TEAM: Case = Case {
     ..file("INSERT INTO %teams {AS t|} (id, name) VALUES ([4], ['support']), (5, 'empty')")
 };
 
-const CASES: [Case; 22] = [
+const CASES: [Case; 24] = [
     Case {
         triggers: "CREATE TRIGGER %begin {AFTER|BEFORE|} DELETE ON %teams {FOR EACH ROW|} BEGIN UPDATE {OR ABORT|} users SET
             {team {=|==} [NULL], role = [NULL]|(team, role) = [([NULL], NULL)]|(team, role) = (SELECT NULL, NULL)|(team) = (nullif(team, old.id))}
@@ -174,6 +174,16 @@ const CASES: [Case; 22] = [
             CREATE TRIGGER indexed_mail AFTER UPDATE OF email ON users BEGIN
             UPDATE search SET {email = new.email|(email) = (new.email)} WHERE [rowid = [old.id]]; END",
         ..file("UPDATE %users SET email = [lower(email)] WHERE [left < 5]")
+    },
+    Case {
+        triggers: "CREATE TABLE tags (conflict TEXT, desc INTEGER); INSERT INTO tags SELECT role, id FROM users;
+            CREATE UNIQUE INDEX %tagged ON tags ([conflict || desc] {ASC|}) {WHERE [desc > 0]|}",
+        ..file("UPDATE %tags SET conflict = [upper(conflict)]; CREATE INDEX %by_tag ON tags ([1 + desc] {DESC|})")
+    },
+    Case {
+        triggers: "CREATE TABLE tags (conflict TEXT); INSERT INTO tags SELECT role FROM users;
+            CREATE TRIGGER tagged AFTER UPDATE ON tags BEGIN INSERT OR IGNORE INTO teams (id) VALUES ([1]); END",
+        ..file("UPDATE %tags SET conflict = [upper(conflict)]")
     },
 ];
 

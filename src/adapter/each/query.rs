@@ -11,26 +11,31 @@ use crate::adapter::cause::{Cause, Remedy};
 use crate::adapter::protocol::Each;
 use crate::db::{DbError, Sql, Table};
 use crate::text::clauses::aggregates;
+use crate::text::parsed::ParsedSql;
+use crate::text::select::{ColumnName, Output, Select};
 use crate::text::tokens::{Span, Tokens};
-
-const COMBINING: &str = "limit union except intersect right full";
 
 /// Why batches would change the result, if they would. `conn` has the schema.
 pub(super) fn obstacle(conn: &Connection, request: &Each) -> Result<Option<Cause>, DbError> {
     let Some(sql) = &request.sql else { return Ok(None) };
     let combines =
         Remedy::EachFilter.because("the query of `each` limits, groups or combines rows");
-    let Ok(tokens) = Tokens::new(sql) else {
+    let sql = ParsedSql::new(sql);
+    if sql.is_malformed() {
         return Ok(Some(Remedy::EachFilter.because("dotfill cannot read the query of `each`")));
+    }
+    let is_direct = |select: &Select| {
+        select.sources.first().is_some_and(|first| first.name.eq_ignore_ascii_case(&request.table))
     };
-    let from = tokens.find(tokens.all(), "from").unwrap_or_default();
-    if !tokens.qualified_name(from + 1).0.eq_ignore_ascii_case(&request.table) {
+    let Some(select) = Select::parse_first(&sql).filter(is_direct) else {
         let why = "the query of `each` does not select from its table directly";
         return Ok(Some(Remedy::EachFilter.because(why)));
-    }
+    };
 
+    let (tokens, outputs) = (sql.tokens(), select.outputs());
     let alias = request.alias.as_ref().unwrap_or(&request.table);
-    let query = Query { conn, tokens, alias, table: Table::read(conn, &request.table)? };
+    let table = Table::read(conn, &request.table)?;
+    let query = Query { conn, tokens, select, outputs, table, alias };
     if query.combines_rows() || query.tokens.all().any(|at| query.summarises_table(at)) {
         return Ok(Some(combines));
     }
@@ -41,6 +46,8 @@ pub(super) fn obstacle(conn: &Connection, request: &Each) -> Result<Option<Cause
 struct Query<'q> {
     conn: &'q Connection,
     tokens: Tokens<'q>,
+    select: Select,
+    outputs: Vec<Output>,
     table: Table,
     alias: &'q str,
 }
@@ -48,19 +55,24 @@ struct Query<'q> {
 impl Query<'_> {
     /// Whether a row of the result can depend on several rows of the table.
     fn combines_rows(&self) -> bool {
-        let tokens = &self.tokens;
-        let (groups, results) = (self.clause("group"), self.clause("select"));
-        let is_distinct =
-            tokens.outer(tokens.all()).any(|at| tokens.skip(at, "select distinct") > at);
-        let has_key = |terms: &[Span]| {
-            self.table.key.iter().all(|key| terms.iter().any(|term| self.names(term, &key.name)))
+        let (tokens, select) = (&self.tokens, &self.select);
+        let has_key = |has: &dyn Fn(&str) -> bool| self.table.key.iter().all(|key| has(&key.name));
+        let is_selected = |column: &str| {
+            let is_all = |one: &Output| one.star().is_some_and(|star| star.fits(self.alias));
+            self.outputs.iter().any(|one| is_all(one) || self.is_column(&one.expression, column))
         };
+        let is_grouped = |column: &str| select.group.iter().any(|term| self.names(term, column));
         let has_window = tokens.all().any(|at| tokens.skip(at, ") over") > at);
 
-        tokens.find(tokens.all(), COMBINING).is_some()
+        tokens.find(tokens.all(), "limit union except intersect").is_some()
+            || select.keeps_unmatched
             || has_window
-            || is_distinct && !has_key(&results)
-            || if groups.is_empty() { self.aggregates(tokens.all()) } else { !has_key(&groups) }
+            || select.is_distinct && !has_key(&is_selected)
+            || if select.group.is_empty() {
+                self.aggregates(tokens.all())
+            } else {
+                !has_key(&is_grouped)
+            }
     }
 
     /// Whether a subquery begins at `at` that a plain loop would evaluate once, such as an average of
@@ -82,34 +94,59 @@ impl Query<'_> {
     }
 
     fn follows_key(&self) -> bool {
-        self.clause("order").into_iter().zip(&self.table.key).all(|(term, key)| {
-            let end = self.tokens.find(term.clone(), "asc nulls").unwrap_or(term.end);
-            self.names(&(term.start..end), &key.name)
-        })
+        let mut terms = self.select.sort_terms().into_iter().zip(&self.table.key);
+        terms.all(|((term, descends), key)| !descends && self.names(&term, &key.name))
     }
 
-    /// The terms of the clause that begins with `keyword`.
-    fn clause(&self, keyword: &str) -> Vec<Span> {
-        let (tokens, all) = (&self.tokens, self.tokens.all());
-        let Some(at) = tokens.find(all.clone(), keyword) else { return Vec::new() };
-        let start = at + 1 + usize::from(tokens.is_any(at + 1, "by distinct all"));
-        tokens.items(start..tokens.find(start..all.end, "from having order").unwrap_or(all.end))
+    /// Whether a term of `GROUP BY` or `ORDER BY` is this column of the table. It may refer to a result column.
+    fn names(&self, term: &str, column: &str) -> bool {
+        if let Ok(number) = term.parse::<usize>() {
+            let Some([before @ .., meant]) = self.outputs.get(..number) else { return false };
+            let is_first =
+                |star: ColumnName| star.fits(self.alias) && self.table.columns[0].name == column;
+            return before.iter().all(|one| one.star().is_none())
+                && (meant.star().is_some_and(is_first)
+                    || self.is_column(&meant.expression, column));
+        }
+        let label = ColumnName::parse(term).filter(|name| name.qualifier.is_none());
+        let meant = label
+            .and_then(|it| self.outputs.iter().find(|one| one.has_alias && one.name == it.name));
+        self.is_column(meant.map_or(term, |one| &one.expression), column)
     }
 
-    /// Whether a term is or includes this column of the table. It may refer to a result column.
-    fn names(&self, term: &Span, column: &str) -> bool {
-        let tokens = &self.tokens;
-        let is_meant = |(result, number): &(Span, usize)| {
-            let is_label = tokens.is(result.end.saturating_sub(2), "as")
-                && tokens.name(result.end - 1).eq_ignore_ascii_case(&tokens.name(term.start));
-            term.len() == 1 && (is_label || tokens.word(term.start).parse() == Ok(*number))
-        };
-        let meant = self.clause("select").into_iter().zip(1..).find(is_meant);
-        let term = meant.map_or(term.clone(), |(result, _)| result);
+    fn is_column(&self, expression: &str, column: &str) -> bool {
+        ColumnName::parse(expression)
+            .is_some_and(|it| it.fits(self.alias) && it.name.eq_ignore_ascii_case(column))
+    }
+}
 
-        let (name, end) = tokens.qualified_name(term.start);
-        (end == term.end || tokens.is(end, "as"))
-            && (name == "*" || name.eq_ignore_ascii_case(column))
-            && (end == term.start + 1 || tokens.name(term.start).eq_ignore_ascii_case(self.alias))
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_query_follows_the_key_if_sqlite_returns_its_rows_in_that_order() {
+        let conn = Connection::open_in_memory().expect("memory");
+        let schema = "CREATE TABLE t (rank INT, id INTEGER PRIMARY KEY); INSERT INTO t VALUES (2, 1), (1, 2)";
+        conn.execute_batch(schema).expect("rows");
+        for (columns, order) in [
+            ("id", "(main.t.[ID]) ASC NULLS LAST"),
+            ("id", "id DESC"),
+            ("id", "1"),
+            ("*", "1"),
+            ("*, id", "(1)"),
+            ("rank id", "id"),
+            ("rank AS id", "t.id"),
+            ("id rank", "rank"),
+        ] {
+            let sql =
+                ParsedSql::new(format!("SELECT {columns}, t.id AS own FROM t ORDER BY {order}"));
+            let first = conn.query_row(&sql, [], |row| row.get::<_, i64>("own")).expect(&sql);
+            let (select, table) =
+                (Select::parse(&sql).expect(&sql), Table::read(&conn, "t").expect("t"));
+            let (tokens, outputs) = (sql.tokens(), select.outputs());
+            let query = Query { conn: &conn, tokens, select, outputs, table, alias: "t" };
+            assert_eq!(query.follows_key(), first == 1, "{sql}");
+        }
     }
 }

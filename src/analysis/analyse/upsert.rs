@@ -10,29 +10,24 @@ use super::{Batched, Refusal, reads};
 use crate::db::quote::ident;
 use crate::db::{self, DbError};
 use crate::text::clauses::Body;
+use crate::text::parsed::ParsedSql;
 use crate::text::tokens::Tokens;
-
-/// Whether these tokens may read a table: by `FROM`, or by `IN name`.
-pub fn reads_table(tokens: &Tokens<'_>) -> bool {
-    tokens.all().any(|at| {
-        tokens.is(at, "from") && !tokens.is(at.wrapping_sub(1), "distinct")
-            || tokens.is(at, "in") && !tokens.is(at + 1, "(")
-    })
-}
 
 impl Batched {
     /// Whether its `ON CONFLICT` clause may read other rows than the two that collide.
     pub fn looks_up_in_upsert(&self) -> bool {
         let Body::Insert { upsert, .. } = &self.clauses.body else { return false };
-        Tokens::new(upsert).map_or(true, |tokens| reads_table(&tokens))
+        ParsedSql::new(upsert).reads_table()
     }
 }
 
 /// Refuses a statement whose `ON CONFLICT` clause may read once what the statement writes.
 pub(super) fn check(batched: &Batched, scratch: &mut Connection) -> Result<(), Refusal> {
     let Body::Insert { upsert, .. } = &batched.clauses.body else { return Ok(()) };
-    let Some(tokens) = Tokens::new(upsert).ok().filter(reads_table) else { return Ok(()) };
-    for source in list_read_once(batched, &tokens, scratch)? {
+    let Some(upsert) = Some(ParsedSql::new(upsert)).filter(ParsedSql::reads_table) else {
+        return Ok(());
+    };
+    for source in list_read_once(batched, &upsert.tokens(), scratch)? {
         let sql = format!("{} SELECT * FROM {source}", batched.clauses.with);
         let Ok(read) = reads(scratch, &sql) else { continue };
         if let Some(table) = batched.reached(&read) {

@@ -9,7 +9,6 @@ use rusqlite::Connection;
 use super::{bulk, plain};
 use crate::analyse::fallible::index_may_fail;
 use crate::analyse::rehearse::{How, Step, statements};
-use crate::analyse::upsert::reads_table;
 use crate::analyse::{Batched, Verb, settings};
 use crate::cutover::needs_small_batches;
 use crate::db::foreign_keys::references_to;
@@ -24,6 +23,7 @@ use crate::migration::script::{Action, Ddl, ParsedSql, Statement};
 use crate::runner::Runner;
 use crate::runner::replicated;
 use crate::statement::ledger::Ledger;
+use crate::text::index::CreateIndex;
 
 /// The most statements for which an index waits.
 const STATEMENTS_MAX: usize = 256;
@@ -36,24 +36,21 @@ const ROW_FUNCTIONS: [&str; 5] =
 struct Index {
     name: String,
     table: String,
-    /// Its tokens from the first parenthesis on, which include its columns.
-    words: Vec<String>,
+    /// Its terms and its condition.
+    body: ParsedSql,
+    first_column: Option<String>,
 }
 
 impl Index {
     fn created_by(step: &Step) -> Option<Self> {
-        let (Some(Ddl::Create { name, .. }), Some(table)) = (step.ddl(), step.indexed_table())
-        else {
-            return None;
-        };
-        let tokens = step.sql.tokens();
-        let terms = tokens.find(tokens.all(), "(")?..tokens.all().end;
-        let words = terms.map(|at| tokens.name(at)).collect();
-        let is_plain = !tokens.is(1, "unique") && !index_may_fail(&step.sql);
+        let Ddl::Create { .. } = step.ddl()? else { return None };
+        let form = CreateIndex::parse(&step.sql)?;
+        let is_plain = !form.is_unique && !index_may_fail(&step.sql);
         (is_plain && step.is_effective && step.rebuild.is_none()).then(|| Self {
-            name: name.clone(),
-            table,
-            words,
+            body: ParsedSql::new(form.body),
+            first_column: form.first_column().map(str::to_owned),
+            name: form.name,
+            table: form.table,
         })
     }
 
@@ -62,8 +59,7 @@ impl Index {
     }
 
     fn has_any<'c>(&self, columns: impl IntoIterator<Item = &'c String>) -> bool {
-        let has = |column: &String| self.words.iter().any(|word| word.eq_ignore_ascii_case(column));
-        columns.into_iter().any(has)
+        columns.into_iter().any(|column| self.body.mentions(&[column]))
     }
 
     /// Whether `batched` changes its entries.
@@ -224,7 +220,7 @@ fn reads_only_rows(conn: &Connection, step: &Step, earlier: &[Step]) -> Result<b
             earlier.iter().find(|one| one.given_name().is_some_and(|given| is_it(&given)));
         let is_ordinary = match (db::relation(conn, name)?, creator) {
             (Some([kind, ..]), _) => kind == "table" || kind == "view",
-            (None, Some(creator)) => !creator.sql.has_phrase("create virtual"),
+            (None, Some(creator)) => !creator.sql.creates_virtual_table(),
             (None, None) => ROW_FUNCTIONS.into_iter().any(is_it),
         };
         if !is_ordinary || name.starts_with("sqlite_") {
@@ -237,7 +233,7 @@ fn reads_only_rows(conn: &Connection, step: &Step, earlier: &[Step]) -> Result<b
 /// Whether `index` begins with a column of a foreign key.
 fn finds_children(conn: &Connection, index: &Index) -> Result<bool, DbError> {
     let sql = "SELECT 1 FROM pragma_foreign_key_list(?1) WHERE \"from\" = ?2 COLLATE NOCASE";
-    conn.has("list foreign keys", sql, (&index.table, index.words.get(1)))
+    conn.has("list foreign keys", sql, (&index.table, &index.first_column))
 }
 
 /// Whether `SQLite` may search `index` for the children of the rows that `step` updates.
@@ -262,7 +258,7 @@ fn is_searched_by_trigger(conn: &Connection, index: &Index, step: &Step) -> Resu
         // An earlier statement has yet to create it.
         let Some(sql) = db::definition(conn, "trigger", name)? else { return Ok(true) };
         let sql = ParsedSql::new(sql);
-        if reads_table(&sql.tokens()) || sql.mentions(&indexed) {
+        if sql.reads_table() || sql.mentions(&indexed) {
             return Ok(true);
         }
     }

@@ -192,9 +192,7 @@ fn changes_behaviour(schema: &[Definition], steps: &[Step], table: &str) -> bool
             schema.iter().any(|trigger| trigger.is(kind, name) && is_same(&trigger.table, table))
         }
         Some(Ddl::Create { .. } | Ddl::AddColumn { .. }) => {
-            let tokens = step.sql.tokens();
-            let refers = |at| tokens.is(at, "references") && is_same(&tokens.name(at + 1), table);
-            tokens.all().any(refers) && step.sql.has_any("cascade set")
+            step.sql.refers_to(table) && step.sql.has_any("cascade set")
         }
         _ => false,
     })

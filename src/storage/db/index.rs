@@ -7,8 +7,10 @@
 use rusqlite::Connection;
 
 use super::quote::ident;
-use super::sql_tokens::{Token, items, spelling, tokens};
+use super::sql_tokens::{spelling, tokens};
 use super::{DbError, Sql};
+use crate::text::index::CreateIndex;
+use crate::text::select::unwrap_parentheses;
 use crate::text::term::Term;
 
 /// The definition of an index.
@@ -107,13 +109,14 @@ pub fn named(conn: &Connection, name: &str) -> Result<Named, DbError> {
     if kind != "index" {
         return Ok(Named::Other(kind));
     }
-    let create = tokens(&create);
-    let (written, rest) = items(&create);
+    // An automatic index has no text.
+    let (written, condition) =
+        CreateIndex::parse(&create).map(|it| (it.terms, it.condition)).unwrap_or_default();
     let sql = "SELECT cid = -2, coalesce(name, 'rowid'), coalesce(upper(coll), ''), \"desc\", seqno \
                FROM pragma_index_xinfo(?1) WHERE key ORDER BY seqno";
     let terms = conn.all(&what, sql, [name], |row| {
         let (expression, column, at) = (row.get(0)?, row.get::<_, String>(1)?, row.get(4)?);
-        let written = || written.get::<usize>(at).map(|term| spelling(bare(term)));
+        let written = || written.get::<usize>(at).map(|term| spelling(&tokens(term.bare)));
         Ok(IndexTerm {
             what: if expression {
                 written().unwrap_or_default()
@@ -125,32 +128,8 @@ pub fn named(conn: &Connection, name: &str) -> Result<Named, DbError> {
             descending: row.get(3)?,
         })
     })?;
-    // Behind the terms there is at most WHERE.
-    let filter = rest.get(1..).map(|filter| spelling(unwrapped(filter)));
+    let filter = condition.map(|sql| spelling(&tokens(unwrap_parentheses(sql))));
     Ok(Named::Index(IndexShape { table: table.to_ascii_lowercase(), unique, terms, filter }))
-}
-
-/// A term without direction and collation, which are told elsewhere, and without outer parentheses.
-pub fn bare(mut term: &[Token]) -> &[Token] {
-    if let [rest @ .., (last, _)] = term
-        && matches!(last.as_str(), "asc" | "desc")
-    {
-        term = rest;
-    }
-    loop {
-        match unwrapped(term) {
-            [rest @ .., (collate, _), _] if collate == "collate" => term = rest,
-            bare => return bare,
-        }
-    }
-}
-
-/// `tokens` without the parentheses around all of them.
-pub(super) fn unwrapped(tokens: &[Token]) -> &[Token] {
-    match tokens {
-        [(open, _), inner @ .., _] if open == "(" && items(tokens).1.is_empty() => unwrapped(inner),
-        _ => tokens,
-    }
 }
 
 #[cfg(test)]

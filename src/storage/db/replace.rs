@@ -9,10 +9,11 @@
 
 use rusqlite::Connection;
 
-use super::index::{bare, unwrapped};
 use super::quote::{all, ident, list, text};
-use super::sql_tokens::{Token, as_token, items, tokens};
+use super::sql_tokens::{as_token, tokens};
 use super::{DbError, KeyKind, Sql, Table, definition};
+use crate::text::index::CreateIndex;
+use crate::text::select::unwrap_parentheses;
 
 /// The unique constraints of one table, as conditions for a BEFORE trigger.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -270,17 +271,16 @@ fn unique_indexes(conn: &Connection, table: &Table) -> Result<Vec<UniqueIndex>, 
     let names: Vec<String> = conn.all(&what, sql, [&table.name], |row| row.get(0))?;
     let read = |name: &String| {
         let create = definition_of(conn, name)?;
-        let words = tokens(&create);
-        let (written, rest) = items(&words);
+        let (written, condition) =
+            CreateIndex::parse(&create).map(|it| (it.terms, it.condition)).unwrap_or_default();
         let mut reads = Vec::new();
-        let mut render = |part: &[Token]| expression(table, &create, part, &mut reads);
-        // Only a WHERE clause can follow the terms.
-        let filter = rest.get(1..).map(|filter| render(unwrapped(filter)));
+        let mut render = |part: &str| expression(table, part, &mut reads);
+        let filter = condition.map(|sql| render(unwrap_parentheses(sql)));
         let sql = "SELECT seqno, name, upper(coll) FROM pragma_index_xinfo(?1) WHERE key";
         let terms = conn.all(&what, sql, [name], |row| {
             let term = match (row.get(1)?, written.get::<usize>(row.get(0)?)) {
                 (Some(column), _) => Indexed::Column(column),
-                (None, term) => Indexed::Expression(render(bare(term.unwrap_or(&&[][..])))),
+                (None, term) => Indexed::Expression(render(term.map_or("", |it| it.bare))),
             };
             Ok((term, row.get(2)?))
         })?;
@@ -302,13 +302,13 @@ fn definition_of(conn: &Connection, index: &str) -> Result<String, DbError> {
     Ok(definition(conn, "index", index)?.unwrap_or_default())
 }
 
-/// Returns `part` of the statement `create` as an expression on one line, and adds the columns
+/// Returns this part of a `CREATE INDEX` as an expression on one line, and adds the columns
 /// that it names to `reads`. A string in double quotes gets single quotes, because a connection
 /// may accept the former in an index and reject it in a trigger.
-pub fn expression(table: &Table, create: &str, part: &[Token], reads: &mut Vec<String>) -> String {
-    let mut words = Vec::new();
+pub fn expression(table: &Table, sql: &str, reads: &mut Vec<String>) -> String {
+    let (part, mut words) = (tokens(sql), Vec::new());
     for (at, (token, place)) in part.iter().enumerate() {
-        let written = &create[place.clone()];
+        let written = &sql[place.clone()];
         let next = part.get(at + 1).map(|(next, _)| next.as_str());
         let is_value = !matches!(next, Some("(" | ".")) && (at == 0 || part[at - 1].0 != "collate");
         // These two words are constants only if no column has their name.

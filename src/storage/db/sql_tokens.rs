@@ -9,7 +9,7 @@
 use std::ops::Range;
 
 use super::quote::ident;
-use crate::text::lexer::{self, Malformed};
+use crate::text::lexer;
 use crate::text::table::CreateTable;
 
 /// Words that mean something else in an expression when they stand without quotes.
@@ -20,26 +20,14 @@ const WORDS: &str = " and as between case cast collate current_date current_time
 /// A token in the spelling that all of its spellings share, and its place in the text.
 pub type Token = (String, Range<usize>);
 
-/// The tokens of `sql`. Malformed text is left for `SQLite` to refuse: each character that begins no token is one.
+/// The tokens of `sql`. Malformed text is left for `SQLite` to refuse.
 pub fn tokens(sql: &str) -> Vec<Token> {
-    let (mut found, mut start) = (Vec::new(), 0);
-    loop {
-        let mut malformed = None;
-        for place in lexer::places(&sql[start..]) {
-            match place {
-                Ok(place) => {
-                    let place = start + place.start..start + place.end;
-                    found.push((normalised(&sql[place.clone()]), place));
-                }
-                Err(Malformed { offset, .. }) => malformed = Some(start + offset),
-            }
-        }
-        // `SQLite` lets the last comment stay open.
-        let Some(at) = malformed.filter(|at| !sql[*at..].starts_with("/*")) else { return found };
-        let is_open_quote = sql[at..].starts_with(['\'', '"', '`', '[']);
-        start = if is_open_quote { sql.len() } else { sql.ceil_char_boundary(at + 1) };
-        found.push((sql[at..start].to_owned(), at..start));
-    }
+    let token = |place: Range<usize>| {
+        let text = &sql[place.clone()];
+        let is_open = place.end == sql.len() && lexer::places(text).any(|one| one.is_err());
+        (if is_open { text.to_owned() } else { normalised(text) }, place)
+    };
+    lexer::lenient_places(sql).into_iter().map(token).collect()
 }
 
 /// What `tokens` say, in one spelling.

@@ -5,8 +5,9 @@ use rusqlite::Connection;
 
 use super::expr::plain;
 use super::quote::{ident, list};
-use super::sql_tokens::{Token, as_token, items, tokens};
+use super::sql_tokens::{as_token, tokens};
 use super::{DbError, Doing, Sql};
+use crate::text::table::{ConstraintKind, CreateTable};
 use crate::text::type_name::one_spelling;
 
 /// The most columns that `SQLite` allows a table, and also the result of a query.
@@ -147,7 +148,7 @@ pub struct Table {
     pub scan: ScanKey,
     #[doc(hidden, alias = "internal")]
     pub strict: bool,
-    /// Whether a constraint may declare an ON CONFLICT clause.
+    /// Whether a constraint declares an ON CONFLICT clause.
     #[doc(hidden, alias = "internal")]
     pub resolves_conflicts: bool,
 }
@@ -183,12 +184,14 @@ impl Table {
     fn read_as(conn: &Connection, name: &str, lasting: bool) -> Result<Self, DbError> {
         let refused = |problem: String, remedy: &str| Err(refused(conn, problem, remedy));
         let (name, create) = find(conn, name)?;
-        let (sql, words) = (ident(&name), tokens(&create));
-        let has = |words: &[Token], word: &str| words.iter().any(|(one, _)| one == word);
-        let (definitions, options) = items(&words);
-        let (without_rowid, strict) = (has(options, "without"), has(options, "strict"));
+        let sql = ident(&name);
+        let Some(form) = CreateTable::parse(&create) else {
+            let problem = format!("the definition of table {sql} is not understood");
+            return refused(problem, "please report this, with that definition");
+        };
+        let (without_rowid, strict) = (form.is_without_rowid, form.is_strict);
         let what = format!("read the definition of {sql}");
-        let columns = read_columns(conn, &what, &name, &definitions)?;
+        let columns = read_columns(conn, &what, &name, &form)?;
         let (terms, is_rowid) = read_key(conn, &what, &sql, &columns)?;
         if lasting && terms.is_empty() {
             return refused(
@@ -221,7 +224,7 @@ impl Table {
             (false, false) => KeyKind::Rowid,
         };
         let scan = ScanKey { terms: Vec::new(), stable: false };
-        let resolves_conflicts = has(&words, "conflict");
+        let resolves_conflicts = form.has(ConstraintKind::OnConflict);
         let mut table = Self { name, columns, key, key_kind, scan, strict, resolves_conflicts };
         if key_kind != KeyKind::Rowid {
             table.scan = table.by_key(descending);
@@ -478,12 +481,12 @@ fn read_key<'c>(
     Ok((Vec::from_iter(alias), primary.is_some()))
 }
 
-/// The columns of a table. Only their `definitions` tell what generated ones are computed from.
+/// The columns of a table. Only its `form` tells what generated ones are computed from.
 fn read_columns(
     conn: &Connection,
     what: &str,
     table: &str,
-    definitions: &[&[Token]],
+    form: &CreateTable<'_>,
 ) -> Result<Vec<Column>, DbError> {
     let mut columns =
         conn.all(what, &format!("PRAGMA table_xinfo({})", ident(table)), [], |row| {
@@ -511,10 +514,10 @@ fn read_columns(
     let name = |column: &Column| as_token(&column.name);
     let names: Vec<(String, String)> =
         columns.iter().map(|column| (name(column), column.name.clone())).collect();
-    for (column, definition) in columns.iter_mut().zip(definitions) {
-        let begins = definition.windows(2).position(|pair| pair[0].0 == "as" && pair[1].0 == "(");
-        let Some(at) = begins else { continue };
-        let expression = items(&definition[at..]).0.concat();
+    for (number, column) in columns.iter_mut().enumerate() {
+        let mut clauses = form.constraints_of(number);
+        let generated = clauses.find(|one| matches!(one.kind, ConstraintKind::Generated { .. }));
+        let Some(expression) = generated.map(|one| tokens(one.argument)) else { continue };
         let is_read = |(spelling, _): &&(String, String)| {
             expression.iter().enumerate().any(|(at, (token, _))| {
                 let next = expression.get(at + 1).map(|(next, _)| next.as_str());

@@ -48,6 +48,14 @@ pub struct Assignment {
     pub value: String,
 }
 
+/// The only `ON CONFLICT` clause of an `INSERT`.
+pub struct Upsert<'t> {
+    /// The terms of its key with their `WHERE` clause, or nothing.
+    pub target: &'t str,
+    /// The text from `DO` on.
+    pub action: &'t str,
+}
+
 /// Which rows an `UPDATE` or a `DELETE` is about.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filter {
@@ -211,6 +219,16 @@ fn insert(tokens: &Tokens<'_>, span: Span) -> Body {
         select: tokens.text(start..upsert).to_owned(),
         upsert: tokens.text(upsert..end).to_owned(),
         create: None,
+    }
+}
+
+impl<'t> Upsert<'t> {
+    /// Cuts the `upsert` of [`Body::Insert`]. Returns `None` unless that is one clause.
+    pub fn parse(upsert: &'t str) -> Option<Self> {
+        let tokens = Tokens::new(upsert).ok()?;
+        let (start, end) = (tokens.find(tokens.all(), "do")?, tokens.all().end);
+        let is_only = tokens.find(start..end, "on").is_none();
+        is_only.then(|| Self { target: tokens.text(2..start), action: tokens.text(start..end) })
     }
 }
 

@@ -24,6 +24,8 @@ pub struct IndexedTerm<'t> {
     pub text: &'t str,
     /// The same without `ASC` or `DESC`.
     pub expression: &'t str,
+    /// That without its collation and its outer parentheses.
+    pub bare: &'t str,
     /// Its name, if it is a column with at most a collation.
     pub column: Option<String>,
 }
@@ -31,7 +33,7 @@ pub struct IndexedTerm<'t> {
 impl<'t> CreateIndex<'t> {
     /// Returns `None` for any other text.
     pub fn parse(sql: &'t str) -> Option<Self> {
-        let tokens = Tokens::new(sql).ok()?;
+        let tokens = Tokens::of_definition(sql);
         let unique = tokens.created_name("unique index");
         let (name, on) = tokens.qualified_name(unique.or_else(|| tokens.created_name("index"))?);
         let (open, end) = (on + 2, tokens.statement_end());
@@ -69,10 +71,7 @@ impl<'t> CreateIndex<'t> {
 
 impl<'t> IndexedTerm<'t> {
     fn cut(tokens: &Tokens<'t>, term: Span) -> Self {
-        let last = term.end - 1;
-        let has_direction = tokens.is_any(last, "asc desc") && !tokens.expects_operand(last);
-        let expression = term.start..term.end - usize::from(has_direction);
-
+        let expression = tokens.without_direction(term.clone());
         let mut bare = tokens.unwrapped(expression.clone());
         while bare.len() > 2 && tokens.is(bare.end - 2, "collate") {
             bare = tokens.unwrapped(bare.start..bare.end - 2);
@@ -82,6 +81,7 @@ impl<'t> IndexedTerm<'t> {
         Self {
             text: tokens.text(term),
             expression: tokens.text(expression),
+            bare: tokens.text(bare.clone()),
             column: tokens.column_name(&bare).or(is_string.then(|| tokens.name(bare.start))),
         }
     }
@@ -111,6 +111,8 @@ mod tests {
 
         let expressions: Vec<&str> = index.terms.iter().map(|term| term.expression).collect();
         assert_eq!(expressions, ["(a)", "'b' collate nocase", "desc", "a || desc", "(lower(b))"]);
+        let bare: Vec<&str> = index.terms.iter().map(|term| term.bare).collect();
+        assert_eq!(bare, ["a", "'b'", "desc", "a || desc", "lower(b)"]);
         assert_eq!((index.is_unique, index.condition), (true, Some("a > 0")));
     }
 }

@@ -38,6 +38,25 @@ pub fn places(sql: &str) -> impl Iterator<Item = Result<Range<usize>, Malformed>
     })
 }
 
+/// As [`places`], for any text. Each character that begins no token is one, and so is an open quote with all that follows it.
+pub fn lenient_places(sql: &str) -> Vec<Range<usize>> {
+    let (mut found, mut start) = (Vec::new(), 0);
+    loop {
+        let mut malformed = None;
+        for place in places(&sql[start..]) {
+            match place {
+                Ok(place) => found.push(start + place.start..start + place.end),
+                Err(Malformed { offset, .. }) => malformed = Some(start + offset),
+            }
+        }
+        // `SQLite` lets the last comment stay open.
+        let Some(at) = malformed.filter(|at| !sql[*at..].starts_with("/*")) else { return found };
+        let is_open_quote = sql[at..].starts_with(['\'', '"', '`', '[']);
+        start = if is_open_quote { sql.len() } else { sql.ceil_char_boundary(at + 1) };
+        found.push(at..start);
+    }
+}
+
 /// A name without its quotes, in any of the four styles that `SQLite` accepts.
 pub fn unquoted(word: &str) -> String {
     let inner = word.get(1..word.len().saturating_sub(1)).unwrap_or_default();

@@ -115,6 +115,23 @@ impl ParsedSql {
         tokens.all().any(|at| tokens.is_subquery(at))
     }
 
+    /// Whether an expression in it may read a table: by `FROM`, or by `IN name`.
+    pub fn reads_table(&self) -> bool {
+        let tokens = self.tokens();
+        self.is_malformed()
+            || tokens.all().any(|at| {
+                tokens.is(at, "from") && !tokens.is(at.wrapping_sub(1), "distinct")
+                    || tokens.is(at, "in") && !tokens.is(at + 1, "(")
+            })
+    }
+
+    /// Whether it declares a foreign key to `table`.
+    pub fn refers_to(&self, table: &str) -> bool {
+        let tokens = self.tokens();
+        let is_table = |at: usize| tokens.name(at).eq_ignore_ascii_case(table);
+        tokens.all().any(|at| tokens.is(at, "references") && is_table(at + 1))
+    }
+
     /// Whether any token is one of these names, with or without quotes.
     pub fn mentions(&self, names: &[&str]) -> bool {
         self.names().any(|name| names.iter().any(|one| one.eq_ignore_ascii_case(&name)))

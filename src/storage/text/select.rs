@@ -20,7 +20,7 @@ pub struct Select {
     /// What follows the first source, its alias and its `INDEXED BY` in `from`.
     pub(super) joins: String,
     /// Whether it has a right or a full join.
-    pub(super) keeps_unmatched: bool,
+    pub keeps_unmatched: bool,
     /// The terms of `WHERE` that `AND` joins.
     pub conditions: Vec<String>,
     pub group: Vec<String>,
@@ -160,6 +160,24 @@ impl Select {
     /// Its `ORDER BY` and `LIMIT`, or nothing if it has no limit.
     pub fn limiting_clauses(&self) -> String {
         if self.limit.is_empty() { String::new() } else { format!("{} {}", self.order, self.limit) }
+    }
+
+    /// The expressions of its `ORDER BY`, each with whether it descends.
+    pub fn sort_terms(&self) -> Vec<(String, bool)> {
+        let sql = ParsedSql::new(&self.order);
+        let tokens = sql.tokens();
+        let cut = |mut term: Span| {
+            if term.len() > 2
+                && tokens.is(term.end - 2, "nulls")
+                && tokens.is_any(term.end - 1, "first last")
+            {
+                term.end -= 2;
+            }
+            let expression = tokens.without_direction(term);
+            let descends = tokens.is(expression.end, "desc");
+            (tokens.text(tokens.unwrapped(expression)).to_owned(), descends)
+        };
+        tokens.items(2..tokens.all().end).into_iter().map(cut).collect()
     }
 
     /// The terms of `PARTITION BY`, for each window among its columns.

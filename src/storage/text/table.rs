@@ -49,7 +49,7 @@ pub enum ConstraintKind {
 impl<'t> CreateTable<'t> {
     /// Returns `None` for any other text, such as `CREATE TABLE .. AS`.
     pub fn parse(sql: &'t str) -> Option<Self> {
-        let tokens = Tokens::new(sql).ok()?;
+        let tokens = Tokens::of_definition(sql);
         let (name, open) = tokens.qualified_name(tokens.created_name("table")?);
         let (close, end) = (tokens.close(open), tokens.statement_end());
         if !tokens.is(open, "(") || close == open {
@@ -152,7 +152,7 @@ pub struct ModuleArgument<'t> {
 impl<'t> CreateVirtualTable<'t> {
     /// Returns `None` for any other text.
     pub fn parse(sql: &'t str) -> Option<Self> {
-        let tokens = Tokens::new(sql).ok()?;
+        let tokens = Tokens::of_definition(sql);
         let (_, using) = tokens.qualified_name(tokens.created_name("virtual table")?);
         let argument = |item: Span| ModuleArgument {
             name: tokens.name(item.start),

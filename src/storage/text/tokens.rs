@@ -30,9 +30,12 @@ pub(crate) struct Place {
 
 impl Place {
     pub fn find_all(sql: &str) -> Result<Vec<Self>, Malformed> {
-        let (mut places, mut open) = (Vec::<Self>::new(), Vec::new());
-        for (number, bytes) in lexer::places(sql).enumerate() {
-            let bytes = bytes?;
+        Ok(Self::pair(sql, lexer::places(sql).collect::<Result<_, _>>()?))
+    }
+
+    fn pair(sql: &str, tokens: Vec<Range<usize>>) -> Vec<Self> {
+        let (mut places, mut open) = (Vec::<Self>::with_capacity(tokens.len()), Vec::new());
+        for (number, bytes) in tokens.into_iter().enumerate() {
             match &sql[bytes.clone()] {
                 "(" => open.push(number),
                 ")" => open.pop().into_iter().for_each(|first| places[first].close = number),
@@ -41,7 +44,7 @@ impl Place {
             }
             places.push(Self { bytes, close: number });
         }
-        Ok(places)
+        places
     }
 }
 
@@ -56,6 +59,11 @@ impl<'t> Tokens<'t> {
     /// Scans a text that is read only once. A statement of a file keeps its tokens: see `migration::script::ParsedSql`.
     pub fn new(sql: &'t str) -> Result<Self, Malformed> {
         Ok(Self { sql, places: Place::find_all(sql)?.into() })
+    }
+
+    /// Scans a definition that `SQLite` has accepted. It may end in an open comment.
+    pub(super) fn of_definition(sql: &'t str) -> Self {
+        Self { sql, places: Place::pair(sql, lexer::lenient_places(sql)).into() }
     }
 
     pub(crate) fn with_places(sql: &'t str, places: &'t [Place]) -> Self {
@@ -160,6 +168,13 @@ impl<'t> Tokens<'t> {
             span = self.inside(span.start);
         }
         span
+    }
+
+    /// A term of an index or of `ORDER BY`, without its `ASC` or `DESC`.
+    pub(super) fn without_direction(&self, term: Span) -> Span {
+        let last = term.end.saturating_sub(1);
+        let has_direction = self.is_any(last, "asc desc") && !self.expects_operand(last);
+        term.start..term.end - usize::from(has_direction)
     }
 
     /// The number of the token after a statement, which semicolons may follow.

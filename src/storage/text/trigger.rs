@@ -27,7 +27,7 @@ pub enum Event {
 impl CreateTrigger {
     /// Returns `None` for any other text.
     pub fn parse(sql: &str) -> Option<Self> {
-        let tokens = Tokens::new(sql).ok()?;
+        let tokens = Tokens::of_definition(sql);
         let (_, after_name) = tokens.qualified_name(tokens.created_name("trigger")?);
         let end = tokens.all().rfind(|at| tokens.is(*at, "end"))?;
         let verb = tokens.find(after_name..end, "insert update delete")?;

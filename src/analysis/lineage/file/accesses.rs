@@ -8,7 +8,7 @@ use crate::db::authorizer::list_accesses;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing};
 use crate::migration::script::ParsedSql;
-use crate::text::tokens::Tokens;
+use crate::text::table::CreateVirtualTable;
 
 const WHAT: &str = "rehearse a statement";
 
@@ -38,18 +38,18 @@ fn add_contents(
     let mut waiting: Vec<String> = accesses.reads.iter().chain(written).cloned().collect();
     while let Some(name) = waiting.pop() {
         let definition = db::definition(scratch, "table", &name)?.unwrap_or_default();
-        let Ok(tokens) = Tokens::new(&definition) else { continue };
-        let Some(using) = tokens.find(tokens.all(), "using").filter(|_| tokens.is(1, "virtual"))
-        else {
-            continue;
-        };
-        let is_index = tokens.is_any(using + 1, "fts3 fts4 fts5");
-        // FTS5 accepts any beginning of an option's name.
-        let is_content = |at: usize| "content".starts_with(&tokens.name(at).to_ascii_lowercase());
-        let may_be_table = |at: &usize| !is_index || tokens.is(at - 1, "=") && is_content(at - 2);
-        for at in (using + 2..tokens.all().end).filter(may_be_table) {
+        let Some(table) = CreateVirtualTable::parse(&definition) else { continue };
+        let mut words = Vec::new();
+        if matches!(table.module.as_str(), "fts3" | "fts4" | "fts5") {
+            words.extend(table.content().map(str::to_owned));
+        } else {
+            for argument in &table.arguments {
+                words.extend(ParsedSql::new(argument.text).names());
+            }
+        }
+        for word in words {
             // A word that names no table or view does not compile.
-            let all = format!("SELECT * FROM {}", ident(&tokens.name(at)));
+            let all = format!("SELECT * FROM {}", ident(&word));
             let read = analyse::reads(scratch, &all).unwrap_or_default();
             waiting.extend(read.into_keys().filter(|one| accesses.reads.insert(one.clone())));
         }

@@ -12,12 +12,13 @@ use crate::db::quote::{all, ident, list, shown};
 use crate::db::record::{self, RecordReader};
 use crate::db::replace::{over_stand_ins, stand_in};
 use crate::db::schema::Objects;
-use crate::db::sql_tokens::{Token, items, tokens};
+use crate::db::sql_tokens::{Token, tokens};
 use crate::db::{
     self, Affinity, DbError, Doing, Position, Range, Sql, Table, clock, collations, imposter,
 };
 use crate::job::error::{Result, RunError};
 use crate::pages;
+use crate::text::index::CreateIndex;
 
 const WHAT: &str = "read the entries of an index";
 
@@ -67,11 +68,11 @@ impl Definition {
         }
         let stored = super::schema::Object::existing(&scratch, &index.name)?;
         let sql = stored.sql.unwrap_or_default();
-        let words = tokens(&sql);
-        let (terms, rest) = items(&words);
+        let Some(form) = CreateIndex::parse(&sql) else { return Ok(None) };
+        let parts = form.terms.iter().map(|term| term.expression).chain(form.condition);
+        let parts: Vec<Vec<Token>> = parts.map(tokens).collect();
         let layout = Layout::read(&scratch, &index.name)?;
-        let Some(mut layout) = layout.filter(|_| depends_on_columns_only(&table, &terms, rest))
-        else {
+        let Some(mut layout) = layout.filter(|_| depends_on_columns_only(&table, &parts)) else {
             return Ok(None);
         };
         if layout.key.iter().any(|field| collations::is_replaced(conn, field.collation.as_str())) {
@@ -86,14 +87,13 @@ impl Definition {
         let fields: Vec<(i64, Option<String>)> =
             scratch.all(WHAT, fields, [&index.name], |row| row.try_into())?;
         let mut reads: Vec<String> = fields.iter().filter_map(|(_, name)| name.clone()).collect();
-        let mut render = |part: &[Token]| {
-            clock::guarded(&db::replace::expression(&table, &sql, part, &mut reads))
-        };
-        // Only a WHERE clause can follow the terms.
-        let filter = rest.get(1..).map_or_else(|| "1".to_owned(), &mut render);
-        let value = |(at, field): (usize, &(i64, Option<String>))| match (field, terms.get(at)) {
+        let mut render =
+            |part: &str| clock::guarded(&db::replace::expression(&table, part, &mut reads));
+        let filter = form.condition.map_or_else(|| "1".to_owned(), &mut render);
+        let value = |(at, field): (usize, &(i64, Option<String>))| match (field, form.terms.get(at))
+        {
             ((_, Some(column)), _) => ident(column),
-            ((-2, _), Some(term)) => render(without_direction(term)),
+            ((-2, _), Some(term)) => render(term.expression),
             _ => table.scan.terms[0].sql.clone(),
         };
         let values: Vec<String> = fields.iter().enumerate().map(value).collect();
@@ -106,17 +106,16 @@ impl Definition {
         let is_generated =
             |name: &String| table.column(name).is_some_and(|column| column.generated);
         let generated = if reads.iter().any(is_generated) { tokens(&create) } else { Vec::new() };
-        let evaluated = terms.iter().copied().chain([rest, &generated]);
+        let evaluated = parts.iter().chain([&generated]).map(Vec::as_slice);
         if calls_replaced_function(conn, evaluated)? {
             return Ok(None);
         }
         let field_of = |sql: &String| values.iter().rposition(|value| value == sql);
         let row_key = table.scan.terms.iter().map(|term| field_of(&term.sql));
         let Some(row_key) = row_key.collect() else { return Ok(None) };
-        let unique =
-            if words.get(1).is_some_and(|(word, _)| word == "unique") { terms.len() } else { 0 };
+        let unique = if form.is_unique { form.terms.len() } else { 0 };
         let encoding = Encoding::of(conn)?;
-        let reader = if rest.is_empty() && encoding == Encoding::Utf8 {
+        let reader = if form.condition.is_none() && encoding == Encoding::Utf8 {
             record_reader(conn, &table, &fields)?
         } else {
             None
@@ -439,18 +438,11 @@ fn calls_replaced_function<'t>(
     Ok(parts.any(|part| part.windows(2).any(is_call)))
 }
 
-fn without_direction(term: &[Token]) -> &[Token] {
-    match term {
-        [rest @ .., (last, _)] if last == "asc" || last == "desc" => rest,
-        _ => term,
-    }
-}
-
-/// Whether the terms and the condition read neither a hidden rowid nor, through a constant, the clock. `SQLite` refuses the
+/// Whether these `parts` of an index read neither a hidden rowid nor, through a constant, the clock. `SQLite` refuses the
 /// clock in an index but not in a query; [`clock::guarded`] covers values that come from a row.
-fn depends_on_columns_only(table: &Table, terms: &[&[Token]], condition: &[Token]) -> bool {
+fn depends_on_columns_only(table: &Table, parts: &[Vec<Token>]) -> bool {
     let is_rowid = |word: &str| db::ROWID.contains(&word) && table.column(word).is_none();
-    terms.iter().copied().chain([condition]).all(|part| {
+    parts.iter().all(|part| {
         !part.iter().any(|(word, _)| is_rowid(word)) && !clock::is_read_by_constant(part)
     })
 }

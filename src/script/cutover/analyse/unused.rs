@@ -99,13 +99,7 @@ fn of_source(plan: &Plan, number: SourceId) -> Option<BTreeSet<usize>> {
 
 /// Whether a table of a slice may have a foreign key to `source`.
 fn is_parent(plan: &Plan, source: &Source) -> bool {
-    let refers = |sql: &ParsedSql| {
-        let tokens = sql.tokens();
-        tokens.all().skip(1).any(|at| {
-            tokens.is(at - 1, "references")
-                && tokens.name(at).eq_ignore_ascii_case(&source.table.name)
-        })
-    };
+    let refers = |sql: &ParsedSql| sql.refers_to(&source.table.name);
     plan.definitions.iter().any(|one| refers(&one.sql))
         || plan.operations.iter().any(|one| refers(&one.sql))
 }

@@ -22,8 +22,8 @@ use crate::db::replace::Collisions;
 use crate::db::{DbError, Doing, KeyKind, Sql, Table};
 use crate::job::btree::twin::Index;
 use crate::statement::key::{Key, values};
-use crate::text::clauses::Body;
-use crate::text::tokens::Tokens;
+use crate::text::clauses::{Body, Upsert};
+use crate::text::parsed::ParsedSql;
 
 /// The size of each of the two filters: 8 MiB. Of 6 million single keys, a few percent pass for contested.
 const FILTER_WORDS: usize = 1 << 20;
@@ -216,11 +216,9 @@ fn updates_any(batched: &Batched, columns: &[String]) -> bool {
 
 /// A single `upsert` clause without its target, if that is missing or has `column`. It would not match a partial index.
 fn without_target(upsert: &str, column: &str) -> Option<String> {
-    let tokens = Tokens::new(upsert).ok()?;
-    let (start, end) = (tokens.find(tokens.all(), "do")?, tokens.all().end);
-    let is_its = start == 2 || (2..start).any(|at| tokens.name(at).eq_ignore_ascii_case(column));
-    (is_its && tokens.find(start..end, "conflict").is_none())
-        .then(|| format!("ON CONFLICT {}", tokens.text(start..end)))
+    let Upsert { target, action } = Upsert::parse(upsert)?;
+    let is_its = target.is_empty() || ParsedSql::new(target).mentions(&[column]);
+    is_its.then(|| format!("ON CONFLICT {action}"))
 }
 
 /// The places of the key's terms in a proposal, if only proposals with equal keys affect each other.

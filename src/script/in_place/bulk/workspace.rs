@@ -26,7 +26,8 @@ use crate::db::{self, Datum, DbError, Doing, KeyKind, Sql, Table};
 use crate::job::error::Result;
 use crate::statement::key::{Key, bind};
 use crate::text::clauses::Body;
-use crate::text::tokens::Tokens;
+use crate::text::parsed::ParsedSql;
+use crate::text::table::CreateTable;
 
 pub(super) const WHAT: &str = "build a table in a temporary file";
 
@@ -68,15 +69,15 @@ impl Method {
         let Body::Insert { columns, select, .. } = &batched.clauses.body else {
             return Self::Resolve;
         };
-        let names_rowid = |tokens: Tokens<'_>| {
-            let is_rowid = |at: usize| db::ROWID.contains(&&*tokens.name(at).to_ascii_lowercase());
-            tokens.all().any(|at| is_rowid(at) && !tokens.is(at.wrapping_sub(1), "without"))
+        let names_rowid = |form: CreateTable<'_>| {
+            db::ROWID.iter().any(|name| table.column(name).is_some())
+                || form.checks().any(|check| ParsedSql::new(check).mentions(&db::ROWID))
         };
         if conflicts::are_resolved(batched, table) {
             Self::Resolve
         } else if table.key_kind == KeyKind::Rowid || assigns_ids(table, columns, select) {
             Self::Append
-        } else if Tokens::new(definition).is_ok_and(|tokens| !names_rowid(tokens)) {
+        } else if !CreateTable::parse(definition).is_none_or(names_rowid) {
             Self::Sort
         } else {
             Self::Resolve

@@ -13,7 +13,7 @@ use crate::migration::Migration;
 use crate::migration::script::{Action, ParsedSql, Temporary};
 use crate::statement::ledger::Ledger;
 use crate::text::clauses::{Assignment, Body};
-use crate::text::tokens::{Span, Tokens};
+use crate::text::select::{Membership, Select, join_terms, normalize};
 
 /// Whether `file` only deletes rows, archives rows that it then deletes, and sets columns from others
 /// that it leaves alone. A file that cannot be rehearsed again is not known to be safe.
@@ -70,28 +70,25 @@ fn is_independent(
 
 /// Whether `step` deletes the rows that `insert` has taken with its `select`.
 fn deletes_archived(step: &Step, insert: &Step, select: &str) -> bool {
-    let (clauses, select) = (step.sql.clauses(), ParsedSql::new(select));
-    let Body::Delete(filter) = &clauses.body else { return false };
-    let tokens = select.tokens();
-    let from = tokens.find(tokens.all(), "from").unwrap_or_default();
-    if !tokens.qualified_name(from + 1).0.eq_ignore_ascii_case(&clauses.table) {
+    let clauses = step.sql.clauses();
+    let (Body::Delete(filter), Some(taken)) = (&clauses.body, Select::parse_first(select)) else {
         return false;
-    }
-
-    let words = |tokens: &Tokens<'_>, span: Span| -> Vec<String> {
-        span.map(|at| tokens.word(at).to_owned()).collect()
     };
-    let start = tokens.find(tokens.all(), "where").map_or(tokens.all().end, |at| at + 1);
-    let end = tokens.find(start..tokens.all().end, "group order limit").unwrap_or(tokens.all().end);
-    let condition = ParsedSql::new(filter.condition.as_deref().unwrap_or_default());
-    let own = condition.tokens();
-    let selects_archive = own.all().end == 8
-        && own.skip(1, "in ( select") > 1
-        && own.name(6).eq_ignore_ascii_case(&insert.sql.clauses().table);
-    filter.order.is_empty()
-        && (own.all().is_empty()
-            || selects_archive
-            || words(&own, own.all()) == words(&tokens, start..end))
+    let source = taken.sources.first().filter(|one| one.name.eq_ignore_ascii_case(&clauses.table));
+    let Some(source) = source.filter(|_| filter.order.is_empty()) else { return false };
+    let Some(condition) = &filter.condition else { return true };
+
+    let archived = Membership::parse(condition).filter(Membership::is_plain);
+    let selects_archive = archived.and_then(|it| Select::parse(&it.query)).is_some_and(|query| {
+        let archive = query.filtered_source().filter(|_| query.conditions.is_empty());
+        archive.is_some_and(|one| one.name.eq_ignore_ascii_case(&insert.sql.clauses().table))
+            && query.outputs().iter().all(|one| !one.name.is_empty() && !one.has_alias)
+    });
+    let alias = clauses.alias.as_ref().unwrap_or(&clauses.table);
+    selects_archive
+        || !ParsedSql::new(select).has_clause("union")
+            && normalize(condition, alias)
+                == normalize(&join_terms(&taken.conditions), &source.alias)
 }
 
 fn columns(reads: &Reads) -> Columns {
@@ -151,6 +148,7 @@ mod tests {
             ("UPDATE t SET b = a; UPDATE u SET a = 7".to_owned(), true),
             (format!("{archive}; DELETE FROM t WHERE b = 1"), true),
             (format!("{archive}; DELETE FROM t WHERE id IN (SELECT id FROM archive)"), true),
+            (format!("{archive}; DELETE FROM t AS u WHERE (u.[B] == 1)"), true),
             (format!("{archive}; DELETE FROM t WHERE b = 2"), false),
             ("UPDATE t SET a = g".to_owned(), false),
             ("UPDATE t SET c = 1".to_owned(), false),

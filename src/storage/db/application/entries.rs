@@ -189,7 +189,7 @@ impl<'t> Table<'t> {
     fn find_computation(&self, terms: &[&[Token]]) -> Result<Option<String>, DbError> {
         let mut expressions = Vec::new();
         for term in terms {
-            expressions.push((crate::db::index::bare(term), false));
+            expressions.push((bare(term), false));
             for column in self.reads(term, false) {
                 let computed = column.generated().filter(|(_, is_stored)| !is_stored);
                 let is_text = column.affinity() == Affinity::Text;
@@ -295,7 +295,7 @@ impl<'t> Table<'t> {
 /// Returns SQL for what `expression` adds to an index: a term counts only in the rows that pass the
 /// `filter`, and the filter only as a condition.
 fn entry_sql(expression: &[Token], filter: &[Token], is_term: bool) -> String {
-    let value = spelling(crate::db::index::bare(expression));
+    let value = spelling(bare(expression));
     match filter {
         [_, condition @ ..] if is_term || expression == filter => {
             let value = if is_term { &value } else { "1" };
@@ -324,4 +324,20 @@ fn formats_no_real(format: &[Token]) -> bool {
         conversion.starts_with(|c| "diuxXoscqQ".contains(c))
     };
     format.starts_with('\'') && format.replace("%%", "").split('%').skip(1).all(is_exact)
+}
+
+/// A term without its direction, its collation and its outer parentheses.
+fn bare(mut term: &[Token]) -> &[Token] {
+    if let [rest @ .., (last, _)] = term
+        && matches!(last.as_str(), "asc" | "desc")
+    {
+        term = rest;
+    }
+    loop {
+        term = match term {
+            [(open, _), inner @ .., _] if open == "(" && items(term).1.is_empty() => inner,
+            [rest @ .., (collate, _), _] if collate == "collate" => rest,
+            bare => return bare,
+        };
+    }
 }
