@@ -34,6 +34,21 @@ fn in_batches() {
 }
 
 #[test]
+fn with_lookups_in_other_rows() {
+    check(Route::Lookups);
+}
+
+#[test]
+fn in_a_virtual_table() {
+    check(Route::VirtualRows);
+}
+
+#[test]
+fn in_a_rebuild_in_place() {
+    check(Route::Rebuild);
+}
+
+#[test]
 fn in_edits_of_pages() {
     check(Route::Edits);
 }
@@ -71,6 +86,16 @@ fn in_several_statements() {
 #[test]
 fn in_a_cut_over() {
     check(Route::CutOver);
+}
+
+#[test]
+fn in_a_cut_over_that_dotfill_chooses() {
+    check(Route::ChosenCutOver);
+}
+
+#[test]
+fn in_a_shortcut() {
+    check(Route::Shortcut);
 }
 
 #[test]

@@ -7,11 +7,12 @@ use rusqlite::Connection;
 use super::forms::Form;
 use crate::random_files_end_as_in_one_go::Dice;
 
-pub const TABLES: [&str; 4] = ["threads", "posts", "mirror", "summary"];
+pub const TABLES: [&str; 5] = ["threads", "posts", "mirror", "summary", "search"];
 
 /// Each is one transaction. `$t` is the thread, `$p` one of its posts, and `$n` a free id before or after all others.
-const WRITES: [&str; 17] = [
+const WRITES: [&str; 21] = [
     "UPDATE threads SET is_closed = NOT is_closed WHERE thread = $t",
+    "UPDATE threads SET title = 'renamed' WHERE thread = $t",
     "UPDATE threads SET memo = 'seen' WHERE thread = $t",
     "DELETE FROM posts WHERE thread = $t; DELETE FROM threads WHERE thread = $t",
     "UPDATE posts SET likes = coalesce(likes, 0) + 3 WHERE id = $p",
@@ -30,6 +31,9 @@ const WRITES: [&str; 17] = [
      REPLACE INTO posts (id, thread, slug, kind, day, likes) SELECT $n, $t, slug, 'ask', 95, 500 FROM posts WHERE id = $p",
     "INSERT INTO posts (id, thread, slug, kind, day, likes) VALUES ($p, $t, 'saved $t', 'ask', 5, 500)
      ON CONFLICT (id) DO UPDATE SET likes = 500",
+    "UPDATE search SET likes = 99 - likes WHERE rowid = $p",
+    "DELETE FROM search WHERE rowid = $p",
+    "INSERT INTO search (rowid, thread, kind, likes) VALUES ($n, $t, 'ask', 70)",
 ];
 
 /// The writes to the tables that a file fills. The last two would make a statement without a conflict clause fail.
@@ -110,7 +114,7 @@ impl Application {
             .filter(|sql| sql.contains("INTO"))
             .all(|sql| ["CONFLICT", "IGNORE", "REPLACE"].iter().any(|word| sql.contains(word)));
         let is_possible = |sql: &&str| {
-            let mut names = ["weight", "mirror", "summary"].into_iter();
+            let mut names = ["weight", "mirror", "summary", "search"].into_iter();
             names.all(|name| form.mentions(name) || !sql.contains(name))
                 && (resolves_conflicts || !sql.contains("INTO summary"))
         };

@@ -4,6 +4,11 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Route {
     Batches,
+    /// One statement whose values come from other rows.
+    Lookups,
+    VirtualRows,
+    /// A cut-over within a file that runs in place.
+    Rebuild,
     Edits,
     Whole,
     Bulk,
@@ -14,6 +19,10 @@ pub enum Route {
     /// Several statements, one after another.
     Statements,
     CutOver,
+    /// No flag asks for it, but the routes in place decline the file.
+    ChosenCutOver,
+    /// A cut-over that copies no row.
+    Shortcut,
 }
 
 pub struct Form {
@@ -28,7 +37,14 @@ pub struct Form {
 impl Route {
     /// Whether it is taken only for several thousand rows.
     pub fn needs_large_table(self) -> bool {
-        matches!(self, Self::Edits | Self::Bulk | Self::DeclinedBulk | Self::PostponedIndex)
+        matches!(
+            self,
+            Self::Edits | Self::Bulk | Self::DeclinedBulk | Self::PostponedIndex | Self::Shortcut
+        )
+    }
+
+    pub fn is_cut_over(self) -> bool {
+        matches!(self, Self::CutOver | Self::ChosenCutOver | Self::Shortcut)
     }
 }
 
@@ -53,7 +69,8 @@ impl Form {
     /// and their table has rowids or none.
     pub fn schema(&self, threads: u64, seed: u64) -> String {
         let order = if seed % 2 == 0 { "k, x" } else { "x, k" };
-        let options = if seed % 3 == 1 { "WITHOUT ROWID" } else { "" };
+        let options =
+            if seed % 3 == 1 && self.route != Route::Shortcut { "WITHOUT ROWID" } else { "" };
         let action = if self.mentions("/* cascades */") { "ON DELETE CASCADE" } else { "" };
         format!(
             "CREATE TABLE threads (thread INTEGER PRIMARY KEY, is_closed INT, title TEXT, score INT, memo TEXT);
@@ -78,6 +95,9 @@ const MIRROR: &str =
 const MIRROR_BY_POST: &str =
     "CREATE TABLE mirror (post INTEGER PRIMARY KEY, thread INT, kind TEXT, likes INT, memo TEXT);
      CREATE INDEX mirror_by_likes ON mirror (likes);";
+const SOME_MIRRORS: &str =
+    "CREATE TABLE mirror (post INT UNIQUE, thread INT, kind TEXT, likes INT, memo TEXT);
+     INSERT INTO mirror SELECT id, thread, NULL, 1000, NULL FROM posts WHERE day < 40;";
 const SUMMARY: &str =
     "CREATE TABLE summary (post INT, thread INT UNIQUE, kind TEXT, likes INT, memo TEXT);";
 /// With the `kind`, posts collide in two keys.
@@ -87,6 +107,11 @@ const SUMMARY_OF_TWO_KEYS: &str =
 const SOME_SUMMARIES: &str =
     "CREATE TABLE summary (post INT, thread INT UNIQUE, kind TEXT, likes INT, memo TEXT);
      INSERT INTO summary SELECT NULL, thread, NULL, 1000, NULL FROM threads WHERE thread % 5 < 2;";
+const SUMMARY_THAT_REPLACES: &str = "CREATE TABLE summary (post INT, thread INT UNIQUE ON CONFLICT REPLACE, kind TEXT, likes INT, memo TEXT);";
+const SEARCH: &str =
+    "CREATE VIRTUAL TABLE search USING fts5(thread UNINDEXED, kind, likes UNINDEXED);
+     INSERT INTO search (rowid, thread, kind, likes) SELECT id, thread, kind, likes FROM posts;";
+const POSTS_GO_WITH_THREAD: &str = "CREATE TRIGGER gone BEFORE DELETE ON threads BEGIN DELETE FROM posts WHERE thread = old.thread; END;";
 /// Gives each batch enough leaves for edits.
 const WIDE: &str = "UPDATE posts SET memo = printf('%100d', id)";
 const WEIGHT: &str = "ALTER TABLE posts ADD COLUMN weight INT;";
@@ -94,6 +119,8 @@ const WEIGHT: &str = "ALTER TABLE posts ADD COLUMN weight INT;";
 const COPY: &str = "INSERT INTO mirror SELECT id, thread, kind, likes, NULL FROM posts";
 const SORTED_COPY: &str =
     "INSERT INTO mirror SELECT id, thread, kind, likes, NULL FROM posts ORDER BY day, id";
+const JOINED_COPY: &str = "INSERT INTO mirror SELECT id, thread, title, likes, NULL FROM posts JOIN threads USING (thread)";
+const COPY_TO_SUMMARY: &str = "INSERT INTO summary SELECT id, thread, kind, likes, NULL FROM posts";
 const FIRST: &str = "INSERT OR IGNORE INTO summary SELECT id, thread, kind, likes, NULL FROM posts";
 const LAST: &str = "INSERT OR REPLACE INTO summary SELECT id, thread, kind, likes, NULL FROM posts";
 const SUM: &str = "INSERT INTO summary SELECT NULL, thread, NULL, likes, NULL FROM posts WHERE true
@@ -107,6 +134,13 @@ const ARCHIVE: &str =
 const PURGE_IDLE: &str = "DELETE FROM posts WHERE thread IN (SELECT thread FROM threads WHERE is_closed
          AND thread NOT IN (SELECT thread FROM posts WHERE day > 85));
      DELETE FROM threads WHERE is_closed AND thread NOT IN (SELECT thread FROM posts WHERE day > 85)";
+const UPSERT_BY_KEY: &str =
+    "INSERT INTO mirror SELECT id, thread, kind, likes, NULL FROM posts WHERE true
+     ON CONFLICT (post) DO UPDATE SET likes = excluded.likes";
+const REBUILD: &str = "CREATE TABLE next (id INTEGER PRIMARY KEY, thread INT NOT NULL REFERENCES threads,
+         slug TEXT NOT NULL UNIQUE, kind TEXT NOT NULL, day INT, likes INT, heading TEXT, memo TEXT);
+     INSERT INTO next SELECT * FROM posts; DROP TABLE posts; ALTER TABLE next RENAME TO posts;
+     CREATE INDEX posts_by_thread ON posts (thread)";
 
 pub const FORMS: &[Form] = &[
     Form::new(Route::Batches, "UPDATE posts SET heading = kind || likes, likes = likes * 10"),
@@ -120,6 +154,15 @@ pub const FORMS: &[Form] = &[
     Form::new(Route::Batches, LAST).on(SOME_SUMMARIES),
     Form::new(Route::Batches, SUM).adding(SUMMARY),
     Form::new(Route::Batches, SUM).on(SOME_SUMMARIES),
+    Form::new(Route::Batches, COPY_TO_SUMMARY).adding(SUMMARY_THAT_REPLACES),
+    Form::new(Route::Batches, UPSERT_BY_KEY).on(SOME_MIRRORS),
+    Form::new(Route::Lookups, "UPDATE posts SET heading = (SELECT title FROM threads WHERE thread = posts.thread)"),
+    Form::new(Route::Lookups, "UPDATE posts SET heading = title FROM threads AS t WHERE t.thread = posts.thread AND is_closed"),
+    Form::new(Route::Lookups, "UPDATE threads SET score = (SELECT sum(likes) FROM posts WHERE thread = threads.thread)"),
+    Form::new(Route::Lookups, JOINED_COPY).adding(MIRROR),
+    Form::new(Route::VirtualRows, "UPDATE search SET kind = upper(kind) WHERE likes > 40").on(SEARCH),
+    Form::new(Route::VirtualRows, "DELETE FROM search WHERE likes > 40").on(SEARCH),
+    Form::new(Route::Rebuild, REBUILD),
     Form::new(Route::Edits, "UPDATE posts SET likes = likes * 1000 + day").on(WIDE),
     Form::new(Route::Edits, "UPDATE posts SET weight = likes + length(kind)").on(WIDE).adding(WEIGHT),
     Form::new(Route::Whole, SORTED_COPY).adding(MIRROR),
@@ -136,6 +179,9 @@ pub const FORMS: &[Form] = &[
     .adding(SUMMARY),
     Form::new(Route::Bulk, COPY).adding(MIRROR_BY_POST),
     Form::new(Route::Bulk, SORTED_COPY).adding(MIRROR),
+    Form::new(Route::Bulk, JOINED_COPY).adding(MIRROR),
+    Form::new(Route::Bulk, UPSERT_BY_KEY).adding(MIRROR),
+    Form::new(Route::Bulk, COPY_TO_SUMMARY).adding(SUMMARY_THAT_REPLACES),
     Form::new(Route::Bulk, FIRST).adding(SUMMARY),
     Form::new(Route::Bulk, LAST).adding(SUMMARY),
     Form::new(Route::Bulk, SUM).adding(SUMMARY),
@@ -168,6 +214,22 @@ pub const FORMS: &[Form] = &[
          ON CONFLICT (thread) DO UPDATE SET likes = likes + excluded.likes; DELETE FROM posts WHERE day < 60",
     )
     .on(SOME_SUMMARIES),
+    Form::new(Route::Purge, "DELETE FROM threads WHERE is_closed AND thread NOT IN (SELECT thread FROM posts WHERE day > 85)")
+        .on(POSTS_GO_WITH_THREAD),
+    Form::new(Route::Purge, "DELETE FROM posts WHERE id NOT IN (SELECT min(id) FROM posts GROUP BY thread, kind)"),
+    Form::new(
+        Route::Statements,
+        "UPDATE threads SET score = (SELECT sum(likes) FROM posts WHERE thread = threads.thread); UPDATE posts SET likes = NULL",
+    ),
+    Form::new(
+        Route::Statements,
+        "UPDATE posts SET heading = (SELECT title FROM threads WHERE thread = posts.thread); UPDATE threads SET title = NULL",
+    ),
+    Form::new(
+        Route::Statements,
+        "INSERT INTO mirror SELECT id, thread, kind, likes, NULL FROM posts; UPDATE mirror SET likes = likes * 100",
+    )
+    .adding(MIRROR),
     Form::new(
         Route::Statements,
         "UPDATE posts SET weight = likes * 2; UPDATE posts SET heading = kind || weight",
@@ -184,5 +246,13 @@ pub const FORMS: &[Form] = &[
     .adding(MIRROR),
     Form::new(Route::CutOver, "UPDATE posts SET likes = likes * 10 + (SELECT is_closed FROM threads WHERE thread = posts.thread)"),
     Form::new(Route::CutOver, LAST).on(SOME_SUMMARIES),
-    Form::new(Route::CutOver, PURGE_IDLE),
+    Form::new(Route::ChosenCutOver, PURGE_IDLE),
+    Form::new(
+        Route::ChosenCutOver,
+        "DELETE FROM posts WHERE EXISTS (SELECT 1 FROM threads WHERE threads.thread = posts.thread AND is_closed
+             AND threads.thread NOT IN (SELECT thread FROM posts WHERE day > 85));
+         DELETE FROM threads WHERE is_closed AND threads.thread NOT IN (SELECT thread FROM posts WHERE day > 85)",
+    ),
+    Form::new(Route::Shortcut, REBUILD),
+    Form::new(Route::Shortcut, "UPDATE posts SET heading = 'rare' WHERE day < 3 AND likes < 30"),
 ];

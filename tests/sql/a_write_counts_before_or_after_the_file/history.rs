@@ -1,6 +1,7 @@
 //! Runs one file beside the application, sees which route it takes, and compares its result with the plain runs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use dotfill::engine::{self, LeftRow, Outcome, RunOptions, RunReport};
 use rusqlite::Connection;
@@ -45,6 +46,9 @@ impl Observer {
             (Route::PostponedIndex, !state["postponed"].is_null() && !current.is_null()),
             (Route::Purge, !current["picks"].is_null()),
             (Route::Whole, !current["staged"].is_null() && current["picks"].is_null()),
+            (Route::VirtualRows, !current["virtual_rowids"].is_null()),
+            (Route::Rebuild, !state["cutover"].is_null()),
+            (Route::Shortcut, state["cutover"]["takes_shortcut"] == true),
             (Route::Batches, current["is_whole"] == false && current["picks"].is_null()),
         ];
         for (route, _) in shown.into_iter().filter(|(_, is_shown)| *is_shown) {
@@ -57,15 +61,22 @@ impl Observer {
         let commits = |route| self.commits.get(&route).copied().unwrap_or(0);
         let has_edits =
             script.statements.iter().any(|one| one.fill.method.as_deref() == Some("pages"));
-        let way = if route == Route::CutOver { "cut-over" } else { "in place" };
+        let way = if route.is_cut_over() { "cut-over" } else { "in place" };
         script.way.as_deref() == Some(way)
             && match route {
                 Route::Batches => commits(route) > 8 && commits(Route::Bulk) == 0 && !has_edits,
-                Route::Whole | Route::Purge => commits(route) > 4 && commits(Route::Bulk) == 0,
-                Route::Bulk | Route::DeclinedBulk | Route::PostponedIndex => commits(route) > 0,
+                Route::Lookups => commits(Route::Batches) + commits(Route::Whole) > 4,
+                Route::Whole | Route::Purge | Route::VirtualRows => {
+                    commits(route) > 4 && commits(Route::Bulk) == 0
+                }
+                Route::Bulk
+                | Route::DeclinedBulk
+                | Route::PostponedIndex
+                | Route::Rebuild
+                | Route::Shortcut => commits(route) > 0,
                 Route::Edits => has_edits,
                 Route::Statements => self.statements.len() > 1 && commits(Route::Purge) == 0,
-                Route::CutOver => true,
+                Route::CutOver | Route::ChosenCutOver => true,
             }
     }
 }
@@ -83,12 +94,16 @@ fn options_for(route: Route) -> RunOptions {
     let mut options = RunOptions::default();
     options.tuning.hold_ms = 1000;
     match route {
-        Route::Bulk | Route::DeclinedBulk | Route::PostponedIndex => {}
+        Route::Bulk | Route::DeclinedBulk | Route::PostponedIndex | Route::Shortcut => {}
         Route::Edits => options.tuning.batch_rows_max = 400,
         _ => options.tuning.batch_rows_max = 100,
     }
-    options.sql.atomic = route == Route::CutOver;
-    options.sql.max_lock = options.sql.atomic.then_some(std::time::Duration::from_mins(1));
+    options.sql.atomic = matches!(route, Route::CutOver | Route::Shortcut);
+    options.sql.in_place = route == Route::Rebuild;
+    options.sql.max_lock = match route {
+        Route::VirtualRows => Some(Duration::from_millis(4)),
+        _ => (route.is_cut_over() || route == Route::Rebuild).then_some(Duration::from_mins(1)),
+    };
     options
 }
 
@@ -130,7 +145,7 @@ impl History {
             scene.write(&format!("UPDATE posts SET heading = NULL WHERE thread = {thread}"));
         }
         // A cut-over promises one of the plain results for every thread.
-        let has_list = form.route != Route::CutOver && sabotage != Some(Sabotage::HidesList);
+        let has_list = !form.route.is_cut_over() && sabotage != Some(Sabotage::HidesList);
         Self {
             listed: if has_list { find_listed(&scene, &mut application) } else { BTreeSet::new() },
             threads: read_threads(&application.conn),

@@ -181,13 +181,6 @@ impl Contested {
     }
 }
 
-/// Whether a proposal that collides with a row of `table` may be no error.
-pub(super) fn are_resolved(batched: &Batched, table: &Table) -> bool {
-    let is_upsert =
-        matches!(&batched.clauses.body, Body::Insert { upsert, .. } if !upsert.is_empty());
-    batched.clauses.conflict.is_some() || is_upsert || table.resolves_conflicts
-}
-
 /// The number of unique keys in which proposals can collide.
 fn count_keys(fill: &Fill, batched: &Batched) -> usize {
     let table = &fill.table;

@@ -17,7 +17,7 @@ use crate::job::btree::schema;
 use crate::job::error::Result;
 use crate::job::state::ChangeRow;
 use crate::runner::conflicts::left::{LeftRow, shown};
-use crate::runner::conflicts::rules::{Frontier, Pass, RowState, RowStates, Write};
+use crate::runner::conflicts::rules::{Frontier, Pass, RowState, RowStates};
 use crate::runner::reading::Reading;
 use crate::runner::{Runner, aside};
 use crate::statement::key::Key;
@@ -44,8 +44,6 @@ struct Round<'r> {
     /// The marks and the rules of the table that the statement goes through.
     source: Option<(&'r RowStates, &'r Pass)>,
     is_whole: bool,
-    /// Whether the result depends on the order of the rows, so that none may be stored later.
-    keeps_order: bool,
 }
 
 /// Makes the twin's rows those of the table, and moves the checkpoint of `writer` past them.
@@ -59,7 +57,6 @@ pub(super) fn run(
     let marks = runner.marks.clone();
     let source = RowStates::of_driver(&marks, writer.batched).zip(writer.pass.as_ref());
     let (step, is_whole, mut rounds) = (writer.step, writer.source == Source::Staged, 0);
-    let keeps_order = super::conflicts::are_resolved(writer.batched, &fill.table);
     let (mut earlier, mut comparisons) = (None, 0);
     let change = loop {
         runner.job.turn()?;
@@ -80,19 +77,11 @@ pub(super) fn run(
         let least = (CANDIDATES_FIRST << (rounds / DOUBLING_ROUNDS).min(16)).min(CANDIDATES_MAX);
         let done = runner.transact(|conn, ledger| {
             let mut writes = Vec::new();
-            let see = &mut |table: &str, write| writes.push((table.to_owned(), write));
+            let see = &mut |table: &str, key| writes.push((table.to_owned(), key));
             let deadline = drain.run_showing(conn, &marks, writer.pass.as_ref(), budget, see)?;
-            let mut round = Round {
-                conn,
-                ledger,
-                fill,
-                loaded: &mut loaded,
-                step,
-                source,
-                is_whole,
-                keeps_order,
-            };
-            writes.iter().try_for_each(|(table, write)| round.judge_write(table, write))?;
+            let mut round =
+                Round { conn, ledger, fill, loaded: &mut loaded, step, source, is_whole };
+            writes.iter().try_for_each(|(table, key)| round.judge_write(table, key))?;
             let Some(deadline) = deadline else { return Ok(None) };
             if !round.judge_candidates(least, deadline)? {
                 return Ok(None);
@@ -142,12 +131,12 @@ fn exchange(
 
 impl Round<'_> {
     /// Follows one write of the application, whose note has become a mark.
-    fn judge_write(&mut self, table: &str, write: &Write) -> Result<()> {
+    fn judge_write(&mut self, table: &str, key: &Key) -> Result<()> {
         if table == self.fill.table.name {
             return Err(declined(IS_WRITTEN));
         }
         if self.source.is_some_and(|(marks, _)| marks.table.name == table) {
-            self.judge_source(&write.key, Suspicion::Written)?;
+            self.judge_source(key, Suspicion::Written)?;
         }
         Ok(())
     }
@@ -169,10 +158,7 @@ impl Round<'_> {
                 reason = if is_overtaken { why.filter(|_| is_proposed) } else { reason };
             } else {
                 is_overtaken = is_changed || pass.skips(&mark);
-                let is_due = is_changed && !mark.is_gone && !pass.skips(&mark);
-                if is_due && self.keeps_order {
-                    reason = Some(CHANGED_SINCE);
-                } else if is_due {
+                if is_changed && !mark.is_gone && !pass.skips(&mark) {
                     marks.put(
                         self.conn,
                         key,

@@ -15,7 +15,7 @@
 //! | [`hand_over`] | takes out what the application's writes have overtaken, and exchanges the b-trees |
 //!
 //! The batch commits with that exchange, and the rules of any batch hold at that moment. A source row that has changed
-//! since the snapshot becomes a straggler. It is left if the statement is evaluated whole or resolves conflicts.
+//! since the snapshot becomes a straggler. It is left if the statement is evaluated whole, or if its rows compete.
 //!
 //! A fill is *declined* if a row fails, or if the application writes to the table in any way. Nothing has taken
 //! effect then, and the statement runs in ordinary batches, which name the failing row. After a stop, the next run

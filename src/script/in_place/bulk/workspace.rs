@@ -73,7 +73,7 @@ impl Method {
             db::ROWID.iter().any(|name| table.column(name).is_some())
                 || form.checks().any(|check| ParsedSql::new(check).mentions(&db::ROWID))
         };
-        if conflicts::are_resolved(batched, table) {
+        if batched.resolves_conflicts() {
             Self::Resolve
         } else if table.key_kind == KeyKind::Rowid || assigns_ids(table, columns, select) {
             Self::Append

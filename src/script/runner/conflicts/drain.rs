@@ -8,11 +8,12 @@ use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
-use super::rules::{Pass, RowStates, Write};
+use super::rules::{Pass, RowStates};
 use super::unused::UnusedColumns;
 use crate::db::DbError;
 use crate::job::budget::TransactionBudget;
 use crate::job::pace::Backlog;
+use crate::statement::key::Key;
 
 /// The notes between two looks at the clock.
 const STEP_NOTES: u64 = 128;
@@ -49,14 +50,14 @@ impl Drain {
         self.run_showing(conn, all, pass, budget, &mut |_, _| {})
     }
 
-    /// As [`Self::run`], and shows each write with the name of its table, whether or not it has got a mark.
+    /// As [`Self::run`], and shows each written key with the name of its table, whether or not it has got a mark.
     pub fn run_showing(
         &mut self,
         conn: &Connection,
         all: &[RowStates],
         pass: Option<&Pass>,
         budget: TransactionBudget,
-        see: &mut dyn FnMut(&str, Write),
+        see: &mut dyn FnMut(&str, Key),
     ) -> Result<Option<Instant>, DbError> {
         let began = Instant::now();
         let mut waiting = Vec::new();
@@ -78,8 +79,8 @@ impl Drain {
                 left = if step.notes == 0 { 0 } else { left.saturating_sub(step.notes) };
                 taken += step.notes;
                 pages += step.marks;
-                for write in step.writes {
-                    see(&marks.table.name, write);
+                for key in step.writes {
+                    see(&marks.table.name, key);
                 }
             }
             left_in_all += left;

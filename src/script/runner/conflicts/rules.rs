@@ -20,7 +20,6 @@ use std::collections::{BTreeSet, HashSet};
 use rusqlite::{Connection, params_from_iter};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::drain::Write;
 use super::write_log::{WriteLog, label};
 use crate::analyse::rehearse::Step;
 use crate::analyse::{Batched, Verb};

@@ -26,14 +26,8 @@ struct Note {
 pub(crate) struct Drained {
     pub notes: u64,
     pub marks: u64,
-    pub writes: Vec<Write>,
-}
-
-/// A write to the row at `key`. One that moves a row is a write to both keys.
-pub(crate) struct Write {
-    pub note: i64,
-    pub verb: Verb,
-    pub key: Key,
+    /// The keys of the written rows. A row that has moved has two.
+    pub writes: Vec<Key>,
 }
 
 impl RowStates {
@@ -82,7 +76,7 @@ impl RowStates {
             let former_key = Key::in_row(row, 5 + width..5 + 2 * width);
             let keys =
                 std::iter::once(&former_key).chain(Some(&key).filter(|key| **key != former_key));
-            drained.writes.extend(keys.map(|key| Write { note: id, verb, key: key.clone() }));
+            drained.writes.extend(keys.cloned());
             if verb != Verb::Update || key != former_key || !changed.clone().all(is_unused) {
                 let changed = changed.map(str::to_owned).collect();
                 let is_passed = row.get(4)?;
