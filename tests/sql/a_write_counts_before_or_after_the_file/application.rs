@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rusqlite::Connection;
 
-use super::forms::Form;
+use super::forms::{Form, Route};
 use crate::random_files_end_as_in_one_go::Dice;
 
 pub const TABLES: [&str; 5] = ["threads", "posts", "mirror", "summary", "search"];
@@ -78,6 +78,16 @@ pub fn writes_result(kind: &str) -> bool {
     RESULT_WRITES.contains(&kind)
 }
 
+/// The exceptions in `reference/limits.md`: one write reaches several rows of which a batch has taken some, or it overwrites
+/// a total that a roll-up is adding to.
+fn is_beyond_promise(form: &Form, kind: &str) -> bool {
+    let is_archive = form.route == Route::Purge && form.sql.starts_with("INSERT");
+    let has_several_summaries = form.mentions("UNIQUE (thread, kind)");
+    is_archive && kind.starts_with("DELETE FROM posts WHERE thread")
+        || has_several_summaries && kind.starts_with("UPDATE summary SET memo")
+        || is_archive && kind.starts_with("REPLACE INTO summary")
+}
+
 /// Runs a write, and returns whether its last statement has changed a row. Otherwise nothing of it stays.
 pub fn apply(conn: &Connection, sql: &str) -> bool {
     conn.execute_batch("SAVEPOINT write").unwrap();
@@ -116,6 +126,7 @@ impl Application {
         let is_possible = |sql: &&str| {
             let mut names = ["weight", "mirror", "summary", "search"].into_iter();
             names.all(|name| form.mentions(name) || !sql.contains(name))
+                && !is_beyond_promise(form, sql)
                 && (resolves_conflicts || !sql.contains("INTO summary"))
         };
         Self {

@@ -199,6 +199,13 @@ pub const FORMS: &[Form] = &[
     )
     .adding(WEIGHT),
     Form::new(Route::Purge, ARCHIVE).on(MIRROR),
+    Form::new(Route::Purge, PURGE_IDLE),
+    Form::new(
+        Route::Purge,
+        "DELETE FROM posts WHERE EXISTS (SELECT 1 FROM threads WHERE threads.thread = posts.thread AND is_closed
+             AND threads.thread NOT IN (SELECT thread FROM posts WHERE day > 85));
+         DELETE FROM threads WHERE is_closed AND threads.thread NOT IN (SELECT thread FROM posts WHERE day > 85)",
+    ),
     Form::new(
         Route::Purge,
         "DELETE FROM posts WHERE thread IN (SELECT thread FROM threads WHERE is_closed);
@@ -246,13 +253,8 @@ pub const FORMS: &[Form] = &[
     .adding(MIRROR),
     Form::new(Route::CutOver, "UPDATE posts SET likes = likes * 10 + (SELECT is_closed FROM threads WHERE thread = posts.thread)"),
     Form::new(Route::CutOver, LAST).on(SOME_SUMMARIES),
-    Form::new(Route::ChosenCutOver, PURGE_IDLE),
-    Form::new(
-        Route::ChosenCutOver,
-        "DELETE FROM posts WHERE EXISTS (SELECT 1 FROM threads WHERE threads.thread = posts.thread AND is_closed
-             AND threads.thread NOT IN (SELECT thread FROM posts WHERE day > 85));
-         DELETE FROM threads WHERE is_closed AND threads.thread NOT IN (SELECT thread FROM posts WHERE day > 85)",
-    ),
+    Form::new(Route::CutOver, PURGE_IDLE),
+    Form::new(Route::ChosenCutOver, "UPDATE posts SET likes = (SELECT max(likes) FROM posts AS p WHERE p.thread = posts.thread AND p.id <= posts.id)"),
     Form::new(Route::Shortcut, REBUILD),
     Form::new(Route::Shortcut, "UPDATE posts SET heading = 'rare' WHERE day < 3 AND likes < 30"),
 ];

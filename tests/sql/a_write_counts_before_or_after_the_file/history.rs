@@ -102,7 +102,8 @@ fn options_for(route: Route) -> RunOptions {
     options.sql.in_place = route == Route::Rebuild;
     options.sql.max_lock = match route {
         Route::VirtualRows => Some(Duration::from_millis(4)),
-        _ => (route.is_cut_over() || route == Route::Rebuild).then_some(Duration::from_mins(1)),
+        Route::CutOver | Route::Shortcut | Route::Rebuild => Some(Duration::from_mins(1)),
+        _ => None,
     };
     options
 }
