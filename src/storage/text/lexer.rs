@@ -39,7 +39,7 @@ pub fn places(sql: &str) -> impl Iterator<Item = Result<Range<usize>, Malformed>
 }
 
 /// As [`places`], for any text. Each character that begins no token is one, and so is an open quote with all that follows it.
-pub fn lenient_places(sql: &str) -> Vec<Range<usize>> {
+pub(crate) fn lenient_places(sql: &str) -> Vec<Range<usize>> {
     let (mut found, mut start) = (Vec::new(), 0);
     loop {
         let mut malformed = None;
