@@ -6,7 +6,8 @@
 //! # Invariants
 //! - No node begins before all have agreed (`service/retiring.rs`).
 //! - The column is muted ([`mute`]) before its [`Sweep`] begins, and stays so.
-//! - A row keeps its cell while a column that was derived from it lacks its value.
+//! - A row keeps its cell while a column that was derived from it lacks its value, or has an
+//!   outdated one.
 
 mod derivation;
 mod sweep;
@@ -284,8 +285,9 @@ impl Retirement {
         conn: &Connection,
         derivations: &[Derivation],
     ) -> Result<Vec<Sweep>, DbError> {
-        let sweeps = Sweep::list(conn, &self.list_present(conn)?)?.into_iter();
-        sweeps.map(|sweep| sweep.guarded(conn, derivations)).collect()
+        let mut sweeps = Sweep::list(conn, &self.list_present(conn)?)?;
+        sweeps.iter_mut().try_for_each(|sweep| sweep.guard(conn, derivations))?;
+        Ok(sweeps)
     }
 
     /// The triggers of the order `id` until this node begins. Unless it `is_final`, they only refuse

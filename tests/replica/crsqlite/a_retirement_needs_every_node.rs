@@ -17,6 +17,20 @@ fn scene() -> (Scene, [Service; 2]) {
     (scene, services)
 }
 
+/// Two nodes on which `owner` is derived from `app`, and published.
+fn published(after_close: impl FnOnce(&Scene)) -> (Scene, [Service; 2]) {
+    let scene = Scene::new();
+    let services = scene.start(COLUMN);
+    scene.command(0, &["close", "owner"]).expect_code(0);
+    after_close(&scene);
+    // With Corrosion's tables, a publication would need an agent.
+    scene.command(0, &["publish", "owner"]).expect_code(0);
+    for node in &scene.nodes {
+        corrosion_tables(node);
+    }
+    (scene, services)
+}
+
 fn drop_file(scene: &Scene) -> String {
     let file = scene.folder.path().join("drop.sql");
     std::fs::write(&file, DROP).unwrap();
@@ -76,14 +90,7 @@ fn a_live_member_without_a_service_is_waited_for_even_if_it_is_dropped() {
 
 #[test]
 fn a_late_row_stops_the_retirement_until_it_has_its_value() {
-    let scene = Scene::new();
-    let _services = scene.start(COLUMN);
-    for order in ["close", "publish"] {
-        scene.command(0, &[order, "owner"]).expect_code(0);
-    }
-    for node in &scene.nodes {
-        corrosion_tables(node);
-    }
+    let (scene, _services) = published(|_| {});
     let [a, b] = &scene.nodes;
     // The row has not reached the node that gives the order.
     b.run("INSERT INTO machines (id, app) VALUES (3, 'billing')", []);
@@ -122,14 +129,7 @@ fn a_late_row_stops_the_retirement_until_it_has_its_value() {
 
 #[test]
 fn a_source_that_was_updated_after_the_publication_is_kept() {
-    let scene = Scene::new();
-    let _services = scene.start(COLUMN);
-    for order in ["close", "publish"] {
-        scene.command(0, &[order, "owner"]).expect_code(0);
-    }
-    for node in &scene.nodes {
-        corrosion_tables(node);
-    }
+    let (scene, _services) = published(|_| {});
     let a = &scene.nodes[0];
     a.execute_batch(
         "BEGIN IMMEDIATE; SELECT crsql_set_ts('9000000000000000000');
@@ -144,6 +144,42 @@ fn a_source_that_was_updated_after_the_publication_is_kept() {
     assert_eq!(scene.on_both("SELECT group_concat(owner) FROM machines"), ["o-billing,ann"; 2]);
     let file = migration_file(scene.folder.path(), COLUMN);
     dotfill(&["run", &file, "--db", a.db()]).expect_code(2).expect_words(&["is retired"]);
+}
+
+#[test]
+fn a_source_that_was_updated_between_close_and_the_publication_is_kept() {
+    let (scene, _services) = published(|scene| {
+        scene.nodes[1].run("UPDATE machines SET app = 'billing' WHERE id = 1", []);
+        scene.replicate();
+    });
+    retire(&scene, DROP, &[]).expect_code(2).expect_words(&["outdated", "row (1)"]);
+}
+
+#[test]
+fn an_update_on_a_dropped_node_is_kept_until_its_value_is_derived() {
+    let (scene, [_a, service_b]) = published(|_| {});
+    let [a, b] = &scene.nodes;
+    drop(service_b);
+    retire(&scene, DROP, &["--no-wait"]).expect_code(0);
+    scene.order(0, &["drop", "drop", "b"]);
+    scene.until("a empties", || a.value::<String>(LEFT, []) == "0 0");
+
+    b.execute_batch(
+        "BEGIN IMMEDIATE; SELECT crsql_set_ts('9000000000000000000');
+         UPDATE machines SET app = 'billing' WHERE id = 1; COMMIT",
+    )
+    .unwrap();
+    let _b = Service::of("b", b);
+    for node in 0..2 {
+        let says = || scene.status(0, "drop").json["nodes"][node]["says"].to_string();
+        scene.until("the row is named", || says().contains("outdated (machines.owner of row (1))"));
+    }
+    assert_eq!(scene.on_both(APPS), ["billing"; 2]);
+
+    b.run("UPDATE machines SET owner = 'o-' || app WHERE id = 1", []);
+    scene.until_done("drop");
+    assert_eq!(scene.on_both(LEFT), ["0 0"; 2]);
+    assert_eq!(scene.on_both("SELECT group_concat(owner) FROM machines"), ["o-billing,o-db"; 2]);
 }
 
 #[test]

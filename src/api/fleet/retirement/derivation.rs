@@ -12,6 +12,7 @@ use crate::db::crdt::crsqlite::publication::{Publication, Survey};
 use crate::db::quote::{chain, ident, list, text};
 use crate::db::{DbError, Table};
 use crate::job::publication::is_derived_column;
+use crate::job::retired::is_retired;
 use crate::job::state::{ChangeRow, MigrationRow};
 use crate::migration::{Change, ColumnChange, Migration};
 
@@ -63,16 +64,69 @@ impl Derivation {
         Ok(all)
     }
 
-    /// A publication whose survey finds the rows that still need one of `sources`. An expression
-    /// that cannot be computed here is assumed to give a value.
-    fn publication(&self, table: &Table, sources: &[ColumnName]) -> Publication {
+    /// An expression that cannot be computed here is assumed to give a value.
+    fn guard(&self, table: &Table, sources: &[ColumnName]) -> Guard {
+        let sources: Vec<ColumnName> =
+            sources.iter().filter(|it| self.reads(it)).cloned().collect();
         let mut publication = Publication::new(table.clone(), &self.column);
-        let differs = publication
+        publication.differs = publication
             .compile(self.value.as_deref(), self.filter.as_deref())
             .map_or_else(|| "1".to_owned(), |(it, filter)| publication.differs_from(&it, &filter));
-        let has_source = has_value(table, sources.iter().filter(|source| self.reads(source)));
-        publication.differs = format!("CASE WHEN {has_source} THEN {differs} ELSE 0 END");
-        publication
+        Guard { publication: narrow(publication, &has_value(table, sources.iter())), sources }
+    }
+}
+
+/// Makes the survey ignore the derived values of the rows that do not fulfil `condition`.
+fn narrow(mut publication: Publication, condition: &str) -> Publication {
+    publication.differs = format!("CASE WHEN {condition} THEN {} ELSE 0 END", publication.differs);
+    publication
+}
+
+/// The updates of a source that make a differing published value count as outdated.
+#[derive(Clone, Copy)]
+pub(super) enum Updates {
+    /// For a node that has every record.
+    All,
+    /// For any other node. A restored one may have an earlier source than the publisher had.
+    SincePublication,
+}
+
+/// Finds the rows in which one derived column still needs its retired sources.
+pub(super) struct Guard {
+    publication: Publication,
+    sources: Vec<ColumnName>,
+}
+
+impl Guard {
+    /// Surveys the rows that `read` selects. A value counts as overtaken only after one of `updates`.
+    pub(super) fn survey(
+        &self,
+        updates: Updates,
+        read: impl Fn(&Publication) -> Result<Survey, DbError>,
+    ) -> Result<Survey, DbError> {
+        let mut survey = read(&self.publication)?;
+        if survey.overtaken.count > 0 {
+            let updated = narrow(self.publication.clone(), &self.is_updated(updates));
+            survey.overtaken = read(&updated)?.overtaken;
+        }
+        Ok(survey)
+    }
+
+    fn is_updated(&self, updates: Updates) -> String {
+        let Publication { cr, table, column, .. } = &self.publication;
+        let counts = match updates {
+            Updates::All => "1",
+            Updates::SincePublication => "source.ts >= target.ts",
+        };
+        format!(
+            "EXISTS (SELECT 1 FROM {0} AS source JOIN {0} AS target USING (key) WHERE key = {1} \
+             AND source.col_name COLLATE NOCASE IN ({2}) AND target.col_name = {3} COLLATE NOCASE \
+             AND source.col_version > 1 AND {counts})",
+            cr.clock,
+            cr.key_of_row(table),
+            list(self.sources.iter().map(|source| text(&source.column))),
+            text(column),
+        )
     }
 }
 
@@ -88,14 +142,14 @@ pub(super) fn has_value<'c>(
     format!("({})", chain(has_value.chain(["0".to_owned()]), " OR "))
 }
 
-/// The publications that guard the `columns` of `table`. They include the derivations of other
+/// The guards of the `columns` of `table`. They include the derivations of other
 /// retirements, which may have kept a row for the sake of a value with several sources.
 pub(super) fn list_guards(
     conn: &Connection,
     table: &Table,
     columns: &[ColumnName],
     ordered: &[Derivation],
-) -> Result<Vec<Publication>, DbError> {
+) -> Result<Vec<Guard>, DbError> {
     let mut own = Derivation::list(conn, [].into_iter(), columns)?;
     own.retain(|one| !ordered.contains(one));
     own.extend_from_slice(ordered);
@@ -106,64 +160,43 @@ pub(super) fn list_guards(
         }
     }
 
-    let retired: Vec<&ColumnName> = groups.iter().flat_map(|(columns, _)| columns).collect();
+    // A derived column needs no source once it is emptied too. Until then, its order may be removed.
+    let mut emptied: Vec<&ColumnName> = columns.iter().collect();
+    for other in groups.iter().skip(1).flat_map(|(columns, _)| columns) {
+        emptied.extend(is_retired(conn, &other.table, &other.column)?.then_some(other));
+    }
     let is_guard = |one: &&Derivation| {
         columns.iter().any(|source| one.reads(source))
             && table.column(&one.column).is_some_and(|column| !column.generated)
-            && !retired.iter().any(|column| column.is(&one.table, &one.column))
+            && !emptied.iter().any(|column| column.is(&one.table, &one.column))
     };
     let guards = groups.iter().flat_map(|(sources, derivations)| {
-        derivations.iter().filter(is_guard).map(|one| one.publication(table, sources))
+        derivations.iter().filter(is_guard).map(|one| one.guard(table, sources))
     });
     Ok(guards.collect())
 }
 
-/// Describes the rows in which one of `sources` was updated after the value of `guard` was published.
-/// Only a node that has every record can tell: a restored one may have an outdated source.
-pub(super) fn describe_updated(
-    conn: &Connection,
-    guard: &Publication,
-    sources: &[ColumnName],
-) -> Result<Option<String>, DbError> {
-    let Publication { cr, table, differs, .. } = guard;
-    let is_updated = format!(
-        "EXISTS (SELECT 1 FROM {0} AS source JOIN {0} AS target USING (key) WHERE key = {1} \
-         AND source.col_name COLLATE NOCASE IN ({2}) AND target.col_name = {3} COLLATE NOCASE \
-         AND source.col_version > 1 AND source.ts >= target.ts)",
-        cr.clock,
-        cr.key_of_row(table),
-        list(sources.iter().map(|source| text(&source.column))),
-        text(&guard.column),
-    );
-    let mut narrowed = guard.clone();
-    narrowed.differs = format!("CASE WHEN {is_updated} THEN {differs} ELSE 0 END");
-    let rows = narrowed.survey(conn)?.overtaken;
-    Ok((rows.count > 0).then(|| {
-        format!(
-            "it was updated after the publication in {} of the rows, so the column derived from \
-             it is outdated ({}); {REMEDY}",
-            rows.count,
-            rows.list()
-        )
-    }))
-}
-
-/// Whether a surveyed row lacks its derived value, or has one that no other node would receive.
+/// Whether a surveyed row lacks its derived value, has an outdated one, or has one that no other
+/// node would receive.
 pub(super) fn needs_source(survey: &Survey) -> bool {
-    survey.left() + survey.inserted.count > 0
+    survey.left() + survey.inserted.count + survey.overtaken.count > 0
 }
 
 /// Why the surveyed rows keep their source, with the remedy.
 pub(super) fn describe(survey: &Survey) -> Option<String> {
-    let (lacking, pending) = (survey.missing.count + survey.inserted.count, survey.pending.count);
+    let Survey { missing, inserted, overtaken, pending, .. } = survey;
+    let lacking = missing.count + inserted.count;
     let problem = if lacking > 0 {
-        let cells = if survey.inserted.count > 0 { &survey.inserted } else { &survey.missing };
+        let cells = if inserted.count > 0 { inserted } else { missing }.list();
+        format!("the column derived from it lacks its value in {lacking} of the rows ({cells})")
+    } else if overtaken.count > 0 {
         format!(
-            "the column derived from it lacks its value in {lacking} of the rows ({})",
-            cells.list()
+            "it was updated in {} of the rows, whose derived value is outdated ({})",
+            overtaken.count,
+            overtaken.list()
         )
     } else {
-        format!("{pending} of the values derived from it have no change record")
+        format!("{} of the values derived from it have no change record", pending.count)
     };
     needs_source(survey).then(|| format!("{problem}; {REMEDY}"))
 }

@@ -26,7 +26,7 @@
 use rusqlite::{Connection, params_from_iter};
 
 use super::derivation::{
-    Derivation, describe, describe_updated, has_value, list_guards, needs_source,
+    Derivation, Guard, Updates, describe, has_value, list_guards, needs_source,
 };
 use crate::api::fleet::mute::{self, ColumnName};
 use crate::db::crdt::crsqlite::CrTable;
@@ -62,13 +62,13 @@ pub(crate) struct Sweep {
     table: Table,
     /// At least one.
     columns: Vec<ColumnName>,
-    guards: Vec<Publication>,
+    guards: Vec<Guard>,
     /// The kept rows up to this key number were tried again.
     retried: i64,
 }
 
 impl Sweep {
-    /// Groups `columns` by their tables. The sweeps can only tell their state until they are [`Self::guarded`].
+    /// Groups `columns` by their tables. Until [`Self::guard`], the sweeps can only tell their state.
     pub(super) fn list(conn: &Connection, columns: &[&ColumnName]) -> Result<Vec<Self>, DbError> {
         let mut sweeps: Vec<Self> = Vec::new();
         for &column in columns {
@@ -83,12 +83,15 @@ impl Sweep {
         Ok(sweeps)
     }
 
-    pub(super) fn guarded(
-        self,
+    /// Looks up the derived columns that rows may need their cells for. Repeat it after a change of
+    /// the schema.
+    pub(crate) fn guard(
+        &mut self,
         conn: &Connection,
         ordered: &[Derivation],
-    ) -> Result<Self, DbError> {
-        Ok(Self { guards: list_guards(conn, &self.table, &self.columns, ordered)?, ..self })
+    ) -> Result<(), DbError> {
+        self.guards = list_guards(conn, &self.table, &self.columns, ordered)?;
+        Ok(())
     }
 
     /// Has the sweep visit every row. Call it in the transaction that creates the triggers.
@@ -108,23 +111,14 @@ impl Sweep {
 
     /// Reads every row, and describes those whose derived value is missing or outdated.
     pub(crate) fn why_needed(&self, conn: &Connection) -> Result<Option<String>, DbError> {
-        for guard in &self.guards {
-            let survey = guard.survey(conn)?;
-            let why = match describe(&survey) {
-                None if survey.overtaken.count > 0 => describe_updated(conn, guard, &self.columns)?,
-                why => why,
-            };
-            if let Some(why) = why {
-                return Ok(Some(self.explain(&why)));
-            }
-        }
-        Ok(None)
+        let survey = self.survey(Updates::All, |it| it.survey(conn))?;
+        Ok(describe(&survey).map(|why| self.explain(&why)))
     }
 
     /// Describes the rows that were kept.
     pub(crate) fn why_kept(&self, conn: &Connection) -> Result<Option<String>, DbError> {
         let kept = self.list_kept(conn, -1, u64::from(u32::MAX))?;
-        Ok(describe(&self.survey(conn, &kept)?).map(|why| self.explain(&why)))
+        Ok(describe(&self.survey_keys(conn, &kept)?).map(|why| self.explain(&why)))
     }
 
     fn explain(&self, why: &str) -> String {
@@ -166,10 +160,8 @@ impl Sweep {
         rows: u64,
     ) -> Result<(), DbError> {
         let (range, rest) = Range::beyond(after).cut(conn, &self.table, rows)?;
-        let mut survey = Survey::default();
-        for guard in &self.guards {
-            survey += guard.survey_range(conn, &range)?.0;
-        }
+        let survey =
+            self.survey(Updates::SincePublication, |it| Ok(it.survey_range(conn, &range)?.0))?;
         if !needs_source(&survey) {
             let (within, has_value) = (self.table.scan.within(&range), self.has_value());
             let sql = format!("{} WHERE {within} AND {has_value}", self.update());
@@ -216,7 +208,7 @@ impl Sweep {
 
     /// Those of the key numbers whose rows need their source.
     fn find_needed(&self, conn: &Connection, keys: &[i64]) -> Result<Vec<i64>, DbError> {
-        if keys.is_empty() || !needs_source(&self.survey(conn, keys)?) {
+        if keys.is_empty() || !needs_source(&self.survey_keys(conn, keys)?) {
             return Ok(Vec::new());
         }
         if keys.len() == 1 {
@@ -226,10 +218,18 @@ impl Sweep {
         Ok([self.find_needed(conn, first)?, self.find_needed(conn, rest)?].concat())
     }
 
-    fn survey(&self, conn: &Connection, keys: &[i64]) -> Result<Survey, DbError> {
+    fn survey_keys(&self, conn: &Connection, keys: &[i64]) -> Result<Survey, DbError> {
+        self.survey(Updates::SincePublication, |it| Ok(it.survey_keys(conn, keys)?.0))
+    }
+
+    fn survey(
+        &self,
+        updates: Updates,
+        read: impl Fn(&Publication) -> Result<Survey, DbError>,
+    ) -> Result<Survey, DbError> {
         let mut survey = Survey::default();
         for guard in &self.guards {
-            survey += guard.survey_keys(conn, keys)?.0;
+            survey += guard.survey(updates, &read)?;
         }
         Ok(survey)
     }

@@ -29,7 +29,7 @@ use super::job::{Job, State};
 use super::plan::Next;
 use crate::api::engine::{self, Outcome};
 use crate::api::fleet::orders::{End, Order};
-use crate::api::fleet::retirement::{self, Retirement, Sweep, has_agreed, has_begun};
+use crate::api::fleet::retirement::{self, Derivation, Retirement, Sweep, has_agreed, has_begun};
 use crate::api::fleet::view::name_some;
 use crate::api::fleet::{mute, outside, says};
 use crate::db::cluster::{AgentStart, Report, Retiring};
@@ -220,7 +220,7 @@ impl Node<'_> {
                 }
                 let mut kept = None;
                 for mut sweep in retirement.list_sweeps(&conn, derivations)? {
-                    self.sweep(job, retirement, &mut sweep)?;
+                    self.sweep(job, retirement, derivations, &mut sweep)?;
                     kept = kept.or(sweep.why_kept(&conn)?);
                 }
                 return Ok(kept);
@@ -295,7 +295,13 @@ impl Node<'_> {
     }
 
     /// Empties the columns of a table until nothing is left, or the order is paused.
-    fn sweep(&self, job: &Job, retirement: &Retirement, sweep: &mut Sweep) -> Result<()> {
+    fn sweep(
+        &self,
+        job: &Job,
+        retirement: &Retirement,
+        derivations: &[Derivation],
+        sweep: &mut Sweep,
+    ) -> Result<()> {
         let mut conn = connect(self.db)?;
         let agent_start = AgentStart::new(self.db, &conn)?;
         let (mut rows, mut checked_schema) = (ROWS_FIRST, None);
@@ -311,13 +317,14 @@ impl Node<'_> {
             agent_start.wait();
             let tx = db::begin_unless(&mut conn, TransactionBehavior::Immediate, WHAT, &job.wake)?;
             let began = Instant::now();
-            // Another layout and a new migration both change the schema.
+            // Another layout, a new migration and another retirement all change the schema.
             let schema: i64 = tx.setting("schema_version")?;
             if checked_schema.replace(schema) != Some(schema) {
                 mute::check_layout(&tx, &job.id)?;
                 if let Some(why) = retirement.why_followed(&tx)? {
                     return Err(RunError::refused(&job.id, "it cannot continue", why));
                 }
+                sweep.guard(&tx, derivations)?;
             }
             let has_more = sweep.next_batch(&tx, rows)?;
             tx.commit().doing(WHAT)?;
