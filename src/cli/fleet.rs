@@ -454,7 +454,8 @@ fn next(id: &str, fleet: &Fleet, outcome: Outcome, hints: &Hints) -> Option<(Str
     if fleet.describe_outsider().is_some() && outcome != Outcome::InProgress {
         let outside: Vec<&str> = fleet.outside.iter().map(|it| it.node.as_str()).collect();
         let names = if outside.is_empty() { "NAMES".to_owned() } else { word(&outside.join(",")) };
-        let what = "adds the other nodes; `fleet drop` takes out a name that is wrong or gone";
+        let what =
+            "adds nodes whose service runs; `fleet drop` takes out a name that is wrong or gone";
         return Some((hints.command("start", &["--nodes", &names]), what.to_owned()));
     }
     if fleet.reports.iter().any(|report| matches!(fleet.standing(report), Standing::Failed(_))) {

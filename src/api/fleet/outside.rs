@@ -4,16 +4,14 @@
 //! Such a node never changes the order, because it may have an outdated one. Its service reports the
 //! phase [`OUTSIDE`], and the operator adds it.
 
-use std::collections::BTreeSet;
-
 use rusqlite::Connection;
 
 use super::orders::{End, Wanted};
 use super::retirement::has_begun;
 use crate::db::DbError;
 use crate::db::cluster::{OUTSIDE, Report};
-use crate::db::crdt::corrosion::live_members;
 use crate::db::crdt::corrosion::schema::is_agents_table;
+use crate::db::crdt::corrosion::{Member, live_members};
 use crate::db::schema::Objects;
 use crate::job::error::Result;
 use crate::migration::{Change, IndexChange, Migration};
@@ -79,15 +77,20 @@ pub(super) fn filter_reports(all: &[Report], wanted: &Wanted) -> Vec<Report> {
     all.iter().filter(is_outside).cloned().collect()
 }
 
+fn is_stranger(member: &Member, named: &[Report]) -> bool {
+    named.iter().all(|report| report.site != member.site)
+}
+
 /// The addresses of the agent's live members that are none of the `named` nodes.
 pub(super) fn list_strangers(conn: &Connection, named: &[Report]) -> Result<Vec<String>, DbError> {
     let mut members = live_members(conn)?;
-    members.retain(|(site, _)| named.iter().all(|report| report.site != *site));
-    Ok(members.into_iter().map(|(_, address)| address).collect())
+    members.retain(|member| is_stranger(member, named));
+    Ok(members.into_iter().map(|member| member.address).collect())
 }
 
-/// The nodes that the order certainly needs and does not name, as far as the agent knows them. A
-/// restored node is a member under two site ids for a while, so the addresses are counted.
+/// The nodes that the order certainly needs and does not name, as far as the agent knows them. An
+/// unknown site may also be that of a named node, which has not reported yet, or which has just been
+/// restored and has reported its new one.
 pub(super) fn list_unnamed(
     conn: &Connection,
     id: &str,
@@ -100,11 +103,18 @@ pub(super) fn list_unnamed(
         return Ok(Vec::new());
     }
 
-    let addresses: BTreeSet<String> = live_members(conn)?.into_iter().map(|it| it.1).collect();
-    let has_more = addresses.len() >= wanted.nodes.len() + wanted.dropped.len();
-    let mut unnamed = if has_more { list_strangers(conn, named)? } else { Vec::new() };
-    let own = site(conn, id)?.0.unwrap_or_default();
-    if named.iter().all(|report| !report.site.is_empty() && report.site != own)
+    let (members, own) = (live_members(conn)?, site(conn, id)?.0.unwrap_or_default());
+    let has_more = members.len() >= wanted.nodes.len() + wanted.dropped.len();
+    let have_all_reported = named.iter().all(|report| !report.site.is_empty());
+    let is_gone = |it: &&Report| it.site != own && members.iter().all(|one| one.site != it.site);
+    let last_gone = named.iter().filter(is_gone).map(|report| report.updated_at).max();
+    let is_successor =
+        |member: &Member| have_all_reported && last_gone.is_some_and(|at| member.joined_at > at);
+    let certain =
+        members.iter().filter(|it| is_stranger(it, named) && (has_more || is_successor(it)));
+    let mut unnamed: Vec<String> = certain.map(|member| member.address.clone()).collect();
+    if have_all_reported
+        && named.iter().all(|report| report.site != own)
         && (needs_all || find_missing_index(conn, id, wanted)?.is_some())
     {
         unnamed.push("this node".to_owned());

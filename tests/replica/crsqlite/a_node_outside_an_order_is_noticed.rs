@@ -79,6 +79,25 @@ fn a_node_without_an_owned_index_fails_status_and_doctor() {
 }
 
 #[test]
+fn a_restored_node_without_its_service_fails_status_but_its_former_site_does_not() {
+    let (scene, _services) = of_corrosion();
+    let [a, b] = &scene.nodes;
+    scene.command(0, &["start", &index_file(&scene, "by-app"), "--nodes", "a,b"]).expect_code(0);
+    let join = |site: &[u8], seconds: i64| {
+        let sql = "INSERT INTO __corro_members (actor_id, address, foca_state) \
+                   VALUES (?1, '10.0.0.2:4001', json_object('state', 'Alive', \
+                   'id', json_object('ts', (unixepoch() + ?2) << 32)))";
+        a.run(sql, (site, seconds));
+    };
+    join(&[1; 16], -600);
+    scene.status(0, "by-app").expect_code(0);
+    join(&b.site_id(), -300);
+    scene.status(0, "by-app").expect_code(0);
+    join(&[2; 16], 300);
+    scene.status(0, "by-app").expect_code(1).expect_words(&["lacks 10.0.0.2:4001"]);
+}
+
+#[test]
 fn an_owned_index_is_dropped_after_close_and_after_forget() {
     let (scene, [_a, service_b]) = of_corrosion();
     scene.command(0, &["start", &index_file(&scene, "by-app"), "--nodes", "a,b"]).expect_code(0);

@@ -89,6 +89,17 @@ fn a_live_member_without_a_service_is_waited_for_even_if_it_is_dropped() {
 }
 
 #[test]
+fn the_former_site_of_a_restored_node_is_not_waited_for() {
+    let (scene, _services) = scene();
+    let sql = "INSERT INTO __corro_members (actor_id, address, foca_state) \
+               VALUES (?1, '10.0.0.2:4001', '{\"id\":{\"ts\":' || ?2 || '},\"state\":\"Alive\"}')";
+    scene.nodes[0].run(sql, ([1_u8; 16], 1));
+    scene.nodes[0].run(sql, (scene.nodes[1].site_id(), 2));
+    retire(&scene, DROP, &[]).expect_code(0);
+    assert_eq!(scene.on_both(LEFT), ["0 0"; 2]);
+}
+
+#[test]
 fn a_late_row_stops_the_retirement_until_it_has_its_value() {
     let (scene, _services) = published(|_| {});
     let [a, b] = &scene.nodes;

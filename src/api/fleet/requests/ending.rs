@@ -8,7 +8,7 @@ use crate::api::fleet::outside::{has_only_owned_indexes, owned_indexes};
 use crate::api::fleet::view::{Fleet, name_some};
 use crate::compat::Release;
 use crate::db::cluster::Report;
-use crate::db::crdt::corrosion::live_members;
+use crate::db::crdt::corrosion::{Member, live_members};
 use crate::db::crdt::crsqlite::CANNOT_PUBLISH;
 use crate::db::crdt::environment;
 use crate::db::quote::ident;
@@ -124,14 +124,15 @@ impl Judge<'_> {
         let reports = Report::of_nodes(Report::all(conn, self.id)?, names);
         let mut members = live_members(conn)?;
         if environment(conn)?.corrosion {
-            members.extend(site(conn, self.id)?.0.map(|own| (own, "this node".to_owned())));
+            let own = |site| Member { site, address: "this node".to_owned(), joined_at: 0 };
+            members.extend(site(conn, self.id)?.0.map(own));
         }
-        members.retain(|(site, _)| reports.iter().all(|report| report.site != *site));
+        members.retain(|member| reports.iter().all(|report| report.site != member.site));
         // The site of a node that has never reported is unknown.
         if members.len() <= reports.iter().filter(|report| report.site.is_empty()).count() {
             return Ok(Vec::new());
         }
-        Ok(members.into_iter().map(|(_, address)| address).collect())
+        Ok(members.into_iter().map(|member| member.address).collect())
     }
 
     /// Makes this node the publisher. That also moves an unfinished publication here, and repeats a

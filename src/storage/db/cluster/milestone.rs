@@ -61,8 +61,8 @@ pub fn members_outside(conn: &Connection, id: &str) -> Result<Vec<String>, DbErr
     let mut reports = Report::all(conn, id)?;
     reports.retain(|report| report.phase != OUTSIDE);
     let mut members = live_members(conn)?;
-    members.retain(|(site, _)| reports.iter().all(|report| report.site != *site));
-    Ok(members.into_iter().map(|(_, address)| address).collect())
+    members.retain(|member| reports.iter().all(|report| report.site != member.site));
+    Ok(members.into_iter().map(|member| member.address).collect())
 }
 
 /// Whether the migration has an order whose `end` meets the SQL `condition`.

@@ -58,16 +58,31 @@ impl Known {
 const MEMBERS: Known =
     Known { name: "__corro_members", columns: ["actor_id", "address", "foca_state"] };
 
-/// Returns the site id and the address of each node that the agent has not declared down. An agent
-/// stores its members about once a minute.
-pub fn live_members(conn: &Connection) -> Result<Vec<(String, String)>, DbError> {
+/// Another node, as the agent knows it.
+#[derive(Clone, Debug)]
+pub struct Member {
+    pub site: String,
+    pub address: String,
+    /// When it last joined, in seconds since 1970 by its own clock.
+    pub joined_at: i64,
+}
+
+/// Returns the nodes that the agent has not declared down. An agent stores its members about once a
+/// minute. It may keep the former site of a restored node, so only the latest at an address counts.
+pub fn live_members(conn: &Connection) -> Result<Vec<Member>, DbError> {
     if !MEMBERS.is_here(conn)? {
         return Ok(Vec::new());
     }
-    let sql = "SELECT lower(hex(actor_id)), address FROM __corro_members \
-               WHERE iif(json_valid(foca_state), foca_state ->> 'state', NULL) \
-               IN ('Alive', 'Suspect') ORDER BY 2";
-    conn.all("read the agent's members", sql, [], |row| row.try_into())
+    // The upper half of `ts` counts seconds.
+    let sql = "SELECT lower(hex(actor_id)), address, CAST(ts / 4294967296 AS INTEGER) FROM (\
+                 SELECT *, rank() OVER (PARTITION BY address ORDER BY ts DESC) AS place FROM (\
+                   SELECT actor_id, address, foca_state ->> 'state' AS state, \
+                   coalesce(foca_state ->> '$.id.ts', 0) AS ts \
+                   FROM __corro_members WHERE json_valid(foca_state))) \
+               WHERE place = 1 AND state IN ('Alive', 'Suspect') ORDER BY 2";
+    conn.all("read the agent's members", sql, [], |row| {
+        Ok(Member { site: row.get(0)?, address: row.get(1)?, joined_at: row.get(2)? })
+    })
 }
 
 /// What the agent has received and not applied, or knows that it lacks.
