@@ -40,6 +40,7 @@ pub(super) fn translate_if_asked(context: &Context, file: Migration) -> Result<M
 }
 
 fn translate(context: &Context, file: &Migration) -> Result<Migration, Failure> {
+    super::muted::check_drops_no_column(context, file)?;
     Ok(crate::script::derive(&reader(&context.db)?, file, context.flags().waivers.skip_errors)?)
 }
 

@@ -113,9 +113,7 @@ fn file_to_start(id: &str, context: &Context) -> Result<Migration, Failure> {
                 || Failure::refused(format!("{id}: --retire takes a SQL file that drops columns"));
             return file.script().is_some().then_some(file).ok_or_else(refusal);
         }
-        let file = Migration::load(path)?;
-        super::muted::check_drops_no_column(context, &file)?;
-        let migration = super::derive::translate_if_asked(context, file)?;
+        let migration = super::derive::translate_if_asked(context, Migration::load(path)?)?;
         fleet::check_is_derived(&migration)?;
         return Ok(migration);
     }
@@ -458,7 +456,16 @@ fn next(id: &str, fleet: &Fleet, outcome: Outcome, hints: &Hints) -> Option<(Str
             "adds nodes whose service runs; `fleet drop` takes out a name that is wrong or gone";
         return Some((hints.command("start", &["--nodes", &names]), what.to_owned()));
     }
-    if fleet.reports.iter().any(|report| matches!(fleet.standing(report), Standing::Failed(_))) {
+    let failure = |report: &Report| match fleet.standing(report) {
+        Standing::Failed(why) => Some(why),
+        _ => None,
+    };
+    if let Some(why) = fleet.reports.iter().find_map(failure) {
+        if why.contains("--rolling") && wanted.rolling.is_empty() && wanted.end.is_none() {
+            let nodes = word(&wanted.nodes.join(","));
+            let what = "mutes the new column; only then add it to the schema files".to_owned();
+            return Some((hints.command("start", &["--nodes", &nodes, "--rolling"]), what));
+        }
         return Some((hints.repeat(wanted), "tries again, once the cause is corrected".to_owned()));
     }
     if wanted.limits.0.contains_key("paused") {

@@ -71,15 +71,15 @@ pub(super) fn warn_of_unmuted(context: &Context, file: &Migration) -> Result<(),
     Ok(())
 }
 
-/// Refuses a `fleet start` that lacks `--retire`.
+/// Refuses a file that is to be derived, and needs `--retire`.
 pub(super) fn check_drops_no_column(context: &Context, file: &Migration) -> Result<(), Failure> {
     for ddl in list_schema_changes(file) {
         if let Ddl::DropColumn { table, .. } = ddl
             && is_agents_table(&reader(&context.db)?, table)?
         {
             return Err(Failure::refused(format!(
-                "{}: a Corrosion agent cannot drop a column; add --retire to empty it on every \
-                 node, permanently",
+                "{}: a Corrosion agent cannot drop a column; `fleet start --retire` empties it on \
+                 every node instead, permanently, and takes a file with only DROP COLUMN",
                 file.id
             )));
         }

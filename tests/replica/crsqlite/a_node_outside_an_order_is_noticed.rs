@@ -46,6 +46,28 @@ fn a_node_that_joins_a_rolling_add_mutes_and_is_waited_for() {
 }
 
 #[test]
+fn refusals_lead_to_the_flag_before_the_reload() {
+    let (scene, _services) = of_corrosion();
+    let db = scene.nodes[0].db();
+    let file = scene.folder.path().join("change.sql");
+    let refusal = |sql: &str, flags: &[&str]| {
+        std::fs::write(&file, format!("ALTER TABLE machines {sql};")).unwrap();
+        dotfill(&[&["plan", file.to_str().unwrap(), "--db", db], flags].concat()).expect_code(2)
+    };
+    let said = refusal("ADD COLUMN owner TEXT", &[]).stderr;
+    assert!(said.find("--rolling").unwrap() < said.find("schema files").unwrap(), "{said}");
+    refusal("RENAME COLUMN app TO name", &[]).expect_words(&["--rolling", "--retire"]);
+    for flags in [&[][..], &["--derive"]] {
+        refusal("DROP COLUMN app", flags).expect_words(&["--retire"]);
+    }
+
+    let file = migration_file(scene.folder.path(), COLUMN);
+    scene.command(0, &["start", &file, "--nodes", "a,b"]).expect_code(1);
+    let said = scene.paste_hint("owner").expect_code(0).stdout;
+    assert!(said.contains("muted") && said.contains("add machines.owner"), "{said}");
+}
+
+#[test]
 fn a_muted_generated_column_refuses_no_insert() {
     let (scene, services) = of_corrosion();
     start(&scene, &format!("{COLUMN}writable = false\n")).expect_code(0);

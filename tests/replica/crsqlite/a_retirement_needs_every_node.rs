@@ -155,6 +155,8 @@ fn a_source_that_was_updated_after_the_publication_is_kept() {
     assert_eq!(scene.on_both("SELECT group_concat(owner) FROM machines"), ["o-billing,ann"; 2]);
     let file = migration_file(scene.folder.path(), COLUMN);
     dotfill(&["run", &file, "--db", a.db()]).expect_code(2).expect_words(&["is retired"]);
+    let file = migration_file(scene.folder.path(), &COLUMN.replace("\"owner\"", "\"team\""));
+    dotfill(&["run", &file, "--db", a.db()]).expect_code(2).expect_words(&["is retired"]);
 }
 
 #[test]

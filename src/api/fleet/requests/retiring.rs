@@ -65,7 +65,7 @@ impl Judge<'_> {
         if !outside.is_empty() {
             let addresses = name_some(&outside.iter().map(String::as_str).collect::<Vec<_>>());
             return self.refuse(
-                format!("the cluster has nodes that the order does not name ({addresses})"),
+                format!("the order does not name all nodes of the cluster ({addresses})"),
                 "name every node in --nodes: a retirement empties the column on all of them",
             );
         }

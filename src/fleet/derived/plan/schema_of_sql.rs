@@ -52,7 +52,8 @@ pub(super) fn statements(
                 return Err(RunError::unfit(
                     format!("{}:{}", migration.path.display(), statement.line),
                     "schema files can only add tables, columns and indexes",
-                    "add a new column instead, and empty the former one with `fleet start --retire`; \
+                    "add a new column with `fleet start --rolling` instead, and empty the former one \
+                     with `fleet start --retire`; \
                      without Corrosion, `dotfill run` makes the change",
                 ));
             }

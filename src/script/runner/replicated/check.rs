@@ -169,10 +169,11 @@ impl Checker<'_> {
         }
         if self.environment.corrosion {
             return Err(Refusal(format!(
-                "{subject}, and the Corrosion agent owns the schema, to which it can only add; put \
-                 what `dotfill schema MIGRATION --db FILE` prints into the schema files of every \
-                 node, reload the agents, and repeat the command; before you ship a new column, \
-                 mute it with `fleet start --rolling`, or merges fail between the reloads"
+                "{subject}, and the Corrosion agent owns the schema, to which it can only add; \
+                 for a new column, first `dotfill fleet start MIGRATION --rolling --nodes NAMES --db \
+                 FILE`, so that no merge fails between the reloads; then put what `dotfill schema \
+                 MIGRATION --db FILE` prints into the schema files of every node, and reload the \
+                 agents; without that order, repeat the command afterwards"
             )));
         }
 

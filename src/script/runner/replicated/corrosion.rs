@@ -70,11 +70,16 @@ pub(super) fn check(
         }
         (Ddl::Drop { kind, name }, _) if kind == "index" => why_index_stays(conn, name)?,
         _ => ddl.removes_from().filter(|table| tables.contains(table)).map(|table| {
-            let remedy = if matches!(ddl, Ddl::DropColumn { .. }) {
-                "`dotfill fleet start MIGRATION --retire --nodes NAMES --db FILE` empties the \
-                 column on every node instead, permanently"
-            } else {
-                "remove this statement, and leave the former one unused"
+            let remedy = match ddl {
+                Ddl::DropColumn { .. } => {
+                    "`dotfill fleet start MIGRATION --retire --nodes NAMES --db FILE` empties the \
+                     column on every node instead, permanently"
+                }
+                Ddl::RenameColumn { .. } => {
+                    "derive a new column with `fleet start --rolling` instead, and later empty the \
+                     former one with `fleet start --retire`"
+                }
+                _ => "remove this statement, and leave the former one unused",
             };
             format!(
                 "table {} is replicated, and {OWNED}, from which it cannot drop or rename a table \

@@ -218,6 +218,9 @@ pub(crate) fn check_agent_has_columns(conn: &Connection, migration: &Migration) 
         let Change::Column(change) = change else { continue };
         let at = At(migration, position);
         let table = at.table("table", Table::read(conn, &change.table))?;
+        if Phase::of(conn, migration.id.as_str())?.is_none() {
+            check_is_not_retired(conn, &table, change, at)?;
+        }
         if CrTable::exists(conn, &table.name)? && table.column(&change.column).is_none() {
             let problem = format!(
                 "column {} of table {} is missing on this node, and the database belongs to a \
@@ -226,9 +229,6 @@ pub(crate) fn check_agent_has_columns(conn: &Connection, migration: &Migration) 
                 table.sql()
             );
             return Err(at.refused("column", problem, how_to_add(&table, change, at)));
-        }
-        if Phase::of(conn, migration.id.as_str())?.is_none() {
-            check_is_not_retired(conn, &table, change, at)?;
         }
     }
     Ok(())
