@@ -46,6 +46,28 @@ fn a_node_that_joins_a_rolling_add_mutes_and_is_waited_for() {
 }
 
 #[test]
+fn refusals_lead_to_the_flag_before_the_reload() {
+    let (scene, _services) = of_corrosion();
+    let db = scene.nodes[0].db();
+    let file = scene.folder.path().join("change.sql");
+    let refusal = |sql: &str, flags: &[&str]| {
+        std::fs::write(&file, format!("ALTER TABLE machines {sql};")).unwrap();
+        dotfill(&[&["plan", file.to_str().unwrap(), "--db", db], flags].concat()).expect_code(2)
+    };
+    let said = refusal("ADD COLUMN owner TEXT", &[]).stderr;
+    assert!(said.find("--rolling").unwrap() < said.find("schema files").unwrap(), "{said}");
+    refusal("RENAME COLUMN app TO name", &[]).expect_words(&["--rolling", "--retire"]);
+    for flags in [&[][..], &["--derive"]] {
+        refusal("DROP COLUMN app", flags).expect_words(&["--retire"]);
+    }
+
+    let file = migration_file(scene.folder.path(), COLUMN);
+    scene.command(0, &["start", &file, "--nodes", "a,b"]).expect_code(1);
+    let said = scene.paste_hint("owner").expect_code(0).stdout;
+    assert!(said.contains("muted") && said.contains("add machines.owner"), "{said}");
+}
+
+#[test]
 fn a_muted_generated_column_refuses_no_insert() {
     let (scene, services) = of_corrosion();
     start(&scene, &format!("{COLUMN}writable = false\n")).expect_code(0);
@@ -76,6 +98,25 @@ fn a_node_without_an_owned_index_fails_status_and_doctor() {
     scene.paste_hint("by-app").expect_code(0);
     assert_eq!(scene.on_both(INDEX), ["2"; 2]);
     scene.status(0, "by-app").expect_code(0);
+}
+
+#[test]
+fn a_restored_node_without_its_service_fails_status_but_its_former_site_does_not() {
+    let (scene, _services) = of_corrosion();
+    let [a, b] = &scene.nodes;
+    scene.command(0, &["start", &index_file(&scene, "by-app"), "--nodes", "a,b"]).expect_code(0);
+    let join = |site: &[u8], seconds: i64| {
+        let sql = "INSERT INTO __corro_members (actor_id, address, foca_state) \
+                   VALUES (?1, '10.0.0.2:4001', json_object('state', 'Alive', \
+                   'id', json_object('ts', (unixepoch() + ?2) << 32)))";
+        a.run(sql, (site, seconds));
+    };
+    join(&[1; 16], -600);
+    scene.status(0, "by-app").expect_code(0);
+    join(&b.site_id(), -300);
+    scene.status(0, "by-app").expect_code(0);
+    join(&[2; 16], 300);
+    scene.status(0, "by-app").expect_code(1).expect_words(&["lacks 10.0.0.2:4001"]);
 }
 
 #[test]
