@@ -13,7 +13,7 @@ mod stored;
 mod stored_sql_files;
 
 /// Every release, oldest first.
-const RELEASES: [&str; 10] = [
+const RELEASES: [&str; 11] = [
     "2026-11",
     "2026-12",
     "2026-12.2",
@@ -24,10 +24,11 @@ const RELEASES: [&str; 10] = [
     "2026-12.7",
     "2027-01",
     "2027-01.2",
+    "2027-01.3",
 ];
 
 /// The next release. Until it is published, only the databases of its SQL files are recorded.
-const NEXT: &str = "2027-01.3";
+const NEXT: &str = "2027-01.4";
 
 #[test]
 fn every_recorded_release_is_tested() {
