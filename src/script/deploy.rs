@@ -16,7 +16,7 @@ use rusqlite::Connection;
 
 pub use self::separate::Share;
 use super::check::judge;
-use super::cutover::{copied_tables, has_written_copies};
+use super::cutover::has_written_copies;
 use super::group::{self, Division};
 use super::way::Way;
 use crate::analyse::Verb;
@@ -192,5 +192,5 @@ fn has_new_matches(conn: &Connection, ledger: &Ledger, group: &Migration) -> Res
 }
 
 fn copies_of<'l>(ledger: &'l Ledger, table: &'l str) -> impl Iterator<Item = &'l Shape> {
-    copied_tables(ledger).filter(move |shape| shape.table.eq_ignore_ascii_case(table))
+    ledger.copied_shapes().filter(move |shape| shape.table.eq_ignore_ascii_case(table))
 }

@@ -308,6 +308,7 @@ impl Runner<'_, '_> {
                 check_is_free(conn, id, (ledger, steps), &|_| false)?;
             }
             rowids::renew_witness(conn, ledger)?;
+            ledger.renew_date(conn)?;
             ledger.track_writes(conn, &wanted)?;
             ledger.anchor_written(conn, steps)?;
             for unbegun in ChangeRow::of(conn, id)?.iter().filter(|change| change.position >= begun)

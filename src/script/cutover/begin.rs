@@ -181,6 +181,7 @@ fn begin_new<'c>(
         let is_way_back = crate::reversible::is_way_back(&file.migration.text);
         check_is_free(conn, file.migration.id.as_str(), (ledger, file.steps), &|_| is_way_back)?;
         ledger.renew_witnesses(conn)?;
+        ledger.renew_date(conn)?;
         if ledger.way_for_fewer_writes().is_some() {
             ledger.track_writes(conn, &crate::runner::conflicts::write_log::wanted(file.steps))?;
         }

@@ -170,6 +170,9 @@ impl Follower<'_> {
             {
                 body += &require_values(pairing, &stops);
             }
+            if pairing.carrier == Some(at) {
+                body += &super::rowids::give_way(self.down, at, loss);
+            }
             if loss.tracker == Some(at) {
                 body += &track(log, loss, &stops);
             } else if loss.tracker.is_none()

@@ -55,6 +55,8 @@ impl Keeper {
     ) -> Result<Self, DbError> {
         let (names, schema) = (Names(ledger.n), definitions(conn)?);
         add_neighbours(conn, &schema, steps, &mut touched)?;
+        let keyless = list_keyless(conn, touched.iter().map(|one| one.name.as_str()))?;
+        ledger.remember_rebuilds(conn, &keyless)?;
         let mut tables = Vec::new();
         for (at, Touched { name, former, may_move_rows }) in touched.into_iter().enumerate() {
             let table = Table::read_to_index(conn, &name)?;
@@ -207,10 +209,13 @@ fn copy(conn: &Connection, table: &Table, name: String) -> Result<String, DbErro
         let affinity = table.column(one).map(|it| db::Affinity::of(&it.type_name, table.strict));
         format!("{} {}", ident(one), affinity.map_or("INT", db::Affinity::declaration))
     });
+    // Without a key, the rowid is one of the columns.
+    let has_rowid = table.key_kind == db::KeyKind::Rowid && !table.is_keyless();
+    let names = columns.iter().map(|one| ident(one));
+    let names = list(names.chain(has_rowid.then(|| table.scan.columns())));
     let sql = format!(
-        "CREATE TABLE main.{name} ({}); INSERT INTO main.{name} SELECT {} FROM main.{}",
+        "CREATE TABLE main.{name} ({}); INSERT INTO main.{name} ({names}) SELECT {names} FROM main.{}",
         list(declared),
-        list(columns.iter().map(|one| ident(one))),
         table.sql()
     );
     conn.execute_batch(&sql).doing(WHAT).map(|()| name)

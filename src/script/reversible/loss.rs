@@ -3,7 +3,7 @@
 //! - `cells<i>(k0, .., fate, a<j>, t<j>, b<x>)` has a row for each key of that result whose row differs. `a<j>` is the
 //!   former value of column `j`, and `t<j>` what the down file gives for it. `fate` is 0, or [`MADE`], or [`ORPHANED`].
 //!   `b<x>` is for [`super::follow`].
-//! - `rows<i>(a0, ..)` has the former rows whose key the result lacks.
+//! - `rows<i>(a0, ..)` has the former rows whose key the result lacks. If they had hidden rowids, see [`super::rowids`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,6 +47,10 @@ pub(super) struct Loss {
     pub destroyed: u64,
     /// Whether rows with equal keys may be different rows.
     pub is_doubtful: bool,
+    /// Whether rows may return under other hidden rowids than they had, without a note.
+    pub is_renumbered: bool,
+    /// Set if `rows` return beside others and under their places: no former place is higher.
+    pub highest_rowid: Option<i64>,
     /// The number of the new table whose keys are those of the result.
     pub tracker: Option<usize>,
     /// For a column of the tracker, the numbers of the lost columns that depend on it.
@@ -77,6 +81,8 @@ pub(super) struct Comparison<'c> {
     pub number: usize,
     pub references: &'c [Reference],
     pub was_renumbered: bool,
+    /// Whether earlier files may need the former rowids, and no later write stands in the way.
+    pub wants_rowids: bool,
 }
 
 impl Comparison<'_> {
@@ -108,16 +114,20 @@ impl Comparison<'_> {
         // Rowids that the file has changed would pair the wrong rows.
         let is_renumbered = pairing.table.is_keyless()
             && pairing.old.may_move_rows
+            && !self.wants_rowids
             && !self.references.iter().any(|one| one.child == self.number && one.is_unenforced);
         match &pairing.source {
-            Some(source) if is_renumbered && self.has_same_rows(source)? => {}
+            Some(source) if is_renumbered && self.has_same_rows(source)? => {
+                loss.is_renumbered = true;
+            }
             Some(source) if self.index_by_key(source)? => self.by_key(source, &mut loss)?,
-            Some(source) if self.has_same_rows(source)? => {}
+            Some(source) if self.has_same_rows(source)? => loss.is_renumbered = true,
             _ => {
                 loss.matching = Match::Unknown;
                 self.keep_rows(&self.former(), &mut loss)?;
             }
         }
+        super::rowids::place_rows(self.scratch, pairing, &mut loss)?;
         Ok(loss)
     }
 
@@ -273,12 +283,21 @@ impl Comparison<'_> {
         let (pairing, name) =
             (self.pairing(), self.down.names.work(&format!("rows{}", self.number)));
         let numbers = 0..pairing.columns.len();
-        let declared = list(
+        let mut declared = list(
             numbers
                 .clone()
                 .map(|at| format!("a{at} {}", declaration(&pairing.table, &pairing.columns[at]))),
         );
-        let values = list(numbers.map(|at| self.old(at)));
+        let mut values = list(numbers.map(|at| self.old(at)));
+        if pairing.table.key_kind == KeyKind::Rowid {
+            let rowid = if pairing.table.is_keyless() {
+                self.old(pairing.declared())
+            } else {
+                format!("a.{}", pairing.table.scan.columns())
+            };
+            declared += ", former INT, place INT";
+            values = format!("{values}, {rowid}, {rowid}");
+        }
         self.scratch.execute(&format!("CREATE TABLE main.{name} ({declared}); INSERT INTO main.{name} SELECT {values} FROM {rows}"))?;
         loss.destroyed = self.scratch.conn.changes();
         loss.rows = (loss.destroyed > 0).then_some((name, declared));

@@ -20,6 +20,7 @@
 //! | [`loss`], [`probe`] | compare that with A, and find out which writes concern the lost values |
 //! | [`follow`], [`unexplained`], [`references`] | triggers that apply each write to the loss, and note those that have no old form |
 //! | [`behaviour`] | notes the writes that have met a changed trigger or foreign key |
+//! | [`rowids`] | gives the rows that return their former hidden rowids |
 //! | [`script`], [`redefine`] | the SQL of the migration that goes back, and the tables that it need not copy |
 //! | [`mod@confirm`], [`related`] | have `SQLite` check the result of that migration before it switches |
 //! | [`statistics`] | undoes the file's `ANALYZE` |
@@ -47,6 +48,7 @@ mod redefine;
 mod references;
 pub(crate) mod related;
 mod rewind;
+mod rowids;
 mod schema;
 mod scratch;
 mod script;

@@ -13,7 +13,7 @@ use super::references::Reference;
 use super::scratch::Scratch;
 use super::script::Script;
 use super::switch::check_stops;
-use super::{Names, Rollback, blocked, intact, kept_of, patch, probe, schema};
+use super::{Names, Rollback, blocked, intact, kept_of, patch, probe, rowids, schema};
 use crate::db::keys::parameters;
 use crate::db::quote::{ident, list, shown};
 use crate::db::{Doing, Sql};
@@ -127,7 +127,7 @@ fn build(runner: &mut Runner<'_, '_>, copied: &[usize]) -> Result<Built> {
     let references = Reference::all(runner.job.conn(), &down)?;
     let patches = intact::compare(runner.job, &mut down, &references, copied)?;
     let (scratch, filled) = Scratch::after_down(runner.job, &down)?;
-    let losses = compare(runner.job, &scratch, &down, &references)?;
+    let losses = compare(runner.job, &ledger, &scratch, &down, &references)?;
     scratch.execute("DETACH live")?;
     let actions = NewAction::all(runner.job.conn(), &down)?;
     let follower = Follower {
@@ -147,6 +147,7 @@ fn build(runner: &mut Runner<'_, '_>, copied: &[usize]) -> Result<Built> {
         sql,
         now: down.equipment.now.clone(),
         double_quoted_text: ledger.double_quoted_text || options.sql.double_quoted_text,
+        returned: rowids::list_returned(&down, &losses, |name| rebuilt.contains_key(name)),
         rebuilt,
         redefined,
         patched: patches.iter().map(|patch| patch.stored.clone()).collect(),
@@ -204,6 +205,7 @@ fn store_losses(
 /// The loss of each former table.
 fn compare(
     job: &Job<'_>,
+    ledger: &Ledger,
     scratch: &Scratch<'_>,
     down: &Down<'_>,
     references: &[Reference],
@@ -211,7 +213,12 @@ fn compare(
     let was_renumbered = schema::was_renumbered(job.conn(), down.names)?;
     let (mut losses, mut sample) = (Vec::new(), None::<Scratch<'_>>);
     for (number, pairing) in down.old.iter().enumerate() {
-        let mut loss = Comparison { scratch, down, number, references, was_renumbered }.run()?;
+        let wants_rowids = pairing.table.is_keyless()
+            && pairing.old.may_move_rows
+            && super::end::count_writes(job.conn(), ledger)? == 0
+            && !ledger.list_readers(job.conn(), &pairing.table.name)?.is_empty();
+        let mut loss =
+            Comparison { scratch, down, number, references, was_renumbered, wants_rowids }.run()?;
         if loss.cells.is_some() {
             let sample = match &mut sample {
                 Some(sample) => sample,
@@ -244,7 +251,11 @@ fn create_tables(key: usize, loss: &Loss) -> Vec<String> {
         statements.push(track::declare_log(name, &columns));
         statements.push(format!("CREATE UNIQUE INDEX {name}_key ON {name} ({key})"));
     }
-    statements.extend(loss.rows.iter().map(|(name, declared)| track::declare_log(name, declared)));
+    if let Some((name, declared)) = &loss.rows {
+        statements.push(track::declare_log(name, declared));
+        let index = format!("CREATE INDEX {name}_place ON {name} (place)");
+        statements.extend(loss.highest_rowid.map(|_| index));
+    }
     statements
 }
 

@@ -14,7 +14,7 @@ use super::schema::definitions;
 use crate::analyse::rehearse::{Step, statements};
 use crate::db::application::Definition;
 use crate::db::quote::{all, ident, list};
-use crate::db::{DbError, Table};
+use crate::db::{DbError, KeyKind, Table};
 use crate::migration::script::MARKER;
 use crate::migration::{Migration, MigrationError};
 
@@ -258,8 +258,8 @@ fn merge(pairing: &Pairing<'_>, loss: &Loss, references: &[&Reference], source: 
         pairing.columns[..pairing.declared()].iter().map(String::as_str).collect();
     let mut values: Vec<String> = (0..columns.len()).map(value).collect();
     // Rows that keep their rowids are copied range by range.
-    let keeps_rowids =
-        pairing.carrier.is_some() && (pairing.table.is_keyless() || loss.rows.is_none());
+    let has_room = loss.rows.is_none() || loss.highest_rowid.is_some();
+    let keeps_rowids = pairing.carrier.is_some() && (pairing.table.is_keyless() || has_room);
     if let Some([old, new]) = pairing.hidden_rowids().filter(|_| keeps_rowids) {
         columns.push(old);
         values.push(format!("d.{new}"));
@@ -306,12 +306,15 @@ fn default_value(sql: &str) -> String {
         .map_or_else(|| format!("({sql}\n)"), |tokens| crate::db::quote::text(&tokens.name(0)))
 }
 
-/// The statement that inserts the rows which the file has destroyed. Beside other rows, `SQLite` gives them new hidden rowids.
+/// The statement that inserts the rows which the file has destroyed.
 fn restore(pairing: &Pairing<'_>, loss: &Loss) -> Option<String> {
-    let count =
-        if loss.matching == Match::Unknown { pairing.columns.len() } else { pairing.declared() };
-    let values = list((0..count).map(|at| format!("a{at}")));
-    loss.rows.as_ref().map(|(rows, _)| {
-        format!("{} SELECT {values} FROM {rows}", insert(pairing, &pairing.columns[..count]))
-    })
+    let (rows, _) = loss.rows.as_ref()?;
+    let mut columns = pairing.columns[..pairing.declared()].to_vec();
+    let mut values: Vec<String> = (0..columns.len()).map(|at| format!("a{at}")).collect();
+    let has_places = loss.matching == Match::Unknown || loss.highest_rowid.is_some();
+    if has_places && pairing.table.key_kind == KeyKind::Rowid {
+        columns.push(pairing.table.scan.columns());
+        values.push("place".to_owned());
+    }
+    Some(format!("{} SELECT {} FROM {rows}", insert(pairing, &columns), list(values)))
 }

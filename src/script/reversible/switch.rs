@@ -134,6 +134,9 @@ impl SwitchBack {
         let mut patched = kept.rollback.iter().flat_map(|one| &one.patched);
         patched.try_for_each(|one| patch::hand_over(conn, one))?;
         gate.check_result(conn)?;
+        if let Some(rollback) = &kept.rollback {
+            super::rowids::tell_earlier_files(conn, &self.ledger, &rollback.returned)?;
+        }
         self.restore_counters(conn, kept)?;
         restore_statistics(conn, kept)?;
         kept.header

@@ -2,20 +2,29 @@
 //!
 //! The undo log does not say which row an inserted row was made from, so this goes by values, and errs towards keeping a
 //! row. A row counts as a copy if it has the lost row's key, or its values in all other columns of the same names.
+//! It is no copy of an updated row of its own table if the file's statements rule that out.
 
 use std::collections::{HashMap, HashSet};
 
+use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::db::Datum;
+use crate::analyse::Verb;
+use crate::db::quote::ident;
+use crate::db::schema::Objects;
+use crate::db::{Datum, DbError};
+use crate::migration::script::{Action, Ddl, ParsedSql, Statement};
 use crate::runner::log::block::Shape;
 use crate::statement::key::values;
+use crate::text::clauses::{Body, RowByRow};
 
 /// The rows of one table that have lost their values in the same columns.
 #[derive(Debug)]
 struct Lost {
     table: String,
+    /// Whether inserted rows of the same table can be copies of them.
+    has_own_copies: bool,
     /// In lower case.
     columns: Vec<String>,
     /// The numbers of the key's columns.
@@ -35,35 +44,86 @@ struct Probe {
 }
 
 /// The values that were not restored.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Copies {
+    /// The tables, in lower case, whose inserted rows are no copies of their updated ones.
+    independent: HashSet<String>,
     lost: Vec<Lost>,
     /// By the columns of the inserted rows, and the number in `lost`.
     probes: HashMap<Vec<String>, Vec<Vec<Probe>>>,
 }
 
+/// The part of an `INSERT` that gives its values, without a condition that only chooses rows.
+fn value_sources(insert: &ParsedSql) -> ParsedSql {
+    let Body::Insert { select, .. } = &insert.clauses().body else { return insert.clone() };
+    let (with, select) = (&insert.clauses().with, ParsedSql::new(select));
+    ParsedSql::new(match RowByRow::cut(&select.tokens(), &[], &|_, _| false) {
+        Some(it) => format!("{with} {} {} {} {}", it.with, it.columns, ident(&it.table), it.joins),
+        None => format!("{with} {}", select.as_str()),
+    })
+}
+
+/// The tables into which `file` inserts only values from elsewhere, or which only one of its statements writes.
+fn list_independent(conn: &Connection, file: &[Statement]) -> Result<HashSet<String>, DbError> {
+    if file.iter().any(|one| matches!(one.action, Action::Schema(Ddl::RenameTable { .. }))) {
+        return Ok(HashSet::new());
+    }
+    let writes = file.iter().filter(|one| one.action == Action::Rows).map(|one| &one.text);
+    let target = |sql: &ParsedSql| sql.clauses().table.to_ascii_lowercase();
+    // Values can come through a view, or through any table that the file writes.
+    let mut indirect = Objects::of(conn).kinds(&["view"]).names()?;
+    indirect.extend(writes.clone().map(target));
+    indirect.extend(file.iter().filter_map(|one| match &one.action {
+        Action::Schema(Ddl::Create { name, .. }) => Some(name.clone()),
+        _ => None,
+    }));
+    let indirect: Vec<&str> = indirect.iter().map(String::as_str).collect();
+    // For each table: its statements, and whether one of them may insert its own values.
+    let mut tables = HashMap::<String, (usize, bool)>::new();
+    for sql in writes {
+        let (count, may_copy) = tables.entry(target(sql)).or_default();
+        *count += 1;
+        *may_copy = *may_copy || sql.is_insert() && value_sources(sql).mentions(&indirect);
+    }
+    let independent = tables.into_iter().filter(|(_, (count, may_copy))| *count == 1 || !may_copy);
+    Ok(independent.map(|(table, _)| table).collect())
+}
+
 impl Copies {
+    /// For the rollback of a file that has these statements.
+    pub fn new(conn: &Connection, file: &[Statement]) -> Result<Self, DbError> {
+        let independent = list_independent(conn, file)?;
+        Ok(Self { independent, lost: Vec::new(), probes: HashMap::new() })
+    }
+
     pub fn is_empty(&self) -> bool {
         self.lost.is_empty()
     }
 
-    /// Adds a row of `table`, whose `key` columns may be among its `cells`.
+    /// Adds the row of an entry of `shape`, whose `key` columns may be among its `cells`.
     pub fn add<'v>(
         &mut self,
-        table: &str,
+        shape: &Shape,
         key: &[&String],
         cells: impl Iterator<Item = (&'v String, ValueRef<'v>)>,
     ) {
         let (columns, hashes): (Vec<String>, Vec<u64>) =
             cells.map(|(name, value)| (name.to_ascii_lowercase(), hash(value))).unzip();
-        match self.lost.iter_mut().find(|lost| lost.table == table && lost.columns == columns) {
+        let table = &shape.table;
+        let has_own_copies =
+            shape.verb != Verb::Update || !self.independent.contains(&table.to_ascii_lowercase());
+        let is_alike = |lost: &&mut Lost| {
+            lost.table == *table && lost.columns == columns && lost.has_own_copies == has_own_copies
+        };
+        match self.lost.iter_mut().find(is_alike) {
             Some(lost) => lost.cells.extend(hashes),
             None if columns.is_empty() => {}
             None => {
                 let number =
                     |name: &&String| columns.iter().position(|one| one.eq_ignore_ascii_case(name));
                 let key = key.iter().filter_map(number).collect();
-                self.lost.push(Lost { table: table.to_owned(), columns, key, cells: hashes });
+                let table = table.clone();
+                self.lost.push(Lost { table, has_own_copies, columns, key, cells: hashes });
             }
         }
     }
@@ -77,13 +137,15 @@ impl Copies {
         let probes = self.probes.entry(shape.guards.clone()).or_default();
         let new = self.lost[probes.len()..].iter().map(|lost| lost.probes(&shape.guards));
         probes.extend(new);
-        let mut all = self.lost.iter().zip(probes);
-        all.find_map(|(lost, probes)| {
-            probes
-                .iter_mut()
-                .any(|probe| probe.matches(lost, &cells))
-                .then_some(lost.table.as_str())
-        })
+        let all = self.lost.iter().zip(probes);
+        all.filter(|(lost, _)| lost.has_own_copies || lost.table != shape.table).find_map(
+            |(lost, probes)| {
+                probes
+                    .iter_mut()
+                    .any(|probe| probe.matches(lost, &cells))
+                    .then_some(lost.table.as_str())
+            },
+        )
     }
 }
 

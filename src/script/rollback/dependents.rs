@@ -1,7 +1,7 @@
 //! Finds a later SQL file that builds on what a file has done. Its results would be wrong after that file's rollback.
 //!
-//! What the file has done is in its undo log. What a later one uses is told from the names in its statements, and in the
-//! views that they name.
+//! What each file has [written](Ledger::written_shapes) is in its undo log, with the work of cascades and triggers. What a
+//! later one reads is told from the names in its statements, and in the views that they name.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +24,8 @@ pub(super) fn find(
     shapes: &[Shape],
     inverses: &[(i64, Inverse)],
 ) -> Result<Option<Claim>, DbError> {
-    for LaterFile { id, repeats, statements } in ledger.later_files(conn)? {
+    for LaterFile { id, ledger: later, statements } in ledger.later_files(conn)? {
+        let repeats = later.repeats;
         // A file that repeats writes rows as the application does.
         for statement in statements.iter().filter(|one| !repeats || one.action != Action::Rows) {
             let names = Names::of(conn, statement)?;
@@ -35,8 +36,27 @@ pub(super) fn find(
                 return Ok(Some(Claim { migration: id, hold: Hold::BuildsOn, object: uses }));
             }
         }
+        if repeats || shapes.is_empty() || later.missing_table(conn)?.is_some() {
+            continue;
+        }
+        let written = later.written_shapes(conn)?;
+        if let Some(own) = shapes.iter().find(|own| written.iter().any(|it| overwrites(it, own))) {
+            return Ok(Some(Claim { migration: id, hold: Hold::BuildsOn, object: rows_of(own) }));
+        }
     }
     Ok(None)
+}
+
+/// Whether entries of the shape `later` may have changed what those of `earlier` have left or will restore.
+fn overwrites(later: &Shape, earlier: &Shape) -> bool {
+    let shares_column = || later.columns.iter().any(|name| earlier.has_column(name));
+    later.table.eq_ignore_ascii_case(&earlier.table)
+        && later.verb != Verb::Insert
+        && (earlier.verb != Verb::Update || shares_column())
+}
+
+fn rows_of(shape: &Shape) -> String {
+    format!("the rows that it has written in table {}", ident(&shape.table))
 }
 
 /// The names in a statement, in lower case.
@@ -109,6 +129,6 @@ impl Names {
     fn uses_rows(&self, shape: &Shape) -> Option<String> {
         let has_cell = || shape.columns.iter().any(|column| self.has(column) || self.has("*"));
         (self.reads_rows && self.has(&shape.table) && (shape.verb != Verb::Update || has_cell()))
-            .then(|| format!("the rows that it has written in table {}", ident(&shape.table)))
+            .then(|| rows_of(shape))
     }
 }

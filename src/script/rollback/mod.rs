@@ -10,6 +10,7 @@ mod replaced;
 mod replay;
 mod restore;
 pub(super) mod rowids;
+mod unique;
 
 use rusqlite::Connection;
 
@@ -23,10 +24,9 @@ use crate::job::error::Result;
 use crate::job::report::Cleared;
 use crate::job::sharing::{self, Need, Needs};
 use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
-use crate::migration::script::Rename;
 use crate::runner::Runner;
 use crate::runner::conflicts::needs::find_conflicts;
-use crate::runner::log::block::{Block, Shape, Tables};
+use crate::runner::log::block::Tables;
 use crate::runner::log::orphans::forget_missing_parents;
 use crate::runner::log::schema_undo::Inverse;
 use crate::runner::replicated::{removal, warn_of_stale_connections};
@@ -34,44 +34,6 @@ use crate::statement::ledger::Ledger;
 
 /// The rows that stay which the result names; `--left` lists all.
 const EXAMPLES: usize = 10;
-
-/// The shapes of the undo log. The blocks of one statement have the same, apart from their guards. Each follows
-/// those of `renames` whose records come after it.
-fn shapes(
-    conn: &Connection,
-    ledger: &Ledger,
-    renames: &[(i64, Rename)],
-) -> Result<Vec<Shape>, DbError> {
-    let firsts = format!(
-        "SELECT min(id) FROM {} WHERE kind = 'rows' GROUP BY position, iif(position < 0, id, 0)",
-        ledger.table("undo")
-    );
-    shapes_in(conn, ledger, renames, &firsts)
-}
-
-/// The same for the records whose ids a `query` selects.
-fn shapes_in(
-    conn: &Connection,
-    ledger: &Ledger,
-    renames: &[(i64, Rename)],
-    query: &str,
-) -> Result<Vec<Shape>, DbError> {
-    let mut shapes = Vec::new();
-    for id in conn.all("read the undo log", query, [], |row| row.get(0))? {
-        let block = ledger.record(conn, id)?.and_then(|record| Block::decode(&record.data?));
-        let Some(mut block) = block else { continue };
-        // A kept record has the present names.
-        for (_, rename) in renames.iter().filter(|(at, _)| (0..*at).contains(&id)) {
-            block.rename(rename);
-        }
-        for shape in block.shapes {
-            if !shape.is_witness() && !shapes.contains(&shape) {
-                shapes.push(shape);
-            }
-        }
-    }
-    Ok(shapes)
-}
 
 /// Why a file cannot be rolled back, if it cannot.
 pub(crate) fn rollback_obstacle(
@@ -104,23 +66,14 @@ fn find_obstacle(
     )
 }
 
-/// The renamings that the file has done, each with the id of its record.
-fn list_renames(conn: &Connection, ledger: &Ledger) -> Result<Vec<(i64, Rename)>, DbError> {
-    let inverses = Inverse::all(conn, ledger)?.into_iter().rev();
-    Ok(inverses.filter_map(|(id, inverse)| Some((id, inverse.undone_rename()?))).collect())
-}
-
 /// Why the rowids in the undo log no longer tell which row is which.
 fn why_renumbered(conn: &Connection, ledger: &Ledger) -> Result<Option<String>, DbError> {
-    let (mut tables, renames) = (Tables::default(), list_renames(conn, ledger)?);
-    for shape in shapes(conn, ledger, &renames)?.iter().filter(|shape| shape.verb != Verb::Delete) {
+    let mut tables = Tables::default();
+    for shape in ledger.logged_shapes(conn)?.iter().filter(|shape| shape.verb != Verb::Delete) {
         if let Some(table) = tables.fitting(conn, shape)?
             && rowids::was_renumbered(conn, ledger, shape, &table)?
         {
-            let table = table.sql();
-            return Ok(Some(format!(
-                "a VACUUM or a restored dump may have renumbered the rows of {table}"
-            )));
+            return Ok(Some(crate::cutover::describe_renumbering(&table.name)));
         }
     }
     Ok(None)
@@ -164,7 +117,7 @@ fn check(conn: &Connection, id: &str, phase: Option<Phase>, ledger: Option<&Ledg
     let Some(ledger) = ledger.filter(|_| !crate::compat::rollback::is_lenient()) else {
         return Ok(());
     };
-    let (shapes, inverses) = (shapes(conn, ledger, &[])?, Inverse::all(conn, ledger)?);
+    let (shapes, inverses) = (ledger.logged_shapes(conn)?, Inverse::all(conn, ledger)?);
     let mut conflicts = Vec::from_iter(dependents::find(conn, ledger, &shapes, &inverses)?);
     conflicts.extend(find_conflicts(conn, id, &list_needs(&inverses))?);
     sharing::refuse_first(conn, id, &conflicts)

@@ -8,9 +8,9 @@ use rusqlite::Connection;
 
 use crate::analyse::Verb;
 use crate::analyse::rehearse::statements;
+use crate::db::DbError;
 use crate::db::crdt::crsqlite::{CrTable, follow};
 use crate::db::quote::ident;
-use crate::db::{DbError, Sql};
 use crate::job::error::Result;
 use crate::runner::Runner;
 use crate::runner::log::block::Shape;
@@ -46,13 +46,8 @@ pub(super) fn warn(runner: &Runner<'_, '_>) -> Result<()> {
     for (position, statement) in (0_i64..).zip(statements(runner.job.migration)) {
         tables.follow(statement);
         let Some(table) = tables.open_alter() else { continue };
-        let log = ledger.table("undo");
-        let query = format!("SELECT id FROM {log} WHERE kind = 'rows' AND position = {position}");
-        if !conn.has("read the undo log", &query, [])? {
-            continue;
-        }
-        let shapes = super::shapes_in(conn, ledger, &[], &query)?;
-        if !is_unrecorded(conn, ledger, position, shapes.iter())? {
+        let shapes = ledger.read_shapes(conn, &[], &format!("position = {position}"))?;
+        if !shapes.is_empty() && !is_unrecorded(conn, ledger, position, shapes.iter())? {
             runner.job.monitor.warn(&format!(
                 "the rollback of line {} makes change records for the rows of {} that it restores, \
                  on every replica that rolls back; they can overwrite writes that are still on \

@@ -19,20 +19,22 @@ use rusqlite::Connection;
 
 use self::outline::Outline;
 use self::statement::Meter;
-use super::moved;
 use super::replaced::replacements;
 use super::restore::{Cycles, ROLLBACK, Restorer};
+use super::{moved, unique};
 use crate::alter;
+use crate::analyse::rehearse::statements;
 use crate::compat::rollback::is_lenient;
 use crate::connection::set_foreign_keys;
 use crate::cutover::{Moved, Prepared};
 use crate::db::quote::{ident, shown};
-use crate::db::{DbError, Sql};
+use crate::db::{self, DbError, Sql};
 use crate::job::btree::{self, LargeIndexes};
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::{Monitor, Stage};
 use crate::job::pace::Batch;
 use crate::job::state::{ChangeRow, MigrationRow, Phase};
+use crate::migration::script::Statement;
 use crate::runner::Runner;
 use crate::runner::conflicts::left::LeftRow;
 use crate::runner::derived::KnownOwners;
@@ -72,8 +74,10 @@ enum Waiting {
 }
 
 /// One pass through the log.
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 struct Replay<'r> {
     id: &'r str,
+    file: &'r [Statement],
     restorer: Restorer,
     owners: KnownOwners,
     /// The records that drop a replacement ([`super::replaced`]).
@@ -83,6 +87,10 @@ struct Replay<'r> {
     moved: Vec<Moved>,
     /// Whether the whole log is undone in one transaction.
     is_atomic: bool,
+    /// Whether a replaced [`unique`] index returns before the rows.
+    restores_indexes_first: bool,
+    /// Whether rows may have exchanged unique values in a way that their entries do not show.
+    hides_exchanges: bool,
     /// The first obstacle that a row has met.
     obstacle: Option<String>,
     /// The tables that have got old values without a check of their foreign keys.
@@ -114,23 +122,30 @@ pub(super) fn undo_all(runner: &mut Runner<'_, '_>, restored: &mut u64) -> Resul
     let inverses = Inverse::all(conn, &runner.ledger)?;
     let replacements = if is_lenient() { HashSet::new() } else { replacements(&inverses) };
     let moved = Moved::all(conn, id, &runner.ledger)?;
+    let is_unchecked =
+        !is_lenient() && unique::has_unchecked_state(conn, &runner.ledger, &inverses)?;
     let is_atomic = !moved.is_empty()
-        || !replacements.is_empty()
+        || (!replacements.is_empty() || is_unchecked)
             && matches!(runner.route, Route::Local)
             && !runner.ledger.has_kept(conn)?;
-    let (restorer, unchecked) = (Restorer::new(conn, &runner.ledger)?, BTreeSet::new());
+    let file = statements(runner.job.migration);
+    let (restorer, unchecked) = (Restorer::new(conn, &runner.ledger, file)?, BTreeSet::new());
     let total = ChangeRow::rows_written(conn, id)?;
     let indexes = inverses.iter().filter_map(|(_, inverse)| inverse.dropped_index());
-    let owners = KnownOwners::read(conn, id, || super::shapes(conn, &runner.ledger, &[]))?;
+    let owners = KnownOwners::read(conn, id, || runner.ledger.read_shapes(conn, &[], "1"))?;
     let large = LargeIndexes::find(runner.job, indexes)?;
     let mut replay = Replay {
         id,
+        file,
         restorer,
         owners,
         replacements,
         written: HashSet::new(),
         moved,
         is_atomic,
+        restores_indexes_first: !is_lenient() && !is_unchecked,
+        hides_exchanges: runner.ledger.has_had_cut_over()
+            || inverses.iter().any(|(_, inverse)| unique::created_by(inverse).is_some()),
         obstacle: None,
         unchecked,
         refilled: BTreeSet::new(),
@@ -264,15 +279,15 @@ impl Replay<'_> {
             && next.is_none_or(|record| !record.is_rows);
         if is_due {
             (self.waiting, self.retries) = (Waiting::Nothing, self.retries - 1);
-            (self.restorer, self.outline) = (Restorer::new(conn, ledger)?, Outline::default());
+            (self.restorer, self.outline) =
+                (Restorer::new(conn, ledger, self.file)?, Outline::default());
             // The kept records get the ids of those that are undone.
             self.replacements.retain(|id| next.is_some_and(|record| *id <= record.id));
         }
         Ok(is_due)
     }
 
-    /// The kept updates, if they are to be searched for cycles before the `next` record. Only a cut-over merges the
-    /// statements that have exchanged values.
+    /// The kept updates, if they are to be searched for cycles before the `next` record.
     fn cycles(
         &mut self,
         conn: &Connection,
@@ -280,11 +295,11 @@ impl Replay<'_> {
         next: Option<&Record>,
     ) -> Result<Option<Cycles>, DbError> {
         let is_due = next.is_none_or(|record| !record.is_rows)
-            && ledger.has_had_cut_over()
+            && self.hides_exchanges
             && self.retries > 0
             && self.obstacle.is_none()
             && std::mem::take(&mut self.may_have_cycles);
-        is_due.then(|| Cycles::read(conn, ledger)).transpose()
+        is_due.then(|| Cycles::read(conn, ledger, &self.restorer)).transpose()
     }
 
     fn restore_cycles(&mut self, runner: &mut Runner<'_, '_>, mut cycles: Cycles) -> Result<()> {
@@ -358,10 +373,10 @@ impl Replay<'_> {
     /// Undoes the whole log in one transaction; returns the rows that were restored.
     fn undo_at_once(&mut self, runner: &mut Runner<'_, '_>, rows: u64) -> Result<u64> {
         if rows > ROWS_UNNOTICED {
-            let cause = if self.moved.is_empty() {
-                "replaced a table or a column"
-            } else {
-                "changed the keys of parent rows"
+            let cause = match () {
+                () if !self.moved.is_empty() => "changed the keys of parent rows",
+                () if self.replacements.is_empty() => "replaced a unique index",
+                () => "replaced a table or a column",
             };
             runner.job.monitor.warn(&format!(
                 "the file has {cause}, so its {rows} rows are rolled back in one transaction; \
@@ -471,13 +486,23 @@ impl Replay<'_> {
         prepared: Option<&dyn Prepared>,
     ) -> Result<()> {
         let is_due = |record: &Record| !record.is_rows && record.id >= first_id;
+        let undos = Inverse::all(conn, ledger)?;
         while let Some(record) = last_record(conn, ledger)?.filter(is_due) {
             let data = record.data.as_deref().unwrap_or_default();
             let inverse: Inverse =
                 serde_json::from_slice(data).map_err(|_| self.damaged(&record))?;
             set_foreign_keys(conn, false)?;
             save(conn, ledger, &record, 0, 0)?;
+            let mut former_indexes = Vec::new();
             if let Some(name) = inverse.dropped_index() {
+                let replaced = unique::list_replaced(conn, &undos, record.id, name)?;
+                let present = db::definition(conn, "index", name)?;
+                if self.restores_indexes_first {
+                    if replaced.iter().any(|former| Some(former.sql) == present.as_deref()) {
+                        continue;
+                    }
+                    former_indexes.extend(replaced.iter().map(|former| former.sql.to_owned()));
+                }
                 self.large.take_entries(conn, self.id, name)?;
             }
             if let (Inverse::Execute(statements), Some(prepared)) = (&inverse, prepared) {
@@ -489,6 +514,10 @@ impl Replay<'_> {
                 }
                 _ => crate::runner::replicated::undo_schema(conn, &inverse)?,
             };
+            for sql in former_indexes {
+                // If the file's rows do not fit it, it is no constraint of both schemas, and returns after them.
+                Inverse::Execute(vec![sql]).apply(conn)?;
+            }
             match applied {
                 Applied::Done => {
                     ledger.adapt_kept(conn, &inverse)?;

@@ -2,18 +2,20 @@
 
 mod cycles;
 mod holders;
+mod locate;
 mod orphans;
 mod parents;
 mod row;
 mod statements;
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use rusqlite::Connection;
 
 pub(super) use self::cycles::Cycles;
 use self::holders::Holders;
+use self::locate::{Found, How};
 use self::orphans::AbsentParents;
 use self::parents::Parent;
 use self::row::Row;
@@ -24,11 +26,12 @@ use crate::analyse::Verb;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{ident, list};
 use crate::db::violation::RowError;
-use crate::db::{DbError, Position, Sql};
-use crate::migration::script::Rename;
+use crate::db::{DbError, KeyKind, Position, Sql, Table};
+use crate::migration::script::{Rename, Statement};
 use crate::runner::conflicts::left::{LeftRow, shown};
-use crate::runner::log::block::{Block, Entry, Shape, Tables};
+use crate::runner::log::block::{Block, Entry, Shape, Tables, is_vacant, vacated_rowid};
 use crate::runner::log::likeness::Recogniser;
+use crate::runner::log::moves::NEW_ROWIDS;
 use crate::runner::log::orphans::parent_key_text;
 use crate::runner::log::sets::RestorableSets;
 use crate::statement::key::{Key, values};
@@ -36,11 +39,10 @@ use crate::statement::ledger::Ledger;
 
 /// The position under which the list of left rows has those of a rollback.
 pub(crate) const ROLLBACK: i64 = -1;
-/// Under these positions that list has the rollback's own notes: the parents that were not restored; the keys that may
-/// belong to another row now; and, as the reason, the new rowid of a restored row.
+/// Under these positions that list has the rollback's own notes: the parents that were not restored, and the keys that
+/// may belong to another row now.
 const LOST_PARENTS: i64 = -2;
 const DOUBTFUL_KEYS: i64 = -3;
-const NEW_ROWIDS: i64 = -4;
 
 /// The reason in the note of a doubtful key, if the insert that has replaced its row is not undone.
 const REPLACED: &str = "replaced";
@@ -57,6 +59,8 @@ pub(super) enum Stay {
     Unsure,
     /// It has the file's values, but its other cells suggest a new row ([`crate::runner::log::likeness`]).
     Unlike,
+    /// It has the file's values, but the application has inserted it since.
+    Reinserted,
     /// Another entry about its row stays, and is listed.
     Held,
     /// The file has replaced its row, and that insert is not undone.
@@ -91,16 +95,20 @@ pub(super) struct Restorer {
     has_notes: Option<bool>,
     /// `None` if the written cells alone identify a row.
     recogniser: Option<Recogniser>,
+    /// For the tables that were asked about: whether each was rebuilt, and the earlier files that have written it.
+    rebuilt: HashMap<String, bool>,
+    readers: HashMap<String, Vec<Ledger>>,
 }
 
 impl Restorer {
-    pub fn new(conn: &Connection, ledger: &Ledger) -> Result<Self, DbError> {
+    /// `file` has the statements of the ledger's file.
+    pub fn new(conn: &Connection, ledger: &Ledger, file: &[Statement]) -> Result<Self, DbError> {
         let foreign_keys = ForeignKey::all(conn)?;
         Ok(Self {
             tables: Tables::default(),
             statements: StatementCache::default(),
             foreign_keys,
-            copies: Copies::default(),
+            copies: Copies::new(conn, file)?,
             holders: Holders::default(),
             sets: RestorableSets::read(conn)?,
             lost_parents: None,
@@ -109,6 +117,8 @@ impl Restorer {
             recogniser: crate::compat::rollback::compares_other_cells()
                 .then(|| Recogniser::new(conn, ledger))
                 .transpose()?,
+            rebuilt: HashMap::new(),
+            readers: HashMap::new(),
         })
     }
 
@@ -116,6 +126,7 @@ impl Restorer {
         (self.tables, self.foreign_keys) = (Tables::default(), ForeignKey::all(conn)?);
         (self.holders, self.lost_parents) = (Holders::default(), None);
         self.absent_parents = None;
+        (self.rebuilt, self.readers) = (HashMap::new(), HashMap::new());
         self.sets = RestorableSets::read(conn)?;
         self.statements = StatementCache::default();
         Ok(())
@@ -150,11 +161,7 @@ impl Restorer {
         ledger: &Ledger,
         rename: &Rename,
     ) -> Result<(), DbError> {
-        let sql = format!(
-            "UPDATE OR REPLACE {} SET table_name = lower(?2) WHERE position <= {DOUBTFUL_KEYS} AND table_name = lower(?1) AND ?3",
-            ledger.table("left")
-        );
-        conn.run(WHAT, &sql, (&rename.from, &rename.to, rename.table.is_none())).map(drop)
+        ledger.rename_notes(conn, DOUBTFUL_KEYS, rename)
     }
 
     /// The table or the column that is missing for the old values of a shape.
@@ -233,34 +240,34 @@ impl Restorer {
         entry: &Entry,
     ) -> Result<Restored, DbError> {
         let (shape, old) = (&block.shapes[entry.shape], &block.old[entry.old.clone()]);
-        let mut key = entry.key.clone();
         if self.has_notes(conn, ledger)? {
             if shape.verb != Verb::Insert && self.has_lost_parent(conn, ledger, shape, old)? {
                 return Ok(Restored::No(Stay::Overtaken(LOST_PARENT.to_owned())));
             }
-            let noted = |position| note(conn, ledger, position, &about_row(shape, &entry.key));
-            if shape.verb != Verb::Delete {
-                if noted(DOUBTFUL_KEYS)?.is_some() {
-                    return Ok(Restored::No(Stay::Held));
-                }
-                key = noted(NEW_ROWIDS)?
-                    .and_then(|rowid| rowid.parse().ok())
-                    .map_or(key, Key::Integer);
-            } else if noted(DOUBTFUL_KEYS)?.is_some_and(|reason| reason == REPLACED) {
-                return Ok(Restored::No(Stay::Replaced));
+            match note(conn, ledger, DOUBTFUL_KEYS, &about_row(shape, &entry.key))? {
+                Some(_) if shape.verb != Verb::Delete => return Ok(Restored::No(Stay::Held)),
+                Some(reason) if reason == REPLACED => return Ok(Restored::No(Stay::Replaced)),
+                _ => {}
             }
         }
-        if self.may_be_new(conn, block, entry, &key)? {
-            return Ok(Restored::No(Stay::Unlike));
+        let Some(statements) = self.statements_for(conn, shape)? else {
+            let why = "its table, or a column of it, no longer exists";
+            return Ok(Restored::No(Stay::Overtaken(why.to_owned())));
+        };
+        let row = Row::new(conn, &statements, old, &[]);
+        let found = self.locate(ledger, &row, (block, entry))?;
+        if let Some(stay) = self.doubt(&row, (block, entry), &found)? {
+            return Ok(Restored::No(stay));
         }
-        if self.awaits_parent(conn, (shape, old), &key)? {
+        let key = &found.key;
+        if self.awaits_parent(conn, (shape, old), key)? {
             return Ok(Restored::NotYet(Stay::Overtaken(LOST_PARENT.to_owned())));
         }
-        if self.would_be_orphan(conn, (shape, old), &key)? {
+        if self.would_be_orphan(conn, (shape, old), key)? {
             let why = "the row that it refers to has been deleted since";
             return Ok(Restored::NotYet(Stay::Overtaken(why.to_owned())));
         }
-        match self.write(conn, ledger, (shape, old), entry, &key) {
+        match self.write((conn, ledger), &statements, (entry, old), found) {
             Err(error) if error.is_row_error() && !conn.is_autocommit() => {
                 let error = RowError::of(error)?;
                 // The children of a deleted row whose unique key is taken must not be restored meanwhile.
@@ -272,65 +279,92 @@ impl Restorer {
         }
     }
 
-    /// Whether undoing an entry would change the row at `key`, although that may be a new one.
-    fn may_be_new(
+    /// Why an update is not undone although its row has the file's values, if that may be a new row.
+    fn doubt(
         &mut self,
-        conn: &Connection,
-        block: &Block,
-        entry: &Entry,
-        key: &Key,
-    ) -> Result<bool, DbError> {
-        let (shape, old) = (&block.shapes[entry.shape], &block.old[entry.old.clone()]);
+        row: &Row<'_>,
+        (block, entry): (&Block, &Entry),
+        found: &Found,
+    ) -> Result<Option<Stay>, DbError> {
+        let (&Row { conn, table, shape, .. }, key) = (row, &found.key);
+        let is_doubtful = entry.description.is_some() || found.how == How::Reinserted;
         // A parent key is unique, so it identifies its row; and children may be restored before it.
-        if entry.description.is_none() || self.changes_parent_key(shape) {
-            return Ok(false);
+        if !is_doubtful
+            || shape.verb != Verb::Update
+            || !found.is_unchanged(entry)
+            || self.changes_parent_key(shape)
+        {
+            return Ok(None);
         }
-        let (Some(statements), Some(recogniser)) =
-            (self.statements_for(conn, shape)?, &mut self.recogniser)
-        else {
-            return Ok(false);
+        let Some(recogniser) = &mut self.recogniser else { return Ok(None) };
+        let stay = if found.how == How::Logged {
+            recogniser.may_be_new(conn, table, (block, entry), key)?.then_some(Stay::Unlike)
+        } else if let Some(signs) = recogniser.read_signs(conn, table, (block, entry), key)? {
+            (signs.changed > 0).then_some(Stay::Unlike)
+        } else {
+            let covered = shape.guards.len() + shape.columns.len();
+            (covered < table.stored_columns().count()).then_some(Stay::Reinserted)
         };
-        let row = Row::new(conn, &statements, old, &[]);
-        Ok(recogniser.may_be_new(conn, row.table, block, entry, key)?
-            && row.is_unchanged(&Entry { key: key.clone(), ..entry.clone() })?
-            && row.would_change(key, &shape.columns)?)
+        Ok(if stay.is_some() && row.would_change(key, &shape.columns)? { stay } else { None })
     }
 
     fn write(
         &mut self,
-        conn: &Connection,
-        ledger: &Ledger,
-        (shape, old): (&Shape, &[u8]),
-        entry: &Entry,
-        key: &Key,
+        (conn, ledger): (&Connection, &Ledger),
+        statements: &Statements,
+        (entry, old): (&Entry, &[u8]),
+        found: Found,
     ) -> Result<Restored, DbError> {
-        let Some(statements) = self.statements_for(conn, shape)? else {
-            let why = "its table, or a column of it, no longer exists";
-            return Ok(Restored::No(Stay::Overtaken(why.to_owned())));
-        };
-        let row = Row::new(conn, &statements, old, &self.foreign_keys);
-        let table = &*statements.table;
+        let row = Row::new(conn, statements, old, &self.foreign_keys);
+        let (table, shape) = (&*statements.table, &statements.shape);
         match shape.verb {
             Verb::Update => {
-                row.undo_update(entry, key, self.tables.defaults(table, &shape.columns))
+                row.undo_update(entry, found, self.tables.defaults(table, &shape.columns))
             }
             Verb::Insert => {
                 let defaults = self.tables.defaults(table, &statements.added);
-                row.undo_insert(entry, key, defaults, &mut self.copies)
+                row.undo_insert(entry, found, defaults, &mut self.copies)
             }
             Verb::Delete => {
-                let (restored, has_moved) = row.insert_again(key)?;
-                if has_moved && restored == Restored::Yes {
-                    let rowid = conn.last_insert_rowid().to_string();
-                    self.add_note(conn, ledger, NEW_ROWIDS, about_row(shape, key), rowid)?;
-                }
+                let (restored, has_moved) = row.insert_again(&found)?;
                 if restored == Restored::Yes {
+                    self.note_return(conn, ledger, table, &found.key, has_moved)?;
                     let declared = || shape.old_values(old, table.key.iter().map(|key| &key.name));
                     self.sets.restore(conn, table, declared)?;
                 }
                 Ok(restored)
             }
         }
+    }
+
+    /// Has undo logs follow the row that was deleted at `key`, and has just been inserted again.
+    fn note_return(
+        &mut self,
+        conn: &Connection,
+        ledger: &Ledger,
+        table: &Table,
+        key: &Key,
+        has_moved: bool,
+    ) -> Result<(), DbError> {
+        let (&Key::Integer(former), KeyKind::Rowid) = (key, table.key_kind) else { return Ok(()) };
+        let (name, new) = (&table.name, conn.last_insert_rowid());
+        // A note about a later row with that rowid no longer holds.
+        let outdates_note =
+            self.has_notes(conn, ledger)? && ledger.find_moved(conn, name, key)?.is_some();
+        if !has_moved && !outdates_note {
+            return Ok(());
+        }
+        if !self.readers.contains_key(name) {
+            self.readers.insert(name.clone(), ledger.list_readers(conn, name)?);
+        }
+        self.has_notes = Some(true);
+        if is_vacant(table, key) {
+            // A cut-over has found the rowid taken. Earlier files know the row by that.
+            let logged = vacated_rowid(former);
+            ledger.note_move(conn, &self.readers[name], name, [logged, new])?;
+            return ledger.note_move(conn, &[], name, [former, new]);
+        }
+        ledger.note_move(conn, &self.readers[name], name, [former, new])
     }
 
     /// Lists an entry that stays, and returns that item. The children of a deleted row that is not restored are not restored
@@ -347,13 +381,22 @@ impl Restorer {
         let key_names: Vec<&String> =
             table.iter().flat_map(|table| &table.key).map(|key| &key.name).collect();
         let is_deleted = shape.verb == Verb::Delete;
-        let key = match self.statements_for(conn, shape)? {
-            Some(statements) => Row::new(conn, &statements, old, &[]).missing_key(&entry.key)?,
-            None => None,
-        };
-        let key = key.map_or_else(|| shown(conn, table.as_deref(), &entry.key), Ok)?;
-        if is_deleted || matches!(stay, Stay::Unsure | Stay::Unlike) {
-            let position = entry.key.position();
+        let (mut place, mut declared) = (entry.key.clone(), None);
+        if let Some(statements) = self.statements_for(conn, shape)? {
+            let row = Row::new(conn, &statements, old, &[]);
+            let found = self.locate(ledger, &row, (block, entry))?;
+            let is_missing = found.cells.is_none() && row.table.key_kind == KeyKind::Rowid;
+            if found.how == How::Unknown {
+                declared = Some(place.position());
+            } else if is_deleted || is_missing {
+                declared = row.declared_key(block, entry);
+            }
+            place = found.key;
+        }
+        let key = declared.map(|key| key.to_string());
+        let key = key.map_or_else(|| shown(conn, table.as_deref(), &place), Ok)?;
+        if is_deleted || matches!(stay, Stay::Unsure | Stay::Unlike | Stay::Reinserted) {
+            let position = place.position();
             let key = table
                 .as_ref()
                 .filter(|_| !is_deleted)
@@ -366,7 +409,7 @@ impl Restorer {
             // The application has overruled the values of a replaced row, like those of an updated one.
             if stay != Stay::Replaced {
                 let cells = key_cells.chain(shape.columns.iter().zip(values(old)));
-                self.copies.add(&shape.table, &key_names, cells);
+                self.copies.add(shape, &key_names, cells);
             }
             self.add_note(
                 conn,
@@ -411,6 +454,7 @@ impl Restorer {
             Stay::Replaced => "the row that replaced it has been deleted or changed since, or must stay".to_owned(),
             Stay::Unsure => "another cell has changed since its value was removed, so it may be a new row with the same key".to_owned(),
             Stay::Unlike => "its other cells have changed since, so it may be a new row with the same key".to_owned(),
+            Stay::Reinserted => "it was inserted again since, so it may be a new row with the same key".to_owned(),
             Stay::Overtaken(why) | Stay::Obstacle(why) => why,
         };
         ledger.leave(conn, ROLLBACK, &row)?;

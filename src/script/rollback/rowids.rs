@@ -1,5 +1,6 @@
 //! Keeps a `VACUUM` from stopping the rollback of a table without a key, whose rows the records name by their rowids.
 //!
+//! A [rebuild](crate::runner::log::rebuilds) counts as a `VACUUM` here.
 //! The table has an [anchor](crate::statement::ledger::anchors) while the file or its rollback runs. If its rows were renumbered
 //! before, the fingerprints of a cut-over find them again.
 //!
@@ -9,7 +10,8 @@
 
 use rusqlite::Connection;
 
-use super::{list_renames, shapes, shapes_in, why_renumbered};
+use super::why_renumbered;
+use crate::analyse::Verb;
 use crate::cutover;
 use crate::db::schema::Objects;
 use crate::db::{DbError, KeyKind, Table, witness};
@@ -26,8 +28,7 @@ use crate::statement::ledger::Ledger;
 pub(super) fn list_realignable(conn: &Connection, ledger: &Ledger) -> Result<Vec<String>, DbError> {
     let mut tables = cutover::list_renumbered(conn, ledger)?;
     if !tables.is_empty() {
-        let all = format!("SELECT id FROM {} WHERE kind = 'rows'", ledger.table("undo"));
-        let logged = shapes_in(conn, ledger, &list_renames(conn, ledger)?, &all)?;
+        let logged = ledger.logged_shapes(conn)?;
         tables.retain(|table| !logged.iter().any(|shape| shape.table.eq_ignore_ascii_case(table)));
     }
     Ok(tables)
@@ -85,8 +86,7 @@ pub(crate) fn list_named_by_rowid(
     if !ledger.can_roll_back() {
         return Ok(found);
     }
-    let logged = shapes(conn, ledger, &list_renames(conn, ledger)?)?;
-    for shape in logged.iter().chain(cutover::copied_tables(ledger)) {
+    for shape in &ledger.written_shapes(conn)? {
         if let Some(table) = tables.fitting(conn, shape)?
             && table.key_kind == KeyKind::Rowid
             && (table.is_keyless() || !shape.has_key_of(&table))
@@ -105,7 +105,12 @@ pub(super) fn was_renumbered(
     shape: &Shape,
     table: &Table,
 ) -> Result<bool, DbError> {
-    if table.key_kind != KeyKind::Rowid || table.is_keyless() || shape.has_key_of(table) {
+    let needs_rowids =
+        table.key_kind == KeyKind::Rowid && (table.is_keyless() || !shape.has_key_of(table));
+    if needs_rowids && ledger.was_rebuilt(conn, &table.name)? {
+        return Ok(true);
+    }
+    if !needs_rowids || table.is_keyless() {
         return ledger.was_renumbered(conn, table);
     }
     // The key is newer than the records. The application may have added it after a `VACUUM`.
@@ -118,6 +123,7 @@ pub(super) fn was_renumbered(
 
 /// Gives vacant keys to the entries that `ledger` has just inherited from the `earlier` run, if their rows were renumbered in
 /// between. The witness of the new run cannot show that. The old values stay in the log, and return to no other row.
+/// The entries of rows that a rollback has moved get the present rowids.
 pub(crate) fn vacate_inherited(
     conn: &Connection,
     ledger: &Ledger,
@@ -133,7 +139,16 @@ pub(crate) fn vacate_inherited(
             are_stale
                 .push(table.map_or(Ok(false), |it| was_renumbered(conn, earlier, shape, &it))?);
         }
-        if !are_stale.contains(&true) {
+        let mut has_changed = are_stale.contains(&true);
+        for entry in &mut block.entries {
+            let shape = &block.shapes[entry.shape];
+            if shape.verb != Verb::Delete
+                && let Some(key) = earlier.find_moved(conn, &shape.table, &entry.key)?
+            {
+                (entry.key, has_changed) = (key, true);
+            }
+        }
+        if !has_changed {
             continue;
         }
         for entry in block.entries.iter_mut().filter(|entry| are_stale[entry.shape]) {
@@ -152,7 +167,7 @@ pub(crate) fn vacate_inherited(
 /// Forgets a `VACUUM` that has renumbered no table which the file has written or tracks.
 pub(crate) fn renew_witness(conn: &Connection, ledger: &Ledger) -> Result<(), DbError> {
     if !ledger.were_rowids_renumbered(conn, false)?
-        || cutover::copied_tables(ledger).next().is_some()
+        || ledger.copied_shapes().next().is_some()
         || why_renumbered(conn, ledger)?.is_some()
     {
         return Ok(());
@@ -180,19 +195,25 @@ pub(crate) fn leave(conn: &Connection, ledger: &Ledger, tables: &[String]) -> Re
     date_indexes(conn, ledger, tables)
 }
 
-/// Lets the indexes that these `tables` have now vouch for their rowids.
+/// Lets these `tables`, and the indexes that they have now, vouch for their rowids.
 pub(crate) fn date_indexes(
     conn: &Connection,
     ledger: &Ledger,
     tables: &[String],
 ) -> Result<(), DbError> {
+    let mut is_due = false;
     for table in tables {
-        if Objects::indexes(conn).on_table(table).exists()?
-            && !ledger.has_older_index(conn, table)?
-            && !ledger.were_rowids_renumbered(conn, false)?
-        {
-            return ledger.date_indexes(conn);
+        let (is_younger, is_own) =
+            (ledger.is_younger(conn, table)?, ledger.has_created(conn, table)?);
+        if is_younger && !is_own {
+            return Ok(());
         }
+        is_due |= Objects::indexes(conn).on_table(table).exists()?
+            && !ledger.has_older_index(conn, table)?
+            || if ledger.index_date(conn)?.is_some() { is_younger } else { !is_own };
+    }
+    if is_due && !ledger.were_rowids_renumbered(conn, false)? {
+        ledger.date_indexes(conn)?;
     }
     Ok(())
 }

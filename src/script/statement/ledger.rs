@@ -1,6 +1,6 @@
 //! What a database keeps of a SQL file.
 //!
-//! # Tables (version 4)
+//! # Tables (version 10)
 //! - `_dotfill_scripts(n, migration, state)`: one row for each file; `state` is a [`Ledger`] as JSON, and `n` names the
 //!   tables below. A statement that runs in batches also has a row in `_dotfill_changes`, with its checkpoint.
 //! - `_dotfill_undo_<n>(id, position, kind, foreign_keys, undone, hash, data)`: what each transaction did, numbered from 1
@@ -18,10 +18,11 @@
 //! A file that is closed, or finished as part of a history, gives these tables up ([`super::ledger::packed`]).
 //!
 //! Version 3 adds version 2 of a [`cutover`], a flag of staged proposals, `table_ends`, `added_columns`, and the
-//! likenesses in blocks. Version 5 adds [`Current::virtual_rowids`], and is written only with it.
-//! Version 6 does the same for [`Current::picks`], and version 7 for [`cutover::Pass::renumbering`]. Earlier versions are read as they are.
-//! Version 8 is also written with [`Ledger::is_altering`] and [`Ledger::unpublished`].
-//! Version 9 is written only with [`Ledger::postponed`] or [`Ledger::void_after`].
+//! likenesses in blocks. Version 5 adds [`Current::virtual_rowids`], version 6 [`Current::picks`], version 7
+//! [`cutover::Pass::renumbering`], version 8 [`Ledger::is_altering`] and [`Ledger::unpublished`], and version 9
+//! [`Ledger::postponed`] and [`Ledger::void_after`].
+//! Version 10 adds version 3 of blocks, the notes of moved rows and rebuilt tables, and [`way_back::Returned`].
+//! Earlier versions are read as they are, and saved as the present one.
 
 pub(crate) mod anchors;
 pub(crate) mod cutover;
@@ -53,19 +54,7 @@ use crate::job::report::FillMethod;
 use crate::job::triggers;
 use crate::migration::script::Ddl;
 
-const VERSION: u32 = 4;
-/// The version while `virtual_rowids` is set. An earlier release would run that statement again from its start.
-const VERSION_WITH_ROWIDS: u32 = 5;
-/// The version while `picks` is set. An earlier release would take those keys for the proposals of one statement.
-const VERSION_WITH_PICKS: u32 = 6;
-/// The version while a pass has a `renumbering`. An earlier release would forget it, and drop its table.
-const VERSION_WITH_RENUMBERING: u32 = 7;
-/// The version while the way has [`Cause::Writes`], which an earlier release cannot read.
-/// Also during an online alter: that release would leave its triggers, and rows without records.
-const VERSION_WITH_ALTER: u32 = 8;
-/// The version while an index is postponed, or a table is filled aside. An earlier release would never build that index,
-/// and would take the records of that fill for committed ones.
-const VERSION_MAX: u32 = 9;
+const VERSION: u32 = 10;
 
 /// The tables that every file has, without their number.
 const TABLES: [&str; 6] = ["undo", "staged", "answers", "left", "rowids", "indexed_rowids"];
@@ -344,7 +333,7 @@ impl Ledger {
         let what = "read the state of SQL files";
         let sql = format!("SELECT n, migration, state FROM _dotfill_scripts WHERE {condition}");
         let is_later = format!(
-            "state ->> 'version' > {VERSION_MAX} OR state ->> '$.cutover.version' > {} \
+            "state ->> 'version' > {VERSION} OR state ->> '$.cutover.version' > {} \
              OR state ->> '$.way_back.version' > {}",
             cutover::VERSION,
             way_back::VERSION
@@ -420,21 +409,7 @@ impl Ledger {
     }
 
     pub fn save(&self, conn: &Connection) -> Result<(), DbError> {
-        let version = self.virtual_rowids().map_or(self.version, |_| VERSION_WITH_ROWIDS);
-        let version = self.picks().map_or(version, |_| VERSION_WITH_PICKS);
-        let mut passes = self.cutover.iter().flat_map(|one| &one.undo).flat_map(|one| &one.passes);
-        let version = passes
-            .find(|pass| pass.renumbering.is_some())
-            .map_or(version, |_| VERSION_WITH_RENUMBERING);
-        let version = self.way_for_fewer_writes().map_or(version, |_| VERSION_WITH_ALTER);
-        let version = if self.is_altering || !self.unpublished.is_empty() {
-            VERSION_WITH_ALTER
-        } else {
-            version
-        };
-        let is_in_bulk = !self.postponed.is_empty() || self.void_after.is_some();
-        let version = if is_in_bulk { VERSION_MAX } else { version };
-        let rest = Self { version, done: Digests::default(), ..self.clone() };
+        let rest = Self { version: VERSION, done: Digests::default(), ..self.clone() };
         let state = self.done.inserted_into(serde_json::to_string(&rest).unwrap_or_default());
         let sql = "UPDATE _dotfill_scripts SET state = ?2 WHERE n = ?1";
         conn.run("write the checkpoint", sql, (self.n, state)).map(drop)

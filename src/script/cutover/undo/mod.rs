@@ -33,9 +33,7 @@ pub(crate) use self::cells::Updates;
 pub(crate) use self::fingerprints::Fingerprints;
 pub(crate) use self::moved::Moved;
 pub(crate) use self::renumbering::{list_renumbered, realign};
-pub(crate) use self::since::{
-    INSERTED, check_rows_are_known, copied_tables, has_written_copies, list_inserted,
-};
+pub(crate) use self::since::{INSERTED, check_rows_are_known, has_written_copies, list_inserted};
 pub(crate) use self::successors::check_successors;
 use super::analyse::file::PlannedFile;
 use super::state::{Pass, Undo};
@@ -204,7 +202,11 @@ impl Next {
             check_usable(conn, id, ledger, pass)?;
             let after = undo.checkpoint.as_deref().and_then(Position::from_text);
             let updates = Updates::to_undo(conn, id, ledger, &pass.shape.table)?;
-            if let Some((mut block, through)) = pass.next_block(conn, after, later, &updates)? {
+            let has_moves = !ledger.list_moved(conn, &pass.shape.table, 1)?.is_empty();
+            let notes = has_moves.then_some(ledger);
+            if let Some((mut block, through)) =
+                pass.next_block(conn, after, later, &updates, notes)?
+            {
                 successors::add_replaced(conn, pass, &mut block)?;
                 record = (!block.entries.is_empty())
                     .then(|| block.encode(true).map(|data| (pass.position, data)))
@@ -291,8 +293,11 @@ fn why_renumbered(
         .then(|| describe_renumbering(&pass.shape.table)))
 }
 
-fn describe_renumbering(table: &str) -> String {
-    format!("a VACUUM or a restored dump may have renumbered the rows of {}", ident(table))
+pub(crate) fn describe_renumbering(table: &str) -> String {
+    format!(
+        "a rebuild, a VACUUM or a restored dump may have renumbered the rows of {}",
+        ident(table)
+    )
 }
 
 /// Whether the table of a pass, or its former rows, may have got other rowids.
@@ -308,7 +313,9 @@ fn is_renumbered(
     };
     // The shape names the key that the table had at the switch. Another key may have been added after a `VACUUM`.
     let has_index = is_anchored || pass.shape.has_key_of(&table);
-    if ledger.were_rowids_renumbered(conn, has_index)? {
+    if ledger.were_rowids_renumbered(conn, has_index)?
+        || !has_index && ledger.was_rebuilt(conn, &table.name)?
+    {
         return Ok(true);
     }
     let Some(former) = &pass.former else { return Ok(false) };

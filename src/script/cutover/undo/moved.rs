@@ -139,7 +139,7 @@ impl Pass {
     pub(super) fn has_entries(&self, conn: &Connection) -> Result<bool, DbError> {
         let mut after = None;
         while let Some((block, through)) =
-            self.next_block(conn, after, &LaterUpdates::default(), &Updates::default())?
+            self.next_block(conn, after, &LaterUpdates::default(), &Updates::default(), None)?
         {
             if !block.entries.is_empty() {
                 return Ok(true);

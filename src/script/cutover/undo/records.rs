@@ -18,18 +18,21 @@ use crate::runner::log::block::{Block, Shape};
 use crate::runner::log::emptied::Defaults;
 use crate::runner::log::later::LaterUpdates;
 use crate::statement::key::Key;
+use crate::statement::ledger::Ledger;
 
 /// The rows that one record of the undo log covers at most.
 const BLOCK_ROWS: u64 = 1000;
 
 impl Pass {
-    /// The block for the next rows after `after`, and where they end; `None` after the last.
+    /// The block for the next rows after `after`, and where they end; `None` after the last. `notes` is the file's ledger if
+    /// a rollback has [moved](crate::runner::log::moves) rows of the table.
     pub(super) fn next_block(
         &self,
         conn: &Connection,
         after: Option<Position>,
         later: &LaterUpdates,
         updates: &Updates,
+        notes: Option<&Ledger>,
     ) -> Result<Option<(Block, Position)>, DbError> {
         let read = |name: &String| Table::read_to_index(conn, name);
         let (prints, table) = (read(&self.fingerprints)?, read(&self.shape.table)?);
@@ -66,9 +69,13 @@ impl Pass {
                 (Key::at(&rows::position(key)), rows::split(&old, self.shape.guards.len()).1);
             let place = if let Key::Integer(rowid) = key { place_of(rowid) } else { None };
             let key = place.map_or(key, Place::key);
+            let moved =
+                notes.filter(|_| place.is_none()).map(|it| it.find_moved(conn, &table.name, &key));
+            let moved = moved.transpose()?.flatten();
+            let present = moved.as_ref().unwrap_or(&key);
             let changed =
                 updated.filter(|_| matches!(place, None | Some(Place::Same(_)))).and_then(|_| {
-                    let row = (&key, of_number(written));
+                    let row = (present, of_number(written));
                     updates.recompute(conn, (&table, &self.shape), row, (&names, &[&old, others]))
                 });
             let cells = changed.as_ref().map(|row| row.stored.as_slice());
@@ -86,7 +93,7 @@ impl Pass {
                 }
                 (Verb::Update, None) => (0, of_number(written)),
                 (Verb::Update, Some(emptied)) => emptied
-                    .fingerprint(conn, &key, (&old, others), stored)?
+                    .fingerprint(conn, present, (&old, others), stored)?
                     .map_or((0, of_number(written)), |fingerprint| (1, fingerprint)),
             };
             if self.shape.verb == Verb::Update && matches!(place, Some(Place::Gone { .. })) {

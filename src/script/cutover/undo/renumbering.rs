@@ -137,6 +137,7 @@ pub(crate) fn realign(runner: &mut Runner<'_, '_>, table: &str) -> Result<()> {
         for pass in undo.flat_map(|undo| &mut undo.passes).filter(|one| one.shape.table == table) {
             pass.renumbering = Some(name.clone());
         }
+        ledger.forget_moves(conn, table)?;
         Ok(ledger.anchor(conn, &[table.to_owned()])?)
     })?;
     Ok(())

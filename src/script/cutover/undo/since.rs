@@ -82,11 +82,6 @@ pub(crate) fn check_rows_are_known(conn: &Connection, id: &str, ledger: &Ledger)
     Ok(())
 }
 
-/// What the file may have done to the tables that the switch has replaced by copies.
-pub(crate) fn copied_tables(ledger: &Ledger) -> impl Iterator<Item = &Shape> {
-    undo_of(ledger).into_iter().flat_map(|undo| &undo.passes).map(|pass| &pass.shape)
-}
-
 /// Whether the application has written a table that the switch has replaced by a copy. If the file
 /// has only updated it, just the cells of those updates count: always in columns that it has added,
 /// and in others if the database `is_idle`.
@@ -125,7 +120,7 @@ pub(crate) fn list_inserted(runner: &mut Runner<'_, '_>) -> Result<()> {
         }
         let (table, prints) =
             (Table::read_to_index(conn, name)?, Table::read_to_index(conn, &pass.fingerprints)?);
-        let displaced = Displaced::find(conn, pass, &table, &prints)?;
+        let displaced = Displaced::find(conn, &runner.ledger, pass, &table, &prints)?;
         list(runner, &table, None, |conn, range| {
             inserted_keys(conn, pass, [&table, &prints], range, &displaced)
         })?;
@@ -185,12 +180,17 @@ struct Displaced {
 impl Displaced {
     fn find(
         conn: &Connection,
+        ledger: &Ledger,
         pass: &Pass,
         table: &Table,
         prints: &Table,
     ) -> Result<Self, DbError> {
         let mut found = Self::default();
         let Some(former) = pass.former.as_ref().filter(|_| !pass.key.is_empty()) else {
+            (found.left, found.taken) =
+                ledger.list_moved(conn, &table.name, -1)?.into_iter().unzip();
+            found.left.sort_unstable();
+            found.taken.sort_unstable();
             return Ok(found);
         };
         let former = Table::read_to_index(conn, former)?;
@@ -295,7 +295,7 @@ impl Pass {
     pub(super) fn first_written(&self, conn: &Connection) -> Result<Option<Position>, DbError> {
         let (mut after, mut tables) = (None, Tables::default());
         while let Some((block, through)) =
-            self.next_block(conn, after, &LaterUpdates::default(), &Updates::default())?
+            self.next_block(conn, after, &LaterUpdates::default(), &Updates::default(), None)?
         {
             let mut rows = block.entries.iter().zip(block.read_back(conn, &mut tables)?);
             if let Some((entry, _)) = rows.find(|(entry, now)| *now != Some(entry.fingerprint)) {

@@ -14,7 +14,7 @@ use crate::db::quote::list;
 use crate::db::{Affinity, DbError, Doing, KeyKind, Table};
 use crate::in_place::proposal::Proposals;
 use crate::in_place::propose::encode_as_stored;
-use crate::runner::log::block::{Block, Fingerprint, Shape, fingerprint, read_rows};
+use crate::runner::log::block::{Block, DeclaredKey, Fingerprint, Shape, fingerprint, read_rows};
 use crate::statement::key::{Key, bind, values};
 use crate::text::clauses::Body;
 
@@ -30,6 +30,7 @@ type Given = (usize, Affinity);
 pub(crate) struct Insert {
     table: Table,
     shape: Shape,
+    declared_key: Option<DeclaredKey>,
     /// For each of [`STATEMENT_ROWS`].
     statements: [String; 3],
     /// The terms of a row's key; `None` if the statement leaves the rowid to `SQLite`.
@@ -75,15 +76,13 @@ impl Insert {
             let rows = list(std::iter::repeat_n(row.clone(), rows));
             format!("INSERT INTO main.{} {columns} VALUES {rows}", table.sql())
         };
+        let (table_name, guards) = (table.name.clone(), stored.clone());
+        let shape = Shape { table: table_name, verb: Verb::Insert, columns: Vec::new(), guards };
         Some(Self {
             statements: STATEMENT_ROWS.map(statement),
             columns: stored.iter().map(given).collect(),
-            shape: Shape {
-                table: table.name.clone(),
-                verb: Verb::Insert,
-                columns: Vec::new(),
-                guards: stored,
-            },
+            declared_key: DeclaredKey::of(table, &shape),
+            shape,
             table: table.clone(),
             key,
         })
@@ -153,6 +152,10 @@ impl Insert {
             };
             columns = columns.filter(|columns| encode_given(&proposed, columns, &mut bytes));
             block.push(0, (key, None), &[], fingerprint(&bytes));
+            if let Some(declared) = self.declared_key.as_ref().filter(|_| columns.is_some()) {
+                let last = block.entries.len() - 1;
+                declared.record(&mut block, last, &bytes);
+            }
         }
         match (has_null, columns) {
             (true, _) if block.entries.is_empty() => Forecast::Assigned,
@@ -213,15 +216,17 @@ impl Insert {
 
     /// Gives each entry the fingerprint of its row; `None` if a row is not at its key.
     fn read_back(&self, conn: &Connection, mut block: Block) -> Result<Option<Block>, DbError> {
-        let keys: Vec<&Key> = block.entries.iter().map(|entry| &entry.key).collect();
-        let mut found = Vec::with_capacity(keys.len());
-        let see = &mut |_, stored: &[u8]| found.push(fingerprint(stored));
-        read_rows(conn, &self.table, &self.shape, &keys, see).doing(WHAT)?;
-        if found.len() != block.entries.len() {
-            return Ok(None);
-        }
-        block.entries.iter_mut().zip(found).for_each(|(entry, found)| entry.fingerprint = found);
-        Ok(Some(block))
+        let keys: Vec<Key> = block.entries.iter().map(|entry| entry.key.clone()).collect();
+        let mut found = 0;
+        let see = &mut |at: usize, stored: &[u8]| {
+            block.entries[at].fingerprint = fingerprint(stored);
+            if let Some(declared) = &self.declared_key {
+                declared.record(&mut block, at, stored);
+            }
+            found += 1;
+        };
+        read_rows(conn, &self.table, &self.shape, &Vec::from_iter(&keys), see).doing(WHAT)?;
+        Ok((found == keys.len()).then_some(block))
     }
 }
 

@@ -18,7 +18,7 @@ use crate::db::feed::Fed;
 use crate::db::quote::{ident, list};
 use crate::db::{DbError, Doing, KeyKind, Sql, Table};
 use crate::in_place::proposal::{Proposal, Proposals};
-use crate::runner::log::block::{Block, Shape, Tables, fingerprint};
+use crate::runner::log::block::{Block, DeclaredKey, Shape, Tables, fingerprint};
 use crate::runner::log::emptied::{Defaults, Sealer};
 use crate::runner::log::likeness::Describer;
 use crate::statement::key::{Key, take, values};
@@ -116,6 +116,7 @@ pub(crate) struct Update {
     key_width: usize,
     has_rowids: bool,
     shape: Shape,
+    declared_key: Option<DeclaredKey>,
     defaults: Defaults,
     describer: Option<Arc<Describer>>,
     sealer: Option<Arc<Sealer>>,
@@ -138,6 +139,7 @@ impl Update {
             )
         };
         let (columns, guards) = (query.sets.clone(), query.guards.clone());
+        let shape = Shape { table: table.name.clone(), verb: Verb::Update, columns, guards };
         is_plain.then(|| Self {
             range_sql: table.scan.between().map(sql),
             row_sql: sql(table.scan.is_at()),
@@ -145,8 +147,9 @@ impl Update {
             has_rowids: table.key_kind != KeyKind::WithoutRowid,
             describer: None,
             sealer: None,
-            defaults: Defaults::of(table, &columns),
-            shape: Shape { table: table.name.clone(), verb: Verb::Update, columns, guards },
+            defaults: Defaults::of(table, &shape.columns),
+            declared_key: DeclaredKey::of(table, &shape),
+            shape,
         })
     }
 
@@ -227,6 +230,10 @@ impl Update {
             let old = if keeps_undo { proposals.old(row) } else { &[] };
             let written = whole.unwrap_or_else(|| fingerprint(proposals.written(row)));
             block.push(usize::from(whole.is_some()), (row.key.clone(), None), old, written);
+            if let Some(declared) = self.declared_key.as_ref().filter(|_| keeps_undo) {
+                let last = block.entries.len() - 1;
+                declared.record(&mut block, last, proposals.written(row));
+            }
         }
         if let Some((describer, conn)) = self.describer.as_ref().zip(conn) {
             describer.describe(conn, &mut block, 0)?;

@@ -10,6 +10,7 @@ use rusqlite::types::ValueRef;
 use super::columns::Undo;
 use crate::db::DbError;
 use crate::db::schema::Object;
+use crate::rollback::unique::list_replaced;
 use crate::runner::log::block::{Block, Shape};
 use crate::runner::log::schema_undo::Inverse;
 use crate::statement::key::Key;
@@ -90,20 +91,25 @@ pub(super) fn read_pending(
     Ok(Some((record, block)))
 }
 
-/// The indexes of `table` that the file has created, and that `undos` will drop.
+/// The indexes of `table` that the file has created, that `undos` will drop, and that may go before their turn.
 pub(super) fn list_own_indexes(
     conn: &Connection,
     undos: &[Undo],
     table: &str,
 ) -> Result<Vec<Object>, DbError> {
-    let mut indexes = Object::of_table(conn, table)?;
-    indexes.retain(|index| {
-        undos.iter().any(|(id, inverse)| {
+    let mut own = Vec::new();
+    for index in Object::of_table(conn, table)? {
+        let drop = undos.iter().find(|(id, inverse)| {
             inverse.dropped_index().is_some_and(|name| name.eq_ignore_ascii_case(&index.name))
                 && !is_named_after(undos, *id, &index.name)
-        })
-    });
-    Ok(indexes)
+        });
+        if let Some((id, _)) = drop
+            && list_replaced(conn, undos, *id, &index.name)?.is_empty()
+        {
+            own.push(index);
+        }
+    }
+    Ok(own)
 }
 
 /// Whether the rollback executes a statement with this name before it reaches record `id`. The

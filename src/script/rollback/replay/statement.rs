@@ -128,7 +128,7 @@ impl Replay<'_> {
             if indexes.is_empty() || CrTable::exists(conn, &shape.table)? {
                 continue;
             }
-            let logged = crate::rollback::shapes(conn, ledger, &[])?;
+            let logged = ledger.read_shapes(conn, &[], "1")?;
             for index in indexes {
                 if may_be_searched(runner.job.conn(), &index, &logged)? {
                     continue;

@@ -1,4 +1,4 @@
-//! Restores updated rows whose unique values a cut-over has exchanged, so that each waits for another.
+//! Restores updated rows whose unique values the file has exchanged, so that each waits for another.
 //!
 //! From a waiting row it goes to the row that holds its old value, and so on. A chain is restored from its end. In a cycle,
 //! one row first gets a placeholder, which lasts only until the cycle is restored in the same transaction; if that fails, a
@@ -61,19 +61,22 @@ pub(in crate::rollback) struct Cycles {
 }
 
 impl Cycles {
-    /// Reads the kept records that need no foreign key actions.
-    pub fn read(conn: &Connection, ledger: &Ledger) -> Result<Self, DbError> {
+    /// Reads the kept records. It skips the updates that need foreign key actions.
+    pub fn read(conn: &Connection, ledger: &Ledger, restorer: &Restorer) -> Result<Self, DbError> {
         let sql = format!(
-            "SELECT id FROM {} WHERE id < 0 AND kind = 'rows' AND NOT foreign_keys ORDER BY id DESC",
+            "SELECT id, foreign_keys FROM {} WHERE id < 0 AND kind = 'rows' ORDER BY id DESC",
             ledger.table("undo")
         );
         let (mut all, mut count) = (Self::default(), 0);
-        for id in conn.all(WHAT, &sql, [], |row| row.get(0))? {
+        for (id, enforces) in conn.all(WHAT, &sql, [], |row| <(i64, bool)>::try_from(row))? {
             let block = ledger.record(conn, id)?.and_then(|record| Block::decode(&record.data?));
             let Some(block) = block.filter(|_| count < ROWS_MAX) else { break };
             for (at, entry) in block.entries.iter().enumerate().rev() {
                 let (shape, place) = (&block.shapes[entry.shape], (all.blocks.len(), at));
-                let is_update = shape.verb == Verb::Update && entry.former_key.is_none();
+                let needs_actions = enforces
+                    && (restorer.changes_parent_key(shape) || restorer.writes_reference(shape));
+                let is_update =
+                    shape.verb == Verb::Update && entry.former_key.is_none() && !needs_actions;
                 let state = if is_update { State::Untried } else { State::Finished };
                 let rows = all.rows.entry(shape.table.clone()).or_default();
                 if rows.entry(entry.key.clone()).or_insert((place, state)).0 == place && is_update {
@@ -177,6 +180,13 @@ impl Cycles {
                     return Ok(false);
                 }
                 let own = &block.shapes[entry.shape];
+                // Its row may have another rowid now.
+                let Some(statements) = restorer.statements_for(conn, own)? else {
+                    return Ok(false);
+                };
+                if !Row::new(conn, &statements, &[], &[]).is_unchanged(entry)? {
+                    return Ok(false);
+                }
                 let mut columns = holder.columns;
                 columns.retain(|name| {
                     own.has_column(name)

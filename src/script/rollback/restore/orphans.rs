@@ -12,7 +12,6 @@ use super::row::Row;
 use crate::db::DbError;
 use crate::db::foreign_keys::ForeignKey;
 use crate::migration::script::Rename;
-use crate::rollback::list_renames;
 use crate::runner::log::block::{Block, Shape};
 use crate::runner::log::orphans::{lacks_parent, parent_hash, read_missing_parents};
 use crate::runner::log::schema_undo::Inverse;
@@ -54,7 +53,7 @@ impl AbsentParents {
     }
 
     fn find_returning(&mut self, conn: &Connection, ledger: &Ledger) -> Result<(), DbError> {
-        let renames = list_renames(conn, ledger)?;
+        let renames = ledger.list_renames(conn)?;
         let mut dependents: HashMap<u64, Vec<u64>> = HashMap::new();
         for id in 1..=ledger.last_record(conn)? {
             let Some(record) = ledger.record(conn, id)?.filter(|one| one.is_rows) else { continue };

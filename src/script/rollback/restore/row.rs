@@ -2,6 +2,7 @@
 
 use rusqlite::{Connection, params_from_iter};
 
+use super::locate::{Found, How};
 use super::statements::Statements;
 use super::{Restored, Stay, WHAT};
 use crate::analyse::Verb;
@@ -15,6 +16,7 @@ use crate::runner::log::row_query::RowQuery;
 use crate::statement::key::{Key, bind, values};
 
 const CHANGED: &str = "it has changed since";
+const UNKNOWN: &str = "its table was rebuilt since, and the undo log has only its former rowid";
 
 /// One entry, with its table.
 pub(super) struct Row<'r> {
@@ -48,32 +50,8 @@ impl<'r> Row<'r> {
     }
 
     /// The encoded guards and columns of the row at `key`.
-    fn read(&self, key: &Key) -> Result<Option<Vec<u8>>, DbError> {
+    pub fn read(&self, key: &Key) -> Result<Option<Vec<u8>>, DbError> {
         self.statements.query.read(self.conn, key).doing(WHAT)
-    }
-
-    /// The declared key among the old values, if the row is missing and `key` does not name it for the user.
-    pub fn missing_key(&self, key: &Key) -> Result<Option<String>, DbError> {
-        let names = self.table.key.iter().map(|key| &key.name);
-        let Some(declared) = self.shape.old_values(self.old, names) else { return Ok(None) };
-        let is_missing = self.shape.verb == Verb::Delete
-            || self.table.key_kind == KeyKind::Rowid && self.read(key)?.is_none();
-        Ok(is_missing.then(|| declared.to_string()))
-    }
-
-    /// `key`, or for a vacant one the rowid of the row that has the old declared key.
-    fn locate(&self, key: &Key) -> Result<Key, DbError> {
-        let (table, names) = (self.table, self.table.key.iter().map(|key| &key.name));
-        let declared = is_vacant(table, key).then(|| self.shape.old_values(self.old, names));
-        let Some(declared) = declared.flatten() else { return Ok(key.clone()) };
-        let sql = format!(
-            "SELECT {} FROM main.{} WHERE {}",
-            table.scan.columns(),
-            table.sql(),
-            table.key_match_sql()
-        );
-        let rowid = self.conn.first(WHAT, &sql, params_from_iter(declared.0), |row| row.get(0))?;
-        Ok(rowid.map_or_else(|| key.clone(), Key::Integer))
     }
 
     fn execute(&self, sql: &str, key: Option<&Key>, values: &[u8]) -> Result<Restored, DbError> {
@@ -94,8 +72,9 @@ impl<'r> Row<'r> {
     }
 
     /// Inserts a deleted row, under its old rowid if that is free. Also returns whether it has got another.
-    pub fn insert_again(&self, key: &Key) -> Result<(Restored, bool), DbError> {
-        let is_taken = is_vacant(self.table, key) || self.read(key)?.is_some();
+    pub fn insert_again(&self, found: &Found) -> Result<(Restored, bool), DbError> {
+        let key = &found.key;
+        let is_taken = is_vacant(self.table, key) || found.cells.is_some();
         if is_taken && self.table.key_kind != KeyKind::Rowid {
             return Ok((overtaken("its key has been taken by another row"), false));
         }
@@ -136,18 +115,17 @@ impl<'r> Row<'r> {
         self.execute(&self.statements.update_sql, Some(key), self.old)
     }
 
-    /// Gives an updated row, which is at `key`, its old values. `defaults` are those of the shape's columns.
+    /// Gives an updated row its old values. `defaults` are those of the shape's columns.
     pub fn undo_update(
         &self,
         entry: &Entry,
-        key: &Key,
+        found: Found,
         defaults: &Defaults,
     ) -> Result<Restored, DbError> {
-        let key = &self.locate(key)?;
-        let now = self.read(key)?;
-        if now.as_deref().map(fingerprint) == Some(entry.fingerprint) {
-            return self.write_old(key);
+        if found.is_unchanged(entry) {
+            return self.write_old(&found.key);
         }
+        let now = found.cells;
         // A foreign key action of the rollback may have restored it.
         let before = entry.former_key.as_ref().map_or(Ok(now.clone()), |key| self.read(key))?;
         let guards = self.shape.guards.len();
@@ -163,15 +141,19 @@ impl<'r> Row<'r> {
         })
     }
 
-    /// Deletes an inserted row, which is at `key`. `defaults` are those of the added columns.
+    /// Deletes an inserted row. `defaults` are those of the added columns.
     pub fn undo_insert(
         &self,
         entry: &Entry,
-        key: &Key,
+        found: Found,
         defaults: &Defaults,
         copies: &mut Copies,
     ) -> Result<Restored, DbError> {
-        let Some(now) = self.read(key)? else {
+        if found.how == How::Unknown {
+            return Ok(overtaken(UNKNOWN));
+        }
+        let key = &found.key;
+        let Some(now) = found.cells else {
             return Ok(if entry.replaced.is_empty() {
                 Restored::Yes
             } else {

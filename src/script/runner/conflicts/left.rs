@@ -3,7 +3,8 @@
 //! `_dotfill_left_<n>(position, line, table_name, key, reason, matches)` has one row for each statement and row. `key` is
 //! the row's key as SQL literals, and `matches` is NULL for a row that has failed. A rollback has the position -1, and -5
 //! for rows that were inserted since a switch; under the positions between it keeps notes of its own ([`crate::rollback::restore`]).
-//! Position -6 belongs to [`crate::runner::log::orphans`].
+//! Position -6 belongs to [`crate::runner::log::orphans`], -4 and -7 to [`crate::runner::log::moves`], and -8 to
+//! [`crate::runner::log::rebuilds`].
 //!
 //! A row is listed under the key that it had when it was left. An `INSERT` that selects from a view
 //! or combines rows reads one snapshot, and leaves no row alone. It lists the inserts and updates

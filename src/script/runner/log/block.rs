@@ -1,50 +1,33 @@
 //! The record of what one transaction did to rows: the undo log, and what verification compares with.
 //!
-//! # Format (version 1)
-//! A block is the byte 1, the length of a zstd frame (u32 LE), that frame, and the fingerprints. The frame holds four
-//! values in the encoding of [`crate::db::encode`]:
-//! 1. text: the [`Shape`]s, as a JSON list;
-//! 2. blob: for each entry a u16 LE, twice the number of its shape, plus 1 if the row's key has changed;
-//! 3. blob: for each entry its key, then its former key if it has one (see [`Key::write`]);
-//! 4. blob: for each entry the old values of its shape's columns; NULL if the file keeps no undo log.
-//!
-//! A block with updates may have two more values. A reader that stops after four only lacks that protection of new rows.
-//!
-//! 5. text: its [`Likeness`]es, as a JSON list;
-//! 6. blob: for each entry whose shape has one, its [description](super::likeness).
-//!
 //! An update without columns is a witness: it restores nothing, and only tells verification what the row holds.
 //!
 //! Each entry but a deletion has a fingerprint: the low five bytes (LE) of the 64-bit XXH3 hash of the encoded values
 //! that its guards and then its columns hold after the transaction. It only tells a changed row from an unchanged one;
 //! BLAKE3 for each row would cost a twelfth of a cheap update. The log's own integrity is protected by BLAKE3.
 //!
-//! # Version 2
-//! A block in which an insert has replaced rows begins with the byte 2, and has one more blob after the fourth value. For
-//! each replaced row, that has the number of the insert's entry and then the row's key, both written as keys. A block of
-//! version 1 is read as one in which that blob is empty.
+//! [`mod@format`] specifies what is stored.
 
+mod declared;
+mod format;
 mod rows;
 
-use std::cell::RefCell;
 use std::collections::HashMap;
-use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
 use rusqlite::Connection;
-use rusqlite::types::ValueRef;
 
+pub(crate) use self::declared::DeclaredKey;
+pub(crate) use self::format::{compress, decompress};
 pub(crate) use self::rows::{dense, read_rows};
 use super::emptied::Defaults;
 use super::likeness::Likeness;
 use crate::analyse::Verb;
 use crate::db::{self, Datum, DbError, Doing, Position, Table};
-use crate::statement::key::{Key, take, values};
+use crate::migration::script::Rename;
+use crate::statement::key::{Key, values};
 pub(crate) use crate::statement::ledger::forms::Shape;
-
-const VERSION: u8 = 1;
-const VERSION_WITH_REPLACED: u8 = 2;
 
 /// A block ends after so many entries, or so many bytes of old values.
 const BLOCK_ENTRIES: usize = 4096;
@@ -52,10 +35,6 @@ const BLOCK_BYTES: usize = 1 << 20;
 
 /// Tells whether a row still holds what was written.
 pub(crate) type Fingerprint = [u8; 5];
-
-thread_local! {
-    static COMPRESSOR: RefCell<zstd::zstd_safe::CCtx<'static>> = RefCell::default();
-}
 
 #[inline]
 pub(crate) fn fingerprint(encoded: &[u8]) -> Fingerprint {
@@ -74,7 +53,11 @@ pub(crate) fn vacant_key(rowid: i64) -> Key {
 /// The rowid for which a vacant `key` of a table without a key stands.
 pub(crate) fn find_vacated_rowid(table: &Table, key: &Key) -> Option<i64> {
     let Key::Integer(vacant) = key else { return None };
-    (table.is_keyless() && is_vacant(table, key)).then(|| vacant.rem_euclid(VACANT_ROWIDS))
+    (table.is_keyless() && is_vacant(table, key)).then(|| vacated_rowid(*vacant))
+}
+
+pub(crate) fn vacated_rowid(vacant: i64) -> i64 {
+    vacant.rem_euclid(VACANT_ROWIDS)
 }
 
 pub(crate) fn is_vacant(table: &Table, key: &Key) -> bool {
@@ -96,6 +79,13 @@ impl Shape {
 
     pub fn has_column(&self, name: &str) -> bool {
         self.columns.iter().any(|column| column.eq_ignore_ascii_case(name))
+    }
+
+    pub fn rename(&mut self, rename: &Rename) {
+        for column in self.columns.iter_mut().chain(&mut self.guards) {
+            rename.apply_to_column(&self.table, column);
+        }
+        rename.apply_to_table(&mut self.table);
     }
 
     /// Whether its fingerprints cover the present key of `table`.
@@ -128,6 +118,8 @@ pub(crate) struct Entry {
     pub fingerprint: Fingerprint,
     /// Where its description begins in [`Block::descriptions`].
     pub description: Option<u32>,
+    /// Where its [`DeclaredKey`] begins in [`Block::declared_keys`].
+    pub declared_key: Option<u32>,
     /// The keys of the rows that its row has replaced. Each has an earlier deletion in the log.
     pub replaced: Box<[Key]>,
 }
@@ -148,6 +140,9 @@ pub(crate) struct Block {
     pub old: Vec<u8>,
     pub likenesses: Vec<Likeness>,
     pub descriptions: Vec<u8>,
+    /// The numbers of the shapes whose entries have a [`DeclaredKey`], each with the columns of that.
+    pub key_columns: Vec<(usize, Vec<String>)>,
+    pub declared_keys: Vec<u8>,
 }
 
 impl Block {
@@ -172,6 +167,7 @@ impl Block {
             old: start..self.old.len(),
             fingerprint,
             description: None,
+            declared_key: None,
             replaced: Box::default(),
         });
     }
@@ -192,124 +188,6 @@ impl Block {
             .enumerate()
             .filter(move |(number, _)| is_used(*number))
             .map(|(_, shape)| shape)
-    }
-
-    /// The bytes to store; without the old values unless `keeps_undo`.
-    pub fn encode(&self, keeps_undo: bool) -> Result<Vec<u8>, DbError> {
-        let [mut kinds, mut keys, mut fingerprints] = [2, 9, size_of::<Fingerprint>()]
-            .map(|bytes| Vec::with_capacity(bytes * self.entries.len()));
-        let mut previous = 0;
-        for entry in &self.entries {
-            let kind = 2 * entry.shape + usize::from(entry.former_key.is_some());
-            kinds.extend_from_slice(&kind.to_le_bytes()[..2]);
-            for key in entry.keys() {
-                key.write(&mut previous, &mut keys);
-            }
-            if self.shapes[entry.shape].verb != Verb::Delete {
-                fingerprints.extend_from_slice(&entry.fingerprint);
-            }
-        }
-        let shapes = serde_json::to_vec(&self.shapes).unwrap_or_default();
-        let old = if keeps_undo { ValueRef::Blob(&self.old) } else { ValueRef::Null };
-        let mut plain = Vec::with_capacity(self.old.len() + keys.len() + kinds.len() + 256);
-        for part in [ValueRef::Text(&shapes), ValueRef::Blob(&kinds), ValueRef::Blob(&keys), old] {
-            db::encode(part, &mut plain);
-        }
-        let replaced = self.encode_replaced();
-        if !replaced.is_empty() {
-            db::encode(ValueRef::Blob(&replaced), &mut plain);
-        }
-        if !self.likenesses.is_empty() {
-            let likenesses = serde_json::to_vec(&self.likenesses).unwrap_or_default();
-            db::encode(ValueRef::Text(&likenesses), &mut plain);
-            db::encode(ValueRef::Blob(&self.encode_descriptions()), &mut plain);
-        }
-        let frame = compress(&plain)?;
-        let length = u32::try_from(frame.len()).unwrap_or(u32::MAX).to_le_bytes();
-        let version = if replaced.is_empty() { VERSION } else { VERSION_WITH_REPLACED };
-        Ok([&[version][..], &length, &frame, &fingerprints].concat())
-    }
-
-    fn encode_replaced(&self) -> Vec<u8> {
-        let (mut bytes, mut last_number, mut last_key) = (Vec::new(), 0, 0);
-        for (entry, number) in self.entries.iter().zip(0..) {
-            for key in &entry.replaced {
-                Key::Integer(number).write(&mut last_number, &mut bytes);
-                key.write(&mut last_key, &mut bytes);
-            }
-        }
-        bytes
-    }
-
-    fn decode_replaced(&mut self, mut bytes: &[u8]) -> Option<()> {
-        let (mut last_number, mut last_key) = (0, 0);
-        while !bytes.is_empty() {
-            let Key::Integer(number) = Key::read(&mut last_number, &mut bytes)? else {
-                return None;
-            };
-            let key = Key::read(&mut last_key, &mut bytes)?;
-            let entry = self.entries.get_mut(usize::try_from(number).ok()?)?;
-            entry.replaced = std::mem::take(&mut entry.replaced).into_iter().chain([key]).collect();
-        }
-        Some(())
-    }
-
-    /// Reads what [`Self::encode`] wrote; `None` if it is something else.
-    pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let (version, rest) = bytes.split_first()?;
-        let (length, rest) = rest.split_first_chunk::<4>()?;
-        let (frame, mut fingerprints) =
-            rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
-        let plain = decompress(frame)?;
-        let mut parts = plain.as_slice();
-        let mut part = || take(&mut parts)?.as_bytes_or_null().ok();
-        let shapes: Vec<Shape> = serde_json::from_slice(part()??).ok()?;
-        let (kinds, mut keys, old) = (part()??, part()??, part()?);
-        let replaced = match *version {
-            VERSION => &[],
-            VERSION_WITH_REPLACED => part()??,
-            _ => return None,
-        };
-        let described = part().flatten().zip(part().flatten());
-        let (mut entries, mut previous) = (Vec::with_capacity(kinds.len() / 2), 0);
-        let (old, has_old) = (old.unwrap_or_default(), old.is_some());
-        let mut unread = old;
-        for kind in
-            kinds.as_chunks::<2>().0.iter().map(|kind| usize::from(u16::from_le_bytes(*kind)))
-        {
-            let shape = shapes.get(kind / 2)?;
-            let key = Key::read(&mut previous, &mut keys)?;
-            let former_key = if kind % 2 == 1 {
-                Some(Key::read(&mut previous, &mut keys)?.into())
-            } else {
-                None
-            };
-            let start = old.len() - unread.len();
-            for _ in shape.columns.iter().filter(|_| has_old) {
-                take(&mut unread)?;
-            }
-            let mut fingerprint = Fingerprint::default();
-            if shape.verb != Verb::Delete {
-                let (first, rest) = fingerprints.split_first_chunk()?;
-                (fingerprint, fingerprints) = (*first, rest);
-            }
-            entries.push(Entry {
-                shape: kind / 2,
-                key,
-                former_key,
-                old: start..old.len() - unread.len(),
-                fingerprint,
-                description: None,
-                replaced: Box::default(),
-            });
-        }
-        let mut block = Self { shapes, entries, old: old.to_vec(), ..Self::default() };
-        block.decode_replaced(replaced)?;
-        if let Some((likenesses, descriptions)) = described {
-            block.likenesses = serde_json::from_slice(likenesses).ok()?;
-            block.decode_descriptions(descriptions)?;
-        }
-        Some(block)
     }
 
     /// Reads the fingerprint that the row of each entry has now; `None` for a row that does not exist.
@@ -333,22 +211,6 @@ impl Block {
         }
         Ok(found)
     }
-}
-
-pub(crate) fn compress(plain: &[u8]) -> Result<Vec<u8>, DbError> {
-    let mut frame = Vec::with_capacity(zstd::zstd_safe::compress_bound(plain.len()));
-    COMPRESSOR.with_borrow_mut(|context| context.compress(&mut frame, plain, 1)).map_err(
-        |code| {
-            let source = io::Error::other(zstd::zstd_safe::get_error_name(code));
-            DbError::Io { path: "the undo log".into(), doing: "compress a block", source }
-        },
-    )?;
-    Ok(frame)
-}
-
-pub(crate) fn decompress(frame: &[u8]) -> Option<Vec<u8>> {
-    let length = zstd::zstd_safe::get_frame_content_size(frame).ok()??;
-    zstd::bulk::decompress(frame, u32::try_from(length).ok()? as usize).ok()
 }
 
 /// The tables that blocks name, as they are now. Each is read once.
@@ -401,27 +263,5 @@ impl Tables {
             .cloned()
             .flatten()
             .filter(|table| shape.columns.iter().chain(&shape.guards).all(|name| has(table, name))))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_block_is_read_back_and_no_part_of_it_panics() {
-        let shape =
-            |verb| Shape { table: "t".into(), verb, columns: vec!["a".into()], guards: Vec::new() };
-        let mut block =
-            Block { shapes: vec![shape(Verb::Update), shape(Verb::Delete)], ..Block::default() };
-        let old = db::encoded(&[db::Datum::Text(b"old".to_vec())]);
-        block.push(0, (Key::Integer(i64::MIN), Some(Key::Integer(7))), &old, [1; 5]);
-        block.push(1, (Key::Encoded(old.as_slice().into()), None), &old, [0; 5]);
-        let bytes = block.encode(true).expect("bytes");
-        assert_eq!(format!("{:?}", Block::decode(&bytes).expect("a block")), format!("{block:?}"));
-        assert!((0..bytes.len()).all(|length| Block::decode(&bytes[..length]).is_none()));
-        assert!(
-            Block::decode(&block.encode(false).expect("bytes")).expect("a block").old.is_empty()
-        );
     }
 }

@@ -6,7 +6,7 @@
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
-use super::block::{Block, Fingerprint, Shape, Tables, fingerprint, read_rows};
+use super::block::{Block, DeclaredKey, Fingerprint, Shape, Tables, fingerprint, read_rows};
 use crate::analyse::Verb;
 use crate::db::effects::application_triggers;
 use crate::db::{self, Affinity, Datum, DbError, Doing, Table};
@@ -127,19 +127,21 @@ impl Block {
         entries: &[usize],
         defaults: &Defaults,
     ) -> Result<Vec<usize>, DbError> {
-        let (shape, mut found, mut emptied) = (&self.shapes[number], Vec::new(), Vec::new());
-        let keys: Vec<&Key> = entries.iter().map(|at| &self.entries[*at].key).collect();
-        read_rows(conn, table, shape, &keys, &mut |at, row| {
-            let old = &self.old[self.entries[entries[at]].old.clone()];
+        let (shape, mut emptied) = (self.shapes[number].clone(), Vec::new());
+        let declared = DeclaredKey::of(table, &shape);
+        let keys: Vec<Key> = entries.iter().map(|at| self.entries[*at].key.clone()).collect();
+        read_rows(conn, table, &shape, &Vec::from_iter(&keys), &mut |at, row| {
+            let entry = &mut self.entries[entries[at]];
+            (entry.shape, entry.fingerprint) = (number, fingerprint(row));
+            let old = &self.old[entry.old.clone()];
             if !old.is_empty() && defaults.is_emptied(old, values(row).skip(shape.guards.len())) {
                 emptied.push(entries[at]);
             }
-            found.push((entries[at], fingerprint(row)));
+            if let Some(declared) = &declared {
+                declared.record(self, entries[at], row);
+            }
         })
         .doing("read rows back")?;
-        for (at, fingerprint) in found {
-            (self.entries[at].shape, self.entries[at].fingerprint) = (number, fingerprint);
-        }
         Ok(emptied)
     }
 

@@ -115,6 +115,8 @@ impl Block {
             shapes: self.shapes.clone(),
             likenesses: self.likenesses.clone(),
             descriptions: self.descriptions.clone(),
+            key_columns: self.key_columns.clone(),
+            declared_keys: self.declared_keys.clone(),
             ..Self::default()
         };
         for entry in entries {
@@ -131,12 +133,12 @@ impl Block {
                 rename.apply_to_column(&self.shapes[likeness.shape].table, column);
             }
         }
-        for shape in &mut self.shapes {
-            for column in shape.columns.iter_mut().chain(&mut shape.guards) {
-                rename.apply_to_column(&shape.table, column);
+        for (shape, columns) in &mut self.key_columns {
+            for column in columns {
+                rename.apply_to_column(&self.shapes[*shape].table, column);
             }
-            rename.apply_to_table(&mut shape.table);
         }
+        self.shapes.iter_mut().for_each(|shape| shape.rename(rename));
     }
 
     /// Removes from deleted rows a column that the file had added, so that they can still return.

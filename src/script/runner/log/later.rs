@@ -18,7 +18,7 @@ use crate::statement::ledger::Ledger;
 
 pub(crate) struct LaterFile {
     pub id: String,
-    pub repeats: bool,
+    pub ledger: Ledger,
     /// Those that have begun.
     pub statements: Vec<Statement>,
 }
@@ -98,7 +98,7 @@ impl Ledger {
             let Ok(file) = Migration::parse(&row.text, Path::new(&id)) else { continue };
             let begun = other.done.len() + other.running().len();
             let statements = statements(&file).iter().take(begun).cloned().collect();
-            files.push(LaterFile { id, repeats: other.repeats, statements });
+            files.push(LaterFile { id, ledger: other, statements });
         }
         Ok(files)
     }

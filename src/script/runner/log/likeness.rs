@@ -195,35 +195,49 @@ impl Recogniser {
         self.compared = None;
     }
 
-    /// Whether the row of an update, which is now at `key`, may be a new one.
-    pub fn may_be_new(
+    /// The signs of the row of an update, which is now at `key`. `None` if the entry has no description.
+    pub fn read_signs(
         &mut self,
         conn: &Connection,
         table: &Table,
-        block: &Block,
-        entry: &Entry,
+        (block, entry): (&Block, &Entry),
         key: &Key,
-    ) -> Result<bool, DbError> {
-        let Some(likeness) = block.likeness(entry) else { return Ok(false) };
+    ) -> Result<Option<Signs>, DbError> {
+        let Some(likeness) = block.likeness(entry) else { return Ok(None) };
         let Some([kind, hashes @ ..]) = likeness.description(block, entry) else {
-            return Ok(false);
+            return Ok(None);
         };
         self.compared.take_if(|last| last.table != table.name || last.described != likeness.others);
         let Compared { names: others, positions, query, .. } =
             &*self.compared.get_or_insert_with(|| Compared::new(table, likeness, &self.later));
-        if others.is_empty() {
-            return Ok(false);
-        }
         let row = query.read(conn, key).doing(WHAT)?.unwrap_or_default();
         let then = positions.iter().filter_map(|at| hashes.as_chunks::<2>().0.get(*at));
         let changed = hash_cells(&row).zip(then).filter(|(now, then)| now != *then).count();
-        let (is_cut_over, reuses) = (self.is_cut_over, &mut self.reuses);
-        let signs = Signs { changed, cells: others.len(), is_common: *kind == COMMON, is_cut_over };
+        let (is_common, is_cut_over) = (*kind == COMMON, self.is_cut_over);
+        Ok(Some(Signs { changed, cells: others.len(), is_common, is_cut_over }))
+    }
+
+    /// Whether that row may be a new one.
+    pub fn may_be_new(
+        &mut self,
+        conn: &Connection,
+        table: &Table,
+        (block, entry): (&Block, &Entry),
+        key: &Key,
+    ) -> Result<bool, DbError> {
+        let signs = self.read_signs(conn, table, (block, entry), key)?;
+        let (Some(signs), Some(likeness), Some(compared)) =
+            (signs, block.likeness(entry), &self.compared)
+        else {
+            return Ok(false);
+        };
+        let reuses = &mut self.reuses;
         signs.may_be_new(table, key, || {
             if let Some((_, known)) = reuses.iter().find(|(shape, _)| *shape == entry.shape) {
                 return Ok(*known);
             }
-            likeness.reuse(conn, table, others).inspect(|found| reuses.push((entry.shape, *found)))
+            let found = likeness.reuse(conn, table, &compared.names);
+            found.inspect(|found| reuses.push((entry.shape, *found)))
         })
     }
 }

@@ -5,6 +5,7 @@
 //! keeps it while the file has triggers or is being rolled back. A finished file leaves nothing on the application's tables.
 //! An index of the application does as well if it has existed all the time. The order of `sqlite_schema` shows that, because
 //! `VACUUM` keeps the order of indexes: `_dotfill_since_<n>` is an empty index from a moment when the rowids were right.
+//! This *date* also shows that a table was [rebuilt](crate::runner::log::rebuilds) since.
 
 mod column;
 

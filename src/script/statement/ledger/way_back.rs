@@ -109,6 +109,8 @@ pub struct Rollback {
     pub(crate) redefined: Vec<Definition>,
     #[serde(default)]
     pub(crate) patched: Vec<Patched>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) returned: Vec<Returned>,
     /// The rows that get former values, or return.
     pub(crate) rows: u64,
     /// What the result says besides the rows that it lists.
@@ -116,6 +118,16 @@ pub struct Rollback {
     /// Whether writes that have no old form may be lost.
     pub(crate) accepts_loss: bool,
     pub has_switched: bool,
+}
+
+/// A former table with hidden rowids, of which earlier files must be told: see `way_back/rowids.rs`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Returned {
+    pub table: String,
+    /// Whether any of its rows may get another rowid without a note.
+    pub is_renumbered: bool,
+    /// The table of ours that has the rows which return beside others, and the rowid above which their places are new.
+    pub rows: Option<(String, i64)>,
 }
 
 /// A table that gets its former b-tree back: see `way_back/patch`.
