@@ -50,20 +50,16 @@ fn but_not_in_a_new_row_with_its_key() {
 }
 
 #[test]
-fn or_lists_it_if_it_has_only_its_rowid() {
+fn among_the_new_keys_after_a_cut_over_and_a_rebuild() {
     let program = table(KEYED);
-    run(
-        &program,
-        "m.sql",
-        "INSERT INTO t SELECT 'c' || n, -n, 'copy' FROM t WHERE n <= 3;",
-        "--atomic",
-    );
-    program.ask("DELETE FROM t WHERE n > 400");
+    let sql = "UPDATE t SET state = 'done' WHERE n % 2; INSERT INTO t SELECT 'c' || value, -value, 'copy' FROM other;";
+    program.ask("CREATE TABLE other AS SELECT value FROM generate_series(1, 200)");
+    run(&program, "m.sql", sql, "--atomic");
+    program.ask("UPDATE t SET state = 'mine' WHERE id = 'c3'");
     rebuild(&program, KEYED);
-    program.ends(0, "rollback m.sql --left left");
-    let listed = std::fs::read_to_string(program.path("left")).unwrap().lines().count();
-    assert_eq!(program.ask("SELECT count(*) FROM t WHERE n < 0"), listed.to_string());
-    assert_eq!(program.ask(RESTORED), "400");
+    program.ends(0, "rollback m.sql");
+    assert_eq!(program.ask("SELECT id FROM t WHERE n < 0"), "c3");
+    assert_eq!(program.ask(RESTORED), "500");
 }
 
 #[test]

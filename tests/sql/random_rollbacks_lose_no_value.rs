@@ -46,7 +46,7 @@ fn in_those(conn: &Connection, condition: &str) -> BTreeMap<String, u32> {
     counts
 }
 
-/// A block is a version byte, the length of a zstd frame, and that frame. A cut-over keeps the former rows instead.
+/// A block is a version byte, a header and a zstd frame, each after its length. A cut-over keeps the former rows instead.
 fn in_undo_log(conn: &Connection) -> BTreeMap<String, u32> {
     let mut counts = in_those(conn, "name GLOB '_dotfill_cut_*_old*'");
     for table in names(conn, "name GLOB '_dotfill_undo_*'") {
@@ -55,9 +55,11 @@ fn in_undo_log(conn: &Connection) -> BTreeMap<String, u32> {
         for block in
             select.query_map([], |row| row.get::<_, Vec<u8>>(0)).unwrap().map(Result::unwrap)
         {
-            let length = u32::from_le_bytes(block[1..5].try_into().unwrap()) as usize;
+            let length =
+                |at: usize| u32::from_le_bytes(block[at..][..4].try_into().unwrap()) as usize;
+            let frame = 5 + length(1);
             count_values(
-                &zstd::bulk::decompress(&block[5..5 + length], 1 << 20).unwrap(),
+                &zstd::bulk::decompress(&block[frame + 4..][..length(frame)], 1 << 20).unwrap(),
                 &mut counts,
             );
         }

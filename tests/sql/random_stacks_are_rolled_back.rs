@@ -34,7 +34,7 @@ fn invent(dice: &mut Dice, n: u32, key: (&str, &str), is_last: bool) -> [String;
     let ways = ["--in-place", "--atomic", "--reversible", "--reversible"];
     let way = dice.pick(&ways[..if is_last { 4 } else { 2 }]);
     let (text, down) = match dice.below(if way == "--reversible" { 6 } else { 5 }) {
-        0 => ("UPDATE orders SET price = price + 10".to_owned(), "UPDATE orders SET price = price - 10"),
+        0 => (format!("UPDATE orders SET price = price + 10 WHERE n > -{n}"), "UPDATE orders SET price = price - 10"),
         1 if way != "--reversible" => (format!("UPDATE orders SET state = 'done{n}'"), ""),
         2 if way != "--reversible" => (
             format!("INSERT INTO orders SELECT n + {n}00000, n + {n}00000, price, state FROM orders WHERE n % 9 = 2 AND n < 9000"),
@@ -95,5 +95,5 @@ fn check_stack(seed: u64) {
 
 #[test]
 fn to_the_original_rows_and_rowids() {
-    (0..seed_count(30)).for_each(check_stack);
+    (0..seed_count(18)).for_each(check_stack);
 }

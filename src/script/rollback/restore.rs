@@ -302,8 +302,7 @@ impl Restorer {
         } else if let Some(signs) = recogniser.read_signs(conn, table, (block, entry), key)? {
             (signs.changed > 0).then_some(Stay::Unlike)
         } else {
-            let covered = shape.guards.len() + shape.columns.len();
-            (covered < table.stored_columns().count()).then_some(Stay::Reinserted)
+            (found.how == How::Reinserted && !row.covers_whole_row()).then_some(Stay::Reinserted)
         };
         Ok(if stay.is_some() && row.would_change(key, &shape.columns)? { stay } else { None })
     }

@@ -63,6 +63,7 @@ fn anchor_all(runner: &mut Runner<'_, '_>) -> Result<()> {
     for table in list_realignable(runner.job.conn(), &runner.ledger)? {
         cutover::realign(runner, &table)?;
     }
+    cutover::follow_inserted(runner)?;
     let (conn, ledger, mut due) = (runner.job.conn(), &runner.ledger, Vec::new());
     for table in list_named_by_rowid(conn, ledger)? {
         if !ledger.anchors(conn).on_table(&table).exists()?

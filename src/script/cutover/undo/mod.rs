@@ -19,6 +19,7 @@
 mod cells;
 mod emptied;
 mod fingerprints;
+mod inserted;
 mod keys;
 mod moved;
 mod order;
@@ -31,6 +32,7 @@ use rusqlite::Connection;
 
 pub(crate) use self::cells::Updates;
 pub(crate) use self::fingerprints::Fingerprints;
+pub(crate) use self::inserted::follow_inserted;
 pub(crate) use self::moved::Moved;
 pub(crate) use self::renumbering::{list_renumbered, realign};
 pub(crate) use self::since::{INSERTED, check_rows_are_known, has_written_copies, list_inserted};

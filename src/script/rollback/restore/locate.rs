@@ -47,6 +47,11 @@ impl Row<'_> {
             .first(WHAT, &sql, params_from_iter(declared.0), |row| row.get(0).map(Key::Integer))
     }
 
+    /// Whether the fingerprints of its shape cover all cells.
+    pub(super) fn covers_whole_row(&self) -> bool {
+        self.shape.guards.len() + self.shape.columns.len() >= self.table.stored_columns().count()
+    }
+
     /// The declared key of the row of `entry`, if the entry has that.
     pub(super) fn declared_key(&self, block: &Block, entry: &Entry) -> Option<Position> {
         let names = self.table.key.iter().map(|key| &key.name);
@@ -86,6 +91,9 @@ impl Restorer {
         // A cut-over has judged such a row already, and has its key among the old values.
         let (declared, how) = match block.declared_key(entry, table) {
             None if is_vacant(table, &entry.key) => (row.declared_key(block, entry), How::Logged),
+            None if is_rebuilt && row.covers_whole_row() => {
+                (row.declared_key(block, entry), How::Rebuilt)
+            }
             declared => (declared, if is_rebuilt { How::Rebuilt } else { How::Reinserted }),
         };
         let Some(declared) = declared else {
