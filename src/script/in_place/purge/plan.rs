@@ -8,6 +8,7 @@ use rusqlite::Connection;
 
 use super::catalog::Catalog;
 use super::groups::Groups;
+use super::lookups;
 use super::newest::furthest_first;
 use super::selection::Selection;
 use super::ties::{Link, Tie, Tied};
@@ -47,6 +48,8 @@ pub(super) struct Sweep {
     pub groups: Option<Groups>,
     /// Whether its own deletes can keep other rows from matching, whatever the batches are.
     pub is_entangled: bool,
+    /// Whether one write to another row can save several of its rows, so that some of them may be gone already.
+    pub shares_lookups: bool,
     /// A query whose last columns are the keys, if they must come in its order.
     pub ordered_sql: Option<String>,
     /// See [`furthest_first`]. It orders the rows within each group, or also the groups.
@@ -79,6 +82,14 @@ impl<'p> Purge<'p> {
 
     pub fn last(&self) -> usize {
         self.steps.len() - 1
+    }
+
+    /// Whether the roll-up with this number may add a group in several parts.
+    pub fn divides_groups(&self, at: usize) -> bool {
+        self.sweeps.iter().any(|sweep| {
+            sweep.groups.as_ref().is_some_and(|groups| groups.divisible_at.is_some())
+                && sweep.tied.iter().any(|one| one.at == at && one.groups.is_some())
+        })
     }
 
     pub fn catalog<'c>(&'c self, conn: &'c Connection, at: usize) -> Catalog<'c> {
@@ -117,6 +128,7 @@ impl<'p> Purge<'p> {
             let tied = Tie { catalog, steps: self.steps, batched, root }.restrict()?;
             // No function is called under the lock.
             let has_calls = batched.query.calls.occur_in(&tied.sql);
+            let changes_condition = batched.reached(&self.statements[last].reads()).is_some();
             let defines_others = with(last).is_empty()
                 && !batched
                     .clauses
@@ -124,7 +136,7 @@ impl<'p> Purge<'p> {
                     .iter()
                     .any(|name| self.steps[last].sql.mentions(&[name]));
             (!has_calls && (at < first || with(at) == with(last) || defines_others))
-                .then_some(Tied { at, ..tied })
+                .then_some(Tied { at, changes_condition: changes_condition && first == 0, ..tied })
         };
         let tied: Vec<Tied> = (first..last).map(|at| tie(at, &root)).collect::<Option<_>>()?;
         let mut sweeps = Vec::new();
@@ -175,7 +187,9 @@ impl<'p> Purge<'p> {
         let selection = selection.seeded(catalog, self.steps[selecting].position);
         let checked = selection.without_limit(catalog);
         let mut compared = Groups::of_condition(catalog, &checked);
-        let is_entangled = compared.take_if(|groups| groups.terms.is_empty()).is_some();
+        let is_entangled = compared.take_if(|groups| groups.terms.is_empty()).is_some()
+            || lookups::are_changed_by_deletes(conn, statement);
+        let shares_lookups = lookups::are_shared(catalog, statement, &checked);
         let rank =
             furthest_first(catalog, &checked).filter(|rank| !statement.query.calls.occur_in(rank));
         let ranks_groups =
@@ -194,6 +208,7 @@ impl<'p> Purge<'p> {
             tied,
             groups,
             is_entangled,
+            shares_lookups,
             copied: None,
             ordered_sql: None,
             rank,
@@ -221,6 +236,27 @@ impl<'p> Purge<'p> {
             (normalize(&join_terms(&one.conditions), &one.alias), one.table.name)
         });
         (own == root).then(|| copy.query.sql(Rows::All, false))
+    }
+
+    /// Whether `tied` changes the condition of `sweep` only for the rows of its batch, by deleting their children.
+    fn deletes_own_children(&self, conn: &Connection, sweep: &Sweep, tied: &Tied) -> bool {
+        let (one, root) = (self.statements[tied.at], self.statements[sweep.selecting]);
+        let mut others = root.reads();
+        others.retain(|table, _| !table.eq_ignore_ascii_case(&one.clauses.table));
+        let is_own = |link: &Link| {
+            link.child[0].eq_ignore_ascii_case(&one.clauses.table)
+                && lookups::read_only_own_children(
+                    self.catalog(conn, sweep.selecting),
+                    &sweep.selection,
+                    link,
+                )
+        };
+        tied.changes_condition
+            && one.verb == Verb::Delete
+            && one.reached(&others).is_none()
+            && root.query.calls.is_empty()
+            && sweep.tied.iter().all(|other| other.orphans.is_none())
+            && tied.links.iter().any(is_own)
     }
 
     /// Whether no batch writes what the statements read for another batch.
@@ -262,7 +298,9 @@ impl<'p> Purge<'p> {
             let is_read = |other: &Tied| one.reached(&self.statements[other.at].reads()).is_some();
             step.doubts.is_empty()
                 && !is_disturbed
-                && one.reached(&condition).is_none()
+                && (one.reached(&condition).is_none()
+                    || has_one_key(&one.clauses.table)
+                        && self.deletes_own_children(conn, sweep, tied))
                 && read.all(|table| {
                     table.eq_ignore_ascii_case(&one.clauses.table) || has_one_key(table)
                 })
