@@ -310,6 +310,7 @@ impl Runner<'_, '_> {
             }
             let broken = ledger.forget_broken_lookups(conn)?;
             rowids::renew_witness(conn, ledger)?;
+            ledger.renew_date(conn)?;
             ledger.track_writes(conn, &wanted)?;
             ledger.anchor_written(conn, steps)?;
             for unbegun in ChangeRow::of(conn, id)?.iter().filter(|change| change.position >= begun)
