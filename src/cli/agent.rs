@@ -41,7 +41,7 @@ pub(super) fn next_lines(context: &Context, id: &str) -> Option<Vec<(&'static st
 
 /// The same as warnings, for output that has no room for those lines.
 pub(super) fn warnings(context: &Context, id: &str) -> Vec<String> {
-    let pending = reader(&context.db).and_then(|conn| next_steps(&conn, config(context), id));
+    let pending = context.read(|conn| next_steps(conn, config(context), id));
     let described = pending.iter().flatten().map(|one| describe(one, context));
     described.map(|[action, why]| format!("{why}; next: {action}")).collect()
 }

@@ -61,7 +61,7 @@ pub fn verify(args: &Verify, context: &Context) -> Result<Outcome, Failure> {
     let ending = Ending::new(&report.migration, outcome, report.reason.as_deref());
     let is_sql = migration.script().is_some();
     if is_sql {
-        script::list_left(context, &report.migration)?;
+        super::left::list(context, &report.migration)?;
     }
     let proof = StatusReader::open(db)?.way(&report.migration)?.map(|way| way.proof);
     let text = || {

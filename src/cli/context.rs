@@ -11,7 +11,7 @@ use super::Failure;
 use super::advice::Advice;
 use super::args::control::Run;
 use super::args::{Args, Cli, Verb};
-use super::name::{id, is_id};
+use super::name::is_id;
 use super::part::Part;
 use crate::api::inspect::doctor::shell::word;
 use crate::db::{self, DbError};
@@ -67,7 +67,15 @@ impl Context {
 
     /// The id of the migration.
     pub fn id(&self) -> Result<String, Failure> {
-        self.part.group.as_ref().map_or_else(|| id(self.name()), |group| Ok(group.id.to_string()))
+        self.part.group.as_ref().map_or_else(|| self.named_id(), |group| Ok(group.id.to_string()))
+    }
+
+    /// The id of the migration that was named, even if the command acts on its group.
+    pub(super) fn named_id(&self) -> Result<String, Failure> {
+        if is_id(self.name()) {
+            return Ok(self.name().to_owned());
+        }
+        Ok(self.part.sources.load(Path::new(self.name()))?.id.to_string())
     }
 
     /// The id of the migration, if the command is about one.

@@ -16,6 +16,7 @@ pub(super) fn before(context: &Context) -> Result<Option<Outcome>, Failure> {
 }
 
 pub(super) fn run(context: &Context) -> Result<Outcome, Failure> {
+    context.end_visit();
     if let Some(outcome) = before(context)? {
         return Ok(outcome);
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::args::control::{Forget, Rollback};
 use super::outcome::{Ending, Outcome};
-use super::{Context, Failure, group, modes, objects, output, script, units};
+use super::{Context, Failure, group, left, modes, objects, output, script, units};
 use crate::api::engine::{self, CloseReport, ForgetReport, RollbackReport};
 use crate::db::crdt::{environment, reader};
 use crate::db::quote::ident;
@@ -87,7 +87,7 @@ pub fn rollback(args: &Rollback, context: &Context) -> Result<Outcome, Failure> 
 
     if report.is_err() {
         // The rows that have met an obstacle are on the list. The rollback's own error matters more than the list's.
-        let _ = script::list_left(context, migration.id.as_str());
+        let _ = left::list(context, migration.id.as_str());
     }
     let explain = |failure: Failure| {
         if failure.outcome == Outcome::Refused {
@@ -97,8 +97,10 @@ pub fn rollback(args: &Rollback, context: &Context) -> Result<Outcome, Failure> 
     };
     let report = report.map_err(explain)?;
     let ending = Ending::new(&report.migration, report.outcome, report.reason.as_deref());
-    script::list_left(context, &report.migration).map_err(explain)?;
-    context.tell(&ending, &report, || script::rolled_back(&report, cleared.is_prepared, context))
+    left::list(context, &report.migration).map_err(explain)?;
+    let text = || script::rolled_back(&report, cleared.is_prepared, context);
+    let stop = report.reason.clone().filter(|_| cleared.is_prepared).map(engine::Stop::Stage);
+    context.tell(&ending, &report, text).inspect(|_| context.note_stop(stop.as_ref()))
 }
 
 /// Names the down file that lies beside `migration`, if its rollback was blocked for want of one.
@@ -121,12 +123,14 @@ fn down_file(migration: &Migration, context: &Context) -> Result<Option<Migratio
     let is_kept =
         || reversible::is_kept(&db::open(&context.db, Access::Read)?, migration.id.as_str());
     match context.args.down_file() {
-        Some(path) => Ok(Some(Migration::load_down(&path)?)),
-        None if context.part.in_folder.is_some() && is_kept()? => group::way_down(migration),
+        Some(path) => Ok(Some(context.part.sources.load_down(&path)?)),
+        None if context.part.in_folder.is_some() && is_kept()? => {
+            group::way_down(migration, context)
+        }
         None if context.part.in_folder.is_none() && is_given => {
             let problem =
                 format!("{} has no down migration; name one with --down FILE", context.name());
-            group::way_down(migration)?.map(Some).ok_or_else(|| Failure::refused(problem))
+            group::way_down(migration, context)?.map(Some).ok_or_else(|| Failure::refused(problem))
         }
         None => Ok(None),
     }

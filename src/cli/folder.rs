@@ -67,12 +67,12 @@ impl Sequence {
         files: Option<&Files>,
     ) -> Result<Option<Arc<Self>>, Failure> {
         let names = &args.shared.migration;
-        let first_db = || {
+        let first_db = std::cell::LazyCell::new(|| {
             let first =
                 files.and_then(|files| files.list(&|_| false).ok()?.files.into_iter().next());
             first.map_or_else(|| db.to_owned(), |file| file.path)
-        };
-        let is_folder = |name: &String| Path::new(name).is_dir() && !is_known_id(name, &first_db());
+        });
+        let is_folder = |name: &String| Path::new(name).is_dir() && !is_known_id(name, &first_db);
         if !VERBS.contains(&args.verb)
             || names.len() < 2 && !names.iter().any(is_folder) && args.shared.baseline.is_none()
         {
@@ -85,7 +85,7 @@ impl Sequence {
                 Some(tool) => Self::of_tool(tool, &folder)?,
                 None => Self::of_files(paths)?,
             },
-            (None, Some(folder)) => Self::of_folder(paths, &folder, &first_db())?,
+            (None, Some(folder)) => Self::of_folder(paths, &folder, &first_db)?,
             (_, None) => check_single(args).and_then(|()| Self::of_files(paths))?,
         };
         if sequence.items.is_empty() {

@@ -12,7 +12,6 @@ use crate::api::engine;
 use crate::db::{self, Access};
 use crate::migration::Migration;
 use crate::migration::script::group::Joining;
-use crate::migration::tools::folder;
 use crate::script::statement::history::members::StoredGroup;
 
 /// The keys of results whose value is a line, each with the key that names the member.
@@ -66,9 +65,11 @@ pub(super) fn resolve(context: &Context) -> Result<Option<Context>, Failure> {
 }
 
 /// The way down that a file's tool has for it. For a group, those of its members, last first.
-pub(super) fn way_down(migration: &Migration) -> Result<Option<Migration>, Failure> {
-    let load =
-        |file: &Migration| folder::way_down(&file.path).map(|path| Migration::load_down(&path));
+pub(super) fn way_down(
+    migration: &Migration,
+    context: &Context,
+) -> Result<Option<Migration>, Failure> {
+    let load = |file: &Migration| context.part.sources.way_down(&file.path);
     if migration.members().is_empty() {
         return Ok(load(migration).transpose()?);
     }

@@ -81,7 +81,7 @@ impl Context {
         }
         let (name, path) = (self.name(), Path::new(self.name()));
         if !is_id(name) {
-            return super::derive::translate_if_asked(self, Migration::load(path)?);
+            return super::derive::translate_if_asked(self, self.part.sources.load(path)?);
         }
         let conn = db::open(&self.db, Access::Read)?;
         let row = MigrationRow::read(&conn, name)?;

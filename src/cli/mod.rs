@@ -22,6 +22,7 @@ mod functions;
 mod group;
 mod help;
 mod init;
+mod left;
 mod load;
 mod log;
 mod many;
@@ -44,11 +45,13 @@ mod sequence;
 mod settings;
 mod shrink;
 mod signals;
+mod sources;
 mod status;
 mod survey;
 mod tell;
 pub mod units;
 mod usage;
+mod visit;
 mod wait;
 mod watch;
 mod way;
@@ -135,8 +138,12 @@ pub fn run(cli: &Cli) -> u8 {
         }
         context.part.sequence =
             folder::Sequence::named_by(&context.args, &context.db, files.as_ref())?;
+        if let Some(sequence) = &context.part.sequence {
+            context.part.sources.add(sequence.migrations());
+        }
         context.check_flags_apply()?;
         derive::check_is_one_file(&context)?;
+        context.part.left = (files.is_some() || context.part.sequence.is_some()).then(Arc::default);
         if let Some(files) = files {
             return many::run(&files, &context);
         }
@@ -145,7 +152,8 @@ pub fn run(cli: &Cli) -> u8 {
             output::about(&database);
             context.check_names(&database)?;
         }
-        cleanup::run_with(&context, sequence::run)
+        let (result, listed) = (cleanup::run_with(&context, sequence::run), left::finish(&context));
+        result.and_then(|outcome| listed.map(|()| outcome))
     });
     match result {
         Ok(outcome) => outcome.code(),

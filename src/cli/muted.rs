@@ -1,6 +1,8 @@
 //! What other commands say about the muted columns of a Corrosion node, and when they lead to
 //! `fleet start --rolling` or `--retire`.
 
+use rusqlite::Connection;
+
 use super::{Context, Failure};
 use crate::api::fleet::mute::{ColumnName, list_muted};
 use crate::db::DbError;
@@ -20,9 +22,8 @@ pub(super) struct Muted {
 
 impl Muted {
     /// Those of migration `id`, or of all.
-    pub fn list(context: &Context, id: Option<&str>) -> Result<Vec<Self>, DbError> {
-        let conn = reader(&context.db)?;
-        let all = if environment(&conn)?.corrosion { list_muted(&conn)? } else { Vec::new() };
+    pub fn list(conn: &Connection, id: Option<&str>) -> Result<Vec<Self>, DbError> {
+        let all = if environment(conn)?.corrosion { list_muted(conn)? } else { Vec::new() };
         let chosen = all.into_iter().filter(|(one, _)| id.is_none_or(|id| id == one));
         Ok(chosen.map(|(migration, column)| Self { migration, column }).collect())
     }

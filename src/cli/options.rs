@@ -28,8 +28,7 @@ impl Context {
     /// The options of a job.
     pub fn options(&self) -> Result<RunOptions, RunError> {
         let job = &self.flags().job;
-        // Of many databases several are worked on side by side.
-        let threads = if self.part.is_one_of_many { 1 } else { job.threads };
+        let threads = if self.part.is_one_of_many { self.part.threads } else { job.threads };
         let limits = Limits(self.limits()).over(&Tuning::default())?;
         Ok(RunOptions {
             tuning: Tuning { threads, stage_percent: job.stage, ..limits },

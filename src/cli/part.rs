@@ -10,7 +10,10 @@ use serde_json::{Map, Value};
 
 use super::Failure;
 use super::folder::Sequence;
+use super::left::SharedList;
 use super::outcome::{Ending, Outcome};
+use super::sources::Sources;
+use super::visit::Visit;
 use crate::job::error::Stop;
 use crate::migration::tools::ForeignKeys;
 use crate::migration::{HistoryRow, Migration};
@@ -20,6 +23,9 @@ use crate::migration::{HistoryRow, Migration};
 pub(super) struct Part {
     /// The migrations, if the command is about several.
     pub sequence: Option<Arc<Sequence>>,
+    pub sources: Arc<Sources>,
+    /// The file of `--left`, if the command has several parts.
+    pub left: Option<Arc<SharedList>>,
     /// Replaces the migration argument.
     pub name: Option<String>,
     /// What its folder says about that migration.
@@ -30,6 +36,12 @@ pub(super) struct Part {
     pub precedes_failed_file: bool,
     /// Whether the database is one of many: then only the summary of all is shown.
     pub is_one_of_many: bool,
+    /// The most threads that a job on such a database gets.
+    pub threads: usize,
+    /// Set if such a database is small.
+    pub visit: Option<Arc<Visit>>,
+    /// The positions of the migrations that a rollback undoes in all databases, if it goes back one step.
+    pub rollback_step: Option<Arc<[usize]>>,
     /// Replaces `--follow`.
     pub follow: Option<bool>,
     /// Limits that override the flags.
@@ -47,11 +59,16 @@ impl Part {
     pub fn whole() -> Self {
         Self {
             sequence: None,
+            sources: Arc::default(),
+            left: None,
             name: None,
             in_folder: None,
             group: None,
             precedes_failed_file: false,
             is_one_of_many: false,
+            threads: 1,
+            visit: None,
+            rollback_step: None,
             follow: None,
             limits: Map::new(),
             shrinks_all: None,

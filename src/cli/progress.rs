@@ -34,6 +34,7 @@ pub struct Show {
     /// Begins each line. A framework does not show which migrations dotfill is running.
     prefix: String,
     db: PathBuf,
+    is_one_of_many: bool,
     /// The migration that is being filled, and whether it is a cut-over.
     filling: Mutex<Option<(String, bool)>>,
     deletion: Mutex<Option<Deletion>>,
@@ -90,19 +91,33 @@ impl Show {
         let name = context.part.name.as_ref().filter(|_| context.args.verb == Verb::Adapter);
         let prefix = name.map(|name| format!("{name}: ")).unwrap_or_default();
         let is_quiet = context.is_quiet();
-        let db = context.db.clone();
+        let (db, is_one_of_many) = (context.db.clone(), context.part.is_one_of_many);
         let filling = Mutex::default();
         let deletion = Mutex::default();
         if is_quiet || !std::io::stderr().is_terminal() {
             let lines = Lines { began: Instant::now(), paused: None, last: None };
             let lines = (!is_quiet).then(|| Mutex::new(lines));
-            return Self { bar: ProgressBar::hidden(), lines, prefix, db, filling, deletion };
+            return Self {
+                bar: ProgressBar::hidden(),
+                lines,
+                prefix,
+                db,
+                is_one_of_many,
+                filling,
+                deletion,
+            };
         }
         let bar = context.bars.add(ProgressBar::new(STEPS));
         if let Ok(style) = ProgressStyle::with_template("{bar:24} {wide_msg}") {
             bar.set_style(style.progress_chars("=> "));
         }
-        Self { bar, lines: None, prefix, db, filling, deletion }
+        Self { bar, lines: None, prefix, db, is_one_of_many, filling, deletion }
+    }
+
+    /// Any thread of a job may call this.
+    fn log(&self, level: log::Level, message: &str) {
+        let write = || log::log!(level, "{message}");
+        if self.is_one_of_many { super::log::naming(&self.db, write) } else { write() }
     }
 
     pub(super) fn show(&self, told: Told) {
@@ -210,7 +225,8 @@ impl Monitor for Show {
     }
 
     fn slow(&self, reason: &str) {
-        let line = shown(&format!("{}slow: {reason}", self.prefix));
+        let db = self.is_one_of_many.then(|| format!("{}: ", self.db.display()));
+        let line = shown(&format!("{}{}slow: {reason}", db.unwrap_or_default(), self.prefix));
         if self.lines.is_some() {
             let _ = writeln!(std::io::stderr(), "{line}");
         } else {
@@ -219,11 +235,11 @@ impl Monitor for Show {
     }
 
     fn note(&self, message: &str) {
-        log::info!("{message}");
+        self.log(log::Level::Info, message);
     }
 
     fn warn(&self, message: &str) {
-        log::warn!("{message}");
+        self.log(log::Level::Warn, message);
     }
 }
 

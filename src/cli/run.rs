@@ -43,7 +43,7 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
         }
     });
     if report.as_ref().is_err_and(|failure| failure.outcome == Outcome::Diverged) {
-        super::script::list_left(context, migration.id.as_str())?;
+        super::left::list(context, migration.id.as_str())?;
     }
     let explain = |failure| match migration.script() {
         Some(_) => super::script::verdict::with_switch(failure, db, migration.id.as_str()),
@@ -54,7 +54,7 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
         Outcome::Refused => failure,
         _ => explain(failure),
     })?;
-    super::script::list_left(context, &full.report.migration).map_err(explain)?;
+    super::left::list(context, &full.report.migration).map_err(explain)?;
     tell(&full, &meter, context).inspect(|_| context.note_stop(full.stop.as_ref()))
 }
 

@@ -1,22 +1,17 @@
-//! What `run`, `verify`, `rollback` and `close` print of a SQL file, and the list of `--left`.
+//! What `run`, `verify`, `rollback` and `close` print of a SQL file.
 
 mod plan;
 pub(super) mod verdict;
 
-use std::io::{BufWriter, Write};
 use std::path::Path;
 
 pub(super) use self::plan::{index_way, plan, plan_in_order, tell_plan};
 use super::outcome::Outcome;
 use super::output::copy_method;
 use super::units::rows;
-use super::{Context, Failure, output, units};
+use super::{Context, output, units};
 use crate::api::engine::CopyProof;
-use crate::api::engine::{
-    self, RollbackReport, RunReport, ScriptReport, StatementReport, VerifyReport,
-};
-use crate::db::DbError;
-use crate::db::output::{NewFile, check_output};
+use crate::api::engine::{RollbackReport, RunReport, ScriptReport, StatementReport, VerifyReport};
 use crate::db::quote::shown;
 use crate::job::pace::usage::Usage;
 use crate::migration::Migration;
@@ -412,38 +407,6 @@ pub(super) fn rolled_back(report: &RollbackReport, is_prepared: bool, context: &
     }
     lines.extend(next);
     format!("{}: rolled back in part: {reason}\n{}", report.migration, output::aligned(&lines))
-}
-
-/// A row that a member of a group has left alone.
-#[derive(serde::Serialize)]
-struct LeftInGroup<'m> {
-    #[serde(flatten)]
-    row: engine::LeftRow,
-    migration: &'m str,
-}
-
-/// Writes the rows that were left alone where `--left` says, as JSON lines.
-pub(super) fn list_left(context: &Context, id: &str) -> Result<(), Failure> {
-    let Some(path) = context.flags().left.clone() else { return Ok(()) };
-    check_output(&path, "--left", |head| head.starts_with("{\"line\":"))?;
-    let failed = DbError::io(&path, "write it");
-    let mut output = BufWriter::new(NewFile::create(&path, Some(&context.db)).map_err(&failed)?);
-    let mut written = Ok(());
-    engine::rows_left(&context.db, id, &mut |row| {
-        let stored = if let Some(group) = &context.part.group {
-            let (file, line) = group.locate(row.line);
-            let row = LeftInGroup {
-                row: literal!(engine::LeftRow { line, ..row }),
-                migration: file.id.as_str(),
-            };
-            serde_json::to_writer(&mut output, &row)
-        } else {
-            serde_json::to_writer(&mut output, &row)
-        };
-        written = stored.map_err(std::io::Error::from).and_then(|()| writeln!(output));
-        written.is_ok()
-    })?;
-    Ok(written.and_then(|()| output.into_inner()?.finish()).map_err(failed)?)
 }
 
 /// The command that starts the file or the group `id` again, after its rollback.

@@ -29,8 +29,8 @@ pub fn run(args: &control::Status, context: &Context) -> Result<Outcome, Failure
     let reader = StatusReader::open(&context.db)?;
     loop {
         let mut all = reader.read(id.as_deref())?;
-        let not_started = select(&mut all, context)?;
-        let muted = Muted::list(context, id.as_deref())?;
+        let not_started = select(&mut all, &reader, context)?;
+        let muted = Muted::list(reader.conn(), id.as_deref())?;
         if let (Some(id), true) = (&id, all.is_empty()) {
             for one in &muted {
                 log::warn!("{}", one.line().trim());
@@ -123,10 +123,11 @@ struct Statuses<'s> {
 /// the database does not know.
 fn select<'c>(
     all: &mut Vec<MigrationStatus>,
+    reader: &StatusReader,
     context: &'c Context,
 ) -> Result<Vec<&'c str>, Failure> {
     let Some(sequence) = &context.part.sequence else { return Ok(Vec::new()) };
-    let applied = super::survey::foreign_ids(sequence, context)?;
+    let applied = super::survey::foreign_ids(sequence, reader.conn())?;
     all.retain(|one| sequence.ids.contains(&one.id));
     all.sort_by_key(|one| sequence.ids.iter().position(|id| *id == one.id));
     let is_new = |id: &&str| all.iter().all(|one| one.id != *id) && !applied.contains(id);

@@ -28,8 +28,11 @@ pub(super) struct Survey {
 }
 
 impl Survey {
-    pub fn read(sequence: &Sequence, db: &Path) -> Result<Self, DbError> {
-        let conn = db::open(db, Access::Read)?;
+    pub fn read(sequence: &Sequence, context: &Context) -> Result<Self, DbError> {
+        context.read(|conn| Self::read_on(conn, sequence))
+    }
+
+    fn read_on(conn: &Connection, sequence: &Sequence) -> Result<Self, DbError> {
         let conn = conn.unchecked_transaction().doing("begin a snapshot")?;
         let standings = standing::read_in(&conn, &sequence.ids)?;
         let (states, problem) = match sequence.tool {
@@ -212,8 +215,7 @@ impl Survey {
             return Ok(());
         }
         if let Some(tool) = sequence.tool
-            && let Some(table) =
-                tool.renamed_table(&db::open(&context.db, Access::Read)?, &sequence.entries)?
+            && let Some(table) = context.read(|conn| tool.renamed_table(conn, &sequence.entries))?
         {
             return Err(Failure::refused(format!(
                 "table {} seems to be the history of these migrations, but dotfill only knows {}'s \
@@ -230,7 +232,7 @@ impl Survey {
         if files.is_empty() {
             return Ok(());
         }
-        let mut tables = application_tables(&db::open(&context.db, Access::Read)?)?;
+        let mut tables = context.read(application_tables)?;
         tables.retain(|table| sequence.tool.is_none_or(|tool| tool.table != table));
         let found = files.into_iter().find_map(|file| Some((file, created(file, &mut tables)?)));
         let Some((file, table)) = found else { return Ok(()) };
@@ -288,18 +290,18 @@ pub(super) fn awaits_history_table(
     let Some((tool, script)) = sequence.tool.zip(script) else { return Ok(false) };
     let names_table =
         script.statements.iter().any(|one| one.text.to_lowercase().contains(tool.table));
-    Ok(names_table && !tool.has_table(&db::open(&context.db, Access::Read)?)?)
+    Ok(names_table && !context.read(|conn| tool.has_table(conn))?)
 }
 
 /// The ids of the migrations that the application's own tool has dealt with without dotfill.
 pub(super) fn foreign_ids<'s>(
     sequence: &'s Sequence,
-    context: &Context,
+    conn: &Connection,
 ) -> Result<Vec<&'s str>, Failure> {
     if sequence.tool.is_none() {
         return Ok(Vec::new());
     }
-    let survey = Survey::read(sequence, &context.db)?;
+    let survey = Survey::read_on(conn, sequence)?;
     let foreign = (0..sequence.ids.len()).filter(|at| survey.is_foreign(*at));
     Ok(foreign.map(|at| sequence.ids[at].as_str()).collect())
 }

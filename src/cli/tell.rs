@@ -101,7 +101,7 @@ fn tell_of_group(
     if let Some(keys) = about.as_object_mut() {
         keys.insert("group".to_owned(), group.id.as_str().into());
     }
-    let named = super::name::id(context.name())?;
+    let named = context.named_id()?;
     let reason = ending.reason.map(|reason| group.with_member_lines(reason));
 
     let names = group.roster().map(|roster| format!("{} ({})", group.id, roster.names()));

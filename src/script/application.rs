@@ -30,7 +30,7 @@ use crate::warning::{Concern, RunWarning};
 /// it. `scratch` has the schema that the steps leave, and `before` is the one that they find.
 pub(super) fn check(
     live: &Connection,
-    (before, scratch): (&[Definition], &Connection),
+    (before, scratch): (Vec<Definition>, &Connection),
     migration: &Migration,
     (steps, decision): (&mut [Step], &Decision),
     options: &RunOptions,
@@ -50,49 +50,107 @@ pub(super) fn check(
             return Err(refused(migration, &step.statement, refusal));
         }
     }
-    let mut application = Application::of(live, options)?;
-    if crate::reversible::is_way_back(&migration.text) {
-        application = application.restoring();
+    let schemas = Schemas::new(live, (before, after), migration, steps, options)?;
+    schemas.check_rows(live, migration, steps, (&copied, decisive), options)
+}
+
+/// The definitions before and after a file, with the mismatches that depend on no row. Each of those
+/// has the position of its step.
+pub(super) struct Schemas {
+    before: Vec<Definition>,
+    after: Vec<Definition>,
+    /// The positions in `after` of the definitions that are new or changed.
+    changed: Vec<usize>,
+    unreadable: Vec<(usize, Mismatch)>,
+    quoted: Vec<(usize, Mismatch)>,
+}
+
+impl Schemas {
+    pub fn new(
+        live: &Connection,
+        (before, after): (Vec<Definition>, Vec<Definition>),
+        migration: &Migration,
+        steps: &[Step],
+        options: &RunOptions,
+    ) -> Result<Self> {
+        let application = application_of(live, migration, options)?;
+        let unreadable = application.unreadable(&before, &after)?.into_iter();
+        Ok(Self {
+            unreadable: unreadable.map(|(one, mismatch)| (author(steps, one), mismatch)).collect(),
+            quoted: quoted_json(&application, before.iter().chain(&after), steps),
+            changed: (0..after.len()).filter(|at| !before.contains(&after[*at])).collect(),
+            before,
+            after,
+        })
     }
-    let schema: Vec<&Definition> =
-        before.iter().chain(after.iter().filter(|one| !before.contains(one))).collect();
-    let values = Values::new(
-        live,
-        application.assumed_version(),
-        steps.iter().map(|step| step.statement.text.as_str()).collect(),
-        schema.clone(),
-    )
-    .for_sql_file(application.imitated_version(), options.functions.replaced_functions());
-    let mut found: Vec<(usize, Mismatch)> = Vec::new();
-    for (definition, mismatch) in application.unreadable(before, &after)? {
-        found.push((author(steps, definition), mismatch));
+
+    /// The size of the definitions.
+    pub fn text_bytes(&self) -> usize {
+        self.before.iter().chain(&self.after).map(|one| one.sql.len()).sum()
     }
-    let mut writes = Vec::new();
-    for (at, step) in steps.iter().enumerate() {
-        let later = || steps[at + 1..].iter().filter_map(Step::ddl);
-        let written = written_by(step, &after).into_iter();
-        writes.extend(written.map(|written| (at, later().fold(written, renamed))));
-    }
-    writes.extend(copied.iter().map(|table| (decisive, copy_of(table))));
-    for (at, written) in writes {
-        for mismatch in application.unsound_indexes(&values, &after, &written)? {
-            if found.iter().all(|(_, known)| *known != mismatch) {
-                found.push((at, mismatch));
+
+    /// Adds the mismatches that depend on the rows of `live`, and refuses or warns of all. The step
+    /// at position `decisive` has the `copied` tables copied.
+    pub fn check_rows(
+        &self,
+        live: &Connection,
+        migration: &Migration,
+        steps: &mut [Step],
+        (copied, decisive): (&[&str], usize),
+        options: &RunOptions,
+    ) -> Result<()> {
+        let (application, after) = (application_of(live, migration, options)?, &self.after);
+        let changed = self.changed.iter().map(|at| &after[*at]);
+        let schema: Vec<&Definition> = self.before.iter().chain(changed).collect();
+        let values = Values::new(
+            live,
+            application.assumed_version(),
+            steps.iter().map(|step| step.statement.text.as_str()).collect(),
+            schema.clone(),
+        )
+        .for_sql_file(application.imitated_version(), options.functions.replaced_functions());
+        let mut found = self.unreadable.clone();
+        let mut writes = Vec::new();
+        for (at, step) in steps.iter().enumerate() {
+            let later = || steps[at + 1..].iter().filter_map(Step::ddl);
+            let written = written_by(step, after).into_iter();
+            writes.extend(written.map(|written| (at, later().fold(written, renamed))));
+        }
+        writes.extend(copied.iter().map(|table| (decisive, copy_of(table))));
+        for (at, written) in writes {
+            for mismatch in application.unsound_indexes(&values, after, &written)? {
+                if found.iter().all(|(_, known)| *known != mismatch) {
+                    found.push((at, mismatch));
+                }
             }
         }
-    }
-    found.extend(quoted_json(&application, before.iter().chain(&after), steps));
-    found.extend(results::find_differing(&application, &values, &schema, steps)?);
-    for (at, mismatch) in found {
-        let Some(step) = steps.get_mut(at) else { continue };
-        if mismatch.is_refused {
-            return Err(refused(migration, &step.statement, Refusal(mismatch.message())));
+        found.extend_from_slice(&self.quoted);
+        found.extend(results::find_differing(&application, &values, &schema, steps)?);
+        for (at, mismatch) in found {
+            let Some(step) = steps.get_mut(at) else { continue };
+            if mismatch.is_refused {
+                return Err(refused(migration, &step.statement, Refusal(mismatch.message())));
+            }
+            let concern =
+                if mismatch.is_unlikely { Concern::LetterCase } else { Concern::ApplicationSqlite };
+            step.warnings.push(concern.warning(
+                step.statement.line,
+                mismatch.problem,
+                mismatch.remedy,
+            ));
         }
-        let concern =
-            if mismatch.is_unlikely { Concern::LetterCase } else { Concern::ApplicationSqlite };
-        step.warnings.push(concern.warning(step.statement.line, mismatch.problem, mismatch.remedy));
+        Ok(())
     }
-    Ok(())
+}
+
+fn application_of<'c>(
+    live: &'c Connection,
+    migration: &Migration,
+    options: &RunOptions,
+) -> Result<Application<'c>, DbError> {
+    let application = Application::of(live, options)?;
+    let is_way_back = crate::reversible::is_way_back(&migration.text);
+    Ok(if is_way_back { application.restoring() } else { application })
 }
 
 /// The steps that would store a subquery's JSON as a string: by a view or a trigger, whose text stays as it is, or because the

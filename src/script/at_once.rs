@@ -1,6 +1,9 @@
-//! The short way for the files of a folder on a small database that no other process has open, such as a new one: one
+//! The short way for SQL files on a small database that no other process has open, such as a new one: one
 //! connection and one copy of the schema for all files, and one transaction for each. It takes no lease, and leaves the
 //! same records as the locked way does for a packed file.
+//!
+//! The files of a folder always try it. A single file does so only among many databases, and keeps the name of the
+//! way that it would have taken alone; so does its [`rollback`]. Many databases also share their [`judgements`].
 //!
 //! Files that depend on each other share one transaction, and still get a record each.
 //!
@@ -10,17 +13,24 @@
 //! then leave a gap. A commit cannot be interrupted, so a slow disk can still make a writer wait
 //! longer.
 
+mod basis;
+mod judgements;
+mod rollback;
+
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use rusqlite::{Connection, Transaction, TransactionBehavior};
 
+pub use self::judgements::Judgements;
+pub use self::rollback::roll_back;
 use super::check::{judge, judge_with_losses};
-use super::locked::statement;
+use super::locked::deadline::Timer;
+use super::locked::{Limit, statement};
 use super::rollback::rowids;
-use super::way::{Recorded, Way};
+use super::way::{Decision, Recorded, Way};
 use super::{application, locked, review};
-use crate::analyse::rehearse::Step;
+use crate::analyse::rehearse::{Step, statements};
 use crate::analyse::settings;
 use crate::db::locks::LockWatch;
 use crate::db::schema::Objects;
@@ -34,6 +44,7 @@ use crate::job::monitor::Monitor;
 use crate::job::options::RunOptions;
 use crate::job::report::{Outcome, RunReport};
 use crate::job::session;
+use crate::job::settings::Settings;
 use crate::job::state::proof::Proof;
 use crate::job::state::{self, ChangeRow, MigrationRow, Part, Phase};
 use crate::job::throttle::SystemClock;
@@ -44,15 +55,77 @@ use crate::runner::log::orphans;
 use crate::runner::replicated::Surveys;
 use crate::statement::history;
 use crate::statement::ledger::Ledger;
+use crate::warning::{self, RunWarning};
 
 /// A file with its options.
 type File<'m> = (&'m Migration, RunOptions);
+
+/// The ledger of a new file, and its steps.
+type Judged = (Ledger, Vec<Step>);
+
+/// What a command over many databases lends to the short way.
+pub struct Among<'a> {
+    pub judgements: &'a Judgements,
+    /// A connection that may write. It is replaced by the one that has written, unless a file needs the usual way.
+    pub conn: &'a mut Option<Connection>,
+}
+
+/// Runs a single file; `None` if it needs the usual way. If `trusts_record`, one that this way has finished
+/// earlier is only reported.
+pub fn run_single(
+    db: &Path,
+    (migration, options): File<'_>,
+    among: Among<'_>,
+    trusts_record: bool,
+    monitor: &dyn Monitor,
+) -> Result<Option<RunReport>> {
+    let began = Instant::now();
+    if options.sql.prove || options.sql.atomic_if_cheaper || statements(migration).is_empty() {
+        return Ok(None);
+    }
+    if let Some(conn) = among.conn.as_ref().filter(|_| trusts_record)
+        && let Ok(Some(report)) = report_earlier_run((conn, db), migration, &options)
+    {
+        make_durable(conn, db)?;
+        return Ok(Some(report.timed(began)));
+    }
+    let mut files = std::iter::once(vec![(migration, options)]);
+    Ok(run(db, &mut files, Some(among), monitor)?.pop())
+}
+
+/// The report of a file that is finished and packed, if the options ask for nothing more.
+fn report_earlier_run(
+    (conn, db): (&Connection, &Path),
+    migration: &Migration,
+    options: &RunOptions,
+) -> Result<Option<RunReport>> {
+    let (id, conn) =
+        (migration.id.as_str(), &conn.unchecked_transaction().doing("begin a snapshot")?);
+    let is_finished = |row: MigrationRow| {
+        row.digest == migration.digest
+            && (row.phase == Phase::Closed || row.phase == Phase::Following && !options.close)
+    };
+    let is_over = MigrationRow::read(conn, id)?.is_some_and(is_finished)
+        && Ledger::read(conn, id)?.is_some_and(|it| it.is_packed && it.group.is_none())
+        && options.sql.history.is_none()
+        && !options.sql.repeats(migration)
+        && fits(db, options)
+        && basis::is_plain(conn, options)?;
+    if !is_over {
+        return Ok(None);
+    }
+    let mut report = RunReport { outcome: Outcome::Complete, ..RunReport::new(id) };
+    super::report(conn, migration, &mut report)?;
+    report.script.iter_mut().for_each(|script| script.ran_earlier = true);
+    Ok(Some(report))
+}
 
 /// Runs the first of `files`, as many as fit this way, and returns their reports once all of them are durable.
 /// Each item is a single file or a group.
 pub fn run(
     db: &Path,
     files: &mut dyn Iterator<Item = Vec<File<'_>>>,
+    mut among: Option<Among<'_>>,
     monitor: &dyn Monitor,
 ) -> Result<Vec<RunReport>> {
     let (mut shared, mut reports) = (None, Vec::<RunReport>::new());
@@ -62,15 +135,18 @@ pub fn run(
         report.script.iter_mut().for_each(|script| script.bytes_written += counted - before);
     };
     let file_fits = |(file, options): &File<'_>| !options.sql.repeats(file) && fits(db, options);
+    let judgements = among.as_ref().map(|among| among.judgements);
+    let mut lent = among.as_mut().and_then(|among| among.conn.take());
     for group in files.take_while(|group| group.iter().all(file_fits)) {
         if shared.is_none() {
-            shared = Shared::open(db).ok();
+            shared = Shared::open(db, lent.take(), judgements).ok();
         }
         let Some(shared) = &mut shared else { break };
         let done = shared.run(&group, monitor);
         shared.gaps.iter_mut().for_each(Stretch::after_lock);
         let Ok(Some(mut done)) = done else {
             shared.gaps.iter_mut().for_each(Stretch::leave);
+            among = None;
             break;
         };
         done.last_mut().into_iter().for_each(&mut count_bytes);
@@ -78,13 +154,44 @@ pub fn run(
     }
     // An interrupted statement leaves its rows there.
     capture::take_events();
-    drop(shared);
+    let kept = among.zip(shared.map(|shared| shared.conn));
     if let Some(last) = reports.last_mut() {
-        db::make_durable(db)?;
+        match kept {
+            Some((among, conn)) => make_durable(among.conn.insert(conn), db)?,
+            None => db::make_durable(db)?,
+        }
         // The checkpoint that all files share counts for the last one.
         count_bytes(last);
     }
     Ok(reports)
+}
+
+/// As [`db::make_durable`], while `conn` is open. Closing it then leaves the file as it is.
+fn make_durable(conn: &Connection, db: &Path) -> Result<(), DbError> {
+    // A checkpoint syncs the WAL before it copies, and the database once it has copied all.
+    let is_copied = |row: &rusqlite::Row<'_>| {
+        let (is_busy, pages, copied): (bool, i64, i64) = row.try_into()?;
+        Ok(!is_busy && pages > 0 && copied == pages)
+    };
+    let copied = (!db::has_litestream(conn)?)
+        .then(|| conn.first("copy the WAL", "PRAGMA main.wal_checkpoint(PASSIVE)", [], is_copied));
+    if matches!(copied, Some(Ok(Some(true)))) { Ok(()) } else { db::make_durable(db) }
+}
+
+/// Whether nobody has paused or limited the migration, which only a job obeys.
+fn has_no_requests(conn: &Connection, id: &str) -> Result<bool, DbError> {
+    Ok(Settings::read(conn, id)?.in_force().0.is_empty())
+}
+
+/// The limit for a transaction among many databases, whose workers also wait for a core. As in the locked way,
+/// time counts only beside another process, if one can be seen and the user has set no limit.
+fn lock_limit(conn: &Connection, options: &RunOptions, limit: Duration) -> Result<Limit, DbError> {
+    let sees_others = conn.setting::<String>("journal_mode")? == "wal";
+    Ok(if sees_others && options.sql.max_lock.is_none() {
+        Limit::BesideOthers(limit)
+    } else {
+        Limit::Total(limit)
+    })
 }
 
 /// Whether the database is small and idle, and the options ask for nothing that needs a job.
@@ -110,8 +217,10 @@ fn fits(db: &Path, options: &RunOptions) -> bool {
 }
 
 /// What all files use.
-struct Shared {
+struct Shared<'s> {
+    db: &'s Path,
     conn: Connection,
+    judgements: Option<&'s Judgements>,
     /// The schema without rows, and the version of the database's schema that it equals.
     scratch: Option<Connection>,
     schema_version: Option<i64>,
@@ -119,9 +228,14 @@ struct Shared {
     gaps: Option<Stretch>,
 }
 
-impl Shared {
-    fn open(db: &Path) -> Result<Self, DbError> {
-        let mut conn = session::connect(db)?;
+impl<'s> Shared<'s> {
+    fn open(
+        db: &'s Path,
+        lent: Option<Connection>,
+        judgements: Option<&'s Judgements>,
+    ) -> Result<Self, DbError> {
+        let mut conn =
+            session::equip(lent.map_or_else(|| session::open(db), session::adopt)?, None)?;
         db::checkpoint_automatically(&mut conn)?;
         conn.busy_timeout(Duration::ZERO).doing("configure the connection")?;
         // A ledger that has no row yet has the number 0. Temporary tables serve all files in turn.
@@ -129,7 +243,9 @@ impl Shared {
         let may_be_open =
             conn.setting::<String>("journal_mode")? != "wal" && Objects::of(&conn).exists()?;
         Ok(Self {
+            db,
             conn,
+            judgements,
             scratch: None,
             schema_version: None,
             gaps: may_be_open.then(|| Stretch::new(SystemClock::real())),
@@ -157,8 +273,24 @@ impl Shared {
         if self.schema_version.is_some_and(|known| known != version) {
             return Ok(None);
         }
-        let judged = files.iter().map(|file| judge_new(conn, &mut self.scratch, file));
-        let Some(mut judged) = judged.collect::<Result<Option<Vec<_>>>>()? else { return Ok(None) };
+        for file in files {
+            if !is_new(conn, file)? {
+                return Ok(None);
+            }
+        }
+        let is_first = self.schema_version.is_none();
+        let needs_basis = is_first || self.judgements.is_some();
+        let basis = if needs_basis { basis::digest(conn, options)? } else { None };
+        let judged = match self.judgements.zip(basis) {
+            Some((known, basis)) => known.judge((conn, &basis), &mut self.scratch, files)?,
+            // Only the files of a folder take this way beside other migrations and replication.
+            None if options.sql.folder.is_none() => None,
+            None => {
+                let judge = |file| Ok(judge_new(conn, &mut self.scratch, file)?.map(|(it, _)| it));
+                files.iter().map(judge).collect::<Result<_>>()?
+            }
+        };
+        let Some(mut judged) = judged else { return Ok(None) };
 
         let max_lock = options.sql.effective_max_lock();
         let limit = self.gaps.as_mut().map_or(max_lock, |gaps| gaps.before_lock(max_lock));
@@ -166,12 +298,17 @@ impl Shared {
         if conn.setting::<i64>("data_version")? != data_version {
             return Ok(None);
         }
-        if self.schema_version.is_none() {
+        if is_first {
             let sqlite = sqlite_version(conn, options)?;
-            state::create_parts(conn, &[Part::Job])?;
+            // Derived values learn from the events whether they are older than a file.
+            state::create_parts(conn, if basis.is_some() { &[] } else { &[Part::Job] })?;
             db::application::record(conn, sqlite)?;
         }
-        let Some(mut reports) = apply_all(conn, files, &mut judged, limit)? else {
+        let limit = match self.judgements {
+            Some(_) => lock_limit(conn, options, limit)?,
+            None => Limit::Total(limit),
+        };
+        let Some(mut reports) = apply_all((conn, self.db), files, &mut judged, limit)? else {
             return Ok(None);
         };
         self.schema_version = Some(conn.setting("schema_version")?);
@@ -180,7 +317,12 @@ impl Shared {
         monitor.commit(true);
 
         for ((migration, _), (_, steps)) in files.iter().zip(&judged) {
-            for warning in &application::warnings(migration, steps) {
+            let unclosed =
+                warning::unclosed_comment(migration).filter(warning::is_not_allowed(migration));
+            let unclosed = unclosed.map(|it| {
+                RunWarning::at(&format!("{}:{}", migration.path.display(), it.line), &it)
+            });
+            for warning in application::warnings(migration, steps).iter().chain(&unclosed) {
                 warning.send_to(monitor);
             }
         }
@@ -190,24 +332,34 @@ impl Shared {
     }
 }
 
-/// The ledger and the steps of a file; `None` if it has begun, or does not fit this way.
-fn judge_new(
-    conn: &Connection,
-    scratch: &mut Option<Connection>,
-    (migration, options): &File<'_>,
-) -> Result<Option<(Ledger, Vec<Step>)>> {
+/// Whether nobody has begun the file, or asked for anything about it.
+fn is_new(conn: &Connection, (migration, options): &File<'_>) -> Result<bool> {
+    let id = migration.id.as_str();
     let is_recorded = options.sql.history.as_ref().map(|row| row.is_present(conn)).transpose()?;
-    if is_recorded.flatten() == Some(true) || Phase::of(conn, migration.id.as_str())?.is_some() {
-        return Ok(None);
+    if is_recorded.flatten() == Some(true) || Phase::of(conn, id)?.is_some() {
+        return Ok(false);
     }
     history::members::check_runs_once(conn, migration)?;
+    Ok(has_no_requests(conn, id)?)
+}
 
-    // A new database has nothing to lose, and its history may rebuild hundreds of tables.
+/// Whether the judgement of a file looks for what a rebuild loses. In a folder, a new database has
+/// nothing to lose, and its history may rebuild hundreds of tables.
+fn weighs_losses(conn: &Connection, migration: &Migration, options: &RunOptions) -> bool {
     let has_rows = |table: &String| {
         let sql = format!("SELECT 1 FROM main.{}", db::quote::ident(table));
         conn.has("look for a row", &sql, []).unwrap_or(false)
     };
-    let (ledger, steps, decision) = if review::replaced_tables(migration).any(has_rows) {
+    options.sql.folder.is_none() || review::replaced_tables(migration).any(has_rows)
+}
+
+/// Judges a new file; `None` if it does not fit this way.
+fn judge_new(
+    conn: &Connection,
+    scratch: &mut Option<Connection>,
+    (migration, options): &File<'_>,
+) -> Result<Option<(Judged, Decision)>> {
+    let (ledger, steps, decision) = if weighs_losses(conn, migration, options) {
         judge_with_losses(conn, scratch, migration, options, Surveys::default())?
     } else {
         judge(conn, scratch, migration, options)?
@@ -216,25 +368,29 @@ fn judge_new(
     let fits = carried.transpose()?.is_none_or(|columns| columns.is_empty())
         && locked::can_run(conn, &ledger, &steps)?
         && !steps.iter().any(|step| step.upkeep().is_some() || step.attaches());
-    Ok(fits.then_some((ledger, steps)))
+    Ok(fits.then_some(((ledger, steps), decision)))
 }
 
 /// Runs and records each file in the caller's transaction; `None` if that takes longer than `limit`.
 fn apply_all(
-    conn: &Connection,
+    (conn, db): (&Connection, &Path),
     files: &[File<'_>],
-    judged: &mut [(Ledger, Vec<Step>)],
-    limit: Duration,
+    judged: &mut [Judged],
+    limit: Limit,
 ) -> Result<Option<Vec<RunReport>>> {
     let (began, mut reports) = (Instant::now(), Vec::new());
     for ((migration, options), (ledger, steps)) in files.iter().zip(judged) {
-        let (id, left) = (migration.id.as_str(), limit.saturating_sub(began.elapsed()));
+        let left = match limit {
+            Limit::Total(limit) => Limit::Total(limit.saturating_sub(began.elapsed())),
+            other => other,
+        };
+        let (id, timer) = (migration.id.as_str(), Timer::new(left, db));
         if !reports.is_empty() {
             db::foreign_keys::settle_deferred(conn).doing("check foreign keys")?;
         }
 
         MigrationRow::insert(conn, id, &migration.digest, &migration.text, Phase::Filling)?;
-        let Some(rows_written) = apply(conn, (migration, options), ledger, steps, left)? else {
+        let Some(rows_written) = apply(conn, (migration, options), ledger, steps, &timer)? else {
             return Ok(None);
         };
         let report = complete(conn, (migration, options), ledger)?;
@@ -243,13 +399,13 @@ fn apply_all(
     Ok(Some(reports))
 }
 
-/// Runs the statements, and counts the rows that they write; `None` if that takes longer than `limit`.
+/// Runs the statements, and counts the rows that they write; `None` if the usual way has to. Fails if the `timer` runs out.
 fn apply(
     conn: &Connection,
     (migration, options): (&Migration, &RunOptions),
     ledger: &mut Ledger,
     steps: &[Step],
-    limit: Duration,
+    timer: &Timer,
 ) -> Result<Option<u64>> {
     if steps.is_empty() {
         return Ok(Some(0));
@@ -269,13 +425,12 @@ fn apply(
     }
     let mut changes = locked::counters(conn, id, steps)?;
     let _ = db::absent::has_compared();
-    let (written, is_late) = locked::deadline::within(conn, Some(limit), &options.cancel, || {
+    let written = timer.run(conn, &options.cancel, || {
         locked::apply(conn, ledger, steps, &mut |step, ledger| {
             statement::check_drop(conn, (migration, options), ledger, step)
         })
     });
-    let is_cancelled = locked::deadline::is_cancelled(&options.cancel);
-    if is_late || is_cancelled || db::absent::has_compared() || conn.is_autocommit() {
+    if db::absent::has_compared() || conn.is_autocommit() {
         return Ok(None);
     }
     Ok(Some(locked::record(conn, (id, steps), &mut changes, &written?)?))
@@ -300,8 +455,10 @@ fn complete(
     conn.run("move the undo log", &clear, [])?;
     ledger.is_packed = true;
     rowids::date_indexes(conn, ledger, &keyless)?;
-    let reason = "the database is small, and no other program was using it";
-    ledger.way = Some(Recorded::of_file(Way::Locked, reason));
+    if options.sql.folder.is_some() {
+        let reason = "the database is small, and no other program was using it";
+        ledger.way = Some(Recorded::of_file(Way::Locked, reason));
+    }
     ledger.save(conn)?;
     history::complete(conn, migration, options)?;
     let (phase, mut rows) = (if options.close { Phase::Closed } else { Phase::Following }, 0);

@@ -196,7 +196,7 @@ fn judge_knowing(
     let may_end = |other: &String| closable.contains(other) || is_way_back(&migration.text);
     check_is_free(conn, migration.id.as_str(), (&ledger, &steps), &may_end)?;
     check_statements(conn, migration, &steps, options)?;
-    check_assumed_keys(conn, schema, migration, &mut steps, options)?;
+    check_assumed_keys(conn, &|| Ok(ForeignKey::all(schema)?), migration, &mut steps, options)?;
     if let Err(refusal) =
         check_sources(conn, schema, migration, (&mut steps, &[]), options, &mut surveys)
     {
@@ -234,13 +234,7 @@ fn judge_knowing(
         super::in_place::unindexed::warn(conn, &mut steps, options)?;
     }
     super::way::check_long_locks(conn, migration, &mut steps, &decision, options)?;
-    super::application::check(
-        conn,
-        (&before, schema),
-        migration,
-        (&mut steps, &decision),
-        options,
-    )?;
+    super::application::check(conn, (before, schema), migration, (&mut steps, &decision), options)?;
     ledger.way = Some(decision.recorded());
     Ok((ledger, steps, decision))
 }
@@ -283,7 +277,7 @@ fn copy_schema_exactly(conn: &Connection, equipment: &Equipment) -> Result<Conne
 }
 
 /// Refuses statements for what the database holds, or for the way that was asked for.
-fn check_statements(
+pub(super) fn check_statements(
     conn: &Connection,
     migration: &Migration,
     steps: &[Step],
@@ -304,10 +298,10 @@ fn check_statements(
 }
 
 /// Refuses a file whose result depends on foreign keys, if its tool may well have them on, and warns
-/// if they are only assumed to be off. `schema` has the schema that the file leaves.
-fn check_assumed_keys(
+/// if they are only assumed to be off. `later_keys` gives those of the schema that the file leaves.
+pub(super) fn check_assumed_keys(
     conn: &Connection,
-    schema: &Connection,
+    later_keys: &dyn Fn() -> Result<Vec<ForeignKey>>,
     migration: &Migration,
     steps: &mut [Step],
     options: &RunOptions,
@@ -315,7 +309,7 @@ fn check_assumed_keys(
     let assumed = options.sql.foreign_keys_doubt;
     let Some(doubt) = assumed.and_then(ForeignKeys::doubt) else { return Ok(()) };
     let mut keys = ForeignKey::all(conn)?;
-    keys.extend(ForeignKey::all(schema)?);
+    keys.extend(later_keys()?);
     // A table that neither exists nor is filled by the file has no rows to lose.
     for key in std::mem::take(&mut keys) {
         let is_filled = |step: &Step| step.ddl().is_none() && step.changes(&key.child);

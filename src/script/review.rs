@@ -28,7 +28,7 @@ use crate::migration::script::{Action, Ddl, Upkeep};
 use crate::warning::Concern;
 
 /// The warnings of [`review`] that `run` gives too: the result lacks rows, or what protects them.
-const LOSSES: [Concern; 4] =
+pub(super) const LOSSES: [Concern; 4] =
     [Concern::LostChildren, Concern::LostForeignKey, Concern::LostIndex, Concern::LostTrigger];
 
 /// The tables that the statements of `migration` drop or rename. Without one, it has no [`losses`].

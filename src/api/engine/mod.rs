@@ -52,6 +52,8 @@ pub(crate) use publish::publish_as_agreed;
 pub use publish::{PublishReport, publish};
 #[cfg(feature = "cli")]
 pub(crate) use revert::{is_being_undone, revert};
+#[cfg(feature = "cli")]
+pub(crate) use rollback::roll_back_at_once;
 pub(crate) use rollback::rollback_diagnosed;
 pub use rollback::{KeptColumn, RollbackReport, rollback};
 pub use run::run;
@@ -75,5 +77,4 @@ pub use crate::job::report::planned::{
 };
 pub use crate::job::report::{ChangeReport, IndexReport, Outcome, RunReport, SetReport};
 pub use crate::job::report::{CopyProof, FillMethod, RowsMatching, ScriptReport, StatementReport};
-pub(crate) use crate::script::at_once::run as run_files_at_once;
 pub use crate::script::{LeftRow, plan as plan_script, rows_left};

@@ -117,6 +117,27 @@ pub(crate) fn rollback_diagnosed(
     .map_err(|error| super::switched::after_rollback(db, migration, monitor, error))
 }
 
+/// Rolls a SQL file back in one transaction on `conn`; `None` if that needs a job, with nothing written.
+#[cfg(feature = "cli")]
+pub(crate) fn roll_back_at_once(
+    conn: (Connection, &Path),
+    migration: &Migration,
+    options: &RunOptions,
+    monitor: &dyn Monitor,
+) -> Result<Option<RollbackReport>> {
+    let began = std::time::Instant::now();
+    let cleared = crate::script::at_once::roll_back(conn, migration, options, monitor)?;
+    Ok(cleared.map(|cleared| RollbackReport {
+        migration: migration.id.to_string(),
+        outcome: Outcome::Complete,
+        reason: None,
+        rows_cleared: cleared.removed,
+        kept: cleared.kept,
+        columns_kept: Vec::new(),
+        seconds: began.elapsed().as_secs_f64(),
+    }))
+}
+
 /// Ends `job`, which has rolled back what `cleared` says, with this `result`.
 pub(super) fn end(
     job: &mut Job<'_>,

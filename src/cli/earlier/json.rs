@@ -10,7 +10,6 @@ use super::tree::{Object, Tree};
 use crate::cli::outcome::Ending;
 use crate::compat::Release;
 use crate::compat::file::STRATEGY;
-use crate::job::report::planned::Warning;
 
 /// The command that this process runs.
 pub(super) static VERB: OnceLock<String> = OnceLock::new();
@@ -147,7 +146,7 @@ fn with_old_keys(json: String) -> serde_json::Result<String> {
 }
 
 /// Appends `warnings` to those of the object in `line`.
-pub fn with_warnings(line: String, warnings: Option<Vec<Warning>>) -> String {
+pub fn with_warnings(line: String, warnings: Option<Vec<impl serde::Serialize>>) -> String {
     let extended = warnings.map(|warnings| {
         let mut all: Object = serde_json::from_str(&line)?;
         let mut list = match all.get("warnings") {

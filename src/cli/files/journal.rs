@@ -77,8 +77,8 @@ impl Journal {
 
     /// Records the file at `path` if `is_finished` confirms that its current state needs no work.
     /// Returns that state.
-    pub fn add(&self, path: &Path, is_finished: impl FnOnce() -> bool) -> Option<File> {
-        let file = File::at(path).filter(|_| !has_wal(path) && is_finished())?;
+    pub fn add(&self, path: &Path, is_finished: impl FnOnce(&File) -> bool) -> Option<File> {
+        let file = File::at(path).filter(|file| !has_wal(path) && is_finished(file))?;
         let mut writer = self.writer.lock();
         writer.fresh.push_back((Instant::now(), file.clone()));
         writer.write(|at| at.elapsed() > moment());
@@ -138,9 +138,9 @@ mod tests {
         for db in [&quiet, &pending, &late] {
             fs::write(db, "verified").expect("a file");
         }
-        journal.add(&quiet, || true);
-        journal.add(&pending, || false);
-        journal.add(&late, || fs::write(&late, "written after the check").is_ok());
+        journal.add(&quiet, |_| true);
+        journal.add(&pending, |_| false);
+        journal.add(&late, |_| fs::write(&late, "written after the check").is_ok());
         journal.finish().expect("written");
         let journal = Journal::open(&list, "work").expect("a journal");
         let recorded =

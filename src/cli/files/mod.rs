@@ -11,9 +11,7 @@ pub(crate) mod url;
 
 use std::str::FromStr;
 
-use rayon::iter::{ParallelBridge, ParallelIterator};
-
-use crate::db::DbError;
+use crate::db::threads;
 
 pub(crate) use file::{File, Identity};
 pub(crate) use journal::Journal;
@@ -22,6 +20,8 @@ pub(crate) use search::{Listed, is_next_match};
 
 /// Workers for each core: most of a small file's time is waiting for the disk.
 const WORKERS_PER_CORE: usize = 4;
+/// The memory that the limit must allow for each worker: its job, and as much again for the rest of the process.
+const BYTES_PER_WORKER: u64 = 32 << 20;
 /// Files that a worker may have open at once, of the database, its journal and its neighbours.
 const OPEN_PER_WORKER: u64 = 32;
 /// Files that the program has open beside those.
@@ -71,19 +71,19 @@ pub(crate) fn workers_max() -> usize {
     usize::try_from(open).unwrap_or(usize::MAX).max(1)
 }
 
-/// The default number of databases that are processed at once.
-pub(crate) fn workers() -> usize {
-    let cores = std::thread::available_parallelism().map_or(2, std::num::NonZero::get);
-    (cores * WORKERS_PER_CORE).min(workers_max())
-}
-
-/// Hands the files out to so many workers, in their order. Returns those for which `work` is true.
-pub(crate) fn share_out(
-    files: &[File],
-    workers: usize,
-    work: &(dyn Fn(&File) -> bool + Sync),
-) -> Result<Vec<File>, DbError> {
-    let pool = rayon::ThreadPoolBuilder::new().num_threads(workers).build();
-    let pool = pool.map_err(|error| DbError::Thread { source: std::io::Error::other(error) })?;
-    Ok(pool.install(|| files.iter().par_bridge().filter(|file| work(file)).cloned().collect()))
+/// The number of databases that are processed at once: `asked`, or the default for 0, as far as the
+/// limits of the process allow.
+pub(crate) fn workers(asked: usize) -> usize {
+    let wanted = if asked == 0 { threads::cores() * WORKERS_PER_CORE } else { asked };
+    let by_memory = threads::memory_limit().map_or(u64::MAX, |bytes| bytes / BYTES_PER_WORKER);
+    let (most, limit) = std::cmp::min(
+        (workers_max(), "the limit on open files (`ulimit -n`)"),
+        (usize::try_from(by_memory).unwrap_or(usize::MAX).max(1), "the memory limit"),
+    );
+    if most < wanted {
+        log::info!(
+            "{most} instead of {wanted} databases are processed at once, because of {limit}"
+        );
+    }
+    wanted.min(most)
 }

@@ -40,15 +40,6 @@ pub(crate) struct Listed {
     pub deserted: Vec<PathBuf>,
 }
 
-impl Listed {
-    /// Keeps at most `files` files, the same ones every time. Missing files come first, so that a
-    /// sample does not hide them.
-    pub fn sample(&mut self, files: usize) {
-        self.files.sort_by_cached_key(|file| (file.size > 0, file.place()));
-        self.files.truncate(files + self.files.iter().filter(|file| file.size == 0).count());
-    }
-}
-
 /// One listing in progress.
 pub(super) struct Search<'s> {
     is_known: &'s dyn Fn(&Identity) -> bool,

@@ -9,7 +9,8 @@ use std::collections::{HashMap, HashSet};
 use std::thread::{Scope, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
-use super::work::{Turn, Work, has_rate};
+use super::queue::{Ticket, Turn};
+use super::work::{Work, has_rate};
 use crate::api::engine;
 use crate::api::inspect::standing::Standing;
 use crate::cli::Failure;
@@ -113,7 +114,7 @@ impl Follower<'_, '_> {
             self.reap();
         }
         let (work, own) = (self.work, file.clone());
-        let job = threads::spawn(self.scope, move || work.process(&own, turn))?;
+        let job = threads::spawn(self.scope, move || work.process(&own, Ticket::single(turn)))?;
         self.jobs.insert(file.identity.clone(), (turn, file, job));
         Ok(())
     }

@@ -1,10 +1,16 @@
 //! One command over many databases, with one summary and one exit code for all.
 //!
-//! `work` runs the command on each database, `tally` sums up the results, `follow` is the loop of
-//! `run --follow`. `steer` sends `stop`, `pause` and `tune` to a run, and `gate` obeys them there.
+//! `work` runs the command on each database of the `queue`, and first tries `at_once` on a small one.
+//! `tally` sums up the results, `sample` chooses the databases of `plan`, `rollback` finds the step that
+//! all undo, and `follow` is the loop of `run --follow`. `steer` sends `stop`, `pause` and `tune` to a run,
+//! and `gate` obeys them there.
 
+mod at_once;
 mod follow;
 mod gate;
+mod queue;
+mod rollback;
+mod sample;
 mod steer;
 mod tally;
 mod work;
@@ -12,15 +18,14 @@ mod work;
 use std::time::Instant;
 
 use self::gate::Gate;
+use self::sample::Sample;
 use self::work::Work;
 use super::args::Verb;
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output};
 use crate::cli::files::control::Control;
 use crate::cli::files::{Files, Listed};
-
-/// The number of databases that `plan` examines to estimate all.
-const SAMPLE: usize = 20;
+use crate::db::threads;
 
 /// The summary's word for a database on which the command succeeded; `None` if the command takes
 /// only one database.
@@ -76,13 +81,18 @@ pub fn run(files: &Files, context: &Context) -> Result<Outcome, Failure> {
     let ids = context.ids()?;
     let mut listed = files.list(&|_| false)?;
     check_found(files, &listed)?;
-    let all = listed.files.len();
-    let context = &prepare(&mut listed, context)?;
+    let sample =
+        if verb == Verb::Plan { Sample::take(&mut listed.files) } else { Sample::default() };
+    let context = &prepare(&listed, context)?;
     let control = Control::find(ids.clone(), &listed.files, &listed.deserted);
     let gate = Gate::new(&control, &ids, context);
     let mut work = Work::new(context, &ids, &gate)?;
     work.idle = steer::send(&control, &ids, &listed.files, context)?;
-    let sent = Instant::now();
+    work.tally.get_mut().sample = sample;
+    if let Some(sequence) = context.part.sequence.as_ref().filter(|_| verb == Verb::Rollback) {
+        work.agreed = rollback::agree(sequence, &listed.files, work.workers, context)?;
+    }
+    let (sent, at_once) = (Instant::now(), work.workers.min(threads::cores()));
     gate.obey_during(|| {
         let is_complete = work.process_all(listed, (verb != Verb::Plan).then_some(files))?;
         if is_complete && context.follows() {
@@ -94,6 +104,7 @@ pub fn run(files: &Files, context: &Context) -> Result<Outcome, Failure> {
         steer::await_pause(&control, sent, context);
     }
     let (tally, journal) = work.finish();
+    super::left::finish(context)?;
     let seconds = context.part.began.elapsed().as_secs_f64();
     let mut outcome = tally.outcome();
     let mut headline = tally.headline(success_word(context).unwrap_or_default());
@@ -111,7 +122,7 @@ pub fn run(files: &Files, context: &Context) -> Result<Outcome, Failure> {
     let reason = (outcome != Outcome::Done).then_some(headline.as_str());
     let ending = Ending { id: id.map(String::as_str), outcome, reason };
     let (about, mut lines) = match verb {
-        Verb::Plan => tally.estimate(all),
+        Verb::Plan => tally.estimate(at_once),
         _ => (tally.json(seconds), tally.lines(verb, journal, seconds)),
     };
     if verb == Verb::Run && outcome == Outcome::Done && tally.has_run_earlier() {
@@ -125,10 +136,9 @@ pub fn run(files: &Files, context: &Context) -> Result<Outcome, Failure> {
 }
 
 /// Does what a command needs before its first database, and returns the context for all of them.
-fn prepare(listed: &mut Listed, context: &Context) -> Result<Context, Failure> {
+fn prepare(listed: &Listed, context: &Context) -> Result<Context, Failure> {
     let mut context = context.clone();
     match context.args.verb {
-        Verb::Plan => listed.sample(SAMPLE),
         Verb::Run => check_flags(&context, listed.files.len())?,
         Verb::Shrink if !context.flags().dry_run => {
             let dbs = listed.files.iter().map(|file| file.path.as_path());

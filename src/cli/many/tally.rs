@@ -7,18 +7,24 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::sample::{Sample, Totals};
 use crate::cli::args::Verb;
-use crate::cli::files::workers;
+use crate::cli::files::File;
 use crate::cli::outcome::Outcome;
 use crate::cli::part::Answer;
 use crate::cli::progress::{STEPS, Told};
 use crate::cli::units::{self, float};
+use crate::db::quote::shown;
+use crate::job::error::Stop;
 use crate::text::message::shared_cause;
 
 /// The most causes that the text summary shows.
 const CAUSES_SHOWN: usize = 20;
 /// The most paths that the text summary shows for one cause.
 const PATHS_SHOWN: usize = 20;
+
+/// For the time that is left: opening a database takes about as long as migrating this much of it.
+const OPENING_BYTES: u64 = 256 << 10;
 
 /// What has become of one database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,6 +34,8 @@ pub(super) enum State {
     Unchanged,
     /// The command had nothing to do there.
     Idle,
+    /// It has stopped where `--prepare` or `--stage` has asked it to.
+    Staged,
     /// With the exit code that the command would have had on this database alone.
     Ended(u8),
 }
@@ -43,14 +51,23 @@ pub(super) struct Tally {
     pub missing: BTreeSet<PathBuf>,
     /// Databases in which `status` has found that the migration has not started. They count as failed too.
     pub unstarted: BTreeSet<PathBuf>,
-    results: BTreeMap<PathBuf, (State, u64)>,
-    counts: BTreeMap<State, usize>,
+    /// The ids of the command's migrations.
+    pub ids: Vec<String>,
+    /// The word for a database that is [`State::Staged`], if the command has asked for that.
+    pub staged: Option<&'static str>,
+    /// What `plan` examines.
+    pub sample: Sample,
+    results: BTreeMap<PathBuf, Entry>,
+    /// The databases in each state, and their work.
+    counts: BTreeMap<State, (usize, u64)>,
+    /// For each migration of a folder, the databases in which it was rolled back.
+    undone: BTreeMap<String, usize>,
+    /// The first notes of a rollback about what it has kept or lost, and the number of all.
+    kept: (Vec<String>, usize),
     reasons: BTreeMap<PathBuf, (Outcome, String)>,
     rows: u64,
     /// Of each database that has any: the rows that were skipped, and those that were left to the application.
     untouched: BTreeMap<PathBuf, [u64; 2]>,
-    /// The estimates of `plan`: rows, bytes of disk, seconds.
-    planned: Vec<[f64; 3]>,
     /// What `shrink` has left in all databases, or has found there with `--dry-run`.
     free_bytes: u64,
     packable_bytes: u64,
@@ -58,6 +75,14 @@ pub(super) struct Tally {
     shrunk_bytes: [u64; 2],
     /// Whether a database has reported a file that was already finished.
     ran_earlier: bool,
+}
+
+#[derive(Clone, Copy)]
+struct Entry {
+    state: State,
+    rows: u64,
+    /// Its size, with [`OPENING_BYTES`].
+    work: u64,
 }
 
 /// A reason that several databases share.
@@ -82,12 +107,25 @@ impl Tally {
         self.set_with_rows(path, state, 0);
     }
 
+    /// Adds a database that is yet to be processed.
+    pub fn expect(&mut self, file: &File) {
+        let work = file.size + OPENING_BYTES;
+        self.replace(&file.path, Entry { state: State::NotBegun, rows: 0, work });
+    }
+
     fn set_with_rows(&mut self, path: &Path, state: State, rows: u64) {
-        if let Some((before, rows)) = self.results.insert(path.to_owned(), (state, rows)) {
-            *self.counts.entry(before).or_default() -= 1;
-            self.rows -= rows;
+        let work = self.results.get(path).map_or(0, |entry| entry.work);
+        self.replace(path, Entry { state, rows, work });
+    }
+
+    fn replace(&mut self, path: &Path, entry @ Entry { state, rows, work }: Entry) {
+        if let Some(before) = self.results.insert(path.to_owned(), entry) {
+            let count = self.counts.entry(before.state).or_default();
+            *count = (count.0 - 1, count.1 - before.work);
+            self.rows -= before.rows;
         }
-        *self.counts.entry(state).or_default() += 1;
+        let count = self.counts.entry(state).or_default();
+        *count = (count.0 + 1, count.1 + work);
         self.rows += rows;
         self.reasons.remove(path);
         self.untouched.remove(path);
@@ -101,7 +139,11 @@ impl Tally {
         let steps = about["migrations"].as_array().into_iter().flatten();
         let rows = ["rows_total", "rows_compared", "rows_verified"];
         let rows = rows.into_iter().find_map(|key| about[key].as_u64()).unwrap_or(0);
-        self.set_with_rows(path, State::Ended(answer.outcome.code()), rows);
+        let is_staged = self.staged.is_some()
+            && answer.outcome == Outcome::Stopped
+            && matches!(answer.stop, Some(Stop::Stage(_)));
+        let state = if is_staged { State::Staged } else { State::Ended(answer.outcome.code()) };
+        self.set_with_rows(path, state, rows);
         let counts = steps
             .clone()
             .chain([about])
@@ -110,7 +152,9 @@ impl Tally {
         if counts != [0, 0] {
             self.untouched.insert(path.to_owned(), counts);
         }
-        self.planned.extend(steps.chain([about]).flat_map(planned));
+        if answer.outcome == Outcome::Done {
+            self.sample.add(path, about);
+        }
         self.free_bytes += about["bytes_free"].as_u64().unwrap_or(0);
         self.packable_bytes += about["bytes_packable"].as_u64().unwrap_or(0);
         self.ran_earlier |= about["ran_earlier"] == true;
@@ -124,14 +168,34 @@ impl Tally {
         is_news
     }
 
+    /// Notes what a rollback, whose JSON is `about`, has undone and kept.
+    pub fn add_rollback(&mut self, path: &Path, about: &Value) {
+        let steps = about["migrations"].as_array().into_iter().flatten();
+        for step in steps.clone().filter(|it| it["outcome"] == "done" && it["skipped"].is_null()) {
+            *self.undone.entry(step["id"].as_str().unwrap_or_default().to_owned()).or_default() +=
+                1;
+        }
+        let notes = steps.chain([about]).filter_map(|step| step["kept"].as_array()).flatten();
+        let notes: BTreeSet<&str> = notes.filter_map(Value::as_str).collect();
+        let (first, all) = &mut self.kept;
+        *all += notes.len();
+        let named = notes.iter().map(|note| shown(&format!("{}: {note}", path.display())));
+        first.extend(named.take(PATHS_SHOWN - first.len()));
+    }
+
     pub fn has(&self, path: &Path) -> bool {
         self.results.contains_key(path)
     }
 
     /// Whether the command succeeded on a database.
     pub fn is_done(&self, path: &Path) -> bool {
-        let state = self.results.get(path).map(|(state, _)| *state);
+        let state = self.results.get(path).map(|entry| entry.state);
         matches!(state, Some(State::Unchanged | State::Idle | State::Ended(0)))
+    }
+
+    /// Whether a database has stopped where the command has asked it to.
+    pub fn is_staged(&self, path: &Path) -> bool {
+        self.results.get(path).is_some_and(|entry| entry.state == State::Staged)
     }
 
     /// Whether an earlier command had finished any database.
@@ -148,7 +212,7 @@ impl Tally {
     }
 
     fn count(&self, state: State) -> usize {
-        self.counts.get(&state).copied().unwrap_or(0)
+        self.counts.get(&state).map_or(0, |(files, _)| *files)
     }
 
     fn ended(&self, outcomes: &[Outcome]) -> usize {
@@ -161,7 +225,8 @@ impl Tally {
 
     pub fn outcome(&self) -> Outcome {
         let worst = Outcome::WORST_FIRST.into_iter().find(|outcome| self.ended(&[*outcome]) > 0);
-        let stopped = (self.count(State::NotBegun) > 0).then_some(Outcome::Stopped);
+        let unfinished = self.count(State::NotBegun) + self.count(State::Staged);
+        let stopped = (unfinished > 0).then_some(Outcome::Stopped);
         worst.or(stopped).unwrap_or(Outcome::Done)
     }
 
@@ -170,7 +235,7 @@ impl Tally {
         let mut causes = BTreeMap::new();
         for (path, (outcome, reason)) in &self.reasons {
             let (says, row) = shared_cause(reason, path);
-            let key: String = says.chars().filter(|c| !c.is_ascii_digit()).collect();
+            let key = without_figures(&says, &self.ids);
             let path = path.display();
             let example = row.map_or_else(|| path.to_string(), |row| format!("{path}, {row}"));
             let known = causes.entry((outcome.code(), key)).and_modify(|known: &mut Cause| {
@@ -219,10 +284,14 @@ impl Tally {
 
     /// `1,200 of 100,000 databases, 3 failed, 410,000 rows/s, 3 min 20 s left`.
     pub fn progress(&self, seconds: f64) -> Told {
-        let (done, files) =
-            ((self.done() + self.failed() + self.count(State::Idle)) as u64, self.files() as u64);
-        let opened = done - self.count(State::Unchanged) as u64;
-        let left = seconds * float(files.saturating_sub(done)) / float(opened.max(1));
+        let files = self.files() as u64;
+        let done = files - self.count(State::NotBegun) as u64;
+        let work = |is_wanted: fn(&State) -> bool| {
+            let wanted = self.counts.iter().filter(|(state, _)| is_wanted(state));
+            float(wanted.map(|(_, (_, work))| work).sum())
+        };
+        let opened = work(|state| !matches!(state, State::NotBegun | State::Unchanged));
+        let left = seconds * work(|state| *state == State::NotBegun) / opened.max(1.0);
         let failed = match self.failed() {
             0 => String::new(),
             failed => format!(", {} failed", units::count(failed as u64)),
@@ -241,11 +310,12 @@ impl Tally {
         let files = if self.done() == 1 { "database" } else { "databases" };
         let unstarted = |outcome: Outcome| {
             let has_ended_so =
-                |path: &&PathBuf| self.results[*path].0 == State::Ended(outcome.code());
+                |path: &&PathBuf| self.results[*path].state == State::Ended(outcome.code());
             self.unstarted.iter().filter(has_ended_so).count()
         };
         let failed = self.ended(&[Outcome::Failed, Outcome::Refused]);
         let more = [
+            (self.count(State::Staged), self.staged.unwrap_or_default()),
             (self.count(State::Idle), "with nothing to do"),
             (failed - self.missing.len() - unstarted(Outcome::Refused), "failed"),
             (self.missing.len(), "not found"),
@@ -279,6 +349,12 @@ impl Tally {
             "seconds": seconds,
             "causes": self.causes(),
         });
+        if self.staged.is_some() {
+            about["files_staged"] = self.count(State::Staged).into();
+        }
+        if !self.undone.is_empty() {
+            about["rolled_back"] = json!(self.undone);
+        }
         if let [before @ (1..), after] = self.shrunk_bytes {
             about["bytes_before"] = before.into();
             about["bytes_after"] = after.into();
@@ -293,15 +369,18 @@ impl Tally {
                 format!("{}, {}", units::seconds(seconds), units::rate(self.rate(seconds), "rows"))
             }
         };
-        let mut lines = vec![("time", time)];
+        let mut lines = self.rollback_lines();
+        lines.push(("time", time));
         for (at, what) in
             ["skipped after an error", "left as the application wrote them"].into_iter().enumerate()
         {
             let rows: u64 = self.untouched.values().map(|counts| counts[at]).sum();
             if rows > 0 && verb == Verb::Run {
+                let dbs = self.untouched.iter().filter(|(_, counts)| counts[at] > 0);
+                let (rows, dbs) = (units::count(rows), first_few(dbs.map(|(path, _)| path)));
                 lines.push((
                     "rows",
-                    format!("{} {what}; --json has each database's count", units::count(rows)),
+                    format!("{rows} {what}, in {dbs}; --json has each database's count"),
                 ));
             }
         }
@@ -317,20 +396,21 @@ impl Tally {
             ));
         }
         if !self.skipped.is_empty() {
-            let names: Vec<_> =
-                self.skipped.iter().take(3).map(|path| path.to_string_lossy()).collect();
-            let more = match self.skipped.len() - names.len() {
-                0 => String::new(),
-                more => format!(" and {} more", units::count(more as u64)),
-            };
-            lines.push(("skipped", format!("not databases: {}{more}", names.join(", "))));
+            lines.push(("skipped", format!("not databases: {}", first_few(self.skipped.iter()))));
         }
         let saved =
             |path| ("progress", format!("saved in {path}; a rerun skips finished databases"));
         lines.extend(journal.map(saved));
         let is_resumable = matches!(self.outcome(), Outcome::Stopped | Outcome::OverBudget)
             && matches!(verb, Verb::Run | Verb::Close | Verb::Rollback | Verb::Shrink);
-        if is_resumable {
+        if self.count(State::Staged) + self.done() == self.files()
+            && self.outcome() != Outcome::Done
+        {
+            lines.push((
+                "next",
+                "the same command without --prepare and --stage finishes".to_owned(),
+            ));
+        } else if is_resumable {
             lines.push(("next", "the same command continues".to_owned()));
         } else if verb == Verb::Run && self.failed() > 0 {
             lines.push((
@@ -342,13 +422,24 @@ impl Tally {
         lines
     }
 
-    /// Scales the estimates of the sampled databases to `all` of them, as JSON and as text.
+    /// The migrations that a rollback has undone, newest first, and its notes.
+    fn rollback_lines(&self) -> Lines {
+        let undone = self.ids.iter().rev().filter_map(|id| {
+            let files = units::several(*self.undone.get(id)? as u64, "database");
+            Some(("undone", format!("{id}, in {files}")))
+        });
+        let (first, all) = &self.kept;
+        let more = (*all > first.len()).then(|| {
+            format!("and {} more; --json lists all", units::count((all - first.len()) as u64))
+        });
+        undone.chain(first.iter().cloned().chain(more).map(|note| ("note", note))).collect()
+    }
+
+    /// The estimate of `plan` for all databases, as JSON and as text, if `at_once` of them make progress at a time.
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "for people")]
-    pub fn estimate(&self, all: usize) -> (Value, Lines) {
-        let some = self.ended(&[Outcome::Done]);
-        let scale = float(all as u64) / float(some.max(1) as u64);
-        let sum = |at: usize| self.planned.iter().fold(0.0, |sum, one| sum + one[at]) * scale;
-        let (rows, file_bytes, seconds) = (sum(0), sum(1), sum(2) / float(workers() as u64));
+    pub fn estimate(&self, at_once: usize) -> (Value, Lines) {
+        let (all, some) = (self.sample.all, self.ended(&[Outcome::Done]));
+        let Totals { rows, file_bytes, seconds } = self.sample.totals(at_once);
         let about = json!({
             "files": all,
             "files_sampled": some,
@@ -368,23 +459,31 @@ impl Tally {
     }
 }
 
-/// The rows, bytes of disk and seconds of each change, index and statement in the JSON of a plan.
-fn planned(about: &Value) -> impl Iterator<Item = [f64; 3]> {
-    let each = |key| about[key].as_array().into_iter().flatten();
-    let changes = each("changes").filter_map(|change| {
-        let cost = change["costs"].as_array()?.iter().find(|cost| cost["chosen"] == true)?;
-        Some([&change["rows"], &cost["file_bytes"], &cost["seconds"]])
-    });
-    let indexes =
-        each("indexes").map(|one| [&one["rows"], &one["file_bytes"], &one["lock_seconds"]]);
-    let statements =
-        each("statements").map(|one| [&one["rows_total"], &one["undo_bytes"], &one["seconds"]]);
-    let all = changes.chain(indexes).chain(statements);
-    all.map(|numbers| numbers.map(|number| number.as_f64().unwrap_or(0.0)))
-}
-
 /// The skipped rows in the JSON of a run, and the rows that keep the application's value instead of the migration's.
 fn untouched(about: &Value) -> [u64; 2] {
     let left = about["rows_left_matching"].as_u64().or(about["rows_user_owned"].as_u64());
     [about["rows_skipped"].as_u64().unwrap_or(0), left.unwrap_or(0)]
+}
+
+/// `a.db, b.db, c.db and 7 more`.
+fn first_few<'p>(mut paths: impl Iterator<Item = &'p PathBuf>) -> String {
+    let names: Vec<_> = paths.by_ref().take(3).map(|path| path.to_string_lossy()).collect();
+    match paths.count() {
+        0 => names.join(", "),
+        more => format!("{} and {} more", names.join(", "), units::count(more as u64)),
+    }
+}
+
+/// A cause without the counts and times in which databases differ. It keeps names, the `ids` of
+/// migrations, and the lines of their files.
+fn without_figures(cause: &str, ids: &[String]) -> String {
+    let is_in_word = |c: char| c.is_alphanumeric() || matches!(c, '_' | '-');
+    let mut key = String::new();
+    for piece in cause.split_inclusive(|c| !is_in_word(c)) {
+        let word = piece.trim_end_matches(|c| !is_in_word(c));
+        let is_name = word.contains(char::is_alphabetic) || ids.iter().any(|id| id == word);
+        let is_kept = is_name || key.ends_with(".sql:");
+        key.extend(piece.chars().filter(|c| is_kept || !c.is_ascii_digit() && *c != ','));
+    }
+    key
 }

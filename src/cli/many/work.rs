@@ -3,13 +3,17 @@
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
+use super::at_once;
 use super::gate::Gate;
+use super::queue::{Queue, Ticket, Turn};
+use super::rollback::Agreed;
 use super::steer::Idle;
 use super::tally::{State, Tally};
 use crate::api::engine;
@@ -19,42 +23,29 @@ use crate::cli::files::{self, File, Files, Identity, Journal, Listed};
 use crate::cli::outcome::Outcome;
 use crate::cli::part::Answer;
 use crate::cli::progress::Show;
-use crate::cli::{Context, Failure, output, ramp, run, sequence};
+use crate::cli::survey::Survey;
+use crate::cli::visit::Visit;
+use crate::cli::{Context, Failure, cleanup, earlier, output, sequence};
 use crate::db::locks::LockWatch;
-use crate::db::{self, threads};
-use crate::job::error::RunError;
-use crate::job::monitor::Quiet;
-use crate::job::options::RunOptions;
+use crate::db::written::WriteMeter;
+use crate::db::{self, Doing, threads};
 use crate::job::state::Phase;
 use crate::job::throttle::{Limits, Tuning};
 use crate::migration::Migration;
+use crate::script::at_once::Judgements;
 
 /// How often the databases are listed, to include those created meanwhile.
 const ROUNDS: u32 = 3;
 /// How often `wait` checks a database that a run has not finished yet.
 const WAIT_POLL: Duration = Duration::from_millis(250);
-/// How long a run watches locked databases for one that is free, before its workers wait for one each.
-const LOCKED_PATIENCE: Duration = Duration::from_secs(10);
-const LOCKED_POLL: Duration = Duration::from_millis(20);
-
-/// How a database is processed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Turn {
-    /// A database is postponed if it is locked, or if it is small and one transaction cannot migrate it.
-    First,
-    /// Only a database that another program has locked is postponed.
-    Second,
-    /// Locks are waited for.
-    Patient,
-    /// The job keeps following the database until the run ends.
-    Following,
-}
 
 pub(super) struct Work<'w> {
     pub context: &'w Context,
     /// The number of databases that are processed at once.
     pub workers: usize,
     pub idle: Idle,
+    /// The step of a rollback that goes back by one.
+    pub agreed: Option<Agreed>,
     /// Its rates and its window apply to all databases together.
     pub tuning: Tuning,
     /// For `run`, the migrations if they were named by their files.
@@ -65,6 +56,7 @@ pub(super) struct Work<'w> {
     ids: &'w [String],
     gate: &'w Gate<'w>,
     journal: Option<Journal>,
+    judgements: Arc<Judgements>,
     /// Held by the only job that may run while a rate limit is in force.
     rate_turn: Mutex<()>,
     show: Show,
@@ -79,11 +71,7 @@ impl<'w> Work<'w> {
         let is_run = context.args.verb == Verb::Run;
         let is_paced = is_run || context.args.verb == Verb::Shrink;
         let tuning = if is_paced { context.options()?.tuning } else { Tuning::default() };
-        let workers = match tuning.threads {
-            _ if has_rate(&tuning) => 1,
-            0 => files::workers(),
-            threads => threads.min(files::workers_max()),
-        };
+        let workers = if has_rate(&tuning) { 1 } else { files::workers(tuning.threads) };
         let is_by_file = is_run && !context.is_named_by_id() && context.flags().deltas.is_none();
         let migrations = if is_by_file { context.migrations()? } else { Vec::new() };
         check_may_forget(&migrations, context)?;
@@ -91,22 +79,29 @@ impl<'w> Work<'w> {
         let has_journal = is_by_file
             && migrations.len() == ids.len()
             && !context.flags().recheck
+            && context.flags().left.is_none()
             && !context.flags().shrink
             && !context.flags().forget
             && !migrations.iter().any(|file| context.repeats(file))
             && !context.follows();
         let journal = has_journal.then(|| open_journal(&migrations, context)).transpose()?;
+        let mut tally = Tally::default();
+        tally.ids = ids.to_vec();
+        let stage = context.flags().job.stage.map(|_| "staged");
+        tally.staged = context.flags().ways.prepare.then_some("prepared").or(stage);
         Ok(Self {
             context,
             workers,
             idle: Idle::Never,
+            agreed: None,
             tuning,
             migrations,
             seen: Mutex::default(),
-            tally: Mutex::default(),
+            tally: Mutex::new(tally),
             ids,
             gate,
             journal,
+            judgements: Arc::default(),
             rate_turn: Mutex::new(()),
             show: Show::new(context),
         })
@@ -119,13 +114,12 @@ impl<'w> Work<'w> {
         if let Some(first) = self.context.flags().first {
             found.sort_by_cached_key(File::place);
             let rest = found.split_off(first.of(found.len()).min(found.len()));
-            self.share_out(&std::mem::replace(&mut found, rest))?;
-            found.sort_by_key(|file| Reverse(file.size));
+            self.share_out(std::mem::replace(&mut found, rest))?;
             if self.tally.lock().failed() > 0 {
                 return Ok(false);
             }
         }
-        self.share_out(&found)?;
+        self.share_out(found)?;
         for _ in 1..ROUNDS {
             // After a signal, the listing still decides whether the run may report success.
             let may_succeed = self.tally.lock().outcome() == Outcome::Done;
@@ -134,7 +128,7 @@ impl<'w> Work<'w> {
             if found.is_empty() {
                 break;
             }
-            self.share_out(&found)?;
+            self.share_out(found)?;
         }
         Ok(!self.is_over())
     }
@@ -154,7 +148,7 @@ impl<'w> Work<'w> {
         let mut tally = self.tally.lock();
         (tally.empty, tally.skipped) = (empty, skipped);
         for file in &files {
-            tally.set(&file.path, State::NotBegun);
+            tally.expect(file);
         }
         drop(tally);
         for (folder, why) in unlisted {
@@ -181,28 +175,18 @@ impl<'w> Work<'w> {
             && !self.context.follows()
             && !self.context.flags().forget
             && is_done_or_renamed()
-            && self.standings(&file.path).is_some_and(|all| all.iter().any(is_unfinished))
+            && self
+                .own_standings(&file.path)
+                .is_some_and(|all| all.iter().any(|(_, one)| is_unfinished(one)))
     }
 
-    /// Processes some databases. Those in use by other programs come last.
-    fn share_out(&self, files: &[File]) -> Result<(), Failure> {
-        let take_turn = |left: &[File], turn| match left {
-            [] => Ok(Vec::new()),
-            _ => files::share_out(left, self.workers, &|file| !self.process(file, turn)),
-        };
-        let mut left = take_turn(&take_turn(files, Turn::First)?, Turn::Second)?;
-        // Databases that stay locked could occupy all workers, in front of one that is soon free.
-        let mut waited = Duration::ZERO;
-        while left.len() > self.workers
-            && self.context.args.verb == Verb::Run
-            && waited < LOCKED_PATIENCE
-        {
-            threads::rest(LOCKED_POLL, &self.context.cancel);
-            waited += LOCKED_POLL;
-            left = take_turn(&left, Turn::Second)?;
-        }
-        take_turn(&left, Turn::Patient)?;
-        Ok(())
+    /// Processes some databases, largest first.
+    fn share_out(&self, mut files: Vec<File>) -> Result<(), Failure> {
+        files.sort_by_key(|file| Reverse(file.size));
+        let queue = Queue::new(&files, self.workers);
+        let queue =
+            if self.context.args.verb == Verb::Run { queue.watching_locks() } else { queue };
+        Ok(queue.work_off(&|file, ticket| self.process(file, ticket))?)
     }
 
     /// Whether no further database may be started.
@@ -214,7 +198,7 @@ impl<'w> Work<'w> {
     }
 
     /// Processes one database; false if it was postponed.
-    pub fn process(&self, file: &File, turn: Turn) -> bool {
+    pub fn process(&self, file: &File, ticket: Ticket) -> bool {
         if self.is_over() {
             return true;
         }
@@ -222,33 +206,65 @@ impl<'w> Work<'w> {
             self.tally.lock().set(&file.path, State::Unchanged);
             return true;
         }
-        let is_single_step = self.single_step(file, turn).is_some();
-        if matches!(turn, Turn::First | Turn::Second) && !is_single_step && is_locked(file) {
+        if ticket.turn == Turn::Impatient && is_locked(file) {
+            db::let_go(&file.path);
             return false;
         }
         let limits = Limits(self.gate.limits());
         let tuning = limits.over(&self.tuning).unwrap_or_else(|_| self.tuning.clone());
-        let _only_job =
-            (has_rate(&tuning) && turn != Turn::Following).then(|| self.rate_turn.lock());
-        let began = Instant::now();
-        let is_counted = self.journal.is_some() && is_single_step;
+        let is_paced = has_rate(&tuning) && ticket.turn != Turn::Following;
+        let _only_job = is_paced.then(|| self.rate_turn.lock());
+        let (began, meter) = (Instant::now(), WriteMeter::start());
+        let Some((outcome, rows)) = self.answer_and_record(file, ticket) else { return true };
+
+        // A job ends without resting for its last writes.
+        let due = |done: u64, rate: Option<u64>| {
+            Duration::from_millis(rate.map_or(0, |rate| done.saturating_mul(1000) / rate.max(1)))
+        };
+        let due =
+            due(rows, tuning.rows_per_second).max(due(meter.bytes(), tuning.bytes_per_second));
+        if is_paced {
+            threads::rest(due.saturating_sub(began.elapsed()), &self.context.cancel);
+        }
+        if outcome == Outcome::Stopped
+            && tuning.window.is_some()
+            && !self.tally.lock().is_staged(&file.path)
+        {
+            self.context.cancel.store(true, Ordering::Relaxed);
+        }
+        true
+    }
+
+    /// Runs the command on one database. Returns its outcome and the rows that it has written, if it has a result.
+    fn answer_and_record(&self, file: &File, ticket: Ticket) -> Option<(Outcome, u64)> {
+        let context = self.context_of(file, ticket);
+        let is_counted =
+            self.journal.is_some() && at_once::is_for_derived(&self.migrations, &context);
         let commits_before = is_counted.then(|| file.commit_count()).flatten();
-        let answer = self.answer_unless_idle(file, turn);
-        let about = answer.as_ref().map(Answer::value).unwrap_or_default();
-        if answer.as_ref().is_some_and(|answer| answer.outcome == Outcome::Done) {
-            self.add_to_journal(file, &about, commits_before);
+        let answered =
+            crate::cli::log::naming(&file.path, || self.answer_unless_idle(file, &context));
+        let undisturbed = context.part.visit.and_then(|visit| visit.end_undisturbed(&file.path));
+        let about = answered.as_ref().map(|(answer, _)| answer.value()).unwrap_or_default();
+        if let Some((Answer { outcome: Outcome::Done, .. }, was_short)) = answered {
+            // Counting commits spares most small databases a second connection.
+            let has_only_our_commits = || {
+                let commits = file.commit_count()?.wrapping_sub(commits_before?);
+                Some(was_short && about["batches"] == commits)
+            };
+            self.note_finished(file, |now| {
+                undisturbed.is_some_and(|left| left.look == now.look)
+                    || has_only_our_commits() == Some(true)
+            });
         }
         db::let_go(&file.path);
-        let Some(answer) = answer else {
-            return turn != Turn::First || self.tally.lock().is_done(&file.path);
-        };
+        let (answer, _) = answered?;
         if file
             .path
             .symlink_metadata()
             .is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
         {
             self.record_missing(file);
-            return true;
+            return None;
         }
         let rows = self.record(&file.path, &answer, &about);
         if self.context.args.verb == Verb::Status
@@ -258,27 +274,43 @@ impl<'w> Work<'w> {
         {
             self.tally.lock().unstarted.insert(file.path.clone());
         }
-        if let Some(rate) = tuning.rows_per_second {
-            let due = Duration::from_millis(rows.saturating_mul(1000) / rate.max(1));
-            threads::rest(due.saturating_sub(began.elapsed()), &self.context.cancel);
-        }
-        if answer.outcome == Outcome::Stopped && tuning.window.is_some() {
-            self.context.cancel.store(true, Ordering::Relaxed);
-        }
-        true
+        Some((answer.outcome, rows))
     }
 
-    /// The result of the command; `None` if it was postponed, stopped, or had nothing to do.
-    fn answer_unless_idle(&self, file: &File, turn: Turn) -> Option<Answer> {
+    /// The context in which the command runs on one database as if that had been named alone.
+    fn context_of(&self, file: &File, Ticket { turn, share }: Ticket) -> Context {
+        let mut context = Context { db: file.path.clone(), ..self.context.clone() };
+        context.part.is_one_of_many = true;
+        context.part.rollback_step = self.agreed.as_ref().map(|agreed| agreed.step[..].into());
+        // A chain of deltas needs one uninterrupted follower, and has only one database.
+        if context.flags().deltas.is_none() {
+            context.part.follow = Some(turn == Turn::Following);
+        }
+        if !engine::may_run_at_once(file.size) {
+            context.part.threads = share.min(crate::job::threads(self.tuning.threads));
+        } else if turn != Turn::Following && at_once::is_allowed(&context) {
+            context.part.visit = Some(Arc::new(Visit::new(&self.judgements)));
+        }
+        context
+    }
+
+    /// The result of the command, and whether the short way for a single file has given it. `None` if
+    /// the command was stopped, or had nothing to do.
+    fn answer_unless_idle(&self, file: &File, context: &Context) -> Option<(Answer, bool)> {
         let all_are = |is_idle: fn(&Option<Standing>) -> bool| {
-            self.standings(&file.path).is_some_and(|all| all.iter().all(is_idle))
+            let standings = context.read(|conn| {
+                let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
+                standing::read_in(&snapshot, self.ids)
+            });
+            standings.is_ok_and(|all| all.iter().all(is_idle))
         };
+        let is_behind = self.agreed.as_ref().is_some_and(|it| it.behind.contains(&file.path));
         let is_idle = match &self.idle {
-            Idle::Blocked(failure) if all_are(Option::is_none) => {
-                return Some(Answer::failed(failure.clone()));
+            Idle::Blocked(failure) if is_behind || all_are(Option::is_none) => {
+                return Some((Answer::failed(failure.clone()), false));
             }
             Idle::Never | Idle::Blocked(_) => false,
-            Idle::Unknown => all_are(Option::is_none),
+            Idle::Unknown => is_behind || all_are(Option::is_none),
             Idle::NotRunning => all_are(|one| one.as_ref().is_none_or(|one| !one.is_running)),
         };
         if is_idle {
@@ -290,13 +322,9 @@ impl<'w> Work<'w> {
         }
         loop {
             let awaits_run = self.context.args.verb == Verb::Wait && self.gate.control.has_run();
-            let (answer, was_paused) = self.gate.pass(&file.path, |cancel| {
-                self.answer(
-                    Context { db: file.path.clone(), cancel, ..self.context.clone() },
-                    file,
-                    turn,
-                )
-            })?;
+            let ((answer, was_short), was_paused) = self
+                .gate
+                .pass(&file.path, |cancel| self.answer(Context { cancel, ..context.clone() }))?;
             match answer.as_ref().map(|answer| answer.outcome) {
                 Some(Outcome::Stopped) if was_paused => {}
                 Some(Outcome::Stopped | Outcome::Refused)
@@ -310,58 +338,46 @@ impl<'w> Work<'w> {
                             .is_some_and(|most| self.context.part.began.elapsed() >= most)
                     {
                         let why = "the run has not finished it within the timeout";
-                        return Some(Answer::failed(Failure::new(Outcome::InProgress, why)));
+                        return Some((
+                            Answer::failed(Failure::new(Outcome::InProgress, why)),
+                            false,
+                        ));
                     }
                     threads::rest(WAIT_POLL, &self.context.cancel);
                 }
                 Some(Outcome::Stopped) => {
                     let stopped = |why| Answer::failed(Failure::new(Outcome::Stopped, why));
-                    return self.gate.stop_reason().map(stopped).or(answer);
+                    return Some((self.gate.stop_reason().map(stopped).or(answer)?, false));
                 }
-                _ => return answer,
+                _ => return Some((answer?, was_short)),
             }
         }
     }
 
-    /// Runs the command on one database as if it had been named alone.
-    fn answer(&self, mut context: Context, file: &File, turn: Turn) -> Option<Answer> {
-        context.part.is_one_of_many = true;
-        // A chain of deltas needs one uninterrupted follower, and has only one database.
-        if context.flags().deltas.is_none() {
-            context.part.follow = Some(turn == Turn::Following);
-        }
+    /// Runs the command, and says whether the short way for a single file has done so.
+    fn answer(&self, mut context: Context) -> (Option<Answer>, bool) {
         context.part.limits = self.gate.limits();
-        context.capture(|context| {
-            context.check_names(&file.path)?;
-            match self.single_step(file, turn) {
-                Some(migration) => run_at_once(migration, context),
-                None => crate::cli::cleanup::run_with(context, sequence::run).map(drop),
-            }
-        })
-    }
-
-    /// The migration, if this turn tries to run it in one transaction.
-    fn single_step(&self, file: &File, turn: Turn) -> Option<&Migration> {
-        let is_tried = turn == Turn::First
-            && !self.context.flags().shrink
-            && self.context.part.sequence.is_none()
-            && engine::may_run_at_once(file.size);
-        self.migrations.first().filter(|_| is_tried)
+        let short = context.capture(|context| {
+            context.check_names(&context.db)?;
+            at_once::attempt(&self.migrations, context)
+        });
+        match short {
+            Some(answer) => (Some(answer), true),
+            None => (context.capture(|context| cleanup::run_with(context, sequence::run)), false),
+        }
     }
 
     /// Records a finished database, unless the application has written rows since it was verified.
-    fn add_to_journal(&self, file: &File, about: &Value, commits_before: Option<u32>) {
-        let Some(journal) = &self.journal else { return };
-        // Counting commits spares most small databases a second connection.
-        let has_only_our_commits = || {
-            let commits = file.commit_count()?.wrapping_sub(commits_before?);
-            Some(about["batches"] == commits)
+    /// `is_known` may tell without opening it that a state of the file is the one that the command has left.
+    fn note_finished(&self, file: &File, is_known: impl FnOnce(&File) -> bool) {
+        let now = match &self.journal {
+            Some(journal) => {
+                journal.add(&file.path, |now| is_known(now) || self.is_current(&file.path))
+            }
+            None => File::at(&file.path).filter(is_known),
         };
-        let is_finished = || has_only_our_commits() == Some(true) || self.is_current(&file.path);
         // The next listing need not open it to learn that the change was ours.
-        if let Some(now) =
-            journal.add(&file.path, is_finished).filter(|now| now.identity == file.identity)
-        {
+        if let Some(now) = now.filter(|now| now.identity == file.identity) {
             self.seen.lock().insert(now.identity, now.look);
         }
     }
@@ -374,16 +390,32 @@ impl<'w> Work<'w> {
         standings
     }
 
+    /// The same with their positions, without those that the application's own tool has dealt with.
+    fn own_standings(&self, db: &Path) -> Option<Vec<(usize, Option<Standing>)>> {
+        let Some(sequence) = &self.context.part.sequence else {
+            return Some(self.standings(db)?.into_iter().enumerate().collect());
+        };
+        let survey = Survey::read(sequence, &Context { db: db.to_owned(), ..self.context.clone() });
+        db::let_go(db);
+        let survey = survey.ok()?;
+        let own = (0..self.ids.len()).filter(|at| !survey.is_foreign(*at));
+        // A file that the tool has reverted runs again.
+        Some(
+            own.map(|at| (at, survey.standings[at].clone().filter(|_| survey.continues(at))))
+                .collect(),
+        )
+    }
+
     /// Whether another run would have nothing to write.
     fn is_current(&self, db: &Path) -> bool {
-        let is_current = |(one, migration): (&Option<Standing>, &Migration)| {
-            one.as_ref().is_some_and(|one| {
+        let is_current = |(at, one): &(usize, Option<Standing>)| {
+            one.as_ref().zip(self.migrations.get(*at)).is_some_and(|(one, migration)| {
                 one.is_current
                     && one.digest == migration.digest
                     && (one.phase == Phase::Closed || !self.context.flags().close)
             })
         };
-        self.standings(db).is_some_and(|all| all.iter().zip(&self.migrations).all(is_current))
+        self.own_standings(db).is_some_and(|all| all.iter().all(is_current))
     }
 
     fn record_missing(&self, file: &File) {
@@ -405,10 +437,16 @@ impl<'w> Work<'w> {
     fn record(&self, path: &Path, answer: &Answer, about: &Value) -> u64 {
         let mut tally = self.tally.lock();
         let is_news = tally.add(path, answer, about);
+        if self.context.args.verb == Verb::Rollback {
+            tally.add_rollback(path, about);
+        }
         if self.context.args.output.json {
+            let warnings =
+                Some(crate::cli::log::take_warnings_of(path)).filter(|all| !all.is_empty());
             let (path, rest) = (json!(path.to_string_lossy()), answer.json.get(1..).unwrap_or("}"));
+            let line = format!("{{\"db\":{path},{rest}\n");
             // If standard output fails, the summary fails too and reports it.
-            let _ = output::print(&format!("{{\"db\":{path},{rest}\n"));
+            let _ = output::print(&earlier::json::with_warnings(line, warnings));
         }
         // A follower's summary may be days away.
         if let Some(why) = answer.reason.as_ref().filter(|_| is_news && self.context.follows())
@@ -416,7 +454,7 @@ impl<'w> Work<'w> {
         {
             log::error!("{} is not followed: {why}", path.display());
         }
-        if !self.context.is_cancelled() {
+        if !self.context.is_cancelled() && !self.context.is_quiet() {
             self.show.show(tally.progress(self.context.part.began.elapsed().as_secs_f64()));
         }
         about["rows_written"].as_u64().unwrap_or(0)
@@ -438,9 +476,7 @@ impl<'w> Work<'w> {
 
 /// Whether a write would have to wait for another process. No job may have the database open.
 fn is_locked(file: &File) -> bool {
-    let is_locked = file.size > 0 && LockWatch::new(&file.path).blocker().is_some();
-    db::let_go(&file.path);
-    is_locked
+    file.size > 0 && LockWatch::new(&file.path).blocker().is_some()
 }
 
 pub(super) fn has_rate(tuning: &Tuning) -> bool {
@@ -466,27 +502,13 @@ fn open_journal(migrations: &[Migration], context: &Context) -> Result<Journal, 
     let id = migrations.first().map(|first| first.id.as_str()).unwrap_or_default();
     let digests: Vec<String> = migrations.iter().map(|one| db::hex(&one.digest[..])).collect();
     let close = if context.flags().close { " closed" } else { "" };
+    let tool = context.flags().tool.as_ref().map(|name| format!(" {name}")).unwrap_or_default();
     let path = PathBuf::from(format!("{id}.files"));
-    Journal::open(&path, &format!("1 {id} {}{close}", digests.join(" "))).map_err(|error| {
+    Journal::open(&path, &format!("1 {id} {}{close}{tool}", digests.join(" "))).map_err(|error| {
         Failure::refused(format!(
             "{}: cannot record the finished databases: {error}; run the command in another \
              folder, or with --recheck, which keeps no such record",
             path.display()
         ))
     })
-}
-
-/// Tries to migrate a small database in one transaction; reports no result if that is not possible.
-fn run_at_once(migration: &Migration, context: &Context) -> Result<(), Failure> {
-    if ramp::skip(context)?.is_some() {
-        return Ok(());
-    }
-    let options = RunOptions { close: context.flags().close, ..context.options()? };
-    let meter = crate::db::written::WriteMeter::start();
-    match engine::run_at_once(&context.db, migration, &options, &Quiet) {
-        Ok(Some(report)) => run::tell(&report.into(), &meter, context).map(drop),
-        Ok(None) => Ok(()),
-        Err(RunError::Db(error)) if error.is_busy() => Ok(()),
-        Err(error) => Err(error.into()),
-    }
 }

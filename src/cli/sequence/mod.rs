@@ -9,7 +9,7 @@
 
 mod baseline;
 mod groups;
-mod newest;
+pub(super) mod newest;
 mod step;
 mod unit;
 mod walk;
@@ -36,8 +36,9 @@ pub(super) fn run(context: &Context) -> Result<Outcome, Failure> {
     if let Command::Status(args) = &context.args.command {
         return status::run(args, context);
     }
-    let survey = Survey::read(sequence, &context.db)?;
+    let survey = Survey::read(sequence, context)?;
     if context.flags().baseline.is_some() {
+        context.end_visit();
         return baseline::run(sequence, &survey, context);
     }
     if matches!(verb, Verb::Run | Verb::Plan) {
@@ -47,9 +48,8 @@ pub(super) fn run(context: &Context) -> Result<Outcome, Failure> {
         create_history_table(sequence, &survey, context)?;
     }
     if verb == Verb::Rollback
-        && let Some(at) = newest::position(sequence, &survey, context)?
+        && let Some(answers) = newest::roll_back_one(sequence, &survey, context)?
     {
-        let answers = newest::answers(sequence, &survey, at, context)?;
         return summarize(&answers, &[], (sequence, 0), context);
     }
     if context.args.rollback().is_some_and(|rollback| rollback.one_group) {

@@ -15,6 +15,7 @@ use crate::cli::progress::Show;
 use crate::cli::survey::{Survey, awaits_history_table};
 use crate::cli::{Context, Failure, group, options, script};
 use crate::migration::Migration;
+use crate::script::at_once::{self, Among};
 
 pub(super) struct Walk<'w> {
     sequence: &'w Sequence,
@@ -41,12 +42,24 @@ impl<'w> Walk<'w> {
     /// Runs the command on the migrations at `positions`, until one does not succeed.
     pub fn run(&mut self, positions: Range<usize>, context: &Context) -> Result<(), Failure> {
         let (verb, mut groups) = (context.args.verb, Groups::until(positions.end));
-        let mut previews = None;
+        let (mut previews, mut may_share) = (None, verb == Verb::Run);
         for at in in_order(positions, context) {
             if self.has_failed() && verb != Verb::Verify || context.is_cancelled() {
                 break;
             }
             if self.passed.contains(&at) {
+                continue;
+            }
+            // Among many databases, only JSON shows the hundreds of files that a tool may have applied.
+            let is_shown = !context.part.is_one_of_many || context.args.output.json;
+            if verb == Verb::Run && !is_shown && self.survey.is_foreign(at) {
+                continue;
+            }
+            if self.survey.is_pending(at)
+                && std::mem::take(&mut may_share)
+                && let Some(shared) = groups.shared(self.sequence, &self.survey, at, context)
+                && self.run_at_once(&shared, at, context)?
+            {
                 continue;
             }
             if matches!(verb, Verb::Run | Verb::Wait | Verb::Forget) && self.is_stale {
@@ -140,7 +153,7 @@ impl<'w> Walk<'w> {
     ) -> Result<(), Failure> {
         let (failed, mut context) = (positions.end, context.clone());
         context.part.precedes_failed_file = true;
-        self.survey = Survey::read(self.sequence, &context.db)?;
+        self.survey = Survey::read(self.sequence, &context)?;
         self.run(positions, &context)?;
 
         if !self.has_failed() {
@@ -180,7 +193,14 @@ impl<'w> Walk<'w> {
         let mut files =
             groups.spans_from(first).map_while(|span| span.map(file).collect::<Option<Vec<_>>>());
         let show = Show::new(context);
-        let reports = engine::run_files_at_once(&context.db, &mut files, &show);
+        let mut run =
+            |among: Option<Among<'_>>| at_once::run(&context.db, &mut files, among, &show);
+        let reports = match &context.part.visit {
+            Some(visit) => visit.write(&context.db, |conn| {
+                run(Some(Among { judgements: &visit.judgements, conn }))
+            }),
+            None => run(None),
+        };
         show.finish();
 
         let reports = reports?;

@@ -131,6 +131,11 @@ impl Checkpointer {
         self.defers_copies.store(defers, Relaxed);
     }
 
+    /// Keeps [`Self::beside`] from starting the thread, for a job that commits only at its end.
+    pub(crate) fn stay_idle(&self) {
+        self.is_wanted.store(true, Relaxed);
+    }
+
     /// Does `work` while the thread runs, if one is to be had.
     pub fn beside<T>(self: &Arc<Self>, work: impl FnOnce() -> Result<T>) -> Result<T> {
         if self.is_wanted.swap(true, Relaxed) {

@@ -14,7 +14,7 @@ use rusqlite::Connection;
 use crate::db::crdt::reader;
 use crate::db::{Position, Range, Splitter, threads};
 use crate::function::Functions;
-use crate::job::error::Result;
+use crate::job::error::{Result, RunError, Stop};
 use crate::job::ordered::HandOut;
 
 /// The longest that a snapshot waits before it begins.
@@ -30,6 +30,7 @@ pub struct Readers {
     spent: ArrayQueue<Box<dyn Send>>,
     /// The job's writer, once every other thread that reads has to yield.
     writer: OnceLock<ThreadId>,
+    is_forbidden: OnceLock<()>,
 }
 
 impl Readers {
@@ -46,12 +47,18 @@ impl Readers {
             snapshots: Snapshots::default(),
             spent: ArrayQueue::new(SPENT_MAX),
             writer: OnceLock::new(),
+            is_forbidden: OnceLock::new(),
         }
     }
 
     /// Lowers the priority of every other thread that reads from now on. The caller must have started them.
     pub(crate) fn yield_to_writer(&self) {
         self.writer.get_or_init(|| std::thread::current().id());
+    }
+
+    /// Makes all reading stop the job. Its connection has uncommitted writes, which no other would see.
+    pub(crate) fn forbid(&self) {
+        self.is_forbidden.get_or_init(|| ());
     }
 
     /// Does a short piece of work, which the writer may wait for.
@@ -86,6 +93,9 @@ impl Readers {
     }
 
     fn take_connection(&self) -> Result<Connection> {
+        if self.is_forbidden.get().is_some() {
+            return Err(RunError::Stopped(Stop::Interrupted));
+        }
         if self.writer.get().is_some_and(|writer| *writer != std::thread::current().id()) {
             threads::yield_to_others();
             threads::leave_headroom();

@@ -1,5 +1,7 @@
 //! The write connection and its transactions.
 
+mod enclosed;
+
 use std::cell::Cell;
 use std::path::Path;
 use std::sync::Arc;
@@ -9,6 +11,7 @@ use std::time::{Duration, Instant};
 use rusqlite::Connection;
 use rusqlite::hooks::Wal;
 
+use self::enclosed::Enclosure;
 use super::alarm::Alarm;
 use super::budget::TransactionBudget;
 use super::edits::Editing;
@@ -84,6 +87,8 @@ pub struct Session<'a> {
     pub(super) editing: Editing,
     cancel: Arc<AtomicBool>,
     agent_start: AgentStart,
+    /// Set while one transaction encloses all others.
+    enclosure: Option<Enclosure>,
 }
 
 /// What a committed transaction says besides its own result.
@@ -111,7 +116,11 @@ pub fn connect(path: &Path) -> Result<Connection, DbError> {
 /// The first half of [`connect`]. It writes only to repair state tables that a schema tool has dropped. No
 /// trigger fires on it.
 pub fn open(path: &Path) -> Result<Connection, DbError> {
-    let conn = db::open(path, Access::Write)?;
+    adopt(db::open(path, Access::Write)?)
+}
+
+/// As [`open`], with a connection that may write.
+pub fn adopt(conn: Connection) -> Result<Connection, DbError> {
     // Before any statement is compiled: each would be compiled again.
     db::fire_triggers(&conn, false)?;
     crate::job::state::repair(&conn)?;
@@ -119,7 +128,7 @@ pub fn open(path: &Path) -> Result<Connection, DbError> {
 }
 
 /// The second half: the functions of cr-sqlite, from its extension or as stand-ins.
-pub(crate) fn equip(mut conn: Connection, extension: Option<&Path>) -> Result<Connection, DbError> {
+pub fn equip(mut conn: Connection, extension: Option<&Path>) -> Result<Connection, DbError> {
     match extension {
         Some(library) => crsqlite::load_extension(&conn, library)?,
         None => crsqlite::register(&conn)?,
@@ -211,6 +220,7 @@ impl<'a> Session<'a> {
             editing: Editing::None,
             cancel: Arc::clone(cancel),
             agent_start: AgentStart::default(),
+            enclosure: None,
         };
         session.schema_version = session.conn.setting("schema_version")?;
         session.data_version = session.conn.setting("data_version")?;
@@ -385,6 +395,9 @@ impl<'a> Session<'a> {
     }
 
     fn transact_within_budget(&mut self, body: Body<'_>) -> Result<Committed<()>> {
+        if self.enclosure.is_some() {
+            return self.transact_enclosed(body);
+        }
         let Some(budget) = self.within.take() else { return self.transact_all(body) };
         let alarm = Alarm::set(&mut self.conn, budget)?;
         let result = self.transact_all(body);

@@ -75,6 +75,40 @@ impl<'a> Unclaimed<'a> {
         Ok(Self { conn, db, migration, options, started })
     }
 
+    /// Does `work` as a job without a lease, whose transactions are all parts of one, and closes the
+    /// database. After an error nothing is written. Other connections see none of those parts, so the
+    /// job has no readers.
+    pub fn in_one_transaction<T>(
+        self,
+        monitor: &'a dyn Monitor,
+        work: impl FnOnce(&mut Job<'a>) -> Result<T>,
+    ) -> Result<T> {
+        let Self { conn, db, migration, options, started } = self;
+        let mut session = Session::without_lease(conn, monitor, &options.cancel)?;
+        session.begin_enclosure()?;
+        let pace = Pace::new((db, session.conn()), options, monitor, &migration.id)?;
+        pace.wal.checkpointer().stay_idle();
+        pace.readers.forbid();
+        let skips_triggers = triggers::are_skipped(session.conn(), migration.id.as_str(), options)?;
+        session.set_fire_triggers(false, skips_triggers)?;
+        let mut job = Job {
+            db: db.to_owned(),
+            migration,
+            options,
+            monitor,
+            journal: Journal::Keep,
+            skips_triggers,
+            pulse: Pulse::default(),
+            pace,
+            session,
+            started,
+            index_method: None,
+        };
+        let done = work(&mut job)?;
+        job.pace.file.check()?;
+        job.session.commit_enclosure().map(|()| done)
+    }
+
     /// Takes the lease, and records the migration if it is new.
     pub fn claim(
         self,

@@ -6,7 +6,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use rusqlite::Connection;
+use rusqlite::{Connection, InterruptHandle};
 
 use crate::db::locks::LockWatch;
 use crate::job::error::{Result, RunError};
@@ -51,11 +51,21 @@ impl Timer {
         cancel: &AtomicBool,
         work: impl FnOnce() -> Result<T>,
     ) -> Result<T> {
+        self.run_on(conn.get_interrupt_handle(), cancel, work)
+    }
+
+    /// The same for `work` that needs the connection of this `handle` for itself.
+    pub fn run_on<T>(
+        &self,
+        handle: InterruptHandle,
+        cancel: &AtomicBool,
+        work: impl FnOnce() -> Result<T>,
+    ) -> Result<T> {
         *self.counted.lock() = (Instant::now(), Duration::ZERO);
         if self.limit == Limit::None {
             return work();
         }
-        let done = interrupting(conn, &|| self.check(cancel).is_err(), work);
+        let done = interrupting(handle, &|| self.check(cancel).is_err(), work);
         self.check(cancel).and(done)
     }
 
@@ -90,28 +100,31 @@ pub(crate) fn within<T>(
 ) -> (T, bool) {
     let Some(limit) = limit else { return (work(), false) };
     let began = Instant::now();
-    let done = interrupting(conn, &|| began.elapsed() >= limit || is_cancelled(cancel), work);
+    let done = interrupting(
+        conn.get_interrupt_handle(),
+        &|| began.elapsed() >= limit || is_cancelled(cancel),
+        work,
+    );
     (done, began.elapsed() >= limit)
 }
 
 /// Does `work`, whose statements fail while `must_end` says so.
 fn interrupting<T>(
-    conn: &Connection,
+    handle: InterruptHandle,
     must_end: &(dyn Fn() -> bool + Sync),
     work: impl FnOnce() -> T,
 ) -> T {
     let mut value = None;
-    run_and_interrupt(conn, must_end, Box::new(|| value = Some(work())));
+    run_and_interrupt(handle, must_end, Box::new(|| value = Some(work())));
     value.expect("the work has run")
 }
 
 /// Compiled once, and not for each kind of work.
 fn run_and_interrupt(
-    conn: &Connection,
+    handle: InterruptHandle,
     must_end: &(dyn Fn() -> bool + Sync),
     work: Box<dyn FnOnce() + '_>,
 ) {
-    let handle = conn.get_interrupt_handle();
     std::thread::scope(|scope| {
         let (working, ended) = mpsc::channel::<()>();
         // If no thread can be started, the caller still looks at the time between statements.

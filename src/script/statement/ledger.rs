@@ -569,7 +569,8 @@ impl Ledger {
         let (shared, own) =
             (packed::TABLES.map(str::to_owned), TABLES.map(|name| self.table(name)));
         for table in if self.is_packed { shared.to_vec() } else { own.to_vec() } {
-            if !db::has_table(conn, &table)? {
+            let temporary = db::schema::Objects::temporary(conn).named(&table);
+            if !db::has_table(conn, &table)? && !temporary.exists()? {
                 return Ok(Some(table));
             }
         }

@@ -16,7 +16,7 @@ impl Pending<'_> {
     }
 
     /// The first statement whose foreign keys may only hold at its end. This may read whole tables.
-    pub(super) fn first_with_related_rows(&self) -> Option<Reason> {
+    pub(crate) fn first_with_related_rows(&self) -> Option<Reason> {
         // That flag asks to judge each row by itself.
         if self.options.sql.skip_errors {
             return None;

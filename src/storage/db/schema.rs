@@ -191,6 +191,16 @@ impl<'c> Objects<'c> {
         })
     }
 
+    /// Calls `visit` with the name, the table and the definition of each object, without copying them.
+    pub fn each_raw(&self, visit: &mut dyn FnMut([&[u8]; 3])) -> Result<(), DbError> {
+        let sql = self.select("name, tbl_name, sql");
+        super::each_row(self.conn, (WHAT, &sql), params_from_iter(&self.values), &mut |row| {
+            let text = |at| row.get_ref(at).map(|value| value.as_bytes().unwrap_or_default());
+            visit([text(0)?, text(1)?, text(2)?]);
+            Ok(true)
+        })
+    }
+
     /// The objects that have a b-tree, without their definitions. Invalid UTF-8 in a name is replaced.
     pub fn trees(self) -> Result<Vec<Object>, DbError> {
         self.stored().read("rowid, type, name, tbl_name, rootpage", |row| {

@@ -33,7 +33,7 @@ pub fn default_count() -> usize {
 }
 
 /// The bytes of memory that the process's container allows.
-pub(super) fn memory_limit() -> Option<u64> {
+pub fn memory_limit() -> Option<u64> {
     static LIMIT: LazyLock<Option<u64>> =
         LazyLock::new(|| Groups::of_process("memory").memory_limit());
     *LIMIT
@@ -41,7 +41,7 @@ pub(super) fn memory_limit() -> Option<u64> {
 
 /// With more than two cores, a job paces itself differently. So that tests run both ways on any machine,
 /// `DOTFILL_TEST_CORES` replaces their number. That variable is no part of the interface.
-fn cores() -> usize {
+pub fn cores() -> usize {
     let chosen = std::env::var("DOTFILL_TEST_CORES").ok().and_then(|cores| cores.parse().ok());
     let found = || std::thread::available_parallelism().map_or(2, std::num::NonZero::get);
     chosen.map_or_else(found, |cores: usize| cores.clamp(1, 256))

@@ -172,6 +172,11 @@ impl StatusReader {
         self.read(None)
     }
 
+    #[cfg(feature = "cli")]
+    pub(crate) fn conn(&self) -> &Connection {
+        &self.conn
+    }
+
     /// One migration; `None` if the database does not know it.
     pub fn one(&self, id: &str) -> Result<Option<MigrationStatus>, DbError> {
         Ok(self.read(Some(id))?.pop())

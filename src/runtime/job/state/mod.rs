@@ -137,10 +137,13 @@ pub(crate) const REQUEST_EVENT: &str = "request";
 
 /// Adds an event, timed by the wall clock, for people to read. One that says the same as the last of its
 /// kind takes its place, and only the newest of each kind are kept: a job that is repeated for ever
-/// does not fill the database with events.
+/// does not fill the database with events. A database in which no job has run keeps none.
 pub fn event(conn: &Connection, migration: &str, kind: &str, detail: &str) -> Result<(), DbError> {
     const OF_KIND: &str = "SELECT id FROM _dotfill_events WHERE migration = ?1 AND kind = ?2 \
                            ORDER BY id DESC LIMIT 1";
+    if !knows_jobs(conn)? {
+        return Ok(());
+    }
     let what = "record an event";
     let same = format!("DELETE FROM _dotfill_events WHERE id = ({OF_KIND}) AND detail = ?3");
     let insert = "INSERT INTO _dotfill_events (at, migration, kind, detail) \

@@ -102,9 +102,14 @@ impl Ledger {
 
     /// Gives a packed file its own tables again. The caller holds a write transaction.
     pub fn unpack(&mut self, conn: &Connection) -> Result<(), DbError> {
+        self.unpack_into(conn, "main")
+    }
+
+    /// The same in any `schema`. If that is `temp`, the caller packs the file again before it commits.
+    pub fn unpack_into(&mut self, conn: &Connection, schema: &str) -> Result<(), DbError> {
         let n = self.n;
         self.is_packed = false;
-        self.create_tables(conn)?;
+        self.create_tables_in(conn, schema)?;
         let kept = KEPT.map(|(name, columns)| {
             format!(
                 "INSERT INTO {} ({columns}) SELECT * FROM {};",

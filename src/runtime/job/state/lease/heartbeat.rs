@@ -33,7 +33,7 @@ static BEAT_EDGES: AtomicU64 = AtomicU64::new(0);
 type MustWait = Box<dyn Fn() -> bool + Send>;
 
 /// Beats until it is stopped or dropped.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Pulse {
     end: Option<Sender<()>>,
     thread: Option<JoinHandle<Result<(), DbError>>>,

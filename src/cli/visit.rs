@@ -1,0 +1,96 @@
+//! The one connection that serves a command on a small database among many, for as long as no job is needed.
+//!
+//! Opening a database parses its whole schema, and closing it deletes its WAL. For a small one, that costs as
+//! much as the migration.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use rusqlite::Connection;
+
+use super::Context;
+use super::files::File;
+use crate::db::{self, Access, DbError, Sql};
+use crate::script::at_once::Judgements;
+
+pub(super) struct Visit {
+    /// What all databases of the command share.
+    pub judgements: Arc<Judgements>,
+    state: Mutex<State>,
+}
+
+/// With a connection comes its `data_version` at the start, which any commit of another changes.
+enum State {
+    NotOpened,
+    Open(Connection, i64),
+    /// The short way has set the connection up for its files, and cannot use it a second time.
+    Written(Connection, i64),
+    Over,
+}
+
+impl Visit {
+    pub fn new(judgements: &Arc<Judgements>) -> Self {
+        Self { judgements: Arc::clone(judgements), state: Mutex::new(State::NotOpened) }
+    }
+
+    /// Takes the state, and opens the database if that is due. Whoever cannot use it reports why.
+    fn take(&self, db: &Path) -> State {
+        match std::mem::replace(&mut *self.state.lock(), State::Over) {
+            State::NotOpened => {
+                let open = |conn: Connection| Ok((conn.setting("data_version")?, conn));
+                match db::open(db, Access::Write).and_then(open) {
+                    Ok((version, conn)) => State::Open(conn, version),
+                    Err(_) => State::Over,
+                }
+            }
+            state => state,
+        }
+    }
+
+    /// Lends the connection to the short way, which leaves it in place after a success.
+    pub fn write<T>(&self, db: &Path, write: impl FnOnce(&mut Option<Connection>) -> T) -> T {
+        let State::Open(conn, version) = self.take(db) else { return write(&mut None) };
+        let mut lent = Some(conn);
+        let done = write(&mut lent);
+        *self.state.lock() = lent.map_or(State::Over, |conn| State::Written(conn, version));
+        done
+    }
+
+    /// Closes the connection. A job must have the last one, to remove the WAL and restore the journal mode.
+    pub fn end(&self) {
+        *self.state.lock() = State::Over;
+    }
+
+    /// Ends the visit. Returns the file, if only this connection has written it since the visit began.
+    pub fn end_undisturbed(&self, db: &Path) -> Option<File> {
+        let state = std::mem::replace(&mut *self.state.lock(), State::Over);
+        let (State::Open(conn, version) | State::Written(conn, version)) = state else {
+            return None;
+        };
+        File::at(db).filter(|_| conn.setting("data_version").is_ok_and(|now: i64| now == version))
+    }
+}
+
+impl Context {
+    /// Has `read` read the database: on the connection of the visit if there is one, or else on a new one.
+    pub(super) fn read<T>(
+        &self,
+        read: impl FnOnce(&Connection) -> Result<T, DbError>,
+    ) -> Result<T, DbError> {
+        if let Some(visit) = &self.part.visit {
+            let state = visit.take(&self.db);
+            if let State::Open(conn, _) | State::Written(conn, _) = &state {
+                let found = read(conn);
+                *visit.state.lock() = state;
+                return found;
+            }
+        }
+        read(&db::open(&self.db, Access::Read)?)
+    }
+
+    /// See [`Visit::end`].
+    pub(super) fn end_visit(&self) {
+        self.part.visit.iter().for_each(|visit| visit.end());
+    }
+}

@@ -1,0 +1,67 @@
+//! A session whose transactions are all parts of one. The write lock replaces the lease, and no
+//! part can be rolled back alone: after a failure, all further parts and the commit fail.
+
+use std::time::{Duration, Instant};
+
+use super::{Body, Committed, Session};
+use crate::db::{self, Doing, Sql};
+use crate::job::error::{Result, RunError, Stop};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Enclosure {
+    Intact,
+    Broken,
+}
+
+/// Callers try nothing again after this error.
+const GIVEN_UP: RunError = RunError::Stopped(Stop::Interrupted);
+
+impl Session<'_> {
+    /// Takes the write lock, unless another process has it. Dropping the session rolls everything back.
+    pub(crate) fn begin_enclosure(&mut self) -> Result<()> {
+        self.conn.busy_timeout(Duration::ZERO).doing("configure the connection")?;
+        self.conn.execute_batch("BEGIN IMMEDIATE").doing("begin a transaction")?;
+        self.enclosure = Some(Enclosure::Intact);
+        if self.schema_changed()? { Err(RunError::SchemaChanged) } else { Ok(()) }
+    }
+
+    pub(crate) fn commit_enclosure(&mut self) -> Result<()> {
+        self.check_enclosure()?;
+        self.monitor.commit(false);
+        self.conn.execute_batch("COMMIT").doing("commit a transaction")?;
+        self.monitor.commit(true);
+        Ok(())
+    }
+
+    fn check_enclosure(&self) -> Result<()> {
+        let is_open = self.enclosure == Some(Enclosure::Intact) && !self.conn.is_autocommit();
+        // Raw pages need an empty cache afterwards, which only the end of a transaction gives.
+        if is_open && !self.writes_raw_pages { Ok(()) } else { Err(GIVEN_UP) }
+    }
+
+    pub(super) fn transact_enclosed(&mut self, body: Body<'_>) -> Result<Committed<()>> {
+        let checked = self.check_enclosure();
+        (self.enclosure, self.within) = (Some(Enclosure::Broken), None);
+        checked?;
+        let (began, only) = (Instant::now(), self.writes_only.take());
+        self.prepare_triggers()?;
+        let conn = &self.conn;
+        if let Some(matching) = &mut self.matching {
+            matching.prepare(conn, self.schema_version)?;
+        }
+        self.firing.mark(conn, "", only)?;
+        let _ = db::absent::has_compared();
+        if body(conn).is_err() || db::absent::has_compared() || conn.is_autocommit() {
+            return Err(GIVEN_UP);
+        }
+        db::foreign_keys::settle_deferred(conn).doing("check foreign keys")?;
+        self.firing.unmark(conn)?;
+        let schema_version = conn.setting("schema_version")?;
+        if std::mem::replace(&mut self.schema_version, schema_version) != schema_version {
+            self.firing.accept(conn)?;
+        }
+        self.enclosure = Some(Enclosure::Intact);
+        let (hold, waited) = (began.elapsed(), Duration::ZERO);
+        Ok(Committed { value: (), hold, waited, foreign_commits: 0, pages: 0, stop: false })
+    }
+}

@@ -1,0 +1,304 @@
+//! Judges each schema once for a command over many databases.
+//!
+//! The first database with a [`basis`] gets the whole judgement, and what follows from the files, the options
+//! and the schema is remembered. Every database, also that first one, then gets the checks that read rows.
+//! Estimates of how long an online way would hold the lock are dropped: the short way measures its own.
+
+use std::collections::{BTreeSet, HashMap};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use parking_lot::Mutex;
+use rusqlite::Connection;
+
+use super::{File, Judged, basis, fits, judge_new, weighs_losses};
+use crate::analyse::rehearse::{Step, copy_schema};
+use crate::application::Schemas;
+use crate::check::{check_assumed_keys, check_statements, continued};
+use crate::db::application::Definition;
+use crate::db::foreign_keys::ForeignKey;
+use crate::db::quote::ident;
+use crate::db::{Doing, Sql};
+use crate::group::Division;
+use crate::job::error::Result;
+use crate::job::journal::is_small_and_idle;
+use crate::job::options::RunOptions;
+use crate::job::state;
+use crate::job::thresholds::thresholds;
+use crate::migration::Migration;
+use crate::migration::script::Ddl;
+use crate::review::LOSSES;
+use crate::runner::conflicts::needs::check_is_free;
+use crate::statement::ledger::Ledger;
+use crate::warning::Concern;
+use crate::way::{Decision, Fallback, Pending, Recorded, Way};
+
+/// About the most memory that is kept. Beyond that, everything is forgotten.
+const BYTES_MAX: usize = 24 << 20;
+/// About the memory of a slot, and that for each byte of a definition and of a migration.
+const SLOT_BYTES: usize = 512;
+const BYTES_PER_DEFINITION_BYTE: usize = 3;
+const BYTES_PER_FILE_BYTE: usize = 64;
+
+/// The warnings that are given afresh for each database, or not at all.
+const OF_ROWS: [Concern; 4] = [
+    Concern::AssumedForeignKeys,
+    Concern::ApplicationSqlite,
+    Concern::LetterCase,
+    Concern::BlocksWriters,
+];
+
+/// What the databases of one command share. Its files and flags must be the same for all.
+#[derive(Default)]
+pub struct Judgements {
+    verdicts: Slots<Vec<Verdict>>,
+    divisions: Slots<Division>,
+    bytes: AtomicUsize,
+}
+
+type Slots<T> = Mutex<HashMap<blake3::Hash, Arc<Slot<T>>>>;
+
+/// What is known for one key.
+struct Slot<T> {
+    /// Several, if rows decide between them.
+    known: Mutex<Vec<Arc<T>>>,
+    /// Held by the worker that judges, so that the others wait for its result. True once that was of no use to them.
+    turn: Mutex<bool>,
+}
+
+/// What follows for one file from the schema.
+struct Verdict {
+    steps: Vec<Step>,
+    way: Recorded,
+    schemas: Schemas,
+    /// Those of the schema that it leaves, if its tool's setting is in doubt.
+    keys: Vec<ForeignKey>,
+    /// The way holds for databases that give the same answers.
+    questions: Vec<String>,
+    answers: Answers,
+}
+
+/// The line whose related rows call for a cut-over, and whether each question finds a row.
+type Answers = (Option<usize>, Vec<bool>);
+
+impl Judgements {
+    /// Divides the pending `files` of a folder for the short way. `None` if the database cannot take
+    /// that, or the division has something to say.
+    pub fn divide(
+        &self,
+        (conn, db): (&Connection, &Path),
+        files: &[&Migration],
+        options: &RunOptions,
+    ) -> Result<Option<Division>> {
+        let read_basis = || {
+            let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
+            basis::digest(&snapshot, options)
+        };
+        let basis = if fits(db, options) { read_basis()? } else { None };
+        let Some(basis) = basis else { return Ok(None) };
+        let mut key = blake3::Hasher::new();
+        key.update(&basis);
+        files.iter().for_each(|file| add_file(&mut key, file, options));
+
+        let found = self.find_or_add(&self.divisions, key.finalize(), &|_| true, &mut || {
+            let division = crate::divide(db, files, options)?;
+            let is_silent = division.error_before_drop.is_none() && division.warnings.is_empty();
+            let holds = is_silent && is_small_and_idle(conn) && read_basis()? == Some(basis);
+            let bytes = files.iter().map(|file| file.text.len() * BYTES_PER_FILE_BYTE).sum();
+            Ok(holds.then_some((division, bytes)))
+        })?;
+        Ok(found.map(|it| Division {
+            groups: it.groups.clone(),
+            judged: it.judged,
+            ..Division::default()
+        }))
+    }
+
+    /// As [`judge_new`] for each of the `files` of one transaction, on a plain database with this `basis`.
+    pub(super) fn judge(
+        &self,
+        (conn, basis): (&Connection, &[u8; 32]),
+        scratch: &mut Option<Connection>,
+        files: &[File<'_>],
+    ) -> Result<Option<Vec<Judged>>> {
+        let mut key = blake3::Hasher::new();
+        key.update(basis);
+        for (file, options) in files {
+            add_file(&mut key, file, options);
+            key.update(&[weighs_losses(conn, file, options).into()]);
+        }
+        let applies = |verdicts: &Vec<Verdict>| {
+            verdicts.iter().zip(files).all(|(one, file)| one.ask(conn, file) == one.answers)
+        };
+        // Only a judgement keeps the copy of the schema current.
+        let (mut earlier, mut whole) = (scratch.take(), None);
+        let found = self.find_or_add(&self.verdicts, key.finalize(), &applies, &mut || {
+            *scratch = earlier.take();
+            let (mut judged, mut verdicts) = (Vec::new(), Vec::new());
+            for file in files {
+                let Some((one, verdict)) = Verdict::reach(conn, scratch, file)? else {
+                    return Ok(None);
+                };
+                judged.push(one);
+                verdicts.extend(verdict);
+            }
+            whole = Some(judged);
+            let bytes = verdicts.iter().zip(files).map(|(one, (file, _))| one.bytes(file)).sum();
+            Ok((verdicts.len() == files.len() && is_small_and_idle(conn))
+                .then_some((verdicts, bytes)))
+        })?;
+        let Some(verdicts) = found else { return Ok(whole) };
+        verdicts.iter().zip(files).map(|(verdict, file)| verdict.check_rows(conn, file)).collect()
+    }
+
+    /// What is known for `key` and `applies`; or else the result of `make`, which also gives its size.
+    fn find_or_add<T>(
+        &self,
+        slots: &Slots<T>,
+        key: blake3::Hash,
+        applies: &dyn Fn(&T) -> bool,
+        make: &mut dyn FnMut() -> Result<Option<(T, usize)>>,
+    ) -> Result<Option<Arc<T>>> {
+        let slot = Arc::clone(slots.lock().entry(key).or_insert_with(|| {
+            self.bytes.fetch_add(SLOT_BYTES, Ordering::Relaxed);
+            Arc::new(Slot { known: Mutex::default(), turn: Mutex::new(false) })
+        }));
+        let find = || {
+            let known = slot.known.lock().clone();
+            known.into_iter().find(|one| applies(one))
+        };
+        if let Some(found) = find() {
+            return Ok(Some(found));
+        }
+        let mut turn = Some(slot.turn.lock()).filter(|was_useless| !**was_useless);
+        if let Some(found) = find() {
+            return Ok(Some(found));
+        }
+
+        let made = make();
+        if let Some(was_useless) = &mut turn {
+            **was_useless = !matches!(made, Ok(Some(_)));
+        }
+        let bytes = made.as_ref().ok().and_then(Option::as_ref).map_or(0, |(_, bytes)| *bytes);
+        if self.bytes.fetch_add(bytes, Ordering::Relaxed) > BYTES_MAX {
+            self.bytes.store(0, Ordering::Relaxed);
+            self.verdicts.lock().clear();
+            self.divisions.lock().clear();
+        }
+        let made = made?.map(|(value, _)| Arc::new(value));
+        slot.known.lock().extend(made.clone());
+        Ok(made)
+    }
+}
+
+/// Adds a file to a key, with those of its options that differ between the databases of a command.
+fn add_file(key: &mut blake3::Hasher, file: &Migration, options: &RunOptions) {
+    let sql = &options.sql;
+    let choices =
+        (sql.foreign_keys, sql.foreign_keys_doubt.is_some(), sql.atomic, sql.deploy.is_some());
+    key.update(format!("{} {choices:?}\n", file.id).as_bytes()).update(&file.digest);
+}
+
+impl Verdict {
+    /// The whole judgement of a file, and its verdict if that is known to hold for other rows too.
+    fn reach(
+        conn: &Connection,
+        scratch: &mut Option<Connection>,
+        file @ (migration, options): &File<'_>,
+    ) -> Result<Option<(Judged, Option<Self>)>> {
+        let before = match scratch {
+            Some(schema) => Definition::all(schema)?,
+            None => Definition::all(&copy_schema(conn, &Ledger::new(conn)?.equipment(options))?)?,
+        };
+        let Some((judged, decision)) = judge_new(conn, scratch, file)? else { return Ok(None) };
+        let mut steps = judged.1.clone();
+        let is_among =
+            |concerns: &[Concern], name: &str| concerns.iter().any(|it| it.as_str() == name);
+        for step in &mut steps {
+            step.warnings.retain(|warning| !is_among(&OF_ROWS, &warning.name));
+        }
+        let is_of_schema =
+            |name: &str| is_among(&LOSSES, name) || name == Concern::DropWouldCascade.as_str();
+        let holds = steps.iter().flat_map(|step| &step.warnings).all(|it| is_of_schema(&it.name))
+            && matches!(
+                decision,
+                Decision::InPlace { .. }
+                    | Decision::Locked { .. }
+                    | Decision::CutOver { fallback: Fallback::Locked, .. }
+            );
+        let Some(schema) = scratch.as_ref().filter(|_| holds) else {
+            return Ok(Some((judged, None)));
+        };
+
+        let has_doubt = options.sql.foreign_keys_doubt.is_some();
+        let shows_way = options.sql.folder.is_none() && decision.way() != Way::InPlace;
+        let mut verdict = Self {
+            schemas: Schemas::new(
+                conn,
+                (before, Definition::all(schema)?),
+                migration,
+                &steps,
+                options,
+            )?,
+            keys: if has_doubt { ForeignKey::all(schema)? } else { Vec::new() },
+            questions: if shows_way { ask_for_sizes(&steps) } else { Vec::new() },
+            answers: Answers::default(),
+            way: decision.recorded(),
+            steps,
+        };
+        verdict.answers = verdict.ask(conn, file);
+        Ok(Some((judged, Some(verdict))))
+    }
+
+    fn ask(&self, conn: &Connection, (migration, options): &File<'_>) -> Answers {
+        let (ledger, steps) = (&Ledger::default(), &self.steps[..]);
+        let pending = Pending { conn, schema: None, migration, ledger, steps, options };
+        // The file itself may create the table.
+        let has_row = |sql: &String| conn.has("look for a row", sql, []).unwrap_or(false);
+        let related = pending.first_with_related_rows().and_then(|reason| reason.line);
+        (related, self.questions.iter().map(has_row).collect())
+    }
+
+    /// The part of [`judge_new`] that reads the rows, or dotfill's records.
+    fn check_rows(
+        &self,
+        conn: &Connection,
+        (migration, options): &File<'_>,
+    ) -> Result<Option<Judged>> {
+        let (id, has_records) = (migration.id.as_str(), state::exists(conn)?);
+        if has_records && continued(conn, migration, options)?.is_some() {
+            return Ok(None);
+        }
+        let (mut ledger, mut steps) = (Ledger::new(conn)?, self.steps.clone());
+        ledger.adopt(conn, id, options)?;
+        if has_records {
+            check_is_free(conn, id, (&ledger, &steps), &|_| false)?;
+        }
+        check_statements(conn, migration, &steps, options)?;
+        check_assumed_keys(conn, &|| Ok(self.keys.clone()), migration, &mut steps, options)?;
+        self.schemas.check_rows(conn, migration, &mut steps, (&[], 0), options)?;
+        ledger.way = Some(self.way.clone());
+        Ok(Some((ledger, steps)))
+    }
+
+    fn bytes(&self, file: &Migration) -> usize {
+        self.schemas.text_bytes() * BYTES_PER_DEFINITION_BYTE
+            + file.text.len() * BYTES_PER_FILE_BYTE
+    }
+}
+
+/// Queries that find a row if a table of `steps` is too large for a switch. Only a statement that
+/// needs such a table can prevent a cut-over.
+fn ask_for_sizes(steps: &[Step]) -> Vec<String> {
+    let mut tables = BTreeSet::new();
+    for step in steps {
+        tables.extend(step.reads().into_keys());
+        let changed = step.ddl().and_then(Ddl::changed_table);
+        tables.extend(step.written_tables().chain(changed).map(str::to_owned));
+    }
+    let small = thresholds().small_rows;
+    let ask =
+        |table: &String| format!("SELECT 1 FROM main.{} LIMIT 1 OFFSET {small}", ident(table));
+    tables.iter().map(ask).collect()
+}
