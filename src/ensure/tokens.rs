@@ -89,7 +89,7 @@ pub(super) fn with_cut_names(sql: &str, bytes_max: usize) -> String {
             }
             // After `U&`, escapes are longer than their characters.
             Some(Token::Quoted(name)) if !cut.ends_with('&') => {
-                cut.push_str(&quote::ident(&kept(&name)))
+                cut.push_str(&quote::ident(&kept(&name)));
             }
             _ => cut.push_str(&sql[bytes.clone()]),
         }

@@ -55,11 +55,11 @@ fn invent(dice: &mut Dice, n: u32, key: (&str, &str), is_last: bool) -> [String;
 
 fn check_stack(seed: u64) {
     let mut dice = Dice(seed);
-    let key = KEYS[seed as usize % KEYS.len()];
+    let key = KEYS[usize::try_from(seed).unwrap() % KEYS.len()];
     // Small tables take shorter ways.
-    let schema = schema(key, [60, 400, 400, 4400][dice.below(4) as usize]);
+    let schema = schema(key, [60, 400, 400, 4400][usize::try_from(dice.below(4)).unwrap()]);
     let (program, mirror) = (Program::new(&schema), Program::new(&schema));
-    let count = 2 + dice.below(2) as u32;
+    let count = 2 + u32::try_from(dice.below(2)).unwrap();
     let jobs: Vec<_> = (1..=count).map(|n| invent(&mut dice, n, key, n == count)).collect();
     // A rebuild closes the gaps, after which a new row has the rowid of a former one.
     let has_writes = dice.below(2) == 0 && !jobs[jobs.len() - 1][0].starts_with("CREATE");

@@ -45,7 +45,7 @@ pub(super) fn exist(batched: &Batched, scratch: &Connection) -> Result<bool, DbE
         return Ok(false);
     }
     let rows = Select::parse(select).filter(|_| !batched.looks_up_in_upsert());
-    let Some(rows) = rows.map(|select| Rows::of(scratch, batched, select)).transpose()? else {
+    let Some(rows) = rows.map(|select| Rows::of(scratch, batched, &select)).transpose()? else {
         return Ok(true);
     };
     Ok(!keys.iter().all(|key| rows.differ_in(target, key, &written)))
@@ -62,7 +62,7 @@ struct Rows {
 }
 
 impl Rows {
-    fn of(scratch: &Connection, batched: &Batched, select: Select) -> Result<Self, DbError> {
+    fn of(scratch: &Connection, batched: &Batched, select: &Select) -> Result<Self, DbError> {
         let source = &select.sources[0];
         let is_table = db::relation(scratch, &source.name)?
             .is_some_and(|[kind, ..]| kind == "table")

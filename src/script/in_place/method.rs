@@ -122,7 +122,7 @@ impl Tally {
             method.reason = Some(advice.cause.clone());
         }
         let others = method.remedy.iter().map(String::as_str);
-        method.remedy = Some(Vec::from_iter(others.chain([&*advice.remedy])).join("; "));
+        method.remedy = Some(others.chain([&*advice.remedy]).collect::<Vec<_>>().join("; "));
         method
     }
 

@@ -212,7 +212,7 @@ impl Sample {
             let (within, rows) = (table.scan.within(run), wanted / runs.len() as u64);
             let clauses = format!("NOT INDEXED WHERE {within} LIMIT {rows}");
             let ends = run.after.iter().chain([&run.through]);
-            let values = &Vec::from_iter(ends.flat_map(|end| end.0.clone()));
+            let values = &ends.flat_map(|end| end.0.clone()).collect::<Vec<_>>();
             copied += self.copy_selected(
                 source,
                 table,

@@ -154,7 +154,7 @@ struct Tree {
 }
 
 /// The b-trees of one table, its own first.
-struct Trees {
+struct StoredTable {
     table: Table,
     trees: Vec<Tree>,
     /// The size of each row, in the order of the table.
@@ -163,7 +163,7 @@ struct Trees {
 
 /// The tables that a statement writes, as the sample has them at one time. Its target is the first, if it has one.
 pub(super) struct Layout {
-    tables: Vec<Trees>,
+    tables: Vec<StoredTable>,
     used_bytes: u64,
 }
 
@@ -209,7 +209,7 @@ impl Layout {
             let updated: Vec<String> = writes.updates.iter().cloned().collect();
             let updated = (!writes.inserts && !writes.deletes).then_some(updated.as_slice());
             let at = if is_target(name) { 0 } else { tables.len() };
-            tables.insert(at, Trees::read(conn, table, updated)?);
+            tables.insert(at, StoredTable::read(conn, table, updated)?);
         }
         Ok(Self { tables, used_bytes: crate::db::used_bytes(conn)? })
     }
@@ -222,7 +222,7 @@ impl Layout {
     }
 }
 
-impl Trees {
+impl StoredTable {
     /// Only the `updated` columns change, if there is such a list.
     fn read(conn: &Connection, table: Table, updated: Option<&[String]>) -> Result<Self, DbError> {
         let order = |how: &str| {
@@ -510,7 +510,7 @@ impl Trial<'_> {
 
     /// The share of an upsert's `rows` that update a row at an unrelated rowid. The samples of its source and its
     /// target seldom meet, so each existing row is taken to be updated once.
-    fn share_of_conflicts(&self, sample: &Sample, target: &Trees, rows: usize) -> f64 {
+    fn share_of_conflicts(&self, sample: &Sample, target: &StoredTable, rows: usize) -> f64 {
         let (table, scale) = (&target.table, sample.scale(&target.table.name));
         let writes = self.batched.effects.direct.iter().find(|(name, _)| **name == table.name);
         let updates = writes.is_some_and(|(_, writes)| !writes.updates.is_empty());
@@ -523,7 +523,7 @@ impl Trial<'_> {
     fn in_target(
         &self,
         sample: &Sample,
-        (before, after): (&Trees, &Trees),
+        (before, after): (&StoredTable, &StoredTable),
         sizes: &[(f64, f64)],
         keys: &[Key],
     ) -> Vec<Dirtied> {
@@ -567,7 +567,7 @@ impl Trial<'_> {
 /// `share` of the child's rows.
 fn by_actions(
     sample: &Sample,
-    child: &Trees,
+    child: &StoredTable,
     sizes: &[(f64, f64)],
     (share, spread): (f64, f64),
     (rows, is_grouped): (f64, bool),

@@ -85,7 +85,7 @@ pub fn prepare(job: &mut Job<'_>) -> Result<Rollback> {
         loop {
             super::end::drop_work(runner)?;
             match runner.job.pace.wal.checkpointer().beside(|| build(runner, &copied))? {
-                Built::Complete(rollback) => return store(runner, rollback),
+                Built::Complete(rollback) => return store(runner, *rollback),
                 Built::MustCopy(table) => copied.push(table),
             }
         }
@@ -114,7 +114,7 @@ fn store(runner: &mut Runner<'_, '_>, rollback: Rollback) -> Result<Rollback> {
 }
 
 enum Built {
-    Complete(Rollback),
+    Complete(Box<Rollback>),
     /// The writes do not fit the former rows of the table with this number.
     MustCopy(usize),
 }
@@ -163,7 +163,7 @@ fn build(runner: &mut Runner<'_, '_>, copied: &[usize]) -> Result<Built> {
             return Ok(Built::MustCopy(patch.number));
         }
     }
-    Ok(Built::Complete(rollback))
+    Ok(Built::Complete(Box::new(rollback)))
 }
 
 /// Moves the losses to the application's database, and applies the logs to them.

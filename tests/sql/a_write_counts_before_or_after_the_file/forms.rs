@@ -68,7 +68,7 @@ impl Form {
     /// Threads with up to five posts, whose ids are even. By the seed, the posts of a thread are neighbours or far apart,
     /// and their table has rowids or none.
     pub fn schema(&self, threads: u64, seed: u64) -> String {
-        let order = if seed % 2 == 0 { "k, x" } else { "x, k" };
+        let order = if seed.is_multiple_of(2) { "k, x" } else { "x, k" };
         let options =
             if seed % 3 == 1 && self.route != Route::Shortcut { "WITHOUT ROWID" } else { "" };
         let action = if self.mentions("/* cascades */") { "ON DELETE CASCADE" } else { "" };

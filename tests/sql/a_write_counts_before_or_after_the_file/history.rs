@@ -142,7 +142,7 @@ impl History {
 
         if sabotage == Some(Sabotage::SkipsRow) {
             let thread =
-                (1..).find(|it| it % 6 > 0 && !application.writes.contains_key(it)).unwrap();
+                (1..1000).find(|it| it % 6 > 0 && !application.writes.contains_key(it)).unwrap();
             scene.write(&format!("UPDATE posts SET heading = NULL WHERE thread = {thread}"));
         }
         // A cut-over promises one of the plain results for every thread.

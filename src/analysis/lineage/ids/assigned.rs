@@ -171,5 +171,8 @@ fn checked_names(definition: &ParsedSql) -> Vec<String> {
         let rest: String = tokens.all().skip(1).map(|at| tokens.word(at)).collect();
         [">0", ">=0", ">=1"].contains(&rest.as_str())
     };
-    checks.filter(|check| !is_sign(check)).flat_map(|check| Vec::from_iter(check.names())).collect()
+    checks
+        .filter(|check| !is_sign(check))
+        .flat_map(|check| check.names().collect::<Vec<_>>())
+        .collect()
 }

@@ -212,7 +212,7 @@ impl Node<'_> {
                 self.change_for_order(&conn, job, state, |tx| mute::replace(tx, id, &triggers))?;
             }
             Step::Agree => {
-                job.update(state, |it| it.retiring.get_or_insert_default().agreed = true)
+                job.update(state, |it| it.retiring.get_or_insert_default().agreed = true);
             }
             Step::Begin { .. } | Step::Sweep => {
                 if !mute::is_current(&conn, id, &retirement.triggers(&conn, id)?)? {

@@ -202,12 +202,11 @@ pub(super) fn way_down(text: &str, path: &Path) -> Result<Migration, MigrationEr
 
 /// The statements of the down sections `sql`. If they are malformed, they count as one.
 fn list_down(sql: &str) -> Vec<DownStatement> {
-    let places = match Tokens::new(sql) {
-        Ok(tokens) => split(&tokens).iter().map(|span| tokens.bytes(span)).collect(),
-        Err(_) => {
-            let rest = sql.trim_start_matches(|c: char| c == ';' || c.is_whitespace());
-            Vec::from_iter(Some(sql.len() - rest.len()..sql.len()))
-        }
+    let places = if let Ok(tokens) = Tokens::new(sql) {
+        split(&tokens).iter().map(|span| tokens.bytes(span)).collect()
+    } else {
+        let rest = sql.trim_start_matches(|c: char| c == ';' || c.is_whitespace());
+        Vec::from_iter(Some(sql.len() - rest.len()..sql.len()))
     };
     let (mut line, mut counted) = (1, 0);
     let listed = |place: std::ops::Range<usize>| {

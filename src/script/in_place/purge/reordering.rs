@@ -36,7 +36,7 @@ impl Reordering {
 
 impl std::fmt::Display for Reordering {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let lines = Vec::from_iter(self.lines.iter().map(usize::to_string)).join(", ");
+        let lines = self.lines.iter().map(usize::to_string).collect::<Vec<_>>().join(", ");
         let plural = if self.lines.len() == 1 { "" } else { "s" };
         write!(f, "move line{plural} {lines} directly before it")
     }

@@ -55,6 +55,8 @@ const WARNINGS: [(&str, &str, &str); 3] = [
 
 /// Why a row is stale, and whether the statement would write it now.
 type Finding = (&'static str, bool);
+type Judgement<'j> =
+    &'j mut dyn FnMut(&Connection, &Key, &RowState) -> Result<Option<Finding>, DbError>;
 
 /// Lists such rows for all finished statements. Call it at the end of the file, and before a name
 /// that they use disappears.
@@ -114,7 +116,7 @@ fn list_marked(
     runner: &mut Runner<'_, '_>,
     (step, named_by): (&Step, Range<usize>),
     marks: &RowStates,
-    judge: &mut dyn FnMut(&Connection, &Key, &RowState) -> Result<Option<Finding>, DbError>,
+    judge: Judgement<'_>,
 ) -> Result<()> {
     let Some(last) = marks.last_key(runner.job.conn())? else { return Ok(()) };
     let reading = Reading::new(runner);
