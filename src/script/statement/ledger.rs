@@ -21,7 +21,8 @@
 //! likenesses in blocks. Version 5 adds [`Current::virtual_rowids`], version 6 [`Current::picks`], version 7
 //! [`cutover::Pass::renumbering`], version 8 [`Ledger::is_altering`] and [`Ledger::unpublished`], and version 9
 //! [`Ledger::postponed`] and [`Ledger::void_after`].
-//! Version 10 adds version 3 of blocks, the notes of moved rows and rebuilt tables, and [`way_back::Returned`].
+//! Version 10 adds version 3 of blocks and of write logs, the logs of looked-up tables, the notes of moved rows and
+//! rebuilt tables, and [`way_back::Returned`].
 //! Earlier versions are read as they are, and saved as the present one.
 
 pub(crate) mod anchors;
