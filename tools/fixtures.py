@@ -237,6 +237,21 @@ KEYLESS_DATABASES = {
     ],
 }
 
+# Since 2027-01.4, undo records have declared keys, and a way back says which rows get other rowids.
+ROWID_DATABASES = {
+    "rowids-declared": [
+        SCORES.replace("(points)", "(name TEXT PRIMARY KEY, points)").replace("SELECT id", "SELECT name, id"),
+        f"{NEGATE} --in-place",
+    ],
+    "rowids-prepared": [
+        SCORES,
+        f"{NEGATE} --in-place",
+        "run trim.sql --reversible",
+        "INSERT INTO scores VALUES (-3);",
+        "rollback trim.sql --prepare",
+    ],
+}
+
 TOGETHER = "run mark.sql require.sql --together"
 GROUP_DATABASES = {"group-prepared": [f"{TOGETHER} {PREPARE}", ROW_WRITES], "group-done": [ROW_WRITES, TOGETHER]}
 # --prepare makes the files a group although the database is small. `close` then takes the second out.
@@ -363,6 +378,8 @@ def record_databases(program: Path, out: Path, sql_only: bool) -> None:
         databases |= ALTER_DATABASES | WRITES_DATABASES
     if out.name >= "2027-01.3":
         databases |= BULK_DATABASES | MARKED_DATABASES
+    if out.name >= "2027-01.4":
+        databases |= ROWID_DATABASES
     for name, steps in databases.items():
         with scene(program) as here:
             if name in SHORTCUT_DATABASES:

@@ -51,6 +51,7 @@ impl Scene {
             "negate.sql",
             "thin.sql",
             "tokens.sql",
+            "trim.sql",
             "visitors.sql",
         ] {
             scene.write(name, text(&format!("files/{name}")));

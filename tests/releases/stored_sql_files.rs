@@ -18,6 +18,7 @@ fn each(name: &str, id: &str, test: impl Fn(&Scene)) {
         _ if name.starts_with("keyless-") || name.starts_with("cause-") => &all[7..],
         "writes-half" => &all[8..],
         "bulk-half" => &all[10..],
+        "rowids-declared" | "rowids-prepared" => &all[11..],
         "replaced-done" => &all[7..],
         "marked-prepared" => &all[10..],
         "purge-first-half" | "purge-second-half" => &all[6..],
@@ -235,21 +236,38 @@ fn a_new_row_under_a_reused_id_is_recognised() {
 
 #[test]
 fn a_table_without_a_key_is_rolled_back_after_a_vacuum() {
-    let versions =
-        "SELECT state ->> 'version', state ->> '$.way_back.version' FROM _dotfill_scripts";
+    let version = "SELECT state ->> '$.way_back.version' FROM _dotfill_scripts";
     for (name, stored) in [
-        ("keyless-half", "4:-"),
-        ("keyless-indexed", "4:-"),
-        ("keyless-reversible", "4:2"),
-        ("keyless-renumbered", "7:-"),
+        ("keyless-half", "-"),
+        ("keyless-indexed", "-"),
+        ("keyless-reversible", "2"),
+        ("keyless-renumbered", "-"),
     ] {
         each(name, "negate", |scene| {
-            assert_eq!(scene.rows(versions), stored);
+            assert_eq!(scene.rows(version), stored);
             scene.sql("DELETE FROM scores WHERE abs(points) = 4; VACUUM");
             scene.done("rollback negate.sql");
             assert_eq!(scene.rows("SELECT * FROM scores ORDER BY 1"), "1 3 5 6", "{name}");
         });
     }
+}
+
+#[test]
+fn rows_are_found_under_other_rowids() {
+    let points = "SELECT points FROM scores ORDER BY 1";
+    each("rowids-declared", "negate", |scene| {
+        scene.sql(
+            "CREATE TABLE new (name TEXT PRIMARY KEY, points); INSERT INTO new SELECT * FROM scores ORDER BY points;
+             DROP TABLE scores; ALTER TABLE new RENAME TO scores",
+        );
+        scene.done("rollback negate.sql");
+        assert_eq!(scene.rows(points), "1 3 4 5 6");
+    });
+    each("rowids-prepared", "negate trim", |scene| {
+        scene.done("rollback trim.sql");
+        scene.done("rollback negate.sql");
+        assert_eq!(scene.rows(points), "-3 1 3 4 5 6");
+    });
 }
 
 #[test]
@@ -271,9 +289,9 @@ fn the_stored_cause_of_a_cut_over_chooses_its_rollback() {
 
 #[test]
 fn a_purge_that_has_given_up_its_copy_stays_in_place() {
-    let stored = "SELECT state ->> 'version', state ->> '$.way.cause' FROM _dotfill_scripts";
+    let stored = "SELECT state ->> 'version' >= 8, state ->> '$.way.cause' FROM _dotfill_scripts";
     each("writes-half", "thin", |scene| {
-        assert_eq!(scene.rows(stored), "8:writes");
+        assert_eq!(scene.rows(stored), "1:writes");
         let report = scene.done("run thin.sql --close");
         assert_eq!(report["way_reason"], "the copy of an earlier run did not finish");
         assert_eq!(scene.rows("SELECT id FROM hits ORDER BY 1"), "19845 19846");
@@ -282,11 +300,11 @@ fn a_purge_that_has_given_up_its_copy_stays_in_place() {
 
 #[test]
 fn a_postponed_index_and_a_table_that_is_filled_aside_are_finished_or_rolled_back() {
-    let stored = "SELECT state ->> 'version', state ->> 'postponed', state ->> 'void_after' > 0 \
+    let stored = "SELECT state ->> 'version' >= 9, state ->> 'postponed', state ->> 'void_after' > 0 \
                   FROM _dotfill_scripts";
     let created = "SELECT name FROM sqlite_schema WHERE name IN ('by_code', 'pairs') ORDER BY 1";
     each("bulk-half", "pairs", |scene| {
-        assert_eq!(scene.rows(stored), "9:[2]:1");
+        assert_eq!(scene.rows(stored), "1:[2]:1");
         scene.done("run pairs.sql --close");
         assert_eq!(scene.rows("SELECT * FROM pairs ORDER BY rowid"), "2:1 3:2 4:3");
         assert_eq!(scene.rows("SELECT * FROM parts ORDER BY id"), "1:2:-2 2:3:-3 3:4:-4");

@@ -163,7 +163,7 @@ fn a_statement_on_a_virtual_table_continues_from_its_checkpoint() {
         let version = "SELECT state ->> 'version' FROM _dotfill_scripts";
         assert_eq!(
             folder.number(&format!("{version} WHERE state ->> '$.current.virtual_rowids[0]' > 1")),
-            5
+            10
         );
 
         for one in [&folder, &plain] {
