@@ -263,7 +263,7 @@ fn rows_are_found_under_other_rowids() {
         scene.done("rollback negate.sql");
         assert_eq!(scene.rows(points), "1 3 4 5 6");
     });
-    each("rowids-prepared", "negate trim", |scene| {
+    each("rowids-prepared", "negate.sql trim.sql", |scene| {
         scene.done("rollback trim.sql");
         scene.done("rollback negate.sql");
         assert_eq!(scene.rows(points), "-3 1 3 4 5 6");
