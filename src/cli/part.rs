@@ -131,6 +131,7 @@ impl Answer {
 
     /// The JSON object, parsed.
     pub fn value(&self) -> Value {
-        serde_json::from_str(&self.json).unwrap_or_default()
+        // Unlike `from_str`, this is compiled in the optimised crate.
+        self.json.parse().unwrap_or_default()
     }
 }

@@ -42,6 +42,11 @@ pub fn run(args: &control::Status, context: &Context) -> Result<Outcome, Failure
         if watch && !context.args.output.json {
             output::redraw()?;
         }
+        if context.part.is_one_of_many && !context.args.output.json && !watch {
+            // The summary shows only the outcome. An unreadable ledger is a failure too.
+            all.iter().try_for_each(|status| reader.way(&status.id).map(drop))?;
+            return context.tell(&ending, &serde_json::Map::new(), String::new);
+        }
         let all = all
             .iter()
             .map(|status| {

@@ -12,7 +12,7 @@ use crate::analyse::rehearse::{Step, place, refused};
 use crate::analyse::{Refusal, nested_json};
 use crate::db::application::Definition;
 use crate::db::application::entries::Written;
-use crate::db::application::values::Values;
+use crate::db::application::values::{Parsed, Values};
 use crate::db::effects::TableWrites;
 use crate::db::expr::plain;
 use crate::db::quote::{ident, list};
@@ -63,6 +63,7 @@ pub(super) struct Schemas {
     changed: Vec<usize>,
     unreadable: Vec<(usize, Mismatch)>,
     quoted: Vec<(usize, Mismatch)>,
+    parsed: Parsed,
 }
 
 impl Schemas {
@@ -79,6 +80,7 @@ impl Schemas {
             unreadable: unreadable.map(|(one, mismatch)| (author(steps, one), mismatch)).collect(),
             quoted: quoted_json(&application, before.iter().chain(&after), steps),
             changed: (0..after.len()).filter(|at| !before.contains(&after[*at])).collect(),
+            parsed: Parsed::default(),
             before,
             after,
         })
@@ -108,7 +110,8 @@ impl Schemas {
             steps.iter().map(|step| step.statement.text.as_str()).collect(),
             schema.clone(),
         )
-        .for_sql_file(application.imitated_version(), options.functions.replaced_functions());
+        .for_sql_file(application.imitated_version(), options.functions.replaced_functions())
+        .sharing(&self.parsed);
         let mut found = self.unreadable.clone();
         let mut writes = Vec::new();
         for (at, step) in steps.iter().enumerate() {

@@ -22,6 +22,7 @@ use std::time::{Duration, Instant};
 
 use rusqlite::{Connection, Transaction, TransactionBehavior};
 
+use self::judgements::Findings;
 pub use self::judgements::Judgements;
 pub use self::rollback::roll_back;
 use super::check::{judge, judge_with_losses};
@@ -68,6 +69,8 @@ pub struct Among<'a> {
     pub judgements: &'a Judgements,
     /// A connection that may write. It is replaced by the one that has written, unless a file needs the usual way.
     pub conn: &'a mut Option<Connection>,
+    /// Whether files share a transaction only to save work. They then need a judgement that all databases share.
+    pub joins_all: bool,
 }
 
 /// Runs a single file; `None` if it needs the usual way. If `trusts_record`, one that this way has finished
@@ -134,15 +137,19 @@ pub fn run(
         let before = std::mem::replace(&mut counted, meter.bytes());
         report.script.iter_mut().for_each(|script| script.bytes_written += counted - before);
     };
-    let file_fits = |(file, options): &File<'_>| !options.sql.repeats(file) && fits(db, options);
+    let group_fits = |group: &Vec<File<'_>>| {
+        group.iter().all(|(file, options)| !options.sql.repeats(file) && !needs_job(options))
+            && is_small_and_idle(db)
+    };
+    let joins_all = among.as_ref().is_some_and(|among| among.joins_all);
     let judgements = among.as_ref().map(|among| among.judgements);
     let mut lent = among.as_mut().and_then(|among| among.conn.take());
-    for group in files.take_while(|group| group.iter().all(file_fits)) {
+    for group in files.take_while(group_fits) {
         if shared.is_none() {
             shared = Shared::open(db, lent.take(), judgements).ok();
         }
         let Some(shared) = &mut shared else { break };
-        let done = shared.run(&group, monitor);
+        let done = shared.run(&group, joins_all, monitor);
         shared.gaps.iter_mut().for_each(Stretch::after_lock);
         let Ok(Some(mut done)) = done else {
             shared.gaps.iter_mut().for_each(Stretch::leave);
@@ -196,9 +203,12 @@ fn lock_limit(conn: &Connection, options: &RunOptions, limit: Duration) -> Resul
 
 /// Whether the database is small and idle, and the options ask for nothing that needs a job.
 fn fits(db: &Path, options: &RunOptions) -> bool {
+    !needs_job(options) && is_small_and_idle(db)
+}
+
+fn needs_job(options: &RunOptions) -> bool {
     let sql = &options.sql;
-    let asks_for_a_job = options.tuning
-        != Tuning { threads: options.tuning.threads, ..Tuning::default() }
+    options.tuning != Tuning { threads: options.tuning.threads, ..Tuning::default() }
         || options.follow
         || options.user_triggers_skipped
         || options.crsqlite.is_some()
@@ -210,9 +220,11 @@ fn fits(db: &Path, options: &RunOptions) -> bool {
         || sql.bytes_written_max.is_some()
         || sql.effective_max_lock().is_zero()
         || crate::job::earlier::options::given().steers()
-        || crate::compat::Release::Third.is_selected();
-    !asks_for_a_job
-        && std::fs::metadata(db).is_ok_and(|meta| meta.len() <= SMALL_BYTES_MAX)
+        || crate::compat::Release::Third.is_selected()
+}
+
+fn is_small_and_idle(db: &Path) -> bool {
+    std::fs::metadata(db).is_ok_and(|meta| meta.len() <= SMALL_BYTES_MAX)
         && !LockWatch::new(db).is_in_use()
 }
 
@@ -253,7 +265,12 @@ impl<'s> Shared<'s> {
     }
 
     /// Runs `files` in one transaction. After `None` or an error nothing is written, and `self` is of no further use.
-    fn run(&mut self, files: &[File<'_>], monitor: &dyn Monitor) -> Result<Option<Vec<RunReport>>> {
+    fn run(
+        &mut self,
+        files: &[File<'_>],
+        joins_all: bool,
+        monitor: &dyn Monitor,
+    ) -> Result<Option<Vec<RunReport>>> {
         let (began, options) = (Instant::now(), &files[0].1);
         // The usual way closes a reversible file that is in the way, and ends a purge.
         let is_in_the_way =
@@ -281,16 +298,18 @@ impl<'s> Shared<'s> {
         let is_first = self.schema_version.is_none();
         let needs_basis = is_first || self.judgements.is_some();
         let basis = if needs_basis { basis::digest(conn, options)? } else { None };
-        let judged = match self.judgements.zip(basis) {
+        let findings = match self.judgements.zip(basis) {
             Some((known, basis)) => known.judge((conn, &basis), &mut self.scratch, files)?,
             // Only the files of a folder take this way beside other migrations and replication.
-            None if options.sql.folder.is_none() => None,
+            None if options.sql.folder.is_none() || joins_all => None,
             None => {
                 let judge = |file| Ok(judge_new(conn, &mut self.scratch, file)?.map(|(it, _)| it));
-                files.iter().map(judge).collect::<Result<_>>()?
+                files.iter().map(judge).collect::<Result<Option<_>>>()?.map(Findings::Whole)
             }
         };
-        let Some(mut judged) = judged else { return Ok(None) };
+        let is_usable =
+            |it: &Findings| !joins_all || files.len() == 1 || matches!(it, Findings::OfSchema(_));
+        let Some(findings) = findings.filter(is_usable) else { return Ok(None) };
 
         let max_lock = options.sql.effective_max_lock();
         let limit = self.gaps.as_mut().map_or(max_lock, |gaps| gaps.before_lock(max_lock));
@@ -308,24 +327,15 @@ impl<'s> Shared<'s> {
             Some(_) => lock_limit(conn, options, limit)?,
             None => Limit::Total(limit),
         };
-        let Some(mut reports) = apply_all((conn, self.db), files, &mut judged, limit)? else {
-            return Ok(None);
-        };
+        let timer = Timer::new(limit, self.db);
+        let applied = timer.run(conn, &options.cancel, || apply_all(conn, files, findings))?;
+        let Some((mut reports, warnings)) = applied else { return Ok(None) };
         self.schema_version = Some(conn.setting("schema_version")?);
         monitor.commit(false);
         tx.commit().doing("commit a migration")?;
         monitor.commit(true);
 
-        for ((migration, _), (_, steps)) in files.iter().zip(&judged) {
-            let unclosed =
-                warning::unclosed_comment(migration).filter(warning::is_not_allowed(migration));
-            let unclosed = unclosed.map(|it| {
-                RunWarning::at(&format!("{}:{}", migration.path.display(), it.line), &it)
-            });
-            for warning in application::warnings(migration, steps).iter().chain(&unclosed) {
-                warning.send_to(monitor);
-            }
-        }
+        warnings.iter().for_each(|warning| warning.send_to(monitor));
         let last = reports.pop().map(|last| RunReport { batches: 1, ..last }.timed(began));
         reports.extend(last);
         Ok(Some(reports))
@@ -371,41 +381,42 @@ fn judge_new(
     Ok(fits.then_some(((ledger, steps), decision)))
 }
 
-/// Runs and records each file in the caller's transaction; `None` if that takes longer than `limit`.
+/// Runs and records each file in the caller's transaction. Returns the reports and the warnings, or `None` if
+/// a file needs the usual way.
 fn apply_all(
-    (conn, db): (&Connection, &Path),
+    conn: &Connection,
     files: &[File<'_>],
-    judged: &mut [Judged],
-    limit: Limit,
-) -> Result<Option<Vec<RunReport>>> {
-    let (began, mut reports) = (Instant::now(), Vec::new());
-    for ((migration, options), (ledger, steps)) in files.iter().zip(judged) {
-        let left = match limit {
-            Limit::Total(limit) => Limit::Total(limit.saturating_sub(began.elapsed())),
-            other => other,
-        };
-        let (id, timer) = (migration.id.as_str(), Timer::new(left, db));
-        if !reports.is_empty() {
+    mut findings: Findings,
+) -> Result<Option<(Vec<RunReport>, Vec<RunWarning>)>> {
+    let (mut reports, mut warnings) = (Vec::new(), Vec::new());
+    for (at, file @ (migration, options)) in files.iter().enumerate() {
+        if at > 0 {
             db::foreign_keys::settle_deferred(conn).doing("check foreign keys")?;
         }
+        let Some((mut ledger, steps)) = findings.take(conn, at, file)? else { return Ok(None) };
 
+        let id = migration.id.as_str();
         MigrationRow::insert(conn, id, &migration.digest, &migration.text, Phase::Filling)?;
-        let Some(rows_written) = apply(conn, (migration, options), ledger, steps, &timer)? else {
+        let Some(rows_written) = apply(conn, (migration, options), &mut ledger, &steps)? else {
             return Ok(None);
         };
-        let report = complete(conn, (migration, options), ledger)?;
+        let report = complete(conn, (migration, options), &mut ledger)?;
         reports.push(RunReport { outcome: Outcome::Complete, rows_written, ..report });
+        warnings.extend(application::warnings(migration, &steps));
+        let unclosed =
+            warning::unclosed_comment(migration).filter(warning::is_not_allowed(migration));
+        let path = migration.path.display();
+        warnings.extend(unclosed.map(|it| RunWarning::at(&format!("{path}:{}", it.line), &it)));
     }
-    Ok(Some(reports))
+    Ok(Some((reports, warnings)))
 }
 
-/// Runs the statements, and counts the rows that they write; `None` if the usual way has to. Fails if the `timer` runs out.
+/// Runs the statements, and counts the rows that they write; `None` if the usual way has to.
 fn apply(
     conn: &Connection,
     (migration, options): (&Migration, &RunOptions),
     ledger: &mut Ledger,
     steps: &[Step],
-    timer: &Timer,
 ) -> Result<Option<u64>> {
     if steps.is_empty() {
         return Ok(Some(0));
@@ -425,10 +436,8 @@ fn apply(
     }
     let mut changes = locked::counters(conn, id, steps)?;
     let _ = db::absent::has_compared();
-    let written = timer.run(conn, &options.cancel, || {
-        locked::apply(conn, ledger, steps, &mut |step, ledger| {
-            statement::check_drop(conn, (migration, options), ledger, step)
-        })
+    let written = locked::apply(conn, ledger, steps, &mut |step, ledger| {
+        statement::check_drop(conn, (migration, options), ledger, step)
     });
     if db::absent::has_compared() || conn.is_autocommit() {
         return Ok(None);

@@ -52,6 +52,16 @@ fn many_databases() {
 }
 
 #[test]
+fn one_command_for_all_tenants_equals_one_for_each() {
+    play("tenants", 6);
+}
+
+#[test]
+fn commands_treat_many_databases_as_one_fleet() {
+    play("fleet_commands", 10);
+}
+
+#[test]
 fn files_in_place_and_their_rollbacks_keep_the_applications_writes() {
     play("in_place", 8);
 }

@@ -6,6 +6,7 @@ other figures are medians. Every result of dotfill is checked by a query, and th
 is the rival's, so it should be a recent one. Bytes are counted only on Linux.
 
 With --cores it prints the speed on each number of emulated cores instead. That needs Linux, and uses one real core.
+With --tenants it measures one file on many databases, against `xargs` with the shell that $SQLITE3 names.
 """
 
 import argparse
@@ -25,6 +26,7 @@ from pathlib import Path
 
 from emulator import Emulator, Machine, emulate, read_own_clock
 from scenes import BACKFILLS, LARGE, SCENES, SHAPES, Scene
+from tenants import HEADER, Fleet
 
 ROOT = Path(__file__).resolve().parents[2]
 WRITER = Path(__file__).with_name("writer.py")
@@ -237,6 +239,16 @@ def print_scaling(args: argparse.Namespace, worker: ProcessPoolExecutor) -> None
         args.chart.write_text(subprocess.check_output([ROOT / "tools/chart"], input=measured, text=True))
 
 
+def print_tenants(args: argparse.Namespace) -> None:
+    fleet = Fleet.of(args.dotfill.resolve(), args.work, args.tenants)
+    print(HEADER, fleet.measure(args.repeat), sep="\n", flush=True)
+    if args.cores:
+        with emulate(args.work, args.patience) as emulator:
+            for cores in args.cores:
+                print(emulator.check(cores), file=sys.stderr)
+                print(fleet.measure_emulated(args.repeat, emulator, cores), flush=True)
+
+
 def positive(text: str) -> int:
     if int(text) < 1:
         raise argparse.ArgumentTypeError("must be 1 or more")
@@ -252,6 +264,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("jobs", nargs="*", metavar="JOB", help=f"{', '.join(SCENES)}; the first five by default")
     parser.add_argument("--shapes", action="store_true", help="measure the everyday shapes by default")
     parser.add_argument("--large", action="store_true", help="or the jobs that are meant for 100 million rows")
+    parser.add_argument("--tenants", type=positive, metavar="N", help="or N small databases and two large ones")
     parser.add_argument("--no-check", action="store_true", help="skip `verify` and the integrity check, which are slow")
     parser.add_argument("--rows", type=positive, default=1_000_000)
     parser.add_argument("--repeat", type=positive, default=5, help="the number of rounds")
@@ -280,6 +293,9 @@ def parse_arguments() -> argparse.Namespace:
 
 def main() -> None:
     args = parse_arguments()
+    if args.tenants:
+        print_tenants(args)
+        return
     args.crsqlite = args.crsqlite or Path(subprocess.check_output([ROOT / "tools/crsqlite"], text=True).strip())
     args.work.mkdir(parents=True, exist_ok=True)
     print(f"{args.rows:,} rows, {args.repeat} rounds, {os.cpu_count()} cores; SQLite {sqlite3.sqlite_version}\n")

@@ -355,7 +355,7 @@ impl Batched {
     /// parent gets its old key back.
     pub fn recorded_writes(&self, conn: &Connection) -> Result<Writes, DbError> {
         let mut writes = self.effects.direct.clone();
-        if self.verb != Verb::Update || self.may_replace() {
+        if self.verb != Verb::Update || self.may_replace() || !self.has_actions() {
             return Ok(writes);
         }
         for key in ForeignKey::all(conn)?

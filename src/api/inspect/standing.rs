@@ -10,7 +10,8 @@ use crate::db::{self, Access, DbError, Doing};
 use crate::job::settings::Settings;
 use crate::job::state::lease::Holder;
 use crate::job::state::proof::{is_unchanged, recorded};
-use crate::job::state::{MigrationRow, Phase};
+use crate::job::state::{ChangeRow, MigrationRow, Phase};
+use crate::migration::script::is_stored_sql;
 use crate::migration::translated;
 use crate::replica::epoch::rows_waiting;
 use crate::script;
@@ -45,9 +46,9 @@ pub(crate) fn read(db: &Path, ids: &[String]) -> Result<Vec<Option<Standing>>, D
 
 /// As [`read`], in the caller's snapshot.
 pub(crate) fn read_in(conn: &Connection, ids: &[String]) -> Result<Vec<Option<Standing>>, DbError> {
-    let groups = StoredGroup::all(conn)?;
+    let (groups, known) = (StoredGroup::all(conn)?, MigrationRow::ids(conn)?);
     let read = |id: &String| {
-        let own = read_one(conn, id)?;
+        let own = if known.binary_search(id).is_ok() { read_one(conn, id)? } else { None };
         let Some(group) = StoredGroup::among(&groups, conn, id)? else { return Ok(own) };
         Ok(read_one(conn, &group.id)?.map(|whole| Standing {
             has_written_history: own.as_ref().is_some_and(|own| own.has_written_history),
@@ -59,10 +60,18 @@ pub(crate) fn read_in(conn: &Connection, ids: &[String]) -> Result<Vec<Option<St
     ids.iter().map(read).collect()
 }
 
+/// Whether a migration is a SQL file without derived values, so that it has neither dirty rows nor modes.
+pub(crate) fn is_plain_sql(conn: &Connection, row: &MigrationRow) -> Result<bool, DbError> {
+    Ok(is_stored_sql(&row.text) && ChangeRow::derived(conn, &row.id)?.is_empty())
+}
+
 fn read_one(conn: &Connection, id: &str) -> Result<Option<Standing>, DbError> {
     let Some(row) = MigrationRow::read(conn, id)? else { return Ok(None) };
     let is_current = match (row.phase, recorded(&row)) {
         (Phase::Closed, _) => true,
+        (Phase::Following, Some(_)) if is_plain_sql(conn, &row)? => {
+            !script::has_pending_rows(conn, id).unwrap_or(true)
+        }
         (Phase::Following, Some(proof)) => {
             // A later migration may have altered the table. That is harmless while the triggers work.
             rows_waiting(conn, id)? == 0

@@ -70,7 +70,7 @@ fn run_file(
     }
     let (db, show, rechecks) = (&context.db, Show::new(context), context.flags().recheck);
     let report = visit.write(db, |conn| {
-        let among = Among { judgements: &visit.judgements, conn };
+        let among = Among { judgements: &visit.judgements, conn, joins_all: false };
         at_once::run_single(db, (file, options), among, !rechecks, &show)
     })?;
     match report {

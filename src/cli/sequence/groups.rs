@@ -10,7 +10,6 @@ use crate::cli::args::Verb;
 use crate::cli::folder::Sequence;
 use crate::cli::survey::Survey;
 use crate::cli::{Context, Failure, options};
-use crate::migration::Migration;
 use crate::script::group::Division;
 
 /// How often files are divided again because another process has applied some of them meanwhile.
@@ -35,13 +34,6 @@ pub(super) fn check_is_one_group(
         ))),
         _ => Ok(()),
     }
-}
-
-/// The migrations that are to be divided.
-struct Pending<'s> {
-    positions: Vec<usize>,
-    files: Vec<&'s Migration>,
-    options: RunOptions,
 }
 
 /// The groups that `run` forms of the pending migrations.
@@ -112,25 +104,6 @@ impl Groups {
         if self.starting_at(at).is_some() { !survey.is_pending(at) } else { is_run_in_group }
     }
 
-    /// The groups from position `first` on for the short way, if databases with this schema share them.
-    pub fn shared(
-        &self,
-        sequence: &Sequence,
-        survey: &Survey,
-        first: usize,
-        context: &Context,
-    ) -> Option<Self> {
-        let visit = context.part.visit.as_ref()?;
-        let Pending { positions, files, options } =
-            self.pending(sequence, survey, first, context).ok()?;
-        let divide = |conn: &_| Ok(visit.judgements.divide((conn, &context.db), &files, &options));
-        // The database's own division reports any error.
-        let division = context.read(divide).ok()?.ok()??;
-        let mut shared = Self::until(self.end);
-        shared.adopt(division, &positions);
-        Some(shared)
-    }
-
     fn divide(
         &mut self,
         sequence: &Sequence,
@@ -138,28 +111,6 @@ impl Groups {
         first: usize,
         context: &Context,
     ) -> Result<(), Failure> {
-        let Pending { positions, files, options } =
-            self.pending(sequence, survey, first, context)?;
-        let mut division = crate::script::divide(&context.db, &files, &options)?;
-        if let Some(error) =
-            division.error_before_drop.take().filter(|_| context.args.verb == Verb::Run)
-        {
-            return Err(error.into());
-        }
-        for warning in &division.warnings {
-            log::warn!("{warning}");
-        }
-        self.adopt(division, &positions);
-        Ok(())
-    }
-
-    fn pending<'s>(
-        &self,
-        sequence: &'s Sequence,
-        survey: &Survey,
-        first: usize,
-        context: &Context,
-    ) -> Result<Pending<'s>, Failure> {
         let (mut positions, mut files) = (Vec::new(), Vec::new());
         for at in (first..self.end).filter(|at| survey.is_pending(*at)) {
             match &sequence.items[at].migration {
@@ -179,16 +130,22 @@ impl Groups {
             RunOptions { functions: context.functions.clone(), ..planned }
         };
         options.sql.foreign_keys = options.sql.foreign_keys.or(sequence.foreign_keys);
-        Ok(Pending { positions, files, options })
-    }
 
-    /// Adds the division of the migrations at `positions`.
-    fn adopt(&mut self, Division { groups, judged, .. }: Division, positions: &[usize]) {
+        let Division { groups, judged, error_before_drop, warnings } =
+            crate::script::divide(&context.db, &files, &options)?;
+        if let Some(error) = error_before_drop.filter(|_| context.args.verb == Verb::Run) {
+            return Err(error.into());
+        }
+        for warning in &warnings {
+            log::warn!("{warning}");
+        }
+
         self.judged = positions.get(judged).copied().unwrap_or(self.end);
         self.units.extend(groups.into_iter().map(|group| Unit {
             positions: positions[group.files].to_vec(),
             group: Arc::new(group.migration),
             is_reversible: group.is_reversible,
         }));
+        Ok(())
     }
 }

@@ -94,11 +94,12 @@ fn summarize(
 ) -> Result<Outcome, Failure> {
     let objects: Vec<Value> = answers.iter().map(Answer::value).collect();
     let sum = |key: &str| objects.iter().filter_map(|one| one[key].as_u64()).sum::<u64>();
-    let mut about = json!({ "migrations": objects, "not_started": not_started });
+    let mut about = json!({ "not_started": not_started });
     if context.args.verb == Verb::Run {
         about["rows_total"] = sum("rows_total").into();
         about["rows_written"] = sum("rows_written").into();
     }
+    about["migrations"] = Value::Array(objects);
     let mut text = String::new();
     if let Some(tool) = sequence.tool {
         about["tool"] = tool.name.into();

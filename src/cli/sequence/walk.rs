@@ -42,7 +42,11 @@ impl<'w> Walk<'w> {
     /// Runs the command on the migrations at `positions`, until one does not succeed.
     pub fn run(&mut self, positions: Range<usize>, context: &Context) -> Result<(), Failure> {
         let (verb, mut groups) = (context.args.verb, Groups::until(positions.end));
-        let (mut previews, mut may_share) = (None, verb == Verb::Run);
+        let (mut previews, end) = (None, positions.end);
+        // If one transaction takes all pending files, it does not matter which depend on each other.
+        let mut may_join = verb == Verb::Run
+            && context.part.visit.is_some()
+            && !context.flags().waivers.skip_errors;
         for at in in_order(positions, context) {
             if self.has_failed() && verb != Verb::Verify || context.is_cancelled() {
                 break;
@@ -56,9 +60,9 @@ impl<'w> Walk<'w> {
                 continue;
             }
             if self.survey.is_pending(at)
-                && std::mem::take(&mut may_share)
-                && let Some(shared) = groups.shared(self.sequence, &self.survey, at, context)
-                && self.run_at_once(&shared, at, context)?
+                && std::mem::take(&mut may_join)
+                && let Some(last) = (at..end).rfind(|at| self.survey.is_pending(*at))
+                && self.run_at_once(at, (&mut std::iter::once(at..last + 1), true), context)?
             {
                 continue;
             }
@@ -74,7 +78,9 @@ impl<'w> Walk<'w> {
             if verb == Verb::Plan && previews.is_none() && self.survey.is_pending(at) {
                 previews = Some(self.previews(&groups, context)?);
             }
-            if verb != Verb::Run || !self.run_at_once(&groups, at, context)? {
+            if verb != Verb::Run
+                || !self.run_at_once(at, (&mut groups.spans_from(at), false), context)?
+            {
                 let preview = previews.as_mut().and_then(|all| all.remove(&at));
                 self.run_step(&groups, at, preview, context)?;
             }
@@ -166,11 +172,11 @@ impl<'w> Walk<'w> {
     }
 
     /// Runs the new SQL files from position `first` on in the short way, as far as they fit it.
-    /// Returns whether any has run.
+    /// Each of the `spans` is one transaction; for `joins_all` see [`Among`]. Returns whether any has run.
     fn run_at_once(
         &mut self,
-        groups: &Groups,
         first: usize,
+        (spans, joins_all): (&mut dyn Iterator<Item = Range<usize>>, bool),
         context: &Context,
     ) -> Result<bool, Failure> {
         let (sequence, survey) = (self.sequence, &self.survey);
@@ -190,14 +196,13 @@ impl<'w> Walk<'w> {
             let options = Step::new(sequence, survey, at, context).context.options().ok()?;
             Some((file, RunOptions { close: context.flags().close, ..options }))
         };
-        let mut files =
-            groups.spans_from(first).map_while(|span| span.map(file).collect::<Option<Vec<_>>>());
+        let mut files = spans.map_while(|span| span.map(file).collect::<Option<Vec<_>>>());
         let show = Show::new(context);
         let mut run =
             |among: Option<Among<'_>>| at_once::run(&context.db, &mut files, among, &show);
         let reports = match &context.part.visit {
             Some(visit) => visit.write(&context.db, |conn| {
-                run(Some(Among { judgements: &visit.judgements, conn }))
+                run(Some(Among { judgements: &visit.judgements, conn, joins_all }))
             }),
             None => run(None),
         };
@@ -208,7 +213,7 @@ impl<'w> Walk<'w> {
             self.answers.extend(Step::new(sequence, survey, at, context).tell(report));
             self.passed.insert(at);
         }
-        self.is_stale = true;
+        self.is_stale |= !(joins_all && reports.is_empty());
         Ok(!reports.is_empty())
     }
 

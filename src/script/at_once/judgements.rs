@@ -1,35 +1,31 @@
 //! Judges each schema once for a command over many databases.
 //!
-//! The first database with a [`basis`] gets the whole judgement, and what follows from the files, the options
+//! The first database with a [`basis`](super::basis) gets the whole judgement, and what follows from the files, the options
 //! and the schema is remembered. Every database, also that first one, then gets the checks that read rows.
 //! Estimates of how long an online way would hold the lock are dropped: the short way measures its own.
 
 use std::collections::{BTreeSet, HashMap};
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use rusqlite::Connection;
 
-use super::{File, Judged, basis, fits, judge_new, weighs_losses};
+use super::{File, Judged, judge_new, weighs_losses};
 use crate::analyse::rehearse::{Step, copy_schema};
 use crate::application::Schemas;
 use crate::check::{check_assumed_keys, check_statements, continued};
+use crate::db::Sql;
 use crate::db::application::Definition;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::ident;
-use crate::db::{Doing, Sql};
-use crate::group::Division;
 use crate::job::error::Result;
 use crate::job::journal::is_small_and_idle;
 use crate::job::options::RunOptions;
-use crate::job::state;
 use crate::job::thresholds::thresholds;
 use crate::migration::Migration;
 use crate::migration::script::Ddl;
 use crate::review::LOSSES;
-use crate::runner::conflicts::needs::check_is_free;
 use crate::statement::ledger::Ledger;
 use crate::warning::Concern;
 use crate::way::{Decision, Fallback, Pending, Recorded, Way};
@@ -38,7 +34,7 @@ use crate::way::{Decision, Fallback, Pending, Recorded, Way};
 const BYTES_MAX: usize = 24 << 20;
 /// About the memory of a slot, and that for each byte of a definition and of a migration.
 const SLOT_BYTES: usize = 512;
-const BYTES_PER_DEFINITION_BYTE: usize = 3;
+const BYTES_PER_DEFINITION_BYTE: usize = 10;
 const BYTES_PER_FILE_BYTE: usize = 64;
 
 /// The warnings that are given afresh for each database, or not at all.
@@ -52,23 +48,21 @@ const OF_ROWS: [Concern; 4] = [
 /// What the databases of one command share. Its files and flags must be the same for all.
 #[derive(Default)]
 pub struct Judgements {
-    verdicts: Slots<Vec<Verdict>>,
-    divisions: Slots<Division>,
+    slots: Mutex<HashMap<blake3::Hash, Arc<Slot>>>,
     bytes: AtomicUsize,
 }
 
-type Slots<T> = Mutex<HashMap<blake3::Hash, Arc<Slot<T>>>>;
-
-/// What is known for one key.
-struct Slot<T> {
-    /// Several, if rows decide between them.
-    known: Mutex<Vec<Arc<T>>>,
+/// What is known for one schema and the files of one transaction.
+#[derive(Default)]
+struct Slot {
+    /// Several, if rows decide between ways.
+    known: Mutex<Vec<Arc<[Verdict]>>>,
     /// Held by the worker that judges, so that the others wait for its result. True once that was of no use to them.
     turn: Mutex<bool>,
 }
 
 /// What follows for one file from the schema.
-struct Verdict {
+pub(super) struct Verdict {
     steps: Vec<Step>,
     way: Recorded,
     schemas: Schemas,
@@ -82,113 +76,99 @@ struct Verdict {
 /// The line whose related rows call for a cut-over, and whether each question finds a row.
 type Answers = (Option<usize>, Vec<bool>);
 
-impl Judgements {
-    /// Divides the pending `files` of a folder for the short way. `None` if the database cannot take
-    /// that, or the division has something to say.
-    pub fn divide(
-        &self,
-        (conn, db): (&Connection, &Path),
-        files: &[&Migration],
-        options: &RunOptions,
-    ) -> Result<Option<Division>> {
-        let read_basis = || {
-            let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
-            basis::digest(&snapshot, options)
-        };
-        let basis = if fits(db, options) { read_basis()? } else { None };
-        let Some(basis) = basis else { return Ok(None) };
-        let mut key = blake3::Hasher::new();
-        key.update(&basis);
-        files.iter().for_each(|file| add_file(&mut key, file, options));
+/// The judgement of the files of one transaction.
+pub(super) enum Findings {
+    Whole(Vec<Judged>),
+    /// The rows are still to be checked, each time just before the file runs.
+    OfSchema(Arc<[Verdict]>),
+}
 
-        let found = self.find_or_add(&self.divisions, key.finalize(), &|_| true, &mut || {
-            let division = crate::divide(db, files, options)?;
-            let is_silent = division.error_before_drop.is_none() && division.warnings.is_empty();
-            let holds = is_silent && is_small_and_idle(conn) && read_basis()? == Some(basis);
-            let bytes = files.iter().map(|file| file.text.len() * BYTES_PER_FILE_BYTE).sum();
-            Ok(holds.then_some((division, bytes)))
-        })?;
-        Ok(found.map(|it| Division {
-            groups: it.groups.clone(),
-            judged: it.judged,
-            ..Division::default()
-        }))
+impl Findings {
+    /// The judgement of the next `file`, which has this position; `None` if it needs the usual way.
+    pub fn take(
+        &mut self,
+        conn: &Connection,
+        at: usize,
+        file: &File<'_>,
+    ) -> Result<Option<Judged>> {
+        match self {
+            Self::Whole(all) => Ok(Some(std::mem::take(&mut all[at]))),
+            Self::OfSchema(verdicts) => verdicts[at].check_rows(conn, file),
+        }
     }
+}
 
+impl Judgements {
     /// As [`judge_new`] for each of the `files` of one transaction, on a plain database with this `basis`.
     pub(super) fn judge(
         &self,
         (conn, basis): (&Connection, &[u8; 32]),
         scratch: &mut Option<Connection>,
         files: &[File<'_>],
-    ) -> Result<Option<Vec<Judged>>> {
+    ) -> Result<Option<Findings>> {
+        let slot = self.slot(conn, basis, files);
+        let find = || {
+            let known = slot.known.lock().clone();
+            let applies =
+                |(verdict, file): (&Verdict, _)| verdict.ask(conn, file) == verdict.answers;
+            known.into_iter().find(|verdicts| verdicts.iter().zip(files).all(applies))
+        };
+        let (mut found, mut turn) = (find(), None);
+        if found.is_none() {
+            turn = Some(slot.turn.lock()).filter(|was_useless| !**was_useless);
+            found = find();
+        }
+        if let Some(verdicts) = found {
+            // Only a judgement keeps the copy of the schema current.
+            *scratch = None;
+            return Ok(Some(Findings::OfSchema(verdicts)));
+        }
+
+        let findings = Self::judge_afresh(conn, scratch, files);
+        if let Ok(Some(Findings::OfSchema(verdicts))) = &findings {
+            let bytes = verdicts.iter().zip(files).map(|(one, (file, _))| one.bytes(file));
+            self.bytes.fetch_add(bytes.sum(), Ordering::Relaxed);
+            slot.known.lock().push(Arc::clone(verdicts));
+        } else if let Some(was_useless) = &mut turn {
+            **was_useless = true;
+        }
+        findings
+    }
+
+    fn slot(&self, conn: &Connection, basis: &[u8; 32], files: &[File<'_>]) -> Arc<Slot> {
         let mut key = blake3::Hasher::new();
         key.update(basis);
         for (file, options) in files {
             add_file(&mut key, file, options);
             key.update(&[weighs_losses(conn, file, options).into()]);
         }
-        let applies = |verdicts: &Vec<Verdict>| {
-            verdicts.iter().zip(files).all(|(one, file)| one.ask(conn, file) == one.answers)
-        };
-        // Only a judgement keeps the copy of the schema current.
-        let (mut earlier, mut whole) = (scratch.take(), None);
-        let found = self.find_or_add(&self.verdicts, key.finalize(), &applies, &mut || {
-            *scratch = earlier.take();
-            let (mut judged, mut verdicts) = (Vec::new(), Vec::new());
-            for file in files {
-                let Some((one, verdict)) = Verdict::reach(conn, scratch, file)? else {
-                    return Ok(None);
-                };
-                judged.push(one);
-                verdicts.extend(verdict);
-            }
-            whole = Some(judged);
-            let bytes = verdicts.iter().zip(files).map(|(one, (file, _))| one.bytes(file)).sum();
-            Ok((verdicts.len() == files.len() && is_small_and_idle(conn))
-                .then_some((verdicts, bytes)))
-        })?;
-        let Some(verdicts) = found else { return Ok(whole) };
-        verdicts.iter().zip(files).map(|(verdict, file)| verdict.check_rows(conn, file)).collect()
+        let mut slots = self.slots.lock();
+        if self.bytes.load(Ordering::Relaxed) > BYTES_MAX {
+            self.bytes.store(0, Ordering::Relaxed);
+            slots.clear();
+        }
+        Arc::clone(slots.entry(key.finalize()).or_insert_with(|| {
+            self.bytes.fetch_add(SLOT_BYTES, Ordering::Relaxed);
+            Arc::default()
+        }))
     }
 
-    /// What is known for `key` and `applies`; or else the result of `make`, which also gives its size.
-    fn find_or_add<T>(
-        &self,
-        slots: &Slots<T>,
-        key: blake3::Hash,
-        applies: &dyn Fn(&T) -> bool,
-        make: &mut dyn FnMut() -> Result<Option<(T, usize)>>,
-    ) -> Result<Option<Arc<T>>> {
-        let slot = Arc::clone(slots.lock().entry(key).or_insert_with(|| {
-            self.bytes.fetch_add(SLOT_BYTES, Ordering::Relaxed);
-            Arc::new(Slot { known: Mutex::default(), turn: Mutex::new(false) })
-        }));
-        let find = || {
-            let known = slot.known.lock().clone();
-            known.into_iter().find(|one| applies(one))
-        };
-        if let Some(found) = find() {
-            return Ok(Some(found));
+    fn judge_afresh(
+        conn: &Connection,
+        scratch: &mut Option<Connection>,
+        files: &[File<'_>],
+    ) -> Result<Option<Findings>> {
+        let (mut whole, mut verdicts) = (Vec::new(), Vec::new());
+        for file in files {
+            let Some((judged, verdict)) = Verdict::reach(conn, scratch, file)? else {
+                return Ok(None);
+            };
+            whole.push(judged);
+            verdicts.extend(verdict);
         }
-        let mut turn = Some(slot.turn.lock()).filter(|was_useless| !**was_useless);
-        if let Some(found) = find() {
-            return Ok(Some(found));
-        }
-
-        let made = make();
-        if let Some(was_useless) = &mut turn {
-            **was_useless = !matches!(made, Ok(Some(_)));
-        }
-        let bytes = made.as_ref().ok().and_then(Option::as_ref).map_or(0, |(_, bytes)| *bytes);
-        if self.bytes.fetch_add(bytes, Ordering::Relaxed) > BYTES_MAX {
-            self.bytes.store(0, Ordering::Relaxed);
-            self.verdicts.lock().clear();
-            self.divisions.lock().clear();
-        }
-        let made = made?.map(|(value, _)| Arc::new(value));
-        slot.known.lock().extend(made.clone());
-        Ok(made)
+        // Beside another process, a file may prefer another way.
+        let holds = verdicts.len() == files.len() && is_small_and_idle(conn);
+        Ok(Some(if holds { Findings::OfSchema(verdicts.into()) } else { Findings::Whole(whole) }))
     }
 }
 
@@ -266,15 +246,11 @@ impl Verdict {
         conn: &Connection,
         (migration, options): &File<'_>,
     ) -> Result<Option<Judged>> {
-        let (id, has_records) = (migration.id.as_str(), state::exists(conn)?);
-        if has_records && continued(conn, migration, options)?.is_some() {
+        if continued(conn, migration, options)?.is_some() {
             return Ok(None);
         }
         let (mut ledger, mut steps) = (Ledger::new(conn)?, self.steps.clone());
-        ledger.adopt(conn, id, options)?;
-        if has_records {
-            check_is_free(conn, id, (&ledger, &steps), &|_| false)?;
-        }
+        ledger.adopt(conn, migration.id.as_str(), options)?;
         check_statements(conn, migration, &steps, options)?;
         check_assumed_keys(conn, &|| Ok(self.keys.clone()), migration, &mut steps, options)?;
         self.schemas.check_rows(conn, migration, &mut steps, (&[], 0), options)?;

@@ -58,7 +58,7 @@ pub struct Division {
 }
 
 /// Files that take effect together.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct Group {
     /// Their indexes among the pending files.
     pub files: Range<usize>,

@@ -85,11 +85,18 @@ impl ForeignKey {
 
     /// The foreign keys of all tables, but for those whose parent key cannot be told.
     pub fn all(conn: &Connection) -> Result<Vec<Self>, DbError> {
+        Self::of_child(conn, None)
+    }
+
+    /// The same for the table of exactly this name, if one is given.
+    pub fn of_child(conn: &Connection, child: Option<&str>) -> Result<Vec<Self>, DbError> {
         let sql = "SELECT t.name, k.\"table\", k.seq, k.\"from\", coalesce(k.\"to\", \
                    (SELECT c.name FROM pragma_table_info(k.\"table\") AS c WHERE c.pk = k.seq + 1)), k.on_update, k.on_delete \
                    FROM sqlite_schema AS t, pragma_foreign_key_list(t.name) AS k WHERE t.type = 'table' \
+                   AND (?1 IS NULL OR t.name = ?1) \
                    ORDER BY t.name, k.id, k.seq";
-        let parts: Vec<Listed> = conn.all("list foreign keys", sql, [], |row| row.try_into())?;
+        let parts: Vec<Listed> =
+            conn.all("list foreign keys", sql, [child], |row| row.try_into())?;
         let mut keys: Vec<Self> = Vec::new();
         for (child, parent, seq, from, to, on_update, on_delete) in parts {
             if seq == 0 {

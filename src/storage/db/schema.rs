@@ -33,6 +33,13 @@ pub fn absence_condition(name: &str) -> String {
     format!("NOT EXISTS (SELECT 1 FROM sqlite_master WHERE name = {})", text(name))
 }
 
+/// The definition of one of dotfill's tables. Those are among the newest objects, so it looks there first.
+pub fn own_definition(conn: &Connection, table: &str) -> Result<Option<String>, DbError> {
+    let sql = "SELECT sql FROM main.sqlite_schema WHERE name = ?1 COLLATE NOCASE AND type = 'table' \
+               ORDER BY rowid DESC";
+    conn.first(WHAT, sql, [table], |row| row.get(0))
+}
+
 /// Has `SQLite` parse the schema after an edit. Fails if a definition is malformed.
 pub fn parse(conn: &Connection) -> rusqlite::Result<()> {
     conn.execute_batch("SELECT 1 FROM main.sqlite_schema LIMIT 0")

@@ -388,7 +388,8 @@ pub fn spelled_column(
 
 /// Whether a table of exactly that name exists.
 pub fn has_table(conn: &Connection, name: &str) -> Result<bool, DbError> {
-    let sql = "SELECT 1 FROM sqlite_schema WHERE type = 'table' AND name = ?1";
+    // Most questions are about dotfill's tables, which are among the newest.
+    let sql = "SELECT 1 FROM sqlite_schema WHERE name = ?1 AND type = 'table' ORDER BY rowid DESC";
     conn.has("look for a table", sql, [name])
 }
 

@@ -310,8 +310,13 @@ fn divided(rows: u64, by: f64) -> u64 {
 fn status(conn: &Connection, row: MigrationRow) -> Result<MigrationStatus, DbError> {
     let id = &row.id;
     let changes = ChangeRow::of(conn, id)?;
+    let is_plain_sql = super::standing::is_plain_sql(conn, &row)?;
     let total = |count: fn(&Connection, i64) -> Result<u64, DbError>| {
-        changes.iter().map(|change| count(conn, change.n)).sum::<Result<u64, DbError>>()
+        changes
+            .iter()
+            .filter(|_| !is_plain_sql)
+            .map(|change| count(conn, change.n))
+            .sum::<Result<u64, DbError>>()
     };
     let mut filled = Vec::new();
     for change in &changes {
@@ -340,7 +345,7 @@ fn status(conn: &Connection, row: MigrationRow) -> Result<MigrationStatus, DbErr
     let is_prepared =
         is_sql && row.phase == Phase::Filling && crate::script::is_prepared(conn, id)?;
     Ok(MigrationStatus {
-        mode: has_sets(&row).then_some(mode.mode),
+        mode: (!is_plain_sql && has_sets(&row)).then_some(mode.mode),
         cohort_percent: mode.cohort_percent,
         is_closing: mode.is_closing,
         old_writes_undecided: total(old_write_count)?,
@@ -363,7 +368,7 @@ fn status(conn: &Connection, row: MigrationRow) -> Result<MigrationStatus, DbErr
         token,
         failure: if row.phase == Phase::Failed { engine::failure(conn, id)? } else { None },
         is_sql,
-        problem: engine::problem(conn, &row)?,
+        problem: if is_plain_sql { None } else { engine::problem(conn, &row)? },
         bottleneck: match (&owner, &pause_reason) {
             (Some(_), None) => crate::script::bottleneck(conn, id)?,
             _ => None,

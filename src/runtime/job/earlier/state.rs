@@ -83,7 +83,7 @@ const WHAT: &str = "upgrade dotfill's tables";
 
 /// The version of this database's state tables, or `None` if it has none.
 pub(crate) fn version(conn: &Connection) -> Result<Option<u32>, DbError> {
-    let text = Objects::tables(conn).named("_dotfill_migrations").definitions()?.pop();
+    let text = crate::db::schema::own_definition(conn, "_dotfill_migrations")?;
     let Some(text) = text else { return Ok(None) };
     let version = match marker::of_table(&text) {
         None if has_table(conn, "_dotfill_meta")? => {

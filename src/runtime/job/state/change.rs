@@ -58,6 +58,17 @@ impl MigrationRow {
         Ok(row)
     }
 
+    /// The ids of all migrations, sorted.
+    #[doc(hidden, alias = "internal")]
+    pub fn ids(conn: &Connection) -> Result<Vec<String>, DbError> {
+        let Some(table) = source(conn, "_dotfill_migrations")? else { return Ok(Vec::new()) };
+        let sql = format!("SELECT id FROM {table}");
+        let mut ids: Vec<String> = conn.all("read the migrations", &sql, [], |row| row.get(0))?;
+        // In a UTF-16 database, `ORDER BY` has another order.
+        ids.sort_unstable();
+        Ok(ids)
+    }
+
     /// The rows of all migrations, by id.
     pub fn all(conn: &Connection) -> Result<Vec<Self>, DbError> {
         let Some(table) = source(conn, "_dotfill_migrations")? else { return Ok(Vec::new()) };

@@ -138,7 +138,14 @@ pub(crate) fn list_keys_to_search(
     if renames_as_legacy || has_begun || steps.iter().all(|step| step.ddl().is_some()) {
         return Ok(Vec::new());
     }
-    let keys = ForeignKey::all(conn)?;
+    let keys = if steps.iter().any(|step| step.ddl().and_then(Ddl::reverse_rename).is_some()) {
+        ForeignKey::all(conn)?
+    } else {
+        let written: std::collections::BTreeSet<_> =
+            steps.iter().flat_map(Step::written_tables).collect();
+        let keys = written.into_iter().map(|table| ForeignKey::of_child(conn, Some(table)));
+        keys.collect::<Result<Vec<_>, _>>()?.concat()
+    };
     let needs_search = |table: &String| {
         let own = keys.iter().filter(|key| key.child == *table);
         let mut columns: Vec<String> = own.flat_map(ForeignKey::child_columns).collect();

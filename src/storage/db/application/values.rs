@@ -7,6 +7,7 @@
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::HashMap;
+use std::sync::{Arc, OnceLock};
 
 use rusqlite::Connection;
 
@@ -28,6 +29,10 @@ pub(super) const OPERAND_ENDS: &str = ", ; = != and or not is in between like gl
 const NEVER_BLOB: &str = "char concat concat_ws count date datetime format group_concat hex instr json json_extract \
     json_quote json_type length lower ltrim printf quote rtrim strftime time trim typeof upper";
 
+/// The tokens of a migration and of the schema that it finds, once a search has needed them.
+#[derive(Clone, Default)]
+pub struct Parsed(Arc<OnceLock<Origins>>);
+
 /// The rows that a migration finds.
 pub struct Values<'v> {
     pub(super) live: &'v Connection,
@@ -39,7 +44,7 @@ pub struct Values<'v> {
     pub(super) lacks_extensions: bool,
     statements: Vec<&'v str>,
     schema: Vec<&'v Definition>,
-    origins: OnceCell<Origins>,
+    origins: Parsed,
     /// What each search has found, so that it reads its table once.
     searched: RefCell<HashMap<String, bool>>,
 }
@@ -60,7 +65,7 @@ impl<'v> Values<'v> {
             lacks_extensions: false,
             statements,
             schema,
-            origins: OnceCell::new(),
+            origins: Parsed::default(),
             searched: RefCell::default(),
         }
     }
@@ -68,6 +73,11 @@ impl<'v> Values<'v> {
     /// The same for a SQL file, which computes like the version `imitated`, and runs with extensions that replace these functions.
     pub fn for_sql_file(self, imitated: SqliteVersion, replaced: &'v [String]) -> Self {
         Self { imitated, replaced, ..self }
+    }
+
+    /// Shares `parsed` with other searches for the same statements and the same schema.
+    pub fn sharing(self, parsed: &Parsed) -> Self {
+        Self { origins: parsed.clone(), ..self }
     }
 
     /// The same if only the application has those extensions.
@@ -87,7 +97,7 @@ impl<'v> Values<'v> {
     }
 
     pub(super) fn origins(&self) -> &Origins {
-        self.origins.get_or_init(|| Origins::new(self.statements.iter().copied(), &self.schema))
+        self.origins.0.get_or_init(|| Origins::new(self.statements.iter().copied(), &self.schema))
     }
 
     /// Describes a `LIKE` or `GLOB` in `sql` that may get a BLOB from `table`, or from a table that `sql` names.
