@@ -169,5 +169,10 @@ SITUATIONS = [
     history_of_a_tool,
 ]
 
+
+def play(history):
+    SITUATIONS[history.seed % len(SITUATIONS)](history)
+
+
 if __name__ == "__main__":
-    main(lambda history: SITUATIONS[history.seed % len(SITUATIONS)](history))
+    main(play)
