@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use indicatif::MultiProgress;
+use rusqlite::Connection;
 
 use super::Failure;
 use super::advice::Advice;
@@ -14,7 +15,7 @@ use super::args::{Args, Cli, Verb};
 use super::name::is_id;
 use super::part::Part;
 use crate::api::inspect::doctor::shell::word;
-use crate::db::{self, DbError};
+use crate::db::{self, Access, DbError};
 use crate::function::Functions;
 
 /// What every command may use.
@@ -121,6 +122,24 @@ impl Context {
     /// Whether a signal has come.
     pub fn is_cancelled(&self) -> bool {
         self.cancel.load(Ordering::Relaxed)
+    }
+
+    /// Has `read` read the database: on the connection of the visit if there is one, or else on a new one.
+    pub(super) fn read<T>(
+        &self,
+        read: impl FnOnce(&Connection) -> Result<T, DbError>,
+    ) -> Result<T, DbError> {
+        match &self.part.visit {
+            Some(visit) => visit.read(&self.db, read),
+            None => read(&db::open(&self.db, Access::Read)?),
+        }
+    }
+
+    /// Closes the connection of the visit, before a job begins.
+    pub(super) fn end_visit(&self) {
+        if let Some(visit) = &self.part.visit {
+            visit.end();
+        }
     }
 
     /// Refuses to write a file that has other names, unless that is allowed.

@@ -23,6 +23,7 @@ mod group;
 mod help;
 mod init;
 mod left;
+mod left_file;
 mod load;
 mod log;
 mod many;

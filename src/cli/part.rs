@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 
 use super::Failure;
 use super::folder::Sequence;
-use super::left::SharedList;
+use super::left_file::LeftFile;
 use super::outcome::{Ending, Outcome};
 use super::sources::Sources;
 use super::visit::Visit;
@@ -24,8 +24,8 @@ pub(super) struct Part {
     /// The migrations, if the command is about several.
     pub sequence: Option<Arc<Sequence>>,
     pub sources: Arc<Sources>,
-    /// The file of `--left`, if the command has several parts.
-    pub left: Option<Arc<SharedList>>,
+    /// The file of `--left`, if the command has several parts. The first of them begins it.
+    pub left: Option<Arc<Mutex<Option<LeftFile>>>>,
     /// Replaces the migration argument.
     pub name: Option<String>,
     /// What its folder says about that migration.

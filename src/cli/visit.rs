@@ -9,7 +9,6 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rusqlite::Connection;
 
-use super::Context;
 use super::files::File;
 use crate::db::{self, Access, DbError, Sql};
 use crate::script::at_once::Judgements;
@@ -70,27 +69,19 @@ impl Visit {
         };
         File::at(db).filter(|_| conn.setting("data_version").is_ok_and(|now: i64| now == version))
     }
-}
 
-impl Context {
-    /// Has `read` read the database: on the connection of the visit if there is one, or else on a new one.
-    pub(super) fn read<T>(
+    /// Has `read` read the database on this connection, or on a new one if the visit is over.
+    pub fn read<T>(
         &self,
+        db: &Path,
         read: impl FnOnce(&Connection) -> Result<T, DbError>,
     ) -> Result<T, DbError> {
-        if let Some(visit) = &self.part.visit {
-            let state = visit.take(&self.db);
-            if let State::Open(conn, _) | State::Written(conn, _) = &state {
-                let found = read(conn);
-                *visit.state.lock() = state;
-                return found;
-            }
-        }
-        read(&db::open(&self.db, Access::Read)?)
-    }
-
-    /// See [`Visit::end`].
-    pub(super) fn end_visit(&self) {
-        self.part.visit.iter().for_each(|visit| visit.end());
+        let state = self.take(db);
+        let (State::Open(conn, _) | State::Written(conn, _)) = &state else {
+            return read(&db::open(db, Access::Read)?);
+        };
+        let found = read(conn);
+        *self.state.lock() = state;
+        found
     }
 }

@@ -1,7 +1,7 @@
 """One command for a drifted fleet does what one command for each database does.
 
-The fleet shares judgements, and takes the short way. It is compared with commands that each have a list of one database,
-which share nothing, and with commands that name the file itself, which take the usual way. Plain SQLite gives the rows.
+The fleet shares judgements, and takes the short way. It is compared with commands on lists of one database, which
+share nothing, and with commands that name the file itself, which take the usual way. Plain SQLite gives the rows.
 Some jobs run once more with a part of the judgements' key left out, and the comparison must then fail.
 """
 

@@ -286,7 +286,7 @@ def parse_arguments() -> argparse.Namespace:
         parser.error("--cores needs Linux, and does not go with --update")
     if not args.dotfill.exists():
         parser.error(f"{args.dotfill} does not exist; run `cargo build --release`, or pass --dotfill")
-    if not hasattr(sqlite3.Connection, "enable_load_extension"):
+    if not (args.tenants or hasattr(sqlite3.Connection, "enable_load_extension")):
         parser.error("this Python cannot load SQLite extensions; set PYTHON to one that can")
     return args
 

@@ -1,6 +1,6 @@
 """The job of --tenants: one file on a database for each tenant, against `xargs` with a `sqlite3` for each core.
 
-A database has 40 tables, and 5 to 900 rows in the one that is filled. Two of them have 300,000 rows. No application runs.
+A database has 40 tables, and 5 to 900 rows in the one that is filled. Two have 300,000. No application runs.
 """
 
 import contextlib
