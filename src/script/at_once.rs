@@ -14,6 +14,7 @@
 //! longer.
 
 mod basis;
+mod cores;
 mod judgements;
 mod rollback;
 
@@ -22,6 +23,7 @@ use std::time::{Duration, Instant};
 
 use rusqlite::{Connection, Transaction, TransactionBehavior};
 
+use self::cores::Core;
 use self::judgements::Findings;
 pub use self::judgements::Judgements;
 pub use self::rollback::roll_back;
@@ -311,6 +313,7 @@ impl<'s> Shared<'s> {
             |it: &Findings| !joins_all || files.len() == 1 || matches!(it, Findings::OfSchema(_));
         let Some(findings) = findings.filter(is_usable) else { return Ok(None) };
 
+        let core = (self.judgements.is_some() && early.is_none()).then(Core::take);
         let max_lock = options.sql.effective_max_lock();
         let limit = self.gaps.as_mut().map_or(max_lock, |gaps| gaps.before_lock(max_lock));
         let tx = early.map_or_else(lock, Ok)?;
@@ -329,6 +332,7 @@ impl<'s> Shared<'s> {
         };
         let timer = Timer::new(limit, self.db);
         let applied = timer.run(conn, &options.cancel, || apply_all(conn, files, findings))?;
+        drop(core);
         let Some((mut reports, warnings)) = applied else { return Ok(None) };
         self.schema_version = Some(conn.setting("schema_version")?);
         monitor.commit(false);

@@ -5,6 +5,7 @@ use std::path::Path;
 use parking_lot::Mutex;
 use rusqlite::Connection;
 
+use super::cores::Core;
 use super::{basis, fits, has_no_requests, lock_limit};
 use crate::db;
 use crate::job::error::{Result, RunError, Stop};
@@ -13,6 +14,7 @@ use crate::job::options::RunOptions;
 use crate::job::report::Cleared;
 use crate::job::state::{MigrationRow, Phase};
 use crate::job::{Job, Unclaimed, session};
+use crate::locked::Limit;
 use crate::locked::deadline::Timer;
 use crate::migration::Migration;
 use crate::statement::ledger::Ledger;
@@ -46,8 +48,10 @@ pub fn roll_back(
     options.sql.no_pages = true;
     let attempt = || {
         let job = Unclaimed::with_connection(session::adopt(conn)?, db, migration, &options)?;
+        let limit = lock_limit(&job.conn, &options, options.sql.effective_max_lock())?;
+        let core = matches!(limit, Limit::Total(_)).then(Core::take);
         job.in_one_transaction(&withheld, |job| {
-            let limit = lock_limit(job.conn(), &options, options.sql.effective_max_lock())?;
+            let _until_commit = core;
             let handle = job.conn().get_interrupt_handle();
             Timer::new(limit, db).run_on(handle, &options.cancel, || undo(job))
         })
