@@ -168,8 +168,11 @@ def play(history):
         history.counts["sabotages noticed"] += 1
 
     for name, result in zip(done, compare(history, ["rollback", *command[1:]], done), strict=True):
+        # The manual says that a rollback fires the application's triggers again, and leaves their effects.
+        counted = {"users": None} if name == "trigger.db" else {}
         if result["said"][0]["outcome"] == "done":
-            require(result["rows"] == read_rows(folder / "first" / name), f"{name} is not rolled back")
+            first = read_rows(folder / "first" / name)
+            require(result["rows"] | counted == first | counted, f"{name} is not rolled back")
 
 
 if __name__ == "__main__":
