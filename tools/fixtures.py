@@ -252,6 +252,17 @@ ROWID_DATABASES = {
     ],
 }
 
+# Since 2027-01.4, a looked-up table has a write log, whose note of a deleted row has the declared key.
+LOOKUP_DATABASES = {
+    "lookup-half": [
+        "CREATE TABLE rates(code TEXT PRIMARY KEY, factor); INSERT INTO rates VALUES ('a', 1), ('b', 2);"
+        "CREATE TABLE bills(id INTEGER PRIMARY KEY, code, total);"
+        "INSERT INTO bills SELECT value, 'b', NULL FROM generate_series(1, 4);",
+        "run rate.sql --stage 50 --batch-rows-max 1",
+        "DELETE FROM rates WHERE code = 'b';",
+    ]
+}
+
 TOGETHER = "run mark.sql require.sql --together"
 GROUP_DATABASES = {"group-prepared": [f"{TOGETHER} {PREPARE}", ROW_WRITES], "group-done": [ROW_WRITES, TOGETHER]}
 # --prepare makes the files a group although the database is small. `close` then takes the second out.
@@ -379,7 +390,7 @@ def record_databases(program: Path, out: Path, sql_only: bool) -> None:
     if out.name >= "2027-01.3":
         databases |= BULK_DATABASES | MARKED_DATABASES
     if out.name >= "2027-01.4":
-        databases |= ROWID_DATABASES
+        databases |= ROWID_DATABASES | LOOKUP_DATABASES
     for name, steps in databases.items():
         with scene(program) as here:
             if name in SHORTCUT_DATABASES:

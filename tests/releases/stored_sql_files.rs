@@ -18,7 +18,7 @@ fn each(name: &str, id: &str, test: impl Fn(&Scene)) {
         _ if name.starts_with("keyless-") || name.starts_with("cause-") => &all[7..],
         "writes-half" => &all[8..],
         "bulk-half" => &all[10..],
-        "rowids-declared" | "rowids-prepared" => &all[11..],
+        "rowids-declared" | "rowids-prepared" | "lookup-half" => &all[11..],
         "replaced-done" => &all[7..],
         "marked-prepared" => &all[10..],
         "purge-first-half" | "purge-second-half" => &all[6..],
@@ -314,6 +314,16 @@ fn a_postponed_index_and_a_table_that_is_filled_aside_are_finished_or_rolled_bac
         scene.done("rollback pairs.sql");
         assert_eq!(scene.rows("SELECT * FROM parts ORDER BY id"), "1:1 2:2 3:3");
         assert_eq!(scene.rows(created), "");
+    });
+}
+
+#[test]
+fn a_deleted_row_that_was_looked_up_is_listed_by_its_declared_key() {
+    each("lookup-half", "rate", |scene| {
+        scene.done("run rate.sql --left left.json --close");
+        assert_eq!(scene.rows("SELECT id FROM bills WHERE total = 2"), "1 2");
+        let listed = std::fs::read_to_string(scene.path("left.json")).unwrap();
+        assert!(listed.contains(r#""table":"rates","key":"'b'","reason":"stale"#), "{listed}");
     });
 }
 
