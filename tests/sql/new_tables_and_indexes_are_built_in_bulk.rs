@@ -495,7 +495,8 @@ fn a_row_whose_parent_is_deleted_meanwhile_is_left_out_and_listed() {
         scene.read("SELECT id FROM items EXCEPT SELECT item FROM built ORDER BY 1"),
         children
     );
-    assert_eq!(scene.keys_left().join(",").replace('\'', ""), children);
+    // The statement has also looked that parent up.
+    assert_eq!(scene.keys_left().join(",").replace('\'', ""), format!("{children},419"));
 }
 
 #[test]
@@ -554,7 +555,7 @@ fn a_deleted_parent_of_many_rows_leaves_the_fill_to_batches() {
     engine::run(&scene.db, &scene.migration(), &scene.options, &monitor).unwrap();
     let even = scene.read("SELECT count(*) FROM items WHERE n % 2 = 0");
     assert_eq!(scene.read("SELECT count(*) FROM built"), even);
-    assert_eq!(scene.keys_left(), Vec::<String>::new());
+    assert_eq!(scene.keys_left(), ["1"], "only the parent, which the statement looks up");
 }
 
 #[test]
