@@ -58,7 +58,7 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
         _ => explain(failure),
     })?;
     super::left::list(context, &full.report.migration).map_err(explain)?;
-    tell_of(Some(&migration), &full, &meter, context)
+    tell(Some(&migration), &full, &meter, context)
         .inspect(|_| context.note_stop(full.stop.as_ref()))
 }
 
@@ -76,22 +76,13 @@ struct Metered<'r> {
     down: &'r [DownStatement],
 }
 
-/// Tells what a run did.
-pub(super) fn tell(
-    full: &FullReport,
-    meter: &WriteMeter,
-    context: &Context,
-) -> Result<Outcome, Failure> {
-    let mut files = context.part.sequence.iter().flat_map(|sequence| sequence.migrations());
-    tell_of(files.find(|file| file.id.as_str() == full.report.migration), full, meter, context)
-}
-
 /// What a run of `file` leaves out.
 fn down_of(file: &Migration) -> &[DownStatement] {
     file.script().map_or(&[], |script| &script.down)
 }
 
-fn tell_of(
+/// Tells what a run of `file` did.
+pub(super) fn tell(
     file: Option<&Migration>,
     &FullReport { ref report, usage, .. }: &FullReport,
     meter: &WriteMeter,

@@ -322,8 +322,8 @@ impl<'s> Shared<'s> {
         }
         if is_first {
             let sqlite = sqlite_version(conn, options)?;
-            // Derived values learn from the events whether they are older than a file.
             state::create_parts(conn, if basis.is_some() { &[] } else { &[Part::Job] })?;
+            state::create_events(conn)?;
             db::application::record(conn, sqlite)?;
         }
         let limit = match self.judgements {
@@ -339,7 +339,9 @@ impl<'s> Shared<'s> {
         tx.commit().doing("commit a migration")?;
         monitor.commit(true);
 
-        warnings.iter().for_each(|warning| warning.send_to(monitor));
+        for warning in &warnings {
+            warning.send_to(monitor);
+        }
         let last = reports.pop().map(|last| RunReport { batches: 1, ..last }.timed(began));
         reports.extend(last);
         Ok(Some(reports))

@@ -11,7 +11,11 @@ fn finished_files_have_no_tables_and_can_still_be_rolled_back() {
     project.sql("CREATE TABLE p (n); INSERT INTO p VALUES (5)");
     for flags in ["", "--batch-rows-max 1"] {
         project.call(&format!("run m {flags}")).expect(0);
-        assert_eq!((project.value(), project.read(OWN_TABLES).as_str()), (12, ""));
+        // An empty index for each file shows whether the table without a key was rebuilt.
+        let indexes = "_dotfill_since_1,_dotfill_since_2";
+        assert_eq!(project.value(), 12);
+        assert_eq!(project.read(&format!("{OWN_TABLES} AND type = 'table'")), "");
+        assert!(!flags.is_empty() || project.read(OWN_TABLES) == indexes);
         project.call("verify m").expect(0);
         project.call("rollback m").expect(0);
         assert_eq!(project.value(), 5);

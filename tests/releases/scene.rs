@@ -39,6 +39,7 @@ impl Scene {
             "rebuild.sql",
             "require.sql",
             "prune.sql",
+            "rate.sql",
             "retire.sql",
             "demote.sql",
             "replace.sql",

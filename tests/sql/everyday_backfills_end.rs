@@ -60,11 +60,17 @@ fn a_table_may_have_the_name_of_a_function() {
 }
 
 const RANKED: &str = "WITH ranked AS MATERIALIZED (SELECT id, rank() OVER (PARTITION BY topic ORDER BY body) AS n FROM notes)";
+/// No query plan shows that each range would count again.
+const COUNTED: &str =
+    "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 400000),
+    top AS MATERIALIZED (SELECT max(x) AS n FROM c)
+    UPDATE notes SET size = coalesce(size, 0) + (SELECT count(n) FROM top WHERE n > notes.id)";
 
 #[test]
 fn work_that_each_range_would_repeat_is_done_once() {
     let schema = &NOTES.replace("600", "12000");
     for sql in [
+        COUNTED.to_owned(),
         format!(
             "{RANKED} UPDATE notes SET size = coalesce(size, 0) + (SELECT n FROM ranked WHERE ranked.id = notes.id)"
         ),
@@ -94,13 +100,12 @@ fn work_that_each_range_would_repeat_is_done_once() {
 
 #[test]
 fn rows_that_move_before_the_way_changes_are_written_once() {
-    let sql = format!(
-        "{RANKED} UPDATE notes SET size = coalesce(size, 0) + (SELECT count(n) FROM ranked WHERE ranked.id = notes.id)"
-    );
-    let program = with_twin(&NOTES.replace("600", "12000"), &sql);
+    let program = with_twin(&NOTES.replace("600", "12000"), COUNTED);
     program.ends(4, "run m.sql --stage 0.01");
     assert_eq!(program.ask("SELECT count(size) BETWEEN 1 AND 5000 FROM notes"), "1");
     program.ask("UPDATE notes SET id = 20000 WHERE id = 1; UPDATE notes SET id = -id WHERE id BETWEEN 9000 AND 9500");
+    program.ends(4, "run m.sql --stage 80");
+    assert_eq!(program.ask("SELECT state ->> '$.current.is_whole' FROM _dotfill_scripts"), "1");
     program.ends(0, "run m.sql");
     assert_eq!(program.ask("SELECT size, count(*) FROM notes GROUP BY 1"), "1|12000");
 }

@@ -52,7 +52,7 @@ fn derive(file: &Migration, options: &RunOptions, context: &Context) -> Result<(
     context.end_visit();
     let meter = WriteMeter::start();
     match engine::run_at_once(&context.db, file, options, &Quiet) {
-        Ok(Some(report)) => run::tell(&report.into(), &meter, context).map(drop),
+        Ok(Some(report)) => run::tell(Some(file), &report.into(), &meter, context).map(drop),
         Ok(None) => Ok(()),
         Err(RunError::Db(error)) if error.is_busy() => Ok(()),
         Err(error) => Err(error.into()),
@@ -74,7 +74,9 @@ fn run_file(
         at_once::run_single(db, (file, options), among, !rechecks, &show)
     })?;
     match report {
-        Some(report) => run::tell(&report.into(), &WriteMeter::start(), context).map(drop),
+        Some(report) => {
+            run::tell(Some(file), &report.into(), &WriteMeter::start(), context).map(drop)
+        }
         None => Ok(()),
     }
 }

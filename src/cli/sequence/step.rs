@@ -125,7 +125,8 @@ impl<'s> Step<'s> {
     /// Reports a run that has already happened.
     pub fn tell(&self, report: &RunReport) -> Option<Answer> {
         let full = report.clone().into();
-        self.context.capture(|context| run::tell(&full, &WriteMeter::start(), context))
+        let file = self.sequence.items[self.at].migration.as_ref().ok();
+        self.context.capture(|context| run::tell(file, &full, &WriteMeter::start(), context))
     }
 
     /// Why the command has nothing to do for this migration, if so. A file that was edited after

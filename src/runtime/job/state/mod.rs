@@ -100,7 +100,7 @@ mod sides;
 
 use rusqlite::Connection;
 
-use crate::db::{DbError, Sql};
+use crate::db::{DbError, Sql, has_table};
 
 pub use change::{
     ChangeKind, ChangeRow, Counters, Dependency, MigrationRow, Phase, Strategy, percent,
@@ -120,8 +120,8 @@ pub use repair::take_orphaned;
 pub use rows::{AppliedRow, IndexRow, SetRow, ShippedRow};
 pub use samples::Sample;
 pub use schema::{
-    Part, create, create_parts, drop_all, exists, knows_jobs, knows_quarantine, next_change_number,
-    tables_in_use,
+    Part, create, create_events, create_parts, drop_all, exists, knows_jobs, knows_quarantine,
+    next_change_number, tables_in_use,
 };
 pub use sides::{
     RULE_TRIGGERS, all_sides_drop, any_dirty, drop_rule, is_followed, is_noted, needs_sources,
@@ -137,11 +137,11 @@ pub(crate) const REQUEST_EVENT: &str = "request";
 
 /// Adds an event, timed by the wall clock, for people to read. One that says the same as the last of its
 /// kind takes its place, and only the newest of each kind are kept: a job that is repeated for ever
-/// does not fill the database with events. A database in which no job has run keeps none.
+/// does not fill the database with events.
 pub fn event(conn: &Connection, migration: &str, kind: &str, detail: &str) -> Result<(), DbError> {
     const OF_KIND: &str = "SELECT id FROM _dotfill_events WHERE migration = ?1 AND kind = ?2 \
                            ORDER BY id DESC LIMIT 1";
-    if !knows_jobs(conn)? {
+    if !has_table(conn, schema::EVENTS)? {
         return Ok(());
     }
     let what = "record an event";
@@ -177,7 +177,7 @@ pub fn last_event(
     migration: &str,
     kind: &str,
 ) -> Result<Option<(i64, String)>, DbError> {
-    if !knows_jobs(conn)? {
+    if !has_table(conn, schema::EVENTS)? {
         return Ok(None);
     }
     conn.first(
@@ -195,7 +195,7 @@ pub fn events(
     migration: &str,
     limit: u32,
 ) -> Result<Vec<(String, String, String)>, DbError> {
-    if !knows_jobs(conn)? {
+    if !has_table(conn, schema::EVENTS)? {
         return Ok(Vec::new());
     }
     let sql = "SELECT at, kind, detail FROM (SELECT * FROM _dotfill_events WHERE migration = ?1 \

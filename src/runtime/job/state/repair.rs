@@ -99,7 +99,11 @@ impl Damage {
                     return Ok(Some(Self::Leftovers(own)));
                 }
             }
-            let is_partial = |part: &Part| part.tables().any(exists) && !part.tables().all(exists);
+            // A file that takes one transaction creates the events alone.
+            let is_partial = |part: &Part| {
+                part.tables().any(|name| name != super::schema::EVENTS && exists(name))
+                    && !part.tables().all(exists)
+            };
             let parts: Vec<Part> = Part::ALL.into_iter().filter(is_partial).collect();
             let is_current = version == Some(marker::VERSION);
             return Ok((is_current && !parts.is_empty()).then_some(Self::Incomplete(parts)));

@@ -230,7 +230,16 @@ pub(super) fn has_samples(conn: &Connection) -> Result<bool, DbError> {
     has_table(conn, "_dotfill_samples")
 }
 
-/// Whether the tables know of leases and events.
+pub(super) const EVENTS: &str = "_dotfill_events";
+
+/// Creates only the table of events, which a file that takes one transaction needs too. The caller
+/// holds a write transaction.
+pub fn create_events(conn: &Connection) -> Result<(), DbError> {
+    let mut tables = JOB.split(';').filter(|sql| sql.contains("TABLE") && sql.contains(EVENTS));
+    tables.try_for_each(|sql| conn.execute_batch(sql).doing("create dotfill's tables"))
+}
+
+/// Whether the tables know of leases.
 pub fn knows_jobs(conn: &Connection) -> Result<bool, DbError> {
     has_table(conn, "_dotfill_lease")
 }
