@@ -95,10 +95,15 @@ impl Concern {
     }
 }
 
+/// For [`Monitor::warn_about`]: the kind of warning that the result repeats if the log is quiet.
+pub const OF_RESULT: &str = "of-result";
+
 /// A warning as a run prints it.
 pub struct RunWarning {
     /// `None` if it is about the database, and not about the migration.
     pub concern: Option<Concern>,
+    /// See [`OF_RESULT`].
+    pub is_of_result: bool,
     pub text: String,
 }
 
@@ -109,12 +114,13 @@ impl RunWarning {
             Some(name) => format!("{place}: warning {name}: {warning}"),
             None => format!("{place}: {warning}"),
         };
-        Self { concern, text }
+        Self { concern, is_of_result: false, text }
     }
 
     pub fn send_to(&self, monitor: &dyn Monitor) {
         match self.concern {
             Some(concern) => monitor.warn_about(concern.as_str(), &self.text),
+            None if self.is_of_result => monitor.warn_about(OF_RESULT, &self.text),
             None => monitor.warn(&self.text),
         }
     }

@@ -22,6 +22,8 @@ const DATABASES_MAX: usize = 1000;
 thread_local! {
     /// The database that this thread's lines are about, if it is one of many.
     static SUBJECT: RefCell<Option<String>> = const { RefCell::new(None) };
+    /// The warnings of this thread's job that `--quiet` has hidden, and that its result shows instead.
+    static HIDDEN: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
 }
 
 /// A warning in the JSON of a result.
@@ -70,6 +72,20 @@ pub(super) fn take_warnings_of(db: &Path) -> Vec<Warning> {
     let db = db.to_string_lossy();
     let mut all = OF_DATABASES.lock();
     all.extract_if(.., |(own, _)| *own == db).map(|(_, warning)| warning).collect()
+}
+
+/// Keeps a warning for [`take_hidden`], unless the log shows it.
+pub(super) fn keep_if_hidden(message: &str) {
+    HIDDEN.with_borrow_mut(|hidden| {
+        let is_new = hidden.len() < KEPT_MAX && !hidden.iter().any(|known| known == message);
+        if is_new && *SHOWN.lock() < LevelFilter::Warn {
+            hidden.push(message.to_owned());
+        }
+    });
+}
+
+pub(super) fn take_hidden() -> Vec<String> {
+    HIDDEN.take()
 }
 
 /// Has the lines that this thread writes during `work` name the database `db`.

@@ -241,6 +241,13 @@ impl Monitor for Show {
     fn warn(&self, message: &str) {
         self.log(log::Level::Warn, message);
     }
+
+    fn warn_about(&self, concern: &str, message: &str) {
+        if concern == crate::script::OF_RESULT && !self.is_one_of_many {
+            super::log::keep_if_hidden(message);
+        }
+        self.warn(message);
+    }
 }
 
 /// `filling 61.3 % of 1,000,000 rows, 410,000 rows/s, 0.9 s left`.

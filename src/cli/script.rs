@@ -155,6 +155,7 @@ pub(super) fn ran(
             .iter()
             .map(|what| ("warning", format!("after a rollback, {}", shown(what)))),
     );
+    lines.extend(super::log::take_hidden().iter().map(|text| ("warning", output::visible(text))));
     if script.ran_earlier && !script.is_reversible {
         lines.extend(how_to_repeat(script.repeats, context));
     }

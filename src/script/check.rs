@@ -78,7 +78,11 @@ pub fn check(
             &snapshot, migration, &steps, options,
         )?);
         let litestream = crate::job::application::litestream_warning(&snapshot)?;
-        warnings.extend(litestream.map(|text| RunWarning { concern: None, text }));
+        warnings.extend(litestream.map(|text| RunWarning {
+            concern: None,
+            is_of_result: false,
+            text,
+        }));
         Ok(Checked { warnings, decision: Some(decision) })
     })
 }

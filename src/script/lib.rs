@@ -70,5 +70,5 @@ pub use statement::ledger::phase::{
 pub use status::WayStatus;
 pub use status::stage_in_words;
 pub use status::{alter_rows, has_switched, why_unproven};
-pub use warning::Concern;
+pub use warning::{Concern, OF_RESULT};
 pub use way::describe_way;

@@ -63,6 +63,18 @@ fn changed_lookups_are_counted_in_one_warning() {
 }
 
 #[test]
+fn a_quiet_run_has_that_warning_in_its_result() {
+    for flag in ["", "--quiet"] {
+        let program = Program::new(SCHEMA);
+        program.write("m.sql", LABEL);
+        program.ends(4, "run m.sql --batch-rows-max 5 --stage 50");
+        program.ask("UPDATE shops SET name = 'renamed' WHERE id = 3");
+        let said = program.ends(0, &format!("run m.sql {flag}")).text;
+        assert_eq!(said.matches("changed 1 row that the statement looks up").count(), 1, "{said}");
+    }
+}
+
+#[test]
 fn another_column_and_a_new_parent_are_no_changed_lookups() {
     let run = disturb(LABEL, 50, "UPDATE shops SET memo = 'x'; INSERT INTO shops (id) VALUES (21)");
     assert!(run.named.is_empty() && run.warnings.is_empty(), "{:?} {:?}", run.named, run.warnings);

@@ -146,7 +146,7 @@ pub(crate) fn warn_of_time(
         if scan.measure(conn, counted.flatten().unwrap_or_else(all))?.is_some() {
             let at = place(migration, &step.statement);
             let text = format!("{at}: {}, which is slow; {remedy}", scan.describe());
-            warnings.push(RunWarning { concern: None, text });
+            warnings.push(RunWarning { concern: None, is_of_result: true, text });
         }
     }
     Ok(warnings)

@@ -25,6 +25,7 @@ use crate::db::quote::{ident, list};
 use crate::job::journal::is_small_and_idle;
 use crate::job::options::RunOptions;
 use crate::runner::Runner;
+use crate::warning::OF_RESULT;
 
 /// The most rows of a group that cannot be divided, and the most children of one row in one table.
 const GROUP_ROWS_MAX: u64 = 10_000;
@@ -45,7 +46,7 @@ impl<'p> Purge<'p> {
             return Some(purge);
         }
         if can_be_saved {
-            runner.job.monitor.warn(&format!(
+            runner.job.monitor.warn_about(OF_RESULT, &format!(
                 "{}: a row has over {most} children, too many for one transaction, so this statement runs by itself: \
                  a row that the application saves meanwhile may have lost its children; --atomic avoids that",
                 place(runner.job.migration, &steps[0].statement)
@@ -206,7 +207,7 @@ pub(crate) fn warn_of_untied(runner: &Runner<'_, '_>, steps: &[Step]) {
     let conn = runner.job.conn();
     let is_safe = ends_before_a_write(conn, runner.job.options);
     if let Some(step) = first_untied(conn, steps).filter(|_| !is_safe) {
-        runner.job.monitor.warn(&format!(
+        runner.job.monitor.warn_about(OF_RESULT, &format!(
             "{}: an earlier statement selects these rows, and cannot share their batches, so a row that the application \
              saves meanwhile may have lost its children, or be counted already; put a DELETE of children directly before \
              this one, as `WHERE parent IN (SELECT id FROM .. WHERE the same condition)`, or pass --atomic",

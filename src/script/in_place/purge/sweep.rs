@@ -40,6 +40,7 @@ use crate::runner::log::capture::Capture;
 use crate::runner::log::later::ConcurrentUpdates;
 use crate::runner::replicated::{Route, records_per_row};
 use crate::statement::ledger::forms::Picks;
+use crate::warning::OF_RESULT;
 
 /// How often one group must exceed `--max-lock`, since the machine may only have been busy.
 const OVERRUNS_MAX: u32 = 3;
@@ -446,7 +447,10 @@ impl<'s> Sweeper<'s> {
         if !std::mem::replace(&mut self.has_warned, true) {
             let step = &self.work.purge.steps[self.work.sweep.deleting];
             let at = place(runner.job.migration, &step.statement);
-            runner.job.monitor.warn(&format!("{at}: {problem}; {}", self.remedy()));
+            runner
+                .job
+                .monitor
+                .warn_about(OF_RESULT, &format!("{at}: {problem}; {}", self.remedy()));
         }
     }
 }

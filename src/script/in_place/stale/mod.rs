@@ -23,6 +23,7 @@ use crate::runner::conflicts::rules::{RowState, RowStates};
 use crate::runner::reading::Reading;
 use crate::statement::key::Key;
 use crate::statement::ledger::Ledger;
+use crate::warning::OF_RESULT;
 
 const WHAT: &str = "look for stale rows";
 /// The marks that one snapshot judges.
@@ -97,7 +98,7 @@ pub(crate) fn warn(runner: &Runner<'_, '_>) -> Result<()> {
             continue;
         };
         let (file, line) = runner.job.migration.locate(line);
-        runner.job.monitor.warn(&format!(
+        runner.job.monitor.warn_about(OF_RESULT, &format!(
             "{}:{line}: the application has {} {count} row{} {which}, for example row ({}) of table {}, so {remedy}; \
              `dotfill verify --left FILE` lists the rows as stale, and --atomic avoids this",
             file.path.display(),
