@@ -135,4 +135,8 @@ impl Monitor for Watcher<'_> {
     fn warn(&self, message: &str) {
         self.show.warn(message);
     }
+
+    fn warn_about(&self, concern: &str, message: &str) {
+        self.show.warn_about(concern, message);
+    }
 }
