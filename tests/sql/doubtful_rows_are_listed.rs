@@ -107,6 +107,19 @@ fn a_deleted_total_is_listed_by_its_declared_key() {
 }
 
 #[test]
+fn a_deleted_source_is_listed_if_its_copy_comes_later() {
+    for select in [
+        "SELECT id, cents FROM sales WHERE id <= 90 UNION ALL SELECT id, cents FROM sales WHERE id > 90",
+        "SELECT id, sum(cents) FROM sales GROUP BY id, shop",
+    ] {
+        let sql = format!("INSERT INTO totals {select}");
+        let run = disturb(&sql, 50, "DELETE FROM sales WHERE id = 100");
+        assert_eq!(run.program.ask("SELECT cents FROM totals WHERE code = '100'"), "10");
+        assert_eq!(run.named, ["sales 100"], "{select}");
+    }
+}
+
+#[test]
 fn a_total_with_one_source_row_needs_no_check() {
     let sql = "INSERT OR IGNORE INTO totals SELECT id, cents FROM sales";
     let run = disturb(sql, 50, "DELETE FROM totals WHERE code IN ('1', '2')");

@@ -110,16 +110,14 @@ impl<'j> Judge<'j> {
         mark: &RowState,
     ) -> Result<Option<Finding>, DbError> {
         let Batched { verb, query, own_reads, value_reads, join_keys, .. } = self.batched;
-        let has_driver = self.batched.driver().is_some();
         if mark.is_gone {
-            let was_copied =
-                has_driver && *verb == Verb::Insert && mark.is_behind && !mark.has_moved;
+            let was_copied = *verb == Verb::Insert && mark.is_behind && !mark.has_moved;
             return Ok(was_copied.then_some((DELETED, false)));
         }
         let is_unread = |columns: &BTreeSet<String>| {
             columns.iter().any(|name| mark.unread.contains(&label(name)))
         };
-        if !has_driver {
+        if self.batched.driver().is_none() {
             let reads = self.batched.other_reads.get(&self.marks.table.name);
             return Ok(
                 (mark.is_inserted || reads.is_some_and(is_unread)).then_some((MAY_BE_MISSED, true))
