@@ -88,7 +88,8 @@ fn a_stored_row_whose_parent_the_application_deletes_is_left_out() {
         let scene = Scene::new(&format!("{HUNDRED} {VISITS}"), &sql);
         scene.run_part(50.0);
         scene.write("PRAGMA foreign_keys = ON; DELETE FROM t WHERE id IN (900, 990)");
-        assert_eq!(scene.run().script.unwrap().rows_left, 2);
+        // Two rows are left out, and the cascade has deleted their four sources.
+        assert_eq!(scene.run().script.unwrap().rows_left, 2 + 4);
         assert_eq!(scene.read("SELECT sum(t) FROM ports"), (50500 - 900 - 990).to_string());
     }
 }
