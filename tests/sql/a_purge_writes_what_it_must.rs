@@ -165,14 +165,15 @@ fn only_a_copy_that_is_safe_and_far_cheaper_is_planned() {
 
 #[test]
 fn a_run_that_stops_early_has_deleted_rows() {
-    // The sample has the first 40 of each 200 rows, and so expects an empty copy.
-    let misleading = "DELETE FROM hits WHERE id % 200 < 45";
-    for (sql, flags, code, words) in [
-        (PURGE, "--stage 5", 4, "in place"),
-        (PURGE, "--bytes-written-max 1MiB", 7, "over half of --bytes-written-max"),
+    // The sample has the first 40 of each 200 rows, and so misses that the rows which stay are wide.
+    let widen = "UPDATE hits SET path = path || printf('%60000d', id) WHERE id > 19900";
+    let misleading = (widen, "DELETE FROM hits WHERE id <= 19900");
+    for ((more_schema, sql), flags, code, words) in [
+        (("", PURGE), "--stage 5", 4, "in place"),
+        (("", PURGE), "--bytes-written-max 1MiB", 7, "over half of --bytes-written-max"),
         (misleading, "--bytes-written-max 4MiB", 7, "its copy needed too many writes"),
     ] {
-        let log = Log::new("", sql);
+        let log = Log::new(more_schema, sql);
         log.program.ends(code, &format!("run m.sql --no-undo {flags}")).says(&[words]);
         assert!(log.rows() < 20_000, "{flags}");
         assert_eq!(log.copies(), "");

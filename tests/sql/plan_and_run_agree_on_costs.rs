@@ -64,6 +64,22 @@ fn a_copy_without_a_wide_column_is_small() {
 }
 
 #[test]
+fn a_purge_is_copied_for_its_real_rows_and_not_for_those_of_the_sample() {
+    let program = Program::new(
+        "PRAGMA journal_mode = WAL; CREATE TABLE hits (id INTEGER PRIMARY KEY, visitor INT, path TEXT, note TEXT);
+         INSERT INTO hits SELECT value, value * 7919 % 5003,
+           printf('%08x%070d', value * 2654435761 % 4294967296, 0), 'a' FROM generate_series(1, 60000);
+         CREATE INDEX by_visitor ON hits (visitor); CREATE INDEX by_path ON hits (path)",
+    );
+    // A run of the sample begins about every 600 rows, so both conditions match half of it.
+    for (condition, way) in [("BETWEEN 1 AND 40", "in place"), ("NOT BETWEEN 1 AND 40", "cut-over")]
+    {
+        let planned = plan(&program, &format!("DELETE FROM hits WHERE id % 600 {condition}"), "");
+        assert_eq!(planned["way"], way, "{planned}");
+    }
+}
+
+#[test]
 fn the_index_that_children_lack_is_named_beforehand_in_any_way() {
     let program = Program::new(
         "CREATE TABLE runs (id INTEGER PRIMARY KEY); CREATE TABLE tests (run INT REFERENCES runs);

@@ -33,8 +33,10 @@ const WASTEFUL_MULTIPLE: u64 = 4;
 pub(super) const IDLE_BYTES_MIN: u64 = 1 << 20;
 /// With fewer rows, the estimate for a warning costs about as much as the statement.
 const WARNED_ROWS_MIN: u64 = 10_000;
-/// How long the matching rows of a purge are counted where the sample cannot tell.
+/// How long the matching rows of a purge are counted.
 const FULL_COUNT: Duration = Duration::from_secs(3);
+/// A sample that keeps fewer rows still has a page in each b-tree, which stands for about so many.
+const PAGE_ROWS: u64 = 40;
 /// After these times the statements on the sample are given up: for a copy, and for a warning.
 const TRIAL_TIME_MAX: Duration = Duration::from_secs(15);
 const WARNING_TIME_MAX: Duration = Duration::from_secs(3);
@@ -203,13 +205,16 @@ fn try_steps(
             // A call of the user's functions may cost money, which a warning is not worth.
             How::Batched { .. } if step.calls_functions && remedy == Remedy::Warning => {}
             How::Batched { batched, create } => {
-                let needs_count = remedy != Remedy::Warning && misses_rows(sample, step);
                 let (mut deleted, mut matches) = (None, None);
-                if needs_count && batched.verb == Verb::Delete {
+                // The sample has runs of neighbours, so it rounds the share of the oldest rows up.
+                if remedy != Remedy::Warning
+                    && batched.verb == Verb::Delete
+                    && !step.calls_functions
+                {
                     let count = |conn: &_| count_matches(conn, batched, u64::MAX);
                     let is_current = !reads_earlier_writes(steps, at);
                     deleted = is_current.then(|| limit.run(pending.conn, count)).flatten();
-                } else if needs_count && remedy == Remedy::CutOver {
+                } else if remedy == Remedy::CutOver && misses_rows(sample, step) {
                     matches = live.count(sample, step);
                 }
                 let rows = deleted.or(matches.as_ref().map(|found| found.rows));
@@ -233,7 +238,8 @@ fn try_steps(
                     })??;
                 if let Some((table, deleted)) = batched.target.as_ref().zip(deleted) {
                     let staying = planned.rows_total.saturating_sub(deleted);
-                    sample.set_scale(&table.name, ratio(staying, table.count_rows(&sample.conn)?));
+                    let sampled = table.count_rows(&sample.conn)?.max(PAGE_ROWS);
+                    sample.set_scale(&table.name, ratio(staying, sampled));
                 }
                 all[at] = Some((written, planned.undo_bytes));
             }
