@@ -214,6 +214,14 @@ impl Wal {
         Arc::clone(&self.checkpointer)
     }
 
+    /// Announces that the job pauses for `time`. A pause for a full WAL is no rest: the application's first commit after
+    /// the read would copy all of it. Only Litestream then needs the checkpoint lock.
+    pub(super) fn expect_pause(&self, signal: Signal, time: Duration) {
+        if signal != Signal::WalBytesMax || self.has_litestream() {
+            self.checkpointer.expect_wait(time);
+        }
+    }
+
     /// Announces a transaction that writes random pages of a database with so many `pages`. A job that `is_alone` then copies
     /// a page once for each WAL, and not after each transaction that has written it.
     pub fn expect_random_pages(&self, pages: u64, is_alone: bool) {

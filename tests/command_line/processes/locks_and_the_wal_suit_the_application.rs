@@ -125,6 +125,33 @@ fn a_job_that_pauses_or_follows_leaves_checkpoints_to_the_application() {
 }
 
 #[test]
+fn a_job_that_pauses_for_a_full_wal_copies_it_instead_of_the_application() {
+    let folder = Folder::with_rows(100);
+    let (app, reader) = (folder.conn(), folder.conn());
+    app.execute_batch("PRAGMA synchronous = OFF; CREATE TABLE cache (v)").unwrap();
+    folder.hold(true);
+    let running = folder.start("run", &[&HELD[..], &["--wal-bytes-max", "32MiB"]].concat());
+    let pauses_for = |flag: &str| {
+        eventually(flag, || {
+            folder.status()["pause_reason"].as_str().is_some_and(|it| it.contains(flag))
+        });
+    };
+    pauses_for("pause-when");
+    reader.execute_batch("BEGIN; SELECT count(*) FROM t").unwrap();
+    app.execute_batch("INSERT INTO cache VALUES (zeroblob(40000000))").unwrap();
+    folder.hold(false);
+    pauses_for("wal-bytes-max");
+
+    let is_busy = || {
+        std::thread::sleep(Duration::from_millis(40));
+        app.query_row("PRAGMA wal_checkpoint", [], |row| row.get::<_, bool>(0)).unwrap()
+    };
+    eventually("the job keeps the checkpoint lock", || (0..20).all(|_| is_busy()));
+    reader.execute_batch("COMMIT").unwrap();
+    running.end().expect(0);
+}
+
+#[test]
 fn with_paused_readers_the_switch_to_wal_mode_fails_no_transaction() {
     let folder = Folder::with_rows(3);
     let app = folder.conn();

@@ -119,7 +119,7 @@ impl Pace<'_> {
         // A job that keeps to a rate is running, not paused.
         let reason = (!pause.signal.is_rate()).then(|| pause.to_string());
         if reason.is_some() {
-            self.wal.checkpointer().expect_wait(SLICE);
+            self.wal.expect_pause(pause.signal, SLICE);
         }
         let began = session.throttle().is_some() != reason.is_some();
         let news = session.throttle() != reason.as_deref();
