@@ -89,7 +89,7 @@ struct Outcome {
     /// The sum over all runs.
     rows_written: u64,
     /// The rows that match, and were left to the application.
-    rows_left: u64,
+    rows_left: Option<u64>,
 }
 
 struct Play {
@@ -164,11 +164,7 @@ fn play(history: &History, way: &str) -> Outcome {
         assert_eq!(play.count("SELECT count(*) FROM hits"), before, "{history:?}");
     }
     let contents = contents(&play.program.path("a.db"));
-    Outcome {
-        contents,
-        rows_written,
-        rows_left: result["rows_left_matching"].as_u64().unwrap_or(0),
-    }
+    Outcome { contents, rows_written, rows_left: result["rows_left_matching"].as_u64() }
 }
 
 #[test]
@@ -181,8 +177,8 @@ fn random_histories_end_alike() {
         assert_eq!(copied.rows_written, in_place.rows_written, "{about}");
         // Batches also list a row that gets another key after they have picked it.
         let moved = history.writes.iter().filter(|write| write.contains("SET id")).count() as u64;
-        let allowed = copied.rows_left..=copied.rows_left + moved;
-        assert!(allowed.contains(&in_place.rows_left), "{about}: {}", in_place.rows_left);
+        let allowed = copied.rows_left..=copied.rows_left.map(|rows| rows + moved);
+        assert!(allowed.contains(&in_place.rows_left), "{about}: {:?}", in_place.rows_left);
     }
 }
 
