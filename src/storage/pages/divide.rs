@@ -1,11 +1,12 @@
 //! Divides a table into ranges of about equally many rows, whatever its keys are and however the sizes of its rows vary.
 //!
-//! Every sample takes its rows from these ranges. They are found by position in the b-tree: on each level, evenly spaced
-//! pages stand for their neighbours, and the cells of a leaf say how many rows it stands for. So the time does not grow
-//! with the table.
+//! Every sample takes its rows from these ranges. They are found by position in the b-tree: on each level, some pages
+//! stand for their neighbours, and the cells of a leaf say how many rows it stands for. So the time does not grow with
+//! the table.
 #![expect(clippy::cast_precision_loss, reason = "an estimate")]
 
 use rusqlite::{Connection, params_from_iter};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::access::DEPTH_MAX;
 use super::format::{Cell, Shape, read_u16, read_u32};
@@ -19,6 +20,9 @@ use crate::db::{self, Column, Datum, DbError, KeyKind, Pick, Position, Range, Sq
 const PAGES_PER_RANGE: u64 = 8;
 const PAGES_MIN: u64 = 64;
 const PAGES_MAX: u64 = 2048;
+
+/// Given the rows of a table, returns the number of rows before each cut, in ascending order.
+type Cuts<'c> = &'c dyn Fn(u64) -> Vec<u64>;
 
 impl Range {
     /// At most `parts_max` ranges of about equally many rows, and at least `rows_min`. The first range has no beginning
@@ -34,29 +38,45 @@ impl Range {
         if !has_exact_positions(conn, table)? {
             return Ok(vec![Self::beyond(None)]);
         }
-        Self::for_sample(conn, table, rows_min, parts_max)
+        Self::cut_at(conn, table, parts_max, &|rows| {
+            let parts = (rows / rows_min).clamp(1, parts_max);
+            (1..parts).map(|part| bounds(rows, parts, part).start).collect()
+        })
     }
 
-    /// As [`Self::dividing`], for a sample, which does not mind if ranges overlap.
+    /// At most `runs_max` ranges, whose first `run_rows` rows together are a sample. The first has the oldest rows. Each
+    /// other begins anywhere in its share of the table, so as to follow no period of the data. In UTF-16 they may overlap.
     #[doc(hidden, alias = "internal")]
     pub fn for_sample(
         conn: &Connection,
         table: &Table,
-        rows_min: u64,
-        parts_max: u64,
+        run_rows: u64,
+        runs_max: u64,
+    ) -> Result<Vec<Self>, DbError> {
+        Self::cut_at(conn, table, runs_max, &|rows| {
+            let runs = (rows / run_rows).clamp(1, runs_max);
+            let shares = (1..runs).map(|run| bounds(rows, runs, run));
+            shares.map(|share| pick(share.start..share.end - run_rows + 1)).collect()
+        })
+    }
+
+    /// The ranges between at most `cuts_max` cuts.
+    fn cut_at(
+        conn: &Connection,
+        table: &Table,
+        cuts_max: u64,
+        cuts: Cuts<'_>,
     ) -> Result<Vec<Self>, DbError> {
         let _snapshot = db::ensure_snapshot(conn)?;
-        let count_parts = |rows: u64| (rows / rows_min).clamp(1, parts_max);
         let reads_pages = is_in_stored_order(table)
             && has_exact_positions(conn, table)?
             && RawPages::are_available();
-        let by_pages =
-            reads_pages.then(|| find_ends_by_pages(conn, table, parts_max, &count_parts));
+        let by_pages = reads_pages.then(|| find_ends_by_pages(conn, table, cuts_max, cuts));
         let ends = match by_pages {
             Some(Ok(Some(ends))) => ends,
             Some(Err(error)) if !is_damage(&error) => return Err(error),
             // A query also reports damage in the usual words.
-            _ => find_ends_by_walk(conn, table, &count_parts)?,
+            _ => find_ends_by_walk(conn, table, cuts)?,
         };
 
         let (mut ranges, mut rest) = (Vec::new(), Self::beyond(None));
@@ -89,6 +109,18 @@ impl Table {
     }
 }
 
+/// The numbers of one of `parts` equal parts of so many numbers.
+fn bounds(count: u64, parts: u64, part: u64) -> std::ops::Range<u64> {
+    let start = |part: u64| count / parts * part + count % parts * part / parts;
+    start(part)..start(part + 1)
+}
+
+/// One of `numbers` that seems random, and is the same in every run.
+fn pick(numbers: std::ops::Range<u64>) -> u64 {
+    let width = numbers.end.saturating_sub(numbers.start).max(1);
+    numbers.start + xxh3_64(&numbers.start.to_le_bytes()) % width
+}
+
 fn is_in_stored_order(table: &Table) -> bool {
     table.key_kind != KeyKind::Rowid || !table.scan.stable
 }
@@ -103,13 +135,13 @@ fn has_exact_positions(conn: &Connection, table: &Table) -> Result<bool, DbError
 fn find_ends_by_walk(
     conn: &Connection,
     table: &Table,
-    count_parts: &dyn Fn(u64) -> u64,
+    cuts: Cuts<'_>,
 ) -> Result<Vec<Position>, DbError> {
-    let rows = table.count_rows(conn)?;
-    let (parts, mut ends) = (count_parts(rows), Vec::<Position>::new());
-    for _ in 1..parts {
-        let (range, rest) = Range::beyond(ends.last().cloned()).cut(conn, table, rows / parts)?;
+    let (mut ends, mut before) = (Vec::<Position>::new(), 0);
+    for cut in cuts(table.count_rows(conn)?) {
+        let (range, rest) = Range::beyond(ends.last().cloned()).cut(conn, table, cut - before)?;
         ends.extend(rest.map(|_| range.through));
+        before = cut;
     }
     Ok(ends)
 }
@@ -119,13 +151,13 @@ fn find_ends_by_walk(
 fn find_ends_by_pages(
     conn: &Connection,
     table: &Table,
-    parts_max: u64,
-    count_parts: &dyn Fn(u64) -> u64,
+    cuts_max: u64,
+    cuts: Cuts<'_>,
 ) -> Result<Option<Vec<Position>>, DbError> {
     let Some(object) = Objects::tables(conn).named(&table.name).first()? else { return Ok(None) };
     let format = Format::of(conn)?;
     let mut reader = Reader { pages: pages_of(conn)?, format, bytes: vec![0; format.page_bytes] };
-    let pages_max = parts_max.saturating_mul(PAGES_PER_RANGE).clamp(PAGES_MIN, PAGES_MAX);
+    let pages_max = cuts_max.saturating_mul(PAGES_PER_RANGE).clamp(PAGES_MIN, PAGES_MAX);
     let Some(Leaves { leaves, rows_in_interior }) =
         reader.choose_leaves(object.root(), pages_max)?
     else {
@@ -133,19 +165,18 @@ fn find_ends_by_pages(
     };
 
     let rows: f64 = leaves.iter().map(Leaf::rows).sum();
-    let parts = count_parts((rows + rows_in_interior).round() as u64);
-    let (mut ends, mut part, mut before) = (Vec::new(), 1, 0.0);
+    let all = (rows + rows_in_interior).round();
+    // The rank of the last row before each cut, among the rows of the leaves.
+    let rank = |cut: u64| ((cut as f64 * rows / all).round() - 1.0).max(0.0);
+    let mut ranks = cuts(all as u64).into_iter().map(rank).peekable();
+    let (mut ends, mut before) = (Vec::new(), 0.0);
     for leaf in leaves {
-        // The rank of the last row of a range, from the beginning of this leaf.
-        let rank =
-            |part: u64| ((rows * part as f64 / parts as f64).floor() - 1.0).max(0.0) - before;
-        while part < parts && rank(part) < leaf.rows() {
-            let at = ((rank(part) / leaf.page.weight) as usize).min(leaf.cells - 1);
+        while let Some(rank) = ranks.next_if(|rank| rank - before < leaf.rows()) {
+            let at = (((rank - before) / leaf.page.weight) as usize).min(leaf.cells - 1);
             let Some(end) = reader.read_position(leaf.page.number, at, table)? else {
                 return Ok(None);
             };
             ends.push(end);
-            part += 1;
         }
         before += leaf.rows();
     }
@@ -246,15 +277,15 @@ impl<P: PageSource> Reader<P> {
     }
 }
 
-/// At most `count` evenly spaced `pages`, which all have the same weight, and stand for the same total.
+/// One from each of `count` parts of `pages`, which all have the same weight, and stand for the same total.
 fn thin_out(pages: Vec<Chosen>, count: u64) -> Vec<Chosen> {
     let all = pages.len() as u64;
     if all <= count {
         return pages;
     }
     let factor = all as f64 / count as f64;
-    let middles = (0..count).map(|part| usize::try_from((2 * part + 1) * all / (2 * count)));
-    middles.flatten().map(|at| Chosen { weight: pages[at].weight * factor, ..pages[at] }).collect()
+    let picked = (0..count).map(|part| usize::try_from(pick(bounds(all, count, part))));
+    picked.flatten().map(|at| Chosen { weight: pages[at].weight * factor, ..pages[at] }).collect()
 }
 
 #[cfg(test)]
@@ -310,6 +341,32 @@ mod tests {
             let rows = count_rows_of_ranges(&conn, 1, 20);
             assert_eq!((rows.len(), rows.iter().sum()), (20, 20_000_u64), "{key}");
             assert!(rows.iter().all(|rows| (500..1600).contains(rows)), "{key}: {rows:?}");
+        }
+    }
+
+    #[test]
+    fn a_sample_follows_no_period_of_the_rows() {
+        for definition in ["(id INTEGER PRIMARY KEY)", "(id PRIMARY KEY) WITHOUT ROWID"] {
+            let conn = Connection::open_in_memory().expect("a database");
+            conn.execute_batch(&format!(
+                "CREATE TABLE t {definition};
+                 WITH numbers(n) AS (SELECT 0 UNION ALL SELECT n + 1 FROM numbers LIMIT 60000)
+                 INSERT INTO t SELECT n FROM numbers"
+            ))
+            .expect("a table");
+            let table = Table::read(&conn, "t").expect("a table");
+            let runs = Range::for_sample(&conn, &table, 40, 100).expect("ranges");
+            let first = |run: &Range| {
+                let sql = table.select("id", Pick::Range(run));
+                conn.value("read", &sql, params_from_iter(run.parameters())).expect("a row")
+            };
+            let firsts: Vec<u64> = runs.iter().map(first).collect();
+            assert_eq!(firsts.len(), 100);
+            assert!(firsts[0] == 0 && firsts[99] > 59_000, "{firsts:?}");
+            for period in [2, 10, 100, 600, 1200, 60_000] {
+                let early = firsts.iter().filter(|id| *id % period < period / 2).count();
+                assert!((35..=65).contains(&early), "{definition}, {period}: {early}");
+            }
         }
     }
 

@@ -274,13 +274,15 @@ mod tests {
         let integer = "CREATE TABLE t (id INTEGER PRIMARY KEY, a)";
         let far = "CASE i WHEN 999 THEN 9223372036854775807 ELSE i END";
         let text = "CREATE TABLE t (id TEXT PRIMARY KEY, a) WITHOUT ROWID";
-        for (schema, ids, last) in
-            [(integer, "i", "884"), (integer, far, "884"), (text, "printf('k%05d', i)", "'k00884'")]
-        {
+        for (schema, ids) in [(integer, "i"), (integer, far), (text, "printf('k%05d', i)")] {
             let found = found(schema, ids, 1000);
             assert_eq!(found.len(), 8, "{ids}");
             assert!(found.iter().all(|range| range.rows == 10), "{ids}");
-            assert_eq!(found[7].through.to_string(), last, "{ids}");
+            for (range, eighth) in found.iter().zip(0..) {
+                let last = range.through.to_string();
+                let last: u64 = last.trim_matches(['\'', 'k']).parse().expect("a number");
+                assert_eq!(last / 125, eighth, "{ids}: {last}");
+            }
         }
         let small = found(integer, "-i", 50);
         assert_eq!((small.len(), small[0].through.to_string()), (1, "0".to_owned()));
