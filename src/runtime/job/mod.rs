@@ -76,6 +76,7 @@ use session::Session;
 use state::Phase;
 use state::lease::Holder;
 use state::lease::heartbeat::Pulse;
+pub use state::lease::heartbeat::WriteWatch;
 pub use unclaimed::{Start, Unclaimed};
 use wal::Wal;
 

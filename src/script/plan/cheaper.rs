@@ -115,7 +115,7 @@ impl Chooser<'_> {
         let estimate = caught("estimating", || Estimate::of_wasteful(self, remedy, is_small));
         let estimate = estimate.ok()??;
         if remedy != Remedy::Warning {
-            return self.weigh_copy(remedy, &estimate, (&company, is_small)).ok()?;
+            return self.weigh_copy(remedy, &estimate, (company, is_small)).ok()?;
         }
         let has_company = company.appears(None, &self.pending.options.cancel).ok()?;
         let begun = self.pending.ledger.running().len();
@@ -154,7 +154,7 @@ impl Chooser<'_> {
         &self,
         remedy: Remedy,
         estimate: &Estimate,
-        (company, is_small): (&Company, bool),
+        (company, is_small): (Company, bool),
     ) -> Result<Option<Choice>> {
         let (pending, by_default) = (self.pending, remedy == Remedy::PurgeByCopy);
         let (alone, beside_writers) = (estimate.alone(), estimate.beside_writers());

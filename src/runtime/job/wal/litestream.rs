@@ -9,7 +9,7 @@ use rusqlite::Connection;
 
 use super::LITESTREAM_PAGES;
 use crate::db::Sql;
-use crate::job::Pulse;
+use crate::job::WriteWatch;
 
 /// For so long at first, a large WAL must go without a checkpoint of Litestream. It grows by [`BACKOFF`] after a mistake.
 const PATIENCE_FIRST: Duration = Duration::from_secs(4);
@@ -28,9 +28,8 @@ pub(super) struct Litestream {
     overdue_since: Instant,
     patience: Duration,
     seems_absent: bool,
-    data_version: Option<i64>,
+    writes: WriteWatch,
     written_pages: u64,
-    pulse: u64,
     long_wait_from: Instant,
 }
 
@@ -41,9 +40,8 @@ impl Litestream {
             overdue_since: now,
             patience: PATIENCE_FIRST,
             seems_absent: false,
-            data_version: None,
+            writes: WriteWatch::default(),
             written_pages: 0,
-            pulse: 0,
             long_wait_from: now + UNWRITTEN_MIN,
         }
     }
@@ -66,12 +64,11 @@ impl Litestream {
         }
         self.seems_absent |= now - self.overdue_since >= self.patience;
 
-        let version = conn.setting("data_version").ok().or(self.data_version);
-        let is_written = std::mem::replace(&mut self.data_version, version) != version;
-        // The job's own pages, truncations and heartbeats change that version too, and hide the writes of others.
+        let is_written = self.writes.has_seen_write(conn).unwrap_or(false);
+        // The job's own pages and truncations look like such a write, and hide those of others.
         let quiet = if std::mem::replace(&mut self.written_pages, written_pages) != written_pages {
             WATCH_MIN
-        } else if std::mem::replace(&mut self.pulse, Pulse::mark()) == self.pulse && is_written {
+        } else if is_written {
             UNWRITTEN_MIN
         } else {
             Duration::ZERO

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use rusqlite::Connection;
 
 use crate::db::locks::LockWatch;
-use crate::db::{self, DbError, Sql};
+use crate::db::{self, DbError};
+use crate::job::WriteWatch;
 
 /// Batches stay small for a second after each write, so rarer requests cost less and less.
 const WATCH_MIN: Duration = Duration::from_millis(1200);
@@ -20,7 +21,7 @@ const POLL: Duration = Duration::from_millis(1);
 pub(super) struct Company {
     locks: LockWatch,
     conn: Connection,
-    data_version: i64,
+    writes: WriteWatch,
     began: Instant,
     was_in_use: bool,
 }
@@ -28,19 +29,24 @@ pub(super) struct Company {
 impl Company {
     pub fn watch(db: &Path) -> Result<Self, DbError> {
         let (conn, locks) = (db::crdt::reader(db)?, LockWatch::new(db));
-        let (data_version, was_in_use) = (conn.setting("data_version")?, locks.is_in_use());
-        Ok(Self { locks, conn, data_version, began: Instant::now(), was_in_use })
+        let mut writes = WriteWatch::default();
+        let was_in_use = writes.has_seen_write(&conn)? || locks.is_in_use();
+        Ok(Self { locks, conn, writes, began: Instant::now(), was_in_use })
     }
 
     /// Whether others have had the database open, or have written it, since the watch began.
     /// With `saved_bytes` at stake, it waits for them.
-    pub fn appears(&self, saved_bytes: Option<u64>, cancel: &AtomicBool) -> Result<bool, DbError> {
+    pub fn appears(
+        mut self,
+        saved_bytes: Option<u64>,
+        cancel: &AtomicBool,
+    ) -> Result<bool, DbError> {
         let time = saved_bytes.map_or(Duration::ZERO, |bytes| {
             (WATCH_MIN + Duration::from_secs(bytes / BYTES_PER_SECOND)).min(WATCH_MAX)
         });
         while !self.was_in_use
             && !self.locks.is_in_use()
-            && self.conn.setting::<i64>("data_version")? == self.data_version
+            && !self.writes.has_seen_write(&self.conn)?
         {
             if self.began.elapsed() >= time || cancel.load(Ordering::Relaxed) {
                 return Ok(false);

@@ -15,7 +15,7 @@ use rusqlite::Connection;
 
 use super::{BEATS, Holder, Lease, SILENT};
 use crate::db::threads;
-use crate::db::{self, Access, DbError, Doing};
+use crate::db::{self, Access, DbError, Doing, Sql};
 use crate::job::throttle::SystemClock;
 
 /// Looks in a lease period; a beat is due when two of them have found the same counter.
@@ -26,8 +26,28 @@ const TICK: (Duration, Duration) = (Duration::from_millis(20), Duration::from_se
 /// How long it waits for a lock: whoever ends the job waits for that.
 const TRY: Duration = Duration::from_millis(250);
 
-/// Rises before and after each beat of this process.
-static BEAT_EDGES: AtomicU64 = AtomicU64::new(0);
+/// The beats of this process that have begun, and those that have ended.
+static BEATS_BEGUN: AtomicU64 = AtomicU64::new(0);
+static BEATS_ENDED: AtomicU64 = AtomicU64::new(0);
+
+/// Notices the commits of other connections, but for heartbeats. A commit at the same time as a beat goes unnoticed.
+#[derive(Debug, Default)]
+pub struct WriteWatch {
+    data_version: Option<i64>,
+    beats_ended: u64,
+}
+
+impl WriteWatch {
+    /// Whether another connection than `conn` has written since the last call.
+    pub fn has_seen_write(&mut self, conn: &Connection) -> Result<bool, DbError> {
+        let beats_ended = BEATS_ENDED.load(Ordering::SeqCst);
+        let version = conn.setting("data_version")?;
+        let has_beaten = BEATS_BEGUN.load(Ordering::SeqCst) != self.beats_ended;
+        let is_written = self.data_version.is_some_and(|before| before != version);
+        *self = Self { data_version: Some(version), beats_ended };
+        Ok(is_written && !has_beaten)
+    }
+}
 
 /// Says whether a beat has to be postponed.
 type MustWait = Box<dyn Fn() -> bool + Send>;
@@ -40,11 +60,6 @@ pub(crate) struct Pulse {
 }
 
 impl Pulse {
-    /// A number that changes with each beat. The writer's connection would take a beat for another process's write.
-    pub fn mark() -> u64 {
-        BEAT_EDGES.load(Ordering::Relaxed)
-    }
-
     /// Begins to beat for the holder of `lease`. Where no thread is to be had, only the writer's
     /// transactions count heartbeats.
     pub fn start(db: &Path, lease: &Lease, period: Duration, must_wait: MustWait) -> Self {
@@ -104,13 +119,13 @@ impl Beating {
             if looks < 2 || (self.must_wait)() {
                 continue;
             }
-            BEAT_EDGES.fetch_add(1, Ordering::Relaxed);
+            BEATS_BEGUN.fetch_add(1, Ordering::SeqCst);
             let beat = if beats < BEATS {
                 self.lease.beat(conn).map(|_| ())
             } else {
                 self.lease.fall_silent(conn)
             };
-            BEAT_EDGES.fetch_add(1, Ordering::Relaxed);
+            BEATS_ENDED.fetch_add(1, Ordering::SeqCst);
             match beat {
                 // Others have the lock: whoever would replace us needs it too.
                 Err(error) if error.is_busy() => {}
