@@ -165,8 +165,8 @@ fn only_a_copy_that_is_safe_and_far_cheaper_is_planned() {
 
 #[test]
 fn a_run_that_stops_early_has_deleted_rows() {
-    // The sample has the first 40 of each 200 rows, and so misses that the rows which stay are wide.
-    let widen = "UPDATE hits SET path = path || printf('%60000d', id) WHERE id > 19900";
+    // These rows are too few for the sample, so it does not see that they are among those which stay.
+    let widen = "UPDATE hits SET path = path || printf('%200000d', id) WHERE id > 19996";
     let misleading = (widen, "DELETE FROM hits WHERE id <= 19900");
     for ((more_schema, sql), flags, code, words) in [
         (("", PURGE), "--stage 5", 4, "in place"),
@@ -255,6 +255,25 @@ fn an_application_that_connects_for_each_request_gets_the_copy() {
     }
     let result: Value = serde_json::from_slice(&run.wait_with_output().unwrap().stdout).unwrap();
     assert_eq!(result["way"], "cut-over", "{result}");
+}
+
+#[test]
+fn wide_rows_that_stay_count_for_the_copy() {
+    let widen = "ALTER TABLE hits ADD note TEXT;
+        UPDATE hits SET note = printf('%600000d', id) WHERE id BETWEEN 19001 AND 19010";
+    for (schema, fits) in [("", true), (widen, false)] {
+        let log = Log::new(schema, PURGE);
+        let plan = log.program.ends(0, "plan m.sql --json --no-undo --bytes-written-max 8MiB");
+        assert_eq!(plan.json()["way"], if fits { "cut-over" } else { "in place" }, "{schema}");
+    }
+}
+
+#[test]
+fn the_heartbeat_of_a_run_is_no_application() {
+    let Log { program, application } = Log::new("", PURGE);
+    drop(application);
+    let result = program.ends(0, "run m.sql --no-undo --json --lease-seconds 2").json();
+    assert_eq!(result["way"], "in place", "{result}");
 }
 
 #[test]

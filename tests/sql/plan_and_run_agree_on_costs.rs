@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use crate::program::Program;
+use crate::random_files_end_as_in_one_go::Dice;
+use crate::scene::seed_count;
 
 #[track_caller]
 fn plan(program: &Program, sql: &str, flags: &str) -> Value {
@@ -33,6 +35,70 @@ fn the_share_of_matching_rows_depends_on_no_key_and_no_width() {
         let planned = plan(&items(definition, key, width), sql, "");
         let rows = planned["statements"][0]["rows_matching"].as_u64().unwrap();
         assert!((17_000..23_000).contains(&rows), "{key}, {width}: {rows}");
+    }
+}
+
+#[test]
+fn the_share_of_matching_rows_depends_on_no_period() {
+    let program = items(ROWID, "value", "50");
+    for period in [100, 400, 800] {
+        let sql = format!("UPDATE items SET note = NULL WHERE serial % {period} < {period} / 2");
+        let rows = plan(&program, &sql, "")["statements"][0]["rows_matching"].as_u64().unwrap();
+        assert!((15_000..25_000).contains(&rows), "{period}: {rows}");
+    }
+}
+
+/// Plans and runs `sql`. Both must take the same way, and their bytes must be within a factor of three, or 2 MiB.
+#[track_caller]
+fn assert_is_as_planned(program: &Program, (sql, flags): (&str, &str), about: &str) {
+    let planned = plan(program, sql, flags);
+    let ran = program.ends(0, &format!("run m.sql --json -q {flags}")).json();
+    assert_eq!(planned["way"], ran["way"], "{about}: {sql}");
+    let [planned, written] = [planned, ran].map(|json| json["bytes_written"].as_u64().unwrap());
+    let least = planned.min(written);
+    let is_near = planned.max(written) <= (3 * least).max(least + (2 << 20));
+    assert!(is_near, "{about}: {sql}: {planned} for {written}");
+}
+
+/// Jobs whose bytes do not depend on the size of their batches, and so on the load of the machine.
+const JOBS: [(&str, &str); 8] = [
+    ("ALTER TABLE items ADD size INT; UPDATE items SET size = length(note) + 1000", ""),
+    ("UPDATE items SET note = NULL", ""),
+    ("UPDATE items SET note = note || 'x' WHERE serial % 400 > 40", ""),
+    ("UPDATE items SET note = upper(note) || 'x'", "--atomic"),
+    ("ALTER TABLE items DROP COLUMN serial", ""),
+    ("ALTER TABLE items DROP COLUMN note", ""),
+    ("CREATE TABLE notes (note); INSERT INTO notes SELECT note FROM items", ""),
+    ("CREATE INDEX by_note ON items (note)", ""),
+];
+
+#[test]
+fn values_that_are_too_few_for_the_sample_are_written_too() {
+    for job in JOBS {
+        let program = items(ROWID, "value", "iif(value % 5000 = 77, 2000000, 5)");
+        assert_is_as_planned(&program, job, "eight large values");
+    }
+}
+
+#[test]
+fn random_tables_take_the_way_and_the_bytes_of_their_plan() {
+    for seed in 0..seed_count(8) {
+        let mut dice = Dice(seed);
+        let definition = dice.pick(&[ROWID, "id PRIMARY KEY)", "id PRIMARY KEY) WITHOUT ROWID"]);
+        let key = dice.pick(&[
+            "-value * value",
+            "iif(value = 40000, 1 << 60, value)",
+            "(value * 2654435761 % 4294967296) << 20",
+        ]);
+        let width = dice.pick(&[
+            "60",
+            "iif(value % 100 = 0, 3500, 20)",
+            "iif(value > 36000, 900, 5)",
+            "iif(value > 39800, 20000, 5)",
+        ]);
+        let job = JOBS[usize::try_from(seed).unwrap() % JOBS.len()];
+        let about = format!("seed {seed}: {definition}, {key}, {width}");
+        assert_is_as_planned(&items(definition, key, width), job, &about);
     }
 }
 
@@ -71,7 +137,6 @@ fn a_purge_is_copied_for_its_real_rows_and_not_for_those_of_the_sample() {
            printf('%08x%070d', value * 2654435761 % 4294967296, 0), 'a' FROM generate_series(1, 60000);
          CREATE INDEX by_visitor ON hits (visitor); CREATE INDEX by_path ON hits (path)",
     );
-    // A run of the sample begins about every 600 rows, so both conditions match half of it.
     for (condition, way) in [("BETWEEN 1 AND 40", "in place"), ("NOT BETWEEN 1 AND 40", "cut-over")]
     {
         let planned = plan(&program, &format!("DELETE FROM hits WHERE id % 600 {condition}"), "");
@@ -95,6 +160,62 @@ fn the_index_that_children_lack_is_named_beforehand_in_any_way() {
     }
     let followed = plan(&program, &format!("{index}; {purge}"), "");
     assert!(!followed["statements"].to_string().contains(r#""indexes_advised":[""#), "{followed}");
+}
+
+#[test]
+fn the_index_that_grandchildren_lack_is_named_for_one_deleted_row() {
+    let teams = "CREATE TABLE teams (id INTEGER PRIMARY KEY); INSERT INTO teams SELECT value FROM generate_series(1, 10);
+        CREATE TABLE runs (id INTEGER PRIMARY KEY, team INT REFERENCES teams ON DELETE CASCADE);
+        INSERT INTO runs SELECT value, 1 + value % 2 FROM generate_series(1, 20000);";
+    let by_team = &*format!("{teams} CREATE INDEX by_team ON runs (team);");
+    let tree =
+        "CREATE TABLE runs (id INTEGER PRIMARY KEY, parent INT REFERENCES runs ON DELETE CASCADE);
+        INSERT INTO runs SELECT value, nullif(value / 2, 0) FROM generate_series(1, 20000);
+        CREATE INDEX by_parent ON runs (parent);";
+    for (schema, sql, is_slow) in [
+        (teams, "DELETE FROM teams WHERE id = 1", true),
+        (by_team, "DELETE FROM teams WHERE id = 1", true),
+        (by_team, "DELETE FROM teams WHERE id = 9", false),
+        (tree, "DELETE FROM runs WHERE id = 2", true),
+        (tree, "DELETE FROM runs WHERE id = 20000", false),
+    ] {
+        let program = Program::new(&format!(
+            "{schema} CREATE TABLE tests (run INT REFERENCES runs ON DELETE CASCADE);
+             INSERT INTO tests SELECT 1 + value % 20000 FROM generate_series(1, 100000)"
+        ));
+        let planned = plan(&program, sql, "");
+        let index = r#"CREATE INDEX \"tests_run\" ON \"tests\""#;
+        for said in [&planned["statements"][0]["indexes_advised"], &planned["warnings"]] {
+            assert_eq!(said.to_string().contains(index), is_slow, "{sql}: {planned}");
+        }
+        // That is thousands of scans of 100,000 rows, in one transaction.
+        assert!(!is_slow || planned["lock_seconds"].as_f64().unwrap() > 1.0, "{sql}: {planned}");
+    }
+}
+
+#[test]
+fn a_statement_whose_partners_the_sample_lacks_writes_all_of_its_pages() {
+    let sql = "ALTER TABLE items ADD depth INT;
+        WITH RECURSIVE depths(id, depth) AS (SELECT id, 0 FROM items WHERE id <= 50
+          UNION ALL SELECT items.id, depths.depth + 1 FROM depths JOIN items ON items.id = depths.id + 50)
+        UPDATE items SET depth = depths.depth FROM depths WHERE depths.id = items.id";
+    let program = Program::new(
+        "CREATE TABLE items (id INTEGER PRIMARY KEY, note TEXT);
+         INSERT INTO items SELECT value, printf('%200d', value) FROM generate_series(1, 60000)",
+    );
+    assert_is_as_planned(&program, (sql, ""), "a chain");
+}
+
+#[test]
+fn only_an_upsert_that_merges_its_own_rows_is_marked_as_rough() {
+    let program = items(ROWID, "value", "5");
+    for (key, is_rough) in [("serial", false), ("serial * serial % 9973", true)] {
+        let sql = format!(
+            "CREATE TABLE totals (key INTEGER PRIMARY KEY, n INT);
+             INSERT INTO totals SELECT {key}, 1 FROM items WHERE true ON CONFLICT DO UPDATE SET n = n + 1"
+        );
+        assert_eq!(plan(&program, &sql, "")["statements"][1]["may_miss_rows"], is_rough, "{key}");
+    }
 }
 
 #[test]

@@ -30,7 +30,9 @@ const WHAT: &str = "count children";
 pub(crate) enum Search {
     /// Those with an index, so that a run begins soon.
     Quick,
-    /// All, and one from a table to itself through any number of levels.
+    /// The same, and one from a table to itself through any number of levels.
+    Indexed,
+    /// Also those without an index.
     Thorough,
 }
 
@@ -89,6 +91,12 @@ impl Cascade {
 
     pub fn is_long(&self) -> bool {
         self.lock >= LOCK_MIN
+    }
+
+    /// The rows of a `branch` for all `rows` of the statement, also if only some of these were counted.
+    pub fn rows_for_all(&self, branch: &Branch, rows: u64) -> u64 {
+        let counted = self.cut_short_at.unwrap_or(rows).clamp(1, rows.max(1));
+        branch.rows.saturating_mul(rows.max(1)) / counted
     }
 
     /// The slowest row's share of all counted dependent rows.
@@ -257,7 +265,7 @@ impl Dependents<'_> {
             let from = format!("main.{} AS {alias}", ident(&table));
             let deletes = deletes && key.on_delete == Action::Cascade;
             let is_tree =
-                deletes && self.search == Search::Thorough && table.eq_ignore_ascii_case(parent);
+                deletes && self.search != Search::Quick && table.eq_ignore_ascii_case(parent);
             let condition =
                 if is_tree { is_descendant(key, row, &alias) } else { key.refers(&alias, row) };
             let descends = deletes && depth + 1 < DEPTH_MAX;

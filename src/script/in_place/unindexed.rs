@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
+use super::cascade::{Cascade, Search};
 use super::purge::count_matches;
 use crate::analyse::Verb;
 use crate::analyse::references::changes_parents;
 use crate::analyse::rehearse::{Step, place};
 use crate::db::explain::{PlanLine, query_plan};
-use crate::db::foreign_keys::ForeignKey;
+use crate::db::foreign_keys::{Action, ForeignKey};
 use crate::db::quote::{all, ident, list};
 use crate::db::threads::processor_time;
 use crate::db::{self, DbError, Sql};
@@ -41,6 +42,13 @@ pub(crate) struct ChildScan {
     pub index: String,
 }
 
+/// The parents that a statement removes, each at the price of a scan.
+pub(crate) struct Removed {
+    pub all: u64,
+    /// The most that go with one of its rows, and so in one transaction.
+    pub by_one_row: u64,
+}
+
 impl ChildScan {
     pub fn all(conn: &Connection, steps: &[Step]) -> Result<Vec<Self>, DbError> {
         let mut all = Vec::new();
@@ -66,6 +74,45 @@ impl ChildScan {
             }));
         }
         Ok(all)
+    }
+
+    /// Counts the parents that go with so many `rows` of the statement: these, or those that cascades and triggers delete.
+    pub fn count_parents(
+        &self,
+        conn: &Connection,
+        (steps, rows): (&[Step], u64),
+        options: &RunOptions,
+    ) -> Result<Removed, DbError> {
+        let (is_parent, each_one) = (
+            |table: &str| table.eq_ignore_ascii_case(&self.key.parent),
+            Removed { all: rows, by_one_row: 1 },
+        );
+        let deleting = steps[self.at].batched().filter(|batched| batched.verb == Verb::Delete);
+        let Some(table) = deleting.map(|batched| &batched.clauses.table) else {
+            return Ok(each_one);
+        };
+        let cascades = |key: &ForeignKey| is_parent(&key.child) && key.on_delete == Action::Cascade;
+        let is_cascaded = ForeignKey::all(conn)?.iter().any(cascades);
+        if is_parent(table) && !is_cascaded {
+            return Ok(each_one);
+        }
+
+        let own = u64::from(is_parent(table));
+        let (mut removed, mut is_counted) = (Removed { all: own * rows, by_one_row: own }, own > 0);
+        if let Some(cascade) = Cascade::count(conn, (steps, self.at), Search::Indexed, options)? {
+            for branch in cascade.branches.iter().filter(|it| it.deletes && is_parent(&it.table)) {
+                removed.all += cascade.rows_for_all(branch, rows);
+                removed.by_one_row += branch.rows_of_slowest;
+                is_counted = true;
+            }
+        }
+        if is_counted || !is_cascaded {
+            return Ok(if is_counted { removed } else { each_one });
+        }
+        // Each row is taken to have an equal share of them. An earlier statement may create either table.
+        let count = |table: &str| db::count_rows(conn, &ident(table)).unwrap_or(0);
+        let by_one_row = count(&self.key.parent).div_ceil(count(table).max(1));
+        Ok(Removed { all: rows.saturating_mul(by_one_row), by_one_row })
     }
 
     /// The time of one scan, from a trial on the first rows; `None` if those for so many `parents` do not matter.
@@ -109,7 +156,8 @@ pub(crate) fn warn(
         return Ok(());
     }
     for scan in ChildScan::all(conn, steps)? {
-        if estimate::scan(conn, &scan.key.child)? <= limit {
+        let scans = scan.count_parents(conn, (steps, 1), options)?.by_one_row.max(1);
+        if estimate::scan(conn, &scan.key.child)?.mul_f64(ratio(scans, 1)) <= limit {
             continue;
         }
         let message = format!(
@@ -142,8 +190,11 @@ pub(crate) fn warn_of_time(
         let count = || count_matches(conn, batched, u64::MAX);
         let counted = (batched.verb == Verb::Delete)
             .then(|| deadline::within(conn, Some(COUNT_TIME), &options.cancel, count).0.ok());
-        let all = || db::count_rows(conn, &ident(&scan.key.parent)).unwrap_or(0);
-        if scan.measure(conn, counted.flatten().unwrap_or_else(all))?.is_some() {
+        let parents = match counted.flatten() {
+            Some(rows) => scan.count_parents(conn, (steps, rows), options)?.all,
+            None => db::count_rows(conn, &ident(&scan.key.parent)).unwrap_or(0),
+        };
+        if scan.measure(conn, parents)?.is_some() {
             let at = place(migration, &step.statement);
             let text = format!("{at}: {}, which is slow; {remedy}", scan.describe());
             warnings.push(RunWarning { concern: None, is_of_result: true, text });

@@ -51,12 +51,12 @@ impl Dependent {
         {
             tables.insert(name.to_ascii_lowercase(), (writes.deletes, None));
         }
-        let cut_short_at = cascade.and_then(|cascade| cascade.cut_short_at);
-        let uncounted = cut_short_at.map_or(1.0, |counted| ratio(matching, counted).max(1.0));
-        for branch in cascade.iter().flat_map(|cascade| &cascade.branches) {
-            let (deletes, rows) = tables.entry(branch.table.to_ascii_lowercase()).or_default();
-            *deletes |= branch.deletes;
-            *rows.get_or_insert(0) += scaled(branch.rows, uncounted);
+        if let Some(cascade) = cascade {
+            for branch in &cascade.branches {
+                let (deletes, rows) = tables.entry(branch.table.to_ascii_lowercase()).or_default();
+                *deletes |= branch.deletes;
+                *rows.get_or_insert(0) += cascade.rows_for_all(branch, matching);
+            }
         }
 
         let (own_share, mut all) = (ratio(matching, total).min(1.0), Vec::new());

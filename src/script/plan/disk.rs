@@ -95,7 +95,7 @@ impl Footprint {
 
             let size = |tree: &String| Ok(scaled(size::packed(conn, tree)?, scale));
             let mut bytes = tables.iter().map(size).sum::<Result<u64, DbError>>()?;
-            bytes += tables.iter().flat_map(|table| sample.unseen.sizes(table)).sum::<u64>();
+            bytes += tables.iter().map(|table| sample.unseen.bytes_in_table(table)).sum::<u64>();
             rows += bytes;
             indexes.extend(built.iter().map(size).collect::<Result<Vec<_>, _>>()?);
             // A copy with other keys may be computed whole, beside its sources.
@@ -111,7 +111,7 @@ impl Footprint {
             .copies
             .iter()
             .filter(|copy| copy.kept.is_none())
-            .flat_map(|copy| sample.unseen.sizes(&copy.name))
+            .map(|copy| sample.unseen.largest(&copy.name))
             .max();
         Ok(Self {
             logged: copy.logged + CUT_OVER_BYTES,

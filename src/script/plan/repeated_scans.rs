@@ -7,6 +7,7 @@ use crate::connection::Equipment;
 use crate::db::DbError;
 use crate::in_place::purge;
 use crate::in_place::unindexed::ChildScan;
+use crate::job::options::RunOptions;
 use crate::job::report::planned::ScriptPlan;
 use crate::locked::estimate::ratio;
 use crate::way::Way;
@@ -18,18 +19,20 @@ const SCANS_PER_BATCH: f64 = 5.0;
 pub(super) fn add(
     conn: &Connection,
     (steps, way): (&[Step], Way),
-    equipment: &Equipment,
+    (equipment, options): (&Equipment, &RunOptions),
     plan: &mut ScriptPlan,
 ) -> Result<(), DbError> {
     for scan in ChildScan::all(conn, steps)? {
         let planned = &mut plan.statements[scan.at];
-        let Some(time) = scan.measure(conn, planned.rows_matching)? else { continue };
-        let (one, rows) = (time.as_secs_f64(), ratio(planned.rows_matching, 1));
+        let parents = scan.count_parents(conn, (steps, planned.rows_matching), options)?;
+        let Some(time) = scan.measure(conn, parents.all)? else { continue };
+        let (one, rows) = (time.as_secs_f64(), ratio(parents.all, 1));
         planned.indexes_advised.push(scan.index);
         planned.seconds += one * rows;
         plan.seconds += one * rows;
         if way == Way::InPlace {
-            planned.lock_seconds = planned.lock_seconds.max(one * rows.min(SCANS_PER_BATCH));
+            let scans = rows.min(SCANS_PER_BATCH).max(ratio(parents.by_one_row, 1));
+            planned.lock_seconds = planned.lock_seconds.max(one * scans);
             plan.lock_seconds = plan.lock_seconds.max(planned.lock_seconds);
         }
     }

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use rusqlite::{Connection, params_from_iter};
 
+pub(super) use self::unseen::Taken;
 use self::unseen::Unseen;
 use crate::analyse::rehearse::{How, Step, copy_schema};
 use crate::connection::Equipment;
@@ -161,7 +162,7 @@ impl Sample {
             }
             let bytes_max = if is_exact { usize::MAX } else { BYTES_MAX };
             let runs = if wanted < rows {
-                Range::for_sample(source, &table, 1, RUNS)?
+                Range::for_sample(source, &table, ROWS / RUNS, RUNS)?
             } else {
                 vec![Range::beyond(None)]
             };

@@ -98,7 +98,6 @@ pub(super) fn try_step(
         How::Afterwards => Ok(()),
     };
     live.pass(step);
-    planned.undo_bytes += sample.unseen.follow(step, &mut footprint);
     settings::restore(&sample.conn, &statement)?;
     match tried {
         // The earlier failure is the one to report.

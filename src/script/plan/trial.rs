@@ -47,6 +47,8 @@ const EVALUATION_TIME: Duration = Duration::from_secs(2);
 const CALLS_MAX: u64 = 32;
 /// With fewer rows, the time of a sort is mostly that of its statement.
 const SORTED_ROWS_MIN: u64 = 1000;
+/// Chance alone seldom leaves the sample with less than half of its share of the counted rows.
+const SPARSE_FACTOR: f64 = 2.0;
 
 /// Times a trial by the processor time of this thread. A trial takes about a millisecond and is scaled many thousand
 /// times, so a moment without a core would count as minutes.
@@ -101,6 +103,7 @@ pub(super) fn try_plain(
     if let Some(ddl) = step.ddl() {
         AddedColumn::follow(&mut sample.added_columns, ddl);
     }
+    sample.unseen.follow_schema(step);
     // These go through every row of their table.
     let table = match step.ddl() {
         Some(Ddl::DropColumn { table, .. } | Ddl::Alter { table }) => Some(table.clone()),
@@ -120,7 +123,12 @@ pub(super) fn try_plain(
     let sorting = step.indexed_table().map_or(1.0, |table| sorting_factor(sample, &table));
     planned.seconds = seconds * scale * sorting;
     planned.lock_seconds = planned.seconds;
-    let index_bytes = scaled(used_bytes(&sample.conn)?.saturating_sub(before), scale);
+    let mut index_bytes = scaled(used_bytes(&sample.conn)?.saturating_sub(before), scale);
+    if let Some(Ddl::Create { name, .. }) = step.ddl().filter(|_| step.is_effective)
+        && let Some(table) = step.indexed_table()
+    {
+        index_bytes += sample.unseen.bytes_in_index(&sample.conn, &table, name)?;
+    }
     let rewritten = match step.ddl() {
         Some(Ddl::DropColumn { table, .. }) => Some(table.as_str()),
         _ => None,
@@ -233,7 +241,9 @@ pub(super) fn try_batched(
     }
     let dependents =
         &Dependent::all(sample, batched, counted.cascade, (matching, planned.rows_total))?;
-    let mut before = Layout::read(conn, batched, dependents)?;
+    // The sample lacks the partners of most rows, so that each of the others stands for far more than usual.
+    let is_sparse = scale > SPARSE_FACTOR * scan_scale;
+    let mut before = Layout::read(conn, batched, dependents, is_sparse)?;
     let in_bulk = counted.in_bulk.filter(|_| matching >= thresholds().bulk_rows);
     if let Some(in_bulk) = in_bulk {
         before.leave_out(in_bulk);
@@ -242,7 +252,7 @@ pub(super) fn try_batched(
     if is_grouped {
         planned.failure = real_failure;
     }
-    let after = Layout::read(conn, batched, dependents)?;
+    let after = Layout::read(conn, batched, dependents, is_sparse)?;
     let trial = Trial { batched, before, after, blocks: &blocks, dependents, scale, is_grouped };
     let mut written = trial.estimate(sample, &options.tuning, !options.sql.no_undo);
     if in_bulk.is_some_and(|in_bulk| in_bulk.fills_table) {
@@ -252,12 +262,17 @@ pub(super) fn try_batched(
         let staged = scaled(proposals.size() as u64, scale);
         written.footprint.temporary = staged.saturating_sub(written.footprint.grown);
     }
+    let lacks_all = proposed == 0 && matching > planned.rows_total / 100;
+    planned.may_miss_rows |= lacks_all || scale > 1.0 && trial.merges_own_rows(proposed);
     written.is_rough = is_grouped || planned.may_miss_rows;
-    planned.undo_bytes = trial.undo_bytes();
-    (planned.bytes_written, planned.bytes_written_beside_writers) =
-        (written.alone, written.beside_writers);
     planned.rows_matching =
         matching.saturating_sub(scaled(proposed - planned.rows_matching, scale));
+    let share = ratio(planned.rows_matching, planned.rows_total).min(1.0);
+    let taken = sample.unseen.follow_rows(batched, share);
+    written.add_unseen(&taken, sample.unseen.bytes_in_table(&batched.clauses.table), options);
+    planned.undo_bytes = trial.undo_bytes() + taken.undo;
+    (planned.bytes_written, planned.bytes_written_beside_writers) =
+        (written.alone, written.beside_writers);
     let readers = if planned.evaluated_whole.is_some() {
         1
     } else {
@@ -267,8 +282,9 @@ pub(super) fn try_batched(
     let computing = scan_scale * (calling + evaluating * ratio(1, readers as u64));
     // All threads draft the edits, and read their rows again to verify them.
     let threads = ratio(crate::job::threads(options.tuning.threads) as u64, 1);
-    let by_edits = editing.map(|editing| (editing + evaluating) / threads);
-    planned.seconds = scale * by_edits.unwrap_or(writing) + computing;
+    let by_edits =
+        editing.map(|editing| (scale * editing + scale.min(scan_scale) * evaluating) / threads);
+    planned.seconds = by_edits.unwrap_or(scale * writing) + computing;
     let hold = Duration::from_millis(options.tuning.hold_ms).as_secs_f64();
     planned.lock_seconds = hold.max(writing * ratio(1, proposals.rows.len() as u64));
     sample.is_faithful &= is_all;

@@ -55,7 +55,12 @@ impl Tried<'_> {
             | Decision::Locked { reason }
             | Decision::Unplanned { reason } => self.locked(reason, plan)?,
         }
-        repeated_scans::add(self.conn, (self.steps, decision.way()), self.equipment, plan)?;
+        repeated_scans::add(
+            self.conn,
+            (self.steps, decision.way()),
+            (self.equipment, self.options),
+            plan,
+        )?;
         if plan.switch_seconds.is_none() || !plan.copies.is_empty() {
             self.throttle(plan);
         }

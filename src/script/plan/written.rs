@@ -16,13 +16,14 @@ use rusqlite::Connection;
 
 use super::dependents::Dependent;
 use super::disk::Footprint;
-use super::sample::Sample;
+use super::sample::{Sample, Taken};
 use crate::analyse::rehearse::Step;
 use crate::analyse::{Batched, Verb};
 use crate::db::quote::{chain, ident};
 use crate::db::schema::Objects;
 use crate::db::{DbError, KeyKind, Sql, Table};
 use crate::in_place::bulk::InBulk;
+use crate::job::options::RunOptions;
 use crate::job::pace::{least_deletion, planned_holds};
 use crate::job::report::planned::Warning;
 use crate::job::throttle::Tuning;
@@ -66,9 +67,9 @@ pub(super) struct Written {
     pub alone: u64,
     /// In place, in the small batches that suit other writers.
     pub beside_writers: u64,
-    /// The size of its table with the indexes, before or after it, whichever is larger.
+    /// The size of its table and of the dependent ones with their indexes, before or after it, whichever is larger.
     pub table: u64,
-    /// By a copy of that table.
+    /// By a copy of those tables.
     pub by_copy: u64,
     pub footprint: Footprint,
     /// Whether it changes a b-tree that is in another order than its rows.
@@ -109,6 +110,28 @@ impl Written {
             is_in_bulk: true,
             ..self
         }
+    }
+
+    /// Adds a written table, whose b-trees have these `sizes` before and after the trial. This share of that `stays`.
+    fn add_table(&mut self, sizes: &[(f64, f64)], table: &StoredTable, stays: f64) {
+        self.table += sizes.iter().map(|(old, new)| old.max(*new)).sum::<f64>() as u64;
+        let built = sizes.iter().zip(&table.trees).skip(1).filter(|(_, tree)| tree.is_changed);
+        let index_bytes: f64 = built.map(|(size, _)| size.1).sum();
+        self.by_copy += copying(stays * sizes[0].1, stays * index_bytes);
+    }
+
+    /// Adds the large values that the sample lacks, of which so many bytes are `left` in the statement's table.
+    pub fn add_unseen(&mut self, taken: &Taken, left: u64, options: &RunOptions) {
+        let undo = if options.sql.no_undo { 0 } else { taken.undo_compressed };
+        self.alone += 2 * (taken.stored + undo);
+        self.beside_writers += 2 * (taken.stored + undo);
+        self.table += left;
+        self.by_copy += copying(left as f64, 0.0);
+        let (footprint, dirtied) = (&mut self.footprint, taken.stored.max(taken.undo));
+        footprint.grown += taken.grown;
+        footprint.dirtied += dirtied;
+        footprint.logged += dirtied;
+        footprint.indivisible = footprint.indivisible.max(taken.largest);
     }
 
     /// The advice to use `--atomic`, if that saves most of the writes. Other writers count if they `may_be_there`.
@@ -165,6 +188,9 @@ struct StoredTable {
 pub(super) struct Layout {
     tables: Vec<StoredTable>,
     used_bytes: u64,
+    /// Whether the statement writes so few of its rows that one new page would stand for a large part of the table.
+    /// Sizes then leave out the free space of pages.
+    is_sparse: bool,
 }
 
 /// The pages of one real b-tree that a statement dirties.
@@ -195,6 +221,7 @@ impl Layout {
         conn: &Connection,
         batched: &Batched,
         dependents: &[Dependent],
+        is_sparse: bool,
     ) -> Result<Self, DbError> {
         let is_target = |name: &str| name.eq_ignore_ascii_case(&batched.clauses.table);
         let mut tables = Vec::new();
@@ -211,7 +238,14 @@ impl Layout {
             let at = if is_target(name) { 0 } else { tables.len() };
             tables.insert(at, StoredTable::read(conn, table, updated)?);
         }
-        Ok(Self { tables, used_bytes: crate::db::used_bytes(conn)? })
+        if !is_sparse {
+            return Ok(Self { tables, used_bytes: crate::db::used_bytes(conn)?, is_sparse });
+        }
+        for tree in tables.iter_mut().flat_map(|table| &mut table.trees) {
+            tree.bytes = crate::db::size::packed(conn, &tree.name)? as f64;
+        }
+        let sql = "SELECT ifnull(sum(pgsize - unused), 0) FROM dbstat WHERE aggregate = 1";
+        Ok(Self { tables, used_bytes: conn.value(WHAT, sql, [])?, is_sparse })
     }
 
     /// Has the statement change none of the indexes that are postponed. Their growth still counts.
@@ -349,10 +383,16 @@ pub(super) fn by_copy(
 ) -> Result<u64, DbError> {
     let (conn, scale) = (&sample.conn, sample.scale(name));
     let Ok(table) = Table::read_to_index(conn, name) else { return Ok(0) };
-    let indexes = built_indexes(conn, &table, inherited)?.into_iter().map(|name| size(conn, &name));
-    let index_bytes = indexes.map(|size| Ok(size?.0)).sum::<Result<f64, DbError>>()?;
-    let row_bytes = if stores_rows { packed_size(sample, &table.name)? } else { 0.0 };
-    Ok(copying(scale * row_bytes, scale * index_bytes))
+    let mut index_bytes = 0.0;
+    for index in built_indexes(conn, &table, inherited)? {
+        let unseen = sample.unseen.bytes_in_index(conn, name, &index)?;
+        index_bytes += scale * size(conn, &index)?.0 + unseen as f64;
+    }
+    if !stores_rows {
+        return Ok(copying(0.0, index_bytes));
+    }
+    let unseen = sample.unseen.bytes_in_table(name);
+    Ok(copying(scale * packed_size(sample, &table.name)? + unseen as f64, index_bytes))
 }
 
 /// What a copy of a full-text table writes, whose rows come from a table with this `scale`.
@@ -368,7 +408,10 @@ pub(super) fn at_once(
     grown: u64,
     rewritten: Option<&str>,
 ) -> Result<u64, DbError> {
-    let rows = rewritten.map(|name| Ok(size(&sample.conn, name)?.0 * sample.scale(name)));
+    let rows = rewritten.map(|name| {
+        let unseen = sample.unseen.bytes_in_table(name);
+        Ok(size(&sample.conn, name)?.0 * sample.scale(name) + unseen as f64)
+    });
     Ok(2 * (grown + rows.unwrap_or(Ok::<_, DbError>(0.0))? as u64))
 }
 
@@ -421,6 +464,16 @@ impl Trial<'_> {
         own.round() as u64 + self.dependents.iter().map(|one| one.undo_bytes).sum::<u64>()
     }
 
+    /// Whether an `INSERT` of so many `rows` has made far fewer in an empty table. How many more the real rows merge
+    /// into depends on the rows that the sample lacks.
+    pub fn merges_own_rows(&self, rows: u64) -> bool {
+        let count = |layout: &Layout| Some(layout.tables.first()?.trees[0].order.len() as u64);
+        self.batched.verb == Verb::Insert
+            && self.batched.target.is_some()
+            && count(&self.before) == Some(0)
+            && count(&self.after).is_some_and(|after| after < rows - rows / 100)
+    }
+
     /// The scales of `sample` are still those from before the statement.
     pub fn estimate(&self, sample: &Sample, tuning: &Tuning, keeps_undo: bool) -> Written {
         let keys = self.written_keys();
@@ -445,7 +498,11 @@ impl Trial<'_> {
                 let spread = dirtied.first().map_or(0.0, |own| own.in_order / own.pages.max(1.0));
                 let trees =
                     by_actions(sample, before, &sizes, (share, spread), (rows, self.is_grouped));
-                if dependent.is_some_and(|one| one.deletes) {
+                let deletes = dependent.is_some_and(|one| one.deletes);
+                if dependent.is_some() {
+                    written.add_table(&sizes, before, if deletes { 1.0 - share } else { 1.0 });
+                }
+                if deletes {
                     freed += trees.iter().map(|tree| tree.emptied(share)).sum::<f64>()
                         * sample.page_bytes;
                 }
@@ -466,9 +523,7 @@ impl Trial<'_> {
                 .iter()
                 .find(|one| one.deletes && one.table.name == before.table.name);
             freed += own.map_or(0.0, |one| one.share * sizes[0].0);
-            written.table = sizes.iter().map(|(old, new)| old.max(*new)).sum::<f64>() as u64;
-            let built = sizes.iter().zip(&before.trees).skip(1).filter(|(_, tree)| tree.is_changed);
-            written.by_copy = copying(sizes[0].1, built.map(|(size, _)| size.1).sum());
+            written.add_table(&sizes, before, 1.0);
         }
         let undo = if keeps_undo { self.undo_bytes() as f64 } else { 0.0 };
         let grown =
@@ -540,6 +595,8 @@ impl Trial<'_> {
             } else {
                 touched / (walked.len() as f64 / page_rows).ceil().max(1.0)
             };
+            let lacking = self.scale / sample.scale(&before.table.name);
+            let share = if self.before.is_sparse { (share * lacking).min(1.0) } else { share };
             let existing = share * sizes[at].0 / sample.page_bytes;
             let removes = match verb {
                 Verb::Insert if at == 0 => self.share_of_conflicts(sample, before, keys.len()),

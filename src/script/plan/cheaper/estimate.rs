@@ -1,6 +1,7 @@
 //! What a file writes in place and by a copy, from a sample. Neither figure has the undo log.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -37,6 +38,8 @@ const WARNED_ROWS_MIN: u64 = 10_000;
 const FULL_COUNT: Duration = Duration::from_secs(3);
 /// A sample that keeps fewer rows still has a page in each b-tree, which stands for about so many.
 const PAGE_ROWS: u64 = 40;
+/// The size of the tables according to a good sample, over their real size. Their pages may be less full than its own.
+const SIZE_ERROR: Range<f64> = 0.6..1.5;
 /// After these times the statements on the sample are given up: for a copy, and for a warning.
 const TRIAL_TIME_MAX: Duration = Duration::from_secs(15);
 const WARNING_TIME_MAX: Duration = Duration::from_secs(3);
@@ -101,7 +104,7 @@ impl Estimate {
             }
         }
 
-        let mut sample = take_sample(chooser, &all, remedy)?;
+        let mut sample = take_sample(chooser, &all, remedy, (&names, tables))?;
         let (mut statements, mut undo) = (Vec::new(), 0);
         let tried = try_steps(chooser.pending, &all, remedy, &mut sample)?;
         for (step, tried) in steps.iter().zip(&tried[chooser.earlier.len()..]) {
@@ -171,8 +174,14 @@ impl Estimate {
     }
 }
 
-/// A sample for `steps`, whose statements end at a signal, or when their time is up.
-fn take_sample(chooser: &Chooser<'_>, steps: &[&Step], remedy: Remedy) -> Result<Sample> {
+/// A sample for `steps`, whose statements end at a signal, or when their time is up. The written tables have these
+/// `names`, and so many `bytes`.
+fn take_sample(
+    chooser: &Chooser<'_>,
+    steps: &[&Step],
+    remedy: Remedy,
+    (names, bytes): (&BTreeSet<String>, u64),
+) -> Result<Sample> {
     let Pending { conn, ledger, options, .. } = *chooser.pending;
     let fires = steps.iter().filter_map(|step| step.effects()).any(|one| !one.triggers.is_empty());
     let (extent, time) = match remedy {
@@ -180,11 +189,27 @@ fn take_sample(chooser: &Chooser<'_>, steps: &[&Step], remedy: Remedy) -> Result
         _ if fires => (Extent::Balanced, TRIAL_TIME_MAX),
         _ => (Extent::Quick, TRIAL_TIME_MAX),
     };
-    let mut sample = Sample::take(conn, chooser.db, steps, &ledger.equipment(options), extent)?;
+    let take = |extent| Sample::take(conn, chooser.db, steps, &ledger.equipment(options), extent);
+    let mut sample = take(extent)?;
+    // The search for large rows reads the whole table, so it needs a sign that there are some.
+    if !fires && !SIZE_ERROR.contains(&ratio(bytes_of(&sample, names)?, bytes)) {
+        sample = take(Extent::Balanced)?;
+    }
     let (deadline, cancel) = (Instant::now() + time, Arc::clone(&options.cancel));
     let gives_up = move || Instant::now() > deadline || is_cancelled(&cancel);
     db::interrupt::when(&mut sample.conn, 10_000, gives_up)?;
     Ok(sample)
+}
+
+/// The size of the real tables with these `names` and of their indexes, according to `sample`.
+fn bytes_of(sample: &Sample, names: &BTreeSet<String>) -> Result<u64, DbError> {
+    let mut bytes = 0;
+    for name in names {
+        for tree in size::trees_of(&sample.conn, name)? {
+            bytes += scaled(size::guessed(&sample.conn, &tree)?, sample.scale(name));
+        }
+    }
+    Ok(bytes)
 }
 
 /// Runs `steps` on `sample`, whose rows then stand for those that stay. Returns what the batches of

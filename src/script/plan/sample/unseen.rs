@@ -1,31 +1,62 @@
 //! The large values that are too few for a row of the sample to stand for them.
 //!
-//! They follow the statements that take every row. One that selects only a few has them counted as its matches.
+//! A statement takes the same share of them as of all rows. One that selects only a few has them counted as its matches.
 
 use rusqlite::{Connection, params_from_iter};
 
-use super::WHAT;
-use crate::analyse::Verb;
+use super::{BYTES_MAX, WHAT};
 use crate::analyse::rehearse::Step;
+use crate::analyse::{Batched, Verb};
 use crate::db::quote::{ident, list};
 use crate::db::{DbError, Sql, Table};
+use crate::locked::estimate::ratio;
 use crate::migration::script::Ddl;
-use crate::plan::disk::Footprint;
+use crate::plan::trial::scaled;
+use crate::runner::log::block::compress;
 use crate::statement::key::Key;
+
+/// So much of one value shows how well those of its column are compressed.
+const COMPRESSED_BYTES: u64 = 1 << 20;
 
 #[derive(Default)]
 pub(in crate::plan) struct Unseen(Vec<Value>);
 
+#[derive(Clone)]
 struct Value {
     table: String,
     column: String,
     bytes: u64,
+    /// How likely it is to be there after the statements so far.
+    chance: f64,
+    /// The share of its bytes that it takes in the undo log.
+    compressed: f64,
 }
 
 impl Value {
     fn is_in(&self, table: &str) -> bool {
         self.table.eq_ignore_ascii_case(table)
     }
+
+    fn is_of(&self, table: &str, column: &str) -> bool {
+        self.is_in(table) && self.column.eq_ignore_ascii_case(column)
+    }
+
+    fn expected_bytes(&self) -> u64 {
+        scaled(self.bytes, self.chance)
+    }
+}
+
+/// What one statement does with them, in bytes.
+#[derive(Default)]
+pub(in crate::plan) struct Taken {
+    /// Written to a table. `SQLite` writes a whole row again if one of its values changes.
+    pub stored: u64,
+    /// What the undo log gets, before compression and after it.
+    pub undo: u64,
+    pub undo_compressed: u64,
+    /// By how much the file grows at most.
+    pub grown: u64,
+    pub largest: u64,
 }
 
 impl Unseen {
@@ -39,32 +70,59 @@ impl Unseen {
         let names: Vec<&String> = table.stored_columns().map(|column| &column.name).collect();
         let lengths =
             list(names.iter().map(|name| format!("ifnull(octet_length({}), 0)", ident(name))));
-        let sql = format!("SELECT {lengths} FROM {} WHERE {}", table.sql(), table.scan.is_at());
-        let lengths: Option<Vec<u64>> =
-            source.first(WHAT, &sql, params_from_iter(key.position().0), |row| {
-                (0..names.len()).map(|at| row.get(at)).collect()
-            })?;
-        let largest = lengths.into_iter().flatten().zip(names).max();
-        self.0.extend(largest.map(|(bytes, column)| Value {
-            table: table.name.clone(),
-            column: column.clone(),
-            bytes,
-        }));
+        let select =
+            |what: &str| format!("SELECT {what} FROM {} WHERE {}", table.sql(), table.scan.is_at());
+        let at_key = || params_from_iter(key.position().0);
+        let lengths: Option<Vec<u64>> = source.first(WHAT, &select(&lengths), at_key(), |row| {
+            (0..names.len()).map(|at| row.get(at)).collect()
+        })?;
+        let Some((bytes, column)) = lengths.into_iter().flatten().zip(names).max() else {
+            return Ok(());
+        };
+        let compressed = match self.0.iter().find(|other| other.is_of(&table.name, column)) {
+            Some(other) => other.compressed,
+            // Reading a part loads all of it.
+            None if bytes > BYTES_MAX as u64 => 1.0,
+            None => {
+                let part =
+                    format!("substr(CAST({} AS BLOB), 1, {COMPRESSED_BYTES})", ident(column));
+                let part = source.first(WHAT, &select(&part), at_key(), |row| row.get(0))?;
+                let part: Vec<u8> = part.flatten().unwrap_or_default();
+                ratio(compress(&part)?.len() as u64, part.len() as u64).min(1.0)
+            }
+        };
+        let (table, column) = (table.name.clone(), column.clone());
+        self.0.push(Value { table, column, bytes, chance: 1.0, compressed });
         Ok(())
     }
 
-    /// Their sizes in a table.
-    pub fn sizes(&self, table: &str) -> impl Iterator<Item = u64> {
-        self.0.iter().filter(move |value| value.is_in(table)).map(|value| value.bytes)
+    pub fn bytes_in_table(&self, table: &str) -> u64 {
+        self.0.iter().filter(|value| value.is_in(table)).map(Value::expected_bytes).sum()
     }
 
-    /// Applies `step` to them, and adds that to its `footprint`. Returns what the undo log gets, before compression.
-    pub fn follow(&mut self, step: &Step, footprint: &mut Footprint) -> u64 {
+    /// What they add to an index of the sample.
+    pub fn bytes_in_index(
+        &self,
+        conn: &Connection,
+        table: &str,
+        index: &str,
+    ) -> Result<u64, DbError> {
+        let sql = "SELECT name FROM pragma_index_info(?1) WHERE name IS NOT NULL";
+        let columns: Vec<String> = conn.all(WHAT, sql, [index], |row| row.get(0))?;
+        let is_indexed = |value: &&Value| columns.iter().any(|column| value.is_of(table, column));
+        Ok(self.0.iter().filter(is_indexed).map(Value::expected_bytes).sum())
+    }
+
+    pub fn largest(&self, table: &str) -> u64 {
+        let sizes = self.0.iter().filter(|value| value.is_in(table)).map(|value| value.bytes);
+        sizes.max().unwrap_or(0).min(self.bytes_in_table(table))
+    }
+
+    /// Applies a change of the schema to them.
+    pub fn follow_schema(&mut self, step: &Step) {
         match step.ddl() {
             Some(Ddl::DropColumn { table, column }) => {
-                self.0.retain(|value| {
-                    !value.is_in(table) || !value.column.eq_ignore_ascii_case(column)
-                });
+                self.0.retain(|value| !value.is_of(table, column));
             }
             Some(Ddl::RenameTable { from, to }) => {
                 self.0
@@ -77,44 +135,45 @@ impl Unseen {
                     .retain(|value| !step.dropped_table().is_some_and(|table| value.is_in(table)));
             }
         }
-        let batched = step.batched().filter(|batched| batched.query.takes_every_row());
-        let Some((batched, driver)) =
-            batched.and_then(|batched| Some((batched, batched.driver()?)))
-        else {
-            return 0;
-        };
+    }
 
-        let (mut undo_bytes, mut copies) = (0, Vec::new());
-        self.0.retain(|value| {
-            let (is_written, stays) = match batched.verb {
-                _ if !value.is_in(&driver.name) => (false, true),
-                Verb::Insert => (batched.query.selects(&value.column), true),
-                Verb::Update => (
-                    batched.query.sets.contains(&value.column),
-                    batched.value_reads.contains(&value.column),
-                ),
-                Verb::Delete => (true, false),
+    /// Applies a statement to them that takes this `share` of its rows.
+    pub fn follow_rows(&mut self, batched: &Batched, share: f64) -> Taken {
+        let (mut taken, mut copies) = (Taken::default(), Vec::new());
+        let Some(driver) = batched.driver() else { return taken };
+        for value in self.0.iter_mut().filter(|value| value.is_in(&driver.name)) {
+            let (is_stored, is_logged) = match batched.verb {
+                Verb::Insert => (batched.query.selects(&value.column), false),
+                Verb::Update if batched.query.sets.contains(&value.column) => {
+                    (batched.value_reads.contains(&value.column), true)
+                }
+                Verb::Update => (true, false),
+                Verb::Delete => (false, true),
             };
-            if !is_written {
-                return true;
+            let part = Value { chance: value.chance * share, ..value.clone() };
+            let bytes = part.expected_bytes();
+            if is_stored {
+                taken.stored += bytes;
             }
-            if batched.verb == Verb::Insert {
-                copies.push(Value {
-                    table: batched.clauses.table.clone(),
-                    column: value.column.clone(),
-                    ..*value
-                });
-            } else {
-                undo_bytes += value.bytes;
+            if is_logged {
+                taken.undo += bytes;
+                taken.undo_compressed += scaled(bytes, value.compressed);
             }
-            // Either a copy or the undo log takes the value, and the log can reuse the pages of one that is removed.
-            footprint.grown += if stays { value.bytes } else { 0 };
-            footprint.dirtied += value.bytes;
-            footprint.logged += value.bytes;
-            footprint.indivisible = footprint.indivisible.max(value.bytes);
-            stays
-        });
+            if is_stored || is_logged {
+                taken.largest = taken.largest.max(value.bytes);
+            }
+            // The log can reuse the pages of a value that is removed.
+            match (is_stored, is_logged) {
+                (true, true) => taken.grown += bytes,
+                (false, true) => value.chance -= part.chance,
+                (true, false) if batched.verb == Verb::Insert => {
+                    taken.grown += bytes;
+                    copies.push(Value { table: batched.clauses.table.clone(), ..part });
+                }
+                _ => {}
+            }
+        }
         self.0.extend(copies);
-        undo_bytes
+        Taken { largest: taken.largest.min(taken.stored.max(taken.undo)), ..taken }
     }
 }
