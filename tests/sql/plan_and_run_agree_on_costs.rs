@@ -207,6 +207,13 @@ fn a_statement_whose_partners_the_sample_lacks_writes_all_of_its_pages() {
 }
 
 #[test]
+fn the_proof_of_a_small_new_table_writes_little() {
+    let sql = "CREATE TABLE sums (part INTEGER PRIMARY KEY, n INT);
+        INSERT INTO sums SELECT serial % 7, count(*) FROM items GROUP BY 1";
+    assert_is_as_planned(&items(ROWID, "value", "900"), (sql, "--atomic"), "seven sums");
+}
+
+#[test]
 fn only_an_upsert_that_merges_its_own_rows_is_marked_as_rough() {
     let program = items(ROWID, "value", "5");
     for (key, is_rough) in [("serial", false), ("serial * serial % 9973", true)] {

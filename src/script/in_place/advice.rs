@@ -16,7 +16,7 @@ use crate::runner::Runner;
 const SCANNED_ROWS_MIN: u64 = 2000;
 
 pub(crate) struct AdvisedIndex {
-    table: String,
+    pub table: String,
     pub create: String,
 }
 

@@ -1,7 +1,8 @@
 //! Corrects the estimate of the time and the bytes written where tables are copied: in a cut-over, and in a rebuild.
 
 use super::sample::Sample;
-use super::trial::{Stopwatch, scaled, sorting_factor};
+use super::timing::{Stopwatch, sorting_factor};
+use super::trial::scaled;
 use super::written::{built_indexes, by_copy, by_search_copy, seconds_in_order};
 use crate::analyse::rehearse::Step;
 use crate::cutover::Survey;

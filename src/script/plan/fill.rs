@@ -4,7 +4,7 @@ use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
 use super::sample::Sample;
-use super::trial::Stopwatch;
+use super::timing::Stopwatch;
 use crate::analyse::Batched;
 use crate::analyse::rehearse::Step;
 use crate::connection::enforce_foreign_keys;

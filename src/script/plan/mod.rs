@@ -10,6 +10,7 @@ mod repeated_scans;
 pub(crate) mod sample;
 mod stamps;
 mod step;
+mod timing;
 mod trial;
 mod way;
 mod written;

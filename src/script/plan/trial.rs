@@ -1,4 +1,4 @@
-//! Runs one statement on the sample, and scales its rows, time and bytes to the real tables.
+//! Runs one statement on the sample, and scales its rows and bytes to the real tables.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use super::dependents::Dependent;
 use super::disk::Footprint;
 use super::fill::Fill;
 use super::sample::{Sample, TimeLimit};
+use super::timing::{Measured, Scales, Stopwatch, scale_of_repeated_scans, sorting_factor};
 use super::written::{self, Layout, Trial, Written};
 use crate::analyse::creation::Creation;
 use crate::analyse::crsql::with_stand_ins;
@@ -18,7 +19,6 @@ use crate::analyse::rehearse::{Step, run_to_end};
 use crate::analyse::{Batched, Verb, attached, queries};
 use crate::db::expr::row_error;
 use crate::db::quote::ident;
-use crate::db::threads::processor_time;
 use crate::db::{self, Datum, DbError, Doing, Range, Sql, used_bytes};
 use crate::function::AskOptions;
 use crate::in_place::advice::advise_indexes;
@@ -45,30 +45,8 @@ const SHOWN: usize = 3;
 const EVALUATION_TIME: Duration = Duration::from_secs(2);
 /// How often each call of the user's functions in a statement is made at most: calls may be slow, or cost money.
 const CALLS_MAX: u64 = 32;
-/// With fewer rows, the time of a sort is mostly that of its statement.
-const SORTED_ROWS_MIN: u64 = 1000;
 /// Chance alone seldom leaves the sample with less than half of its share of the counted rows.
 const SPARSE_FACTOR: f64 = 2.0;
-
-/// Times a trial by the processor time of this thread. A trial takes about a millisecond and is scaled many thousand
-/// times, so a moment without a core would count as minutes.
-pub(super) struct Stopwatch(Duration);
-
-impl Stopwatch {
-    pub fn start() -> Self {
-        Self(processor_time())
-    }
-
-    pub fn seconds(&self) -> f64 {
-        processor_time().saturating_sub(self.0).as_secs_f64()
-    }
-}
-
-/// How much longer each row takes to sort in a real table than in its sample.
-pub(super) fn sorting_factor(sample: &Sample, table: &str) -> f64 {
-    let rows = db::count_rows(&sample.conn, &ident(table)).unwrap_or(0);
-    1.0 + sample.scale(table).max(1.0).ln() / ratio(rows.max(SORTED_ROWS_MIN), 1).ln()
-}
 
 pub(super) fn try_plain(
     sample: &mut Sample,
@@ -197,11 +175,12 @@ pub(super) fn try_batched(
     create.map_or(Ok(()), |create| run_to_end(conn, create)).doing("try a statement")?;
     planned.evaluated_whole = batched.why_whole(conn)?.map(str::to_owned);
     let indexes = advise_indexes(conn, batched, options)?;
+    let scanned = scale_of_repeated_scans(sample, batched, &indexes)?;
     planned.indexes_advised = indexes.into_iter().map(|index| index.create).collect();
     let stop = vec![Arc::clone(&options.cancel)];
     let ask = AskOptions { stop, calls_max: Some(CALLS_MAX), ..AskOptions::default() };
     let mut resolver = batched.query.calls.resolver(ask);
-    let Tried { mut proposals, is_all, failure, evaluating } =
+    let Tried { mut proposals, is_all, failure, evaluating, until_first_row } =
         resolver.resolve(|| try_evaluating(conn, batched, limit))?;
     planned.failure = failure;
     let widest = batched.reads().keys().map(|table| sample.scale(table)).fold(1.0, f64::max);
@@ -273,18 +252,13 @@ pub(super) fn try_batched(
     planned.undo_bytes = trial.undo_bytes() + taken.undo;
     (planned.bytes_written, planned.bytes_written_beside_writers) =
         (written.alone, written.beside_writers);
-    let readers = if planned.evaluated_whole.is_some() {
-        1
-    } else {
-        crate::job::threads(options.tuning.threads)
-    };
-    let calling = resolver.work().seconds * ratio(1, options.functions.workers() as u64);
-    let computing = scan_scale * (calling + evaluating * ratio(1, readers as u64));
-    // All threads draft the edits, and read their rows again to verify them.
-    let threads = ratio(crate::job::threads(options.tuning.threads) as u64, 1);
-    let by_edits =
-        editing.map(|editing| (scale * editing + scale.min(scan_scale) * evaluating) / threads);
-    planned.seconds = by_edits.unwrap_or(scale * writing) + computing;
+    let calling = resolver.work().seconds;
+    let measured = Measured { evaluating, until_first_row, calling, editing, writing };
+    let scales =
+        Scales { scan: scan_scale, scanned, written: scale, rows: is_sparse.then_some(matching) };
+    let is_whole = planned.evaluated_whole.is_some();
+    let (computing, storing) = measured.scale((sample, batched, is_whole), scales, options);
+    planned.seconds = computing + storing;
     let hold = Duration::from_millis(options.tuning.hold_ms).as_secs_f64();
     planned.lock_seconds = hold.max(writing * ratio(1, proposals.rows.len() as u64));
     sample.is_faithful &= is_all;
@@ -338,14 +312,19 @@ struct Tried {
     is_all: bool,
     failure: Option<String>,
     evaluating: f64,
+    /// The part of these seconds before its first proposal; 0 if it has fewer than two.
+    until_first_row: f64,
 }
 
 fn try_evaluating(conn: &Connection, batched: &Batched, limit: Duration) -> Result<Tried> {
     let (began, mut proposals, mut failure) = (Instant::now(), Proposals::default(), None);
     let stopwatch = Stopwatch::start();
     let evaluation = Evaluation { query: &batched.query, skipped: &HashSet::new() };
-    let done =
-        evaluation.run(conn, Rows::All, &mut proposals, &mut |_| Ok(began.elapsed() < limit));
+    let mut until_first_row = None;
+    let done = evaluation.run(conn, Rows::All, &mut proposals, &mut |_| {
+        until_first_row.get_or_insert_with(|| stopwatch.seconds());
+        Ok(began.elapsed() < limit)
+    });
     let is_all = match (done, batched.driver()) {
         (Err(error), Some(driver)) if error.is_row_error() => {
             let failed = failing_rows(conn, evaluation, None, false).unwrap_or_default().pop();
@@ -358,7 +337,8 @@ fn try_evaluating(conn: &Connection, batched: &Batched, limit: Duration) -> Resu
         (Err(error), _) if error.is_interrupted_statement() => false,
         (done, _) => done?,
     };
-    Ok(Tried { proposals, is_all, failure, evaluating: stopwatch.seconds() })
+    let (evaluating, until_first_row) = (stopwatch.seconds(), until_first_row.unwrap_or(0.0));
+    Ok(Tried { proposals, is_all, failure, evaluating, until_first_row })
 }
 
 fn shown_rows(

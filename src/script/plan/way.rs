@@ -112,7 +112,7 @@ impl Tried<'_> {
         self.at_one_moment(plan, (self.on_empty_tables + batch).as_secs_f64(), true);
         let cost = (!self.options.sql.no_proof)
             .then(|| survey.proof_cost(self.conn, self.steps, self.equipment, self.options));
-        if let Some(cost) = cost.flatten() {
+        if let Some(cost) = cost.flatten().map(|cost| cost.for_copies_of(plan.bytes_written)) {
             (plan.proof_seconds, plan.proof_bytes) =
                 (Some(cost.seconds()), Some(cost.scratch_bytes));
             plan.seconds += cost.seconds();

@@ -34,7 +34,7 @@ use crate::statement::key::Key;
 use crate::warning::Concern;
 
 /// What the writer takes for a row in one b-tree, and for 4 KiB of a page that it dirties. They give the size of a batch.
-const ROW_SECONDS: f64 = 1e-6;
+pub(super) const ROW_SECONDS: f64 = 1e-6;
 const PAGE_SECONDS: f64 = 12e-6;
 /// What it takes in addition to find an entry at an unrelated place.
 const SEARCH_SECONDS: f64 = 1.5e-6;

@@ -20,6 +20,8 @@ pub(crate) struct Cost {
     pub scratch_bytes: u64,
     /// The part of that which the file writes. The rest is needed only if the snapshot must end early.
     changed_bytes: u64,
+    /// Whether it writes no table that exists.
+    only_adds_tables: bool,
     /// Whether the file is known to run in parts.
     pub is_in_parts: bool,
 }
@@ -29,6 +31,12 @@ impl Cost {
     #[expect(clippy::cast_precision_loss, reason = "an estimate")]
     pub fn seconds(&self) -> f64 {
         self.rows as f64 * 0.5e-6 + self.changed_bytes as f64 * 10e-9
+    }
+
+    /// Its cost if the copies are known to take at most so many `bytes`. New tables may be far smaller than their sources.
+    pub fn for_copies_of(self, bytes: u64) -> Self {
+        let most = if self.only_adds_tables { bytes } else { u64::MAX };
+        Self { changed_bytes: self.changed_bytes.min(most), ..self }
     }
 
     /// What it writes, about. A small scratch database stays in its cache.
@@ -100,6 +108,10 @@ impl Proof<'_> {
             snapshot_bytes,
             scratch_bytes: snapshot_bytes * factor,
             changed_bytes: snapshot_bytes * factor * changed_percent / 100,
+            only_adds_tables: !self
+                .sources
+                .keys()
+                .any(|id| copied.contains(id) || written.contains(id)),
             is_in_parts: false,
         })
     }
