@@ -104,8 +104,13 @@ impl Runner<'_, '_> {
             steps,
             options: self.job.options,
         };
-        let chooser =
-            Chooser { pending, db: &self.job.db, earlier: &[], remaining: self.remaining() };
+        let chooser = Chooser {
+            pending,
+            db: &self.job.db,
+            earlier: &[],
+            remaining: self.remaining(),
+            is_preview: false,
+        };
         let (warnings, advice) = match chooser.choose(&decision)? {
             Choice::Copy(copy) => {
                 self.ledger.way = Some(copy.recorded());

@@ -10,7 +10,7 @@ mod estimate;
 mod screening;
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use self::company::Company;
 use self::estimate::{CopyCost, Estimate, IDLE_BYTES_MIN};
@@ -39,6 +39,8 @@ use crate::way::{Decision, Fallback, Pending, Reason, Way};
 const MARGIN: u64 = 2;
 /// How fast a copy is assumed to read its tables and to write, on a slow machine.
 const BYTES_PER_SECOND: u64 = 8 << 20;
+/// How long a preview searches for blobs. After that, it looks only at the ends of each table.
+const PREVIEW_SEARCH_TIME: Duration = Duration::from_millis(500);
 
 /// The result of comparing the batches of a file with a copy.
 pub(crate) enum Choice {
@@ -66,6 +68,8 @@ pub(crate) struct Chooser<'c> {
     /// In the plan of a folder, the steps of the files before it, which the database has not seen.
     pub earlier: &'c [&'c Step],
     pub remaining: Remaining,
+    /// Whether nothing will be written, and the time matters more than the last doubt.
+    pub is_preview: bool,
 }
 
 impl Chooser<'_> {
@@ -246,7 +250,7 @@ impl Chooser<'_> {
             () if !suits_application(pending, self.db)? => {
                 "its indexes may not suit the application's SQLite"
             }
-            () if may_miss_blob_handle(pending, survey)? => {
+            () if may_miss_blob_handle(pending, survey, self.is_preview)? => {
                 "it could miss a write through a BLOB handle"
             }
             () => return Ok(None),
@@ -258,14 +262,22 @@ fn can_catch_up(survey: &Survey) -> bool {
     survey.plan.copies.iter().all(|copy| copy.why_whole.is_none())
 }
 
-fn may_miss_blob_handle(pending: &Pending<'_>, survey: &Survey) -> Result<bool, DbError> {
-    let must_end = || is_cancelled(&pending.options.cancel);
+fn may_miss_blob_handle(
+    pending: &Pending<'_>,
+    survey: &Survey,
+    is_preview: bool,
+) -> Result<bool, DbError> {
+    let began = Instant::now();
+    let is_late = || is_preview && began.elapsed() >= PREVIEW_SEARCH_TIME;
+    let must_end = || is_cancelled(&pending.options.cancel) || is_late();
     for name in survey.replaced_tables() {
         if pending.schema.is_some() && !db::has_table(pending.conn, name)? {
             continue;
         }
         let table = Table::read_to_index(pending.conn, name)?;
-        if blob_handles::may_write(pending.conn, (&table, &[]), &must_end)? {
+        if blob_handles::may_write(pending.conn, (&table, &[]), &must_end)?
+            && (!is_late() || blob_handles::may_hold_blobs((pending.conn, pending.conn), &table)?)
+        {
             return Ok(true);
         }
     }

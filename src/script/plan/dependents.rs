@@ -62,7 +62,7 @@ impl Dependent {
         let (own_share, mut all) = (ratio(matching, total).min(1.0), Vec::new());
         for (name, (deletes, rows)) in tables {
             let Ok(table) = Table::read_to_index(&sample.conn, &name) else { continue };
-            let rows_before = scaled(table.count_rows(&sample.conn)?, sample.scale(&name));
+            let rows_before = sample.real_rows(&table)?;
             let most = if table.name == target.name { 1.0 - own_share } else { 1.0 };
             let share = rows.map_or(own_share, |rows| ratio(rows, rows_before)).min(most);
             let row_bytes = if deletes {
@@ -111,7 +111,7 @@ pub(super) fn largest_transaction(
     for branch in cascade.branches.iter().filter(|branch| branch.rows_of_slowest >= MANY_ROWS) {
         let Ok(table) = Table::read_to_index(&sample.conn, &branch.table) else { continue };
         let scale = sample.scale(&table.name);
-        let rows = scaled(table.count_rows(&sample.conn)?, scale);
+        let rows = sample.real_rows(&table)?;
         let share = ratio(branch.rows_of_slowest, rows).min(1.0);
         let size = |tree: &str| Ok::<_, DbError>(scaled(size::packed(&sample.conn, tree)?, scale));
 

@@ -70,7 +70,9 @@ impl<'c> Live<'c> {
         if sampled.rows >= SAMPLED_MIN && !is_incomplete {
             return None;
         }
-        let mut matches = self.limit.run(self.conn, |conn| Matches::find(conn, batched))?;
+        let rows = sample.real_rows(batched.driver()?).ok()?;
+        let mut matches =
+            self.limit.run_on_table((self.conn, rows), |conn| Matches::find(conn, batched))?;
         matches.keys.truncate(TRIED_MIN - sampled.keys.len());
         Some(matches)
     }

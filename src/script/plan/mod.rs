@@ -116,7 +116,8 @@ fn plan_each(
         for ((ledger, steps, decision), migration) in files.iter().zip(migrations) {
             let found = (!earlier.is_empty()).then_some(&schema);
             let pending = &Pending { conn, schema: found, migration, ledger, steps, options };
-            let chooser = Chooser { pending, db, earlier: &earlier, remaining };
+            let chooser =
+                Chooser { pending, db, earlier: &earlier, remaining, is_preview: !is_exact };
             let choice = chooser.choose_way(decision)?;
             let decision = if let Some(Choice::Copy(copy)) = &choice { copy } else { decision };
             let can_prepare = crate::way::why_replicated(conn, steps)?.is_none();

@@ -13,6 +13,7 @@ use rusqlite::{Connection, params_from_iter};
 
 pub(super) use self::unseen::Taken;
 use self::unseen::Unseen;
+use super::trial::scaled;
 use crate::analyse::rehearse::{How, Step, copy_schema};
 use crate::connection::Equipment;
 use crate::db::keys::parameters;
@@ -34,6 +35,11 @@ const LOOKUP_ROWS: u64 = 50_000;
 const BYTES_MAX: usize = 16 << 20;
 /// How long all tables are searched for large rows.
 const SEARCH_TIME: Duration = Duration::from_secs(2);
+/// The most rows that a second of that search reads, and a second of any scan.
+const SEARCH_ROWS_PER_SECOND: u64 = 10_000_000;
+const SCAN_ROWS_PER_SECOND: u64 = 30_000_000;
+/// The time of a query that can only end by way of an index.
+const INDEXED_TIME: Duration = Duration::from_millis(500);
 
 const WHAT: &str = "copy a sample of rows";
 
@@ -51,6 +57,24 @@ pub(crate) enum Extent {
 pub(super) struct TimeLimit(pub Duration);
 
 impl TimeLimit {
+    fn suffices(&self, rows: u64, rows_per_second: u64) -> bool {
+        ratio(rows, rows_per_second) <= self.0.as_secs_f64()
+    }
+
+    /// As [`Self::run`], for a query on a table with so many `rows`. It is given up early if no scan would end in time.
+    pub fn run_on_table<T>(
+        &mut self,
+        (conn, rows): (&Connection, u64),
+        query: impl FnOnce(&Connection) -> Result<T, DbError>,
+    ) -> Option<T> {
+        let most = if self.suffices(rows, SCAN_ROWS_PER_SECOND) { self.0 } else { INDEXED_TIME };
+        let reserved = self.0.saturating_sub(most);
+        self.0 = self.0.min(most);
+        let found = self.run(conn, query);
+        self.0 += reserved;
+        found
+    }
+
     /// `None` if `query` fails, or takes too long.
     pub fn run<T>(
         &mut self,
@@ -172,7 +196,10 @@ impl Sample {
                 sample.set_scale(name, 1.0);
                 continue;
             }
-            if copied < rows && extent == Extent::Balanced {
+            if copied < rows
+                && extent == Extent::Balanced
+                && limit.suffices(rows, SEARCH_ROWS_PER_SECOND)
+            {
                 large_rows::balance((source, &mut sample), &table, rows, &mut limit)?;
             }
             let copied = table.count_rows(&sample.conn)?;
@@ -309,7 +336,31 @@ impl Sample {
         self.scales.get(&table.to_ascii_lowercase()).copied().unwrap_or(1.0)
     }
 
+    /// About how many rows the real table has.
+    pub fn real_rows(&self, table: &Table) -> Result<u64, DbError> {
+        Ok(scaled(table.count_rows(&self.conn)?, self.scale(&table.name)))
+    }
+
     pub fn set_scale(&mut self, table: &str, scale: f64) {
         self.scales.insert(table.to_ascii_lowercase(), scale);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_scan_that_cannot_end_in_time_leaves_that_time_to_others() {
+        let conn = Connection::open_in_memory().expect("a database");
+        let endless =
+            "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n";
+        for (rows, left) in [(1000, Duration::ZERO), (100_000_000, INDEXED_TIME)] {
+            let mut limit = TimeLimit(2 * INDEXED_TIME);
+            let found = limit.run_on_table((&conn, rows), |conn| conn.value(WHAT, endless, []));
+            assert_eq!((found, limit.0), (None::<i64>, left), "{rows}");
+        }
+        let by_index = |conn: &Connection| conn.value(WHAT, "SELECT 7", []);
+        assert_eq!(TimeLimit(SEARCH_TIME).run_on_table((&conn, u64::MAX), by_index), Some(7_i64));
     }
 }

@@ -238,7 +238,9 @@ fn try_steps(
                 {
                     let count = |conn: &_| count_matches(conn, batched, u64::MAX);
                     let is_current = !reads_earlier_writes(steps, at);
-                    deleted = is_current.then(|| limit.run(pending.conn, count)).flatten();
+                    let rows = batched.target.as_ref().map_or(Ok(0), |it| sample.real_rows(it))?;
+                    let table = (pending.conn, rows);
+                    deleted = is_current.then(|| limit.run_on_table(table, count)).flatten();
                 } else if remedy == Remedy::CutOver && misses_rows(sample, step) {
                     matches = live.count(sample, step);
                 }
