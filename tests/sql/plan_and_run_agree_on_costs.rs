@@ -176,6 +176,7 @@ fn the_index_that_grandchildren_lack_is_named_for_one_deleted_row() {
         (teams, "DELETE FROM teams WHERE id = 1", true),
         (by_team, "DELETE FROM teams WHERE id = 1", true),
         (by_team, "DELETE FROM teams WHERE id = 9", false),
+        (by_team, "DELETE FROM runs WHERE team = 9; DELETE FROM teams WHERE id = 9", false),
         (tree, "DELETE FROM runs WHERE id = 2", true),
         (tree, "DELETE FROM runs WHERE id = 20000", false),
     ] {

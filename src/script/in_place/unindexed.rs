@@ -106,7 +106,9 @@ impl ChildScan {
                 is_counted = true;
             }
         }
-        if is_counted || !is_cascaded {
+        // An earlier statement that changes them has usually deleted them, so that nothing cascades.
+        let is_changed = steps[..self.at].iter().any(|step| step.changes(&self.key.parent));
+        if is_counted || !is_cascaded || is_changed {
             return Ok(if is_counted { removed } else { each_one });
         }
         // Each row is taken to have an equal share of them. An earlier statement may create either table.
