@@ -277,15 +277,15 @@ impl<P: PageSource> Reader<P> {
     }
 }
 
-/// One from each of `count` parts of `pages`, which all have the same weight, and stand for the same total.
+/// At most `count` evenly spaced `pages`, which all have the same weight, and stand for the same total.
 fn thin_out(pages: Vec<Chosen>, count: u64) -> Vec<Chosen> {
     let all = pages.len() as u64;
     if all <= count {
         return pages;
     }
     let factor = all as f64 / count as f64;
-    let picked = (0..count).map(|part| usize::try_from(pick(bounds(all, count, part))));
-    picked.flatten().map(|at| Chosen { weight: pages[at].weight * factor, ..pages[at] }).collect()
+    let middles = (0..count).map(|part| usize::try_from((2 * part + 1) * all / (2 * count)));
+    middles.flatten().map(|at| Chosen { weight: pages[at].weight * factor, ..pages[at] }).collect()
 }
 
 #[cfg(test)]
