@@ -127,7 +127,8 @@ pub fn run(cli: &Cli) -> u8 {
         db::free_space::set_disk_reserve(args.shared.job.disk_reserve);
         if args.shared.job.pause_readers {
             db::pause_readers()?;
-        } else if args.shared.job.pause_short_only {
+        } else if !args.shared.job.no_pause_readers && !matches!(args.command, Command::Demo(_)) {
+            // The demo's application runs in this process.
             db::pause_readers_briefly();
         }
         if let Some(folder) = &args.shared.job.temp_dir {

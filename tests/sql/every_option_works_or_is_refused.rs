@@ -92,7 +92,7 @@ const TABLE: &[Row] = &[
     ("--sqlite-version 3.30 --ignore-sqlite-version", ALL, finishes),
     ("--online-indexes --max-lock 1s --in-place", ALL, finishes),
     ("--no-pages", ALL, finishes),
-    ("--pause-short-only", ALL, finishes),
+    ("--no-pause-readers", ALL, finishes),
     ("--follow", [Works, Works, Refused("--follow")], follows_new_rows),
     ("--deltas out", [Works, Refused("SQL"), Refused("SQL")], exports_deltas),
     ("--no-undo", SQL, cannot_be_rolled_back),

@@ -31,7 +31,7 @@ const ACCESS: [&str; 15] = [
     "temp-dir",
     "disk-reserve",
     "pause-readers",
-    "pause-short-only",
+    "no-pause-readers",
     "ignore-reserved-bytes",
 ];
 

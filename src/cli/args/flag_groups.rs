@@ -19,7 +19,7 @@ const FIRST_OF_ROLLBACK: &str =
 const HIDDEN_IN_PLAN: &str = "follow node close forget deltas shrink pack optimize-fts retry left \
     baseline record unrecord recorded-if listen on-event first max-failures recheck threads \
     hold-ms batch-rows-max records-per-transaction rows-per-second bytes-per-second pause-when \
-    window pause-readers pause-short-only stage bytes-written-max nodes-percent lease-seconds \
+    window pause-readers no-pause-readers stage bytes-written-max nodes-percent lease-seconds \
     no-wait linked";
 
 /// Each task with its flags, the common tasks first.
@@ -41,7 +41,7 @@ const TASKS: [(&str, &str); 13] = [
     (
         "Speed and pauses",
         "threads hold-ms batch-rows-max rows-per-second bytes-per-second pause-readers \
-         pause-short-only pause-when window stage no-pages",
+         no-pause-readers pause-when window stage no-pages",
     ),
     (
         "Disk",

@@ -41,9 +41,9 @@ pub struct ShrinkJob {
     pub writes: WriteLimits,
     #[arg(long, id = "pause-readers", help = text::PAUSE_READERS)]
     pub pause_readers: bool,
-    #[arg(long, id = "pause-short-only", conflicts_with = "pause-readers")]
+    #[arg(long, id = "no-pause-readers", conflicts_with = "pause-readers")]
     #[arg(help = text::NO_PAUSE_READERS)]
-    pub pause_short_only: bool,
+    pub no_pause_readers: bool,
     #[arg(long, id = "bytes-written-max", value_name = "SIZE", value_parser = parse_bytes)]
     #[arg(help = text::BYTES_WRITTEN_MAX)]
     pub bytes_written_max: Option<u64>,

@@ -55,9 +55,9 @@ pub struct Job {
     pub limits: Limits,
     #[arg(long, id = "pause-readers", help = text::PAUSE_READERS)]
     pub pause_readers: bool,
-    #[arg(long, id = "pause-short-only", conflicts_with = "pause-readers")]
+    #[arg(long, id = "no-pause-readers", conflicts_with = "pause-readers")]
     #[arg(help = text::NO_PAUSE_READERS)]
-    pub pause_short_only: bool,
+    pub no_pause_readers: bool,
     /// Stop after this percentage of the rows
     #[arg(long, value_name = "PERCENT")]
     pub stage: Option<f64>,

@@ -49,7 +49,7 @@ fn partial_job(command: &Command) -> Job {
             crsqlite: args.crsqlite.clone(),
             agent: args.agent.clone(),
             pause_readers: args.pause_readers,
-            pause_short_only: args.pause_short_only,
+            no_pause_readers: args.no_pause_readers,
             ..none
         },
         Command::Plan(args) => args.run.job.clone(),
@@ -63,7 +63,7 @@ fn partial_job(command: &Command) -> Job {
             bytes_written_max: job.bytes_written_max,
             disk_reserve: job.disk_reserve,
             pause_readers: job.pause_readers,
-            pause_short_only: job.pause_short_only,
+            no_pause_readers: job.no_pause_readers,
             ..none
         },
         _ => none,

@@ -13,7 +13,7 @@ pub const TEMP_DIR: &str = "Put temporary files here instead of beside the datab
 pub const DISK_RESERVE: &str =
     "Stop before less than this is free (64MiB, or 1/32 of a small disk)";
 pub const PAUSE_READERS: &str = "Wait longer for reads, so that every short plain BEGIN can write";
-pub const NO_PAUSE_READERS: &str = "As --pause-readers, but wait only for short transactions";
+pub const NO_PAUSE_READERS: &str = "Never make reads wait for a batch; a plain BEGIN can then fail";
 pub const LINKED: &str =
     "Allow a database that has hard links, if no program opens it through them";
 pub const AGENT: &str = "The Corrosion agent's configuration file, if it is not detected";

@@ -141,7 +141,8 @@ fn planned(plan: &ScriptPlan, context: &Context) -> String {
     }
     lines.push((
         "writers",
-        "need a busy timeout, and BEGIN IMMEDIATE if they read before they write".to_owned(),
+        "need a busy timeout, and BEGIN IMMEDIATE in a slow transaction that reads and then writes"
+            .to_owned(),
     ));
     match plan.statements.iter().find(|one| one.failure.is_some()) {
         Some(failing) if !failing.stops_run => {

@@ -3,6 +3,7 @@
 mod a_failed_row_is_told_to_everyone_who_waits;
 mod a_job_does_not_mislead_litestream;
 mod a_job_that_pauses_writes_nothing;
+mod a_plain_begin_works_by_default;
 mod a_run_can_be_stopped_and_continued;
 mod a_signal_is_heard_while_others_hold_the_lock;
 mod a_starting_process_spares_the_work_of_others;
@@ -14,6 +15,5 @@ mod many_processes_do_the_work_once;
 mod no_commit_restarts_the_wal_beside_a_checkpoint;
 mod others_open_and_close_the_database_meanwhile;
 mod processes_wait_for_one_proof;
-mod short_transactions_are_protected_on_request;
 mod success_is_told_of_the_file_that_bears_the_name;
 mod temporary_files_need_no_temporary_folder;

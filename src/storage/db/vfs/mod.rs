@@ -290,10 +290,10 @@ unsafe extern "C" fn lock_index(db: *mut sqlite3_file, at: c_int, n: c_int, flag
         methods(db).buffers.forget_reads();
         let keeping = &methods(db).buffers.checkpoint_lock;
         let pass_on = |at, n, flags| {
-            let real = || real!(xShmLock(db, at, n, flags));
+            let real = |flags| real!(xShmLock(db, at, n, flags));
             match &*methods(db).buffers.read_marks.borrow() {
                 Some(read_marks) => read_marks.lock(at, n, flags, &real),
-                None => real(),
+                None => real(flags),
             }
         };
         if (n, flags) == (1, UNLOCK) {

@@ -15,7 +15,7 @@ use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
 use super::sentinel::Watched;
-use super::{PATIENCE, POLL};
+use super::{DRAIN, HOLD_MAX, POLL};
 
 pub(super) const MARKS: usize = 5;
 
@@ -29,6 +29,8 @@ const MARK_BYTES: usize = 123;
 const OPEN_BYTE: usize = 128;
 /// The value of a mark that no reader can share.
 const UNUSED: u32 = u32::MAX;
+/// Allows for a waiter that wakes up late.
+const WAKE_UP: Duration = Duration::from_micros(250);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Level {
@@ -65,6 +67,8 @@ pub(super) type LongReads = [Option<Snapshots>; MARKS];
 struct Pause {
     began: Instant,
     deadline: Instant,
+    /// While the writer takes or releases the write lock: how often [`Locks::resume_if_stalled`] has found it doing so.
+    looks: Option<u8>,
 }
 
 pub(super) struct Locks {
@@ -98,11 +102,12 @@ impl Locks {
         is_allowed
     }
 
-    /// Locks every mark as far as possible, for `limit` at most. Returns those to wait for.
+    /// Locks every mark as far as possible, for [`DRAIN`] from now. Returns those to wait for.
     /// If it `diverts`, new readers wait instead of joining those.
-    pub fn pause(&mut self, limit: Duration, diverts: bool) -> [bool; MARKS] {
+    pub fn pause(&mut self, diverts: bool) -> [bool; MARKS] {
         let began = Instant::now();
-        self.pause.get_or_insert(Pause { began, deadline: began + limit });
+        self.pause.get_or_insert(Pause { began, deadline: began, looks: None });
+        self.extend_pause(DRAIN);
         for at in 0..MARKS {
             for paused in [Level::Exclusive, Level::Shared] {
                 if self.marks[at].paused < paused {
@@ -214,6 +219,37 @@ impl Locks {
         self.pause.as_mut().map(|pause| pause.deadline = Instant::now() + limit).is_some()
     }
 
+    /// Says whether the writer is taking or releasing the write lock. Returns false if there is no pause.
+    pub fn note_lock_call(&mut self, is_calling: bool) -> bool {
+        self.pause.as_mut().map(|pause| pause.looks = is_calling.then_some(0)).is_some()
+    }
+
+    /// Ends the pause if the writer has been in one such call since the last look, and does not have the write lock. This
+    /// needs no clock, which a debugger may have stopped too. Returns whether it has ended the pause.
+    pub fn resume_if_stalled(&mut self) -> bool {
+        let Some(Pause { looks: Some(looks), .. }) = &mut self.pause else { return false };
+        *looks = looks.saturating_add(1);
+        let is_stalled = *looks > 1 && !self.may_have_write_lock();
+        if is_stalled {
+            self.resume();
+        }
+        is_stalled
+    }
+
+    /// Only the system knows that, because the writer may have stalled at the end of its call.
+    #[cfg(target_os = "linux")]
+    fn may_have_write_lock(&self) -> bool {
+        let mut lock = describe_lock(WRITE_BYTE, Level::Shared);
+        // SAFETY: the descriptor is open, and this command changes one `flock`. It also reports the locks of this process.
+        let code = unsafe { libc::fcntl(self.file.as_raw_fd(), libc::F_OFD_GETLK, &raw mut lock) };
+        code != 0 || lock.l_pid.cast_unsigned() == std::process::id()
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    fn may_have_write_lock(&self) -> bool {
+        !self.has_other_writer()
+    }
+
     /// Ends the pause, and leaves only the locks of our own connections.
     pub fn resume(&mut self) {
         let Some(pause) = self.pause.take() else { return };
@@ -221,7 +257,7 @@ impl Locks {
             self.store(at, Mark { paused: Level::Free, ..self.marks[at] });
         }
         if self.has_neighbour() {
-            self.gap_end = Instant::now() + pause.began.elapsed().min(PATIENCE) + POLL;
+            self.gap_end = Instant::now() + gap_after(pause.began.elapsed());
         }
     }
 
@@ -306,6 +342,18 @@ impl Locks {
     }
 }
 
+/// The time within which every reader tries again that has waited for a pause of this length. `SQLite` sleeps for 39
+/// microseconds times the square of the attempt's number.
+fn gap_after(pause: Duration) -> Duration {
+    let (mut attempt, mut sleep, mut slept) = (0, Duration::ZERO, Duration::ZERO);
+    while slept < pause.min(HOLD_MAX) {
+        attempt += 1;
+        sleep = Duration::from_micros(39 * attempt * attempt);
+        slept += sleep;
+    }
+    (sleep + WAKE_UP).min(pause + POLL)
+}
+
 #[cfg(target_os = "linux")]
 pub(super) fn describe_shared_mark(at: usize) -> libc::flock {
     describe_lock(MARK_BYTES + at, Level::Shared)
@@ -360,11 +408,11 @@ mod tests {
             let (_other, mut locks) = create(7, &[(at, 7)]);
             for (diverts, is_awaited) in [(false, true), (true, true), (false, false)] {
                 locks.ignore(at);
-                assert_eq!(locks.pause(PATIENCE, diverts)[at], is_awaited, "mark {at}");
+                assert_eq!(locks.pause(diverts)[at], is_awaited, "mark {at}");
                 locks.resume();
             }
             locks.write(LAST_FRAME, 8);
-            assert!(!locks.pause(PATIENCE, true)[at], "mark {at}");
+            assert!(!locks.pause(true)[at], "mark {at}");
         }
     }
 
@@ -373,23 +421,40 @@ mod tests {
         let (other, mut locks) = create(9, &[(1, 2), (2, 8), (3, 4), (4, 6)]);
         for _ in 0..3 {
             (1..MARKS).for_each(|at| locks.ignore(at));
-            assert_eq!(locks.pause(PATIENCE, true), [false, false, true, false, false]);
+            assert_eq!(locks.pause(true), [false, false, true, false, false]);
             assert!(!locks.has_mark());
         }
         assert!(locks.change_holder(3, Level::Free, Level::Shared));
         assert!(lock_as_other(other.as_file(), 3, Level::Free));
-        locks.pause(PATIENCE, true);
+        locks.pause(true);
         assert_eq!((locks.joinable(), locks.value(3)), (None, Some(4)));
         (1..MARKS).for_each(|at| locks.ignore(at));
-        assert_eq!(locks.pause(PATIENCE, true), [false; MARKS]);
+        assert_eq!(locks.pause(true), [false; MARKS]);
     }
 
     #[test]
     fn a_pause_leaves_a_mark_that_can_be_shared() {
         let (_other, mut locks) = create(0, &[]);
         (1..MARKS).for_each(|at| locks.write(MARK_VALUES + 4 * at, UNUSED));
-        locks.pause(PATIENCE, false);
+        locks.pause(false);
         assert_eq!(locks.value(1), Some(0));
+    }
+
+    #[test]
+    fn a_writer_that_stalls_keeps_the_marks_only_with_the_write_lock() {
+        for has_lock in [false, true] {
+            let (other, mut locks) = create(7, &[]);
+            locks.pause(true);
+            if has_lock {
+                let lock = describe_lock(WRITE_BYTE, Level::Exclusive);
+                // SAFETY: the descriptor is open, and this command reads one `flock`.
+                unsafe { libc::fcntl(locks.file.as_raw_fd(), libc::F_SETLK, &raw const lock) };
+            }
+            assert!(locks.note_lock_call(true) && !locks.resume_if_stalled());
+            assert_eq!(locks.resume_if_stalled(), !has_lock);
+            assert_eq!(lock_as_other(other.as_file(), 1, Level::Shared), !has_lock);
+            assert_eq!(locks.note_lock_call(false), has_lock);
+        }
     }
 
     #[test]
@@ -401,9 +466,9 @@ mod tests {
                 assert!(lock_as_other(other.as_file(), 0, Level::Shared));
                 locks.divert_from_first_mark();
                 assert_eq!(locks.read(COPIED_FRAMES), Some(frames), "a checkpoint may be running");
-                locks.pause(PATIENCE, false);
+                locks.pause(false);
                 assert_eq!(locks.joinable(), Some(at));
-                locks.pause(PATIENCE, true);
+                locks.pause(true);
                 locks.divert_from_first_mark();
                 assert_eq!((locks.joinable(), locks.read(COPIED_FRAMES)), (None, Some(copied)));
             }
@@ -429,7 +494,7 @@ mod tests {
                 if who == 4 {
                     locks.file.write_at(&frame.to_ne_bytes(), LAST_FRAME as u64).expect("a commit");
                     let value = locks.value(at);
-                    let awaited = locks.pause(PATIENCE, true);
+                    let awaited = locks.pause(true);
                     prop_assert_eq!(awaited, model.map(|mark| mark[3] != Level::Free));
                     prop_assert!(model[at] == [Level::Free; 4] || locks.value(at) <= value);
                     paused = model.map(|mark| LEVELS[2 - mark[3] as usize]);

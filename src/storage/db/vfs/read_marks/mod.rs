@@ -7,7 +7,7 @@
 //! # Operations
 //! These are the steps of `--pause-readers`. By default, [`brief`] replaces steps 2 and 3, and never fails.
 //!
-//! 1. It leaves the marks free for as long as it last held them, so that every waiter gets one.
+//! 1. It leaves the marks free until every waiter of the last pause has tried again.
 //! 2. It locks the free marks, and waits for the transactions that hold the others. After
 //!    [`DRAIN`] it lets new ones begin, and after [`PATIENCE`] it holds them back again. A mark that
 //!    is held for all of [`PATIENCE`], and that no newer snapshot can have joined, belongs to a long
@@ -15,6 +15,10 @@
 //! 3. If long reads hold all marks, new transactions share one of theirs, and can be neither held back
 //!    nor told from those. The writer then gets `SQLITE_BUSY` until a mark is free.
 //! 4. It takes the write lock, and releases the marks after that lock, or after [`HOLD_MAX`].
+//!
+//! In the other order, a transaction could begin between the two calls, and would fail whenever the system preempts the
+//! writer there. So the marks are held for moments without the write lock. If the writer stalls then, [`watch`] releases
+//! them, and if the whole process is stopped, [`sentinel`] lets others share them.
 //!
 //! Without a WAL, as at the switch to one, the writer takes the exclusive lock in one step, when nobody reads.
 //!
@@ -46,12 +50,12 @@ use rusqlite::ffi;
 
 use self::brief::{Credit, DRAIN_MIN, Wait};
 use self::locks::{Level, Locks, LongReads, MARKS};
-use super::{FIRST_MARK, WRITE_LOCK};
+use super::{FIRST_MARK, LOCK, UNLOCK, WRITE_LOCK};
 use crate::db::DbError;
 
-/// How long new transactions are held back while earlier ones finish.
+/// How long new transactions are held back while earlier ones finish, or for a writer that has stalled.
 const DRAIN: Duration = Duration::from_millis(25);
-/// How long the writer waits for a transaction. It also exceeds a waiter's sleep after a pause.
+/// How long the writer waits for a transaction.
 const PATIENCE: Duration = Duration::from_millis(100);
 /// When an attempt fails: after a long read, a transaction beside it, and one that joined that.
 const WAIT_MAX: Duration = PATIENCE.saturating_mul(4);
@@ -136,6 +140,8 @@ struct Database {
     has_writer: AtomicBool,
     /// See [`lacks_read_mark`].
     lacks_mark: AtomicBool,
+    /// Whether the last writer has given the write lock back at once.
+    has_yielded: AtomicBool,
     waits: Mutex<Waits>,
 }
 
@@ -180,10 +186,10 @@ impl ReadMarks {
         }
         let file = std::fs::metadata(OsStr::from_bytes(db))?;
         let new = || {
-            let (has_writer, lacks_mark) = Default::default();
+            let (locks, has_writer, lacks_mark, has_yielded) = Default::default();
             let (credit, earned_until) = (Credit::default(), Instant::now());
             let waits = Mutex::new(Waits { credit, earned_until, lacked_mark: false });
-            Arc::new(Database { shm, locks: Mutex::new(None), has_writer, lacks_mark, waits })
+            Arc::new(Database { shm, locks, has_writer, lacks_mark, has_yielded, waits })
         };
         let database = Arc::clone(OPEN.lock().entry((file.dev(), file.ino())).or_insert_with(new));
         Ok(Some(Self { database, held: Default::default(), is_writer: Cell::new(false) }))
@@ -197,8 +203,8 @@ impl ReadMarks {
         open.retain(|_, database| Arc::strong_count(database) > 1);
     }
 
-    /// Answers a request for `n` locks from number `at` on. `real` passes it to the Unix VFS.
-    pub fn lock(&self, at: c_int, n: c_int, flags: c_int, real: &dyn Fn() -> c_int) -> c_int {
+    /// Answers a request for `n` locks from number `at` on. `real` passes it to the Unix VFS, with these or other flags.
+    pub fn lock(&self, at: c_int, n: c_int, flags: c_int, real: &dyn Fn(c_int) -> c_int) -> c_int {
         let level = match flags {
             _ if flags & ffi::SQLITE_SHM_UNLOCK != 0 => Level::Free,
             _ if flags & ffi::SQLITE_SHM_SHARED != 0 => Level::Shared,
@@ -206,7 +212,7 @@ impl ReadMarks {
         };
         let answer = match usize::try_from(at - FIRST_MARK) {
             Ok(first) => self.set_marks(first, n.unsigned_abs() as usize, level),
-            Err(_) if at != WRITE_LOCK => Ok(real()),
+            Err(_) if at != WRITE_LOCK => Ok(real(flags)),
             Err(_) if level == Level::Free => self.end_write(real),
             Err(_) => self.begin_write(real),
         };
@@ -238,29 +244,60 @@ impl ReadMarks {
         Ok(ffi::SQLITE_OK)
     }
 
-    fn begin_write(&self, real: &dyn Fn() -> c_int) -> io::Result<c_int> {
+    fn begin_write(&self, real: &dyn Fn(c_int) -> c_int) -> io::Result<c_int> {
         let commits = self.locks()?.commit_count();
         if !self.become_writer() {
             return Ok(ffi::SQLITE_BUSY);
         }
-        let is_retry = self.locks()?.extend_pause(HOLD_MAX);
-        let has_snapshot = self.held.iter().any(|held| held.get() == Level::Shared);
-        let mut code = ffi::SQLITE_BUSY;
-        if is_retry || self.pause()? {
-            let mut locks = self.locks()?;
-            if !is_retry && has_snapshot && locks.commit_count() != commits {
-                // `SQLite` needs a new snapshot. If readers continued, that would be outdated too.
-                locks.extend_pause(DRAIN);
-            } else {
-                code = real();
-                if code != ffi::SQLITE_OK {
-                    locks.resume();
-                }
-            }
-        }
-        self.is_writer.set(code == ffi::SQLITE_OK);
+        let code = self.pause_and_lock(commits, real);
+        self.is_writer.set(matches!(code, Ok(ffi::SQLITE_OK)));
         self.database.has_writer.store(self.is_writer.get(), Ordering::Release);
-        Ok(code)
+        code
+    }
+
+    /// `commits` is their count at the time of the request.
+    fn pause_and_lock(
+        &self,
+        commits: Option<u32>,
+        real: &dyn Fn(c_int) -> c_int,
+    ) -> io::Result<c_int> {
+        // Without that thread, a long transaction would fail the application's reads.
+        if watch::start().is_err() {
+            return Ok(real(LOCK));
+        }
+        let is_retry = self.locks()?.extend_pause(DRAIN);
+        if !is_retry && !self.pause()? {
+            return Ok(ffi::SQLITE_BUSY);
+        }
+        let mut locks = self.locks()?;
+        if !is_retry && self.has_snapshot() && locks.commit_count() != commits {
+            // `SQLite` needs a new snapshot. If readers continued, that would be outdated too.
+            locks.extend_pause(DRAIN);
+            return Ok(ffi::SQLITE_BUSY);
+        }
+        locks.extend_pause(HOLD_MAX);
+        locks.note_lock_call(true);
+        drop(locks);
+        let code = real(LOCK);
+
+        let mut locks = self.locks()?;
+        if code != ffi::SQLITE_OK {
+            locks.resume();
+            return Ok(code);
+        }
+        // If this thread has stalled, transactions may have begun meanwhile. They go first, but not twice in a row.
+        let must_yield = !locks.note_lock_call(false)
+            && locks.pause(true).contains(&true)
+            && !self.database.has_yielded.load(Ordering::Relaxed);
+        self.database.has_yielded.store(must_yield, Ordering::Relaxed);
+        locks.extend_pause(HOLD_MAX);
+        drop(locks);
+        if must_yield { self.unlock_and_resume(real).map(|_| ffi::SQLITE_BUSY) } else { Ok(code) }
+    }
+
+    /// False for a checkpoint and a recovery.
+    fn has_snapshot(&self) -> bool {
+        self.held.iter().any(|held| held.get() == Level::Shared)
     }
 
     /// Returns false if another connection of this process is the writer.
@@ -277,12 +314,19 @@ impl ReadMarks {
         false
     }
 
-    fn end_write(&self, real: &dyn Fn() -> c_int) -> io::Result<c_int> {
-        let code = real();
-        if self.is_writer.take() {
-            self.locks()?.resume();
-            self.database.has_writer.store(false, Ordering::Release);
+    fn end_write(&self, real: &dyn Fn(c_int) -> c_int) -> io::Result<c_int> {
+        if !self.is_writer.take() {
+            return Ok(real(UNLOCK));
         }
+        let code = self.unlock_and_resume(real);
+        self.database.has_writer.store(false, Ordering::Release);
+        code
+    }
+
+    fn unlock_and_resume(&self, real: &dyn Fn(c_int) -> c_int) -> io::Result<c_int> {
+        self.locks()?.note_lock_call(true);
+        let code = real(UNLOCK);
+        self.locks()?.resume();
         Ok(code)
     }
 
@@ -293,10 +337,6 @@ impl ReadMarks {
         sleep(gap);
         if self.locks()?.has_other_writer() {
             return Ok(false);
-        }
-        // Without that thread, a long transaction would fail the application's reads.
-        if watch::start().is_err() {
-            return Ok(true);
         }
         if self.locks()?.has_neighbour() {
             watch::note_neighbour();
@@ -309,6 +349,14 @@ impl ReadMarks {
         }
     }
 
+    /// A checkpoint would have to copy the last frames again, which the reader of the first mark prevents. Litestream
+    /// always has one, so the WAL would never restart.
+    fn divert_from_first_mark(&self, locks: &Locks) {
+        if self.has_snapshot() {
+            locks.divert_from_first_mark();
+        }
+    }
+
     fn wait_briefly(&self) -> io::Result<()> {
         let Waits { credit, earned_until, lacked_mark } = &mut *self.database.waits.lock();
         credit.earn(std::mem::replace(earned_until, Instant::now()).elapsed());
@@ -318,9 +366,9 @@ impl ReadMarks {
         loop {
             let began = Instant::now();
             let mut locks = self.locks()?;
-            let held = locks.pause(HOLD_MAX, wait.holds_back());
+            let held = locks.pause(wait.holds_back());
             if held[0] && wait.holds_back() {
-                locks.divert_from_first_mark();
+                self.divert_from_first_mark(&locks);
             }
             let holders = std::array::from_fn(|mark| held[mark].then(|| locks.snapshots(mark)));
             let are_long = wait.observe(holders);
@@ -354,9 +402,9 @@ impl ReadMarks {
             let began = Instant::now();
             let mut locks = self.locks()?;
             let admits_readers = (DRAIN..PATIENCE).contains(&waited);
-            let held = locks.pause(HOLD_MAX, !admits_readers);
+            let held = locks.pause(!admits_readers);
             if held[0] && waited >= DRAIN {
-                locks.divert_from_first_mark();
+                self.divert_from_first_mark(&locks);
             }
             for (mark, (seen, since)) in first_seen.iter_mut().enumerate() {
                 let snapshots = held[mark].then(|| locks.snapshots(mark));

@@ -1,4 +1,4 @@
-//! The thread that ends overdue pauses, and that lets Ctrl-Z suspend the process only between two transactions.
+//! The thread that ends overdue and stalled pauses, and that lets Ctrl-Z suspend the process only between two transactions.
 
 use std::ffi::c_int;
 use std::io;
@@ -14,6 +14,9 @@ use super::{DRAIN, OPEN, POLL, SLOW_POLL, sentinel};
 const TRANSACTION_MAX: Duration = Duration::from_secs(5);
 /// A command that has met no other process gets its sentinel after this time.
 const SENTINEL_AFTER: Duration = Duration::from_secs(1);
+/// A writer that has stalled once will probably do so again. The next so many looks follow each other quickly.
+const QUICK_LOOKS: u32 = 2000;
+const QUICK_LOOK: Duration = Duration::from_millis(1);
 const STACK_BYTES: usize = 256 << 10;
 
 static MUST_SUSPEND: AtomicBool = AtomicBool::new(false);
@@ -51,24 +54,31 @@ pub(super) fn must_suspend() -> bool {
 
 fn run() {
     let began = Instant::now();
+    let mut quick_looks = 0_u32;
     loop {
         let is_due = HAS_NEIGHBOUR.load(Ordering::Relaxed) || began.elapsed() >= SENTINEL_AFTER;
         if is_due && !HAS_SENTINEL.load(Ordering::Relaxed) {
             sentinel::start();
             HAS_SENTINEL.store(true, Ordering::Relaxed);
         }
-        park_timeout(DRAIN);
-        end_pauses(Locks::resume_if_overdue);
+        park_timeout(if quick_looks > 0 { QUICK_LOOK } else { DRAIN });
+        quick_looks = quick_looks.saturating_sub(1);
+        end_pauses(|locks| {
+            locks.resume_if_overdue();
+            if locks.resume_if_stalled() {
+                quick_looks = QUICK_LOOKS;
+            }
+        });
         if must_suspend() {
             suspend();
         }
     }
 }
 
-fn end_pauses(end: fn(&mut Locks)) {
+fn end_pauses(mut end: impl FnMut(&mut Locks)) {
     sentinel::beat();
     for database in OPEN.lock().values() {
-        database.locks.lock().iter_mut().for_each(end);
+        database.locks.lock().iter_mut().for_each(&mut end);
     }
 }
 

@@ -1,4 +1,4 @@
-//! With `--pause-short-only`, a job protects short transactions, does not wait long for a reader, and can be suspended.
+//! Without a flag, a job protects short transactions, does not wait long for a reader, and can be suspended.
 
 use std::time::Duration;
 
@@ -7,7 +7,6 @@ use rustix::process::{Pid, Signal, WaitOptions, waitpid};
 
 use crate::tool::{Folder, Running, eventually};
 
-const FLAG: &str = "--pause-short-only";
 const READ: &str = "BEGIN; SELECT count(*) FROM visits";
 const WRITE: &str = "INSERT INTO visits VALUES (1)";
 
@@ -43,8 +42,8 @@ fn count_failures(flags: &[&str]) -> u32 {
 
 #[test]
 fn a_short_transaction_fails_only_without_pauses() {
-    assert_eq!(count_failures(&[FLAG]), 0);
-    assert!(count_failures(&[]) > 0);
+    assert_eq!(count_failures(&[]), 0);
+    assert!(count_failures(&["--no-pause-readers"]) > 0);
 }
 
 #[test]
@@ -58,13 +57,13 @@ fn a_job_ends_while_long_reads_hold_all_read_marks() {
         reader
     };
     let _readers: Vec<_> = (0..4).map(begin_read).collect();
-    folder.run("run", &[FLAG, "--batch-rows-max", "20"]).expect(0);
+    folder.run("run", &["--batch-rows-max", "20"]).expect(0);
     assert_eq!(count_filled(&app), 2000);
 }
 
 /// Suspends a job again and again, and calls `meanwhile` each time.
 fn suspend(signal: Signal, times: u32, meanwhile: impl Fn(&Connection)) {
-    let (_folder, app, running) = start(100_000, &[FLAG]);
+    let (_folder, app, running) = start(100_000, &[]);
     app.busy_timeout(Duration::ZERO).unwrap();
     for _ in 0..times {
         running.signal(signal);
