@@ -4,6 +4,7 @@
 
 pub use crate::api::inspect::{doctor, status};
 pub use crate::api::{demo, engine};
+pub use crate::script::rewrite_ledgers;
 
 pub mod digest {
     pub use crate::exchange::digest::{

@@ -57,7 +57,7 @@ use crate::runner::log::capture;
 use crate::runner::log::orphans;
 use crate::runner::replicated::Surveys;
 use crate::statement::history;
-use crate::statement::ledger::Ledger;
+use crate::statement::ledger::{Ledger, Records};
 use crate::warning::{self, RunWarning};
 
 /// A file with its options.
@@ -111,7 +111,7 @@ fn report_earlier_run(
             && (row.phase == Phase::Closed || row.phase == Phase::Following && !options.close)
     };
     let is_over = MigrationRow::read(conn, id)?.is_some_and(is_finished)
-        && Ledger::read(conn, id)?.is_some_and(|it| it.is_packed && it.group.is_none())
+        && Ledger::read(conn, id)?.is_some_and(|it| it.is_packed() && it.settings.group.is_none())
         && options.sql.history.is_none()
         && !options.sql.repeats(migration)
         && fits(db, options)
@@ -273,8 +273,9 @@ impl<'s> Shared<'s> {
     ) -> Result<Option<Vec<RunReport>>> {
         let (began, options) = (Instant::now(), &files[0].1);
         // The usual way closes a reversible file that is in the way, and ends a purge.
-        let is_in_the_way =
-            |one: &Ledger| one.way_back.is_some() || one.repeats && one.holds_tables();
+        let is_in_the_way = |one: &Ledger| {
+            one.undo.way_back.is_some() || one.settings.repeats && one.holds_tables()
+        };
         if Ledger::unpacked(&self.conn)?.iter().any(|(_, other)| is_in_the_way(other)) {
             return Ok(None);
         }
@@ -424,7 +425,7 @@ fn apply(
     ledger: &mut Ledger,
     steps: &[Step],
 ) -> Result<Option<u64>> {
-    ledger.keeps_undo = !options.sql.no_undo && !ledger.will_close(options);
+    ledger.settings.keeps_undo = !options.sql.no_undo && !ledger.will_close(options);
     if steps.is_empty() {
         return Ok(Some(0));
     }
@@ -436,8 +437,13 @@ fn apply(
     db::fire_triggers(conn, true)?;
     if locked::can_roll_back_after(ledger, steps) {
         let keys = orphans::list_keys_to_search(conn, ledger, steps)?;
-        ledger.missing_parents = orphans::find_missing_parents(conn, &keys)?;
-        if ledger.missing_parents.values().any(|all| all.len() > orphans::MISSING_IN_LEDGER_MAX) {
+        ledger.undo.missing_parents = orphans::find_missing_parents(conn, &keys)?;
+        if ledger
+            .undo
+            .missing_parents
+            .values()
+            .any(|all| all.len() > orphans::MISSING_IN_LEDGER_MAX)
+        {
             return Ok(None);
         }
     }
@@ -461,20 +467,18 @@ fn complete(
     let (id, temporary) = (migration.id.as_str(), ledger.clone());
     let clear = format!("DELETE FROM {}", temporary.table("undo"));
     let digest = ledger.summarise_log(conn)?.0;
-    if !ledger.keeps_undo {
+    if !ledger.settings.keeps_undo {
         conn.run("delete the undo log", &clear, [])?;
         ledger.verified = 0;
     }
     ledger.create_row(conn, id)?;
     let closes = ledger.will_close(options);
-    if closes {
-        ledger.is_bare = true;
-    } else {
+    if !closes {
         temporary.copy_to_shared(conn, ledger.n)?;
     }
     let keyless = rowids::list_named_by_rowid(conn, &temporary)?;
     conn.run("move the undo log", &clear, [])?;
-    ledger.is_packed = true;
+    ledger.finish(if closes { Records::Bare(Vec::new()) } else { Records::Packed })?;
     rowids::date_indexes(conn, ledger, &keyless)?;
     if options.sql.folder.is_some() {
         let reason = "the database is small, and no other program was using it";

@@ -97,8 +97,9 @@ pub fn ways_back_in_the_way(
     options: &RunOptions,
 ) -> Result<Vec<String>> {
     let conn = reader(db)?;
-    let is_other =
-        |(id, ledger): &(String, Ledger)| id != migration.id.as_str() && ledger.way_back.is_some();
+    let is_other = |(id, ledger): &(String, Ledger)| {
+        id != migration.id.as_str() && ledger.undo.way_back.is_some()
+    };
     if options.sql.folder.is_none() || !Ledger::unpacked(&conn)?.iter().any(is_other) {
         return Ok(Vec::new());
     }
@@ -205,8 +206,9 @@ fn judge_once(
     let ledger = continued(conn, migration, options)?;
     let mut ledger = ledger.map_or_else(|| Ledger::new(conn), Ok)?;
     ledger.adopt(conn, migration.id.as_str(), options)?;
-    ledger.closes &= ledger.n > 0 || !crate::runner::replicated::stays_open(conn, migration)?;
-    ledger.repeats |= options.sql.repeats(migration);
+    ledger.settings.closes &=
+        ledger.n > 0 || !crate::runner::replicated::stays_open(conn, migration)?;
+    ledger.settings.repeats |= options.sql.repeats(migration);
     let equipment = ledger.equipment(options);
     let found = schema.as_ref().map(|schema| copy_schema(schema, &equipment)).transpose()?;
     let schema = match schema {
@@ -238,7 +240,7 @@ fn judge_once(
     }
     crate::runner::replicated::check((conn, found.as_ref()), migration, &mut steps, options)?;
     super::in_place::crsql::check_locks(conn, migration, &ledger, &mut steps, options)?;
-    if options.follows_rows() || ledger.follows {
+    if options.follows_rows() || ledger.settings.follows {
         follow::check(migration)?;
     }
     let pending = Pending {
@@ -502,7 +504,7 @@ fn check_edits(
     let running = position..position + ledger.running().len();
     let first_edited =
         running.clone().zip(ledger.running()).find(|(at, digest)| is_edited(*at, digest));
-    if let Some((current, (position, _))) = ledger.current.as_ref().zip(first_edited) {
+    if let Some((current, (position, _))) = ledger.current().zip(first_edited) {
         let changes = ChangeRow::of(conn, id)?;
         let has_written = current.virtual_rowids.is_some()
             || changes.iter().any(|change| {
@@ -522,18 +524,17 @@ fn check_edits(
         None => format!("statement {} has run here, and is no longer in the file", position + 1),
     };
     let is_deleting = running.contains(&position)
-        && ledger
-            .current
-            .as_ref()
-            .is_some_and(|one| one.verb == Verb::Delete || one.picks.is_some());
-    if (ledger.repeats || is_deleting) && matches!(phase, Some(Phase::Filling | Phase::Failed)) {
+        && ledger.current().is_some_and(|one| one.verb == Verb::Delete || one.picks.is_some());
+    if (ledger.settings.repeats || is_deleting)
+        && matches!(phase, Some(Phase::Filling | Phase::Failed))
+    {
         // The old text may delete what the new one keeps.
         let end = if ledger.can_roll_back() {
             format!("undo it with `dotfill rollback {id} --db FILE`")
         } else {
             format!("`dotfill forget {id} --db FILE` ends it, and keeps what it has written")
         };
-        let then = if ledger.repeats || ledger.can_roll_back() || ledger.done.is_empty() {
+        let then = if ledger.settings.repeats || ledger.can_roll_back() || ledger.done.is_empty() {
             "repeat the command"
         } else {
             "put its unfinished statements into a new file"
@@ -541,7 +542,7 @@ fn check_edits(
         let remedy = format!("its last run is half done; {end}; then {then}");
         return Err(RunError::refused(id, what, remedy));
     }
-    let can_roll_back = ledger.can_roll_back() || ledger.way_back.is_some();
+    let can_roll_back = ledger.can_roll_back() || ledger.undo.way_back.is_some();
     let remedy = if phase != Some(Phase::Closed) && can_roll_back {
         format!(
             "to run the corrected file, first `dotfill rollback {id} --db FILE`; or restore the old text, and put the correction into a new file"

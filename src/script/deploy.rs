@@ -74,7 +74,7 @@ pub fn divide(db: &Path, files: &[&Migration], options: &RunOptions) -> Result<D
 pub fn has_later_writes(conn: &Connection, group: &Migration) -> Result<Option<bool>, DbError> {
     let Some(ledger) = undoable_switch(conn, group)? else { return Ok(None) };
     let mut tables = Tables::default();
-    for end in &ledger.table_ends {
+    for end in &ledger.undo.table_ends {
         let Some(table) = tables.get(conn, &end.table)? else { return Ok(Some(true)) };
         let range = Range::beyond(end.after.as_deref().and_then(Position::from_text));
         if table.keys() != end.key || !end.inserted_keys(conn, table, &range)?.is_empty() {
@@ -93,8 +93,9 @@ pub fn has_later_writes(conn: &Connection, group: &Migration) -> Result<Option<b
 /// The ledger of `group`, if it has run as a cut-over that its undo log can roll back.
 fn undoable_switch(conn: &Connection, group: &Migration) -> Result<Option<Ledger>, DbError> {
     let Some(ledger) = Ledger::read(conn, group.id.as_str())? else { return Ok(None) };
-    let is_undoable =
-        ledger.cuts_over() && !ledger.is_reversible && rollback_obstacle(conn, &ledger)?.is_none();
+    let is_undoable = ledger.way() == Some(Way::CutOver)
+        && !ledger.settings.is_reversible
+        && rollback_obstacle(conn, &ledger)?.is_none();
     Ok(is_undoable.then_some(ledger))
 }
 

@@ -52,10 +52,10 @@ pub fn close(job: &mut Job<'_>) -> Result<u64> {
         .filter(|_| matches!(row.phase, Phase::Following | Phase::Closed));
     if row.phase == Phase::Closed
         && let Some(ledger) =
-            ledger.as_ref().filter(|ledger| ledger.is_packed || is_sealed(&row.text))
+            ledger.as_ref().filter(|ledger| ledger.is_packed() || is_sealed(&row.text))
     {
         // An earlier release has kept the text.
-        if !is_sealed(&row.text) && ledger.group.is_none() {
+        if !is_sealed(&row.text) && ledger.settings.group.is_none() {
             let file = (job.migration, job.options);
             job.session.transact_again(|conn| {
                 let mut ledger = ledger.clone();
@@ -83,13 +83,13 @@ pub fn close(job: &mut Job<'_>) -> Result<u64> {
 /// Before a file runs afresh: closes its last run, whatever text that had.
 pub(super) fn close_last_run(job: &mut Job<'_>) -> Result<()> {
     let ledger = Ledger::read(job.conn(), job.id())?;
-    let Some(mut ledger) = ledger.filter(|ledger| !ledger.is_packed) else {
+    let Some(mut ledger) = ledger.filter(|ledger| !ledger.is_packed()) else {
         return Ok(());
     };
     if ledger.missing_table(job.conn())?.is_some() {
         return Ok(());
     }
-    ledger.follows = false;
+    ledger.settings.follows = false;
     let is_unfinished = is_unfinished_purge(job.conn(), job.id())?;
     let close = if is_unfinished { empty_unfinished_run } else { close_and_empty_log };
     Runner::new(job, ledger)?.retry_on_schema_change(close)
@@ -98,7 +98,7 @@ pub(super) fn close_last_run(job: &mut Job<'_>) -> Result<()> {
 /// Frees the undo log, the keys and the copies of a purge that has ended early.
 fn empty_unfinished_run(runner: &mut Runner<'_, '_>) -> Result<()> {
     runner.transact(|_, ledger| {
-        ledger.keeps_undo = false;
+        ledger.settings.keeps_undo = false;
         Ok(())
     })?;
     runner.empty_in_batches(&runner.ledger.table("staged"))?;
@@ -125,7 +125,7 @@ pub(super) fn request_to_stop(runner: &mut Runner<'_, '_>) -> Option<Stop> {
 pub(super) fn close_verified(runner: &mut Runner<'_, '_>) -> Result<()> {
     // A request that has come during the last batch must still find the undo log.
     if let Some(stop) = request_to_stop(runner)
-        && runner.ledger.keeps_undo
+        && runner.ledger.settings.keeps_undo
     {
         return Err(RunError::Stopped(stop));
     }
@@ -134,7 +134,7 @@ pub(super) fn close_verified(runner: &mut Runner<'_, '_>) -> Result<()> {
     let ledger = &runner.ledger;
     // One transaction does both where it can, so that no command finds a closed file that still has its text.
     let is_emptied =
-        ledger.is_past_undo() && ledger.write_logs.is_empty() && ledger.way_back.is_none();
+        ledger.is_past_undo() && ledger.write_logs.is_empty() && ledger.undo.way_back.is_none();
     if !is_emptied {
         close_and_empty_log(runner)?;
     }
@@ -150,13 +150,13 @@ pub(super) fn close_verified(runner: &mut Runner<'_, '_>) -> Result<()> {
 /// Frees what a file has kept that its down migration has undone, and withdraws its claim.
 pub fn release_undone(job: &mut Job<'_>) -> Result<()> {
     crate::runner::replicated::release(job)?;
-    let Some(ledger) = Ledger::read(job.conn(), job.id())?.filter(|it| !it.is_bare) else {
+    let Some(ledger) = Ledger::read(job.conn(), job.id())?.filter(|it| !it.is_bare()) else {
         return Ok(());
     };
     let file = (job.migration, job.options);
     Runner::new(job, ledger)?.retry_on_schema_change(|runner| {
         runner.transact(|conn, ledger| {
-            ledger.follows = false;
+            ledger.settings.follows = false;
             Ok(ledger.stop_tracking(conn)?)
         })?;
         purge_log(runner)?;
@@ -169,10 +169,10 @@ pub fn repack_after(
     job: &mut Job<'_>,
     roll_back: impl FnOnce(&mut Job<'_>) -> Result<()>,
 ) -> Result<()> {
-    let was_packed = Ledger::read(job.conn(), job.id())?.is_some_and(|ledger| ledger.is_packed);
+    let was_packed = Ledger::read(job.conn(), job.id())?.is_some_and(|ledger| ledger.is_packed());
     roll_back(job)?;
     match Ledger::read(job.conn(), job.id())? {
-        Some(ledger) if was_packed && !ledger.is_packed && !ledger.has_kept(job.conn())? => {
+        Some(ledger) if was_packed && !ledger.is_packed() && !ledger.has_kept(job.conn())? => {
             pack(&mut Runner::new(job, ledger)?)
         }
         _ => Ok(()),
@@ -181,7 +181,7 @@ pub fn repack_after(
 
 /// Records that the file is closed, and takes its triggers away.
 fn record_close(conn: &Connection, id: &str, ledger: &mut Ledger) -> Result<()> {
-    ledger.follows = false;
+    ledger.settings.follows = false;
     ledger.stop_tracking(conn)?;
     crate::runner::replicated::drop_redirects(conn, ledger)?;
     for change in ChangeRow::of(conn, id)? {
@@ -235,7 +235,8 @@ pub fn why_only_forget(conn: &Connection, migration: &Migration) -> Result<Optio
     if let Some(why) = rollback_obstacle(conn, &ledger)? {
         return Ok(Some(why));
     }
-    if Phase::of(conn, migration.id.as_str())? == Some(Phase::RollingBack) && ledger.is_blocked {
+    if Phase::of(conn, migration.id.as_str())? == Some(Phase::RollingBack) && ledger.undo.is_blocked
+    {
         return Ok(Some("its rollback has met an obstacle".to_owned()));
     }
     let is_damaged =

@@ -74,6 +74,7 @@ pub use statement::ledger::phase::{
     awaits_packing, closes, has_no_effect, has_undo_data, is_bare, is_prepared, list_newest_first,
     not_finished, repeats, shown_phase,
 };
+pub use statement::ledger::stored::rewrite_ledgers;
 pub use status::WayStatus;
 pub use status::stage_in_words;
 pub use status::{alter_rows, has_switched, why_unproven};

@@ -58,7 +58,7 @@ pub(crate) fn can_run(conn: &Connection, ledger: &Ledger, steps: &[Step]) -> Res
             return Ok(false);
         }
     }
-    Ok(ledger.current.is_none())
+    Ok(ledger.current().is_none())
 }
 
 /// Runs `steps`, which are the ledger's next statements, in one transaction, and then those among them that run
@@ -159,8 +159,8 @@ pub(crate) fn apply<'s>(
     before: &mut dyn FnMut(&'s Step, &Ledger) -> Result<()>,
 ) -> Result<Vec<u64>> {
     if steps.iter().any(|step| step.compares_now) && ledger.done.is_empty() {
-        ledger.now = connection::read_clock(0);
-        connection::set_instant(conn, &ledger.now)?;
+        ledger.settings.now = connection::read_clock(0);
+        connection::set_instant(conn, &ledger.settings.now)?;
     }
 
     let (mut counts, mut edits) = (Counts::new(steps), SchemaEdits::default());
@@ -199,7 +199,9 @@ pub(crate) fn can_roll_back_after(ledger: &Ledger, steps: &[Step]) -> bool {
         }
     }
     // A reversible file has its way back instead.
-    after.can_roll_back() && !ledger.is_reversible && !steps.iter().any(Step::is_locked_only)
+    after.can_roll_back()
+        && !ledger.settings.is_reversible
+        && !steps.iter().any(Step::is_locked_only)
 }
 
 /// The rows of counters for the statements that the other ways run in batches. Counts before the lock is taken.

@@ -26,7 +26,8 @@ use crate::rollback::rowids;
 use crate::runner::Runner;
 use crate::runner::conflicts::needs::is_unfinished_purge;
 use crate::runner::log::block::Block;
-use crate::statement::ledger::Ledger;
+use crate::statement::ledger::way::Cause;
+use crate::statement::ledger::{Ledger, Stage};
 
 /// How long a migration waits for a running purge before it asks that to stop.
 const PATIENCE: Duration = Duration::from_secs(15);
@@ -39,7 +40,7 @@ const LOCK_ATTEMPTS: u32 = 20;
 /// Ends the run of purge `id` in the caller's transaction. Its next run frees any copies.
 fn end_run(conn: &Connection, id: &str) -> Result<()> {
     let Some(mut ledger) = Ledger::read(conn, id)? else { return Ok(()) };
-    if ledger.is_cutting_over() {
+    if matches!(ledger.stage(), Stage::CuttingOver(_)) {
         cutover::abandon(conn, id, &mut ledger)?;
         for change in ChangeRow::of(conn, id)? {
             ChangeRow { counters: Counters::default(), ..change }.save(conn)?;
@@ -47,7 +48,7 @@ fn end_run(conn: &Connection, id: &str) -> Result<()> {
     }
     ledger.stop_tracking(conn)?;
     ledger.drop_pins(conn)?;
-    ledger.current = None;
+    ledger.end_statement();
     if ledger.missing_table(conn)?.is_none() {
         ledger.verified = ledger.last_record(conn)?;
         let keyless = rowids::list_named_by_rowid(conn, &ledger)?;
@@ -56,10 +57,20 @@ fn end_run(conn: &Connection, id: &str) -> Result<()> {
     Ok(ledger.save(conn)?)
 }
 
+/// Whether a purge continues its cut-over after a stop. One that needs several runs would otherwise never delete a row.
+fn keeps_copies(ledger: &Ledger) -> bool {
+    match (ledger.stage(), ledger.cause()) {
+        (Stage::CuttingOver(_), cause) if cause != Some(Cause::Writes) => {
+            ledger.settings.follows_lost_copy
+        }
+        _ => false,
+    }
+}
+
 /// Whether migration `id` is an unfinished purge that its next run will not continue.
 pub(crate) fn ends_at_stop(conn: &Connection, id: &str) -> Result<bool, DbError> {
     Ok(is_unfinished_purge(conn, id)?
-        && !Ledger::read(conn, id)?.is_some_and(|it| it.keeps_copies()))
+        && !Ledger::read(conn, id)?.is_some_and(|it| keeps_copies(&it)))
 }
 
 /// Whether migration `id` is an unfinished purge whose record nobody needs. Its next run learns from that record that
@@ -69,9 +80,9 @@ pub fn may_forget_unfinished(
     id: &str,
     is_stopped: bool,
 ) -> Result<bool, DbError> {
-    let needs_record = |ledger: Ledger| match ledger.way_for_fewer_writes() {
-        Some(_) => is_stopped,
-        None => ledger.has_only_copies() || is_stopped && ledger.keeps_undo,
+    let needs_record = |ledger: Ledger| match ledger.cause() {
+        Some(Cause::Writes) => is_stopped,
+        _ => ledger.has_only_copies() || is_stopped && ledger.settings.keeps_undo,
     };
     Ok(is_unfinished_purge(conn, id)? && !Ledger::read(conn, id)?.is_some_and(needs_record))
 }
@@ -94,7 +105,7 @@ pub(crate) fn end_own_run(job: &mut Job<'_>) -> Result<bool> {
 
 /// Ends a purge whose run has ended with `error`. After a stop, returns what is left to delete.
 pub(crate) fn end_after(runner: &mut Runner<'_, '_>, error: &RunError) -> Option<RowsMatching> {
-    if !runner.ledger.repeats || matches!(error, RunError::Replaced) {
+    if !runner.ledger.settings.repeats || matches!(error, RunError::Replaced) {
         return None;
     }
     let monitor = runner.job.monitor;
@@ -107,19 +118,19 @@ pub(crate) fn end_after(runner: &mut Runner<'_, '_>, error: &RunError) -> Option
     if has_ended && let Err(error) = note_parents(runner) {
         monitor.warn(&format!("a rollback of this run may restore orphans: {error}"));
     }
-    if runner.ledger.keeps_copies() {
+    if keeps_copies(&runner.ledger) {
         monitor.warn(
             "the purge's cut-over needs more than one run, so its copies and triggers stay until \
              it has switched",
         );
-    } else if has_ended && runner.ledger.is_cutting_over() {
+    } else if has_ended && matches!(runner.ledger.stage(), Stage::CuttingOver(_)) {
         runner.rows_written = 0;
         monitor.warn(
             "the purge has stopped before its switch, so it has deleted nothing; with --in-place, \
              a run that stops keeps what it has done",
         );
     }
-    (has_ended || runner.ledger.keeps_copies())
+    (has_ended || keeps_copies(&runner.ledger))
         .then(|| count_matching(runner.job, &runner.ledger))?
 }
 
@@ -135,7 +146,7 @@ pub(crate) fn count_before_run(job: &Job<'_>) -> Option<RowsMatching> {
 fn note_parents(runner: &mut Runner<'_, '_>) -> Result<()> {
     let Runner { job, ledger, .. } = runner;
     let keys = ForeignKey::all(job.conn())?;
-    if keys.is_empty() || !ledger.keeps_undo {
+    if keys.is_empty() || !ledger.settings.keeps_undo {
         return Ok(());
     }
     let began = Instant::now();
@@ -151,7 +162,7 @@ fn note_parents(runner: &mut Runner<'_, '_>) -> Result<()> {
     let id = job.id();
     job.session.transact_again(|conn| {
         let Some(mut ended) = Ledger::read(conn, id)? else { return Ok(()) };
-        ended.had_parents.extend(&positions);
+        ended.undo.had_parents.extend(&positions);
         Ok(ended.save(conn)?)
     })?;
     Ok(())
@@ -169,7 +180,8 @@ pub fn make_way(job: &mut Job<'_>, needs: &[(Need, String)]) -> Result<bool> {
             continue;
         }
         if held_by(job.conn(), &other)?.is_some() {
-            let needs = if ledger.is_cutting_over() { needs } else { &of_schema };
+            let needs =
+                if matches!(ledger.stage(), Stage::CuttingOver(_)) { needs } else { &of_schema };
             let mut conflicts = sharing::find_conflicts(job.conn(), job.id(), needs)?;
             conflicts.retain(|claim| claim.migration == other);
             if conflicts.is_empty() {

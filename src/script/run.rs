@@ -42,7 +42,8 @@ use crate::runner::log::sets::describe_deleted_sets;
 use crate::runner::replicated;
 use crate::statement::history::members;
 use crate::statement::ledger::Ledger;
-use crate::statement::ledger::forms::OwnFill;
+use crate::statement::ledger::Stage;
+use crate::statement::ledger::way::Cause;
 
 impl Runner<'_, '_> {
     /// Runs the statements that are left, and records that the file is verified.
@@ -65,11 +66,11 @@ impl Runner<'_, '_> {
         let must_match_nothing = !is_exact_purge && pending.must_match_nothing(&decision);
         if matches!(decision, Decision::InPlace { .. }) {
             virtual_rows::mark(conn, ledger, &mut steps, options)?;
-        } else if !ledger.postponed.is_empty() {
+        } else if !ledger.owed.postponed.is_empty() {
             postponed::build_due(self, &[])?;
             return self.run_statements(None);
         }
-        if ledger.keeps_undo {
+        if ledger.settings.keeps_undo {
             for warning in describe_deleted_sets(conn, &steps)? {
                 self.job.monitor.warn(&warning);
             }
@@ -91,7 +92,7 @@ impl Runner<'_, '_> {
         self.ledger.note_footprint(&steps);
         self.note_way(&steps, &decision);
         self.note_related_rows(&steps, &decision)?;
-        if steps.is_empty() || self.ledger.cutover.as_ref().is_some_and(cutover::State::is_open) {
+        if steps.is_empty() || self.ledger.cutover().is_some_and(cutover::State::is_open) {
             cutover::tidy(self)?;
         } else {
             // The undo records of these statements come after those of an earlier switch.
@@ -136,7 +137,9 @@ impl Runner<'_, '_> {
             }
             None => {}
         }
-        if self.ledger.way_for_fewer_writes() == Some(Way::CutOver) && self.ledger.done.is_empty() {
+        if matches!(self.ledger.choice(), Some((Way::CutOver, Cause::Writes)))
+            && self.ledger.done.is_empty()
+        {
             // A signal ends the estimate too, and must not cost the copies of an earlier run.
             self.job.wait_while_paused()?;
             if decision.way() != Way::CutOver {
@@ -170,7 +173,7 @@ impl Runner<'_, '_> {
             let conn = self.job.conn();
             let carried =
                 decision.survey().map(|it| it.carried_columns(conn, self.job.migration, steps));
-            self.ledger.carried = carried.transpose()?.unwrap_or_default();
+            self.ledger.owed.carried = carried.transpose()?.unwrap_or_default();
         }
         if crate::locked::can_roll_back_after(&self.ledger, steps) {
             orphans::note_missing_parents(self, steps, is_in_place)?;
@@ -287,8 +290,8 @@ impl Runner<'_, '_> {
         // A rebuild that has begun keeps its counters.
         let copying = self
             .ledger
-            .cutover
-            .iter()
+            .cutover()
+            .into_iter()
             .filter(|state| state.is_open())
             .filter_map(|_| steps.first()?.rebuild.as_ref());
         let copying = copying.map(|part| {
@@ -299,21 +302,20 @@ impl Runner<'_, '_> {
                 })
                 .count()
         });
-        let altering = self.ledger.is_altering.then(|| replicated::Unit::first(conn, steps));
+        let altering = self.ledger.is_altering().then(|| replicated::Unit::first(conn, steps));
         let begun = begun + altering.map_or_else(|| copying.sum(), |unit| unit.steps.len());
         let mut changes = Vec::new();
         for step in steps.iter().filter(|step| step.position >= begun) {
             changes.extend(step.counters(conn, id)?);
         }
         let mut wanted = write_log::wanted(steps);
-        if self.ledger.follows {
+        if self.ledger.settings.follows {
             let followed = follow::tables(self.job.migration).into_iter();
             wanted.extend(followed.map(|table| (table, Role::Written)));
         }
         let (migration, ledger, options) = (self.job.migration, &self.ledger, self.job.options);
         let pending = Pending { conn, schema: None, migration, ledger, steps, options };
-        let own_fill = OwnFill { first: ledger.done.len(), has_switched: false };
-        let own_fill = pending.begins_own_fill()?.then_some(own_fill).or(ledger.own_fill);
+        let begins_own_fill = pending.begins_own_fill()?;
         self.job.turn()?;
         let broken = self.transact(|conn, ledger| {
             // Of two files that have both passed their first check, the one without triggers gives way.
@@ -323,7 +325,9 @@ impl Runner<'_, '_> {
             let broken = ledger.forget_broken_lookups(conn)?;
             rowids::renew_witness(conn, ledger)?;
             ledger.renew_date(conn)?;
-            ledger.own_fill = own_fill;
+            if begins_own_fill {
+                ledger.begin_own_fill()?;
+            }
             ledger.track_writes(conn, &wanted)?;
             ledger.anchor_written(conn, steps)?;
             for unbegun in ChangeRow::of(conn, id)?.iter().filter(|change| change.position >= begun)
@@ -362,14 +366,17 @@ impl Runner<'_, '_> {
             token,
             ..Proof::default()
         };
-        let followed =
-            if self.ledger.follows { follow::tables(self.job.migration) } else { Vec::new() };
+        let followed = if self.ledger.settings.follows {
+            follow::tables(self.job.migration)
+        } else {
+            Vec::new()
+        };
         let (migration, options) = (self.job.migration, self.job.options);
         let keyless = rowids::list_named_by_rowid(self.job.conn(), &self.ledger)?;
         // A request that has come during the last batch must still find the undo log.
         let is_stopping = end::request_to_stop(self).is_some();
         self.transact(|conn, ledger| {
-            ledger.keeps_undo &= !ledger.closes || is_stopping;
+            ledger.settings.keeps_undo &= !ledger.settings.closes || is_stopping;
             crate::statement::history::complete(conn, migration, options)?;
             let is_followed =
                 |table: &str| followed.iter().any(|other| other.eq_ignore_ascii_case(table));
@@ -387,7 +394,7 @@ impl Runner<'_, '_> {
             )?;
             Ok(proof.save(conn, id, Phase::Following)?)
         })?;
-        if self.ledger.keeps_undo { Ok(()) } else { crate::rollback::purge_log(self) }
+        if self.ledger.settings.keeps_undo { Ok(()) } else { crate::rollback::purge_log(self) }
     }
 }
 
@@ -434,7 +441,7 @@ fn run_once(job: &mut Job<'_>, mut checked: Checked, tally: &mut Tally) -> Resul
     let mut runner = Runner::new(job, ledger)?;
     let done = runner.retry_on_schema_change(|runner| {
         runner.run_statements(checked.decision.take())?;
-        follow::catch_up(runner, runner.job.options.follow && runner.ledger.follows)?;
+        follow::catch_up(runner, runner.job.options.follow && runner.ledger.settings.follows)?;
         match runner.job.options {
             options if runner.ledger.will_close(options) => end::close_verified(runner),
             options if options.sql.is_part_of_history() => end::pack(runner),
@@ -464,7 +471,7 @@ pub fn take_over(db: &Path, migration: &Migration, options: &RunOptions) -> Resu
     let (id, conn, began) =
         (migration.id.as_str(), db::open(db, db::Access::Read)?, Instant::now());
     let preparing = Ledger::read(&conn, id)?
-        .and_then(|ledger| ledger.cutover?.preparing_token)
+        .and_then(|ledger| ledger.cutover()?.preparing_token)
         .filter(|_| !options.sql.prepare);
     let is_held = || {
         Ok::<_, DbError>(
@@ -493,11 +500,11 @@ fn summarise(
 ) -> Result<ScriptReport, DbError> {
     let changes = ChangeRow::of(conn, migration.id.as_str())?;
     let mut report = literal!(ScriptReport {
-        can_roll_back: ledger.can_roll_back() || ledger.way_back.is_some(),
-        is_reversible: ledger.way_back.is_some(),
-        dropped_at_line: ledger.dropped_at,
-        is_followed: ledger.follows,
-        repeats: ledger.repeats,
+        can_roll_back: ledger.can_roll_back() || ledger.undo.way_back.is_some(),
+        is_reversible: ledger.undo.way_back.is_some(),
+        dropped_at_line: ledger.undo.dropped_at,
+        is_followed: ledger.settings.follows,
+        repeats: ledger.settings.repeats,
         only_maintains: statements(migration)
             .iter()
             .any(|one| matches!(one.action, Action::Afterwards(_)))
@@ -506,15 +513,12 @@ fn summarise(
                 .all(|one| matches!(one.action, Action::Afterwards(_) | Action::Other)),
         way: ledger.way.as_ref().map(|recorded| recorded.way.to_string()),
         way_reason: ledger.way.as_ref().map(|recorded| recorded.reason.clone()),
-        prepared: ledger
-            .cutover
-            .as_ref()
-            .is_some_and(|state| state.stage == cutover::Stage::Prepared),
-        switch_seconds: ledger.cutover.as_ref().and_then(|state| state.switch_seconds),
-        switched_at: ledger.cutover.as_ref().and_then(|state| state.switched_at.clone()),
-        copy_method: ledger.cutover.as_ref().and_then(cutover::State::copy_method),
-        copy_method_reason: ledger.cutover.as_ref().and_then(|state| state.why_rows.clone()),
-        keeps_records: ledger.cutover.as_ref().is_some_and(|state| {
+        prepared: ledger.cutover().is_some_and(|state| state.stage == cutover::Stage::Prepared),
+        switch_seconds: ledger.cutover().and_then(|state| state.switch_seconds),
+        switched_at: ledger.cutover().and_then(|state| state.switched_at.clone()),
+        copy_method: ledger.cutover().and_then(cutover::State::copy_method),
+        copy_method_reason: ledger.cutover().and_then(|state| state.why_rows.clone()),
+        keeps_records: ledger.cutover().is_some_and(|state| {
             state.takes_shortcut && !state.copies.is_empty() && !state.facts.has_refills
         }),
         proof: super::status::copy_proof(conn, ledger)?,
@@ -532,7 +536,7 @@ fn summarise(
             sql: statement.summary(),
             verb: change.and_then(ChangeRow::verb).map(str::to_owned),
             fill: ledger.fill_method(position),
-            is_done: position < ledger.done.len() && !ledger.postponed.contains(&position),
+            is_done: position < ledger.done.len() && !ledger.owed.postponed.contains(&position),
             rows_total: change.map_or(0, |change| change.rows_total),
             rows_visited: counters.rows_passed,
             rows_written: counters.rows_written,
@@ -554,8 +558,8 @@ pub fn report(
     let Some(ledger) = Ledger::read(conn, id)? else { return Ok(()) };
     let mut script = summarise(conn, migration, &ledger)?;
     script.undo_bytes = ledger.summarise_log(conn)?.1
-        + ledger.cutover.as_ref().map_or(0, cutover::State::kept_bytes)
-        + ledger.way_back.as_ref().map_or(0, |kept| kept.bytes);
+        + ledger.cutover().map_or(0, cutover::State::kept_bytes)
+        + ledger.undo.way_back.as_ref().map_or(0, |kept| kept.bytes);
     report.phase = Phase::of(conn, id)?.map(|phase| phase.to_string()).unwrap_or_default();
     script.can_roll_back &= report.phase != Phase::Closed.as_str();
     if script.can_roll_back && !script.is_reversible {
@@ -598,10 +602,10 @@ fn start(job: &mut Job<'_>) -> Result<Option<Ledger>> {
             ChangeRow::of(conn, id)?.iter().try_for_each(|change| change.remove(conn))?;
             let mut ledger = Ledger::new(conn)?;
             ledger.adopt(conn, id, options)?;
-            ledger.closes &= !replicated::stays_open(conn, migration)?;
-            ledger.repeats = repeats;
+            ledger.settings.closes &= !replicated::stays_open(conn, migration)?;
+            ledger.settings.repeats = repeats;
             ledger.way = way;
-            ledger.follows_lost_copy = follows_lost_copy;
+            ledger.settings.follows_lost_copy = follows_lost_copy;
             ledger.create(conn, id)?;
             if let Some(rolled_back) = rolled_back {
                 crate::rollback::unrestored::inherit(
@@ -623,9 +627,11 @@ fn start(job: &mut Job<'_>) -> Result<Option<Ledger>> {
         };
         let is_finished = ledger.has_done_all(statements(migration).len());
         // A file that is finished keeps its undo log.
-        ledger.keeps_undo &= !options.sql.no_undo || is_finished || ledger.is_reversible;
+        ledger.settings.keeps_undo &=
+            !options.sql.no_undo || is_finished || ledger.settings.is_reversible;
         ledger.adopt(conn, id, options)?;
-        ledger.follows |= options.follows_rows() && !ledger.is_cutting_over();
+        ledger.settings.follows |=
+            options.follows_rows() && !matches!(ledger.stage(), Stage::CuttingOver(_));
         ledger.save(conn)?;
         crate::statement::history::begin(conn, id, options)?;
         let sql = "UPDATE _dotfill_migrations SET digest = ?2, text = ?3 WHERE id = ?1";

@@ -53,7 +53,7 @@ pub(super) struct Runner<'r, 'a> {
 impl<'r, 'a> Runner<'r, 'a> {
     /// Sets the connection of `job` up for the file that `ledger` describes.
     pub fn new(job: &'r mut Job<'a>, mut ledger: Ledger) -> Result<Self> {
-        if ledger.is_packed {
+        if ledger.is_packed() {
             let unpack = |conn: &Connection| {
                 let mut unpacked = ledger.clone();
                 Ok(unpacked.unpack(conn).map(|()| unpacked)?)

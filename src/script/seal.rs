@@ -33,7 +33,7 @@ pub(crate) fn seal(
         let has_open_files = has_open_files(conn)?;
         for member in migration.recorded_members() {
             let own = Ledger::read(conn, member.file.id.as_str())?;
-            if let Some(mut own) = own.filter(|own| own.group.as_deref() == Some(id)) {
+            if let Some(mut own) = own.filter(|own| own.settings.group.as_deref() == Some(id)) {
                 let member = (&member.file, options);
                 seal_one(conn, member, &mut own, origin.as_deref(), has_open_files)?;
                 own.save(conn)?;
@@ -51,7 +51,8 @@ pub fn seal_closed(
 ) -> Result<(), DbError> {
     let id = migration.id.as_str();
     let is_closed = Phase::of(conn, id)? == Some(Phase::Closed);
-    let is_over = |ledger: &Ledger| is_closed && ledger.is_bare && ledger.group.is_none();
+    let is_over =
+        |ledger: &Ledger| is_closed && ledger.is_bare() && ledger.settings.group.is_none();
     let Some(mut ledger) = Ledger::read(conn, id)?.filter(is_over) else { return Ok(()) };
     seal(conn, (migration, options), &mut ledger)?;
     ledger.save(conn)?;
@@ -76,12 +77,12 @@ fn seal_one(
 
     ledger.remains.is_safe_to_repeat = is_claimed_and_safe_to_repeat(conn, migration, options)?;
     // A checkpoint is the key of a row.
-    let copies = ledger.cutover.iter_mut().flat_map(|state| &mut state.copies);
+    let copies = ledger.cutover_mut().into_iter().flat_map(|state| &mut state.copies);
     copies.for_each(|copy| copy.checkpoint = None);
     conn.run(WHAT, "UPDATE _dotfill_changes SET checkpoint = NULL WHERE migration = ?1", [id])?;
 
     let outlined = if keeps_outline { statements(migration) } else { &[] };
-    let text = Seal::new(migration, ledger.repeats, origin).to_text(outlined);
+    let text = Seal::new(migration, ledger.settings.repeats, origin).to_text(outlined);
     conn.run(WHAT, "UPDATE _dotfill_migrations SET text = ?2 WHERE id = ?1", (id, text)).map(drop)
 }
 

@@ -13,6 +13,7 @@ use crate::job::state::Phase;
 use crate::migration::Migration;
 use crate::reversible::WayBackStatus;
 use crate::statement::ledger::Ledger;
+use crate::statement::ledger::Stage;
 use crate::statement::ledger::proof::{Outcome, Record};
 use crate::way::Way;
 
@@ -72,18 +73,19 @@ impl WayStatus {
         let proof = copy_proof(conn, &ledger)?;
         let way_back = WayBackStatus::read(conn, &ledger)?;
         let fill = ledger.fill_method(ledger.done.len());
-        let Some(recorded) = ledger.way else { return Ok(None) };
-        let last_run_at = ledger.repeats.then(|| format!("{}Z", ledger.now.replace(' ', "T")));
+        let Some(recorded) = ledger.way.clone() else { return Ok(None) };
+        let last_run_at =
+            ledger.settings.repeats.then(|| format!("{}Z", ledger.settings.now.replace(' ', "T")));
         let status = Self {
             way: recorded.way.to_string(),
             way_reason: recorded.reason,
             proof,
             fill,
             last_run_at,
-            is_deleting: ledger.current.as_ref().is_some_and(|one| one.verb == Verb::Delete),
+            is_deleting: ledger.current().is_some_and(|one| one.verb == Verb::Delete),
             ..Self::default()
         };
-        let Some(state) = ledger.cutover else { return Ok(Some(status)) };
+        let Some(state) = ledger.cutover() else { return Ok(Some(status)) };
         let stored = cutover::Activity::of(ledger.n).progress(conn)?;
         let progress = Progress {
             rows_done: stored.rows_done,
@@ -95,7 +97,7 @@ impl WayStatus {
         Ok(Some(Self {
             stage: Some(if state.is_open() && stored.is_proving {
                 "proving"
-            } else if !ledger.unpublished.is_empty() {
+            } else if !ledger.owed.unpublished.is_empty() {
                 "publishing"
             } else {
                 state.stage.as_str()
@@ -109,7 +111,7 @@ impl WayStatus {
             is_falling_behind: state.is_falling_behind,
             disk_bytes: state.disk_bytes,
             switch_seconds: state.switch_seconds,
-            switched_at: state.switched_at,
+            switched_at: state.switched_at.clone(),
             way_back,
             ..status
         }))
@@ -125,14 +127,13 @@ pub fn alter_rows(conn: &Connection, id: &str) -> Result<Option<(u64, u64)>, DbE
         ledger => ledger?,
     };
     let Some(ledger) = ledger else { return Ok(None) };
-    let copied = ledger.cutover.as_ref().filter(|_| ledger.is_altering).map(cutover::State::rows);
-    Ok(ledger.records_made.or(copied))
+    let copied = ledger.cutover().filter(|_| ledger.is_altering()).map(cutover::State::rows);
+    Ok(ledger.owed.records_made.or(copied))
 }
 
 /// What the proof of the file's last cut-over has shown.
 pub(super) fn copy_proof(conn: &Connection, ledger: &Ledger) -> Result<CopyProof, DbError> {
-    let state =
-        ledger.cutover.as_ref().filter(|state| !state.copies.is_empty() || state.takes_shortcut);
+    let state = ledger.cutover().filter(|state| !state.copies.is_empty() || state.takes_shortcut);
     let mut predates_proofs = false;
     let record = match state.map(|state| (&state.proof, state.stage)) {
         None => Record::new(Outcome::NotNeeded, "no table is computed from slices"),
@@ -174,7 +175,7 @@ pub(super) fn copy_proof(conn: &Connection, ledger: &Ledger) -> Result<CopyProof
 
 /// Why `verify` cannot confirm a file of which it compares no row: its copies were not proven, although they could have been.
 pub fn why_unproven(conn: &Connection, id: &str) -> Result<Option<String>, DbError> {
-    let proof = Ledger::read(conn, id)?.and_then(|ledger| ledger.cutover?.proof);
+    let proof = Ledger::read(conn, id)?.and_then(|ledger| ledger.cutover()?.proof.clone());
     let unproven =
         proof.filter(|record| !matches!(record.outcome, Outcome::Passed | Outcome::NotNeeded));
     Ok(unproven.map(|Record { outcome, reason, .. }| {
@@ -188,8 +189,8 @@ pub fn why_unproven(conn: &Connection, id: &str) -> Result<Option<String>, DbErr
 pub fn has_switched(conn: &Connection, id: &str) -> Result<bool, DbError> {
     let Some(ledger) = Ledger::read(conn, id)? else { return Ok(false) };
     Ok(!ledger.done.is_empty()
-        && !ledger.is_cutting_over()
-        && ledger.way.is_some_and(|recorded| recorded.way != Way::InPlace)
+        && !matches!(ledger.stage(), Stage::CuttingOver(_))
+        && matches!(ledger.way(), Some(Way::CutOver | Way::Locked))
         && !matches!(Phase::of(conn, id)?, Some(Phase::RollingBack | Phase::RolledBack)))
 }
 
@@ -200,7 +201,7 @@ pub fn stage_in_words(conn: &Connection, migration: &Migration) -> Result<&'stat
         Some(ledger) if ledger.has_done_all(all) => {
             "finishing a file whose statements have all taken effect"
         }
-        Some(ledger) if ledger.current.is_some() || !ledger.done.is_empty() => {
+        Some(ledger) if ledger.current().is_some() || !ledger.done.is_empty() => {
             "running a file of which a part has taken effect"
         }
         _ => "preparing a file, so the application's tables are unchanged",

@@ -18,7 +18,7 @@ pub(crate) use self::decision::Fallback;
 pub(crate) use self::decision::{Decision, Reason};
 pub(crate) use self::in_place::why_not_in_place;
 pub(crate) use self::optional::{finish_cheaper_copy, inherited_way, try_cut_over};
-use super::cutover::{self, Shortcuts, Survey};
+use super::cutover::{Shortcuts, Survey};
 use super::in_place::cascade::Cascade;
 use super::in_place::virtual_rows;
 use super::locked;
@@ -38,6 +38,8 @@ use crate::migration::script::Action;
 use crate::runner::log::sets::find_ended_sets;
 use crate::runner::replicated;
 use crate::statement::ledger::Ledger;
+use crate::statement::ledger::Stage;
+use crate::statement::ledger::way::Cause;
 pub(crate) use crate::statement::ledger::way::Recorded;
 pub(crate) use crate::statement::ledger::way::Way;
 
@@ -99,7 +101,8 @@ impl Pending<'_> {
         }
         self.check_own_fill_continues()?;
         // Each run decides for itself whether a copy saves writes.
-        let has_begun = ledger.is_cutting_over() && ledger.way_for_fewer_writes().is_none();
+        let has_begun = matches!(ledger.stage(), Stage::CuttingOver(_))
+            && ledger.cause() != Some(Cause::Writes);
         if !has_begun {
             if let Some(reason) = self.only_maintains().filter(|_| !options.sql.prepare) {
                 return Ok(Decision::Maintenance { reason });
@@ -165,21 +168,23 @@ impl Pending<'_> {
         }
         // Up to release 2027-01.4, the copy of a purge had write logs, to spare the application's rows. Only batches
         // still do that, so they take over unless an option asks for the cut-over.
-        let keeps_copy = ledger.way_for_fewer_writes() == Some(Way::CutOver)
+        let keeps_copy = matches!(ledger.choice(), Some((Way::CutOver, Cause::Writes)))
             && self.request_for_cut_over().is_some();
-        let has_begun = ledger.current.is_some()
-            || !ledger.write_logs.is_empty() && !keeps_copy
-            || ledger
-                .cutover
-                .as_ref()
-                .is_some_and(|state| state.is_open() && state.scope == cutover::Scope::Rebuild)
-            || rebuilds::is_open(conn, self.migration.id.as_str())?;
+        let has_begun = match ledger.stage() {
+            Stage::Rebuilding(_, copies) | Stage::Altering(_, Some(copies)) if copies.is_open() => {
+                true
+            }
+            _ => ledger.current().is_some() || !ledger.write_logs.is_empty() && !keeps_copy,
+        };
+        let has_begun = has_begun || rebuilds::is_open(conn, self.migration.id.as_str())?;
         let has_other_way = steps.iter().any(|step| step.not_in_place.is_some());
         let sql = &options.sql;
         Ok(Some(Reason::of_file(match () {
             () if has_begun => "it has begun that way",
             () if sql.in_place => "--in-place asks for that",
-            () if options.follows_rows() || ledger.follows => "--follow applies its updates again",
+            () if options.follows_rows() || ledger.settings.follows => {
+                "--follow applies its updates again"
+            }
             () if sql.is_atomic() || ledger.needs_way_back() || has_other_way => return Ok(None),
             () if sql.drop_anyway => "--drop-anyway asks for that",
             () => return Ok(None),
@@ -249,8 +254,8 @@ impl Pending<'_> {
         let file = (self.migration.id.as_str(), steps);
         if let Some(why) = survey.why_not_now(conn, file, ledger, &carried)? {
             let may_lock = has_run_locked(steps) && options.sql.max_lock.is_none()
-                || ledger.repeats
-                    && !ledger.is_cutting_over()
+                || ledger.settings.repeats
+                    && !matches!(ledger.stage(), Stage::CuttingOver(_))
                     && steps.iter().all(|step| step.dropped_table().is_none());
             // The locked way needs as much disk, for its WAL.
             if may_lock && survey.why_disk_is_too_small(conn, ledger)?.is_none() {
@@ -260,8 +265,9 @@ impl Pending<'_> {
             return Err(self.refusal(step, why));
         }
 
-        let is_one_transaction =
-            survey.plan.is_trivial() && !options.sql.prepare && !ledger.is_cutting_over();
+        let is_one_transaction = survey.plan.is_trivial()
+            && !options.sql.prepare
+            && !matches!(ledger.stage(), Stage::CuttingOver(_));
         let is_inside = |at: usize| is_one_transaction && is_in_switch(&survey, steps, at);
         Ok(match LongLock::find(conn, steps, options, &is_inside)? {
             Some(long) => {

@@ -5,6 +5,7 @@
 #![allow(clippy::pedantic, reason = "tests are written to be read, not to be called")]
 
 mod documents;
+mod ledgers;
 mod scene;
 mod scripts;
 mod stored;

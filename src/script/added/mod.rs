@@ -260,7 +260,7 @@ impl Added {
 /// The ledger of the run that has applied the file `id`, and the position of its first statement there.
 fn read_run(conn: &Connection, id: &str) -> Result<Option<(Ledger, usize)>, DbError> {
     let Some(own) = Ledger::read(conn, id)? else { return Ok(None) };
-    let Some(group) = &own.group else { return Ok(Some((own, 0))) };
+    let Some(group) = &own.settings.group else { return Ok(Some((own, 0))) };
     let first =
         StoredGroup::read(conn, group)?.and_then(|it| Some(it.roster.member(id)?.positions.start));
     Ok(Ledger::read(conn, group)?.zip(first))
@@ -271,7 +271,8 @@ fn read_footprint(conn: &Connection, migration: &Migration) -> Result<Option<Foo
     let mut whole = Footprint::default();
     for (at, file) in migration.files().into_iter().enumerate() {
         let run = read_run(conn, file.id.as_str())?;
-        let Some((Ledger { footprint: Some(own), .. }, first)) = run else { return Ok(None) };
+        let Some((ledger, first)) = run else { return Ok(None) };
+        let Some(own) = ledger.undo.footprint else { return Ok(None) };
         let positions = first..first + statements(file).len();
         let start = migration.members().get(at).map_or(0, |member| member.positions.start);
         whole.void.extend(own.void.range(positions.clone()).map(|at| at - first + start));
@@ -288,7 +289,7 @@ pub fn adopt_settings(
 ) -> Result<(), DbError> {
     let Some((ledger, _)) = read_run(conn, id)? else { return Ok(()) };
     options.user_triggers_skipped = ledger.equipment(options).skips_triggers;
-    options.sql.foreign_keys = options.sql.foreign_keys.or(ledger.foreign_keys);
-    options.sql.double_quoted_text |= ledger.double_quoted_text;
+    options.sql.foreign_keys = options.sql.foreign_keys.or(ledger.settings.foreign_keys);
+    options.sql.double_quoted_text |= ledger.settings.double_quoted_text;
     Ok(())
 }

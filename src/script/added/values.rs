@@ -84,7 +84,7 @@ impl Additions<'_> {
         conn.execute_batch("PRAGMA foreign_keys = OFF; PRAGMA main.journal_mode = MEMORY; BEGIN")
             .doing(WHAT)?;
         db::fire_triggers(&conn, true)?;
-        conn.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, ledger.double_quoted_text)
+        conn.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, ledger.settings.double_quoted_text)
             .doing(WHAT)?;
         let asking =
             AskOptions { stop: vec![Arc::clone(&options.cancel)], ..AskOptions::default() };

@@ -103,7 +103,7 @@ pub(crate) fn run(
     assumed: &[Assumption],
     locked: &dyn LockedStep,
 ) -> Result<Altered> {
-    if !runner.ledger.is_altering {
+    if !runner.ledger.is_altering() {
         let conn = runner.job.conn();
         if let Some(why) = Cost::of(conn, changes)?.why_unaffordable(conn)? {
             return Ok(Altered::NeedsLock(why));
@@ -130,7 +130,7 @@ pub(crate) fn run(
 
 /// Removes what an online alter has in the database. One that has not switched is given up.
 pub(crate) fn clean_up(runner: &mut Runner<'_, '_>) -> Result<()> {
-    if !runner.ledger.is_altering {
+    if !runner.ledger.is_altering() {
         return Ok(());
     }
     cutover::complete_log(runner)?;
@@ -140,7 +140,11 @@ pub(crate) fn clean_up(runner: &mut Runner<'_, '_>) -> Result<()> {
 
 fn set_altering(runner: &mut Runner<'_, '_>, is_altering: bool) -> Result<()> {
     let done = runner.transact(|_, ledger| {
-        ledger.is_altering = is_altering;
+        if is_altering {
+            ledger.begin_alter()?;
+        } else {
+            ledger.end_alter();
+        }
         Ok(())
     })?;
     runner.job.pace.after_commit(done, None);
@@ -252,7 +256,7 @@ fn is_of_model(error: &RunError) -> bool {
 
 /// Whether an earlier run has begun the copies of [`Variant::General`].
 fn has_begun_general(runner: &Runner<'_, '_>, changes: &[Change]) -> Result<bool> {
-    let Some(state) = runner.ledger.cutover.as_ref().filter(|state| state.is_open()) else {
+    let Some(state) = runner.ledger.cutover().filter(|state| state.is_open()) else {
         return Ok(false);
     };
     let model = Model::new(runner, changes, Variant::General)?;

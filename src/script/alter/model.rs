@@ -154,7 +154,7 @@ impl<'c> Model<'c> {
             true
         });
         let mut ledger = Ledger::new(runner.job.conn())?;
-        ledger.foreign_keys = runner.ledger.foreign_keys;
+        ledger.settings.foreign_keys = runner.ledger.settings.foreign_keys;
         let mut steps = rehearse(scratch, &file, ledger.start(), runner.job.options)?;
         for (step, (change, _)) in steps.iter_mut().zip(&self.statements) {
             step.position = change.position;

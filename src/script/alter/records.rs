@@ -14,7 +14,7 @@ use crate::statement::ledger::Ledger;
 
 /// Makes all records that the file still owes.
 pub(crate) fn publish(runner: &mut Runner<'_, '_>) -> Result<()> {
-    while let Some(table) = runner.ledger.unpublished.first().cloned() {
+    while let Some(table) = runner.ledger.owed.unpublished.first().cloned() {
         // The application may have ended its replication since.
         if CrTable::exists(runner.job.conn(), &table)? {
             if !replicated::has_extension(runner.job.options)? {
@@ -24,8 +24,8 @@ pub(crate) fn publish(runner: &mut Runner<'_, '_>) -> Result<()> {
             checkpointer.beside(|| publish_table(runner, &table))?;
         }
         runner.transact(|_, ledger| {
-            ledger.records_made = None;
-            Ok(ledger.unpublished.remove(0))
+            ledger.owed.records_made = None;
+            Ok(ledger.owed.unpublished.remove(0))
         })?;
     }
     Ok(())
@@ -33,7 +33,7 @@ pub(crate) fn publish(runner: &mut Runner<'_, '_>) -> Result<()> {
 
 /// Refuses to end a file that owes records: other replicas would never get those rows.
 pub(crate) fn check_none_owed(id: &str, ledger: &Ledger) -> Result<()> {
-    let Some(table) = ledger.unpublished.first() else { return Ok(()) };
+    let Some(table) = ledger.owed.unpublished.first() else { return Ok(()) };
     let problem = format!(
         "table {} is replicated now, but some rows have no change record yet",
         ident(table)
@@ -71,7 +71,7 @@ fn publish_table(runner: &mut Runner<'_, '_>, name: &str) -> Result<()> {
         if !batch.is_empty() {
             let done = runner.transact(|conn, ledger| {
                 let records = stamp::publish(conn, &cr, &batch)?;
-                ledger.records_made = Some((cells.min(sent + records), cells));
+                ledger.owed.records_made = Some((cells.min(sent + records), cells));
                 Ok(records)
             })?;
             let (job, paced) =

@@ -100,7 +100,7 @@ impl Substitute for Switch<'_> {
         let stamped = self.stamped_tables();
         let twins = format!("{}aside", prefix(ledger.n));
         cutover::while_empty(conn, &stamped, &twins, || self.locked.apply(conn, ledger, prepared))?;
-        ledger.unpublished.extend(stamped);
+        ledger.owed.unpublished.extend(stamped);
         Ok(())
     }
 }

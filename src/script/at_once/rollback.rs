@@ -17,7 +17,7 @@ use crate::job::{Job, Unclaimed, session};
 use crate::locked::Limit;
 use crate::locked::deadline::Timer;
 use crate::migration::Migration;
-use crate::statement::ledger::Ledger;
+use crate::statement::ledger::{Ledger, Records};
 
 /// Holds warnings back: if the attempt is given up, the usual way repeats them.
 #[derive(Default)]
@@ -67,7 +67,8 @@ fn undo(job: &mut Job<'_>) -> Result<Cleared> {
     let (id, declined) = (job.id(), || RunError::Stopped(Stop::Interrupted));
     let is_finished = MigrationRow::read(job.conn(), id)?
         .is_some_and(|row| row.phase == Phase::Following && row.digest == job.migration.digest);
-    let has_only_log = |it: &Ledger| it.cutover.is_none() && it.group.is_none() && !it.repeats;
+    let has_only_log =
+        |it: &Ledger| it.cutover().is_none() && it.settings.group.is_none() && !it.settings.repeats;
     let ledger = Ledger::read(job.conn(), id)?.filter(|it| is_finished && has_only_log(it));
     let mut ledger = ledger.ok_or_else(declined)?;
     if !basis::is_plain(job.conn(), job.options)? || !has_no_requests(job.conn(), id)? {
@@ -75,7 +76,7 @@ fn undo(job: &mut Job<'_>) -> Result<Cleared> {
     }
 
     // Tables of its own would stay in the file as free pages.
-    let was_packed = ledger.is_packed;
+    let was_packed = ledger.is_packed();
     if was_packed {
         job.session.transact(|conn| Ok(ledger.unpack_into(conn, "temp")?))?;
     }
@@ -88,7 +89,7 @@ fn undo(job: &mut Job<'_>) -> Result<Cleared> {
         }
         if was_packed {
             ledger.copy_to_shared(conn, ledger.n)?;
-            ledger.is_packed = true;
+            ledger.finish(Records::Packed)?;
             ledger.save(conn)?;
         }
         Ok(())

@@ -80,7 +80,7 @@ pub(super) fn begin_or_continue<'c>(
     tables: &CutoverTables<'_>,
     initial: State,
 ) -> Result<Begun<'c>> {
-    if let Some(stored) = &runner.ledger.cutover {
+    if let Some(stored) = runner.ledger.cutover() {
         // Copies may have fingerprints that nobody needs any more, but must not lack those that are needed.
         let has_fingerprints =
             stored.rollback == Rollback::UntilClose || initial.rollback == Rollback::UntilSwitch;
@@ -187,14 +187,14 @@ fn begin_new<'c>(
         tables.logs.iter().try_for_each(|log| log.create_rowid_trigger(conn))?;
         counters.create(conn, ledger)?;
         state.filled.version = conn.setting("schema_version")?;
-        ledger.cutover = Some(state);
+        ledger.begin_cut_over(state)?;
         if instant::is_compared(file.steps) {
-            ledger.now = read_clock(0);
+            ledger.settings.now = read_clock(0);
         }
         Ok(())
     })?;
     if instant::is_compared(file.steps) {
-        set_instant(runner.job.conn(), &runner.ledger.now)?;
+        set_instant(runner.job.conn(), &runner.ledger.settings.now)?;
         runner.job.pace.readers.close_idle();
     }
     Ok(counters)

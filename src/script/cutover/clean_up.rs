@@ -24,13 +24,13 @@ fn helper_indexes(conn: &Connection, prefix: &str) -> Result<Vec<String>, DbErro
 
 /// Removes everything: a cut-over that has not switched leaves no trace, and one that has can no longer be rolled back.
 pub(crate) fn discard(runner: &mut Runner<'_, '_>) -> Result<()> {
-    if !runner.ledger.table_ends.is_empty() {
+    if !runner.ledger.undo.table_ends.is_empty() {
         runner.transact(|_, ledger| {
-            ledger.table_ends.clear();
+            ledger.undo.table_ends.clear();
             Ok(())
         })?;
     }
-    let Some(state) = &runner.ledger.cutover else { return Ok(()) };
+    let Some(state) = runner.ledger.cutover() else { return Ok(()) };
     if state.is_open() || state.undo.is_some() {
         runner.transact(|conn, ledger| Ok(begin_to_discard(conn, ledger)?))?;
     }
@@ -43,12 +43,7 @@ pub(crate) fn discard(runner: &mut Runner<'_, '_>) -> Result<()> {
 }
 
 fn begin_to_discard(conn: &Connection, ledger: &mut Ledger) -> Result<(), DbError> {
-    if let Some(state) = &mut ledger.cutover {
-        state.undo = None;
-        if state.is_open() {
-            (state.stage, state.proof, state.switch_seconds) = (Stage::Discarding, None, None);
-        }
-    }
+    ledger.discard_copies();
     track::drop_all(conn, &prefix(ledger.n))
 }
 
@@ -66,14 +61,14 @@ pub(crate) fn abandon(conn: &Connection, id: &str, ledger: &mut Ledger) -> Resul
 
 /// Removes what a cut-over that has switched, or is given up, no longer needs.
 pub(crate) fn tidy(runner: &mut Runner<'_, '_>) -> Result<()> {
-    let Some(state) = runner.ledger.cutover.clone().filter(|state| !state.is_open()) else {
+    let Some(state) = runner.ledger.cutover().cloned().filter(|state| !state.is_open()) else {
         return Ok(());
     };
     let (prefix, kept) = (
         prefix(runner.ledger.n),
         state.undo.as_ref().map(super::state::Undo::tables).unwrap_or_default(),
     );
-    let way_back = runner.ledger.way_back.clone();
+    let way_back = runner.ledger.undo.way_back.clone();
     btree::abandon(runner.job)?;
     for name in Objects::virtual_tables(runner.job.conn()).prefixed(&prefix).names()? {
         runner.job.session.transact(|conn| Ok(search_index::drop_copy(conn, &name)?))?;
@@ -90,7 +85,7 @@ pub(crate) fn tidy(runner: &mut Runner<'_, '_>) -> Result<()> {
     btree::drop_tables(runner.job, &tables)?;
     if state.stage == Stage::Discarding {
         runner.transact(|_, ledger| {
-            ledger.cutover = None;
+            ledger.forget_copies();
             Ok(())
         })?;
     }

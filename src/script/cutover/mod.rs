@@ -51,7 +51,7 @@ pub(crate) use copy::{check_placed, needs_small_batches};
 pub(crate) use run::run_with;
 pub(crate) use run::{Outcome, run};
 pub(crate) use shortcut::Shortcuts;
-pub(crate) use state::{Scope, Stage, State};
+pub(crate) use state::{Stage, State};
 pub(crate) use switch::substitute::{Prepared, Substitute, while_empty};
 pub(crate) use tables::activity::Activity;
 pub(crate) use tables::storage::{Storage, Twin};

@@ -147,7 +147,8 @@ fn plan_copies(runner: &mut Runner<'_, '_>, steps: &[Step], why: &str) -> Result
         return Ok(survey);
     }
     runner.job.monitor.note(&needed);
-    let Some(why) = survey.why_not_now(conn, (runner.job.id(), steps), ledger, &ledger.carried)?
+    let Some(why) =
+        survey.why_not_now(conn, (runner.job.id(), steps), ledger, &ledger.owed.carried)?
     else {
         return Ok(survey);
     };

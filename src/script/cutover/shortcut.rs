@@ -18,9 +18,12 @@ pub(crate) enum Shortcuts {
 impl Shortcuts {
     /// The way back and skipped rows need copies, and a cut-over that has begun with copies keeps them.
     pub fn of_file(ledger: &Ledger, options: &RunOptions) -> Self {
-        let begun = ledger.cutover.as_ref().filter(|state| state.is_open());
+        let begun = ledger.cutover().filter(|state| state.is_open());
         match begun {
-            _ if ledger.is_reversible || options.sql.skip_errors || !ledger.done.is_empty() => {
+            _ if ledger.settings.is_reversible
+                || options.sql.skip_errors
+                || !ledger.done.is_empty() =>
+            {
                 Self::Forbidden
             }
             Some(state) if state.takes_shortcut => Self::Begun,

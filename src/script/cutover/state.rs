@@ -7,7 +7,7 @@ use crate::runner::Runner;
 pub(crate) use crate::statement::ledger::cutover::*;
 
 pub(crate) fn of<'r>(runner: &'r Runner<'_, '_>) -> &'r State {
-    runner.ledger.cutover.as_ref().expect("a cut-over that has begun has a state")
+    runner.ledger.cutover().expect("a cut-over that has begun has a state")
 }
 
 /// Changes the stored state, unless that makes no difference.
@@ -40,7 +40,9 @@ pub(crate) fn store(
     let next = next.filter(|subject| shown.subject() != *subject || shown.rows_total > 0);
     if next.is_some() || state != *of(runner) {
         let done = runner.transact(|conn, ledger| {
-            ledger.cutover = Some(state);
+            if let Some(stored) = ledger.cutover_mut() {
+                *stored = state;
+            }
             Ok(next.map_or(Ok(()), |subject| activity.reset_progress(conn, subject))?)
         })?;
         runner.job.pace.after_commit(done, Batch::BOOKKEEPING);

@@ -196,8 +196,8 @@ impl Share {
             "SELECT n FROM _dotfill_scripts WHERE migration = ?1",
             [newest.id.as_str()],
         )?;
-        own.had_parents.iter_mut().for_each(|position| *position -= start);
-        own.created.clear();
+        own.undo.had_parents.iter_mut().for_each(|position| *position -= start);
+        own.undo.created.clear();
         own.create_tables(conn)?;
         let sql = "UPDATE _dotfill_changes SET migration = iif(position < ?4, ?2, ?3), \
                    position = position - iif(position < ?4, 0, ?4) WHERE migration = ?1";
@@ -214,8 +214,7 @@ impl Share {
         }
         let sql = "UPDATE _dotfill_scripts SET migration = ?2 WHERE migration = ?1";
         conn.run(WHAT, sql, (id, rest.id.as_str()))?;
-        let sql = "UPDATE _dotfill_scripts SET state = json_set(state, '$.group', ?2) WHERE state ->> 'group' = ?1";
-        conn.run(WHAT, sql, (id, rest.id.as_str()))?;
+        crate::statement::ledger::stored::rename_group(conn, id, rest.id.as_str())?;
 
         for (file, mut ledger, log) in [(newest, own, ours), (rest, group.clone(), theirs)] {
             schema::write(conn, &twin::swapped(conn, &ledger.table("undo"), log)?)?;

@@ -125,7 +125,7 @@ fn must_continue(conn: &Connection, id: &str, options: &RunOptions) -> Result<bo
 
 /// Whether the command that began a file had the same files, and so knew that none depends on it.
 fn is_judged(ledger: &Ledger, options: &RunOptions) -> bool {
-    ledger.deploy.is_some() && ledger.deploy == options.sql.deploy
+    ledger.settings.deploy.is_some() && ledger.settings.deploy == options.sql.deploy
 }
 
 /// Whether dependent files are joined without being asked for.
@@ -352,7 +352,8 @@ impl Divider<'_> {
         let mut is_reversible = false;
         let ids = members.iter().map(|file| file.id.as_str());
         for id in ids.chain(earlier().map(|group| group.id.as_str())) {
-            is_reversible |= unfinished(self.conn, id)?.is_some_and(|ledger| ledger.is_reversible);
+            is_reversible |=
+                unfinished(self.conn, id)?.is_some_and(|ledger| ledger.settings.is_reversible);
         }
         let joining = if is_requested { Joining::Requested } else { Joining::Dependent };
         Ok(Group {

@@ -41,7 +41,7 @@ pub(crate) fn run(
     let pins = Pins::of(runner.job.conn(), &runner.ledger, steps, rehearsed)?;
     let batched = begin(runner, steps, rehearsed, create, pins.needs_snapshot())?;
     batched.query.calls.register(runner.job.conn()).doing("register functions")?;
-    let is_whole = runner.ledger.current.as_ref().is_some_and(|current| current.is_whole);
+    let is_whole = runner.ledger.current().is_some_and(|current| current.is_whole);
     let mut writer = Writer::new(
         runner,
         step,
@@ -54,7 +54,7 @@ pub(crate) fn run(
     runner.job.pace.known_cause = writer.method.advice.as_ref().map(Advice::to_string);
     let reading = Reading::new(runner);
     super::bulk::run(runner, &mut writer, &reading)?;
-    let catches_up = runner.ledger.own_fill.is_some();
+    let catches_up = runner.ledger.own_fill().is_some();
     let write = |runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>| {
         if is_whole {
             staged::run(runner, writer, &reading)
@@ -90,9 +90,10 @@ pub(super) fn record_done(
     had_parents: bool,
 ) -> Result<(), DbError> {
     ledger.note_reads(&step.reads());
-    ledger.had_parents.extend(i64::try_from(step.position).ok().filter(|_| had_parents));
+    ledger.undo.had_parents.extend(i64::try_from(step.position).ok().filter(|_| had_parents));
     ledger.done.push(step.statement.digest.clone());
-    (ledger.current, ledger.verified) = (None, ledger.last_record(conn)?);
+    ledger.end_statement();
+    ledger.verified = ledger.last_record(conn)?;
     change.save(conn)
 }
 
@@ -131,7 +132,7 @@ fn begin(
     needs_snapshot: bool,
 ) -> Result<Batched> {
     let (step, id) = (&steps[0], runner.job.id());
-    let known = runner.ledger.current.clone();
+    let known = runner.ledger.current().cloned();
     if let Some(known) = known.as_ref().filter(|known| known.digest == step.statement.digest) {
         let batched = reanalyse(runner, step, rehearsed, &ParsedSql::new(&known.sql), None)?;
         accept_correction(runner, step, &batched, known)?;
@@ -146,7 +147,7 @@ fn begin(
     let batched = reanalyse(runner, step, rehearsed, &sql, create)?;
     let driver = batched.driver().map(|driver| driver.name.clone());
     // Each row of an own fill depends only on itself.
-    let is_whole = runner.ledger.own_fill.is_none()
+    let is_whole = runner.ledger.own_fill().is_none()
         && (needs_snapshot || batched.why_whole(runner.job.conn())?.is_some());
     let (mut change, _) = runner.counters(step.position)?;
     if change.counters.rows_written == 0 {
@@ -183,7 +184,7 @@ fn begin(
     runner.transact_drained(pass.as_ref(), |conn, ledger| {
         prepare_target(conn, ledger, steps, &batched, create)?;
         ledger.note_reads(&others);
-        ledger.current = Some(current.clone());
+        ledger.begin_statement(current.clone())?;
         Ok(change.save(conn)?)
     })?;
     Ok(batched)
@@ -276,7 +277,9 @@ fn accept_correction(
                 &crate::runner::conflicts::rules::RowState { is_held: false, hold: None, ..mark },
             )?;
         }
-        ledger.current.iter_mut().for_each(|current| current.failed_row = None);
+        if let Some(current) = ledger.current_mut() {
+            current.failed_row = None;
+        }
         Ok(())
     })
 }

@@ -82,9 +82,11 @@ impl Balance {
 /// Shows what limits the pace in the progress, and stores it for `status` if it has changed.
 pub(crate) fn record(runner: &mut Runner<'_, '_>, bottleneck: Option<Bottleneck>) -> Result<()> {
     runner.job.pace.set_bottleneck(bottleneck);
-    if runner.ledger.current.as_ref().is_some_and(|current| current.bottleneck != bottleneck) {
+    if runner.ledger.current().is_some_and(|current| current.bottleneck != bottleneck) {
         runner.transact(|_, ledger| {
-            ledger.current.iter_mut().for_each(|current| current.bottleneck = bottleneck);
+            if let Some(current) = ledger.current_mut() {
+                current.bottleneck = bottleneck;
+            }
             Ok(())
         })?;
     }
@@ -93,7 +95,7 @@ pub(crate) fn record(runner: &mut Runner<'_, '_>, bottleneck: Option<Bottleneck>
 
 /// What last limited the pace of the statement that has begun, if it calls functions.
 pub fn bottleneck(conn: &Connection, id: &str) -> Result<Option<Bottleneck>, DbError> {
-    Ok(Ledger::read(conn, id)?.and_then(|ledger| ledger.current?.bottleneck))
+    Ok(Ledger::read(conn, id)?.and_then(|ledger| ledger.current()?.bottleneck))
 }
 
 /// Evaluates the whole statement at `position` with `pass`. No row is stored before its last call, so the answers are

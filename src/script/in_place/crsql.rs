@@ -51,7 +51,7 @@ pub(crate) fn check_locks(
     let (limit, mut at) = (options.sql.effective_max_lock(), 0);
     let mut fresh: Vec<String> = Vec::new();
     let mut tables = ReplicatedTables::read(conn)?;
-    let runs_in_place = ledger.is_altering
+    let runs_in_place = ledger.is_altering()
         || steps.iter().any(|step| replicated::begins_unit(conn, step).unwrap_or(false));
     while at < steps.len() && runs_in_place {
         let changed = steps[at].ddl().and_then(Ddl::changed_table);
@@ -77,7 +77,7 @@ pub(crate) fn check_locks(
             UnitWay::Locked(why) => why,
             UnitWay::Online(changes) => {
                 let cost = Cost::of(conn, &changes)?;
-                let why = cost.why_unaffordable(conn)?.filter(|_| !ledger.is_altering);
+                let why = cost.why_unaffordable(conn)?.filter(|_| !ledger.is_altering());
                 if why.is_none() {
                     let mut cost = cost.describe(conn)?;
                     for step in &mut steps[at..at + count] {
@@ -129,11 +129,11 @@ fn too_long(
 pub(crate) fn resume(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<()> {
     let conn = runner.job.conn();
     let is_copying =
-        runner.ledger.is_altering && runner.ledger.cutover.as_ref().is_some_and(State::is_open);
+        runner.ledger.is_altering() && runner.ledger.cutover().is_some_and(State::is_open);
     let group = &steps[..super::plain::neighbours(steps)];
     let continues = steps.first().map_or(Ok(false), |step| replicated::begins_unit(conn, step))?
         || is_copying && plain_drops::is_long(conn, group, runner.job.options)?;
-    if !continues || !runner.ledger.unpublished.is_empty() {
+    if !continues || !runner.ledger.owed.unpublished.is_empty() {
         alter::clean_up(runner)?;
     }
     alter::records::publish(runner)
@@ -158,7 +158,7 @@ fn run_unit(runner: &mut Runner<'_, '_>, unit: &Unit<'_>, steps: &[Step]) -> Res
         let is_undoable = locked::can_roll_back_after(&runner.ledger, unit.steps);
         let locked = UnitInSwitch { unit, changes, wanted, migration, options, is_undoable };
         // Another migration may have begun to derive from a column while its table was copied.
-        if runner.ledger.is_altering {
+        if runner.ledger.is_altering() {
             locked.check_sources(runner.job.conn())?;
         }
         replicated::record_own_writes(runner.job.conn())?;
@@ -270,12 +270,12 @@ fn apply<'s>(
 
         // The clock rows now describe another table, and no rollback can bring theirs back.
         if matches!(step.ddl(), Some(Ddl::RenameTable { from, .. }) if tables.contains(from)) {
-            ledger.dropped_at.get_or_insert(step.statement.line);
+            ledger.undo.dropped_at.get_or_insert(step.statement.line);
         }
         tables.follow(&step.statement);
     }
     if records_before.is_some() && count_records(conn) == records_before {
-        ledger.unrecorded.extend(writes);
+        ledger.undo.unrecorded.extend(writes);
     }
     ledger.verified = ledger.last_record(conn)?;
     Ok(written)

@@ -95,7 +95,7 @@ pub(crate) fn check_settled(
     let batched = writer.batched;
     let driver = batched
         .driver()
-        .filter(|_| runner.ledger.follows && batched.verb == crate::analyse::Verb::Update);
+        .filter(|_| runner.ledger.settings.follows && batched.verb == crate::analyse::Verb::Update);
     let Some(marks) = driver.and_then(|driver| RowStates::of(&runner.marks, &driver.name)) else {
         return Ok(());
     };
@@ -136,7 +136,7 @@ pub(crate) fn check_settled(
     });
     if settled.as_ref().is_err_and(RunError::is_of_statement) {
         runner.transact(|_, ledger| {
-            ledger.follows = false;
+            ledger.settings.follows = false;
             Ok(())
         })?;
     }
@@ -193,7 +193,7 @@ pub(super) fn analyse_again(
 /// Whether the application has written rows that a followed file has yet to see. False for any
 /// other migration.
 pub fn has_pending_rows(conn: &Connection, id: &str) -> Result<bool, DbError> {
-    let Some(ledger) = Ledger::read(conn, id)?.filter(|ledger| ledger.follows) else {
+    let Some(ledger) = Ledger::read(conn, id)?.filter(|ledger| ledger.settings.follows) else {
         return Ok(false);
     };
     is_any_pending(conn, &RowStates::all(conn, &ledger)?)
@@ -211,7 +211,7 @@ pub(super) fn is_any_pending(conn: &Connection, all: &[RowStates]) -> Result<boo
 
 /// Applies a followed file to the rows that were written since; if `waits`, also to later ones, until the job is stopped.
 pub(crate) fn catch_up(runner: &mut Runner<'_, '_>, waits: bool) -> Result<()> {
-    if !runner.ledger.follows {
+    if !runner.ledger.settings.follows {
         return Ok(());
     }
     let (steps, reading) = (steps(runner)?, Reading::new(runner));
@@ -266,7 +266,7 @@ fn apply_again(runner: &mut Runner<'_, '_>, steps: &[Step], reading: &Reading) -
             })?;
         }
     }
-    if !runner.ledger.keeps_undo {
+    if !runner.ledger.settings.keeps_undo {
         crate::rollback::purge_log(runner)?;
     }
     Ok(is_behind)

@@ -31,7 +31,11 @@ pub(crate) fn skip_statements<'s>(
     let count = count_statements(steps);
     let (statements, maintenance) = steps.split_at(count);
     let (ledger, cancel) = (&runner.ledger, &runner.job.options.cancel);
-    if !ledger.repeats || count == 0 || !ledger.done.is_empty() || ledger.current.is_some() {
+    if !ledger.settings.repeats
+        || count == 0
+        || !ledger.done.is_empty()
+        || ledger.current().is_some()
+    {
         return Ok(steps);
     }
     if !Reading::new(runner).snapshot(|conn| Ok(matches_nothing(conn, steps, cancel)))? {

@@ -1,7 +1,7 @@
 //! Postpones an index that the file creates until after its last write to that index's columns. Each row of a batch
 //! would otherwise dirty a leaf of its own.
 //!
-//! The `CREATE INDEX` counts as done, and [`Ledger::postponed`] has its position until the index exists. Its undo record is
+//! The `CREATE INDEX` counts as done, and [`Owed::postponed`](crate::statement::ledger::Owed::postponed) has its position until the index exists. Its undo record is
 //! written then. An index waits only for statements that are known to run the same without it.
 
 use rusqlite::Connection;
@@ -166,7 +166,7 @@ fn should_wait(runner: &Runner<'_, '_>, step: &Step, later: &[Step]) -> Result<b
         table.and_then(|table| table.count_rows_up_to(conn, rows)).is_ok_and(|count| count >= rows)
     };
     let is_new =
-        runner.ledger.created.iter().any(|one| one.until.is_none() && index.is_on(&one.table));
+        runner.ledger.undo.created.iter().any(|one| one.until.is_none() && index.is_on(&one.table));
     let options = runner.job.options;
     let fills_its_table = |one: &Batched| {
         one.verb == Verb::Insert
@@ -276,7 +276,7 @@ pub(crate) fn postpone(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<bo
     }
     runner.transact(|_, ledger| {
         ledger.done.push(step.statement.digest.clone());
-        ledger.postponed.push(step.position);
+        ledger.owed.postponed.push(step.position);
         Ok(())
     })?;
     Ok(true)
@@ -289,7 +289,7 @@ fn list_steps(
     ledger: &Ledger,
 ) -> Result<Vec<Step>, DbError> {
     let mut steps = Vec::new();
-    for position in ledger.postponed.iter().copied() {
+    for position in ledger.owed.postponed.iter().copied() {
         let Some(statement) = statements(migration).get(position) else { continue };
         let statement = settings::resolve(statement, ledger.start(), options);
         let sql = statement.text.clone();
@@ -316,7 +316,7 @@ pub(crate) fn rehearse(runner: &Runner<'_, '_>, scratch: &Connection) -> Result<
 
 /// Builds the postponed indexes that need not wait for the first of the `later` statements.
 pub(crate) fn build_due(runner: &mut Runner<'_, '_>, later: &[Step]) -> Result<()> {
-    if runner.ledger.current.is_some() && !later.is_empty() {
+    if runner.ledger.current().is_some() && !later.is_empty() {
         return Ok(());
     }
     let file = (runner.job.migration, runner.job.options);

@@ -64,7 +64,7 @@ pub(super) fn walk_or_stage(
     walk: Walk,
 ) -> Result<()> {
     // The ranges of an own fill repeat no work.
-    let mut period = if runner.ledger.own_fill.is_some() { Duration::MAX } else { PERIOD_FIRST };
+    let mut period = if runner.ledger.own_fill().is_some() { Duration::MAX } else { PERIOD_FIRST };
     loop {
         let rows_left = writer.change.rows_total.saturating_sub(writer.change.counters.rows_passed);
         let cost = RangeCost(Mutex::new(Measured { period, rows_left, ..Measured::default() }));

@@ -111,7 +111,8 @@ pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step], part: &Part) -> R
         // The copy is in no undo log, even if the file has created the table that it replaces.
         let dropping =
             group.iter().find(|step| step.is_effective && step.dropped_table().is_some());
-        ledger.dropped_at = ledger.dropped_at.or(dropping.map(|step| step.statement.line));
+        ledger.undo.dropped_at =
+            ledger.undo.dropped_at.or(dropping.map(|step| step.statement.line));
         ledger.write_logs.extend(kept);
         ledger.track_writes(conn, &write_log::wanted(later))?;
         Ok(true)

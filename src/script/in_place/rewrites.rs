@@ -60,7 +60,7 @@ pub(super) struct Pending(Option<Warning>);
 impl Pending {
     /// A followed statement converts later writes too, and a replicated table has no other way.
     pub fn new(runner: &Runner<'_, '_>, step: &Step) -> Self {
-        let has_choice = !runner.ledger.follows && matches!(runner.route, Route::Local);
+        let has_choice = !runner.ledger.settings.follows && matches!(runner.route, Route::Local);
         Self(warning(runner.job.migration, step).filter(|_| has_choice))
     }
 

@@ -111,7 +111,7 @@ pub(crate) fn run(
     writer: &mut Writer<'_>,
     reading: &Reading,
 ) -> Result<()> {
-    let staged = |runner: &Runner<'_, '_>| runner.ledger.current.as_ref()?.staged;
+    let staged = |runner: &Runner<'_, '_>| runner.ledger.current()?.staged;
     if staged(runner).is_none() {
         stage(runner, writer, reading)?;
     }
@@ -122,7 +122,7 @@ pub(crate) fn run(
     let (start, total, id) =
         (writer.change.counters.rows_passed, writer.change.rows_total, runner.job.id());
     let drafting = edits::find_tree(runner, writer)?.zip(writer.feed.clone());
-    let (cold_pages, keeps_undo) = (writer.cold_pages.clone(), runner.ledger.keeps_undo);
+    let (cold_pages, keeps_undo) = (writer.cold_pages.clone(), runner.ledger.settings.keeps_undo);
     let load = |next: u64| -> Result<(u64, Piece)> {
         let (piece, _) = reading.resolve(&batched.query.calls, |conn| {
             let read_at = WalMark::before_snapshot(conn);
@@ -269,7 +269,7 @@ pub(super) fn stage(
                 marks.put(conn, &key, &mark)?;
             }
         }
-        if let Some(current) = &mut ledger.current {
+        if let Some(current) = ledger.current_mut() {
             (current.is_whole, current.staged) = (true, Some(seen));
         }
         Ok(writer.change.save(conn)?)

@@ -228,7 +228,7 @@ pub(super) fn verifying_all<T>(
     let (id, marks) = (runner.job.id(), runner.marks.clone());
     let mut foreign_keys = ForeignKey::all(runner.job.conn())?;
     foreign_keys.retain(|key| {
-        ledger.keeps_undo
+        ledger.settings.keeps_undo
             && statements.iter().flat_map(|one| one.writes()).any(|(table, _)| *table == key.child)
     });
     let verifier = Verifier {
@@ -285,7 +285,9 @@ pub fn verify_record(db: &Path, migration: &Migration, options: &LookOptions) ->
         let mut checked = Checked { proof: Proof::read(&conn, id)?, ..Checked::default() };
         let ledger = Ledger::read(&conn, id)?;
         // Without an undo log, the proof of the run is all that is kept.
-        if row.phase == Phase::Closed || ledger.as_ref().is_some_and(|ledger| !ledger.keeps_undo) {
+        if row.phase == Phase::Closed
+            || ledger.as_ref().is_some_and(|ledger| !ledger.settings.keeps_undo)
+        {
             return Ok((checked, None));
         }
         let Some(ledger) =

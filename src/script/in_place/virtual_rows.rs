@@ -51,7 +51,7 @@ pub(crate) fn mark(
     steps: &mut [Step],
     options: &RunOptions,
 ) -> Result<(), DbError> {
-    for step in steps.iter_mut().skip(ledger.current.is_some().into()) {
+    for step in steps.iter_mut().skip(ledger.current().is_some().into()) {
         let is_refill = step.refilled_table().is_some() && !step.calls_functions;
         if let Some(batched) =
             step.batched().filter(|batched| is_refill && batched.target.is_none())
@@ -345,7 +345,7 @@ impl<'s> Walk<'s> {
             ledger.verified = ledger.last_record(conn)?;
         }
         let digest = &self.step.statement.digest;
-        ledger.current = rest.map(|rest| Current {
+        let current = rest.map(|rest| Current {
             digest: digest.clone(),
             sql: self.step.sql.to_string(),
             verb: self.verb,
@@ -357,7 +357,10 @@ impl<'s> Walk<'s> {
             picks: None,
             virtual_rowids: Some(rest),
         });
-        if rest.is_none() {
+        if let Some(current) = current {
+            ledger.begin_statement(current)?;
+        } else {
+            ledger.end_statement();
             ledger.done.push(digest.clone());
             (change.filled, change.phase) = (true, Phase::Following);
         }

@@ -108,12 +108,12 @@ impl<'w> Writer<'w> {
         source: Source,
     ) -> Result<Self> {
         let (change, others) = runner.counters(step.position)?;
-        let staged = runner.ledger.current.as_ref().and_then(|current| current.staged);
+        let staged = runner.ledger.current().and_then(|current| current.staged);
         let is_replicated = !matches!(runner.route, Route::Local);
         let mut feed = Feed::find(runner.job.conn(), batched)?.filter(|_| !is_replicated);
         if let Some(Feed::Update(update)) = feed.as_mut().filter(|_| runner.ledger.can_roll_back())
         {
-            update.add_likenesses(runner.job.conn(), &runner.ledger.added_columns)?;
+            update.add_likenesses(runner.job.conn(), &runner.ledger.undo.added_columns)?;
         }
         Ok(Self {
             replaceable: Replaceable::of(runner.job.conn(), batched)?,
@@ -290,7 +290,7 @@ impl<'w> Writer<'w> {
             let colliding = self.finds_collisions.then_some(self.batched.clauses.table.as_str());
             let recorded = self.batched.recorded_writes(conn)?;
             let mut capture = Capture::install(conn, &recorded, colliding.as_slice())?;
-            capture.added_columns.clone_from(&runner.ledger.added_columns);
+            capture.added_columns.clone_from(&runner.ledger.undo.added_columns);
             if matches!(runner.route, Route::Local) {
                 capture.add_outer_statement(conn, self.batched)?;
             }
@@ -312,7 +312,7 @@ impl<'w> Writer<'w> {
             && self.source == Source::Ranges
             && self.capture.is_none()
             && self.batched.query.calls.is_empty()
-            && !runner.ledger.follows
+            && !runner.ledger.settings.follows
     }
 
     /// While the application has its turn, makes the blocks of the next `rows` proposals, and reads the pages that they update.
@@ -324,7 +324,7 @@ impl<'w> Writer<'w> {
             if room == 0 || runner.job.pace.gap.left().is_zero() {
                 break;
             }
-            feed.prepare(Some(runner.job.conn()), piece, room, runner.ledger.keeps_undo)?;
+            feed.prepare(Some(runner.job.conn()), piece, room, runner.ledger.settings.keeps_undo)?;
             if let Some((table, range)) = updated.zip(piece.range.as_ref()) {
                 // The transaction reports any error.
                 let _ = range.count(runner.job.conn(), table);
@@ -445,7 +445,7 @@ impl<'w> Writer<'w> {
         let mut written = Vec::new();
         for end in stored.ends {
             let Some(piece) = self.queue.front_mut() else { break };
-            if runner.ledger.follows {
+            if runner.ledger.settings.follows {
                 let rows = piece.proposals.rows[piece.next..end].iter();
                 let rows = rows.filter(|row| !piece.verdicts.contains_key(&row.key));
                 written.extend(
@@ -542,10 +542,9 @@ pub(super) fn row_failure(
         None => format!("row {key_shown} of the SELECT"),
     };
     runner.transact(|_, ledger| {
-        ledger
-            .current
-            .iter_mut()
-            .for_each(|current| current.failed_row = Some(key.position().to_text()));
+        if let Some(current) = ledger.current_mut() {
+            current.failed_row = Some(key.position().to_text());
+        }
         Ok(())
     })?;
     if let Some(diagnosis) = super::every_row::diagnose(runner, step, &error.message) {

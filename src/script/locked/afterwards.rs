@@ -204,10 +204,10 @@ fn free_pages(runner: &mut Runner<'_, '_>, pages: Option<u64>) -> Result<()> {
 /// Warns that old values, which are deleted only later, keep a file from shrinking.
 fn why_file_stays_large(runner: &Runner<'_, '_>) -> Result<Option<String>> {
     let (conn, ledger) = (runner.job.conn(), &runner.ledger);
-    let former =
-        ledger.cutover.as_ref().map_or(0, crate::statement::ledger::cutover::State::kept_bytes);
+    let former = ledger.cutover().map_or(0, crate::statement::ledger::cutover::State::kept_bytes);
     let kept = ledger.summarise_log(conn)?.1 + former;
-    let matters = ledger.keeps_undo && kept >= (db::used_bytes(conn)? / 10).max(NEGLIGIBLE_BYTES);
+    let matters =
+        ledger.settings.keeps_undo && kept >= (db::used_bytes(conn)? / 10).max(NEGLIGIBLE_BYTES);
     Ok(matters.then(|| format!(
         "{} of old values for a rollback still occupy the file; pass --no-undo to keep none, or \
          --shrink when you close the migration", in_mib(kept))))

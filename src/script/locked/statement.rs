@@ -142,7 +142,7 @@ fn write_rows(
         })
     };
     if step.is_locked_only() {
-        ledger.dropped_at.get_or_insert(step.statement.line);
+        ledger.undo.dropped_at.get_or_insert(step.statement.line);
     }
     ledger.note_reads(&step.reads());
     let Some(effects) = step.effects().filter(|_| keeps_undo && !is_temporary) else {
@@ -163,9 +163,9 @@ fn write_rows(
     let capture =
         Capture::install(conn, &writes, may_replace.then_some(table.as_str()).as_slice())?;
     let mut capture = capture.with_side_effects(conn, effects, &writes)?;
-    capture.added_columns.clone_from(&ledger.added_columns);
+    capture.added_columns.clone_from(&ledger.undo.added_columns);
     let (written, events) = (run()?, capture.settle(conn)?);
-    for block in capture.blocks(conn, events, ledger.keeps_undo)? {
+    for block in capture.blocks(conn, events, ledger.settings.keeps_undo)? {
         ledger.append(conn, (step.position, enforces), "rows", &block)?;
     }
     note_unrecorded(conn, ledger, step, table)?;

@@ -69,7 +69,7 @@ impl Chooser<'_> {
             || options.sql.no_proof;
         // After earlier files, a purge would find other rows than the database has now.
         Ok(matches!(decision, Decision::InPlace { .. })
-            && pending.ledger.way_for_fewer_writes() != Some(Way::InPlace)
+            && !matches!(pending.ledger.choice(), Some((Way::InPlace, Cause::Writes)))
             && is_purge(pending.steps)
             && !needs_batches
             && self.earlier.is_empty()
@@ -88,7 +88,7 @@ impl Chooser<'_> {
         let is_advice = |one: &&mut Warning| one.name == Concern::WriteAmplification.as_str();
         let mut advice = warnings.iter_mut().filter(is_advice).peekable();
         // A statement that has begun must be rolled back first, so the rest of its file says nothing.
-        if advice.peek().is_none() || self.pending.ledger.current.is_some() {
+        if advice.peek().is_none() || self.pending.ledger.current().is_some() {
             return;
         }
         let reason = Reason::of_step(&self.pending.steps[0], "would write far more in place");

@@ -196,13 +196,13 @@ fn plan_file(
             }));
         }
         if step.is_locked_only() {
-            ledger.dropped_at.get_or_insert(line);
+            ledger.undo.dropped_at.get_or_insert(line);
         }
         if let Some(ddl) = &step.schema_change().filter(|_| step.is_effective)
             && ledger.note_schema_change(ddl, step.statement.line, 0)
             && step.rebuild.is_some()
         {
-            ledger.dropped_at.get_or_insert(step.statement.line);
+            ledger.undo.dropped_at.get_or_insert(step.statement.line);
         }
         let (seconds, footprint) = try_step(
             live,
@@ -248,7 +248,7 @@ fn plan_file(
     }
     settings::drop_temporary_objects(&sample.conn)?;
     attached::detach_all(&sample.conn)?;
-    plan.point_of_no_return = ledger.dropped_at.filter(|_| !ledger.is_reversible);
+    plan.point_of_no_return = ledger.undo.dropped_at.filter(|_| !ledger.settings.is_reversible);
     Ok((plan, in_parts))
 }
 

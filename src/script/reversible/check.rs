@@ -20,7 +20,7 @@ pub(crate) fn check_reversible(
     steps: &[Step],
 ) -> Result<()> {
     let first = steps.iter().find(|step| step.upkeep().is_none());
-    let Some(first) = first.filter(|_| ledger.is_reversible) else { return Ok(()) };
+    let Some(first) = first.filter(|_| ledger.settings.is_reversible) else { return Ok(()) };
     let refuse = |step: &Step, why: String| Err(refused(migration, &step.statement, Refusal(why)));
     if steps[0].position > 0 {
         let why = "earlier statements of this file have already run, so these cannot be reversible; \

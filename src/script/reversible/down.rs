@@ -102,7 +102,7 @@ impl<'d> Down<'d> {
             return Err(altered(id, &one.name));
         }
         let equipment = Equipment {
-            now: Ledger::new(conn)?.now,
+            now: Ledger::new(conn)?.settings.now,
             skips_triggers: false,
             ..ledger.equipment(options)
         };

@@ -46,7 +46,7 @@ impl WayBackStatus {
     pub(crate) fn read(conn: &Connection, ledger: &Ledger) -> Result<Option<Self>, DbError> {
         let is_over =
             |kept: &&super::Kept| kept.rollback.as_ref().is_some_and(|one| one.has_switched);
-        let Some(kept) = ledger.way_back.as_ref().filter(|kept| !is_over(kept)) else {
+        let Some(kept) = ledger.undo.way_back.as_ref().filter(|kept| !is_over(kept)) else {
             return Ok(None);
         };
         Ok(Some(Self {
@@ -65,7 +65,7 @@ impl WayBackStatus {
 
 /// The entries of all logs of a file.
 pub(super) fn count_writes(conn: &Connection, ledger: &Ledger) -> Result<u64, DbError> {
-    let (logs, mut writes) = (ledger.way_back.as_ref().map_or(0, |kept| kept.logged.len()), 0);
+    let (logs, mut writes) = (ledger.undo.way_back.as_ref().map_or(0, |kept| kept.logged.len()), 0);
     for log in (0..logs).map(|at| Names(ledger.n).kept(&format!("log{at}"))) {
         if db::has_table(conn, &log)? {
             let sql = format!("SELECT coalesce(max(rowid), 0) FROM {log}");
@@ -84,12 +84,13 @@ pub(super) fn drop_work(runner: &mut Runner<'_, '_>) -> Result<()> {
     let names = Names(runner.ledger.n);
     runner.transact(|conn, ledger| {
         ledger
+            .undo
             .way_back
             .iter_mut()
             .for_each(|kept| _ = kept.rollback.take_if(|one| !one.has_switched));
         Ok(track::drop_all(conn, &names.trigger("follow_"))?)
     })?;
-    if let Some(kept) = runner.ledger.way_back.clone().filter(|kept| kept.rollback.is_none()) {
+    if let Some(kept) = runner.ledger.undo.way_back.clone().filter(|kept| kept.rollback.is_none()) {
         super::patch::revert(runner, &kept)?;
     }
     work_tables(runner.job.conn(), names)?
@@ -136,7 +137,8 @@ pub fn abandon(job: &mut Job<'_>) -> Result<()> {
 
 /// After the switch back: lists the writes that were lost, says the rest in `cleared`, and gives the way back up.
 pub(crate) fn finish(runner: &mut Runner<'_, '_>, cleared: &mut Cleared) -> Result<()> {
-    if let Some(rollback) = runner.ledger.way_back.as_ref().and_then(|kept| kept.rollback.as_ref())
+    if let Some(rollback) =
+        runner.ledger.undo.way_back.as_ref().and_then(|kept| kept.rollback.as_ref())
     {
         (cleared.removed, cleared.kept) = (rollback.rows, rollback.notes.clone());
     }
@@ -146,10 +148,10 @@ pub(crate) fn finish(runner: &mut Runner<'_, '_>, cleared: &mut Cleared) -> Resu
 
 /// Stops recording writes and gives the way back up. The cut-over then removes the former rows and the logs.
 pub(crate) fn release(runner: &mut Runner<'_, '_>) -> Result<()> {
-    if runner.ledger.way_back.is_some() {
+    if runner.ledger.undo.way_back.is_some() {
         drop_work(runner)?;
         runner.transact(|conn, ledger| {
-            ledger.way_back = None;
+            ledger.undo.way_back = None;
             Ok(track::drop_all(conn, &Names(ledger.n).trigger(""))?)
         })?;
     }

@@ -141,7 +141,7 @@ impl Keeper {
             kept.version = VERSION;
         }
         db::witness::create(conn, &names.kept("witness"), true)?;
-        ledger.way_back = Some(Kept { logged, counters_after: counters(conn)?, ..kept });
+        ledger.undo.way_back = Some(Kept { logged, counters_after: counters(conn)?, ..kept });
         Ok(())
     }
 }

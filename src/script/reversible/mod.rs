@@ -104,19 +104,19 @@ const WORK: &str = "__dotfill_back_";
 
 /// Whether the file `id` keeps its way back, and no rollback has switched back yet.
 pub fn is_in_effect(conn: &Connection, id: &str) -> Result<bool, DbError> {
-    let kept = Ledger::read(conn, id)?.and_then(|ledger| ledger.way_back);
+    let kept = Ledger::read(conn, id)?.and_then(|ledger| ledger.undo.way_back);
     Ok(kept.is_some_and(|kept| kept.rollback.is_none_or(|rollback| !rollback.has_switched)))
 }
 
 /// Whether the file `id` has switched reversibly, and is neither closed nor completely rolled back.
 pub fn is_kept(conn: &Connection, id: &str) -> Result<bool, DbError> {
-    Ok(Ledger::read(conn, id)?.is_some_and(|ledger| ledger.way_back.is_some()))
+    Ok(Ledger::read(conn, id)?.is_some_and(|ledger| ledger.undo.way_back.is_some()))
 }
 
 /// Whether the file `id` has switched reversibly, even if it is closed or rolled back.
 pub fn was_reversible(conn: &Connection, id: &str) -> Result<bool, DbError> {
     Ok(Ledger::read(conn, id)?
-        .is_some_and(|ledger| ledger.is_reversible && !ledger.needs_way_back()))
+        .is_some_and(|ledger| ledger.settings.is_reversible && !ledger.needs_way_back()))
 }
 
 /// The error of a rollback that has no known right answer.
@@ -132,5 +132,5 @@ fn is_same(one: &str, other: &str) -> bool {
 
 /// What a ledger keeps; the caller has checked that it keeps something.
 fn kept_of(ledger: &Ledger) -> &Kept {
-    ledger.way_back.as_ref().expect("only a reversible file that has switched goes back")
+    ledger.undo.way_back.as_ref().expect("only a reversible file that has switched goes back")
 }

@@ -106,7 +106,7 @@ pub(super) fn interruptible<T>(options: &RunOptions, done: Result<T>) -> Result<
 /// Saves `rollback`, and returns it unless a write stops it.
 fn store(runner: &mut Runner<'_, '_>, rollback: Rollback) -> Result<Rollback> {
     runner.transact(|_, ledger| {
-        ledger.way_back.iter_mut().for_each(|kept| kept.rollback = Some(rollback.clone()));
+        ledger.undo.way_back.iter_mut().for_each(|kept| kept.rollback = Some(rollback.clone()));
         Ok(())
     })?;
     check_stops(runner.job.conn(), runner.job.id(), Names(runner.ledger.n), &rollback)?;
@@ -146,7 +146,7 @@ fn build(runner: &mut Runner<'_, '_>, copied: &[usize]) -> Result<Built> {
         schema,
         sql,
         now: down.equipment.now.clone(),
-        double_quoted_text: ledger.double_quoted_text || options.sql.double_quoted_text,
+        double_quoted_text: ledger.settings.double_quoted_text || options.sql.double_quoted_text,
         returned: rowids::list_returned(&down, &losses, |name| rebuilt.contains_key(name)),
         rebuilt,
         redefined,

@@ -20,7 +20,7 @@ pub(crate) fn keeping_statistics(
     ledger: &Ledger,
     analyse: impl FnOnce() -> Result<(), DbError>,
 ) -> Result<(), DbError> {
-    if ledger.way_back.is_none() {
+    if ledger.undo.way_back.is_none() {
         return analyse();
     }
     let names = Names(ledger.n);

@@ -74,7 +74,8 @@ pub(super) fn find_rollback(
             && migration.text.strip_prefix(MARKER) == Some(one.sql.replace("\r\n", "\n").as_str())
     };
     for (id, ledger) in Ledger::unpacked(conn)? {
-        let rollback = ledger.way_back.iter().flat_map(|kept| &kept.rollback).find(is_own).cloned();
+        let rollback =
+            ledger.undo.way_back.iter().flat_map(|kept| &kept.rollback).find(is_own).cloned();
         if let Some(rollback) = rollback {
             return Ok(Some((id, ledger, rollback)));
         }
@@ -153,6 +154,7 @@ impl SwitchBack {
             "the former tables are back, with the writes since the switch",
         )?;
         self.ledger
+            .undo
             .way_back
             .iter_mut()
             .flat_map(|kept| &mut kept.rollback)

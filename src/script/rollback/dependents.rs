@@ -25,7 +25,7 @@ pub(super) fn find(
     inverses: &[(i64, Inverse)],
 ) -> Result<Option<Claim>, DbError> {
     for LaterFile { id, ledger: later, statements } in ledger.later_files(conn)? {
-        let repeats = later.repeats;
+        let repeats = later.settings.repeats;
         // A file that repeats writes rows as the application does.
         for statement in statements.iter().filter(|one| !repeats || one.action != Action::Rows) {
             let names = Names::of(conn, statement)?;

@@ -33,6 +33,7 @@ use crate::runner::log::orphans::forget_missing_parents;
 use crate::runner::log::schema_undo::Inverse;
 use crate::runner::replicated::{removal, warn_of_stale_connections};
 use crate::statement::ledger::Ledger;
+use crate::statement::ledger::way::Way;
 
 /// The rows that stay which the result names; `--left` lists all.
 const EXAMPLES: usize = 10;
@@ -51,12 +52,12 @@ fn find_obstacle(
     ledger: &Ledger,
     realigned: &[String],
 ) -> Result<Option<String>, DbError> {
-    if let Some(line) = ledger.dropped_at {
+    if let Some(line) = ledger.undo.dropped_at {
         return Ok(Some(format!(
             "its statement in line {line} has dropped a table or a column, or edited sqlite_schema"
         )));
     }
-    if !ledger.keeps_undo {
+    if !ledger.settings.keeps_undo {
         return Ok(Some("it ran with --no-undo".to_owned()));
     }
     if let Some(table) = ledger.missing_table(conn)? {
@@ -88,7 +89,7 @@ fn check(conn: &Connection, id: &str, phase: Option<Phase>, ledger: Option<&Ledg
         (_, Some(ledger))
             if ledger.has_only_copies()
                 && ledger.missing_table(conn)?.is_none()
-                && !ledger.keeps_undo =>
+                && !ledger.settings.keeps_undo =>
         {
             None
         }
@@ -110,7 +111,9 @@ fn check(conn: &Connection, id: &str, phase: Option<Phase>, ledger: Option<&Ledg
             && ledger.missing_table(conn)?.is_none()
         {
             crate::cutover::check_rowids(conn, id, ledger)?;
-            if ledger.cuts_over() && why_renumbered(conn, ledger)?.as_ref() == Some(&why) {
+            if ledger.way() == Some(Way::CutOver)
+                && why_renumbered(conn, ledger)?.as_ref() == Some(&why)
+            {
                 return Err(Class::Blocked.no_rollback(id, &why, remedy));
             }
         }
@@ -195,9 +198,9 @@ fn replay_log(
         .iter()
         .any(|change| change.counters.change_records_written > 0);
     look_at_later_writes(runner, phase)?;
-    let continues_alter = phase == Some(Phase::RollingBack) && runner.ledger.is_altering;
+    let continues_alter = phase == Some(Phase::RollingBack) && runner.ledger.is_altering();
     // Where keys have moved, the replay completes the log in its one transaction, which cannot be replicated.
-    if runner.ledger.cutover.is_some()
+    if runner.ledger.cutover().is_some()
         && !continues_alter
         && (is_replicated || Moved::all(runner.job.conn(), id, &runner.ledger)?.is_empty())
     {
@@ -290,7 +293,7 @@ pub(crate) fn purge_log(runner: &mut Runner<'_, '_>) -> Result<()> {
     rowids::release(runner)?;
     runner.empty_in_batches(&runner.ledger.table("undo"))?;
     runner.transact(|conn, ledger| {
-        (ledger.verified, ledger.inherited_rows) = (0, 0);
+        (ledger.verified, ledger.undo.inherited_rows) = (0, 0);
         forget_missing_parents(conn, ledger)?;
         Ok(ledger.drop_index_date(conn)?)
     })?;

@@ -24,7 +24,7 @@ pub(super) fn is_unrecorded<'s>(
     position: i64,
     shapes: impl Iterator<Item = &'s Shape>,
 ) -> Result<bool, DbError> {
-    if !usize::try_from(position).is_ok_and(|position| ledger.unrecorded.contains(&position)) {
+    if !usize::try_from(position).is_ok_and(|position| ledger.undo.unrecorded.contains(&position)) {
         return Ok(false);
     }
     for shape in shapes.filter(|shape| !shape.is_witness()) {

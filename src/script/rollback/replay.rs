@@ -184,7 +184,7 @@ pub(super) fn undo_all(
         }
         runner.empty_in_batches(&runner.ledger.table("staged"))?;
         crate::job::earlier::rebuilds::discard(runner.job)?;
-        if !runner.ledger.is_altering {
+        if !runner.ledger.is_altering() {
             btree::abandon(runner.job)?;
         }
         if !is_atomic {
@@ -216,9 +216,10 @@ pub(super) fn undo_all(
 
 /// Ends the run, and forgets what an earlier pass has listed: the kept records will be tried again.
 fn begin(conn: &Connection, ledger: &mut Ledger, id: &str) -> Result<()> {
-    (ledger.follows, ledger.is_blocked, ledger.inherited_rows) = (false, false, 0);
+    (ledger.settings.follows, ledger.undo.is_blocked, ledger.undo.inherited_rows) =
+        (false, false, 0);
     // Restored rows would pass for inserted ones.
-    ledger.table_ends.clear();
+    ledger.undo.table_ends.clear();
     ledger.drop_pins(conn)?;
     ledger.stop_tracking(conn)?;
     crate::runner::replicated::drop_redirects(conn, ledger)?;

@@ -186,7 +186,7 @@ pub(crate) fn renew_witness(conn: &Connection, ledger: &Ledger) -> Result<(), Db
 
 /// Drops the anchors, unless the file still has triggers. From then on, only their own indexes protect the `tables`.
 pub(crate) fn leave(conn: &Connection, ledger: &Ledger, tables: &[String]) -> Result<(), DbError> {
-    if !ledger.write_logs.is_empty() || ledger.way_back.is_some() {
+    if !ledger.write_logs.is_empty() || ledger.undo.way_back.is_some() {
         return Ok(());
     }
     if ledger.anchors(conn).exists()? {

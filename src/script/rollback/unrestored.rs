@@ -57,7 +57,7 @@ pub(super) fn leave(conn: &Connection, ledger: &Ledger, row: &LeftRow) -> Result
 
 fn count(conn: &Connection, ledger: &Ledger) -> Result<u64, DbError> {
     if !ledger.has_kept(conn)? {
-        return Ok(ledger.inherited_rows);
+        return Ok(ledger.undo.inherited_rows);
     }
     conn.value(WHAT, &format!("SELECT count(*) {}", source_sql(ledger)), [])
 }
@@ -85,7 +85,7 @@ pub fn describe_unrestored(conn: &Connection, id: &str) -> Result<Option<String>
     if ledger.missing_table(conn)?.is_some() {
         return Ok(None);
     }
-    let is_cut_short = ledger.is_blocked && !ledger.logged_shapes(conn)?.is_empty();
+    let is_cut_short = ledger.undo.is_blocked && !ledger.logged_shapes(conn)?.is_empty();
     let rest = || is_cut_short.then(|| "some rows are not restored".to_owned());
     Ok(describe(conn, &ledger)?.or_else(rest))
 }
@@ -117,8 +117,8 @@ pub(crate) fn inherit(
     if options.close || options.sql.no_undo {
         check_discardable(conn, id, "forget", options)?;
     }
-    ledger.inherited_rows = count(conn, earlier)?;
-    ledger.closes &= ledger.inherited_rows == 0;
+    ledger.undo.inherited_rows = count(conn, earlier)?;
+    ledger.settings.closes &= ledger.undo.inherited_rows == 0;
     Ok(ledger.inherit_kept(conn, earlier)?)
 }
 
@@ -151,7 +151,7 @@ pub(super) fn check_none(runner: &mut Runner<'_, '_>) -> Result<()> {
 pub(super) fn record_blocked(runner: &mut Runner<'_, '_>, error: RunError) -> RunError {
     let id = runner.job.id();
     let recorded = runner.transact(|conn, ledger| {
-        ledger.is_blocked = Phase::of(conn, id)? == Some(Phase::RollingBack);
+        ledger.undo.is_blocked = Phase::of(conn, id)? == Some(Phase::RollingBack);
         Ok(state::event(conn, id, "blocked", &error.to_string())?)
     });
     recorded.err().unwrap_or(error)

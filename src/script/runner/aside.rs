@@ -35,7 +35,7 @@ pub(crate) fn drop_triggers(conn: &Connection, ledger: &Ledger) -> Result<(), Db
 
 /// Removes all of it at the job's pace.
 pub(crate) fn discard(runner: &mut Runner<'_, '_>) -> Result<()> {
-    if let Some(last) = runner.ledger.void_after {
+    if let Some(last) = runner.ledger.void_after() {
         runner.transact(|conn, ledger| Ok(drop_triggers(conn, ledger)?))?;
         let undo = runner.ledger.table("undo");
         let sql = format!("DELETE FROM {undo} WHERE id > ?1 AND id = (SELECT max(id) FROM {undo})");
@@ -48,7 +48,7 @@ pub(crate) fn discard(runner: &mut Runner<'_, '_>) -> Result<()> {
         // Only the indexes of the twin can be half built.
         btree::abandon(runner.job)?;
         runner.transact(|_, ledger| {
-            ledger.void_after = None;
+            ledger.end_aside();
             Ok(())
         })?;
     }

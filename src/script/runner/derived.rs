@@ -39,13 +39,13 @@ pub(crate) fn list_followed(conn: &Connection) -> Result<Vec<ChangeRow>, DbError
     Ok(followed)
 }
 
-/// The names and definitions of the triggers of [`Ledger::carried`], before a switch.
+/// The names and definitions of the triggers of the [carried](crate::statement::ledger::Owed::carried) columns, before a switch.
 pub(crate) struct CarriedTriggers(Vec<(String, String)>);
 
 impl CarriedTriggers {
     pub fn read(conn: &Connection, ledger: &Ledger) -> Result<Self, DbError> {
         let mut triggers = Vec::new();
-        for carried in &ledger.carried {
+        for carried in &ledger.owed.carried {
             let prefix = format!("_dotfill_{}_", carried.change);
             triggers.extend(Objects::triggers(conn).prefixed(&prefix).named_definitions()?);
         }
@@ -66,11 +66,11 @@ impl CarriedTriggers {
 
 /// After a switch: marks all rows of the carried columns whose sources may have changed.
 pub(crate) fn mark_stale_rows(runner: &mut Runner<'_, '_>) -> Result<()> {
-    if runner.ledger.carried.is_empty() {
+    if runner.ledger.owed.carried.is_empty() {
         return Ok(());
     }
     for change in list_followed(runner.job.conn())? {
-        let mut carried = runner.ledger.carried.iter();
+        let mut carried = runner.ledger.owed.carried.iter();
         let Some(at) = carried.position(|one| one.change == change.n && one.is_stale) else {
             continue;
         };
@@ -82,17 +82,18 @@ pub(crate) fn mark_stale_rows(runner: &mut Runner<'_, '_>) -> Result<()> {
             NoteKind::Source.code(),
             list(row_keys(&table))
         );
-        let after = runner.ledger.carried[at].checkpoint.as_deref().and_then(Position::from_text);
+        let after =
+            runner.ledger.owed.carried[at].checkpoint.as_deref().and_then(Position::from_text);
         let mut splitter = Splitter::new(&table, MARKED_ROWS, after);
         while let Some(range) = splitter.next_range(runner.job.conn())? {
             runner.commit(None, |conn, ledger| {
-                ledger.carried[at].checkpoint = Some(range.through.to_text());
+                ledger.owed.carried[at].checkpoint = Some(range.through.to_text());
                 Ok(range.run(conn, WHAT, &format!("{insert} FROM {}", table.rows(&range)))?)
             })?;
         }
     }
     runner.transact(|_, ledger| {
-        ledger.carried.clear();
+        ledger.owed.carried.clear();
         Ok(())
     })?;
     Ok(())

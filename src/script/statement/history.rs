@@ -181,9 +181,7 @@ pub fn sql_to_revert(
     let mut sql = vec![
         format!("UPDATE _dotfill_migrations SET phase = {phase}, proof = NULL WHERE id = {name}"),
         format!("DELETE FROM _dotfill_changes WHERE migration = {name}"),
-        format!(
-            "UPDATE _dotfill_scripts SET state = json_remove(state, '$.remains.history') WHERE migration = {name}"
-        ),
+        super::ledger::stored::forget_history_sql(id),
     ];
     if read_open(conn, id)?.is_some() {
         sql.push(format!("UPDATE {TABLE} SET is_written = 0 WHERE migration = {name}"));

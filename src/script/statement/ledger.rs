@@ -1,6 +1,9 @@
 //! What a database keeps of a SQL file.
 //!
-//! # Tables (version 11)
+//! A [`Ledger`] has the file's [`Settings`], its [`Stage`], and the [`UndoFacts`]. [`stage`] shows the life of a file, and
+//! [`stored`] has the JSON with its versions.
+//!
+//! # Tables
 //! - `_dotfill_scripts(n, migration, state)`: one row for each file; `state` is a [`Ledger`] as JSON, and `n` names the
 //!   tables below. A statement that runs in batches also has a row in `_dotfill_changes`, with its checkpoint.
 //! - `_dotfill_undo_<n>(id, position, kind, foreign_keys, undone, hash, data)`: what each transaction did, numbered from 1
@@ -16,16 +19,6 @@
 //! - `_dotfill_rowids_<n>` and `_dotfill_indexed_rowids_<n>`: notice a `VACUUM` ([`crate::db::witness`]). [`anchors`] make it harmless.
 //!
 //! A file that is closed, or finished as part of a history, gives these tables up ([`super::ledger::packed`]).
-//!
-//! Version 3 adds version 2 of a [`cutover`], a flag of staged proposals, `table_ends`, `added_columns`, and the
-//! likenesses in blocks. Version 5 adds [`Current::virtual_rowids`], version 6 [`Current::picks`], version 7
-//! [`cutover::Pass::renumbering`], version 8 [`Ledger::is_altering`] and [`Ledger::unpublished`], and version 9
-//! [`Ledger::postponed`] and [`Ledger::void_after`].
-//! Version 10 adds version 3 of blocks and of write logs, the logs of looked-up tables, the notes of moved rows and
-//! rebuilt tables, and [`way_back::Returned`].
-//! Version 11 adds [`Ledger::own_fill`], [`Ledger::sharing`], [`Ledger::is_exact_purge`], the names of groups among the keys of a
-//! purge, and the ledgers of closed files that have no records outside of their row ([`bare`]).
-//! Earlier versions are read as they are, and saved as the present one.
 
 pub(crate) mod anchors;
 pub(crate) mod bare;
@@ -35,6 +28,8 @@ pub(crate) mod forms;
 pub(crate) mod packed;
 pub mod phase;
 pub mod proof;
+mod stage;
+pub mod stored;
 pub mod way;
 pub mod way_back;
 
@@ -44,21 +39,19 @@ use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 
 use self::digests::Digests;
+pub(crate) use self::forms::Current;
 use self::forms::{TableEnd, WriteLog};
-use self::way::{Cause, Recorded, Way};
-use crate::analyse::Verb;
+pub(crate) use self::stage::{Records, Stage};
+use self::way::{Recorded, Way};
 use crate::analyse::rehearse::{Start, Step};
 use crate::connection::Equipment;
 use crate::db::witness;
 use crate::db::{self, DbError, Doing, KeyKind, Sql, SqliteVersion, Table};
 use crate::job::application::sqlite_version;
-use crate::job::monitor::Bottleneck;
 use crate::job::options::RunOptions;
 use crate::job::report::FillMethod;
 use crate::job::triggers;
 use crate::migration::script::Ddl;
-
-const VERSION: u32 = 11;
 
 /// The tables that every file has, without their number.
 const TABLES: [&str; 6] = ["undo", "staged", "answers", "left", "rowids", "indexed_rowids"];
@@ -66,157 +59,111 @@ const TABLES: [&str; 6] = ["undo", "staged", "answers", "left", "rowids", "index
 pub(crate) const UNDO_COLUMNS: &str = "id INTEGER PRIMARY KEY, position INTEGER, kind TEXT, \
     foreign_keys INTEGER, undone INTEGER DEFAULT 0, hash BLOB, data BLOB";
 
-/// Where a file stands.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
+/// What a database keeps of one SQL file.
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Ledger {
-    #[serde(skip)]
     pub n: i64,
-    version: u32,
+    pub settings: Settings,
+    /// How it runs, and why.
+    pub way: Option<Recorded>,
+    /// What it has under way. Only the methods in [`stage`] change this and `switched`.
+    stage: Stage,
+    /// Its last cut-over, from the switch until another one begins.
+    switched: Option<cutover::State>,
+    /// The digests of the statements that are done and verified.
+    pub done: Digests,
+    /// The last block whose rows were read back.
+    pub verified: i64,
+    pub owed: Owed,
+    pub undo: UndoFacts,
+    /// The tables whose writes it records.
+    pub write_logs: Vec<WriteLog>,
+    /// Whether it is a purge that spares and lists no row for a write of the application.
+    pub is_exact_purge: bool,
+    /// See [`crate::runner::conflicts::virtual_tables`].
+    pub virtual_digests: BTreeMap<String, String>,
+    /// The position of the last statement that has begun to fill its table aside without success, and how often it has.
+    pub fill_attempts: Option<(usize, u32)>,
+    /// The position of the last `'optimize'` that has begun to merge its search index.
+    pub merging: Option<usize>,
+    /// How the last statements that update large tables store their rows, by their positions. It is only shown.
+    pub fill_methods: Vec<(usize, FillMethod)>,
+    pub remains: bare::Remains,
+}
+
+/// What the options have chosen for a file. Later commands keep it.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent choices")]
+pub(crate) struct Settings {
     /// The one instant that `'now'` is.
     pub now: String,
+    /// Whether it keeps an undo log.
     pub keeps_undo: bool,
-    /// Whether it closes when it finishes. The key needs no version: the files of earlier releases stay open.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    /// Whether it closes when it finishes.
     pub closes: bool,
     /// Whether its updates are applied again to rows that the application writes.
     pub follows: bool,
-    /// The digests of the statements that are done and verified.
-    pub done: Digests,
-    /// The statement after these, if it has begun.
-    pub current: Option<Current>,
+    /// Whether this run of the file is one of many.
+    pub repeats: bool,
+    /// Whether the run before this one has ended in its cut-over, and lost its copies.
+    pub follows_lost_copy: bool,
+    /// Whether its switch keeps a way back.
+    pub is_reversible: bool,
+    /// The `--foreign-keys` and `--double-quoted-text` that a run was given; later runs keep them.
+    pub foreign_keys: Option<bool>,
+    pub double_quoted_text: bool,
+    /// The version of `SQLite` whose results its statements give, if that is not our own.
+    sqlite: Option<SqliteVersion>,
+    /// Whether the application's triggers are kept from firing, unless the options say otherwise.
+    skips_triggers: bool,
+    /// The group as part of which it has run. That group has its undo log.
+    pub group: Option<String>,
+    /// A digest of the files of the command that began it. No later one of those depends on it.
+    pub deploy: Option<String>,
+}
+
+/// What statements that are done have left for later.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Owed {
     /// The positions of the statements in `done` whose indexes are not built yet: see [`crate::in_place::postponed`].
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub postponed: Vec<usize>,
-    /// While the current statement fills its table [aside](crate::runner::aside): the last record of the undo log before that.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub void_after: Option<i64>,
-    /// The position of the last statement that has begun to do so without success, and how often it has.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub fill_attempts: Option<(usize, u32)>,
+    /// The tables that it has made replicated, while some of their clock rows are no change records.
+    pub unpublished: Vec<String>,
+    /// For `status`: how many records the first of `unpublished` has got, and how many it needs.
+    pub records_made: Option<(u64, u64)>,
+    /// The derived columns that its switch keeps followed, until their stale rows are marked.
+    pub carried: Vec<forms::Carried>,
+}
+
+/// What a rollback needs to know beside the undo log.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct UndoFacts {
     /// The line of the first statement that has dropped a column, or a table that the file has not created.
     pub dropped_at: Option<usize>,
     /// A parent whose rows a cut-over may have given each other's keys, if more statements have run since.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moved_parent: Option<String>,
-    #[serde(rename = "watches")]
-    pub write_logs: Vec<WriteLog>,
-    /// Set while those logs serve to catch up with the application, and not to list its rows.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub own_fill: Option<forms::OwnFill>,
-    /// The digests of the current statement and the following ones, if they run in
-    /// [one pass](crate::in_place::own_fill::one_pass).
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub sharing: Vec<String>,
-    /// Since version 4: see [`crate::runner::conflicts::virtual_tables`].
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub virtual_digests: BTreeMap<String, String>,
-    /// How it runs, and why.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub way: Option<Recorded>,
-    /// Its cut-over, once one has begun.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cutover: Option<cutover::State>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub table_ends: Vec<TableEnd>,
-    /// Whether an online alter has begun, and is not cleaned up. An open `cutover` is then its own.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_altering: bool,
-    /// The tables that it has made replicated, while some of their clock rows are no change records.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub unpublished: Vec<String>,
-    /// The positions of the statements that have written rows in an alter which made no change
-    /// record. It needs no version: without it, their rollback makes records as in earlier
-    /// releases.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub unrecorded: Vec<usize>,
-    /// For `status`: how many records the first of `unpublished` has got, and how many it needs.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub records_made: Option<(u64, u64)>,
-    /// Whether its switch keeps a way back, and what that has kept.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_reversible: bool,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub way_back: Option<way_back::Kept>,
-    /// The group as part of which it has run. That group has its undo log.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub group: Option<String>,
-    /// A digest of the files of the command that began it. No later one of those depends on it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub deploy: Option<String>,
-    /// The last block whose rows were read back.
-    pub verified: i64,
-    /// The `--foreign-keys` and `--double-quoted-text` that a run was given; later runs keep them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub foreign_keys: Option<bool>,
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub double_quoted_text: bool,
     /// The tables that the file has created, by their latest names.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub created: Vec<Created>,
     /// Empty in a cut-over, whose switch treats new columns like any other, as its copies do.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub added_columns: Vec<AddedColumn>,
     /// The positions of the statements that are known to have changed no orphans ([`crate::runner::log::orphans`]).
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub had_parents: Vec<i64>,
-    /// How the last statements that update large tables store their rows, by their positions. It is only shown, and so
-    /// needs no version.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub fill_methods: Vec<(usize, FillMethod)>,
-    /// Whether this run of the file is one of many.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub repeats: bool,
-    /// If it repeats, the positions of the finished statements that have shared their batches with a `DELETE`.
-    /// This key, `follows_lost_copy` and the two after it need no version: without them, a ledger is treated as in earlier releases.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub purged: Vec<usize>,
-    /// The positions of the finished statements that have shared their batches with the next one. The key needs no
-    /// version: without it, more rows are listed.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub joined: Vec<usize>,
-    /// Since version 11: whether it is a purge that spares and lists no row for a write of the application.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_exact_purge: bool,
-    /// Whether the run before this one has ended in its cut-over, and lost its copies.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub follows_lost_copy: bool,
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub missing_parents: forms::MissingParents,
-    /// The derived columns that its switch keeps followed, until their stale rows are marked.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub carried: Vec<forms::Carried>,
-    /// The position of the last `'optimize'` that has begun to merge its search index.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub merging: Option<usize>,
+    /// The positions of the statements that have written rows in an alter which made no change record.
+    pub unrecorded: Vec<usize>,
+    /// If it repeats, the positions of the finished statements that have shared their batches with a `DELETE`.
+    pub purged: Vec<usize>,
+    /// The positions of the finished statements that have shared their batches with the next one.
+    pub joined: Vec<usize>,
+    /// What its statements have done beyond their text; `None` if that was not recorded.
+    pub footprint: Option<bare::Footprint>,
+    /// What the switch of a reversible file has kept.
+    pub way_back: Option<way_back::Kept>,
     /// Whether its last rollback has ended at an obstacle. It may then be forgotten.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_blocked: bool,
     /// The rows in its undo log that the rollback of an earlier run has not restored.
-    #[serde(default, skip_serializing_if = "is_zero")]
     pub inherited_rows: u64,
-    /// Whether its records are in the tables that all files share.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_packed: bool,
-    /// Whether it is packed, and has all its records in `remains`.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_bare: bool,
-    #[serde(default, skip_serializing_if = "bare::Remains::is_empty")]
-    pub remains: bare::Remains,
-    /// What its statements have done beyond their text; `None` if that was not recorded.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub footprint: Option<bare::Footprint>,
-    /// The version of `SQLite` whose results its statements give, if that is not our own.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    sqlite: Option<SqliteVersion>,
-    /// Whether the application's triggers are kept from firing, unless the options say otherwise.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    skips_triggers: bool,
-}
-
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
-fn is_zero(count: &u64) -> bool {
-    *count == 0
 }
 
 /// A table that the file has created. Dropping it destroys nothing that a rollback would restore.
@@ -260,32 +207,6 @@ impl AddedColumn {
     }
 }
 
-/// A statement that has begun to run in batches.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Current {
-    pub digest: String,
-    /// Its text, with its constants in place.
-    pub sql: String,
-    pub verb: Verb,
-    /// The table whose rows it goes through.
-    pub driver: Option<String>,
-    /// Whether it is evaluated whole before its first write.
-    pub is_whole: bool,
-    /// Once its proposals are stored: the last notes in their snapshot, of the driver and of the other tables.
-    pub staged: Option<(i64, i64)>,
-    /// The position of the row that has failed.
-    pub failed_row: Option<String>,
-    /// What last limited its pace, if it calls functions.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub bottleneck: Option<Bottleneck>,
-    /// The first and the last rowid that are left, if it goes through a virtual table.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub virtual_rowids: Option<(i64, i64)>,
-    /// Set if it is the first statement of a purge. `sql` and `is_whole` are then those of the last one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub picks: Option<forms::Picks>,
-}
-
 /// A row of the undo log.
 #[derive(Debug)]
 pub(crate) struct Record {
@@ -309,78 +230,8 @@ impl Ledger {
     /// The ledger of a file that has not begun, with the present time.
     pub fn new(conn: &Connection) -> Result<Self, DbError> {
         let now = conn.value("read the time", "SELECT strftime('%Y-%m-%d %H:%M:%f')", [])?;
-        Ok(Self { version: VERSION, now, keeps_undo: true, ..Self::default() })
-    }
-
-    /// Whether its way is a cut-over. One that is a single transaction has no [`Self::cutover`].
-    pub fn cuts_over(&self) -> bool {
-        self.way.as_ref().is_some_and(|recorded| recorded.way == Way::CutOver)
-    }
-
-    /// Whether a cut-over may have written its undo log. An online alter replaces [`Self::cutover`].
-    pub(crate) fn has_had_cut_over(&self) -> bool {
-        self.cutover.is_some() || self.cuts_over()
-    }
-
-    /// Whether an option of an earlier run has asked for a cut-over that has not switched. That outlasts its copies.
-    pub fn awaits_requested_cut_over(&self) -> bool {
-        self.done.is_empty()
-            && self.cuts_over()
-            && self.way.as_ref().is_some_and(|recorded| recorded.cause == Cause::File)
-    }
-
-    /// The way of an unfinished purge that has chosen a copy because it writes less.
-    pub(crate) fn way_for_fewer_writes(&self) -> Option<Way> {
-        self.way.as_ref().filter(|one| one.cause == Cause::Writes).map(|one| one.way)
-    }
-
-    /// Whether the cut-over only avoids mixed values. Release 2026-12.5 ran such a file in place, and
-    /// its scripts rely on that rollback.
-    pub fn rolls_back_as_in_place(&self) -> bool {
-        self.way.as_ref().is_some_and(|recorded| recorded.cause == Cause::MixedValues)
-    }
-
-    /// The ledgers of all files, with their ids.
-    pub fn all(conn: &Connection) -> Result<Vec<(String, Self)>, DbError> {
-        Self::select(conn, "?1 IS NULL", None)
-    }
-
-    /// As [`Self::all`], without those that are packed: these are finished, and track no writes.
-    pub fn unpacked(conn: &Connection) -> Result<Vec<(String, Self)>, DbError> {
-        Self::select(conn, "NOT instr(state, ?1)", Some(r#""is_packed":true"#))
-    }
-
-    pub fn read(conn: &Connection, id: &str) -> Result<Option<Self>, DbError> {
-        Ok(Self::select(conn, "migration = ?1", Some(id))?.pop().map(|(_, ledger)| ledger))
-    }
-
-    fn select(
-        conn: &Connection,
-        condition: &str,
-        value: Option<&str>,
-    ) -> Result<Vec<(String, Self)>, DbError> {
-        if !db::has_table(conn, "_dotfill_scripts")? {
-            return Ok(Vec::new());
-        }
-        let what = "read the state of SQL files";
-        let sql = format!("SELECT n, migration, state FROM _dotfill_scripts WHERE {condition}");
-        let is_later = format!(
-            "state ->> 'version' > {VERSION} OR state ->> '$.cutover.version' > {} \
-             OR state ->> '$.way_back.version' > {}",
-            cutover::VERSION,
-            way_back::VERSION
-        );
-        if conn.has(what, &format!("{sql} AND ({is_later})"), [value])? {
-            let problem = "a later release of dotfill has run a SQL file on it";
-            return Err(DbError::unusable(
-                conn.path().unwrap_or_default(),
-                problem,
-                "upgrade dotfill",
-            ));
-        }
-        conn.all(what, &sql, [value], |row| {
-            Ok((row.get(1)?, Self { n: row.get(0)?, version: VERSION, ..db::json_column(row, 2)? }))
-        })
+        let settings = Settings { now, keeps_undo: true, ..Settings::default() };
+        Ok(Self { settings, ..Self::default() })
     }
 
     /// Creates its row and its tables. The caller holds a write transaction.
@@ -436,9 +287,9 @@ impl Ledger {
 
     /// Removes its tables, or its rows in the shared ones.
     fn drop_records(&self, conn: &Connection) -> Result<(), DbError> {
-        match (self.is_bare, self.is_packed) {
-            (true, _) => Ok(()),
-            (_, true) => packed::remove(conn, self.n),
+        match self.stage {
+            Stage::Finished(Records::Bare(_)) => Ok(()),
+            Stage::Finished(Records::Packed) => packed::remove(conn, self.n),
             _ => self.drop_tables(conn),
         }
     }
@@ -449,36 +300,29 @@ impl Ledger {
         conn.execute_batch(&drops.concat()).doing("drop dotfill's tables")
     }
 
-    pub fn save(&self, conn: &Connection) -> Result<(), DbError> {
-        let rest = Self { version: VERSION, done: Digests::default(), ..self.clone() };
-        let state = self.done.inserted_into(serde_json::to_string(&rest).unwrap_or_default());
-        let sql = "UPDATE _dotfill_scripts SET state = ?2 WHERE n = ?1";
-        conn.run("write the checkpoint", sql, (self.n, state)).map(drop)
-    }
-
     /// Records that `step` has taken effect: the next statement, or one that was postponed.
     pub fn note_done(&mut self, step: &Step) {
-        match self.postponed.iter().position(|position| *position == step.position) {
-            Some(at) => _ = self.postponed.remove(at),
+        match self.owed.postponed.iter().position(|position| *position == step.position) {
+            Some(at) => _ = self.owed.postponed.remove(at),
             None => self.done.push(step.statement.digest.clone()),
         }
     }
 
     /// Whether a file with so many `statements` has taken its whole effect.
     pub fn has_done_all(&self, statements: usize) -> bool {
-        self.done.len() == statements && self.postponed.is_empty() && self.own_fill.is_none()
+        self.done.len() == statements && self.owed.postponed.is_empty() && self.own_fill().is_none()
     }
 
     /// See [`Current::picks`].
     pub fn picks(&self) -> Option<&forms::Picks> {
-        self.current.as_ref()?.picks.as_ref()
+        self.current()?.picks.as_ref()
     }
 
     /// The digests of the statements that have begun, and are not done.
     pub fn running(&self) -> &[String] {
-        match &self.current {
+        match self.current() {
             Some(Current { picks: Some(picks), .. }) => &picks.digests,
-            Some(_) if !self.sharing.is_empty() => &self.sharing,
+            Some(_) if !self.sharing().is_empty() => self.sharing(),
             Some(current) => std::slice::from_ref(&current.digest),
             None => &[],
         }
@@ -486,35 +330,30 @@ impl Ledger {
 
     /// See [`Current::virtual_rowids`].
     pub fn virtual_rowids(&self) -> Option<(i64, i64)> {
-        self.current.as_ref()?.virtual_rowids
-    }
-
-    /// Whether the whole file has copies that wait for its switch.
-    pub fn is_cutting_over(&self) -> bool {
-        self.cutover
-            .as_ref()
-            .is_some_and(|state| state.is_open() && state.scope == cutover::Scope::File)
+        self.current()?.virtual_rowids
     }
 
     /// Whether the file keeps an undo log, and has not passed its point of no return.
     pub fn can_roll_back(&self) -> bool {
-        self.keeps_undo && self.dropped_at.is_none()
+        self.settings.keeps_undo && self.undo.dropped_at.is_none()
     }
 
     /// Whether it closes when it finishes, and has taken effect without keeping anything for a rollback.
     pub(crate) fn is_past_undo(&self) -> bool {
-        self.closes && !self.keeps_undo && !self.done.is_empty()
+        self.settings.closes && !self.settings.keeps_undo && !self.done.is_empty()
     }
 
     /// Whether a run with these `options` closes it.
     pub(crate) fn will_close(&self, options: &RunOptions) -> bool {
-        self.closes || options.close
+        self.settings.closes || options.close
     }
 
     /// Whether `steps`, which are all that are left and take effect together, complete a file that then closes.
     /// A check that runs afterwards can still fail, so the file must remain undoable until then.
     pub(crate) fn closes_with(&self, steps: &[Step]) -> bool {
-        self.closes && self.postponed.is_empty() && steps.iter().all(|step| step.upkeep().is_none())
+        self.settings.closes
+            && self.owed.postponed.is_empty()
+            && steps.iter().all(|step| step.upkeep().is_none())
     }
 
     /// Whether a message may advise the rollback of the unfinished file.
@@ -531,37 +370,27 @@ impl Ledger {
         }
     }
 
-    /// Whether it is a cut-over that has not taken effect. Its rollback needs no undo log.
-    pub(crate) fn has_only_copies(&self) -> bool {
-        self.cuts_over() && self.done.is_empty() && self.current.is_none()
-    }
-
-    /// Whether a repeating purge continues its cut-over after a stop. One that needs several runs
-    /// would otherwise never delete a row.
-    pub(crate) fn keeps_copies(&self) -> bool {
-        self.follows_lost_copy && self.is_cutting_over() && self.way_for_fewer_writes().is_none()
-    }
-
     /// Whether its run has triggers on the application's tables.
     pub(crate) fn holds_tables(&self) -> bool {
-        !self.write_logs.is_empty() || self.is_cutting_over()
+        !self.write_logs.is_empty() || matches!(self.stage, Stage::CuttingOver(_))
     }
 
     /// Whether its next switch must keep a way back.
     pub fn needs_way_back(&self) -> bool {
-        self.is_reversible && self.done.is_empty()
+        self.settings.is_reversible && self.done.is_empty()
     }
 
     /// The entry of an existing table that the file has created.
     pub fn created_mut(&mut self, table: &str) -> Option<&mut Created> {
-        self.created
+        self.undo
+            .created
             .iter_mut()
             .find(|one| one.until.is_none() && one.table.eq_ignore_ascii_case(table))
     }
 
     /// Whether record `id` of the undo log is about a `table` that the file has created and dropped.
     pub fn is_discarded(&self, table: &str, id: i64) -> bool {
-        self.created.iter().any(|one| {
+        self.undo.created.iter().any(|one| {
             one.table.eq_ignore_ascii_case(table)
                 && one.since < id
                 && one.until.is_some_and(|until| id <= until)
@@ -571,12 +400,12 @@ impl Ledger {
     /// Keeps track of the tables that the file has created, and of its point of no return. `ddl`, in this `line`, is about to
     /// change the schema; `record` is the last one of the undo log. Returns whether it drops a table that the file has created.
     pub fn note_schema_change(&mut self, ddl: &Ddl, line: usize, record: i64) -> bool {
-        if !self.cuts_over() {
-            AddedColumn::follow(&mut self.added_columns, ddl);
+        if self.way() != Some(Way::CutOver) {
+            AddedColumn::follow(&mut self.undo.added_columns, ddl);
         }
         match (ddl, ddl.removes_from().and_then(|table| self.created_mut(table))) {
             (Ddl::Create { kind, name }, _) if kind == "table" => {
-                self.created.push(Created { table: name.clone(), since: record, until: None });
+                self.undo.created.push(Created { table: name.clone(), since: record, until: None });
             }
             (Ddl::RenameTable { to, .. }, Some(created)) => {
                 (created.table, created.since) = (to.clone(), record);
@@ -587,7 +416,7 @@ impl Ledger {
             }
             (Ddl::Drop { kind, .. }, None) if kind != "table" => {}
             (Ddl::Drop { .. } | Ddl::DropColumn { .. }, _) => {
-                self.dropped_at = self.dropped_at.or(Some(line));
+                self.undo.dropped_at = self.undo.dropped_at.or(Some(line));
             }
             _ => {}
         }
@@ -596,23 +425,21 @@ impl Ledger {
 
     /// The name of one of its tables; of a packed file, a subquery that can be read in its place.
     pub fn table(&self, what: &str) -> String {
-        if self.is_bare {
-            return bare::source(what, self.n);
+        match self.stage {
+            Stage::Finished(Records::Bare(_)) => bare::source(what, self.n),
+            Stage::Finished(Records::Packed) => packed::source(what, self.n),
+            _ => format!("_dotfill_{what}_{}", self.n),
         }
-        if self.is_packed {
-            return packed::source(what, self.n);
-        }
-        format!("_dotfill_{what}_{}", self.n)
     }
 
     /// The first of its tables that somebody has dropped.
     pub fn missing_table(&self, conn: &Connection) -> Result<Option<String>, DbError> {
-        if self.is_bare {
+        if self.is_bare() {
             return Ok(None);
         }
         let (shared, own) =
             (packed::TABLES.map(str::to_owned), TABLES.map(|name| self.table(name)));
-        for table in if self.is_packed { shared.to_vec() } else { own.to_vec() } {
+        for table in if self.is_packed() { shared.to_vec() } else { own.to_vec() } {
             let temporary = db::schema::Objects::temporary(conn).named(&table);
             if !db::has_table(conn, &table)? && !temporary.exists()? {
                 return Ok(Some(table));
@@ -631,30 +458,31 @@ impl Ledger {
     ) -> Result<(), DbError> {
         if self.n == 0 {
             let version = db::application::imitated(sqlite_version(conn, options)?);
-            self.sqlite = Some(version).filter(|version| *version != SqliteVersion::own());
-            self.skips_triggers = triggers::are_skipped(conn, id, options)?;
-            self.deploy = options.sql.deploy.clone().filter(|_| !options.sql.drop_anyway);
-            self.now = options.sql.now.clone().unwrap_or(std::mem::take(&mut self.now));
-            self.closes = true;
-            self.footprint.get_or_insert_default();
+            self.settings.sqlite = Some(version).filter(|version| *version != SqliteVersion::own());
+            self.settings.skips_triggers = triggers::are_skipped(conn, id, options)?;
+            self.settings.deploy = options.sql.deploy.clone().filter(|_| !options.sql.drop_anyway);
+            self.settings.now =
+                options.sql.now.clone().unwrap_or(std::mem::take(&mut self.settings.now));
+            self.settings.closes = true;
+            self.undo.footprint.get_or_insert_default();
         }
         // Once the undo data is given up, no option keeps the file open.
-        self.closes &= !options.keep_file_open() || self.is_past_undo();
-        self.is_reversible |= options.sql.reversible && self.done.is_empty();
-        self.foreign_keys = options.sql.foreign_keys.or(self.foreign_keys);
-        self.double_quoted_text |= options.sql.double_quoted_text;
-        self.skips_triggers = self.equipment(options).skips_triggers;
+        self.settings.closes &= !options.keep_file_open() || self.is_past_undo();
+        self.settings.is_reversible |= options.sql.reversible && self.done.is_empty();
+        self.settings.foreign_keys = options.sql.foreign_keys.or(self.settings.foreign_keys);
+        self.settings.double_quoted_text |= options.sql.double_quoted_text;
+        self.settings.skips_triggers = self.equipment(options).skips_triggers;
         Ok(())
     }
 
     pub fn equipment(&self, options: &RunOptions) -> Equipment {
         Equipment {
-            now: self.now.clone(),
+            now: self.settings.now.clone(),
             functions: options.functions.clone(),
-            sqlite: self.sqlite,
-            has_clock_tables: self.is_altering,
+            sqlite: self.settings.sqlite,
+            has_clock_tables: self.is_altering(),
             skips_triggers: options.user_triggers_skipped
-                || self.skips_triggers && !options.user_triggers_allowed,
+                || self.settings.skips_triggers && !options.user_triggers_allowed,
         }
     }
 
@@ -662,10 +490,10 @@ impl Ledger {
     pub fn start(&self) -> Start {
         Start {
             position: self.done.len(),
-            has_begun: self.current.is_some(),
-            foreign_keys: self.foreign_keys,
-            double_quoted_text: self.double_quoted_text,
-            sqlite: self.sqlite,
+            has_begun: self.current().is_some(),
+            foreign_keys: self.settings.foreign_keys,
+            double_quoted_text: self.settings.double_quoted_text,
+            sqlite: self.settings.sqlite,
         }
     }
 

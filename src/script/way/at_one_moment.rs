@@ -29,7 +29,7 @@ pub(crate) fn run_locked(
         runner.job.monitor.warn(warning);
     }
     // An earlier run with other options may have begun a shortcut.
-    if runner.ledger.cutover.as_ref().is_some_and(|state| state.is_open() && state.takes_shortcut) {
+    if runner.ledger.cutover().is_some_and(|state| state.is_open() && state.takes_shortcut) {
         cutover::discard(runner)?;
     }
     try_lock(runner, steps, reason, None)
@@ -43,7 +43,7 @@ pub(crate) fn cut_over_or_lock(
 ) -> Result<()> {
     let options = runner.job.options;
     let is_staged = runner.job.pace.is_staged();
-    let has_begun = runner.ledger.cutover.as_ref().is_some_and(cutover::State::is_open);
+    let has_begun = runner.ledger.cutover().is_some_and(cutover::State::is_open);
     // Whether the copies are too small to be worth keeping after a failure.
     let mut is_cheap = false;
     let needs_switch = options.sql.prepare || runner.ledger.needs_way_back();
@@ -170,7 +170,7 @@ fn try_lock(
         String::new()
     };
     let idle = "run the file while the application writes nothing";
-    let remedy = if runner.ledger.is_reversible || !can_run_in_place(steps, step, survey) {
+    let remedy = if runner.ledger.settings.is_reversible || !can_run_in_place(steps, step, survey) {
         format!("{allow}{}{idle}", if can_run { "or " } else { "" })
     } else {
         format!("{allow}{idle}, or pass --in-place")

@@ -78,7 +78,7 @@ fn why_given_up(error: &RunError) -> Option<&'static str> {
 
 /// After the statements of a purge that has chosen a copy to save writes: lets its next run choose again.
 pub(crate) fn finish_cheaper_copy(runner: &mut Runner<'_, '_>) -> Result<()> {
-    if runner.ledger.way_for_fewer_writes().is_none() {
+    if runner.ledger.cause() != Some(Cause::Writes) {
         return Ok(());
     }
     runner.transact(|_, ledger| {
@@ -91,8 +91,9 @@ pub(crate) fn finish_cheaper_copy(runner: &mut Runner<'_, '_>) -> Result<()> {
 /// The way with which the next run of the repeating file `id` begins. After a copy that has not
 /// finished, runs stay in place until one is complete, so that each deletes rows.
 pub(crate) fn inherited_way(conn: &Connection, id: &str) -> Result<Option<Recorded>, DbError> {
-    let has_given_up = |last: &Ledger| {
-        last.way_for_fewer_writes().is_some_and(|way| way == Way::InPlace || last.done.is_empty())
+    let has_given_up = |last: &Ledger| match last.choice() {
+        Some((way, Cause::Writes)) => way == Way::InPlace || last.done.is_empty(),
+        _ => false,
     };
     Ok(Ledger::read(conn, id)?.filter(has_given_up).map(|_| Recorded {
         cause: Cause::Writes,

@@ -43,7 +43,7 @@ impl Pending<'_> {
 
     /// Refuses an own fill that has begun, if an edit of the file or of the schema keeps it from catching up.
     pub(super) fn check_own_fill_continues(&self) -> Result<()> {
-        let Some((state, first)) = self.ledger.own_fill.zip(self.steps.first()) else {
+        let Some((state, first)) = self.ledger.own_fill().zip(self.steps.first()) else {
             return Ok(());
         };
         let write = self.writing_steps().next();
@@ -68,7 +68,7 @@ impl Pending<'_> {
 
     /// The statement that adds a column, unless the file had taken effect with it before this fill.
     fn find_addition(&self, table: &str, column: &str) -> Option<&Statement> {
-        let first = self.ledger.own_fill.map_or(self.ledger.done.len(), |state| state.first);
+        let first = self.ledger.own_fill().map_or(self.ledger.done.len(), |state| state.first);
         statements(self.migration).iter().skip(first).find(|statement| {
             matches!(&statement.action, Action::Schema(Ddl::AddColumn { table: owner, column: name })
                 if owner.eq_ignore_ascii_case(table) && name.eq_ignore_ascii_case(column))

@@ -42,7 +42,7 @@ impl Pending<'_> {
         let asks_for_in_place =
             options.sql.in_place || options.sql.drop_anyway || options.follows_rows();
         let has_begun =
-            !ledger.done.is_empty() || ledger.current.is_some() || !ledger.write_logs.is_empty();
+            !ledger.done.is_empty() || ledger.current().is_some() || !ledger.write_logs.is_empty();
         // A statement that writes a replicated table keeps its file in place, however many rows must go together.
         let fits = |purges: Purges<'_>| {
             has_begun

@@ -25,7 +25,7 @@ impl Survey {
         let replaced = self.replaced_tables();
         let undone = file_undone_by(conn, migration.id.as_str())?;
         let way_back = undone.map(|id| Ledger::read(conn, id)).transpose()?;
-        let way_back = way_back.flatten().and_then(|ledger| ledger.way_back);
+        let way_back = way_back.flatten().and_then(|ledger| ledger.undo.way_back);
         let mut carried = Vec::new();
         for change in list_followed(conn)? {
             let is_own = |table: &str| table.eq_ignore_ascii_case(&change.table);

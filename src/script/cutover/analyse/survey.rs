@@ -92,7 +92,7 @@ impl Survey {
         shortcuts: Shortcuts,
         earlier: Option<Self>,
     ) -> Result<Self> {
-        let begun = ledger.cutover.as_ref().filter(|state| state.is_open());
+        let begun = ledger.cutover().filter(|state| state.is_open());
         let mut facts = begun.map(|state| state.facts.clone()).unwrap_or_default();
         let small = begun
             .map_or(thresholds().small_rows.min(options.tuning.batch_rows_max), |state| {
@@ -183,7 +183,7 @@ impl Survey {
         if options.sql.prepare {
             functions.start_saving();
         }
-        let begun = ledger.cutover.as_ref().filter(|state| state.is_open());
+        let begun = ledger.cutover().filter(|state| state.is_open());
         let waits = begun.map_or(options.sql.prepare, |state| state.waits);
         let input = PlanInput {
             live,
@@ -194,7 +194,7 @@ impl Survey {
             waits,
             skips_errors: options.sql.skip_errors,
             skips_proof: options.sql.no_proof,
-            is_reversible: ledger.is_reversible,
+            is_reversible: ledger.settings.is_reversible,
             switch_rows_max: shortcut::switch_rows_max(options),
             transaction_rows_max: shortcut::transaction_rows_max(options),
             max_lock: options.sql.effective_max_lock(),
@@ -342,7 +342,7 @@ impl Survey {
         carried: &[Carried],
     ) -> Result<Option<String>> {
         // A file that repeats passes for the application only while its writes fire triggers.
-        let mut needs = if ledger.repeats { needs::of_steps(steps) } else { Vec::new() };
+        let mut needs = if ledger.settings.repeats { needs::of_steps(steps) } else { Vec::new() };
         needs.extend(self.replaced_tables().iter().map(|name| (Need::Replace, (*name).to_owned())));
         let is_harmless = |n: i64| {
             self.loop_prefixes.contains(&format!("_dotfill_{n}_"))
@@ -361,8 +361,7 @@ impl Survey {
         conn: &Connection,
         ledger: &Ledger,
     ) -> Result<Option<String>> {
-        if self.may_drop_rows || ledger.cutover.as_ref().is_some_and(crate::cutover::State::is_open)
-        {
+        if self.may_drop_rows || ledger.cutover().is_some_and(crate::cutover::State::is_open) {
             return Ok(None);
         }
         Ok(super::disk::why_too_small(conn, &self.plan, &self.rewritten_columns)?)

@@ -159,7 +159,8 @@ pub(crate) fn highest_ids(
         let both = copy.into_iter().chain(source);
         let ids = both.map(|(name, table)| highest_id(conn, &name, table));
         let kept = tables.kept_ids.highest(plan, counter.object).unwrap_or(0);
-        let copies = ledger.cutover.iter().flat_map(|state| plan.copies.iter().zip(&state.copies));
+        let copies =
+            ledger.cutover().into_iter().flat_map(|state| plan.copies.iter().zip(&state.copies));
         let lost = copies
             .filter(|(copy, _)| copy.object == counter.object)
             .filter_map(|(_, one)| one.lost_id);

@@ -42,7 +42,7 @@ impl Plan {
             };
             Some(Touched { name, former, may_move_rows: self.may_move_rows(object) })
         });
-        let disk = ledger.cutover.as_ref().and_then(|state| state.disk_bytes);
+        let disk = ledger.cutover().and_then(|state| state.disk_bytes);
         let bytes = crate::cutover::analyse::survey::without_wal(disk.unwrap_or(0));
         Keeper::begin(conn, ledger, steps, touched.collect(), bytes).map(Some)
     }

@@ -101,7 +101,7 @@ fn try_switch(
             switch.record(ledger, options)?;
             counters.complete(conn, &switch.written)?;
             let now = conn.value(WHAT, "SELECT strftime('%Y-%m-%dT%H:%M:%fZ')", [])?;
-            if let Some(state) = &mut ledger.cutover {
+            if let Some(state) = ledger.cutover_mut() {
                 (state.switched_at, state.switch_seconds) =
                     (Some(now), Some(began.elapsed().as_secs_f64()));
             }

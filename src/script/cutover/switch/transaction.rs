@@ -20,7 +20,7 @@ use crate::cutover::analyse::layout::stored_index;
 use crate::cutover::analyse::plan::CopyLayout;
 use crate::cutover::special::instant;
 use crate::cutover::special::{autoincrement, dangling, kept_records, search_index};
-use crate::cutover::state::{Rollback, Stage, Undo};
+use crate::cutover::state::{Rollback, Undo};
 use crate::cutover::tables::CutoverTables;
 use crate::cutover::tables::copy_table::CopyTable;
 use crate::cutover::tables::storage::{Heir, retire};
@@ -40,6 +40,7 @@ use crate::migration::script::Temporary;
 use crate::reversible::SwitchBack;
 use crate::runner::derived::CarriedTriggers;
 use crate::statement::ledger::Ledger;
+use crate::statement::ledger::way::Cause;
 
 pub(super) struct Switch<'s> {
     conn: &'s Connection,
@@ -82,7 +83,7 @@ impl<'s> Switch<'s> {
     fn begin_step(&mut self, at: StepId, ledger: &Ledger) -> Result<()> {
         *self.running = at;
         if let Some(now) = &self.now {
-            instant::set_for_step(self.conn, self.file, at, (&ledger.now, now))?;
+            instant::set_for_step(self.conn, self.file, at, (&ledger.settings.now, now))?;
         }
         Ok(())
     }
@@ -91,11 +92,11 @@ impl<'s> Switch<'s> {
     pub fn run(&mut self, ledger: &mut Ledger) -> Result<Option<SwitchBack>> {
         let (conn, plan, steps) = (self.conn, self.file.plan, self.file.steps);
         assert!(!conn.is_autocommit(), "the file takes effect in one transaction");
-        let open = ledger.cutover.as_ref().filter(|state| state.is_open());
+        let open = ledger.cutover().filter(|state| state.is_open());
         let copies = &open.expect("a cut-over switches once").copies;
         assert!(copies.iter().all(|copy| copy.is_copied), "only complete copies replace tables");
         // Earlier releases also tracked writes in place during such a copy.
-        if ledger.way_for_fewer_writes().is_some() {
+        if ledger.cause() == Some(Cause::Writes) {
             ledger.stop_tracking(conn)?;
         }
         self.substitute.map_or(Ok(()), |substitute| substitute.before_emptying(conn, ledger))?;
@@ -107,7 +108,7 @@ impl<'s> Switch<'s> {
         // FTS5 writes what it holds in memory at a savepoint.
         conn.execute_batch("SAVEPOINT flush; RELEASE flush").doing(WHAT)?;
         let is_undoable =
-            ledger.cutover.as_ref().is_some_and(|state| state.rollback == Rollback::UntilClose);
+            ledger.cutover().is_some_and(|state| state.rollback == Rollback::UntilClose);
         let highest = autoincrement::highest_ids(conn, plan, self.tables, ledger)?;
         self.heirs = self.tables.inherited.heirs(conn)?;
         kept_records::add_heirs(conn, plan, self.tables, &mut self.heirs)?;
@@ -161,13 +162,12 @@ impl<'s> Switch<'s> {
             .transpose()?;
         let is_last = ledger.done.len() == statements(self.file.migration).len();
         if is_last && !is_undoable && self.substitute.is_none() && ledger.closes_with(steps) {
-            ledger.keeps_undo = false;
+            ledger.settings.keeps_undo = false;
         }
         ledger.note_table_ends(conn, first_record)?;
         ledger.verified = ledger.last_record(conn)?;
-        if let Some(state) = &mut ledger.cutover {
-            (state.stage, state.undo, state.is_falling_behind) =
-                (Stage::Switched, undo.flatten(), false);
+        ledger.switch(undo.flatten());
+        if let Some(state) = ledger.cutover_mut() {
             state.facts.seed = None;
             let caught_up = self.tables.activity.caught_up(conn)?;
             if let Some(proof) = &mut state.proof {

@@ -127,12 +127,8 @@ impl Undo {
             .filter_map(|(position, data)| Some((position, serde_json::from_slice(&data).ok()?)));
         let created = created.filter(|(_, inverse): &(usize, Inverse)| inverse.frees_rows());
         let has_former = passes.iter().any(|pass| pass.former.is_some());
-        let needed = ledger
-            .cutover
-            .as_ref()
-            .and_then(|state| state.disk_bytes)
-            .filter(|_| has_former)
-            .unwrap_or(0);
+        let needed =
+            ledger.cutover().and_then(|state| state.disk_bytes).filter(|_| has_former).unwrap_or(0);
         let bytes = super::analyse::survey::without_wal(needed);
         let references = moved::small_references(conn, &passes)?;
         Ok((!passes.is_empty()).then(|| Self {
@@ -164,11 +160,11 @@ pub(crate) fn complete_log(runner: &mut Runner<'_, '_>) -> Result<()> {
     let moved = Moved::all(runner.job.conn(), id, &runner.ledger)?.pop().map(|one| one.table);
     successors::pair_remaining(runner)?;
     let later = runner.ledger.later_updates(runner.job.conn())?;
-    while let Some(undo) = runner.ledger.cutover.as_ref().and_then(|state| state.undo.clone()) {
+    while let Some(undo) = runner.ledger.cutover().and_then(|state| state.undo.clone()) {
         runner.job.turn()?;
         let next = Next::read(runner.job.conn(), id, &runner.ledger, undo, &later)?;
         let done = runner.transact(|conn, ledger| {
-            ledger.moved_parent = ledger.moved_parent.take().or_else(|| moved.clone());
+            ledger.undo.moved_parent = ledger.undo.moved_parent.take().or_else(|| moved.clone());
             next.append(conn, id, ledger)
         })?;
         runner.job.pace.after_commit(done, None);
@@ -179,7 +175,7 @@ pub(crate) fn complete_log(runner: &mut Runner<'_, '_>) -> Result<()> {
 /// Makes the undo log complete inside the caller's transaction.
 pub(crate) fn complete_log_at_once(conn: &Connection, id: &str, ledger: &mut Ledger) -> Result<()> {
     let later = ledger.later_updates(conn)?;
-    while let Some(undo) = ledger.cutover.as_ref().and_then(|state| state.undo.clone()) {
+    while let Some(undo) = ledger.cutover().and_then(|state| state.undo.clone()) {
         Next::read(conn, id, ledger, undo, &later)?.append(conn, id, ledger)?;
     }
     Ok(())
@@ -240,7 +236,7 @@ impl Next {
                 Phase::Following,
             )?;
         }
-        if let Some(state) = &mut ledger.cutover {
+        if let Some(state) = ledger.cutover_mut() {
             state.undo = Some(undo.clone()).filter(|undo| !undo.passes.is_empty());
         }
         Ok(())
@@ -254,13 +250,13 @@ pub(crate) fn rollback_obstacle(
     ledger: &Ledger,
     realigned: &[String],
 ) -> Result<Option<String>, DbError> {
-    if let Some(table) = &ledger.moved_parent {
+    if let Some(table) = &ledger.undo.moved_parent {
         return Ok(Some(format!(
             "rows of {} may have keys that other rows had before, and the file has run more statements since",
             ident(table)
         )));
     }
-    let undo = ledger.cutover.iter().filter_map(|state| state.undo.as_ref());
+    let undo = ledger.cutover().into_iter().filter_map(|state| state.undo.as_ref());
     undo.flat_map(|undo| &undo.passes)
         .find_map(|pass| {
             let is_realigned = realigned.contains(&pass.shape.table);

@@ -165,7 +165,7 @@ pub(super) fn small_references(
 }
 
 pub(super) fn undo_of(ledger: &Ledger) -> Option<&Undo> {
-    ledger.cutover.as_ref()?.undo.as_ref()
+    ledger.cutover()?.undo.as_ref()
 }
 
 fn references_to(conn: &Connection, pass: &Pass) -> Result<Vec<ForeignKey>, DbError> {

@@ -133,7 +133,7 @@ pub(crate) fn realign(runner: &mut Runner<'_, '_>, table: &str) -> Result<()> {
         })?;
     }
     runner.transact(|conn, ledger| {
-        let undo = ledger.cutover.iter_mut().flat_map(|state| &mut state.undo);
+        let undo = ledger.cutover_mut().into_iter().flat_map(|state| &mut state.undo);
         for pass in undo.flat_map(|undo| &mut undo.passes).filter(|one| one.shape.table == table) {
             pass.renumbering = Some(name.clone());
         }

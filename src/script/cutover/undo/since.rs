@@ -125,7 +125,7 @@ pub(crate) fn list_inserted(runner: &mut Runner<'_, '_>) -> Result<()> {
             inserted_keys(conn, pass, [&table, &prints], range, &displaced)
         })?;
     }
-    for end in runner.ledger.table_ends.clone() {
+    for end in runner.ledger.undo.table_ends.clone() {
         // The replay reports a table that the application has dropped or renamed.
         let table = Tables::default().get(runner.job.conn(), &end.table)?.cloned();
         let after = end.after.as_deref().and_then(Position::from_text);

@@ -32,6 +32,7 @@ use crate::runner::Runner;
 use crate::runner::unlogged::Start;
 use crate::runner::wal_limit::SNAPSHOTS_MAX;
 use crate::statement::ledger::proof::{NO_PROOF, Outcome, Record};
+use crate::statement::ledger::way::Cause;
 
 const SKIPPED_ROWS: &str = "rows were skipped, for which the file in one go fails";
 const OVER_BUDGET: &str = "the proof writes more than --bytes-written-max allows";
@@ -129,7 +130,7 @@ pub(crate) fn prove(
         state::announce(runner, ProgressOf::Stage)?;
     }
     // `verify` would fail after such a switch, which nobody has asked for.
-    if runner.ledger.way_for_fewer_writes().is_some() {
+    if runner.ledger.cause() == Some(Cause::Writes) {
         return Ok(false);
     }
     if has_caught_up {

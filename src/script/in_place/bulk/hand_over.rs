@@ -119,7 +119,8 @@ fn exchange(
     aside::drop_triggers(conn, ledger)?;
     loaded.workspace.store_counter(conn)?;
     schema::write(conn, &fill.storage.exchanged(conn, &fill.table.name, &fill.twin.name)?)?;
-    (ledger.void_after, ledger.fill_attempts) = (None, None);
+    ledger.end_aside();
+    ledger.fill_attempts = None;
     ledger.verified = ledger.last_record(conn)?;
     let mut change = change.clone();
     change.checkpoint = loaded.checkpoint.as_ref().map(Position::to_text);
@@ -265,7 +266,12 @@ impl Round<'_> {
         }
         if !block.entries.is_empty() {
             let statement = (self.step.position, self.step.statement.foreign_keys);
-            self.ledger.append(conn, statement, "rows", &block.encode(self.ledger.keeps_undo)?)?;
+            self.ledger.append(
+                conn,
+                statement,
+                "rows",
+                &block.encode(self.ledger.settings.keeps_undo)?,
+            )?;
         }
         Ok(())
     }

@@ -212,7 +212,7 @@ pub(super) fn run(
             may_update,
             checkpoint: None,
             rows_passed: writer.change.rows_total,
-            source_note: ledger.current.as_ref().and_then(|one| one.staged).unwrap_or_default().0,
+            source_note: ledger.current().and_then(|one| one.staged).unwrap_or_default().0,
             earlier_digest: EarlierRows::read(conn, &fill.table)?.digest,
             unjudged: Vec::new(),
         };
@@ -226,7 +226,7 @@ pub(super) fn run(
             let is_enforced = writer.step.statement.foreign_keys;
             removals.index_children(conn, (&loaded.workspace, &fill.table), is_enforced)?;
         }
-        loaded.record(conn, &fill.table, ledger.keeps_undo)?;
+        loaded.record(conn, &fill.table, ledger.settings.keeps_undo)?;
         db::interrupt::never(&mut loaded.workspace.conn)?;
         Ok(loaded)
     })

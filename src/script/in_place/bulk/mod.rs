@@ -93,7 +93,11 @@ pub(super) fn is_expected(file: (&Ledger, &RunOptions), steps: &[Step], at: usiz
 
 /// Whether the statements that `ledger` has done have created `table`.
 pub(super) fn has_created(ledger: &Ledger, table: &str) -> bool {
-    ledger.created.iter().any(|one| one.until.is_none() && one.table.eq_ignore_ascii_case(table))
+    ledger
+        .undo
+        .created
+        .iter()
+        .any(|one| one.until.is_none() && one.table.eq_ignore_ascii_case(table))
 }
 
 /// Whether `steps[at]` will insert into a table that the file has created, and by itself.
@@ -246,7 +250,7 @@ pub(super) fn run(
         }
         return Ok(());
     }
-    let is_staged = runner.ledger.current.as_ref().is_some_and(|one| one.staged.is_some());
+    let is_staged = runner.ledger.current().is_some_and(|one| one.staged.is_some());
     if writer.source == Source::Staged && !is_staged {
         staged::stage(runner, writer, reading)?;
     }
@@ -292,7 +296,7 @@ impl Fill {
             let position = ledger.done.len();
             let earlier = ledger.fill_attempts.filter(|(at, _)| *at == position);
             ledger.fill_attempts = Some((position, earlier.map_or(0, |(_, count)| count) + 1));
-            ledger.void_after = Some(ledger.last_record(conn)?);
+            ledger.begin_aside(ledger.last_record(conn)?)?;
             Ok(fill.create(conn)?)
         })?;
         for (index, own) in fill.indexes().iter().zip(&fill.storage.indexes) {

@@ -58,7 +58,7 @@ pub(super) fn plan(
     let kind = ChangeKind::Schema { ddl, sql: step.sql.to_string() };
     let cost =
         Cost::of(conn, &[Change { kind, position: step.position, line: step.statement.line }])?;
-    let is_affordable = ledger.is_altering || cost.why_unaffordable(conn)?.is_none();
+    let is_affordable = ledger.is_altering() || cost.why_unaffordable(conn)?.is_none();
     is_affordable.then(|| cost.describe(conn)).transpose()
 }
 

@@ -337,7 +337,7 @@ impl<'s> Fill<'s> {
         let first = row.key.bind(&mut update).doing(what)?;
         bind(&mut update, first, &new).and_then(|_| update.raw_execute()).doing(what)?;
 
-        if ledger.keeps_undo {
+        if ledger.settings.keeps_undo {
             let mut block = self.blocks.pop_if(|last| !last.is_full()).unwrap_or_default();
             let (table, guards) = (table.name.clone(), guards(table, &columns));
             let shape = block.number_of(Shape { table, verb: Verb::Update, columns, guards });

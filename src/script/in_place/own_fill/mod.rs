@@ -43,7 +43,7 @@ const DROPPED_MARKS_MAX: u64 = 4000;
 /// Catches up and switches, unless that can wait for the first of the `later` statements. An index is built before
 /// the switch, so that the rows which arrive meanwhile are filled. A new version number and a check come after it.
 pub(crate) fn switch_before(runner: &mut Runner<'_, '_>, later: &[Step]) -> Result<()> {
-    let Some(state) = runner.ledger.own_fill else { return Ok(()) };
+    let Some(state) = runner.ledger.own_fill() else { return Ok(()) };
     let follows_switch =
         |step: &Step| matches!(step.statement.action, Action::Header(_) | Action::Afterwards(_));
     let mut next = later.iter().take(plain::neighbours(later).max(1));
@@ -162,11 +162,11 @@ fn store_round<'s>(
 
 /// Stops tracking, unless the marks are too many to be dropped now.
 fn switch(conn: &Connection, ledger: &mut Ledger) -> Result<(), DbError> {
-    ledger.own_fill.iter_mut().for_each(|state| state.has_switched = true);
+    ledger.switch_own_fill();
     let mut followed = Vec::new();
     for write_log in &ledger.write_logs {
         let sql = format!("SELECT 1 FROM {} LIMIT 1 OFFSET {DROPPED_MARKS_MAX}", write_log.marks());
-        if ledger.follows {
+        if ledger.settings.follows {
             followed.push((write_log.table.clone(), Role::Written));
         } else if conn.has("count the application's writes", &sql, [])? {
             return Ok(());
@@ -178,7 +178,7 @@ fn switch(conn: &Connection, ledger: &mut Ledger) -> Result<(), DbError> {
 
 /// Removes the write logs that the switch has left, at the job's pace.
 fn remove_marks(runner: &mut Runner<'_, '_>) -> Result<()> {
-    if runner.ledger.own_fill.is_none() {
+    if runner.ledger.own_fill().is_none() {
         return Ok(());
     }
     for marks in runner.marks.clone() {

@@ -96,14 +96,14 @@ fn join(updates: &[Update<'_>]) -> ParsedSql {
 /// Runs the first of `steps` together with its neighbours, if they should share a pass. Returns how many it has run.
 pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<Option<usize>> {
     let first = &steps[0];
-    let Some(rehearsed) = first.batched().filter(|_| runner.ledger.own_fill.is_some()) else {
+    let Some(rehearsed) = first.batched().filter(|_| runner.ledger.own_fill().is_some()) else {
         return Ok(None);
     };
     let (change, _) = runner.counters(first.position)?;
     let mut updates = list_updates(steps);
-    let count = match runner.ledger.current {
+    let count = match runner.ledger.current() {
         // No further statement can join a pass that has begun.
-        Some(_) => runner.ledger.sharing.len(),
+        Some(_) => runner.ledger.sharing().len(),
         None if runner.job.options.sql.skip_errors => 0,
         None if change.rows_total < thresholds().paged_rows => 0,
         None => updates.len(),
@@ -132,14 +132,17 @@ fn note_sharing(
     change: &ChangeRow,
 ) -> Result<()> {
     let digests: Vec<String> = shared.iter().map(|step| step.statement.digest.clone()).collect();
-    if digests == runner.ledger.sharing {
+    if digests == runner.ledger.sharing() {
         return Ok(());
     }
     runner.forget_counters();
     runner.commit(None, |conn, ledger| {
-        ledger.sharing = digests;
-        ledger.current.take_if(|_| change.counters.rows_written == 0);
-        ledger.current.iter_mut().for_each(|current| current.sql = sql.to_string());
+        ledger.begin_sharing(digests)?;
+        if change.counters.rows_written == 0 {
+            ledger.end_statement();
+        } else if let Some(current) = ledger.current_mut() {
+            current.sql = sql.to_string();
+        }
         for step in shared.iter().skip(1) {
             if let Some(own) = ChangeRow::at(conn, &change.migration, step.position)? {
                 ChangeRow { rows_total: 0, ..own }.save(conn)?;
@@ -155,7 +158,7 @@ pub(crate) fn record_shared(
     ledger: &mut Ledger,
     id: &str,
 ) -> Result<(), DbError> {
-    for digest in std::mem::take(&mut ledger.sharing).into_iter().skip(1) {
+    for digest in ledger.end_sharing().into_iter().skip(1) {
         ChangeRow::at(conn, id, ledger.done.len())?.map_or(Ok(()), |own| own.remove(conn))?;
         ledger.done.push(digest);
     }

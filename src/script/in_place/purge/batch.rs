@@ -415,7 +415,7 @@ impl Batch<'_, '_> {
 
     /// Writes the undo log, in the order of the statements.
     fn record(self) -> Result<Vec<i64>, DbError> {
-        let (keeps_undo, mut records) = (self.ledger.keeps_undo, Vec::new());
+        let (keeps_undo, mut records) = (self.ledger.settings.keeps_undo, Vec::new());
         for (at, events) in self.events.into_iter().enumerate() {
             let mut blocks = self.work.capture.blocks(self.conn, events, keeps_undo)?;
             for block in self.blocks.iter().filter(|_| at == self.work.sweep.deleting) {

@@ -22,7 +22,7 @@ pub(super) fn are_possible(runner: &Runner<'_, '_>, work: &Work<'_>) -> Result<b
     let queries = children.map(|one| one.rows_sql.clone()).chain(condition);
     for query in queries.chain(copied_sql.clone()) {
         let table = &sweep.selection.table;
-        let query = translate(runner.job.conn(), table, &query, &runner.ledger.now)?;
+        let query = translate(runner.job.conn(), table, &query, &runner.ledger.settings.now)?;
         if let Err(error) = relay.compile(&runner.ledger, &query) {
             runner.job.monitor.warn(&format!(
                 "{}: the agent cannot evaluate this condition ({error}), so it is checked just before each batch \
@@ -39,7 +39,7 @@ impl Batch<'_, '_> {
     /// Has the agent refuse the transaction unless `query` has so many `rows` at this point there too.
     pub fn guard(&self, query: &str, rows: u64) -> Result<(), DbError> {
         let table = &self.work.sweep.selection.table;
-        let query = translate(self.conn, table, query, &self.ledger.now)?;
+        let query = translate(self.conn, table, query, &self.ledger.settings.now)?;
         require_if_written(self.ledger, &format!("(SELECT count(*) FROM ({query})) = {rows}"));
         Ok(())
     }

@@ -62,12 +62,12 @@ pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<Option<
     runner.job.pace.expect_deletions(deletes);
     let Some(mut purge) = purge else {
         runner.ledger.is_exact_purge &=
-            runner.ledger.current.is_some() || steps[0].batched().is_none();
+            runner.ledger.current().is_some() || steps[0].batched().is_none();
         return Ok(None);
     };
     if runner.ledger.is_exact_purge {
         purge.delete_costly_children_first(runner.job.conn());
-        purge.keep_siblings_together(runner.job.conn(), runner.ledger.repeats);
+        purge.keep_siblings_together(runner.job.conn(), runner.ledger.settings.repeats);
     }
     settings::set_up(runner.job.conn(), &steps[0].statement)?;
     let mut progress = Progress::read(runner, &purge)?;
@@ -76,7 +76,7 @@ pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<Option<
         are_replicated.push(replicated::written(runner.job.conn(), step)?.is_some());
     }
     runner.route(are_replicated.contains(&true))?;
-    if runner.ledger.current.is_none() {
+    if runner.ledger.current().is_none() {
         if allows_ranges(runner, &purge)
             && purge.is_better_in_ranges(runner.job.conn(), progress.rows_total())
         {
@@ -112,7 +112,7 @@ fn allows_ranges(runner: &Runner<'_, '_>, purge: &Purge<'_>) -> bool {
 /// The purge that begins or continues.
 fn find<'s>(runner: &mut Runner<'_, '_>, steps: &'s [Step]) -> Result<Option<Purge<'s>>> {
     let Some(picks) = runner.ledger.picks().cloned() else {
-        let is_free = runner.ledger.current.is_none();
+        let is_free = runner.ledger.current().is_none();
         return Ok(is_free.then(|| Purge::find_bounded(runner, steps)).flatten());
     };
     let begun = &steps[..picks.digests.len().min(steps.len())];
@@ -136,7 +136,7 @@ fn find<'s>(runner: &mut Runner<'_, '_>, steps: &'s [Step]) -> Result<Option<Pur
 fn discard_picks(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<()> {
     let id = runner.job.id();
     runner.transact(|conn, ledger| {
-        ledger.current = None;
+        ledger.end_statement();
         for step in steps {
             let Some(mut change) = ChangeRow::at(conn, id, step.position)? else { continue };
             (change.checkpoint, change.counters.rows_passed) = (None, 0);
@@ -221,7 +221,9 @@ fn pick(
     }
     (current.driver, current.picks) = (Some(sweep.selection.table.name.clone()), Some(picks));
     let done = runner.transact(|conn, ledger| {
-        if ledger.current.replace(current).is_none() {
+        let is_first = ledger.current().is_none();
+        ledger.begin_statement(current)?;
+        if is_first {
             for (at, step) in purge.steps.iter().enumerate() {
                 let How::Batched { batched, create } = &step.how else { continue };
                 batches::prepare_target(conn, ledger, &steps[at..], batched, create.as_deref())?;
@@ -241,7 +243,7 @@ fn sweep_all(
     verify: &dyn Fn(i64),
 ) -> Result<()> {
     while let Some((current, mut picks)) =
-        runner.ledger.current.clone().zip(runner.ledger.picks().cloned())
+        runner.ledger.current().cloned().zip(runner.ledger.picks().cloned())
     {
         progress.report_deleted(runner);
         runner.job.pace.stage(Stage::Filling, progress.rows_passed(), progress.rows_total());
@@ -270,7 +272,7 @@ fn finish(
     latecomers::drop_table(runner.job.conn())?;
     calls::discard_answers(runner)?;
     runner.transact_drained(None, |_, _| Ok(()))?;
-    let Some(Current { sql, picks: Some(picks), .. }) = runner.ledger.current.clone() else {
+    let Some(Current { sql, picks: Some(picks), .. }) = runner.ledger.current().cloned() else {
         return Err(RunError::SchemaChanged);
     };
     for (at, (step, one)) in purge.steps.iter().zip(&purge.statements).enumerate() {
@@ -300,10 +302,10 @@ fn finish(
         (change.filled, change.phase, change.checkpoint) = (true, Phase::Following, None);
     }
     runner.transact_drained(None, |conn, ledger| {
-        ledger.joined.extend(purge.steps[..purge.last()].iter().map(|step| step.position));
+        ledger.undo.joined.extend(purge.steps[..purge.last()].iter().map(|step| step.position));
         for (step, change) in purge.steps.iter().zip(&progress.changes) {
             batches::record_done(conn, ledger, step, change, had_parents)?;
-            ledger.purged.extend(ledger.repeats.then_some(step.position));
+            ledger.undo.purged.extend(ledger.settings.repeats.then_some(step.position));
         }
         Ok(())
     })?;

@@ -255,7 +255,7 @@ impl<'s> Sweeper<'s> {
             || has_foreign_triggers(runner, &sweep.selection.table.name)?;
         db::fire_triggers(runner.job.conn(), fires)?;
         let mut capture = Capture::install(conn, &effects.direct, &colliding)?;
-        capture.added_columns.clone_from(&runner.ledger.added_columns);
+        capture.added_columns.clone_from(&runner.ledger.undo.added_columns);
         let delete = purge.statements[sweep.deleting];
         if matches!(runner.route, Route::Local) && only_updates_search_indexes(conn, delete)? {
             capture.add_outer_statement(conn, delete)?;
@@ -472,8 +472,7 @@ impl<'s> Sweeper<'s> {
             .map_or_else(|| rows.iter().map(|row| row.key.clone()).collect(), |key| vec![key]);
         if !continues || keys.iter().all(|key| self.work.refused.contains_key(key)) {
             let Work { purge, sweep, .. } = &self.work;
-            let is_editable =
-                runner.ledger.current.as_ref().is_none_or(|current| !current.is_whole);
+            let is_editable = runner.ledger.current().is_none_or(|current| !current.is_whole);
             let row = (Some(&sweep.selection.table), &keys[0]);
             let step = &purge.steps[attempt.statement];
             return Err(row_failure(

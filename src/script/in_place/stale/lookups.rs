@@ -92,13 +92,13 @@ pub(super) fn list(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<()> {
     let (mut later, mut sharing, mut purge) =
         (Dependences::default(), Dependences::default(), None);
     for (step, batched) in steps.iter().rev().filter_map(|step| Some((step, step.batched()?))) {
-        let is_joined = runner.ledger.joined.contains(&step.position);
+        let is_joined = runner.ledger.undo.joined.contains(&step.position);
         if !is_joined {
             later.add(std::mem::take(&mut sharing));
             purge = Some(batched);
         }
         for marks in &marked {
-            let is_followed = runner.ledger.follows && marks.write_log.is_written;
+            let is_followed = runner.ledger.settings.follows && marks.write_log.is_written;
             let children = RowStates::of_driver(&marked, batched);
             let case = Case { step, batched, marks, children, references: &references };
             if let Some(looked_up) = case.find_values(purge.filter(|_| is_joined))

@@ -35,7 +35,8 @@ const SLOW_TIME_MAX: Duration = Duration::from_secs(1);
 pub(super) fn list(runner: &mut Runner<'_, '_>, step: &Step) -> Result<()> {
     // A follower applies an UPDATE again, and a DELETE derives nothing.
     let derives = |batched: &&Batched| {
-        batched.verb == Verb::Insert || batched.verb == Verb::Update && !runner.ledger.follows
+        batched.verb == Verb::Insert
+            || batched.verb == Verb::Update && !runner.ledger.settings.follows
     };
     let Some(batched) = step.batched().filter(derives) else { return Ok(()) };
     // A later DELETE lists the rows of a roll-up that it leaves.

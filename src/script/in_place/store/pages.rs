@@ -46,8 +46,9 @@ impl Batch<'_> {
             }
             let made = piece.block.take().filter(|(made, _)| made == numbers && omitted.is_empty());
             let wanted = numbers.clone().filter(|at| omitted.binary_search(at).is_err());
-            let make =
-                || update.block(Some(conn), &piece.proposals, wanted, self.ledger.keeps_undo);
+            let make = || {
+                update.block(Some(conn), &piece.proposals, wanted, self.ledger.settings.keeps_undo)
+            };
             blocks.push(made.map_or_else(make, |(_, block)| Ok(block))?);
         }
         let is_listed = |verdict: &Verdict| *verdict != Verdict::Skipped;

@@ -21,6 +21,7 @@ use crate::runner::Runner;
 use crate::runner::log::block::{Block, Entry};
 use crate::runner::log::kept::KEPT;
 use crate::runner::replicated::{Route, without_records};
+use crate::statement::ledger::way::Way;
 use crate::statement::ledger::{Ledger, Record};
 use crate::text::message::table_row;
 
@@ -159,7 +160,7 @@ impl Replay<'_> {
     ) -> bool {
         record.foreign_keys
             && (record.position == KEPT
-                || ledger.had_parents.contains(&record.position)
+                || ledger.undo.had_parents.contains(&record.position)
                 || block.used_shapes().any(|shape| self.restorer.changes_parent_key(shape)))
     }
 
@@ -188,7 +189,7 @@ impl Replay<'_> {
     ) -> Result<u64, DbError> {
         let enforces = self.enforces_foreign_keys(ledger, record, block);
         set_foreign_keys(conn, enforces)?;
-        if (record.foreign_keys || ledger.cuts_over()) && !enforces {
+        if (record.foreign_keys || ledger.way() == Some(Way::CutOver)) && !enforces {
             let restoring =
                 block.used_shapes().filter(|shape| self.restorer.writes_reference(shape));
             self.unchecked.extend(restoring.map(|shape| shape.table.clone()));

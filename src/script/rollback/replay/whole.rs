@@ -375,10 +375,8 @@ impl Attempt<'_, '_> {
             let dropped = Inverse::DropColumn { table: table.name.clone(), column: column.clone() };
             ledger.adapt_kept(conn, &dropped)?;
         }
-        ledger.created.extend(records.last().zip(records.first()).map(|(first, last)| Created {
-            table: table.name.clone(),
-            since: first.id - 1,
-            until: Some(last.id),
+        ledger.undo.created.extend(records.last().zip(records.first()).map(|(first, last)| {
+            Created { table: table.name.clone(), since: first.id - 1, until: Some(last.id) }
         }));
         Ok(())
     }

@@ -41,7 +41,7 @@ impl AbsentParents {
         };
         let searched = keys.iter().filter(|key| {
             let child = former_name(&key.child);
-            ledger.missing_parents.keys().any(|table| table.eq_ignore_ascii_case(&child))
+            ledger.undo.missing_parents.keys().any(|table| table.eq_ignore_ascii_case(&child))
         });
         let mut parents = Self {
             keys: searched.map(|key| (key.clone(), former_name(&key.parent))).collect(),
@@ -126,7 +126,7 @@ impl Restorer {
         conn: &Connection,
         ledger: &Ledger,
     ) -> Result<(), DbError> {
-        if self.absent_parents.is_none() && !ledger.missing_parents.is_empty() {
+        if self.absent_parents.is_none() && !ledger.undo.missing_parents.is_empty() {
             self.absent_parents = Some(AbsentParents::read(conn, ledger, &self.foreign_keys)?);
         }
         Ok(())

@@ -31,7 +31,7 @@ pub(crate) fn check_intact(
             ));
         }
     }
-    let driver = ledger.current.as_ref().and_then(|current| current.driver.as_deref());
+    let driver = ledger.current().and_then(|current| current.driver.as_deref());
     for marks in RowStates::all(conn, ledger)? {
         let is_used = driver == Some(&marks.table.name)
             || marks.write_log.last_notes(conn)?.0 > 0

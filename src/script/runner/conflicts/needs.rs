@@ -39,7 +39,7 @@ pub(crate) fn of_schema_changes(steps: &[Step]) -> Needs {
 
 /// What a file must ask for. One that repeats reads and writes rows as the application does.
 pub(crate) fn of_file(ledger: &Ledger, steps: &[Step]) -> Needs {
-    if ledger.repeats { of_schema_changes(steps) } else { of_steps(steps) }
+    if ledger.settings.repeats { of_schema_changes(steps) } else { of_steps(steps) }
 }
 
 /// The conflicts of migration `id`, except those with a repeating purge, which gives way.
@@ -73,7 +73,7 @@ pub(crate) fn check_is_free(
 /// Whether migration `id` is a repeating purge whose unfinished run may end where it is. It must
 /// not have copied a row that it has yet to delete, because the next run would copy that again.
 pub fn is_unfinished_purge(conn: &Connection, id: &str) -> Result<bool, DbError> {
-    let Some(ledger) = Ledger::read(conn, id)?.filter(|ledger| ledger.repeats) else {
+    let Some(ledger) = Ledger::read(conn, id)?.filter(|ledger| ledger.settings.repeats) else {
         return Ok(false);
     };
     let file = MigrationRow::read(conn, id)?
@@ -86,7 +86,7 @@ pub fn is_unfinished_purge(conn: &Connection, id: &str) -> Result<bool, DbError>
     let changes = ChangeRow::of(conn, id)?;
     // The statements that have picked keys share each batch.
     let begun =
-        ledger.done.len() + usize::from(ledger.current.is_some() && ledger.picks().is_none());
+        ledger.done.len() + usize::from(ledger.current().is_some() && ledger.picks().is_none());
     let is_settled = |(position, statement): (usize, &Statement)| {
         let change = changes.iter().find(|change| change.position == position);
         let has_written = change.map_or_else(
@@ -96,7 +96,7 @@ pub fn is_unfinished_purge(conn: &Connection, id: &str) -> Result<bool, DbError>
         let is_update = statement.text.has_clause("update") && !statement.text.has_clause("insert");
         statement.text.has_clause("delete")
             || !is_update
-                && (position >= begun || !has_written || ledger.purged.contains(&position))
+                && (position >= begun || !has_written || ledger.undo.purged.contains(&position))
     };
     Ok(writes.clone().all(is_settled) || writes.clone().all(|(at, _)| at < ledger.done.len()))
 }

@@ -238,10 +238,11 @@ impl RowStates {
             let get_sql = format!("SELECT mark FROM {marks} WHERE {}", scan.is_at());
             let values = parameters(scan.terms.len() + 4);
             let put_sql = format!("INSERT OR REPLACE INTO {marks} VALUES ({values})");
-            let added = ledger.own_fill.map(|_| {
+            let added = ledger.own_fill().map(|_| {
                 let names = table.columns.iter().map(|column| column.name.as_str());
-                let is_added =
-                    |name: &&str| ledger.added_columns.iter().any(|one| one.is(&table.name, name));
+                let is_added = |name: &&str| {
+                    ledger.undo.added_columns.iter().any(|one| one.is(&table.name, name))
+                };
                 names.filter(is_added).map(label).collect()
             });
             Ok(Self { write_log: write_log.clone(), table, added, scan, get_sql, put_sql })

@@ -31,7 +31,7 @@ impl Runner<'_, '_> {
         let conn = self.job.conn();
         let file = statements(self.job.migration);
         // An earlier run may have left blocks whose verification compares whole rows.
-        if self.ledger.follows
+        if self.ledger.settings.follows
             || file.len() > STATEMENTS_MAX
             || self.job.migration.text.len() > TEXT_BYTES_MAX
             || !is_purge && self.ledger.verified < self.ledger.last_record(conn)?

@@ -195,7 +195,7 @@ impl Ledger {
 
     /// Removes all write logs, which ends an own fill.
     pub fn stop_tracking(&mut self, conn: &Connection) -> Result<(), DbError> {
-        self.own_fill = None;
+        self.end_own_fill();
         self.write_logs.drain(..).try_for_each(|write_log| write_log.remove(conn))
     }
 

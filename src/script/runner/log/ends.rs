@@ -13,6 +13,7 @@ use crate::analyse::Verb;
 use crate::db::{self, DbError, Position, Range, Sql, Table};
 use crate::statement::ledger::Ledger;
 use crate::statement::ledger::forms::TableEnd;
+use crate::statement::ledger::way::Way;
 
 const WHAT: &str = "read the last keys of a table";
 
@@ -22,7 +23,7 @@ const ROWS: u64 = 200;
 impl Ledger {
     /// Called at the end of a transaction that may be a switch. Its undo records come after number `first`.
     pub fn note_table_ends(&mut self, conn: &Connection, first: i64) -> Result<(), DbError> {
-        if !self.cuts_over() || !self.can_roll_back() {
+        if self.way() != Some(Way::CutOver) || !self.can_roll_back() {
             return Ok(());
         }
         let (mut tables, mut ends) = (Tables::default(), Vec::new());
@@ -31,7 +32,7 @@ impl Ledger {
                 tables.get(conn, &name)?.map(|table| TableEnd::read(conn, table)).transpose()?,
             );
         }
-        self.table_ends = ends;
+        self.undo.table_ends = ends;
         Ok(())
     }
 

@@ -50,7 +50,7 @@ impl Ledger {
     pub fn reinstate_one(&mut self, conn: &Connection) -> Result<bool, DbError> {
         let last = self.last_record(conn)?.max(0);
         // The ids after `last` are used again.
-        self.created.retain(|table| table.since < last);
+        self.undo.created.retain(|table| table.since < last);
         let sql = format!(
             "UPDATE {0} SET id = ?1 WHERE id = (SELECT min(id) FROM {0}) AND id < 0",
             self.table("undo")

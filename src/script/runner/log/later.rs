@@ -52,7 +52,7 @@ impl<'l> ConcurrentUpdates<'l> {
         table: &str,
         labels: &BTreeSet<String>,
     ) -> Result<bool, DbError> {
-        if labels.is_empty() || !self.ledger.repeats {
+        if labels.is_empty() || !self.ledger.settings.repeats {
             return Ok(labels.is_empty());
         }
         if self.columns.get().is_none() {
@@ -82,7 +82,9 @@ impl Ledger {
         let (mut later, mut files) = (Self::all(conn)?, Vec::new());
         // A group that is still recorded stands for its members.
         let ids: Vec<String> = later.iter().map(|(id, _)| id.clone()).collect();
-        later.retain(|(_, other)| other.group.as_ref().is_none_or(|group| !ids.contains(group)));
+        later.retain(|(_, other)| {
+            other.settings.group.as_ref().is_none_or(|group| !ids.contains(group))
+        });
         later.sort_by_key(|(_, other)| -other.n);
         for (id, other) in later {
             let is_later = other.n > self.n;
@@ -107,11 +109,11 @@ impl Ledger {
         id: &str,
         earlier: &Self,
     ) -> Result<bool, DbError> {
-        if !self.repeats || earlier.repeats {
+        if !self.settings.repeats || earlier.settings.repeats {
             return Ok(false);
         }
-        let began = self.now.replace(' ', "T");
-        let switched_at = earlier.cutover.as_ref().and_then(|state| state.switched_at.as_ref());
+        let began = self.settings.now.replace(' ', "T");
+        let switched_at = earlier.cutover().and_then(|state| state.switched_at.as_ref());
         Ok(matches!(
             Phase::of(conn, id)?,
             Some(Phase::Filling | Phase::Failed | Phase::RollingBack)
@@ -124,7 +126,7 @@ impl Ledger {
     fn began_before_writes_of(&self, conn: &Connection, id: &str) -> Result<bool, DbError> {
         let sql = "SELECT 1 FROM _dotfill_events \
                    WHERE migration = ?1 AND kind IN ('rolled-back', ?2) AND at > ?3 || 'Z'";
-        conn.has("read the events", sql, (id, ROWS_EVENT, self.now.replace(' ', "T")))
+        conn.has("read the events", sql, (id, ROWS_EVENT, self.settings.now.replace(' ', "T")))
     }
 
     pub fn later_updates(&self, conn: &Connection) -> Result<LaterUpdates, DbError> {

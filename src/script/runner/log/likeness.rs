@@ -22,6 +22,7 @@ use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
 use crate::migration::script::ParsedSql;
 use crate::statement::key::{Key, take, values};
 use crate::statement::ledger::Ledger;
+use crate::statement::ledger::way::Way;
 
 const WHAT: &str = "look for rows with a reused key";
 
@@ -183,7 +184,7 @@ impl Recogniser {
     pub(crate) fn new(conn: &Connection, ledger: &Ledger) -> Result<Self, DbError> {
         Ok(Self {
             later: ledger.later_updates(conn)?,
-            is_cut_over: ledger.cuts_over(),
+            is_cut_over: ledger.way() == Some(Way::CutOver),
             reuses: Vec::new(),
             compared: None,
         })

@@ -21,7 +21,7 @@ const WHAT: &str = "follow a row to its new rowid";
 impl Ledger {
     /// The table that has its notes, the condition for its own, and what precedes the values of a new one.
     fn locate_notes(&self) -> (String, String, String) {
-        if self.is_packed {
+        if self.is_packed() {
             let n = self.n;
             return ("_dotfill_packed_left".to_owned(), format!("n = {n}"), format!("{n}, "));
         }
@@ -59,10 +59,10 @@ impl Ledger {
         let mut earlier = Vec::new();
         for (id, other) in Self::all(conn)? {
             if other.n < self.n
-                && !other.is_bare
-                && (other.can_roll_back() || other.way_back.is_some())
+                && !other.is_bare()
+                && (other.can_roll_back() || other.undo.way_back.is_some())
                 && Phase::of(conn, &id)? != Some(Phase::Closed)
-                && (other.is_packed || other.missing_table(conn)?.is_none())
+                && (other.is_packed() || other.missing_table(conn)?.is_none())
             {
                 earlier.push(other);
             }
@@ -74,7 +74,7 @@ impl Ledger {
     pub fn list_readers(&self, conn: &Connection, table: &str) -> Result<Vec<Self>, DbError> {
         let mut readers = Vec::new();
         for other in self.list_earlier(conn)? {
-            let mut is_reader = other.way_back.is_some();
+            let mut is_reader = other.undo.way_back.is_some();
             for shape in other.written_shapes(conn)? {
                 // A later file may have renamed a table that is missing.
                 is_reader = is_reader

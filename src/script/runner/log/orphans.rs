@@ -96,7 +96,7 @@ pub(crate) fn note_missing_parents(
             runner.commit(None, |conn, ledger| Ok(ledger.leave(conn, MISSING_PARENTS, &row)?))?;
         }
     }
-    runner.ledger.missing_parents.extend(found);
+    runner.ledger.undo.missing_parents.extend(found);
     Ok(())
 }
 
@@ -108,7 +108,12 @@ pub(crate) fn read_missing_parents(
     let sql = format!("SELECT reason FROM {} WHERE position = ?1", ledger.table("left"));
     let parts: Vec<Vec<u64>> =
         conn.all(WHAT, &sql, [MISSING_PARENTS], |row| db::json_column(row, 0))?;
-    Ok(parts.iter().flatten().chain(ledger.missing_parents.values().flatten()).copied().collect())
+    Ok(parts
+        .iter()
+        .flatten()
+        .chain(ledger.undo.missing_parents.values().flatten())
+        .copied()
+        .collect())
 }
 
 /// Deletes those hashes, once no rollback needs them.
@@ -117,7 +122,7 @@ pub(crate) fn forget_missing_parents(
     ledger: &mut Ledger,
 ) -> Result<(), DbError> {
     let left = ledger.table("left");
-    if !std::mem::take(&mut ledger.missing_parents).is_empty() && db::has_table(conn, &left)? {
+    if !std::mem::take(&mut ledger.undo.missing_parents).is_empty() && db::has_table(conn, &left)? {
         conn.run(WHAT, &format!("DELETE FROM {left} WHERE position = ?1"), [MISSING_PARENTS])?;
     }
     Ok(())
@@ -134,7 +139,7 @@ pub(crate) fn list_keys_to_search(
     let renames_as_legacy = steps.iter().any(|step| {
         step.statement.legacy_alter_table && matches!(step.ddl(), Some(Ddl::RenameTable { .. }))
     });
-    let has_begun = !ledger.done.is_empty() || ledger.current.is_some();
+    let has_begun = !ledger.done.is_empty() || ledger.current().is_some();
     if renames_as_legacy || has_begun || steps.iter().all(|step| step.ddl().is_some()) {
         return Ok(Vec::new());
     }
@@ -172,7 +177,7 @@ pub(crate) fn list_keys_to_search(
                 is_restored |= removes;
             }
         }
-        is_restored && !ledger.missing_parents.contains_key(table)
+        is_restored && !ledger.undo.missing_parents.contains_key(table)
     };
     Ok(keys.iter().filter(|key| needs_search(&key.child)).cloned().collect())
 }

@@ -27,7 +27,7 @@ impl Ledger {
     /// Its date, or else its witness.
     fn find_date(&self, conn: &Connection) -> Result<Option<Object>, DbError> {
         match self.index_date(conn)? {
-            None if !self.is_packed => Object::named(conn, &self.table("rowids")),
+            None if !self.is_packed() => Object::named(conn, &self.table("rowids")),
             date => Ok(date),
         }
     }
@@ -46,7 +46,7 @@ impl Ledger {
     /// Whether the file has created a table of this name.
     pub fn has_created(&self, conn: &Connection, table: &str) -> Result<bool, DbError> {
         let drops = |(_, inverse): &(i64, Inverse)| matches!(inverse, Inverse::Drop { name, .. } if name.eq_ignore_ascii_case(table));
-        Ok(self.created.iter().any(|one| one.table.eq_ignore_ascii_case(table))
+        Ok(self.undo.created.iter().any(|one| one.table.eq_ignore_ascii_case(table))
             || Inverse::all(conn, self)?.iter().any(drops))
     }
 

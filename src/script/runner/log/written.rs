@@ -23,7 +23,7 @@ impl Ledger {
 
     /// What it may have done to the tables that its switch has replaced by copies.
     pub fn copied_shapes(&self) -> impl Iterator<Item = &Shape> {
-        let undo = self.cutover.iter().flat_map(|state| &state.undo);
+        let undo = self.cutover().into_iter().flat_map(|state| &state.undo);
         undo.flat_map(|undo| &undo.passes).map(|pass| &pass.shape)
     }
 

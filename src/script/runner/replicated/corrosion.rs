@@ -104,7 +104,7 @@ pub(crate) fn record_index_builds(runner: &mut Runner<'_, '_>, steps: &[Step]) -
     if !names.is_empty() {
         runner.transact(|conn, ledger| {
             // The operator closes the file once the agent's schema files have its indexes.
-            ledger.closes = false;
+            ledger.settings.closes = false;
             Ok(names.iter().try_for_each(|it| record_build(conn, id, it))?)
         })?;
     }

@@ -143,7 +143,8 @@ pub fn release_forgotten(
         let Some(claim) = Claim::read(conn, file)?.filter(|claim| claim.is_own) else { continue };
         let id = file.id.as_str();
         let is_harmless = Phase::of(conn, id)? == Some(Phase::RolledBack)
-            || Ledger::read(conn, id)?.is_some_and(|it| it.repeats || it.remains.is_safe_to_repeat);
+            || Ledger::read(conn, id)?
+                .is_some_and(|it| it.settings.repeats || it.remains.is_safe_to_repeat);
         if !is_harmless && (file.is_sealed() || !is_safe_to_repeat(conn, file, options)) {
             continue;
         }

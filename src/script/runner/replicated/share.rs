@@ -32,7 +32,7 @@ pub fn local_share<'m>(
 
     let claims = ForeignClaims::read(conn, migration, options)?;
     let ledger = Ledger::read(conn, migration.id.as_str())?;
-    let begun = ledger.filter(|ledger| ledger.current.is_some()).map(|ledger| ledger.done.len());
+    let begun = ledger.filter(|ledger| ledger.current().is_some()).map(|ledger| ledger.done.len());
     let (mut tables, mut position) = (ReplicatedTables::read(conn)?, 0);
     let mut dropped: Vec<String> = Vec::new();
 

@@ -14,7 +14,7 @@ use crate::job::state::proof::Proof;
 use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
 use crate::migration::Migration;
 use crate::migration::script::group::{ID_PREFIX, Roster};
-use crate::statement::ledger::Ledger;
+use crate::statement::ledger::{Ledger, Records};
 
 /// A group that the database knows.
 #[derive(Clone, Debug)]
@@ -89,7 +89,7 @@ pub fn has_taken_effect(conn: &Connection, id: &str) -> Result<bool, DbError> {
     let Some(ledger) = Ledger::read(conn, id)? else {
         return Ok(!ChangeRow::of(conn, id)?.is_empty());
     };
-    let has_written = ledger.current.is_some()
+    let has_written = ledger.current().is_some()
         && ChangeRow::of(conn, id)?.iter().any(|change| change.counters.rows_written > 0);
     Ok(Phase::of(conn, id)? != Some(Phase::RolledBack) && (has_written || !ledger.done.is_empty()))
 }
@@ -97,8 +97,8 @@ pub fn has_taken_effect(conn: &Connection, id: &str) -> Result<bool, DbError> {
 /// Lets a file that has not taken effect be rolled back despite `--no-undo`: it has no old values
 /// to restore. The caller holds a write transaction.
 pub fn allow_rollback(conn: &Connection, id: &str) -> Result<(), DbError> {
-    if let Some(mut ledger) = Ledger::read(conn, id)?.filter(|ledger| !ledger.keeps_undo) {
-        ledger.keeps_undo = !has_taken_effect(conn, id)?;
+    if let Some(mut ledger) = Ledger::read(conn, id)?.filter(|ledger| !ledger.settings.keeps_undo) {
+        ledger.settings.keeps_undo = !has_taken_effect(conn, id)?;
         ledger.save(conn)?;
     }
     Ok(())
@@ -115,9 +115,9 @@ pub fn options_to_repeat(
     let mut options = RunOptions { sql: given.sql.for_toml_files(), ..given.clone() };
     options.user_triggers_skipped |= ledger.equipment(given).skips_triggers;
     let sql = &mut options.sql;
-    sql.foreign_keys = ledger.foreign_keys;
-    sql.double_quoted_text = ledger.double_quoted_text;
-    sql.now = Some(ledger.now);
+    sql.foreign_keys = ledger.settings.foreign_keys;
+    sql.double_quoted_text = ledger.settings.double_quoted_text;
+    sql.now = Some(ledger.settings.now);
     sql.run_again = true;
     sql.stays_open = true;
     sql.atomic = true;
@@ -158,7 +158,7 @@ pub fn check_runs_once(conn: &Connection, migration: &Migration) -> Result<()> {
         let (problem, remedy) = if Phase::of(conn, member)? == Some(Phase::RolledBack) {
             let remedy = format!("`dotfill forget {member} --db FILE --anyway` discards them");
             ("its undo log keeps values that its rollback has not restored", remedy)
-        } else if ledger.group.as_deref() != Some(id) || !has_taken_effect(conn, id)? {
+        } else if ledger.settings.group.as_deref() != Some(id) || !has_taken_effect(conn, id)? {
             ("it has already begun", "repeat the command, with only pending files".to_owned())
         } else {
             continue;
@@ -204,7 +204,8 @@ pub fn record_as_closed(
     let statements = migration.script().into_iter().flat_map(|script| &script.statements);
     ledger.done = statements.map(|statement| statement.digest.clone()).collect();
     ledger.create_row(conn, id)?;
-    (ledger.is_packed, ledger.is_bare, ledger.group) = (true, true, group.map(str::to_owned));
+    ledger.settings.group = group.map(str::to_owned);
+    ledger.finish(Records::Bare(Vec::new()))?;
     ledger.save(conn)?;
 
     let sql = "UPDATE _dotfill_migrations SET digest = ?2, text = ?3 WHERE id = ?1";
@@ -222,7 +223,7 @@ pub(super) fn roll_back(conn: &Connection, id: &str) -> Result<(), DbError> {
     let Some(group) = StoredGroup::read(conn, id)? else { return Ok(()) };
     for member in group.roster.members.iter().rev() {
         let ledger = Ledger::read(conn, &member.id)?;
-        if ledger.is_some_and(|ledger| ledger.group.as_deref() == Some(id)) {
+        if ledger.is_some_and(|ledger| ledger.settings.group.as_deref() == Some(id)) {
             MigrationRow::set_phase(conn, &member.id, Phase::RolledBack, None)?;
             super::delete(conn, &member.id)?;
         }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 
-use super::Ledger;
+use super::{Ledger, Records, stored};
 use crate::analyse::rehearse::Step;
 use crate::db::{DbError, Sql};
 
@@ -14,17 +14,13 @@ use crate::db::{DbError, Sql};
 const LEFT_MAX: usize = 1000;
 
 /// A row of `_dotfill_left_<n>`.
-type Left = (i64, i64, String, String, String, Option<bool>);
+pub(crate) type Left = (i64, i64, String, String, String, Option<bool>);
 
-/// What a closed file still has of its records in other tables.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+/// What a closed file still has of its row in a tool's history, and of its statements.
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Remains {
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub left: Vec<Left>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history: Option<WrittenRow>,
     /// Whether `forget` may withdraw its claim in a fleet. That follows from statements which are gone.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_safe_to_repeat: bool,
 }
 
@@ -33,12 +29,6 @@ pub(crate) struct Remains {
 pub(crate) struct WrittenRow {
     pub delete: Option<String>,
     pub exists: Option<String>,
-}
-
-impl Remains {
-    pub fn is_empty(&self) -> bool {
-        *self == Self::default()
-    }
 }
 
 /// What the statements of a file have done that their text does not tell.
@@ -57,8 +47,8 @@ pub(super) fn source(what: &str, n: i64) -> String {
     match what {
         "left" => format!(
             "(SELECT value ->> 0 AS position, value ->> 1 AS line, value ->> 2 AS table_name, value ->> 3 AS key, \
-             value ->> 4 AS reason, value ->> 5 AS matches \
-             FROM json_each((SELECT state FROM _dotfill_scripts WHERE n = {n}), '$.remains.left'))"
+             value ->> 4 AS reason, value ->> 5 AS matches FROM {})",
+            stored::left_rows_sql(n)
         ),
         _ => "(SELECT NULL AS id, NULL AS position, NULL AS kind, NULL AS foreign_keys, NULL AS undone, \
               NULL AS hash, NULL AS data WHERE 0)"
@@ -70,7 +60,7 @@ impl Ledger {
     /// Adds `steps`, which are about to run, to its footprint.
     pub fn note_footprint(&mut self, steps: &[Step]) {
         let begun = self.done.len() + self.running().len();
-        let Some(footprint) = &mut self.footprint else { return };
+        let Some(footprint) = &mut self.undo.footprint else { return };
         footprint.void.retain(|position| *position < begun);
         footprint.triggered.retain(|(position, ..)| *position < begun);
         for step in steps.iter().filter(|step| step.position >= begun) {
@@ -102,15 +92,13 @@ impl Ledger {
 
     /// Gives up its tables, of which the undo log is empty. The caller holds a write transaction, and saves the ledger.
     pub fn make_bare(&mut self, conn: &Connection) -> Result<(), DbError> {
-        let has_copies = self.cutover.as_ref().is_some_and(super::cutover::State::has_tables);
-        if self.is_bare || has_copies || self.way_back.is_some() {
+        if self.is_bare() || self.has_former_rows_or_copies() {
             return Ok(());
         }
         let Some(left) = self.read_few_left(conn)? else {
             return if self.can_pack(conn)? { self.pack(conn) } else { Ok(()) };
         };
         self.drop_records(conn)?;
-        (self.remains.left, self.is_packed, self.is_bare) = (left, true, true);
-        Ok(())
+        self.finish(Records::Bare(left))
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::analyse::Verb;
+use crate::job::monitor::Bottleneck;
 
 /// A table whose writes are recorded.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -107,4 +108,30 @@ pub(crate) struct Carried {
     pub is_stale: bool,
     /// The position up to which the rows are marked to be derived again.
     pub checkpoint: Option<String>,
+}
+
+/// A statement that has begun to run in batches.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Current {
+    pub digest: String,
+    /// Its text, with its constants in place.
+    pub sql: String,
+    pub verb: Verb,
+    /// The table whose rows it goes through.
+    pub driver: Option<String>,
+    /// Whether it is evaluated whole before its first write.
+    pub is_whole: bool,
+    /// Once its proposals are stored: the last notes in their snapshot, of the driver and of the other tables.
+    pub staged: Option<(i64, i64)>,
+    /// The position of the row that has failed.
+    pub failed_row: Option<String>,
+    /// What last limited its pace, if it calls functions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bottleneck: Option<Bottleneck>,
+    /// The first and the last rowid that are left, if it goes through a virtual table.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub virtual_rowids: Option<(i64, i64)>,
+    /// Set if it is the first statement of a purge. `sql` and `is_whole` are then those of the last one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub picks: Option<Picks>,
 }

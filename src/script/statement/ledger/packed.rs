@@ -10,7 +10,7 @@
 
 use rusqlite::Connection;
 
-use super::Ledger;
+use super::{Ledger, Records};
 use crate::db::{DbError, Doing, Sql};
 
 /// The most that one transaction moves: records or rows, and bytes of the undo log.
@@ -58,13 +58,11 @@ pub(crate) fn source(what: &str, n: i64) -> String {
 impl Ledger {
     /// Whether the file tracks nothing any more, and has few enough records to move them in one short transaction.
     pub fn can_pack(&self, conn: &Connection) -> Result<bool, DbError> {
-        let has_copies = self.cutover.as_ref().is_some_and(super::cutover::State::has_tables);
-        if self.is_packed
-            || has_copies
-            || self.way_back.is_some()
-            || self.follows
+        if !self.stage.can_finish()
+            || self.current().is_some()
+            || self.has_former_rows_or_copies()
+            || self.settings.follows
             || !self.write_logs.is_empty()
-            || self.current.is_some()
         {
             return Ok(false);
         }
@@ -77,12 +75,16 @@ impl Ledger {
         conn.value(WHAT, &sql, [])
     }
 
+    pub(super) fn has_former_rows_or_copies(&self) -> bool {
+        self.cutover().is_some_and(super::cutover::State::has_tables)
+            || self.undo.way_back.is_some()
+    }
+
     /// Packs the file. The caller holds a write transaction, and saves the ledger.
     pub fn pack(&mut self, conn: &Connection) -> Result<(), DbError> {
         self.copy_to_shared(conn, self.n)?;
         self.drop_tables(conn)?;
-        self.is_packed = true;
-        Ok(())
+        self.finish(Records::Packed)
     }
 
     /// Copies its records into the shared tables, as those of file `n`.
@@ -108,8 +110,7 @@ impl Ledger {
     /// The same in any `schema`. If that is `temp`, the caller packs the file again before it commits.
     pub fn unpack_into(&mut self, conn: &Connection, schema: &str) -> Result<(), DbError> {
         let packed = self.clone();
-        (self.is_packed, self.is_bare) = (false, false);
-        self.remains.left.clear();
+        self.reopen();
         self.create_tables_in(conn, schema)?;
         let kept = KEPT.map(|(name, columns)| {
             format!(

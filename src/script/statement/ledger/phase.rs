@@ -2,55 +2,57 @@
 
 use rusqlite::Connection;
 
-use super::Ledger;
-use super::cutover::Stage;
+use super::{Ledger, Stage, cutover};
 use crate::db::DbError;
 use crate::job::error::RunError;
 use crate::job::state::{ChangeRow, Phase};
 
 /// Whether only the switch of the file is left.
 pub fn is_prepared(conn: &Connection, id: &str) -> Result<bool, DbError> {
-    let state = Ledger::read(conn, id)?.and_then(|ledger| ledger.cutover);
-    Ok(state.is_some_and(|state| state.stage == Stage::Prepared))
+    let ledger = Ledger::read(conn, id)?;
+    let state = ledger.as_ref().and_then(Ledger::cutover);
+    Ok(state.is_some_and(|state| state.stage == cutover::Stage::Prepared))
 }
 
 /// Whether the last run of the file was one of many.
 pub fn repeats(conn: &Connection, id: &str) -> Result<bool, DbError> {
-    Ok(Ledger::read(conn, id)?.is_some_and(|ledger| ledger.repeats))
+    Ok(Ledger::read(conn, id)?.is_some_and(|ledger| ledger.settings.repeats))
 }
 
 /// Whether the file closes when it finishes. If it is verified but not closed, a run has to complete that.
 pub fn closes(conn: &Connection, id: &str) -> Result<bool, DbError> {
-    Ok(Ledger::read(conn, id)?.is_some_and(|ledger| ledger.closes))
+    Ok(Ledger::read(conn, id)?.is_some_and(|ledger| ledger.settings.closes))
 }
 
 /// Whether the file has kept something by which a rollback undoes it: a way back, or a complete undo log.
 pub fn has_undo_data(conn: &Connection, id: &str) -> Result<bool, DbError> {
     let is_open = Phase::of(conn, id)? != Some(Phase::Closed);
     Ok(is_open
-        && Ledger::read(conn, id)?.is_none_or(|it| it.way_back.is_some() || it.can_roll_back()))
+        && Ledger::read(conn, id)?
+            .is_none_or(|it| it.undo.way_back.is_some() || it.can_roll_back()))
 }
 
 /// Whether the file still has tables of its own.
 pub fn awaits_packing(conn: &Connection, id: &str) -> Result<bool, DbError> {
-    Ok(Ledger::read(conn, id)?.is_some_and(|ledger| !ledger.is_packed))
+    Ok(Ledger::read(conn, id)?.is_some_and(|ledger| !ledger.is_packed()))
 }
 
 /// Whether the file has no record beside its ledger, as after `close`.
 pub fn is_bare(conn: &Connection, id: &str) -> Result<bool, DbError> {
-    Ok(Ledger::read(conn, id)?.is_some_and(|ledger| ledger.is_bare))
+    Ok(Ledger::read(conn, id)?.is_some_and(|ledger| ledger.is_bare()))
 }
 
 /// The ids of the SQL files and groups with the time at which each began, the newest first.
 pub fn list_newest_first(conn: &Connection) -> Result<Vec<(String, String)>, DbError> {
     let mut all = Ledger::all(conn)?;
     all.sort_by_key(|(_, ledger)| std::cmp::Reverse(ledger.n));
-    Ok(all.into_iter().map(|(id, ledger)| (id, ledger.now)).collect())
+    Ok(all.into_iter().map(|(id, ledger)| (id, ledger.settings.now)).collect())
 }
 
 /// Whether the file has begun, and not as a cut-over.
 pub fn has_begun_in_place(conn: &Connection, id: &str) -> Result<bool, DbError> {
-    Ok(Ledger::read(conn, id)?.is_some_and(|ledger| !ledger.is_cutting_over()))
+    Ok(Ledger::read(conn, id)?
+        .is_some_and(|ledger| !matches!(ledger.stage(), Stage::CuttingOver(_))))
 }
 
 /// The phase of a SQL file as people read it. The stored names describe derived columns.
@@ -58,7 +60,11 @@ pub fn shown_phase(conn: &Connection, id: &str, phase: Phase) -> Result<&'static
     Ok(match phase {
         Phase::Filling if is_prepared(conn, id)? => "prepared",
         Phase::Filling => "unfinished",
-        Phase::Following if !Ledger::read(conn, id)?.is_some_and(|ledger| ledger.follows) => "done",
+        Phase::Following
+            if !Ledger::read(conn, id)?.is_some_and(|ledger| ledger.settings.follows) =>
+        {
+            "done"
+        }
         other => other.as_str(),
     })
 }
@@ -87,9 +93,9 @@ pub fn has_no_effect(conn: &Connection, id: &str) -> Result<bool, DbError> {
         return Ok(ChangeRow::of(conn, id)?.is_empty());
     };
     Ok(ledger.done.is_empty()
-        && ledger.current.is_none()
-        && ledger.cutover.is_none()
-        && !ledger.is_altering
+        && ledger.current().is_none()
+        && ledger.cutover().is_none()
+        && !ledger.is_altering()
         && ledger.merging.is_none()
         && ledger.missing_table(conn)?.is_none()
         && ledger.last_record(conn)? == 0

@@ -1,9 +1,6 @@
-//! The way of a file as its ledger stores it.
-//!
-//! The member `cause` marks the present form. A record without it was last written by release
-//! 2026-12.6 or an earlier one, and gets its cause when it is read.
+//! The way of a file as its ledger records it, and what follows from that.
 
-use serde::{Deserialize, Serialize};
+use super::Ledger;
 
 words! {
     /// The name of a way, as users see it.
@@ -31,8 +28,7 @@ words! {
 }
 
 /// The way of a file, and what has decided it. `line` and `reason` are only shown.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(from = "Stored")]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Recorded {
     pub way: Way,
     pub line: Option<usize>,
@@ -47,22 +43,38 @@ impl Recorded {
     }
 }
 
-#[derive(Deserialize)]
-struct Stored {
-    way: Way,
-    line: Option<usize>,
-    reason: String,
-    cause: Option<Cause>,
-}
+impl Ledger {
+    /// Its way. A cut-over that is a single transaction has this way too, but never the stage.
+    pub fn way(&self) -> Option<Way> {
+        Some(self.way.as_ref()?.way)
+    }
 
-impl From<Stored> for Recorded {
-    fn from(Stored { way, line, reason, cause }: Stored) -> Self {
-        let cause = cause.unwrap_or_else(|| match line {
-            None => Cause::File,
-            // These are the words of release 2026-12.6.
-            Some(_) if reason.ends_with("which the file converts") => Cause::MixedValues,
-            Some(_) => Cause::Statement,
-        });
-        Self { way, line, reason, cause }
+    pub fn cause(&self) -> Option<Cause> {
+        Some(self.way.as_ref()?.cause)
+    }
+
+    pub fn choice(&self) -> Option<(Way, Cause)> {
+        self.way().zip(self.cause())
+    }
+
+    /// Whether an option of an earlier run has asked for a cut-over that has not switched. That outlasts its copies.
+    pub fn awaits_requested_cut_over(&self) -> bool {
+        matches!((self.choice(), self.done.len()), (Some((Way::CutOver, Cause::File)), 0))
+    }
+
+    /// Whether it is a cut-over that has not taken effect. Its rollback needs no undo log.
+    pub fn has_only_copies(&self) -> bool {
+        matches!((self.way(), self.done.len(), self.current()), (Some(Way::CutOver), 0, None))
+    }
+
+    /// Whether a cut-over may have written its undo log. An online alter replaces [`Self::cutover`].
+    pub fn has_had_cut_over(&self) -> bool {
+        matches!((self.way(), self.cutover()), (Some(Way::CutOver), _) | (_, Some(_)))
+    }
+
+    /// Whether the cut-over only avoids mixed values. Release 2026-12.5 ran such a file in place, and
+    /// its scripts rely on that rollback.
+    pub fn rolls_back_as_in_place(&self) -> bool {
+        matches!(self.cause(), Some(Cause::MixedValues))
     }
 }

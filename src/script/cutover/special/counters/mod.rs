@@ -79,7 +79,7 @@ impl<'c> Counters<'c> {
         // An online alter counts only the statements of the file that write rows.
         let of_file = rehearse::statements(self.file.migration);
         self.statements.retain(|one| {
-            !ledger.is_altering
+            !ledger.is_altering()
                 || of_file.get(one.row.position).is_some_and(|own| own.action == Action::Rows)
         });
         for StatementCounters { row, .. } in &mut self.statements {
@@ -121,7 +121,7 @@ impl<'c> Counters<'c> {
                     (progress.rows_done, progress.rows_total);
                 row.save(conn)?;
             }
-            if let Some(state) = &mut ledger.cutover {
+            if let Some(state) = ledger.cutover_mut() {
                 state.copies[at] = progress;
             }
             Ok(())
@@ -189,7 +189,7 @@ impl<'c> Counters<'c> {
         };
         let others = runner.rows_written.saturating_sub(runner.rows_in_copies);
         let own = (runner.rows_in_copies + sum(&committed)).saturating_sub(sum(self));
-        let is_open = runner.ledger.cutover.as_ref().is_some_and(State::is_open);
+        let is_open = runner.ledger.cutover().is_some_and(State::is_open);
         (runner.rows_written, runner.rows_in_copies) =
             (others + own, if is_open { own } else { 0 });
         *self = committed;

@@ -40,7 +40,7 @@ pub(crate) fn choose(ledger: &Ledger, options: &RunOptions) -> UnchangedIndexes 
     if options.sql.skip_errors {
         return UnchangedIndexes::Built;
     }
-    let begun = ledger.cutover.as_ref().filter(|state| state.is_open());
+    let begun = ledger.cutover().filter(|state| state.is_open());
     begun.map_or(UnchangedIndexes::Inherited, |state| state.indexes)
 }
 

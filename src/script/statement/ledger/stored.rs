@@ -1,0 +1,422 @@
+//! The JSON of a [`Ledger`], in the column `state` of `_dotfill_scripts`. This file converts every version when it reads, and
+//! writes the present one.
+//!
+//! # Format (version 11)
+//! [`Stored`] has the keys, and [`super::forms`], [`cutover`] and [`way_back`] have the objects within.
+//!
+//! | version | what it adds |
+//! |---|---|
+//! | 2 | `is_packed` |
+//! | 3 | version 2 of a [`cutover`], a flag of staged proposals, `table_ends`, `added_columns`, and the likenesses in blocks |
+//! | 4 | `virtual_digests` |
+//! | 5, 6, 7 | [`Current::virtual_rowids`]; [`Current::picks`]; [`cutover::Pass::renumbering`] |
+//! | 8 | `is_altering` and `unpublished` |
+//! | 9 | `postponed` and `void_after` |
+//! | 10 | version 3 of blocks and of write logs, the logs of looked-up tables, the notes of moved rows and rebuilt tables, and [`way_back::Returned`] |
+//! | 11 | `own_fill`, `sharing`, `is_exact_purge`, `is_bare`, and the names of groups among the keys of a purge |
+//!
+//! The other optional keys need no version: without one, a ledger is treated as the releases before it did.
+//!
+//! The crates below this one cannot call it, and query a few keys in SQL: see `job/sharing.rs` and `job/state/tidy.rs`.
+//! `db/application` borrows the key `application` between two jobs; it is no part of a ledger.
+
+use std::collections::BTreeMap;
+
+use rusqlite::Connection;
+use serde::{Deserialize, Serialize};
+
+use super::bare::{self, Left, Remains, WrittenRow};
+use super::digests::Digests;
+use super::forms::{self, Current, TableEnd, WriteLog};
+use super::stage::{Batches, Records, Stage};
+use super::way::{Cause, Recorded, Way};
+use super::{AddedColumn, Created, Ledger, Owed, Settings, UndoFacts, cutover, way_back};
+use crate::db::{self, DbError, Sql, SqliteVersion};
+use crate::job::report::FillMethod;
+
+const VERSION: u32 = 11;
+
+/// The keys in their stored order. The fields of [`Ledger`] and of its parts say what they mean.
+#[derive(Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "the stored form")]
+struct Stored {
+    version: u32,
+    now: String,
+    keeps_undo: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    closes: bool,
+    follows: bool,
+    done: Digests,
+    current: Option<Current>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    postponed: Vec<usize>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    void_after: Option<i64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    fill_attempts: Option<(usize, u32)>,
+    dropped_at: Option<usize>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    moved_parent: Option<String>,
+    #[serde(rename = "watches")]
+    write_logs: Vec<WriteLog>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    own_fill: Option<forms::OwnFill>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    sharing: Vec<String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    virtual_digests: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    way: Option<StoredWay>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    cutover: Option<cutover::State>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    table_ends: Vec<TableEnd>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_altering: bool,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    unpublished: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    unrecorded: Vec<usize>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    records_made: Option<(u64, u64)>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_reversible: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    way_back: Option<way_back::Kept>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    group: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    deploy: Option<String>,
+    verified: i64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    foreign_keys: Option<bool>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    double_quoted_text: bool,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    created: Vec<Created>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    added_columns: Vec<AddedColumn>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    had_parents: Vec<i64>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    fill_methods: Vec<(usize, FillMethod)>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    repeats: bool,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    purged: Vec<usize>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    joined: Vec<usize>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_exact_purge: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    follows_lost_copy: bool,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    missing_parents: forms::MissingParents,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    carried: Vec<forms::Carried>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    merging: Option<usize>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_blocked: bool,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    inherited_rows: u64,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_packed: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_bare: bool,
+    #[serde(default, skip_serializing_if = "StoredRemains::is_empty")]
+    remains: StoredRemains,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    footprint: Option<bare::Footprint>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    sqlite: Option<SqliteVersion>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    skips_triggers: bool,
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+fn is_zero(count: &u64) -> bool {
+    *count == 0
+}
+
+/// Release 2026-12.6 and the earlier ones wrote no `cause`.
+#[derive(Serialize, Deserialize)]
+struct StoredWay {
+    way: Way,
+    line: Option<usize>,
+    reason: String,
+    cause: Option<Cause>,
+}
+
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+struct StoredRemains {
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    left: Vec<Left>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    history: Option<WrittenRow>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_safe_to_repeat: bool,
+}
+
+impl StoredRemains {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+impl From<StoredWay> for Recorded {
+    fn from(StoredWay { way, line, reason, cause }: StoredWay) -> Self {
+        let cause = cause.unwrap_or_else(|| match line {
+            None => Cause::File,
+            // These are the words of release 2026-12.6.
+            Some(_) if reason.ends_with("which the file converts") => Cause::MixedValues,
+            Some(_) => Cause::Statement,
+        });
+        Self { way, line, reason, cause }
+    }
+}
+
+impl From<Recorded> for StoredWay {
+    fn from(Recorded { way, line, reason, cause }: Recorded) -> Self {
+        Self { way, line, reason, cause: Some(cause) }
+    }
+}
+
+impl Stored {
+    /// Takes the stage out of its keys, and leaves a cut-over that has switched. The error says which keys contradict each other.
+    fn take_stage(&mut self) -> Result<Stage, &'static str> {
+        let batches = Batches {
+            current: self.current.take(),
+            sharing: std::mem::take(&mut self.sharing),
+            void_after: self.void_after,
+            own_fill: self.own_fill,
+        };
+        let mut stage = if self.is_altering {
+            Stage::Altering(batches, None)
+        } else {
+            Stage::in_place(batches)
+        };
+        if let Some(state) = self.cutover.take_if(|state| state.stage != cutover::Stage::Switched) {
+            stage = stage
+                .with_copies(state)
+                .ok_or("it cuts over as a whole, and also runs in place")?;
+        }
+        let left = std::mem::take(&mut self.remains.left);
+        match (self.is_packed, self.is_bare) {
+            (false, true) => Err("it is bare, but has tables of its own"),
+            (_, false) if !left.is_empty() => Err("it has two lists of rows that were left alone"),
+            (false, false) => Ok(stage),
+            (true, _) if !stage.can_finish() => Err("it is finished, but has work under way"),
+            (true, false) => Ok(Stage::Finished(Records::Packed)),
+            (true, true) => Ok(Stage::Finished(Records::Bare(left))),
+        }
+    }
+
+    fn into_ledger(mut self, n: i64) -> Result<Ledger, &'static str> {
+        let stage = self.take_stage()?;
+        let StoredRemains { history, is_safe_to_repeat, .. } = self.remains;
+        Ok(Ledger {
+            n,
+            settings: Settings {
+                now: self.now,
+                keeps_undo: self.keeps_undo,
+                closes: self.closes,
+                follows: self.follows,
+                repeats: self.repeats,
+                follows_lost_copy: self.follows_lost_copy,
+                is_reversible: self.is_reversible,
+                foreign_keys: self.foreign_keys,
+                double_quoted_text: self.double_quoted_text,
+                sqlite: self.sqlite,
+                skips_triggers: self.skips_triggers,
+                group: self.group,
+                deploy: self.deploy,
+            },
+            way: self.way.map(Recorded::from),
+            stage,
+            switched: self.cutover,
+            owed: Owed {
+                postponed: self.postponed,
+                unpublished: self.unpublished,
+                records_made: self.records_made,
+                carried: self.carried,
+            },
+            undo: UndoFacts {
+                dropped_at: self.dropped_at,
+                moved_parent: self.moved_parent,
+                table_ends: self.table_ends,
+                created: self.created,
+                added_columns: self.added_columns,
+                had_parents: self.had_parents,
+                missing_parents: self.missing_parents,
+                unrecorded: self.unrecorded,
+                purged: self.purged,
+                joined: self.joined,
+                footprint: self.footprint,
+                way_back: self.way_back,
+                is_blocked: self.is_blocked,
+                inherited_rows: self.inherited_rows,
+            },
+            done: self.done,
+            verified: self.verified,
+            write_logs: self.write_logs,
+            is_exact_purge: self.is_exact_purge,
+            virtual_digests: self.virtual_digests,
+            fill_attempts: self.fill_attempts,
+            merging: self.merging,
+            fill_methods: self.fill_methods,
+            remains: Remains { history, is_safe_to_repeat },
+        })
+    }
+}
+
+impl From<Ledger> for Stored {
+    fn from(ledger: Ledger) -> Self {
+        let (is_altering, is_packed, is_bare) =
+            (ledger.is_altering(), ledger.is_packed(), ledger.is_bare());
+        let Ledger { settings, owed, undo, remains, .. } = ledger;
+        let (batches, copies, left) = match ledger.stage {
+            Stage::Idle | Stage::Finished(Records::Packed) => (None, None, Vec::new()),
+            Stage::InPlace(batches) => (Some(batches), None, Vec::new()),
+            Stage::Rebuilding(batches, state) => (Some(batches), Some(state), Vec::new()),
+            Stage::Altering(batches, state) => (Some(batches), state, Vec::new()),
+            Stage::CuttingOver(state) | Stage::Discarding(state) => (None, Some(state), Vec::new()),
+            Stage::Finished(Records::Bare(left)) => (None, None, left),
+        };
+        let Batches { current, sharing, void_after, own_fill } = batches.unwrap_or_default();
+        let Remains { history, is_safe_to_repeat } = remains;
+        Self {
+            version: VERSION,
+            current,
+            sharing,
+            void_after,
+            own_fill,
+            is_altering,
+            is_packed,
+            is_bare,
+            cutover: copies.map(|state| *state).or(ledger.switched),
+            way: ledger.way.map(StoredWay::from),
+            remains: StoredRemains { left, history, is_safe_to_repeat },
+            done: ledger.done,
+            verified: ledger.verified,
+            write_logs: ledger.write_logs,
+            is_exact_purge: ledger.is_exact_purge,
+            virtual_digests: ledger.virtual_digests,
+            fill_attempts: ledger.fill_attempts,
+            merging: ledger.merging,
+            fill_methods: ledger.fill_methods,
+            now: settings.now,
+            keeps_undo: settings.keeps_undo,
+            closes: settings.closes,
+            follows: settings.follows,
+            repeats: settings.repeats,
+            follows_lost_copy: settings.follows_lost_copy,
+            is_reversible: settings.is_reversible,
+            foreign_keys: settings.foreign_keys,
+            double_quoted_text: settings.double_quoted_text,
+            sqlite: settings.sqlite,
+            skips_triggers: settings.skips_triggers,
+            group: settings.group,
+            deploy: settings.deploy,
+            dropped_at: undo.dropped_at,
+            moved_parent: undo.moved_parent,
+            table_ends: undo.table_ends,
+            created: undo.created,
+            added_columns: undo.added_columns,
+            had_parents: undo.had_parents,
+            missing_parents: undo.missing_parents,
+            unrecorded: undo.unrecorded,
+            purged: undo.purged,
+            joined: undo.joined,
+            footprint: undo.footprint,
+            way_back: undo.way_back,
+            is_blocked: undo.is_blocked,
+            inherited_rows: undo.inherited_rows,
+            postponed: owed.postponed,
+            unpublished: owed.unpublished,
+            records_made: owed.records_made,
+            carried: owed.carried,
+        }
+    }
+}
+
+impl Ledger {
+    /// The ledgers of all files, with their ids.
+    pub fn all(conn: &Connection) -> Result<Vec<(String, Self)>, DbError> {
+        Self::select(conn, "?1 IS NULL", None)
+    }
+
+    /// As [`Self::all`], without those that are packed: these are finished, and track no writes.
+    pub fn unpacked(conn: &Connection) -> Result<Vec<(String, Self)>, DbError> {
+        Self::select(conn, "NOT instr(state, ?1)", Some(r#""is_packed":true"#))
+    }
+
+    pub fn read(conn: &Connection, id: &str) -> Result<Option<Self>, DbError> {
+        Ok(Self::select(conn, "migration = ?1", Some(id))?.pop().map(|(_, ledger)| ledger))
+    }
+
+    fn select(
+        conn: &Connection,
+        condition: &str,
+        value: Option<&str>,
+    ) -> Result<Vec<(String, Self)>, DbError> {
+        if !db::has_table(conn, "_dotfill_scripts")? {
+            return Ok(Vec::new());
+        }
+        let (what, path) = ("read the state of SQL files", conn.path().unwrap_or_default());
+        let sql = format!("SELECT n, migration, state FROM _dotfill_scripts WHERE {condition}");
+        let is_later = format!(
+            "state ->> 'version' > {VERSION} OR state ->> '$.cutover.version' > {} \
+             OR state ->> '$.way_back.version' > {}",
+            cutover::VERSION,
+            way_back::VERSION
+        );
+        if conn.has(what, &format!("{sql} AND ({is_later})"), [value])? {
+            let problem = "a later release of dotfill has run a SQL file on it";
+            return Err(DbError::unusable(path, problem, "upgrade dotfill"));
+        }
+        let rows: Vec<(i64, String, Stored)> = conn.all(what, &sql, [value], |row| {
+            Ok((row.get(0)?, row.get(1)?, db::json_column(row, 2)?))
+        })?;
+        let convert = |(n, id, stored): (i64, String, Stored)| match stored.into_ledger(n) {
+            Ok(ledger) => Ok((id, ledger)),
+            Err(why) => Err(DbError::unusable(
+                path,
+                format!("table _dotfill_scripts contradicts itself about migration {id}: {why}"),
+                "restore that row from a backup; if nobody has edited it, please report this with the row",
+            )),
+        };
+        rows.into_iter().map(convert).collect()
+    }
+
+    pub fn save(&self, conn: &Connection) -> Result<(), DbError> {
+        let rest = Stored { done: Digests::default(), ..self.clone().into() };
+        let state = self.done.inserted_into(serde_json::to_string(&rest).unwrap_or_default());
+        let sql = "UPDATE _dotfill_scripts SET state = ?2 WHERE n = ?1";
+        conn.run("write the checkpoint", sql, (self.n, state)).map(drop)
+    }
+}
+
+/// Reads every ledger, and writes it in the present form. Tests check that this changes no fact.
+pub fn rewrite_ledgers(conn: &Connection) -> Result<(), DbError> {
+    Ledger::all(conn)?.iter().try_for_each(|(_, ledger)| ledger.save(conn))
+}
+
+/// A table-valued function with one JSON array for each row that the bare file `n` has left alone.
+pub(super) fn left_rows_sql(n: i64) -> String {
+    format!("json_each((SELECT state FROM _dotfill_scripts WHERE n = {n}), '$.remains.left')")
+}
+
+/// The statement that removes [`Remains::history`] of the file `id`.
+pub(crate) fn forget_history_sql(id: &str) -> String {
+    format!(
+        "UPDATE _dotfill_scripts SET state = json_remove(state, '$.remains.history') WHERE migration = {}",
+        db::quote::text(id)
+    )
+}
+
+/// Makes the members of the group `from` those of the group `to`.
+pub(crate) fn rename_group(conn: &Connection, from: &str, to: &str) -> Result<(), DbError> {
+    let sql = "UPDATE _dotfill_scripts SET state = json_set(state, '$.group', ?2) WHERE state ->> 'group' = ?1";
+    conn.run("rename a group", sql, (from, to)).map(drop)
+}
