@@ -25,6 +25,7 @@ use crate::migration::script::ParsedSql;
 use crate::runner::log::block::dense;
 use crate::runner::log::capture::Parameters;
 use crate::runner::log::sets::read_set_endings;
+use crate::statement::key::Key;
 
 /// The most columns of a statement that is fed: `SQLite` limits arguments and parameters.
 const COLUMNS_MAX: usize = 99;
@@ -86,7 +87,7 @@ impl Feed {
         !piece.proposals.is_inexact
             && (!matches!(self, Self::Update(update) if update.has_rowids())
                 || source == Source::Ranges
-                || dense(keys, 16).is_some())
+                || dense(keys.map(Key::rowid), 16).is_some())
     }
 
     /// Whether [`Self::prepare`] needs a connection.

@@ -32,7 +32,7 @@ use crate::migration::Migration;
 use crate::runner::Runner;
 use crate::runner::conflicts::left::shown;
 use crate::runner::conflicts::rules::RowStates;
-use crate::runner::log::block::{Block, Entry, Tables};
+use crate::runner::log::block::{Block, Entry, Tables, UniformReader};
 use crate::runner::reading::Reading;
 use crate::statement::key::{Key, values};
 use crate::statement::ledger::phase::not_finished;
@@ -116,8 +116,23 @@ impl Verifier<'_> {
         }
     }
 
-    fn block(&self, conn: &Connection, record: i64) -> Result<Block> {
-        block_of(self.ledger.record(conn, record)?).ok_or_else(|| {
+    /// Whether a record is that of a plain `UPDATE` of no foreign key, and all of its rows hold what it says.
+    fn is_confirmed_by_scan(
+        &self,
+        conn: &Connection,
+        stored: Option<&Record>,
+        tables: &mut Tables,
+    ) -> Result<bool, DbError> {
+        let bytes =
+            stored.filter(|record| record.is_rows).and_then(|record| record.data.as_deref());
+        let Some(block) = bytes.and_then(UniformReader::decode) else { return Ok(false) };
+        let mut referring = self.foreign_keys.iter().flat_map(|key| &key.columns);
+        Ok(!referring.any(|(column, _)| block.shape.has_column(column))
+            && block.is_confirmed(conn, tables)?)
+    }
+
+    fn block(&self, record: i64, stored: Option<Record>) -> Result<Block> {
+        block_of(stored).ok_or_else(|| {
             self.unverified(
                 None,
                 format!("block {record} of the undo log is damaged: restore a backup"),
@@ -133,7 +148,11 @@ impl Verifier<'_> {
         tables: &mut Tables,
         suspects: &mut Suspects,
     ) -> Result<()> {
-        let block = self.block(conn, record)?;
+        let stored = self.ledger.record(conn, record)?;
+        if self.is_confirmed_by_scan(conn, stored.as_ref(), tables)? {
+            return Ok(());
+        }
+        let block = self.block(record, stored)?;
         if !self.has_orphan.load(Ordering::Relaxed)
             && block.may_have_orphan(conn, &self.foreign_keys)?
         {
@@ -167,7 +186,7 @@ impl Verifier<'_> {
             return Ok(());
         };
         for record in first..=self.ledger.last_record(conn)? {
-            let block = self.block(conn, record)?;
+            let block = self.block(record, self.ledger.record(conn, record)?)?;
             for entry in &block.entries {
                 let shape = &block.shapes[entry.shape];
                 // Fingerprints are taken at the end of a transaction, so only a deletion can be outdated within its record.

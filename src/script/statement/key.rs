@@ -52,6 +52,11 @@ impl Key {
         Self::of(position.0.iter().map(Datum::as_ref))
     }
 
+    #[inline]
+    pub fn rowid(&self) -> Option<i64> {
+        if let Self::Integer(rowid) = self { Some(*rowid) } else { None }
+    }
+
     pub fn position(&self) -> Position {
         match self {
             Self::Integer(key) => Position(vec![Datum::Integer(*key)]),
@@ -76,6 +81,7 @@ impl Key {
     }
 
     /// Appends it as one value. An integer is written as its distance from `previous`, which compresses well.
+    #[inline]
     pub fn write(&self, previous: &mut i64, out: &mut Vec<u8>) {
         match self {
             Self::Integer(key) => {
@@ -90,14 +96,18 @@ impl Key {
 
     /// Takes what [`Self::write`] wrote from the beginning of `bytes`.
     pub fn read(previous: &mut i64, bytes: &mut &[u8]) -> Option<Self> {
-        match take(bytes)? {
-            ValueRef::Integer(distance) => {
-                *previous = previous.wrapping_add(distance);
-                Some(Self::Integer(*previous))
-            }
-            ValueRef::Blob(key) => Some(Self::Encoded(key.into())),
-            _ => None,
+        if let Some(rowid) = Self::read_integer(previous, bytes) {
+            return Some(Self::Integer(rowid));
         }
+        Some(Self::Encoded(take(bytes)?.as_blob().ok()?.into()))
+    }
+
+    /// The same for an integer. Any other key stays in `bytes`.
+    #[inline]
+    pub fn read_integer(previous: &mut i64, bytes: &mut &[u8]) -> Option<i64> {
+        let (ValueRef::Integer(distance), rest) = db::decode(bytes)? else { return None };
+        (*previous, *bytes) = (previous.wrapping_add(distance), rest);
+        Some(*previous)
     }
 }
 

@@ -18,7 +18,7 @@ use crate::db::feed::Fed;
 use crate::db::quote::{ident, list};
 use crate::db::{DbError, Doing, KeyKind, Sql, Table};
 use crate::in_place::proposal::{Proposal, Proposals};
-use crate::runner::log::block::{Block, DeclaredKey, Shape, Tables, fingerprint};
+use crate::runner::log::block::{Block, DeclaredKey, Shape, Tables, UniformWriter, fingerprint};
 use crate::runner::log::emptied::{Defaults, Sealer};
 use crate::runner::log::likeness::Describer;
 use crate::statement::key::{Key, take, values};
@@ -71,8 +71,7 @@ impl FedProposals {
     fn search(&mut self, key: &Key) -> Option<usize> {
         let Self { rows, wanted, by_key, .. } = self;
         if self.has_rowids {
-            let rowid = |key: &Key| if let Key::Integer(rowid) = key { Some(*rowid) } else { None };
-            return wanted.binary_search_by_key(&rowid(key), |row| rowid(&rows[*row].key)).ok();
+            return wanted.binary_search_by_key(&key.rowid(), |row| rows[*row].key.rowid()).ok();
         }
         let index = || wanted.iter().map(|row| rows[*row].key.clone()).zip(0..).collect();
         by_key.get_or_insert_with(index).get(key).copied()
@@ -220,9 +219,16 @@ impl Update {
         rows: impl Iterator<Item = usize>,
         keeps_undo: bool,
     ) -> Result<Vec<u8>, DbError> {
+        let sealer = self.sealer.as_ref().filter(|_| !proposals.whole_rows.is_empty());
+        if sealer.is_none() && self.describer.is_none() {
+            let mut block = UniformWriter::new(&self.shape, self.declared_key.as_ref(), keeps_undo);
+            for row in rows.map(|at| &proposals.rows[at]) {
+                block.push(&row.key, proposals.old(row), proposals.written(row));
+            }
+            return block.encode();
+        }
         let mut block = self.new_block();
         block.entries.reserve(rows.size_hint().0);
-        let sealer = self.sealer.as_ref().filter(|_| !proposals.whole_rows.is_empty());
         block.shapes.extend(sealer.map(|sealer| sealer.shape.clone()));
         for at in rows {
             let (row, whole) =

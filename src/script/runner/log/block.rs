@@ -11,6 +11,7 @@
 mod declared;
 mod format;
 mod rows;
+mod uniform;
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -21,6 +22,7 @@ use rusqlite::Connection;
 pub(crate) use self::declared::DeclaredKey;
 pub(crate) use self::format::{compress, decompress};
 pub(crate) use self::rows::{dense, read_rows};
+pub(crate) use self::uniform::{UniformReader, UniformWriter};
 use super::emptied::Defaults;
 use super::likeness::Likeness;
 use crate::analyse::Verb;

@@ -10,7 +10,7 @@ use crate::statement::key::{take, values};
 /// Where the declared key is among the guards and columns of a shape.
 #[derive(Clone, Debug)]
 pub(crate) struct DeclaredKey {
-    columns: Vec<String>,
+    pub(super) columns: Vec<String>,
     places: Vec<usize>,
 }
 
@@ -35,11 +35,16 @@ impl DeclaredKey {
         if block.key_columns_of(shape).is_none() {
             block.key_columns.push((shape, self.columns.clone()));
         }
-        for place in &self.places {
-            let value = values(written).nth(*place).unwrap_or(ValueRef::Null);
-            db::encode(value, &mut block.declared_keys);
-        }
+        self.write(written, &mut block.declared_keys);
         block.entries[at].declared_key = u32::try_from(start).ok();
+    }
+
+    /// Appends the key among `written` to `out`.
+    #[inline]
+    pub(super) fn write(&self, written: &[u8], out: &mut Vec<u8>) {
+        for place in &self.places {
+            db::encode(values(written).nth(*place).unwrap_or(ValueRef::Null), out);
+        }
     }
 }
 

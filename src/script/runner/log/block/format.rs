@@ -38,13 +38,76 @@ thread_local! {
 
 /// What a block is about. It is not compressed, so that a whole log can be surveyed cheaply.
 #[derive(Default, Serialize, Deserialize)]
-struct Header<'h> {
-    shapes: Cow<'h, [Shape]>,
+pub(super) struct Header<'h> {
+    pub shapes: Cow<'h, [Shape]>,
     /// The numbers of the shapes that have no entries.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    unused: Vec<usize>,
+    pub unused: Vec<usize>,
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
-    key_columns: Cow<'h, [(usize, Vec<String>)]>,
+    pub key_columns: Cow<'h, [(usize, Vec<String>)]>,
+}
+
+/// The sections of a stored block, with the values of its frame.
+#[derive(Default)]
+pub(super) struct Parts<'p> {
+    pub header: Header<'p>,
+    pub kinds: &'p [u8],
+    pub keys: &'p [u8],
+    pub old: Option<&'p [u8]>,
+    pub replaced: &'p [u8],
+    pub declared: &'p [u8],
+    /// The likenesses, and the descriptions.
+    pub described: Option<(&'p [u8], &'p [u8])>,
+    pub fingerprints: &'p [u8],
+}
+
+impl<'p> Parts<'p> {
+    pub fn encode(&self) -> Result<Vec<u8>, DbError> {
+        let blob = ValueRef::Blob;
+        let old = self.old.map_or(ValueRef::Null, blob);
+        let sizes = [self.kinds, self.keys, self.old.unwrap_or_default(), self.declared];
+        let mut plain = Vec::with_capacity(sizes.map(<[u8]>::len).iter().sum::<usize>() + 256);
+        for part in
+            [blob(self.kinds), blob(self.keys), old, blob(self.replaced), blob(self.declared)]
+        {
+            db::encode(part, &mut plain);
+        }
+        if let Some((likenesses, descriptions)) = self.described {
+            db::encode(ValueRef::Text(likenesses), &mut plain);
+            db::encode(blob(descriptions), &mut plain);
+        }
+        let (header, frame) =
+            (serde_json::to_vec(&self.header).unwrap_or_default(), compress(&plain)?);
+        let (header_length, frame_length) = (length_of(&header), length_of(&frame));
+        Ok([&[VERSION][..], &header_length, &header, &frame_length, &frame, self.fingerprints]
+            .concat())
+    }
+
+    /// Reads a block of any version; `None` if it is something else. `plain` gets the content of its frame.
+    pub fn decode(bytes: &'p [u8], plain: &'p mut Vec<u8>) -> Option<Self> {
+        let (&version, mut rest) =
+            bytes.split_first().filter(|(it, _)| (1..=VERSION).contains(*it))?;
+        let mut header = Header::default();
+        if version == VERSION {
+            header = serde_json::from_slice(take_section(&mut rest)?).ok()?;
+        }
+        *plain = decompress(take_section(&mut rest)?)?;
+        let mut unread = plain.as_slice();
+        let mut part = || take(&mut unread)?.as_bytes_or_null().ok();
+        if version < VERSION {
+            header.shapes = serde_json::from_slice(part()??).ok()?;
+        }
+        Some(Self {
+            header,
+            kinds: part()??,
+            keys: part()??,
+            old: part()?,
+            replaced: if version > 1 { part()?? } else { &[] },
+            declared: if version == VERSION { part()?? } else { &[] },
+            described: part().flatten().zip(part().flatten()),
+            fingerprints: rest,
+        })
+    }
 }
 
 fn length_of(bytes: &[u8]) -> [u8; 4] {
@@ -76,29 +139,25 @@ impl Block {
             }
             are_used[entry.shape] = true;
         }
-        let header = Header {
-            shapes: Cow::Borrowed(&self.shapes),
-            unused: (0..are_used.len()).filter(|number| !are_used[*number]).collect(),
-            key_columns: Cow::Borrowed(if keeps_undo { &self.key_columns } else { &[] }),
-        };
-        let header = serde_json::to_vec(&header).unwrap_or_default();
-        let old = if keeps_undo { ValueRef::Blob(&self.old) } else { ValueRef::Null };
         let declared = if keeps_undo { self.encode_declared_keys() } else { Vec::new() };
-        let mut plain =
-            Vec::with_capacity(self.old.len() + keys.len() + kinds.len() + declared.len() + 256);
-        let blob = ValueRef::Blob;
-        let replaced = self.encode_replaced();
-        for part in [blob(&kinds), blob(&keys), old, blob(&replaced), blob(&declared)] {
-            db::encode(part, &mut plain);
-        }
-        if !self.likenesses.is_empty() {
-            let likenesses = serde_json::to_vec(&self.likenesses).unwrap_or_default();
-            db::encode(ValueRef::Text(&likenesses), &mut plain);
-            db::encode(ValueRef::Blob(&self.encode_descriptions()), &mut plain);
-        }
-        let frame = compress(&plain)?;
-        let (header_length, frame_length) = (length_of(&header), length_of(&frame));
-        Ok([&[VERSION][..], &header_length, &header, &frame_length, &frame, &fingerprints].concat())
+        let described = (!self.likenesses.is_empty()).then(|| {
+            (serde_json::to_vec(&self.likenesses).unwrap_or_default(), self.encode_descriptions())
+        });
+        let parts = Parts {
+            header: Header {
+                shapes: Cow::Borrowed(&self.shapes),
+                unused: (0..are_used.len()).filter(|number| !are_used[*number]).collect(),
+                key_columns: Cow::Borrowed(if keeps_undo { &self.key_columns } else { &[] }),
+            },
+            kinds: &kinds,
+            keys: &keys,
+            old: keeps_undo.then_some(&self.old),
+            replaced: &self.encode_replaced(),
+            declared: &declared,
+            described: described.as_ref().map(|(list, rows)| (list.as_slice(), rows.as_slice())),
+            fingerprints: &fingerprints,
+        };
+        parts.encode()
     }
 
     fn encode_replaced(&self) -> Vec<u8> {
@@ -127,32 +186,17 @@ impl Block {
 
     /// Reads what [`Self::encode`] wrote; `None` if it is something else.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let (&version, mut rest) =
-            bytes.split_first().filter(|(it, _)| (1..=VERSION).contains(*it))?;
-        let mut header = Header::default();
-        if version == VERSION {
-            header = serde_json::from_slice(take_section(&mut rest)?).ok()?;
-        }
-        let plain = decompress(take_section(&mut rest)?)?;
-        let mut parts = plain.as_slice();
-        let mut part = || take(&mut parts)?.as_bytes_or_null().ok();
-        if version < VERSION {
-            header.shapes = serde_json::from_slice(part()??).ok()?;
-        }
-        let (kinds, keys, old) = (part()??, part()??, part()?);
-        let replaced = if version > 1 { part()?? } else { &[] };
-        let declared = if version == VERSION { part()?? } else { &[] };
-        let described = part().flatten().zip(part().flatten());
-
+        let mut plain = Vec::new();
+        let parts = Parts::decode(bytes, &mut plain)?;
         let mut block = Self {
-            shapes: header.shapes.into_owned(),
-            key_columns: header.key_columns.into_owned(),
+            shapes: parts.header.shapes.into_owned(),
+            key_columns: parts.header.key_columns.into_owned(),
             ..Self::default()
         };
-        block.decode_entries(kinds, keys, old, rest)?;
-        block.decode_replaced(replaced)?;
-        block.decode_declared_keys(declared)?;
-        if let Some((likenesses, descriptions)) = described {
+        block.decode_entries(parts.kinds, parts.keys, parts.old, parts.fingerprints)?;
+        block.decode_replaced(parts.replaced)?;
+        block.decode_declared_keys(parts.declared)?;
+        if let Some((likenesses, descriptions)) = parts.described {
             block.likenesses = serde_json::from_slice(likenesses).ok()?;
             block.decode_descriptions(descriptions)?;
         }

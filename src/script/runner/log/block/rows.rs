@@ -39,6 +39,20 @@ pub(crate) fn read_rows(
     Ok(())
 }
 
+/// As [`read_rows`], if one scan finds the rows at all `rowids`. Otherwise it shows none, and returns false.
+pub(super) fn scan_rows(
+    conn: &Connection,
+    table: &Table,
+    shape: &Shape,
+    rowids: &[i64],
+    see: impl FnMut(usize, &[u8]),
+) -> rusqlite::Result<bool> {
+    let names: Vec<&String> = shape.guards.iter().chain(&shape.columns).collect();
+    Ok(names.len() < db::COLUMNS_MAX
+        && table.key_kind != KeyKind::WithoutRowid
+        && Columns::new(conn, table, &names).scan_rowids(rowids, see)?)
+}
+
 /// Some columns of a table.
 struct Columns<'c> {
     conn: &'c Connection,
@@ -56,7 +70,8 @@ impl<'c> Columns<'c> {
         let scanned = if self.table.key_kind == KeyKind::WithoutRowid {
             self.scan_neighbours(keys, see)?
         } else {
-            self.scan_rowids(keys, see)?
+            let rowids: Vec<i64> = keys.iter().map_while(|key| key.rowid()).collect();
+            if self.scan_rowids(&rowids, &mut *see)? { rowids.len() } else { 0 }
         };
         if scanned == keys.len() {
             return Ok(());
@@ -84,10 +99,14 @@ impl<'c> Columns<'c> {
         format!("SELECT {list}, {key} FROM main.{} WHERE {condition} ORDER BY {order}", table.sql())
     }
 
-    /// Shows the rows at all `keys` if those are dense rowids. Returns how many keys it has dealt with.
-    fn scan_rowids(&self, keys: &[&Key], see: See<'_>) -> rusqlite::Result<usize> {
-        let Some(bounds) = dense(keys.iter().copied(), ROWS_PER_SEARCH as u64) else {
-            return Ok(0);
+    /// Shows the rows at all `rowids` if those are dense, and returns whether they are.
+    fn scan_rowids(
+        &self,
+        rowids: &[i64],
+        mut see: impl FnMut(usize, &[u8]),
+    ) -> rusqlite::Result<bool> {
+        let Some(bounds) = dense(rowids.iter().copied().map(Some), ROWS_PER_SEARCH as u64) else {
+            return Ok(false);
         };
         let rowid = &self.table.scan.terms[0].sql;
         let sql = self.scan_sql(&format!("{rowid} BETWEEN ?1 AND ?2"), rowid);
@@ -95,17 +114,14 @@ impl<'c> Columns<'c> {
         let (mut rows, mut at, mut values) = (query.scan(bounds)?, 0, Vec::new());
         while let Some(row) = rows.next_row()? {
             let rowid = row.get(self.count)?.as_i64()?;
-            at += keys[at..]
-                .iter()
-                .take_while(|key| matches!(key, Key::Integer(key) if *key < rowid))
-                .count();
-            if matches!(keys.get(at), Some(Key::Integer(key)) if *key == rowid) {
+            at += rowids[at..].iter().take_while(|wanted| **wanted < rowid).count();
+            if rowids.get(at) == Some(&rowid) {
                 values.clear();
                 row.encode(0..self.count, &mut values)?;
                 see(at, &values);
             }
         }
-        Ok(keys.len())
+        Ok(true)
     }
 
     /// In a table without rowids, shows the rows at the first `keys`, for as long as each follows soon after the one
@@ -140,13 +156,13 @@ impl<'c> Columns<'c> {
     }
 }
 
-/// The first and the last of integer keys that ascend, and are on average at most `gap` apart.
-pub(crate) fn dense<'k>(keys: impl Iterator<Item = &'k Key>, gap: u64) -> Option<(i64, i64)> {
+/// The first and the last of `rowids` if they ascend, are on average at most `gap` apart, and none is missing.
+pub(crate) fn dense(rowids: impl Iterator<Item = Option<i64>>, gap: u64) -> Option<(i64, i64)> {
     let (mut bounds, mut count) = (None, 0_u64);
-    for key in keys {
-        bounds = match (bounds, key) {
-            (None, Key::Integer(key)) => Some((*key, *key)),
-            (Some((first, last)), Key::Integer(key)) if *key > last => Some((first, *key)),
+    for rowid in rowids {
+        bounds = match (bounds, rowid?) {
+            (None, rowid) => Some((rowid, rowid)),
+            (Some((first, last)), rowid) if rowid > last => Some((first, rowid)),
             _ => return None,
         };
         count += 1;
