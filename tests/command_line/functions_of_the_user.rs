@@ -300,16 +300,13 @@ fn nothing_in_the_database_starts_a_program_or_calls_a_function() {
     dotfill(&["run", "m", "--db", scene.db.db()]).expect_code(2);
     assert_eq!(scene.calls(), ["started"]);
 
-    // A cut-over leaves out a trigger that neither writes nor raises an error, and only warns.
-    for (call, flags, code) in [
-        ("f(1)", &["--in-place"][..], 1),
-        ("f(1)", &[], 0),
-        ("raise(ABORT, '') WHERE f(1)", &[], 1),
-    ] {
+    for (call, flags) in
+        [("f(1)", &["--in-place"][..]), ("f(1)", &[]), ("raise(ABORT, '') WHERE f(1)", &[])]
+    {
         let scene = Scene::new("UPDATE t SET v = 1", "def f(n): _log(n)");
         let trigger = format!("CREATE TRIGGER x AFTER UPDATE ON t BEGIN SELECT {call}; END");
         scene.db.execute_batch(&trigger).unwrap();
-        scene.run(flags).expect_code(code).expect_words(&["a trigger calls f()"]);
+        scene.run(flags).expect_code(1).expect_words(&["a trigger calls f()"]);
         assert!(scene.calls().is_empty());
     }
 

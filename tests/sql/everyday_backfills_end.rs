@@ -2,6 +2,7 @@
 
 use super::program::Program;
 use super::scene::{assert_same, connect, contents};
+use super::sqlite_judges_every_index::compile_extension;
 
 const NOTES: &str = "PRAGMA journal_mode = WAL;
     CREATE TABLE notes (id INTEGER PRIMARY KEY, topic INTEGER, body TEXT NOT NULL, size INTEGER);
@@ -160,10 +161,13 @@ fn an_error_of_every_row_names_none() {
     let syncing =
         "CREATE TABLE log (entry TEXT);
         CREATE TRIGGER syncs AFTER UPDATE ON notes BEGIN INSERT INTO log VALUES (sync_record(new.id)); END";
+    let querying =
+        "CREATE TRIGGER syncs AFTER UPDATE ON notes BEGIN SELECT sync_record(new.id); END";
     let frozen =
         "CREATE TRIGGER frozen BEFORE UPDATE ON notes BEGIN SELECT raise(ABORT, 'read-only'); END";
     for (trigger, sql, words) in [
         (syncing, FILL, "--load-extension PATH"),
+        (querying, FILL, "--load-extension PATH"),
         (frozen, FILL, "read-only, for all 32 rows"),
         ("", "UPDATE notes SET body = size", "for all 32 rows"),
         ("", "UPDATE notes SET size = body ->> 'size'", "malformed JSON, for all 32 rows"),
@@ -176,6 +180,23 @@ fn an_error_of_every_row_names_none() {
             assert!(ended.code != 0 && text.contains(words) && !blames_row, "{way} {sql}: {text}");
             assert_eq!(program.ask("SELECT count(size) FROM notes"), "0");
         }
+    }
+}
+
+#[test]
+fn what_an_extension_writes_for_a_trigger_is_kept() {
+    let trigger =
+        "CREATE TRIGGER syncs AFTER UPDATE ON notes BEGIN SELECT sync_record(new.id); END;";
+    for (stored, created) in [(trigger, ""), ("", trigger)] {
+        let schema =
+            format!("{} CREATE TABLE synced (note); {stored}", NOTES.replace("600", "6000"));
+        let program = with_twin(&schema, &format!("{created} {FILL}"));
+        compile_extension("recording.c", &program.path("sync.so"), &[]);
+        let run = "run m.sql --load-extension sync.so";
+        program.ends(6, &format!("{run} --atomic --max-lock 0s")).says(&["sync_record()"]);
+        assert_eq!(program.ask("SELECT count(size) FROM notes"), "0");
+        program.ends(0, &format!("{run} --max-lock 60s"));
+        assert_eq!(program.ask("SELECT count(DISTINCT note) FROM synced"), "6000");
     }
 }
 

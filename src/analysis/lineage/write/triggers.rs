@@ -37,10 +37,12 @@ impl<'a> WriteTracer<'_, 'a> {
             }
             note_random_trigger(self.functions, self.statement, &trigger.sql, trigger.commands)?;
             let is_own = |command: &TriggerCmd<'_>| matches!(command, TriggerCmd::Select(_));
-            if raises("raise") && !trigger.commands.iter().all(is_own) {
+            // A trigger that only queries can fail too, as it does if it calls a function that is missing.
+            if trigger.commands.iter().all(is_own) {
+                self.statement.used.insert(Use::Trigger(trigger.name.clone()));
+            } else if raises("raise") {
                 return Err(Opaque("a trigger both checks and writes rows"));
             }
-            self.statement.used.extend(raises("raise").then(|| Use::Trigger(trigger.name.clone())));
             let relation = trigger_rows(shape, rows);
             let join = Join::new(vec![Item::of_trigger_rows(relation.clone())], None);
             self.statement.firing.push(Reaction::Trigger(trigger.name.clone()));

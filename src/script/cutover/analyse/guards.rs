@@ -2,9 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use rusqlite::Connection;
+
 use super::plan::{Obstacle, Plan};
 use crate::analyse::rehearse::Step;
 use crate::db::quote::ident;
+use crate::db::{self, DbError, Doing, Sql};
 use crate::lineage::index_types::{ObjectId, StepId};
 use crate::lineage::{Kind, Operation, Role};
 
@@ -18,7 +21,52 @@ fn pragma_tables(step: &Step) -> impl Iterator<Item = String> {
     names.filter(|name| name.starts_with("pragma_"))
 }
 
+/// The functions that extensions have added to `equipped`, without declaring them deterministic or innocuous.
+fn list_effectful_functions(equipped: &Connection) -> Result<Vec<String>, DbError> {
+    let what = "list functions";
+    let sql =
+        "SELECT DISTINCT name FROM pragma_function_list WHERE type = 's' AND NOT flags & 0x200800";
+    let list = |conn: &Connection| conn.all(what, sql, [], |row| row.get::<_, String>(0));
+    let (mut added, own) = (list(equipped)?, list(&db::open_private(":memory:").doing(what)?)?);
+    added.retain(|name| !own.contains(name));
+    Ok(added)
+}
+
 impl Plan {
+    /// Keeps the operations out of private databases whose triggers call a function that may write elsewhere, as those of
+    /// a sync extension do. `equipped` has the functions that a slice would have.
+    pub(crate) fn mark_effectful_triggers(
+        &mut self,
+        steps: &[Step],
+        equipped: &Connection,
+    ) -> Result<(), DbError> {
+        let fired =
+            |step: &Step| step.effects().map(|all| all.triggers.clone()).unwrap_or_default();
+        if steps.iter().all(|step| fired(step).is_empty()) {
+            return Ok(());
+        }
+        let functions = list_effectful_functions(equipped)?;
+        let stored = self.definitions.iter().filter(|one| one.kind == "trigger");
+        let created = steps.iter().filter(|step| step.ddl().is_some()).map(|step| step.sql.clone());
+        let texts: Vec<_> = stored.map(|one| one.sql.clone()).chain(created).collect();
+        let find_call = |trigger: &String| {
+            texts.iter().filter(|sql| sql.mentions(&[trigger])).find_map(|sql| {
+                let tokens = sql.tokens();
+                let mut called = tokens.all().filter_map(|at| tokens.call(at));
+                called.find_map(|name| functions.iter().find(|it| it.eq_ignore_ascii_case(&name)))
+            })
+        };
+        for Operation { step, role, .. } in &mut self.operations {
+            if let Role::Rows(rows) = role
+                && let Some(name) = fired(&steps[*step]).keys().find_map(find_call)
+            {
+                rows.obstacle =
+                    Some(format!("a trigger calls {name}(), whose effects a copy would lose"));
+            }
+        }
+        Ok(())
+    }
+
     /// Keeps the operations that read a pragma out of private databases, whose schema and header are not the real ones.
     /// A statement that is traced has a constant in place of each such query.
     pub(crate) fn mark_pragma_readers(&mut self, steps: &[Step]) {

@@ -265,9 +265,10 @@ impl Plan {
             obstacle,
         };
         plan.mark_pragma_readers(input.steps);
-        while plan.mark_computed(input) {}
         let real = db::open_private(":memory:").doing(what)?;
         input.equipment.equip(&real)?;
+        plan.mark_effectful_triggers(input.steps, &real)?;
+        while plan.mark_computed(input) {}
         db::absent::remove_stand_ins(&scratch, &real).doing(what)?;
         plan.add_copies(input.live, facts, &scratch, shared, &unread)?;
         plan.add_checks(input.live, facts, input.steps, risks)?;
