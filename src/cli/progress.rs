@@ -94,36 +94,18 @@ impl Show {
         let prefix = name.map(|name| format!("{name}: ")).unwrap_or_default();
         let is_quiet = context.is_quiet();
         let (db, is_one_of_many) = (context.db.clone(), context.part.is_one_of_many);
-        let filling = Mutex::default();
-        let deletion = Mutex::default();
-        if is_quiet || !std::io::stderr().is_terminal() {
+        let (bar, lines) = if is_quiet || !std::io::stderr().is_terminal() {
             let lines = Lines { began: Instant::now(), paused: None, last: None };
-            let lines = (!is_quiet).then(|| Mutex::new(lines));
-            return Self {
-                bar: ProgressBar::hidden(),
-                lines,
-                prefix,
-                db,
-                is_one_of_many,
-                filling,
-                deletion,
-                indexes: Mutex::default(),
-            };
-        }
-        let bar = context.bars.add(ProgressBar::new(STEPS));
-        if let Ok(style) = ProgressStyle::with_template("{bar:24} {wide_msg}") {
-            bar.set_style(style.progress_chars("=> "));
-        }
-        Self {
-            bar,
-            lines: None,
-            prefix,
-            db,
-            is_one_of_many,
-            filling,
-            deletion,
-            indexes: Mutex::default(),
-        }
+            (ProgressBar::hidden(), (!is_quiet).then(|| Mutex::new(lines)))
+        } else {
+            let bar = context.bars.add(ProgressBar::new(STEPS));
+            if let Ok(style) = ProgressStyle::with_template("{bar:24} {wide_msg}") {
+                bar.set_style(style.progress_chars("=> "));
+            }
+            (bar, None)
+        };
+        let (filling, deletion, indexes) = Default::default();
+        Self { bar, lines, prefix, db, is_one_of_many, filling, deletion, indexes }
     }
 
     /// Any thread of a job may call this.
