@@ -7,6 +7,8 @@ is the rival's, so it should be a recent one. Bytes are counted only on Linux.
 
 With --cores it prints the speed on each number of emulated cores instead. That needs Linux, and uses one real core.
 With --tenants it measures one file on many databases, against `xargs` with the shell that $SQLITE3 names.
+With --interfaces it times whole commands: dotfill's, a Rust program's, and those of the four frameworks. That needs
+`cargo build --release --bins --example library`, and what `tools/packages test` installs.
 """
 
 import argparse
@@ -25,7 +27,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from emulator import Emulator, Machine, emulate, read_own_clock
-from scenes import BACKFILLS, LARGE, SCENES, SHAPES, Scene
+from interfaces import INTERFACES, Interface, find_environment, write_projects
+from scenes import BACKFILLS, LARGE, OTHERS, SCENES, SHAPES, Scene
 from tenants import HEADER, Fleet
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -140,9 +143,31 @@ class Bench:
             command, flags = "rollback", []
         with self.writer(machine) as waits:
             cost = self.call(command, flags, machine)
+        self.check_values(worker)
+        return cost, waits
+
+    def check_values(self, worker: ProcessPoolExecutor) -> None:
         if worker.submit(self.ask, f"SELECT EXISTS ({self.scene.wrong})").result():
             sys.exit("error: dotfill has left wrong values")
-        return cost, waits
+
+    def time_command(self, words: tuple[str, ...], environment: dict[str, str]) -> float:
+        start = time.monotonic()
+        ended = subprocess.run(words, cwd=self.db.parent, env=environment, capture_output=True, text=True)
+        if ended.returncode or "under the write lock" in ended.stderr:
+            sys.exit(f"error: `{' '.join(words)}` has not run online: {ended.stderr}")
+        return time.monotonic() - start
+
+    def play_interface_round(
+        self, worker: ProcessPoolExecutor, interface: Interface, environment: dict[str, str]
+    ) -> tuple[float, float]:
+        """Returns the seconds of the rival, and those with dotfill beside the writer."""
+        self.restore()
+        plain = self.time_command(interface.rival, environment)
+        self.restore()
+        with self.writer():
+            ours = self.time_command(interface.words, {**environment, "ONLINE": "1"})
+        self.check_values(worker)
+        return plain, ours
 
     def play_round(self, worker: ProcessPoolExecutor) -> Round:
         plain = worker.submit(self.time_rival, False).result()
@@ -239,6 +264,20 @@ def print_scaling(args: argparse.Namespace, worker: ProcessPoolExecutor) -> None
         args.chart.write_text(subprocess.check_output([ROOT / "tools/chart"], input=measured, text=True))
 
 
+def print_interfaces(args: argparse.Namespace, worker: ProcessPoolExecutor) -> None:
+    environment = find_environment(args.dotfill.resolve())
+    benches = [prepare(name, args, worker) for name in args.jobs]
+    print(f"| interface | {' | '.join(args.jobs)} |\n|---|{'--:|' * len(benches)}", flush=True)
+    for name, interface in INTERFACES.items():
+        cells = []
+        for bench in benches:
+            write_projects(args.work, bench.scene.sql)
+            rounds = [bench.play_interface_round(worker, interface, environment) for _ in range(args.repeat)]
+            speed = statistics.median(plain / ours for plain, ours in rounds)
+            cells.append(f"{statistics.median(ours for _, ours in rounds):.2f} s, {speed:.2f}x")
+        print(f"| {name} | {' | '.join(cells)} |", flush=True)
+
+
 def print_tenants(args: argparse.Namespace) -> None:
     fleet = Fleet.of(args.dotfill.resolve(), args.work, args.tenants)
     print(HEADER, fleet.measure(args.repeat), sep="\n", flush=True)
@@ -264,6 +303,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("jobs", nargs="*", metavar="JOB", help=f"{', '.join(SCENES)}; the first five by default")
     parser.add_argument("--shapes", action="store_true", help="measure the everyday shapes by default")
     parser.add_argument("--large", action="store_true", help="or the jobs that are meant for 100 million rows")
+    parser.add_argument("--interfaces", action="store_true", help="or a fill and a conversion through each interface")
     parser.add_argument("--tenants", type=positive, metavar="N", help="or N small databases and two large ones")
     parser.add_argument("--no-check", action="store_true", help="skip `verify` and the integrity check, which are slow")
     parser.add_argument("--rows", type=positive, default=1_000_000)
@@ -277,7 +317,8 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--crsqlite", type=Path, help="the extension; by default that of tools/crsqlite")
     parser.add_argument("--work", type=Path, default=ROOT / "target/throughput", help="the folder of the databases")
     args = parser.parse_args()
-    args.jobs = args.jobs or list(LARGE if args.large else SHAPES if args.shapes else BACKFILLS)
+    usual = OTHERS if args.interfaces else LARGE if args.large else SHAPES if args.shapes else BACKFILLS
+    args.jobs = args.jobs or list(usual)
     if unknown := set(args.jobs) - set(SCENES):
         parser.error(f"there is no job {min(unknown)}; choose from {', '.join(SCENES)}")
     if args.chart and not (args.cores and args.chart.parent.is_dir()):
@@ -301,7 +342,7 @@ def main() -> None:
     print(f"{args.rows:,} rows, {args.repeat} rounds, {os.cpu_count()} cores; SQLite {sqlite3.sqlite_version}\n")
     # A child's peak memory starts at that of its parent, so another process does the work that needs a large cache.
     with ProcessPoolExecutor(1) as worker:
-        (print_scaling if args.cores else print_table)(args, worker)
+        (print_interfaces if args.interfaces else print_scaling if args.cores else print_table)(args, worker)
 
 
 if __name__ == "__main__":

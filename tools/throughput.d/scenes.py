@@ -20,6 +20,13 @@ TOKEN = "printf('t-%012x', {0} * 11400714819 % 281474976710655)"
 NARROW_ROW = f"""
     number, number * 2654435761 % 1000003, {TOKEN.format("number")}, number * 7919 % 100000 / 100.0,
     1700000000 + number, 0"""
+# Of the jobs that no change was tuned to.
+OTHER_COLUMNS = """
+    id INTEGER PRIMARY KEY, address TEXT NOT NULL, zone TEXT COLLATE NOCASE, memory REAL NOT NULL CHECK (memory > 0),
+    note TEXT, checks INTEGER NOT NULL"""
+OTHER_ROW = """
+    3 * number, printf('Node-%x.Example.net', number * 40503 % 16777213), 'zone-' || (number % 47),
+    0.5 * (1 + number % 128), iif(number % 9 = 0, printf('%.*c', number % 200, 'n'), NULL), 0"""
 DAY = "date(started, 'unixepoch')"
 IMAGE = "json_extract(spec, '$.image')"
 # Takes each row's JSON apart, and sorts its members.
@@ -51,12 +58,13 @@ class Scene:
     has_service_index: bool = False
     # The key is the rowid, and the rows are narrow, so that 100 million of them take about 7 GB.
     is_large: bool = False
+    has_other_columns: bool = False
 
     @property
     def layout(self) -> str:
         """Scenes with the same layout share a database."""
         parts = {"crr": self.is_replicated, "corrosion": self.has_corrosion_layout, "indexed": self.has_service_index}
-        parts["large"] = self.is_large
+        parts |= {"large": self.is_large, "other": self.has_other_columns}
         return "-".join(["hosts", *(name for name, applies in parts.items() if applies)])
 
     def migration(self) -> str:
@@ -85,6 +93,7 @@ class Scene:
     def create(self, path: Path, rows: int, crsqlite: Path) -> None:
         """Text keys arrive in random order, so the leaves are as full as those of a real table."""
         columns, row = (NARROW_COLUMNS, NARROW_ROW) if self.is_large else (COLUMNS, ROW)
+        columns, row = (OTHER_COLUMNS, OTHER_ROW) if self.has_other_columns else (columns, row)
         auto_vacuum, ending = ("INCREMENTAL", "WITHOUT ROWID") if self.has_corrosion_layout else ("NONE", "")
         with contextlib.closing(sqlite3.connect(path)) as conn:
             conn.executescript(f"PRAGMA auto_vacuum = {auto_vacuum}; CREATE TABLE hosts ({columns}) {ending}")
@@ -163,4 +172,8 @@ LARGE = {
         ),
     }.items()
 }
-SCENES = BACKFILLS | SHAPES | LARGE
+OTHERS = {
+    "other-fill": replace(fill("fill", "substr(address, 1, instr(address, '.') - 1)"), has_other_columns=True),
+    "other-conversion": replace(update("conversion", "address", "lower(address)"), has_other_columns=True),
+}
+SCENES = BACKFILLS | SHAPES | LARGE | OTHERS
