@@ -133,6 +133,19 @@ pub(crate) fn varying_columns(
     Some(all)
 }
 
+/// Whether more than the clock may vary the values of `sql`, or of the triggers that it goes `through`.
+pub(crate) fn is_random(
+    catalog: &Catalog<'_>,
+    functions: &Functions,
+    sql: &ParsedSql,
+    through: &BTreeSet<String>,
+) -> bool {
+    let mut triggers =
+        through.iter().map(|name| catalog.definition("trigger", name).ok().flatten());
+    functions.calls_random(sql)
+        || triggers.any(|trigger| trigger.is_none_or(|sql| functions.calls_random(&sql)))
+}
+
 /// The columns, apart from the `given` ones, whose defaults differ each time.
 pub(crate) fn random_defaults(
     functions: &Functions,

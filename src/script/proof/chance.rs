@@ -16,7 +16,7 @@ pub(super) const DRAWS: u64 = 4;
 /// The further runs, with unrelated values, in which a cell must keep its value before it counts as wrong in a copy.
 pub(super) const CONFIRMING_DRAWS: [u64; 5] = [6, 9, 12, 15, 18];
 /// By how much each further run finds the clock advanced: every field of a date changes.
-const CLOCK_STEP: Duration =
+pub(super) const CLOCK_STEP: Duration =
     Duration::from_millis(((400 * 24 + 13) * 3600 + 31 * 60 + 31) * 1000 + 501);
 /// The default of `SQLITE_MAX_LENGTH`.
 const BLOB_BYTES_MAX: usize = 1_000_000_000;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam::channel::{Receiver, RecvTimeoutError, bounded};
+use parking_lot::Mutex;
 use rusqlite::Connection;
 
 use super::copies::{CopyReader, Digests};
@@ -106,7 +107,9 @@ impl Proof<'_> {
     ) -> Result<Verdict, Halt> {
         let subjects = &self.take_subjects(readers)?;
         let (file, candidate, watch) = (self.file, self.candidate, &self.watch);
-        let runner = PartRunner { division, file, usage: &self.usage, candidate, subjects, watch };
+        let (usage, stamped) = (&self.usage, Mutex::default());
+        let runner =
+            PartRunner { division, file, usage, candidate, subjects, watch, readers, stamped };
         let remembered = self.memory.map(|memory| self.remembered(&runner, memory));
         let lead_in = || division.run_lead_in(file, runner.usage, candidate, watch);
         let reader = &mut self.reader;
@@ -116,7 +119,7 @@ impl Proof<'_> {
         let (plain, copies) = if let Some(copies) = remembered.transpose()?.flatten() {
             let format = Format::of(&self.scratch)?;
             let snapshot = OverlayPages(self.overlay.clone());
-            let recall = &Recall { runner: &runner, copies, readers, threads, format, snapshot };
+            let recall = &Recall { runner: &runner, copies, threads, format, snapshot };
             let count = move || {
                 let counted = recall.count_sources(reader)?;
                 end_reading(reader)?;
@@ -146,7 +149,8 @@ impl Proof<'_> {
         if plain != copies {
             return Err(Halt::NotInParts("the parts differed from the copies".to_owned()));
         }
-        Ok(Verdict::Equal { left_out: Vec::new(), has_other_ids: false, keeps_columns: true })
+        let left_out = runner.stamped.into_inner().into_iter().collect();
+        Ok(Verdict::Equal { left_out, has_other_ids: false, keeps_columns: true })
     }
 
     fn compare(

@@ -9,7 +9,7 @@ use std::sync::mpsc;
 use rusqlite::Connection;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 
-use super::parts::Outline;
+use super::parts::{OpenedTree, Outline};
 use super::plain::{Parts, execute};
 use super::unindexed::BulkWrite;
 use super::{File, WHAT};
@@ -234,7 +234,8 @@ impl Usage {
         let functions = self.read_program(catalog, &program, used);
         used.outline.read_program(&program, &|database, root| {
             let entry = &catalog.entries[*catalog.by_root.get(&(database, root))?];
-            Some((catalog.table_of(entry)?, entry.table.to_ascii_lowercase()))
+            let (table, name) = (catalog.table_of(entry)?, entry.table.to_ascii_lowercase());
+            Some(OpenedTree { table, name, is_index: entry.name != entry.table })
         });
         for Access { database, table, column } in accesses {
             used.outline.names_internal_table |= table.to_ascii_lowercase().starts_with("sqlite_");
@@ -371,7 +372,8 @@ fn is_rowid(conn: &Connection, table: &Entry, column: &str) -> Result<bool, DbEr
 }
 
 pub(super) struct Instruction {
-    address: i64,
+    /// It begins again at 0 in each trigger and foreign key action.
+    pub address: i64,
     pub opcode: String,
     pub operands: [i64; 3],
     pub text: String,

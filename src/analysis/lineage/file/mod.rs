@@ -24,7 +24,7 @@ use super::search::{
     translate_command,
 };
 use super::seed::find_seeding;
-use super::volatile::{Volatility, varying_columns};
+use super::volatile::{Volatility, is_random, varying_columns};
 use super::write::{Orphaning, ParentLinker, WriteTracer};
 use super::{Trace, TraceOptions};
 use crate::analyse::rehearse::Step;
@@ -251,6 +251,8 @@ impl<'a> FileTracer<'a> {
         if statement.is_volatile && rows.opaque.is_none() && !self.steps[step].calls_functions {
             rows.varying =
                 varying_columns(&self.catalog, &self.functions, &statement.sql, &accesses.through);
+            rows.is_random =
+                is_random(&self.catalog, &self.functions, &statement.sql, &accesses.through);
         }
         if statement.writes_few_rows && !statement.has_query && rows.writes.len() == 1 {
             rows.size = 0;

@@ -110,6 +110,8 @@ pub struct RowAccess {
     pub is_refill: bool,
     /// If it is volatile, the only columns whose values differ each time, where those are known.
     pub varying: Option<BTreeSet<String>>,
+    /// Whether more than the clock varies those columns.
+    pub is_random: bool,
     /// Why it depends on all rows that it can read, if it does.
     pub opaque: Option<&'static str>,
     /// Why it cannot run in a private database, if it cannot.

@@ -3,9 +3,10 @@
 //! Rows are written:
 //! - if all copies are small, where pages would gain nothing;
 //! - with a limit that needs smaller batches than one of pages;
-//! - for a copy that is computed whole or is a search index, whose rows do not arrive in ranges;
+//! - for a search index, and a copy that is computed whole unless [parts make it](super::numbered):
+//!   their rows do not arrive in ranges;
 //! - for random values that have no seed, and the user's functions: nothing can compute them again,
-//!   so each batch is read back;
+//!   so each batch is read back. A trigger that reads the clock counts only without a proof;
 //! - with used reserved bytes or a schema format from before `SQLite` 3.3, whose structures dotfill
 //!   does not maintain;
 //! - for a copy without rowids if an extension replaces a collation, and without `sqlite_dbpage`.
@@ -14,6 +15,7 @@
 
 use rusqlite::Connection;
 
+use super::numbered;
 use crate::cutover::analyse::file::PlannedFile;
 use crate::cutover::analyse::plan::CopyPlan;
 use crate::cutover::state::CopyProgress;
@@ -26,6 +28,8 @@ use crate::pages;
 
 /// A transaction of pages has whole leaves, so it cannot keep to a lower `--batch-rows-max`.
 const BATCH_ROWS_MIN: u64 = 8192;
+
+pub(super) const COMPUTED_WHOLE: &str = "the copy is computed from all rows at once";
 
 /// Whether a limit needs smaller batches than one of pages.
 pub(crate) fn needs_small_batches(tuning: &Tuning) -> bool {
@@ -50,7 +54,7 @@ pub(crate) fn why_rows(
     let pairs = file.plan.copies.iter().zip(copies);
     let large = pairs.filter(|(_, progress)| progress.rows_total > thresholds().paged_rows);
     let reasons: Vec<_> =
-        large.map(|(copy, progress)| why_copy_has_rows(file, copy, progress)).collect();
+        large.map(|(copy, progress)| why_copy_has_rows(file, copy, progress, options)).collect();
     if !reasons.contains(&None) {
         return Ok(reasons.first().copied().unwrap_or(Some("the tables are small")));
     }
@@ -70,10 +74,15 @@ pub(super) fn why_copy_has_rows(
     file: PlannedFile<'_>,
     copy: &CopyPlan,
     progress: &CopyProgress,
+    options: &RunOptions,
 ) -> Option<&'static str> {
+    let is_proven = !options.sql.no_proof && !options.sql.skip_errors;
     match () {
         () if copy.storage().is_none() => Some("the copy is a search index"),
-        () if !progress.by_ranges => Some("the copy is computed from all rows at once"),
+        () if !progress.by_ranges => {
+            (!is_proven || !numbered::applies_to(file, copy)).then_some(COMPUTED_WHOLE)
+        }
+        () if is_proven && file.stamped_columns(copy).is_some() => None,
         // No second computation can check such rows, so each batch of them is read back.
         () if !file.is_repeatable(copy) => {
             Some("the copy has random values, or calls your functions")

@@ -1,18 +1,20 @@
 //! The second stage: fills the copies, and builds their indexes.
 //!
-//! A copy whose rows keep their keys is computed range by range, on all cores. Any other is computed whole, and then
-//! stored in key order.
+//! A copy whose rows keep their keys is computed range by range, on all cores, and so are many new tables. Any other is
+//! computed whole, and then stored in key order.
 //!
 //! | file | what it does |
 //! |---|---|
 //! | [`method`] | decides between finished pages and rows |
 //! | [`ranges`], [`sizing`] | join the threads and the writer of a copy by ranges |
 //! | [`parts`] | computes a range once, for the copy and its proof; otherwise a slice does |
+//! | [`numbered`] | gives rowids to the rows that parts make for a new table |
 //! | [`pack`], [`placed`] | make the pages of a range; check a b-tree that has got pages |
 //! | [`whole`], [`indexes`] | compute a copy from all rows; build the indexes |
 
 mod indexes;
 mod method;
+mod numbered;
 mod pack;
 mod parts;
 mod placed;
@@ -34,6 +36,7 @@ use super::slice::SliceRunner;
 use super::state;
 use super::tables::writer::{CopyWriter, Purpose};
 use super::verify::prove;
+use crate::db::Sql;
 use crate::job::btree::schema::Object;
 use crate::job::error::Result;
 use crate::job::monitor;
@@ -59,6 +62,9 @@ pub(super) fn fill(
         state::update(runner, |state| {
             for at in left {
                 state.copies[at].is_copied = true;
+            }
+            if state.copy_method().is_none() {
+                state.why_rows = Some(method::COMPUTED_WHOLE.to_owned());
             }
         })?;
     }
@@ -98,18 +104,29 @@ fn fill_by_ranges(
     let mut memory = maker.as_ref().map(PartMaker::new_memory).unwrap_or_default();
     for (at, copy_table) in tables.copies.iter_enumerated() {
         let (conn, progress) = (runner.job.conn(), &progress[at]);
-        if progress.is_copied || !progress.by_ranges {
+        if progress.is_copied {
             continue;
         }
         // Placing pages maintains no index.
-        let mut has_pages =
-            method::why_copy_has_rows(slices.file(), copy_table.copy, progress).is_none();
+        let why =
+            method::why_copy_has_rows(slices.file(), copy_table.copy, progress, runner.job.options);
+        let mut has_pages = why.is_none();
         for name in copy_table.fingerprints.iter().map(|one| &one.name).chain([&copy_table.name]) {
             has_pages &= Object::of_table(conn, name)?.len() == 1;
         }
         let parts = maker.as_ref().filter(|_| has_pages);
         let parts = parts.map(|maker| CopyParts::new(conn, slices, maker, copy_table));
         let parts = parts.transpose()?.flatten();
+        if !progress.by_ranges {
+            let any_row = format!("SELECT 1 FROM {}", copy_table.name);
+            if parts.is_none() || conn.has("look for rows", &any_row, [])? {
+                if progress.has_pages {
+                    placed::check(runner.job, &copy_table.name)?;
+                }
+                continue;
+            }
+            writer.counters.start_again(runner, at)?;
+        }
         let means = Means {
             format: format.filter(|_| has_pages),
             parts: parts.as_ref(),

@@ -3,7 +3,7 @@
 //!
 //! That needs two independent findings: the lineage says that each row of the copy has the key of
 //! its one source row, and so does the bytecode of the statements. Where a part fails, for
-//! whatever reason, slices compute its range.
+//! whatever reason, slices compute its range. A [new table](super::numbered) may have other rowids.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use rusqlite::Connection;
 
+use super::numbered::NewRecords;
 use super::pack::{Batch, Batcher, Covered};
 use crate::cutover::analyse::plan::Plan;
 use crate::cutover::slice::SliceRunner;
@@ -89,7 +90,12 @@ impl<'c> CopyParts<'c> {
     ) -> Result<Option<Self>> {
         let copy = copy_table.copy;
         let source = &slices.plan.root_table(copy).name;
-        let Some(maker) = maker.for_copy(conn, &copy.name, source)? else { return Ok(None) };
+        let maker = match (copy.flow.keeps_keys, &copy_table.fingerprints) {
+            (true, _) => maker.for_copy(conn, &copy.name, source)?,
+            (false, None) => maker.for_new_rows(conn, &copy.name, source)?,
+            (false, Some(_)) => None,
+        };
+        let Some(maker) = maker else { return Ok(None) };
         let mut values = None;
         let needed_values = match copy.shape.table.key_kind {
             _ if copy_table.fingerprints.is_some() => copy.columns.len(),
@@ -172,6 +178,16 @@ impl<'c> CopyParts<'c> {
         let batches = batcher.finish(slices, &rows, &covered).ok()?;
         self.maker.remember(part);
         Some(batches)
+    }
+
+    /// The records of a range of a copy that does not keep its keys; `None` if the part has failed.
+    pub fn compute_records(&self, slices: &SliceRunner<'_>, range: &Range) -> Option<NewRecords> {
+        let mut records = RowBuffer::default();
+        let part =
+            self.maker.make_new_rows(&slices.readers, range, |one| records.push(one)).ok()?;
+        utf16::check_texts(slices.file(), &part.conn, self.copy_table.copy).ok()?;
+        let (through, counts) = (range.through.clone(), Counts::exactly(part.written));
+        Some(NewRecords { records, through, passed: part.source_rows, counts })
     }
 
     /// Hands what its parts remember to the proof.

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use crossbeam::channel::Sender;
 use parking_lot::Mutex;
 
+use super::numbered::{NewRecords, Numberer};
 use super::pack::{Batch, Batcher, Covered};
 use super::parts::CopyParts;
 use super::{placed, sizing};
@@ -56,6 +57,29 @@ pub(super) struct Means<'m> {
 enum Computed {
     Rows(Box<ComputedRows>),
     Pages(Batch),
+    /// Records that have no rowids yet; `None` if their part has failed.
+    Records(Option<NewRecords>),
+}
+
+/// What the writer has got from the threads, and not yet stored.
+struct Waiting<'w> {
+    computed: VecDeque<Computed>,
+    /// Set if the copy does not keep its keys, until a part of it fails.
+    numberer: Option<Numberer<'w>>,
+}
+
+impl Waiting<'_> {
+    fn extend(&mut self, all: impl IntoIterator<Item = Computed>) -> Result<()> {
+        for computed in all {
+            match (computed, &mut self.numberer) {
+                (Computed::Records(Some(records)), Some(numberer)) => {
+                    self.computed.extend(numberer.pack(&records)?.into_iter().map(Computed::Pages));
+                }
+                (computed, _) => self.computed.push_back(computed),
+            }
+        }
+        Ok(())
+    }
 }
 
 struct ComputedRows {
@@ -113,12 +137,23 @@ pub(super) fn copy_ranges(
     };
     let verifiers =
         Verifiers { threads: threads / 4, queue: Some(threads), leave: &AtomicBool::new(false) };
+    let format = means.format.filter(|_| !copy.flow.keeps_keys);
+    let numberer = format.map(|format| Numberer::new(&slices, copy_table, format));
+    let mut waiting = Waiting { computed: VecDeque::new(), numberer };
     // Batches that are committed are also read back if the writer stops.
     let (stored, _) = verifiers.run(&verify, |to_verify| {
         std::thread::scope(|scope| {
-            let ahead = if means.parts.is_some() { PARTS_AHEAD } else { SLICES_AHEAD };
+            let ahead =
+                if means.parts.is_some() && format.is_none() { PARTS_AHEAD } else { SLICES_AHEAD };
             let mut results = ordered(scope, (threads, threads + ahead), &cut, &work)?;
-            let stored = store_ranges(runner, slices.file(), writer, at, &mut results, &to_verify);
+            let stored = store_ranges(
+                runner,
+                slices.file(),
+                writer,
+                at,
+                (&mut results, &mut waiting),
+                &to_verify,
+            );
             limit.leave.store(true, Relaxed);
             means.leave.filter(|_| stored.is_err()).inspect(|leave| leave.store(true, Relaxed));
             Ok(stored)
@@ -129,6 +164,13 @@ pub(super) fn copy_ranges(
         let fingerprints = copy_table.fingerprints.iter().map(|one| &one.name);
         let mut names = fingerprints.chain([&copy_table.name]);
         names.try_for_each(|name| placed::check(runner.job, name))?;
+    }
+    if !copy.flow.keeps_keys {
+        // After a failure it is computed whole, which also names the row.
+        let Some(rows) = waiting.numberer.as_ref().map(Numberer::rows) else { return Ok(()) };
+        return writer.counters.update_progress(runner, at, |progress| {
+            (progress.is_copied, progress.rows_done, progress.rows_total) = (true, rows, rows);
+        });
     }
     let read_order = read_order.into_inner();
     if failure.is_none() && read_order.has_marks_after(0) {
@@ -154,6 +196,10 @@ fn compute(
     limit: &SliceLimit,
 ) -> Result<Vec<Computed>> {
     let as_pages = |batches: Vec<Batch>| Ok(batches.into_iter().map(Computed::Pages).collect());
+    if !copy_table.copy.flow.keeps_keys {
+        let records = means.parts.and_then(|parts| parts.compute_records(slices, range));
+        return Ok(vec![Computed::Records(records)]);
+    }
     if let Some(batches) = means.parts.and_then(|parts| parts.compute(slices, range)) {
         return as_pages(batches);
     }
@@ -187,20 +233,23 @@ fn store_ranges(
     file: PlannedFile<'_>,
     writer: &mut CopyWriter<'_>,
     at: CopyId,
-    results: &mut Ordered<Vec<Computed>>,
+    (results, waiting): (&mut Ordered<Vec<Computed>>, &mut Waiting<'_>),
     to_verify: &Sender<Stored>,
 ) -> Result<Option<RowFailure>> {
-    let mut waiting = VecDeque::new();
     let began = Instant::now();
     let mut idle = Duration::ZERO;
     loop {
-        match waiting.pop_front() {
+        match waiting.computed.pop_front() {
             None => {
                 let asked = Instant::now();
                 pace::await_next(runner.job, results)?;
                 idle += asked.elapsed();
                 let Some(computed) = results.next().transpose()? else { return Ok(None) };
-                waiting.extend(computed);
+                waiting.extend(computed)?;
+            }
+            Some(Computed::Records(_)) => {
+                waiting.numberer = None;
+                return Ok(None);
             }
             Some(Computed::Rows(computed)) => {
                 check_may_skip(file, &computed.result.skipped)?;
@@ -217,7 +266,7 @@ fn store_ranges(
                 writer.prepare(runner.job)?;
                 runner.job.turn_without_gap()?;
                 let room = runner.job.pace.placing_room();
-                let batches = take_batches(first, room, &mut waiting, results)?;
+                let batches = take_batches(first, room, waiting, results)?;
                 place(runner, writer, at, &batches)?;
             }
         }
@@ -228,21 +277,23 @@ fn store_ranges(
 fn take_batches(
     first: Batch,
     room: Placed,
-    waiting: &mut VecDeque<Computed>,
+    waiting: &mut Waiting<'_>,
     results: &mut Ordered<Vec<Computed>>,
 ) -> Result<Vec<Batch>> {
     let mut rows = first.rows.rows();
     let mut bytes = first.bytes();
     let mut batches = vec![first];
     loop {
-        if waiting.is_empty() && results.is_ready_within(Duration::ZERO) {
-            waiting.extend(results.next().transpose()?.into_iter().flatten());
+        if waiting.computed.is_empty() && results.is_ready_within(Duration::ZERO) {
+            waiting.extend(results.next().transpose()?.into_iter().flatten())?;
         }
         let fits = |next: &mut Computed| {
             let Computed::Pages(batch) = next else { return false };
             rows + batch.rows.rows() <= room.rows && bytes + batch.bytes() / 2 < room.bytes
         };
-        let Some(Computed::Pages(batch)) = waiting.pop_front_if(fits) else { return Ok(batches) };
+        let Some(Computed::Pages(batch)) = waiting.computed.pop_front_if(fits) else {
+            return Ok(batches);
+        };
         rows += batch.rows.rows().max(1);
         bytes += batch.bytes();
         batches.push(batch);

@@ -1,6 +1,6 @@
 //! Compares one copy with a second computation of its rows, range by range and on several threads.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -70,7 +70,12 @@ pub(super) fn find_differing_keys(
         Ok(())
     };
     let is_repeatable = slices.file().is_repeatable(copy_table.copy);
+    // After a difference in a sample the whole proof decides, so a stamp that reaches another column does no harm.
+    let stamped = only.and_then(|_| slices.file().stamped_columns(copy_table.copy));
     let is_wrong = |change: &&RowChange| {
+        if let Some(stamped) = &stamped {
+            return differs_beside(copy_table.copy, change, stamped);
+        }
         is_repeatable || is_beyond_chance(slices.plan, copy_table.copy, change)
     };
     let (with_all_columns, computed) = (slices.loading_all_columns(), AtomicU64::new(0));
@@ -123,6 +128,16 @@ fn is_beyond_chance(plan: &Plan, copy: &CopyPlan, change: &RowChange) -> bool {
         }
         RowChange::Insert(_) | RowChange::Delete(_) => part.is_exact,
     }
+}
+
+/// Whether `change` concerns more than the `stamped` columns.
+fn differs_beside(copy: &CopyPlan, change: &RowChange, stamped: &BTreeSet<&str>) -> bool {
+    let RowChange::Update { old, new } = change else { return true };
+    let mut cells = rows::cells(old).zip(rows::cells(new)).zip(&copy.columns);
+    cells.any(|((old, new), at)| {
+        old.1 != new.1
+            && !stamped.contains(copy.shape.columns[*at].name.to_ascii_lowercase().as_str())
+    })
 }
 
 /// The rows that `query` gives for a range; `None` if it fails for them.

@@ -6,7 +6,7 @@
 //! A copy that was computed range by range is computed again: by one query over its source if each column is an expression
 //! of the source row, and otherwise, or if that gives other rows, in slices with other bounds. A row may differ only if the
 //! write log explains that. Any other copy, and one with random values or the user's functions, was read back when it was
-//! written. A copy with the user's functions is compared only if it may lack writes.
+//! written, or is computed whole again if it has pages. A copy with the user's functions is compared only if it may lack writes.
 
 pub(super) mod answers;
 mod compare;
@@ -49,8 +49,13 @@ pub(super) fn verify_rows(runner: &mut Runner<'_, '_>, catch_up: &mut CatchUp<'_
     }
     let (slices, file) = (catch_up.slices, catch_up.slices.file());
     for (at, copy) in file.plan.copies.iter_enumerated() {
-        if !state::of(runner).copies[at].by_ranges || file.calls_functions(copy) && !may_lack_writes
-        {
+        let progress = &state::of(runner).copies[at];
+        // Parts have made these pages, and nothing has read them back.
+        if !progress.by_ranges && progress.has_pages {
+            catch_up.recompute_whole(runner, &[at])?;
+            continue;
+        }
+        if !progress.by_ranges || file.calls_functions(copy) && !may_lack_writes {
             continue;
         }
         // Slices with random values or functions cannot tell which rows a filtered copy should have.

@@ -18,7 +18,6 @@ use super::template::{OverlayPages, Part, SplitTable};
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Range};
 use crate::job::btree::schema::Object;
-use crate::job::readers::Readers;
 use crate::job::thresholds::thresholds;
 use crate::job::unordered::share;
 use crate::pages::{self, Format, Packer, PageSource};
@@ -45,7 +44,6 @@ pub(in crate::proof) struct Remembered<'r> {
 pub(in crate::proof) struct Recall<'r> {
     pub runner: &'r PartRunner<'r>,
     pub copies: Vec<Remembered<'r>>,
-    pub readers: &'r Readers,
     pub threads: usize,
     pub format: Format,
     pub snapshot: OverlayPages,
@@ -104,9 +102,8 @@ impl Recall<'_> {
     pub fn repeat(&self, progress: u64) -> Result<Repeated, Halt> {
         let runner = self.runner;
         let totals = Totals::new(runner.subjects);
-        let mut part = runner.division.template.open(&Part::default())?;
         runner.run_part(
-            &mut part,
+            &|| runner.division.template.open(&Part::default()),
             &|at| self.copies.iter().all(|copy| copy.subject != at),
             &totals,
         )?;
@@ -204,7 +201,7 @@ impl Recall<'_> {
             Ok::<_, DbError>(sums)
         };
         let source = add_up(&mut self.snapshot.clone(), *root)?;
-        let stored = self.readers.read(|conn| {
+        let stored = self.runner.readers.read(|conn| {
             let snapshot = conn.unchecked_transaction().doing(WHAT)?;
             let root = Object::existing(&snapshot, copy.stored_in)?.root();
             Ok(add_up(&mut pages::pages_of(&snapshot)?, root)?)
@@ -235,8 +232,8 @@ impl Recall<'_> {
         let run = |packer: Packer| {
             let rows = packer.finish();
             let template = &self.runner.division.template;
-            let mut part = template.open_with_rows(copy.source, &rows, None)?;
-            self.runner.run_part(&mut part.conn, &|at| at == copy.subject, totals)
+            let open = || template.open_with_rows(copy.source, &rows, None).map(|part| part.conn);
+            self.runner.run_part(&open, &|at| at == copy.subject, totals)
         };
         let SplitTable { order, root, .. } = copy.split;
         let mut packer = order.new_packer();
@@ -263,8 +260,8 @@ impl Recall<'_> {
 
     /// The digests of the copies that correspond to those of `repeated`.
     pub fn read_copies(&self, repeated: &Repeated) -> Result<Digests, Halt> {
-        let PartRunner { file, candidate, watch, subjects, .. } = *self.runner;
-        let reader = CopyReader { file, candidate, readers: self.readers, watch };
+        let PartRunner { file, candidate, watch, subjects, readers, .. } = *self.runner;
+        let reader = CopyReader { file, candidate, readers, watch };
         Ok(reader.digest_ranges(subjects, &repeated.ranges, self.threads)?)
     }
 }

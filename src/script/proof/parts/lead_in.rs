@@ -1,4 +1,5 @@
-//! The *lead-in* of a file: first statements that change a large table in which later ones look rows up.
+//! The *lead-in* of a file: first statements that change a large table in which later ones look rows up,
+//! and the [subqueries](super::subqueries) that have one result for all rows.
 //!
 //! Every part needs all rows of that table, so it is not split, and the lead-in runs only once, in the template.
 //! Its result mixes own pages with those of one snapshot. So parts that make a copy read a private copy of all
@@ -6,6 +7,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use xxhash_rust::xxh3::Xxh3;
 
@@ -29,6 +31,7 @@ pub(super) const STORE_BYTES: u64 = 4 * SHARED_BYTES_MAX;
 pub(super) struct LeadIn {
     /// The numbers of its steps.
     pub steps: BTreeSet<usize>,
+    pub has_subqueries: bool,
     /// The size of the tables that are not split.
     pub bytes: u64,
     /// The digests of their kept columns from before it ran.
@@ -37,7 +40,7 @@ pub(super) struct LeadIn {
 
 impl LeadIn {
     pub fn is_empty(&self) -> bool {
-        self.steps.is_empty()
+        self.steps.is_empty() && !self.has_subqueries
     }
 }
 
@@ -52,6 +55,7 @@ fn may_lead(step: &Step, used: &StepUsage, split: &BTreeSet<TableId>) -> bool {
     // Only the slices know which ids the copies have kept.
     is_known
         && used.numbers.is_empty()
+        && used.outline.triggers.is_empty()
         && step.statement.temporary == Temporary::No
         && tables.all(|id| !split.contains(id))
 }
@@ -69,9 +73,7 @@ impl Proof<'_> {
                 !used.reads.contains(id) || used.writes.contains(id) || is_scanned(id)
             });
         }
-        let shared = self.sources.iter().filter(|(id, _)| !rest.contains(id));
-        let bytes = shared.map(|(_, source)| source.bytes).sum();
-        if rest.is_empty() || rest.len() == split.len() || bytes > SHARED_BYTES_MAX {
+        if rest.is_empty() || rest.len() == split.len() {
             return None;
         }
 
@@ -84,7 +86,15 @@ impl Proof<'_> {
                 break;
             }
         }
-        (!steps.is_empty()).then(|| (rest, LeadIn { steps, bytes, ..LeadIn::default() }))
+        let lead_in = self.lead_in_beside(&rest).filter(|_| !steps.is_empty())?;
+        Some((rest, LeadIn { steps, ..lead_in }))
+    }
+
+    /// An empty lead-in, unless the tables that are not `split` are too large for one.
+    pub(super) fn lead_in_beside(&self, split: &BTreeSet<TableId>) -> Option<LeadIn> {
+        let shared = self.sources.iter().filter(|(id, _)| !split.contains(id));
+        let bytes = shared.map(|(_, source)| source.bytes).sum();
+        (bytes <= SHARED_BYTES_MAX).then(|| LeadIn { bytes, ..LeadIn::default() })
     }
 
     /// The hash of all rows of the snapshot that the lead-in of `division` can read; `None` if it has none.
@@ -144,7 +154,7 @@ impl Division<'_> {
         };
         let kept = kept::of_sources(&conn, "main", candidate, &is_shared)?;
         assert!(self.lead_in.kept.set(kept).is_ok(), "the lead-in runs once");
-        self.run_steps(&conn, file, usage, Steps::LeadIn)?;
+        self.run_steps(&conn, (file, usage), Steps::LeadIn, Duration::ZERO)?;
         Ok(conn.execute_batch("COMMIT").doing(WHAT)?)
     }
 }

@@ -4,12 +4,14 @@
 //! misses is in the cut-over's log. The part also leaves a [`Span`] for the proof.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use rusqlite::Connection;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::memory::{Chunk, ChunkSums, Chunker, CopyMemory, Memory, SharedTree, Span};
+use super::rehearsal::Origin;
 use super::template::{OpenPart, SplitTable};
 use super::{Division, Rewrites, Steps};
 use crate::db::record::RecordReader;
@@ -57,6 +59,8 @@ pub(crate) struct CopyMaker<'m> {
     table: &'m str,
     source: TableId,
     split: &'m SplitTable,
+    /// That of the copy.
+    order: RowOrder,
     /// The columns that must stay as they are, in the source and in the result.
     kept_before: Option<ColumnHash>,
     kept_after: Option<ColumnHash>,
@@ -106,6 +110,21 @@ pub(crate) struct MadePart {
     looked_up: Vec<(u32, u128)>,
 }
 
+/// What [`MadePart`] shows, of a part that the proof cannot remember.
+pub(crate) struct NewRows {
+    pub conn: Connection,
+    pub source_rows: u64,
+    pub written: Vec<u64>,
+}
+
+/// The file's run on one range.
+struct RangeRun {
+    rows: SourceRows,
+    part: OpenPart,
+    written: Vec<u64>,
+    looked_up: Vec<(u32, u128)>,
+}
+
 /// The rows of a part before the file.
 struct SourceRows {
     leaves: Leaves,
@@ -128,7 +147,7 @@ impl<'p> Proof<'p> {
         if shared_rows.is_some() {
             let origin = |table: &str| division.origins.get(&self.usage.find(table)?);
             let mut origins = self.candidate.copies.iter().filter_map(|copy| origin(&copy.table));
-            if !origins.any(|origin| origin.keeps_keys) {
+            if !origins.any(|origin| origin.keeps_keys || origin.keeps_order) {
                 return Err(Halt::NotInParts("no copy keeps its keys".to_owned()));
             }
             self.freeze_shared_rows(&division)?;
@@ -175,17 +194,38 @@ impl PartMaker<'_> {
         table: &str,
         source: &str,
     ) -> Result<Option<CopyMaker<'_>>, DbError> {
+        self.for_origin(live, [table, source], |origin| origin.keeps_keys)
+    }
+
+    /// The same if it confirms that `SQLite` numbers the rows in the order of those of `source`.
+    /// Only [`CopyMaker::make_new_rows`] can make them.
+    pub fn for_new_rows(
+        &self,
+        live: &Connection,
+        table: &str,
+        source: &str,
+    ) -> Result<Option<CopyMaker<'_>>, DbError> {
+        self.for_origin(live, [table, source], |origin| origin.keeps_order)
+    }
+
+    fn for_origin(
+        &self,
+        live: &Connection,
+        [table, source]: [&str; 2],
+        fits: fn(&Origin) -> bool,
+    ) -> Result<Option<CopyMaker<'_>>, DbError> {
         let copy = self.candidate.copies.iter().find(|copy| copy.table == table);
         let origin = self.usage.find(table).and_then(|id| self.division.origins.get(&id));
         let origin = origin.filter(|origin| {
             let name = self.usage.table(origin.source).before.as_deref();
-            origin.keeps_keys && name.is_some_and(|name| name.eq_ignore_ascii_case(source))
+            fits(origin) && name.is_some_and(|name| name.eq_ignore_ascii_case(source))
         });
         let Some((copy, origin)) = copy.zip(origin) else { return Ok(None) };
         let split = &self.division.template.tables[&origin.source];
-        if !has_same_key(live, split, &copy.stored_in)? {
-            return Ok(None);
-        }
+        let stored = Table::read_to_index(live, &copy.stored_in)?;
+        let order = RowOrder::of(live, &stored)?;
+        let order = order.filter(|order| !origin.keeps_keys || has_same_key(split, &stored, order));
+        let Some(order) = order else { return Ok(None) };
 
         let mut kept_before = None;
         let mut kept_after = None;
@@ -200,7 +240,7 @@ impl PartMaker<'_> {
             table: &copy.table,
             source: origin.source,
             split,
-
+            order,
             kept_before,
             kept_after,
             memory: Mutex::new(CopyMemory::of_source(source)),
@@ -258,22 +298,8 @@ impl CopyMaker<'_> {
         range: &Range,
         mut visit: impl FnMut(i64, &[u8]),
     ) -> Result<MadePart, Halt> {
-        let maker = self.maker;
-        let read = |reading: &Arc<Mutex<Reading>>| self.read_source(&reading.lock().reader, range);
-        let (mut rows, (mut part, written), looked_up) = if maker.looks_up {
-            maker.in_snapshot(readers, |reading| {
-                let rows = read(reading)?;
-                let ran = self.run(&rows.leaves, Some(look_up_by(Arc::clone(reading))))?;
-                ran.0.stop_looking_up();
-                Ok((rows, ran, std::mem::take(&mut reading.lock().looked_up)))
-            })?
-        } else {
-            let rows = maker.in_snapshot(readers, read)?;
-            let ran = self.run(&rows.leaves, None)?;
-            (rows, ran, Vec::new())
-        };
-
-        let order = &self.split.order;
+        let RangeRun { mut rows, mut part, written, looked_up } = self.run_range(readers, range)?;
+        let order = &self.order;
         let start = order.start_of(range);
         let end = order.sort_key(&range.through);
         let mut sums = ChunkSums::new(order, &rows.chunks);
@@ -308,6 +334,35 @@ impl CopyMaker<'_> {
         Ok(MadePart { conn: part.conn, source_rows, written, start, span, looked_up })
     }
 
+    /// As [`Self::make`], for rows whose rowids the caller assigns. Nothing of them can be remembered.
+    /// A step that writes the same rows in every part counts them only in the first range.
+    pub fn make_new_rows(
+        &self,
+        readers: &Readers,
+        range: &Range,
+        mut visit: impl FnMut(&[u8]),
+    ) -> Result<NewRows, Halt> {
+        let RangeRun { rows, mut part, mut written, .. } = self.run_range(readers, range)?;
+        part.walk(self.table, &self.order, |row| visit(row.record))?;
+        for (rows, step) in written.iter_mut().zip(&self.maker.division.steps) {
+            *rows *= u64::from(step.writes_split || range.after.is_none());
+        }
+        Ok(NewRows { conn: part.conn, source_rows: rows.leaves.rows(), written })
+    }
+
+    fn run_range(&self, readers: &Readers, range: &Range) -> Result<RangeRun, Halt> {
+        let maker = self.maker;
+        let read = |reading: &Arc<Mutex<Reading>>| self.read_source(&reading.lock().reader, range);
+        if !maker.looks_up {
+            return self.run(maker.in_snapshot(readers, read)?, None);
+        }
+        maker.in_snapshot(readers, |reading| {
+            let ran = self.run(read(reading)?, Some(look_up_by(Arc::clone(reading))))?;
+            ran.part.stop_looking_up();
+            Ok(RangeRun { looked_up: std::mem::take(&mut reading.lock().looked_up), ..ran })
+        })
+    }
+
     /// Remembers a part whose records go into the copy.
     pub fn remember(&self, part: MadePart) {
         self.memory.lock().add(part.start, part.span, &part.looked_up);
@@ -329,26 +384,21 @@ impl CopyMaker<'_> {
         Ok(SourceRows { leaves, chunks: chunker.finish(range.through.clone()), kept })
     }
 
-    fn run(
-        &self,
-        rows: &Leaves,
-        look_up: Option<db::ReadShared>,
-    ) -> Result<(OpenPart, Vec<u64>), Halt> {
+    fn run(&self, rows: SourceRows, look_up: Option<db::ReadShared>) -> Result<RangeRun, Halt> {
         let PartMaker { division, file, usage, watch, .. } = self.maker;
-        let mut part = division.template.open_with_rows(self.source, rows, look_up)?;
+        let mut part = division.template.open_with_rows(self.source, &rows.leaves, look_up)?;
         watch.end_with(&mut part.conn)?;
-        let written = division.run_steps(&part.conn, file, usage, Steps::OfPart)?;
+        let done = division.run_steps(&part.conn, (file, usage), Steps::OfPart, Duration::ZERO)?;
         part.conn.execute_batch("COMMIT").doing(WHAT)?;
-        Ok((part, written))
+        Ok(RangeRun { rows, part, written: done.written, looked_up: Vec::new() })
     }
 }
 
-/// Whether table `copy` stores the keys of `source` unchanged, and in the same order.
-fn has_same_key(live: &Connection, source: &SplitTable, copy: &str) -> Result<bool, DbError> {
-    let copy = Table::read_to_index(live, copy)?;
+/// Whether `copy`, which has that `order`, stores the keys of `source` unchanged and in the same order.
+fn has_same_key(source: &SplitTable, copy: &Table, order: &RowOrder) -> bool {
     let mut columns = source.table.key.iter().zip(&copy.key);
-    Ok(RowOrder::of(live, &copy)?.as_ref() == Some(&source.order)
-        && (source.order.has_rowids() || columns.all(|(old, new)| old.affinity == new.affinity)))
+    *order == source.order
+        && (source.order.has_rowids() || columns.all(|(old, new)| old.affinity == new.affinity))
 }
 
 /// Lets a part read the application's pages in the snapshot of `reading`, which notes each.

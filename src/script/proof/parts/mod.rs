@@ -9,9 +9,11 @@
 //! | [`outline`] | notes what each statement does with the application's own schema |
 //! | [`template`] | makes the database of a part, from pages of the snapshot |
 //! | [`lead_in`] | runs once what the file first does to a large table in which it then looks rows up |
+//! | [`subqueries`] | has the lead-in compute the subqueries that no row affects |
 //! | [`rehearsal`] | checks the file, statement by statement |
 //! | [`row_wise`], [`program`], [`opcodes`] | check the bytecode of one statement |
-//! | [`run`] | runs the parts, and adds their digests |
+//! | [`own_row`] | checks the bytecode of its triggers |
+//! | [`run`], [`stamps`] | run the parts, and add their digests without the cells that follow the clock |
 //! | [`maker`], [`memory`] | run a part whose result goes into a copy, and remember what it has seen |
 //! | [`changed`] | proves such a copy, by running only the parts whose input has changed |
 //!
@@ -21,8 +23,8 @@
 //! - combines or orders rows (`GROUP BY`, `DISTINCT`, `LIMIT`, a window, a sort), or looks at other
 //!   rows of a table that is divided, also through a foreign key;
 //! - changes a unique key, resolves conflicts, or leaves ids to `SQLite`;
-//! - fires a trigger or a foreign key action, or uses a virtual table, the user's functions or
-//!   unseeded random values;
+//! - fires a foreign key action or a trigger that uses other rows, or uses a virtual table, the
+//!   user's functions or unseeded random values;
 //! - has an `UPDATE .. FROM` in which several rows may match, joins ranges of rowids by `OR`, or
 //!   would make every part scan another large table or repeat many `ALTER TABLE` statements;
 //! - makes the rows of one part larger than about 6 MiB.
@@ -36,10 +38,13 @@ mod maker;
 mod memory;
 mod opcodes;
 mod outline;
+mod own_row;
 mod program;
 mod rehearsal;
 mod row_wise;
 mod run;
+mod stamps;
+mod subqueries;
 mod template;
 #[cfg(test)]
 mod tests;
@@ -50,7 +55,7 @@ pub(super) use self::changed::Recall;
 use self::lead_in::LeadIn;
 pub(crate) use self::maker::{CopyMaker, PartMaker};
 pub(crate) use self::memory::Memory;
-pub(super) use self::outline::Outline;
+pub(super) use self::outline::{OpenedTree, Outline};
 use self::rehearsal::{Origin, PartStep, Rehearsal};
 pub(super) use self::run::PartRunner;
 pub(super) use self::template::OverlayPages;
@@ -68,6 +73,8 @@ use crate::migration::script::ParsedSql;
 /// of schema, that takes a part longer than its rows, which matters unless the parts are few.
 const PARSED_BYTES_MAX: usize = 200_000;
 const FEW_PARTS: u64 = 4;
+
+const FIRES_TRIGGER: &str = "has a trigger or a foreign key action";
 
 /// The error says why a statement cannot run in parts, as a clause that follows "line 3".
 type Checked<T> = Result<T, String>;
@@ -120,15 +127,26 @@ impl<'p> Proof<'p> {
                 .map_err(|why| Halt::NotInParts(format!("line {} {why}", step.statement.line)))?;
         }
         let split = self.choose_split_tables().map_err(Halt::NotInParts)?;
-        let led = self.find_lead_in(&split);
-        let led = led.and_then(|(rest, lead_in)| self.divide_by(&rest, lead_in, rewrites).ok());
-        led.map_or_else(|| self.divide_by(&split, LeadIn::default(), rewrites), Ok)
+        let with_lead_in = |found: Option<(BTreeSet<TableId>, LeadIn)>, has_subqueries: bool| {
+            let (split, lead_in) = found?;
+            self.divide_by(&split, LeadIn { has_subqueries, ..lead_in }, rewrites).ok()
+        };
+        let division = with_lead_in(self.find_lead_in(&split), false)
+            .map_or_else(|| self.divide_by(&split, LeadIn::default(), rewrites), Ok);
+        if division.is_ok() || !self.file.steps.iter().any(|step| step.sql.has_subquery()) {
+            return division;
+        }
+        // This comes last, since a write to any shared table outdates all that parts remember of a lead-in.
+        let only_subqueries = || Some((split.clone(), self.lead_in_beside(&split)?));
+        with_lead_in(self.find_lead_in(&split), true)
+            .or_else(|| with_lead_in(only_subqueries(), true))
+            .map_or(division, Ok)
     }
 
     fn divide_by(
         &self,
         split: &BTreeSet<TableId>,
-        lead_in: LeadIn,
+        mut lead_in: LeadIn,
         rewrites: &Rewrites,
     ) -> Result<Division<'p>, Halt> {
         let template = Template::create(self, split, !lead_in.is_empty())?;
@@ -143,11 +161,11 @@ impl<'p> Proof<'p> {
         let rehearse = |statements: Vec<Parts>| -> Result<_, Halt> {
             let mut conn = template.open(&Part::default())?;
             self.watch.end_with(&mut conn)?;
-            let mut rehearsal = Rehearsal::new(self, conn, split.clone())?;
+            let mut rehearsal = Rehearsal::new(self, conn, split.clone(), lead_in.has_subqueries)?;
             let steps = self.file.steps.iter().zip(&self.usage.steps).zip(statements);
             let steps = steps.enumerate().map(|(at, ((step, used), own))| {
                 let among = if lead_in.steps.contains(&at) { Steps::LeadIn } else { Steps::OfPart };
-                rehearsal.check_step(step, used, own, among)
+                rehearsal.check_step((at, step), used, own, among)
             });
             Ok((steps.collect::<Result<Vec<_>, _>>()?, rehearsal))
         };
@@ -161,6 +179,7 @@ impl<'p> Proof<'p> {
             rehearsed = rehearse(statements).unwrap_or(rehearsed);
         }
         let (steps, Rehearsal { split, origins, .. }) = rehearsed;
+        lead_in.has_subqueries = steps.iter().any(|step| !step.subqueries.is_empty());
         Ok(Division { template, steps, split, origins, lead_in })
     }
 
@@ -186,10 +205,18 @@ impl<'p> Proof<'p> {
         has_changed
     }
 
+    /// The names in lower case of the triggers that the file may fire.
+    fn list_fired_triggers(&self) -> BTreeSet<&str> {
+        let all = self.usage.steps.iter().flat_map(|used| &used.outline.triggers);
+        all.filter_map(Option::as_deref).collect()
+    }
+
     fn check_outline(&self, step: &Step, used: &StepUsage) -> Checked<()> {
         let is_ordinary = |id: &TableId| self.usage.table(*id).module.is_none();
         require(!step.calls_functions, "calls your functions")?;
-        require(!used.outline.has_subprogram, "has a trigger or a foreign key action")?;
+        let only_writes_own_table =
+            |name: &Option<String>| name.is_some() && used.writes.len() == 1;
+        require(used.outline.triggers.iter().all(only_writes_own_table), FIRES_TRIGGER)?;
         require(used.reads.union(&used.writes).all(is_ordinary), "uses a virtual table")?;
         require(!used.reads_schema && !used.outline.names_internal_table, "uses an internal table")
     }

@@ -38,7 +38,7 @@ impl Effect {
     fn of_value(opcode: &str, [p1, p2, p3]: [i64; 3]) -> Option<Self> {
         let none = Self::default();
         Some(match opcode {
-            "Integer" | "Int64" | "Real" | "String8" | "Blob" => none.write(p2, 1),
+            "Integer" | "Int64" | "Real" | "String8" | "Blob" | "Param" => none.write(p2, 1),
             "Null" => none.write(p2, (p3 - p2).max(0) + 1),
             "SoftNull" => none.write(p1, 1),
             "Copy" => none.read(p1..=p1 + p3).write(p2, p3 + 1),
@@ -62,8 +62,9 @@ impl Effect {
         let none = Self::default();
         Some(match opcode {
             "Noop" | "Explain" | "Transaction" | "TableLock" | "Halt" | "ResultRow" | "FkCheck"
-            | "FkCounter" | "Close" | "Gosub" | "Yield" | "EndCoroutine" => none,
-            "Init" | "Goto" | "InitCoroutine" | "ElseEq" | "FkIfZero" => none.jump(p2),
+            | "FkCounter" | "Close" | "Gosub" | "Yield" | "EndCoroutine" | "Trace"
+            | "ResetCount" => none,
+            "Init" | "Goto" | "InitCoroutine" | "ElseEq" | "FkIfZero" | "Program" => none.jump(p2),
             "HaltIfNull" => none.read([p3]),
             "If" | "IfNot" | "IsNull" | "NotNull" | "MustBeInt" => none.read([p1]).jump(p2),
             "IfPos" if p3 == 0 => none.read([p1]).jump(p2),

@@ -30,8 +30,16 @@ pub(super) enum TreeKey {
     Rowid,
     /// It is a table without rowids, whose records begin with so many fields of its key.
     Fields(u16),
-    /// It is an index, or private.
+    /// It is an index, which begins with the column that has this number.
+    Index(i64),
+    /// It is private.
     Other,
+}
+
+impl TreeKey {
+    pub fn is_of_table(self) -> bool {
+        matches!(self, Self::Rowid | Self::Fields(_))
+    }
 }
 
 pub(super) struct Op<'p> {
@@ -180,7 +188,7 @@ impl<'p> Program<'p> {
     }
 
     /// Whether an instruction outside these `addresses` may jump to one of them.
-    fn is_entered(&self, addresses: &RangeInclusive<usize>) -> bool {
+    pub fn is_entered(&self, addresses: &RangeInclusive<usize>) -> bool {
         let mut others = self.ops.iter().enumerate().filter(|(at, _)| !addresses.contains(at));
         others.any(|(_, op)| {
             let called = match op.name {

@@ -9,15 +9,16 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use rusqlite::Connection;
 
-use super::outline::KeyChecks;
-use super::program::{Program, Tree, TreeKey};
+use super::outline::{KeyChecks, list_triggers};
+use super::program::{OPENS_TREE, Program, Tree, TreeKey};
 use super::row_wise::{self, Change, NewRowids};
-use super::{Checked, Steps, require};
+use super::subqueries::{LIST_PREFIX, SharedQuery, Sharing, VALUE_PREFIX};
+use super::{Checked, FIRES_TRIGGER, Steps, require};
 use crate::analyse::rehearse::Step;
 use crate::analyse::settings;
 use crate::db::{DbError, Doing, Sql};
 use crate::job::thresholds::thresholds;
-use crate::migration::script::Ddl;
+use crate::migration::script::{Ddl, ParsedSql};
 use crate::proof::plain::{Parts, execute};
 use crate::proof::usage::{Instruction, StepUsage, TableId, explain};
 use crate::proof::{Halt, Proof, WHAT};
@@ -30,6 +31,10 @@ const MAY_HIDE_DUPLICATE: &str = "could remove a duplicate key that spans two pa
 pub(super) struct PartStep {
     pub statements: Parts,
     pub among: Steps,
+    /// What the lead-in computes for it.
+    pub subqueries: Vec<SharedQuery>,
+    /// Whether it writes other rows in each part.
+    pub writes_split: bool,
     /// The table in which it must not leave an id to `SQLite`, if its bytecode allows that.
     pub watched: BTreeSet<TableId>,
     /// Whether a commit must follow, to check deferred foreign keys.
@@ -42,6 +47,8 @@ pub(super) struct Origin {
     pub source: TableId,
     /// Whether each row has the rowid, or else the key, of the row from which it derives.
     pub keeps_keys: bool,
+    /// Whether one statement inserts all rows, with assigned rowids that follow the order of their source.
+    pub keeps_order: bool,
 }
 
 pub(super) struct Rehearsal<'r> {
@@ -56,6 +63,9 @@ pub(super) struct Rehearsal<'r> {
     /// The functions whose result does not follow from their arguments.
     impure: Vec<String>,
     defers_foreign_keys: bool,
+    /// Whether the lead-in may still compute a subquery, and the tables that parts have changed since it ran.
+    shares_subqueries: bool,
+    changed_in_parts: BTreeSet<TableId>,
 }
 
 impl<'r> Rehearsal<'r> {
@@ -63,13 +73,16 @@ impl<'r> Rehearsal<'r> {
         proof: &'r Proof<'r>,
         conn: Connection,
         split: BTreeSet<TableId>,
+        shares_subqueries: bool,
     ) -> Result<Self, DbError> {
         // The connection has replaced these three by constants.
         let sql = "SELECT name FROM pragma_function_list WHERE type = 's' AND NOT flags & 0x800 \
                    AND name NOT IN ('current_date', 'current_time', 'current_timestamp')";
         let impure = conn.all(WHAT, sql, [], |row| row.get(0))?;
         let (written, unchecked_keys, defers_foreign_keys) = Default::default();
-        let origins = split.iter().map(|id| (*id, Origin { source: *id, keeps_keys: true }));
+        let origins = split
+            .iter()
+            .map(|id| (*id, Origin { source: *id, keeps_keys: true, keeps_order: false }));
         let origins = origins.collect();
         Ok(Self {
             proof,
@@ -80,13 +93,15 @@ impl<'r> Rehearsal<'r> {
             unchecked_keys,
             impure,
             defers_foreign_keys,
+            shares_subqueries,
+            changed_in_parts: BTreeSet::new(),
         })
     }
 
-    /// Checks the `statements` that a part is to run for `step`.
+    /// Checks the `statements` that a part is to run for `step`, which has that `number`.
     pub fn check_step(
         &mut self,
-        step: &Step,
+        (number, step): (usize, &Step),
         used: &StepUsage,
         statements: Parts,
         among: Steps,
@@ -95,6 +110,8 @@ impl<'r> Rehearsal<'r> {
         let mut part = PartStep {
             statements,
             among,
+            subqueries: Vec::new(),
+            writes_split: false,
             watched: BTreeSet::new(),
             commits: step.statement.settings.ends_member,
         };
@@ -113,6 +130,14 @@ impl<'r> Rehearsal<'r> {
             }
         }
 
+        if among == Steps::OfPart {
+            self.changed_in_parts.extend(used.writes.iter().chain(&used.outline.redefined));
+            self.shares_subqueries &= !matches!(step.ddl(), Some(Ddl::Create { kind, .. } | Ddl::Drop { kind, .. }) if kind == "view");
+            if let Some(sql) = part.statements.rows.as_mut().filter(|_| self.shares_subqueries) {
+                (*sql, part.subqueries) = self.share_subqueries(number, used, sql)?;
+            }
+        }
+
         if let Some(sql) = &part.statements.rows {
             let (program, trees) = match explain(&mut self.conn, sql) {
                 Err(error) if error.is_row_error() => {
@@ -120,11 +145,12 @@ impl<'r> Rehearsal<'r> {
                 }
                 compiled => (compiled?.0, self.read_trees()?),
             };
-            self.check_calls(&program).map_err(refuse)?;
+            check_calls(&program, &self.impure).map_err(refuse)?;
             if among == Steps::OfPart {
                 part.watched.extend(self.check_rows(used, &program, &trees).map_err(refuse)?);
             }
             self.written.extend(&used.writes);
+            part.writes_split = !used.writes.is_disjoint(&self.split);
             part.commits |= program.iter().any(|instruction| {
                 instruction.opcode == "FkCounter"
                     && (self.defers_foreign_keys || instruction.operands[0] != 0)
@@ -134,6 +160,31 @@ impl<'r> Rehearsal<'r> {
         settings::restore(&self.conn, &step.statement)?;
         part.end(&self.conn)?;
         Ok(part)
+    }
+
+    /// Returns the statement that parts run in place of `sql`, and the subqueries that it leaves to the lead-in.
+    fn share_subqueries(
+        &mut self,
+        step: usize,
+        used: &StepUsage,
+        sql: &ParsedSql,
+    ) -> Result<(ParsedSql, Vec<SharedQuery>), DbError> {
+        let trees = self.read_trees()?;
+        let is_unchanged = |open: &Instruction| {
+            let owner = trees.get(&(open.operands[2], open.operands[1]));
+            owner.and_then(|owner| used.outline.tables.get(&owner.name)).is_some_and(|id| {
+                self.proof.sources.contains_key(id)
+                    && !self.split.contains(id)
+                    && !self.changed_in_parts.contains(id)
+            })
+        };
+        let is_constant = |program: &[Instruction]| {
+            let mut opened = program.iter().filter(|one| one.is_any(OPENS_TREE)).peekable();
+            opened.peek().is_some()
+                && opened.all(is_unchanged)
+                && check_calls(program, &self.impure).is_ok()
+        };
+        Sharing { conn: &mut self.conn, is_constant: &is_constant, step }.share_all(sql)
     }
 
     fn is_large_and_shared(&self, id: TableId) -> bool {
@@ -151,10 +202,12 @@ impl<'r> Rehearsal<'r> {
         }
     }
 
-    /// A part has no triggers, and builds no index on a split table.
+    /// A part has only the triggers that fire, and builds no index on a split table.
     fn runs_definition(&self, step: &Step, used: &StepUsage) -> Result<bool, DbError> {
         Ok(match step.ddl() {
-            Some(Ddl::Create { kind, .. } | Ddl::Drop { kind, .. }) if kind == "trigger" => false,
+            Some(Ddl::Create { kind, name } | Ddl::Drop { kind, name }) if kind == "trigger" => {
+                self.proof.list_fired_triggers().contains(name.to_ascii_lowercase().as_str())
+            }
             Some(Ddl::Create { kind, name }) if kind == "index" => {
                 used.outline.redefined.is_some_and(|id| !self.split.contains(&id))
                     && self.proof.usage.indexes.contains(&name.to_ascii_lowercase())
@@ -179,28 +232,22 @@ impl<'r> Rehearsal<'r> {
                 "SELECT {number}, rootpage, lower(tbl_name), \
                  EXISTS (SELECT 1 FROM pragma_table_info(tbl_name, '{schema}') WHERE pk) AND NOT \
                  EXISTS (SELECT 1 FROM pragma_index_list(tbl_name, '{schema}') WHERE origin = 'pk'), \
-                 iif(type = 'table', (SELECT count(*) FROM pragma_index_info(tbl_name, '{schema}')), NULL) \
-                 FROM {schema}.sqlite_schema WHERE rootpage"
+                 iif(type = 'table', (SELECT count(*) FROM pragma_index_info(tbl_name, '{schema}')), NULL), \
+                 (SELECT cid FROM pragma_index_info(own.name, '{schema}') WHERE seqno = 0) \
+                 FROM {schema}.sqlite_schema AS own WHERE rootpage"
             )
         };
         let sql = format!("{} UNION ALL {}", of(0, "main"), of(1, "temp"));
         let trees = self.conn.all(WHAT, &sql, [], |row| {
-            let (database, root, name, declares_rowid, key_fields) = row.try_into()?;
+            let (database, root, name, declares_rowid, key_fields, first) = row.try_into()?;
             let key = match key_fields {
-                None => TreeKey::Other,
+                None => Option::map_or(first, TreeKey::Other, TreeKey::Index),
                 Some(0) => TreeKey::Rowid,
                 Some(count) => TreeKey::Fields(count),
             };
             Ok(((database, root), TreeOwner { name: (database, name), declares_rowid, key }))
         })?;
         Ok(trees.into_iter().collect())
-    }
-
-    fn check_calls(&self, instructions: &[Instruction]) -> Checked<()> {
-        let calls = instructions.iter().filter(|call| call.is_any(&["Function", "PureFunc"]));
-        let mut names = calls.filter_map(|call| call.text.split('(').next());
-        let impure = names.find(|name| self.impure.iter().any(|impure| impure == name));
-        impure.map_or(Ok(()), |name| Err(format!("calls {name}()")))
     }
 
     /// Returns the table whose ids the parts must watch.
@@ -219,17 +266,26 @@ impl<'r> Rehearsal<'r> {
         self.split.extend(target.filter(|_| is_empty));
 
         let id_of = |owner: &TreeOwner| used.outline.tables.get(&owner.name).copied();
-        let program = Program::read(instructions, &|database, root| {
+        let describe = |database, root| {
             let owner = trees.get(&(database, root))?;
-            let tree = match id_of(owner)? {
-                _ if owner.name.1 == "sqlite_sequence" => Tree::Counters,
-                id if self.split.contains(&id) => Tree::Split(id),
-                id => Tree::Shared { is_large: self.is_large_and_shared(id) },
+            let tree = match id_of(owner) {
+                Some(_) if owner.name.1 == "sqlite_sequence" => Tree::Counters,
+                Some(id) if self.split.contains(&id) => Tree::Split(id),
+                Some(id) => Tree::Shared { is_large: self.is_large_and_shared(id) },
+                None if owner.name.1.starts_with(LIST_PREFIX) => Tree::Shared { is_large: true },
+                None if owner.name.1.starts_with(VALUE_PREFIX) => Tree::Shared { is_large: false },
+                None => return None,
             };
             Some((tree, owner.key))
-        })?;
+        };
+        let programs = instructions.chunk_by(|_, next| next.address != 0);
+        let programs = programs.map(|own| Program::read(own, &describe));
+        let programs = programs.collect::<Checked<Vec<_>>>()?;
+        let (program, triggers) = programs.split_first().ok_or("has no code")?;
+        let has_same_triggers = list_triggers(instructions) == used.outline.triggers;
+        require(has_same_triggers && (uses_split || triggers.is_empty()), FIRES_TRIGGER)?;
         if !uses_split {
-            return row_wise::check_cost(&program, usize::MAX).map(|()| None);
+            return row_wise::check_cost(program, usize::MAX).map(|()| None);
         }
 
         let target = target.filter(|id| used.writes.len() == 1 && self.split.contains(id));
@@ -238,7 +294,7 @@ impl<'r> Rehearsal<'r> {
             used.outline.key_checks != KeyChecks::Other,
             "changes a key or resolves a conflict",
         )?;
-        match row_wise::check(&program, target)? {
+        match row_wise::check(program, triggers, target)? {
             Change::Update => require(used.outline.key_checks == KeyChecks::None, "changes a key")?,
             Change::Delete => require(!self.unchecked_keys.contains(&target), MAY_HIDE_DUPLICATE)?,
             Change::Insert { from, rowids } => {
@@ -248,7 +304,10 @@ impl<'r> Rehearsal<'r> {
                     // The affinity of a table in between could change a key.
                     let keeps_key = rowids == NewRowids::KeptKey && from == origin.source;
                     let keeps_keys = origin.keeps_keys && (keeps_key || rowids == NewRowids::Kept);
-                    (target, Origin { keeps_keys, ..origin })
+                    let keeps_order = rowids == NewRowids::Assigned
+                        && (from, used.outline.scanned) == (origin.source, Some(from))
+                        && self.proof.usage.writers(target).count() == 1;
+                    (target, Origin { keeps_keys, keeps_order, ..origin })
                 }));
                 let is_declared = trees
                     .values()
@@ -309,6 +368,13 @@ struct Insert {
     /// Whether the rowid is a column of the table, and whether the table has no rows yet.
     is_declared: bool,
     is_empty: bool,
+}
+
+fn check_calls(instructions: &[Instruction], impure: &[String]) -> Checked<()> {
+    let calls = instructions.iter().filter(|call| call.is_any(&["Function", "PureFunc"]));
+    let mut names = calls.filter_map(|call| call.text.split('(').next());
+    let impure = names.find(|name| impure.iter().any(|impure| impure == name));
+    impure.map_or(Ok(()), |name| Err(format!("calls {name}()")))
 }
 
 /// Whether a change of the schema reads or frees all pages of a b-tree.

@@ -6,7 +6,9 @@
 //!   second loop.
 //! - No register carries a value from one row to the next, or out of a loop.
 //! - It writes only inside a loop: the current row, or new rows of one other table.
-//! - It sees no other row of a split table, except to fail on a duplicate key.
+//! - It sees no other row of a split table, except to fail on a duplicate key. A new row may have
+//!   the current one as its parent.
+//! - Only an `UPDATE` fires triggers, which use [its row alone](super::own_row).
 //! - Its subqueries read only the current row and tables that every part has whole.
 //!
 //! `SQLite`'s count of violated foreign keys also outlasts a row. But a part fails unless that is
@@ -16,7 +18,7 @@ use std::collections::BTreeSet;
 
 use super::opcodes::contents_of;
 use super::program::{Loop, OPENS_TREE, Op, Program, Tree, TreeKey};
-use super::{Checked, require};
+use super::{Checked, FIRES_TRIGGER, own_row, require};
 use crate::proof::usage::TableId;
 
 const WRITES: &[&str] = &["Insert", "Delete", "IdxInsert", "IdxDelete", "NewRowid", "Clear"];
@@ -48,17 +50,21 @@ pub(super) enum NewRowids {
     Computed,
 }
 
-/// Checks a statement that writes the split table `target`.
-pub(super) fn check(program: &Program<'_>, target: TableId) -> Checked<Change> {
+/// Checks a statement that writes the split table `target`, and may fire `triggers`.
+pub(super) fn check(
+    program: &Program<'_>,
+    triggers: &[Program<'_>],
+    target: TableId,
+) -> Checked<Change> {
     if let Some((_, op)) = program.outer().find(|(_, op)| op.effect.combines_rows) {
         return Err(format!("combines rows (instruction {})", op.name));
     }
     let only_clears = |op: &Op<'_>| op.effect.cursor.is_none() && op.effect.reads.is_empty();
-    if program.ops.iter().all(only_clears) {
+    if triggers.is_empty() && program.ops.iter().all(only_clears) {
         return Ok(Change::Delete);
     }
 
-    let statement = Statement::find_loops(program, target)?;
+    let statement = Statement::find_loops(program, target, own_row::check(triggers, target)?)?;
     for (at, op) in program.ops.iter().enumerate() {
         let inside = statement.loops.iter().find(|one| one.body.contains_key(&at));
         match (op.subquery_end, inside) {
@@ -69,7 +75,8 @@ pub(super) fn check(program: &Program<'_>, target: TableId) -> Checked<Change> {
         }
     }
     check_cost(program, statement.loops[0].first)?;
-    statement.change()
+    let change = statement.change()?;
+    require(triggers.is_empty() || change == Change::Update, FIRES_TRIGGER).map(|()| change)
 }
 
 /// Refuses work on a large table that each part would repeat. After the address `scan`, a search
@@ -102,14 +109,20 @@ struct Statement<'s> {
     loops: Vec<Loop>,
     /// The registers that change in a loop.
     changing: BTreeSet<i64>,
+    /// The places at which its triggers expect the rowid of the current row.
+    passed_rowids: BTreeSet<i64>,
 }
 
 impl<'s> Statement<'s> {
-    fn find_loops(program: &'s Program<'s>, target: TableId) -> Checked<Self> {
+    fn find_loops(
+        program: &'s Program<'s>,
+        target: TableId,
+        passed_rowids: BTreeSet<i64>,
+    ) -> Checked<Self> {
         let is_scan = |op: &Op<'_>| op.name == "Rewind" && op.split_table().is_some();
         let (first, scan) = program
             .outer()
-            .find(|(_, op)| is_scan(op) && op.key != TreeKey::Other)
+            .find(|(_, op)| is_scan(op) && op.key.is_of_table())
             .ok_or("does not scan a table that is split")?;
         let mut loops = vec![program.follow_loop(first)?];
 
@@ -124,7 +137,7 @@ impl<'s> Statement<'s> {
         let effects =
             loops.iter().flat_map(|one| one.body.keys()).map(|at| &program.ops[*at].effect);
         let changing = effects.flat_map(|it| it.writes.clone().chain(it.accumulates)).collect();
-        Ok(Self { program, scan, target, loops, changing })
+        Ok(Self { program, scan, target, loops, changing, passed_rowids })
     }
 
     fn inserts(&self) -> bool {
@@ -201,6 +214,10 @@ impl<'s> Statement<'s> {
             ("RowSetAdd", _) => self.is_on_list(op) && is_own_rowid(1),
             ("Insert", None) => self.is_on_list(op) && is_own_rowid(2),
             ("RowSetRead", _) => false,
+            ("Program", _) => {
+                let mut passed = self.passed_rowids.iter().map(|place| op.operands[0] + place);
+                passed.all(|register| self.holds_rowid(inside, register))
+            }
             // UPDATE FROM lists the new values too. Of several matches, the query's plan would choose one.
             ("Column", None) if self.is_on_list(op) => {
                 at > self.loops[0].next && !self.has_inner_loop()
@@ -213,10 +230,11 @@ impl<'s> Statement<'s> {
             ("IdxInsert", None) => contents.is_some_and(|own| self.changing.contains(&own)),
             (_, None) => !op.is_any(WRITES),
             ("Column" | "Rowid" | "FinishSeek", _) => self.is_on_current_row(op),
-            (_, Some(table)) if table != self.target => false,
+            ("OpenRead", _) if self.inserts() => op.effect.cursor != self.scan.effect.cursor,
+            (_, Some(table)) if table != self.target => self.finds_own_parent(at, inside),
             ("Insert" | "IdxInsert" | "NewRowid", _) if self.inserts() => true,
             ("NotExists" | "NoConflict", _) if self.inserts() => self.program.ops[at + 1].fails(),
-            ("IdxInsert" | "IdxDelete", _) if op.key == TreeKey::Other => !self.inserts(),
+            ("IdxInsert" | "IdxDelete", _) if !op.key.is_of_table() => !self.inserts(),
             ("IdxInsert", _) => self.is_on_current_row(op) && self.inserts_own_key(inside, op),
             ("NotFound", _) => self.listed_row_search().is_some_and(|own| std::ptr::eq(own, op)),
             ("Delete", _) => self.is_on_current_row(op),
@@ -227,6 +245,41 @@ impl<'s> Statement<'s> {
             is_allowed,
             if op.split_table().is_some() { SEES_OTHER_ROWS } else { "combines rows" },
         )
+    }
+
+    /// Whether the instruction at `at` checks a foreign key of a new row, whose value is the key of
+    /// the current row. A parent that a part has also exists among all rows. If it lacks one, it
+    /// fails, provided that nothing takes that violation back.
+    fn finds_own_parent(&self, at: usize, inside: &Loop) -> bool {
+        let (ops, search) = (&self.program.ops, &self.program.ops[at]);
+        let is_violation =
+            |at: usize| ops.get(at).is_some_and(|op| op.name == "FkCounter" && op.operands[1] > 0);
+        let mut earlier = ops[..at].iter().rev();
+        let copy = earlier.find(|op| op.effect.writes.contains(&search.operands[2]));
+        let Some(value) = copy.filter(|op| op.is_any(&["Copy", "SCopy"])).map(|op| op.operands[0])
+        else {
+            return false;
+        };
+        let is_check = match (search.name, search.key) {
+            ("NotExists", TreeKey::Rowid) => {
+                is_violation(at + 2)
+                    && (ops[at + 1].name, &ops[at + 1].effect.jumps[..]) == ("Goto", &[at + 3][..])
+                    && self.holds_rowid(inside, value)
+            }
+            ("Found", TreeKey::Index(field)) => {
+                is_violation(at + 1) && self.holds_field(inside, value, field)
+            }
+            ("Found", TreeKey::Fields(_)) => {
+                is_violation(at + 1) && self.holds_field(inside, value, 0)
+            }
+            _ => false,
+        };
+        is_check
+            && search.effect.jumps == [at + 2]
+            && self.inserts()
+            && search.tree == self.scan.tree
+            && search.effect.cursor != self.scan.effect.cursor
+            && ops.iter().all(|op| op.name != "FkCounter" || op.operands[1] > 0)
     }
 
     fn check_outside(&self, at: usize) -> Checked<()> {
@@ -248,7 +301,8 @@ impl<'s> Statement<'s> {
 
         let follows_scan = (self.loops[0].first..constants).contains(&at);
         let uses_result = follows_scan && !op.effect.reads.is_empty();
-        require(!uses_result && !op.is_any(WRITES) && op.name != "Yield", "combines rows")?;
+        let is_for_row = op.is_any(WRITES) || op.is_any(&["Yield", "Program"]);
+        require(!uses_result && !is_for_row, "combines rows")?;
         require(op.split_table().is_none() || op.is_any(OPENS_TREE), SEES_OTHER_ROWS)
     }
 

@@ -8,12 +8,14 @@ use parking_lot::Mutex;
 use rusqlite::Connection;
 
 use super::template::Part;
-use super::{Division, Steps};
+use super::{Division, Steps, stamps};
 use crate::analyse::lookups::LookupIndexes;
 use crate::analyse::settings;
-use crate::db::{self, ShiftedClock};
+use crate::db::{self, DbError, ShiftedClock};
 use crate::job::error::RunError;
+use crate::job::readers::Readers;
 use crate::job::unordered::share;
+use crate::proof::chance::CLOCK_STEP;
 use crate::proof::copies::Digests;
 use crate::proof::plain::{Parts, execute, noting_ids};
 use crate::proof::subject::{PlainRows, References, Source, Subject};
@@ -28,6 +30,18 @@ pub(in crate::proof) struct PartRunner<'r> {
     pub candidate: &'r Candidate,
     pub subjects: &'r [Subject],
     pub watch: &'r Arc<Watch>,
+    pub readers: &'r Readers,
+    /// The columns that have had [`stamps`], as `table.column`.
+    pub stamped: Mutex<BTreeSet<String>>,
+}
+
+/// What the steps have done in one database.
+#[derive(Default)]
+pub(super) struct StepsRun {
+    /// For each step, the rows that it has written.
+    pub written: Vec<u64>,
+    /// Whether a statement with triggers has read the clock.
+    has_stamps: bool,
 }
 
 /// For each encoded name of a table, its highest counter of `AUTOINCREMENT` and that encoded row.
@@ -70,23 +84,24 @@ impl PartRunner<'_> {
         let is_split =
             |at: usize| self.subjects[at].table.is_some_and(|id| self.division.split.contains(&id));
         share::<_, _, Halt>(vec![(); threads], &parts, &|(), (number, part)| {
-            let mut conn = self.division.template.open(part)?;
+            let open = || self.division.template.open(part);
             // A table that is not split is the same in every part.
-            self.run_part(&mut conn, &|at| *number == 0 || is_split(at), &totals)?;
+            self.run_part(&open, &|at| *number == 0 || is_split(at), &totals)?;
             self.watch.pass(rows / parts.len() as u64);
             Ok(())
         })?;
         Ok(totals.into_digests(self.subjects))
     }
 
-    /// Runs the file in one part. Adds its counters to `totals`, and the subjects that `counts`
+    /// Runs the file in the part that `open` returns. Adds its counters to `totals`, and the subjects that `counts`
     /// selects by their place.
     pub(super) fn run_part(
         &self,
-        conn: &mut Connection,
+        open: &dyn Fn() -> Result<Connection, DbError>,
         counts: &dyn Fn(usize) -> bool,
         totals: &Totals,
     ) -> Result<(), Halt> {
+        let conn = &mut open()?;
         self.watch.follow(conn)?;
         let is_counted = |table: &str| {
             let at = self.subjects.iter().position(|one| one.name.eq_ignore_ascii_case(table));
@@ -96,12 +111,24 @@ impl PartRunner<'_> {
         kept.retain(|table, _| is_counted(table));
         let is_missing = |table: &str| is_counted(table) && !kept.contains_key(table);
         kept.extend(kept::of_sources(conn, "main", self.candidate, &is_missing)?);
-        self.division.run_steps(conn, self.file, self.usage, Steps::OfPart)?;
+        let run = |conn: &Connection, shift: Duration| {
+            self.division.run_steps(conn, (self.file, self.usage), Steps::OfPart, shift)
+        };
+        let mut later = run(conn, Duration::ZERO)?.has_stamps.then(open).transpose()?;
+        if let Some(later) = &mut later {
+            self.watch.follow(later)?;
+            run(later, CLOCK_STEP)?;
+        }
 
         let mut own = Digests { kept, ..Digests::empty(self.subjects) };
         for (at, subject) in self.subjects.iter().enumerate() {
             if subject.table.is_none() {
                 raise_counters(conn, subject, &mut totals.counters.lock())?;
+            } else if let Some(later) = later.as_ref().filter(|_| counts(at)) {
+                let (digest, places) = stamps::digest(subject, [conn, later], self.readers)?;
+                let name = |at: usize| format!("{}.{}", subject.name, subject.layout.columns[at]);
+                self.stamped.lock().extend(places.into_iter().map(name));
+                own.subjects[at] = digest;
             } else if counts(at) {
                 own.subjects[at] = PlainRows(conn).digest(subject, &References::new())?;
             }
@@ -112,22 +139,22 @@ impl PartRunner<'_> {
 }
 
 impl Division<'_> {
-    /// Runs the `chosen` steps of the file. Returns how many rows each step has written.
+    /// Runs the `chosen` steps of the file, with a clock that is ahead by `shift`.
     pub(super) fn run_steps(
         &self,
         conn: &Connection,
-        file: &File<'_>,
-        usage: &Usage,
+        (file, usage): (&File<'_>, &Usage),
         chosen: Steps,
-    ) -> Result<Vec<u64>, Halt> {
-        let (clock, mut assigned) = (ShiftedClock::by(Duration::ZERO), BTreeSet::new());
-        let mut written = Vec::new();
+        shift: Duration,
+    ) -> Result<StepsRun, Halt> {
+        let (mut assigned, mut done) = (BTreeSet::new(), StepsRun::default());
         let _ = db::absent::has_compared();
         for ((step, used), part) in file.steps.iter().zip(&usage.steps).zip(&self.steps) {
-            if part.among != chosen {
-                written.push(0);
-                continue;
-            }
+            let (clock, mut written) = (ShiftedClock::by(shift), 0);
+            // A clock that seems to be read already cannot be set either.
+            let may_stamp = part.among == chosen
+                && !used.outline.triggers.is_empty()
+                && !clock.may_have_been_read();
             let Parts { schema, rows } = &part.statements;
             let run = || {
                 schema.iter().try_for_each(|sql| execute(conn, sql))?;
@@ -138,22 +165,31 @@ impl Division<'_> {
                 execute(conn, sql)?;
                 indexes.map_or(Ok(()), |indexes| indexes.remove(conn))
             };
-            noting_ids(conn, used, &part.watched, &mut assigned, || {
-                settings::with(conn, &step.statement, run)?;
-                written.push(if rows.is_some() { conn.changes() } else { 0 });
-                Ok(())
-            })?;
-            part.end(conn)?;
+            if part.among == chosen {
+                noting_ids(conn, used, &part.watched, &mut assigned, || {
+                    settings::with(conn, &step.statement, run)?;
+                    written = if rows.is_some() { conn.changes() } else { 0 };
+                    Ok(())
+                })?;
+                part.end(conn)?;
+            } else if chosen == Steps::LeadIn {
+                for query in &part.subqueries {
+                    settings::with(conn, &step.statement, || query.compute(conn))?;
+                }
+            }
+            done.written.push(written);
 
+            let reads_clock = usage.draws && clock.may_have_been_read();
+            done.has_stamps |= reads_clock;
             let why = match () {
                 () if !assigned.is_empty() => "leaves ids to SQLite",
-                () if usage.draws && clock.may_have_been_read() => "reads the clock",
+                () if reads_clock && !may_stamp => "reads the clock",
                 () if db::absent::has_compared() => "needs a collation of the application",
                 () => continue,
             };
             return Err(Halt::NotInParts(format!("line {} {why}", step.statement.line)));
         }
-        Ok(written)
+        Ok(done)
     }
 }
 

@@ -7,9 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rusqlite::Connection;
 
+use super::own_row::search_by_rowid;
 use crate::analyse::keyless::without_keys;
 use crate::connection::Equipment;
 use crate::db::crdt::crsqlite;
+use crate::db::quote::ident;
+use crate::db::schema::Objects;
 use crate::db::{
     self, DbError, Doing, KeyKind, Overlay, Piece, Range, ReadShared, Splitter, Sql, Table,
 };
@@ -44,6 +47,8 @@ pub(super) struct SplitTable {
     pub table: Table,
     pub order: RowOrder,
     pub root: u32,
+    /// The indexes that each part builds for its own rows, so that new rows find their parents.
+    keys: Vec<Object>,
     /// About its rows and its size.
     pub rows: u64,
     pub bytes: u64,
@@ -74,7 +79,7 @@ pub(super) struct Template<'t> {
     overlay: Overlay,
     equipment: &'t Equipment,
     pub tables: BTreeMap<TableId, SplitTable>,
-    /// The indexes of those tables, which no part has.
+    /// The indexes of those tables, whose stored entries no part reads.
     pub removed_indexes: Vec<String>,
     /// The length of its definitions.
     pub schema_bytes: usize,
@@ -102,12 +107,20 @@ impl<'t> Template<'t> {
             let order =
                 RowOrder::of(&conn, &table)?.ok_or_else(|| refuse(&table, UNKNOWN_ORDER))?;
             let Source { rows, bytes, .. } = *source;
-            tables.insert(id, SplitTable { table, order, root: bare.root(), rows, bytes });
-            new.push(bare);
+            let root = bare.root();
+            let is_parent = proof.usage.steps.iter().any(|used| used.outline.parents.contains(&id));
+            let is_key = |index: &&Object| {
+                is_parent && index.sql.as_ref().is_none_or(|sql| sql.starts_with("CREATE UNIQUE"))
+            };
+            let keys: Vec<Object> = objects[1..].iter().filter(is_key).cloned().collect();
+            new.push(if is_parent { objects[0].clone() } else { bare });
+            new.extend(keys.iter().cloned());
+            tables.insert(id, SplitTable { table, order, root, keys, rows, bytes });
             old.extend(objects);
         }
 
-        remove_unreachable(&conn, proof)?;
+        let triggers = keep_fired_triggers(&conn, proof)?;
+        remove_unreachable(&conn, proof, &triggers)?;
         schema::replace(&conn, &old, &new)?;
         conn.execute_batch("COMMIT").doing(WHAT)?;
         for SplitTable { table, order, .. } in tables.values() {
@@ -155,7 +168,7 @@ impl<'t> Template<'t> {
 
     /// A database with the rows of `part`, inside a transaction.
     pub fn open(&self, part: &Part) -> Result<Connection, DbError> {
-        let Some((source, range)) = &part.range else { return self.connect(&self.fork(part)?) };
+        let Some((source, range)) = &part.range else { return self.begin(&self.fork(part)?) };
         let rows =
             self.tables[source].pack(&mut OverlayPages(self.overlay.clone()), range, |_| ())?;
         if rows.rows() != range.rows {
@@ -175,7 +188,7 @@ impl<'t> Template<'t> {
         let mut pages = OverlayPages(self.fork(&Part::default())?);
         pages::append(&mut pages, self.tables[&source].root, &[rows])?;
         pages.0.read_shared_by(look_up);
-        Ok(OpenPart { conn: self.connect(&pages.0)?, pages })
+        Ok(OpenPart { conn: self.begin(&pages.0)?, pages })
     }
 
     /// A connection to the template itself, inside a transaction. No part may be open.
@@ -190,12 +203,24 @@ impl<'t> Template<'t> {
 
     fn fork(&self, part: &Part) -> Result<Overlay, DbError> {
         let overlay = self.overlay.fork(STORE_BYTES);
-        for SplitTable { root, order, .. } in self.tables.values() {
+        for SplitTable { root, order, keys, .. } in self.tables.values() {
             let root = u64::from(*root);
             let empty = if order.has_rowids() { Piece::Empty } else { Piece::EmptyWithoutRowids };
             overlay.restrict(root, part.pieces.get(&root).unwrap_or(&empty))?;
+            for key in keys {
+                overlay.restrict(key.root().into(), &Piece::EmptyWithoutRowids)?;
+            }
         }
         Ok(overlay)
+    }
+
+    /// Connects to a fork that has the rows of a part, and builds their keys.
+    fn begin(&self, overlay: &Overlay) -> Result<Connection, DbError> {
+        let conn = self.connect(overlay)?;
+        for key in self.tables.values().flat_map(|split| &split.keys) {
+            conn.execute_batch(&format!("REINDEX main.{}", ident(&key.name))).doing(WHAT)?;
+        }
+        Ok(conn)
     }
 
     fn connect(&self, overlay: &Overlay) -> Result<Connection, DbError> {
@@ -276,9 +301,28 @@ fn without_indexes(objects: &[Object], key: KeyKind) -> Option<Object> {
     Some(Object { sql: Some(without_keys(table.sql.as_ref()?, key)?), ..table.clone() })
 }
 
-/// Removes the triggers, and each table or view that the file neither uses nor names, directly or
-/// through a definition. If this removed too much, a statement would fail to compile.
-fn remove_unreachable(conn: &Connection, proof: &Proof<'_>) -> Result<(), DbError> {
+/// Has the triggers that the file fires search by rowid. Returns them.
+fn keep_fired_triggers(conn: &Connection, proof: &Proof<'_>) -> Result<Vec<Object>, DbError> {
+    let (fired, mut triggers) = (proof.list_fired_triggers(), Vec::new());
+    if fired.is_empty() {
+        return Ok(triggers);
+    }
+    for trigger in Objects::of(conn).kinds(&["trigger"]).all()? {
+        if fired.contains(trigger.name.to_ascii_lowercase().as_str()) {
+            let sql = Some(search_by_rowid(conn, trigger.definition())?);
+            triggers.push(Object { sql, ..trigger });
+        }
+    }
+    schema::write(conn, &triggers).map(|()| triggers)
+}
+
+/// Removes all triggers but the `fired` ones, and each table or view that the file neither uses nor
+/// names, directly or through a definition. If this removed too much, a statement would fail to compile.
+fn remove_unreachable(
+    conn: &Connection,
+    proof: &Proof<'_>,
+    fired: &[Object],
+) -> Result<(), DbError> {
     let sql = "SELECT lower(name), lower(sql) FROM main.sqlite_schema \
                WHERE type IN ('table', 'view') AND name NOT GLOB 'sqlite_*'";
     let mut unreached: Vec<(String, String)> = conn.all(WHAT, sql, [], |row| row.try_into())?;
@@ -286,7 +330,8 @@ fn remove_unreachable(conn: &Connection, proof: &Proof<'_>) -> Result<(), DbErro
     let is_letter = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
     let steps = proof.file.steps.iter().map(|step| step.sql.to_ascii_lowercase());
     let sources = proof.sources.values().map(|source| source.name.to_ascii_lowercase());
-    let mut texts: Vec<String> = steps.chain(sources).collect();
+    let triggers = fired.iter().map(|trigger| trigger.definition().to_ascii_lowercase());
+    let mut texts: Vec<String> = steps.chain(sources).chain(triggers).collect();
     while !texts.is_empty() {
         let words = texts.iter().flat_map(|text| text.split(|letter| !is_letter(letter)));
         let words: BTreeSet<&str> = words.collect();
@@ -302,7 +347,8 @@ fn remove_unreachable(conn: &Connection, proof: &Proof<'_>) -> Result<(), DbErro
     }
 
     let names: serde_json::Value = unreached.into_iter().map(|(name, _)| name).collect();
-    let delete = "DELETE FROM main.sqlite_schema \
-                  WHERE type = 'trigger' OR lower(tbl_name) IN (SELECT value FROM json_each(?1))";
-    schema::edit(conn, || conn.execute(delete, [names.to_string()]).map(drop))
+    let kept: serde_json::Value = fired.iter().map(|trigger| trigger.rowid).collect();
+    let delete = "DELETE FROM main.sqlite_schema WHERE lower(tbl_name) IN (SELECT value FROM json_each(?1)) \
+                  OR type = 'trigger' AND rowid NOT IN (SELECT value FROM json_each(?2))";
+    schema::edit(conn, || conn.execute(delete, [names.to_string(), kept.to_string()]).map(drop))
 }

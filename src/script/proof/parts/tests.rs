@@ -170,6 +170,46 @@ fn a_range_of_rowids_and_a_join_with_one_match_pass_in_parts() {
     }
 }
 
+fn with_trigger(body: &str) -> String {
+    format!("CREATE TRIGGER g AFTER UPDATE OF n ON t BEGIN {body}; END; UPDATE t SET n = n + 1")
+}
+
+#[test]
+fn a_trigger_passes_in_parts_only_if_it_uses_its_own_row() {
+    for (body, passes) in [
+        ("UPDATE t SET g = old.n + 1 WHERE id = new.id", true),
+        ("UPDATE t SET g = (SELECT max(id) FROM p) WHERE rowid = old.rowid AND n > 2", true),
+        ("UPDATE t SET g = 1 WHERE id = new.id; UPDATE t SET g = g + n WHERE id = new.id", true),
+        ("SELECT RAISE(ABORT, 'negative') WHERE new.n < 0", true),
+        ("UPDATE t SET g = 1 WHERE id = new.id + 3", false),
+        ("UPDATE t SET g = 1 WHERE id = new.n", false),
+        ("UPDATE t SET g = 1 WHERE id >= new.id", false),
+        ("UPDATE t SET g = 1 WHERE id = new.id OR id = 3", false),
+        ("UPDATE t SET g = (SELECT n + 1 FROM t WHERE id = old.n) WHERE id = new.id", false),
+        ("UPDATE t SET k = k || 'x' WHERE id = new.id", false),
+        ("UPDATE t SET id = id + 1 WHERE id = new.id", false),
+        ("DELETE FROM t WHERE id = new.id AND n = 2", false),
+    ] {
+        assert_eq!(splits("", &with_trigger(body)).is_ok(), passes, "{body}");
+    }
+}
+
+#[test]
+fn a_new_row_finds_only_its_own_source_row_as_its_parent() {
+    for (parent, value, passes) in [
+        ("t", "id", true),
+        ("t (k)", "k", true),
+        ("t", "453 - id", false),
+        ("t (k)", "'k1'", false),
+    ] {
+        let sql =
+            fill(&format!("(up REFERENCES {parent})"), &format!("SELECT {value} FROM t WHERE n"));
+        for kind in KINDS {
+            assert_eq!(splits(kind, &sql).is_ok(), passes, "{kind} {sql}");
+        }
+    }
+}
+
 #[test]
 fn files_whose_rows_depend_on_each_other_are_refused() {
     for sql in [

@@ -30,6 +30,11 @@ pub(crate) struct Passed {
 }
 
 impl Counts {
+    /// Of a range for which each step has `written` so many rows, and none that it has only looked up.
+    pub fn exactly(written: Vec<u64>) -> Self {
+        Self { written: written.into(), lost_id: None }
+    }
+
     /// Adds a range of `copy`, for which each step has `written` so many rows in the database `conn`.
     pub fn add_range(
         &mut self,

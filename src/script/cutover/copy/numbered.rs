@@ -1,0 +1,73 @@
+//! Makes pages for a new table whose hidden rowids `SQLite` assigns, such as one with several rows
+//! for each source row.
+//!
+//! Parts compute its records range by range, and the job numbers them in that order, as the file in
+//! one go does. Such a copy still counts as computed whole: if a part fails, or the run is
+//! interrupted, [`super::whole`] completes it. It does the same if no proof confirms the copy.
+
+use super::pack::{Batch, Batcher, Covered};
+use crate::cutover::analyse::file::PlannedFile;
+use crate::cutover::analyse::flow::IdOrigin;
+use crate::cutover::analyse::plan::CopyPlan;
+use crate::cutover::slice::SliceRunner;
+use crate::cutover::special::counters::Counts;
+use crate::cutover::tables::copy_table::CopyTable;
+use crate::cutover::tables::rows::RowBuffer;
+use crate::db::{DbError, KeyKind, Position};
+use crate::lineage::{Anchor, Node, Reach};
+use crate::pages::Format;
+
+/// Whether the lineage says that each row of such a table derives from one row of one source, and
+/// from no other row there. The bytecode must say so too.
+pub(super) fn applies_to(file: PlannedFile<'_>, copy: &CopyPlan) -> bool {
+    let [root, links @ ..] = &copy.flow.nodes[..] else { return false };
+    let is_lookup = |link: &Node| {
+        link.anchor != Anchor::Root
+            && link.reach != Reach::Veto
+            && (link.source != root.source || link.reach == Reach::Existence)
+    };
+    (root.anchor, root.reach) == (Anchor::Root, Reach::Rows)
+        && links.iter().all(is_lookup)
+        && (copy.flow.ids, copy.shape.table.key_kind) == (IdOrigin::Assigned, KeyKind::Rowid)
+        && !copy.flow.is_whole()
+        && copy.former_name.is_none()
+        && file.plan.numberings.is_empty()
+        && file.is_repeatable(copy)
+}
+
+/// The records that one range of the source has given, in their order.
+pub(super) struct NewRecords {
+    pub records: RowBuffer,
+    pub through: Position,
+    pub passed: u64,
+    pub counts: Counts,
+}
+
+/// Gives the records of consecutive ranges their rowids.
+pub(super) struct Numberer<'n> {
+    slices: &'n SliceRunner<'n>,
+    copy_table: &'n CopyTable<'n>,
+    format: Format,
+    last_rowid: i64,
+}
+
+impl<'n> Numberer<'n> {
+    pub fn new(slices: &'n SliceRunner<'n>, copy_table: &'n CopyTable<'n>, format: Format) -> Self {
+        Self { slices, copy_table, format, last_rowid: 0 }
+    }
+
+    pub fn pack(&mut self, range: &NewRecords) -> Result<Vec<Batch>, DbError> {
+        let NewRecords { records, through, passed, counts } = range;
+        let mut batcher = Batcher::new(self.copy_table, self.format);
+        for record in records.iter() {
+            self.last_rowid += 1;
+            batcher.push(self.last_rowid, record);
+        }
+        let covered = Covered { through, passed: *passed, counts };
+        batcher.finish(self.slices, &RowBuffer::default(), &covered)
+    }
+
+    pub fn rows(&self) -> u64 {
+        self.last_rowid.unsigned_abs()
+    }
+}
