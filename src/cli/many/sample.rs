@@ -13,7 +13,7 @@ use crate::cli::units::float;
 use crate::db::{beside, file_bytes};
 
 /// The number of databases that `plan` examines to estimate all.
-const SAMPLE: usize = 20;
+const SAMPLED_DATABASES: usize = 20;
 
 /// The databases for which one stands.
 #[derive(Clone, Copy, Debug)]
@@ -90,12 +90,12 @@ impl Sample {
     }
 }
 
-/// Divides databases that are sorted by size into at most [`SAMPLE`] classes. The class that is split
+/// Divides databases that are sorted by size into at most [`SAMPLED_DATABASES`] classes. The class that is split
 /// next is the one in which a single database could misjudge the most bytes.
 fn divide(sized: &[(u64, File)]) -> Vec<&[(u64, File)]> {
     let range = |class: &[(u64, File)]| (class[0].0, class[class.len() - 1].0);
     let mut classes = Vec::from_iter((!sized.is_empty()).then_some(sized));
-    while classes.len() < SAMPLE.min(sized.len()) {
+    while classes.len() < SAMPLED_DATABASES.min(sized.len()) {
         let doubt = |at: &usize| {
             let (count, (least, most)) = (classes[*at].len(), range(classes[*at]));
             (count as u128 * u128::from(most - least), count)

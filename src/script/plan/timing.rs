@@ -68,9 +68,11 @@ pub(super) struct Measured {
 /// How many real rows one row of a trial stands for.
 #[derive(Clone, Copy)]
 pub(super) struct Scales {
-    /// One that it goes through, one that is scanned again for each of those, and one that it writes.
+    /// Real rows for each sampled row of the driving table.
     pub scan: f64,
+    /// Real rows for each sampled row of a table that is scanned again for each driving row.
     pub scanned: f64,
+    /// Real rows for each row that the trial writes.
     pub written: f64,
     /// The real rows that it writes, if the trial has far less than its share of them.
     pub rows: Option<u64>,

@@ -19,7 +19,7 @@ const OPERATORS: [&str; 12] = [
     "~",
 ];
 const AND: usize = 2;
-const EQUALITY: usize = 4;
+const EQUALITY_PRECEDENCE: usize = 4;
 const UNARY: usize = 12;
 
 /// The words that can follow the alias of a table in a subquery.
@@ -66,8 +66,10 @@ fn find_redundant_parentheses(tokens: &Tokens<'_>) -> Vec<bool> {
     let has_between = tokens.all().any(|at| tokens.is(at, "between"));
     // Where a word is ambiguous, a neighbour counts as the stronger operator, and a word inside as the weaker one.
     let of_neighbour = |at: usize, is_left: bool| match () {
-        () if tokens.is(at, "and") && has_between => EQUALITY,
-        () if tokens.is(at, "not") && (!is_left || tokens.is(at.wrapping_sub(1), "is")) => EQUALITY,
+        () if tokens.is(at, "and") && has_between => EQUALITY_PRECEDENCE,
+        () if tokens.is(at, "not") && (!is_left || tokens.is(at.wrapping_sub(1), "is")) => {
+            EQUALITY_PRECEDENCE
+        }
         () if is_left && tokens.is_any(at, "+ -") && tokens.expects_operand(at) => UNARY,
         () => strength(tokens, at).unwrap_or(0),
     };

@@ -5,9 +5,9 @@ use std::time::Instant;
 
 use rusqlite::Connection;
 
-use super::earlier::EarlierRows;
 use super::load::{Loaded, Suspicion};
 use super::rows::{self, Inserter, Reader};
+use super::untracked_writes::EarlierRows;
 use super::{Fill, IS_WRITTEN, declined};
 use crate::analyse::rehearse::Step;
 use crate::db::Position;

@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering;
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
-use super::earlier::EarlierRows;
 use super::rows::{self, Digest};
+use super::untracked_writes::EarlierRows;
 use super::workspace::Workspace;
 use super::{Fill, IS_WRITTEN, declined};
 use crate::analyse::Batched;

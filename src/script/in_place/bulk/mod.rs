@@ -11,7 +11,7 @@
 //! | [`workspace`] | a temporary database in which `SQLite` inserts them: it assigns rowids, checks constraints and resolves conflicts |
 //! | [`place`] | copies the resulting rows as finished pages to a *twin* of the table, with their undo records |
 //! | [`removals`] | logs the parents and the source rows that the application removes |
-//! | [`earlier`] | notices writes to the table that no trigger records |
+//! | [`untracked_writes`] | notices writes to the table that no trigger records |
 //! | [`hand_over`] | takes out what the application's writes have overtaken, and exchanges the b-trees |
 //!
 //! The batch commits with that exchange, and the rules of any batch hold at that moment. A source row that has changed
@@ -22,13 +22,13 @@
 //! [discards](crate::runner::aside) the twin and begins again.
 
 mod conflicts;
-mod earlier;
 mod hand_over;
 mod keyless;
 mod load;
 mod place;
 mod removals;
 mod rows;
+mod untracked_writes;
 mod workspace;
 
 use rusqlite::{Connection, ErrorCode};
