@@ -58,7 +58,7 @@ pub(crate) use tables::storage::{Storage, Twin};
 pub(crate) use tables::write_log::backlog;
 pub(crate) use undo::complete_log;
 pub(super) use undo::{
-    INSERTED, Moved, Updates, check_rowids, check_rows_are_known, check_successors,
-    complete_log_at_once, describe_renumbering, follow_inserted, has_written_copies, list_inserted,
-    list_renumbered, realign, rollback_obstacle,
+    Moved, Updates, check_rowids, check_rows_are_known, check_successors, complete_log_at_once,
+    describe_renumbering, follow_inserted, has_written_copies, list_inserted, list_renumbered,
+    realign, rollback_obstacle,
 };

@@ -13,6 +13,7 @@ use crate::job::report::Cleared;
 use crate::job::{Job, btree, track};
 use crate::runner::Runner;
 use crate::statement::ledger::Ledger;
+use crate::statement::ledger::note::Note;
 
 const WHAT: &str = "remove the tables of a rollback";
 
@@ -104,18 +105,19 @@ fn list_stops(runner: &mut Runner<'_, '_>, least: Stop) -> Result<()> {
     if !db::has_table(runner.job.conn(), &stops)? {
         return Ok(());
     }
-    let forget = format!(
-        "DELETE FROM {left} WHERE (position, table_name, key) IN (SELECT position, table_name, key FROM {left} WHERE position = -1 LIMIT ?1)"
-    );
-    in_batches(runner, &mut |conn, rows| Ok(conn.run(WHAT, &forget, [rows])?))?;
+    let ledger = runner.ledger.clone();
+    in_batches(runner, &mut |conn, rows| {
+        Ok(ledger.forget_some_notes(conn, &[Note::Stays], rows)?)
+    })?;
     let last: u64 = runner.job.conn().value(
         WHAT,
         &format!("SELECT coalesce(max(rowid), 0) FROM {stops}"),
         [],
     )?;
     let list = format!(
-        "INSERT OR IGNORE INTO {left} SELECT -1, 0, table_name, key, reason, 1 FROM {stops} \
+        "INSERT OR IGNORE INTO {left} SELECT {}, 0, table_name, key, reason, 1 FROM {stops} \
          WHERE rowid > ?1 AND rowid <= ?1 + ?2 AND +kind >= {}",
+        Note::Stays,
         least as u8
     );
     let mut done = 0;

@@ -16,10 +16,9 @@ pub(super) mod unrestored;
 use rusqlite::Connection;
 
 use self::replay::Leeway;
-use self::restore::ROLLBACK;
 use crate::analyse::Verb;
-use crate::cutover::{INSERTED, Moved};
-use crate::db::{self, DbError, Sql};
+use crate::cutover::Moved;
+use crate::db::{self, DbError};
 use crate::job::Job;
 use crate::job::diagnosis::Class;
 use crate::job::error::Result;
@@ -33,6 +32,7 @@ use crate::runner::log::orphans::forget_missing_parents;
 use crate::runner::log::schema_undo::Inverse;
 use crate::runner::replicated::{removal, warn_of_stale_connections};
 use crate::statement::ledger::Ledger;
+use crate::statement::ledger::note::Note;
 use crate::statement::ledger::way::Way;
 
 /// The rows that stay which the result names; `--left` lists all.
@@ -251,9 +251,8 @@ pub(crate) fn look_at_later_writes(
     phase: Option<Phase>,
 ) -> Result<()> {
     if phase == Some(Phase::RolledBack) {
-        let sql =
-            format!("DELETE FROM {} WHERE position = {INSERTED}", runner.ledger.table("left"));
-        runner.transact(|conn, _| Ok(conn.run("update the list of rows", &sql, [])?))?;
+        runner
+            .transact(|conn, ledger| Ok(ledger.forget_notes(conn, &[Note::Inserted], None)?))?;
     }
     runner.retry_on_schema_change(|runner| {
         crate::cutover::check_rows_are_known(runner.job.conn(), runner.job.id(), &runner.ledger)?;
@@ -263,7 +262,8 @@ pub(crate) fn look_at_later_writes(
 }
 
 fn list_left(conn: &Connection, ledger: &Ledger, cleared: &mut Cleared) -> Result<(), DbError> {
-    let mut rows = ledger.count_left(conn, ROLLBACK)?.0 + ledger.count_left(conn, INSERTED)?.0;
+    let mut rows =
+        ledger.count_left(conn, Note::Stays)?.0 + ledger.count_left(conn, Note::Inserted)?.0;
     let mut named = Vec::new();
     ledger.each_left(conn, &mut |row| {
         if row.line == 0 && row.table.is_empty() {

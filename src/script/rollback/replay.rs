@@ -20,7 +20,7 @@ use rusqlite::Connection;
 use self::outline::Outline;
 use self::statement::Meter;
 use super::replaced::replacements;
-use super::restore::{Cycles, ROLLBACK, Restorer};
+use super::restore::{Cycles, Restorer};
 use super::{moved, unique};
 use crate::alter;
 use crate::analyse::rehearse::statements;
@@ -42,6 +42,7 @@ use crate::runner::log::kept::KEPT;
 use crate::runner::log::schema_undo::{Applied, Inverse};
 use crate::runner::log::sets::describe_lost_sets;
 use crate::runner::replicated::Route;
+use crate::statement::ledger::note::Note;
 use crate::statement::ledger::{Ledger, Record};
 
 /// How often entries that wait for others are tried again, while that helps.
@@ -541,9 +542,7 @@ impl Replay<'_> {
             match applied {
                 Applied::Done => {
                     ledger.adapt_kept(conn, &inverse)?;
-                    inverse
-                        .rename()
-                        .map_or(Ok(()), |rename| Restorer::follow_rename(conn, ledger, &rename))?;
+                    inverse.rename().map_or(Ok(()), |rename| ledger.rename_notes(conn, &rename))?;
                 }
                 Applied::Stays(why) if self.replacements.contains(&record.id) => {
                     return Err(RunError::Blocked {
@@ -560,7 +559,7 @@ impl Replay<'_> {
                     let key = record.id.to_string();
                     let stays =
                         LeftRow { line: 0, table: String::new(), key, reason, matches: None };
-                    ledger.leave(conn, ROLLBACK, &stays)?;
+                    ledger.leave(conn, Note::Stays, &stays)?;
                     ledger.keep(conn, ("schema", false), data)?;
                 }
             }

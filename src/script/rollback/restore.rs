@@ -28,23 +28,16 @@ use crate::analyse::Verb;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{ident, list};
 use crate::db::violation::RowError;
-use crate::db::{DbError, KeyKind, Position, Sql, Table};
-use crate::migration::script::{Rename, Statement};
+use crate::db::{DbError, KeyKind, Position, Table};
+use crate::migration::script::Statement;
 use crate::runner::conflicts::left::{LeftRow, shown, shown_with_rowid};
 use crate::runner::log::block::{Block, Entry, Shape, Tables, is_vacant, vacated_rowid};
 use crate::runner::log::likeness::Recogniser;
-use crate::runner::log::moves::NEW_ROWIDS;
 use crate::runner::log::orphans::parent_key_text;
 use crate::runner::log::sets::RestorableSets;
 use crate::statement::key::{Key, values};
 use crate::statement::ledger::Ledger;
-
-/// The position under which the list of left rows has those of a rollback.
-pub(crate) const ROLLBACK: i64 = -1;
-/// Under these positions that list has the rollback's own notes: the parents that were not restored, and the keys that
-/// may belong to another row now.
-const LOST_PARENTS: i64 = -2;
-const DOUBTFUL_KEYS: i64 = -3;
+use crate::statement::ledger::note::Note;
 
 /// The reason in the note of a doubtful key, if the insert that has replaced its row is not undone.
 const REPLACED: &str = "replaced";
@@ -157,21 +150,7 @@ impl Restorer {
 
     /// Removes up to `rows` entries that stay from the list, before they are tried again. Returns how many.
     pub fn forget_stays(conn: &Connection, ledger: &Ledger, rows: u64) -> Result<u64, DbError> {
-        let sql = format!(
-            "DELETE FROM {0} WHERE (position, table_name, key) IN (SELECT position, table_name, key FROM {0} \
-             WHERE position BETWEEN {DOUBTFUL_KEYS} AND {ROLLBACK} LIMIT ?1)",
-            ledger.table("left")
-        );
-        conn.run(WHAT, &sql, [i64::try_from(rows).unwrap_or(i64::MAX)])
-    }
-
-    /// Has the notes about rows follow a table that the rollback has renamed.
-    pub fn follow_rename(
-        conn: &Connection,
-        ledger: &Ledger,
-        rename: &Rename,
-    ) -> Result<(), DbError> {
-        ledger.rename_notes(conn, DOUBTFUL_KEYS, rename)
+        ledger.forget_some_notes(conn, &Note::OF_ATTEMPT, rows)
     }
 
     /// The table or the column that is missing for the old values of a shape.
@@ -237,7 +216,7 @@ impl Restorer {
         }
         for key in entry.replaced.iter().filter(|_| matches!(restored, Restored::No(_))) {
             let row = about_row(&block.shapes[entry.shape], key);
-            self.add_note(conn, ledger, DOUBTFUL_KEYS, row, REPLACED.to_owned())?;
+            self.add_note(conn, ledger, Note::DoubtfulKey, &row, REPLACED)?;
         }
         Ok(restored)
     }
@@ -254,7 +233,7 @@ impl Restorer {
             if shape.verb != Verb::Insert && self.has_lost_parent(conn, ledger, shape, old)? {
                 return Ok(Restored::No(Stay::Overtaken(LOST_PARENT.to_owned())));
             }
-            match note(conn, ledger, DOUBTFUL_KEYS, &about_row(shape, &entry.key))? {
+            match note(conn, ledger, Note::DoubtfulKey, &about_row(shape, &entry.key))? {
                 Some(_) if shape.verb != Verb::Delete => return Ok(Restored::No(Stay::Held)),
                 Some(reason) if reason == REPLACED => return Ok(Restored::No(Stay::Replaced)),
                 _ => {}
@@ -421,13 +400,7 @@ impl Restorer {
                 let cells = key_cells.chain(shape.columns.iter().zip(values(old)));
                 self.copies.add(shape, &key_names, cells);
             }
-            self.add_note(
-                conn,
-                ledger,
-                DOUBTFUL_KEYS,
-                about_row(shape, &entry.key),
-                String::new(),
-            )?;
+            self.add_note(conn, ledger, Note::DoubtfulKey, &about_row(shape, &entry.key), "")?;
         }
         let mut lost = if is_deleted { self.list_keys(block, entry) } else { Vec::new() };
         // The rows of a table that refers to itself may wait for each other's keys, and are then restored together.
@@ -440,7 +413,7 @@ impl Restorer {
             lost.extend(row.former_parents(&entry.key, false)?);
         }
         for parent in lost {
-            self.add_note(conn, ledger, LOST_PARENTS, parent, String::new())?;
+            self.add_note(conn, ledger, Note::LostParent, &parent, "")?;
         }
         let mut row = LeftRow {
             line: 0,
@@ -468,11 +441,8 @@ impl Restorer {
         ledger: &Ledger,
         table: &str,
     ) -> Result<bool, DbError> {
-        let sql = format!(
-            "SELECT 1 FROM {} WHERE position IN ({DOUBTFUL_KEYS}, {NEW_ROWIDS}) AND table_name = lower(?1)",
-            ledger.table("left")
-        );
-        Ok(self.has_notes(conn, ledger)? && conn.has(WHAT, &sql, [table])?)
+        Ok(self.has_notes(conn, ledger)?
+            && ledger.has_notes_about(conn, &[Note::DoubtfulKey, Note::NewRowid], table)?)
     }
 
     /// Whether an inserted row may be the only copy of a value that was not restored.
@@ -482,8 +452,7 @@ impl Restorer {
 
     fn has_notes(&mut self, conn: &Connection, ledger: &Ledger) -> Result<bool, DbError> {
         if self.has_notes.is_none() {
-            let sql = format!("SELECT 1 FROM {} WHERE position < {ROLLBACK}", ledger.table("left"));
-            self.has_notes = Some(conn.has(WHAT, &sql, [])?);
+            self.has_notes = Some(ledger.has_notes(conn)?);
         }
         Ok(self.has_notes == Some(true))
     }
@@ -492,12 +461,12 @@ impl Restorer {
         &mut self,
         conn: &Connection,
         ledger: &Ledger,
-        position: i64,
-        (table, key): (String, String),
-        reason: String,
+        note: Note,
+        (table, key): &(String, String),
+        value: &str,
     ) -> Result<(), DbError> {
         self.has_notes = Some(true);
-        ledger.leave(conn, position, &LeftRow { line: 0, table, key, reason, matches: None })
+        ledger.write_note(conn, note, (table, key), value)
     }
 
     fn has_lost_parent(
@@ -509,7 +478,7 @@ impl Restorer {
     ) -> Result<bool, DbError> {
         for key in self.foreign_keys.iter().filter(|key| key.child == shape.table) {
             if let Some(values) = shape.old_values(old, key.columns.iter().map(|(child, _)| child))
-                && note(conn, ledger, LOST_PARENTS, &lost_parent(key, &values))?.is_some()
+                && note(conn, ledger, Note::LostParent, &lost_parent(key, &values))?.is_some()
             {
                 return Ok(true);
             }
@@ -526,14 +495,10 @@ fn about_row(shape: &Shape, key: &Key) -> (String, String) {
 fn note(
     conn: &Connection,
     ledger: &Ledger,
-    position: i64,
+    note: Note,
     (table, key): &(String, String),
 ) -> Result<Option<String>, DbError> {
-    let sql = format!(
-        "SELECT reason FROM {} WHERE position = ?1 AND table_name = ?2 AND key = ?3",
-        ledger.table("left")
-    );
-    conn.first(WHAT, &sql, (position, table, key), |row| row.get(0))
+    ledger.read_note(conn, note, (table, key))
 }
 
 /// How the list names the parent that has these values.

@@ -5,7 +5,6 @@
 
 use rusqlite::Connection;
 
-use super::restore::ROLLBACK;
 use crate::db::quote::{ident, list, shown, text};
 use crate::db::{DbError, Sql};
 use crate::job::diagnosis::{Class, Effect};
@@ -16,6 +15,7 @@ use crate::runner::Runner;
 use crate::runner::conflicts::left::LeftRow;
 use crate::runner::log::schema_undo::Inverse;
 use crate::statement::ledger::Ledger;
+use crate::statement::ledger::note::Note;
 use crate::text::message::table_row;
 
 pub(super) const CHANGED: &str = "it has changed since";
@@ -35,8 +35,9 @@ const WHAT: &str = "look for rows that were not restored";
 /// The `FROM` clause of a query for these rows.
 fn source_sql(ledger: &Ledger) -> String {
     format!(
-        "FROM {} WHERE position = {ROLLBACK} AND table_name <> '' AND reason NOT IN ({})",
+        "FROM {} WHERE position = {} AND table_name <> '' AND reason NOT IN ({})",
         ledger.table("left"),
+        Note::Stays,
         list(OVERWRITTEN.map(text))
     )
 }
@@ -52,7 +53,7 @@ pub(super) fn leave(conn: &Connection, ledger: &Ledger, row: &LeftRow) -> Result
     if OVERWRITTEN.contains(&row.reason.as_str()) && includes(conn, ledger, row)? {
         return Ok(());
     }
-    ledger.leave(conn, ROLLBACK, row)
+    ledger.leave(conn, Note::Stays, row)
 }
 
 fn count(conn: &Connection, ledger: &Ledger) -> Result<u64, DbError> {

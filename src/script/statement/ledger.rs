@@ -14,7 +14,7 @@
 //! - `_dotfill_staged_<n>(first, data)`: the proposals of the current statement, if it is evaluated whole; or the keys of a purge.
 //! - `_dotfill_answers_<n>(position, data)`: until then, what the user's functions have answered for it: zstd frames of
 //!   the blocks of a [`crate::function::Journal`].
-//! - `_dotfill_left_<n>`: the rows that were left alone ([`crate::runner::conflicts::left`]).
+//! - `_dotfill_left_<n>`: the rows that were left alone ([`crate::runner::conflicts::left`]), and each [`note::Note`].
 //! - `_dotfill_notes_<n>_<w>`, `_dotfill_marks_<n>_<w>`: the application's writes ([`crate::runner::conflicts::write_log`]).
 //! - `_dotfill_rowids_<n>` and `_dotfill_indexed_rowids_<n>`: notice a `VACUUM` ([`crate::db::witness`]). [`anchors`] make it harmless.
 //!
@@ -25,6 +25,7 @@ pub(crate) mod bare;
 pub(crate) mod cutover;
 mod digests;
 pub(crate) mod forms;
+pub(crate) mod note;
 pub(crate) mod packed;
 pub mod phase;
 pub mod proof;

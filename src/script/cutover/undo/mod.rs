@@ -35,7 +35,7 @@ pub(crate) use self::fingerprints::Fingerprints;
 pub(crate) use self::inserted::follow_inserted;
 pub(crate) use self::moved::Moved;
 pub(crate) use self::renumbering::{list_renumbered, realign};
-pub(crate) use self::since::{INSERTED, check_rows_are_known, has_written_copies, list_inserted};
+pub(crate) use self::since::{check_rows_are_known, has_written_copies, list_inserted};
 pub(crate) use self::successors::check_successors;
 use super::analyse::file::PlannedFile;
 use super::state::{Pass, Undo};

@@ -15,7 +15,7 @@ use crate::cutover::analyse::plan::{CopyPlan, Plan};
 use crate::cutover::state::Pass;
 use crate::cutover::tables::rows;
 use crate::db::quote::{all, ident, shown};
-use crate::db::{self, DbError, Position, Splitter, Sql, Table};
+use crate::db::{self, DbError, Position, Splitter, Table};
 use crate::job::diagnosis::{Class, Effect};
 use crate::job::error::Result;
 use crate::runner::Runner;
@@ -24,9 +24,7 @@ use crate::runner::log::block::{Shape, Tables};
 use crate::runner::log::emptied::Defaults;
 use crate::runner::log::later::LaterUpdates;
 use crate::statement::ledger::Ledger;
-
-/// The position under which the list of left rows has those that were inserted since the switch.
-pub(crate) const INSERTED: i64 = -5;
+use crate::statement::ledger::note::Note;
 
 /// The rows that one query searches for inserted ones, and that one transaction lists at most.
 const RANGE_ROWS: u64 = 1000;
@@ -146,11 +144,9 @@ fn list(
     after: Option<Position>,
     find: impl Fn(&Connection, &db::Range) -> Result<Vec<Position>, DbError>,
 ) -> Result<()> {
-    let forget = format!(
-        "DELETE FROM {} WHERE position = {INSERTED} AND table_name = ?1",
-        runner.ledger.table("left")
-    );
-    runner.transact(|conn, _| Ok(conn.run(WHAT, &forget, [&table.name])?))?;
+    runner.transact(|conn, ledger| {
+        Ok(ledger.forget_notes(conn, &[Note::Inserted], Some(&table.name))?)
+    })?;
     let mut ranges = Splitter::new(table, RANGE_ROWS, after);
     while let Some(range) = ranges.next_range(runner.job.conn())? {
         let keys = find(runner.job.conn(), &range)?;
@@ -162,7 +158,7 @@ fn list(
                 let reason = "it was inserted since, and may have the new form".to_owned();
                 let (table, key) = (table.name.clone(), key.to_string());
                 let row = LeftRow { line: 0, table, key, reason, matches: Some(true) };
-                ledger.leave(conn, INSERTED, &row)?;
+                ledger.leave(conn, Note::Inserted, &row)?;
             }
             Ok(())
         })?;

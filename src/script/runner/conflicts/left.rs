@@ -1,10 +1,7 @@
 //! The list of rows that a file, or its rollback, has left as they were.
 //!
 //! `_dotfill_left_<n>(position, line, table_name, key, reason, matches)` has one row for each statement and row. `key` is
-//! the row's key as SQL literals, and `matches` is NULL for a row that has failed. A rollback has the position -1, and -5
-//! for rows that were inserted since a switch; under the positions between it keeps notes of its own ([`crate::rollback::restore`]).
-//! Position -6 belongs to [`crate::runner::log::orphans`], -4 and -7 to [`crate::runner::log::moves`], and -8 to
-//! [`crate::runner::log::rebuilds`].
+//! the row's key as SQL literals, and `matches` is NULL for a row that has failed. The rows of a rollback are each a [`Note`].
 //!
 //! A row is listed under the key that it had when it was left. An `INSERT` that selects from a view
 //! or combines rows reads one snapshot, and leaves no row alone. It lists the inserts and updates
@@ -23,6 +20,7 @@ use crate::job::error::Result;
 use crate::runner::log::block::{find_vacated_rowid, is_vacant, vacated_rowid};
 use crate::statement::key::Key;
 use crate::statement::ledger::Ledger;
+use crate::statement::ledger::note::Note;
 
 /// A row that a statement, or a rollback, has left as it was.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -135,9 +133,11 @@ impl Ledger {
         see: &mut dyn FnMut(LeftRow) -> bool,
     ) -> Result<(), DbError> {
         let mut sql = format!(
-            "SELECT line, table_name, key, reason, matches FROM {0} WHERE position >= -1 \
-             UNION ALL SELECT line, table_name, key, reason, matches FROM {0} WHERE position = -5 AND ?1",
-            self.table("left")
+            "SELECT line, table_name, key, reason, matches FROM {0} WHERE {1} \
+             UNION ALL SELECT line, table_name, key, reason, matches FROM {0} WHERE position = {2} AND ?1",
+            self.table("left"),
+            Note::left_alone_sql(),
+            Note::Inserted
         );
         let differences = crate::statement::ledger::cutover::differences_table(self.n);
         if db::has_table(conn, &differences)? {

@@ -17,18 +17,16 @@ use crate::db::{self, Datum, DbError, Position, Sql};
 use crate::job::error::Result;
 use crate::migration::script::{Ddl, Rename};
 use crate::runner::Runner;
-use crate::runner::conflicts::left::LeftRow;
 use crate::runner::reading::Reading;
 use crate::statement::ledger::Ledger;
 use crate::statement::ledger::forms::MissingParents;
+use crate::statement::ledger::note::Note;
 
 /// The most missing parents of one foreign key that are stored. With more, a rollback only warns of
 /// orphans.
 const MISSING_MAX: usize = 1_000_000;
-/// Of one table, the ledger itself stores at most so many, because many transactions save it.
+/// Of one table, the ledger itself stores at most so many, because many transactions save it. The others are in notes.
 pub(crate) const MISSING_IN_LEDGER_MAX: usize = 1000;
-/// The position under which the list of left rows has the others, as JSON arrays in `reason`.
-const MISSING_PARENTS: i64 = -6;
 /// A file that runs in place searches no larger table: it may need only a few of its rows.
 const IN_PLACE_ROWS_MAX: u64 = 250_000;
 
@@ -86,14 +84,11 @@ pub(crate) fn note_missing_parents(
     for (table, missing) in found.iter_mut().filter(|(_, all)| all.len() > MISSING_IN_LEDGER_MAX) {
         let hashes = Vec::from_iter(std::mem::take(missing));
         for (number, part) in hashes.chunks(10 * MISSING_IN_LEDGER_MAX).enumerate() {
-            let row = LeftRow {
-                line: 0,
-                table: String::new(),
-                key: format!("{table} {number}"),
-                reason: serde_json::to_string(part).unwrap_or_default(),
-                matches: None,
-            };
-            runner.commit(None, |conn, ledger| Ok(ledger.leave(conn, MISSING_PARENTS, &row)?))?;
+            let key = format!("{table} {number}");
+            let hashes = serde_json::to_string(part).unwrap_or_default();
+            runner.commit(None, |conn, ledger| {
+                Ok(ledger.write_note(conn, Note::MissingParents, ("", &key), &hashes)?)
+            })?;
         }
     }
     runner.ledger.undo.missing_parents.extend(found);
@@ -105,9 +100,8 @@ pub(crate) fn read_missing_parents(
     conn: &Connection,
     ledger: &Ledger,
 ) -> Result<HashSet<u64>, DbError> {
-    let sql = format!("SELECT reason FROM {} WHERE position = ?1", ledger.table("left"));
     let parts: Vec<Vec<u64>> =
-        conn.all(WHAT, &sql, [MISSING_PARENTS], |row| db::json_column(row, 0))?;
+        ledger.list_notes(conn, (Note::MissingParents, ""), -1, |row| db::json_column(row, 1))?;
     Ok(parts
         .iter()
         .flatten()
@@ -123,7 +117,7 @@ pub(crate) fn forget_missing_parents(
 ) -> Result<(), DbError> {
     let left = ledger.table("left");
     if !std::mem::take(&mut ledger.undo.missing_parents).is_empty() && db::has_table(conn, &left)? {
-        conn.run(WHAT, &format!("DELETE FROM {left} WHERE position = ?1"), [MISSING_PARENTS])?;
+        ledger.forget_notes(conn, &[Note::MissingParents], None)?;
     }
     Ok(())
 }

@@ -12,9 +12,7 @@ use crate::db::schema::{Object, Objects};
 use crate::job::btree::schema;
 use crate::statement::ledger::Ledger;
 use crate::statement::ledger::anchors::list_keyless;
-
-/// The position of the note that a table was rebuilt, for when its place no longer shows that.
-const REBUILT: i64 = -8;
+use crate::statement::ledger::note::Note;
 
 impl Ledger {
     /// Whether `table` was rebuilt since the file has written it.
@@ -25,7 +23,7 @@ impl Ledger {
     }
 
     /// Its date, or else its witness.
-    fn find_date(&self, conn: &Connection) -> Result<Option<Object>, DbError> {
+    fn find_schema_marker(&self, conn: &Connection) -> Result<Option<Object>, DbError> {
         match self.index_date(conn)? {
             None if !self.is_packed() => Object::named(conn, &self.table("rowids")),
             date => Ok(date),
@@ -33,14 +31,14 @@ impl Ledger {
     }
 
     fn note_rebuilt(&self, conn: &Connection, table: &str) -> Result<(), DbError> {
-        self.write_note(conn, REBUILT, table, [0, 0])
+        self.write_note(conn, Note::Rebuilt, (table, "0"), "0")
     }
 
     /// Whether `table` was created after the file's date, by whomever.
     pub fn is_younger(&self, conn: &Connection, table: &str) -> Result<bool, DbError> {
-        let places = Object::named(conn, table)?.zip(self.find_date(conn)?);
+        let places = Object::named(conn, table)?.zip(self.find_schema_marker(conn)?);
         Ok(places.is_some_and(|(table, date)| table.rowid > date.rowid)
-            || self.read_note(conn, REBUILT, table, 0)?.is_some())
+            || self.read_note(conn, Note::Rebuilt, (table, "0"))?.is_some())
     }
 
     /// Whether the file has created a table of this name.
@@ -52,7 +50,7 @@ impl Ledger {
 
     /// Before a run writes: forgets that tables without a key were created or rebuilt, unless it has written them before.
     pub fn renew_date(&self, conn: &Connection) -> Result<(), DbError> {
-        let Some(date) = self.find_date(conn)? else { return Ok(()) };
+        let Some(date) = self.find_schema_marker(conn)? else { return Ok(()) };
         let younger = Objects::tables(conn).of_application().created_after(date.rowid).names()?;
         let mut is_due = false;
         for table in list_keyless(conn, younger.iter().map(String::as_str))? {

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 
+use super::note::Note;
 use super::{Ledger, Records, stored};
 use crate::analyse::rehearse::Step;
 use crate::db::{DbError, Sql};
@@ -81,8 +82,9 @@ impl Ledger {
     /// The rows that the file has left alone, unless they are too many for its own row.
     pub fn read_few_left(&self, conn: &Connection) -> Result<Option<Vec<Left>>, DbError> {
         let sql = format!(
-            "SELECT position, line, table_name, key, reason, matches FROM {} WHERE position >= -1 LIMIT {}",
+            "SELECT position, line, table_name, key, reason, matches FROM {} WHERE {} LIMIT {}",
             self.table("left"),
+            Note::left_alone_sql(),
             LEFT_MAX + 1
         );
         let left =
