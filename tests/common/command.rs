@@ -19,7 +19,7 @@ pub struct Output {
 }
 
 impl Output {
-    fn new(output: &std::process::Output) -> Self {
+    pub fn new(output: &std::process::Output) -> Self {
         Self {
             code: output.status.code().unwrap_or(-1),
             json: serde_json::from_slice(&output.stdout).unwrap_or(Value::Null),
@@ -29,6 +29,35 @@ impl Output {
     }
 
     /// Panics unless the exit code is `code`.
+    #[track_caller]
+    pub fn expect(self, code: i32) -> Self {
+        assert_eq!(self.code, code, "{self:#?}");
+        self
+    }
+
+    /// Panics unless standard error has every one of `words`.
+    #[track_caller]
+    pub fn says(self, words: &[&str]) -> Self {
+        for word in words {
+            assert!(self.stderr.contains(word), "no {word:?} in {self:#?}");
+        }
+        self
+    }
+
+    /// Expects `text` on standard output.
+    #[track_caller]
+    pub fn prints(self, text: &str) -> Self {
+        assert!(self.stdout.contains(text), "no {text:?} in {self:#?}");
+        self
+    }
+
+    /// Standard output as JSON.
+    #[track_caller]
+    pub fn json(&self) -> Value {
+        serde_json::from_str(&self.stdout).unwrap_or_else(|error| panic!("{error}: {self:#?}"))
+    }
+
+    /// As [`Self::expect`], with a shorter message for a command that prints JSON.
     #[track_caller]
     pub fn expect_code(self, code: i32) -> Self {
         assert_eq!(self.code, code, "exit code; stdout {}\nstderr {}", self.json, self.stderr);
@@ -84,15 +113,21 @@ pub fn follow(migration: &str, db: &str) -> Running {
 
 /// Starts the binary.
 pub fn start(args: &[&str]) -> Running {
-    let child = command(args)
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .expect("the binary starts");
-    Running { child: Some(child) }
+    Running::spawn(command(args))
 }
 
 impl Running {
+    /// Starts `command`, and collects what it prints.
+    pub fn spawn(mut command: Command) -> Self {
+        let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
+        Self { child: Some(child.expect("the binary starts")) }
+    }
+
+    /// Sends a signal.
+    pub fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(self.child.as_ref().expect("a process")), signal).unwrap();
+    }
+
     /// The process id.
     pub fn id(&self) -> u32 {
         self.child.as_ref().expect("a process").id()
@@ -100,7 +135,7 @@ impl Running {
 
     /// Whether the process is still there.
     pub fn is_alive(&mut self) -> bool {
-        let child = self.child.as_mut().expect("taken by interrupt only");
+        let child = self.child.as_mut().expect("a process");
         child.try_wait().unwrap().is_none()
     }
 
@@ -132,10 +167,9 @@ impl Running {
     }
 
     /// SIGINT, as Ctrl-C sends it; then what the process left behind.
-    pub fn interrupt(mut self) -> Output {
-        let child = self.child.take().expect("taken by interrupt only");
-        kill_process(Pid::from_child(&child), Signal::INT).unwrap();
-        Output::new(&child.wait_with_output().unwrap())
+    pub fn interrupt(self) -> Output {
+        self.signal(Signal::INT);
+        self.end()
     }
 }
 

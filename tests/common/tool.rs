@@ -2,15 +2,14 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use rusqlite::Connection;
-use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-pub use super::eventually;
+pub use super::{Output, Running, eventually};
 
 /// A column that is computed from another.
 pub const MIGRATION: &str = "id = \"labels\"\n\n[[change]]\nkind = \"column\"\ntable = \"t\"\n\
@@ -84,7 +83,7 @@ impl Folder {
     pub fn start_with_clock(&self, speed: u32, command: &str, flags: &[&str]) -> Running {
         let mut tool = tool(&self.args(command, flags));
         tool.env("DOTFILL_TEST_CLOCK_SPEED", speed.to_string());
-        Running(Some(tool.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()))
+        Running::spawn(tool)
     }
 
     /// The commands in a shell, in the folder, with dotfill in the path.
@@ -105,85 +104,6 @@ impl Folder {
     pub fn status(&self) -> Value {
         let output = call(&["status", "--db", &self.arg("t.db"), "--json"]);
         output.json()["migrations"][0].clone()
-    }
-}
-
-/// What one call left behind.
-#[derive(Debug)]
-pub struct Output {
-    pub code: i32,
-    pub stdout: String,
-    pub stderr: String,
-}
-
-impl Output {
-    pub fn new(output: &std::process::Output) -> Self {
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        Self {
-            code: output.status.code().unwrap_or(-1),
-            stdout: text(&output.stdout),
-            stderr: text(&output.stderr),
-        }
-    }
-
-    /// Panics unless the exit code is `code`.
-    #[track_caller]
-    pub fn expect(self, code: i32) -> Self {
-        assert_eq!(self.code, code, "{self:#?}");
-        self
-    }
-
-    /// Panics unless standard error has every one of `words`.
-    #[track_caller]
-    pub fn says(self, words: &[&str]) -> Self {
-        for word in words {
-            assert!(self.stderr.contains(word), "no {word:?} in {self:#?}");
-        }
-        self
-    }
-
-    /// Expects `text` on standard output.
-    #[track_caller]
-    pub fn prints(self, text: &str) -> Self {
-        assert!(self.stdout.contains(text), "no {text:?} in {self:#?}");
-        self
-    }
-
-    /// Standard output as JSON.
-    #[track_caller]
-    pub fn json(&self) -> Value {
-        serde_json::from_str(&self.stdout).unwrap_or_else(|error| panic!("{error}: {self:#?}"))
-    }
-}
-
-/// A process in the background.
-pub struct Running(Option<Child>);
-
-impl Running {
-    /// The process id.
-    pub fn id(&self) -> u32 {
-        self.0.as_ref().unwrap().id()
-    }
-
-    /// Sends a signal.
-    pub fn signal(&self, signal: Signal) {
-        let child = self.0.as_ref().unwrap();
-        kill_process(Pid::from_child(child), signal).unwrap();
-    }
-
-    /// Waits for its end.
-    pub fn end(mut self) -> Output {
-        Output::new(&self.0.take().unwrap().wait_with_output().unwrap())
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        if let Some(child) = &mut self.0 {
-            // It may be gone already.
-            let _ = child.kill();
-            let _ = child.wait();
-        }
     }
 }
 
