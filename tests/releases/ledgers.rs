@@ -106,12 +106,13 @@ fn every_combination_of_stages_is_kept_or_refused() {
     let plain = state_of("cut-half");
     let stages = ["none", "copying", "prepared", "discarding", "switched"];
     for (stage, is_part) in stages.into_iter().flat_map(|one| [(one, false), (one, true)]) {
-        for bits in 0..1 << keys.len() {
+        for bits in 0..(1 << keys.len()) {
             let mut state = plain.clone();
             state["cutover"]["stage"] = json!(stage);
             state["cutover"]["is_part"] = json!(is_part);
             state.as_object_mut().unwrap().retain(|key, _| key != "cutover" || stage != "none");
-            for (_, (key, value)) in keys.iter().enumerate().filter(|(at, _)| bits >> at & 1 == 1) {
+            for (_, (key, value)) in keys.iter().enumerate().filter(|(at, _)| (bits >> at) & 1 == 1)
+            {
                 state[key] = value.clone();
             }
             let has = |keys: &[&str]| keys.iter().any(|key| !state[key].is_null());
