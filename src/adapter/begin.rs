@@ -107,6 +107,7 @@ impl Session<'_> {
             limit: None,
             next_loops: BTreeMap::new(),
             has_step_after_loop: false,
+            has_fallen_back: false,
             after_loop: None,
         });
         self.note_next_migration();

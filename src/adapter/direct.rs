@@ -70,6 +70,8 @@ impl Session<'_> {
 
         self.forced.remove(&name);
         self.current()?.state = State::Direct;
+        self.current()?.has_fallen_back = cause.is_some();
+        let guards_rows = self.guards_replicated_rows();
         self.note_unreported()?;
         if let Some(open) = self.open.take() {
             self.end_loop_locked(open, Answer::Revisit)?;
@@ -82,8 +84,8 @@ impl Session<'_> {
         self.handover.is_due |= limit.is_some();
         let warning =
             cause.filter(|_| !self.brief.contains(&name)).map(|cause| self.warning(&name, &cause));
-        let may_stop =
-            (limit.is_some() || !self.sources.is_empty()) && !self.bypassing.contains(&name);
+        let may_stop = (limit.is_some() || guards_rows || !self.sources.is_empty())
+            && !self.bypassing.contains(&name);
         Ok(Fallback { warning, limit, may_stop, replay: None })
     }
 
@@ -261,6 +263,7 @@ impl Session<'_> {
     /// Notes a statement that the framework is about to run, and stops one that would lose writes.
     /// The first is empty, and precedes the held statements.
     pub(super) fn watch(&mut self, sql: &str, in_transaction: bool) -> Flow<Answer> {
+        self.check_may_replicate(sql)?;
         let current = self.current.as_mut().filter(|current| current.state == State::Direct);
         let current = current.ok_or_else(not_begun)?;
         current.rehearsal.follow(sql, in_transaction);

@@ -27,6 +27,7 @@ mod parameters;
 mod protocol;
 mod queries;
 mod rehearsal;
+mod replicated;
 mod scratch;
 mod session;
 
@@ -149,7 +150,10 @@ impl Session<'_> {
                 self.warn_of_changes_after_loop()?;
                 Ok(answer)
             }
-            Request::Each(request) => self.each(request),
+            Request::Each(request) => {
+                self.check_may_write(&request.table)?;
+                self.each(request)
+            }
             Request::Released | Request::Next(_) => {
                 refused("dotfill has not asked for this request")
             }
@@ -178,6 +182,7 @@ impl Session<'_> {
             return Ok(skip_applied(current, &offer)?);
         }
         let name = current.rehearsal.migration.clone();
+        self.check_may_replicate(&offer.sql)?;
         if let Some(cause) = self.forced.get(&name).cloned() {
             return self.direct(Some(cause));
         }

@@ -33,6 +33,8 @@ pub(super) struct Current {
     pub next_loops: BTreeMap<String, usize>,
     /// Whether a step after one of its loops seems to change the table of that loop.
     pub has_step_after_loop: bool,
+    /// Whether the framework runs it although the user has not asked for that.
+    pub has_fallen_back: bool,
     /// The warning for the first change after a loop that has ended under the lock.
     pub after_loop: Option<Cause>,
 }

@@ -62,6 +62,22 @@ class Protocol(Scene):
             answer = self.ask("hello", protocol=protocol)
             self.assertEqual((answer["answer"], answer["exit_code"]), ("failed", 2))
 
+    def test_a_write_of_replicated_rows_needs_the_option(self) -> None:
+        self.db.executescript("CREATE TABLE goods__crsql_clock (key); CREATE TABLE goods__crsql_pks (key)")
+        self.hello(2)
+        for sql in FILL, "WITH one AS (SELECT 1) INSERT OR IGNORE INTO main.goods (name) SELECT * FROM one":
+            answer = self.begin("fill", sql)
+            self.assertEqual(answer["exit_code"], 2)
+            self.assertIn("option replicate", answer["reason"])
+        self.assertEqual(self.begin("purge", "DELETE FROM goods")["answer"], "held")
+
+        self.assertTrue(self.begin("fill", "VACUUM")["may_stop"])
+        self.assertEqual(self.ask("watch", sql=FILL, in_transaction=True)["exit_code"], 2)
+        self.begin("fill", offline=True)
+        self.assertEqual(self.ask("watch", sql=FILL, in_transaction=True)["answer"], "run")
+        self.hello(2, "--replicate")
+        self.assertEqual(self.begin("fill", FILL)["answer"], "held")
+
     def test_an_unforeseen_drop_on_the_frameworks_connection_is_stopped(self):
         self.hello(2)
         self.begin("fill", FILL)

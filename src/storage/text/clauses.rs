@@ -97,6 +97,14 @@ pub(super) fn with(tokens: &Tokens<'_>, span: Span) -> (usize, Vec<String>) {
     (end, items.iter().map(|item| tokens.name(item.start)).collect())
 }
 
+/// The table of an `UPDATE`, `INSERT` or `REPLACE`. Unlike [`Clauses::cut`], this takes any tokens.
+pub fn updated_or_inserted_table(tokens: &Tokens<'_>) -> Option<String> {
+    let verb = if tokens.is(0, "with") { after_with(tokens, tokens.all()) } else { 0 };
+    let at = if tokens.is(verb + 1, "or") { verb + 3 } else { verb + 1 };
+    let is_write = tokens.is_any(verb, "update insert replace");
+    is_write.then(|| tokens.qualified_name(tokens.skip(at, "into")).0)
+}
+
 impl Clauses {
     /// Cuts a statement of `migration::script::Action::Rows`.
     pub fn cut(tokens: &Tokens<'_>) -> Self {
