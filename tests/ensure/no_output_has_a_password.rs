@@ -42,6 +42,9 @@ fn no_token_of_a_url_is_repeated() {
         "jdbc:sqlserver://db.invalid;accessToken=hunter2",
         "file:?mode=memory&authToken=hunter2",
         "sqlite://missing.db?key=hunter2",
+        "sqlitecloud://app:hunter2@db.invalid/app",
+        "sqlite+libsql://:hunter2@db.invalid",
+        "Data Source=missing.db; Password=hunter2",
         "host=/none oauth_client_secret=hunter2",
     ] {
         for args in [["status", "--db", url], ["doctor", "--db", url]] {

@@ -39,17 +39,30 @@ pub(super) fn hide_misplaced(mut args: Vec<OsString>) -> Vec<OsString> {
 
 /// `None` if `text` has nothing to hide, or is neither a URL nor connection parameters.
 fn without_secrets(text: &str) -> Option<String> {
-    let shown = if is_keyword_list(text.trim_start_matches("env:")) {
+    let has_password = text.to_ascii_lowercase().replace(' ', "").contains(";password=");
+    let shown = if is_keyword_list(text.trim_start_matches("env:"))
+        || has_password && !text.contains("://")
+    {
         until_secret_value(text)
     } else {
         let (scheme, rest) = text.split_once(':')?;
-        if scheme == "file" || text.split('/').next()?.to_ascii_lowercase().contains("sqlite") {
+        if names_file(text) {
             format!("{scheme}:{}", file_url_without_secrets(rest)?)
         } else {
             server_url_without_secrets(text)?
         }
     };
     (shown != text).then_some(shown)
+}
+
+/// Whether `url` has the scheme of a file, and no credentials.
+fn names_file(url: &str) -> bool {
+    let (head, rest) = url.split_once('/').unwrap_or((url, ""));
+    let head = head.to_ascii_lowercase();
+    let authority = rest.strip_prefix('/').and_then(|rest| rest.split('/').next());
+    let has_credentials = authority.is_some_and(|it| it.contains('@') && it.contains(':'));
+    head.split([':', '+']).any(|word| ["file", "sqlite", "sqlite3"].contains(&word))
+        && !has_credentials
 }
 
 /// dotfill reads only the parameter `mode` of such a URL.
