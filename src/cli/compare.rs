@@ -10,6 +10,7 @@ use super::args::replicas::Verify;
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output, script, units};
 use crate::api::engine;
+use crate::api::inspect::standing::has_abandoned_rows;
 use crate::api::inspect::status::StatusReader;
 use crate::db;
 use crate::db::quote::shown;
@@ -54,10 +55,7 @@ pub fn verify(args: &Verify, context: &Context) -> Result<Outcome, Failure> {
         report.reason = reason.map(|why| context.advice().filled_in(&why));
     }
     let is_sql = migration.script().is_some();
-    let is_abandoned = !is_sql
-        && report.verdict == Verdict::Equal
-        && report.rows_dirty > 0
-        && StatusReader::open(db)?.one(&report.migration)?.is_none_or(|seen| !seen.running);
+    let is_abandoned = has_abandoned_rows(db, &migration, &report)?;
     if is_abandoned {
         let run = context.command("run");
         report.reason =

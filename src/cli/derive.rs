@@ -1,77 +1,62 @@
-//! Decides whether a command works on a SQL file as it is written, or on its translation.
+//! Gives a command the form of its SQL file, by the flags of the command line.
 
 use rusqlite::Connection;
 
 use super::args::Verb;
 use super::{Context, Failure};
+use crate::api::engine::SqlOptions;
+use crate::api::engine::form::{self, Use};
 use crate::db::DbError;
 use crate::db::crdt::reader;
-use crate::job::state::{MigrationRow, Phase};
+use crate::migration::Migration;
 use crate::migration::script::directive::DERIVE;
-use crate::migration::{Migration, translated};
 
-/// The translation of `file`, if `--derive` or the file asks for it, if that is the default for the
-/// file, or if the database has run the file that way.
+/// The translation of `file`, if `--derive` or [`form::translation`] asks for it.
 pub(super) fn translate_if_asked(context: &Context, file: Migration) -> Result<Migration, Failure> {
     let verb = context.args.verb;
     // The databases of a pattern each get their own translation.
     if file.script().is_none() || verb == Verb::Schema || !context.db.is_file() {
         return Ok(file);
     }
-    if context.flags().derive {
-        return translate(context, &file);
-    }
-
-    let starts = matches!(verb, Verb::Run | Verb::Plan);
-    let read = reader(&context.db)
-        .and_then(|conn| Ok((MigrationRow::read(&conn, file.id.as_str())?, conn)));
-    let (row, conn) = match read {
-        Ok(read) => read,
-        Err(error) if error.is_busy() => return Err(error.into()),
-        // The command itself reports a database that it cannot read.
-        Err(_) => return Ok(file),
+    let options = options(context);
+    let translation = if context.flags().derive {
+        crate::script::derive(&reader(&context.db)?, &file, options.skip_errors).map(Some)
+    } else {
+        form::translation(&context.db, &file, &options, usage(context))
     };
-    let was_derived =
-        row.as_ref().is_some_and(|row| translated::source_digest(&row.text).is_some());
-    match row {
-        // A file keeps its form until it is rolled back, and begins again.
-        Some(row) if row.phase != Phase::RolledBack => {
-            if was_derived {
-                translate(context, &file)
-            } else {
-                Ok(file)
-            }
-        }
-        Some(row) if !starts && was_derived => Ok(translated::parse(&row.text, &file.path)?),
-        Some(_) if !starts => Ok(file),
-        _ if file.is_marked_derived() || derives_by_default(context, &conn, &file)? => {
-            translate(context, &file)
-        }
-        // The file may have been rewritten.
-        _ if was_derived && !context.flags().replicate => {
-            Ok(translate(context, &file).unwrap_or(file))
-        }
-        _ => Ok(file),
+    if translation.is_err() {
+        super::muted::check_drops_no_column(context, &file)?;
     }
+    Ok(translation?.unwrap_or(file))
 }
 
-/// Whether `file` is derived although nothing says so. Among several files, `--replicate` is only
-/// for the others, because the other replicas run the same folder without the flag.
+/// Whether `file` is derived although nothing says so.
 pub(super) fn derives_by_default(
     context: &Context,
     conn: &Connection,
     file: &Migration,
 ) -> Result<bool, DbError> {
-    let is_alone = context.part.sequence.is_none() && context.part.in_folder.is_none();
-    if context.flags().replicate && is_alone || context.repeats(file) {
-        return Ok(false);
-    }
-    crate::script::is_derived_by_default(conn, file)
+    form::derives_by_default(conn, file, &options(context), usage(context))
 }
 
-fn translate(context: &Context, file: &Migration) -> Result<Migration, Failure> {
-    super::muted::check_drops_no_column(context, file)?;
-    Ok(crate::script::derive(&reader(&context.db)?, file, context.flags().waivers.skip_errors)?)
+/// The options that decide the form.
+fn options(context: &Context) -> SqlOptions {
+    let flags = context.flags();
+    literal!(SqlOptions {
+        replicate: flags.replicate,
+        repeat: flags.waivers.repeat,
+        skip_errors: flags.waivers.skip_errors,
+        ..SqlOptions::default()
+    })
+}
+
+fn usage(context: &Context) -> Use {
+    let is_alone = context.part.sequence.is_none() && context.part.in_folder.is_none();
+    match context.args.verb {
+        Verb::Run | Verb::Plan if is_alone => Use::Start,
+        Verb::Run | Verb::Plan => Use::StartAmongOthers,
+        _ => Use::Continue,
+    }
 }
 
 /// Refuses `--derive` for several files.

@@ -49,10 +49,7 @@ impl Context {
 
     /// `options` for one migration. Among several files, the flags for SQL files apply to those alone.
     pub(super) fn narrowed(&self, migration: &Migration, mut options: RunOptions) -> RunOptions {
-        // The translation of a SQL file has this flag in its changes.
-        options.sql.skip_errors &= !migration.is_translated();
-        // It needs no undo log either, and its user may not know that it is derived.
-        options.sql.no_undo &= !migration.is_translated();
+        options.sql.narrow_for(migration);
         if self.part.name.is_none() {
             return options;
         }

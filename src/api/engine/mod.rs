@@ -7,6 +7,7 @@ mod choice;
 mod close;
 mod derived;
 mod forget;
+pub(crate) mod form;
 pub(crate) mod group;
 mod history;
 mod member_names;

@@ -73,7 +73,7 @@ fn run_pending(db: &Path, mut files: Vec<&Migration>, options: &Options) -> Resu
                     reports.extend(run_group(db, group, options)?);
                 }
                 Some(_) => {}
-                None => reports.push(run_single(db, file, options)?),
+                None => reports.push(run(db, file, options)?),
             }
         }
         files.drain(..division.judged);
@@ -97,16 +97,6 @@ fn pending<'m>(
             })
     });
     Ok(unfinished.map(|(file, _)| file).collect())
-}
-
-fn run_single(db: &Path, file: &Migration, options: &Options) -> Result<RunReport> {
-    let mut options = options.clone();
-    if file.script().is_none() {
-        let folder = options.run.sql.folder.take();
-        options.run.sql = options.run.sql.for_toml_files();
-        options.run.sql.folder = folder;
-    }
-    run(db, file, &options)
 }
 
 fn run_group(db: &Path, group: &Group, options: &Options) -> Result<Vec<RunReport>> {

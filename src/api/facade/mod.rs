@@ -6,6 +6,7 @@ mod options;
 mod replica;
 mod rollout;
 
+use std::borrow::Cow;
 use std::path::Path;
 
 pub use deploy::run_all;
@@ -13,9 +14,12 @@ pub use options::Options;
 pub use replica::Replica;
 pub use rollout::Rollout;
 
+use crate::api::engine::form::{self, Use};
 use crate::api::engine::{
-    self, CloseReport, ForgetReport, Outcome, RollbackReport, RunReport, Verdict, VerifyReport,
+    self, CloseReport, ForgetReport, Outcome, RollbackReport, RunOptions, RunReport, Verdict,
+    VerifyReport,
 };
+use crate::api::inspect::standing::has_abandoned_rows;
 use crate::api::inspect::status::{MigrationStatus, StatusReader};
 use crate::derived::plan::Plan;
 use crate::job::error::{Result, RunError, Stop};
@@ -28,39 +32,78 @@ use crate::shrink::ShrinkReport;
 /// # Errors
 /// Fails if the migration does not fit the database, or the database cannot be read.
 pub fn plan(db: impl AsRef<Path>, migration: &Migration, options: &Options) -> Result<Plan> {
-    engine::plan(db.as_ref(), migration, &options.run, &options.plan).map_err(RunError::released)
+    let (migration, run) = in_form(db.as_ref(), migration, options, Use::Start)?;
+    engine::plan(db.as_ref(), &migration, &run, &options.plan).map_err(RunError::released)
 }
 
 /// Runs a migration, and returns `Ok` only when every row is verified.
 ///
 /// Any number of processes may call this at once: one does the work, and the others wait for its result.
 ///
+/// A SQL file that adds a column to a replicated table and fills it is [derived](crate::guide::replicas), as by
+/// the program: call this on every replica. It then stays open until [`close`].
+///
 /// # Errors
 /// A run that was cancelled, stopped or over budget is an error too. If
 /// [`Error::is_resumable`](crate::Error::is_resumable) is true, the same call continues from the last checkpoint.
 pub fn run(db: impl AsRef<Path>, migration: &Migration, options: &Options) -> Result<RunReport> {
-    let report = engine::run(db.as_ref(), migration, &options.run, options.monitor.as_ref())?;
+    let usage = if options.run.sql.folder.is_some() { Use::StartAmongOthers } else { Use::Start };
+    let (migration, run) = in_form(db.as_ref(), migration, options, usage)?;
+    let report = engine::run(db.as_ref(), &migration, &run, options.monitor.as_ref())?;
     require_complete(&report.migration, report.outcome, report.reason.as_deref()).map_err(
         |error| {
-            engine::switched::after_run(db.as_ref(), migration, options.monitor.as_ref(), error)
+            engine::switched::after_run(db.as_ref(), &migration, options.monitor.as_ref(), error)
         },
     )?;
     Ok(report)
+}
+
+/// `migration` as this database runs it, and the options that apply to that form.
+fn in_form<'a>(
+    db: &Path,
+    migration: &'a Migration,
+    options: &Options,
+    usage: Use,
+) -> Result<(Cow<'a, Migration>, RunOptions)> {
+    let mut run = options.run.clone();
+    let translation = caught("translating a file, which writes nothing", || {
+        form::translation(db, migration, &run.sql, usage)
+    });
+    let migration =
+        translation.map_err(RunError::released)?.map_or(Cow::Borrowed(migration), Cow::Owned);
+    if migration.script().is_none() && usage == Use::StartAmongOthers {
+        let folder = run.sql.folder.take();
+        run.sql = run.sql.for_toml_files();
+        run.sql.folder = folder;
+    }
+    run.sql.narrow_for(&migration);
+    Ok((migration, run))
 }
 
 /// Verifies every row again. Writes nothing.
 ///
 /// # Errors
 /// [`Error::Unverified`](crate::Error::Unverified) if rows differ, or if dotfill cannot tell whether they do.
+/// [`Error::Stopped`](crate::Error::Stopped) if rows wait to be derived again, and no process is doing that.
 pub fn verify(
     db: impl AsRef<Path>,
     migration: &Migration,
     options: &Options,
 ) -> Result<VerifyReport> {
     let group = engine::group::of_member(db.as_ref(), migration.id.as_str())?;
-    let migration = group.as_ref().unwrap_or(migration);
+    let (migration, _) = in_form(db.as_ref(), migration, options, Use::Continue)?;
+    let migration = group.as_ref().unwrap_or(&migration);
     let report = engine::verify(db.as_ref(), migration, &options.look(), options.monitor.as_ref())?;
+    require_current(db.as_ref(), migration, &report)?;
     require_equal(report, "run the migration again")
+}
+
+fn require_current(db: &Path, migration: &Migration, report: &VerifyReport) -> Result<()> {
+    if !has_abandoned_rows(db, migration, report)? {
+        return Ok(());
+    }
+    let reason = "no process derives the rows that have changed; run the migration again";
+    require_complete(&report.migration, Outcome::Interrupted, Some(reason))
 }
 
 /// Turns every other verdict into an error. `remedy` serves if the report has none.
@@ -78,7 +121,7 @@ fn require_equal(report: VerifyReport, remedy: &str) -> Result<VerifyReport> {
 }
 
 /// Translates a SQL file as `--derive` does; see the guide's page on [replicas](crate::guide::replicas).
-/// Pass the result to [`run`], and to every later call. Writes nothing.
+/// Pass the result to [`run`]. A file that adds its column to a replicated table needs no such call. Writes nothing.
 ///
 /// # Errors
 /// Fails with its line if a statement cannot be derived on each replica.
@@ -113,8 +156,9 @@ pub fn close(
     let (id, monitor) = (migration.id.as_str(), options.monitor.as_ref());
     let group = engine::group::to_close(db.as_ref(), id, &options.run, monitor)
         .map_err(RunError::released)?;
-    let migration = group.as_ref().unwrap_or(migration);
-    let report = engine::close(db.as_ref(), migration, &options.run, options.monitor.as_ref())?;
+    let (migration, run) = in_form(db.as_ref(), migration, options, Use::Continue)?;
+    let migration = group.as_ref().unwrap_or(&migration);
+    let report = engine::close(db.as_ref(), migration, &run, options.monitor.as_ref())?;
     require_complete(migration.id.as_str(), report.outcome, report.reason.as_deref())?;
     Ok(report)
 }
@@ -129,7 +173,8 @@ pub fn publish(
     migration: &Migration,
     options: &Options,
 ) -> Result<engine::PublishReport> {
-    let report = engine::publish(db.as_ref(), migration, &options.run, options.monitor.as_ref())?;
+    let (migration, run) = in_form(db.as_ref(), migration, options, Use::Continue)?;
+    let report = engine::publish(db.as_ref(), &migration, &run, options.monitor.as_ref())?;
     match report.stop {
         Some(stop) => Err(RunError::Stopped(stop)),
         None => Ok(report),
@@ -151,8 +196,9 @@ pub fn rollback(
 ) -> Result<RollbackReport> {
     let group = engine::group::to_roll_back(db.as_ref(), migration.id.as_str())
         .map_err(RunError::released)?;
-    let migration = group.as_ref().unwrap_or(migration);
-    let report = engine::rollback(db.as_ref(), migration, &options.run, options.monitor.as_ref())?;
+    let (migration, run) = in_form(db.as_ref(), migration, options, Use::Continue)?;
+    let migration = group.as_ref().unwrap_or(&migration);
+    let report = engine::rollback(db.as_ref(), migration, &run, options.monitor.as_ref())?;
     require_complete(migration.id.as_str(), report.outcome, report.reason.as_deref()).map_err(
         |error| {
             engine::switched::after_rollback(

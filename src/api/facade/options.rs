@@ -110,7 +110,8 @@ impl Options {
         self
     }
 
-    /// Lets a SQL file update or insert rows of replicated tables. Run it on this replica alone.
+    /// Lets a SQL file update or insert rows of replicated tables, instead of being derived or refused. Run it on this
+    /// replica alone.
     pub fn replicate(mut self, replicate: bool) -> Self {
         self.run.sql.replicate = replicate;
         self

@@ -1,8 +1,10 @@
 //! The commands for deltas, with the [`Options`] and the results of the root functions.
 
+use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 
-use super::{Options, require_complete, require_equal};
+use super::{Options, in_form, require_complete, require_current, require_equal};
+use crate::api::engine::form::Use;
 use crate::api::engine::{
     self, Against, ApplyReport, CompareOptions, Deltas, Destination, ExportOptions, ExportReport,
     VerifyReport,
@@ -84,8 +86,9 @@ impl<'a> Replica<'a> {
             only: self.only.clone(),
             segments: self.options.run.segments,
         };
+        let migration = self.in_form(migration)?;
         let report =
-            engine::export(&self.db, migration, to, &options, self.options.monitor.as_ref())?;
+            engine::export(&self.db, &migration, to, &options, self.options.monitor.as_ref())?;
         require_complete(&report.migration, report.outcome, report.reason.as_deref())?;
         Ok(report)
     }
@@ -106,7 +109,8 @@ impl<'a> Replica<'a> {
     /// # Errors
     /// Refuses a migration that is not verified yet.
     pub fn digest(&self, migration: &Migration) -> Result<DigestReport> {
-        engine::digest(&self.db, migration, &self.options.look(), self.options.monitor.as_ref())
+        let migration = self.in_form(migration)?;
+        engine::digest(&self.db, &migration, &self.options.look(), self.options.monitor.as_ref())
     }
 
     /// Verifies a migration, and compares its values with those of another replica.
@@ -122,7 +126,13 @@ impl<'a> Replica<'a> {
             ..CompareOptions::default()
         };
         let monitor = self.options.monitor.as_ref();
-        let report = engine::verify_against(&self.db, migration, other, &options, monitor)?;
+        let migration = self.in_form(migration)?;
+        let report = engine::verify_against(&self.db, &migration, other, &options, monitor)?;
+        require_current(&self.db, &migration, &report)?;
         require_equal(report, "synchronise the replicas, and run the migration again on both")
+    }
+
+    fn in_form<'m>(&self, migration: &'m Migration) -> Result<Cow<'m, Migration>> {
+        Ok(in_form(&self.db, migration, self.options, Use::Continue)?.0)
     }
 }

@@ -5,7 +5,8 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-use crate::api::engine;
+use super::status::StatusReader;
+use crate::api::engine::{self, Verdict, VerifyReport};
 use crate::db::{self, Access, DbError, Doing};
 use crate::job::settings::Settings;
 use crate::job::state::lease::Holder;
@@ -13,7 +14,7 @@ use crate::job::state::proof::{is_unchanged, recorded};
 use crate::job::state::{ChangeRow, MigrationRow, Phase};
 use crate::migration::script::is_stored_sql;
 use crate::migration::script::sealed::is_sealed;
-use crate::migration::translated;
+use crate::migration::{Migration, translated};
 use crate::replica::epoch::rows_waiting;
 use crate::script;
 use crate::script::statement::history::members::StoredGroup;
@@ -59,6 +60,19 @@ pub(crate) fn read_in(conn: &Connection, ids: &[String]) -> Result<Vec<Option<St
         }))
     };
     ids.iter().map(read).collect()
+}
+
+/// Whether a verification has passed over rows that wait to be derived again, while no process is
+/// deriving them.
+pub(crate) fn has_abandoned_rows(
+    db: &Path,
+    migration: &Migration,
+    report: &VerifyReport,
+) -> Result<bool, DbError> {
+    Ok(migration.script().is_none()
+        && report.verdict == Verdict::Equal
+        && report.rows_dirty > 0
+        && StatusReader::open(db)?.one(&report.migration)?.is_none_or(|seen| !seen.running))
 }
 
 /// Whether a migration is a SQL file without derived values, so that it has neither dirty rows nor modes.

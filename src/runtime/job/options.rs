@@ -248,6 +248,14 @@ impl SqlOptions {
         }
     }
 
+    /// Removes what does not apply to `migration` if it is a translation. That has `skip_errors` in
+    /// its changes and needs no undo log, and its user may not know that it is derived.
+    #[doc(hidden, alias = "internal")]
+    pub fn narrow_for(&mut self, migration: &crate::migration::Migration) {
+        self.skip_errors &= !migration.is_translated();
+        self.no_undo &= !migration.is_translated();
+    }
+
     /// Whether a cut-over was asked for.
     pub fn is_atomic(&self) -> bool {
         self.atomic || self.prepare || self.reversible

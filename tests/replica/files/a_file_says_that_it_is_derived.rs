@@ -1,6 +1,9 @@
 //! `-- dotfill: derive` has the effect of the flag wherever the file is run, and a derived file can
 //! be planned on Corrosion and feed a late replica.
 
+use dotfill::internal::engine::{self, RunOptions};
+use dotfill::internal::monitor::Quiet;
+
 use super::scene::{Scene, alter};
 use crate::common::{corrosion_tables, dotfill, extension};
 
@@ -37,7 +40,8 @@ fn a_marked_file_never_runs_as_it_is_written() {
     }
 
     let file = dotfill::Migration::load(scene.path("m.sql").as_ref()).unwrap();
-    let error = dotfill::run(scene.db(0), &file, &dotfill::Options::default()).unwrap_err();
+    let (db, options) = (scene.db(0), RunOptions::default());
+    let error = engine::run(db.as_ref(), &file, &options, &Quiet).unwrap_err();
     assert!(error.to_string().contains("dotfill::derive"), "{error}");
     assert_eq!(scene.schema(0), before);
 }
@@ -66,7 +70,7 @@ fn a_folder_derives_it_between_other_files_and_keeps_the_history() {
 
     on_both("plan");
     on_both("run");
-    on_both("rollback");
+    (0..3).for_each(|_| on_both("rollback"));
     scene.assert_everywhere(history, "");
     on_both("run");
     on_both("run");
