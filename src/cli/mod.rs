@@ -33,6 +33,7 @@ mod name;
 mod newest;
 mod objects;
 mod options;
+mod other_nodes;
 pub(crate) mod output;
 mod part;
 mod plan;

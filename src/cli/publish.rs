@@ -44,7 +44,7 @@ fn published(report: &PublishReport, context: &Context) -> String {
         if report.triggers_removed {
             lines.push(("triggers", "removed from this replica".to_owned()));
         }
-        let what = "on every replica, once the records have reached all of them";
+        let what = "on every replica, once all have the records, and after any drop of a source";
         lines.extend(output::next(context.command("forget"), what));
         lines.extend(folder_warning(context, &report.migration));
         "published".to_owned()
@@ -119,7 +119,8 @@ pub(super) fn after_close(context: &Context, id: &str) -> Option<Vec<(&'static s
     }
 
     let what = "on one replica, once all have closed: sends one change record for each value";
-    let mut lines = output::next(command(context, id), what).to_vec();
+    let mut lines = super::other_nodes::before_publish(context, id)
+        .unwrap_or_else(|| output::next(command(context, id), what).to_vec());
     lines.push(("then", context.command("forget")));
     lines.push(("", "removes dotfill's tables and triggers; the values stay".to_owned()));
     lines.extend(folder_warning(context, id));

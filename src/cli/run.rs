@@ -170,12 +170,16 @@ fn render(
         Some(_) => (context.command("run"), "continues both"),
     };
     let is_closed = outcome == Outcome::Done && report.phase == "closed";
-    let publish = is_closed.then(|| super::publish::after_close(context, &report.migration));
+    let of_replicas = if is_closed {
+        super::publish::after_close(context, &report.migration)
+    } else if outcome == Outcome::Done && next == context.command("close") {
+        super::other_nodes::before_close(context, &report.migration)
+    } else {
+        None
+    };
     let of_agent =
         super::agent::next_lines(context, &report.migration).filter(|_| outcome == Outcome::Done);
-    lines.extend(
-        of_agent.or(publish.flatten()).unwrap_or_else(|| output::next(next, what).to_vec()),
-    );
+    lines.extend(of_agent.or(of_replicas).unwrap_or_else(|| output::next(next, what).to_vec()));
     let state = match outcome {
         Outcome::Done if report.rows_skipped >= report.rows_total.max(1) => {
             "done, but every row has failed, and was skipped"

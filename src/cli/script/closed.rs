@@ -1,6 +1,7 @@
 //! What `plan` and `run` say about the rollback of a file that closes.
 
 use crate::cli::Context;
+use crate::db::crdt::environment;
 
 /// What a rollback can do for the command's file once that is closed.
 pub(super) fn describe_rollback(context: &Context) -> Option<String> {
@@ -16,8 +17,7 @@ pub(super) fn describe_rollback(context: &Context) -> Option<String> {
     }
     let command = context.advice().command("rollback");
     // A replicated table has no cut-over, and so no way back.
-    let job = &context.flags().job;
-    let is_replicated = job.crsqlite.is_some() || job.agent.is_some();
+    let is_replicated = context.read(environment).is_ok_and(|found| found.crsqlite);
     let flag = if is_replicated { "--in-place" } else { "--reversible" };
     Some(if context.flags().forget {
         format!("not possible after --forget; {flag} keeps a way back")

@@ -3,6 +3,8 @@
 
 use std::process::Command;
 
+use dotfill::{Error, Migration, Options};
+
 use super::scene::{OWNER, Scene, alter};
 use crate::common::{Output, corrosion_tables, dotfill, extension};
 use crate::crsqlite::a_retirement_needs_every_node::add_member;
@@ -41,6 +43,74 @@ fn a_new_column_is_derived_in_a_file_and_in_a_folder() {
         assert_eq!(scene.replicate(), 0, "{file}");
         scene.assert_everywhere(OWNERS, "o1,o2,o3");
     }
+}
+
+#[test]
+fn the_library_derives_a_new_column_in_every_call() {
+    for head in ["", "-- dotfill: derive\n"] {
+        let scene = Scene::new(2, 3, &format!("{head}{OWNER}"));
+        let file = Migration::load(scene.path("m.sql").as_ref()).unwrap();
+        let (first, options) = (scene.db(0), Options::new().crsqlite(extension()));
+        assert_eq!(dotfill::plan(&first, &file, &options).unwrap().changes.len(), 1);
+        dotfill::run(&first, &file, &options.clone().no_undo(true)).unwrap();
+        dotfill::rollback(&first, &file, &options).unwrap();
+        dotfill::run(&first, &file, &options).unwrap();
+        dotfill::run_all(scene.db(1), std::slice::from_ref(&file), &options).unwrap();
+        assert_eq!(scene.replicate(), 0);
+
+        scene.on_all("UPDATE t SET n = 7 WHERE id = 2");
+        let outdated = dotfill::verify(&first, &file, &options).unwrap_err();
+        assert!(matches!(outdated, Error::Stopped(_)), "{outdated}");
+        for db in [&first, &scene.db(1)] {
+            dotfill::run_all(db, std::slice::from_ref(&file), &options).unwrap();
+            dotfill::verify(db, &file, &options).unwrap();
+            dotfill::close(db, &file, &options).unwrap();
+        }
+        scene.assert_everywhere(OWNERS, "o1,o7,o3");
+        assert_eq!(dotfill::publish(&first, &file, &options).unwrap().change_records_written, 3);
+    }
+}
+
+#[test]
+fn the_library_sends_a_fill_only_on_request() {
+    let scene = Scene::new(2, 3, OWNER);
+    scene.on(1, &alter("ALTER TABLE t ADD owner TEXT"));
+    let file = Migration::load(scene.path("m.sql").as_ref()).unwrap();
+    dotfill::run(scene.db(0), &file, &Options::new().crsqlite(extension()).replicate(true))
+        .unwrap();
+    assert!(scene.replicate() >= 3);
+    scene.assert_everywhere(OWNERS, "o1,o2,o3");
+}
+
+#[test]
+fn a_source_is_emptied_only_where_it_could_be_dropped() {
+    let scene = Scene::new(1, 3, OWNER);
+    let refuses_all = |words: &str| {
+        let rows = scene.rows(0);
+        for sql in [
+            "UPDATE t SET n = 0",
+            "UPDATE t SET config = 'x', n = NULL WHERE id > 0",
+            &alter("UPDATE t SET n = NULL"),
+        ] {
+            let refused = scene.other_file("run", "empty.sql", sql, &[]).expect_code(2);
+            refused.expect_words(&["empties a source", words, "--drop-anyway"]);
+        }
+        assert_eq!(scene.rows(0), rows);
+    };
+    scene.derive_everywhere();
+    refuses_all("is not closed");
+    scene.other_file("run", "one.sql", "UPDATE t SET n = 7 WHERE id = 2", &[]).expect_code(0);
+    scene.close_everywhere();
+    refuses_all("no change record");
+    bare(&scene, "publish", "m.sql", 0, &[]).expect_code(0);
+    scene.on(0, "INSERT INTO t (id, n) VALUES (9, 9)");
+    refuses_all("t.owner of row (9)");
+
+    scene.on(0, "UPDATE t SET owner = 'ann' WHERE id = 9");
+    let run = |flags| scene.other_file("run", "empty.sql", "UPDATE t SET n = NULL", flags);
+    run(&["--batch-rows-max=1", "--stage=30"]).expect_code(4);
+    run(&[]).expect_code(0);
+    scene.assert_everywhere(OWNERS, "o1,o7,o3,ann");
 }
 
 #[test]
@@ -128,8 +198,17 @@ fn close_and_publish_stop_at_a_live_node_that_is_not_known_to_have_run() {
     scene.derive_everywhere();
     corrosion_tables(&scene.replica(0));
     add_member(&scene.replica(0), &scene.replica(1));
+    let advice = |output: Output, label: &str| {
+        let line = output.stdout.lines().find_map(|line| line.trim().strip_prefix(label));
+        line.unwrap().split_whitespace().skip(1).map(str::to_owned).collect::<Vec<_>>()
+    };
+    let follow = |words: &[String]| dotfill(&Vec::from_iter(words.iter().map(String::as_str)));
+    let next = advice(bare(&scene, "run", "m.sql", 0, &[]).expect_code(0), "next");
+    assert_eq!(next[0], "run");
+    let then = advice(follow(&next).expect_code(0), "then");
     bare(&scene, "close", "m.sql", 0, &[]).expect_code(2).expect_words(&["10.0.0.2", "--anyway"]);
-    bare(&scene, "close", "m.sql", 0, &["--anyway"]).expect_code(0);
+    let next = advice(follow(&then).expect_code(0), "next");
+    assert!(next[0] == "publish" && next.contains(&"--anyway".to_owned()), "{next:?}");
 
     let agent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = agent.local_addr().unwrap();

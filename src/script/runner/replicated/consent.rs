@@ -64,8 +64,10 @@ pub(super) fn refusal(
 ) -> Refusal {
     let is_in_folder = options.sql.folder.is_some();
     let derived = match derive::why_not_derivable(conn, file) {
-        Some((line, why)) => {
-            format!("--derive would send none, but cannot take line {line}: {why}")
+        Some((statement, why)) => {
+            let (line, is_write) = (statement.line, statement.action == Action::Rows);
+            let remedy = if is_write { "" } else { ", so move that statement into another file" };
+            format!("--derive would send none, but cannot take line {line}: {why}{remedy}")
         }
         None if is_in_folder => format!("with `{DERIVE}`, each replica computes the values itself"),
         None => "with --derive, each replica computes the values itself, and sends none".to_owned(),

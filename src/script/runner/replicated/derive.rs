@@ -75,7 +75,7 @@ pub fn derive(conn: &Connection, file: &Migration, skips_errors: bool) -> Result
 }
 
 /// Refuses to begin a file as it is written if it says that it is derived. The command line
-/// translates such a file first; the library and the adapters do not.
+/// and the library's root functions translate such a file first; the engine's own do not.
 pub(super) fn check_is_not_marked(conn: &Connection, file: &Migration) -> Result<()> {
     let id = file.id.as_str();
     if !file.is_marked_derived() || Phase::of(conn, id)?.is_some_and(|one| one != Phase::RolledBack)
@@ -107,12 +107,15 @@ pub fn is_derived_by_default(conn: &Connection, file: &Migration) -> Result<bool
     Ok(is_added && is_filled && !ForeignClaims::exist(conn, file)?)
 }
 
-/// The line of the first statement that has no translation, and the reason.
-pub(super) fn why_not_derivable(conn: &Connection, file: &Migration) -> Option<(usize, String)> {
+/// The first statement that has no translation, and the reason.
+pub(super) fn why_not_derivable<'f>(
+    conn: &'f Connection,
+    file: &'f Migration,
+) -> Option<(&'f Statement, String)> {
     let mut translator = Translator::new(conn);
     statements(file).iter().find_map(|statement| {
         let translated = check_syntax(statement).and_then(|()| translator.translate(statement));
-        translated.err().map(|Refusal(why)| (statement.line, why))
+        translated.err().map(|Refusal(why)| (statement, why))
     })
 }
 

@@ -3,11 +3,13 @@
 //! On a replicated table, a source, the target or the table may go once the migration is closed and
 //! published. Each replica judges by what it has received, so none drops a source before it has the
 //! published values. A source also stays while a row's value is missing or outdated. It may be renamed before that, and is then guarded under its new name.
+//! An `UPDATE` that empties a source counts as its drop.
 //!
 //! On a plain table they stay while rows wait to be derived, and the target cannot be dropped
 //! before the migration has ended.
 
 use rusqlite::Connection;
+use rusqlite::types::Value;
 
 use super::surveys::{Surveyed, Surveys};
 use crate::analyse::Refusal;
@@ -15,14 +17,15 @@ use crate::analyse::rehearse::{Step, refused, statements};
 use crate::db::crdt::crsqlite::{CrTable, misfit};
 use crate::db::crdt::environment;
 use crate::db::quote::ident;
-use crate::db::{DbError, spelled_column};
+use crate::db::{DbError, Table, expr, spelled_column};
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::job::publication;
 use crate::job::state::{ChangeRow, Phase, Strategy, drop_rule, is_noted, needs_sources};
 use crate::migration::Migration;
-use crate::migration::script::{Action, Ddl};
+use crate::migration::script::{Action, Ddl, Statement};
 use crate::statement::ledger::Ledger;
+use crate::text::clauses::{Assignment, Body};
 use crate::warning::Concern;
 
 /// A name that a file takes away.
@@ -62,6 +65,66 @@ impl<'r> Removal<'r> {
     }
 }
 
+/// The source of `change` that `statement` empties in a replicated table: by a constant for all
+/// rows, or by NULL or the empty text for some.
+fn emptied_source<'c>(
+    conn: &Connection,
+    statement: &Statement,
+    change: &'c ChangeRow,
+) -> Result<Option<&'c str>, DbError> {
+    if statement.action != Action::Rows {
+        return Ok(None);
+    }
+    let clauses = statement.text.clauses();
+    let Body::Update { sets, filter, .. } = &clauses.body else { return Ok(None) };
+    if !change.table.eq_ignore_ascii_case(&clauses.table) || !CrTable::exists(conn, &change.table)?
+    {
+        return Ok(None);
+    }
+
+    let table = Table::read(conn, &change.table)?;
+    let empties = |set: &&Assignment| {
+        let constant = expr::judge(&table, "", &set.value).ok().and_then(|judged| judged.constant);
+        constant.is_some_and(|value| {
+            filter.condition.is_none() || value == Value::Null || value == String::new().into()
+        })
+    };
+    let mut emptied = sets.iter().filter(empties).flat_map(|set| &set.columns);
+    let source = emptied.find_map(|name| change.reads.iter().find(|one| one.is(&table.name, name)));
+    Ok(source.map(|source| source.column.as_str()))
+}
+
+/// Whether the `UPDATE`s of `migration` are judged. Once it has begun, the sources that it has
+/// emptied would pass for outdated ones.
+fn guards_updates(conn: &Connection, migration: &Migration) -> Result<bool, DbError> {
+    Ok(Phase::of(conn, migration.id.as_str())?.is_none_or(|phase| phase == Phase::RolledBack))
+}
+
+/// Refuses a statement that empties a source which could not be dropped.
+fn check_empties_no_source(
+    conn: &Connection,
+    migration: &Migration,
+    changes: &[ChangeRow],
+    surveys: &mut Surveys,
+) -> Result<()> {
+    for statement in statements(migration) {
+        for change in changes {
+            let Some(source) = emptied_source(conn, statement, change)? else { continue };
+            let (table, column) = (change.table.as_str(), Some(source));
+            let removal = Removal { table, column, drops_column: false, renamed_to: None };
+            if let Some(why) =
+                why_kept(conn, std::slice::from_ref(change), removal, false, surveys)?
+            {
+                let is_open = change.phase != Phase::Closed;
+                let anyway = if is_open { ", or with --drop-anyway" } else { "" };
+                let problem = format!("this empties a source: {why}{anyway}");
+                return Err(refused(migration, statement, Refusal(problem)));
+            }
+        }
+    }
+    Ok(())
+}
+
 /// The closed derived columns whose publication [`check`] is likely to survey.
 pub(crate) fn list_surveyed(
     conn: &Connection,
@@ -84,9 +147,15 @@ pub(crate) fn list_surveyed(
                         || drops_column && change.reads.iter().any(|one| one.is(table, name))
                 })
         };
+        let mut is_concerned = removals.clone().any(concerns);
+        if guards_updates(conn, migration)? {
+            for statement in statements(migration) {
+                is_concerned |= emptied_source(conn, statement, &change)?.is_some();
+            }
+        }
         if change.phase == Phase::Closed
             && publication::is_derived_column(&change)
-            && removals.clone().any(concerns)
+            && is_concerned
             && CrTable::exists(conn, &change.table)?
             && has_column(conn, &change.table, &change.column)?
             && misfit(conn, &environment(conn)?)?.is_none()
@@ -118,6 +187,9 @@ pub(crate) fn check(
             why.map_or(Ok(()), |why| Err(refused(migration, &step.statement, Refusal(why))))
         };
     let mut changes = ChangeRow::all_columns(conn)?;
+    if !changes.is_empty() && !options.sql.drop_anyway && guards_updates(conn, migration)? {
+        check_empties_no_source(conn, migration, &changes, surveys)?;
+    }
     let stored = changes.clone();
     for step in steps.iter_mut().filter(|step| step.is_effective) {
         if let Some(removal) = step.ddl().and_then(Removal::of) {

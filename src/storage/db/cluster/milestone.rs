@@ -41,7 +41,7 @@ pub fn nodes_before(
     id: &str,
     milestone: Milestone,
 ) -> Result<Vec<String>, DbError> {
-    if !has_order(conn, id, "IS NOT 'remove'")? {
+    if !is_ordered(conn, id)? {
         return Ok(Vec::new());
     }
 
@@ -56,7 +56,7 @@ pub fn nodes_before(
 /// order, as during a canary. Without an order, that is all of them. There are none once the fleet
 /// was told to close.
 pub fn members_outside(conn: &Connection, id: &str) -> Result<Vec<String>, DbError> {
-    if !has_order(conn, id, "IS NOT 'remove'")? {
+    if !is_ordered(conn, id)? {
         return Ok(live_members(conn)?.into_iter().map(|member| member.address).collect());
     }
     if !has_order(conn, id, "IS NULL")? {
@@ -67,6 +67,11 @@ pub fn members_outside(conn: &Connection, id: &str) -> Result<Vec<String>, DbErr
     let mut members = live_members(conn)?;
     members.retain(|member| reports.iter().all(|report| report.site != member.site));
     Ok(members.into_iter().map(|member| member.address).collect())
+}
+
+/// Whether the migration has an order that was not removed.
+pub fn is_ordered(conn: &Connection, id: &str) -> Result<bool, DbError> {
+    has_order(conn, id, "IS NOT 'remove'")
 }
 
 /// Whether the migration has an order whose `end` meets the SQL `condition`.

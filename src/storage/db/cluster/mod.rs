@@ -41,7 +41,7 @@ use crate::db::{self, Access, Datum, DbError, Doing, Sql, has_table};
 
 pub use agent::{Agent, AgentStart, IndexPosition, SchemaFiles, WrittenIndex};
 pub use cadence::Cadence;
-pub use milestone::{Milestone, members_outside, nodes_before};
+pub use milestone::{Milestone, is_ordered, members_outside, nodes_before};
 pub use report::{Answer, AtRest, Brief, OUTSIDE, Refusing, Report, Retiring, Rolling, RowDigests};
 pub use stamp::Stamp;
 
