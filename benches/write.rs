@@ -11,7 +11,10 @@ use rusqlite::Connection;
 
 fn job(db: &Path, strategy: &str) {
     let migration = common::migration(strategy, common::VALUE);
-    let report = run(db, &migration, &RunOptions::default(), &Quiet).expect("a run");
+    let mut options = RunOptions::default();
+    // This lifts the default pace of change records.
+    options.tuning.rows_per_second = (strategy == "replicate").then_some(1_000_000_000);
+    let report = run(db, &migration, &options, &Quiet).expect("a run");
     assert_eq!(report.outcome, Outcome::Complete);
     assert_eq!(report.rows_written, common::ROWS);
 }

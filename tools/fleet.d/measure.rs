@@ -33,6 +33,8 @@ pub struct Measured {
     pub records: u64,
     /// Bytes that all nodes sent, headers included; `None` where they were not counted.
     pub bytes: Option<u64>,
+    /// The processor time of the last node's agent, where that is known.
+    pub peer_time: Option<Duration>,
     /// What the foreground felt.
     pub felt: Felt,
     /// What was left unapplied at the end, over all nodes.
@@ -48,13 +50,13 @@ pub fn measure(options: &Options, way: Way) -> Outcome<Measured> {
     let foreground = Foreground::start(&fleet)?;
     std::thread::sleep(SETTLE);
     let (records, bytes) = (fleet.records()?, fleet.bytes_sent()?);
-    let began = Instant::now();
+    let (began, time) = (Instant::now(), peer_time(&fleet));
     let working = way.start(&fleet, options.rows);
     let watched = watch(&mut fleet, way, began, options.patience())?;
     // A backfill that is done over and over ends after the one under way.
     let worked = working.finish();
     let window = began.elapsed();
-    let bytes_after = fleet.bytes_sent()?;
+    let (bytes_after, time_after) = (fleet.bytes_sent()?, peer_time(&fleet));
     let felt = foreground.stop()?;
     let measured = Measured {
         way,
@@ -64,12 +66,17 @@ pub fn measure(options: &Options, way: Way) -> Outcome<Measured> {
         worked,
         records: fleet.records()?.iter().sum::<u64>() - records.iter().sum::<u64>(),
         bytes: bytes_after.zip(bytes).map(|(after, before)| after - before),
+        peer_time: time_after.zip(time).map(|(after, before)| after.saturating_sub(before)),
         felt,
         backlog: backlog(&fleet)?,
         backlog_max: watched.backlog_max,
     };
     fleet.stop()?;
     Ok(measured)
+}
+
+fn peer_time(fleet: &Fleet) -> Option<Duration> {
+    fleet.nodes.last()?.processor_time()
 }
 
 struct Watched {

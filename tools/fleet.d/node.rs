@@ -161,6 +161,16 @@ impl Node {
         Ok(())
     }
 
+    /// The processor time that the agent has used; `None` without Linux's `/proc`.
+    pub fn processor_time(&self) -> Option<Duration> {
+        let path = format!("/proc/{}/stat", self.process.as_ref()?.id());
+        let stat = std::fs::read_to_string(path).ok()?;
+        // The times in user and kernel mode, in hundredths of a second.
+        let ticks = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
+        let ticks: u64 = ticks.map(|field| field.parse::<u64>().ok()).sum::<Option<_>>()?;
+        Some(Duration::from_millis(ticks * 10))
+    }
+
     /// The last lines of the agent's log.
     pub fn log_tail(&self) -> String {
         let text = std::fs::read_to_string(self.dir.join("agent.log")).unwrap_or_default();

@@ -53,11 +53,19 @@ pub fn bytes_per_row(idle: &Measured, way: &Measured) -> Option<f64> {
     Some((way.bytes? as f64 - rate * way.window.as_secs_f64()) / way.rows as f64)
 }
 
+/// The microseconds that a peer's agent works per row, above the idle of the same run.
+fn peer_time_per_row(idle: &Measured, way: &Measured) -> Option<f64> {
+    let share = idle.peer_time?.as_secs_f64() / idle.window.as_secs_f64();
+    Some((way.peer_time?.as_secs_f64() - share * way.window.as_secs_f64()) * 1e6 / way.rows as f64)
+}
+
 fn render(all: &[Measured]) -> String {
     let mut table = Table::new(&[
         "",
         "records/row",
         "wire B/row",
+        "peer CPU us/row",
+        "written after",
         "equal after",
         "write p50",
         "p99",
@@ -83,6 +91,8 @@ fn line(idle: &Measured, one: &Measured) -> Vec<String> {
         one.way.title(),
         format!("{:.3}", one.records as f64 / one.rows as f64),
         bytes,
+        peer_time_per_row(idle, one).map_or("-".to_owned(), |time| format!("{time:.0}")),
+        seconds(one.way.fills().then_some(one.worked.took)),
         equal,
         milliseconds(percentile(&one.felt.write, 50)),
         milliseconds(percentile(&one.felt.write, 99)),

@@ -2,6 +2,7 @@
 //! of them, and by dotfill.
 
 use std::path::PathBuf;
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -36,6 +37,11 @@ pub enum Way {
         /// Rows in each transaction; `None`: all of them in one.
         rows: Option<u64>,
     },
+    /// `dotfill run --replicate` of that `UPDATE` on the first node.
+    Replicate {
+        /// The value of `--rows-per-second`.
+        pace: &'static str,
+    },
     /// `dotfill run` on every node, with the agents running.
     Dotfill,
     /// The same over and over, with a rollback between, as long as is measured: the foreground
@@ -45,7 +51,7 @@ pub enum Way {
 
 impl Way {
     /// Every way, in the order of the table.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 13] = [
         Self::Idle,
         Self::Update { from: From::One, rows: Some(200) },
         Self::Update { from: From::One, rows: Some(1000) },
@@ -53,6 +59,10 @@ impl Way {
         Self::Update { from: From::All, rows: Some(200) },
         Self::Update { from: From::All, rows: Some(1000) },
         Self::Update { from: From::All, rows: None },
+        Self::Replicate { pace: "1000" },
+        Self::Replicate { pace: "2000" },
+        Self::Replicate { pace: "5000" },
+        Self::Replicate { pace: "1000M" },
         Self::Dotfill,
         Self::DotfillAlways,
     ];
@@ -71,6 +81,7 @@ impl Way {
                     None => format!("UPDATE from {from}, one tx"),
                 }
             }
+            Self::Replicate { pace } => format!("dotfill --replicate at a pace of {pace}"),
             Self::Dotfill => "dotfill derive on all nodes".to_owned(),
             Self::DotfillAlways => "dotfill run and rollback, no pause".to_owned(),
         }
@@ -98,6 +109,11 @@ impl Way {
                     std::thread::spawn(move || update(&api, &statements))
                 };
                 nodes.iter().map(start).collect()
+            }
+            Self::Replicate { pace } => {
+                let job = Job::new(fleet, &fleet.nodes[0]);
+                let command = fleet.nodes[0].command(&job.dotfill);
+                vec![std::thread::spawn(move || job.replicate(command, pace))]
             }
             Self::Dotfill | Self::DotfillAlways => {
                 let start = |node: &Node| {
@@ -180,15 +196,28 @@ impl Job {
         }
     }
 
+    /// `command` starts dotfill where it can reach the node's agent.
+    fn replicate(&self, mut command: Command, pace: &str) -> Outcome<Done> {
+        let file = self.migration.with_file_name("fill.sql");
+        std::fs::write(&file, format!("UPDATE machines SET owner = {VALUE}"))?;
+        command.arg("run").arg(file).args(["--replicate", "--rows-per-second", pace]);
+        self.finish(command)?;
+        Ok(Done { ended: Instant::now(), times: 1 })
+    }
+
     fn run(&self, name: &str) -> Outcome<()> {
-        let mut command = std::process::Command::new(&self.dotfill);
-        command.arg(name).arg(&self.migration).arg("--db").arg(&self.db).arg("--json");
-        let output = command.output()?;
+        let mut command = Command::new(&self.dotfill);
+        command.arg(name).arg(&self.migration);
+        self.finish(command)
+    }
+
+    fn finish(&self, mut command: Command) -> Outcome<()> {
+        let output = command.arg("--db").arg(&self.db).arg("--json").output()?;
         if output.status.success() {
             return Ok(());
         }
         let said = String::from_utf8_lossy(&output.stderr);
-        fail(format!("dotfill {name}: {}: {}", output.status, said.trim()))
+        fail(format!("{command:?}: {}: {}", output.status, said.trim()))
     }
 }
 

@@ -1,4 +1,4 @@
-//! A SQL file adds and fills a column with `--derive`, on every node.
+//! A SQL file adds and fills a column on every node, and is derived without a flag.
 
 use super::scene::{ROWS, agree, drain, ensure, no_records, owners, rest};
 use crate::failed::Outcome;
@@ -16,7 +16,7 @@ pub fn file(options: &Options) -> Outcome<String> {
     let fill = format!("UPDATE machines SET owner = {};", schema::VALUE);
     std::fs::write(&fleet.migration, format!("ALTER TABLE machines ADD owner TEXT;\n{fill}"))?;
 
-    program::run(&fleet, &fleet.nodes[0], "run", &["--derive"])?.expect(2)?;
+    program::run(&fleet, &fleet.nodes[0], "run", &[])?.expect(2)?;
     let printed = program::run(&fleet, &fleet.nodes[0], "schema", &[])?.expect(0)?.stdout;
     for node in &fleet.nodes {
         node.write_schema(&format!("{printed}{BEATS}"))?;
@@ -25,7 +25,7 @@ pub fn file(options: &Options) -> Outcome<String> {
 
     touch(&fleet.nodes[1].api, 1, "owner", "mine")?;
     let before = fleet.records()?;
-    program::on_all(&fleet, "run", &["--derive"])?;
+    program::on_all(&fleet, "run", &[])?;
     no_records(&fleet, &before)?;
 
     let emptied = schema::key(3);
@@ -54,9 +54,11 @@ fn convert_once(fleet: &mut Fleet) -> Outcome<()> {
         "UPDATE machines SET note = note || '!' WHERE id < 'm0000010'",
     )?;
 
-    let mut written = 0;
+    program::run(fleet, &fleet.nodes[0], "run", &[])?.expect(2)?;
+
+    let (mut written, flags) = (0, ["--replicate", "--json"]);
     for number in 0..fleet.nodes.len() {
-        let report = program::run(fleet, &fleet.nodes[number], "run", &["--json"])?.expect(0)?;
+        let report = program::run(fleet, &fleet.nodes[number], "run", &flags)?.expect(0)?;
         written += report.json()?["rows_written"].as_u64().unwrap_or_default();
         rest(fleet)?;
     }
