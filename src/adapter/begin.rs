@@ -50,7 +50,13 @@ impl Session<'_> {
             self.sources.tables = names.map(|name| name.to_ascii_lowercase()).collect();
         }
         self.hello = hello;
-        Ok(Answer::Ready { protocol, describe: describe(), is_new: tables.is_empty() })
+        let journal_note = crate::job::journal::note_path(&self.context.db).display().to_string();
+        Ok(Answer::Ready {
+            protocol,
+            describe: describe(),
+            is_new: tables.is_empty(),
+            journal_note,
+        })
     }
 
     pub(super) fn begin(&mut self, request: Begin) -> Flow<Answer> {

@@ -126,6 +126,11 @@ impl Session<'_> {
 
     fn answer(&mut self, request: Request) -> Flow<Answer> {
         let refused = |problem: &str| Ok(Failure::refused(problem).into());
+        if let Request::Offer(Offer { sql, .. }) | Request::Watch { sql, .. } = &request
+            && sets_wal_mode(sql)
+        {
+            crate::job::journal::remove_note(&self.context.db)?;
+        }
         match request {
             Request::Hello(hello) => Ok(self.greet(hello)?),
             _ if self.hello.protocol == 0 => refused("the first request must be `hello`"),
@@ -246,6 +251,13 @@ impl Session<'_> {
         self.warn_of_loops();
         Ok(Answer::Done { settings: Vec::new() })
     }
+}
+
+/// Whether a migration asks for WAL mode with this statement, so that the database keeps it.
+fn sets_wal_mode(sql: &str) -> bool {
+    let is_pragma =
+        sql.trim_start().get(..6).is_some_and(|word| word.eq_ignore_ascii_case("pragma"));
+    is_pragma && ["journal_mode", "wal"].iter().all(|word| sql.to_ascii_lowercase().contains(word))
 }
 
 /// Answers a statement of the part that an earlier release has applied.

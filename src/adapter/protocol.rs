@@ -192,7 +192,7 @@ pub(super) struct Envelope {
     /// The position of the first migration that is rehearsed and has not taken effect.
     pub first_held: Option<usize>,
     pub keeps_lock: bool,
-    /// Whether dotfill has a record that it needs the write lock to remove.
+    /// Whether the command must end with `abandon`: to remove a record, or so that the journal mode can be restored.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub needs_abandon: bool,
 }
@@ -230,6 +230,8 @@ pub(super) enum Answer {
         describe: String,
         /// Whether the database has only the framework's tables, so that no application can be using it.
         is_new: bool,
+        /// The path of the file that exists while the database must get its rollback journal back.
+        journal_note: String,
     },
     /// The migration has begun.
     Begun {

@@ -15,6 +15,7 @@ use super::protocol::{Answer, Envelope, Hello, LockLimit, Request};
 use super::rehearsal::Rehearsal;
 use crate::ending::Failure;
 use crate::ending::outcome::Outcome;
+use crate::job::journal::note_path;
 use crate::script::group::{Loss, Sources, Tracker};
 
 /// The migration since the last `begin`.
@@ -203,7 +204,7 @@ impl<'c> Session<'c> {
             answer,
             first_held,
             keeps_lock: self.keeps_lock(),
-            needs_abandon: self.handover.is_stored,
+            needs_abandon: self.handover.is_stored || note_path(&self.context.db).exists(),
         })
     }
 

@@ -26,7 +26,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome, Failure> {
             "`dotfill adapter` does not take {what}; leave it out"
         )));
     }
-    crate::job::journal::accept_wal_mode();
+    crate::job::journal::serve_framework();
     crate::adapter::run(&context::Context {
         db: context.db.clone(),
         sql: context.sql_options(),

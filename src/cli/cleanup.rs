@@ -16,7 +16,7 @@ use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output, shrink};
 use crate::api::engine::{self, RunError, Stop};
 use crate::db::{self, Access};
-use crate::job::journal::STAYS_IN_WAL_MODE;
+use crate::job::journal;
 use crate::job::state::{MigrationRow, Phase};
 use crate::script::{is_unfinished_purge, may_forget_unfinished};
 
@@ -61,17 +61,20 @@ impl Overlap {
 /// Runs any `command` on one database, and then cleans up as its flags ask.
 pub(super) fn run_with(context: &Context, command: Command) -> Result<Outcome, Failure> {
     let verb = context.args.verb;
-    // `--quiet` hides the job's own warning, but this change is permanent.
-    let watches_mode = matches!(verb, Verb::Run | Verb::Close | Verb::Rollback | Verb::Shrink)
-        && !log::log_enabled!(log::Level::Warn)
-        && context.db.is_file()
-        && !db::is_in_wal_mode(&context.db);
     let result = match verb {
         Verb::Run | Verb::Close => run_and_clean_up(context, command),
         _ => command(context),
     };
-    if watches_mode && db::is_in_wal_mode(&context.db) {
-        output::explain(&format!("{}: {STAYS_IN_WAL_MODE}\n", context.db.display()))?;
+    let writes = [Verb::Run, Verb::Close, Verb::Rollback, Verb::Forget, Verb::Shrink];
+    if writes.contains(&verb) && journal::note_path(&context.db).exists() {
+        if let Err(error) = journal::restore_if_noted(&context.db) {
+            log::warn!("{error}");
+        }
+        // `--quiet` hides the job's own warning, but backups depend on it.
+        if !log::log_enabled!(log::Level::Warn) && db::is_in_wal_mode(&context.db) {
+            let warning = journal::describe_wal_mode(&context.db);
+            output::explain(&format!("{}: {warning}\n", context.db.display()))?;
+        }
     }
     result
 }

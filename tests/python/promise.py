@@ -93,6 +93,16 @@ class Promise:
         self.migrate_online_and_alone(*self.UP)
         self.migrate_online_and_alone(*self.DOWN)
 
+    def test_a_rollback_journal_returns(self):
+        # The database must be too large for a job of one transaction.
+        self.rows("CREATE TABLE ballast AS SELECT zeroblob(9000000)")
+        self.rows("PRAGMA journal_mode = DELETE")
+        self.make_twin()
+        self.change(self.DOUBLE, self.CHANGE)
+        self.assertNotRegex(self.both(*self.UP), f"{WARNING}|WAL mode")
+        self.assertEqual(self.rows("PRAGMA journal_mode"), self.rows("PRAGMA journal_mode", "alone.db"))
+        self.assertEqual(list(self.folder.glob("online.db-*")), [])
+
     def test_a_failure_in_the_code_leaves_nothing(self):
         operations = self.operations()
         for count in range(1 if LONG else len(operations), len(operations) + 1):

@@ -265,7 +265,7 @@ fn may_be_database(path: &Path) -> bool {
 /// Whether `SQLite` keeps this file beside a database. A database may itself be called `a-journal`.
 fn is_sidecar(path: &Path) -> bool {
     let name = path.as_os_str().as_bytes();
-    let suffixes = [&b"-wal"[..], b"-shm", b"-journal"];
+    let suffixes = [crate::job::journal::NOTE_SUFFIX.as_bytes(), b"-wal", b"-shm", b"-journal"];
     suffixes.iter().find_map(|suffix| name.strip_suffix(*suffix)).is_some_and(|database| {
         // The header is read last: closing a `-shm` file releases this process's locks on it.
         Path::new(OsStr::from_bytes(database)).exists() || path.exists() && !may_be_database(path)

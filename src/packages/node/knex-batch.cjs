@@ -74,7 +74,7 @@ class Batch {
       throw error;
     } finally {
       batches.delete(this.outer.client.config);
-      await this.session?.close().finally(() => this.outer.resume());
+      await this.session?.end(this.outer).finally(() => this.outer.resume());
     }
   }
 

@@ -173,8 +173,7 @@ async function rollBackWithdrawn({ config, knex }, db, trx) {
   try {
     await session.greet({ known_migrations: names });
   } finally {
-    if (trx) await transaction.rows("BEGIN");
-    await session.close();
+    await session.end(transaction).finally(() => trx && transaction.rows("BEGIN"));
   }
 }
 

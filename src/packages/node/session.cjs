@@ -1,11 +1,15 @@
 // The client of `dotfill adapter`. See `dotfill guide protocol`.
 "use strict";
 
+const { existsSync, rmSync } = require("node:fs");
 const { createInterface } = require("node:readline");
+const { setTimeout } = require("node:timers/promises");
 
 const { DotfillError, start } = require("./program.cjs");
 
 const PROTOCOL = 2;
+/** How long other connections may take to close, before the database stays in WAL mode. */
+const CLOSING_MS = 2000;
 
 /** Knex has to repeat the migrations from `position`. None of them has changed anything. */
 class Again extends Error {
@@ -35,6 +39,8 @@ class Session {
     this.revisits = [];
     /** The query by which a connection describes itself. */
     this.describe = "";
+    /** The file that exists while the database must get its rollback journal back. */
+    this.journalNote = "";
     this.program = start("adapter", [], options);
     this.lines = createInterface({ input: this.program.child.stdout })[Symbol.asyncIterator]();
   }
@@ -46,12 +52,30 @@ class Session {
   async greet(hello) {
     const ready = await this.ask("hello", { protocol: PROTOCOL, ...hello });
     this.describe = ready.describe;
+    this.journalNote = ready.journal_note ?? "";
     return ready.is_new;
   }
 
   async close() {
     this.program.child.stdin.end();
     await this.program.exitCode;
+  }
+
+  /**
+   * Closes the session, and ends WAL mode if dotfill has begun it. Only the last open connection can do that.
+   * @param {import("./knex-connection.cjs").Transaction} transaction
+   */
+  async end(transaction) {
+    await this.close();
+    if (!existsSync(this.journalNote)) return;
+    for (const began = performance.now(); !transaction.isOpen && performance.now() - began < CLOSING_MS; ) {
+      const rows = await transaction.rows("PRAGMA main.journal_mode = DELETE").catch(() => undefined);
+      if (rows && rows[0]?.journal_mode !== "wal") return rmSync(this.journalNote, { force: true });
+      await setTimeout(20);
+    }
+    transaction.client.logger.warn(
+      `dotfill: the database stays in WAL mode until a later command finds it unused; to keep that mode, delete ${this.journalNote}`,
+    );
   }
 
   /**

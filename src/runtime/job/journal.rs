@@ -2,10 +2,14 @@
 //!
 //! A job needs WAL mode, so that the application's readers and dotfill's own do not block its
 //! writer. The database returns to its rollback journal when the job ends. A connection that has read
-//! it meanwhile prevents that for as long as it is open, so the job is refused beside one. The database
-//! stays in WAL mode if its job is killed, or if such a connection was not seen.
+//! it meanwhile prevents that for as long as it is open, so the job is refused beside one.
+//!
+//! An empty file beside the database, the *note*, exists from before the switch until the return. After a kill, or if a
+//! connection was not seen, a later command finds it and restores the journal. A framework's own connection takes part in
+//! its jobs, so its adapter does that when they have ended.
 
-use std::path::Path;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -18,8 +22,8 @@ use crate::job::monitor::Monitor;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Upkeep};
 
-pub const STAYS_IN_WAL_MODE: &str = "the database was switched to WAL mode and stays so; `PRAGMA \
-    journal_mode = DELETE` switches it back while no other program has it open";
+/// What the name of the note adds to that of its database.
+pub const NOTE_SUFFIX: &str = "-dotfill-journal";
 
 /// The size up to which a job is brief.
 pub const SMALL_BYTES_MAX: u64 = 8 << 20;
@@ -32,9 +36,63 @@ const POLL: Duration = Duration::from_millis(10);
 
 static SERVES_FRAMEWORK: AtomicBool = AtomicBool::new(false);
 
-/// Accepts that databases stay in WAL mode, because a framework's own connection takes part in the jobs.
-pub fn accept_wal_mode() {
+/// Accepts the connection of the framework that has started this process.
+pub fn serve_framework() {
     SERVES_FRAMEWORK.store(true, Ordering::Relaxed);
+}
+
+/// The path of the note that `db` must get its rollback journal back.
+pub fn note_path(db: &Path) -> PathBuf {
+    db::beside(db, NOTE_SUFFIX)
+}
+
+/// Deletes the note, so that the present journal mode stays.
+pub fn remove_note(db: &Path) -> Result<(), DbError> {
+    let note = note_path(db);
+    match std::fs::remove_file(&note) {
+        Err(error) if note.exists() => Err(DbError::io(&note, "delete it")(error)),
+        _ => Ok(()),
+    }
+}
+
+fn write_note(db: &Path) -> Result<(), DbError> {
+    let note = note_path(db);
+    match std::fs::File::create_new(&note) {
+        Err(error) if error.kind() != ErrorKind::AlreadyExists => {
+            Err(DbError::io(&note, "create it")(error))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Says that `db` has not got its rollback journal back.
+pub fn describe_wal_mode(db: &Path) -> String {
+    format!(
+        "the database stays in WAL mode until a later command finds it unused, and a copy of its \
+         file alone is no backup; to keep WAL mode, delete {}",
+        note_path(db).display()
+    )
+}
+
+/// Restores the rollback journal that an earlier command has failed to, unless the database is open.
+pub fn restore_if_noted(db: &Path) -> Result<(), DbError> {
+    if note_path(db).exists() {
+        restore(&db::open(db, db::Access::Write)?)?;
+    }
+    Ok(())
+}
+
+/// Tries once to restore the rollback journal, and returns whether the database has it.
+fn restore(conn: &Connection) -> Result<bool, DbError> {
+    db::set_syncs(conn, false)?;
+    // The file does not record which rollback mode was in use: each connection chooses its own.
+    match without_waiting(|| mode(conn, " = DELETE")) {
+        Ok(now) if now != "wal" => {
+            remove_note(Path::new(conn.path().unwrap_or_default())).map(|()| true)
+        }
+        Err(error) if !db::is_busy(&error) => Err(error).doing("restore the journal mode"),
+        _ => Ok(false),
+    }
 }
 
 pub fn is_small_and_idle(conn: &Connection) -> bool {
@@ -47,7 +105,8 @@ pub fn is_small_and_idle(conn: &Connection) -> bool {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Journal {
     Keep,
-    Restore,
+    /// Restore it, and wait so long for other programs to close the database.
+    Restore(Duration),
 }
 
 impl Journal {
@@ -57,58 +116,48 @@ impl Journal {
         db: &Path,
         migration: Option<&Migration>,
         cancel: &AtomicBool,
-        monitor: &dyn Monitor,
     ) -> Result<Self, DbError> {
         let is_wal = || mode(conn, "").map(|now| now == "wal").doing("read the journal mode");
-        if is_wal()? {
-            return db::set_syncs(conn, true).map(|()| Self::Keep);
-        }
         let is_asked = migration.is_some_and(sets_wal_mode);
-        let is_small = std::fs::metadata(db).is_ok_and(|meta| meta.len() <= SMALL_BYTES_MAX);
-        let is_idle = !LockWatch::new(db).is_in_use();
-        let must_return = !SERVES_FRAMEWORK.load(Ordering::Relaxed);
-        if must_return && !is_asked {
-            check_can_return(db, is_small, cancel)?;
+        if is_asked {
+            remove_note(db)?;
+        } else if !is_wal()? {
+            check_can_return(db, cancel)?;
         }
         // Another process may have switched meanwhile.
-        let is_foreign = is_wal()?;
-        switch_to_wal(conn, db, cancel)?;
-        db::set_syncs(conn, true)?;
-        if is_asked || is_foreign {
-            return Ok(Self::Keep);
+        if is_wal()? {
+            db::set_syncs(conn, true)?;
+            return Ok(if note_path(db).exists() { Self::Restore(QUIET) } else { Self::Keep });
         }
-        if must_return || is_small && is_idle {
-            return Ok(Self::Restore);
+        if !is_asked {
+            write_note(db)?;
         }
-        monitor.warn(STAYS_IN_WAL_MODE);
-        Ok(Self::Keep)
+        let switched = switch_to_wal(conn, db, cancel);
+        if switched.is_err() && !db::is_in_wal_mode(db) {
+            remove_note(db)?;
+        }
+        switched.and_then(|()| db::set_syncs(conn, true))?;
+        // A command that was ending may have deleted the note before the switch.
+        if is_asked { Ok(Self::Keep) } else { write_note(db).map(|()| Self::Restore(CLOSING)) }
     }
 
     /// Restores the rollback journal if that is due. `conn` is this process's last connection.
     pub fn finish(self, conn: &Connection, monitor: &dyn Monitor) -> Result<(), DbError> {
-        if self == Self::Keep {
-            return Ok(());
-        }
-        db::set_syncs(conn, false)?;
-        // The file does not record which rollback mode was in use: each connection chooses its own.
+        let Self::Restore(patience) = self else { return Ok(()) };
         let (began, db) = (Instant::now(), Path::new(conn.path().unwrap_or_default()));
-        loop {
-            match without_waiting(|| mode(conn, " = DELETE")) {
-                Ok(now) if now != "wal" => return Ok(()),
-                Err(error) if !db::is_busy(&error) => {
-                    return Err(error).doing("restore the journal mode");
-                }
-                _ => {}
+        while !restore(conn)? {
+            if SERVES_FRAMEWORK.load(Ordering::Relaxed) {
+                break;
             }
-            // A connection of this process or of its framework waits for the job.
-            let may_close = !SERVES_FRAMEWORK.load(Ordering::Relaxed)
-                && (began.elapsed() < QUIET || LockWatch::new(db).is_in_use());
-            if !may_close || began.elapsed() > CLOSING {
-                monitor.warn(STAYS_IN_WAL_MODE);
-                return Ok(());
+            // A connection of this process waits for the job.
+            let may_close = began.elapsed() < QUIET || LockWatch::new(db).is_in_use();
+            if !may_close || began.elapsed() > patience {
+                monitor.warn(&describe_wal_mode(db));
+                break;
             }
             std::thread::sleep(POLL);
         }
+        Ok(())
     }
 }
 
@@ -119,9 +168,17 @@ fn sets_wal_mode(migration: &Migration) -> bool {
     })
 }
 
-/// Refuses the switch while another program keeps `db` open, unless that does not use a database which `is_small`.
-fn check_can_return(db: &Path, is_small: bool, cancel: &AtomicBool) -> Result<(), DbError> {
-    let mut holders = db::holders::list(db);
+/// Refuses the switch while another program keeps `db` open, unless that is small and unused.
+fn check_can_return(db: &Path, cancel: &AtomicBool) -> Result<(), DbError> {
+    let is_small = db::file_bytes(db) <= SMALL_BYTES_MAX;
+    let without_frameworks = |mut holders: Vec<u32>| {
+        if !holders.is_empty() && SERVES_FRAMEWORK.load(Ordering::Relaxed) {
+            let frameworks = db::holders::list_callers(db);
+            holders.retain(|pid| !frameworks.contains(pid));
+        }
+        holders
+    };
+    let mut holders = without_frameworks(db::holders::list(db));
     if holders.is_empty() || is_small && is_unused(db) {
         return Ok(());
     }
@@ -145,6 +202,7 @@ fn check_can_return(db: &Path, is_small: bool, cancel: &AtomicBool) -> Result<()
         }
         std::thread::sleep(POLL);
         holders.retain(|pid| db::holders::is_holder(*pid, db) && !db::is_in_wal_mode(db));
+        holders = without_frameworks(holders);
     }
     Ok(())
 }

@@ -120,7 +120,7 @@ impl<'a> Unclaimed<'a> {
         // Changing the journal mode is a write, which replaces the version in the header.
         let sqlite = application::sqlite_version(&conn, options)?;
         let mut pace = Pace::new((db, &conn), options, monitor, &migration.id)?;
-        let journal = Journal::use_wal(&conn, db, Some(migration), &options.cancel, monitor)?;
+        let journal = Journal::use_wal(&conn, db, Some(migration), &options.cancel)?;
         let should_continue = || {
             let paused = Some("the Corrosion agent is busy".to_owned());
             let migration = migration.id.to_string();

@@ -43,7 +43,7 @@ impl<'a> Upkeep<'a> {
         let sqlite = application::sqlite_version(&conn, options)?;
         // The user's `--pause-when` must not run on `conn`, which may have privileges.
         let mut pace = Pace::new((db, &reader(db)?), options, monitor, &ID)?;
-        let journal = Journal::use_wal(&conn, db, None, &options.cancel, monitor)?;
+        let journal = Journal::use_wal(&conn, db, None, &options.cancel)?;
         session::give_up_soon(&mut conn)?;
 
         let agent_start = AgentStart::new(db, &conn)?;

@@ -9,12 +9,32 @@ fn identify(path: impl AsRef<Path>) -> Option<(u64, u64)> {
     fs::metadata(path).ok().map(|file| (file.dev(), file.ino()))
 }
 
+fn list_processes() -> impl Iterator<Item = u32> {
+    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
+    processes.filter_map(|process| process.file_name().to_str()?.parse().ok())
+}
+
+fn is_this_program(pid: u32) -> bool {
+    identify(format!("/proc/{pid}/exe")) == identify("/proc/self/exe")
+}
+
+fn find_parent(pid: u32) -> Option<u32> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    status.lines().find_map(|line| line.strip_prefix("PPid:")?.trim().parse().ok())
+}
+
 /// The ids of the processes that have `db` open, except those of this program.
 pub fn list(db: &Path) -> Vec<u32> {
-    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let pids = processes.filter_map(|process| process.file_name().to_str()?.parse().ok());
-    let is_other = |pid: &u32| identify(format!("/proc/{pid}/exe")) != identify("/proc/self/exe");
-    pids.filter(|pid| is_holder(*pid, db)).filter(is_other).collect()
+    list_processes().filter(|pid| is_holder(*pid, db) && !is_this_program(*pid)).collect()
+}
+
+/// For each process of this program, the nearest of its ancestors that has `db` open.
+pub fn list_callers(db: &Path) -> Vec<u32> {
+    let find_caller = |pid| {
+        std::iter::successors(find_parent(pid), |pid| find_parent(*pid))
+            .find(|pid| is_holder(*pid, db))
+    };
+    list_processes().filter(|pid| is_this_program(*pid)).filter_map(find_caller).collect()
 }
 
 /// Whether process `pid` has `db` open.

@@ -39,6 +39,24 @@ fn a_large_file_gets_its_journal_back_or_is_refused() {
 }
 
 #[test]
+fn the_command_after_a_killed_job_restores_the_journal() {
+    for command in ["run", "rollback"] {
+        let folder = Folder::with_rows(300);
+        folder.conn().execute_batch("PRAGMA journal_mode = DELETE").unwrap();
+        let running = folder.start("run", &["--rows-per-second", "1", "--batch-rows-max", "1"]);
+        eventually("the job has begun", || {
+            folder.path("t.db-wal").exists()
+                && folder.number("SELECT count(*) FROM sqlite_schema WHERE type = 'trigger'") > 0
+        });
+        drop(running);
+        assert_eq!(journal_mode(&folder), "wal");
+        folder.run(command, &["--rows-per-second", "1000M", "--batch-rows-max", "1000"]).expect(0);
+        assert_eq!(journal_mode(&folder), "delete", "{command}");
+        assert!(!folder.path("t.db-dotfill-journal").exists());
+    }
+}
+
+#[test]
 fn a_look_at_a_read_only_file_in_a_writable_folder_leaves_nothing() {
     let folder = Folder::with_rows(3);
     folder.run("run", &[]).expect(0);

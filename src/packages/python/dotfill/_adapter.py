@@ -7,9 +7,11 @@ import inspect
 import json
 import logging
 import math
+import os
 import signal
 import sqlite3
 import subprocess
+import time
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
@@ -19,6 +21,8 @@ from ._results import ERRORS, Failed, Result
 
 PROTOCOL = 2
 EXIT_SECONDS = 10
+#: How long other connections may take to close, before the database stays in WAL mode.
+CLOSING_SECONDS = 2
 SOURCE_LENGTH_MAX = 10_000
 #: Takes the place of a statement that has been held.
 NOTHING = "SELECT 1 WHERE 0"
@@ -91,6 +95,8 @@ class Session:
         self.describe: str = ready["describe"]
         #: Whether the database has no table but the history, so that no application can be using it.
         self.is_new: bool = ready["is_new"]
+        #: The file that exists while the database must get its rollback journal back.
+        self.journal_note: str = ready.get("journal_note", "")
 
     def ask(self, request: str, **members: object) -> dict[str, Any]:
         answer = self._exchange(request, members)
@@ -132,16 +138,18 @@ class Session:
 
 @contextlib.contextmanager
 def session(
-    path: str,
+    driver: Callable[[], Any],
     hello: Mapping[str, Any],
     release: Callable[[], None],
     options: Mapping[str, Option],
     functions: Functions = (),
 ) -> Iterator[Session]:
+    """`driver` returns the framework's connection, or None while that is closed."""
+    path, started = path_of(driver()), None
     with command_line("adapter", functions, {**options, "db": path}) as (words, environment):
         process = subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment)
         try:
-            yield Session(process, hello, release)
+            yield (started := Session(process, hello, release))
         finally:
             try:
                 process.communicate(timeout=EXIT_SECONDS)
@@ -149,6 +157,23 @@ def session(
                 # A process that the migration has forked keeps the pipe open.
                 process.kill()
                 process.wait()
+            if started and os.path.exists(started.journal_note):
+                restore_journal(driver(), started.journal_note)
+
+
+def restore_journal(connection: Any, note: str) -> None:
+    """Ends WAL mode, which only the last open connection can do."""
+    deadline = time.monotonic() + CLOSING_SECONDS
+    while connection and not getattr(connection, "in_transaction", False) and time.monotonic() < deadline:
+        with contextlib.suppress(sqlite3.Error):
+            if text(query(connection, "PRAGMA main.journal_mode = DELETE")[0][0]) != "wal":
+                with contextlib.suppress(FileNotFoundError):
+                    os.remove(note)
+                return
+        time.sleep(0.02)
+    log.warning(
+        "dotfill: the database stays in WAL mode until a later command finds it unused; to keep that mode, delete %s", note
+    )
 
 
 def source_of(function: Any) -> str:

@@ -147,7 +147,7 @@ def run_online(context: Any, options: Mapping[str, Option], run: Callable[[], No
                 "connect with `engine.connect()`, and let `context.begin_transaction()` begin it"
             )
         return run()
-    return Revisions(context, transaction, path, options).run_all(run)
+    return Revisions(context, transaction, options).run_all(run)
 
 
 class Transaction:
@@ -191,8 +191,8 @@ class Transaction:
 class Revisions:
     """Runs the steps of one command, and offers the statements of Alembic's connection."""
 
-    def __init__(self, context: Any, transaction: Transaction, path: str, options: Mapping[str, Option]) -> None:
-        self.context, self.transaction, self.path, self.options = context, transaction, path, options
+    def __init__(self, context: Any, transaction: Transaction, options: Mapping[str, Option]) -> None:
+        self.context, self.transaction, self.options = context, transaction, options
         self.stack = contextlib.ExitStack()
         self.session: Session
         self.steps: list[Any] | None = None
@@ -232,6 +232,8 @@ class Revisions:
                 # What is still unfinished belongs to a revision that has been withdrawn.
                 with self.transaction.suspended():
                     self.session.abandon()
+                    # The journal mode can only be restored outside of a transaction.
+                    self.stack.close()
 
     def start_session(self, steps: list[Any]) -> None:
         context = self.context
@@ -243,7 +245,8 @@ class Revisions:
             "each_example": EACH_EXAMPLE,
         }
         with self.transaction.suspended():
-            self.session = self.stack.enter_context(session(self.path, hello, self.transaction.release, self.options))
+            started = session(lambda: self.transaction.dbapi, hello, self.transaction.release, self.options)
+            self.session = self.stack.enter_context(started)
 
     def attach(self) -> None:
         context, stack = self.context, self.stack

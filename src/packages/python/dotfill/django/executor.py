@@ -87,7 +87,7 @@ def start(executor: Any, steps: list[tuple[Any, bool]], functions: Any) -> conte
         if connection.connection:
             connection.connection.commit()
 
-    return session(path_of(connection.connection), hello, release, getattr(settings, "DOTFILL", {}), functions)
+    return session(lambda: connection.connection, hello, release, getattr(settings, "DOTFILL", {}), functions)
 
 
 def apply(

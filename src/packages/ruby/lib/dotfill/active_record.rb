@@ -37,7 +37,7 @@ module Dotfill
         Step.new(migration, @direction, table, position, position == planned.size - 1)
       end
       hello = { history_tables: dotfill_history_tables, migrations: @dotfill_steps.map(&:code) }
-      Session.open(path, { **hello, each_example: Loop::EXAMPLE }) do |session|
+      Session.open(path, { **hello, each_example: Loop::EXAMPLE }, dotfill_connection) do |session|
         next yield if session.new_database?
 
         @dotfill_session = session

@@ -1,5 +1,6 @@
 # frozen_string_literal: true
 
+require "fileutils"
 require "json"
 
 module Dotfill
@@ -16,6 +17,8 @@ module Dotfill
   # A running `dotfill adapter`. See `dotfill guide protocol`.
   class Session
     PROTOCOL = 2
+    # How often the journal mode is tried, 20 ms apart, while other connections close.
+    CLOSING_TRIES = 100
 
     # The position of the first migration that is rehearsed and has not taken effect.
     attr_reader :first_held
@@ -26,9 +29,12 @@ module Dotfill
     # Each Loop that has stayed open, and whose block dotfill may have called again.
     attr_reader :loops
 
-    def self.open(path, hello)
+    def self.open(path, hello, connection)
       words = [Dotfill.binary, "adapter", "--json", "--db=#{path}", *Dotfill.flags]
-      IO.popen(words, "r+", external_encoding: "UTF-8") { |pipe| yield new(pipe, hello) }
+      session = nil
+      IO.popen(words, "r+", external_encoding: "UTF-8") { |pipe| yield session = new(pipe, hello) }
+    ensure
+      session&.restore_journal(connection)
     end
 
     def initialize(pipe, hello)
@@ -42,6 +48,19 @@ module Dotfill
 
     # Whether the database has only Active Record's tables, so that no application can be using it.
     def new_database? = @ready["is_new"]
+
+    # Ends WAL mode if dotfill has begun it. Only the last open connection can do that.
+    def restore_journal(connection)
+      note = @ready["journal_note"].to_s
+      return unless File.exist?(note)
+
+      CLOSING_TRIES.times do
+        return FileUtils.rm_f(note) if connection.select_value("PRAGMA main.journal_mode = DELETE") != "wal"
+      rescue ActiveRecord::ActiveRecordError
+        sleep 0.02
+      end
+      warn "dotfill: the database stays in WAL mode until a later command finds it unused; to keep that mode, delete #{note}"
+    end
 
     # The block commits the connection's transaction, when dotfill needs the write lock.
     def ask(request, **members, &release)
