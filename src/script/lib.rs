@@ -64,6 +64,7 @@ pub use rollback::{finish_way_back, rollback};
 pub use run::{Tally, report, run, take_over};
 pub use runner::conflicts::left::{LeftRow, rows_left};
 pub use runner::conflicts::needs::is_unfinished_purge;
+pub use runner::derived::list_unmarked;
 pub use runner::log::kept::has_kept_records;
 pub use runner::replicated::{
     derive, is_derived_by_default, local_share, release_forgotten, stays_open, why_column_is_needed,

@@ -2,10 +2,16 @@
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use dotfill::internal::engine::{self, RunOptions};
+use dotfill::internal::monitor::Quiet;
+use dotfill::migration::Migration;
 
 use crate::common::tool::eventually;
 use crate::program::Program;
-use crate::scene::HUNDRED;
+use crate::scene::{AfterCommit, HUNDRED, Scene};
 
 const PURGE: &str = "DELETE FROM t WHERE n <= 80";
 const HALF: &str = "--stage 30 --batch-rows-max 10";
@@ -181,6 +187,21 @@ fn a_cut_over_carries_a_derived_column_only_with_its_keys_and_cells() {
     program.ends(4, "wait c");
     program.ends(0, "close c");
     assert_eq!(program.ask("SELECT sum(c) FROM t"), "0");
+}
+
+#[test]
+fn a_run_that_continues_after_its_switch_derives_the_outdated_cells() {
+    let scene = Scene::new(HUNDRED, "UPDATE t SET n = 0");
+    let derived = Migration::parse(COLUMN, "c.toml".as_ref()).expect("a migration");
+    engine::run(&scene.db, &derived, &RunOptions::default(), &Quiet).expect("a column");
+    let options = RunOptions { cancel: Arc::default(), ..scene.options.clone() };
+    let stop =
+        || options.cancel.store(scene.read("SELECT sum(n) FROM t") == "0", Ordering::Relaxed);
+    engine::run(&scene.db, &scene.migration(), &options, &AfterCommit(stop.into()))
+        .expect("a stop");
+    assert_eq!(scene.read("SELECT sum(n) FROM t WHERE c > 0"), "0");
+    scene.run();
+    assert_eq!(scene.read("SELECT sum(c) FROM t"), "0");
 }
 
 #[test]

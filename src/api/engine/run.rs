@@ -14,7 +14,7 @@ use super::member_names::{self, NamingMonitor};
 use super::switched::CommandError;
 use crate::db::{self, Access, DbError, Doing};
 use crate::derived::pipeline::rule;
-use crate::job::claim::Claiming;
+use crate::job::claim::{Claiming, held_by};
 use crate::job::diagnosis::Class;
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::known::check_same;
@@ -28,6 +28,7 @@ use crate::job::throttle::{Clock, SystemClock};
 use crate::job::{Unclaimed, session, triggers};
 use crate::migration::Migration;
 use crate::migration::script::sealed::is_sealed;
+use crate::script::list_unmarked;
 
 /// How often a run begins again because others altered a table of it.
 const ALTERED_MAX: u32 = 1000;
@@ -137,7 +138,16 @@ fn check_and_claim(
             .as_ref()
             .is_some_and(|conn| matches!(Phase::of(conn, migration.id.as_str()), Ok(None)));
     let call = || Call { db, migration, options, monitor };
+    let unmarked = conn.as_ref().map(|conn| list_unmarked(conn, migration.id.as_str()));
+    let unmarked = unmarked.transpose()?.unwrap_or_default();
     let result = claim_or_wait(call(), conn, findings, claiming, began);
+    if result.as_ref().is_ok_and(|full| full.report.outcome == Outcome::Complete) {
+        for id in unmarked {
+            if let Err(error) = derive_again(&call(), &id) {
+                monitor.warn(&format!("{id} has outdated cells until it runs again: {error}"));
+            }
+        }
+    }
     if is_new_file && result.as_ref().is_err_and(is_refusal) {
         super::forget::forget_refused(&call());
     }
@@ -150,6 +160,20 @@ fn check_and_claim(
         }
     }
     result
+}
+
+/// Runs the derived migration `id` once, unless a process follows it. While the call's file was interrupted after its
+/// switch, a run of that migration could not see the outdated cells, and so may have passed for up to date.
+fn derive_again(call: &Call<'_>, id: &str) -> Result<()> {
+    let conn = db::open(call.db, Access::Read)?;
+    let row = MigrationRow::read(&conn, id)?.filter(|row| row.phase == Phase::Following);
+    let (Some(row), None) = (row, held_by(&conn, id)?) else { return Ok(()) };
+    drop(conn);
+    let (derived, sql) =
+        (Migration::parse(&row.text, Path::new(id))?, call.options.sql.for_toml_files());
+    let options = RunOptions { sql, close: false, follow: false, ..call.options.clone() };
+    let stop = run_or_wait(call.db, &derived, &options, call.monitor)?.stop;
+    stop.map_or(Ok(()), |stop| Err(RunError::Stopped(stop)))
 }
 
 fn is_refusal(error: &RunError) -> bool {

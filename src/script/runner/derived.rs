@@ -1,6 +1,8 @@
 //! Keeps the derived columns of open TOML migrations followed while a SQL file replaces or restores
 //! the rows of a plain table. Their side tables name rows by key, so those stay valid.
 
+use std::collections::BTreeSet;
+
 use rusqlite::Connection;
 
 use super::Runner;
@@ -97,6 +99,18 @@ pub(crate) fn mark_stale_rows(runner: &mut Runner<'_, '_>) -> Result<()> {
         Ok(())
     })?;
     Ok(())
+}
+
+/// The migrations whose cells the switch of file `id` has outdated, if its run has ended before it marked them all.
+pub fn list_unmarked(conn: &Connection, id: &str) -> Result<Vec<String>, DbError> {
+    let ledger = Ledger::read(conn, id)?.filter(|ledger| !ledger.done.is_empty());
+    let Some(carried) = ledger.map(|ledger| ledger.carried).filter(|all| !all.is_empty()) else {
+        return Ok(Vec::new());
+    };
+    let mut followed = list_followed(conn)?;
+    followed.retain(|change| carried.iter().any(|one| one.change == change.n && one.is_stale));
+    let migrations: BTreeSet<_> = followed.into_iter().map(|change| change.migration).collect();
+    Ok(Vec::from_iter(migrations))
 }
 
 /// The derived columns that still know who owned the cells of the rows that a file has deleted.
