@@ -25,7 +25,9 @@ fn is_named_as_backup(path: &Path, all: &[&Path]) -> bool {
         let (other, rest) =
             (path.with_file_name(format!("{}{extension}", &stem[..at])), &stem[at..]);
         let digits = rest.bytes().filter(u8::is_ascii_digit).count();
-        (has_word(rest, &AFTER_NAME) || digits >= DATE_DIGITS)
+        // Browsers and file managers number a copy as in `a (1).db`.
+        let is_numbered = digits > 0 && rest.replace(|c: char| c.is_ascii_digit(), "") == " ()";
+        (has_word(rest, &AFTER_NAME) || digits >= DATE_DIGITS || is_numbered)
             && all.binary_search(&&*other).is_ok()
     };
     let is_of_backups =

@@ -49,7 +49,8 @@ fn odd_names_linked_folders_and_unquoted_patterns_are_migrated() {
 
 #[test]
 fn a_folder_with_backups_is_refused() {
-    for backup in ["a.db.bak", "old/a.db", "a-backup.db", "a copy.db", "a.20270105.db"] {
+    for backup in ["a.db.bak", "old/a.db", "a-backup.db", "a copy.db", "a (1).db", "a.20270105.db"]
+    {
         let tenants = Tenants::new(0, 3);
         let prepare = format!(
             "mkdir -p all/old; for db in a.db a-2.db old-b.db '{backup}'; do cp t.db \"all/$db\"; done"
