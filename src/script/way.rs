@@ -133,8 +133,7 @@ impl Pending<'_> {
 
     /// This may read whole tables, so a run trusts its check if that has `checked` the same.
     fn why_rows_need_switch(&self, checked: Option<&Decision>) -> Option<Reason> {
-        if matches!(checked, Some(Decision::InPlace { reason, .. }) if reason.text == ORDINARY_REASON)
-        {
+        if checked.is_some_and(Decision::is_ordinary) {
             return None;
         }
         self.first_needing_switch().or_else(|| self.first_with_related_rows())

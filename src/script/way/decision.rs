@@ -73,6 +73,11 @@ impl Decision {
         Self::InPlace { reason, cascades: Vec::new() }
     }
 
+    /// Whether the file runs in place because nothing needs another way, and not for an option or an earlier run.
+    pub(super) fn is_ordinary(&self) -> bool {
+        matches!(self, Self::InPlace { reason, .. } if reason.text == super::ORDINARY_REASON)
+    }
+
     pub fn way(&self) -> Way {
         match self {
             Self::InPlace { .. } => Way::InPlace,

@@ -1,6 +1,6 @@
 //! Which files only purge rows. Those run in batches, each of which is the plain file for its keys.
 
-use super::{Decision, Fallback, ORDINARY_REASON, Pending, Reason};
+use super::{Decision, Fallback, Pending, Reason};
 use crate::analyse::Verb;
 use crate::analyse::rehearse::Step;
 use crate::in_place::cascade::Cascade;
@@ -57,7 +57,7 @@ impl Pending<'_> {
 
     /// For a file that is no such purge: whether it has only stayed in place because it matched no row.
     pub(crate) fn must_match_nothing(&self, decision: &Decision) -> bool {
-        matches!(decision, Decision::InPlace { reason, .. } if reason.text == ORDINARY_REASON)
+        decision.is_ordinary()
             && self.repeats()
             && self.ledger.done.is_empty()
             && self.deletes_without_updates()
