@@ -197,6 +197,20 @@ fn other_indexes_are_no_obstacle_and_stay_sound() {
 }
 
 #[test]
+fn a_default_that_is_no_json_is_no_obstacle() {
+    for term in ["json_extract(doc, '$.a')", "doc ->> 'a'"] {
+        for (number, code) in [("1.5", 0), ("41.785107", 2)] {
+            let schema = format!(
+                "ALTER TABLE t ADD doc TEXT NOT NULL DEFAULT ''; UPDATE t SET doc = '{{\"a\":{number}}}';
+                CREATE INDEX i ON t ({term})"
+            );
+            let sql = "UPDATE t SET doc = json_set(doc, '$.b', 1)";
+            with(&schema, sql).ends(code, &format!("plan m.sql {OLD}"));
+        }
+    }
+}
+
+#[test]
 fn the_flags_state_the_version_or_proceed() {
     let program = with("CREATE INDEX i ON t (round(price, 2))", RAISE);
     let version = program.ask("SELECT sqlite_version()");

@@ -164,12 +164,20 @@ fn replace_column(sql: &[Token], name: &str, value: &[Token]) -> String {
     (0..sql.len()).map(token).collect::<Vec<_>>().join(" ")
 }
 
-/// `sql` with NULL for malformed JSON. A statement that does not fail has a condition which keeps such a row away.
+/// `sql` with NULL for malformed JSON, also in a literal such as a default. A statement that does not fail keeps such a
+/// value away from the index.
 fn with_valid_json(sql: &[Token]) -> Vec<Token> {
     let token = |at: usize| {
-        let (name, function) = (word(sql, at), word(sql, at.wrapping_sub(2)));
-        let is_argument = function.starts_with("json") && word(sql, at.wrapping_sub(1)) == "(";
-        if is_column(sql, at) && (is_argument || is_in("-> ->>", word(sql, at + 1))) {
+        let name = word(sql, at);
+        // An assigned value is in parentheses.
+        let is_enclosed =
+            |by: &usize| word(sql, at.wrapping_sub(*by)) == "(" && word(sql, at + by) == ")";
+        let depth = (1..=at).take_while(is_enclosed).count();
+        let opened = sql[..at].iter().rev().take_while(|(token, _)| token == "(").count();
+        let is_argument = (1..=depth + 1).contains(&opened)
+            && word(sql, at.wrapping_sub(opened + 1)).starts_with("json");
+        let is_value = is_column(sql, at) || depth > 0 && name.starts_with('\'');
+        if is_value && (is_argument || is_in("-> ->>", word(sql, at + depth + 1))) {
             format!("iif(json_valid({name}, 6), {name}, NULL)")
         } else {
             name.to_owned()
