@@ -104,7 +104,8 @@ pub(crate) fn mark_stale_rows(runner: &mut Runner<'_, '_>) -> Result<()> {
 /// The migrations whose cells the switch of file `id` has outdated, if its run has ended before it marked them all.
 pub fn list_unmarked(conn: &Connection, id: &str) -> Result<Vec<String>, DbError> {
     let ledger = Ledger::read(conn, id)?.filter(|ledger| !ledger.done.is_empty());
-    let Some(carried) = ledger.map(|ledger| ledger.carried).filter(|all| !all.is_empty()) else {
+    let Some(carried) = ledger.map(|ledger| ledger.owed.carried).filter(|all| !all.is_empty())
+    else {
         return Ok(Vec::new());
     };
     let mut followed = list_followed(conn)?;
