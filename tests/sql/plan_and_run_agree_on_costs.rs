@@ -81,6 +81,26 @@ fn values_that_are_too_few_for_the_sample_are_written_too() {
 }
 
 #[test]
+fn large_values_are_followed_into_columns_of_other_names() {
+    for earlier in [
+        "ALTER TABLE items RENAME note TO text",
+        "ALTER TABLE items ADD text; UPDATE items SET text = note",
+        "CREATE TABLE fresh (id, text); INSERT INTO fresh (text, id) SELECT note, id FROM items;
+         DROP TABLE items; ALTER TABLE fresh RENAME TO items",
+    ] {
+        let program = items(ROWID, "value", "iif(value % 5000 = 77, 2000000, 5)");
+        let [without, with] = ["id", "text"].map(|column| {
+            let sql = format!(
+                "{earlier}; CREATE TABLE notes (note); INSERT INTO notes SELECT {column} FROM items"
+            );
+            plan(&program, &sql, "")["bytes_written"].as_u64().unwrap()
+        });
+        // The eight values have 16 MB.
+        assert!(with > without + 12_000_000, "{earlier}: {with} bytes, and {without} without them");
+    }
+}
+
+#[test]
 fn random_tables_take_the_way_and_the_bytes_of_their_plan() {
     for seed in 0..seed_count(8) {
         let mut dice = Dice(seed);

@@ -251,7 +251,7 @@ pub(super) fn try_batched(
     planned.rows_matching =
         matching.saturating_sub(scaled(proposed - planned.rows_matching, scale));
     let share = ratio(planned.rows_matching, planned.rows_total).min(1.0);
-    let taken = sample.unseen.follow_rows(batched, share);
+    let taken = sample.unseen.follow_rows(&sample.conn, batched, share);
     written.add_unseen(&taken, sample.unseen.bytes_in_table(&batched.clauses.table), options);
     planned.undo_bytes = trial.undo_bytes() + taken.undo;
     (planned.bytes_written, planned.bytes_written_beside_writers) =

@@ -10,13 +10,18 @@ use crate::analyse::{Batched, Verb};
 use crate::db::quote::{ident, list};
 use crate::db::{DbError, Sql, Table};
 use crate::locked::estimate::ratio;
-use crate::migration::script::Ddl;
+use crate::migration::script::{Ddl, ParsedSql};
 use crate::plan::trial::scaled;
 use crate::runner::log::block::compress;
 use crate::statement::key::Key;
+use crate::text::clauses::Body;
+use crate::text::select::Select;
 
 /// So much of one value shows how well those of its column are compressed.
 const COMPRESSED_BYTES: u64 = 1 << 20;
+
+/// The functions whose result is about as large as their argument.
+const KEEPING_SIZE: &str = "cast coalesce ifnull json jsonb lower nullif replace trim upper";
 
 #[derive(Default)]
 pub(in crate::plan) struct Unseen(Vec<Value>);
@@ -124,6 +129,11 @@ impl Unseen {
             Some(Ddl::DropColumn { table, column }) => {
                 self.0.retain(|value| !value.is_of(table, column));
             }
+            Some(Ddl::RenameColumn { table, from, to }) => {
+                for value in self.0.iter_mut().filter(|value| value.is_of(table, from)) {
+                    value.column.clone_from(to);
+                }
+            }
             Some(Ddl::RenameTable { from, to }) => {
                 self.0
                     .iter_mut()
@@ -138,7 +148,7 @@ impl Unseen {
     }
 
     /// Applies a statement to them that takes this `share` of its rows.
-    pub fn follow_rows(&mut self, batched: &Batched, share: f64) -> Taken {
+    pub fn follow_rows(&mut self, conn: &Connection, batched: &Batched, share: f64) -> Taken {
         let (mut taken, mut copies) = (Taken::default(), Vec::new());
         let Some(driver) = batched.driver() else { return taken };
         for value in self.0.iter_mut().filter(|value| value.is_in(&driver.name)) {
@@ -166,14 +176,56 @@ impl Unseen {
             match (is_stored, is_logged) {
                 (true, true) => taken.grown += bytes,
                 (false, true) => value.chance -= part.chance,
-                (true, false) if batched.verb == Verb::Insert => {
-                    taken.grown += bytes;
-                    copies.push(Value { table: batched.clauses.table.clone(), ..part });
-                }
                 _ => {}
+            }
+            let mut receivers = list_receivers(conn, batched, &value.column);
+            if batched.verb == Verb::Update {
+                receivers.retain(|column| !column.eq_ignore_ascii_case(&value.column));
+                taken.stored += bytes * receivers.len() as u64;
+            } else if is_stored && receivers.is_empty() {
+                receivers.push(value.column.clone());
+            }
+            for column in receivers {
+                taken.grown += bytes;
+                copies.push(Value { table: batched.clauses.table.clone(), column, ..part.clone() });
             }
         }
         self.0.extend(copies);
         Taken { largest: taken.largest.min(taken.stored.max(taken.undo)), ..taken }
+    }
+}
+
+/// The columns in which a statement is known to store the values of `column`. `conn` has its table.
+fn list_receivers(conn: &Connection, batched: &Batched, column: &str) -> Vec<String> {
+    let is_copy = |expression: &str| {
+        let sql = ParsedSql::new(expression);
+        let tokens = sql.tokens();
+        let is_name = tokens.all().len() == 1 || tokens.all().len() == 3 && tokens.is(1, ".");
+        sql.mentions(&[column]) && (is_name || tokens.is_any(0, KEEPING_SIZE))
+    };
+    match &batched.clauses.body {
+        Body::Update { sets, .. } => {
+            let copying = sets.iter().filter(|set| is_copy(&set.value));
+            copying.flat_map(|set| set.columns.first()).cloned().collect()
+        }
+        Body::Insert { columns, select, .. } => {
+            let outputs = Select::parse(select).map(|select| select.outputs()).unwrap_or_default();
+            let Ok(table) = Table::read_to_index(conn, &batched.clauses.table) else {
+                return Vec::new();
+            };
+            let mut names: Vec<String> =
+                table.stored_columns().map(|one| one.name.clone()).collect();
+            if !columns.is_empty() {
+                let listed = ParsedSql::new(columns.as_str());
+                names = listed.names().filter(|name| table.column(name).is_some()).collect();
+            }
+            let is_aligned = names.len() == outputs.len();
+            let pairs = names.into_iter().zip(outputs);
+            pairs
+                .filter(|(_, one)| is_aligned && is_copy(&one.expression))
+                .map(|(name, _)| name)
+                .collect()
+        }
+        Body::Delete(_) | Body::Values => Vec::new(),
     }
 }
