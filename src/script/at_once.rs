@@ -1,4 +1,4 @@
-//! The short way for SQL files on a small database that no other process has open, such as a new one: one
+//! The short way for SQL files on a small database, such as a new one: one
 //! connection and one copy of the schema for all files, and one transaction for each. It takes no lease, and leaves the
 //! same records as the locked way does for a packed file.
 //!
@@ -9,7 +9,8 @@
 //!
 //! A file that does not fit, fails or takes too long is rolled back and left to the usual way, which says why.
 //!
-//! Outside WAL mode, the files of a database with tables get half of `--max-lock` at a time, and
+//! Only among many databases may another process have it open. Then, and
+//! outside WAL mode, the files of a database with tables get half of `--max-lock` at a time, and
 //! then leave a gap. A commit cannot be interrupted, so a slow disk can still make a writer wait
 //! longer.
 
@@ -59,6 +60,9 @@ use crate::runner::replicated::Surveys;
 use crate::statement::history;
 use crate::statement::ledger::{Ledger, Records};
 use crate::warning::{self, RunWarning};
+
+/// For how long a worker waits for the application's transaction. The usual way waits longer, and can be stopped.
+const WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// A file with its options.
 type File<'m> = (&'m Migration, RunOptions);
@@ -114,7 +118,8 @@ fn report_earlier_run(
         && Ledger::read(conn, id)?.is_some_and(|it| it.is_packed() && it.settings.group.is_none())
         && options.sql.history.is_none()
         && !options.sql.repeats(migration)
-        && fits(db, options)
+        && !needs_job(options)
+        && fits_among_many(db)
         && basis::is_plain(conn, options)?;
     if !is_over {
         return Ok(None);
@@ -139,9 +144,10 @@ pub fn run(
         let before = std::mem::replace(&mut counted, meter.bytes());
         report.script.iter_mut().for_each(|script| script.bytes_written += counted - before);
     };
+    let db_fits = if among.is_some() { fits_among_many } else { is_small_and_idle };
     let group_fits = |group: &Vec<File<'_>>| {
         group.iter().all(|(file, options)| !options.sql.repeats(file) && !needs_job(options))
-            && is_small_and_idle(db)
+            && db_fits(db)
     };
     let joins_all = among.as_ref().is_some_and(|among| among.joins_all);
     let judgements = among.as_ref().map(|among| among.judgements);
@@ -223,9 +229,18 @@ fn needs_job(options: &RunOptions) -> bool {
         || sql.effective_max_lock().is_zero()
 }
 
-fn is_small_and_idle(db: &Path) -> bool {
+fn is_small(db: &Path) -> bool {
     std::fs::metadata(db).is_ok_and(|meta| meta.len() <= SMALL_BYTES_MAX)
-        && !LockWatch::new(db).is_in_use()
+}
+
+fn is_small_and_idle(db: &Path) -> bool {
+    is_small(db) && !LockWatch::new(db).is_in_use()
+}
+
+/// Whether the database is small, and either idle or open in WAL mode, where a transaction blocks no reader.
+fn fits_among_many(db: &Path) -> bool {
+    let locks = LockWatch::new(db);
+    is_small(db) && (!locks.is_in_use() || locks.neighbour().is_some())
 }
 
 /// What all files use.
@@ -236,8 +251,10 @@ struct Shared<'s> {
     /// The schema without rows, and the version of the database's schema that it equals.
     scratch: Option<Connection>,
     schema_version: Option<i64>,
-    /// If an application may have the database open unseen: it has tables, and is not in WAL mode.
+    /// If an application has the database open, or may do so unseen: it has tables, and is not in WAL mode.
     gaps: Option<Stretch>,
+    /// Whether another process was seen to have it open.
+    is_live: bool,
 }
 
 impl<'s> Shared<'s> {
@@ -261,7 +278,18 @@ impl<'s> Shared<'s> {
             scratch: None,
             schema_version: None,
             gaps: may_be_open.then(|| Stretch::new(SystemClock::real())),
+            is_live: false,
         })
+    }
+
+    /// Looks for an application that has the database open. Its transactions are then waited for, up to `max_lock`.
+    fn notice_application(&mut self, max_lock: Duration) -> Result<(), DbError> {
+        if !self.is_live && LockWatch::new(self.db).neighbour().is_some() {
+            self.is_live = true;
+            self.gaps.get_or_insert_with(|| Stretch::new(SystemClock::real()));
+            self.conn.busy_timeout(max_lock.min(WAIT_MAX)).doing("configure the connection")?;
+        }
+        Ok(())
     }
 
     /// Runs `files` in one transaction. After `None` or an error nothing is written, and `self` is of no further use.
@@ -272,13 +300,8 @@ impl<'s> Shared<'s> {
         monitor: &dyn Monitor,
     ) -> Result<Option<Vec<RunReport>>> {
         let (began, options) = (Instant::now(), &files[0].1);
-        // The usual way closes a reversible file that is in the way, and ends a purge.
-        let is_in_the_way = |one: &Ledger| {
-            one.undo.way_back.is_some() || one.settings.repeats && one.holds_tables()
-        };
-        if Ledger::unpacked(&self.conn)?.iter().any(|(_, other)| is_in_the_way(other)) {
-            return Ok(None);
-        }
+        let max_lock = options.sql.effective_max_lock();
+        self.notice_application(max_lock)?;
         let conn = &self.conn;
         let lock = || {
             Transaction::new_unchecked(conn, TransactionBehavior::Immediate)
@@ -288,21 +311,16 @@ impl<'s> Shared<'s> {
         let early = self.gaps.is_none().then(lock).transpose()?;
         let data_version: i64 = conn.setting("data_version")?;
         let version: i64 = conn.setting("schema_version")?;
-        if self.schema_version.is_some_and(|known| known != version) {
+        if self.schema_version.is_some_and(|known| known != version) || !can_begin(conn, files)? {
             return Ok(None);
-        }
-        for file in files {
-            if !is_new(conn, file)? {
-                return Ok(None);
-            }
         }
         let is_first = self.schema_version.is_none();
         let needs_basis = is_first || self.judgements.is_some();
         let basis = if needs_basis { basis::digest(conn, options)? } else { None };
         let findings = match self.judgements.zip(basis) {
             Some((known, basis)) => known.judge((conn, &basis), &mut self.scratch, files)?,
-            // Only the files of a folder take this way beside other migrations and replication.
-            None if options.sql.folder.is_none() || joins_all => None,
+            // Only the files of a folder on an idle database take this way beside other migrations and replication.
+            None if options.sql.folder.is_none() || joins_all || self.is_live => None,
             None => {
                 let judge = |file| Ok(judge_new(conn, &mut self.scratch, file)?.map(|(it, _)| it));
                 files.iter().map(judge).collect::<Result<Option<_>>>()?.map(Findings::Whole)
@@ -313,10 +331,16 @@ impl<'s> Shared<'s> {
         let Some(findings) = findings.filter(is_usable) else { return Ok(None) };
 
         let core = (self.judgements.is_some() && early.is_none()).then(Core::take);
-        let max_lock = options.sql.effective_max_lock();
         let limit = self.gaps.as_mut().map_or(max_lock, |gaps| gaps.before_lock(max_lock));
         let tx = early.map_or_else(|| db::sparing_transactions(lock), Ok)?;
-        if conn.setting::<i64>("data_version")? != data_version {
+        // A judgement of the schema outlasts the application's writes, because the rows are checked under the lock.
+        let still_holds = || -> Result<bool> {
+            Ok(matches!(findings, Findings::OfSchema(_))
+                && conn.setting::<i64>("schema_version")? == version
+                && basis::digest(conn, options)? == basis
+                && can_begin(conn, files)?)
+        };
+        if conn.setting::<i64>("data_version")? != data_version && !still_holds()? {
             return Ok(None);
         }
         if is_first {
@@ -347,6 +371,21 @@ impl<'s> Shared<'s> {
         reports.extend(last);
         Ok(Some(reports))
     }
+}
+
+/// Whether all `files` are new, and no other is in their way. The usual way closes a reversible file, and ends a purge.
+fn can_begin(conn: &Connection, files: &[File<'_>]) -> Result<bool> {
+    let is_in_the_way =
+        |one: &Ledger| one.undo.way_back.is_some() || one.settings.repeats && one.holds_tables();
+    if Ledger::unpacked(conn)?.iter().any(|(_, other)| is_in_the_way(other)) {
+        return Ok(false);
+    }
+    for file in files {
+        if !is_new(conn, file)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Whether nobody has begun the file, or asked for anything about it.
@@ -481,7 +520,7 @@ fn complete(
     ledger.finish(if closes { Records::Bare(Vec::new()) } else { Records::Packed })?;
     rowids::date_indexes(conn, ledger, &keyless)?;
     if options.sql.folder.is_some() {
-        let reason = "the database is small, and no other program was using it";
+        let reason = "the database is small";
         ledger.way = Some(Recorded::of_file(Way::Locked, reason));
     }
     ledger.save(conn)?;

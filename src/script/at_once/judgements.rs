@@ -106,7 +106,9 @@ impl Judgements {
         scratch: &mut Option<Connection>,
         files: &[File<'_>],
     ) -> Result<Option<Findings>> {
-        let slot = self.slot(conn, basis, files);
+        // Beside another process, a file may prefer another way.
+        let is_idle = is_small_and_idle(conn);
+        let slot = self.slot(conn, (basis, is_idle), files);
         let find = || {
             let known = slot.known.lock().clone();
             let applies =
@@ -124,7 +126,7 @@ impl Judgements {
             return Ok(Some(Findings::OfSchema(verdicts)));
         }
 
-        let findings = Self::judge_afresh(conn, scratch, files);
+        let findings = Self::judge_afresh((conn, is_idle), scratch, files);
         if let Ok(Some(Findings::OfSchema(verdicts))) = &findings {
             let bytes = verdicts.iter().zip(files).map(|(one, (file, _))| one.bytes(file));
             self.bytes.fetch_add(bytes.sum(), Ordering::Relaxed);
@@ -135,9 +137,14 @@ impl Judgements {
         findings
     }
 
-    fn slot(&self, conn: &Connection, basis: &[u8; 32], files: &[File<'_>]) -> Arc<Slot> {
+    fn slot(
+        &self,
+        conn: &Connection,
+        (basis, is_idle): (&[u8; 32], bool),
+        files: &[File<'_>],
+    ) -> Arc<Slot> {
         let mut key = blake3::Hasher::new();
-        key.update(basis);
+        key.update(basis).update(&[is_idle.into()]);
         for (file, options) in files {
             add_file(&mut key, file, options);
             key.update(&[weighs_losses(conn, file, options).into()]);
@@ -154,7 +161,7 @@ impl Judgements {
     }
 
     fn judge_afresh(
-        conn: &Connection,
+        (conn, is_idle): (&Connection, bool),
         scratch: &mut Option<Connection>,
         files: &[File<'_>],
     ) -> Result<Option<Findings>> {
@@ -166,8 +173,7 @@ impl Judgements {
             whole.push(judged);
             verdicts.extend(verdict);
         }
-        // Beside another process, a file may prefer another way.
-        let holds = verdicts.len() == files.len() && is_small_and_idle(conn);
+        let holds = verdicts.len() == files.len() && is_small_and_idle(conn) == is_idle;
         Ok(Some(if holds { Findings::OfSchema(verdicts.into()) } else { Findings::Whole(whole) }))
     }
 }

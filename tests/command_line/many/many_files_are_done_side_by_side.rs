@@ -212,6 +212,34 @@ fn a_file_that_others_use_gets_its_turn_later() {
     check_others_go_first("m.sql");
 }
 
+#[test]
+fn a_small_database_that_is_open_takes_one_transaction_and_rolls_back() {
+    let tenants = Tenants::new(2, 300);
+    tenants.0.write("m.sql", "ALTER TABLE t ADD label TEXT; UPDATE t SET label = 'l-' || a;");
+    let names = ["tenants/0.db", "tenants/more/1.db"];
+    let applications = names.map(|name| tenants.conn(name));
+    let write = |sql: &str| applications.iter().for_each(|conn| conn.execute_batch(sql).unwrap());
+    write("PRAGMA journal_mode = WAL; INSERT INTO t (a) VALUES ('early')");
+    let batches = |flags: &str| -> Vec<u64> {
+        let ran =
+            tenants.call(&format!("run m.sql --db 'tenants/**/*.db' --json {flags}")).expect(0);
+        names.iter().for_each(|name| tenants.assert_filled(name));
+        let lines =
+            ran.stdout.lines().take(2).map(|line| serde_json::from_str::<Value>(line).unwrap());
+        lines.map(|json| json["batches"].as_u64().unwrap()).collect()
+    };
+    assert_eq!(batches("--max-lock 1m"), [1, 1]);
+
+    write("INSERT INTO t (a) VALUES ('late')");
+    tenants.call("rollback m.sql --db 'tenants/**/*.db'").expect(0);
+    assert!(!names.iter().any(|name| is_filled(&tenants, name)));
+    // A file that exceeds the limit is rolled back, and takes the usual way.
+    write(
+        "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c LIMIT 20000) INSERT INTO t (a) SELECT x FROM c",
+    );
+    assert!(batches("--max-lock 1ms").iter().all(|count| *count > 1));
+}
+
 fn check_others_go_first(migration: &str) {
     let tenants = Tenants::new(6, 20);
     tenants.0.write("m.sql", "ALTER TABLE t ADD label TEXT; UPDATE t SET label = 'l-' || a;");
