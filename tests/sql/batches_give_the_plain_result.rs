@@ -381,15 +381,17 @@ fn a_fill_passes_each_row_once_whichever_hidden_rowids_are_missing() {
 }
 
 #[test]
-fn in_place_is_advised_unless_it_would_make_the_same_copy() {
+fn in_place_is_advised_unless_it_would_make_the_same_copy_or_lose_writes() {
     let schema = "CREATE TABLE e (n INTEGER PRIMARY KEY, body TEXT);
         WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 8000)
         INSERT INTO e SELECT x, x / 2 FROM c";
     let fill = "CREATE TABLE f (id TEXT PRIMARY KEY, body TEXT);
-        INSERT OR IGNORE INTO f SELECT body ->> '$', body FROM e";
-    for (end, is_advised) in
-        [("; DROP TABLE e; ALTER TABLE f RENAME TO e", false), ("; DROP TABLE e", true)]
-    {
+        INSERT OR IGNORE INTO f SELECT body -> '$', body FROM e";
+    for (end, is_advised) in [
+        ("; DROP TABLE e; ALTER TABLE f RENAME TO e", false),
+        ("; DROP TABLE e", false),
+        ("", true),
+    ] {
         let mut scene = Scene::new(schema, &format!("{fill}{end}"));
         (scene.options.tuning.batch_rows_max, scene.options.sql.max_lock) =
             (2000, Some(Duration::ZERO));

@@ -15,13 +15,13 @@ const NUMBER: &str = "UPDATE posts SET place = r.n FROM (SELECT id, row_number()
 
 /// What a command has read and written, in KiB.
 #[derive(Debug)]
-struct Cost {
-    read: u64,
+pub struct Cost {
+    pub read: u64,
     written: u64,
 }
 
 /// The beginning of a statement with `x` from 1 to `rows` in the table `c`.
-fn series(rows: u64) -> String {
+pub fn series(rows: u64) -> String {
     format!("WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < {rows})")
 }
 
@@ -34,14 +34,14 @@ fn posts(rows: u64, forums: u64) -> String {
 }
 
 /// A database with the file `sql`, and its twin for the plain file.
-fn twins(schema: &str, sql: &str) -> Program {
+pub fn twins(schema: &str, sql: &str) -> Program {
     let program = Program::new(&format!("PRAGMA journal_mode = WAL; {schema}"));
     program.write("m.sql", sql);
     std::fs::copy(program.path("a.db"), program.path("plain.db")).unwrap();
     program
 }
 
-fn write_both(program: &Program, sql: &str) {
+pub fn write_both(program: &Program, sql: &str) {
     for db in ["a.db", "plain.db"] {
         connect(&program.path(db)).execute_batch(sql).expect(sql);
     }
@@ -52,7 +52,7 @@ fn size(program: &Program) -> u64 {
 }
 
 /// Runs a command that must succeed, with the usual `thresholds` or with `low` ones.
-fn cost_with(program: &Program, thresholds: &str, line: &str) -> Cost {
+pub fn cost_with(program: &Program, thresholds: &str, line: &str) -> Cost {
     let script = format!("\"$0\" {line} --db a.db >&2 && cat /proc/$$/io");
     let mut shell = Command::new("sh");
     shell.args(["-c", &script, env!("CARGO_BIN_EXE_dotfill")]).current_dir(program.path(""));
@@ -67,7 +67,7 @@ fn cost_with(program: &Program, thresholds: &str, line: &str) -> Cost {
 }
 
 #[track_caller]
-fn assert_plain_result(program: &Program, about: &str) {
+pub fn assert_plain_result(program: &Program, about: &str) {
     let sql = std::fs::read_to_string(program.path("m.sql")).unwrap();
     connect(&program.path("plain.db")).execute_batch(&sql).expect(&sql);
     let [ours, plain] = ["a.db", "plain.db"].map(|db| contents(&program.path(db)));
@@ -82,7 +82,7 @@ fn run(program: &Program, flags: &str) -> Cost {
     cost
 }
 
-fn prepare(program: &Program) {
+pub fn prepare(program: &Program) {
     let mut command = program.command("run m.sql --prepare");
     let output = command.env_remove("DOTFILL_TEST_THRESHOLDS").output().unwrap();
     assert_eq!(output.status.code(), Some(4), "{output:?}");

@@ -40,10 +40,11 @@ use typed_index_collections::TiVec;
 
 pub use self::file::trace;
 pub use self::ids::{IdPolicy, Numbering};
-pub use self::model::{Anchor, Reach, RowAccess, TableShape, Use, numeric_sql};
+pub use self::model::{Anchor, Leading, OrderTerm, Reach, RowAccess, TableShape, Use};
 pub use self::model::{
     Column, Counter, Key, Kind, Node, Object, Operation, Part, Role, Source, Sources,
 };
+pub use self::model::{numeric_sql, text_sql};
 pub use self::risks::{Cause, Risk};
 pub use self::search::Search;
 pub use self::search::why_not_copied;

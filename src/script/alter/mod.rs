@@ -204,7 +204,7 @@ fn attempt(
     Ok(match cutover::run_with(runner, &steps, &survey, Some(&around), Some(&switch)) {
         Ok(Outcome::Switched) => Altered::Done,
         Ok(Outcome::Impossible((_, why))) => Altered::NeedsLock(why),
-        Ok(Outcome::Overtaken) => {
+        Ok(Outcome::Overtaken(..)) => {
             Altered::NeedsLock("its copy cannot catch up with the application's writes".to_owned())
         }
         Err(error) if assumption::is_contradiction(&error) => Altered::Contradicted,

@@ -1,5 +1,7 @@
 //! Joins the stages of a cut-over, from its plan to the removal of the former rows.
 
+use std::time::{Duration, Instant};
+
 use super::analyse::file::PlannedFile;
 use super::analyse::plan::Obstacle;
 use super::analyse::survey::Survey;
@@ -39,8 +41,9 @@ const ATTEMPTS_MAX: usize = 3;
 #[must_use]
 pub(crate) enum Outcome {
     Switched,
-    /// The application kept writing what the copies depend on. They are discarded.
-    Overtaken,
+    /// The application kept writing what the copies depend on. They are discarded. The time is what filling them
+    /// has taken in this run.
+    Overtaken(Obstacle, Duration),
     /// The rows have shown that the file has no online way. The copies are discarded.
     Impossible(Obstacle),
 }
@@ -123,7 +126,7 @@ fn end(runner: &mut Runner<'_, '_>, outcome: Outcome) -> Result<Outcome> {
     runner.job.pace.allowance = None;
     match outcome {
         Outcome::Switched => clean_up::tidy(runner)?,
-        Outcome::Overtaken | Outcome::Impossible(_) => clean_up::discard(runner)?,
+        Outcome::Overtaken(..) | Outcome::Impossible(_) => clean_up::discard(runner)?,
     }
     Ok(outcome)
 }
@@ -227,7 +230,7 @@ fn run_stages<'c>(
 
     assigned_ids::keep(runner.job, slices)?;
     let mut writer = CopyWriter::new(tables, begun.counters);
-    let mut memory = Memory::default();
+    let (mut memory, began, paused) = (Memory::default(), Instant::now(), runner.job.pace.paused());
     if slices.plan.keeps_records() {
         let start = Start::new(runner.job, slices.equipment, 0)?;
         tables.unlogged.begin(runner.job.conn(), &start, &tables.logs)?;
@@ -235,6 +238,7 @@ fn run_stages<'c>(
     } else {
         memory = copy::fill(runner, slices, &mut writer, begun.measured)?;
     }
+    let filling_time = (began.elapsed() + paused).saturating_sub(runner.job.pace.paused());
     let checker = Checker::start(runner, slices)?;
     copy::build_indexes(runner, slices.plan, tables)?;
     search_index::build_all(runner, slices, &tables.copies)?;
@@ -245,7 +249,7 @@ fn run_stages<'c>(
 
     let writer = writer.with_indexes(runner.job)?;
     let mut catch_up = CatchUp::new(state::of(runner), slices, writer, checker);
-    catch_up.substitute = substitute;
+    (catch_up.substitute, catch_up.filling_time) = (substitute, filling_time);
     tables.inherited.verify(runner, slices)?;
     if slices.plan.keeps_records() {
         let proof = Record::new(proof::Outcome::NotNeeded, "no row is copied, and all are checked");
@@ -302,7 +306,10 @@ fn finish(
         return Err(stopped("prepared: the same command without --prepare switches"));
     }
     let is_switched = has_caught_up && switch::switch(runner, &mut catch_up, around)?;
-    Ok(if is_switched { Outcome::Switched } else { Outcome::Overtaken })
+    if is_switched {
+        return Ok(Outcome::Switched);
+    }
+    Ok(Outcome::Overtaken(catch_up.why_overtaken(), catch_up.filling_time))
 }
 
 /// Records that only the switch is left, and keeps catching up for `--follow`.

@@ -125,11 +125,10 @@ pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step], part: &Part) -> R
                 "the table cannot be rebuilt online: {why}; repeat the command while the application writes less"
             ),
         }),
-        Outcome::Overtaken => Err(RunError::Blocked {
+        Outcome::Overtaken((_, why), _) => Err(RunError::Blocked {
             at: place(migration, &copy.statement),
             problem: format!(
-                "the copy cannot catch up with the application's writes: {}; repeat the command while the application writes less",
-                survey.why_overtaken().1
+                "the copy cannot catch up with the application's writes: {why}; repeat the command while the application writes less"
             ),
         }),
     }

@@ -10,8 +10,17 @@ use crate::db;
 use crate::job::diagnosis::{Class, Effect, Kind};
 use crate::job::error::{Result, RunError, Stop};
 use crate::locked::{self, Limit, Locked, long};
-use crate::migration::script::Action;
+use crate::migration::script::{Action, Ddl};
 use crate::runner::Runner;
+
+/// Why a file needs the lock.
+#[derive(Clone, Copy)]
+enum NoCopy<'s> {
+    /// It has no online way. A cut-over with this survey may have shown that.
+    Impossible(Option<&'s Survey>),
+    /// Its copies have not caught up with the application. Filling them has taken this time.
+    Overtaken(&'s Survey, Duration),
+}
 
 /// Runs `steps`, which have no online way, under the lock. `warning` is given before that.
 pub(crate) fn run_locked(
@@ -32,7 +41,7 @@ pub(crate) fn run_locked(
     if runner.ledger.cutover().is_some_and(|state| state.is_open() && state.takes_shortcut) {
         cutover::discard(runner)?;
     }
-    try_lock(runner, steps, reason, None)
+    try_lock(runner, steps, reason, NoCopy::Impossible(None))
 }
 
 /// Runs `steps` as `survey` plans them, or under the lock if the copies cannot catch up.
@@ -81,14 +90,17 @@ pub(crate) fn cut_over_or_lock(
             Err(blocked.with_effect(Effect::Unchanged).into())
         }
         Outcome::Impossible((step, why)) => {
-            try_lock(runner, steps, &Reason::not_online(&steps[step], &why), Some(&survey))
+            let reason = Reason::not_online(&steps[step], &why);
+            try_lock(runner, steps, &reason, NoCopy::Impossible(Some(&survey)))
         }
-        Outcome::Overtaken => {
-            let (step, why) = survey.why_overtaken();
-            let why =
-                runner.job.pace.lag.as_deref().map_or(why, crate::text::message::first_clause);
+        Outcome::Overtaken((step, why), filling_time) => {
             let why = format!("cannot catch up with the application's writes: {why}");
-            try_lock(runner, steps, &Reason::of_step(&steps[step], &why), Some(&survey))
+            try_lock(
+                runner,
+                steps,
+                &Reason::of_step(&steps[step], &why),
+                NoCopy::Overtaken(&survey, filling_time),
+            )
         }
     }
 }
@@ -123,11 +135,16 @@ fn run_trivial(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<()> {
 }
 
 /// Whether `--in-place` avoids what has stopped the copies of `survey` at the `blamed` step. A
-/// rebuild is copied in the same way with that flag.
+/// rebuild is copied in the same way with that flag, and a drop would refuse to lose the application's writes.
 fn can_run_in_place(steps: &[Step], blamed: &Step, survey: Option<&Survey>) -> bool {
     let copies = survey.iter().flat_map(|survey| &survey.plan.copies);
     let whole = copies.filter_map(|copy| copy.why_whole).map(|(at, _)| &steps[at]);
-    steps.iter().all(|step| step.not_in_place.is_none())
+    let drops = |step: &Step| {
+        let drops_column = matches!(step.ddl(), Some(Ddl::DropColumn { .. }));
+        step.rebuild.is_none() && (step.dropped_table().is_some() || drops_column)
+    };
+    steps.iter().all(|step| step.not_in_place.is_none() && !drops(step))
+        && !has_run_locked(steps)
         && whole.chain([blamed]).all(|step| step.rebuild.is_none())
 }
 
@@ -136,7 +153,7 @@ fn try_lock(
     runner: &mut Runner<'_, '_>,
     steps: &[Step],
     reason: &Reason,
-    survey: Option<&Survey>,
+    no_copy: NoCopy<'_>,
 ) -> Result<()> {
     // Until its first turn, a job assumes that others write.
     runner.job.turn()?;
@@ -163,19 +180,46 @@ fn try_lock(
         }
         needed = needed.max(most * 2);
     }
-    let needed = locked::sufficient(needed.max(Duration::from_millis(1)));
-    let allow = if can_run {
-        format!("allow a pause of the application's writes with --max-lock {needed}, ")
-    } else {
-        String::new()
-    };
-    let idle = "run the file while the application writes nothing";
-    let remedy = if runner.ledger.settings.is_reversible || !can_run_in_place(steps, step, survey) {
-        format!("{allow}{}{idle}", if can_run { "or " } else { "" })
-    } else {
-        format!("{allow}{idle}, or pass --in-place")
-    };
+    // The estimate knows the sizes of the tables, but not the cost of the file's expressions.
+    if let NoCopy::Overtaken(_, filling_time) = no_copy {
+        needed = needed.max(filling_time);
+    }
+    let remedy = list_remedies(runner, (steps, step), can_run.then_some(needed), no_copy);
     let at = place(runner.job.migration, &step.statement);
     let blocked = Class::Blocked.diagnose(at, &reason.text, remedy);
     Err(blocked.of_kind(Kind::Lock).with_effect(Effect::Unchanged).into())
+}
+
+/// The ways in which the same command succeeds after the `blamed` step has needed the lock. `needed` is the time of
+/// that lock, if the file can run under it.
+fn list_remedies(
+    runner: &Runner<'_, '_>,
+    (steps, blamed): (&[Step], &Step),
+    needed: Option<Duration>,
+    no_copy: NoCopy<'_>,
+) -> String {
+    let options = &runner.job.options.sql;
+    let mut remedies = Vec::from_iter(needed.map(|needed| {
+        let needed = locked::sufficient(needed.max(Duration::from_millis(1)));
+        format!("allow a pause of the application's writes with --max-lock {needed}")
+    }));
+    // Without a copy, the lock counts while any other program has the database open, and always against a given limit.
+    let (survey, needs_lock) = match no_copy {
+        NoCopy::Impossible(survey) => (survey, needed.is_some()),
+        NoCopy::Overtaken(survey, _) => (Some(survey), false),
+    };
+    let idle = match (needs_lock, options.max_lock) {
+        (false, _) => "run the file while the application writes nothing",
+        (true, None) => "run the file while the application is stopped",
+        (true, Some(_)) => "run the file without --max-lock while the application is stopped",
+    };
+    remedies.push(idle.to_owned());
+    if !runner.ledger.settings.is_reversible && can_run_in_place(steps, blamed, survey) {
+        let instead = if options.atomic { " instead of --atomic" } else { "" };
+        remedies.push(format!("pass --in-place{instead}"));
+    }
+    if let [_, .., last] = &mut remedies[..] {
+        last.insert_str(0, "or ");
+    }
+    remedies.join(", ")
 }

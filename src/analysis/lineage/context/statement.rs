@@ -39,6 +39,8 @@ pub(crate) struct StatementState<'a> {
     pub will_write: BTreeSet<ObjectId>,
     /// Whether it runs with foreign keys on.
     pub checks_keys: bool,
+    /// Whether it runs without `case_sensitive_like`.
+    pub has_usual_like: bool,
     /// Whether a foreign key may stay violated from one statement of the file to another.
     pub any_defers_keys: bool,
     /// Whether no later statement can tell which hidden rowids its rows get.

@@ -212,6 +212,7 @@ impl<'a> FileTracer<'a> {
             later: &self.steps[step.index() + 1..],
             will_write: self.catalog.find_objects(&accesses.writes)?,
             checks_keys: self.steps[step].statement.foreign_keys,
+            has_usual_like: !self.steps[step].statement.settings.is_on("case_sensitive_like"),
             any_defers_keys: self.defers_keys,
             may_keep_rowids: self.last_rowid_reader <= Some(step),
             used: BTreeSet::from([Use::Operation(operation)]),

@@ -1,6 +1,6 @@
 //! The lineage of an expression without subqueries. Only the operators and functions that are listed here have one.
 
-use sqlite3_parser::ast::{Expr, Literal, Operator, UnaryOperator};
+use sqlite3_parser::ast::{Expr, LikeOperator, Literal, Operator, UnaryOperator};
 
 use super::super::syntax::unquoted;
 use super::value::{Class, Collation, Lineage, Value};
@@ -13,9 +13,14 @@ pub(crate) const SAFE_TEXT: &str = "lower upper trim ltrim rtrim";
 /// Functions that return one of their arguments.
 const CHOOSING: &str = "coalesce ifnull iif nullif";
 
-/// Further functions of their arguments alone.
-const OTHER: &str = "abs hex instr json_extract length replace round substr substring typeof unicode \
-                     date datetime strftime time unixepoch _dotfill_now";
+/// Further functions of their arguments alone: those that return text, and the others.
+const OTHER_TEXT: &str = "char concat concat_ws date datetime format hex json_type printf quote replace strftime \
+                          substr substring time typeof";
+const OTHER: &str = "abs instr json_extract json_valid julianday length octet_length round sign unicode unixepoch \
+                     _dotfill_now";
+
+/// How the text of a lineage shows a call or an operator that fails for some values.
+const FAILING: [&str; 5] = ["\"abs\"(", "\"json_extract\"(", "\"json_type\"(", " ->> ", " ESCAPE "];
 
 /// The longest text of a lineage. Each statement of a file can double it; a value without a lineage only reaches more rows.
 const TEXT_MAX: usize = 2048;
@@ -27,6 +32,13 @@ struct Composed {
     /// Whether it heeds the affinity or the collation of its operands.
     compares: bool,
     is_safe: bool,
+}
+
+impl Lineage {
+    /// Whether it fails for some rows, as for malformed JSON.
+    pub fn may_fail(&self) -> bool {
+        FAILING.iter().any(|call| self.sql.contains(call))
+    }
 }
 
 /// The lineage of `expr`, if its operands are constants or belong to one row.
@@ -86,6 +98,17 @@ fn compose(expr: &Expr<'_>, operands: &[&Lineage]) -> Option<Composed> {
         Expr::FunctionCall { name, filter_over: None, .. } => {
             return compose_call(&unquoted(name.0).to_ascii_lowercase(), operands);
         }
+        Expr::Case { base, .. } => return Some(compose_case(base.is_some(), operands)),
+        // Its result differs between builds of SQLite, so no index may have it.
+        Expr::Like { not: is_not, op, .. } => {
+            let sign = match op {
+                LikeOperator::Like => "LIKE",
+                LikeOperator::Glob => "GLOB",
+                LikeOperator::Match | LikeOperator::Regexp => return None,
+            };
+            let sql = format!("({} {}{sign} {})", sql[0], not(is_not), sql[1..].join(" ESCAPE "));
+            return Some(Composed { sql, class: Class::Number, compares: false, is_safe: false });
+        }
         Expr::IsNull(_) => (format!("({} IS NULL)", sql[0]), Class::Number, false),
         Expr::NotNull(_) => (format!("({} IS NOT NULL)", sql[0]), Class::Number, false),
         Expr::Unary(UnaryOperator::Not, _) => (format!("(NOT {})", sql[0]), Class::Number, false),
@@ -109,6 +132,23 @@ fn compose(expr: &Expr<'_>, operands: &[&Lineage]) -> Option<Composed> {
         _ => return None,
     };
     Some(Composed { sql, class, compares, is_safe: true })
+}
+
+fn compose_case(has_base: bool, operands: &[&Lineage]) -> Composed {
+    let (base, branches) = operands.split_at(usize::from(has_base));
+    let mut words = vec!["CASE"];
+    words.extend(base.iter().map(|one| one.sql.as_str()));
+    let mut class = Class::Null;
+    for branch in branches.chunks(2) {
+        let result = branch[branch.len() - 1];
+        match branch {
+            [condition, _] => words.extend(["WHEN", &condition.sql, "THEN", &result.sql]),
+            _ => words.extend(["ELSE", &result.sql]),
+        }
+        class = class.or(result.class);
+    }
+    words.push("END");
+    Composed { sql: words.join(" "), class, compares: has_base, is_safe: true }
 }
 
 fn compose_binary(operator: Operator, left: &str, right: &str) -> Option<Composed> {
@@ -140,16 +180,14 @@ fn compose_call(name: &str, arguments: &[&Lineage]) -> Option<Composed> {
     let is_in = |names: &str| names.split_whitespace().any(|other| other == name);
     let chosen = arguments.iter().skip(usize::from(name == "iif"));
     let class = match () {
-        () if is_in(SAFE_TEXT) => Class::Text,
+        () if is_in(SAFE_TEXT) || is_in(OTHER_TEXT) => Class::Text,
         () if is_in(CHOOSING) => chosen.fold(Class::Null, |class, one| class.or(one.class)),
-        () if is_in("hex replace substr substring typeof date datetime strftime time") => {
-            Class::Text
-        }
         () if is_in(OTHER) => Class::Any,
         () => return None,
     };
     let sql = format!("{}({})", ident(name), list(arguments.iter().map(|one| one.sql.clone())));
-    Some(Composed { sql, class, compares: name == "nullif", is_safe: !is_in(OTHER) })
+    let is_safe = is_in(SAFE_TEXT) || is_in(CHOOSING);
+    Some(Composed { sql, class, compares: name == "nullif", is_safe })
 }
 
 /// The value that is `new` for the rows that meet `condition`, and `old` for the others.

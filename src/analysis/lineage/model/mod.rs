@@ -2,6 +2,7 @@
 
 mod alike;
 mod expression;
+mod leading;
 mod operation;
 mod part;
 mod scope;
@@ -13,6 +14,7 @@ mod value;
 pub(super) use self::alike::{is_function_of, text_argument};
 pub(crate) use self::expression::SAFE_TEXT;
 pub(super) use self::expression::conditional_value;
+pub use self::leading::{Leading, OrderTerm};
 pub use self::operation::{Counter, Operation, Role};
 pub(super) use self::operation::{InsertedTable, statements_from};
 pub use self::operation::{RowAccess, Use};
@@ -25,4 +27,4 @@ pub use self::table::TableShape;
 pub use self::table::{Kind, Object, Source, Sources};
 pub(super) use self::target::{Event, Target, Trigger, trigger_rows};
 pub(super) use self::value::{Class, Collation, IdOf, Lineage, UNKNOWN, Value, default_of};
-pub use self::value::{Column, numeric_sql};
+pub use self::value::{Column, numeric_sql, text_sql};

@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 
 use super::super::error::{Opaque, TraceError};
+use super::leading::Leading;
 use super::sorting::SortKey;
 use super::table::{Source, Sources};
 use super::value::Value;
@@ -74,6 +75,15 @@ pub struct Node {
     /// Conditions that a row must meet to matter.
     pub filter: Vec<String>,
     pub reach: Reach,
+    pub leading: Option<Leading>,
+}
+
+impl Node {
+    /// All rows of `source`, from `anchor` and without any key.
+    pub fn new(source: SourceId, anchor: Anchor) -> Self {
+        let (keys, filter) = (Vec::new(), Vec::new());
+        Self { source, anchor, keys, filter, reach: Reach::Rows, leading: None }
+    }
 }
 
 /// How the root of one part is reached from another part.
@@ -84,11 +94,13 @@ pub(crate) struct Link {
     converts: bool,
     pub filter: Vec<String>,
     pub reach: Reach,
+    pub leading: Option<Leading>,
 }
 
 impl Default for Link {
     fn default() -> Self {
-        Self { keys: Vec::new(), converts: false, filter: Vec::new(), reach: Reach::Rows }
+        let (keys, filter) = (Vec::new(), Vec::new());
+        Self { keys, converts: false, filter, reach: Reach::Rows, leading: None }
     }
 }
 
@@ -103,6 +115,12 @@ impl Link {
 
     pub fn has_keys(&self) -> bool {
         !self.keys.is_empty()
+    }
+
+    /// Whether it has keys, all start from one node, and an index can find its rows.
+    pub fn is_indexable(&self) -> bool {
+        self.has_keys()
+            && self.keys.iter().all(|(node, key)| *node == self.keys[0].0 && key.is_safe)
     }
 
     /// Whether it leads from the root to the rows that share some values with it.
@@ -174,8 +192,7 @@ pub struct Part {
 impl Part {
     /// All rows of a source table.
     pub fn of_source(source: SourceId, values: Vec<Value>) -> Self {
-        let (keys, filter) = (Vec::new(), Vec::new());
-        let root = Node { source, anchor: Anchor::Root, keys, filter, reach: Reach::Rows };
+        let root = Node::new(source, Anchor::Root);
         Self { nodes: vec![root], values, is_exact: true, ..Self::default() }
     }
 
@@ -194,13 +211,7 @@ impl Part {
 
     /// Rows without values that depend on every row of the sources that `parts` use, whatever their filters are.
     pub(crate) fn of_whole_sources(parts: &[Self]) -> Self {
-        let node = |source| Node {
-            source,
-            anchor: Anchor::Everywhere,
-            keys: Vec::new(),
-            filter: Vec::new(),
-            reach: Reach::Rows,
-        };
+        let node = |source| Node::new(source, Anchor::Everywhere);
         Self { nodes: sources_of(parts).into_iter().map(node).collect(), ..Self::default() }
     }
 
@@ -227,11 +238,9 @@ impl Part {
     pub fn veto_of_id(&self, id: &Value) -> Option<Node> {
         let id = id.rooted().filter(|_| !self.is_not_null(id))?;
         Some(Node {
-            source: self.root()?,
-            anchor: Anchor::Everywhere,
-            keys: Vec::new(),
             filter: [&self.filter[..], &[format!("({} IS NULL)", id.sql)]].concat(),
             reach: Reach::Veto,
+            ..Node::new(self.root()?, Anchor::Everywhere)
         })
     }
 
@@ -253,6 +262,11 @@ impl Part {
                         && !link.converts
                         && other.needs_one_witness(&node.keys);
                     node.reach = if is_one { Reach::One } else { link.reach };
+                    node.leading = link.leading.clone().filter(|_| {
+                        other.is_plain()
+                            && other.alike.is_empty()
+                            && sources[node.source].is_large()
+                    });
                 }
                 Anchor::Node(anchor) => node.anchor = Anchor::Node(places[anchor]),
                 Anchor::Everywhere => {}
@@ -270,7 +284,8 @@ impl Part {
             let anchor = &self.nodes[at];
             let is_same_group = node.keys.iter().all(|key| key.from == key.to)
                 && (&anchor.keys, &anchor.filter, anchor.reach)
-                    == (&node.keys, &node.filter, node.reach);
+                    == (&node.keys, &node.filter, node.reach)
+                && (anchor.leading.is_none() || anchor.leading == node.leading);
             if is_same_group || sources[node.source].is_same_row(&node.keys) {
                 return Ok(at);
             }

@@ -1,6 +1,6 @@
 //! The rows of a query, and the names by which its expressions refer to them.
 
-use sqlite3_parser::ast::{Expr, UnaryOperator};
+use sqlite3_parser::ast::{Expr, LikeOperator, UnaryOperator};
 
 use super::super::syntax::{operands, unquoted};
 use super::expression::lineage_of;
@@ -82,6 +82,8 @@ pub(crate) struct Scope<'s> {
     /// The aliases of result columns.
     pub aliases: Vec<(String, Value)>,
     pub outer: Option<&'s Scope<'s>>,
+    /// Whether `LIKE` is known to ignore case, as it does where a lineage is evaluated.
+    pub has_usual_like: bool,
 }
 
 /// What a name stands for.
@@ -175,7 +177,10 @@ impl Scope<'_> {
                 let collation = collation.cloned().unwrap_or_default();
                 // The text of a lineage has no COLLATE.
                 let is_pure = !matches!(collation, Collation::Explicit(_));
-                let lineage = lineage_of(expr, &operands).map(|one| Lineage { is_pure, ..one });
+                let is_like = matches!(expr, Expr::Like { op: LikeOperator::Like, .. });
+                let lineage =
+                    lineage_of(expr, &operands).filter(|_| !is_like || self.has_usual_like);
+                let lineage = lineage.map(|one| Lineage { is_pure, ..one });
                 Value { lineage, collation, ..Value::default() }
             }
         }

@@ -197,7 +197,7 @@ pub struct Value {
     pub(crate) is_random: bool,
     /// Set if it is NULL, or the id of a row that its part reaches.
     pub(crate) id_of: Option<IdOf>,
-    /// For a column that an `UPDATE` has left without a lineage: it is NULL or equals one of these, if there are any.
+    /// For a column that an `UPDATE` has left without a safe lineage: it is NULL or equals one of these, if there are any.
     /// Foreign keys follow them. No expression passes them on.
     pub(crate) choices: Vec<Lineage>,
 }
@@ -257,7 +257,8 @@ impl Value {
     pub(crate) fn one_of(self, all: impl Iterator<Item = Self>) -> Self {
         let impure = |one: Self| Some(Lineage { is_pure: false, ..one.lineage? });
         let choices: Option<Vec<Lineage>> = all.filter(|one| !one.is_null()).map(impure).collect();
-        let choices = choices.filter(|all| self.lineage.is_none() && all.len() <= CHOICES_MAX);
+        let is_safe = self.lineage.as_ref().is_some_and(|one| one.is_safe);
+        let choices = choices.filter(|all| !is_safe && all.len() <= CHOICES_MAX);
         Self { choices: choices.unwrap_or_default(), ..self }
     }
 
@@ -307,6 +308,21 @@ impl Value {
         Self { lineage: self.lineage.map(convert), ..self }
     }
 
+    /// The same for a `column` of text, as when it gets a value from JSON.
+    pub(crate) fn as_text_for(self, column: &Column) -> Self {
+        let convert = |one: Lineage| {
+            let is_converted = column.affinity == Affinity::Text
+                && !matches!(one.class, Class::Text | Class::Null)
+                && one.node.is_some()
+                && !one.is_column;
+            if !is_converted {
+                return one;
+            }
+            Lineage { sql: text_sql(&one.sql), class: Class::Text, is_safe: false, ..one }
+        };
+        Self { lineage: self.lineage.map(convert), ..self }
+    }
+
     /// This value with the node of its lineage renumbered. It loses its lineage where `node` gives none.
     pub(crate) fn moved(&self, node: impl Fn(usize) -> Option<usize>) -> Self {
         let lineage = self.lineage.as_ref().and_then(|one| match one.node {
@@ -325,6 +341,11 @@ pub fn numeric_sql(sql: &str) -> String {
     format!(
         "CASE WHEN {number} IS NOT {sql} THEN {sql} WHEN {number} = {integer} THEN {integer} ELSE {number} END"
     )
+}
+
+/// The expression for what a column of text stores for `sql`.
+pub fn text_sql(sql: &str) -> String {
+    format!("CASE WHEN typeof({sql}) = 'blob' THEN {sql} ELSE CAST({sql} AS TEXT) END")
 }
 
 /// The value of a column that an `INSERT` does not name, or that is added.

@@ -7,7 +7,7 @@ use super::super::syntax::{conjuncts, row_value};
 use super::join::{Item, Join};
 
 /// The node of a row while it is being looked for.
-const CANDIDATE: usize = usize::MAX;
+pub(super) const CANDIDATE: usize = usize::MAX;
 
 /// One of the ways in which a condition can be true.
 enum Alternative<'a> {
@@ -115,6 +115,11 @@ impl<'a> Join<'a> {
                 let collation = Collation::between(&left.collation, &right.collation);
                 link.require(from, &to.moved(|_| Some(0)), collation, *nulls);
             }
+        }
+        if let Some(wanted) =
+            self.wanted.as_ref().filter(|_| chosen.is_none() && link.is_indexable())
+        {
+            link.leading = wanted.trace(&self.conditions, &scope);
         }
         link
     }

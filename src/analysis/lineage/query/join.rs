@@ -9,6 +9,7 @@ use super::super::error::{Opaque, TraceError};
 use super::super::model::{Binding, Found, Link, Part, Relation, Relative, Scope, Value};
 use super::super::syntax::{InnerJoin, conjuncts, unquoted};
 use super::QueryTracer;
+use super::leading::Wanted;
 use super::subquery::Usage;
 
 /// One table of a `FROM` clause.
@@ -90,11 +91,19 @@ pub(crate) struct Join<'a> {
     pub aliases: Vec<String>,
     /// The number of the first item of its `FROM`. The table of an `UPDATE` comes before that.
     pub first: usize,
+    /// Set if it has one table, and needs only a few of the rows that meet its conditions.
+    pub wanted: Option<Wanted<'a>>,
 }
 
 impl<'a> Join<'a> {
     pub fn new(items: Vec<Item<'a>>, condition: Option<&'a Expr<'a>>) -> Self {
-        Self { items, conditions: conjuncts(condition), aliases: Vec::new(), first: 0 }
+        Self {
+            items,
+            conditions: conjuncts(condition),
+            aliases: Vec::new(),
+            first: 0,
+            wanted: None,
+        }
     }
 
     /// The join of two tables, whose rows are `relations`.
@@ -215,7 +224,9 @@ impl<'a> QueryTracer<'_, 'a> {
     ) -> Result<Scope<'s>, TraceError> {
         let bindings = join.items.iter().map(|item| item.bound(None, Some)).collect();
         let aliases = join.aliases.iter().map(|name| (name.clone(), Value::default())).collect();
-        let (mut scope, mut groups) = (Scope { bindings, aliases, outer }, Vec::new());
+        let has_usual_like = self.statement.has_usual_like;
+        let (mut scope, mut groups) =
+            (Scope { bindings, aliases, outer, has_usual_like }, Vec::new());
         if let Some(at) = driver {
             let is_inner = self.statement.order.is_setting();
             let relative = if is_inner { Relative::Other } else { Relative::Own };

@@ -7,6 +7,7 @@ mod columns;
 mod distinct;
 mod equalities;
 mod join;
+mod leading;
 mod recursion;
 mod seek;
 mod select;

@@ -91,12 +91,11 @@ fn sought_source<'a>(
     object.source.filter(|_| shape.rowid() == Some(at) || indexed.unwrap_or(false))
 }
 
-/// The expression whose least or greatest value decides the one row of a query with these result `columns`.
-fn sought_term<'a>(
+/// The aggregates of these result `columns`; `None` if those have a subquery, a window, a `FILTER` or `count(*)`.
+pub(super) fn list_aggregates<'a>(
     functions: &Functions,
-    select: &'a Select<'a>,
     columns: &'a [ResultColumn<'a>],
-) -> Option<&'a Expr<'a>> {
+) -> Option<Vec<&'a Expr<'a>>> {
     let (mut waiting, mut aggregates) = (Vec::new(), Vec::new());
     for column in columns {
         if let ResultColumn::Expr(expr, _) = column {
@@ -115,9 +114,18 @@ fn sought_term<'a>(
             _ => waiting.extend(operands(expr)),
         }
     }
+    Some(aggregates)
+}
+
+/// The expression whose least or greatest value decides the one row of a query with these result `columns`.
+fn sought_term<'a>(
+    functions: &Functions,
+    select: &'a Select<'a>,
+    columns: &'a [ResultColumn<'a>],
+) -> Option<&'a Expr<'a>> {
     let is_alias =
         |term| aliases(columns).iter().any(|one| one.eq_ignore_ascii_case(&column_name(term)));
-    match aggregates[..] {
+    match list_aggregates(functions, columns)?[..] {
         [] => first_row_by(select).filter(|term| !is_alias(term)),
         [only] if select.order_by.is_none() && select.limit.is_none() => min_max_argument(only),
         _ => None,

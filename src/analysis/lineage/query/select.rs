@@ -71,7 +71,8 @@ impl<'a> QueryTracer<'_, 'a> {
     ) -> Result<Relation, TraceError> {
         let OneSelect::Select { from: Some(from), where_clause, .. } = arm else {
             let mut part = Part::default();
-            let ResultColumns { names, values } = self.link_arm(arm, order, None, &mut part)?;
+            let ResultColumns { names, values } =
+                self.link_arm(arm, (order, None), None, &mut part)?;
             return Ok(Relation::new(names, vec![Part { values, ..part }]));
         };
         let join = match self.trace_series(arm)? {

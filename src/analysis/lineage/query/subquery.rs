@@ -10,7 +10,8 @@ use super::super::model::{
 use super::super::syntax::{aliases, arms, operands, order_terms, row_value};
 use super::QueryTracer;
 use super::columns::common_value;
-use super::join::Join;
+use super::join::{Item, Join};
+use super::leading::{Taken, Wanted};
 
 /// What the result of an expression is used for.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -73,9 +74,8 @@ impl<'a> QueryTracer<'_, 'a> {
         }
         let mut more = Vec::new();
         match expr {
-            Expr::Exists(select) | Expr::Subquery(select) => {
-                drop(self.link_subquery(select, scope, part)?);
-            }
+            Expr::Exists(select) => drop(self.link_taken(select, Taken::Existence, scope, part)?),
+            Expr::Subquery(select) => drop(self.link_subquery(select, scope, part)?),
             Expr::InSelect { lhs, not, rhs } => {
                 self.link_members(lhs, rhs, if *not { Usage::Value } else { usage }, scope, part)?;
             }
@@ -123,10 +123,22 @@ impl<'a> QueryTracer<'_, 'a> {
         scope: &Scope<'_>,
         part: &mut Part,
     ) -> Result<Vec<Value>, TraceError> {
+        self.link_taken(select, Taken::Rows, scope, part)
+    }
+
+    fn link_taken(
+        &mut self,
+        select: &'a Select<'a>,
+        taken: Taken,
+        scope: &Scope<'_>,
+        part: &mut Part,
+    ) -> Result<Vec<Value>, TraceError> {
         self.discounting_seeks(select, |this| {
             let mut values = Vec::new();
             for arm in arms(select) {
-                values = this.link_arm(arm, &order_terms(select), Some(scope), part)?.values;
+                let wanted = Wanted::of(this.functions, select, taken);
+                values =
+                    this.link_arm(arm, (&order_terms(select), wanted), Some(scope), part)?.values;
             }
             for term in select
                 .limit
@@ -146,7 +158,7 @@ impl<'a> QueryTracer<'_, 'a> {
     pub(super) fn link_arm(
         &mut self,
         arm: &'a OneSelect<'a>,
-        order: &[&'a Expr<'a>],
+        (order, wanted): (&[&'a Expr<'a>], Option<Wanted<'a>>),
         outer: Option<&Scope<'_>>,
         part: &mut Part,
     ) -> Result<ResultColumns, TraceError> {
@@ -167,7 +179,13 @@ impl<'a> QueryTracer<'_, 'a> {
             }
             OneSelect::Select { columns, from, where_clause, group_by, .. } => {
                 let join = Join::new(self.trace_from(from.as_ref())?, *where_clause);
-                let join = Join { aliases: aliases(columns), ..join };
+                // A write of the statement could change which rows come first.
+                let is_unwritten = |item: &Item<'_>| {
+                    item.relation.object.is_some_and(|at| !self.statement.will_write.contains(&at))
+                };
+                let wanted =
+                    wanted.filter(|_| matches!(&join.items[..], [only] if is_unwritten(only)));
+                let join = Join { aliases: aliases(columns), wanted, ..join };
                 let mut scope = self.link_join(&join, None, part, outer)?;
                 let ResultColumns { names, mut values } =
                     self.trace_columns(arm, order, &mut scope, part)?;

@@ -85,7 +85,8 @@ impl<'a> QueryTracer<'_, 'a> {
         let values = seed.values.iter().cloned().zip(child.values).map(value_of_both).collect();
         let mut part = Part { is_exact: false, ..Part::of_source(source, values) };
         let (anchor, keys, filter) = (Anchor::Node(0), vec![key], Vec::new());
-        part.add(&self.catalog.sources, Node { source, anchor, keys, filter, reach: Reach::Path })?;
+        let path = Node { keys, filter, reach: Reach::Path, ..Node::new(source, anchor) };
+        part.add(&self.catalog.sources, path)?;
         Ok(Some(part))
     }
 }

@@ -192,7 +192,11 @@ impl<'a> WriteTracer<'_, 'a> {
             };
             for &at in &columns {
                 let (given, old) = (&updated.values[width + at], &before.values[at]);
-                let stored = |value: Value| value.stored_in(&shape.columns[at]);
+                let (column, is_key) = (&shape.columns[at], shape.key().contains(&at));
+                // Any other column is a cheaper partition key than a converted one.
+                let stored = |value: Value| {
+                    if is_key { value } else { value.as_text_for(column) }.stored_in(column)
+                };
                 let new =
                     stored(given.clone()).one_of(given.alternatives().into_iter().map(stored));
                 part.values[at] = match chosen {

@@ -7,14 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rusqlite::Connection;
 
-use super::matching::{Direction, filter, matching, reached, transitive};
+use super::matching::{Direction, KeySearch, filter, matching, reached, transitive};
 use crate::cutover::tables::rows::RowBuffer;
 use crate::db::quote::{ident, list};
 use crate::db::{COLLATIONS, DbError, KeyKind, Range, Sql};
 use crate::job::thresholds::thresholds;
 use crate::lineage::index_types::SourceId;
 use crate::lineage::{
-    Anchor, Facts, Key, Kind, Node, Object, Part, Reach, Sources, TableShape, numeric_sql,
+    Anchor, Facts, Key, Kind, Node, Object, Part, Reach, Sources, TableShape, numeric_sql, text_sql,
 };
 
 /// The table that holds the values of the partition key in a slice.
@@ -45,8 +45,11 @@ pub(crate) enum Selection<'s> {
     Nothing,
 }
 
-/// For some roots, what follows `FROM` for their rows with the values in [`VALUES`].
+/// For some nodes, what follows `FROM` for their rows in a slice of the values in [`VALUES`].
 pub(crate) type Found = BTreeMap<usize, String>;
+
+/// Makes a search from the given rows, if it has a faster way than `SQLite`. The result is as that of [`matching`].
+pub(crate) type Finder<'f> = &'f dyn Fn(KeySearch<'_>, &str) -> Result<Option<String>, DbError>;
 
 /// Whether a result may be computed in slices.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -233,8 +236,11 @@ impl Flow {
     /// The same with all witnesses in place of one, which only an index finds quickly.
     pub fn with_all_witnesses(&self) -> Self {
         let mut flow = self.clone();
-        for node in flow.nodes.iter_mut().filter(|node| node.reach == Reach::One) {
-            node.reach = Reach::Rows;
+        for node in &mut flow.nodes {
+            node.leading = None;
+            if node.reach == Reach::One {
+                node.reach = Reach::Rows;
+            }
         }
         flow
     }
@@ -264,7 +270,7 @@ impl Flow {
         self.rows_given(sources, schema, at, selection, &Found::new())
     }
 
-    /// As [`Self::rows`], if the rows of some roots have been `found` in another way.
+    /// As [`Self::rows`], if the rows of some nodes have been `found` in another way.
     pub fn rows_given(
         &self,
         sources: &Sources,
@@ -285,9 +291,8 @@ impl Flow {
                 return (root == at)
                     .then(|| format!("{table} WHERE {}", source.table.scan.within(range)));
             }
-            (Anchor::Root, Selection::Values) => {
-                found.get(&at).cloned().unwrap_or_else(|| reached(&table, source, node, VALUES))
-            }
+            _ if let Some(rows) = found.get(&at) => rows.clone(),
+            (Anchor::Root, Selection::Values) => reached(&table, source, node, VALUES),
             (Anchor::Everywhere, _) => return Some(format!("{table} WHERE {}", filter(node, ""))),
             (Anchor::Node(anchor), _) => {
                 let rows = self.rows_given(sources, schema, anchor, selection, found)?;
@@ -302,6 +307,84 @@ impl Flow {
         };
         // The plus sign keeps SQLite from searching by the filter instead of the key.
         Some(format!("{rows} AND {}", filter(node, "+")))
+    }
+
+    /// The rows that `find` has for the nodes of a slice of the values in [`VALUES`].
+    pub fn find_rows(
+        &self,
+        sources: &Sources,
+        schema: &str,
+        find: Finder<'_>,
+    ) -> Result<Found, DbError> {
+        let mut found = Found::new();
+        for (at, search) in self.forward_searches() {
+            let known = match self.nodes[at].anchor {
+                Anchor::Node(anchor) => {
+                    self.rows_given(sources, schema, anchor, Selection::Values, &found)
+                }
+                _ => Some(VALUES.to_owned()),
+            };
+            if let Some(known) = known {
+                found.extend(find(search, &known)?.map(|rows| (at, rows)));
+            }
+        }
+        Ok(found)
+    }
+
+    /// The searches by which a slice loads all rows with some keys, each with the number of its node.
+    pub fn forward_searches(&self) -> impl Iterator<Item = (usize, KeySearch<'_>)> {
+        let loads_all = |(at, node): &(usize, &Node)| {
+            matches!(node.reach, Reach::Rows | Reach::Existence)
+                && node.leading.is_none()
+                && self.root_with_same_rows(*at).is_none()
+        };
+        self.nodes.iter().enumerate().filter(loads_all).map(|(at, node)| {
+            (at, KeySearch { source: node.source, keys: &node.keys, direction: Direction::Forward })
+        })
+    }
+
+    /// The searches that lead from the rows of node number `at` to the root, each with the number of the node that it reaches.
+    pub fn backward_searches(&self, at: usize) -> impl Iterator<Item = (usize, KeySearch<'_>)> {
+        let step = |at: usize| {
+            let node = &self.nodes[self.root_with_same_rows(at).unwrap_or(at)];
+            let Anchor::Node(anchor) = node.anchor else { return None };
+            let source = self.nodes[anchor].source;
+            Some((anchor, KeySearch { source, keys: &node.keys, direction: Direction::Backward }))
+        };
+        std::iter::successors(step(at), move |(anchor, _)| step(*anchor))
+    }
+
+    /// As [`Self::dependents`], with the help of `find`.
+    pub fn find_dependents(
+        &self,
+        sources: &Sources,
+        (at, rows): (usize, &str),
+        find: Finder<'_>,
+    ) -> Result<Dependents, DbError> {
+        let Some((anchor, search)) = self.backward_searches(at).next() else {
+            return Ok(self.dependents(sources, "main", at, rows));
+        };
+        let found = if self.nodes[at].reach == Reach::Path { None } else { find(search, rows)? };
+        let rows = found.unwrap_or_else(|| self.anchor_rows(sources, "main", (at, anchor), rows));
+        self.find_dependents(sources, (anchor, &rows), find)
+    }
+
+    /// What follows `FROM` for the rows of its `anchor` that reach these `rows` of node number `at`.
+    fn anchor_rows(
+        &self,
+        sources: &Sources,
+        schema: &str,
+        (at, anchor): (usize, usize),
+        rows: &str,
+    ) -> String {
+        let (node, source) = (&self.nodes[at], &sources[self.nodes[anchor].source]);
+        let table = format!("{schema}.{}", source.table.sql());
+        match &node.keys[..] {
+            [key] if node.reach == Reach::Path => {
+                transitive(&table, key, Direction::Backward, rows)
+            }
+            keys => matching(&table, source, keys, Direction::Backward, rows),
+        }
     }
 
     /// The root of node number `at`, if that node has the other rows of a group which no index finds, and
@@ -350,14 +433,7 @@ impl Flow {
                 Dependents::All(format!("SELECT 1 FROM {rows} AND {}", filter(node, "")))
             }
             Anchor::Node(anchor) => {
-                let source = &sources[self.nodes[anchor].source];
-                let table = format!("{schema}.{}", source.table.sql());
-                let rows = match &node.keys[..] {
-                    [key] if node.reach == Reach::Path => {
-                        transitive(&table, key, Direction::Backward, rows)
-                    }
-                    keys => matching(&table, source, keys, Direction::Backward, rows),
-                };
+                let rows = self.anchor_rows(sources, schema, (at, anchor), rows);
                 self.dependents(sources, schema, anchor, &rows)
             }
         }
@@ -373,6 +449,11 @@ impl Flow {
                 });
                 indexable.map(|key| format!("{} COLLATE {}", side(key), key.collation)).collect()
             };
+            // This one comes first, because its index also serves the next.
+            if let Some(first) = node.leading.as_ref().and_then(|leading| leading.order.first()) {
+                let terms = [terms(|key| &key.to), vec![first.sql.clone()]].concat();
+                all.push(Lookup { source: node.source, terms, is_in_first_copy: false });
+            }
             all.push(Lookup {
                 source: node.source,
                 terms: terms(|key| &key.to),
@@ -408,11 +489,14 @@ fn group_keys<'n>(node: &'n Node, sql: &'n str) -> impl Iterator<Item = &'n Key>
 /// Whether the rows of `part` are grouped by their value number `at`, and that cannot fail for a
 /// row which the statement leaves out.
 fn is_grouped_by(part: &Part, at: usize) -> bool {
-    let Some(sql) = part.values[at].rooted().map(|one| &one.sql) else { return false };
-    let may_fail = ["\"abs\"(", "\"json_extract\"(", " ->> "].iter().any(|call| sql.contains(call));
-    let is_group =
-        |node: &Node| node.anchor == Anchor::Node(0) && group_keys(node, sql).next().is_some();
-    !may_fail && part.nodes.iter().any(is_group)
+    let Some(value) = part.values[at].rooted() else { return false };
+    let is_as_text = |key: &Key| key.from == key.to && value.sql == text_sql(&key.to);
+    let is_group = |node: &Node| {
+        node.anchor == Anchor::Node(0)
+            && (group_keys(node, &value.sql).next().is_some() || node.keys.iter().any(is_as_text))
+    };
+    let takes_all_rows = part.is_exact && part.filter.is_empty();
+    (takes_all_rows || !value.may_fail()) && part.nodes.iter().any(is_group)
 }
 
 /// Who chooses the rowids; `None` if the rows that keep theirs cannot be told from the others.
@@ -490,8 +574,9 @@ fn partition_key(
     let varies = |at: &usize| lineages(*at).flatten().any(|lineage| lineage.node.is_some());
     // A real index finds the rows by a safe value, and a block index by the term of a roll-up.
     let is_found = |at: &usize| {
-        lineages(*at).flatten().all(|lineage| lineage.is_safe)
-            || rooted.iter().all(|(_, part)| is_grouped_by(part, *at))
+        rooted.iter().all(|(_, part)| {
+            part.values[*at].rooted().is_some_and(|one| one.is_safe) || is_grouped_by(part, *at)
+        })
     };
     let some = |keep: &dyn Fn(&usize) -> bool| {
         candidates

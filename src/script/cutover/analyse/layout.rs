@@ -78,8 +78,10 @@ impl Plan {
             } else {
                 "each of its rows depends on many others"
             };
+            let writes = |at: &usize| matches!(self.operations[*at].role, Role::Rows(_));
+            let writer = operations().rfind(writes).map_or(last, |at| self.operations[at].step);
             let why_whole = (flow.is_whole() && !flow.nodes.is_empty())
-                .then(|| opaque.unwrap_or((last, other)));
+                .then(|| opaque.unwrap_or((writer, other)));
             let mut columns = shape.key();
             let is_copied = |at: &usize| {
                 let column = &shape.columns[*at];

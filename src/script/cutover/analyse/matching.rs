@@ -5,7 +5,8 @@ use rusqlite::{Connection, StatementStatus};
 use crate::db::explain::{PlanLine, query_plan};
 use crate::db::quote::{all, ident, list};
 use crate::db::{DbError, Doing};
-use crate::lineage::{Key, Node, Reach, Source};
+use crate::lineage::index_types::SourceId;
+use crate::lineage::{Key, Leading, Node, OrderTerm, Reach, Source};
 
 /// The direction in which a key is followed.
 #[derive(Clone, Copy)]
@@ -18,12 +19,20 @@ pub(crate) enum Direction {
 
 impl Direction {
     /// The expression over the rows that are searched, and the one over the rows that are known.
-    fn sides(self, key: &Key) -> (&String, &String) {
+    pub fn sides(self, key: &Key) -> (&String, &String) {
         match self {
             Self::Forward => (&key.to, &key.from),
             Self::Backward => (&key.from, &key.to),
         }
     }
+}
+
+/// A search for the rows of a source whose `keys` match those of other rows.
+#[derive(Clone, Copy)]
+pub(crate) struct KeySearch<'k> {
+    pub source: SourceId,
+    pub keys: &'k [Key],
+    pub direction: Direction,
 }
 
 /// `table` where its expressions `own` equal, by `keys`, the expressions `other` of some row of `rows`. The text follows
@@ -125,6 +134,9 @@ pub(crate) fn compared(keys: &[Key], direction: Direction) -> (String, String) {
 
 /// The rows of `node`, in `table`, that `rows` reach. The text is as that of [`matching`].
 pub(super) fn reached(table: &str, source: &Source, node: &Node, rows: &str) -> String {
+    if let Some(leading) = &node.leading {
+        return leading_rows(table, source, (node, leading), rows);
+    }
     if node.reach != Reach::One
         || !source.is_large() && is_searched_by_expressions(source, &node.keys, Direction::Forward)
     {
@@ -134,6 +146,33 @@ pub(super) fn reached(table: &str, source: &Source, node: &Node, rows: &str) -> 
         (compared(&node.keys, Direction::Forward), source.table.scan.columns());
     let first = format!("SELECT {key} FROM {table} WHERE {on} AND {} LIMIT 1", filter(node, "+"));
     format!("(SELECT DISTINCT {values} FROM {rows}) CROSS JOIN {table} WHERE ({key}) = ({first})")
+}
+
+/// As [`reached`], for a node that needs only its [`Leading`] rows. Which of two equal rows a statement takes depends on its
+/// query plan, so all ties are among them.
+fn leading_rows(
+    table: &str,
+    source: &Source,
+    (node, leading): (&Node, &Leading),
+    rows: &str,
+) -> String {
+    let ((values, on), key) =
+        (compared(&node.keys, Direction::Forward), source.table.scan.columns());
+    let further = leading.conditions.iter().map(|sql| format!("+({sql})"));
+    let matches = format!("{table} WHERE {on} AND {}", all(further.chain([filter(node, "+")])));
+    let (terms, limit) = (|| leading.order.iter().zip(1..), leading.rows);
+    let first = if leading.order.is_empty() {
+        format!("SELECT {key} FROM {matches} LIMIT {limit}")
+    } else {
+        let sorted = |OrderTerm { sql, direction }: &OrderTerm| format!("{sql} {direction}");
+        format!(
+            "SELECT {key} FROM (SELECT {} FROM {matches} ORDER BY {} LIMIT {limit}) CROSS JOIN {matches} AND {}",
+            list(terms().map(|(term, n)| format!("{} AS _dotfill_o{n}", term.sql))),
+            list(leading.order.iter().map(sorted)),
+            all(terms().map(|(term, n)| format!("{} IS _dotfill_o{n}", term.sql)))
+        )
+    };
+    format!("(SELECT DISTINCT {values} FROM {rows}) CROSS JOIN {table} WHERE ({key}) IN ({first})")
 }
 
 /// Whether an index finds the rows of `table` by these expressions, each with its collation.

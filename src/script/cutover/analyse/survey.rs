@@ -23,7 +23,7 @@ use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::job::sharing::{Hold, Need};
 use crate::job::thresholds::thresholds;
-use crate::lineage::index_types::{ObjectId, StepId};
+use crate::lineage::index_types::ObjectId;
 use crate::lineage::{Facts, Role};
 use crate::migration::Migration;
 use crate::proof::{Cost, File, Proof};
@@ -230,16 +230,6 @@ impl Survey {
             tree_bytes: OnceCell::new(),
             disk_bytes: Cell::new(None),
         })
-    }
-
-    /// Why the copies may never have every write, and the step that is to blame.
-    pub fn why_overtaken(&self) -> (StepId, &'static str) {
-        let last = self.plan.copies.last().map_or(StepId::FIRST, |copy| self.plan.last_step(copy));
-        self.plan
-            .copies
-            .iter()
-            .find_map(|copy| copy.why_whole)
-            .unwrap_or((last, "each write affects too many rows"))
     }
 
     /// The tables whose rows the file moves into others, or rewrites.

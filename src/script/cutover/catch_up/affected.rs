@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use rusqlite::Connection;
+use rusqlite::{Connection, MAIN_DB};
 use typed_index_collections::TiVec;
 
+use crate::cutover::analyse::matching::KeySearch;
 use crate::cutover::slice::SliceRunner;
 use crate::cutover::slice::input::SliceLimit;
 use crate::cutover::special::assigned_ids::{IdTracker, SpentRange};
@@ -13,6 +14,7 @@ use crate::cutover::tables::CutoverTables;
 use crate::cutover::tables::rows::RowBuffer;
 use crate::cutover::tables::unreached::Unreached;
 use crate::cutover::tables::write_log::{self, Dirty, Images};
+use crate::db::Doing;
 use crate::job::error::Result;
 use crate::lineage::index_types::CopyId;
 
@@ -99,6 +101,12 @@ impl<'t> Affected<'t> {
         images.iter().try_for_each(|one| tables.unlogged.note(conn, *one))?;
         let are_spared = cutoffs::spare_written_rows(conn, slices, &images)?;
         let mut with_cells = TiVec::new();
+        // A search leaves a temporary table until its snapshot ends. Any other connection may forbid or commit that.
+        let is_reader = conn.is_readonly(MAIN_DB).doing("read the application's writes")?;
+        let find = |search: KeySearch<'_>, rows: &str| {
+            let find = || tables.block_indexes.find((conn, "main"), &plan.sources, search, rows);
+            if is_reader { find() } else { Ok(None) }
+        };
         for (copy, no_veto) in plan.copies.iter().zip(&tables.no_veto) {
             with_cells.push(write_log::with_written_cells(conn, copy, &images)?);
             let mut logs = images.clone();
@@ -109,7 +117,13 @@ impl<'t> Affected<'t> {
             {
                 logs.remove(at);
             }
-            dirty.push(write_log::dirty(conn, &plan.sources, &copy.flow, &logs, no_veto)?);
+            dirty.push(write_log::dirty_by(
+                conn,
+                &plan.sources,
+                &copy.flow,
+                &logs,
+                (no_veto, &find),
+            )?);
         }
         let spent = ids.spent.mark_dirty(conn, &mut dirty)?;
         // Copies that can only be computed whole may share random values, so they are always computed together.

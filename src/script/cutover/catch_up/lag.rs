@@ -10,7 +10,7 @@ use crate::db::quote::{ident, list};
 /// For how long the rounds must gain nothing before that is reported.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// For how long they may gain nothing before the cut-over gives up. One round counts for a third of that at most,
-/// because it may include a pause.
+/// because it may build indexes, or wait for the application.
 const VAIN_TIME_MAX: Duration = Duration::from_secs(30);
 /// So many rounds show that it is no single burst of writes that keeps the job from switching.
 const MISSES_MIN: u32 = 3;
@@ -23,6 +23,8 @@ pub(super) struct Lag {
     last_gain: Duration,
     last_round: Duration,
     vain_time: Duration,
+    /// Whether any attempt to switch has failed. From then on, only the switch ends the vain time.
+    has_missed: bool,
     /// The attempts to switch that have found too much to do.
     misses: u32,
     images: u64,
@@ -38,6 +40,7 @@ impl Lag {
             last_gain: now,
             last_round: now,
             vain_time: Duration::ZERO,
+            has_missed: false,
             misses: 0,
             images: 0,
             loaded: 0,
@@ -61,7 +64,16 @@ impl Lag {
         if is_short && self.misses > 0 && self.rows_per_write() >= COSTLY_ROWS {
             self.least = round.backlog;
         } else if is_short || round.backlog < self.least {
-            *self = Self { least: round.backlog, ..Self::new(now) };
+            let has_missed = self.has_missed;
+            let vain_time = if has_missed { self.vain_time } else { Duration::ZERO };
+            *self = Self { least: round.backlog, vain_time, has_missed, ..Self::new(now) };
+        }
+    }
+
+    /// Begins again after a long pause: the backlog of its time is no sign that the rounds are too slow.
+    pub fn note_pause(&mut self, paused: Duration, now: Duration) {
+        if paused >= PATIENCE {
+            *self = Self::new(now);
         }
     }
 
@@ -71,10 +83,25 @@ impl Lag {
 
     pub fn note_miss(&mut self) {
         self.misses += 1;
+        self.has_missed = true;
     }
 
     fn rows_per_write(&self) -> u64 {
         self.loaded / self.images.max(1)
+    }
+
+    /// Why the rounds have not led to the switch.
+    pub fn cause(&self) -> String {
+        match self.rows_per_write() {
+            rows if rows >= COSTLY_ROWS => format!(
+                "each write to {} has it compute about {rows} rows again",
+                list(self.tables.iter().map(|name| format!("table {}", ident(name))))
+            ),
+            _ if self.has_missed && self.least <= LAST_IMAGES => {
+                "even a few writes take too long for the switch".to_owned()
+            }
+            _ => "the application writes faster than the copy catches up".to_owned(),
+        }
     }
 
     /// The warning, if the copies have gained nothing for a while.
@@ -83,13 +110,14 @@ impl Lag {
         if is_brief || now.saturating_sub(self.last_gain) <= PATIENCE {
             return None;
         }
-        Some(match self.rows_per_write() {
-            rows if rows >= COSTLY_ROWS => format!(
-                "the copy is not catching up, because each write to {} has it compute about {rows} rows again; pause \
-                 those writes for a while, or use --prepare and stop the application for the switch",
-                list(self.tables.iter().map(|name| format!("table {}", ident(name))))
-            ),
-            _ => "the application writes faster than the copy catches up; raise --hold-ms, or let the application write less for a while".to_owned(),
+        let cause = self.cause();
+        Some(if self.rows_per_write() >= COSTLY_ROWS {
+            format!(
+                "the copy is not catching up, because {cause}; pause those writes for a while, or use --prepare and \
+                 stop the application for the switch"
+            )
+        } else {
+            format!("{cause}; raise --hold-ms, or let the application write less for a while")
         })
     }
 }
@@ -124,6 +152,19 @@ mod tests {
             let round = Round { backlog: 1000 + second, ..Round::default() };
             lag.note_round(&round, Duration::from_secs(second));
             assert_eq!(lag.is_hopeless(), is_hopeless, "{second}");
+        }
+    }
+
+    #[test]
+    fn a_short_backlog_is_given_up_if_no_switch_succeeds_unless_the_job_has_paused() {
+        for pause in [Duration::ZERO, PATIENCE] {
+            let mut lag = Lag::new(Duration::ZERO);
+            for now in (1..=31).map(Duration::from_secs) {
+                lag.note_round(&Round { backlog: 2, ..Round::default() }, now);
+                lag.note_miss();
+                lag.note_pause(pause, now);
+            }
+            assert_eq!(lag.is_hopeless(), pause.is_zero());
         }
     }
 

@@ -19,13 +19,14 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rusqlite::Connection;
+use typed_index_collections::TiVec;
 
 use self::affected::{Affected, remove_images};
 use self::checking::Checker;
 use self::cold_pages::ColdPages;
 use self::last_round::Bounds;
 use self::store::store_slices;
-use super::analyse::plan::{CopyPlan, Plan};
+use super::analyse::plan::{CopyPlan, Obstacle, Plan};
 use super::slice::SliceRunner;
 use super::slice::input::SliceLimit;
 use super::slice::partitions::{Computed, compute_partitions, compute_together};
@@ -46,7 +47,7 @@ use crate::job::error::Result;
 use crate::job::ordered::{Cut, ordered};
 use crate::job::pace::Backlog;
 use crate::job::thresholds::thresholds;
-use crate::lineage::index_types::CopyId;
+use crate::lineage::index_types::{CopyId, StepId};
 use crate::runner::Runner;
 use crate::runner::unlogged::Start;
 
@@ -80,10 +81,15 @@ pub(crate) struct CatchUp<'c> {
     pub ids: IdTracker<'c>,
     /// What the switch and its rehearsals run in place of the statements.
     pub substitute: Option<&'c dyn Substitute>,
+    /// How long this run has filled the copies, without its pauses.
+    pub filling_time: Duration,
     checker: Checker<'c>,
     cold_pages: Mutex<ColdPages>,
     last_bounds: Bounds,
     has_helper_indexes: bool,
+    /// The time that the rounds have spent on each copy, and why they were last given up.
+    spent: TiVec<CopyId, Duration>,
+    lag_cause: String,
 }
 
 impl<'c> CatchUp<'c> {
@@ -100,10 +106,25 @@ impl<'c> CatchUp<'c> {
             writer,
             ids: IdTracker::new(state, slices, tables),
             substitute: None,
+            filling_time: Duration::ZERO,
             checker,
             cold_pages: Mutex::default(),
             last_bounds: Bounds::USUAL,
             has_helper_indexes: false,
+            spent: slices.plan.copies.iter().map(|_| Duration::ZERO).collect(),
+            lag_cause: String::new(),
+        }
+    }
+
+    /// The step that is to blame after the rounds were given up, and why.
+    pub fn why_overtaken(&self) -> Obstacle {
+        let plan = self.slices.plan;
+        let cost = |at: &CopyId| (self.spent[*at], plan.copies[*at].why_whole.is_some());
+        match plan.copies.keys().max_by_key(cost).map(|at| &plan.copies[at]) {
+            Some(CopyPlan { why_whole: Some((step, why)), .. }) => (*step, (*why).to_owned()),
+            copy => {
+                (copy.map_or(StepId::FIRST, |copy| plan.last_step(copy)), self.lag_cause.clone())
+            }
         }
     }
 
@@ -125,13 +146,20 @@ impl<'c> CatchUp<'c> {
         affected.skip_unreached(slices, &mut self.writer.unreached)?;
         let mut whole = Vec::new();
         for (at, dirty) in affected.dirty.iter_enumerated() {
+            let began = Instant::now();
             self.ids.prepare_for(runner, at, dirty)?;
             if !matches!(dirty, Dirty::Values(values) if self.try_recompute(runner, at, values)?) {
                 whole.push(at);
             }
+            self.spent[at] += began.elapsed();
         }
         if !whole.is_empty() {
+            let began = Instant::now();
             self.recompute_whole(runner, &whole)?;
+            let took = began.elapsed();
+            for at in &whole {
+                self.spent[*at] += took;
+            }
         }
         for (at, keys) in affected.with_cells.iter_enumerated() {
             self.copy_cells(runner, at, keys)?;

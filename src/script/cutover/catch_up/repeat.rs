@@ -36,7 +36,7 @@ pub(crate) fn converge(
 ) -> Result<bool> {
     let (mut whole_rounds, mut attempts, mut vain_rounds) = (0, 0, 0);
     let (mut lag, start) = (Lag::new(Duration::ZERO), Instant::now());
-    let mut stalls = 0;
+    let (mut stalls, mut paused) = (0, paused_time(runner));
     let mut vain_time = Duration::ZERO;
     // One write may affect a whole chain of such rows, which no last round has the time for.
     let has_related_rows = catch_up.slices.file().steps.iter().any(|step| {
@@ -59,6 +59,8 @@ pub(crate) fn converge(
             stalls = 0;
         }
         lag.note_round(&round, start.elapsed());
+        let paused_before = std::mem::replace(&mut paused, paused_time(runner));
+        lag.note_pause(paused.saturating_sub(paused_before), start.elapsed());
         report_lag(runner, lag.warning(start.elapsed()).as_deref())?;
         // The switch is shortest once further rounds gain nothing.
         let mut left = catch_up.tables.backlog(runner.job.conn())?;
@@ -68,7 +70,10 @@ pub(crate) fn converge(
             if attempt(runner, catch_up)? {
                 return Ok(true);
             }
-            lag.note_miss();
+            // The application's loop may need any time for its last rows.
+            if catch_up.slices.awaited.is_none() {
+                lag.note_miss();
+            }
             runner.job.pace.gap.finish();
             // The job waits for an application that only writes too much at present.
             attempts += u32::from(left <= LAST_IMAGES);
@@ -84,7 +89,13 @@ pub(crate) fn converge(
     if attempts == SWITCHES_MAX && catch_up.slices.awaited.is_some() {
         return Err(Awaited::overtaken());
     }
+    catch_up.lag_cause = lag.cause();
     Ok(false)
+}
+
+/// For how long the job has paused, apart from keeping to a rate.
+fn paused_time(runner: &Runner<'_, '_>) -> Duration {
+    runner.job.pace.paused().saturating_sub(runner.job.pace.throttled())
 }
 
 /// Keeps catching up until another run asks for the lease.

@@ -20,7 +20,7 @@ use crate::db::{Range, Splitter};
 use crate::job::diagnosis::{Diagnosis, Kind};
 use crate::job::error::{Result, RunError};
 use crate::lineage::index_types::SourceId;
-use crate::lineage::{Anchor, Node, Part, Reach};
+use crate::lineage::{Anchor, Node, Reach};
 
 /// The most rows of a table that each try may load whole.
 const WHOLE_ROWS_MAX: u64 = 50_000;
@@ -176,9 +176,8 @@ fn flows_to_try(slices: &SliceRunner<'_>, flow: &Flow) -> Vec<Flow> {
         !flow.is_whole() || shared.all(|node| node.reach == Reach::Any || is_small(&node.source));
     let sources: BTreeSet<SourceId> = flow.nodes.iter().map(|node| node.source).collect();
     let rooted_in = |root: &SourceId| {
-        let node = |source: &SourceId| Node {
-            anchor: if source == root { Anchor::Root } else { Anchor::Everywhere },
-            ..Part::of_source(*source, Vec::new()).nodes.remove(0)
+        let node = |source: &SourceId| {
+            Node::new(*source, if source == root { Anchor::Root } else { Anchor::Everywhere })
         };
         Flow { nodes: sources.iter().map(node).collect(), ..flow.clone() }
     };

@@ -171,11 +171,10 @@ fn load_rows(
         }
         let is_by_values = matches!(selection, Selection::Values) && !values.is_empty();
         if let Some(indexes) = slices.block_indexes.filter(|_| is_by_values) {
-            for at in flow.roots() {
-                let root = &flow.nodes[at];
-                let rows = indexes.find(conn, root, &slices.plan.sources[root.source])?;
-                found.extend(rows.map(|rows| (at, rows)));
-            }
+            let sources = &slices.plan.sources;
+            found = flow.find_rows(sources, "live", &|search, rows| {
+                indexes.find((conn, "live"), sources, search, rows)
+            })?;
         }
     }
     let tally = RowTally::register(conn)?;

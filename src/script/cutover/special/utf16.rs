@@ -27,12 +27,11 @@ fn is_invalid(values: impl IntoIterator<Item = String>) -> String {
     format!("1 IN ({})", list(values.into_iter().map(differs)))
 }
 
-/// Whether the query `sql`, which has `columns` columns and the parameter `value`, returns such a text.
+/// Whether the query `sql`, which has `columns` columns, returns such a text.
 pub(crate) fn returns_invalid(
     conn: &Connection,
     sql: &str,
     columns: usize,
-    value: i64,
 ) -> Result<bool, DbError> {
     if !db::is_utf16(conn)? {
         return Ok(false);
@@ -42,7 +41,7 @@ pub(crate) fn returns_invalid(
     let sql = format!(
         "WITH _dotfill_texts ({names}) AS ({sql}) SELECT 1 FROM _dotfill_texts WHERE {is_invalid}"
     );
-    conn.has(WHAT, &sql, [value])
+    conn.has(WHAT, &sql, [])
 }
 
 /// The result columns that tell any two values of `terms` apart: the terms, and in a UTF-16 database the bytes of each

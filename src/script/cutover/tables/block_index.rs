@@ -1,13 +1,14 @@
-//! Finds the source rows of a partition whose key is an expression such as `date(at)`.
+//! Finds the rows of a source by a key that is an expression, such as `date(at)` or a cleaned value.
 //!
 //! No index on the application's table may have such an expression: it can fail for a row, or
-//! differ between versions of `SQLite`. So the run remembers in which blocks of rows each value occurs.
+//! differ between versions of `SQLite`. So the run remembers in which blocks of rows each value occurs,
+//! and between which of their rowids.
 //!
 //! # Invariant
 //! A row with a value is in one of that value's blocks, is one of its written rows, or has an image
-//! in the log. The rows that are found are only candidates, which the slice compares with its values.
+//! in the log. The rows that are found are only candidates, which the search compares with its values.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use parking_lot::RwLock;
@@ -16,56 +17,105 @@ use rusqlite::{Connection, params_from_iter};
 
 use super::rows::{self, RowBuffer};
 use super::write_log::SourceLog;
-use crate::cutover::analyse::flow::VALUES;
-use crate::cutover::analyse::matching::{Direction, is_indexed, matching, through_expressions};
+use crate::cutover::analyse::matching::{KeySearch, is_indexed, matching, through_expressions};
 use crate::cutover::analyse::plan::Plan;
 use crate::cutover::pace;
 use crate::cutover::slice::SliceRunner;
 use crate::db::keys::parameters;
 use crate::db::quote::list;
-use crate::db::{DbError, Doing, Range, Splitter, Sql, Table};
+use crate::db::{self, DbError, Doing, KeyKind, Range, Splitter, Sql, Table};
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
 use crate::lineage::index_types::SourceId;
-use crate::lineage::{Key, Node, Reach, Source};
+use crate::lineage::{Key, Sources};
 
 const WHAT: &str = "find the rows of a partition";
 
-const BLOCK_ROWS_MIN: u64 = 256;
-const BLOCKS_MAX: u64 = 1 << 16;
-/// An index that would need more entries is given up, and slices scan the table.
-const ENTRIES_MAX: usize = 1 << 19;
+const BLOCK_ROWS: u64 = 256;
+const BLOCKS_IN_SNAPSHOT: usize = 32;
+/// An index is given up if it would need more entries, of 12 bytes each, or more written rows. Searches then scan the table.
+const ENTRIES_MAX: usize = 4_000_000;
+const WRITTEN_MAX: usize = 1 << 19;
 
-/// The indexes of a cut-over; `None` until they are built.
+/// The indexes of a cut-over.
 #[derive(Default)]
-pub(crate) struct BlockIndexes(RwLock<Option<Vec<BlockIndex>>>);
+pub(crate) struct BlockIndexes(RwLock<Indexes>);
+
+#[derive(Default)]
+struct Indexes {
+    built: Vec<BlockIndex>,
+    /// Also those that are needless, or have been given up.
+    tried: BTreeSet<(SourceId, Vec<String>)>,
+}
 
 struct BlockIndex {
     source: SourceId,
     table: Table,
     log: String,
-    /// The keys of a root that no real index has.
-    keys: Vec<Key>,
-    blocks: Vec<Range>,
-    /// By the [`hash`] of the values of `keys`.
-    places: HashMap<u64, Places>,
-    entries: usize,
+    expressions: Vec<String>,
+    blocks: Vec<Block>,
+    /// The rows of all blocks.
+    rows: u64,
+    /// The [`hash`] of the values of `expressions`, the number of a block that has them, and where. They are sorted.
+    entries: Vec<(u32, u32, Steps)>,
+    /// The keys of rows that the application has written, by that hash; and their number.
+    written: HashMap<u32, BTreeSet<Vec<u8>>>,
+    written_rows: usize,
 }
 
-#[derive(Default)]
-struct Places {
-    blocks: Vec<usize>,
-    /// The keys of rows that the application has written.
-    written: BTreeSet<Vec<u8>>,
+/// The first and the last step of a [`Block`] that have some rows.
+type Steps = [u16; 2];
+
+/// Some neighbouring rows. Their rowids are divided into equal steps; without rowids, there is only one.
+struct Block {
+    range: Range,
+    least: i64,
+    rowids_in_step: u64,
+    last_step: u16,
 }
 
-fn unindexed_keys(root: &Node) -> Vec<Key> {
-    root.keys.iter().filter(|key| !key.is_safe && key.to.contains('(')).cloned().collect()
+impl Block {
+    fn new(range: Range, [least, greatest]: [i64; 2]) -> Self {
+        let rowids_in_step = greatest.abs_diff(least) / u64::from(u16::MAX) + 1;
+        let block = Self { range, least, rowids_in_step, last_step: 0 };
+        Self { last_step: block.step_of(greatest), ..block }
+    }
+
+    fn step_of(&self, rowid: i64) -> u16 {
+        u16::try_from(rowid.abs_diff(self.least) / self.rowids_in_step).unwrap_or(u16::MAX)
+    }
+
+    /// The least and the greatest rowid of these steps.
+    fn rowids(&self, [first, last]: Steps) -> [i64; 2] {
+        let start = |step: u16| {
+            self.least.saturating_add_unsigned(self.rowids_in_step.saturating_mul(step.into()))
+        };
+        [start(first), start(last).saturating_add_unsigned(self.rowids_in_step - 1)]
+    }
+
+    /// About how many rows these steps have.
+    fn count_rows(&self, [first, last]: Steps) -> u64 {
+        (self.range.rows * (u64::from(last - first) + 1)).div_ceil(u64::from(self.last_step) + 1)
+    }
+}
+
+/// The keys of `search` that get no helper index.
+fn unindexed_keys(search: KeySearch<'_>) -> impl Iterator<Item = &Key> {
+    search.keys.iter().filter(|key| !key.is_safe)
+}
+
+/// Their expressions over the rows that are searched.
+fn searched_expressions(search: KeySearch<'_>) -> Vec<String> {
+    unindexed_keys(search).map(|key| search.direction.sides(key).0.clone()).collect()
 }
 
 /// Values that are equal under any affinity and built-in collation have the same hash.
-#[expect(clippy::cast_precision_loss, reason = "different values may share a hash")]
-fn hash(values: &[u8]) -> u64 {
+#[expect(
+    clippy::cast_precision_loss,
+    clippy::cast_possible_truncation,
+    reason = "different values may share a hash"
+)]
+fn hash(values: &[u8]) -> u32 {
     let mut hasher = DefaultHasher::new();
     for (value, _) in rows::cells(values) {
         let number = match value {
@@ -83,93 +133,97 @@ fn hash(values: &[u8]) -> u64 {
         // The sum has no negative zero.
         (number + 0.0).to_bits().hash(&mut hasher);
     }
-    hasher.finish()
+    hasher.finish() as u32
+}
+
+/// The least interval that contains both.
+fn hull<T: Ord + Copy>(one: [T; 2], other: [T; 2]) -> [T; 2] {
+    [one[0].min(other[0]), one[1].max(other[1])]
 }
 
 impl BlockIndexes {
-    /// Builds them unless they exist. No image may be removed from the `logs` meanwhile.
+    /// Builds those that the images in the `logs` need, unless they exist. No image may be removed meanwhile.
     pub fn build(
         &self,
         job: &mut Job<'_>,
         slices: &SliceRunner<'_>,
         logs: &[SourceLog<'_>],
     ) -> Result<()> {
-        if self.0.read().is_some() {
-            return Ok(());
+        let mut written = BTreeSet::new();
+        for log in logs {
+            written.extend((log.backlog(job.conn())? > 0).then_some(log.number));
         }
-        let mut built: Vec<BlockIndex> = Vec::new();
-        for root in large_roots(slices.plan) {
-            let keys = unindexed_keys(root);
-            let Some(log) = logs.iter().find(|log| log.number == root.source) else { continue };
+        for search in list_searches(slices.plan, &written) {
+            let expressions = searched_expressions(search);
+            let Some(log) = logs.iter().find(|log| log.number == search.source) else { continue };
+            let is_new = !expressions.is_empty()
+                && log.source.is_large()
+                && self.0.write().tried.insert((search.source, expressions.clone()));
+            let terms = unindexed_keys(search).zip(&expressions);
             let terms: Vec<String> =
-                keys.iter().map(|key| format!("{} COLLATE {}", key.to, key.collation)).collect();
-            if !keys.is_empty()
-                && !built.iter().any(|index| index.serves(root))
-                && !is_indexed(job.conn(), &log.source.table.name, &terms)?
-            {
-                built.extend(BlockIndex::build(job, slices, log, keys)?);
+                terms.map(|(key, sql)| format!("{sql} COLLATE {}", key.collation)).collect();
+            if is_new && !is_indexed(job.conn(), &log.source.table.name, &terms)? {
+                let index = BlockIndex::build(job, slices, log, expressions)?;
+                self.0.write().built.extend(index);
             }
         }
-        *self.0.write() = Some(built);
         Ok(())
     }
 
     /// Discards them after a write that the log has missed.
     pub fn forget(&self) {
-        *self.0.write() = None;
+        *self.0.write() = Indexes::default();
     }
 
     /// Adds the rows of `source` with these `keys`, whose images are being removed.
     pub fn follow(&self, conn: &Connection, source: SourceId, keys: &RowBuffer) {
-        if let Some(all) = self.0.write().as_mut() {
-            all.retain_mut(|index| index.source != source || index.follow(conn, keys));
-        }
+        self.0.write().built.retain_mut(|index| index.source != source || index.follow(conn, keys));
     }
 
-    /// What follows `FROM` for the rows of `root` that have the [`VALUES`] of a `slice`, which is
-    /// reading its snapshot. `None` unless an index finds them faster than `SQLite` would.
+    /// As [`matching`], for the `known` rows. `conn` must be reading one snapshot of the application's database, which is
+    /// its `schema`. `None` unless an index finds the rows faster than `SQLite` would.
     pub fn find(
         &self,
-        slice: &Connection,
-        root: &Node,
-        source: &Source,
+        (conn, schema): (&Connection, &str),
+        sources: &Sources,
+        search @ KeySearch { keys, direction, .. }: KeySearch<'_>,
+        known: &str,
     ) -> Result<Option<String>, DbError> {
-        let all = self.0.read();
-        let Some(index) = all.iter().flatten().find(|index| index.serves(root)) else {
-            return Ok(None);
-        };
+        let (all, expressions) = (self.0.read(), searched_expressions(search));
+        let serves =
+            |index: &&BlockIndex| index.source == search.source && index.expressions == expressions;
+        let Some(index) = all.built.iter().find(serves) else { return Ok(None) };
         let mut values = RowBuffer::default();
-        let columns = list(unindexed_keys(root).into_iter().map(|key| key.from));
-        values.read(slice, &format!("SELECT DISTINCT {columns} FROM {VALUES}"), [])?;
-        let places: Vec<&Places> =
-            values.iter().filter_map(|row| index.places.get(&hash(row))).collect();
-        let blocks: BTreeSet<usize> = places.iter().flat_map(|one| &one.blocks).copied().collect();
-        let rows: u64 = blocks.iter().map(|at| index.blocks[*at].rows).sum();
+        let columns = list(unindexed_keys(search).map(|key| direction.sides(key).1.clone()));
+        values.read(conn, &format!("SELECT DISTINCT {columns} FROM {known}"), [])?;
+        let hashes: BTreeSet<u32> = values.iter().map(hash).collect();
+        let blocks = index.list_blocks(&hashes);
+        let rows: u64 = blocks.iter().map(|(block, steps)| block.count_rows(*steps)).sum();
 
-        let table = format!("live.{}", source.table.sql());
-        let indexed: Vec<Key> = root.keys.iter().filter(|key| key.is_safe).cloned().collect();
-        let by_index = matching(&table, source, &indexed, Direction::Forward, VALUES);
+        let source = &sources[search.source];
+        let table = format!("{schema}.{}", source.table.sql());
+        let indexed: Vec<Key> = keys.iter().filter(|key| key.is_safe).cloned().collect();
+        let by_index = matching(&table, source, &indexed, direction, known);
         let has_more =
-            || slice.has(WHAT, &format!("SELECT 1 FROM {by_index} LIMIT 1 OFFSET {rows}"), []);
-        if 2 * rows > source.rows || !indexed.is_empty() && rows > 0 && !has_more()? {
+            || conn.has(WHAT, &format!("SELECT 1 FROM {by_index} LIMIT 1 OFFSET {rows}"), []);
+        if 2 * rows > index.rows || !indexed.is_empty() && rows > 0 && !has_more()? {
             return Ok(None);
         }
-        let listed = index.list_candidates(slice, &blocks, &places)?;
+        let listed = index.list_candidates((conn, schema), &blocks, &hashes)?;
         let candidates = format!("{table} WHERE ({}) IN {listed}", source.table.scan.columns());
-        Ok(Some(through_expressions(
-            (&table, &candidates),
-            source,
-            &root.keys,
-            Direction::Forward,
-            VALUES,
-        )))
+        Ok(Some(through_expressions((&table, &candidates), source, keys, direction, known)))
     }
 }
 
-fn large_roots(plan: &Plan) -> impl Iterator<Item = &Node> {
-    let flows = plan.copies.iter().map(|copy| &copy.flow).filter(|flow| !flow.is_whole());
-    let roots = flows.flat_map(|flow| flow.roots().map(|at| &flow.nodes[at]));
-    roots.filter(|root| root.reach == Reach::Rows && plan.sources[root.source].is_large())
+/// The searches by which the copies catch up with writes to these sources.
+fn list_searches<'p>(plan: &'p Plan, written: &BTreeSet<SourceId>) -> Vec<KeySearch<'p>> {
+    let mut all = Vec::new();
+    for flow in plan.copies.iter().map(|copy| &copy.flow).filter(|flow| !flow.is_whole()) {
+        let written = (0..flow.nodes.len()).filter(|at| written.contains(&flow.nodes[*at].source));
+        let backward = written.flat_map(|at| flow.backward_searches(at));
+        all.extend(flow.forward_searches().chain(backward).map(|(_, search)| search));
+    }
+    all
 }
 
 impl BlockIndex {
@@ -178,27 +232,32 @@ impl BlockIndex {
         job: &mut Job<'_>,
         slices: &SliceRunner<'_>,
         log: &SourceLog<'_>,
-        keys: Vec<Key>,
+        expressions: Vec<String>,
     ) -> Result<Option<Self>> {
         let table = &log.source.table;
         let mut index = Self {
             source: log.number,
             table: table.clone(),
             log: log.name.clone(),
-            keys,
+            expressions,
             blocks: Vec::new(),
-            places: HashMap::new(),
-            entries: 0,
+            rows: 0,
+            entries: Vec::new(),
+            written: HashMap::new(),
+            written_rows: 0,
         };
-        let mut splitter =
-            Splitter::new(table, BLOCK_ROWS_MIN.max(log.source.rows / BLOCKS_MAX), None);
+        let mut splitter = Splitter::new(table, BLOCK_ROWS, None);
         let built = pace::read_long(job, |limit| {
-            while !splitter.is_done() && index.entries <= ENTRIES_MAX && !limit.is_over() {
+            while !splitter.is_done() && index.entries.len() <= ENTRIES_MAX && !limit.is_over() {
                 slices.read_within(limit, |conn| {
-                    let block = splitter.next_range(conn)?;
-                    Ok(block.map_or(Ok(()), |block| index.add_block(conn, block))?)
+                    for _ in 0..BLOCKS_IN_SNAPSHOT {
+                        let Some(block) = splitter.next_range(conn)? else { break };
+                        index.add_block(conn, block)?;
+                    }
+                    Ok(())
                 })?;
             }
+            index.entries.sort_unstable();
             Ok(splitter.is_done())
         });
         match built {
@@ -207,72 +266,99 @@ impl BlockIndex {
         }
     }
 
-    fn serves(&self, root: &Node) -> bool {
-        let wanted = unindexed_keys(root);
-        self.source == root.source
-            && root.reach == Reach::Rows
-            && self.keys.iter().map(|key| &key.to).eq(wanted.iter().map(|key| &key.to))
+    fn has_rowids(&self) -> bool {
+        self.table.key_kind != KeyKind::WithoutRowid
     }
 
-    fn values_sql(&self, condition: &str) -> String {
-        let values = list(self.keys.iter().map(|key| format!("{} COLLATE BINARY", key.to)));
-        format!("SELECT DISTINCT {values} FROM main.{} WHERE {condition}", self.table.sql())
+    fn values_sql(&self) -> String {
+        list(self.expressions.iter().map(|sql| format!("{sql} COLLATE BINARY")))
     }
 
-    fn add_block(&mut self, conn: &Connection, block: Range) -> Result<(), DbError> {
-        let (mut values, sql) =
-            (RowBuffer::default(), self.values_sql(&self.table.scan.within(&block)));
-        values.read(conn, &sql, params_from_iter(block.parameters()))?;
-        for row in values.iter() {
-            self.places.entry(hash(row)).or_default().blocks.push(self.blocks.len());
-        }
-        self.entries += values.len();
+    fn add_block(&mut self, conn: &Connection, range: Range) -> Result<(), DbError> {
+        let (scan, table, width) = (&self.table.scan, self.table.sql(), self.expressions.len());
+        let rowid = if self.has_rowids() { scan.columns() } else { "0".to_owned() };
+        let sql = format!(
+            "SELECT {}, min({rowid}), max({rowid}) FROM main.{table} WHERE {} GROUP BY {}",
+            self.values_sql(),
+            scan.within(&range),
+            list((1..=width).map(|n| n.to_string()))
+        );
+        let (mut found, mut values) = (Vec::<(u32, [i64; 2])>::new(), Vec::new());
+        db::each_row(conn, (WHAT, &sql), params_from_iter(range.parameters()), &mut |row| {
+            values.clear();
+            db::encode_row(row, width, &mut values)?;
+            found.push((hash(&values), [row.get(width)?, row.get(width + 1)?]));
+            Ok(true)
+        })?;
+
+        let Some(all) = found.iter().map(|(_, rowids)| *rowids).reduce(hull) else { return Ok(()) };
+        let number = u32::try_from(self.blocks.len()).expect("fewer blocks than entries");
+        let block = Block::new(range, all);
+        let steps = |rowids: [i64; 2]| rowids.map(|rowid| block.step_of(rowid));
+        self.entries.extend(found.into_iter().map(|(hash, rowids)| (hash, number, steps(rowids))));
+        self.rows += block.range.rows;
         self.blocks.push(block);
         Ok(())
     }
 
     /// Returns false if the index must be given up.
     fn follow(&mut self, conn: &Connection, keys: &RowBuffer) -> bool {
-        let sql = self.values_sql(&self.table.scan.is_at());
+        let (table, is_at) = (self.table.sql(), self.table.scan.is_at());
+        let sql = format!("SELECT {} FROM main.{table} WHERE {is_at}", self.values_sql());
         for key in keys.iter() {
             let mut values = RowBuffer::default();
             if values.read(conn, &sql, params_from_iter(rows::position(key).0)).is_err() {
                 return false;
             }
             for row in values.iter() {
-                let written = &mut self.places.entry(hash(row)).or_default().written;
-                self.entries += usize::from(written.insert(key.to_vec()));
+                let written = self.written.entry(hash(row)).or_default();
+                self.written_rows += usize::from(written.insert(key.to_vec()));
             }
         }
-        self.entries <= ENTRIES_MAX
+        self.written_rows <= WRITTEN_MAX
     }
 
-    /// Stores the keys of the candidates in a temporary table of `slice`, and returns its name.
+    /// The blocks that have a value with one of these hashes, in their order, and where.
+    fn list_blocks(&self, hashes: &BTreeSet<u32>) -> Vec<(&Block, Steps)> {
+        let of_hash = |&hash: &u32| {
+            let first = self.entries.partition_point(|(other, ..)| *other < hash);
+            self.entries[first..].iter().take_while(move |(other, ..)| *other == hash)
+        };
+        let mut found = BTreeMap::new();
+        for &(_, at, steps) in hashes.iter().flat_map(of_hash) {
+            found.entry(at).and_modify(|known| *known = hull(*known, steps)).or_insert(steps);
+        }
+        found.into_iter().map(|(at, steps)| (&self.blocks[at as usize], steps)).collect()
+    }
+
+    /// Adds the keys of the candidates to a temporary table of `conn`, and returns its name.
     fn list_candidates(
         &self,
-        slice: &Connection,
-        blocks: &BTreeSet<usize>,
-        places: &[&Places],
+        (conn, schema): (&Connection, &str),
+        blocks: &[(&Block, Steps)],
+        hashes: &BTreeSet<u32>,
     ) -> Result<String, DbError> {
         let (name, scan) = (format!("temp._dotfill_candidates{}", self.source), &self.table.scan);
-        let (key, table) = (scan.columns(), self.table.sql());
+        let (key, table, log) = (scan.columns(), self.table.sql(), &self.log);
         let declared = self.table.scan_declarations('k');
         let create = format!(
-            "CREATE TABLE IF NOT EXISTS {name} ({declared}); INSERT INTO {name} SELECT {key} FROM live.{}",
-            self.log
+            "CREATE TABLE IF NOT EXISTS {name} ({declared}); INSERT INTO {name} SELECT {key} FROM {schema}.{log}"
         );
-        slice.execute_batch(&create).doing(WHAT)?;
-        for block in blocks.iter().map(|at| &self.blocks[*at]) {
-            let within = scan.within(block);
-            block.run(
-                slice,
-                WHAT,
-                &format!("INSERT INTO {name} SELECT {key} FROM live.{table} WHERE {within}"),
-            )?;
+        conn.execute_batch(&create).doing(WHAT)?;
+        let add = format!("INSERT INTO {name} SELECT {key} FROM {schema}.{table} WHERE");
+        if self.has_rowids() {
+            let mut add = conn.prepare(&format!("{add} {key} BETWEEN ?1 AND ?2")).doing(WHAT)?;
+            for (block, steps) in blocks {
+                add.execute(block.rowids(*steps)).doing(WHAT)?;
+            }
+        } else {
+            for (Block { range, .. }, _) in blocks {
+                range.run(conn, WHAT, &format!("{add} {}", scan.within(range)))?;
+            }
         }
         let insert = format!("INSERT INTO {name} VALUES ({})", parameters(scan.terms.len()));
-        for written in places.iter().flat_map(|one| &one.written) {
-            slice.run(WHAT, &insert, params_from_iter(rows::position(written).0))?;
+        for written in hashes.iter().filter_map(|hash| self.written.get(hash)).flatten() {
+            conn.run(WHAT, &insert, params_from_iter(rows::position(written).0))?;
         }
         Ok(name)
     }

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use rusqlite::Connection;
 
 use super::rows::RowBuffer;
-use crate::cutover::analyse::flow::{Dependents, Flow};
+use crate::cutover::analyse::flow::{Dependents, Finder, Flow};
 use crate::cutover::analyse::matching::{Direction, compared, filter};
 use crate::cutover::analyse::plan::CopyPlan;
 use crate::cutover::special::utf16;
@@ -209,14 +209,14 @@ impl<'p> SourceLog<'p> {
     }
 
     /// The condition that an image may be of the first or the last witness of its key: the table has none that is unwritten.
-    fn lacks_witness(&self, node: &Node) -> String {
+    fn lacks_witness(&self, node: &Node, last: i64) -> String {
         let (name, id, table) = (&self.name, self.id, &self.source.table);
         let own = |key: &Key| Key { from: key.to.clone(), ..key.clone() };
         let (values, on) =
             compared(&node.keys.iter().map(own).collect::<Vec<_>>(), Direction::Forward);
         let (key, table, filter) = (table.scan.columns(), table.sql(), filter(node, "+"));
         format!(
-            "{id} IN (SELECT _dotfill_image FROM (SELECT {id} AS _dotfill_image, {values} FROM main.{name} WHERE {id} <= ?1) \
+            "{id} IN (SELECT _dotfill_image FROM (SELECT {id} AS _dotfill_image, {values} FROM main.{name} WHERE {id} <= {last}) \
              WHERE NOT EXISTS (SELECT 1 FROM main.{table} WHERE {on} AND {filter} \
              AND CASE WHEN ({key}) IN (SELECT {key} FROM main.{name}) THEN 0 ELSE 1 END))"
         )
@@ -280,7 +280,18 @@ pub(crate) fn dirty(
     logs: &[Images<'_>],
     no_veto: &NoVeto,
 ) -> Result<Dirty, DbError> {
-    let dirty = find_dirty(conn, sources, flow, logs, no_veto);
+    dirty_by(conn, sources, flow, logs, (no_veto, &|_, _| Ok(None)))
+}
+
+/// As [`dirty`], with the help of `find`.
+pub(crate) fn dirty_by(
+    conn: &Connection,
+    sources: &Sources,
+    flow: &Flow,
+    logs: &[Images<'_>],
+    (no_veto, find): (&NoVeto, Finder<'_>),
+) -> Result<Dirty, DbError> {
+    let dirty = find_dirty(conn, sources, flow, logs, (no_veto, find));
     if !matches!(dirty, Ok(Dirty::Values(_))) {
         no_veto.0.store(false, Relaxed);
     }
@@ -292,7 +303,7 @@ fn find_dirty(
     sources: &Sources,
     flow: &Flow,
     logs: &[Images<'_>],
-    no_veto: &NoVeto,
+    (no_veto, find): (&NoVeto, Finder<'_>),
 ) -> Result<Dirty, DbError> {
     let (mut values, mut queries) = (RowBuffer::default(), 0);
     let mut concerned = flow
@@ -317,23 +328,24 @@ fn find_dirty(
         }
         let matters = match node.reach {
             Reach::Existence => "NOT _dotfill_same".to_owned(),
-            Reach::One if node.anchor != Anchor::Root => log.lacks_witness(node),
+            Reach::One if node.anchor != Anchor::Root => log.lacks_witness(node, *last),
             Reach::Rows | Reach::One if lacks_index => log.passes_filter(node),
             _ => "1".to_owned(),
         };
         let carries = node.anchor == Anchor::Root && flow.carried.contains(&node.source);
         let is_read = if carries { "1".to_owned() } else { format!("_dotfill_same <> {UNREAD}") };
         let images =
-            format!("main.{} WHERE {} <= ?1 AND {is_read} AND {matters}", log.name, log.id);
-        let is_all = match flow.dependents(sources, "main", at, &images) {
+            format!("main.{} WHERE {} <= {last} AND {is_read} AND {matters}", log.name, log.id);
+        let is_all = match flow.find_dependents(sources, (at, &images), find) {
             _ if node.reach == Reach::Any => Ok(false),
-            Dependents::All(sql) => conn.has(WHAT, &sql, [last]),
-            Dependents::Values(sql) => {
+            Err(error) => Err(error),
+            Ok(Dependents::All(sql)) => conn.has(WHAT, &sql, []),
+            Ok(Dependents::Values(sql)) => {
                 queries += 1;
                 // A value that has changed on its way here would select no row.
-                values.read(conn, &format!("{sql} LIMIT {DIRTY_MAX}"), [last]).and_then(|()| {
+                values.read(conn, &format!("{sql} LIMIT {DIRTY_MAX}"), []).and_then(|()| {
                     Ok(values.len() >= DIRTY_MAX
-                        || utf16::returns_invalid(conn, &sql, flow.partition_key.len(), *last)?)
+                        || utf16::returns_invalid(conn, &sql, flow.partition_key.len())?)
                 })
             }
         };

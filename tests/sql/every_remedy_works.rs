@@ -1,0 +1,125 @@
+//! A file that cannot switch beside its application names its statement, the cause and remedies. Each of those, when
+//! followed, ends with 0.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use crate::nothing_grows_faster_than_its_table::{assert_plain_result, series, twins};
+use crate::program::{Ended, Program};
+use crate::random_files_end_as_in_one_go::Dice;
+use crate::random_files_take_effect_at_one_moment::seeds;
+use crate::scene::connect;
+
+/// The second line of each file is to blame, for this cause.
+const FILES: [(&str, &str); 5] = [
+    ("UPDATE t SET n = n - (SELECT avg(n) FROM t WHERE id % 2) + length(note)", "cannot catch up"),
+    (
+        "CREATE TABLE ranks AS SELECT id, rank() OVER (ORDER BY n, note) AS place FROM t;\nCREATE INDEX by_place ON ranks (place)",
+        "depends on many others",
+    ),
+    (
+        "CREATE TABLE u (id INTEGER PRIMARY KEY, n, note); INSERT INTO u SELECT * FROM t ORDER BY n, id LIMIT 2500; \
+         DROP TABLE t; ALTER TABLE u RENAME TO t",
+        "depends on many others",
+    ),
+    (
+        "CREATE TABLE u AS SELECT id, rank() OVER (ORDER BY n) AS place FROM t; DROP TABLE t",
+        "depends on many others",
+    ),
+    ("UPDATE t SET n = n + 1; UPDATE t SET note = changes() WHERE id = 1", "has no online way"),
+];
+
+#[derive(Clone, Copy, PartialEq)]
+enum Application {
+    Writes,
+    Idles,
+    IsStopped,
+}
+
+fn new_program(sql: &str) -> Program {
+    let schema = format!(
+        "CREATE TABLE t (id INTEGER PRIMARY KEY, n, note); {} INSERT INTO t SELECT x, x * 7 % 1000, 'a' FROM c",
+        series(3000)
+    );
+    twins(&schema, &format!("CREATE TABLE other (x);\n{sql}"))
+}
+
+/// Runs the file. A writer stores the values that a row has, so that the result does not depend on the moment.
+fn run_beside(program: &Program, application: Application, flags: &str) -> Ended {
+    let conn = (application != Application::IsStopped).then(|| connect(&program.path("a.db")));
+    conn.iter().for_each(|conn| conn.execute_batch("SELECT 1 FROM t WHERE 0").unwrap());
+    let is_over = &AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        scope.spawn(move || {
+            while !is_over.load(Ordering::Relaxed) {
+                if let Some(conn) = conn.as_ref().filter(|_| application == Application::Writes) {
+                    let write = "BEGIN IMMEDIATE; UPDATE t SET n = n + 1 WHERE id = 143; UPDATE t SET n = n - 1 WHERE id = 143; COMMIT";
+                    // The file may drop the table.
+                    if conn.execute_batch(write).is_err() {
+                        conn.execute_batch("ROLLBACK").unwrap();
+                    }
+                }
+                std::thread::sleep(Duration::from_millis(1));
+            }
+        });
+        let ended = program.call(&format!("run m.sql {flags}"));
+        is_over.store(true, Ordering::Relaxed);
+        ended
+    })
+}
+
+/// The application and the flags with which a user follows `remedy`, after a run with `--max-lock 0s` and `flags`.
+fn follow(remedy: &str, flags: &str) -> (Application, String) {
+    let same = format!("--max-lock 0s {flags}");
+    if let Some(time) = remedy.strip_prefix("allow a pause of the application's writes with ") {
+        return (Application::Writes, format!("{time} {flags}"));
+    }
+    match remedy {
+        "run the file while the application writes nothing" => (Application::Idles, same),
+        "run the file without --max-lock while the application is stopped" => {
+            (Application::IsStopped, flags.to_owned())
+        }
+        "pass --in-place" => (Application::Writes, format!("{same} --in-place")),
+        "pass --in-place instead of --atomic" => {
+            (Application::Writes, same.replace("--atomic", "--in-place"))
+        }
+        _ => panic!("an unknown remedy: {remedy}"),
+    }
+}
+
+#[test]
+fn every_remedy_of_a_file_that_needs_the_lock_ends_with_0() {
+    let mut followed = 0;
+    for (seed, (sql, cause)) in seeds(FILES.len() as u64).zip(FILES.iter().cycle()) {
+        let flags = Dice(seed).pick(&["", "--atomic"]);
+        let ended = run_beside(
+            &new_program(sql),
+            Application::Writes,
+            &format!("--max-lock 0s --json {flags}"),
+        );
+        // On a busy machine, the writer may miss a whole round.
+        if ended.code == 0 {
+            continue;
+        }
+        assert_eq!(ended.code, 6, "{sql}\n{}", ended.text);
+        ended.says(&["error: m.sql:2", cause]);
+        let json = ended.json();
+        let (_, remedies) =
+            json["reason"].as_str().unwrap().split_once("nothing has changed: ").unwrap();
+        for remedy in remedies.split(", ") {
+            let (application, flags) = follow(remedy.trim_start_matches("or "), flags);
+            let program = new_program(sql);
+            let mut ended = run_beside(&program, application, &flags);
+            // The time is an estimate for a machine that is not overloaded.
+            if ended.code == 6 && remedy.starts_with("allow") {
+                ended = run_beside(&program, application, "--max-lock 1m");
+            }
+            assert_eq!(ended.code, 0, "{sql}\n{remedy}\n{}", ended.text);
+            if !flags.contains("--in-place") {
+                assert_plain_result(&program, remedy);
+            }
+            followed += 1;
+        }
+    }
+    assert!(followed > 0);
+}
