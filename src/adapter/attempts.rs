@@ -118,7 +118,7 @@ impl Attempts<'_> {
         let report =
             self.0.show(None, |show| engine::rollback(&self.0.db, &migration, &options, show))?;
         check_ended(report.outcome, report.reason)?;
-        report.kept.iter().for_each(|kept| log::warn!("the rollback has kept {kept}"));
+        report.kept.iter().for_each(|kept| log::warn!("not restored: {kept}"));
         self.forget(id)
     }
 

@@ -377,9 +377,8 @@ pub(super) fn rolled_back(report: &RollbackReport, cleared: &Cleared, context: &
         crate::script::reversible::is_in_effect(conn, &report.migration).unwrap_or(false)
     });
     // The rollback of a reversible file also lists the writes that it has lost.
-    let label = if was_reversible { "note" } else { "kept" };
-    let label = |at| if cleared.unrestored.contains(&at) { "not restored" } else { label };
-    lines.extend(report.kept.iter().enumerate().map(|(at, kept)| (label(at), kept.clone())));
+    let label = if was_reversible { "note" } else { "not restored" };
+    lines.extend(report.kept.iter().map(|kept| (label, kept.clone())));
     let Some(reason) = &report.reason else {
         if was_reversible && report.rows_cleared == 0 && cleared.way.is_none() {
             // Whole tables return, so the count of the undo log's rows would mislead.

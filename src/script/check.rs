@@ -19,7 +19,6 @@ use crate::db::foreign_keys::ForeignKey;
 use crate::db::schema::Objects;
 use crate::function::Functions;
 use crate::job::error::{Result, RunError};
-use crate::job::known::rolled_back;
 use crate::job::monitor::Monitor;
 use crate::job::options::RunOptions;
 use crate::job::progress::listen;
@@ -427,7 +426,7 @@ pub(super) fn continued(
     }
     let phase = known.map(|row| row.phase);
     if phase == Some(Phase::RollingBack) {
-        return Err(rolled_back(id));
+        return Err(RunError::not_verified(id, Phase::RollingBack));
     }
     if starts_afresh(conn, migration, options)? {
         return Ok(None);

@@ -18,6 +18,7 @@ use crate::rollback::unrestored::{check_discardable, describe_unrestored};
 use crate::runner::conflicts::checks::check_intact;
 use crate::runner::conflicts::needs::is_unfinished_purge;
 use crate::runner::conflicts::rules::RowStates;
+use crate::runner::log::kept::has_kept_records;
 use crate::seal::seal;
 use crate::statement::ledger::Ledger;
 use crate::statement::ledger::phase::{not_finished, repeats};
@@ -109,7 +110,7 @@ fn empty_unfinished_run(runner: &mut Runner<'_, '_>) -> Result<()> {
 /// The caller holds the write transaction that begins the next run.
 pub(super) fn remove_last_run(conn: &Connection, id: &str) -> Result<(), DbError> {
     // The undo log of a rollback may have values that it could not restore.
-    if Phase::of(conn, id)? != Some(Phase::RolledBack) {
+    if Phase::of(conn, id)? != Some(Phase::RolledBack) && !has_kept_records(conn, id)? {
         forget(conn, id)?;
     }
     state::clear_history(conn, id)
@@ -160,7 +161,13 @@ pub fn release_undone(job: &mut Job<'_>) -> Result<()> {
             Ok(ledger.stop_tracking(conn)?)
         })?;
         purge_log(runner)?;
-        runner.transact(|conn, ledger| Ok(seal(conn, file, ledger)?)).map(drop)
+        runner.transact(|conn, ledger| {
+            if ledger.undo.inherited_rows > 0 {
+                return Ok(ledger.keep_inherited(conn)?);
+            }
+            Ok(seal(conn, file, ledger)?)
+        })?;
+        Ok(())
     })
 }
 

@@ -193,12 +193,15 @@ impl<'r, 'a> Runner<'r, 'a> {
 
     /// Deletes all rows of one of our tables, at the job's pace: dropping a large one would hold the lock.
     pub fn empty_in_batches(&mut self, table: &str) -> Result<()> {
+        self.delete_in_batches(table, "1")
+    }
+
+    /// The same for its rows that meet a `condition`.
+    pub fn delete_in_batches(&mut self, table: &str, condition: &str) -> Result<()> {
         let what = "empty a table of dotfill's";
-        let sql =
-            format!("DELETE FROM {table} WHERE rowid IN (SELECT rowid FROM {table} LIMIT ?1)");
-        while db::has_table(self.job.conn(), table)?
-            && self.job.conn().has(what, &format!("SELECT 1 FROM {table}"), [])?
-        {
+        let rows = format!("SELECT rowid FROM {table} WHERE {condition}");
+        let sql = format!("DELETE FROM {table} WHERE rowid IN ({rows} LIMIT ?1)");
+        while db::has_table(self.job.conn(), table)? && self.job.conn().has(what, &rows, [])? {
             self.job.turn()?;
             let budget = self.job.pace.budget();
             let budget = TransactionBudget { rows: u64::MAX, time: budget.time / 4, ..budget };

@@ -299,7 +299,7 @@ fn a_value_that_a_rollback_has_kept_returns_to_no_other_row_after_a_vacuum() {
         program.write("m.sql", "UPDATE t SET a = a + 1");
         program.ends(0, "run m.sql --in-place");
         program.ask("UPDATE t SET a = 100 WHERE a = 2");
-        program.ends(0, "rollback m.sql").says(&["kept"]);
+        program.ends(0, "rollback m.sql").says(&["not restored"]);
         program.ask(&format!("UPDATE t SET a = 2 WHERE a = 100; {upkeep}"));
         program.ends(0, "run m.sql --in-place");
         assert_eq!(program.ends(0, "rollback m.sql").text.contains("t (2)"), is_kept, "{upkeep}");

@@ -210,8 +210,6 @@ pub struct Cleared {
     pub kept: Vec<String>,
     /// What has become of each index, by its position in `kept`.
     pub indexes: std::collections::BTreeMap<usize, String>,
-    /// The positions in `kept` of the rows that stay although the application has not overwritten them.
-    pub unrestored: std::collections::BTreeSet<usize>,
     /// Whether it has stopped because `--prepare` is done.
     pub is_prepared: bool,
     /// How it undoes a file for which nothing was kept, as a clause.

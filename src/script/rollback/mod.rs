@@ -28,6 +28,7 @@ use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
 use crate::runner::Runner;
 use crate::runner::conflicts::needs::find_conflicts;
 use crate::runner::log::block::Tables;
+use crate::runner::log::kept::KEPT;
 use crate::runner::log::orphans::forget_missing_parents;
 use crate::runner::log::schema_undo::Inverse;
 use crate::runner::replicated::{removal, warn_of_stale_connections};
@@ -264,36 +265,36 @@ pub(crate) fn look_at_later_writes(
 fn list_left(conn: &Connection, ledger: &Ledger, cleared: &mut Cleared) -> Result<(), DbError> {
     let mut rows =
         ledger.count_left(conn, Note::Stays)?.0 + ledger.count_left(conn, Note::Inserted)?.0;
-    let mut named = Vec::new();
+    let mut named = 0;
     ledger.each_left(conn, &mut |row| {
         if row.line == 0 && row.table.is_empty() {
             cleared.kept.push(row.reason);
-        } else if row.line == 0 && named.len() < EXAMPLES {
+        } else if row.line == 0 && named < EXAMPLES {
             cleared
                 .kept
                 .push(db::quote::shown(&format!("{} ({}): {}", row.table, row.key, row.reason)));
             rows -= 1;
-            named.push((cleared.kept.len() - 1, row.clone()));
+            named += 1;
         }
         row.line == 0
     })?;
-    for (at, row) in named {
-        if ledger.has_kept(conn)? && unrestored::includes(conn, ledger, &row)? {
-            cleared.unrestored.insert(at);
-        }
-    }
     cleared.kept.extend((rows > 0).then(|| format!("{rows} more rows; --left FILE lists all")));
     Ok(())
 }
 
-/// Deletes the undo log and the former rows of a cut-over, after which no rollback is possible.
+/// Deletes the undo log and the former rows of a cut-over, after which no rollback is possible. The rows that an earlier
+/// rollback has not restored stay, unless the command has `--anyway`.
 pub(crate) fn purge_log(runner: &mut Runner<'_, '_>) -> Result<()> {
     crate::reversible::release(runner)?;
     crate::cutover::discard(runner)?;
     rowids::release(runner)?;
-    runner.empty_in_batches(&runner.ledger.table("undo"))?;
+    let inherited_rows =
+        if runner.job.options.sql.anyway { 0 } else { runner.ledger.undo.inherited_rows };
+    let condition = if inherited_rows > 0 { format!("position <> {KEPT}") } else { "1".to_owned() };
+    runner.delete_in_batches(&runner.ledger.table("undo"), &condition)?;
     runner.transact(|conn, ledger| {
-        (ledger.verified, ledger.undo.inherited_rows) = (0, 0);
+        ledger.verified = if inherited_rows > 0 { ledger.last_record(conn)? } else { 0 };
+        ledger.undo.inherited_rows = inherited_rows;
         forget_missing_parents(conn, ledger)?;
         Ok(ledger.drop_index_date(conn)?)
     })?;

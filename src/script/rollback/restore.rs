@@ -8,6 +8,7 @@ mod orphans;
 mod parents;
 mod row;
 mod statements;
+mod vacancies;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use self::orphans::AbsentParents;
 use self::parents::Parent;
 use self::row::Row;
 use self::statements::{StatementCache, Statements};
+pub(super) use self::vacancies::Vacancy;
 use super::copies::Copies;
 use super::guard::DEPENDED_ON;
 use super::unrestored::{self, DROPPED, OVERRULED};

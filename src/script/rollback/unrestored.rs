@@ -43,7 +43,7 @@ fn source_sql(ledger: &Ledger) -> String {
 }
 
 /// Whether `row` is listed as one of them.
-pub(super) fn includes(conn: &Connection, ledger: &Ledger, row: &LeftRow) -> Result<bool, DbError> {
+fn includes(conn: &Connection, ledger: &Ledger, row: &LeftRow) -> Result<bool, DbError> {
     let sql = format!("SELECT 1 {} AND table_name = ?1 AND key = ?2", source_sql(ledger));
     conn.has(WHAT, &sql, [&row.table, &row.key])
 }
@@ -60,7 +60,8 @@ fn count(conn: &Connection, ledger: &Ledger) -> Result<u64, DbError> {
     if !ledger.has_kept(conn)? {
         return Ok(ledger.undo.inherited_rows);
     }
-    conn.value(WHAT, &format!("SELECT count(*) {}", source_sql(ledger)), [])
+    let listed: u64 = conn.value(WHAT, &format!("SELECT count(*) {}", source_sql(ledger)), [])?;
+    Ok(listed.max(ledger.undo.inherited_rows))
 }
 
 /// Counts them, and names the first. `None` if there are none.

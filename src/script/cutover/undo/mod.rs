@@ -4,6 +4,9 @@
 //! fingerprints says what the switch has stored. The run therefore writes no undo records for copies. A rollback first
 //! turns the difference into ordinary records, and then replays the log as it does for any file.
 //!
+//! A cut-over that closes its file in the switch keeps nothing. These need the module: one whose file has checks or
+//! maintenance that can fail after the switch, one whose file stays open, and one that an earlier release has begun.
+//!
 //! # Why [`crate::reversible`] does not replace this
 //! A reversible file uses none of this module. For any other file, the way back lacks its input and has another contract:
 //!

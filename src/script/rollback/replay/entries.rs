@@ -14,7 +14,7 @@ use crate::db::violation::RowError;
 use crate::db::{DbError, Doing};
 use crate::job::error::{Result, RunError};
 use crate::job::pace::Batch;
-use crate::rollback::restore::{Restored, Restorer, Stay};
+use crate::rollback::restore::{Restored, Restorer, Stay, Vacancy};
 use crate::rollback::unrestored::DELETED;
 use crate::rollback::{guard, records};
 use crate::runner::Runner;
@@ -28,11 +28,18 @@ use crate::text::message::table_row;
 /// The most deleted rows that move on to an earlier record, to wait for their parents there.
 const CARRIED_MAX: usize = 500_000;
 
+/// How often a transaction begins again because the former row of a vacant key has not returned.
+const VACANCY_ROUNDS: u32 = 8;
+
 /// The entries of a block that one transaction has not undone.
 #[derive(Default)]
 struct Unfinished {
     waiting: Vec<(usize, Stay)>,
     kept: Vec<usize>,
+    /// The keys of deleted parents whose former rows have yet to return.
+    vacancies: Vec<Vacancy>,
+    /// The inserts whose keys must not become vacant. `None` if that holds for all.
+    irreplaceable: Option<BTreeSet<usize>>,
 }
 
 impl Unfinished {
@@ -41,10 +48,20 @@ impl Unfinished {
         let is_deleted = |at: &usize| block.shapes[block.entries[*at].shape].verb == Verb::Delete;
         self.waiting.iter().map(|(at, _)| *at).filter(is_deleted).collect()
     }
+
+    /// Whether the transaction could end here without leaving a row behind.
+    fn is_settled(&mut self, conn: &Connection) -> Result<bool, DbError> {
+        while let Some(vacancy) = self.vacancies.last()
+            && vacancy.is_filled(conn)?
+        {
+            self.vacancies.pop();
+        }
+        Ok(self.waiting.is_empty() && self.vacancies.is_empty())
+    }
 }
 
-/// Moves the deleted rows at `places` to the end of the record before, if that is full: it may then be the first part
-/// of the same transaction, and have the rows that they refer to. Returns whether it has.
+/// Moves the entries at `places` to the end of the record before, if that is full: it may then be the first part of the
+/// same transaction, and have the rows that they refer to or have replaced. Returns whether it has.
 fn carry(
     conn: &Connection,
     ledger: &Ledger,
@@ -66,6 +83,9 @@ fn carry(
         };
         let old = &block.old[entry.old.clone()];
         earlier.push(number, (entry.key.clone(), None), old, entry.fingerprint);
+        if let Some(moved) = earlier.entries.last_mut() {
+            moved.replaced.clone_from(&entry.replaced);
+        }
     }
     ledger.replace_record(conn, record.id - 1, &earlier.encode(true)?).map(|()| true)
 }
@@ -199,29 +219,25 @@ impl Replay<'_> {
         self.restorer.forget_table_ends();
         let corrections = self.owners.begin_block_sql(conn, block)?;
         let is_guarded = guard::install(conn, block)?;
-        let (began, mut rest) = (Instant::now(), Unfinished::default());
-        let mut first = usize::MAX;
-        for at in (0..block.entries.len().saturating_sub(undone)).rev() {
-            let is_halfway = first <= at;
-            first = if limit.may_wait { first.min(find_first_half(block, at)) } else { at };
-            let is_full = (*tried + at - first) as u64 >= limit.rows;
-            let is_enough = *tried > 0 && !is_halfway && (is_full || began.elapsed() > limit.time);
-            if is_enough && (rest.waiting.is_empty() || !limit.may_wait) {
-                break;
-            }
-            *tried += 1;
-            self.attempt((conn, ledger), (block, at), enforces, &mut rest)?;
-        }
-        self.retry_waiting((conn, ledger), block, enforces, &mut rest)?;
-        let mut carried = rest.list_deleted(block);
+        let rest = self.attempt_exactly((conn, ledger), (block, undone), enforces, limit, tried)?;
+        let mut carried = if enforces { rest.list_deleted(block) } else { BTreeSet::new() };
+        let is_replacing = |at: &usize| {
+            let entry = &block.entries[*at];
+            !entry.replaced.is_empty()
+                && self.restorer.may_replace_parents(block, &block.shapes[entry.shape])
+        };
+        let waiting = rest.waiting.iter().map(|(at, _)| *at);
+        let replacing: Vec<_> =
+            waiting.filter(|_| !ledger.has_had_cut_over()).filter(is_replacing).collect();
+        carried.extend(&replacing);
         let is_at_end = undone + *tried >= block.entries.len();
-        if !(enforces && is_at_end && carry(conn, ledger, (record, block), &carried)?) {
+        if !(is_at_end && carry(conn, ledger, (record, block), &carried)?) {
             carried.clear();
         }
-        let Unfinished { mut waiting, mut kept } = rest;
+        let Unfinished { mut waiting, mut kept, .. } = rest;
         waiting.retain(|(at, _)| !carried.contains(at));
         self.waiting = match self.waiting {
-            Waiting::Nothing if !waiting.is_empty() => Waiting::Kept,
+            Waiting::Nothing if !(waiting.is_empty() && replacing.is_empty()) => Waiting::Kept,
             Waiting::Kept if *tried > kept.len() + waiting.len() => Waiting::MayBeFree,
             unchanged => unchanged,
         };
@@ -242,6 +258,65 @@ impl Replay<'_> {
         Ok((*tried - kept.len() - carried.len()) as u64)
     }
 
+    /// As [`Self::attempt_all`], but leaves no key vacant: an insert stays if its former row does not return.
+    fn attempt_exactly(
+        &mut self,
+        (conn, ledger): (&Connection, &Ledger),
+        (block, undone): (&Block, usize),
+        enforces: bool,
+        limit: Limit,
+        tried: &mut usize,
+    ) -> Result<Unfinished, DbError> {
+        let what = "restore replaced rows";
+        let may_vacate = limit.may_wait
+            && !ledger.has_had_cut_over()
+            && block.used_shapes().any(|shape| self.restorer.may_replace_parents(block, shape));
+        let (obstacle, mut irreplaceable) = (self.obstacle.clone(), BTreeSet::new());
+        for _ in (0..VACANCY_ROUNDS).filter(|_| may_vacate) {
+            conn.execute_batch("SAVEPOINT vacancies").doing(what)?;
+            let mut rest =
+                Unfinished { irreplaceable: Some(irreplaceable.clone()), ..Unfinished::default() };
+            self.attempt_all((conn, ledger), (block, undone), enforces, limit, &mut rest, tried)?;
+            let known = irreplaceable.len();
+            for vacancy in &rest.vacancies {
+                irreplaceable.extend((!vacancy.is_filled(conn)?).then_some(vacancy.at));
+            }
+            if irreplaceable.len() == known {
+                return conn.execute_batch("RELEASE vacancies").doing(what).map(|()| rest);
+            }
+            conn.execute_batch("ROLLBACK TO vacancies; RELEASE vacancies").doing(what)?;
+            (self.obstacle, *tried) = (obstacle.clone(), 0);
+        }
+        let mut rest = Unfinished::default();
+        self.attempt_all((conn, ledger), (block, undone), enforces, limit, &mut rest, tried)?;
+        Ok(rest)
+    }
+
+    /// Attempts the entries of a block before the last `undone`, from the end, and counts them in `tried`.
+    fn attempt_all(
+        &mut self,
+        (conn, ledger): (&Connection, &Ledger),
+        (block, undone): (&Block, usize),
+        enforces: bool,
+        limit: Limit,
+        rest: &mut Unfinished,
+        tried: &mut usize,
+    ) -> Result<(), DbError> {
+        let (began, mut first) = (Instant::now(), usize::MAX);
+        for at in (0..block.entries.len().saturating_sub(undone)).rev() {
+            let is_halfway = first <= at;
+            first = if limit.may_wait { first.min(find_first_half(block, at)) } else { at };
+            let is_full = (*tried + at - first) as u64 >= limit.rows;
+            let is_enough = *tried > 0 && !is_halfway && (is_full || began.elapsed() > limit.time);
+            if is_enough && (!limit.may_wait || rest.is_settled(conn)?) {
+                break;
+            }
+            *tried += 1;
+            self.attempt((conn, ledger), (block, at), enforces, rest)?;
+        }
+        self.retry_waiting((conn, ledger), block, enforces, rest)
+    }
+
     /// Undoes entry `at`, or adds it to the `rest`.
     fn attempt(
         &mut self,
@@ -254,7 +329,17 @@ impl Replay<'_> {
         let restore = if enforces { Restorer::restore_child } else { Restorer::restore };
         match restore(&mut self.restorer, conn, ledger, block, entry)? {
             Restored::Yes => {}
-            Restored::NotYet(stay) => rest.waiting.push((at, stay)),
+            Restored::NotYet(stay) => {
+                let may_vacate = block.shapes[entry.shape].verb == Verb::Insert
+                    && rest.irreplaceable.as_ref().is_some_and(|all| !all.contains(&at));
+                let vacated = may_vacate
+                    .then(|| self.restorer.vacate((conn, ledger), (block, at), enforces))
+                    .transpose()?;
+                match vacated.filter(|keys| !keys.is_empty()) {
+                    Some(keys) => rest.vacancies.extend(keys),
+                    None => rest.waiting.push((at, stay)),
+                }
+            }
             // Its row may be one of those that wait.
             Restored::No(Stay::Overtaken(why)) if why == DELETED && !rest.waiting.is_empty() => {
                 rest.waiting.push((at, Stay::Overtaken(why)));

@@ -239,7 +239,10 @@ impl Cycles {
 }
 
 /// `None` if a constraint or a trigger has refused a write, and the transaction is still open.
-fn refused_as_none<T>(conn: &Connection, done: Result<T, DbError>) -> Result<Option<T>, DbError> {
+pub(super) fn refused_as_none<T>(
+    conn: &Connection,
+    done: Result<T, DbError>,
+) -> Result<Option<T>, DbError> {
     match done {
         Err(error) if error.is_row_error() && !conn.is_autocommit() => Ok(None),
         done => done.map(Some),

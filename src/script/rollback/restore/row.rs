@@ -132,11 +132,16 @@ impl<'r> Row<'r> {
         // A foreign key action of the rollback may have restored it.
         let before = entry.former_key.as_ref().map_or(Ok(now.clone()), |key| self.read(key))?;
         let guards = self.shape.guards.len();
+        // Without other cells in its fingerprint, it is the application that has emptied the cell.
+        let covers_others =
+            self.shape.guards.iter().any(|name| self.table.key.iter().all(|key| key.name != *name));
         Ok(match now {
             _ if before.is_some_and(|row| values(&row).skip(guards).eq(values(self.old))) => {
                 Restored::Yes
             }
-            Some(now) if defaults.is_emptied(self.old, values(&now).skip(guards)) => {
+            Some(now)
+                if covers_others && defaults.is_emptied(self.old, values(&now).skip(guards)) =>
+            {
                 Restored::No(Stay::Unsure)
             }
             Some(_) => overtaken(CHANGED),
@@ -163,7 +168,7 @@ impl<'r> Row<'r> {
                 Restored::No(Stay::Held)
             });
         };
-        let Statements { added, added_query, delete_sql, .. } = self.statements;
+        let Statements { added, added_query, .. } = self.statements;
         if fingerprint(&now) != entry.fingerprint
             || !added.is_empty()
                 && added_query
@@ -179,22 +184,27 @@ impl<'r> Row<'r> {
                 ident(source)
             )));
         }
-        if let Some(child) = self.child(key)? {
+        if let Some(reference) = self.list_references(key)?.first() {
             return Ok(Restored::NotYet(Stay::Overtaken(format!(
                 "rows of {} refer to it",
-                ident(child)
+                ident(&reference.child)
             ))));
         }
-        self.execute(delete_sql, Some(key), &[])
+        self.delete(key)
     }
 
-    /// A table that has another row which refers to the row at `key`.
-    fn child(&self, key: &Key) -> Result<Option<&str>, DbError> {
-        for (child, sql) in &self.statements.children {
+    pub fn delete(&self, key: &Key) -> Result<Restored, DbError> {
+        self.execute(&self.statements.delete_sql, Some(key), &[])
+    }
+
+    /// The foreign keys by which other rows refer to the row at `key`.
+    pub fn list_references(&self, key: &Key) -> Result<Vec<&'r ForeignKey>, DbError> {
+        let mut references = Vec::new();
+        for (reference, sql) in &self.statements.children {
             if self.conn.has(WHAT, sql, params_from_iter(key.position().0))? {
-                return Ok(Some(child));
+                references.push(reference);
             }
         }
-        Ok(None)
+        Ok(references)
     }
 }

@@ -28,8 +28,8 @@ pub(super) struct Statements {
     /// For an insert, the columns that its table has got since.
     pub added: Vec<String>,
     pub added_query: RowQuery,
-    /// Each table that refers to this one, with the query for another row that does.
-    pub children: Vec<(String, String)>,
+    /// Each foreign key that refers to this table, with the query for another row that does.
+    pub children: Vec<(ForeignKey, String)>,
 }
 
 impl Statements {
@@ -52,7 +52,7 @@ impl Statements {
             delete_sql: format!("DELETE FROM main.{} WHERE {is_at}", table.sql()),
             added_query: RowQuery::new(&table, &added),
             added,
-            children: referring.map(|key| (key.child.clone(), child_sql(&table, key))).collect(),
+            children: referring.map(|key| (key.clone(), child_sql(&table, key))).collect(),
             table,
         }
     }

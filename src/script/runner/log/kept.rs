@@ -19,9 +19,10 @@ pub(crate) const KEPT: i64 = -1;
 
 const WHAT: &str = "keep a record of the undo log";
 
-/// Whether the rollback of the file `id` has kept records, which its next run must inherit.
+/// Whether a rollback of the file `id` has kept records, which its next run must inherit.
 pub fn has_kept_records(conn: &Connection, id: &str) -> Result<bool, DbError> {
-    Ledger::read(conn, id)?.map_or(Ok(false), |ledger| ledger.has_kept(conn))
+    Ledger::read(conn, id)?
+        .map_or(Ok(false), |ledger| Ok(ledger.undo.inherited_rows > 0 || ledger.has_kept(conn)?))
 }
 
 impl Ledger {
@@ -58,12 +59,12 @@ impl Ledger {
         Ok(conn.run(WHAT, &sql, [last + 1])? > 0)
     }
 
-    /// Begins the log of a new run with the old values that the rollback of the `earlier` run has kept.
+    /// Begins the log of a new run with the old values that the `earlier` run has kept or inherited.
     pub fn inherit_kept(&mut self, conn: &Connection, earlier: &Self) -> Result<(), DbError> {
-        if earlier.has_kept(conn)? {
+        if earlier.undo.inherited_rows > 0 || earlier.has_kept(conn)? {
             let sql = format!(
                 "INSERT INTO {} SELECT NULL, position, kind, foreign_keys, 0, hash, data FROM {} \
-                 WHERE id < 0 AND kind = 'rows' ORDER BY id",
+                 WHERE position = {KEPT} AND kind = 'rows' ORDER BY id",
                 self.table("undo"),
                 earlier.table("undo")
             );
@@ -71,6 +72,13 @@ impl Ledger {
             self.verified = self.last_record(conn)?;
         }
         Ok(())
+    }
+
+    /// Keeps the inherited records again, which are all that the log has left.
+    pub fn keep_inherited(&mut self, conn: &Connection) -> Result<(), DbError> {
+        let sql = format!("UPDATE {} SET id = id - ?1 - 1 WHERE id > 0", self.table("undo"));
+        self.verified = 0;
+        conn.run(WHAT, &sql, [self.last_record(conn)?]).map(drop)
     }
 
     /// Has the kept records follow a change of the schema that the rollback has just made.
