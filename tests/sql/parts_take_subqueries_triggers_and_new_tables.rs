@@ -36,6 +36,8 @@ const MOST_ROWS: &str = "UPDATE t SET n = n + 1 WHERE id % 3";
 const CHILDREN: &str = "CREATE TABLE tags (doc TEXT NOT NULL REFERENCES docs ON DELETE CASCADE, tag INT, PRIMARY KEY (doc, tag));
     CREATE INDEX tags_tag ON tags (tag);
     INSERT INTO tags SELECT d.name, j.value FROM docs AS d, json_each(d.tags) AS j";
+const NUMBERED: &str = "CREATE TABLE tags (id INTEGER PRIMARY KEY AUTOINCREMENT, doc TEXT REFERENCES docs ON DELETE CASCADE, tag);
+    INSERT INTO tags (doc, tag) SELECT d.name, j.value FROM docs AS d, json_each(d.tags) AS j";
 
 /// What the database gets first, and the file.
 const FILES: [(&str, &str); 8] = [
@@ -158,14 +160,46 @@ fn a_shared_subquery_compares_as_it_did() {
 
 #[test]
 fn a_new_table_has_the_rowids_and_the_counts_of_the_plain_file() {
-    let (scene, mirror) = scene("", CHILDREN);
-    let report = run(&scene);
-    assert_as_plain(&scene, &mirror, CHILDREN);
-    let all = "SELECT count(*), group_concat(rowid || doc || tag) FROM tags NOT INDEXED";
-    let read = |db| connect(db).query_row(all, [], |row| <(u64, String)>::try_from(row)).unwrap();
-    assert_eq!(read(&scene.db), read(&mirror));
-    assert_eq!(report.statements[2].rows_written, read(&mirror).0);
-    assert_eq!((report.copy_method, report.proof.scope), (Some("pages"), Some("all parts")));
+    for sql in [CHILDREN, NUMBERED] {
+        let (scene, mirror) = scene("", sql);
+        let report = run(&scene);
+        assert_as_plain(&scene, &mirror, sql);
+        let all = "SELECT count(*), group_concat(rowid || doc || tag) FROM tags NOT INDEXED";
+        let read =
+            |db| connect(db).query_row(all, [], |row| <(u64, String)>::try_from(row)).unwrap();
+        assert_eq!(read(&scene.db), read(&mirror));
+        assert_eq!(report.statements.last().unwrap().rows_written, read(&mirror).0);
+        assert_eq!((report.copy_method, report.proof.scope), (Some("pages"), Some("all parts")));
+        assert_eq!(report.proof.left_out, [""; 0]);
+    }
+}
+
+#[test]
+fn declared_ids_are_left_out_only_once_rows_have_come_or_gone() {
+    for (write, left_out) in [
+        ("UPDATE docs SET tags = '[7, 8]' WHERE rowid = 5", &[][..]),
+        ("DELETE FROM docs WHERE rowid = 5", &["sqlite_sequence.seq", "tags.id"]),
+    ] {
+        let (scene, mirror) = scene("", NUMBERED);
+        let (app, mut has_written) = (connect(&scene.db), false);
+        let monitor = AfterCommit::new(move |_| {
+            let query = app.prepare("SELECT 1 FROM _dotfill_cut_1_copy0");
+            if !has_written && query.is_ok_and(|mut query| query.exists([]).unwrap()) {
+                has_written = true;
+                app.execute_batch(write).unwrap();
+            }
+        });
+        let report = engine::run(&scene.db, &scene.migration(), &scene.options, &monitor);
+        let proof = report.expect(write).script.unwrap().proof;
+        assert_eq!(proof.scope, Some("all parts"), "{write}: {proof:?}");
+        assert_eq!(proof.left_out, left_out, "{write}");
+
+        connect(&mirror).execute_batch(&format!("{write}; {NUMBERED}")).unwrap();
+        let id = if left_out.is_empty() { "id" } else { "''" };
+        let all = format!("SELECT group_concat({id} || doc || tag ORDER BY id) FROM tags");
+        let wanted: String = connect(&mirror).query_row(&all, [], |row| row.get(0)).unwrap();
+        assert_eq!(connect(&scene.db).query_row(&all, [], |row| row.get(0)), Ok(wanted), "{write}");
+    }
 }
 
 #[test]
@@ -197,6 +231,7 @@ fn the_proof_in_parts_catches_a_wrong_copy() {
         // The trigger has not fired for this row.
         (TOUCH, MOST_ROWS, "SET touched = datetime() WHERE id = 12"),
         ("", CHILDREN, "SET tag = -5 WHERE rowid = 7"),
+        ("", NUMBERED, "SET id = 0 WHERE id = 1"),
     ] {
         let (scene, mirror) = scene(first, sql);
         let (app, mut is_damaged) = (connect(&scene.db), false);

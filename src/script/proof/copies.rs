@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 use rusqlite::Connection;
 
-use super::digest::{Digest, Summing};
+use super::digest::{Digest, OrderSum, Summing};
 use super::kept::{self, KeptDigests};
 use super::subject::{References, Stored, Subject, SwitchedRows, open_reader};
 use super::{Candidate, File, Watch};
@@ -24,11 +24,14 @@ pub(super) struct Digests {
     /// In the order of the subjects.
     pub subjects: Vec<Digest>,
     pub kept: KeptDigests,
+    /// The sum of [`OrderSum::weighted`] of the subjects that are numbered.
+    pub order: u128,
 }
 
 impl Digests {
     pub fn empty(subjects: &[Subject]) -> Self {
-        Self { subjects: vec![Digest::default(); subjects.len()], kept: KeptDigests::new() }
+        let subjects = vec![Digest::default(); subjects.len()];
+        Self { subjects, kept: KeptDigests::new(), order: 0 }
     }
 
     pub fn merge(&mut self, other: Self) {
@@ -77,9 +80,13 @@ impl CopyReader<'_> {
             let mut all = Summing::new(&subject.compared(&none));
             let mut kept = kept::places(subject, self.candidate)
                 .map(|(table, places)| (table, Summing::new(&places)));
+            let mut order = OrderSum::default();
             let rows = SwitchedRows { conn, readers: self.readers, watch: self.watch };
             rows.read_range(subject, &none, range, &mut |row| {
                 all.add(row);
+                if let Some(id) = subject.numbered {
+                    order.add(row, id);
+                }
                 if let Some((_, kept)) = &mut kept {
                     kept.add(row);
                 }
@@ -88,6 +95,7 @@ impl CopyReader<'_> {
 
             let mut digests = digests.lock();
             digests.subjects[*at].merge(&all.digest);
+            digests.order = digests.order.wrapping_add(order.weighted);
             if let Some((table, kept)) = kept {
                 digests.kept.entry(table.to_owned()).or_default().merge(&kept.digest);
             }

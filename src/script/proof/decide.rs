@@ -62,8 +62,13 @@ impl Proof<'_> {
                 Ok(division) => {
                     // The WAL grows for as long as the snapshot is copied.
                     self.overlay.leave_out(&division.unused_trees());
-                    let verdict =
-                        self.compare_parts(&division, resources, [of_pages, of_reader], method);
+                    let verdict = self.compare_parts(
+                        &division,
+                        resources,
+                        ids,
+                        [of_pages, of_reader],
+                        method,
+                    );
                     return verdict.map_err(|halt| Halt::NotInParts(why_not_in_parts(halt)));
                 }
                 Err(halt) => *method = Method::Whole(why_not_in_parts(halt)),
@@ -102,10 +107,13 @@ impl Proof<'_> {
         &mut self,
         division: &Division<'_>,
         Resources { readers, threads, .. }: Resources<'_>,
+        ids: Ids,
         [of_pages, of_reader]: [SnapshotGuard; 2],
         method: &mut Method,
     ) -> Result<Verdict, Halt> {
-        let subjects = &self.take_subjects(readers)?;
+        let mut subjects = self.take_subjects(readers)?;
+        let other_ids = division.set_ids_apart(&mut subjects, ids);
+        let subjects = &subjects;
         let (file, candidate, watch) = (self.file, self.candidate, &self.watch);
         let (usage, stamped) = (&self.usage, Mutex::default());
         let runner =
@@ -149,8 +157,9 @@ impl Proof<'_> {
         if plain != copies {
             return Err(Halt::NotInParts("the parts differed from the copies".to_owned()));
         }
-        let left_out = runner.stamped.into_inner().into_iter().collect();
-        Ok(Verdict::Equal { left_out, has_other_ids: false, keeps_columns: true })
+        let has_other_ids = !other_ids.is_empty();
+        let left_out = runner.stamped.into_inner().into_iter().chain(other_ids).collect();
+        Ok(Verdict::Equal { left_out, has_other_ids, keeps_columns: true })
     }
 
     fn compare(
@@ -180,7 +189,7 @@ impl Proof<'_> {
                 let in_sources = kept::of_sources(reader, "live", candidate, &|_| true)?;
                 reader.execute_batch("COMMIT").doing(WHAT)?;
                 drop(of_reader);
-                let Digests { subjects, kept } = copies.digest(all, (threads - 1).max(1))?;
+                let Digests { subjects, kept, .. } = copies.digest(all, (threads - 1).max(1))?;
                 Ok((subjects, in_sources == kept))
             },
             || first_run(&runner, &subjects),

@@ -71,6 +71,35 @@ impl Summing {
     }
 }
 
+/// A checksum of which row has which id. It can follow a shift of all ids.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct OrderSum {
+    pub rows: u64,
+    /// The hashes of the rows without their ids: their sum, and that of each times its id.
+    hashes: u128,
+    pub weighted: u128,
+}
+
+impl OrderSum {
+    /// Adds a `row` whose id is at that `place`.
+    pub fn add(&mut self, row: &Cells, place: usize) {
+        let (before, after) = (row.span(&(0..place)), row.span(&(place + 1..row.len())));
+        let hash = xxh3_128_with_seed(after, xxhash_rust::xxh3::xxh3_64(before));
+        let id = row.value(place).as_i64().unwrap_or(0).cast_unsigned();
+        self.rows += 1;
+        self.hashes = self.hashes.wrapping_add(hash);
+        self.weighted = self.weighted.wrapping_add(hash.wrapping_mul(id.into()));
+    }
+
+    /// Adds `later` rows, with ids that are higher by the number of its own.
+    pub fn append(&mut self, later: &Self) {
+        let shift = later.hashes.wrapping_mul(self.rows.into());
+        self.rows += later.rows;
+        self.hashes = self.hashes.wrapping_add(later.hashes);
+        self.weighted = self.weighted.wrapping_add(later.weighted).wrapping_add(shift);
+    }
+}
+
 fn bucket(hash: u128) -> usize {
     usize::from((hash >> 112) as u16) % BUCKETS
 }

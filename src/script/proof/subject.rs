@@ -50,6 +50,8 @@ pub(super) struct Subject {
     pub open: BTreeSet<usize>,
     /// The columns that are compared by the row that they refer to.
     pub references: References,
+    /// The place of an open id that an [`OrderSum`](super::digest::OrderSum) compares instead.
+    pub numbered: Option<usize>,
 }
 
 pub(super) type References = BTreeMap<usize, Parent>;
@@ -83,7 +85,16 @@ impl Parent {
 impl Subject {
     pub fn new(table: Option<TableId>, name: &str, layout: Layout, stored: Stored) -> Self {
         let (only, open, references) = Default::default();
-        Self { table, name: name.to_owned(), layout, stored, only, open, references }
+        Self {
+            table,
+            name: name.to_owned(),
+            layout,
+            stored,
+            only,
+            open,
+            references,
+            numbered: None,
+        }
     }
 
     /// The places of the values that are compared, in a row that was read with `references`.

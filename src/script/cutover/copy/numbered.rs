@@ -1,4 +1,4 @@
-//! Makes pages for a new table whose hidden rowids `SQLite` assigns, such as one with several rows
+//! Makes pages for a new table whose rowids `SQLite` assigns, such as one with several rows
 //! for each source row.
 //!
 //! Parts compute its records range by range, and the job numbers them in that order, as the file in
@@ -13,7 +13,7 @@ use crate::cutover::slice::SliceRunner;
 use crate::cutover::special::counters::Counts;
 use crate::cutover::tables::copy_table::CopyTable;
 use crate::cutover::tables::rows::RowBuffer;
-use crate::db::{DbError, KeyKind, Position};
+use crate::db::{DbError, Position};
 use crate::lineage::{Anchor, Node, Reach};
 use crate::pages::Format;
 
@@ -28,7 +28,7 @@ pub(super) fn applies_to(file: PlannedFile<'_>, copy: &CopyPlan) -> bool {
     };
     (root.anchor, root.reach) == (Anchor::Root, Reach::Rows)
         && links.iter().all(is_lookup)
-        && (copy.flow.ids, copy.shape.table.key_kind) == (IdOrigin::Assigned, KeyKind::Rowid)
+        && copy.flow.ids == IdOrigin::Assigned
         && !copy.flow.is_whole()
         && copy.former_name.is_none()
         && file.plan.numberings.is_empty()

@@ -233,7 +233,7 @@ impl Recall<'_> {
             let rows = packer.finish();
             let template = &self.runner.division.template;
             let open = || template.open_with_rows(copy.source, &rows, None).map(|part| part.conn);
-            self.runner.run_part(&open, &|at| at == copy.subject, totals)
+            self.runner.run_part(&open, &|at| at == copy.subject, totals).map(drop)
         };
         let SplitTable { order, root, .. } = copy.split;
         let mut packer = order.new_packer();

@@ -14,6 +14,7 @@
 //! | [`row_wise`], [`program`], [`opcodes`] | check the bytecode of one statement |
 //! | [`own_row`] | checks the bytecode of its triggers |
 //! | [`run`], [`stamps`] | run the parts, and add their digests without the cells that follow the clock |
+//! | [`numbering`] | compares the ids that `SQLite` assigns in a new table |
 //! | [`maker`], [`memory`] | run a part whose result goes into a copy, and remember what it has seen |
 //! | [`changed`] | proves such a copy, by running only the parts whose input has changed |
 //!
@@ -22,7 +23,7 @@
 //! A file is usually proven whole because it:
 //! - combines or orders rows (`GROUP BY`, `DISTINCT`, `LIMIT`, a window, a sort), or looks at other
 //!   rows of a table that is divided, also through a foreign key;
-//! - changes a unique key, resolves conflicts, or leaves ids to `SQLite`;
+//! - changes a unique key, resolves conflicts, or reads ids that it leaves to `SQLite`;
 //! - fires a foreign key action or a trigger that uses other rows, or uses a virtual table, the
 //!   user's functions or unseeded random values;
 //! - has an `UPDATE .. FROM` in which several rows may match, joins ranges of rowids by `OR`, or
@@ -36,6 +37,7 @@ mod changed;
 mod lead_in;
 mod maker;
 mod memory;
+mod numbering;
 mod opcodes;
 mod outline;
 mod own_row;

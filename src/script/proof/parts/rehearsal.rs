@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use rusqlite::Connection;
 
+use super::numbering::has_plain_ids;
 use super::outline::{KeyChecks, list_triggers};
 use super::program::{OPENS_TREE, Program, Tree, TreeKey};
 use super::row_wise::{self, Change, NewRowids};
@@ -299,24 +300,39 @@ impl<'r> Rehearsal<'r> {
             Change::Delete => require(!self.unchecked_keys.contains(&target), MAY_HIDE_DUPLICATE)?,
             Change::Insert { from, rowids } => {
                 let origin = self.origins.get(&from).copied().filter(|_| is_empty);
+                let is_declared = trees
+                    .values()
+                    .any(|owner| owner.declares_rowid && id_of(owner) == Some(target));
+                let keeps_order = rowids == NewRowids::Assigned
+                    && origin.is_some_and(|origin| origin.source == from)
+                    && used.outline.scanned == Some(from)
+                    && self.proof.usage.writers(target).count() == 1
+                    && (!is_declared || has_plain_ids(program) && self.is_only_filled(target));
                 self.origins.remove(&target);
                 self.origins.extend(origin.map(|origin| {
                     // The affinity of a table in between could change a key.
                     let keeps_key = rowids == NewRowids::KeptKey && from == origin.source;
                     let keeps_keys = origin.keeps_keys && (keeps_key || rowids == NewRowids::Kept);
-                    let keeps_order = rowids == NewRowids::Assigned
-                        && (from, used.outline.scanned) == (origin.source, Some(from))
-                        && self.proof.usage.writers(target).count() == 1;
                     (target, Origin { keeps_keys, keeps_order, ..origin })
                 }));
-                let is_declared = trees
-                    .values()
-                    .any(|owner| owner.declares_rowid && id_of(owner) == Some(target));
-                self.check_insert(used, &Insert { target, rowids, is_declared, is_empty })?;
+                let insert = Insert { target, rowids, is_declared, is_empty, keeps_order };
+                self.check_insert(used, &insert)?;
                 return Ok((rowids == NewRowids::Computed).then_some(target));
             }
         }
         Ok(None)
+    }
+
+    /// Whether nothing but one statement sees the rows of a new table, which the file leaves.
+    fn is_only_filled(&self, id: TableId) -> bool {
+        let (file, usage) = (self.proof.file, &self.proof.usage);
+        let checks_rows = |(step, used): (&Step, &StepUsage)| {
+            used.outline.redefined == Some(id)
+                && matches!(step.ddl(), Some(Ddl::AddColumn { .. } | Ddl::Alter { .. }))
+        };
+        usage.table(id).after.is_some()
+            && usage.steps.iter().filter(|used| used.reads.contains(&id)).count() == 1
+            && !file.steps.iter().zip(&usage.steps).any(checks_rows)
     }
 
     fn check_insert(&mut self, used: &StepUsage, insert: &Insert) -> Checked<()> {
@@ -333,7 +349,10 @@ impl<'r> Rehearsal<'r> {
             NewRowids::Computed => true,
             NewRowids::Assigned => {
                 let is_read = usage.steps.iter().any(|step| step.reads_ids.contains(&target));
-                require(!insert.is_declared && !is_read, "leaves ids to SQLite")?;
+                require(
+                    (!insert.is_declared || insert.keeps_order) && !is_read,
+                    "leaves ids to SQLite",
+                )?;
                 false
             }
         };
@@ -368,6 +387,8 @@ struct Insert {
     /// Whether the rowid is a column of the table, and whether the table has no rows yet.
     is_declared: bool,
     is_empty: bool,
+    /// See [`Origin::keeps_order`].
+    keeps_order: bool,
 }
 
 fn check_calls(instructions: &[Instruction], impure: &[String]) -> Checked<()> {

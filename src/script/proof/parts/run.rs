@@ -11,14 +11,15 @@ use super::template::Part;
 use super::{Division, Steps, stamps};
 use crate::analyse::lookups::LookupIndexes;
 use crate::analyse::settings;
-use crate::db::{self, DbError, ShiftedClock};
+use crate::db::{self, Datum, DbError, ShiftedClock};
 use crate::job::error::RunError;
 use crate::job::readers::Readers;
 use crate::job::unordered::share;
 use crate::proof::chance::CLOCK_STEP;
 use crate::proof::copies::Digests;
+use crate::proof::digest::{OrderSum, Summing};
 use crate::proof::plain::{Parts, execute, noting_ids};
-use crate::proof::subject::{PlainRows, References, Source, Subject};
+use crate::proof::subject::{PlainRows, References, Source, Subject, name_value};
 use crate::proof::usage::Usage;
 use crate::proof::{Candidate, File, Halt, Watch, kept};
 
@@ -51,11 +52,14 @@ type Counters = BTreeMap<Vec<u8>, (i64, Vec<u8>)>;
 pub(super) struct Totals {
     digests: Mutex<Digests>,
     counters: Mutex<Counters>,
+    /// By the place of a numbered subject, and the number of the part.
+    orders: Mutex<BTreeMap<usize, BTreeMap<usize, OrderSum>>>,
 }
 
 impl Totals {
     pub fn new(subjects: &[Subject]) -> Self {
-        Self { digests: Mutex::new(Digests::empty(subjects)), counters: Mutex::default() }
+        let (counters, orders) = Default::default();
+        Self { digests: Mutex::new(Digests::empty(subjects)), counters, orders }
     }
 
     /// Whether a part has left the table with this encoded `name` at least that `counter`.
@@ -64,9 +68,19 @@ impl Totals {
     }
 
     pub fn into_digests(self, subjects: &[Subject]) -> Digests {
-        let mut all = self.digests.into_inner();
+        let (mut all, mut counters) = (self.digests.into_inner(), self.counters.into_inner());
+        for (at, parts) in self.orders.into_inner() {
+            let mut order = OrderSum::default();
+            parts.values().for_each(|part| order.append(part));
+            all.order = all.order.wrapping_add(order.weighted);
+            // Each part has counted only its own rows.
+            let name = name_value(&subjects[at].name);
+            if let Some((_, row)) = counters.get_mut(&name) {
+                *row = [name, db::encoded(&[Datum::Integer(order.rows.cast_signed())])].concat();
+            }
+        }
         if let Some(at) = subjects.iter().position(|subject| subject.table.is_none()) {
-            for (_, row) in self.counters.into_inner().values() {
+            for (_, row) in counters.values() {
                 all.subjects[at].add(row);
             }
         }
@@ -86,7 +100,9 @@ impl PartRunner<'_> {
         share::<_, _, Halt>(vec![(); threads], &parts, &|(), (number, part)| {
             let open = || self.division.template.open(part);
             // A table that is not split is the same in every part.
-            self.run_part(&open, &|at| *number == 0 || is_split(at), &totals)?;
+            for (at, order) in self.run_part(&open, &|at| *number == 0 || is_split(at), &totals)? {
+                totals.orders.lock().entry(at).or_default().insert(*number, order);
+            }
             self.watch.pass(rows / parts.len() as u64);
             Ok(())
         })?;
@@ -94,13 +110,13 @@ impl PartRunner<'_> {
     }
 
     /// Runs the file in the part that `open` returns. Adds its counters to `totals`, and the subjects that `counts`
-    /// selects by their place.
+    /// selects by their place. Returns the order of those that are numbered.
     pub(super) fn run_part(
         &self,
         open: &dyn Fn() -> Result<Connection, DbError>,
         counts: &dyn Fn(usize) -> bool,
         totals: &Totals,
-    ) -> Result<(), Halt> {
+    ) -> Result<Vec<(usize, OrderSum)>, Halt> {
         let conn = &mut open()?;
         self.watch.follow(conn)?;
         let is_counted = |table: &str| {
@@ -121,9 +137,20 @@ impl PartRunner<'_> {
         }
 
         let mut own = Digests { kept, ..Digests::empty(self.subjects) };
+        let mut orders = Vec::new();
         for (at, subject) in self.subjects.iter().enumerate() {
             if subject.table.is_none() {
                 raise_counters(conn, subject, &mut totals.counters.lock())?;
+            } else if let Some(id) = subject.numbered.filter(|_| counts(at)) {
+                let (none, mut order) = (References::new(), OrderSum::default());
+                let mut summing = Summing::new(&subject.compared(&none));
+                PlainRows(conn).read(subject, &none, &mut |row| {
+                    summing.add(row);
+                    order.add(row, id);
+                    Ok(())
+                })?;
+                own.subjects[at] = summing.digest;
+                orders.push((at, order));
             } else if let Some(later) = later.as_ref().filter(|_| counts(at)) {
                 let (digest, places) = stamps::digest(subject, [conn, later], self.readers)?;
                 let name = |at: usize| format!("{}.{}", subject.name, subject.layout.columns[at]);
@@ -134,7 +161,7 @@ impl PartRunner<'_> {
             }
         }
         totals.digests.lock().merge(own);
-        Ok(())
+        Ok(orders)
     }
 }
 

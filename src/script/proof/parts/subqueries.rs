@@ -68,21 +68,18 @@ impl Subquery<'_> {
 impl Sharing<'_> {
     /// Returns the statement that parts run in place of `sql`, and what it needs.
     pub fn share_all(&mut self, sql: &ParsedSql) -> Result<(ParsedSql, Vec<SharedQuery>), DbError> {
-        let (mut sql, mut shared, mut at) = (sql.clone(), Vec::new(), 1);
+        let (mut sql, mut shared, mut at) = (sql.clone(), Vec::new(), 0);
         // After a WITH, a name may mean something else than in the subquery alone.
-        while at < sql.tokens().all().end && !sql.tokens().is(0, "with") {
+        while at < sql.tokens().all().end && !sql.tokens().is(at, "with") {
             let tokens = sql.tokens();
-            if tokens.is(at, "with") {
-                break;
-            }
             let subquery = Subquery { sql: &sql, open: at };
             // `IN ((SELECT ..))` is a list too.
             let before = (0..at).rfind(|before| !tokens.is(*before, "(")).unwrap_or(0);
-            let found = match tokens.is(before, "in") {
-                _ if !tokens.is_subquery(at) => None,
-                true if before + 1 == at => self.share_list(&subquery)?,
-                true => None,
-                false => self.share_value(&subquery)?,
+            let found = match () {
+                () if !tokens.is_subquery(at) => None,
+                () if !tokens.is(before, "in") => self.share_value(&subquery)?,
+                () if before + 1 == at => self.share_list(&subquery)?,
+                () => None,
             };
             if let Some((rewritten, query)) = found {
                 // The tokens after the subquery stay as they are.
