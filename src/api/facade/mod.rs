@@ -21,6 +21,7 @@ use crate::api::engine::{
 };
 use crate::api::inspect::standing::has_abandoned_rows;
 use crate::api::inspect::status::{MigrationStatus, StatusReader};
+use crate::db::pause_readers_as_guest;
 use crate::derived::plan::Plan;
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::panics::caught;
@@ -47,6 +48,7 @@ pub fn plan(db: impl AsRef<Path>, migration: &Migration, options: &Options) -> R
 /// A run that was cancelled, stopped or over budget is an error too. If
 /// [`Error::is_resumable`](crate::Error::is_resumable) is true, the same call continues from the last checkpoint.
 pub fn run(db: impl AsRef<Path>, migration: &Migration, options: &Options) -> Result<RunReport> {
+    pause_readers_as_guest();
     let usage = if options.run.sql.folder.is_some() { Use::StartAmongOthers } else { Use::Start };
     let (migration, run) = in_form(db.as_ref(), migration, options, usage)?;
     let report = engine::run(db.as_ref(), &migration, &run, options.monitor.as_ref())?;
@@ -153,6 +155,7 @@ pub fn close(
     migration: &Migration,
     options: &Options,
 ) -> Result<CloseReport> {
+    pause_readers_as_guest();
     let (id, monitor) = (migration.id.as_str(), options.monitor.as_ref());
     let group = engine::group::to_close(db.as_ref(), id, &options.run, monitor)
         .map_err(RunError::released)?;
@@ -173,6 +176,7 @@ pub fn publish(
     migration: &Migration,
     options: &Options,
 ) -> Result<engine::PublishReport> {
+    pause_readers_as_guest();
     let (migration, run) = in_form(db.as_ref(), migration, options, Use::Continue)?;
     let report = engine::publish(db.as_ref(), &migration, &run, options.monitor.as_ref())?;
     match report.stop {
@@ -194,6 +198,7 @@ pub fn rollback(
     migration: &Migration,
     options: &Options,
 ) -> Result<RollbackReport> {
+    pause_readers_as_guest();
     let group = engine::group::to_roll_back(db.as_ref(), migration.id.as_str())
         .map_err(RunError::released)?;
     let (migration, run) = in_form(db.as_ref(), migration, options, Use::Continue)?;
@@ -217,6 +222,7 @@ pub fn rollback(
 /// # Errors
 /// Refuses a migration that is still open or running, and changes nothing then.
 pub fn forget(db: impl AsRef<Path>, id: &str, options: &Options) -> Result<ForgetReport> {
+    pause_readers_as_guest();
     engine::group::forget(db.as_ref(), id, &options.run)
 }
 
@@ -227,6 +233,7 @@ pub fn forget(db: impl AsRef<Path>, id: &str, options: &Options) -> Result<Forge
 /// Refuses a damaged file, and a build without `sqlite_dbpage`; see the guide's page on
 /// [disk space](crate::guide::disk_space). If this fails or is cancelled, the same call continues.
 pub fn shrink(db: impl AsRef<Path>, options: &Options) -> Result<ShrinkReport> {
+    pause_readers_as_guest();
     caught("shrinking the file", || {
         crate::shrink::run(
             db.as_ref(),

@@ -9,6 +9,7 @@ use crate::api::engine::{
     self, Against, ApplyReport, CompareOptions, Deltas, Destination, ExportOptions, ExportReport,
     VerifyReport,
 };
+use crate::db::pause_readers_as_guest;
 use crate::exchange::digest::DigestReport;
 use crate::job::error::Result;
 use crate::migration::Migration;
@@ -98,6 +99,7 @@ impl<'a> Replica<'a> {
     /// # Errors
     /// A damaged folder is refused before anything is written. Otherwise the same call continues.
     pub fn apply(&self, deltas: Deltas) -> Result<ApplyReport> {
+        pause_readers_as_guest();
         let report =
             engine::apply(&self.db, deltas, &self.options.run, self.options.monitor.as_ref())?;
         require_complete(&report.migration, report.outcome, report.reason.as_deref())?;

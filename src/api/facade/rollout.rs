@@ -6,6 +6,7 @@ use super::{Options, require_complete};
 use crate::api::engine::{
     self, AckOptions, AckReport, AdvanceOptions, AdvanceReport, BackReport, Condition, Readiness,
 };
+use crate::db::pause_readers_as_guest;
 use crate::job::error::{Result, RunError};
 use crate::job::state::Mode;
 use crate::migration::Migration;
@@ -142,6 +143,7 @@ impl<'a> Rollout<'a> {
     /// # Errors
     /// [`Error::Refused`](crate::Error::Refused) names each condition that does not hold. After a stop, the same call continues.
     pub fn advance(&self, to: Mode) -> Result<AdvanceReport> {
+        pause_readers_as_guest();
         let step = AdvanceOptions { to, ..self.step.clone() };
         let monitor = self.options.monitor.as_ref();
         let report = engine::advance(&self.db, self.migration, &step, &self.options.run, monitor)?;
@@ -154,6 +156,7 @@ impl<'a> Rollout<'a> {
     /// # Errors
     /// As [`Self::advance`].
     pub fn roll_back_to(&self, to: Mode) -> Result<BackReport> {
+        pause_readers_as_guest();
         let monitor = self.options.monitor.as_ref();
         let report =
             engine::roll_back_to(&self.db, self.migration, to, &self.options.run, monitor)?;

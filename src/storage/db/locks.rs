@@ -14,13 +14,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use rustix::process::{Flock, FlockOffsetType, FlockType, fcntl_getlk};
+use rustix::process::FlockType;
 
+use super::vfs::{find_lock_holder, find_other_reader};
 use super::{beside, file};
 
-const WRITE_BYTE: u64 = 120;
-const READ_BYTES: std::ops::Range<u64> = 123..128;
-const OPEN_BYTE: u64 = 128;
+const WRITE_BYTE: usize = 120;
+const READ_BYTES: std::ops::Range<usize> = 123..128;
+const OPEN_BYTE: usize = 128;
 
 /// Looks at the locks of one database.
 ///
@@ -70,7 +71,7 @@ impl LockWatch {
 
     /// The processes, other than ours, that hold a read mark and so keep the WAL from being reset.
     pub fn readers(&self) -> Vec<i32> {
-        let mut pids: Vec<i32> = READ_BYTES.filter_map(|byte| self.holder(byte)).collect();
+        let mut pids: Vec<i32> = READ_BYTES.filter_map(|byte| self.reader(byte)).collect();
         pids.sort_unstable();
         pids.dedup();
         pids
@@ -84,7 +85,7 @@ impl LockWatch {
 
     /// Whether a snapshot of another process includes the WAL. The first mark is for those that do not.
     pub fn is_wal_in_use(&self) -> bool {
-        READ_BYTES.skip(1).any(|byte| self.holder(byte).is_some())
+        READ_BYTES.skip(1).any(|byte| self.reader(byte).is_some())
     }
 
     /// Whether somebody else reads or writes the file itself, or has it open in WAL mode.
@@ -114,7 +115,15 @@ impl LockWatch {
         if sees_all { self.of_file(FlockType::WriteLock) } else { None }
     }
 
-    fn holder(&self, byte: u64) -> Option<i32> {
+    /// The library's own read marks are no locks of its process, so `F_GETLK` reports them too.
+    fn reader(&self, byte: usize) -> Option<i32> {
+        match (self.holder(byte)?, &self.file) {
+            (0, Some(db)) => find_other_reader(db, byte),
+            (pid, _) => Some(pid),
+        }
+    }
+
+    fn holder(&self, byte: usize) -> Option<i32> {
         holder(self.shm.as_ref()?, (byte, 1), FlockType::WriteLock)
     }
 
@@ -124,11 +133,9 @@ impl LockWatch {
 }
 
 /// Who has a lock on some bytes of `file` that keeps others from one of this type.
-fn holder(file: &File, (start, length): (u64, u64), typ: FlockType) -> Option<i32> {
-    let ask = Flock { start, length, pid: None, typ, offset_type: FlockOffsetType::Set };
-    let found = fcntl_getlk(file, &ask).ok()??;
-    // A process of another container has no number here.
-    Some(found.pid.map_or(0, |pid| pid.as_raw_nonzero().get()))
+fn holder(file: &File, bytes: (usize, u16), typ: FlockType) -> Option<i32> {
+    // A process of another container has no number here, and neither has the library's lock on a read mark.
+    find_lock_holder(file, bytes, typ == FlockType::WriteLock).map(|pid| pid.max(0))
 }
 
 /// A process, for people.

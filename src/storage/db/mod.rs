@@ -109,5 +109,6 @@ pub use vfs::{
     keep_checkpoint_lock, truncate_wal,
 };
 pub use vfs::{are_restarts_guarded, lacks_read_mark, pause_readers, pause_readers_briefly};
+pub use vfs::{pause_readers_as_guest, without_pausing_readers};
 pub use vfs::{sparing_transactions, take_wait_for_readers};
 pub use vfs::{with_own_process, without_foreign_checkpoints};

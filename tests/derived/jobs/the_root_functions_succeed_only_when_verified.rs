@@ -78,3 +78,45 @@ fn an_error_that_needs_a_correction_is_not_resumable() {
         assert!(!error.is_resumable(), "{error:?}");
     }
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_plain_begin_works_in_the_same_process_and_keeps_its_locks() {
+    use std::os::unix::fs::MetadataExt;
+    use std::time::{Duration, Instant};
+
+    let (folder, db, migration) = setup("lower(a)");
+    let app = Connection::open(&db).unwrap();
+    app.execute_batch(
+        "PRAGMA journal_mode = WAL; PRAGMA synchronous = OFF; CREATE TABLE visits (n)",
+    )
+    .unwrap();
+    let write = "INSERT INTO visits VALUES (1)";
+    let filled = || app.query_row("SELECT count(b) FROM t", [], |row| row.get(0)).unwrap_or(0_u64);
+    let options = Options::new().batch_rows_max(20);
+    let mut failures = 0;
+    std::thread::scope(|scope| {
+        let job = scope.spawn(|| dotfill::run(&db, &migration, &options).unwrap());
+        // The job learns of the application by its commits.
+        while filled() < 200 && !job.is_finished() {
+            app.execute_batch(write).unwrap();
+            std::thread::sleep(Duration::from_millis(2));
+        }
+        while filled() < ROWS && !job.is_finished() {
+            let began = Instant::now();
+            app.execute_batch("BEGIN; SELECT count(*) FROM visits").unwrap();
+            std::thread::sleep(Duration::from_millis(2));
+            // A busy machine can make any transaction a long one.
+            failures +=
+                u32::from(app.execute_batch(write).is_err() && began.elapsed().as_millis() < 10);
+            app.execute_batch("COMMIT").unwrap();
+        }
+    });
+    assert_eq!((failures, filled()), (0, ROWS));
+
+    // Every connection locks this byte of the WAL index. The kernel's list can miss an entry while others change it.
+    let index = folder.path().join("app.db-shm").metadata().unwrap().ino();
+    let is_locked =
+        |_| std::fs::read_to_string("/proc/locks").unwrap().contains(&format!(":{index} 128 128"));
+    assert!((0..10).any(is_locked));
+}

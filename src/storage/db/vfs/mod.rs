@@ -56,9 +56,10 @@ pub use self::overlay::{Overlay, Piece, ReadShared, Snapshot};
 pub(crate) use self::overwriting::overwrite_pages;
 use self::own_pages::OwnPages;
 use self::read_marks::ReadMarks;
+pub(super) use self::read_marks::{find_lock_holder, find_other_reader};
 pub use self::read_marks::{
-    lacks_read_mark, pause_readers, pause_readers_briefly, sparing_transactions,
-    take_wait_for_readers, with_own_process,
+    lacks_read_mark, pause_readers, pause_readers_as_guest, pause_readers_briefly,
+    sparing_transactions, take_wait_for_readers, with_own_process, without_pausing_readers,
 };
 use self::restart_guard::RestartGuard;
 pub use self::restart_guard::are_restarts_guarded;

@@ -8,10 +8,12 @@
 //! - The sentinel may weaken a pause's exclusive lock to a shared one at any moment. [`Locks::store`] notices that.
 //! - The count of copied frames is only ever lowered, and only while no checkpoint or restart can run.
 
-use std::ffi::c_short;
+use std::ffi::{c_int, c_short};
 use std::fs::File;
+use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::sentinel::Watched;
@@ -31,6 +33,20 @@ const OPEN_BYTE: usize = 128;
 const UNUSED: u32 = u32::MAX;
 /// Allows for a waiter that wakes up late.
 const WAKE_UP: Duration = Duration::from_micros(250);
+
+/// The commands of `fcntl` for the locks of one kind of owner.
+#[derive(Clone, Copy)]
+struct Commands {
+    get: c_int,
+    set: c_int,
+}
+
+const OF_PROCESS: Commands = Commands { get: libc::F_GETLK, set: libc::F_SETLK };
+#[cfg(target_os = "linux")]
+const OF_DESCRIPTION: Commands = Commands { get: libc::F_OFD_GETLK, set: libc::F_OFD_SETLK };
+/// Never used: see [`has_description_locks`].
+#[cfg(not(target_os = "linux"))]
+const OF_DESCRIPTION: Commands = OF_PROCESS;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Level {
@@ -71,10 +87,19 @@ struct Pause {
     looks: Option<u8>,
 }
 
+/// What a guest knows of the other connections in its process. They hold no lock of their own between transactions.
+struct Guest {
+    /// The count of commits after our last one.
+    commits: Option<u32>,
+    has_met_writer: bool,
+}
+
 pub(super) struct Locks {
     /// Dropped before the file.
     watched: Watched,
-    file: File,
+    file: Arc<File>,
+    /// `None` if the marks are locks of the process.
+    guest: Option<Guest>,
     marks: [Mark; MARKS],
     pause: Option<Pause>,
     /// When every reader that has waited for the last pause has tried again.
@@ -82,9 +107,25 @@ pub(super) struct Locks {
 }
 
 impl Locks {
-    pub fn new(file: File) -> Self {
-        let watched = Watched::new(file.as_raw_fd());
-        Self { watched, file, marks: Default::default(), pause: None, gap_end: Instant::now() }
+    pub fn new(file: Arc<File>) -> Self {
+        let (watched, gap_end) = (Watched::new(file.as_raw_fd()), Instant::now());
+        Self { watched, file, guest: None, marks: Default::default(), pause: None, gap_end }
+    }
+
+    /// The same with locks of the open file description: see [`super::guest`].
+    pub fn of_guest(file: Arc<File>) -> Self {
+        let mut locks = Self::new(file);
+        locks.guest = Some(Guest { commits: locks.commit_count(), has_met_writer: false });
+        locks
+    }
+
+    /// Lets a guest see who has committed since the last call. Precedes the taking of the write lock, and its release.
+    pub fn note_commits(&mut self, are_own: bool) {
+        let commits = self.guest.as_ref().and_then(|_| self.commit_count());
+        if let Some(guest) = &mut self.guest {
+            let before = std::mem::replace(&mut guest.commits, commits);
+            guest.has_met_writer |= !are_own && before.is_some() && before != commits;
+        }
     }
 
     /// Changes how one of our connections holds a mark. Returns false if another prevents that.
@@ -237,17 +278,9 @@ impl Locks {
     }
 
     /// Only the system knows that, because the writer may have stalled at the end of its call.
-    #[cfg(target_os = "linux")]
     fn may_have_write_lock(&self) -> bool {
-        let mut lock = describe_lock(WRITE_BYTE, Level::Shared);
-        // SAFETY: the descriptor is open, and this command changes one `flock`. It also reports the locks of this process.
-        let code = unsafe { libc::fcntl(self.file.as_raw_fd(), libc::F_OFD_GETLK, &raw mut lock) };
-        code != 0 || lock.l_pid.cast_unsigned() == std::process::id()
-    }
-
-    #[cfg(not(target_os = "linux"))]
-    fn may_have_write_lock(&self) -> bool {
-        !self.has_other_writer()
+        let holder = || self.find_holder(OF_DESCRIPTION, WRITE_BYTE, Level::Shared);
+        !has_description_locks(&self.file) || holder().is_some_and(is_own_process)
     }
 
     /// Ends the pause, and leaves only the locks of our own connections.
@@ -271,9 +304,10 @@ impl Locks {
         self.gap_end.saturating_duration_since(Instant::now())
     }
 
-    /// Whether another process has the database open.
+    /// Whether another process has the database open, or the application around a guest writes it.
     pub fn has_neighbour(&self) -> bool {
-        self.conflicts(OPEN_BYTE, Level::Exclusive)
+        self.guest.as_ref().is_some_and(|guest| guest.has_met_writer)
+            || self.find_holder(OF_PROCESS, OPEN_BYTE, Level::Exclusive).is_some()
     }
 
     pub fn has_other_writer(&self) -> bool {
@@ -324,7 +358,8 @@ impl Locks {
         self.watched.allow(at, may_weaken(mark));
         let lock = describe_lock(MARK_BYTES + at, mark.held.max(mark.paused));
         // SAFETY: the descriptor is open, and this command reads one `flock`.
-        let code = unsafe { libc::fcntl(self.file.as_raw_fd(), libc::F_SETLK, &raw const lock) };
+        let code =
+            unsafe { libc::fcntl(self.file.as_raw_fd(), self.commands().set, &raw const lock) };
         if code == 0 {
             self.marks[at] = mark;
         } else {
@@ -333,13 +368,65 @@ impl Locks {
         code == 0
     }
 
-    /// Whether another process prevents this lock.
+    /// Whether another owner prevents this lock.
     fn conflicts(&self, byte: usize, level: Level) -> bool {
-        let mut lock = describe_lock(byte, level);
-        // SAFETY: the descriptor is open, and this command changes one `flock`.
-        let code = unsafe { libc::fcntl(self.file.as_raw_fd(), libc::F_GETLK, &raw mut lock) };
-        code == 0 && lock.l_type != describe_lock(byte, Level::Free).l_type
+        self.find_holder(self.commands(), byte, level).is_some()
     }
+
+    /// The process, other than this one, that holds a mark; 0 if it has no id.
+    pub fn find_other_holder(&self, byte: usize) -> Option<i32> {
+        let holder = self.find_holder(self.commands(), byte, Level::Exclusive);
+        holder.filter(|pid| !is_own_process(*pid)).map(|pid| pid.max(0))
+    }
+
+    fn find_holder(&self, commands: Commands, byte: usize, level: Level) -> Option<i32> {
+        find_conflict(&self.file, commands, describe_lock(byte, level)).ok()?
+    }
+
+    fn commands(&self) -> Commands {
+        if self.guest.is_some() { OF_DESCRIPTION } else { OF_PROCESS }
+    }
+}
+
+/// A guest's file stays open.
+impl Drop for Locks {
+    fn drop(&mut self) {
+        self.resume();
+    }
+}
+
+fn is_own_process(pid: i32) -> bool {
+    pid.cast_unsigned() == std::process::id()
+}
+
+/// The id of the process that prevents `lock`. A lock of an open file description has -1.
+fn find_conflict(
+    file: &File,
+    commands: Commands,
+    mut lock: libc::flock,
+) -> io::Result<Option<i32>> {
+    // SAFETY: the descriptor is open, and this command changes one `flock`.
+    if unsafe { libc::fcntl(file.as_raw_fd(), commands.get, &raw mut lock) } != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    Ok((lock.l_type != describe_lock(0, Level::Free).l_type).then_some(lock.l_pid))
+}
+
+/// As [`find_conflict`], for a lock of this process on so many bytes. rustix panics at -1 in a debug build.
+pub(in crate::db) fn find_lock_holder(
+    file: &File,
+    (start, length): (usize, u16),
+    is_exclusive: bool,
+) -> Option<i32> {
+    let mut lock =
+        describe_lock(start, if is_exclusive { Level::Exclusive } else { Level::Shared });
+    lock.l_len = length.into();
+    find_conflict(file, OF_PROCESS, lock).ok()?
+}
+
+pub(super) fn has_description_locks(file: &File) -> bool {
+    cfg!(target_os = "linux")
+        && find_conflict(file, OF_DESCRIPTION, describe_lock(0, Level::Shared)).is_ok()
 }
 
 /// The time within which every reader tries again that has waited for a pause of this length. `SQLite` sleeps for 39
@@ -393,7 +480,7 @@ mod tests {
     fn create(last_frame: u32, values: &[(usize, u32)]) -> (tempfile::NamedTempFile, Locks) {
         let other = tempfile::NamedTempFile::new().expect("a file");
         other.as_file().set_len(136).expect("a header");
-        let locks = Locks::new(other.reopen().expect("a descriptor"));
+        let locks = Locks::new(other.reopen().expect("a descriptor").into());
         locks.write(LAST_FRAME, last_frame);
         for (at, value) in values {
             locks.write(MARK_VALUES + 4 * at, *value);
@@ -483,7 +570,7 @@ mod tests {
         ) {
             let other = tempfile::NamedTempFile::new().expect("a file");
             other.as_file().set_len(136).expect("a header");
-            let mut locks = Locks::new(other.reopen().expect("a descriptor"));
+            let mut locks = Locks::new(other.reopen().expect("a descriptor").into());
             let mut model = [[Level::Free; 4]; MARKS];
             let mut paused = [Level::Free; MARKS];
             for (frame, (who, at, level)) in (1_u32..).zip(steps) {

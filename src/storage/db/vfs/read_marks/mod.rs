@@ -25,9 +25,10 @@
 //! # Invariants
 //! POSIX locks belong to the process, so [`Locks`] also takes the marks of our own connections.
 //! Every connection of the process to such a database must therefore use our VFS, which only the
-//! program can promise.
+//! program can promise. The library is a [`guest`].
 
 mod brief;
+mod guest;
 mod locks;
 mod sentinel;
 mod watch;
@@ -49,6 +50,8 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use rusqlite::ffi;
 
 use self::brief::{Credit, DRAIN_MIN, Wait};
+pub(in crate::db) use self::guest::find_other_reader;
+pub(in crate::db) use self::locks::find_lock_holder;
 use self::locks::{Level, Locks, LongReads, MARKS};
 use super::{FIRST_MARK, LOCK, UNLOCK, WRITE_LOCK};
 use crate::db::DbError;
@@ -69,6 +72,9 @@ const SLOW_POLL: Duration = Duration::from_millis(2);
 enum Form {
     Brief,
     Patient,
+    /// Brief, as a [`guest`].
+    Guest,
+    Off,
 }
 
 thread_local! {
@@ -106,6 +112,23 @@ pub fn pause_readers_briefly() {
     }
 }
 
+/// The same for the library, unless the process has chosen already. Connections that are open count as the application's.
+pub fn pause_readers_as_guest() {
+    if !OWNS_PROCESS.load(Ordering::Relaxed) {
+        FORM.get_or_init(|| Form::Guest);
+    }
+}
+
+/// Never makes reads wait for a batch, as `--no-pause-readers` does. A transaction that writes after a plain `BEGIN` can then
+/// fail. Call it before any function that writes.
+pub fn without_pausing_readers() {
+    FORM.get_or_init(|| Form::Off);
+}
+
+fn is_guest() -> bool {
+    FORM.get() == Some(&Form::Guest)
+}
+
 /// Runs `work` so that, with brief pauses too, a write without a WAL begins only when nobody reads. No other connection
 /// of this process can read until that transaction ends.
 pub fn sparing_transactions<T>(work: impl FnOnce() -> T) -> T {
@@ -116,7 +139,7 @@ pub fn sparing_transactions<T>(work: impl FnOnce() -> T) -> T {
 }
 
 pub(super) fn locks_whole_file() -> bool {
-    FORM.get().is_some_and(|form| *form == Form::Patient || SPARES.get())
+    FORM.get().is_some_and(|form| *form == Form::Patient || *form == Form::Brief && SPARES.get())
 }
 
 /// How long this thread's last brief pause has waited, as far as longer batches would make up for that.
@@ -171,7 +194,7 @@ pub(super) struct ReadMarks {
 impl ReadMarks {
     /// Returns `None` if readers are not paused, or if this user cannot write the WAL index.
     pub fn open(wal: &CStr) -> io::Result<Option<Self>> {
-        if FORM.get().is_none() {
+        if matches!(FORM.get(), None | Some(Form::Off)) {
             return Ok(None);
         }
         let db = wal.to_bytes().strip_suffix(b"-wal").ok_or(ErrorKind::InvalidFilename)?;
@@ -184,6 +207,9 @@ impl ReadMarks {
         if is_barred(&shm) || !shm.exists() && is_barred(Path::new(OsStr::from_bytes(db))) {
             return Ok(None);
         }
+        if is_guest() && !guest::is_possible(Path::new(OsStr::from_bytes(db))) {
+            return Ok(None);
+        }
         let file = std::fs::metadata(OsStr::from_bytes(db))?;
         let new = || {
             let (locks, has_writer, lacks_mark, has_yielded) = Default::default();
@@ -192,6 +218,7 @@ impl ReadMarks {
             Arc::new(Database { shm, locks, has_writer, lacks_mark, has_yielded, waits })
         };
         let database = Arc::clone(OPEN.lock().entry((file.dev(), file.ino())).or_insert_with(new));
+        watch::wake();
         Ok(Some(Self { database, held: Default::default(), is_writer: Cell::new(false) }))
     }
 
@@ -222,9 +249,13 @@ impl ReadMarks {
     fn locks(&self) -> io::Result<MappedMutexGuard<'_, Locks>> {
         let mut locks = self.database.locks.lock();
         if locks.is_none() {
-            let file = File::options().read(true).write(true).open(&self.database.shm)?;
-            let locks = locks.insert(Locks::new(file));
-            CLOSED.lock().remove(&self.database.shm).into_iter().for_each(|it| locks.recall(it));
+            let shm = &self.database.shm;
+            let locks = locks.insert(if is_guest() {
+                Locks::of_guest(guest::open_index(shm)?)
+            } else {
+                Locks::new(File::options().read(true).write(true).open(shm)?.into())
+            });
+            CLOSED.lock().remove(shm).into_iter().for_each(|it| locks.recall(it));
         }
         Ok(MutexGuard::map(locks, |locks| locks.as_mut().expect("the file is open")))
     }
@@ -261,8 +292,11 @@ impl ReadMarks {
         commits: Option<u32>,
         real: &dyn Fn(c_int) -> c_int,
     ) -> io::Result<c_int> {
+        // The pace of a guest that is alone has long holds, for which the application's reads should not wait.
+        self.locks()?.note_commits(false);
+        let is_alone = is_guest() && !self.locks()?.has_neighbour();
         // Without that thread, a long transaction would fail the application's reads.
-        if watch::start().is_err() {
+        if is_alone || watch::start().is_err() {
             return Ok(real(LOCK));
         }
         let is_retry = self.locks()?.extend_pause(DRAIN);
@@ -318,6 +352,7 @@ impl ReadMarks {
         if !self.is_writer.take() {
             return Ok(real(UNLOCK));
         }
+        self.locks()?.note_commits(true);
         let code = self.unlock_and_resume(real);
         self.database.has_writer.store(false, Ordering::Release);
         code
@@ -338,7 +373,7 @@ impl ReadMarks {
         if self.locks()?.has_other_writer() {
             return Ok(false);
         }
-        if self.locks()?.has_neighbour() {
+        if !is_guest() && self.locks()?.has_neighbour() {
             watch::note_neighbour();
         }
         match FORM.get() {

@@ -4,11 +4,11 @@ use std::ffi::c_int;
 use std::io;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::{Builder, Thread, park_timeout, sleep};
+use std::thread::{Builder, Thread, park, park_timeout, sleep};
 use std::time::{Duration, Instant};
 
 use super::locks::Locks;
-use super::{DRAIN, OPEN, POLL, SLOW_POLL, sentinel};
+use super::{DRAIN, OPEN, POLL, SLOW_POLL, is_guest, sentinel};
 
 /// How long Ctrl-Z waits for a transaction, which may itself wait for a process that the same key has suspended.
 const TRANSACTION_MAX: Duration = Duration::from_secs(5);
@@ -19,6 +19,7 @@ const QUICK_LOOKS: u32 = 2000;
 const QUICK_LOOK: Duration = Duration::from_millis(1);
 const STACK_BYTES: usize = 256 << 10;
 
+static THREAD: OnceLock<io::Result<Thread>> = OnceLock::new();
 static MUST_SUSPEND: AtomicBool = AtomicBool::new(false);
 static HAS_NEIGHBOUR: AtomicBool = AtomicBool::new(false);
 /// Whether the thread has tried to start the sentinel.
@@ -26,14 +27,22 @@ static HAS_SENTINEL: AtomicBool = AtomicBool::new(false);
 
 /// Starts the thread on the first call.
 pub(super) fn start() -> Result<&'static Thread, &'static io::Error> {
-    static THREAD: OnceLock<io::Result<Thread>> = OnceLock::new();
     let start = || {
         let builder = Builder::new().name("dotfill-pauses".to_owned()).stack_size(STACK_BYTES);
         let thread = builder.spawn(run)?.thread().clone();
-        handle_signals();
+        if !is_guest() {
+            handle_signals();
+        }
         Ok(thread)
     };
     THREAD.get_or_init(start).as_ref()
+}
+
+/// Follows the opening of a database. A guest's thread sleeps while there is none.
+pub(super) fn wake() {
+    if let Some(Ok(thread)) = THREAD.get().filter(|_| is_guest()) {
+        thread.unpark();
+    }
 }
 
 /// Says that another process has a database open which this one writes. Returns once the sentinel is there.
@@ -57,9 +66,12 @@ fn run() {
     let mut quick_looks = 0_u32;
     loop {
         let is_due = HAS_NEIGHBOUR.load(Ordering::Relaxed) || began.elapsed() >= SENTINEL_AFTER;
-        if is_due && !HAS_SENTINEL.load(Ordering::Relaxed) {
+        if is_due && !is_guest() && !HAS_SENTINEL.load(Ordering::Relaxed) {
             sentinel::start();
             HAS_SENTINEL.store(true, Ordering::Relaxed);
+        }
+        if is_guest() && OPEN.lock().is_empty() {
+            park();
         }
         park_timeout(if quick_looks > 0 { QUICK_LOOK } else { DRAIN });
         quick_looks = quick_looks.saturating_sub(1);
