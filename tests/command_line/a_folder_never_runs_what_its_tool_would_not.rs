@@ -99,6 +99,9 @@ fn a_second_folder_of_the_tool_is_refused() {
         is_refused(&files, &["several folders"]);
     }
     adds_one(&[dbmate, ("../.env", "DBMATE_MIGRATIONS_DIR=./m")]);
+    let above = ("../flyway.conf", "flyway.locations=filesystem:./m");
+    let project = is_refused(&[above, ("a/V1__a.sql", ADD), ("b/V1__b.sql", SCALE)], &["same"]);
+    project.call("run m/a").expect(2).says(&["several folders", "V1__b.sql"]);
     adds_one(&[flyway, ("../flyway.conf", "flyway.locations=filesystem:m")]);
 }
 

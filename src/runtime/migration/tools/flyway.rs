@@ -83,11 +83,18 @@ fn numbers(version: &str) -> Option<Vec<u128>> {
     Some(parts)
 }
 
+fn is_migration(path: &Path) -> bool {
+    Name::read(&file_name(path)).is_some() || is_baseline(path)
+}
+
+/// The migrations in a folder and its subfolders.
+pub(super) fn migrations(folder: &Path) -> Vec<PathBuf> {
+    files(folder, 0).into_iter().filter(|path| is_migration(path)).collect()
+}
+
 fn claim(folder: &Folder) -> Claim {
-    let is_migration = |path: &Path| Name::read(&file_name(path)).is_some() || is_baseline(path);
     let is_own = |path: &Path| is_migration(path) || event(path).is_some();
-    let mut files = files(&folder.path, 0);
-    files.retain(|path| is_migration(path));
+    let files = migrations(&folder.path);
     let others: Vec<_> = folder.scripts().filter(|path| !is_own(path)).collect();
     if files.is_empty() {
         Claim::No

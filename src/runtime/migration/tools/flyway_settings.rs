@@ -3,6 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
+use super::flyway;
 use super::folder::{self, Folder};
 use super::settings::{SettingsFile, check_one_folder, unsupported_variable, variables};
 use crate::text::input;
@@ -87,7 +88,7 @@ impl Settings {
                 "baselineOnMigrate" => {
                     baselines = value.eq_ignore_ascii_case("true") || baselines && at < of_files;
                 }
-                "locations" => check_one_folder("Flyway's setting `locations`", &value)?,
+                "locations" => check_location(folder, &value)?,
                 "baselineVersion" => version = value,
                 _ if key == "url" || key.starts_with("jdbcProperties") => {
                     settings.connection.push(format!("{key}={value}"));
@@ -97,6 +98,26 @@ impl Settings {
             }
         }
         Ok(Self { baseline: baselines.then_some(version), ..settings })
+    }
+}
+
+/// Flyway searches subfolders, so one location above the folder may have further migrations.
+fn check_location(folder: &Folder, locations: &str) -> Result<(), String> {
+    const SETTING: &str = "Flyway's setting `locations`";
+    check_one_folder(SETTING, locations)?;
+    let named = locations.split_once(':').map_or(locations, |(_, path)| path);
+    let named = Path::new(named.trim().trim_start_matches("./"));
+    let real = folder.path.canonicalize().unwrap_or_default();
+    let location =
+        real.ancestors().find(|above| named.file_name().is_some() && above.ends_with(named));
+    let all = location.map(flyway::migrations).unwrap_or_default();
+    match location.zip(all.iter().find(|path| !path.starts_with(&real))) {
+        Some((location, other)) => Err(format!(
+            "{SETTING} includes several folders, and with them {}; give dotfill all of {}",
+            other.display(),
+            location.display()
+        )),
+        None => Ok(()),
     }
 }
 
