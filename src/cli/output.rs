@@ -6,6 +6,7 @@ use std::path::Path;
 
 use parking_lot::Mutex;
 use serde::Serialize;
+use textwrap::{Options, WordSeparator, WordSplitter};
 
 use super::outcome::Ending;
 use super::{Failure, units};
@@ -128,17 +129,18 @@ pub(super) fn section(title: &str, items: &[String]) -> String {
 
 /// `text` broken at spaces into lines of at most 100 columns, each after `indent`.
 pub(super) fn wrap(indent: &str, text: &str) -> String {
-    let mut lines: Vec<String> = Vec::new();
-    for word in text.split_whitespace() {
-        match lines.last_mut() {
-            Some(line) if line.chars().count() + 1 + word.chars().count() <= WIDTH => {
-                line.push(' ');
-                line.push_str(word);
-            }
-            _ => lines.push(format!("{indent}{word}")),
-        }
-    }
-    lines.join("\n") + "\n"
+    fill(&text.split_whitespace().collect::<Vec<_>>().join(" "), indent, indent, WIDTH)
+}
+
+/// Breaks only at spaces, so that flags and paths stay whole.
+pub(super) fn fill(text: &str, first_indent: &str, indent: &str, width: usize) -> String {
+    let options = Options::new(width)
+        .initial_indent(first_indent)
+        .subsequent_indent(indent)
+        .word_separator(WordSeparator::AsciiSpace)
+        .word_splitter(WordSplitter::NoHyphenation)
+        .break_words(false);
+    textwrap::fill(text, options) + "\n"
 }
 
 /// The line of a result that gives the bytes written.

@@ -1,9 +1,7 @@
 //! A page of the guide as plain text: its Markdown without what only a browser needs, wrapped for
 //! the terminal.
 
-use textwrap::{Options, WordSeparator, WordSplitter};
-
-use crate::cli::output;
+use crate::cli::output::{self, fill};
 
 /// The indent of code, and of the cells of a table that is too wide.
 const INDENT: &str = "    ";
@@ -167,15 +165,4 @@ fn cells(line: &str) -> Vec<String> {
     let row = row.strip_prefix('|').unwrap_or(&row);
     let cells = row.strip_suffix('|').unwrap_or(row).split('|');
     cells.map(|cell| cell.trim().replace('\0', "|")).collect()
-}
-
-/// Breaks only at spaces, so that flags and paths stay whole.
-fn fill(text: &str, first_indent: &str, indent: &str, width: usize) -> String {
-    let options = Options::new(width)
-        .initial_indent(first_indent)
-        .subsequent_indent(indent)
-        .word_separator(WordSeparator::AsciiSpace)
-        .word_splitter(WordSplitter::NoHyphenation)
-        .break_words(false);
-    textwrap::fill(text, options) + "\n"
 }

@@ -7,12 +7,13 @@
 
 mod changed;
 
+use std::cell::RefCell;
 use std::collections::HashMap;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crossbeam::channel::Sender;
-use rayon::prelude::*;
+use parking_lot::Mutex;
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
@@ -23,6 +24,7 @@ use crate::db::foreign_keys::ForeignKey;
 use crate::db::{self, DbError, Doing};
 use crate::job::error::{Result, RunError};
 use crate::job::panics::caught;
+use crate::job::pool::share;
 use crate::job::progress::LookOptions;
 use crate::job::readers::Readers;
 use crate::job::state::Phase;
@@ -325,19 +327,18 @@ pub fn verify_record(db: &Path, migration: &Migration, options: &LookOptions) ->
         }
         Ok(())
     };
-    let compare = |tables: &mut Tables, record: i64| {
-        check_cancel()?;
-        readers.read(|conn| Ok(Compared::read(conn, &ledger, record, tables)?))
-    };
     let threads = crate::job::readers(db, options.threads);
-    let records: Result<Vec<Compared>> =
-        match rayon::ThreadPoolBuilder::new().num_threads(threads).build() {
-            Ok(pool) => pool.install(|| {
-                (1..=last).into_par_iter().map_init(Tables::default, compare).collect()
-            }),
-            Err(_) => (1..=last).map(|record| compare(&mut Tables::default(), record)).collect(),
-        };
-    let mut records = records?;
+    let tables: Vec<RefCell<Tables>> = (0..threads.max(1)).map(|_| RefCell::default()).collect();
+    let records = Mutex::new(Vec::new());
+    share(tables, &Vec::from_iter(1..=last), &|tables, record| -> Result<()> {
+        check_cancel()?;
+        let compared = readers
+            .read(|conn| Ok(Compared::read(conn, &ledger, *record, &mut tables.borrow_mut())?))?;
+        records.lock().push(compared);
+        Ok(())
+    })?;
+    let mut records = records.into_inner();
+    records.sort_by_key(|one| one.record);
     checked.rows = records.iter().map(|one| one.entries).sum();
     checked.damage = records
         .iter()

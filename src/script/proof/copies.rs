@@ -11,9 +11,9 @@ use super::subject::{References, Stored, Subject, SwitchedRows, open_reader};
 use super::{Candidate, File, Watch};
 use crate::db::{Range, Table};
 use crate::job::error::Result;
+use crate::job::pool::share;
 use crate::job::readers::Readers;
 use crate::job::thresholds::thresholds;
-use crate::job::unordered::share;
 
 /// Rowids may have gaps, so each thread gets several ranges of a copy.
 const RANGES_PER_THREAD: u64 = 8;

@@ -224,15 +224,12 @@ pub fn from_json(value: &Value) -> Option<Datum> {
 
 /// `bytes` as hexadecimal digits in lower case.
 pub fn hex(bytes: &[u8]) -> String {
-    let digit = |nibble: u8| char::from(b"0123456789abcdef"[usize::from(nibble)]);
-    bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
+    hex::encode(bytes)
 }
 
 /// The bytes that [`hex`] was given; `None` if `digits` are not hexadecimal.
 pub fn unhex(digits: &str) -> Option<Vec<u8>> {
-    let digit = |byte: u8| char::from(byte).to_digit(16);
-    let pair = |pair: &[u8]| u8::try_from(digit(pair[0])? * 16 + digit(*pair.get(1)?)?).ok();
-    digits.as_bytes().chunks(2).map(pair).collect()
+    hex::decode(digits).ok()
 }
 
 #[cfg(test)]

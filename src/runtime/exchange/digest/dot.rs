@@ -68,14 +68,7 @@ impl Dot {
 
     /// Reads what `Display` writes, in either case; `None` where it is something else.
     pub fn from_hex(digits: &str) -> Option<Self> {
-        let mut dot = [0; 16];
-        if digits.len() != 32 || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            return None;
-        }
-        for (i, byte) in dot.iter_mut().enumerate() {
-            *byte = u8::from_str_radix(&digits[2 * i..2 * i + 2], 16).ok()?;
-        }
-        Some(Self(dot))
+        crate::db::unhex(digits)?.try_into().ok().map(Self)
     }
 
     /// The dot that a stored value is; `None` unless it is a BLOB of 16 bytes.

@@ -28,9 +28,9 @@ use crate::job::Job;
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
+use crate::job::pool::share;
 use crate::job::progress::ReadProgress;
 use crate::job::thresholds::thresholds;
-use crate::job::unordered::share;
 use crate::pages::{self, Format};
 
 const WHAT: &str = "compare an index with its table";

@@ -12,8 +12,8 @@ use crate::db::crdt::reader;
 use crate::function::Functions;
 use crate::job::Job;
 use crate::job::error::Result;
+use crate::job::pool::share;
 use crate::job::progress::listen;
-use crate::job::unordered::share;
 
 /// Opens a connection with the user's extensions, whose statements end when `leave` is set.
 pub(super) fn open_reader(job: &Job<'_>, leave: &Arc<AtomicBool>) -> Result<Connection> {

@@ -22,7 +22,7 @@ use crate::db::{self, DbError, Sql, Table};
 use crate::job::Job;
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::Result;
-use crate::job::unordered::share;
+use crate::job::pool::share;
 use crate::pages::{self, Format};
 
 const WHAT: &str = "search an index";

@@ -15,8 +15,8 @@ use crate::db::{self, DbError, Doing, Sql, WalMark};
 use crate::job::Job;
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError, Stop};
+use crate::job::pool::share;
 use crate::job::readers::Readers;
-use crate::job::unordered::share;
 use crate::pages::Pruning;
 
 /// A planned step reads only interior pages under the lock. So it may free this many times the pages

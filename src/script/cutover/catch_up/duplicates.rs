@@ -11,8 +11,8 @@ use crate::cutover::tables::unique::{UniqueIndex, UniqueIndexes};
 use crate::cutover::tables::unique_search::FOUND_MAX;
 use crate::job::Job;
 use crate::job::error::Result;
+use crate::job::pool::share;
 use crate::job::thresholds::thresholds;
-use crate::job::unordered::share;
 use crate::runner::Runner;
 
 /// Makes every duplicate a suspect, which the next last round decides. Returns false if the copies cannot catch up.

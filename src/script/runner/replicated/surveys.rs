@@ -20,9 +20,9 @@ use crate::db::{DbError, Splitter};
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::{Monitor, Progress, Stage};
 use crate::job::options::RunOptions;
+use crate::job::pool::share;
 use crate::job::read_gaps::ReadGaps;
 use crate::job::state::ChangeRow;
-use crate::job::unordered::share;
 use crate::job::{publication, threads};
 
 /// By the number of the change.
