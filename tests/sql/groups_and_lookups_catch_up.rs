@@ -174,6 +174,30 @@ fn a_new_child_does_not_load_its_siblings() {
 }
 
 #[test]
+fn a_group_with_new_ids_ignores_a_write_of_an_unread_column_unless_an_index_has_that() {
+    for (index, is_unread) in [("", true), ("CREATE INDEX by_views ON msgs (views)", false)] {
+        // Each group has a row in every block, and the rowids have wide gaps.
+        let schema = format!(
+            "CREATE TABLE msgs (id INTEGER PRIMARY KEY, mail TEXT, views INT);
+             {} INSERT INTO msgs SELECT (x - 1500) * 5000000000000000, x || '@d' || (x % 200), 0 FROM c; {index}",
+            series(3000)
+        );
+        let sql = "CREATE TABLE domains (id INTEGER PRIMARY KEY, name TEXT UNIQUE, first TEXT);
+            INSERT OR IGNORE INTO domains (name, first) SELECT substr(mail, instr(mail, '@')), mail FROM msgs";
+        let program = twins(&schema, sql);
+        prepare(&program);
+        write_both(&program, "UPDATE msgs SET views = 1 WHERE id = 0");
+        assert_eq!(program.ask("SELECT _dotfill_same FROM _dotfill_cut_1_log0") == "2", is_unread);
+        write_both(
+            &program,
+            "UPDATE msgs SET mail = 'x' || mail WHERE mail IN ('7@d7', '2907@d107')",
+        );
+        cost_with(&program, "usual", "run m.sql --max-lock 1m --no-proof");
+        assert_plain_result(&program, index);
+    }
+}
+
+#[test]
 fn a_roll_up_into_an_existing_table_has_its_whole_key() {
     let sql =
         "INSERT INTO daily SELECT date(at, 'unixepoch'), room, count(*) FROM msgs GROUP BY 1, 2";

@@ -301,7 +301,8 @@ impl Plan {
         if assigned_ids::depend_on_query_plan(self) {
             // SQLite may scan an index on columns that nothing names, and the ids then follow its order.
             self.unused.iter_mut().for_each(BTreeSet::clear);
-        } else if !instant::is_compared(input.steps)
+        }
+        if !instant::is_compared(input.steps)
             && input.live.setting::<String>("encoding")? == "UTF-8"
         {
             // Only slices check a written row against the present time, and its texts for invalid UTF-16.

@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 use super::flow::Flow;
 use super::plan::{CopyPlan, Plan};
 use crate::analyse::rehearse::Step;
+use crate::cutover::special::assigned_ids;
 use crate::lineage::index_types::{ObjectId, SourceId};
 use crate::lineage::{Anchor, Kind, Reach, Role, RowAccess, Source, Use};
 use crate::migration::script::{Ddl, ParsedSql};
@@ -307,14 +308,16 @@ impl<'p> Usage<'p> {
 
     /// An index decides the order of `group_concat` and of ties, if a statement reads any of its columns.
     fn read_indexes(&mut self) {
-        let mut used = Columns::new();
+        // A statement that assigns ids may scan any index, and they then follow its order.
+        let (mut used, may_scan_any) =
+            (Columns::new(), assigned_ids::depend_on_query_plan(self.plan));
         for sql in &self.indexes {
             let index = CreateIndex::parse(sql);
             let body = ParsedSql::new(index.as_ref().map_or(sql.as_str(), |index| index.body));
             let named =
                 self.named_in(&body).unwrap_or_else(|| (0..self.source.columns.len()).collect());
             let is_plain = index.is_some_and(|index| !index.is_unique && index.condition.is_none());
-            if !is_plain || !named.is_disjoint(&self.read) {
+            if may_scan_any || !is_plain || !named.is_disjoint(&self.read) {
                 used.extend(named);
             }
         }
