@@ -492,7 +492,8 @@ fn next(id: &str, fleet: &Fleet, outcome: Outcome, hints: &Hints) -> Option<(Str
     }
     let can_publish = fleet.reports.iter().all(|report| Milestone::Closed.is_reached_by(report));
     if outcome == Outcome::Done && can_publish && wanted.publisher.is_none() {
-        let what = "optional, before `dotfill forget`: sends one change record for each value";
+        let what =
+            "needed before `dotfill forget` or a drop: sends one change record for each value";
         return Some((hints.command("publish", &[]), what.to_owned()));
     }
     if outcome != Outcome::Done || !fleet.is_done() || wanted.end.is_some() || wanted.keep_guards {

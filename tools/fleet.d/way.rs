@@ -201,6 +201,8 @@ impl Job {
         let file = self.migration.with_file_name("fill.sql");
         std::fs::write(&file, format!("UPDATE machines SET owner = {VALUE}"))?;
         command.arg("run").arg(file).args(["--replicate", "--rows-per-second", pace]);
+        // Transactions then have their full size, as those of `publish`, and only the pace limits them.
+        command.args(["--hold-ms", "1000"]);
         self.finish(command)?;
         Ok(Done { ended: Instant::now(), times: 1 })
     }

@@ -62,7 +62,7 @@ pub fn with_database(message: &str, db: &str) -> String {
 
 /// Fills in the migration, which must be quoted for the shell.
 pub fn with_migration(message: &str, name: &str) -> String {
-    message.replace(&format!("{MIGRATION} --db"), &format!("{name} --db"))
+    message.replace(&format!("{MIGRATION} --"), &format!("{name} --"))
 }
 
 /// Replaces each command by what `complete` returns for it. The others only get the database.

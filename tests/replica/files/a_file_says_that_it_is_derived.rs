@@ -87,7 +87,8 @@ fn on_corrosion_the_plan_comes_before_the_column() {
     assert_eq!(plan.json["changes"][0]["cells"]["to_fill"]["about"], 6, "{}", plan.json);
     plan.expect_words(&["app TEXT", "schema files"]);
 
-    scene.command("run", 0, &["--derive"]).expect_code(2).expect_words(&["schema files"]);
+    let refused = scene.command("run", 0, &["--derive"]).expect_code(2);
+    refused.expect_words(&["schema files", "m.sql --rolling"]);
     assert_eq!(scene.replica(0).count("SELECT count(*) FROM pragma_table_info('t')"), 3);
 }
 

@@ -27,7 +27,7 @@ pub(super) fn examine_triggers(
     Ok(Some(Finding::ok(format!("protection of {}.{}", change.table, change.column), detail)))
 }
 
-/// Returns nothing if no row is late and no publication has begun, since publishing is optional.
+/// Returns nothing if no row is late and no publication has begun.
 pub(super) fn examine(doctor: &Doctor<'_>, change: &ChangeRow) -> Result<Option<Finding>, DbError> {
     let (conn, id) = (&doctor.conn, &change.migration);
     let column = publication::of_change(conn, change)?;
