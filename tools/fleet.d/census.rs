@@ -61,6 +61,12 @@ pub fn unfilled(db: &Path) -> Outcome<u64> {
     count(db, &format!("SELECT count(*) FROM machines WHERE owner IS NOT {VALUE}"))
 }
 
+/// Rows whose value has no change record.
+pub fn unpublished(db: &Path) -> Outcome<u64> {
+    let records = "machines__crsql_clock WHERE col_name = 'owner' AND db_version > 0";
+    count(db, &format!("SELECT (SELECT count(*) FROM machines) - count(*) FROM {records}"))
+}
+
 /// Clock rows of the filled column: cells that cr-sqlite would send.
 pub fn owner_clocks(db: &Path) -> Outcome<u64> {
     count(db, "SELECT count(*) FROM machines__crsql_clock WHERE col_name = 'owner'")

@@ -47,6 +47,7 @@ pub struct Measured {
 pub fn measure(options: &Options, way: Way) -> Outcome<Measured> {
     let mut fleet = Fleet::loaded(options, options.rows)?;
     fleet.add_column(&[])?;
+    way.prepare(&fleet)?;
     let foreground = Foreground::start(&fleet)?;
     std::thread::sleep(SETTLE);
     let (records, bytes) = (fleet.records()?, fleet.bytes_sent()?);
@@ -95,7 +96,7 @@ fn watch(fleet: &mut Fleet, way: Way, began: Instant, patience: Duration) -> Out
         {
             watched.backlog_max = backlog;
         }
-        if watched.equal_after.is_none() && way.fills() && all_filled(fleet)? {
+        if watched.equal_after.is_none() && way.fills() && all_filled(fleet, way)? {
             watched.equal_after = Some(began.elapsed());
         }
         let over = watched.equal_after.is_some() || !way.fills();
@@ -109,9 +110,9 @@ fn watch(fleet: &mut Fleet, way: Way, began: Instant, patience: Duration) -> Out
     }
 }
 
-fn all_filled(fleet: &Fleet) -> Outcome<bool> {
+fn all_filled(fleet: &Fleet, way: Way) -> Outcome<bool> {
     for node in &fleet.nodes {
-        if census::unfilled(&node.db())? > 0 {
+        if way.rows_missing(node)? > 0 {
             return Ok(false);
         }
     }

@@ -15,6 +15,7 @@ use crate::failed::{Failed, Outcome, fail};
 use crate::fleet::Fleet;
 use crate::node::Node;
 use crate::schema::{VALUE, key};
+use crate::{census, program};
 
 /// Which nodes run the statements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,8 +38,8 @@ pub enum Way {
         /// Rows in each transaction; `None`: all of them in one.
         rows: Option<u64>,
     },
-    /// `dotfill run --replicate` of that `UPDATE` on the first node.
-    Replicate {
+    /// `dotfill publish` on the first node, after all have derived the column.
+    Publish {
         /// The value of `--rows-per-second`.
         pace: &'static str,
     },
@@ -59,10 +60,10 @@ impl Way {
         Self::Update { from: From::All, rows: Some(200) },
         Self::Update { from: From::All, rows: Some(1000) },
         Self::Update { from: From::All, rows: None },
-        Self::Replicate { pace: "1000" },
-        Self::Replicate { pace: "2000" },
-        Self::Replicate { pace: "5000" },
-        Self::Replicate { pace: "1000M" },
+        Self::Publish { pace: "1000" },
+        Self::Publish { pace: "2000" },
+        Self::Publish { pace: "5000" },
+        Self::Publish { pace: "1000M" },
         Self::Dotfill,
         Self::DotfillAlways,
     ];
@@ -81,7 +82,7 @@ impl Way {
                     None => format!("UPDATE from {from}, one tx"),
                 }
             }
-            Self::Replicate { pace } => format!("dotfill --replicate at a pace of {pace}"),
+            Self::Publish { pace } => format!("dotfill publish at a pace of {pace}"),
             Self::Dotfill => "dotfill derive on all nodes".to_owned(),
             Self::DotfillAlways => "dotfill run and rollback, no pause".to_owned(),
         }
@@ -90,6 +91,23 @@ impl Way {
     /// Whether it gives every row its value, and ends then.
     pub fn fills(self) -> bool {
         !matches!(self, Self::Idle | Self::DotfillAlways)
+    }
+
+    /// Does what must precede it, and is not measured.
+    pub fn prepare(self, fleet: &Fleet) -> Outcome<()> {
+        if matches!(self, Self::Publish { .. }) {
+            program::on_all(fleet, "run", &[])?;
+            program::on_all(fleet, "close", &["--anyway"])?;
+        }
+        Ok(())
+    }
+
+    /// The rows that it has not yet brought to a node.
+    pub fn rows_missing(self, node: &Node) -> Outcome<u64> {
+        match self {
+            Self::Publish { .. } => census::unpublished(&node.db()),
+            _ => census::unfilled(&node.db()),
+        }
     }
 
     /// Starts it.
@@ -110,10 +128,10 @@ impl Way {
                 };
                 nodes.iter().map(start).collect()
             }
-            Self::Replicate { pace } => {
+            Self::Publish { pace } => {
                 let job = Job::new(fleet, &fleet.nodes[0]);
                 let command = fleet.nodes[0].command(&job.dotfill);
-                vec![std::thread::spawn(move || job.replicate(command, pace))]
+                vec![std::thread::spawn(move || job.publish(command, pace))]
             }
             Self::Dotfill | Self::DotfillAlways => {
                 let start = |node: &Node| {
@@ -197,12 +215,8 @@ impl Job {
     }
 
     /// `command` starts dotfill where it can reach the node's agent.
-    fn replicate(&self, mut command: Command, pace: &str) -> Outcome<Done> {
-        let file = self.migration.with_file_name("fill.sql");
-        std::fs::write(&file, format!("UPDATE machines SET owner = {VALUE}"))?;
-        command.arg("run").arg(file).args(["--replicate", "--rows-per-second", pace]);
-        // Transactions then have their full size, as those of `publish`, and only the pace limits them.
-        command.args(["--hold-ms", "1000"]);
+    fn publish(&self, mut command: Command, pace: &str) -> Outcome<Done> {
+        command.arg("publish").arg(&self.migration).args(["--anyway", "--rows-per-second", pace]);
         self.finish(command)?;
         Ok(Done { ended: Instant::now(), times: 1 })
     }
