@@ -13,6 +13,7 @@ fn such_a_file_is_refused_until_it_does() {
         "REPLACE INTO plan VALUES (7, 'x'), (1, 'y')",
         "INSERT OR REPLACE INTO plan (name, id) SELECT name, id FROM source",
         "DELETE FROM plan WHERE id = 2; INSERT INTO plan (name, id) VALUES ('x', 2)",
+        "UPDATE OR REPLACE plan SET id = 2 WHERE id = 3",
         "DELETE FROM plan; INSERT INTO plan (name) VALUES ('x'), ('y')",
         "CREATE TEMP TABLE old AS SELECT * FROM plan; DELETE FROM plan; INSERT INTO plan SELECT * FROM old",
     ] {
@@ -31,6 +32,7 @@ fn other_files_run_with_foreign_keys() {
     for sql in [
         "REPLACE INTO plan VALUES (3, 'x'), (4, 'y')",
         "REPLACE INTO plan (name) VALUES ('x')",
+        "UPDATE OR REPLACE plan SET name = 'x'",
         "REPLACE INTO plan SELECT * FROM source WHERE id = 3",
         "DELETE FROM plan WHERE id = 2; INSERT INTO plan VALUES (4, 'x')",
         "INSERT INTO plan VALUES (1, 'x') ON CONFLICT DO UPDATE SET name = 'x'",

@@ -11,10 +11,12 @@ use crate::db::{self, KeyKind, Sql, Table};
 use crate::migration::script::{self, Ddl, ParsedSql};
 use crate::text::clauses::{Body, Clauses, listed_columns};
 
-/// Whether a step inserts rows and does not set foreign keys, so that it is worth looking at the keys.
+/// Whether a step inserts or replaces rows and does not set foreign keys, so that it is worth looking at the keys.
 pub fn may_occur(steps: &[Step]) -> bool {
     steps.iter().any(|step| {
-        !step.statement.settings.sets_foreign_keys && step.writes().any(|(_, all)| all.inserts)
+        let replaces = || step.batched().is_some_and(super::Batched::may_replace);
+        !step.statement.settings.sets_foreign_keys
+            && (step.writes().any(|(_, all)| all.inserts) || replaces())
     })
 }
 
@@ -31,9 +33,7 @@ pub fn occurs(conn: &Connection, steps: &[Step], at: usize, key: &ForeignKey) ->
         return false;
     }
     let clauses = step.sql.clauses();
-    if !clauses.table.eq_ignore_ascii_case(&key.parent)
-        || matches!(clauses.body, Body::Update { .. } | Body::Delete(_))
-    {
+    if !clauses.table.eq_ignore_ascii_case(&key.parent) || matches!(clauses.body, Body::Delete(_)) {
         return false;
     }
     let reaches = |at: usize| has_affected_children(conn, steps, at, key) != Some(false);
@@ -48,6 +48,10 @@ pub fn occurs(conn: &Connection, steps: &[Step], at: usize, key: &ForeignKey) ->
     let declares = |phrase: &str| definition.as_ref().is_some_and(|sql| sql.has_phrase(phrase));
     let replaces =
         clauses.replaces() || clauses.conflict.is_none() && declares("on conflict replace");
+    if matches!(clauses.body, Body::Update { .. }) {
+        // One row may take the key of another.
+        return replaces && changes_parents(step, key).updates && reaches(at);
+    }
     let deleting: Vec<usize> = (0..at).filter(deletes).filter(|at| reaches(*at)).collect();
     if deleting.is_empty() && !(replaces && reaches(at)) {
         return false;
