@@ -330,7 +330,7 @@ pub fn verify_record(db: &Path, migration: &Migration, options: &LookOptions) ->
     let threads = crate::job::readers(db, options.threads);
     let tables: Vec<RefCell<Tables>> = (0..threads.max(1)).map(|_| RefCell::default()).collect();
     let records = Mutex::new(Vec::new());
-    share(tables, &Vec::from_iter(1..=last), &|tables, record| -> Result<()> {
+    share(tables, &(1..=last).collect::<Vec<_>>(), &|tables, record| -> Result<()> {
         check_cancel()?;
         let compared = readers
             .read(|conn| Ok(Compared::read(conn, &ledger, *record, &mut tables.borrow_mut())?))?;

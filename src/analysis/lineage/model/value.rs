@@ -309,7 +309,7 @@ impl Value {
     }
 
     /// The same for a `column` of text, as when it gets a value from JSON.
-    pub(crate) fn as_text_for(self, column: &Column) -> Self {
+    pub(crate) fn into_text_for(self, column: &Column) -> Self {
         let convert = |one: Lineage| {
             let is_converted = column.affinity == Affinity::Text
                 && !matches!(one.class, Class::Text | Class::Null)

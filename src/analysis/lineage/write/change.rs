@@ -195,7 +195,7 @@ impl<'a> WriteTracer<'_, 'a> {
                 let (column, is_key) = (&shape.columns[at], shape.key().contains(&at));
                 // Any other column is a cheaper partition key than a converted one.
                 let stored = |value: Value| {
-                    if is_key { value } else { value.as_text_for(column) }.stored_in(column)
+                    if is_key { value } else { value.into_text_for(column) }.stored_in(column)
                 };
                 let new =
                     stored(given.clone()).one_of(given.alternatives().into_iter().map(stored));

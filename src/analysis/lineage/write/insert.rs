@@ -102,7 +102,8 @@ impl<'a> WriteTracer<'_, 'a> {
                 let is_replaced = resolves && column.takes_default() && !part.is_not_null(value);
                 let given = if is_replaced { Value::default() } else { value.clone() };
                 let given = if is_roll_up { given.converted_for(column) } else { given };
-                let given = if is_roll_up || resolves { given.as_text_for(column) } else { given };
+                let given =
+                    if is_roll_up || resolves { given.into_text_for(column) } else { given };
                 let stored = given.stored_in(column);
                 let is_random = random.contains(&at);
                 part.values[width + at] =

@@ -206,7 +206,7 @@ fn list_receivers(conn: &Connection, batched: &Batched, column: &str) -> Vec<Str
     match &batched.clauses.body {
         Body::Update { sets, .. } => {
             let copying = sets.iter().filter(|set| is_copy(&set.value));
-            copying.flat_map(|set| set.columns.first()).cloned().collect()
+            copying.filter_map(|set| set.columns.first()).cloned().collect()
         }
         Body::Insert { columns, select, .. } => {
             let outputs = Select::parse(select).map(|select| select.outputs()).unwrap_or_default();

@@ -71,7 +71,9 @@ impl Totals {
         let (mut all, mut counters) = (self.digests.into_inner(), self.counters.into_inner());
         for (at, parts) in self.orders.into_inner() {
             let mut order = OrderSum::default();
-            parts.values().for_each(|part| order.append(part));
+            for part in parts.values() {
+                order.append(part);
+            }
             all.order = all.order.wrapping_add(order.weighted);
             // Each part has counted only its own rows.
             let name = name_value(&subjects[at].name);
