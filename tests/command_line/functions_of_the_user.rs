@@ -112,7 +112,7 @@ def new_id(): return uuid.uuid4().hex",
     ];
     assert_eq!(scene.db.texts(rows).into_iter().flatten().collect::<Vec<_>>(), expected);
     assert_eq!((scene.calls().len(), scene.count("count(DISTINCT n)")), (199 + 200, 200));
-    dotfill(&["rollback", &scene.sql, "--db", scene.db.db()]).expect_code(0);
+    dotfill(&["rollback", &scene.sql, "--db", scene.db.db()]).expect(0);
     assert_eq!((scene.count("sum(n * 10 = id)"), scene.count("count(v)")), (200, 0));
 }
 
@@ -133,7 +133,7 @@ fn bad_input_is_refused_before_anything_is_written() {
     ] {
         let scene = Scene::new(&sql(call), python);
         let before = scene.schema();
-        scene.run(flags).expect_code(2).expect_words(&[words]);
+        scene.run(flags).expect(2).expect_words(&[words]);
         assert_eq!((scene.schema(), scene.count("count(v)")), (before, 0), "{words}");
     }
     let scene = Scene::new(&sql("f(n)"), "def f(n): pass");
@@ -162,7 +162,7 @@ fn a_failure_names_its_row_and_keeps_the_work() {
             if failed.stderr.contains("did not answer") && !failed.stderr.contains("[150]") {
                 return false;
             }
-            let failed = failed.expect_code(1);
+            let failed = failed.expect(1);
             failed.expect_words(&["1500", "function f failed for [150]", words]);
             let kept = scene.db.texts("SELECT v FROM t WHERE n < 150");
             assert_eq!(scene.count("count(v)"), 149, "{fault}");
@@ -192,11 +192,11 @@ fn skipped_rows_cost_no_second_call_and_share_no_answer() {
     if n == 0: raise ValueError()
     return uuid.uuid4().hex";
     let scene = Scene::new("UPDATE t SET v = f(n % 50)", python);
-    scene.run(&["--skip-errors"]).expect_code(0);
+    scene.run(&["--skip-errors"]).expect(0);
     assert_eq!((scene.count("count(DISTINCT v)"), scene.calls().len()), (196, 200));
 
     let scene = Scene::new("UPDATE t SET v = f(n)", "def f(n): os._exit(1)");
-    scene.run(&["--skip-errors"]).expect_code(1).expect_words(&["10 consecutive rows"]);
+    scene.run(&["--skip-errors"]).expect(1).expect_words(&["10 consecutive rows"]);
 }
 
 /// Whether a process runs; one that has ended may wait long for a parent to collect it.
@@ -220,7 +220,7 @@ fn a_slow_call_holds_no_lock_or_snapshot_and_ends_with_dotfill() {
         if is_killed {
             running.kill();
         } else {
-            running.interrupt().expect_code(4);
+            running.interrupt().expect(4);
         }
         eventually("the workers have ended", || !scene.calls().iter().any(|pid| is_running(pid)));
     }
@@ -255,8 +255,8 @@ fn follow_calls_for_later_rows() {
 #[test]
 fn plan_calls_for_a_sample_and_many_files_share_their_workers() {
     let scene = Scene::new("UPDATE t SET v = f(n)", "def f(n): _log(os.getpid()); return -n");
-    let plan = dotfill(&["plan", &scene.sql, "--db", scene.db.db(), "--functions", &scene.code])
-        .expect_code(0);
+    let plan =
+        dotfill(&["plan", &scene.sql, "--db", scene.db.db(), "--functions", &scene.code]).expect(0);
     assert!(plan.stdout.contains(&format!(" --functions {}\n", scene.code)), "{}", plan.stdout);
     assert!((1..100).contains(&scene.calls().len()), "{} calls", scene.calls().len());
     scene.write("calls", "");
@@ -287,7 +287,7 @@ fn only_the_command_line_can_load_a_library() {
     output.expect_words(&["not authorized"]);
     dotfill(&["rollback", &loading, "--db", scene.db.db()]);
 
-    scene.run_with(&[]).expect_code(2).expect_words(&["uses cr-sqlite", "--crsqlite"]);
+    scene.run_with(&[]).expect(2).expect_words(&["uses cr-sqlite", "--crsqlite"]);
     scene.run_with(&["--load-extension", library]).expect_complete();
     assert_eq!(scene.count("sum(typeof(v) = 'blob')"), 200);
 }
@@ -295,9 +295,9 @@ fn only_the_command_line_can_load_a_library() {
 #[test]
 fn nothing_in_the_database_starts_a_program_or_calls_a_function() {
     let scene = Scene::new("UPDATE t SET v = f(n)", "_log('started')\ndef f(n): return n");
-    scene.run(&["--stage", "50", "--batch-rows-max", "20", "--workers", "1"]).expect_code(4);
-    scene.run_with(&[]).expect_code(2).expect_words(&["no such function"]);
-    dotfill(&["run", "m", "--db", scene.db.db()]).expect_code(2);
+    scene.run(&["--stage", "50", "--batch-rows-max", "20", "--workers", "1"]).expect(4);
+    scene.run_with(&[]).expect(2).expect_words(&["no such function"]);
+    dotfill(&["run", "m", "--db", scene.db.db()]).expect(2);
     assert_eq!(scene.calls(), ["started"]);
 
     for (call, flags) in
@@ -306,7 +306,7 @@ fn nothing_in_the_database_starts_a_program_or_calls_a_function() {
         let scene = Scene::new("UPDATE t SET v = 1", "def f(n): _log(n)");
         let trigger = format!("CREATE TRIGGER x AFTER UPDATE ON t BEGIN SELECT {call}; END");
         scene.db.execute_batch(&trigger).unwrap();
-        scene.run(flags).expect_code(1).expect_words(&["a trigger calls f()"]);
+        scene.run(flags).expect(1).expect_words(&["a trigger calls f()"]);
         assert!(scene.calls().is_empty());
     }
 
@@ -318,7 +318,7 @@ fn nothing_in_the_database_starts_a_program_or_calls_a_function() {
         );
         let file = scene.write("c.toml", &toml);
         dotfill(&["run", &file, "--db", scene.db.db(), "--functions", &scene.code])
-            .expect_code(2)
+            .expect(2)
             .expect_words(&["c.toml"]);
     }
     assert!(scene.calls().is_empty());
@@ -336,7 +336,7 @@ fn a_statement_that_is_evaluated_whole_keeps_its_answers() {
          INSERT INTO u VALUES (0, f(1)), (0, (SELECT f(max(n)) FROM t))",
         python,
     );
-    scene.run(&["--in-place", "--workers", "1"]).expect_code(1).expect_words(&["1500"]);
+    scene.run(&["--in-place", "--workers", "1"]).expect(1).expect_words(&["1500"]);
     scene.write("fixed", "");
     scene.run(&[]).expect_complete();
     assert_eq!(scene.db.texts("SELECT DISTINCT v FROM u").len(), 202);
@@ -344,7 +344,7 @@ fn a_statement_that_is_evaluated_whole_keeps_its_answers() {
 
     let python = "def f(n): _log(n); return 1 // (len(open(_here + '/calls').read()) != 20)";
     let scene = Scene::new("CREATE TABLE u AS SELECT f(0) FROM t ORDER BY n", python);
-    let failed = scene.run(&["--workers", "1"]).expect_code(1);
+    let failed = scene.run(&["--workers", "1"]).expect(1);
     failed.expect_words(&["function f failed for [0]", "ZeroDivisionError"]);
 }
 
@@ -375,6 +375,6 @@ fn status_names_the_bottleneck() {
             std::thread::sleep(std::time::Duration::from_millis(200));
             status.stdout.contains(&format!("bottleneck: {wanted}"))
         });
-        running.interrupt().expect_code(4);
+        running.interrupt().expect(4);
     }
 }

@@ -88,7 +88,7 @@ fn arrays_and_quantized_vectors_reach_sqlite_vec() {
         "--db",
         db.db(),
     ]);
-    assert!(refused.expect_code(2).stderr.contains("--load-extension"));
+    assert!(refused.expect(2).stderr.contains("--load-extension"));
 }
 
 #[test]

@@ -57,17 +57,10 @@ impl Output {
         serde_json::from_str(&self.stdout).unwrap_or_else(|error| panic!("{error}: {self:#?}"))
     }
 
-    /// As [`Self::expect`], with a shorter message for a command that prints JSON.
-    #[track_caller]
-    pub fn expect_code(self, code: i32) -> Self {
-        assert_eq!(self.code, code, "exit code; stdout {}\nstderr {}", self.json, self.stderr);
-        self
-    }
-
     /// Panics unless the command was done and proven.
     #[track_caller]
     pub fn expect_complete(self) -> Self {
-        let output = self.expect_code(0);
+        let output = self.expect(0);
         assert_eq!(output.json["outcome"], "done", "{}", output.json);
         output
     }

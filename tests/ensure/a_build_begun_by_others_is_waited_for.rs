@@ -14,7 +14,7 @@ fn it_is_attached_to_and_not_removed() {
     let writer = scene.writer();
     let other = other_tool(&scene);
     let pid = scene.building();
-    let held = scene.ensure(&["--no-wait"]).expect_code(5);
+    let held = scene.ensure(&["--no-wait"]).expect(5);
     held.expect_words(&[&format!("pid {pid} builds it"), "not valid"]);
     let waiters = scene.waiters(3, &[]);
     writer.run("COMMIT");

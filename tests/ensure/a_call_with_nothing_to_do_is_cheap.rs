@@ -53,7 +53,7 @@ fn it_writes_nothing_and_its_connections_do_not_grow() {
     };
     let before = count();
     let found = scene.ensure(&[]).expect_complete();
-    scene.status().expect_code(0);
+    scene.status().expect(0);
     assert_eq!(count(), (before.0 + 1, before.1 + 2 * 4));
     assert_eq!(server.statements(&scene.database, "ERROR"), 0);
     let first = &found.json["indexes"][0];
@@ -72,7 +72,7 @@ fn it_writes_nothing_and_its_connections_do_not_grow() {
 
     scene.sql.run("UPDATE pg_index SET indisvalid = false WHERE indrelid = 'leaf'::regclass");
     scene.sql_file("CREATE UNIQUE INDEX parts_once ON parts (id, a)");
-    assert_eq!(scene.status().expect_code(4).json["migrations"][0]["phase"], "invalid");
+    assert_eq!(scene.status().expect(4).json["migrations"][0]["phase"], "invalid");
 }
 
 const CONDITIONS: &[&str] = &[
@@ -154,7 +154,7 @@ fn random_definitions_are_verified_only_if_the_server_prints_them_alike() {
     );
     assert!((count / 4..count * 3 / 4).contains(&same.len()), "{}", same.len());
     scene.sql_file(&file);
-    let output = scene.status().expect_code(4);
+    let output = scene.status().expect(4);
     let lists = [("indexes", "index"), ("constraints", "constraint")];
     let mut judged = 0;
     for (list, noun) in lists {

@@ -22,7 +22,7 @@ fn times_out_building(timeout_ms: u32) -> bool {
     if !output.stderr.contains("waits for pid") {
         return false;
     }
-    let output = output.expect_code(5);
+    let output = output.expect(5);
     assert_eq!(output.json["outcome"], "in_progress");
     assert_eq!(output.json["building"], true);
     output.expect_words(&[
@@ -47,9 +47,9 @@ fn callers_that_only_wait_for_a_transaction_report_no_build() {
     let _writer = scene.writer();
     let callers: Vec<_> = (0..3).map(|_| scene.start(&["--timeout", "2s"])).collect();
     for caller in callers {
-        assert_eq!(caller.end().expect_code(4).json["building"], false);
+        assert_eq!(caller.end().expect(4).json["building"], false);
     }
-    scene.ensure(&["--no-wait"]).expect_code(4).expect_words(&["has a lock on the table"]);
+    scene.ensure(&["--no-wait"]).expect(4).expect_words(&["has a lock on the table"]);
 }
 
 #[test]
@@ -60,10 +60,10 @@ fn no_wait_exits_with_5_beside_a_caller_that_waits_for_a_transaction() {
     caller
         .run("SELECT pg_advisory_lock(1685025894::bigint << 32 | 'users'::regclass::oid::bigint)");
     caller.run("/* look for open transactions */ SELECT 1");
-    scene.ensure(&["--no-wait"]).expect_code(5).expect_words(&["has the build lock"]);
+    scene.ensure(&["--no-wait"]).expect(5).expect_words(&["has the build lock"]);
 
     caller.run("SELECT pg_advisory_unlock_all(); BEGIN; LOCK users IN SHARE MODE");
-    scene.ensure(&["--no-wait"]).expect_code(4);
+    scene.ensure(&["--no-wait"]).expect(4);
 }
 
 #[test]

@@ -19,7 +19,7 @@ fn other_statements_are_listed_and_never_run() {
          -- +goose Down
          DROP INDEX users_email;",
     );
-    scene.ensure(&[]).expect_code(2).expect_words(&["m.sql:2: ", "--mixed"]);
+    scene.ensure(&[]).expect(2).expect_words(&["m.sql:2: ", "--mixed"]);
     let output = scene.ensure(&["--mixed"]).expect_complete();
     let left = json!([
         { "line": 2, "statement": "ALTER TABLE users ADD COLUMN code text" },
@@ -30,14 +30,14 @@ fn other_statements_are_listed_and_never_run() {
     assert_eq!(output.json["constraints"][0]["how"], "built");
     assert_eq!(scene.sql.cell("SELECT count(*) FROM users"), "2000");
     assert!(scene.sql.try_run("SELECT code FROM users").is_err());
-    let status = dotfill(&["status", &scene.file, "--url", &scene.url, "--mixed"]).expect_code(0);
+    let status = dotfill(&["status", &scene.file, "--url", &scene.url, "--mixed"]).expect(0);
     assert!(status.stdout.contains("line 3: left to your migration tool: DELETE"));
     assert!(status.stdout.contains("line 6: down section, left out: DROP INDEX users_email"));
 
     scene.sql_file("UPDATE users SET gone = NULL");
     assert_eq!(scene.ensure(&["--mixed"]).expect_complete().json["indexes"], json!([]));
     scene.sql_file("CREATE INDEX i ON users (gone);\nDROP INDEX i");
-    scene.ensure(&["--mixed"]).expect_code(2).expect_words(&["m.sql:2: ", "could remove"]);
+    scene.ensure(&["--mixed"]).expect(2).expect_words(&["m.sql:2: ", "could remove"]);
     assert_eq!(scene.sql.cell("SELECT to_regclass('i')"), "NULL");
 }
 
@@ -45,8 +45,7 @@ fn other_statements_are_listed_and_never_run() {
 fn an_index_that_is_not_checked_is_not_called_verified() {
     let mut scene = Scene::new(UNIQUE);
     scene.sql_file("DO $$ BEGIN CREATE INDEX IF NOT EXISTS by_day ON users (gone); END $$");
-    let said =
-        dotfill(&["ensure", &scene.file, "--url", &scene.url, "--mixed"]).expect_code(0).stdout;
+    let said = dotfill(&["ensure", &scene.file, "--url", &scene.url, "--mixed"]).expect(0).stdout;
     assert!(said.contains("not checked: index by_day") && !said.contains("verified"), "{said}");
     assert_eq!(scene.ensure(&["--mixed"]).json["left"][0]["unchecked"], json!(["index by_day"]));
 }
@@ -70,9 +69,9 @@ fn names_are_cut_as_the_server_cuts_them() {
         assert_eq!(one["how"], "found", "{json}");
     }
     scene.sql_file(&format!("{index}\n{}", index.replace("\" ON", "2\" ON")));
-    scene.ensure(&[]).expect_code(2).expect_words(&["m.sql:2: ", "also created"]);
+    scene.ensure(&[]).expect(2).expect_words(&["m.sql:2: ", "also created"]);
     scene.sql_file(&format!("{index}\nDROP INDEX \"{}\"", "\u{e9}".repeat(31)));
-    scene.ensure(&["--mixed"]).expect_code(2).expect_words(&["could remove"]);
+    scene.ensure(&["--mixed"]).expect(2).expect_words(&["could remove"]);
 }
 
 #[test]
@@ -151,10 +150,10 @@ fn an_invalid_index_fails_a_step_that_may_have_skipped_it() {
         ("UPDATE notes SET n = 1", 0),
     ] {
         scene.sql_file(file);
-        let output = scene.ensure(&["--mixed"]).expect_code(code);
+        let output = scene.ensure(&["--mixed"]).expect(code);
         if code != 0 {
             output.expect_words(&["public.by_n is INVALID", "REINDEX"]);
-            dotfill(&["status", &scene.file, "--url", &scene.url, "--mixed"]).expect_code(4);
+            dotfill(&["status", &scene.file, "--url", &scene.url, "--mixed"]).expect(4);
         }
     }
 }

@@ -78,7 +78,7 @@ fn callers_build_each_partition_once() {
     let writer = writer(&scene, 150);
     let callers = scene.callers(4, &[]);
     building(&scene, "e2");
-    let seen = scene.status().expect_code(5);
+    let seen = scene.status().expect(5);
     let phase = seen.json["migrations"][0]["indexes"][0]["progress"]["phase"].as_str().unwrap();
     assert!(phase.ends_with(" of e2"), "{phase}");
     writer.run("COMMIT");
@@ -106,7 +106,7 @@ fn what_is_done_stays_when_the_caller_is_killed_or_interrupted() {
         seen.json["migrations"][0]["phase"] == "building"
     });
     let oid = scene.sql.cell("SELECT 'events_email_e1'::regclass::oid");
-    second.interrupt().expect_code(4);
+    second.interrupt().expect(4);
     writer.run("COMMIT");
     scene.ensure(&[]).expect_complete();
     assert_eq!(scene.sql.cell("SELECT 'events_email_e1'::regclass::oid"), oid);
@@ -162,7 +162,7 @@ fn a_foreign_partition_needs_no_index() {
     assert_eq!(indexes(&scene), ALL);
 
     scene.sql.run("DROP INDEX events_email; CREATE INDEX rival ON e1 (lower(email) DESC)");
-    scene.ensure(&[]).expect_code(2).expect_words(&["foreign partition", "rival"]);
+    scene.ensure(&[]).expect(2).expect_words(&["foreign partition", "rival"]);
 }
 
 #[test]
@@ -174,7 +174,7 @@ fn an_invalid_part_that_a_plain_statement_has_adopted_is_built_again() {
     assert!(scene.sql.try_run(cut_off).is_err());
     writer.run("COMMIT");
     scene.sql.run("RESET lock_timeout; CREATE INDEX events_email ON events (lower(email))");
-    scene.status().expect_code(4);
+    scene.status().expect(4);
     scene.ensure(&[]).expect_complete();
     let all = indexes(&scene);
     assert!(all.len() == ALL.len() && all.iter().all(|line| line.contains(" t")), "{all:?}");
@@ -233,7 +233,7 @@ fn a_failure_in_one_partition_is_everybodys_and_leaves_nothing() {
     writer.run("COMMIT");
     let verdicts: std::collections::BTreeSet<String> = ends(callers)
         .into_iter()
-        .map(|output| output.expect_code(1).json["verdict"].as_str().unwrap().to_owned())
+        .map(|output| output.expect(1).json["verdict"].as_str().unwrap().to_owned())
         .collect();
     assert_eq!(verdicts.len(), 1, "{verdicts:?}");
     assert!(verdicts.first().unwrap().contains("2 rows have (350, a350)"), "{verdicts:?}");
@@ -259,13 +259,13 @@ fn finished_partitions_accept_what_has_failed_the_build_and_keep_an_operators_in
         "CREATE SEQUENCE events_email_e1; CREATE INDEX by_hand ON e2 ((1 / length(email)));
          INSERT INTO events VALUES (350, '')",
     );
-    scene.ensure(&[]).expect_code(1).expect_words(&["the unfinished index was removed"]);
+    scene.ensure(&[]).expect(1).expect_words(&["the unfinished index was removed"]);
     assert_eq!(indexes(&scene), ["by_hand t"]);
     scene.sql.run("INSERT INTO events VALUES (1, '')");
 
     // A later caller removes what the builder had no time for.
     scene.sql.run("CREATE INDEX events_email_e3a ON old.e3a ((1 / length(email)))");
-    scene.ensure(&[]).expect_code(1);
+    scene.ensure(&[]).expect(1);
     assert_eq!(indexes(&scene), ["by_hand t"]);
 }
 
@@ -273,8 +273,8 @@ fn finished_partitions_accept_what_has_failed_the_build_and_keep_an_operators_in
 fn the_flag_keeps_finished_partitions_also_from_callers_without_it() {
     let scene = scene_with_a_duplicate();
     let oid = || scene.sql.cell("SELECT 'events_email_e1'::regclass::oid");
-    scene.ensure(&["--keep-partitions"]).expect_code(1).expect_words(&["partitions are kept"]);
-    scene.ensure(&[]).expect_code(1);
+    scene.ensure(&["--keep-partitions"]).expect(1).expect_words(&["partitions are kept"]);
+    scene.ensure(&[]).expect(1);
     assert_eq!(indexes(&scene), ["events_email_e1 t", "events_email_e2 t"]);
     let before = oid();
     scene.sql.run("DELETE FROM events WHERE id = 350");
@@ -285,7 +285,7 @@ fn the_flag_keeps_finished_partitions_also_from_callers_without_it() {
 #[test]
 fn a_verdict_that_was_read_before_a_retry_removes_none_of_its_work() {
     let scene = scene_with_a_duplicate();
-    scene.ensure(&[]).expect_code(1);
+    scene.ensure(&[]).expect(1);
     scene.sql.run("CREATE UNIQUE INDEX events_email_e1 ON e1 (id, email)");
     let oid = || scene.sql.cell("SELECT 'events_email_e1'::regclass::oid");
     let (before, retry) = (oid(), Sql::open(&scene.url));
@@ -316,7 +316,7 @@ fn neither_builder_nor_waiter_removes_finished_partitions_after_a_full_disk() {
     let waiter = scene.waiters(1, &[]).remove(0);
     writer.run("COMMIT");
     for caller in [builder, waiter] {
-        caller.end().expect_code(1).expect_words(&["partitions are kept"]);
+        caller.end().expect(1).expect_words(&["partitions are kept"]);
     }
     assert_eq!(indexes(&scene), ["events_email_e1 t", "events_email_e2 t"]);
 }
@@ -327,7 +327,7 @@ fn a_refusal_midway_removes_only_a_unique_index() {
         let mut scene = scene(EVENTS);
         scene.sql_file(&format!("CREATE {unique} INDEX events_email ON events (id)"));
         fail_third_partition(&scene, "insufficient_privilege");
-        scene.ensure(&[]).expect_code(2);
+        scene.ensure(&[]).expect(2);
         assert_eq!(indexes(&scene).len(), left, "{unique}");
     }
 }
@@ -337,7 +337,7 @@ fn what_postgresql_has_not_for_partitioned_tables_is_refused_before_anything_is_
     let unique = EVENTS.replace("['lower(events.email)']", "['email']\nunique = true");
     let words = "is part of the partition key";
     let scene = scene(&unique);
-    scene.ensure(&[]).expect_code(2).expect_words(&[words]);
+    scene.ensure(&[]).expect(2).expect_words(&[words]);
     assert_eq!(indexes(&scene), [""; 0]);
 }
 
@@ -346,7 +346,7 @@ fn the_index_of_a_constraint_is_completed_only_if_the_partitions_have_the_constr
     let mut scene = scene(EVENTS);
     scene.sql_file("CREATE UNIQUE INDEX once ON events (id)");
     scene.sql.run("ALTER TABLE ONLY events ADD CONSTRAINT once UNIQUE (id)");
-    scene.ensure(&[]).expect_code(2).expect_words(&["\"e3\" lacks", "DROP CONSTRAINT"]);
+    scene.ensure(&[]).expect(2).expect_words(&["\"e3\" lacks", "DROP CONSTRAINT"]);
     assert_eq!(crate::server::shared().statements(&scene.database, "INDEX CONCURRENTLY"), 0);
     for partition in ["e1", "e2", "old.e3"] {
         scene.sql.run(&format!("ALTER TABLE {partition} ADD UNIQUE (id)"));

@@ -87,7 +87,7 @@ fn without_another_way_it_is_refused() {
     let place = format!("host={folder} port={} user=postgres", shared().port);
     let pooler = Pooler::before(&place);
     let output = dotfill(&["ensure", &scene.file, "--url", &pooler.url(&scene), "--json"]);
-    output.expect_code(2).expect_words(&["pool_mode = transaction", "the server itself"]);
+    output.expect(2).expect_words(&["pool_mode = transaction", "the server itself"]);
     assert_eq!(scene.builds(), 0);
 }
 
@@ -102,7 +102,7 @@ fn a_server_on_a_host_that_the_url_does_not_name_is_not_contacted() {
         scene.database
     );
     dotfill(&["ensure", &scene.file, "--url", &by_socket, "--json"])
-        .expect_code(2)
+        .expect(2)
         .expect_words(&["the same host"]);
     assert_eq!(scene.builds(), 0);
 

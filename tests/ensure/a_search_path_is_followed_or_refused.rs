@@ -38,11 +38,7 @@ fn a_change_that_cannot_be_followed_is_refused() {
     ] {
         assert_eq!(meant(&scene, statements), "tenant", "{statements}");
         scene.sql_file(&format!("{statements};\n{INDEX}"));
-        scene.ensure(&["--mixed"]).expect_code(2).expect_words(&[
-            "m.sql:1: ",
-            "search path",
-            "users",
-        ]);
+        scene.ensure(&["--mixed"]).expect(2).expect_words(&["m.sql:1: ", "search path", "users"]);
     }
     for file in [
         "CALL enter(); CREATE INDEX i ON hidden (id)",
@@ -51,7 +47,7 @@ fn a_change_that_cannot_be_followed_is_refused() {
         "CREATE INDEX i ON users (id); ALTER ROLE app SET search_path = tenant",
     ] {
         scene.sql_file(file);
-        scene.ensure(&["--mixed"]).expect_code(2).expect_words(&["cannot follow"]);
+        scene.ensure(&["--mixed"]).expect(2).expect_words(&["cannot follow"]);
     }
     assert_eq!(scene.sql.cell("SELECT count(*) FROM pg_class WHERE relname = 'i'"), "0");
 }

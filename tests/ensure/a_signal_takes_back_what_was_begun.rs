@@ -16,7 +16,7 @@ fn the_builder_cancels_removes_and_exits_resumable() {
         eventually("the removal has begun", || shared().statements(&database, "DROP INDEX") > 0);
         writer.run("COMMIT");
     });
-    let output = caller.interrupt().expect_code(4);
+    let output = caller.interrupt().expect(4);
     release.join().unwrap();
     assert_eq!(output.json["outcome"], "stopped");
     output.expect_words(&["the unfinished index was removed"]);
@@ -30,7 +30,7 @@ fn what_cannot_be_removed_at_once_is_told_and_removed_by_the_next_call() {
     let writer = scene.writer();
     let caller = scene.start(&[]);
     scene.building();
-    let output = caller.interrupt().expect_code(4);
+    let output = caller.interrupt().expect(4);
     output.expect_words(&["an INVALID index is left, which the next call removes"]);
     writer.run("COMMIT");
     scene.ensure(&[]).expect_complete();
@@ -44,7 +44,7 @@ fn one_who_waits_leaves_the_build_alone() {
     let pid = scene.building();
     let mut waiter = scene.start(&["-v"]);
     waiter.wait_for("waiting for it");
-    let output = waiter.interrupt().expect_code(4);
+    let output = waiter.interrupt().expect(4);
     output.expect_words(&[&format!("pid {pid}"), "has the build lock"]);
     eventually("the builder is still there", || scene.building() == pid);
     writer.run("COMMIT");
@@ -61,5 +61,5 @@ fn a_signal_before_the_first_connection_is_no_failure() {
     scene.url = format!("postgres://postgres@{}/d?connect_timeout=1", silent.local_addr().unwrap());
     let caller = scene.start(&["--timeout", "10m"]);
     drop(silent.accept().unwrap());
-    caller.interrupt().expect_code(4).expect_words(&["interrupted by a signal"]);
+    caller.interrupt().expect(4).expect_words(&["interrupted by a signal"]);
 }

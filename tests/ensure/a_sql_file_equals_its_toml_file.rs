@@ -35,18 +35,18 @@ fn the_result_is_that_of_running_the_statements() {
     plain.sql.run(&format!("{TABLES}; {statements}"));
     let saved = statements.replace("index if", "index concurrently if");
     scene.sql_file(&format!("\u{feff}{saved} NOT VALID -- the end"));
-    scene.status().expect_code(4);
+    scene.status().expect(4);
     let built = scene.ensure(&[]).expect_complete();
     assert_eq!(built.json["indexes"][1]["table"], "S.x.T;");
     assert_eq!(objects(&scene.sql), objects(&plain.sql));
-    scene.status().expect_code(0);
+    scene.status().expect(0);
 
     // What a dump prints names the same objects.
     let dump = "SELECT pg_get_indexdef('\"S.x\".\"One\"'::regclass) || ';' || (
       SELECT format('ALTER TABLE ONLY %s ADD CONSTRAINT three %s', conrelid::regclass,
         pg_get_constraintdef(oid)) FROM pg_constraint WHERE conname = 'three')";
     scene.sql_file(&plain.sql.cell(dump));
-    scene.status().expect_code(0);
+    scene.status().expect(0);
 }
 
 #[test]
@@ -68,15 +68,15 @@ fn callers_with_either_file_share_the_verdict_and_the_result() {
             "INSERT INTO users VALUES (-1, 'USER7@example'); INSERT INTO orders VALUES (-1, 0, -1)",
         );
         scene.sql_file(&statement);
-        let first = scene.ensure(&[]).expect_code(1);
+        let first = scene.ensure(&[]).expect(1);
         scene.migration(toml);
-        assert_eq!(scene.ensure(&[]).expect_code(1).json["round"], first.json["round"]);
-        let own = scene.ensure(&["--retry"]).expect_code(1);
+        assert_eq!(scene.ensure(&[]).expect(1).json["round"], first.json["round"]);
+        let own = scene.ensure(&["--retry"]).expect(1);
         assert_eq!(own.json["examples"], first.json["examples"]);
         scene.sql.run("DELETE FROM users WHERE id < 0; DELETE FROM orders WHERE id < 0");
         scene.ensure(&["--retry"]).expect_complete();
         scene.sql_file(&statement);
-        scene.status().expect_code(0);
+        scene.status().expect(0);
     }
 }
 
@@ -91,7 +91,7 @@ fn a_mistake_in_a_later_statement_is_refused_before_the_first_is_built() {
         ("ALTER TABLE users ADD CONSTRAINT c CHECK (id > 1 / 0)", "22012"),
     ] {
         scene.sql_file(&format!("CREATE INDEX users_email ON users (email);\n\n{statement};"));
-        let output = scene.ensure(&[]).expect_code(2);
+        let output = scene.ensure(&[]).expect(2);
         output.expect_words(&["m.sql:3: ", words]);
         assert_eq!((output.json["id"].as_str(), scene.builds()), (Some("m"), 0));
     }
@@ -105,7 +105,7 @@ fn the_stand_in_for_cockroachdb_takes_it_too() {
          ALTER TABLE users ADD CONSTRAINT c CHECK (id > 0) NOT VALID",
     );
     scene.ensure(&[]).expect_complete();
-    scene.status().expect_code(0);
+    scene.status().expect(0);
 }
 
 /// Definitions are tried on a temporary copy that has the table's name.

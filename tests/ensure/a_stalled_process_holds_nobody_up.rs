@@ -19,8 +19,8 @@ fn the_timeout_and_a_signal_end_the_wait_for_an_answer() {
     let caller = scene.start(&[]);
     let _accepted = silent.accept().unwrap();
     let timed = scene.start(&["--timeout", "100ms"]);
-    caller.interrupt().expect_code(4).expect_words(&["no answer within 2s"]);
-    timed.end().expect_code(1).expect_words(&["no answer within 2s"]);
+    caller.interrupt().expect(4).expect_words(&["no answer within 2s"]);
+    timed.end().expect(1).expect_words(&["no answer within 2s"]);
 }
 
 #[test]

@@ -39,5 +39,5 @@ fn a_timeout_while_the_server_recovers_is_no_failure() {
             let _ = client.read(&mut [0; 1024]).and_then(|_| client.write_all(&answer));
         }
     });
-    scene.time_out(100, "starting up").expect_code(4).expect_words(&["the same command continues"]);
+    scene.time_out(100, "starting up").expect(4).expect_words(&["the same command continues"]);
 }

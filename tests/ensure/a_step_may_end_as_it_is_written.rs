@@ -61,23 +61,22 @@ fn a_step_may_attach_only_some_partitions() {
 fn a_failed_validation_names_the_flag_and_does_not_stop_it() {
     let mut scene = Scene::new(UNIQUE);
     scene.sql_file(CHECK);
-    scene.ensure(&[]).expect_code(1).expect_words(&["--as-written"]);
+    scene.ensure(&[]).expect(1).expect_words(&["--as-written"]);
     assert_eq!(
         scene.ensure(&["--as-written"]).expect_complete().json["constraints"][0]["how"],
         "built"
     );
     assert!(scene.sql.try_run("INSERT INTO users VALUES (0)").is_err());
-    let status =
-        dotfill(&["status", &scene.file, "--url", &scene.url, "--as-written"]).expect_code(0);
+    let status = dotfill(&["status", &scene.file, "--url", &scene.url, "--as-written"]).expect(0);
     assert!(
         status.stdout.contains("late on users: NOT VALID, as the file says"),
         "{}",
         status.stdout
     );
-    scene.status().expect_code(4);
+    scene.status().expect(4);
 
     scene.sql_file(&CHECK.replace('5', "6"));
-    scene.ensure(&FLAGS).expect_code(2).expect_words(&["another definition"]);
+    scene.ensure(&FLAGS).expect(2).expect_words(&["another definition"]);
 }
 
 #[test]
@@ -90,6 +89,6 @@ fn a_constraint_that_another_call_has_begun_is_no_longer_its_to_remove() {
         .run("COMMENT ON CONSTRAINT late ON users IS 'added by dotfill ensure; not finished yet'");
     scene.sql_file(CHECK);
     scene.ensure(&FLAGS).expect_complete();
-    scene.ensure(&[]).expect_code(1);
+    scene.ensure(&[]).expect(1);
     assert_eq!(scene.sql.run(CATALOG), plain);
 }

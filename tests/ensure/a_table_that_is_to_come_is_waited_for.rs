@@ -16,9 +16,9 @@ fn the_index_is_built_when_the_table_is_there() {
 fn the_waiting_ends_with_the_time_or_at_once() {
     let scene = Scene::new(&UNIQUE.replace("\"users\"", "\"other.users\""));
     let words = ["there is no table \"other.users\"", "there is public.users"];
-    scene.time_out(1000, words[0]).expect_code(4).expect_words(&words);
-    scene.ensure(&["--no-wait"]).expect_code(2).expect_words(&words);
-    let seen = scene.status().expect_code(4);
+    scene.time_out(1000, words[0]).expect(4).expect_words(&words);
+    scene.ensure(&["--no-wait"]).expect(2).expect_words(&words);
+    let seen = scene.status().expect(4);
     assert_eq!(seen.json["migrations"][0]["phase"], "missing");
     let reason = seen.json["migrations"][0]["indexes"][0]["reason"].as_str().unwrap();
     assert!(reason.starts_with(words[0]), "{reason}");

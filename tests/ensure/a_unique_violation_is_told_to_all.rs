@@ -24,7 +24,7 @@ fn all_who_wait_get_the_same_verdict_with_example_keys() {
     writer.run("COMMIT");
     let mut verdicts = BTreeSet::new();
     for output in ends(callers) {
-        let output = output.expect_code(1);
+        let output = output.expect(1);
         assert_eq!(output.json["sqlstate"], "23505");
         let examples = json!([
             {"key": ["user9@example"], "rows": 3},
@@ -42,19 +42,19 @@ fn all_who_wait_get_the_same_verdict_with_example_keys() {
 #[test]
 fn later_callers_get_it_too_until_one_says_retry() {
     let scene = with_duplicates();
-    let first = scene.ensure(&[]).expect_code(1);
+    let first = scene.ensure(&[]).expect(1);
     assert_eq!(first.json["earlier"], false);
-    let second = scene.ensure(&[]).expect_code(1);
+    let second = scene.ensure(&[]).expect(1);
     assert_eq!(second.json["earlier"], true);
     assert_eq!(second.json["verdict"], first.json["verdict"]);
     assert_eq!(scene.builds(), 1);
 
-    let again = scene.ensure(&["--retry"]).expect_code(1);
+    let again = scene.ensure(&["--retry"]).expect(1);
     assert_eq!(again.json["earlier"], false);
     assert_eq!(scene.builds(), 2);
 
     scene.sql.run("DELETE FROM users WHERE id < 0");
-    scene.ensure(&[]).expect_code(1);
+    scene.ensure(&[]).expect(1);
     scene.ensure(&["--retry"]).expect_complete();
     assert!(!scene.has_verdicts(), "the last verdict goes, and its table");
     scene.ensure(&[]).expect_complete();
@@ -63,14 +63,14 @@ fn later_callers_get_it_too_until_one_says_retry() {
 #[test]
 fn several_who_retry_at_once_build_once_more() {
     let scene = with_duplicates();
-    scene.ensure(&[]).expect_code(1);
+    scene.ensure(&[]).expect(1);
     let writer = scene.writer();
     let mut callers = vec![scene.start(&["--retry"])];
     scene.building();
     callers.extend(scene.waiters(3, &["--retry"]));
     writer.run("COMMIT");
     for caller in callers {
-        assert_eq!(caller.end().expect_code(1).json["earlier"], false);
+        assert_eq!(caller.end().expect(1).json["earlier"], false);
     }
     assert_eq!(scene.builds(), 2);
 }
@@ -78,12 +78,12 @@ fn several_who_retry_at_once_build_once_more() {
 #[test]
 fn a_verdict_is_not_believed_of_another_definition_or_against_the_catalog() {
     let mut scene = with_duplicates();
-    scene.ensure(&[]).expect_code(1);
+    scene.ensure(&[]).expect(1);
     scene.migration(&UNIQUE.replace("unique = true", "unique = false"));
     scene.ensure(&[]).expect_complete();
 
     let scene = with_duplicates();
-    scene.ensure(&[]).expect_code(1);
+    scene.ensure(&[]).expect(1);
     scene.sql.run("DELETE FROM users WHERE id < 0");
     scene.sql.run(&format!("CREATE UNIQUE INDEX {INDEX} ON users (lower(email))"));
     scene.ensure(&[]).expect_complete();
@@ -94,11 +94,11 @@ fn a_verdict_is_not_believed_of_another_definition_or_against_the_catalog() {
 fn a_row_that_the_expression_fails_on_is_told() {
     let migration = UNIQUE.replace("lower(email)", "(100 / (id - 5))");
     let scene = Scene::new(&migration.replace("unique = true", "unique = false"));
-    let output = scene.ensure(&[]).expect_code(1);
+    let output = scene.ensure(&[]).expect(1);
     assert_eq!(output.json["sqlstate"], "22012");
     output.expect_words(&["division by zero", "fix the rows"]);
     assert_eq!(scene.valid(), "");
-    scene.ensure(&[]).expect_code(1);
+    scene.ensure(&[]).expect(1);
     assert_eq!(scene.builds(), 1);
 }
 
@@ -106,7 +106,7 @@ fn a_row_that_the_expression_fails_on_is_told() {
 fn on_failure_keep_leaves_what_was_begun() {
     let scene = Scene::new(&format!("{UNIQUE}on_failure = \"keep\"\n"));
     scene.sql.run("INSERT INTO users VALUES (-1, 'USER7@example')");
-    scene.ensure(&[]).expect_code(1);
+    scene.ensure(&[]).expect(1);
     assert_eq!(scene.valid(), "f");
     scene.sql.run("DELETE FROM users WHERE id < 0");
     scene.ensure(&["--retry"]).expect_complete();
@@ -125,7 +125,7 @@ fn a_lost_connection_leaves_neither_the_failed_index_nor_an_old_verdict() {
          CREATE EVENT TRIGGER cut ON ddl_command_start WHEN TAG IN ('DROP INDEX', 'DROP TABLE')
            EXECUTE FUNCTION cut_once()",
     );
-    let failed = scene.ensure(&[]).expect_code(1);
+    let failed = scene.ensure(&[]).expect(1);
     failed.expect_words(&["3 rows have (user9@example)", "the unfinished index was removed"]);
     assert_eq!((scene.valid().as_str(), scene.builds(), scene.has_verdicts()), ("", 1, true));
     scene.sql.run("DELETE FROM users WHERE id < 0; ALTER SEQUENCE cuts RESTART");

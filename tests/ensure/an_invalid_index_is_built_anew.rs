@@ -39,7 +39,7 @@ fn callers_at_once_remove_it_once() {
 fn one_with_another_definition_is_called_a_leftover_and_the_command_helps() {
     let mut scene = with_leftover();
     scene.migration(&UNIQUE.replace("lower(email)", "upper(email)"));
-    let output = scene.ensure(&[]).expect_code(2);
+    let output = scene.ensure(&[]).expect(2);
     output.expect_words(&[
         "a failed build has left it behind",
         "wanted (upper(email)), found (lower(email))",
@@ -58,10 +58,10 @@ fn what_a_failure_could_not_take_back_the_next_call_does() {
     scene.sql.run("INSERT INTO users VALUES (-1, 'USER7@example')");
     let reader = Sql::open(&scene.url);
     reader.run("BEGIN; SELECT count(*) FROM users");
-    scene.ensure(&[]).expect_code(1).expect_words(&["an INVALID index is left"]);
+    scene.ensure(&[]).expect(1).expect_words(&["an INVALID index is left"]);
     assert_eq!(scene.valid(), "f");
     reader.run("COMMIT");
-    assert_eq!(scene.ensure(&[]).expect_code(1).json["earlier"], true);
+    assert_eq!(scene.ensure(&[]).expect(1).json["earlier"], true);
     assert_eq!(scene.valid(), "");
     assert_eq!(scene.builds(), 1);
 }

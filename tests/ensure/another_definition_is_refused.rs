@@ -9,7 +9,7 @@ fn beside(ddl: &str, code: i32, words: &[&str]) {
     scene.sql.run(ddl);
     let oid = "SELECT oid FROM pg_class WHERE relname = 'users_email'";
     let before = scene.sql.cell(oid);
-    let output = scene.ensure(&[]).expect_code(code);
+    let output = scene.ensure(&[]).expect(code);
     output.expect_words(words);
     assert_eq!(scene.sql.cell(oid), before, "nothing was touched");
     assert_eq!(scene.builds(), 0);

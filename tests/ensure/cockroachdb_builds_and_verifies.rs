@@ -30,17 +30,17 @@ fn ensure(scene: &Scene, more: &[&str]) -> Output {
 #[test]
 fn callers_share_one_build_and_leave_no_copy() {
     on_each_server(UNIQUE, |scene| {
-        scene.status().expect_code(4);
+        scene.status().expect(4);
         let callers: Vec<_> = (0..3).map(|_| scene.start(&["--timeout", "2m"])).collect();
         let outputs = callers.into_iter().map(Running::end).map(Output::expect_complete);
         assert_eq!(outputs.filter(|one| one.json["indexes"][0]["how"] == "built").count(), 1);
-        scene.status().expect_code(0);
+        scene.status().expect(0);
         assert_eq!(
             scene.sql.cell("SELECT count(*) FROM pg_class WHERE relname ~ 'fill_copy'"),
             "0"
         );
         scene.migration(&UNIQUE.replace("lower", "upper"));
-        ensure(scene, &[]).expect_code(2).expect_words(&["another definition", "\"users\"@"]);
+        ensure(scene, &[]).expect(2).expect_words(&["another definition", "\"users\"@"]);
     });
 }
 
@@ -48,9 +48,9 @@ fn callers_share_one_build_and_leave_no_copy() {
 fn duplicates_are_a_verdict_until_retry() {
     on_each_server(UNIQUE, |scene| {
         scene.sql.run("INSERT INTO users VALUES (0, 'user7@example', NULL)");
-        ensure(scene, &[]).expect_code(1).expect_words(&["2 rows have (user7@example)"]);
+        ensure(scene, &[]).expect(1).expect_words(&["2 rows have (user7@example)"]);
         scene.sql.run("DELETE FROM users WHERE id = 0");
-        ensure(scene, &[]).expect_code(1).expect_words(&["an earlier call"]);
+        ensure(scene, &[]).expect(1).expect_words(&["an earlier call"]);
         ensure(scene, &["--retry"]).expect_complete();
     });
 }
@@ -63,13 +63,13 @@ fn constraints_are_validated_or_rolled_back() {
         let cases = [(CHECK, "row (0) violates it"), (FOREIGN_KEY, "the missing key (9999)")];
         for (migration, words) in cases {
             scene.migration(migration);
-            ensure(scene, &[]).expect_code(1).expect_words(&[words]);
+            ensure(scene, &[]).expect(1).expect_words(&[words]);
         }
         scene.sql.run("DELETE FROM orders WHERE id = 0");
         for (migration, _) in cases {
             scene.migration(migration);
             ensure(scene, &["--retry"]).expect_complete();
-            scene.status().expect_code(0);
+            scene.status().expect(0);
         }
         assert!(scene.sql.try_run("INSERT INTO orders VALUES (0, 9999, 1, 'new')").is_err());
         assert!(scene.sql.try_run("INSERT INTO orders VALUES (0, 1, -1, 'new')").is_err());

@@ -35,10 +35,10 @@ const JOB: &str =
 fn only_the_job_of_this_database_is_waited_for_however_long_its_description() {
     let scene = standin(243, UNIQUE);
     add_job(&scene, 7, &JOB.replace("OURS", "tenant2"));
-    scene.status().expect_code(4);
+    scene.status().expect(4);
     add_job(&scene, 8, JOB);
     assert_eq!(
-        scene.status().expect_code(5).json["migrations"][0]["indexes"][0]["builder"],
+        scene.status().expect(5).json["migrations"][0]["indexes"][0]["builder"],
         "job 8 builds it"
     );
     scene.sql.run("UPDATE jobs SET status = 'failed' WHERE job_id = 8");
@@ -55,7 +55,7 @@ fn a_constraint_is_not_verified_while_its_job_runs() {
         7,
         "ALTER TABLE OURS.public.orders ADD CONSTRAINT orders_rule CHECK (total >= 0)",
     );
-    scene.ensure(&["--no-wait"]).expect_code(5);
+    scene.ensure(&["--no-wait"]).expect(5);
 }
 
 #[test]
@@ -65,14 +65,14 @@ fn ctrl_c_cancels_our_job_and_no_other() {
     await_block(&scene);
     add_job(&scene, 7, &JOB.replace("OURS", "tenant2"));
     add_job(&scene, 8, JOB);
-    caller.interrupt().expect_code(4);
+    caller.interrupt().expect(4);
     assert_eq!(scene.sql.run("SELECT job_id FROM jobs WHERE status = 'canceled'"), [["8"]]);
 }
 
 #[test]
 fn the_lease_is_released_while_the_build_still_runs() {
     let scene = blocked_in("CREATE");
-    scene.time_out(3000, "the server continues").expect_code(5);
+    scene.time_out(3000, "the server continues").expect(5);
     assert_eq!(scene.sql.cell("SELECT owner FROM _dotfill_lease"), "NULL");
 }
 
@@ -86,14 +86,14 @@ fn the_lease_is_kept_alive_during_the_search_for_duplicates() {
     let before = beat();
     eventually("the counter moves", || beat() != before);
     scene.sql.run("SELECT pg_advisory_unlock(1)");
-    caller.end().expect_code(1).expect_words(&["2 rows have (user7@example)"]);
+    caller.end().expect(1).expect_words(&["2 rows have (user7@example)"]);
 }
 
 #[test]
 fn a_verdict_belongs_to_the_index_of_one_table() {
     let mut scene = standin(243, UNIQUE);
     scene.sql.run("CREATE TABLE teams (email text); INSERT INTO users VALUES (0, 'user7@example')");
-    scene.start(&[]).end().expect_code(1);
+    scene.start(&[]).end().expect(1);
     // Earlier releases used the name alone as the key.
     for key in ["index_name", "'users_email'"] {
         scene.sql.run(&format!("UPDATE _dotfill_ensure SET index_name = {key}"));
@@ -101,7 +101,7 @@ fn a_verdict_belongs_to_the_index_of_one_table() {
         scene.start(&[]).end().expect_complete();
         scene.sql.run("DROP INDEX users_email");
         scene.migration(UNIQUE);
-        assert_eq!(scene.start(&[]).end().expect_code(1).json["earlier"], true);
+        assert_eq!(scene.start(&[]).end().expect(1).json["earlier"], true);
     }
 }
 

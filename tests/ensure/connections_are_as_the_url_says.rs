@@ -18,15 +18,15 @@ fn with(host: &str, query: &str) -> Output {
 fn certificates_are_checked_where_that_is_asked_for() {
     let root = format!("&sslrootcert={}", shared().certificate());
     for query in ["", "?sslmode=disable", "?sslmode=prefer", "?sslmode=require"] {
-        with("localhost", query).expect_code(4);
+        with("localhost", query).expect(4);
     }
-    with("localhost", &format!("?sslmode=verify-full{root}")).expect_code(4);
-    with("localhost", &format!("?sslmode=require{root}")).expect_code(4);
+    with("localhost", &format!("?sslmode=verify-full{root}")).expect(4);
+    with("localhost", &format!("?sslmode=require{root}")).expect(4);
     // A name that the certificate does not have; a signer that nobody knows.
     let stranger = with("127.0.0.1", &format!("?sslmode=verify-full{root}&connect_timeout=1"));
-    stranger.expect_code(1).expect_words(&["certificate"]);
+    stranger.expect(1).expect_words(&["certificate"]);
     with("localhost", "?sslmode=verify-full&sslrootcert=/nonexistent.pem")
-        .expect_code(2)
+        .expect(2)
         .expect_words(&["/nonexistent.pem"]);
 }
 
@@ -47,12 +47,9 @@ fn what_does_not_answer_or_lets_nobody_in_is_told() {
     let mut scene = Scene::new(UNIQUE);
     let url = scene.url.clone();
     scene.url = url.replace(&scene.database, "nowhere");
-    scene
-        .ensure(&[])
-        .expect_code(1)
-        .expect_words(&["database \"nowhere\" does not exist", "3D000"]);
+    scene.ensure(&[]).expect(1).expect_words(&["database \"nowhere\" does not exist", "3D000"]);
     scene.url = url.replace("postgres@", "nobody_at_all:hunter2@");
-    let stranger = scene.ensure(&[]).expect_code(1);
+    let stranger = scene.ensure(&[]).expect(1);
     stranger.expect_words(&["nobody_at_all"]);
     assert!(!format!("{stranger:?}").contains("hunter2"));
     // A port that is ours, and on which nothing listens.
@@ -60,14 +57,14 @@ fn what_does_not_answer_or_lets_nobody_in_is_told() {
     closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
     let address = closed.local_addr().unwrap();
     scene.url = format!("postgres://u:hunter2@{address}/d");
-    let refused = scene.ensure(&["--timeout", "500ms"]).expect_code(1);
+    let refused = scene.ensure(&["--timeout", "500ms"]).expect(1);
     refused.expect_words(&["refused", &format!("postgres://u@{address}/d")]);
     assert!(!format!("{refused:?}").contains("hunter2"));
     for url in
         ["mysql://u:hunter2@h/d", "postgres://u:hunter2@h/d?x=1", "env:DOTFILL_NO_SUCH_THING"]
     {
         scene.url = url.to_owned();
-        let output = scene.ensure(&[]).expect_code(2);
+        let output = scene.ensure(&[]).expect(2);
         assert!(!format!("{output:?}").contains("hunter2"));
     }
 }

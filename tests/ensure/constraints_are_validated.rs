@@ -35,13 +35,13 @@ fn constraints(scene: &Scene) -> Vec<String> {
 fn callers_share_one_validation() {
     for migration in [CHECK, FOREIGN_KEY] {
         let scene = scene(migration);
-        scene.status().expect_code(4);
+        scene.status().expect(4);
         let callers: Vec<_> = (0..4).map(|_| scene.start(&[])).collect();
         for output in callers.into_iter().map(Running::end) {
             assert_eq!(output.expect_complete().json["constraints"][0]["state"], "verified");
         }
         assert_eq!(constraints(&scene), ["orders t"]);
-        scene.status().expect_code(0);
+        scene.status().expect(0);
     }
 }
 
@@ -52,7 +52,7 @@ fn violating_rows_are_one_verdict_and_the_constraint_is_removed() {
         let scene = scene(migration);
         scene.sql.run("INSERT INTO orders VALUES (0, 9999, 1), (-1, 9999, -1), (-2, NULL, NULL)");
         let callers: Vec<_> = (0..3).map(|_| scene.start(&[])).collect();
-        let outputs = callers.into_iter().map(|caller| caller.end().expect_code(1));
+        let outputs = callers.into_iter().map(|caller| caller.end().expect(1));
         let outputs: Vec<_> = outputs.collect();
         for output in &outputs {
             output.expect_words(&[words, "the unfinished constraint was removed", "--retry"]);
@@ -61,7 +61,7 @@ fn violating_rows_are_one_verdict_and_the_constraint_is_removed() {
         }
         assert_eq!(constraints(&scene), [""; 0]);
         scene.sql.run("DELETE FROM orders WHERE user_id = 9999");
-        scene.ensure(&[]).expect_code(1);
+        scene.ensure(&[]).expect(1);
         scene.ensure(&["--retry"]).expect_complete();
         assert!(!scene.has_verdicts());
     }
@@ -71,15 +71,15 @@ fn violating_rows_are_one_verdict_and_the_constraint_is_removed() {
 fn rows_without_a_primary_key_are_shown_whole() {
     let scene = scene(CHECK);
     scene.sql.run("ALTER TABLE orders DROP id; INSERT INTO orders VALUES (1, -5)");
-    scene.ensure(&[]).expect_code(1).expect_words(&["total", ":-5", "violates it"]);
+    scene.ensure(&[]).expect(1).expect_words(&["total", ":-5", "violates it"]);
 }
 
 #[test]
 fn an_operators_unvalidated_constraint_is_validated_and_never_removed() {
     let scene = scene(CHECK);
     scene.sql.run(&format!("INSERT INTO orders VALUES (0, 1, -1); {ADD_CHECK} NOT VALID"));
-    assert_eq!(scene.status().expect_code(4).json["migrations"][0]["phase"], "invalid");
-    scene.ensure(&[]).expect_code(1).expect_words(&["not added by dotfill, and is kept"]);
+    assert_eq!(scene.status().expect(4).json["migrations"][0]["phase"], "invalid");
+    scene.ensure(&[]).expect(1).expect_words(&["not added by dotfill, and is kept"]);
     assert_eq!(constraints(&scene), ["orders f"]);
     scene.sql.run("DELETE FROM orders WHERE id = 0");
     scene.ensure(&["--retry"]).expect_complete();
@@ -97,7 +97,7 @@ fn another_rule_of_the_same_name_is_refused() {
     ] {
         let scene = scene(migration);
         scene.sql.run(&existing);
-        scene.ensure(&[]).expect_code(2).expect_words(&["another definition", "DROP CONSTRAINT"]);
+        scene.ensure(&[]).expect(2).expect_words(&["another definition", "DROP CONSTRAINT"]);
     }
 }
 
@@ -123,7 +123,7 @@ fn a_wrong_definition_is_refused_and_adds_nothing() {
         (FOREIGN_KEY.replace("'users'", "'people'"), "no table"),
     ] {
         scene.migration(&migration);
-        scene.ensure(&["--no-wait"]).expect_code(2).expect_words(&[words]);
+        scene.ensure(&["--no-wait"]).expect(2).expect_words(&[words]);
     }
     assert!(constraints(&scene).is_empty() && !scene.has_verdicts());
 }
@@ -153,8 +153,8 @@ fn writers_continue_during_validation_and_ctrl_c_removes_the_constraint() {
       WHERE datname = current_database() AND wait_event = 'advisory'";
     eventually("validation has started", || scene.sql.cell(waiting) == "1");
     scene.sql.run("INSERT INTO orders VALUES (0, 1, 1, 'new')");
-    scene.status().expect_code(5);
-    caller.interrupt().expect_code(4).expect_words(&["the unfinished constraint was removed"]);
+    scene.status().expect(5);
+    caller.interrupt().expect(4).expect_words(&["the unfinished constraint was removed"]);
     assert_eq!(constraints(&scene), [""; 0]);
 }
 
@@ -169,9 +169,9 @@ fn a_partitioned_table_gets_both_kinds() {
              CREATE TABLE c PARTITION OF b DEFAULT;
              INSERT INTO orders VALUES (1, 1, 1, 'new'), (2, 9999, -1, 'new')",
         );
-        scene.ensure(&[]).expect_code(1);
+        scene.ensure(&[]).expect(1);
         assert_eq!(constraints(&scene), [""; 0]);
-        scene.ensure(&["--retry", "--keep-partitions"]).expect_code(1);
+        scene.ensure(&["--retry", "--keep-partitions"]).expect(1);
         // A check belongs to the whole table, and a foreign key to each partition until the end.
         let finished = ["a t added by dotfill ensure; not finished yet"];
         assert_eq!(constraints(&scene), finished[..usize::from(migration == FOREIGN_KEY)]);
@@ -200,7 +200,7 @@ fn sqlite_commands_refuse_a_constraint() {
     let (scene, db) = (Scene::new(CHECK), plain_db("CREATE TABLE orders (id INTEGER PRIMARY KEY)"));
     for command in ["run", "plan"] {
         let output = dotfill(&[command, &scene.file, "--db", db.db()]);
-        output.expect_code(2).expect_words(&["dotfill ensure"]);
+        output.expect(2).expect_words(&["dotfill ensure"]);
     }
     assert_eq!(db.texts("SELECT name FROM sqlite_schema"), [Some("orders".to_owned())]);
 }

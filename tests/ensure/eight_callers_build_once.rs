@@ -37,7 +37,7 @@ fn without_waiting_the_second_caller_names_the_first() {
     let writer = scene.writer();
     let first = scene.callers(1, &[]);
     let pid = scene.building();
-    let second = scene.ensure(&["--no-wait"]).expect_code(5);
+    let second = scene.ensure(&["--no-wait"]).expect(5);
     assert_eq!(second.json["outcome"], "in_progress");
     second.expect_words(&[&format!("pid {pid}"), "dotfill users-email", "build lock"]);
     writer.run("COMMIT");

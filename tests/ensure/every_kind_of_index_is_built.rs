@@ -63,9 +63,9 @@ fn equal_nulls_are_told_as_the_duplicates_that_they_are() {
          unique = true\nnulls_distinct = false\n",
     );
     if shared().version() < 15 {
-        return scene.ensure(&[]).expect_code(2).expect_words(&["NULLS"]);
+        return scene.ensure(&[]).expect(2).expect_words(&["NULLS"]);
     }
-    let output = scene.ensure(&[]).expect_code(1);
+    let output = scene.ensure(&[]).expect(1);
     assert_eq!(output.json["examples"][0]["key"][0], "NULL");
     assert_eq!(output.json["examples"][0]["rows"], 2000);
 }
@@ -80,7 +80,7 @@ fn what_the_server_does_not_take_is_refused_with_its_words() {
     ] {
         let text = format!("[[change]]\nkind = 'index'\nname = 'i'\ntable = 'users'\n{keys}\n");
         let scene = Scene::new(&format!("id = 'm'\n{text}"));
-        scene.ensure(&[]).expect_code(2).expect_words(&[words]);
+        scene.ensure(&[]).expect(2).expect_words(&[words]);
     }
 }
 
@@ -93,5 +93,5 @@ fn a_condition_that_changes_when_it_is_parsed_again_is_recognised() {
         "DROP INDEX users_email;
          CREATE UNIQUE INDEX users_email ON users (lower(email)) WHERE state IN ('a', 'b')",
     );
-    scene.status().expect_code(0);
+    scene.status().expect(0);
 }

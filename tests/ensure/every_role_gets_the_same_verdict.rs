@@ -18,8 +18,8 @@ fn what_one_role_has_written_down_another_reads_and_removes() {
         let url = scene.url.replace("postgres@", &format!("{role}@"));
         crate::common::dotfill(&["ensure", &scene.file, "--url", &url, "--json"])
     };
-    let first = of(&roles[0]).expect_code(1);
-    let second = of(&roles[1]).expect_code(1);
+    let first = of(&roles[0]).expect(1);
+    let second = of(&roles[1]).expect(1);
     assert_eq!(second.json["verdict"], first.json["verdict"]);
     assert_eq!(scene.builds(), 1);
 
@@ -58,7 +58,7 @@ fn a_row_that_fails_with_a_code_of_the_definition_is_a_failure_of_the_data() {
     scene.building();
     writer.run("COMMIT");
     for output in ends(callers) {
-        let output = output.expect_code(1);
+        let output = output.expect(1);
         assert_eq!(
             (&output.json["cause"], &output.json["sqlstate"]),
             (&"data".into(), &"42883".into())
@@ -76,13 +76,13 @@ fn a_role_that_cannot_read_a_table_cannot_read_its_rows_in_a_verdict() {
          CREATE TABLE notes AS SELECT 1 AS n FROM generate_series(1, 2); ALTER TABLE notes OWNER TO {other};
          ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO {reader}, PUBLIC"
     ));
-    scene.ensure(&[]).expect_code(1).expect_words(&["user7@example"]);
+    scene.ensure(&[]).expect(1).expect_words(&["user7@example"]);
     let may_read = format!("SELECT has_table_privilege('{reader}', '_dotfill_ensure', 'SELECT')");
     assert_eq!(scene.sql.cell(&may_read), "f");
 
     // The table of verdicts goes to the owner of the next table that fails.
     scene.sql_file("CREATE UNIQUE INDEX by_n ON notes (n)");
-    scene.ensure(&[]).expect_code(1);
+    scene.ensure(&[]).expect(1);
     let seen = scene.sql.cell(&format!(
         "SET ROLE {other}; SELECT string_agg(verdict::text, '') FROM _dotfill_ensure"
     ));

@@ -84,11 +84,11 @@ fn a_table_that_another_migration_rewrites_is_waited_for_until_the_time_is_over(
     let scene = Scene::new(UNIQUE);
     let locker = Sql::open(&scene.url);
     locker.run("BEGIN; LOCK TABLE users IN ACCESS EXCLUSIVE MODE");
-    let output = scene.time_out(4000, "has or wants a lock on the table").expect_code(4);
+    let output = scene.time_out(4000, "has or wants a lock on the table").expect(4);
     assert_eq!(output.json["building"], false);
-    scene.ensure(&["--no-wait"]).expect_code(4);
+    scene.ensure(&["--no-wait"]).expect(4);
     output.expect_words(&["LOCK TABLE users"]);
-    let status = dotfill(&["status", &scene.file, "--url", &scene.url, "--json"]).expect_code(4);
+    let status = dotfill(&["status", &scene.file, "--url", &scene.url, "--json"]).expect(4);
     assert_eq!(status.json["migrations"][0]["indexes"][0]["state"], "locked", "{}", status.json);
     locker.run("COMMIT");
     scene.ensure(&[]).expect_complete();

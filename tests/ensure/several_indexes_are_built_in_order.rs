@@ -26,7 +26,7 @@ columns = [\"id\"]
 fn each_is_proven_before_the_next_begins() {
     let scene = Scene::new(THREE);
     scene.sql.run("UPDATE users SET gone = '2026-11-21' WHERE id IN (3, 4, 500)");
-    let output = scene.ensure(&[]).expect_code(1);
+    let output = scene.ensure(&[]).expect(1);
     assert_eq!(output.json["index"], "two");
     assert_eq!(output.json["examples"][0]["key"][0], "2026-11-21");
     let names = "SELECT string_agg(c.relname || ' ' || i.indisvalid, ', ' ORDER BY c.oid)

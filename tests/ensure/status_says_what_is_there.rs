@@ -6,7 +6,7 @@ use crate::scene::{Scene, UNIQUE, ends};
 fn each_state_has_its_word_and_exit_code() {
     let scene = Scene::new(UNIQUE);
     let phase = |code: i32| {
-        let output = scene.status().expect_code(code);
+        let output = scene.status().expect(code);
         let seen = &output.json["migrations"][0];
         (seen["phase"].as_str().unwrap().to_owned(), seen["indexes"][0].clone())
     };
@@ -34,7 +34,7 @@ fn each_state_has_its_word_and_exit_code() {
     assert!(scene.sql.try_run(left).is_err());
     assert_eq!(phase(4).0, "invalid");
 
-    scene.ensure(&[]).expect_code(1);
+    scene.ensure(&[]).expect(1);
     let (word, index) = phase(4);
     assert_eq!(word, "failed");
     assert_eq!(index["examples"][0]["key"][0], "user7@example");

@@ -43,11 +43,11 @@ fn the_parameters_of_an_operator_class_are_compared() {
     let mut scene = Scene::new(UNIQUE);
     scene.sql_file(&create(32));
     if shared().version() < 13 {
-        return scene.ensure(&[]).expect_code(2).expect_words(&["42601"]);
+        return scene.ensure(&[]).expect(2).expect_words(&["42601"]);
     }
     scene.ensure(&[]).expect_complete();
     scene.sql_file(&create(64));
-    scene.ensure(&[]).expect_code(2).expect_words(&["another parameter of an operator class"]);
+    scene.ensure(&[]).expect(2).expect_words(&["another parameter of an operator class"]);
 }
 
 #[test]
@@ -57,5 +57,5 @@ fn numbers_are_compared_with_all_their_digits() {
     scene.sql.run(&format!("ALTER DATABASE {} SET extra_float_digits = -12", scene.database));
     scene.sql.run(&create("1.00001"));
     scene.sql_file(&create("1.00002"));
-    scene.ensure(&[]).expect_code(2).expect_words(&["another definition"]);
+    scene.ensure(&[]).expect(2).expect_words(&["another definition"]);
 }

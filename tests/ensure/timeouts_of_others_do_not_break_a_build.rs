@@ -65,7 +65,7 @@ fn attempts_are_bounded_and_whoever_waits_gets_the_verdict() {
     callers.extend(scene.waiters(2, &[]));
     writer.run("COMMIT");
     for caller in callers {
-        let output = caller.end().expect_code(1);
+        let output = caller.end().expect(1);
         assert_eq!(output.json["cause"], "effort");
         output.expect_words(&["3 attempts failed", "no builds today", "repeat the command"]);
     }

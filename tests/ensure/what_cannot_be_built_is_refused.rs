@@ -7,7 +7,7 @@ use crate::sql::Sql;
 fn refused(migration: &str, ddl: &str, words: &[&str]) {
     let scene = Scene::new(migration);
     scene.sql.run(ddl);
-    scene.ensure(&[]).expect_code(2).expect_words(words);
+    scene.ensure(&[]).expect(2).expect_words(words);
     assert_eq!(scene.builds(), 0);
     assert_eq!(scene.valid(), "");
 }
@@ -60,7 +60,7 @@ fn what_only_the_tables_below_reveal_is_no_fault_of_the_rows() {
         ("ALTER TABLE users ADD CONSTRAINT k FOREIGN KEY (gone) REFERENCES users (gone)", "55000"),
     ] {
         scene.sql_file(statement);
-        scene.ensure(&[]).expect_code(2).expect_words(&[words]);
+        scene.ensure(&[]).expect(2).expect_words(&[words]);
     }
     assert!(!scene.has_verdicts());
     assert_eq!(
@@ -81,7 +81,7 @@ fn a_function_that_the_role_may_not_call_is_no_fault_of_the_rows() {
            'BEGIN RETURN public.secret(a); END'"
     ));
     scene.url = scene.url.replace("postgres@", &format!("{role}@"));
-    scene.ensure(&[]).expect_code(2).expect_words(&["42501", "the unfinished index was removed"]);
+    scene.ensure(&[]).expect(2).expect_words(&["42501", "the unfinished index was removed"]);
     assert_eq!((scene.valid().as_str(), scene.has_verdicts()), ("", false));
 }
 
@@ -95,9 +95,9 @@ fn a_role_that_may_not_is_told_what_it_lacks() {
     ));
     let mut as_role = Scene::new(UNIQUE);
     as_role.url = scene.url.replace("postgres@", &format!("{role}@"));
-    let without = as_role.ensure(&[]).expect_code(2);
+    let without = as_role.ensure(&[]).expect(2);
     without.expect_words(&["GRANT TEMPORARY ON DATABASE", "42501"]);
     scene.sql.run(&format!("GRANT TEMPORARY ON DATABASE {database} TO {role}"));
-    as_role.ensure(&[]).expect_code(2).expect_words(&["must be owner of table users"]);
+    as_role.ensure(&[]).expect(2).expect_words(&["must be owner of table users"]);
     assert_eq!(Sql::open(&scene.url).cell("SELECT to_regclass('users_email')"), "NULL");
 }

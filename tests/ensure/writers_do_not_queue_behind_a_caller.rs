@@ -105,10 +105,10 @@ fn verdicts_are_in_no_publication() {
         .sql
         .run("CREATE PUBLICATION p FOR ALL TABLES; INSERT INTO users VALUES (0, 'user7@example')");
     let published = "SELECT string_agg(tablename, ' ') FROM pg_publication_tables";
-    scene.ensure(&[]).expect_code(1);
+    scene.ensure(&[]).expect(1);
     assert_eq!((scene.has_verdicts(), scene.sql.cell(published).as_str()), (true, "users"));
     // Earlier releases have created an ordinary table.
     scene.sql.run("ALTER TABLE _dotfill_ensure SET LOGGED");
-    scene.ensure(&["--retry"]).expect_code(1);
+    scene.ensure(&["--retry"]).expect(1);
     assert_eq!((scene.has_verdicts(), scene.sql.cell(published).as_str()), (true, "users"));
 }

@@ -347,7 +347,7 @@ fn ship(case: Case, template: &Path) {
         let following = start(&following.iter().map(String::as_str).collect::<Vec<_>>());
         let last = template.join("deltas/0000000002-rows.dotfill");
         eventually("both columns are exported", || last.exists());
-        following.interrupt().expect_code(4);
+        following.interrupt().expect(4);
         other.execute_batch(WRITES).unwrap();
         expect(template, run, 0)
     } else {
@@ -400,7 +400,7 @@ pub fn words(place: &Path, command: &str) -> Vec<String> {
 pub fn expect(place: &Path, command: &str, code: i32) -> Output {
     let words = words(place, command);
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    dotfill(&words).expect_code(code)
+    dotfill(&words).expect(code)
 }
 
 fn copy(from: &Path, to: &Path) {

@@ -48,7 +48,7 @@ impl Scene {
             .unwrap();
         let scene = Self { folder, place, application };
         let run = words(&scene.place, "run @m.toml --db @t.db");
-        dotfill(&run.iter().map(String::as_str).collect::<Vec<_>>()).expect_code(0);
+        dotfill(&run.iter().map(String::as_str).collect::<Vec<_>>()).expect(0);
         let mode = format!("PRAGMA journal_mode = {journal}; PRAGMA synchronous = OFF");
         scene.application.execute_batch(&mode).unwrap();
         scene

@@ -69,7 +69,7 @@ fn every_page_of_a_release_can_still_be_shown() {
     let names: Vec<String> = modules.map(|module| module.replace('_', "-")).collect();
     assert!(names.iter().any(|name| name == "safety"), "{names:?}");
     for name in names {
-        let shown = common::dotfill(&["guide", &name]).expect_code(0).stdout;
+        let shown = common::dotfill(&["guide", &name]).expect(0).stdout;
         assert!(shown.starts_with("# "), "{name}: {shown}");
     }
 }
@@ -84,6 +84,6 @@ fn the_readme_links_to_every_page() {
 
 #[test]
 fn a_link_within_a_page_is_shown_as_its_words() {
-    let page = crate::common::dotfill(&["guide", "functions"]).expect_code(0).stdout;
+    let page = crate::common::dotfill(&["guide", "functions"]).expect(0).stdout;
     assert!(page.contains("any program") && !page.contains("](#"), "{page}");
 }

@@ -77,18 +77,18 @@ fn readme() {
 
 #[test]
 fn a_wrong_page_names_the_one_that_was_meant() {
-    let refused = common::dotfill(&["guide", "clustres"]).expect_code(2);
+    let refused = common::dotfill(&["guide", "clustres"]).expect(2);
     assert!(refused.stderr.contains("'clusters'"), "{}", refused.stderr);
     assert!(!refused.stderr.contains("glossary"), "{}", refused.stderr);
     for names in [["performance", "tuning"], ["slow", "tuning"], ["ensure", "postgres"]] {
         let [asked, page] = names.map(|name| common::dotfill(&["guide", name]));
-        assert_eq!(asked.expect_code(0).stdout, page.stdout);
+        assert_eq!(asked.expect(0).stdout, page.stdout);
     }
 }
 
 #[test]
 fn the_reference_has_the_help_of_nested_commands() {
-    let page = common::dotfill(&["guide", "commands"]).expect_code(0).stdout;
+    let page = common::dotfill(&["guide", "commands"]).expect(0).stdout;
     for part in ["## dotfill run\n", "--max-lock", "## dotfill fleet close\n"] {
         assert!(page.contains(part), "{part} is missing from:\n{page}");
     }

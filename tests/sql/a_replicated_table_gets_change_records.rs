@@ -27,19 +27,19 @@ fn a_file_and_its_rollback_reach_the_other_replica_in_small_transactions() {
     let sum = "SELECT sum(n) + count(*) FROM t";
 
     assert_eq!(
-        command("plan", &[]).expect_code(0).json["statements"][0]["fleet"]["change_records"],
+        command("plan", &[]).expect(0).json["statements"][0]["fleet"]["change_records"],
         200
     );
-    command("run", &flags).expect_code(2).expect_words(&["--replicate"]);
-    command("run", &["--replicate"]).expect_code(2).expect_words(&["--crsqlite"]);
+    command("run", &flags).expect(2).expect_words(&["--replicate"]);
+    command("run", &["--replicate"]).expect(2).expect_words(&["--crsqlite"]);
     let to_run = [&flags[..], &["--replicate", "--in-place"]].concat();
-    assert_eq!(command("run", &to_run).expect_code(0).counter("change_records_written"), 210);
+    assert_eq!(command("run", &to_run).expect(0).counter("change_records_written"), 210);
     assert_eq!(here.count("SELECT max(records) FROM (SELECT count(*) AS records FROM crsql_changes GROUP BY db_version)"), 20);
     merge(&here, &there);
     assert_eq!((here.count(sum), there.count(sum)), (409_591, 409_591));
 
-    command("rollback", &[]).expect_code(2);
-    command("rollback", &flags).expect_code(0);
+    command("rollback", &[]).expect(2);
+    command("rollback", &flags).expect(0);
     merge(&here, &there);
     assert_eq!((here.count(sum), there.count(sum)), (5150, 5150));
 }
@@ -62,17 +62,14 @@ fn a_purge_archives_and_deletes_each_replicated_row_together() {
     };
     let (kept, archived) = ("SELECT count(*) FROM t", "SELECT count(*) FROM old");
 
-    command("run", &["--in-place", "--stage", "25"]).expect_code(4);
+    command("run", &["--in-place", "--stage", "25"]).expect(4);
     assert_eq!((here.count(kept), here.count(archived)), (30, 10));
     here.connect().run("INSERT INTO used VALUES (39)", []);
-    assert_eq!(
-        command("run", &["--in-place"]).expect_code(0).counter("change_records_written"),
-        39
-    );
+    assert_eq!(command("run", &["--in-place"]).expect(0).counter("change_records_written"), 39);
     merge(&here, &there);
     assert_eq!((there.count(kept), here.count(archived)), (1, 39));
 
-    command("rollback", &[]).expect_code(0);
+    command("rollback", &[]).expect(0);
     merge(&here, &there);
     assert_eq!((there.count(kept), here.count(archived)), (40, 0));
 }

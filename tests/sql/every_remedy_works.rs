@@ -47,7 +47,9 @@ fn new_program(sql: &str) -> Program {
 /// Runs the file. A writer stores the values that a row has, so that the result does not depend on the moment.
 fn run_beside(program: &Program, application: Application, flags: &str) -> Ended {
     let conn = (application != Application::IsStopped).then(|| connect(&program.path("a.db")));
-    conn.iter().for_each(|conn| conn.execute_batch("SELECT 1 FROM t WHERE 0").unwrap());
+    if let Some(conn) = &conn {
+        conn.execute_batch("SELECT 1 FROM t WHERE 0").unwrap();
+    }
     let is_over = &AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(move || {

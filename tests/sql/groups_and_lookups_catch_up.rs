@@ -11,13 +11,13 @@ use crate::scene::contents;
 /// `msgs` is large, and has ties, NULLs and texts that differ only in case. `c` is for the results.
 fn schema(dice: &mut Dice) -> String {
     format!(
-        r#"PRAGMA journal_mode = WAL;
+        "PRAGMA journal_mode = WAL;
         CREATE TABLE rooms (id INTEGER PRIMARY KEY, name TEXT COLLATE NOCASE, last);
         CREATE TABLE msgs (id INTEGER PRIMARY KEY, room INT, name TEXT, at INT, kind TEXT, mail TEXT, data TEXT){};
         {} INSERT INTO msgs SELECT x, x % 40, iif(x % 3, 'r', 'R') || (x % 40), nullif(x * 7 % 300, 5), substr('abB', 1 + x % 3, 1),
             iif(x % 50, 'm' || (x % 1900) || '@x', 'none'), json_object('k', iif(x % 2, x / 4, 'k' || (x / 4))) FROM c;
         INSERT INTO rooms SELECT id, 'r' || id, NULL FROM msgs WHERE id < 45; {};
-        CREATE TABLE c (a TEXT, b TEXT, n, PRIMARY KEY (a, b))"#,
+        CREATE TABLE c (a TEXT, b TEXT, n, PRIMARY KEY (a, b))",
         dice.pick(&["", "", " WITHOUT ROWID"]),
         series(2100),
         dice.pick(&[

@@ -32,7 +32,7 @@ fn write_dbmate(db: &PlainDb, name: &str, up: &str, down: &str) -> String {
 
 #[track_caller]
 fn ends(code: i32, db: &PlainDb, args: &[&str]) -> Output {
-    dotfill(&[args, &["--db", db.db()]].concat()).expect_code(code)
+    dotfill(&[args, &["--db", db.db()]].concat()).expect(code)
 }
 
 /// The application's definitions, and the rows of `users`.

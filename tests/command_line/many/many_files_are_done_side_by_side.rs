@@ -223,7 +223,9 @@ fn a_small_database_that_is_open_takes_one_transaction_and_rolls_back() {
     let batches = |flags: &str| -> Vec<u64> {
         let ran =
             tenants.call(&format!("run m.sql --db 'tenants/**/*.db' --json {flags}")).expect(0);
-        names.iter().for_each(|name| tenants.assert_filled(name));
+        for name in &names {
+            tenants.assert_filled(name);
+        }
         let lines =
             ran.stdout.lines().take(2).map(|line| serde_json::from_str::<Value>(line).unwrap());
         lines.map(|json| json["batches"].as_u64().unwrap()).collect()

@@ -57,7 +57,7 @@ fn build_by_three(db: &PlainDb) -> f64 {
     }
     assert_eq!(built, 1, "built once");
     assert_proven(&Job::new(db.db(), index(REST)));
-    dotfill(&["close", &file, "--db", db.db()]).expect_code(0);
+    dotfill(&["close", &file, "--db", db.db()]).expect(0);
     held
 }
 

@@ -17,7 +17,7 @@ fn what_fails_for_good_is_taken_back_from_a_replicated_table() {
     let run = |flags: &[&str]| {
         dotfill(&[&["run", &file, "--db", replica.db(), "--batch-rows-max", "50"], flags].concat())
     };
-    run(&["--json"]).expect_code(1).expect_words(&[
+    run(&["--json"]).expect(1).expect_words(&[
         "malformed JSON",
         "(400)",
         "the derived values and dotfill's triggers were rolled back",
@@ -30,7 +30,7 @@ fn what_fails_for_good_is_taken_back_from_a_replicated_table() {
     assert_eq!(Records::of(&replica), records);
 
     replica.run("UPDATE machines SET note = 'right', owner = 'mine' WHERE id = 400", []);
-    run(&["--json"]).expect_code(1);
+    run(&["--json"]).expect(1);
     run(&["--retry", "--json"]).expect_complete();
     assert_eq!(replica.count("SELECT count(*) FROM machines WHERE owner = 'o-' || app"), 499);
     assert_eq!(replica.count("SELECT count(*) FROM machines WHERE owner = 'mine'"), 1);

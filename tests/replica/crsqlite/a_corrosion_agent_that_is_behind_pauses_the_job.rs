@@ -98,5 +98,5 @@ fn drains_wait() {
     assert_ne!(pair.a.owner(1).as_deref(), Some("o-last"));
     catch_up(&pair.a);
     eventually("machine 1 is derived", || pair.a.owner(1).as_deref() == Some("o-last"));
-    following.interrupt().expect_code(4);
+    following.interrupt().expect(4);
 }

@@ -104,8 +104,7 @@ fn after_a_rollback_too() {
     let fleet = Fleet::new();
     let before = Records::of(&fleet.replicas[0]);
     fleet.run(0);
-    crate::crsqlite::scenario::command("rollback", &fleet.migration, &fleet.replicas[0])
-        .expect_code(0);
+    crate::crsqlite::scenario::command("rollback", &fleet.migration, &fleet.replicas[0]).expect(0);
     let mut wanted = before;
     wanted.changes.retain(|change| change.column == "zone");
     assert_eq!(Records::of(&fleet.replicas[0]), wanted, "the row's last record is as it was");

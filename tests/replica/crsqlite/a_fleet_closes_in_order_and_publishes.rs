@@ -36,8 +36,8 @@ fn no_node_closes_before_all_have_derived_the_last_rows() {
 fn a_publication_waits_for_every_node_and_moves_to_another_one() {
     let scene = Scene::new();
     let [a, b] = scene.start(COLUMN);
-    scene.command(0, &["publish", "owner"]).expect_code(2).expect_words(&["fleet close"]);
-    let closed = scene.command(0, &["close", "owner"]).expect_code(0);
+    scene.command(0, &["publish", "owner"]).expect(2).expect_words(&["fleet close"]);
+    let closed = scene.command(0, &["close", "owner"]).expect(0);
     assert!(closed.stdout.contains("dotfill fleet publish owner"), "{}", closed.stdout);
 
     // This node writes without the triggers, as one does that an earlier release has closed.
@@ -47,7 +47,7 @@ fn a_publication_waits_for_every_node_and_moves_to_another_one() {
     let says = || scene.status(0, "owner").json["nodes"][0]["says"].to_string();
     scene.until("the wait", || says().contains("waiting for b"));
     let forget = dotfill(&["forget", "owner", "--db", scene.nodes[0].db()]);
-    forget.expect_code(2).expect_words(&["publication is unfinished"]);
+    forget.expect(2).expect_words(&["publication is unfinished"]);
     scene.nodes[1].run("UPDATE machines SET owner = 'ann' WHERE id = 1", []);
     assert_eq!(scene.nodes[1].owner_version(1), Some(1), "premise: it would lose the tie");
     assert_eq!(scene.on_both(RECORDS), ["0", "1"]);
@@ -64,7 +64,7 @@ fn a_publication_waits_for_every_node_and_moves_to_another_one() {
     scene.nodes[1].run("UPDATE machines SET owner = 'bob' WHERE id = 2", []);
     assert_eq!(scene.nodes[1].owner_version(2), Some(2), "above the published value");
     assert_eq!(scene.on_both(TRIGGERS), ["0"; 2]);
-    scene.command(0, &["publish", "owner"]).expect_code(0);
+    scene.command(0, &["publish", "owner"]).expect(0);
 }
 
 #[test]
@@ -72,15 +72,15 @@ fn a_changed_source_is_a_warning_and_a_late_row_needs_anyway() {
     for is_late in [false, true] {
         let scene = Scene::new();
         let _services = scene.start(COLUMN);
-        scene.command(0, &["close", "owner"]).expect_code(0);
+        scene.command(0, &["close", "owner"]).expect(0);
         scene.nodes[0].run("UPDATE machines SET app = 'mail' WHERE id = 2", []);
         let mut words = vec!["publish", "owner", "--json"];
         if is_late {
             scene.nodes[0].run("INSERT INTO machines (id, app) VALUES (3, 'late')", []);
-            scene.command(0, &words).expect_code(1).expect_words(&["row (3)", "--anyway"]);
+            scene.command(0, &words).expect(1).expect_words(&["row (3)", "--anyway"]);
             words.push("--anyway");
         }
-        scene.command(0, &words).expect_code(0).expect_words(&["changed in 1 of"]);
+        scene.command(0, &words).expect(0).expect_words(&["changed in 1 of"]);
         assert_eq!(scene.on_both(RECORDS), [if is_late { "3" } else { "2" }; 2]);
         assert_eq!(scene.on_both("SELECT owner FROM machines WHERE id = 2"), ["o-db"; 2]);
     }
@@ -90,12 +90,12 @@ fn a_changed_source_is_a_warning_and_a_late_row_needs_anyway() {
 fn a_finished_order_is_repeated_if_a_value_lacks_its_record() {
     let scene = Scene::new();
     let _services = scene.start(COLUMN);
-    scene.command(0, &["close", "owner"]).expect_code(0);
-    scene.command(0, &["publish", "owner"]).expect_code(0);
+    scene.command(0, &["close", "owner"]).expect(0);
+    scene.command(0, &["publish", "owner"]).expect(0);
     for node in &scene.nodes {
         node.run("DELETE FROM machines__crsql_clock WHERE col_name = 'owner'", []);
     }
-    scene.command(0, &["publish", "owner"]).expect_code(0);
+    scene.command(0, &["publish", "owner"]).expect(0);
     assert_eq!(scene.on_both(RECORDS), ["2"; 2]);
     assert_eq!(scene.on_both(TRIGGERS), ["0"; 2]);
 }
@@ -115,11 +115,11 @@ fn commands_on_one_node_heed_the_reports_of_the_others() {
     let on_b = |words: &[&str]| {
         dotfill(&[words, &[&file, "--db", scene.nodes[1].db(), "--crsqlite", library]].concat())
     };
-    on_b(&["run"]).expect_code(0);
+    on_b(&["run"]).expect(0);
     // Without its service, this node cannot tell that it is the one that has not reported.
-    on_b(&["close"]).expect_code(2).expect_words(&["node b has not verified", "fleet close"]);
-    on_b(&["close", "--anyway"]).expect_code(0);
-    on_b(&["publish"]).expect_code(2).expect_words(&["node a", "has not closed"]);
+    on_b(&["close"]).expect(2).expect_words(&["node b has not verified", "fleet close"]);
+    on_b(&["close", "--anyway"]).expect(0);
+    on_b(&["publish"]).expect(2).expect_words(&["node a", "has not closed"]);
 }
 
 #[test]
@@ -128,21 +128,21 @@ fn a_canary_is_not_closed_while_the_agent_knows_other_nodes() {
     let service = Service::of("a", &scene.nodes[0]);
     drop(Service::of("b", &scene.nodes[1]));
     let file = migration_file(scene.folder.path(), COLUMN);
-    scene.command(0, &["start", &file, "--nodes", "a"]).expect_code(0);
+    scene.command(0, &["start", &file, "--nodes", "a"]).expect(0);
     drop(service);
 
     corrosion_tables(&scene.nodes[0]);
     let member = "INSERT INTO __corro_members (actor_id, address, foca_state) \
                   VALUES (?1, '10.0.0.2:8787', '{\"state\":\"Alive\"}')";
     scene.nodes[0].run(member, [scene.nodes[1].site_id()]);
-    let refused = scene.command(0, &["close", "owner"]).expect_code(2);
+    let refused = scene.command(0, &["close", "owner"]).expect(2);
     refused.expect_words(&["10.0.0.2:8787", "--nodes", "--anyway"]);
     scene.nodes[0].run(
         "INSERT INTO __corro_schema SELECT name, type, name, sql, 'api' FROM sqlite_schema \
          WHERE name = 'machines'",
         [],
     );
-    let refused = dotfill(&["close", "owner", "--db", scene.nodes[0].db()]).expect_code(2);
+    let refused = dotfill(&["close", "owner", "--db", scene.nodes[0].db()]).expect(2);
     refused.expect_words(&["10.0.0.2:8787", "--nodes", "--anyway"]);
 
     scene.nodes[0].run("UPDATE __corro_members SET foca_state = '{\"state\":\"Down\"}'", []);

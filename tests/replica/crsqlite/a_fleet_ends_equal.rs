@@ -44,7 +44,7 @@ fn closing_waits_for_rows_in_flight_and_reports_late_ones() {
     merge(&client, a);
     let library = crate::common::extension().display().to_string();
     dotfill(&["fleet", "close", "owner", "--db", a.db(), "--crsqlite", &library, "--no-wait"])
-        .expect_code(0);
+        .expect(0);
     let waits = (0..400).find_map(|_| {
         send_own(a, b);
         send_own(b, a);
@@ -54,8 +54,8 @@ fn closing_waits_for_rows_in_flight_and_reports_late_ones() {
             .then_some(node)
     });
     assert_eq!(waits.unwrap()["phase"], "following");
-    scene.command(0, &["remove", "owner"]).expect_code(2).expect_words(&["has closed it"]);
-    scene.command(0, &["close", "owner"]).expect_code(0);
+    scene.command(0, &["remove", "owner"]).expect(2).expect_words(&["has closed it"]);
+    scene.command(0, &["close", "owner"]).expect(0);
     assert_eq!(scene.on_both(OWNERS), ["'o-web','o-db','o-mail'"; 2]);
 
     // A new client's row is fine. An old client's insert and update are late.
@@ -65,8 +65,8 @@ fn closing_waits_for_rows_in_flight_and_reports_late_ones() {
     scene.until("late rows", || {
         reason().contains("a: 2 rows were written after the migration was closed")
     });
-    scene.status(1, "owner").expect_code(1);
-    scene.paste_hint("owner").expect_code(0);
+    scene.status(1, "owner").expect(1);
+    scene.paste_hint("owner").expect(0);
     assert_eq!(scene.on_both(OWNERS), ["'o-www','o-db','o-mail','ada','o-ntp'"; 2]);
 }
 
@@ -75,7 +75,7 @@ fn an_update_that_overtakes_its_insert_is_no_late_row() {
     let scene = Scene::new();
     let [a, b] = &scene.nodes;
     let _services = scene.start(COLUMN);
-    scene.command(0, &["close", "owner"]).expect_code(0);
+    scene.command(0, &["close", "owner"]).expect(0);
     let schema = SCHEMA.replace("app TEXT", "app TEXT, owner TEXT");
     let client = Replica::with_tables(&schema, &["machines", "projects"]);
     client.run("INSERT INTO machines VALUES (3, 'dns', 'o-dns')", []);
@@ -88,7 +88,7 @@ fn an_update_that_overtakes_its_insert_is_no_late_row() {
         let status = scene.status(1, "owner");
         // A node waits 5 s before it reports a row.
         if began.elapsed() < Duration::from_secs(5) {
-            status.expect_code(0);
+            status.expect(0);
         }
     }
     merge(&client, b);
@@ -107,12 +107,12 @@ fn a_node_that_missed_a_removal_does_not_count_and_runs_the_corrected_file() {
     let start = ["start", &file, "--nodes", "a,b"];
     scene
         .command(0, &start)
-        .expect_code(2)
+        .expect(2)
         .expect_words(&["node b has not removed", "fleet drop owner b"]);
     scene.order(0, &["drop", "owner", "b"]);
     scene.order(0, &start);
     scene.until("the new file", || scene.status(0, "owner").json["nodes"][0]["done"] == true);
-    let waiting = scene.status(0, "owner").expect_code(5);
+    let waiting = scene.status(0, "owner").expect(5);
     assert_eq!(waiting.json["reason"], "1 of 2 nodes are not done; b: has not answered this order");
     let _returned = Service::of("b", &scene.nodes[1]);
     scene.until_done("owner");
@@ -126,23 +126,23 @@ fn a_set_is_not_closed_midway_and_starts_clean_after_its_removal() {
     let mode = ["mode", "tags", "read-new-write-new"];
     scene
         .command(0, &mode)
-        .expect_code(2)
+        .expect(2)
         .expect_words(&["read-new-write-new --oldest-client 2.0 --db"]);
-    scene.command(0, &[&mode[..], &["--oldest-client", "1.9"]].concat()).expect_code(2);
-    scene.command(0, &["mode", "tags", "read-new-write-both"]).expect_code(0);
+    scene.command(0, &[&mode[..], &["--oldest-client", "1.9"]].concat()).expect(2);
+    scene.command(0, &["mode", "tags", "read-new-write-both"]).expect(0);
     scene
         .command(0, &["close", "tags"])
-        .expect_code(2)
+        .expect(2)
         .expect_words(&["midway", "fleet mode tags read-new-write-old"]);
-    scene.paste_hint("tags").expect_code(0);
+    scene.paste_hint("tags").expect(0);
     assert!(scene.nodes[0].try_run("UPDATE projects SET tags = '[]'", []).is_err());
     // An element of the new form alone would be lost.
     scene.nodes[0].run("INSERT INTO adds VALUES ('P1', 'c', x'0c')", []);
-    scene.command(0, &["remove", "tags"]).expect_code(2).expect_words(&["would lose data", "'c'"]);
+    scene.command(0, &["remove", "tags"]).expect(2).expect_words(&["would lose data", "'c'"]);
     scene.nodes[0].run("INSERT INTO removes VALUES (x'0c')", []);
     scene.replicate();
-    scene.command(0, &["remove", "tags"]).expect_code(0);
-    scene.command(1, &["start", "tags", "--nodes", "a,b"]).expect_code(0);
+    scene.command(0, &["remove", "tags"]).expect(0);
+    scene.command(1, &["start", "tags", "--nodes", "a,b"]).expect(0);
     let status = scene.status(0, "tags").json;
     assert_eq!(
         (&status["wanted"]["mode"], &status["wanted"]["oldest_client"]),
@@ -160,7 +160,7 @@ fn an_epoch_closes_again_after_one_node_alone_went_back() {
     let scene = Scene::new();
     let [_a, b] = scene.start(SET);
     let closed = ["mode", "tags", "read-new-write-new", "--oldest-client", "2.0"];
-    scene.command(0, &closed).expect_code(0);
+    scene.command(0, &closed).expect(0);
     drop(b);
     scene.order(0, &["mode", "tags", "read-new-write-both"]);
     scene.until("a goes back", || scene.status(0, "tags").json["nodes"][0]["done"] == true);
@@ -177,7 +177,7 @@ fn a_node_with_dirty_objects_is_verified_between_two_jobs_of_its_service() {
     drop(scene.start(SET));
     a.run("INSERT INTO projects VALUES ('P2', '[\"c\"]')", []);
     let place = format!("crsqlite:{}", crate::common::extension().display());
-    dotfill(&["ack", "tags", "--db", a.db(), "--fleet", &place, "--replica", "a"]).expect_code(0);
+    dotfill(&["ack", "tags", "--db", a.db(), "--fleet", &place, "--replica", "a"]).expect(0);
     let said = "SELECT (ack ->> 'verified') || ' ' || (ack ->> 'objects') FROM dotfill_replicas WHERE node = 'a'";
     assert_eq!(a.value::<String>(said, []), "1 2");
 }
@@ -188,7 +188,7 @@ fn a_gate_that_was_overtaken_by_writes_of_the_new_form_is_tried_again() {
     let [a, b] = &scene.nodes;
     let services = scene.start(SET);
     let mode = |mode| ["mode", "tags", mode, "--oldest-client", "2.0"];
-    scene.command(0, &mode("read-new-write-both")).expect_code(0);
+    scene.command(0, &mode("read-new-write-both")).expect(0);
     // No service runs while the order is replicated, so the step of a cannot reach b with it.
     drop(services);
     scene.order(0, &mode("read-new-write-new"));
@@ -202,7 +202,7 @@ fn a_gate_that_was_overtaken_by_writes_of_the_new_form_is_tried_again() {
         "SELECT count(*) FROM _dotfill_events WHERE detail LIKE '%refused; views-agree%'";
     eventually("the gate of b", || b.value::<u32>(has_failed, []) > 0);
     send_own(a, b);
-    scene.command(0, &mode("read-new-write-new")).expect_code(0);
+    scene.command(0, &mode("read-new-write-new")).expect(0);
     assert_eq!(scene.on_both("SELECT count(*) || '' FROM shown"), ["3"; 2]);
 }
 
@@ -240,8 +240,8 @@ fn the_gates_of_a_set_open_under_steady_writes() {
                     &[&["mode", "tags", "compact-old", "--oldest-client", "2.0"], &FIVE[..]]
                         .concat(),
                 )
-                .expect_code(0);
-            scene.command(1, &["close", "tags"]).expect_code(0);
+                .expect(0);
+            scene.command(1, &["close", "tags"]).expect(0);
         }));
         stop.store(true, Ordering::Relaxed);
         steered.unwrap();
@@ -272,7 +272,7 @@ fn only_real_divergence_is_called_that() {
     // A write that replication never hears of.
     b.execute_batch("SELECT crsql_internal_sync_bit(1); UPDATE machines SET app = 'x' WHERE id = 1; SELECT crsql_internal_sync_bit(0)").unwrap();
     scene.until("divergence", || rows() == ["differs"; 2]);
-    scene.status(0, "owner").expect_code(3);
+    scene.status(0, "owner").expect(3);
 }
 
 #[test]
@@ -281,12 +281,12 @@ fn a_failure_on_one_node_ends_the_command_with_its_reason() {
     scene.nodes[1].execute_batch("CREATE TABLE lookup (id INTEGER PRIMARY KEY, app TEXT)").unwrap();
     let _services = [Service::of("a", &scene.nodes[0]), Service::of("b", &scene.nodes[1])];
     let file = migration_file(scene.folder.path(), &COLUMN.replace("machines", "lookup"));
-    scene.command(1, &["start", &file, "--nodes", "a,b"]).expect_code(1);
-    let status = scene.status(1, "owner").expect_code(1);
+    scene.command(1, &["start", &file, "--nodes", "a,b"]).expect(1);
+    let status = scene.status(1, "owner").expect(1);
     let reason = status.json["reason"].as_str().unwrap();
     assert!(reason.starts_with("a: ") && reason.contains("lookup"), "{reason}");
     scene.nodes[0].execute_batch("CREATE TABLE lookup (id INTEGER PRIMARY KEY, app TEXT)").unwrap();
-    scene.paste_hint("owner").expect_code(0);
+    scene.paste_hint("owner").expect(0);
 }
 
 #[test]
@@ -295,7 +295,7 @@ fn a_sql_file_is_refused_with_the_advice_to_run_it_on_one_node() {
     let file = scene.folder.path().join("upper.sql");
     std::fs::write(&file, "UPDATE machines SET app = upper(app);").unwrap();
     let refused = scene.command(0, &["start", file.to_str().unwrap(), "--nodes", "a,b"]);
-    refused.expect_code(2).expect_words(&["run it on one node", "upper.sql --db"]);
+    refused.expect(2).expect_words(&["run it on one node", "upper.sql --db"]);
 }
 
 #[test]
@@ -317,7 +317,7 @@ fn the_first_format_is_read_and_a_later_one_is_refused() {
     scene.nodes[1].run(report, []);
     scene.until_done("owner");
     let refused = scene.command(0, &["close", "owner"]);
-    refused.expect_code(2).expect_words(&["node b", "upgrade dotfill there"]);
+    refused.expect(2).expect_words(&["node b", "upgrade dotfill there"]);
 
     // The upgraded node replaces its stored report.
     let upgraded = Service::of("b", &scene.nodes[1]);
@@ -328,7 +328,7 @@ fn the_first_format_is_read_and_a_later_one_is_refused() {
     drop(upgraded);
 
     let is_refused = |words: &[&str]| {
-        dotfill(&["fleet", "status", "owner", "--db", a.db()]).expect_code(2).expect_words(words);
+        dotfill(&["fleet", "status", "owner", "--db", a.db()]).expect(2).expect_words(words);
     };
     a.run(
         "UPDATE dotfill_replicas SET node_site = 'bb {\"format\":3,\"done\":[]}' WHERE node = 'b'",

@@ -28,7 +28,7 @@ fn a_column_takes_one_order_to_start_and_one_to_end() {
     ] {
         let db = scene.nodes[0].db();
         let said = dotfill(&["fleet", verb, "owner", what, "--db", db, "--crsqlite", &library]);
-        assert!(said.expect_code(2).stderr.contains(why), "{what}");
+        assert!(said.expect(2).stderr.contains(why), "{what}");
     }
     // Whoever takes over goes on, and keeps to what was asked for.
     services[1] = Service::of("b", &scene.nodes[1]);
@@ -74,9 +74,9 @@ fn a_set_goes_through_its_modes_with_one_order() {
     assert_eq!(scene.nodes[1].value::<String>("SELECT replica FROM _dotfill_fleet", []), "b");
     scene.nodes[1].run("UPDATE projects SET tags = '[\"a\"]'", []);
     let refused = dotfill(&["fleet", "mode", "tags", "compact-old", "--db", scene.nodes[0].db()]);
-    assert!(refused.expect_code(2).stderr.contains("--writers-on-new-form"));
+    assert!(refused.expect(2).stderr.contains("--writers-on-new-form"));
     let listed = dotfill(&["fleet", "status", "--db", scene.nodes[0].db(), "--json"]);
-    assert_eq!(listed.expect_code(0).json["migrations"][0]["migration"], "tags");
+    assert_eq!(listed.expect(0).json["migrations"][0]["migration"], "tags");
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn a_node_that_is_gone_for_good_is_waited_for_no_more_and_counts_again_when_it_r
     assert_eq!(status().json["nodes"].as_array().unwrap().len(), 1);
     let (db, library) = (scene.nodes[0].db(), extension().display().to_string());
     let last = dotfill(&["fleet", "drop", "tags", "a", "--db", db, "--crsqlite", &library]);
-    assert!(last.expect_code(2).stderr.contains("its last node"));
+    assert!(last.expect(2).stderr.contains("its last node"));
     let _returned = Service::of("b", &scene.nodes[1]);
     scene.until("it returned", || status().json["nodes"].as_array().unwrap().len() == 2);
     scene.until_done("tags");
@@ -114,9 +114,9 @@ fn named_objects_and_their_guards_are_alike_on_every_node() {
     let name = |key| ["mode", "tags", "read-new-write-new", "--oldest-client=2", "--object", key];
     let cohorts = || scene.on_both("SELECT group_concat(k1) FROM _dotfill_cohort_1");
 
-    scene.command(0, &name("P9")).expect_code(2).expect_words(&["no object"]);
-    scene.command(0, &name("P1")).expect_code(0);
-    scene.command(1, &name("P2")).expect_code(0);
+    scene.command(0, &name("P9")).expect(2).expect_words(&["no object"]);
+    scene.command(0, &name("P1")).expect(0);
+    scene.command(1, &name("P2")).expect(0);
     assert_eq!(cohorts(), ["P1,P2"; 2]);
 
     // One node misses the rollback, and finds the next canary when it returns.
@@ -131,6 +131,6 @@ fn named_objects_and_their_guards_are_alike_on_every_node() {
     scene.until_done("tags");
     assert_eq!(cohorts(), ["P1,P3"; 2]);
 
-    scene.command(1, &back).expect_code(0);
+    scene.command(1, &back).expect(0);
     assert_eq!(cohorts(), ["P1"; 2]);
 }

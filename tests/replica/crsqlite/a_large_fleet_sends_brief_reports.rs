@@ -104,7 +104,7 @@ fn five_nodes_close_an_epoch_briefly_and_refuse_a_node_that_is_too_old() {
                      VALUES ('tags', 'f', 'ff {"format":2}')"#;
     a.run(earlier, []);
     let refused = scene.command(0, &["start", "tags", "--nodes", "f"]);
-    refused.expect_code(2).expect_words(&["node f", "upgrade dotfill there"]);
+    refused.expect(2).expect_words(&["node f", "upgrade dotfill there"]);
 }
 
 #[test]
@@ -135,13 +135,13 @@ fn a_plan_counts_the_reports_within_a_factor_of_two() {
     let file = migration_file(scene.folder.path(), COLUMN);
     let plan = |replicas| {
         let words = ["plan", &file, "--db", a.db(), "--replicas", replicas, "--json"];
-        dotfill(&words).expect_code(0).json["fleet_reports"].clone()
+        dotfill(&words).expect(0).json["fleet_reports"].clone()
     };
     assert!(plan("1").is_null() && plan("1000")["is_extrapolated"] == true);
     let planned = plan("2")["change_records_per_node"].as_i64().unwrap();
 
     let _services = scene.start(COLUMN);
-    scene.command(0, &["close", "owner"]).expect_code(0);
+    scene.command(0, &["close", "owner"]).expect(0);
     let sent = a.count(RECORDS);
     assert!((planned / 2..=planned * 2).contains(&sent), "{planned} planned, {sent} sent");
 }

@@ -35,7 +35,7 @@ fn closed() -> Pair {
     pair.b.run("DELETE FROM machines WHERE id = 4", []);
     merge_both_ways(&pair.a, &pair.b);
     for replica in pair.both() {
-        command("close", &pair.migration, replica).expect_code(0);
+        command("close", &pair.migration, replica).expect(0);
     }
     pair
 }
@@ -52,7 +52,7 @@ fn joiner(pair: &Pair) -> Replica {
 
 #[track_caller]
 fn digest(replica: &Replica) -> String {
-    let output = command("digest", "machines-owner", replica).expect_code(0);
+    let output = command("digest", "machines-owner", replica).expect(0);
     output.json["digest"].as_str().expect("a digest").to_owned()
 }
 
@@ -63,7 +63,7 @@ fn only_where_a_corrosion_agent_knows_the_column() {
     corrosion_tables(&new);
     let dir = new.folder().join("deltas");
     export(&pair.a, &dir);
-    let refused = dotfill(&["apply", dir.to_str().unwrap(), "--db", new.db()]).expect_code(2);
+    let refused = dotfill(&["apply", dir.to_str().unwrap(), "--db", new.db()]).expect(2);
     for word in ["owner", "Corrosion", "schema files", "corrosion reload"] {
         assert!(refused.stderr.contains(word), "no {word:?} in {}", refused.stderr);
     }
@@ -84,11 +84,11 @@ fn and_is_equal_then() {
     assert_eq!(new.machines_rows(), pair.a.machines_rows());
     assert_eq!(digest(&new), digest(&pair.a));
     assert_eq!(digest(&new), digest(&pair.b));
-    command("verify", "machines-owner", &new).expect_code(0);
+    command("verify", "machines-owner", &new).expect(0);
     assert_eq!(triggers(&new), FED_TRIGGERS, "nothing is noted any more");
-    let status = dotfill(&["status", "--db", new.db(), "--json"]).expect_code(0);
+    let status = dotfill(&["status", "--db", new.db(), "--json"]).expect(0);
     assert_eq!(status.json["migrations"][0]["phase"], "applied");
-    dotfill(&["doctor", "--db", new.db(), "--json"]).expect_code(0);
+    dotfill(&["doctor", "--db", new.db(), "--json"]).expect(0);
     // Again: nothing to do, and it says so.
     let again = apply(&new, &dir);
     assert_eq!((again.counter("rows_written"), again.counter("rows_unchanged")), (0, 17));
@@ -100,9 +100,8 @@ fn and_is_equal_then() {
     let after = apply(&new, &dir);
     assert_eq!(after.counter("rows_user_owned"), 2);
     assert_eq!(new.machines_rows(), pair.a.machines_rows());
-    command("close", "machines-owner", &new).expect_code(0);
-    crate::common::dotfill(&["forget", "machines-owner", "--db", new.db(), "--anyway"])
-        .expect_code(0);
+    command("close", "machines-owner", &new).expect(0);
+    crate::common::dotfill(&["forget", "machines-owner", "--db", new.db(), "--anyway"]).expect(0);
 }
 
 #[test]
@@ -178,7 +177,7 @@ fn and_takes_them_from_a_stream() {
     assert!(said.contains("\"rows\":17"), "the report goes to standard error: {said}");
     let report: serde_json::Value = serde_json::from_slice(&receiver.stdout).unwrap();
     assert_eq!((&report["rows_written"], &report["outcome"]), (&17.into(), &"done".into()));
-    let status = dotfill(&["status", "--db", new.db(), "--json"]).expect_code(0);
+    let status = dotfill(&["status", "--db", new.db(), "--json"]).expect(0);
     assert_eq!(
         (&status.json["migrations"][0]["rows_total"], &status.json["migrations"][0]["percent"]),
         (&17.into(), &100.0.into())
@@ -211,9 +210,9 @@ fn and_a_folder_that_is_no_part_of_the_chain_is_refused() {
         let dir = dir.to_str().unwrap();
         dotfill(&["export", "machines-owner", "--db", pair.a.db(), "--deltas", dir, "--json"])
     };
-    again(&dir).expect_code(0);
+    again(&dir).expect(0);
     pair.a.run("UPDATE machines SET owner = 'user' WHERE id = 9", []);
-    again(&dir).expect_code(2).expect_words(&["all of its deltas", "would write"]);
+    again(&dir).expect(2).expect_words(&["all of its deltas", "would write"]);
     assert!(fs::read_dir(&dir).unwrap().count() >= 3, "the chain is still there");
-    dotfill(&["export", "unknown", "--db", pair.a.db(), "--deltas", "x", "--json"]).expect_code(2);
+    dotfill(&["export", "unknown", "--db", pair.a.db(), "--deltas", "x", "--json"]).expect(2);
 }

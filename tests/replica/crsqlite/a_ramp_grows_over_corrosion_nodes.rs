@@ -26,10 +26,10 @@ fn a_node_that_is_not_reached_says_so_and_is_not_touched() {
     receive_part(&pair.a, 7, 3, 9, "app");
     let files = || ["", "-wal"].map(|end| fs::read(format!("{}{end}", pair.a.db())).unwrap());
     let (before, records) = (files(), Records::of(&pair.a));
-    let output = ramp(&pair, 0, &["--json"]).expect_code(4);
+    let output = ramp(&pair, 0, &["--json"]).expect(4);
     assert_eq!(output.json["outcome"], "stopped");
     output.expect_words(&["machines-owner", "of the ramp", "--nodes-percent is 0"]);
-    let output = ramp(&pair, 0, &[]).expect_code(4);
+    let output = ramp(&pair, 0, &[]).expect(4);
     assert!(output.stdout.contains("nothing done: this replica is at "), "{}", output.stdout);
     assert!(files() == before, "the node's file was changed");
     assert_eq!(Records::of(&pair.a), records);
@@ -43,7 +43,7 @@ fn a_node_is_reached_where_its_site_id_says_and_stays_reached() {
     let place = f64::from(u32::from_le_bytes(head) % 10_000) / 100.0;
     for percent in (0..=100).step_by(5) {
         let (code, reached) = if place < f64::from(percent) { (0, "done") } else { (4, "stopped") };
-        let output = ramp(&pair, percent, &["--json"]).expect_code(code);
+        let output = ramp(&pair, percent, &["--json"]).expect(code);
         assert_eq!(output.json["outcome"], reached, "{percent} %, the node is at {place}");
     }
     pair.a.assert_sound();

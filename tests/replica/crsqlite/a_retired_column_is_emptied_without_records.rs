@@ -46,7 +46,7 @@ fn every_row_still_reaches_a_new_node_and_late_records_are_emptied() {
     let before = other_records(a);
 
     drop(service_b);
-    retire(&scene, DROP, &["--no-wait"]).expect_code(0);
+    retire(&scene, DROP, &["--no-wait"]).expect(0);
     scene.order(0, &["drop", "drop", "b"]);
     let is_empty = |node: &Replica| node.value::<String>(LEFT, []) == "0 0";
     scene.until("a empties", || is_empty(a));
@@ -80,9 +80,9 @@ fn every_row_still_reaches_a_new_node_and_late_records_are_emptied() {
     drop(Service::of("c", &new));
     merge(a, &new);
     assert_eq!(new.value::<String>(ROWS, []), "302 45451.0 100");
-    scene.command(0, &["remove", "drop"]).expect_code(2).expect_words(&["permanent"]);
-    scene.command(0, &["tune", "drop", "--pause-when=SELECT 0"]).expect_code(2);
-    scene.command(0, &["start", "drop", "--nodes", "a,b"]).expect_code(0);
+    scene.command(0, &["remove", "drop"]).expect(2).expect_words(&["permanent"]);
+    scene.command(0, &["tune", "drop", "--pause-when=SELECT 0"]).expect(2);
+    scene.command(0, &["start", "drop", "--nodes", "a,b"]).expect(0);
 }
 
 #[test]
@@ -90,11 +90,10 @@ fn the_gates_of_a_drop_hold_and_the_order_that_reads_the_column_ends() {
     // With Corrosion's tables, a publication would need an agent.
     let scene = Scene::new();
     let _services = scene.start(COLUMN);
-    let refused =
-        |sql: &str, why: &str| retire(&scene, sql, &[]).expect_code(2).expect_words(&[why]);
+    let refused = |sql: &str, why: &str| retire(&scene, sql, &[]).expect(2).expect_words(&[why]);
     for order in ["close", "publish"] {
         refused(DROP, "not published on every node");
-        scene.command(0, &[order, "owner"]).expect_code(0);
+        scene.command(0, &[order, "owner"]).expect(0);
     }
     refused(DROP, "`run` can drop it");
     for node in &scene.nodes {
@@ -108,14 +107,14 @@ fn the_gates_of_a_drop_hold_and_the_order_that_reads_the_column_ends() {
     scene.nodes[0].run("CREATE VIEW apps AS SELECT app FROM machines", []);
     refused(DROP, "view apps names it");
     scene.nodes[0].run("DROP VIEW apps", []);
-    retire(&scene, DROP, &[]).expect_code(0);
+    retire(&scene, DROP, &[]).expect(0);
 
     assert_eq!(scene.on_both(LEFT), ["0 0"; 2]);
     assert_eq!(scene.on_both("SELECT group_concat(owner) FROM machines"), ["o-web,o-db"; 2]);
     assert_eq!(scene.on_both("SELECT group_concat(id) FROM dotfill_migrations"), ["drop"; 2]);
     let file = migration_file(scene.folder.path(), COLUMN);
     let again = scene.command(0, &["start", &file, "--nodes", "a,b"]);
-    again.expect_code(2).expect_words(&["is retired"]);
+    again.expect(2).expect_words(&["is retired"]);
 }
 
 #[test]
@@ -125,12 +124,12 @@ fn a_node_that_missed_the_publication_keeps_the_source_of_its_unpublished_values
     let b = &scene.nodes[1];
     drop(service_b);
     for order in [&["drop", "owner", "b"][..], &["close", "owner"], &["publish", "owner"]] {
-        scene.command(0, order).expect_code(0);
+        scene.command(0, order).expect(0);
     }
     for node in &scene.nodes {
         corrosion_tables(node);
     }
-    retire(&scene, DROP, &["--no-wait"]).expect_code(0);
+    retire(&scene, DROP, &["--no-wait"]).expect(0);
     scene.order(0, &["drop", "drop", "b"]);
     scene.until("a empties", || scene.nodes[0].value::<String>(LEFT, []) == "0 0");
     scene.replicate();
@@ -149,7 +148,7 @@ fn a_node_that_missed_the_publication_keeps_the_source_of_its_unpublished_values
         "{}",
         says()
     );
-    doctor(b).expect_code(1).expect_words(&["machines.owner of row (3)", "UPDATE those cells"]);
+    doctor(b).expect(1).expect_words(&["machines.owner of row (3)", "UPDATE those cells"]);
 
     // The publisher has never seen the update of row 2, which is older than its records.
     b.run("UPDATE machines SET owner = 'ann' WHERE id = 3", []);

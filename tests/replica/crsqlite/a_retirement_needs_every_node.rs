@@ -21,10 +21,10 @@ fn scene() -> (Scene, [Service; 2]) {
 fn published(after_close: impl FnOnce(&Scene)) -> (Scene, [Service; 2]) {
     let scene = Scene::new();
     let services = scene.start(COLUMN);
-    scene.command(0, &["close", "owner"]).expect_code(0);
+    scene.command(0, &["close", "owner"]).expect(0);
     after_close(&scene);
     // With Corrosion's tables, a publication would need an agent.
-    scene.command(0, &["publish", "owner"]).expect_code(0);
+    scene.command(0, &["publish", "owner"]).expect(0);
     for node in &scene.nodes {
         corrosion_tables(node);
     }
@@ -53,20 +53,17 @@ fn a_canary_or_a_wrong_name_empties_nothing() {
     let (scene, _services) = scene();
     let file = drop_file(&scene);
     let start = |nodes| scene.command(0, &["start", &file, "--retire", "--nodes", nodes, "--json"]);
-    scene
-        .command(0, &["start", &file, "--nodes", "a,b"])
-        .expect_code(2)
-        .expect_words(&["--retire"]);
+    scene.command(0, &["start", &file, "--nodes", "a,b"]).expect(2).expect_words(&["--retire"]);
 
     // The agent has not stored its members yet, so only the service of b can object.
-    start("a").expect_code(1).expect_words(&["node b is outside the order"]);
-    scene.status(1, "drop").expect_code(1);
-    scene.command(0, &["remove", "drop"]).expect_code(0);
-    scene.command(0, &["start", "drop", "--nodes", "a,b"]).expect_code(2);
+    start("a").expect(1).expect_words(&["node b is outside the order"]);
+    scene.status(1, "drop").expect(1);
+    scene.command(0, &["remove", "drop"]).expect(0);
+    scene.command(0, &["start", "drop", "--nodes", "a,b"]).expect(2);
 
     add_member(&scene.nodes[0], &scene.nodes[1]);
-    start("a").expect_code(2).expect_words(&["10.0.0.2:4001", "name every node"]);
-    start("a,typo").expect_code(1).expect_words(&["outside the order"]);
+    start("a").expect(2).expect_words(&["10.0.0.2:4001", "name every node"]);
+    start("a,typo").expect(1).expect_words(&["outside the order"]);
     scene.order(0, &["start", "drop", "--nodes", "b"]);
     scene.until("a waits", || status_says(&scene, "drop", "for typo to be ready"));
     assert_eq!(scene.on_both(APPS), ["web,db"; 2]);
@@ -82,7 +79,7 @@ fn a_live_member_without_a_service_is_waited_for_even_if_it_is_dropped() {
     let (scene, [_a, service_b]) = scene();
     drop(service_b);
     add_member(&scene.nodes[0], &scene.nodes[1]);
-    retire(&scene, DROP, &["--no-wait"]).expect_code(0);
+    retire(&scene, DROP, &["--no-wait"]).expect(0);
     scene.order(0, &["drop", "drop", "b"]);
     scene.until("a waits", || status_says(&scene, "drop", "10.0.0.2:4001 to be named"));
     assert_eq!(scene.on_both(APPS), ["web,db"; 2]);
@@ -95,7 +92,7 @@ fn the_former_site_of_a_restored_node_is_not_waited_for() {
                VALUES (?1, '10.0.0.2:4001', '{\"id\":{\"ts\":' || ?2 || '},\"state\":\"Alive\"}')";
     scene.nodes[0].run(sql, ([1_u8; 16], 1));
     scene.nodes[0].run(sql, (scene.nodes[1].site_id(), 2));
-    retire(&scene, DROP, &[]).expect_code(0);
+    retire(&scene, DROP, &[]).expect(0);
     assert_eq!(scene.on_both(LEFT), ["0 0"; 2]);
 }
 
@@ -109,7 +106,7 @@ fn a_late_row_stops_the_retirement_until_it_has_its_value() {
     let place = ["--db", a.db(), "--crsqlite", &extension, "--no-wait"];
     let file = drop_file(&scene);
     dotfill(&[&["fleet", "start", &file, "--retire", "--nodes", "a,b"][..], &place].concat())
-        .expect_code(0);
+        .expect(0);
     scene.until("the row is named", || status_says(&scene, "drop", "machines.owner of row (3)"));
     assert_eq!(scene.on_both(APPS), ["web,db,billing"; 2]);
     assert!(dotfill(&["status", "--db", a.db()]).stdout.contains("column machines.APP is muted"));
@@ -122,10 +119,10 @@ fn a_late_row_stops_the_retirement_until_it_has_its_value() {
     assert_eq!(scene.on_both(APPS), ["db,billing"; 2]);
 
     // A removal allows writes again, and the migration has kept its order.
-    scene.command(0, &["remove", "drop"]).expect_code(0);
+    scene.command(0, &["remove", "drop"]).expect(0);
     assert_eq!(scene.on_both(TRIGGERS), ["0"; 2]);
     assert!(status_says(&scene, "owner", "publisher"));
-    retire(&scene, DROP, &[]).expect_code(2);
+    retire(&scene, DROP, &[]).expect(2);
 
     // A user's empty cell needs no source.
     for value in ["'x'", "NULL"] {
@@ -133,7 +130,7 @@ fn a_late_row_stops_the_retirement_until_it_has_its_value() {
     }
     scene.replicate();
     scene.until_done("owner");
-    retire(&scene, DROP, &[]).expect_code(0);
+    retire(&scene, DROP, &[]).expect(0);
     assert_eq!(scene.on_both(LEFT), ["0 0"; 2]);
     assert_eq!(scene.on_both("SELECT group_concat(owner) FROM machines"), ["o-web,o-db"; 2]);
 }
@@ -148,15 +145,15 @@ fn a_source_that_was_updated_after_the_publication_is_kept() {
          UPDATE machines SET app = 'mail', owner = 'ann' WHERE id = 2; COMMIT",
     )
     .unwrap();
-    retire(&scene, DROP, &[]).expect_code(2).expect_words(&["in 1 of the rows", "row (1)"]);
+    retire(&scene, DROP, &[]).expect(2).expect_words(&["in 1 of the rows", "row (1)"]);
 
     a.run("UPDATE machines SET owner = 'o-billing' WHERE id = 1", []);
-    retire(&scene, DROP, &[]).expect_code(0);
+    retire(&scene, DROP, &[]).expect(0);
     assert_eq!(scene.on_both("SELECT group_concat(owner) FROM machines"), ["o-billing,ann"; 2]);
     let file = migration_file(scene.folder.path(), COLUMN);
-    dotfill(&["run", &file, "--db", a.db()]).expect_code(2).expect_words(&["is retired"]);
+    dotfill(&["run", &file, "--db", a.db()]).expect(2).expect_words(&["is retired"]);
     let file = migration_file(scene.folder.path(), &COLUMN.replace("\"owner\"", "\"team\""));
-    dotfill(&["run", &file, "--db", a.db()]).expect_code(2).expect_words(&["is retired"]);
+    dotfill(&["run", &file, "--db", a.db()]).expect(2).expect_words(&["is retired"]);
 }
 
 #[test]
@@ -165,7 +162,7 @@ fn a_source_that_was_updated_between_close_and_the_publication_is_kept() {
         scene.nodes[1].run("UPDATE machines SET app = 'billing' WHERE id = 1", []);
         scene.replicate();
     });
-    retire(&scene, DROP, &[]).expect_code(2).expect_words(&["outdated", "row (1)"]);
+    retire(&scene, DROP, &[]).expect(2).expect_words(&["outdated", "row (1)"]);
 }
 
 #[test]
@@ -173,7 +170,7 @@ fn an_update_on_a_dropped_node_is_kept_until_its_value_is_derived() {
     let (scene, [_a, service_b]) = published(|_| {});
     let [a, b] = &scene.nodes;
     drop(service_b);
-    retire(&scene, DROP, &["--no-wait"]).expect_code(0);
+    retire(&scene, DROP, &["--no-wait"]).expect(0);
     scene.order(0, &["drop", "drop", "b"]);
     scene.until("a empties", || a.value::<String>(LEFT, []) == "0 0");
 
@@ -202,14 +199,14 @@ fn a_retirement_and_a_migration_that_meet_both_stop() {
     let (column, drop) = (migration_file(scene.folder.path(), COLUMN), drop_file(&scene));
     for (node, words) in scene.nodes.iter().zip([&[&*drop, "--retire"][..], &[&*column]]) {
         let place = ["--nodes", "a,b", "--db", node.db(), "--crsqlite", &extension, "--no-wait"];
-        dotfill(&[&["fleet", "start"], words, &place].concat()).expect_code(0);
+        dotfill(&[&["fleet", "start"], words, &place].concat()).expect(0);
     }
     scene.until("the retirement stops", || status_says(&scene, "drop", "order of owner uses it"));
     scene.until("the migration stops", || status_says(&scene, "owner", "is being retired by drop"));
     assert_eq!(scene.on_both(APPS), ["web,db"; 2]);
 
-    scene.command(0, &["remove", "drop"]).expect_code(0);
-    scene.command(0, &["start", "owner", "--nodes", "a,b"]).expect_code(0);
+    scene.command(0, &["remove", "drop"]).expect(0);
+    scene.command(0, &["start", "owner", "--nodes", "a,b"]).expect(0);
     assert_eq!(scene.on_both("SELECT group_concat(owner) FROM machines"), ["o-web,o-db"; 2]);
 }
 
@@ -220,15 +217,15 @@ fn an_unknown_layout_is_refused_by_the_command_and_by_the_service() {
     scene.nodes[1].run(layout, []);
     let new_column = COLUMN.replace("column = \"owner\"", "column = \"team\"");
     let new_column = new_column.replace("app", "id");
-    retire(&scene, DROP, &["--json"]).expect_code(1).expect_words(&["neither those of 0.16"]);
-    assert!(start(&scene, &new_column).expect_code(1).stdout.contains("neither those of 0.16"));
+    retire(&scene, DROP, &["--json"]).expect(1).expect_words(&["neither those of 0.16"]);
+    assert!(start(&scene, &new_column).expect(1).stdout.contains("neither those of 0.16"));
     assert_eq!(scene.on_both(TRIGGERS)[1], "0");
     assert_eq!(scene.on_both(APPS), ["web,db"; 2]);
 
     scene.nodes[0].run(layout, []);
-    retire(&scene, DROP, &[]).expect_code(2).expect_words(&["neither those of 0.16"]);
+    retire(&scene, DROP, &[]).expect(2).expect_words(&["neither those of 0.16"]);
     let other = new_column.replace("id = \"owner\"", "id = \"other\"");
-    start(&scene, &other).expect_code(2).expect_words(&["neither those of 0.16"]);
+    start(&scene, &other).expect(2).expect_words(&["neither those of 0.16"]);
 }
 
 #[cfg(target_os = "linux")]
@@ -256,7 +253,7 @@ fn two_columns_with_random_keys_are_emptied_with_few_writes() {
     let extension = crate::common::extension().display().to_string();
     let order = |words: &[&str]| {
         dotfill(&[&["fleet"], words, &["--db", a.db(), "--crsqlite", &extension]].concat())
-            .expect_code(0)
+            .expect(0)
     };
     order(&["start", file.to_str().unwrap(), "--retire", "--nodes", "a", "--no-wait"]);
     // The machine's speed then sets no batch.

@@ -75,7 +75,7 @@ fn write_as_old_client(scene: &Scene, node: usize, id: u32) {
 fn no_node_sends_the_column_until_every_node_has_derived_it() {
     let (scene, [_a, service_b]) = of_corrosion();
     let [a, b] = &scene.nodes;
-    let said = start(&scene, COLUMN).expect_code(0).stdout;
+    let said = start(&scene, COLUMN).expect(0).stdout;
     assert!(said.contains("add machines.owner to the schema files"), "{said}");
     doctor(a).expect_words(&["column machines.owner", "muted"]);
     assert_order_is_as_recorded(a, "2027-01.3/order-rolling.txt");
@@ -87,7 +87,7 @@ fn no_node_sends_the_column_until_every_node_has_derived_it() {
     scene.until("b derives", || reported(&scene, 1, "says").to_string().contains("for a to add"));
     assert_refuses(b, "owner");
     write_as_old_client(&scene, 1, 30);
-    scene.status(0, "owner").expect_code(5);
+    scene.status(0, "owner").expect(5);
 
     // A user's value reaches a node that is still muted, and is replaced there by an old client.
     drop(service_b);
@@ -99,7 +99,7 @@ fn no_node_sends_the_column_until_every_node_has_derived_it() {
     b.run("REPLACE INTO machines (id, app) VALUES (2, 'db')", []);
 
     let _b = Service::of("b", b);
-    scene.command(0, &["close", "owner"]).expect_code(0);
+    scene.command(0, &["close", "owner"]).expect(0);
     assert_eq!(scene.on_both(OWNERS), ["1ann 10o-again 20o-again 30o-again"; 2]);
     assert_eq!(scene.on_both(TRIGGERS), ["0", "0"]);
 }
@@ -114,7 +114,7 @@ fn only_a_value_is_refused_whatever_the_name_and_the_default_in_the_schema_files
         let (scene, services) = of_corrosion();
         let file = COLUMN.replace("column = \"owner\"", &format!("column = \"{column}\""));
         let keys = format!("strategy = \"derive\"\nconstraints = \"{declared}\"\n");
-        start(&scene, &(file + &keys)).expect_code(0);
+        start(&scene, &(file + &keys)).expect(0);
         drop(services);
         write_as_old_client(&scene, 0, 10);
         // The agent writes a name that is also a keyword in capitals.
@@ -127,11 +127,11 @@ fn only_a_value_is_refused_whatever_the_name_and_the_default_in_the_schema_files
 #[test]
 fn a_removal_unmutes_only_nodes_with_equal_columns() {
     let (scene, _services) = of_corrosion();
-    start(&scene, COLUMN).expect_code(0);
-    scene.command(0, &["remove", "owner"]).expect_code(0);
+    start(&scene, COLUMN).expect(0);
+    scene.command(0, &["remove", "owner"]).expect(0);
     assert_eq!(scene.on_both(TRIGGERS), ["0", "0"]);
 
-    start(&scene, COLUMN).expect_code(0);
+    start(&scene, COLUMN).expect(0);
     reload(&scene.nodes[0], "owner TEXT");
     scene.order(0, &["remove", "owner"]);
     scene.until("a waits", || reported(&scene, 0, "says").to_string().contains("same columns"));
@@ -146,22 +146,20 @@ fn what_cannot_be_muted_is_refused_and_doctor_finds_the_rest() {
     let (scene, [_a, service_b]) = of_corrosion();
     let [a, b] = &scene.nodes;
     start(&scene, &COLUMN.replace("column = \"owner\"", "column = \"app\""))
-        .expect_code(2)
+        .expect(2)
         .expect_words(&["lacks none"]);
     for node in &scene.nodes {
         let sql =
             "CREATE TABLE beats (id INTEGER NOT NULL PRIMARY KEY); SELECT crsql_as_crr('beats')";
         node.execute_batch(sql).unwrap();
     }
-    start(&scene, &COLUMN.replace("machines", "beats"))
-        .expect_code(2)
-        .expect_words(&["only its key"]);
+    start(&scene, &COLUMN.replace("machines", "beats")).expect(2).expect_words(&["only its key"]);
 
     drop(service_b);
     let file = migration_file(scene.folder.path(), COLUMN);
     scene.order(0, &["start", &file, "--nodes", "a,b", "--rolling"]);
-    doctor(b).expect_code(1).expect_words(&["not muted", "service"]);
+    doctor(b).expect(1).expect_words(&["not muted", "service"]);
     scene.until("a mutes", || reported(&scene, 0, "muted") == true);
     a.run("DELETE FROM dotfill_migrations", []);
-    doctor(a).expect_code(1).expect_words(&["DROP TRIGGER"]);
+    doctor(a).expect(1).expect_words(&["DROP TRIGGER"]);
 }

@@ -15,7 +15,7 @@ fn converted(migration: &str, writes: &str, tables: &[&str]) -> Replica {
     let replica = Replica::with_tables(SCHEMA, &[]);
     replica.run("INSERT INTO machines VALUES (1, 'web'), (2, 'db'), (3, 'dns')", []);
     replica.run("INSERT INTO projects VALUES ('P1', '[\"a\",\"b\"]')", []);
-    command(&replica, &["run", &migration_file(replica.folder(), migration)]).expect_code(0);
+    command(&replica, &["run", &migration_file(replica.folder(), migration)]).expect(0);
     replica.execute_batch(writes).unwrap();
     for table in tables {
         replica.run("SELECT crsql_as_crr(?1)", [table]);
@@ -37,20 +37,20 @@ fn a_column_is_refused_until_its_values_are_managed_again() {
         said.expect_words(&["became a CRR"]);
         assert!(verb == "status" || said.json["outcome"] != "done", "{verb}");
     }
-    command(&replica, &["run", "owner", "--retry"]).expect_code(0);
+    command(&replica, &["run", "owner", "--retry"]).expect(0);
     assert_eq!(replica.value::<String>(OWNERS, []), "o-www,ada,o-ntp");
     replica.run("UPDATE machines SET app = 'x'", []);
-    command(&replica, &["run", "owner"]).expect_code(0);
+    command(&replica, &["run", "owner"]).expect(0);
     assert_eq!(replica.value::<String>(OWNERS, []), "o-x,ada,o-x");
-    command(&replica, &["doctor"]).expect_code(0);
+    command(&replica, &["doctor"]).expect(0);
 }
 
 #[test]
 fn closing_keeps_the_values_that_were_replicated() {
     let replica = converted_column();
-    command(&replica, &["close", "owner"]).expect_code(0).expect_words(&["ordinary data"]);
+    command(&replica, &["close", "owner"]).expect(0).expect_words(&["ordinary data"]);
     assert_eq!(replica.value::<String>(OWNERS, []), "o-web,ada,o-dns");
-    command(&replica, &["doctor"]).expect_code(0);
+    command(&replica, &["doctor"]).expect(0);
 }
 
 #[test]
@@ -61,8 +61,8 @@ fn a_set_loses_elements_again_once_its_adds_are_managed() {
         &["projects", "adds", "removes"],
     );
     replica.run("UPDATE projects SET tags = '[\"a\"]'", []);
-    command(&replica, &["run", "tags"]).expect_code(2).expect_words(&["became a CRR"]);
-    command(&replica, &["run", "tags", "--retry"]).expect_code(0);
+    command(&replica, &["run", "tags"]).expect(2).expect_words(&["became a CRR"]);
+    command(&replica, &["run", "tags", "--retry"]).expect(0);
     assert_eq!(replica.value::<String>("SELECT group_concat(element) FROM shown", []), "a,c");
     assert_eq!(replica.count("SELECT count(*) FROM adds__crsql_clock"), 1);
 }
@@ -76,7 +76,7 @@ fn a_table_that_stops_being_a_crr_is_followed_as_a_plain_one() {
     for way in ["file", "run", "follow"] {
         let replica = Replica::with_tables(SCHEMA, &["machines"]);
         replica.run("INSERT INTO machines VALUES (1, 'web'), (2, 'db'), (3, 'dns')", []);
-        command(&replica, &["run", &migration_file(replica.folder(), COLUMN)]).expect_code(0);
+        command(&replica, &["run", &migration_file(replica.folder(), COLUMN)]).expect(0);
         replica.run("UPDATE machines SET owner = 'ada' WHERE id = 2", []);
 
         match way {
@@ -84,12 +84,12 @@ fn a_table_that_stops_being_a_crr_is_followed_as_a_plain_one() {
                 let file = replica.folder().join("end.sql").display().to_string();
                 std::fs::write(&file, END).unwrap();
                 let library = extension().display().to_string();
-                command(&replica, &["run", &file, "--crsqlite", &library]).expect_code(0);
+                command(&replica, &["run", &file, "--crsqlite", &library]).expect(0);
             }
             "run" => {
                 replica.execute_batch(END).unwrap();
                 command(&replica, &["doctor"]).expect_words(&["FAILS"]);
-                command(&replica, &["run", "owner"]).expect_code(0);
+                command(&replica, &["run", "owner"]).expect(0);
             }
             _ => {
                 let _follower = start(&["run", "owner", "--follow", "--db", replica.db()]);
@@ -101,9 +101,9 @@ fn a_table_that_stops_being_a_crr_is_followed_as_a_plain_one() {
         }
 
         replica.execute_batch(WRITE).unwrap();
-        command(&replica, &["run", "owner"]).expect_code(0);
+        command(&replica, &["run", "owner"]).expect(0);
         replica.run("UPDATE machines SET app = 'x'", []);
-        command(&replica, &["run", "owner"]).expect_code(0);
+        command(&replica, &["run", "owner"]).expect(0);
         assert_eq!(replica.value::<String>(OWNERS, []), "o-x,ada,bo", "{way}");
     }
 }

@@ -22,7 +22,7 @@ fn interrupted_under_the_lock(pair: &Pair, until: impl FnOnce()) {
     assert!(following.is_alive());
     kill_process(Pid::from_raw(following.id().cast_signed()).unwrap(), Signal::INT).unwrap();
     assert!(ends_within(following.id(), Duration::from_secs(8)), "the signal was not heard");
-    following.end().expect_code(4);
+    following.end().expect(4);
     pair.a.execute_batch("ROLLBACK").unwrap();
     run(&pair.migration, &pair.a);
 }

@@ -13,7 +13,7 @@ fn on_both_replicas() {
     merge_both_ways(&pair.a, &pair.b);
     for replica in pair.both() {
         let before = Records::of(replica);
-        command("close", &pair.migration, replica).expect_code(0);
+        command("close", &pair.migration, replica).expect(0);
         before.assert_none_created(replica);
         assert_eq!(
             triggers(replica),
@@ -33,8 +33,8 @@ fn and_is_proven_in_the_status() {
     let open = status();
     assert_eq!(open.json["migrations"][0]["id"], "machines-owner");
     assert_eq!(open.json["migrations"][0]["rows_dirty"], 3);
-    command("close", &pair.migration, &pair.a).expect_code(0);
-    let closed = status().expect_code(0);
+    command("close", &pair.migration, &pair.a).expect(0);
+    let closed = status().expect(0);
     assert_eq!(closed.json["migrations"][0]["rows_dirty"], 0);
     assert_eq!(closed.json["migrations"][0]["rows_total"], 20);
 }

@@ -27,7 +27,7 @@ fn replicate_is_refused() {
     let words = ["replicate", "Corrosion", "its own site", "strategy = \\\"derive\\\""];
     assert_refused("run", &pair.migration, &pair.a, &words);
     assert_refused("plan", &pair.migration, &pair.a, &words);
-    command("run", &pair.migration, &pair.a).expect_code(2);
+    command("run", &pair.migration, &pair.a).expect(2);
 }
 
 #[test]
@@ -36,8 +36,8 @@ fn derive_is_refused_where_the_column_is_missing() {
     let words =
         ["owner", "Corrosion", "add `owner TEXT` to table machines", "schema files", "reload"];
     assert_refused("run", &pair.migration, &pair.a, &words);
-    command("plan", &pair.migration, &pair.a).expect_code(0).expect_words(&words);
-    command("run", &pair.migration, &pair.a).expect_code(2);
+    command("plan", &pair.migration, &pair.a).expect(0).expect_words(&words);
+    command("run", &pair.migration, &pair.a).expect(2);
     assert_eq!(triggers(&pair.a), CRSQL_TRIGGERS);
 }
 
@@ -47,7 +47,7 @@ fn derive_is_refused_where_the_column_was_added_behind_the_agents_back() {
     pair.a.execute_batch("ALTER TABLE machines ADD COLUMN owner TEXT").unwrap();
     let words = ["owner", "Corrosion", "machines__crsql_utrig", "DROP COLUMN", "reload"];
     assert_refused("run", &pair.migration, &pair.a, &words);
-    command("run", &pair.migration, &pair.a).expect_code(2);
+    command("run", &pair.migration, &pair.a).expect(2);
 }
 
 #[test]

@@ -92,7 +92,7 @@ fn two_replicas_of_0_16_derive_the_same_and_users_win() {
     let before = a.records();
     b.sql(&before);
     for replica in [&a, &b] {
-        replica.dotfill(&["plan"], DERIVE).expect_code(0);
+        replica.dotfill(&["plan"], DERIVE).expect(0);
         replica.dotfill(&["run"], DERIVE).expect_complete();
     }
     assert_eq!(a.records(), before, "nothing crosses the wire");
@@ -108,9 +108,9 @@ fn two_replicas_of_0_16_derive_the_same_and_users_win() {
     for replica in [&a, &b] {
         replica.dotfill(&["run"], DERIVE).expect_complete();
         assert_eq!(replica.owners(), "A o-x o-d o-e");
-        dotfill(&["doctor", "--db", &replica.db]).expect_code(0);
+        dotfill(&["doctor", "--db", &replica.db]).expect(0);
     }
-    a.dotfill(&["verify", "--against", &b.db], DERIVE).expect_code(0);
+    a.dotfill(&["verify", "--against", &b.db], DERIVE).expect(0);
     a.dotfill(&["close"], DERIVE).expect_complete();
     let raised = a.sql(
         "DELETE FROM machines__crsql_clock WHERE col_name = 'owner' AND key = 2;
@@ -127,7 +127,7 @@ fn two_replicas_of_0_16_derive_the_same_and_users_win() {
 fn a_value_whose_site_is_null_is_a_users() {
     let old = Old::new(", owner TEXT", "(1, 'a', 'mine'), (2, 'b', NULL)");
     Connection::open(&old.db).unwrap().execute_batch(NULL_SITES).unwrap();
-    old.dotfill(&["plan"], DERIVE).expect_code(0);
+    old.dotfill(&["plan"], DERIVE).expect(0);
     assert_eq!(old.dotfill(&["run"], DERIVE).expect_complete().counter("rows_user_owned"), 1);
     assert_eq!(old.owners(), "mine o-b");
 }
@@ -136,7 +136,7 @@ fn a_value_whose_site_is_null_is_a_users() {
 fn what_writes_change_records_is_refused_on_0_16() {
     let old = Old::new("", "(1, 'a,b')");
     let replicate = DERIVE.replace("derive", "replicate");
-    old.dotfill(&["run"], &replicate).expect_code(2).expect_words(&["crsql_db_versions", "derive"]);
+    old.dotfill(&["run"], &replicate).expect(2).expect_words(&["crsql_db_versions", "derive"]);
     old.sql(
         "CREATE TABLE adds (id INTEGER NOT NULL, element NOT NULL, dot BLOB NOT NULL,
            PRIMARY KEY (id, element, dot));
@@ -144,10 +144,10 @@ fn what_writes_change_records_is_refused_on_0_16() {
          SELECT crsql_as_crr('adds'), crsql_as_crr('removes')",
     );
     assert_eq!(old.dotfill(&["run"], SET).expect_complete().counter("rows_written"), 2);
-    old.dotfill(&["export", "--snapshot", &format!("{}.json", old.db)], SET).expect_code(0);
+    old.dotfill(&["export", "--snapshot", &format!("{}.json", old.db)], SET).expect(0);
     let advance = |to| old.dotfill(&["advance", "--alone", "--to", to], SET);
-    advance("read-new-write-old").expect_code(0);
-    advance("read-new-write-new").expect_code(2).expect_words(&["crsql_db_versions"]);
+    advance("read-new-write-old").expect(0);
+    advance("read-new-write-new").expect(2).expect_words(&["crsql_db_versions"]);
 }
 
 #[test]
@@ -185,7 +185,7 @@ fn anything_else_is_refused_by_what_differs() {
         let pair = Pair::without_column(DERIVE);
         pair.a.run(change, []);
         let schema = pair.a.schema();
-        command("run", &pair.migration, &pair.a).expect_code(2).expect_words(&["cr-sqlite", words]);
+        command("run", &pair.migration, &pair.a).expect(2).expect_words(&["cr-sqlite", words]);
         assert_eq!(pair.a.schema(), schema);
     }
 }

@@ -51,7 +51,7 @@ fn local_or_merged() {
     merge(&pair.a, &pair.b);
 
     for replica in pair.both() {
-        let output = command("run", &pair.migration, replica).expect_code(1);
+        let output = command("run", &pair.migration, replica).expect(1);
         output.expect_words(&["machines", "JSON"]);
     }
 
@@ -69,7 +69,7 @@ fn local_or_merged() {
 fn and_repairing_the_row_is_the_remedy() {
     let pair = filled(JSON);
     users_write_bad_json(&pair.a);
-    command("run", &pair.migration, &pair.a).expect_code(1);
+    command("run", &pair.migration, &pair.a).expect(1);
     pair.b.run("UPDATE machines SET app = 'seen' WHERE id = 5", []);
     pair.a.run("UPDATE machines SET note = json_object('x', app) WHERE note = '{'", []);
     merge_both_ways(&pair.a, &pair.b);

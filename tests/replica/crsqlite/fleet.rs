@@ -85,7 +85,7 @@ impl Scene {
     pub fn order(&self, node: usize, words: &[&str]) -> Output {
         let extension = extension().display().to_string();
         let more = ["--db", self.nodes[node].db(), "--crsqlite", &extension, "--no-wait", "--json"];
-        let ordered = dotfill(&[&["fleet"], words, &more].concat()).expect_code(0);
+        let ordered = dotfill(&[&["fleet"], words, &more].concat()).expect(0);
         // Of two orders that know nothing of each other one would be lost.
         self.replicate();
         ordered
@@ -119,7 +119,7 @@ impl Scene {
     pub fn start(&self, migration: &str) -> [Service; 2] {
         let services = [Service::of("a", &self.nodes[0]), Service::of("b", &self.nodes[1])];
         let file = migration_file(self.folder.path(), migration);
-        self.command(0, &["start", &file, "--nodes", "a,b"]).expect_code(0);
+        self.command(0, &["start", &file, "--nodes", "a,b"]).expect(0);
         services
     }
 

@@ -20,7 +20,7 @@ fn local_and_merged() {
     records.assert_none_created(&pair.a);
     assert!(following.is_alive(), "it follows until it is stopped");
 
-    following.interrupt().expect_code(4);
+    following.interrupt().expect(4);
     assert_eq!(run(&pair.migration, &pair.a).counter("rows_written"), 0);
     pair.assert_settles(&[(2, Some("theirs"))]);
 }

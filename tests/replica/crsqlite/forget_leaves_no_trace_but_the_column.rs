@@ -36,9 +36,9 @@ fn assert_as_by_the_extension(pair: &Pair) {
 fn after_close() {
     let pair = Pair::filled(DERIVE);
     for replica in pair.both() {
-        command("close", &pair.migration, replica).expect_code(0);
+        command("close", &pair.migration, replica).expect(0);
         crate::common::dotfill(&["forget", &pair.migration, "--db", replica.db(), "--anyway"])
-            .expect_code(0);
+            .expect(0);
     }
     assert_as_by_the_extension(&pair);
     pair.assert_equal(&[]);
@@ -48,8 +48,8 @@ fn after_close() {
 fn after_rollback() {
     let pair = Pair::filled(DERIVE);
     for replica in pair.both() {
-        command("rollback", &pair.migration, replica).expect_code(0);
-        command("forget", &pair.migration, replica).expect_code(0);
+        command("rollback", &pair.migration, replica).expect(0);
+        command("forget", &pair.migration, replica).expect(0);
     }
     assert_as_by_the_extension(&pair);
     let rows: Vec<_> = (1..=20).map(|id| (id, None)).collect();

@@ -42,11 +42,11 @@ fn of_rows_that_came_after_it_or_were_changed() {
 fn once_it_is_closed_either() {
     let pair = Pair::filled(DERIVE);
     for replica in pair.both() {
-        command("close", &pair.migration, replica).expect_code(0);
+        command("close", &pair.migration, replica).expect(0);
         let before = Records::of(replica);
         replica.alter("machines", ZONE);
         before.assert_none_created(replica);
-        command("verify", &pair.migration, replica).expect_code(0);
+        command("verify", &pair.migration, replica).expect(0);
     }
     pair.b.run("UPDATE machines SET owner = 'a-user' WHERE id = 1", []);
     merge_both_ways(&pair.a, &pair.b);

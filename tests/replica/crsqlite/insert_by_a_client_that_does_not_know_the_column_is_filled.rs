@@ -72,7 +72,7 @@ fn if_the_column_has_a_default_too() {
     assert_eq!(pair.a.owner(102).as_deref(), Some(""), "premise: what the insert leaves");
     pair.assert_settles(&[(6, Some("mine"))]);
     for replica in pair.both() {
-        command("rollback", &pair.migration, replica).expect_code(0);
+        command("rollback", &pair.migration, replica).expect(0);
         let values = "SELECT count(*) FROM machines WHERE owner <> ''";
         assert_eq!(replica.count(values), 1, "the default is back, but for the user's");
         assert_eq!(triggers(replica), CRSQL_TRIGGERS, "ours are gone");

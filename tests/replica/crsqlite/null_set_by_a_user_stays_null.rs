@@ -42,7 +42,7 @@ fn over_a_migrated_value_it_gets_version_2() {
 fn a_migration_of_an_earlier_release_gets_that_trigger_without_a_warning() {
     let pair = Pair::filled(DERIVE);
     pair.a.run("DROP TRIGGER _dotfill_1_raise_update", []);
-    dotfill(&["doctor", "--db", pair.a.db()]).expect_code(0);
+    dotfill(&["doctor", "--db", pair.a.db()]).expect(0);
 
     let run = command("run", &pair.migration, &pair.a).expect_complete();
     assert!(!run.stderr.contains("triggers"), "{}", run.stderr);

@@ -12,7 +12,7 @@ use crate::crsqlite::scenario::{DERIVE, NATIVE, Pair, command};
 /// `dotfill digest`, kept in a file of the pair.
 fn digest(pair: &Pair, of: &Replica) -> String {
     let path = pair.b.folder().join("digest.json");
-    let printed = command("digest", &pair.migration, of).expect_code(0);
+    let printed = command("digest", &pair.migration, of).expect(0);
     fs::write(&path, printed.json.to_string()).unwrap();
     path.to_str().unwrap().to_owned()
 }
@@ -27,9 +27,9 @@ fn compare(pair: &Pair, code: i32, verdict: &str) -> Value {
     let before = pair.both().map(|replica| (replica.schema(), Records::of(replica)));
     let mut found = Vec::new();
     for (here, there) in [(&pair.a, &pair.b), (&pair.b, &pair.a)] {
-        let by_digest = against(pair, here, &digest(pair, there)).expect_code(code);
+        let by_digest = against(pair, here, &digest(pair, there)).expect(code);
         assert_eq!(by_digest.json["verdict"], verdict, "{}", by_digest.json);
-        let by_file = against(pair, here, there.db()).expect_code(code);
+        let by_file = against(pair, here, there.db()).expect(code);
         assert_eq!(by_file.json["verdict"], verdict, "{}", by_file.json);
         assert_eq!(by_file.json["in_flight_is_lower_bound"], false);
         let count = |output: &Output| output.counter("rows_in_flight");
@@ -99,7 +99,7 @@ fn a_users_write_is_in_flight_until_it_is_merged() {
             let output = crate::common::dotfill(&words);
             assert_eq!(output.json["verdict"], "equal");
             let is_dirty = output.counter("rows_dirty") > 0;
-            output.expect_code(if is_dirty { 4 } else { 0 });
+            output.expect(if is_dirty { 4 } else { 0 });
         }
         command("run", &pair.migration, &pair.b).expect_complete();
         compare(&pair, 0, "equal");
@@ -129,9 +129,9 @@ fn also_when_both_are_closed_or_one_of_them() {
     let pair = Pair::filled(DERIVE);
     pair.a.run("UPDATE machines SET owner = 'mine' WHERE id = 3", []);
     settle(&pair);
-    command("close", &pair.migration, &pair.a).expect_code(0);
+    command("close", &pair.migration, &pair.a).expect(0);
     compare(&pair, 0, "equal");
-    command("close", &pair.migration, &pair.b).expect_code(0);
+    command("close", &pair.migration, &pair.b).expect(0);
     compare(&pair, 0, "equal");
 
     pair.a.run("UPDATE machines SET owner = 'yours' WHERE id = 5", []);

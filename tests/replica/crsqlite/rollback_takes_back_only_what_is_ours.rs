@@ -11,7 +11,7 @@ fn and_keeps_the_users_cells() {
     merge_both_ways(&pair.a, &pair.b);
     for replica in pair.both() {
         let before = Records::of(replica);
-        command("rollback", &pair.migration, replica).expect_code(0);
+        command("rollback", &pair.migration, replica).expect(0);
         before.assert_none_created(replica);
         assert_eq!(triggers(replica), CRSQL_TRIGGERS, "ours are gone");
         assert_eq!(replica.owner(1).as_deref(), Some("mine"));
@@ -32,7 +32,7 @@ fn of_nulls_at_version_1_leaves_nulls() {
     pair.run();
     for replica in pair.both() {
         let before = Records::of(replica);
-        command("rollback", &pair.migration, replica).expect_code(0);
+        command("rollback", &pair.migration, replica).expect(0);
         before.assert_none_created(replica);
         assert_eq!(replica.count("SELECT count(*) FROM machines WHERE owner IS NOT NULL"), 0);
     }

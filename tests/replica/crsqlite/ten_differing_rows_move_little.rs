@@ -67,10 +67,10 @@ fn repair(sound: &Replica, damaged: &Replica) -> Output {
     let moved =
         Moved { digest: path("digest.json"), list: path("list.ndjson"), chain: path("some") };
     let text = |path: &PathBuf| path.to_str().unwrap().to_owned();
-    let printed = command("digest", "machines-owner", sound).expect_code(0);
+    let printed = command("digest", "machines-owner", sound).expect(0);
     fs::write(&moved.digest, &printed.stdout).unwrap();
-    against(damaged, &text(&moved.digest), &[]).expect_code(3);
-    let found = against(damaged, sound.db(), &["--diff", &text(&moved.list)]).expect_code(3);
+    against(damaged, &text(&moved.digest), &[]).expect(3);
+    let found = against(damaged, sound.db(), &["--diff", &text(&moved.list)]).expect(3);
     assert_eq!(found.counter("rows_diverged"), 10, "{}", found.json);
     let (list, chain) = (text(&moved.list), text(&moved.chain));
     let arguments =
@@ -81,7 +81,7 @@ fn repair(sound: &Replica, damaged: &Replica) -> Output {
     let applied = dotfill(&["apply", &chain, "--db", damaged.db(), "--json"]).expect_complete();
     before.assert_none_created(damaged);
     assert!(moved.bytes() < BYTES_MAX, "{} bytes move", moved.bytes());
-    let after = against(damaged, sound.db(), &[]).expect_code(0);
+    let after = against(damaged, sound.db(), &[]).expect(0);
     assert_eq!(after.json["verdict"], "equal");
     assert_eq!(damaged.machines_rows(), sound.machines_rows());
     damaged.assert_sound();
@@ -104,19 +104,19 @@ fn to_a_replica_that_is_open() {
 fn or_nothing_at_all_where_it_derives_again() {
     let pair = pair();
     damage(&pair.b);
-    let told = against(&pair.b, pair.a.db(), &[]).expect_code(3);
+    let told = against(&pair.b, pair.a.db(), &[]).expect(3);
     told.expect_words(&["10 rows without the derived value", "`dotfill run machines-owner --db"]);
     let run = command("run", &pair.migration, &pair.b).expect_complete();
     assert_eq!(run.counter("rows_written"), 10);
-    against(&pair.b, pair.a.db(), &[]).expect_code(0);
+    against(&pair.b, pair.a.db(), &[]).expect(0);
 }
 
 #[test]
 fn to_a_replica_that_is_closed() {
     let pair = pair();
-    command("close", &pair.migration, &pair.b).expect_code(0);
+    command("close", &pair.migration, &pair.b).expect(0);
     damage(&pair.b);
-    let told = against(&pair.b, pair.a.db(), &[]).expect_code(3);
+    let told = against(&pair.b, pair.a.db(), &[]).expect(3);
     told.expect_words(&["not followed", "--only", "dotfill apply"]);
     let applied = repair(&pair.a, &pair.b);
     assert_eq!((applied.counter("rows_written"), &applied.json["phase"]), (10, &json!("closed")));
@@ -136,11 +136,11 @@ fn to_a_replica_that_cannot_derive() {
     )
     .unwrap();
     let export = ["export", "machines-owner", "--db", pair.a.db(), "--deltas"];
-    dotfill(&[&export[..], &[&whole]].concat()).expect_code(0);
-    dotfill(&["apply", &whole, "--db", &copy]).expect_code(0);
+    dotfill(&[&export[..], &[&whole]].concat()).expect(0);
+    dotfill(&["apply", &whole, "--db", &copy]).expect(0);
     let verify = ["verify", "machines-owner", "--db", &copy, "--json"];
     let against = [&verify[..], &["--against", pair.a.db(), "--diff", &list]].concat();
-    let equal = dotfill(&against).expect_code(0);
+    let equal = dotfill(&against).expect(0);
     equal.expect_words(&[
         "keys and values only",
         "cannot derive values: value = ",
@@ -149,19 +149,19 @@ fn to_a_replica_that_cannot_derive() {
     // Alone it has nothing to say, and neither has its digest.
     let digest = ["digest", "machines-owner", "--db", &copy, "--json"];
     for command in [&verify, &digest] {
-        dotfill(command).expect_code(2).expect_words(&["cannot derive", "`dotfill apply`"]);
+        dotfill(command).expect(2).expect_words(&["cannot derive", "`dotfill apply`"]);
     }
     conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false).unwrap();
     conn.execute_batch("UPDATE main.machines SET owner = 'x' WHERE id IN (3, 7)").unwrap();
     conn.execute_batch("UPDATE main.machines SET owner = NULL WHERE id = 9").unwrap();
-    let diverged = dotfill(&against).expect_code(3);
+    let diverged = dotfill(&against).expect(3);
     diverged.expect_words(&["3 rows with different values", "--only", "dotfill apply"]);
     // From the other side alike.
-    dotfill(&["verify", "machines-owner", "--db", pair.a.db(), "--against", &copy]).expect_code(3);
-    dotfill(&[&export[..], &[&some, "--only", &list]].concat()).expect_code(0);
+    dotfill(&["verify", "machines-owner", "--db", pair.a.db(), "--against", &copy]).expect(3);
+    dotfill(&[&export[..], &[&some, "--only", &list]].concat()).expect(0);
     let applied = dotfill(&["apply", &some, "--db", &copy, "--json"]).expect_complete();
     assert_eq!(applied.counter("rows_written"), 3);
-    dotfill(&against).expect_code(0);
+    dotfill(&against).expect(0);
 }
 
 #[test]
@@ -171,8 +171,8 @@ fn to_a_replica_that_was_fed() {
     merge(&pair.a, &fed);
     let dir = fed.folder().join("whole");
     let dir = dir.to_str().unwrap();
-    dotfill(&["export", "machines-owner", "--db", pair.a.db(), "--deltas", dir]).expect_code(0);
-    dotfill(&["apply", dir, "--db", fed.db()]).expect_code(0);
+    dotfill(&["export", "machines-owner", "--db", pair.a.db(), "--deltas", dir]).expect(0);
+    dotfill(&["apply", dir, "--db", fed.db()]).expect(0);
     damage(&fed);
     let applied = repair(&pair.a, &fed);
     assert_eq!((applied.counter("rows_written"), &applied.json["phase"]), (10, &json!("applied")));

@@ -36,7 +36,7 @@ fn a_joiner_ends_equal() {
     eventually("machine 1 is derived again", || owner(1) == "o-moved");
     eventually("machine 101 is filled", || owner(101) == "o-late");
     eventually("machine 5 is NULL again", || owner(5).is_empty());
-    let report = following.interrupt().expect_code(4);
+    let report = following.interrupt().expect(4);
     assert!(report.json["delta_digest"].is_string(), "its chain is whole: {}", report.json);
 
     let joiner = Replica::machines_with_owner();
@@ -70,5 +70,5 @@ fn and_closing_ends_the_chain() {
     merge(&pair.b, &joiner);
     dotfill(&["apply", dir, "--db", joiner.db(), "--json"]).expect_complete();
     assert_eq!(joiner.machines_rows(), pair.a.machines_rows());
-    run(&[]).expect_code(2).expect_words(&["closed"]);
+    run(&[]).expect(2).expect_words(&["closed"]);
 }

@@ -140,7 +140,7 @@ fn a_row_of_a_former_life_does_not_hide_a_later_write_of_its_element() {
             scene.run(&a);
         }
         if policy == "quarantine" {
-            dotfill(&["quarantine", "replay", "--all", "--db", a.db()]).expect_code(0);
+            dotfill(&["quarantine", "replay", "--all", "--db", a.db()]).expect(0);
         }
         scene.run(&old);
         merge_both_ways(&a, &old);

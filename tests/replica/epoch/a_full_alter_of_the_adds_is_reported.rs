@@ -25,12 +25,12 @@ fn while_the_old_form_leads_and_after() {
     }
     // Adds of a client are no stamps, however many.
     (0..30).for_each(|i| add(&a, "P1", &format!("mine {i}")));
-    doctor(&a).expect_code(0).expect_words(&["none for the derived adds"]);
+    doctor(&a).expect(0).expect_words(&["none for the derived adds"]);
     (0..30).for_each(|i| remove(&a, "P1", &format!("mine {i}")));
 
     a.alter("project_tag_adds", "CREATE INDEX by_dot ON project_tag_adds(dot)");
     assert_eq!(a.count(CLOCKED), 70, "premise: 40 derived adds were stamped");
-    let found = doctor(&a).expect_code(1);
+    let found = doctor(&a).expect(1);
     found.expect_words(&[
         "stamped adds of \\\"project_tag_adds\\\"",
         "40 derived adds",
@@ -51,5 +51,5 @@ fn while_the_old_form_leads_and_after() {
     for mode in ["read-new-write-old", "read-new-write-both", "read-new-write-new"] {
         scene.advance_all(&[&a, &b], mode);
     }
-    doctor(&a).expect_code(0).expect_words(&["40 derived adds"]);
+    doctor(&a).expect(0).expect_words(&["40 derived adds"]);
 }

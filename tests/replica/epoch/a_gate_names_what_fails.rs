@@ -20,7 +20,7 @@ fn failing(output: &Output) -> Vec<(String, String)> {
 
 #[track_caller]
 fn refused(output: Output, name: &str, words: &str) {
-    let output = output.expect_code(6);
+    let output = output.expect(6);
     assert_eq!(output.json["advanced"], false);
     let failing = failing(&output);
     assert!(
@@ -48,20 +48,20 @@ fn each_condition_fails_with_its_evidence_and_then_holds() {
     scene.ack(&a);
     refused(scene.advance(&a, to, &[]), "acknowledged", "has not acknowledged");
     scene.ack(&b);
-    scene.advance(&a, to, &[]).expect_code(0);
-    let again = scene.advance(&a, to, &[]).expect_code(0);
+    scene.advance(&a, to, &[]).expect(0);
+    let again = scene.advance(&a, to, &[]).expect(0);
     assert_eq!(again.json["advanced"], false, "{}", again.json);
     scene
         .advance(&a, "read-new-write-new", &[])
-        .expect_code(2)
+        .expect(2)
         .expect_words(&["the next one is read-new-write-both"]);
-    scene.advance(&a, "read-old-write-old", &[]).expect_code(2).expect_words(&["rollback"]);
+    scene.advance(&a, "read-old-write-old", &[]).expect(2).expect_words(&["rollback"]);
     refused(
         scene.advance(&a, "read-new-write-both", &[]),
         "acknowledged",
         "read-old-write-old only",
     );
-    scene.advance(&b, to, &[]).expect_code(0);
+    scene.advance(&b, to, &[]).expect(0);
     scene.advance_all(&[&a, &b], "read-new-write-both");
 
     // One form alone is written.
@@ -69,7 +69,7 @@ fn each_condition_fails_with_its_evidence_and_then_holds() {
     scene.ack(&a);
     scene.ack(&b);
     let new = "read-new-write-new";
-    let output = scene.advance(&a, new, &[]).expect_code(6);
+    let output = scene.advance(&a, new, &[]).expect(6);
     let failing = failing(&output);
     for name in ["views-agree", "no-disagreements"] {
         let found = failing.iter().find(|(got, _)| got == name).expect(name);
@@ -81,9 +81,7 @@ fn each_condition_fails_with_its_evidence_and_then_holds() {
 
     // A client that is too old.
     scene.ack(&a);
-    scene
-        .command("ack", &b, &["--fleet", &scene.fleet, "--oldest-client", "4.7.10"])
-        .expect_code(0);
+    scene.command("ack", &b, &["--fleet", &scene.fleet, "--oldest-client", "4.7.10"]).expect(0);
     refused(scene.advance(&a, new, &[]), "clients", "still has clients at 4.7.10, below 4.8.0");
     merge_both_ways(&a, &b);
     scene.run(&b);
@@ -91,7 +89,7 @@ fn each_condition_fails_with_its_evidence_and_then_holds() {
 
     // Compaction.
     let old = "compact-old";
-    scene.advance(&a, old, &[]).expect_code(2).expect_words(&["--export FILE", "--no-export"]);
+    scene.advance(&a, old, &[]).expect(2).expect_words(&["--export FILE", "--no-export"]);
     scene.ack(&a);
     scene.ack(&b);
     let kept = scene.folder().join("kept.jsonl");
@@ -116,7 +114,7 @@ fn people_read_a_table() {
     let scene = Scene::new(&tags("reject"), &[&a]);
     scene.run(&a);
     let args = ["advance", &scene.migration, "--db", a.db(), "--to", "read-new-write-old"];
-    let output = dotfill(&args).expect_code(6);
+    let output = dotfill(&args).expect(6);
     assert!(
         output.stdout.contains("ok    verified            verified over 1 object\n"),
         "{}",
@@ -129,9 +127,9 @@ fn people_read_a_table() {
     );
     assert!(output.stdout.contains("        -> name the fleet's folder with --fleet DIR"));
     assert!(output.stdout.contains("tags-or-set: still in read-old-write-old"));
-    let output = dotfill(&[&args[..], &["--alone"]].concat()).expect_code(0);
+    let output = dotfill(&[&args[..], &["--alone"]].concat()).expect(0);
     assert!(output.stdout.ends_with("tags-or-set: read-old-write-old -> read-new-write-old\n"));
-    let status = dotfill(&["status", "--db", a.db()]).expect_code(0);
+    let status = dotfill(&["status", "--db", a.db()]).expect(0);
     assert!(status.stdout.contains("following, read-new-write-old"), "{}", status.stdout);
 }
 
@@ -144,10 +142,7 @@ fn a_migration_of_columns_has_no_modes() {
         &[&a],
     );
     scene.command("run", &a, &[]).expect_complete();
-    scene.advance(&a, "read-new-write-old", &[]).expect_code(2).expect_words(&["has no modes"]);
-    scene
-        .command("ack", &a, &["--fleet", &scene.fleet])
-        .expect_code(2)
-        .expect_words(&["has no modes"]);
+    scene.advance(&a, "read-new-write-old", &[]).expect(2).expect_words(&["has no modes"]);
+    scene.command("ack", &a, &["--fleet", &scene.fleet]).expect(2).expect_words(&["has no modes"]);
     assert_eq!(scene.command("status", &a, &[]).json["migrations"][0]["mode"], Value::Null);
 }

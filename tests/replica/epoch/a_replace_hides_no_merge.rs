@@ -63,8 +63,7 @@ fn beside_a_derived_column_and_in_either_order_of_the_triggers() {
         UPDATE projects SET loud = upper(name);";
     std::fs::write(&file, derive).unwrap();
     let extension = extension().display().to_string();
-    dotfill(&["run", file.to_str().unwrap(), "--db", a.db(), "--crsqlite", &extension])
-        .expect_code(0);
+    dotfill(&["run", file.to_str().unwrap(), "--db", a.db(), "--crsqlite", &extension]).expect(0);
     let writes = [
         "REPLACE INTO projects (id, name) VALUES ('P1', 'new')",
         "REPLACE INTO projects (id, loud) VALUES ('P1', 'own')",
@@ -84,7 +83,7 @@ fn in_a_table_that_has_only_its_key_left() {
     scene.run(a);
     add(a, "P1", "x");
     for command in ["close", "forget"] {
-        scene.command(command, a, &[]).expect_code(0);
+        scene.command(command, a, &[]).expect(0);
     }
     for column in ["name", "tags"] {
         a.alter("projects", &format!("ALTER TABLE projects DROP COLUMN {column}"));

@@ -33,7 +33,7 @@ fn in_every_mode_and_whatever_arrives_first() {
         scene.ack(replica);
     }
     for replica in [a, b] {
-        scene.advance(replica, "read-new-write-new", &["--object", "P1"]).expect_code(0);
+        scene.advance(replica, "read-new-write-new", &["--object", "P1"]).expect(0);
     }
     check("canary");
     scene.settle(a, b);
@@ -44,8 +44,8 @@ fn in_every_mode_and_whatever_arrives_first() {
     scene.compact(&[a, b]);
     check("compacted");
     for replica in [a, b] {
-        scene.command("close", replica, &[]).expect_code(0);
-        scene.command("forget", replica, &[]).expect_code(0);
+        scene.command("close", replica, &[]).expect(0);
+        scene.command("forget", replica, &[]).expect(0);
     }
     check("forgotten");
     a.run("INSERT INTO projects (id) VALUES ('P3')", []);
@@ -71,7 +71,7 @@ fn a_new_list_may_have_a_removed_element_and_is_derived_without_records() {
     scene.run(a);
     assert_eq!(shown(a, "P1"), ["p"]);
     assert_eq!(dot(), format!("{}D07F00000003", &first[..20]));
-    scene.command("rollback", a, &[]).expect_code(0);
+    scene.command("rollback", a, &[]).expect(0);
     records.assert_none_created(a);
     assert_eq!(a.count("SELECT count(*) FROM project_tag_adds"), 0);
     assert_eq!(a.count("SELECT count(*) FROM sqlite_schema WHERE name GLOB '*_set[:_]*'"), 0);
@@ -113,7 +113,7 @@ fn a_late_write_to_a_former_life_adds_nothing() {
 
         recreate(a, None);
         scene.run(a);
-        dotfill(&["quarantine", "replay", "--all", "--db", a.db()]).expect_code(0);
+        dotfill(&["quarantine", "replay", "--all", "--db", a.db()]).expect(0);
         assert!(shown(a, "P1").is_empty(), "{policy}");
     }
 }
@@ -141,8 +141,7 @@ fn admit_translates_a_list_that_loses_its_merge_into_the_present_life() {
     });
     let file = scene.folder().join("operations.jsonl");
     std::fs::write(&file, format!("{operation}\n")).unwrap();
-    let output =
-        dotfill(&["admit", "--db", a.db(), "--ops", file.to_str().unwrap()]).expect_code(0);
+    let output = dotfill(&["admit", "--db", a.db(), "--ops", file.to_str().unwrap()]).expect(0);
     let decision: serde_json::Value = serde_json::from_str(&output.stdout).unwrap();
     for translated in decision["operations"].as_array().unwrap() {
         let values = ["element", "dot"].map(|field| translated["effect"][field].as_str());
@@ -181,7 +180,7 @@ fn in_a_plain_table_only_the_new_list_counts() {
     assert_eq!(shown(), "");
 
     for command in [&["rollback", "--to", "read-new-write-old"][..], &["close"], &["forget"]] {
-        dotfill(&[command, &["tags-or-set", "--db", db.db()]].concat()).expect_code(0);
+        dotfill(&[command, &["tags-or-set", "--db", db.db()]].concat()).expect(0);
     }
     add_and_recreate("[]");
     assert_eq!(shown(), "");
@@ -212,7 +211,7 @@ fn in_a_plain_table_a_held_write_ends_with_its_object() {
         if runs_between {
             job.run();
         }
-        dotfill(&["quarantine", "replay", "1", "--db", db.db()]).expect_code(0);
+        dotfill(&["quarantine", "replay", "1", "--db", db.db()]).expect(0);
         assert!(db.texts("SELECT element FROM project_tags_visible").is_empty());
     }
 }
@@ -287,7 +286,7 @@ fn in_a_plain_table_a_recursive_replace_keeps_the_set() {
             }
         }
         for command in ["close", "forget"] {
-            dotfill(&[command, "tags-or-set", "--db", db.db()]).expect_code(0);
+            dotfill(&[command, "tags-or-set", "--db", db.db()]).expect(0);
             check(command);
         }
         db.execute_batch("DELETE FROM projects; INSERT INTO projects (id) VALUES ('P1')").unwrap();

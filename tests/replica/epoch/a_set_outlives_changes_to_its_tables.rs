@@ -17,8 +17,7 @@ fn on_file(command: &str, db: &str, (name, sql): (&str, &str), more: &[&str]) ->
     let file = std::path::Path::new(db).with_file_name(format!("{name}.sql")).display().to_string();
     std::fs::write(&file, sql).unwrap();
     let extension = extension().display().to_string();
-    dotfill(&[&[command, &file, "--db", db, "--crsqlite", &extension], more].concat())
-        .expect_code(0)
+    dotfill(&[&[command, &file, "--db", db, "--crsqlite", &extension], more].concat()).expect(0)
 }
 
 /// Runs `sql`, and returns the elements of all objects.
@@ -32,7 +31,7 @@ fn shown_after(conn: &Connection, sql: &str) -> String {
 
 fn finish(scene: &Scene, replica: &Replica) {
     for command in ["close", "forget"] {
-        scene.command(command, replica, &[]).expect_code(0);
+        scene.command(command, replica, &[]).expect(0);
     }
 }
 
@@ -98,7 +97,7 @@ fn a_rebuilt_plain_table_still_ends_its_sets() {
     let db = plain_db(&format!(r#"{PROJECTS}; INSERT INTO projects VALUES ('P1', '', '["p"]')"#));
     Plain::new(db.db(), &tags("reject")).run();
     for command in ["close", "forget"] {
-        dotfill(&[command, "tags-or-set", "--db", db.db()]).expect_code(0);
+        dotfill(&[command, "tags-or-set", "--db", db.db()]).expect(0);
     }
     let drop_list = ("drop", "ALTER TABLE projects DROP COLUMN tags;");
     on_file("run", db.db(), drop_list, &["--reversible"]);
@@ -142,7 +141,7 @@ fn after_crsql_as_table_a_set_works_without_the_extension() {
         }
         assert_eq!(shown_after(&plain, RECREATE), "");
         assert_eq!(shown_after(&plain, ADD), "x");
-        dotfill(&["doctor", "--db", a.db()]).expect_code(0);
+        dotfill(&["doctor", "--db", a.db()]).expect(0);
     }
 }
 
@@ -178,7 +177,7 @@ fn with_unique_names(constraint: &str) -> (PlainDb, Plain) {
 
 fn finish_plain(db: &str) {
     for command in ["close", "forget"] {
-        dotfill(&[command, "tags-or-set", "--db", db]).expect_code(0);
+        dotfill(&[command, "tags-or-set", "--db", db]).expect(0);
     }
 }
 
@@ -228,7 +227,7 @@ fn a_replace_through_another_unique_key_ends_a_plain_set() {
         } else {
             assert_replace_ends_the_set(&db, "forgotten");
         }
-        dotfill(&["doctor", "--db", db.db()]).expect_code(0);
+        dotfill(&["doctor", "--db", db.db()]).expect(0);
     }
 }
 
@@ -300,8 +299,8 @@ fn a_delete_is_prepared_only_if_no_object_can_get_a_deleted_key() {
         let file = std::path::Path::new(db.db()).with_file_name("trim.sql");
         std::fs::write(&file, format!("DELETE FROM projects WHERE id > 1; {more}")).unwrap();
         let flags = [file.to_str().unwrap(), "--db", db.db(), "--batch-rows-max", "1"];
-        dotfill(&[&["run", "--prepare"], &flags[..]].concat()).expect_code(code);
-        dotfill(&[&["run"], &flags[..]].concat()).expect_code(0);
+        dotfill(&[&["run", "--prepare"], &flags[..]].concat()).expect(code);
+        dotfill(&[&["run"], &flags[..]].concat()).expect(0);
         assert_eq!(shown_after(&db, "INSERT INTO projects DEFAULT VALUES"), "p");
     }
 }
@@ -313,7 +312,7 @@ fn after_a_reset_of_the_clock_tables_no_object_gets_a_former_set() {
         let scene = Scene::new(&tags("reject"), &[a, b]);
         for replica in [a, b] {
             scene.run(replica);
-            scene.command("close", replica, &[]).expect_code(0);
+            scene.command("close", replica, &[]).expect(0);
         }
         shown_after(a, &format!("{RECREATE} {ADD} {last_write}"));
         merge(a, b);
@@ -323,12 +322,12 @@ fn after_a_reset_of_the_clock_tables_no_object_gets_a_former_set() {
                 replica.run("SELECT crsql_as_crr(?1)", [table]);
             }
         }
-        let refusal = scene.command("close", a, &[]).expect_code(2).stderr;
+        let refusal = scene.command("close", a, &[]).expect(2).stderr;
         let repair = refusal.split_once("repeat the command: ").unwrap().1.lines().next().unwrap();
         assert_eq!(shown_after(a, &format!("BEGIN; {repair} COMMIT")), want);
         merge(a, b);
         for replica in [a, b] {
-            scene.command("close", replica, &[]).expect_code(0);
+            scene.command("close", replica, &[]).expect(0);
             assert_eq!(shown_after(replica, ""), want);
         }
         for element in ["y", "z"] {

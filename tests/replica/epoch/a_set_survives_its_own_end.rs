@@ -8,7 +8,7 @@ fn a_new_replica_gets_the_published_elements_and_no_superseded_one() {
     let [a, b] = with_one_project();
     let (scene, new) = (Scene::new(&tags("reject"), &[&a, &b]), projects());
     scene.run(&new);
-    scene.command("close", &new, &[]).expect_code(0);
+    scene.command("close", &new, &[]).expect(0);
     a.run(r#"INSERT INTO projects VALUES ('P2', 'two', '["r","s"]')"#, []);
     merge(&a, &b);
     scene.close_epoch(&[&a, &b]);
@@ -24,8 +24,8 @@ fn a_new_replica_gets_the_published_elements_and_no_superseded_one() {
     scene.compact(&[&a, &b]);
     let forget = |db: &str| dotfill(&["forget", "tags-or-set", "--db", db]);
     for replica in [&a, &b] {
-        scene.command("close", replica, &[]).expect_code(0);
-        forget(replica.db()).expect_code(2).expect_words(&["dotfill publish"]);
+        scene.command("close", replica, &[]).expect(0);
+        forget(replica.db()).expect(2).expect_words(&["dotfill publish"]);
     }
 
     let flags = ["--crsqlite", extension().to_str().unwrap(), "--records-per-transaction", "1"];
@@ -36,7 +36,7 @@ fn a_new_replica_gets_the_published_elements_and_no_superseded_one() {
     merge_both_ways(&a, &b);
     merge(&b, &new);
     for replica in [&a, &b, &new] {
-        forget(replica.db()).expect_code(0);
+        forget(replica.db()).expect(0);
         assert_eq!([shown(replica, "P1"), shown(replica, "P2")], [["p"], ["r"]]);
     }
 }
@@ -54,9 +54,9 @@ fn a_rollback_restores_no_object_without_its_set() {
         let (file, library) = (file.to_str().unwrap(), extension().to_str().unwrap());
         dotfill(&[&[verb, file, "--db", a.db(), "--crsqlite", library], flags].concat())
     };
-    command("run", &["--in-place"]).expect_code(0);
-    command("rollback", &[]).expect_code(2).expect_words(&["sets", "--drop-anyway"]);
+    command("run", &["--in-place"]).expect(0);
+    command("rollback", &[]).expect(2).expect_words(&["sets", "--drop-anyway"]);
     assert_eq!(a.count("SELECT count(*) FROM projects"), 1);
-    command("rollback", &["--drop-anyway"]).expect_code(0);
+    command("rollback", &["--drop-anyway"]).expect(0);
     assert_eq!(a.count("SELECT count(*) FROM projects"), 2);
 }

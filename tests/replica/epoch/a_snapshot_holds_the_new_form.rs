@@ -123,7 +123,7 @@ fn replicas_that_hold_the_same_write_the_same() {
 
     // The stream is the lines alone; the report goes to standard error.
     let stream = dotfill(&["export", "tags-or-set", "--db", a.db(), "--snapshot", "-", "--json"]);
-    let stream = stream.expect_code(0);
+    let stream = stream.expect(0);
     assert_whole(&stream.stdout);
     assert!(
         stream.stderr.contains("\"objects\": 1500") || stream.stderr.contains("\"objects\":1500")
@@ -191,7 +191,7 @@ fn what_lags_or_has_no_sets_is_refused_and_no_file_is_touched() {
     let export = |code, words: &[&str]| {
         let snapshot = path.to_str().unwrap();
         let args = ["export", &migration, "--db", db.db(), "--snapshot", snapshot, "--json"];
-        dotfill(&args).expect_code(code).expect_words(words);
+        dotfill(&args).expect(code).expect_words(words);
         assert_eq!(std::fs::read_to_string(&path).unwrap() == kept, code != 0);
     };
     export(2, &["dotfill run"]);
@@ -207,9 +207,8 @@ fn what_lags_or_has_no_sets_is_refused_and_no_file_is_touched() {
     assert!(error.to_string().contains("interrupted while writing the snapshot"), "{error}");
     assert_eq!(std::fs::read_to_string(&path).unwrap(), kept);
     dotfill(&["export", &migration, "--db", db.db(), "--snapshot", "/nowhere/x"])
-        .expect_code(1)
+        .expect(1)
         .expect_words(&["cannot write /nowhere/x", "--snapshot"]);
-    dotfill(&["export", &migration, "--db", db.db()]).expect_code(2);
-    dotfill(&["export", &migration, "--db", db.db(), "--snapshot", "a", "--deltas", "b"])
-        .expect_code(2);
+    dotfill(&["export", &migration, "--db", db.db()]).expect(2);
+    dotfill(&["export", &migration, "--db", db.db(), "--snapshot", "a", "--deltas", "b"]).expect(2);
 }

@@ -32,7 +32,7 @@ fn an_open_set_keeps_its_names() {
         "ALTER TABLE projects RENAME id TO code",
         "ALTER TABLE project_tag_adds RENAME element TO tag",
     ] {
-        let refused = alter(&replica, sql, &["--drop-anyway"]).expect_code(2);
+        let refused = alter(&replica, sql, &["--drop-anyway"]).expect(2);
         refused.expect_words(&["the set of migration tags-or-set needs"]);
         assert_eq!(replica.schema(), before, "{sql}");
     }
@@ -42,7 +42,7 @@ fn an_open_set_keeps_its_names() {
     let db = plain_db(&format!("{PROJECTS}; {ROWS}"));
     Plain::new(db.db(), &tags("reject")).close_epoch();
     for sql in [DROP, "ALTER TABLE projects RENAME TO plans"] {
-        run_file(db.db(), sql, &[]).expect_code(2).expect_words(&["is not closed"]);
+        run_file(db.db(), sql, &[]).expect(2).expect_words(&["is not closed"]);
     }
 }
 
@@ -61,6 +61,6 @@ fn the_refusals_of_a_finished_set_go_with_its_list() {
         alter(&replica, DROP, flags).expect_complete();
         replica.connect().run("INSERT INTO projects VALUES ('new', 'n')", []);
         assert_eq!(shown(&replica, "P1"), ["a", "b"]);
-        dotfill(&["doctor", "--db", replica.db()]).expect_code(0);
+        dotfill(&["doctor", "--db", replica.db()]).expect(0);
     }
 }

@@ -20,7 +20,7 @@ fn an_accepted_write_to_a_canary_counts() {
     let scene = writing_both(a, b);
     b.run(APPEND_X, []);
     for replica in [a, b] {
-        scene.advance(replica, NEW, &["--object", "P1"]).expect_code(0);
+        scene.advance(replica, NEW, &["--object", "P1"]).expect(0);
     }
     scene.advance_all(&[a, b], NEW);
     scene.run(a);
@@ -32,12 +32,12 @@ fn an_accepted_write_to_a_canary_counts() {
 fn one_remove_covers_a_write_of_both_forms() {
     let [a, b] = &with_one_project();
     let scene = writing_both(a, b);
-    scene.advance(a, NEW, &[]).expect_code(0);
+    scene.advance(a, NEW, &[]).expect(0);
     b.run(APPEND_X, []);
     add(b, "P1", "x");
     merge(b, a);
     remove(a, "P1", "x");
-    scene.advance(b, NEW, &[]).expect_code(0);
+    scene.advance(b, NEW, &[]).expect(0);
     scene.settle(a, b);
     assert_eq!([shown(a, "P1"), shown(b, "P1")], [["p", "q"]; 2]);
 }
@@ -70,7 +70,7 @@ fn a_replace_may_keep_a_guarded_list_but_not_clear_it() {
     let [a, fed] = &with_one_project();
     let scene = Scene::new(&tags("reject"), &[a]);
     scene.write_both(&[a]);
-    scene.advance(a, NEW, &["--object", "P1"]).expect_code(0);
+    scene.advance(a, NEW, &["--object", "P1"]).expect(0);
     check(a);
     scene.advance_all(&[a], NEW);
     check(a);
@@ -83,8 +83,8 @@ fn the_epoch_closes_again_after_one_replica_went_back() {
     let [a, b] = &with_one_project();
     let scene = Scene::new(&tags("reject"), &[a, b]);
     scene.close_epoch(&[a, b]);
-    scene.command("rollback", a, &["--to", "read-new-write-both"]).expect_code(0);
-    assert_eq!(scene.advance(a, NEW, &[]).expect_code(0).json["is_closing"], true);
+    scene.command("rollback", a, &["--to", "read-new-write-both"]).expect(0);
+    assert_eq!(scene.advance(a, NEW, &[]).expect(0).json["is_closing"], true);
     scene.settle(a, b);
     scene.compact(&[a, b]);
 }
@@ -103,7 +103,7 @@ fn after_a_step_back_an_old_client_can_remove_a_translated_element() {
         merge(laptop, a);
         scene.run(a);
         scene.settle(a, b);
-        scene.command("rollback", b, &["--to", "read-new-write-both"]).expect_code(0);
+        scene.command("rollback", b, &["--to", "read-new-write-both"]).expect(0);
         for list in lists {
             b.run("UPDATE projects SET tags = ?1", [list]);
             scene.run(b);
@@ -111,7 +111,7 @@ fn after_a_step_back_an_old_client_can_remove_a_translated_element() {
         scene.settle(a, b);
         scene.ack(a);
         scene.ack(b);
-        scene.advance(b, NEW, &[]).expect_code(0);
+        scene.advance(b, NEW, &[]).expect(0);
         scene.settle(a, b);
         scene.settle(a, b);
         assert_eq!([shown(a, "P1"), shown(b, "P1")], [want; 2]);

@@ -37,12 +37,12 @@ fn the_old_form_of_a_column_goes_without_a_change_record() {
     for replica in [&a, &b] {
         let versions = Records::of(replica).versions;
         let args = ["--export", kept.to_str().unwrap()];
-        let output = scene.advance(replica, "compact-old", &args).expect_code(0);
+        let output = scene.advance(replica, "compact-old", &args).expect(0);
         assert_eq!(output.json["compaction"]["rows_removed"], 50, "{}", output.json);
         assert_eq!(output.json["compaction"]["done"], true);
         assert_eq!(Records::of(replica).versions, versions, "a site's db_version moved");
         assert_eq!(replica.count("SELECT count(*) FROM projects WHERE tags IS NOT NULL"), 0);
-        let again = scene.advance(replica, "compact-old", &args).expect_code(0);
+        let again = scene.advance(replica, "compact-old", &args).expect(0);
         assert_eq!(again.json["compaction"]["rows_removed"], 0, "{}", again.json);
     }
     let lines = fs::read_to_string(&kept).unwrap();
@@ -69,7 +69,7 @@ fn the_old_form_of_a_column_goes_without_a_change_record() {
     scene.run(&a);
     assert_eq!(scene.quarantine(&a).last().map(|(reason, _)| reason.as_str()), Some("new-element"));
     assert_eq!(shown(&a, "P1"), ["b"]);
-    let again = scene.advance(&a, "compact-old", &["--no-export"]).expect_code(0);
+    let again = scene.advance(&a, "compact-old", &["--no-export"]).expect(0);
     assert_eq!(again.json["compaction"]["rows_removed"], 1, "{}", again.json);
     merge_both_ways(&a, &b);
     scene.run(&b);
@@ -102,7 +102,7 @@ fn the_rows_of_a_child_table_leave_tombstones() {
     scene.ack_ready(&a);
     scene.ack_ready(&b);
     for replica in [&a, &b] {
-        let output = scene.advance(replica, "compact-old", &["--no-export"]).expect_code(0);
+        let output = scene.advance(replica, "compact-old", &["--no-export"]).expect(0);
         assert_eq!(output.json["compaction"]["rows_removed"], 2, "{}", output.json);
     }
     for replica in [&a, &b] {
@@ -142,7 +142,7 @@ fn compaction_keeps_to_the_size_of_a_batch() {
     // This snapshot keeps every transaction in the WAL.
     a.execute_batch("PRAGMA wal_checkpoint(TRUNCATE); BEGIN").unwrap();
     assert_eq!(a.value::<i64>("SELECT count(tags) FROM projects", []), 200);
-    scene.advance(a, "compact-old", &["--no-export", "--batch-rows-max", "4"]).expect_code(0);
+    scene.advance(a, "compact-old", &["--no-export", "--batch-rows-max", "4"]).expect(0);
     let wal = fs::read(format!("{}-wal", a.db())).unwrap();
     let commits = wal[32..].chunks(24 + 4096).filter(|frame| frame[4..8] != [0; 4]).count();
     assert!(commits >= 50, "{commits}");

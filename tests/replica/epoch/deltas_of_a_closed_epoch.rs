@@ -82,9 +82,9 @@ fn compact(db: &PlainDb, policy: &str) {
         "--snapshots-moved",
         "--dashboards-moved",
     ];
-    dotfill(&[&["ack"], &at[..], &stated[..]].concat()).expect_code(0);
+    dotfill(&[&["ack"], &at[..], &stated[..]].concat()).expect(0);
     let to = ["--to", "compact-old", "--no-export"];
-    dotfill(&[&["advance"], &at[..], &to[..]].concat()).expect_code(0);
+    dotfill(&[&["advance"], &at[..], &to[..]].concat()).expect(0);
 }
 
 /// A joiner to which the CRDT layer has brought objects, removes and users' adds.

@@ -35,10 +35,10 @@ fn a_closed_epoch_is_healthy_and_a_lost_trigger_is_named() {
     assert_healthy(db.db(), &["closed for some of its objects"]);
     job.advance(Mode::ReadNewWriteNew);
     assert_healthy(db.db(), &["closed for all its objects"]);
-    let verify = dotfill(&["verify", "tags-or-set", "--db", db.db(), "--json"]).expect_code(0);
+    let verify = dotfill(&["verify", "tags-or-set", "--db", db.db(), "--json"]).expect(0);
     assert_eq!(verify.json["verdict"], "equal");
     // The triggers are others than those of the recorded proof: objects are counted again.
-    dotfill(&["wait", "tags-or-set", "--db", db.db(), "--json"]).expect_code(0);
+    dotfill(&["wait", "tags-or-set", "--db", db.db(), "--json"]).expect(0);
 
     db.execute_batch(
         "BEGIN; INSERT INTO _dotfill_merging VALUES (1);
@@ -61,12 +61,12 @@ fn verify_is_inconclusive_while_a_write_is_held() {
     old.run("UPDATE projects SET tags = '[\"a\",\"c\"]' WHERE id = 'P1'", []);
     merge(&old, &a);
     for _ in 0..2 {
-        let verify = scene.command("verify", &a, &[]).expect_code(1);
+        let verify = scene.command("verify", &a, &[]).expect(1);
         assert_eq!(verify.json["verdict"], "inconclusive", "{}", verify.json);
         verify.expect_words(&["1 old write is undecided or in quarantine"]);
         scene.run(&a);
     }
-    dotfill(&["quarantine", "replay", "1", "--db", a.db()]).expect_code(0);
-    let verify = scene.command("verify", &a, &[]).expect_code(0);
+    dotfill(&["quarantine", "replay", "1", "--db", a.db()]).expect(0);
+    let verify = scene.command("verify", &a, &[]).expect(0);
     assert_eq!(verify.json["verdict"], "equal", "{}", verify.json);
 }

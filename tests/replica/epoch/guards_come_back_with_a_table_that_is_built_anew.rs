@@ -38,7 +38,7 @@ fn in_every_mode() {
         rebuild(&db);
         let add = format!("UPDATE projects SET tags = '[\"a\",\"{mode}\"]' WHERE id = 'P1'");
         db.execute_batch(&add).unwrap();
-        dotfill(&["wait", "tags-or-set", "--db", db.db(), "--json"]).expect_code(3);
+        dotfill(&["wait", "tags-or-set", "--db", db.db(), "--json"]).expect(3);
         job.run();
         let seen: String = db.query_row(VISIBLE, [], |row| row.get(0)).unwrap();
         assert_eq!(seen, format!("a,{mode}"));

@@ -46,7 +46,7 @@ impl Rollout {
     }
 
     fn done(&self, command: &str, more: &str) -> Value {
-        self.call(command, more).expect_code(0).json
+        self.call(command, more).expect(0).json
     }
 
     /// The projects that refuse an old write.
@@ -68,7 +68,7 @@ impl Rollout {
     }
 
     fn drop_quarantine(&self) {
-        dotfill(&["quarantine", "drop", "--all", "--db", self.db.db()]).expect_code(0);
+        dotfill(&["quarantine", "drop", "--all", "--db", self.db.db()]).expect(0);
     }
 
     /// The decision about an old client's add.
@@ -81,7 +81,7 @@ impl Rollout {
         std::fs::write(&path, operation.to_string()).unwrap();
 
         let words = ["admit", "--db", self.db.db(), "--ops", path.to_str().unwrap()];
-        let said = dotfill(&[&words, flags].concat()).expect_code(0).stdout;
+        let said = dotfill(&[&words, flags].concat()).expect(0).stdout;
         serde_json::from_str::<Value>(&said).unwrap()["decision"].clone()
     }
 }
@@ -89,8 +89,8 @@ impl Rollout {
 #[test]
 fn only_named_objects_enter_the_epoch() {
     let rollout = Rollout::new("reject");
-    rollout.call(ADVANCE, "--object P7 --object P99").expect_code(2);
-    rollout.call(ADVANCE, "--object P7 --percent 100").expect_code(2);
+    rollout.call(ADVANCE, "--object P7 --object P99").expect(2);
+    rollout.call(ADVANCE, "--object P7 --percent 100").expect(2);
     assert_eq!(rollout.done(ADVANCE, "--object P7")["objects_joined"], 1);
     rollout.remove_tag("P7");
     assert_eq!(rollout.done(ADVANCE, "--object P7 --object P9")["objects_joined"], 1);
@@ -108,11 +108,11 @@ fn only_named_objects_enter_the_epoch() {
     assert_eq!(named["quarantined"][0]["reason"], "old-write");
     assert_eq!((&other["sets"][0]["epoch"], &other["quarantined"]), (&Value::Null, &json!([])));
 
-    rollout.call(ADVANCE, "").expect_code(6).expect_words(&["1 in quarantine"]);
+    rollout.call(ADVANCE, "").expect(6).expect_words(&["1 in quarantine"]);
     rollout.drop_quarantine();
     rollout.done(ADVANCE, "");
     assert_eq!(rollout.done("object", "P8")["sets"][0]["cause"], "mode");
-    rollout.call(BACK, "--keep-guards").expect_code(2);
+    rollout.call(BACK, "--keep-guards").expect(2);
 }
 
 #[test]
@@ -161,8 +161,8 @@ fn a_rollback_guards_exactly_the_objects_whose_forms_differ() {
     let rollout = Rollout::new("reject");
     rollout.done(ADVANCE, "--percent 50 --object P7 --object P9");
     rollout.remove_tag("P7");
-    rollout.call(BACK, "").expect_code(6).expect_words(&["--keep-guards"]);
-    rollout.call("rollback --to read-new-write-old", "--keep-guards").expect_code(2);
+    rollout.call(BACK, "").expect(6).expect_words(&["--keep-guards"]);
+    rollout.call("rollback --to read-new-write-old", "--keep-guards").expect(2);
 
     let report = rollout.done(BACK, "--keep-guards");
     assert_eq!(
@@ -176,7 +176,7 @@ fn a_rollback_guards_exactly_the_objects_whose_forms_differ() {
     rollout.db.execute("INSERT INTO project_tag_adds VALUES ('P7', 'a', x'01')", []).unwrap();
     rollout.job.run();
     assert_eq!(rollout.refusing(), [9]);
-    rollout.call(BACK, "").expect_code(6);
+    rollout.call(BACK, "").expect(6);
 
     rollout.done(ADVANCE, "--object P3");
     assert_eq!(rollout.refusing(), [3, 9]);

@@ -76,7 +76,7 @@ impl Plain {
         ] {
             let mut args: Vec<_> = command.split(' ').collect();
             args.extend([self.migration.id.as_str(), "--db", db, "--fleet", fleet]);
-            crate::common::dotfill(&args).expect_code(0);
+            crate::common::dotfill(&args).expect(0);
         }
     }
 

@@ -31,13 +31,13 @@ fn quarantine(verb: &str, replica: &Replica, id: &str) -> Output {
 fn what_waits_is_shown_after_a_replay_and_gone_after_a_drop() {
     for (verb, want) in [("replay", &["a", "c"][..]), ("drop", &["a"][..])] {
         let (a, b, scene) = arrived("quarantine");
-        quarantine(verb, &a, "1").expect_code(0);
+        quarantine(verb, &a, "1").expect(0);
         assert_eq!(shown(&a, "P1"), want, "{verb}");
         scene.settle(&a, &b);
         assert_eq!(shown(&b, "P1"), want, "{verb}: the other replica");
         // The same decision on the other replica adds nothing, and a second one is refused.
-        quarantine(verb, &b, "1").expect_code(0);
-        quarantine(verb, &b, "1").expect_code(1).expect_words(&["before"]);
+        quarantine(verb, &b, "1").expect(0);
+        quarantine(verb, &b, "1").expect(1).expect_words(&["before"]);
         scene.settle(&a, &b);
         for replica in [&a, &b] {
             assert_eq!(shown(replica, "P1"), want, "{verb}");
@@ -56,12 +56,12 @@ fn what_waits_is_shown_after_a_replay_and_gone_after_a_drop() {
 fn what_was_refused_for_good_comes_back_with_a_dot_of_its_own() {
     let (a, b, scene) = arrived("reject");
     assert_eq!(shown(&a, "P1"), ["a"]);
-    quarantine("replay", &a, "1").expect_code(0);
+    quarantine("replay", &a, "1").expect(0);
     scene.settle(&a, &b);
     for replica in [&a, &b] {
         assert_eq!(shown(replica, "P1"), ["a", "c"]);
     }
-    let list = dotfill(&["quarantine", "list", "--all", "--db", a.db(), "--json"]).expect_code(0);
+    let list = dotfill(&["quarantine", "list", "--all", "--db", a.db(), "--json"]).expect(0);
     assert_eq!(list.json["rows"][0]["status"], "replayed", "{}", list.json);
     // Removed again, it stays removed, however often the old write arrives.
     remove(&b, "P1", "c");
@@ -74,6 +74,6 @@ fn a_gate_waits_for_what_waits_in_quarantine() {
     let (a, b, scene) = arrived("quarantine");
     scene.ack(&a);
     scene.ack(&b);
-    let output = scene.advance(&a, "compact-old", &["--no-export"]).expect_code(6);
+    let output = scene.advance(&a, "compact-old", &["--no-export"]).expect(6);
     output.expect_words(&["0 old writes undecided, 1 in quarantine", "quarantine list"]);
 }

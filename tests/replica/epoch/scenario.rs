@@ -74,7 +74,7 @@ impl Scene {
     #[track_caller]
     pub fn ack(&self, replica: &Replica) {
         self.command("ack", replica, &["--fleet", &self.fleet, "--oldest-client", "4.8.0"])
-            .expect_code(0);
+            .expect(0);
     }
 
     pub fn advance(&self, replica: &Replica, to: &str, more: &[&str]) -> Output {
@@ -90,7 +90,7 @@ impl Scene {
             self.ack(replica);
         }
         for replica in replicas {
-            let output = self.advance(replica, to, &[]).expect_code(0);
+            let output = self.advance(replica, to, &[]).expect(0);
             assert_eq!(output.json["mode"], to, "{}", output.json);
         }
     }
@@ -121,7 +121,7 @@ impl Scene {
         let mut more = vec!["--fleet", &self.fleet, "--oldest-client", "4.8.0"];
         more.extend(["--writers-on-new-form", "--old-clients-blocked", "--repair-tools-moved"]);
         more.extend(["--snapshots-moved", "--dashboards-moved"]);
-        self.command("ack", replica, &more).expect_code(0);
+        self.command("ack", replica, &more).expect(0);
     }
 
     #[track_caller]
@@ -130,7 +130,7 @@ impl Scene {
             self.ack_ready(replica);
         }
         for replica in replicas {
-            self.advance(replica, "compact-old", &["--no-export"]).expect_code(0);
+            self.advance(replica, "compact-old", &["--no-export"]).expect(0);
         }
     }
 
@@ -138,7 +138,7 @@ impl Scene {
     #[track_caller]
     pub fn export(&self, replica: &Replica, name: &str) -> String {
         let deltas = self.folder().join(name).display().to_string();
-        self.command("export", replica, &["--deltas", &deltas]).expect_code(0);
+        self.command("export", replica, &["--deltas", &deltas]).expect(0);
         deltas
     }
 
@@ -155,7 +155,7 @@ impl Scene {
     #[allow(clippy::unused_self, reason = "reads like the other commands")]
     pub fn quarantine(&self, replica: &Replica) -> Vec<(String, serde_json::Value)> {
         let args = ["quarantine", "list", "--all", "--db", replica.db(), "--json"];
-        let listed = dotfill(&args).expect_code(0).json;
+        let listed = dotfill(&args).expect(0).json;
         let rows = listed["rows"].as_array().unwrap();
         assert_eq!(listed["rows_total"], rows.len(), "{listed}");
         let reason = |row: &serde_json::Value| row["reason"].as_str().unwrap().to_owned();
@@ -206,6 +206,5 @@ pub fn with_one_project<const N: usize>() -> [Replica; N] {
 #[track_caller]
 pub fn feed(replica: &Replica, deltas: &str) -> Output {
     let extension = extension().display().to_string();
-    dotfill(&["apply", deltas, "--db", replica.db(), "--crsqlite", &extension, "--json"])
-        .expect_code(0)
+    dotfill(&["apply", deltas, "--db", replica.db(), "--crsqlite", &extension, "--json"]).expect(0)
 }

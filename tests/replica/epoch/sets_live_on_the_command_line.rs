@@ -54,15 +54,15 @@ fn every_old_form_from_run_to_forget() {
         let report = command(&["run"]).expect_complete();
         assert_eq!(report.counter("rows_written"), 4, "{source}");
         assert_eq!(visible(&db), ["1a", "1b", "2a", "2b"]);
-        assert_eq!(command(&["verify"]).expect_code(0).json["verdict"], "equal");
-        let digest = command(&["digest"]).expect_code(0).json["digest"].clone();
-        command(&["wait"]).expect_code(0);
+        assert_eq!(command(&["verify"]).expect(0).json["verdict"], "equal");
+        let digest = command(&["digest"]).expect(0).json["digest"].clone();
+        command(&["wait"]).expect(0);
         let again = command(&["run", "--close"]).expect_complete();
         assert_eq!(again.counter("rows_written"), 0);
         assert_eq!((&again.json["phase"], &again.json["digest"]), (&json!("closed"), &digest));
         command(&["run", "--close"]).expect_complete();
-        command(&["run"]).expect_code(2).expect_words(&["it is closed: "]);
-        dotfill(&["doctor", "--db", db.db()]).expect_code(0);
+        command(&["run"]).expect(2).expect_words(&["it is closed: "]);
+        dotfill(&["doctor", "--db", db.db()]).expect(0);
         command(&["forget"]).expect_complete();
         assert_eq!(visible(&db), ["1a", "1b", "2a", "2b"]);
         let ours = "SELECT name FROM sqlite_schema WHERE name LIKE '%dotfill%' AND name NOT GLOB '_dotfill_kept_set:*'";
@@ -82,7 +82,7 @@ fn a_first_ack_in_a_closed_epoch_neither_causes_nor_hides_lost_triggers() {
         };
         command("run", &[]).expect_complete();
         for mode in ["read-new-write-old", "read-new-write-both", "read-new-write-new"] {
-            command("advance", &["--alone", "--to", mode]).expect_code(0);
+            command("advance", &["--alone", "--to", mode]).expect(0);
         }
         if loses_trigger {
             db.execute_batch("DROP TRIGGER _dotfill_1_epoch_update").unwrap();
@@ -90,7 +90,7 @@ fn a_first_ack_in_a_closed_epoch_neither_causes_nor_hides_lost_triggers() {
 
         fs::write(db.folder().join("fleet.toml"), "[[replica]]\nid = \"app\"\n").unwrap();
         let fleet = db.folder().to_str().unwrap();
-        command("ack", &["--fleet", fleet, "--replica", "app"]).expect_code(0);
+        command("ack", &["--fleet", fleet, "--replica", "app"]).expect(0);
         let verdict = if loses_trigger { "inconclusive" } else { "equal" };
         assert_eq!(command("verify", &[]).json["verdict"], verdict);
 
@@ -117,7 +117,7 @@ fn a_follower_translates_what_others_write() {
     db.execute_batch("UPDATE projects SET tags = '[\"c\"]' WHERE id = '1'").unwrap();
     eventually("a change is translated", || has("1c") && !has("1a"));
     assert!(following.is_alive());
-    following.interrupt().expect_code(4);
+    following.interrupt().expect(4);
     assert_eq!(dotfill(&["run", &file, "--db", db.db(), "--json"]).counter("rows_written"), 0);
 }
 
@@ -141,8 +141,8 @@ fn what_schema_prints_is_taken_by_the_extension() {
         let folder = TempDir::new().unwrap();
         let file = migration_file(folder.path(), &toml(source));
         let run = ["run", &file, "--db", replica.db(), "--json"];
-        dotfill(&run).expect_code(2).expect_words(&["dotfill schema", "--crsqlite"]);
-        let printed = dotfill(&["schema", &file, "--db", replica.db()]).expect_code(0).stdout;
+        dotfill(&run).expect(2).expect_words(&["dotfill schema", "--crsqlite"]);
+        let printed = dotfill(&["schema", &file, "--db", replica.db()]).expect(0).stdout;
         replica.execute_batch(&printed).unwrap();
         // What the comments say, for cr-sqlite without an agent.
         let calls: Vec<&str> = printed
@@ -155,7 +155,7 @@ fn what_schema_prints_is_taken_by_the_extension() {
         }
         dotfill(&run).expect_complete();
         assert_eq!(replica.count("SELECT count(*) FROM visible"), 1);
-        let again = dotfill(&["schema", &file, "--db", replica.db()]).expect_code(0).stdout;
+        let again = dotfill(&["schema", &file, "--db", replica.db()]).expect(0).stdout;
         assert_eq!(again.matches("-- already exists").count(), 2, "{again}");
         replica.assert_sound();
     }
@@ -201,7 +201,7 @@ impl Life {
 
     #[track_caller]
     fn says(&self, verb: &str, more: &[&str], code: i32, words: &[&str]) {
-        let output = self.call(verb, more).expect_code(code);
+        let output = self.call(verb, more).expect(code);
         for word in words {
             assert!(output.stdout.contains(word), "no {word:?} in:\n{}", output.stdout);
         }
@@ -225,7 +225,7 @@ impl Life {
     fn quarantine(&self, args: &[&str], code: i32) -> Output {
         let mut all = vec!["quarantine", args[0], "--db", self.replica.db()];
         all.extend(&args[1..]);
-        dotfill(&all).expect_code(code)
+        dotfill(&all).expect(code)
     }
 
     /// A write of an old client that arrives by replication.

@@ -54,8 +54,8 @@ fn dots_and_elements_stay_in_each_mode() {
         let (replica, scene, _folder) = restore(stage);
         let adds = replica.rows(ADDS, []);
         let check = |when: &str| {
-            dotfill(&["doctor", "--db", replica.db()]).expect_code(0);
-            scene.command("verify", &replica, &[]).expect_code(0);
+            dotfill(&["doctor", "--db", replica.db()]).expect(0);
+            scene.command("verify", &replica, &[]).expect(0);
             for one in [&replica, &join(&scene, &replica, when)] {
                 assert_eq!(one.value::<String>(SHOWN, []), want, "{stage}, {when}");
                 assert_eq!(one.rows(ADDS, []), adds, "{stage}, {when}");
@@ -63,7 +63,7 @@ fn dots_and_elements_stay_in_each_mode() {
         };
         check("before");
         let command = if stage == "closed" { "close" } else { "run" };
-        let upgrade = scene.command(command, &replica, &[]).expect_code(0);
+        let upgrade = scene.command(command, &replica, &[]).expect(0);
         assert!(!upgrade.stderr.contains("triggers of"), "{}", upgrade.stderr);
         check("after");
 
@@ -107,7 +107,7 @@ fn a_gate_names_the_replica_that_is_not_upgraded() {
     )
     .unwrap();
 
-    let refused = scene.advance(&replica, "read-new-write-old", &[]).expect_code(6);
+    let refused = scene.advance(&replica, "read-new-write-old", &[]).expect(6);
     refused.expect_words(&["replica other runs dotfill 0.1.6", "2026-12.7"]);
 }
 
@@ -124,13 +124,13 @@ fn no_upgraded_trigger_ignores_a_write_of_the_extension() {
         let shown: String = replica.value(SHOWN, []);
         assert_eq!(replica.value::<i64>(ignoring, []), 2);
         if command == "doctor" {
-            let report = dotfill(&["doctor", "--db", replica.db(), "--json"]).expect_code(0).json;
+            let report = dotfill(&["doctor", "--db", replica.db(), "--json"]).expect(0).json;
             let mut findings = report["findings"].as_array().unwrap().iter();
             let finding = findings.find(|one| one["what"] == "triggers of sets").unwrap();
             let upgrade = ["-c", finding["next"].as_str().unwrap()];
             assert!(std::process::Command::new("sh").args(upgrade).status().unwrap().success());
         } else {
-            scene.command(command, &replica, &[]).expect_code(0);
+            scene.command(command, &replica, &[]).expect(0);
         }
         assert_eq!(replica.value::<i64>(ignoring, []), 0, "{command}");
 
@@ -161,7 +161,7 @@ fn any_job_upgrades_the_triggers_of_format_3() {
     assert_eq!(replica.count(former), 3);
     let file = scene.folder().join("other.sql");
     fs::write(&file, "CREATE TABLE other (id INTEGER PRIMARY KEY);").unwrap();
-    dotfill(&["run", file.to_str().unwrap(), "--db", replica.db()]).expect_code(0);
+    dotfill(&["run", file.to_str().unwrap(), "--db", replica.db()]).expect(0);
     assert_eq!(replica.count(former), 0);
 
     let client = replica.connect();

@@ -30,7 +30,7 @@ fn begin(source: &str, list: &str) -> (PlainDb, Plain) {
 
 fn go_back(db: &PlainDb) {
     let back = ["rollback", "tags-or-set", "--db", db.db(), "--to", "read-old-write-old"];
-    dotfill(&back).expect_code(0);
+    dotfill(&back).expect(0);
 }
 
 #[test]

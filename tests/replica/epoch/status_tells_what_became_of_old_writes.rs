@@ -5,7 +5,7 @@ use crate::common::{Replica, dotfill, merge, merge_both_ways};
 use crate::epoch::scenario::{Scene, projects, remove, tags};
 
 fn status(replica: &Replica) -> serde_json::Value {
-    let output = dotfill(&["status", "--db", replica.db(), "--json"]).expect_code(0);
+    let output = dotfill(&["status", "--db", replica.db(), "--json"]).expect(0);
     output.json["migrations"][0].clone()
 }
 
@@ -74,7 +74,7 @@ fn by_policy_outcome_and_reason() {
             _ => 3,
         };
         assert_eq!(after["quarantined"], listed, "{policy}: {after}");
-        let text = dotfill(&["status", "--db", a.db()]).expect_code(0).stdout;
+        let text = dotfill(&["status", "--db", a.db()]).expect(0).stdout;
         for line in [
             format!("tags-or-set: {listed} in quarantine"),
             format!("tags-or-set: 2 old writes {outcome} (new-element)"),
@@ -89,8 +89,8 @@ fn by_policy_outcome_and_reason() {
         has("gate", "to read-new-write-new: every condition holds");
         has("old-writes", if policy == "quarantine" { "2 in quarantine" } else { "2 " });
         // A gate that refuses is an event too, and so is what an operator decides.
-        scene.advance(&a, "compact-old", &["--no-export"]).expect_code(6);
-        dotfill(&["quarantine", "replay", "1", "--db", a.db()]).expect_code(0);
+        scene.advance(&a, "compact-old", &["--no-export"]).expect(6);
+        dotfill(&["quarantine", "replay", "1", "--db", a.db()]).expect(0);
         let events = self::events(&a);
         let kinds = |kind: &str, word: &str| {
             events.iter().filter(|(k, d)| k == kind && d.contains(word)).count()

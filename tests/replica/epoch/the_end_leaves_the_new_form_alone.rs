@@ -43,14 +43,14 @@ fn on_replicas_old_writes_stay_refused_without_any_table_of_ours() {
         let names = ["_dotfill_kept_tags-or-set_0_insert", "_dotfill_kept_tags-or-set_0_update"];
         assert_eq!(closed.json["triggers_kept"], serde_json::json!(names), "{}", closed.json);
         scene.command("close", replica, &[]).expect_complete();
-        scene.command("verify", replica, &[]).expect_code(0);
-        dotfill(&["wait", "tags-or-set", "--db", replica.db(), "--json"]).expect_code(0);
-        dotfill(&["doctor", "--db", replica.db()]).expect_code(0);
+        scene.command("verify", replica, &[]).expect(0);
+        dotfill(&["wait", "tags-or-set", "--db", replica.db(), "--json"]).expect(0);
+        dotfill(&["doctor", "--db", replica.db()]).expect(0);
         let forgotten = forget(replica.db()).expect_complete();
         assert_eq!(forgotten.json["triggers_kept"], serde_json::json!(names));
         assert_eq!(forgotten.json["tables_kept"], serde_json::json!([]));
         assert_eq!(ours(replica), names, "nothing else is left");
-        dotfill(&["doctor", "--db", replica.db()]).expect_code(0);
+        dotfill(&["doctor", "--db", replica.db()]).expect(0);
     }
     // Reads, adds, removes and merges go on, and old writes are refused as before.
     remove(&a, "P2", "b");
@@ -72,7 +72,7 @@ fn on_replicas_old_writes_stay_refused_without_any_table_of_ours() {
     assert_eq!(sqlite_shell(b.db(), seen), "a\nc\n", "an older SQLite reads it");
     // The emptied old form is no truth: running the migration again would delete the adds.
     let extension = extension().display().to_string();
-    let again = scene.command("run", &a, &["--crsqlite", &extension]).expect_code(2);
+    let again = scene.command("run", &a, &["--crsqlite", &extension]).expect(2);
     again.expect_words(&["_dotfill_kept_tags-or-set_0_insert", "would delete"]);
 }
 
@@ -89,9 +89,9 @@ fn compacted(schema: &str, toml: &str) -> (PlainDb, Plain) {
     let mut ack = vec!["ack", &file, "--db", db.db(), "--fleet", fleet, "--replica", "p"];
     ack.extend(["--oldest-client", "4.8.0", "--writers-on-new-form", "--old-clients-blocked"]);
     ack.extend(["--repair-tools-moved", "--snapshots-moved", "--dashboards-moved"]);
-    dotfill(&ack).expect_code(0);
+    dotfill(&ack).expect(0);
     let advance = ["advance", &file, "--db", db.db(), "--fleet", fleet, "--to", "compact-old"];
-    dotfill(&[&advance[..], &["--no-export"]].concat()).expect_code(0);
+    dotfill(&[&advance[..], &["--no-export"]].concat()).expect(0);
     (db, job)
 }
 
@@ -135,7 +135,7 @@ fn in_a_plain_table_the_row_that_tells_a_merge_stays() {
     engine::forget(&other.db, "up").unwrap();
     merging(&db, "UPDATE projects SET tags = NULL WHERE id = 'P3'");
     db.execute_batch("UPDATE projects SET tags = 'x' WHERE id = 'P3'").expect_err("a refusal");
-    dotfill(&["doctor", "--db", db.db()]).expect_code(0);
+    dotfill(&["doctor", "--db", db.db()]).expect(0);
     // What `forget` prints makes way for the schema change.
     db.execute_batch("ALTER TABLE projects DROP COLUMN tags").expect_err("triggers name it");
     for name in &report.triggers_kept {
@@ -202,7 +202,7 @@ fn what_is_undecided_or_left_is_refused_with_its_remedy() {
     merging(&db, "UPDATE projects SET tags = '[\"new\"]' WHERE id = 'P3'");
     let error = close(&job).expect_err("held").to_string();
     assert!(error.contains("1 in quarantine") && error.contains("quarantine list"), "{error}");
-    dotfill(&["quarantine", "replay", "--all", "--db", db.db()]).expect_code(0);
+    dotfill(&["quarantine", "replay", "--all", "--db", db.db()]).expect(0);
     let error = close(&job).expect_err("something is left").to_string();
     assert!(error.contains("still has something of the old form"), "{error}");
     job.try_advance(&Plain::asked(Mode::CompactOld), &Quiet).unwrap();
@@ -233,8 +233,7 @@ fn the_rollback_of_a_purge_restores_objects_with_their_sets() {
         let purge = db.folder().join("purge.sql");
         std::fs::write(&purge, "DELETE FROM projects WHERE rowid > 10;").unwrap();
         for (command, elements) in [(&["run", "--in-place"][..], "20\n"), (&["rollback"], "80\n")] {
-            dotfill(&[command, &[purge.to_str().unwrap(), "--db", db.db()]].concat())
-                .expect_code(0);
+            dotfill(&[command, &[purge.to_str().unwrap(), "--db", db.db()]].concat()).expect(0);
             assert_eq!(
                 sqlite_shell(db.db(), "SELECT count(*) FROM project_tags_visible"),
                 elements
@@ -258,7 +257,7 @@ fn a_file_that_deletes_objects_and_drops_a_column_ends_their_sets() {
     };
     let kept = shown("id <= 'P2'");
     assert!(!kept.is_empty() && !shown("id = 'P3'").is_empty());
-    dotfill(&["run", file.to_str().unwrap(), "--db", db.db(), "--max-lock", "60s"]).expect_code(0);
+    dotfill(&["run", file.to_str().unwrap(), "--db", db.db(), "--max-lock", "60s"]).expect(0);
     db.execute_batch("INSERT INTO projects (id) VALUES ('P3')").unwrap();
     assert_eq!(shown("true"), kept);
 }

@@ -23,7 +23,7 @@ fn rows_and_columns_are_those_of_the_plain_file() {
          UPDATE t SET c = iif(n > 6, n, config ->> 'app'); UPDATE t SET d = c IN ('web2', 7)",
     ] {
         let scene = Scene::new(2, 12, file);
-        scene.command("plan", 0, &["--derive"]).expect_code(0);
+        scene.command("plan", 0, &["--derive"]).expect(0);
         scene.command("run", 0, &["--derive"]).expect_complete();
         assert_eq!(scene.replicate(), 0, "{file}");
 
@@ -31,7 +31,7 @@ fn rows_and_columns_are_those_of_the_plain_file() {
         assert_eq!(scene.rows(0), scene.rows(1), "{file}");
         let columns = |on| scene.replica(on).rows("PRAGMA table_info(t)", []);
         assert_eq!(columns(0), columns(1), "{file}");
-        scene.doctor(0).expect_code(0);
+        scene.doctor(0).expect(0);
     }
 }
 
@@ -60,7 +60,7 @@ fn what_would_diverge_is_refused_with_its_line() {
         ("UPDATE t SET (c, n", "correct the statement"),
     ] {
         scene.write_file(&format!("ALTER TABLE t ADD c;\n{statement};"));
-        scene.command("run", 0, &["--derive"]).expect_code(2).expect_words(&["m.sql:2", reason]);
+        scene.command("run", 0, &["--derive"]).expect(2).expect_words(&["m.sql:2", reason]);
     }
     assert_eq!(scene.replica(0).schema(), before);
 }
@@ -91,12 +91,12 @@ fn later_commands_need_no_flag() {
     assert_eq!(scene.replica(0).count("SELECT count(*) FROM t WHERE app = '' AND c = 7"), 20);
 
     scene.command("run", 0, &["--deltas", &scene.path("deltas")]).expect_complete();
-    dotfill(&["apply", &scene.path("deltas"), "--db", &scene.db(1)]).expect_code(0);
-    scene.command("verify", 0, &["--against", &scene.db(1)]).expect_code(0);
-    scene.command("digest", 0, &[]).expect_code(0);
+    dotfill(&["apply", &scene.path("deltas"), "--db", &scene.db(1)]).expect(0);
+    scene.command("verify", 0, &["--against", &scene.db(1)]).expect(0);
+    scene.command("digest", 0, &[]).expect(0);
     scene.command("close", 0, &[]).expect_complete();
 
-    dotfill(&["run", &scene.path(""), "--db", &scene.db(0)]).expect_code(0);
+    dotfill(&["run", &scene.path(""), "--db", &scene.db(0)]).expect(0);
     assert_eq!((scene.rows(0), scene.replicate()), (scene.rows(1), 0));
 }
 
@@ -104,10 +104,10 @@ fn later_commands_need_no_flag() {
 fn values_of_an_earlier_migration_are_not_replaced() {
     let scene = Scene::new(1, 6, "ALTER TABLE t ADD c; UPDATE t SET c = n");
     scene.command("run", 0, &["--derive", "--close"]).expect_complete();
-    scene.command("forget", 0, &["--anyway"]).expect_code(0);
+    scene.command("forget", 0, &["--anyway"]).expect(0);
 
     scene.write_file("UPDATE t SET c = 0 WHERE c IS NULL");
-    scene.command("run", 0, &["--derive"]).expect_code(2).expect_words(&["derived earlier"]);
+    scene.command("run", 0, &["--derive"]).expect(2).expect_words(&["derived earlier"]);
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn the_former_value_of_a_recreated_row_does_not_count_as_derived_earlier() {
 fn a_failing_row_can_be_skipped() {
     let scene = Scene::new(1, 6, APP);
     scene.on(0, "UPDATE t SET config = '{' WHERE id = 2");
-    scene.command("run", 0, &["--derive"]).expect_code(1);
+    scene.command("run", 0, &["--derive"]).expect(1);
 
     let retried = scene.command("run", 0, &["--retry", "--skip-errors"]).expect_complete();
     assert_eq!((retried.counter("rows_written"), retried.counter("rows_skipped")), (5, 1));
@@ -140,8 +140,8 @@ fn a_failing_row_can_be_skipped() {
 fn on_corrosion_the_agent_adds_the_column_first() {
     let scene = Scene::new(1, 6, APP);
     corrosion_tables(&scene.replica(0));
-    scene.command("run", 0, &["--derive"]).expect_code(2).expect_words(&["NOT NULL DEFAULT ''"]);
-    let schema = scene.command("schema", 0, &[]).expect_code(0);
+    scene.command("run", 0, &["--derive"]).expect(2).expect_words(&["NOT NULL DEFAULT ''"]);
+    let schema = scene.command("schema", 0, &[]).expect(0);
     schema.expect_words(&["CREATE TABLE t", "app TEXT NOT NULL DEFAULT ''", "dotfill_replicas"]);
 
     scene.on(0, &alter("ALTER TABLE t ADD app TEXT NOT NULL DEFAULT ''"));
@@ -159,7 +159,7 @@ fn a_fleet_starts_and_closes_it() {
     let sql = "ALTER TABLE machines ADD owner TEXT; UPDATE machines SET owner = upper(app)";
     std::fs::write(&file, sql).unwrap();
 
-    scene.command(0, &["start", &file, "--nodes", "a,b"]).expect_code(0);
-    scene.command(1, &["close", &file]).expect_code(0);
+    scene.command(0, &["start", &file, "--nodes", "a,b"]).expect(0);
+    scene.command(1, &["close", &file]).expect(0);
     assert_eq!(scene.on_both("SELECT group_concat(owner) FROM machines"), ["WEB,DB"; 2]);
 }

@@ -16,7 +16,7 @@ fn no_command_needs_the_flag() {
         let scene = Scene::new(2, 2, &format!("{head}{FILL}"));
         assert_eq!(scene.command("plan", 0, &[]).json["changes"][0]["strategy"], "derive");
         for verb in ["run", "rollback", "run", "verify", "close"] {
-            (0..2).for_each(|on| drop(scene.command(verb, on, &[]).expect_code(0)));
+            (0..2).for_each(|on| drop(scene.command(verb, on, &[]).expect(0)));
             assert_eq!(scene.replicate(), 0, "{verb}");
         }
         scene.assert_everywhere(APPS, "Web1,Web2");
@@ -36,7 +36,7 @@ fn a_marked_file_never_runs_as_it_is_written() {
         (format!("-- dotfill: derive\n{FILL}"), &["--atomic"], "this one is derived"),
     ] {
         scene.write_file(&file);
-        scene.with_extension("run", 0, flags).expect_code(2).expect_words(&[reason]);
+        scene.with_extension("run", 0, flags).expect(2).expect_words(&[reason]);
     }
 
     let file = dotfill::Migration::load(scene.path("m.sql").as_ref()).unwrap();
@@ -63,7 +63,7 @@ fn a_folder_derives_it_between_other_files_and_keeps_the_history() {
     let on_both = |verb: &str| {
         for on in 0..2 {
             let words = [verb, &folder, "--db", &scene.db(on), "--crsqlite", library, "--in-place"];
-            dotfill(&words[..words.len() - usize::from(verb == "rollback")]).expect_code(0);
+            dotfill(&words[..words.len() - usize::from(verb == "rollback")]).expect(0);
         }
     };
     let history = "SELECT coalesce(group_concat(version), '') FROM schema_migrations";
@@ -83,11 +83,11 @@ fn a_folder_derives_it_between_other_files_and_keeps_the_history() {
 fn on_corrosion_the_plan_comes_before_the_column() {
     let scene = Scene::new(1, 6, FILL);
     corrosion_tables(&scene.replica(0));
-    let plan = scene.command("plan", 0, &["--derive", "--replicas", "3"]).expect_code(0);
+    let plan = scene.command("plan", 0, &["--derive", "--replicas", "3"]).expect(0);
     assert_eq!(plan.json["changes"][0]["cells"]["to_fill"]["about"], 6, "{}", plan.json);
     plan.expect_words(&["app TEXT", "schema files"]);
 
-    let refused = scene.command("run", 0, &["--derive"]).expect_code(2);
+    let refused = scene.command("run", 0, &["--derive"]).expect(2);
     refused.expect_words(&["schema files", "m.sql --rolling"]);
     assert_eq!(scene.replica(0).count("SELECT count(*) FROM pragma_table_info('t')"), 3);
 }
@@ -96,10 +96,10 @@ fn on_corrosion_the_plan_comes_before_the_column() {
 fn on_corrosion_the_plan_also_comes_before_the_index() {
     let scene = Scene::new(1, 6, &format!("{FILL} CREATE INDEX by_app ON t (app)"));
     corrosion_tables(&scene.replica(0));
-    let plan = scene.command("plan", 0, &["--derive"]).expect_code(0);
+    let plan = scene.command("plan", 0, &["--derive"]).expect(0);
     assert_eq!(plan.json["indexes"][0]["rows"], 6, "{}", plan.json);
     assert!(plan.stderr.contains("app TEXT"), "{}", plan.stderr);
-    scene.command("run", 0, &["--derive"]).expect_code(2).expect_words(&["app TEXT"]);
+    scene.command("run", 0, &["--derive"]).expect(2).expect_words(&["app TEXT"]);
 
     scene.on(0, &alter("ALTER TABLE t ADD app TEXT"));
     let built = scene.command("run", 0, &["--derive"]).expect_complete();
@@ -116,14 +116,14 @@ fn a_file_with_indexes_feeds_a_late_replica() {
     for on in [0, 2] {
         scene.on(on, &alter("DROP INDEX IF EXISTS by_config; ALTER TABLE t DROP config"));
     }
-    dotfill(&["export", "m", "--db", &scene.db(0), "--deltas", &after]).expect_code(0);
+    dotfill(&["export", "m", "--db", &scene.db(0), "--deltas", &after]).expect(0);
 
     for (on, deltas, indexes) in [(1, &during, "by_app,by_config"), (2, &after, "by_app")] {
         for _ in 0..2 {
-            dotfill(&["apply", deltas, "--db", &scene.db(on)]).expect_code(0);
+            dotfill(&["apply", deltas, "--db", &scene.db(on)]).expect(0);
         }
-        scene.doctor(on).expect_code(0);
-        dotfill(&["close", "m", "--db", &scene.db(on)]).expect_code(0);
+        scene.doctor(on).expect(0);
+        dotfill(&["close", "m", "--db", &scene.db(on)]).expect(0);
         let names = "SELECT group_concat(name ORDER BY name) FROM pragma_index_list('t')";
         assert_eq!(scene.replica(on).value::<String>(names, []), indexes);
     }

@@ -36,8 +36,8 @@ fn whatever_becomes_of_the_table_or_the_column() {
         );
         let strays = "SELECT count(*) FROM crsql_changes WHERE cid = 'owner'";
         assert_eq!(scene.replica(0).count(strays), 0, "{change}");
-        scene.command("status", 0, &[]).expect_code(0);
-        scene.command("forget", 0, &[]).expect_code(0);
+        scene.command("status", 0, &[]).expect(0);
+        scene.command("forget", 0, &[]).expect(0);
         assert_eq!(scene.replica(0).count(TRIGGERS), 0, "{change}");
     }
 }
@@ -141,7 +141,7 @@ fn those_of_a_later_format_are_refused() {
     );
     for (verb, on) in [("run", 0), ("close", 0), ("close", 1), ("publish", 1), ("forget", 1)] {
         let before = scene.replica(on).schema();
-        scene.with_extension(verb, on, &[]).expect_code(2).expect_words(&["later release"]);
+        scene.with_extension(verb, on, &[]).expect(2).expect_words(&["later release"]);
         assert_eq!(scene.replica(on).schema(), before);
     }
 }

@@ -22,7 +22,7 @@ fn for_a_node_that_lacks_writes() {
         ("waiting for edge-1 to close", false),
     ] {
         scene.replica(0).run("UPDATE dotfill_replicas SET says = ?1", [says]);
-        let status = dotfill(&["fleet", "status", "m", "--db", &scene.db(0)]).expect_code(5).stdout;
+        let status = dotfill(&["fleet", "status", "m", "--db", &scene.db(0)]).expect(5).stdout;
         assert_eq!(
             status.contains("restart the Corrosion agent on edge-2"),
             is_advised,
@@ -36,7 +36,7 @@ fn for_a_node_that_lacks_writes() {
         "UPDATE dotfill_migrations SET wanted = json_set(wanted, '$.publisher', 'edge-1');
          UPDATE dotfill_replicas SET says = 'paused: corrosion: 1 gap'",
     );
-    let status = dotfill(&["fleet", "status", "m", "--db", &scene.db(0)]).expect_code(5).stdout;
+    let status = dotfill(&["fleet", "status", "m", "--db", &scene.db(0)]).expect(5).stdout;
     assert!(
         status.contains("`dotfill doctor` on edge-2") && !status.contains("restart"),
         "{status}"

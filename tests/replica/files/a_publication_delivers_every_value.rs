@@ -33,7 +33,7 @@ fn whatever_the_types_of_the_value_and_the_default() {
 #[test]
 fn a_few_values_need_few_records_also_for_the_gate() {
     let scene = Scene::new(1, 1000, &OWNER.replace("|| n", "|| n WHERE n % 100 = 0"));
-    let planned = scene.command("plan", 0, &["--derive"]).expect_code(0).json;
+    let planned = scene.command("plan", 0, &["--derive"]).expect(0).json;
     assert_eq!(planned["publication"]["change_records"], 10);
     scene.close_everywhere();
     scene.with_extension("publish", 0, &[]).expect_complete();
@@ -56,11 +56,11 @@ fn a_row_that_arrives_meanwhile_is_named_and_keeps_its_value() {
     let running = scene.start("publish", 0, &flags);
     eventually("the first record", || scene.replica(0).count(RECORDS) > 0);
     merge(&scene.replica(1), &scene.replica(0));
-    running.end().expect_code(2).expect_words(&["row (3)", "row (4)"]);
+    running.end().expect(2).expect_words(&["row (3)", "row (4)"]);
 
     let report = scene.with_extension("publish", 0, &["--anyway"]).expect_complete();
     assert_eq!((report.counter("rows_late"), scene.replica(0).count(RECORDS)), (2, 2));
-    scene.other_file("run", "drop.sql", DROP, &[]).expect_code(2).expect_words(&["row (4)"]);
+    scene.other_file("run", "drop.sql", DROP, &[]).expect(2).expect_words(&["row (4)"]);
     scene.replicate();
     scene.with_extension("publish", 1, &[]).expect_complete();
     scene.replicate();
@@ -89,14 +89,14 @@ fn an_old_clients_late_row_is_named_and_can_be_derived() {
     scene.on(0, "UPDATE t SET config = 'later'");
     let rows = ["row (2)", "row (3)"];
     scene.doctor(0).expect_words(&rows);
-    scene.with_extension("publish", 0, &[]).expect_code(2).expect_words(&rows);
+    scene.with_extension("publish", 0, &[]).expect(2).expect_words(&rows);
     let report = scene.with_extension("publish", 0, &["--anyway"]).expect_complete();
     report.expect_words(&rows);
     assert_eq!(report.counter("rows_late"), 2);
     scene.doctor(0).expect_words(&rows);
-    scene.other_file("plan", "drop.sql", DROP, &[]).expect_code(2).expect_words(&rows[1..]);
+    scene.other_file("plan", "drop.sql", DROP, &[]).expect(2).expect_words(&rows[1..]);
 
-    scene.command("forget", 0, &["--anyway"]).expect_code(0);
+    scene.command("forget", 0, &["--anyway"]).expect(0);
     scene.command("run", 0, &["--derive", "--close"]).expect_complete();
     scene.with_extension("publish", 0, &[]).expect_complete();
     scene.replicate();
@@ -158,26 +158,26 @@ fn an_unfinished_one_is_visible_until_any_replica_has_completed_it() {
     let scene = Scene::new(3, 4, OWNER);
     scene.close_everywhere();
     let left = |on| {
-        let status = scene.command("status", on, &[]).expect_code(0).json;
+        let status = scene.command("status", on, &[]).expect(0).json;
         status["migrations"][0]["unfinished_publication"]["rows_left"].as_u64()
     };
     assert_eq!(left(0), None);
     let half = ["--stage", "50", "--records-per-transaction", "1"];
-    scene.with_extension("publish", 0, &half).expect_code(4);
+    scene.with_extension("publish", 0, &half).expect(4);
     scene.replicate();
 
     assert_eq!([left(0), left(1)], [Some(2); 2]);
     let shown = crate::common::dotfill(&["status", "--db", &scene.db(1)]).stdout;
     assert!(shown.contains("dotfill publish") && shown.contains(" --crsqlite "), "{shown}");
-    scene.doctor(0).expect_code(1).expect_words(&["unfinished", "dotfill publish"]);
-    scene.command("forget", 0, &[]).expect_code(2).expect_words(&["unfinished", "--anyway"]);
-    scene.command("forget", 2, &["--anyway"]).expect_code(0).expect_words(&["unfinished"]);
+    scene.doctor(0).expect(1).expect_words(&["unfinished", "dotfill publish"]);
+    scene.command("forget", 0, &[]).expect(2).expect_words(&["unfinished", "--anyway"]);
+    scene.command("forget", 2, &["--anyway"]).expect(0).expect_words(&["unfinished"]);
 
     scene.with_extension("publish", 1, &[]).expect_complete();
     scene.replicate();
     assert_eq!([left(0), left(1)], [None; 2]);
-    scene.doctor(0).expect_code(0);
-    scene.command("forget", 0, &[]).expect_code(0);
+    scene.doctor(0).expect(0);
+    scene.command("forget", 0, &[]).expect(0);
 }
 
 #[test]
@@ -185,13 +185,13 @@ fn an_unfinished_one_is_visible_wherever_its_values_lie() {
     let scene = Scene::new(2, 8300, &OWNER.replace("|| n", "|| n WHERE n > 8290"));
     scene.close_everywhere();
     let half = ["--stage", "50", "--records-per-transaction", "1"];
-    scene.with_extension("publish", 0, &half).expect_code(4);
+    scene.with_extension("publish", 0, &half).expect(4);
     let receiver = scene.replica(1);
     Records::of(&scene.replica(0)).of_column("owner").for_each(|record| apply(&receiver, record));
 
-    let status = scene.command("status", 1, &[]).expect_code(0).json;
+    let status = scene.command("status", 1, &[]).expect(0).json;
     assert_eq!(status["migrations"][0]["unfinished_publication"]["rows_left"], 5);
-    scene.command("forget", 1, &["--anyway"]).expect_code(0).expect_words(&["unfinished"]);
+    scene.command("forget", 1, &["--anyway"]).expect(0).expect_words(&["unfinished"]);
 }
 
 #[test]
@@ -202,11 +202,8 @@ fn forget_warns_of_a_row_that_has_come_without_its_value_after_the_end() {
     scene.close_everywhere();
     scene.with_extension("publish", 0, &[]).expect_complete();
     scene.replicate();
-    scene.command("forget", 0, &[]).expect_code(2).expect_words(&["1 of its values"]);
-    scene
-        .command("forget", 0, &["--anyway"])
-        .expect_code(0)
-        .expect_words(&["lacks 1 of the values"]);
+    scene.command("forget", 0, &[]).expect(2).expect_words(&["1 of its values"]);
+    scene.command("forget", 0, &["--anyway"]).expect(0).expect_words(&["lacks 1 of the values"]);
 }
 
 #[test]
@@ -229,7 +226,7 @@ fn a_batch_sends_nothing_for_cells_that_have_changed_since_the_survey() {
     let records = Records::of(&scene.replica(1));
     records.of_column("config").for_each(|record| apply(&publisher, record));
     publisher.run("COMMIT", []);
-    running.end().expect_code(2).expect_words(&["row (8)"]);
+    running.end().expect(2).expect_words(&["row (8)"]);
 
     records.changes.iter().for_each(|record| apply(&publisher, record));
     scene.replicate();
@@ -320,7 +317,7 @@ fn but_no_users_value_again_if_the_table_has_another_order_than_its_clock_rows()
     scene.close_everywhere();
     scene.on(0, "UPDATE t SET owner = 'ann' WHERE n = 7; UPDATE t SET owner = NULL WHERE n = 8");
     let publish = |flags: &[&str]| scene.with_extension("publish", 0, flags);
-    let first = publish(&["--records-per-transaction", "10", "--stage", "30"]).expect_code(4);
+    let first = publish(&["--records-per-transaction", "10", "--stage", "30"]).expect(4);
     let rest = publish(&[]).expect_complete();
 
     let sent = [first, rest].map(|it| it.json["change_records_written"].as_u64().unwrap());

@@ -55,12 +55,12 @@ impl Drop for Agent {
 
 #[track_caller]
 fn assert_next(scene: &Scene, step: &str) {
-    scene.doctor(0).expect_code(1).expect_words(&["t_by_n", step]);
-    scene.command("schema", 0, &[]).expect_code(0).expect_words(&[step]);
+    scene.doctor(0).expect(1).expect_words(&["t_by_n", step]);
+    scene.command("schema", 0, &[]).expect(0).expect_words(&[step]);
 }
 
 fn printed_schema(scene: &Scene) -> String {
-    dotfill(&["schema", &scene.path("m.sql"), "--db", &scene.db(0)]).expect_code(0).stdout
+    dotfill(&["schema", &scene.path("m.sql"), "--db", &scene.db(0)]).expect(0).stdout
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn each_command_prints_the_one_next_step() {
 
     drop(agent);
     let _restarted = Agent::start(&scene);
-    scene.doctor(0).expect_code(0);
+    scene.doctor(0).expect(0);
 }
 
 #[test]
@@ -112,12 +112,12 @@ fn only_what_the_agent_is_known_to_accept_runs() {
         ("ALTER TABLE t DROP n", "cannot drop or rename"),
     ] {
         scene.write_file(file);
-        scene.command("run", 0, &[]).expect_code(2).expect_words(&[reason]);
+        scene.command("run", 0, &[]).expect(2).expect_words(&[reason]);
         assert_eq!(scene.replica(0).schema(), before, "{file}");
     }
     for file in ["CREATE UNIQUE INDEX i ON t (n)", "ALTER TABLE t ADD c REFERENCES t"] {
         scene.write_file(file);
-        scene.command("schema", 0, &[]).expect_code(2).expect_words(&["would reject"]);
+        scene.command("schema", 0, &[]).expect(2).expect_words(&["would reject"]);
     }
 }
 
@@ -128,10 +128,10 @@ fn a_rollback_leaves_a_recorded_index_to_the_agent() {
         scene.command(verb, 0, &[]).expect_complete();
     }
     scene.on(0, RECORD);
-    scene.command("rollback", 0, &[]).expect_code(2).expect_words(&["restart the agent"]);
+    scene.command("rollback", 0, &[]).expect(2).expect_words(&["restart the agent"]);
     scene.on(0, &format!("DROP INDEX t_by_n; {RECORD}"));
     scene.command("rollback", 0, &[]).expect_complete();
-    scene.doctor(0).expect_code(0);
+    scene.doctor(0).expect(0);
 }
 
 #[test]
@@ -142,10 +142,10 @@ fn the_repairs_that_doctor_prints_work() {
     ] {
         let scene = node("");
         scene.on(0, &damage);
-        let found = scene.doctor(0).expect_code(1);
+        let found = scene.doctor(0).expect(1);
         let repair = found.json["findings"][0]["next"].as_str().unwrap();
         assert!(Command::new("sh").args(["-c", repair]).status().unwrap().success(), "{repair}");
-        scene.doctor(0).expect_code(0);
+        scene.doctor(0).expect(0);
     }
 }
 
@@ -194,7 +194,7 @@ fn schema_files_are_read_in_the_order_of_their_names() {
         for (name, text) in ["s/a.sql", "s/b.sql", "s/c.sql"].into_iter().zip(texts) {
             std::fs::write(scene.path(name), text).unwrap();
         }
-        let found = scene.doctor(0).expect_code(problem.is_some().into());
+        let found = scene.doctor(0).expect(problem.is_some().into());
         found.expect_words(problem.as_slice());
     }
 }
@@ -213,14 +213,14 @@ fn an_index_that_has_gone_is_noticed_and_built_again() {
     let scene = node(INDEX);
     scene.command("run", 0, &[]).expect_complete();
     scene.on(0, "DROP INDEX t_by_n");
-    scene.doctor(0).expect_code(1).expect_words(&["t_by_n", "gone"]);
-    scene.command("verify", 0, &[]).expect_code(3).expect_words(&["t_by_n", "is gone"]);
+    scene.doctor(0).expect(1).expect_words(&["t_by_n", "gone"]);
+    scene.command("verify", 0, &[]).expect(3).expect_words(&["t_by_n", "is gone"]);
     scene.command("run", 0, &[]).expect_complete();
     scene.assert_everywhere("SELECT sql FROM sqlite_schema WHERE name = 't_by_n'", INDEX);
-    scene.command("verify", 0, &[]).expect_code(0);
+    scene.command("verify", 0, &[]).expect(0);
 
     scene.other_file("run", "drop.sql", "DROP INDEX t_by_n", &[]).expect_complete();
-    scene.command("verify", 0, &[]).expect_code(0);
+    scene.command("verify", 0, &[]).expect(0);
     scene.command("run", 0, &[]).expect_complete();
     scene.assert_everywhere(LEFT, "0");
 }
@@ -234,19 +234,19 @@ fn an_owned_index_stays_hidden_from_the_agent() {
     assert_order_is_as_recorded(&scene.replica(0), "2027-01.3/index-owned.txt");
     scene.on(0, RECORD);
     scene.assert_everywhere(recorded, "t");
-    scene.doctor(0).expect_code(0);
+    scene.doctor(0).expect(0);
 
     write_files(&scene, INDEX);
-    scene.doctor(0).expect_code(1).expect_words(&["belongs to its migration", "remove index"]);
+    scene.doctor(0).expect(1).expect_words(&["belongs to its migration", "remove index"]);
     write_files(&scene, "");
     scene.on(0, &format!("DROP TRIGGER dotfill_owns_1_t_by_n; {RECORD}"));
-    let found = scene.doctor(0).expect_code(1);
+    let found = scene.doctor(0).expect(1);
     found.expect_words(&["upgrade of Corrosion"]);
     let repair = found.json["findings"][0]["next"].as_str().unwrap();
     assert!(Command::new("sh").args(["-c", repair]).status().unwrap().success(), "{repair}");
     scene.on(0, RECORD);
     scene.assert_everywhere(recorded, "t");
-    scene.doctor(0).expect_code(0);
+    scene.doctor(0).expect(0);
 
     scene.command("rollback", 0, &[]).expect_complete();
     scene.assert_everywhere(LEFT, "0");

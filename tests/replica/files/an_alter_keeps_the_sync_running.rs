@@ -15,7 +15,7 @@ fn stale_connection(scene: &Scene) -> Replica {
 /// Runs `file` on the peer too, which must then receive all writes.
 #[track_caller]
 fn assert_peer_follows(scene: &Scene, file: &str) {
-    scene.doctor(0).expect_code(0);
+    scene.doctor(0).expect(0);
     scene.write_file(file);
     scene.with_extension("run", 1, &[]).expect_complete();
     scene.replicate();
@@ -23,7 +23,7 @@ fn assert_peer_follows(scene: &Scene, file: &str) {
 }
 
 fn repair(scene: &Scene) {
-    let found = scene.doctor(0).expect_code(1);
+    let found = scene.doctor(0).expect(1);
     let next = found.json["findings"][0]["next"].as_str().unwrap();
     scene.on(0, next.strip_prefix("with the extension loaded: ").unwrap());
 }

@@ -59,7 +59,7 @@ fn a_plan_advises_only_flags_that_the_run_accepts() {
             .map(|path: &Path| path.display().to_string());
     for (table, is_accepted) in [("t", false), ("plain", true)] {
         std::fs::write(&file, format!("ALTER TABLE {table} DROP n")).unwrap();
-        let plan = dotfill(&["plan", &file, "--db", &db, "--crsqlite", &library]).expect_code(0);
+        let plan = dotfill(&["plan", &file, "--db", &db, "--crsqlite", &library]).expect(0);
         for flag in ["--prepare", "--reversible"] {
             assert_eq!(plan.stdout.contains(flag), is_accepted, "{}", plan.stdout);
         }
@@ -91,7 +91,7 @@ fn a_column_that_is_written_during_its_rollback_stays() {
 fn half_a_copy_is_given_up_by_a_rollback_or_for_the_lock() {
     let scene = Scene::new(2, 400, "ALTER TABLE t DROP n");
     for (verb, flags, columns) in [("rollback", &[][..], 3), ("run", &["--in-place"], 2)] {
-        scene.with_extension("run", 0, &[SHORT, ["--stage", "30"]].concat()).expect_code(4);
+        scene.with_extension("run", 0, &[SHORT, ["--stage", "30"]].concat()).expect(4);
         assert!(scene.replica(0).count(COPIES) > 0, "premise");
         assert_eq!(scene.schema(0), scene.schema(1));
         scene.with_extension(verb, 0, flags).expect_complete();
@@ -117,7 +117,7 @@ fn without_disk_the_lock_is_taken_if_it_is_allowed() {
     let scene = Scene::new(1, 15_000, "ALTER TABLE t RENAME n TO m");
     let full = ["--disk-reserve", "900000GiB"];
     for (verb, name) in [("run", "m"), ("rollback", "n")] {
-        let refused = scene.with_extension(verb, 0, &[SHORT, full].concat()).expect_code(6);
+        let refused = scene.with_extension(verb, 0, &[SHORT, full].concat()).expect(6);
         refused.expect_words(&["of disk", "--max-lock"]);
         scene.with_extension(verb, 0, &[["--max-lock", "1h"], full].concat()).expect_complete();
         scene.assert_everywhere("SELECT max(col_name) FROM t__crsql_clock", name);
@@ -143,10 +143,10 @@ fn a_stored_alter_continues_and_owed_records_are_not_given_up() {
             assert_eq!(status["migrations"][0]["rows_passed"], 11);
         }
         for verb in ["rollback", "forget"].into_iter().filter(|_| name.ends_with("publishing")) {
-            command(verb, &[]).expect_code(2).expect_words(&["no change record"]);
+            command(verb, &[]).expect(2).expect_words(&["no change record"]);
         }
         command("run", &["--records-per-transaction", "2", "--close"]).expect_complete();
-        command("forget", &[]).expect_code(0);
+        command("forget", &[]).expect(0);
         let replica = Replica::at(&path);
         assert_eq!(replica.count("SELECT count(*) FROM crsql_changes WHERE db_version > 0"), 30);
         assert_eq!(
@@ -174,7 +174,7 @@ fn an_alter_that_needs_the_lock_says_why_and_keeps_to_the_limit() {
         (alter("UPDATE t SET n = crsql_db_version()"), "uses the extension"),
     ] {
         let scene = Scene::new(2, 1500, &file);
-        scene.with_extension("run", 0, &SHORT).expect_code(6).expect_words(&[why, "--max-lock"]);
+        scene.with_extension("run", 0, &SHORT).expect(6).expect_words(&[why, "--max-lock"]);
         assert_eq!(scene.schema(0), scene.schema(1));
         assert_eq!(scene.rows(0), scene.rows(1));
         assert_eq!(scene.replica(0).count(COPIES), 0);
@@ -211,8 +211,8 @@ fn plan_and_status_include_the_clock_rows() {
         let shown = dotfill(&["status", "--db", &scene.db(0)]).stdout;
         assert!(shown.contains(stage) && shown.contains(rows), "{shown}");
     };
-    scene.with_extension("plan", 0, &SHORT).expect_code(0).expect_words(&["t__crsql_clock"]);
-    scene.with_extension("run", 0, &[SHORT, ["--stage", "30"]].concat()).expect_code(4);
+    scene.with_extension("plan", 0, &SHORT).expect(0).expect_words(&["t__crsql_clock"]);
+    scene.with_extension("run", 0, &[SHORT, ["--stage", "30"]].concat()).expect(4);
     expect_status("copying", "of 1,200");
     scene.with_extension("rollback", 0, &[]).expect_complete();
 

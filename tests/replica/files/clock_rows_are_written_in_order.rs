@@ -132,7 +132,7 @@ fn with_the_values_of_a_stage_if_the_table_has_about_their_order() {
             ),
         );
         let stage = ["--derive", "--batch-rows-max", "20", "--stage", "30"];
-        scene.command("run", 0, &stage).expect_code(4);
+        scene.command("run", 0, &stage).expect(4);
         let filled = scene.replica(0).count("SELECT count(owner) FROM t");
         assert!(filled < 125);
         let expected = if has_pass { 250 } else { filled };
@@ -153,7 +153,7 @@ fn before_the_values_and_a_rollback_removes_the_unused_ones() {
     );
     scene
         .command("run", 0, &[&SMALL_BATCHES[..], &["--derive", "--stage", "30"]].concat())
-        .expect_code(4);
+        .expect(4);
     assert!(scene.replica(0).count("SELECT count(owner) FROM t") < ROWS / 2);
     scene.on(0, &alter("ALTER TABLE t ADD COLUMN zone TEXT"));
     assert_eq!(scene.replica(0).count(&format!("{CLOCK_ROWS} AND col_version = 0")), ROWS);
@@ -189,13 +189,13 @@ fn while_rows_are_deleted_moved_and_written() {
 fn as_plan_has_said() {
     let scene = scene(SHAPES[0], OWNER);
     insert_rows(&scene, 3 * ROWS);
-    let planned = scene.command("plan", 0, &["--derive"]).expect_code(0).json;
+    let planned = scene.command("plan", 0, &["--derive"]).expect(0).json;
     let fill = [&BY_ROWS[..], &["--derive", "--close"]].concat();
     let filled = scene.command("run", 0, &fill).expect_complete().json;
     assert_near("run", &planned["bytes_written"], filled["bytes_written"].as_u64().unwrap());
     assert!(planned["bytes_written_beside_writers"].as_u64() > planned["bytes_written"].as_u64());
 
-    let closed = scene.command("plan", 0, &["--derive"]).expect_code(0).json;
+    let closed = scene.command("plan", 0, &["--derive"]).expect(0).json;
     let published = wal_bytes(&scene, || scene.with_extension("publish", 0, &BY_ROWS));
     // Checkpoints write each page of the WAL once more.
     for plan in [planned, closed] {
@@ -208,7 +208,7 @@ fn and_plan_counts_the_relays_of_corrosion() {
     let scene = Scene::new(1, 100, OWNER);
     scene.on(0, &alter("ALTER TABLE t ADD COLUMN owner TEXT"));
     let wire_bytes = || {
-        let plan = scene.command("plan", 0, &["--derive", "--replicas", "3"]).expect_code(0).json;
+        let plan = scene.command("plan", 0, &["--derive", "--replicas", "3"]).expect(0).json;
         plan["publication"]["wire_bytes"].as_u64().unwrap()
     };
     let payload = wire_bytes();

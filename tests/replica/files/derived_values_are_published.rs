@@ -17,13 +17,12 @@ fn closed(rows: u32) -> Scene {
 #[test]
 fn as_plan_says_and_once_although_it_is_killed_and_continued_elsewhere() {
     let scene = Scene::new(2, 10_000, OWNER);
-    let estimate = scene.command("plan", 0, &["--derive", "--replicas", "3"]).expect_code(0).json;
+    let estimate = scene.command("plan", 0, &["--derive", "--replicas", "3"]).expect(0).json;
     scene.derive_everywhere();
-    let told =
-        dotfill(&["close", &scene.path("m.sql"), "--db", &scene.db(0)]).expect_code(0).stdout;
+    let told = dotfill(&["close", &scene.path("m.sql"), "--db", &scene.db(0)]).expect(0).stdout;
     assert!(told.find("dotfill publish").is_some_and(|at| Some(at) < told.find("dotfill forget")));
     scene.command("close", 1, &[]).expect_complete();
-    let counted = scene.command("plan", 0, &["--replicas", "3"]).expect_code(0).json;
+    let counted = scene.command("plan", 0, &["--replicas", "3"]).expect(0).json;
     for key in ["change_records", "wire_bytes", "wire_bytes_per_replica"] {
         assert_eq!(estimate["publication"][key], counted["publication"][key]);
     }
@@ -48,7 +47,7 @@ fn as_plan_says_and_once_although_it_is_killed_and_continued_elsewhere() {
     let bytes = scene.replica(0).count(bytes);
     assert_eq!(counted["publication"]["wire_bytes_per_replica"], bytes);
     assert_eq!(counted["publication"]["wire_bytes"], 2 * bytes);
-    scene.doctor(0).expect_code(0).expect_words(&["every value has a change record"]);
+    scene.doctor(0).expect(0).expect_words(&["every value has a change record"]);
 }
 
 #[test]
@@ -56,7 +55,7 @@ fn in_small_transactions_within_the_rate() {
     let scene = closed(300);
     let began = Instant::now();
     let flags = ["--rows-per-second", "200", "--records-per-transaction", "7", "--stage", "80"];
-    let stopped = scene.with_extension("publish", 0, &flags).expect_code(4);
+    let stopped = scene.with_extension("publish", 0, &flags).expect(4);
     assert!(began.elapsed() > Duration::from_secs(1));
     assert_eq!(stopped.counter("change_records_written"), 245);
     assert_eq!(stopped.counter("rows_left"), 54);
@@ -71,9 +70,9 @@ fn stop_names_the_command_that_continues() {
     let library = extension().to_str().unwrap();
     let running = scene.start("publish", 0, &["--crsqlite", library, "--rows-per-second", "5"]);
     eventually("some records exist", || scene.replica(0).count(RECORDS) > 0);
-    let told = dotfill(&["stop", "m", "--db", &scene.db(0)]).expect_code(0).stdout;
+    let told = dotfill(&["stop", "m", "--db", &scene.db(0)]).expect(0).stdout;
     assert!(told.contains("dotfill publish m") && told.contains("--rows-per-second 5"), "{told}");
-    running.end().expect_code(4);
+    running.end().expect(4);
 }
 
 #[test]
@@ -83,8 +82,8 @@ fn forget_is_advised_with_a_warning_if_a_folder_would_run_the_file_again() {
     std::fs::create_dir(&folder).unwrap();
     std::fs::copy(scene.path("m.sql"), format!("{folder}/1_m.sql")).unwrap();
     for (on, name) in [folder.clone(), scene.path("m.sql")].into_iter().enumerate() {
-        dotfill(&["run", &name, "--db", &scene.db(on)]).expect_code(0);
-        let told = dotfill(&["close", &name, "--db", &scene.db(on)]).expect_code(0).stdout;
+        dotfill(&["run", &name, "--db", &scene.db(on)]).expect(0);
+        let told = dotfill(&["close", &name, "--db", &scene.db(on)]).expect(0).stdout;
         assert_eq!(told.contains("would run it again"), name == folder, "{told}");
     }
 }
@@ -114,16 +113,16 @@ fn writes_that_are_on_their_way_win_and_a_new_replica_gets_everything() {
 fn what_would_lose_values_is_refused() {
     let scene = Scene::new(2, 9, OWNER);
     scene.derive_everywhere();
-    scene.with_extension("publish", 0, &[]).expect_code(2).expect_words(&["dotfill close"]);
+    scene.with_extension("publish", 0, &[]).expect(2).expect_words(&["dotfill close"]);
     scene.command("close", 0, &[]).expect_complete();
-    scene.command("publish", 0, &[]).expect_code(2).expect_words(&["--crsqlite"]);
+    scene.command("publish", 0, &[]).expect(2).expect_words(&["--crsqlite"]);
 
     // The row reaches the closed replica without its value, which only the other one has.
     scene.on(1, "UPDATE t SET id = 20 WHERE id = 1");
     scene.replicate();
     scene.command("close", 1, &[]).expect_complete();
     let before = Records::of(&scene.replica(0));
-    scene.with_extension("publish", 0, &[]).expect_code(2).expect_words(&["empty in 1 of"]);
+    scene.with_extension("publish", 0, &[]).expect(2).expect_words(&["empty in 1 of"]);
     assert_eq!(Records::of(&scene.replica(0)), before);
 
     scene.on(1, "UPDATE t SET n = 0 WHERE id = 2");
@@ -154,6 +153,6 @@ fn also_a_value_that_a_connection_with_an_old_list_of_columns_has_not_recorded()
 fn a_corrosion_node_is_never_written_behind_its_agent() {
     let scene = closed(9);
     scene.imitate_corrosion();
-    scene.with_extension("publish", 0, &[]).expect_code(2).expect_words(&["--agent"]);
+    scene.with_extension("publish", 0, &[]).expect(2).expect_words(&["--agent"]);
     assert_eq!(scene.replica(0).count(RECORDS), 0);
 }

@@ -21,7 +21,7 @@ fn in_the_fill_and_before_closing() {
     let scene = Scene::new(2, 6, FILE);
     send_half(&scene);
     assert_eq!(scene.command("run", 1, &["--derive"]).expect_complete().counter("rows_dirty"), 1);
-    scene.command("close", 1, &[]).expect_code(2).expect_words(&["have not arrived"]);
+    scene.command("close", 1, &[]).expect(2).expect_words(&["have not arrived"]);
 
     send(&scene, "config");
     scene.command("close", 1, &[]).expect_complete();
@@ -47,5 +47,5 @@ fn while_following() {
 fn but_an_old_row_that_never_had_its_source_fails() {
     let scene = Scene::new(2, 6, &FILE.replace("config", "later"));
     scene.on_all(&alter("ALTER TABLE t ADD later NOT NULL DEFAULT ''"));
-    scene.command("run", 1, &["--derive"]).expect_code(1).expect_words(&["JSON"]);
+    scene.command("run", 1, &["--derive"]).expect(1).expect_words(&["JSON"]);
 }

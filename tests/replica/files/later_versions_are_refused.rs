@@ -21,11 +21,11 @@ fn the_second_set_of_clock_tables_is_refused() {
         let before = (scene.schema(0), scene.rows(0));
 
         for flags in [&[][..], &["--derive"]] {
-            scene.with_extension("run", 0, flags).expect_code(2).expect_words(&[name]);
+            scene.with_extension("run", 0, flags).expect(2).expect_words(&[name]);
         }
         let rollback = scene.other_file("rollback", "earlier.sql", "UPDATE t SET n = 0", &[]);
-        rollback.expect_code(2).expect_words(&[name]);
-        scene.doctor(0).expect_code(1).expect_words(&[name]);
+        rollback.expect(2).expect_words(&[name]);
+        scene.doctor(0).expect(1).expect_words(&[name]);
         assert_eq!((scene.schema(0), scene.rows(0)), before);
     }
 }

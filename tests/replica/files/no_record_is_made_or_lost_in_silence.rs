@@ -49,10 +49,10 @@ fn a_drop_waits_for_the_records_of_crsql_as_crr() {
     let running = scene.start("run", 0, &["--crsqlite", library, "--pause-when", switched]);
     let replica = scene.replica(0);
     eventually("the switch", || replica.count(switched) == 1);
-    running.interrupt().expect_code(4);
+    running.interrupt().expect(4);
 
     let drop = || scene.other_file("run", "drop.sql", "ALTER TABLE u DROP v", &[]);
-    drop().expect_code(2).expect_words(&["no change record yet", "dotfill run"]);
+    drop().expect(2).expect_words(&["no change record yet", "dotfill run"]);
     scene.with_extension("run", 0, &[]).expect_complete();
     drop().expect_complete();
     assert_eq!(replica.count("SELECT count(*) FROM u__crsql_clock WHERE db_version > 0"), 3000);

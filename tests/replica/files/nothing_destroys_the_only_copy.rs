@@ -42,7 +42,7 @@ fn a_file_waits_for_the_steps_that_remain() {
     let assert_refused = |files: &[&str], words: &[&str]| {
         let before = scene.schema(0);
         for (file, verb) in files.iter().flat_map(|file| [(file, "plan"), (file, "run")]) {
-            scene.other_file(verb, "next.sql", file, &[]).expect_code(2).expect_words(words);
+            scene.other_file(verb, "next.sql", file, &[]).expect(2).expect_words(words);
         }
         assert_eq!(scene.schema(0), before);
     };
@@ -50,7 +50,7 @@ fn a_file_waits_for_the_steps_that_remain() {
     scene.command("run", 0, &[]).expect_complete();
     assert_refused(&of_sources, &["next.sql:1", "dotfill close m", "dotfill publish m"]);
     assert_refused(&of_target, &["dotfill close m", "dotfill publish m"]);
-    scene.other_file("run", "next.sql", DROP, &["--drop-anyway"]).expect_code(2);
+    scene.other_file("run", "next.sql", DROP, &["--drop-anyway"]).expect(2);
     let unrelated = "ALTER TABLE t ADD a; ALTER TABLE t RENAME a TO b; ALTER TABLE t DROP b";
     scene.other_file("run", "other.sql", unrelated, &[]).expect_complete();
 
@@ -59,10 +59,10 @@ fn a_file_waits_for_the_steps_that_remain() {
     assert_refused(&of_target, &["3 of its values", "dotfill publish m"]);
     scene.other_file("run", "drop.sql", DROP, &["--drop-anyway"]).expect_complete();
 
-    scene.with_extension("publish", 0, &[]).expect_code(0);
+    scene.with_extension("publish", 0, &[]).expect(0);
     scene.other_file("run", "rebuild.sql", &rebuild, &[]).expect_complete();
     scene.assert_everywhere(APPS, "Web1,Web2,Web3");
-    scene.command("forget", 0, &[]).expect_code(0);
+    scene.command("forget", 0, &[]).expect(0);
     scene.other_file("run", "next.sql", of_target[1], &[]).expect_complete();
 }
 
@@ -73,12 +73,9 @@ fn a_closed_columns_source_can_be_renamed_and_stays_guarded() {
     let rename = "ALTER TABLE t RENAME config TO settings";
     scene.other_file("run", "rename.sql", rename, &[]).expect_complete();
     let refused = scene.other_file("run", "next.sql", "ALTER TABLE t DROP settings", &[]);
-    refused.expect_code(2).expect_words(&["3 of its values"]);
+    refused.expect(2).expect_words(&["3 of its values"]);
     scene.other_file("rollback", "rename.sql", rename, &[]).expect_complete();
-    scene
-        .other_file("run", "next.sql", DROP, &[])
-        .expect_code(2)
-        .expect_words(&["3 of its values"]);
+    scene.other_file("run", "next.sql", DROP, &[]).expect(2).expect_words(&["3 of its values"]);
 }
 
 /// A folder cannot `forget` its file, because it would then run it again.
@@ -100,8 +97,8 @@ fn a_published_column_is_dropped_or_renamed_without_forget() {
             "SELECT group_concat(config) FROM t WHERE id = -1",
             if file == replace { "Web1" } else { r#"{"app":"Web1"}"# },
         );
-        scene.command("forget", 0, &[]).expect_code(0);
-        scene.doctor(0).expect_code(0);
+        scene.command("forget", 0, &[]).expect(0);
+        scene.doctor(0).expect(0);
     }
 }
 
@@ -110,8 +107,8 @@ fn each_replica_waits_for_the_published_records() {
     let scene = Scene::new(2, 3, APP);
     scene.derive_everywhere();
     (0..2).for_each(|on| drop(scene.command("close", on, &[]).expect_complete()));
-    scene.with_extension("publish", 1, &[]).expect_code(0);
-    scene.other_file("run", "drop.sql", DROP, &[]).expect_code(2).expect_words(&["arrived here"]);
+    scene.with_extension("publish", 1, &[]).expect(0);
+    scene.other_file("run", "drop.sql", DROP, &[]).expect(2).expect_words(&["arrived here"]);
 
     scene.replicate();
     scene.other_file("run", "drop.sql", DROP, &[]).expect_complete();
@@ -128,7 +125,7 @@ fn the_rollback_of_an_earlier_file_waits_too() {
     scene.other_file("run", "earlier.sql", rename, &[]).expect_complete();
     scene.command("run", 0, &[]).expect_complete();
     let refused = scene.other_file("rollback", "earlier.sql", rename, &[]);
-    refused.expect_code(6).expect_words(&["migration m derives"]);
+    refused.expect(6).expect_words(&["migration m derives"]);
 
     scene.command("rollback", 0, &[]).expect_complete();
     scene.other_file("rollback", "earlier.sql", rename, &[]).expect_complete();
@@ -143,12 +140,12 @@ fn a_plain_table_keeps_a_source_while_rows_wait() {
     std::fs::write(path("drop.sql"), "ALTER TABLE t DROP a").unwrap();
     let command = |verb: &str, name: &str| dotfill(&[verb, &path(name), "--db", db.db()]);
 
-    command("run", "m.toml").expect_code(0);
+    command("run", "m.toml").expect(0);
     db.execute_batch("INSERT INTO t (id, a) VALUES (2, 2)").unwrap();
-    command("run", "drop.sql").expect_code(2).expect_words(&["not derived yet"]);
-    command("run", "m.toml").expect_code(0);
-    command("run", "drop.sql").expect_code(0);
-    command("rollback", "m.toml").expect_code(2).expect_words(&["dotfill forget m"]);
+    command("run", "drop.sql").expect(2).expect_words(&["not derived yet"]);
+    command("run", "m.toml").expect(0);
+    command("run", "drop.sql").expect(0);
+    command("rollback", "m.toml").expect(2).expect_words(&["dotfill forget m"]);
     assert_eq!(db.texts("SELECT group_concat(b) FROM t"), [Some("2,4".to_owned())]);
 }
 
@@ -179,17 +176,16 @@ fn a_plain_table_keeps_every_name_while_rows_wait() {
             std::fs::write(path(name), text).unwrap();
             dotfill(&["run", &path(name), "--db", db.db()])
         };
-        run("m.toml", &format!("id = 'm'\n{}", column("t", "b", "INT", "a * 2", "")))
-            .expect_code(0);
-        run("next.sql", "ALTER TABLE t DROP b").expect_code(2).expect_words(&["dotfill close m"]);
+        run("m.toml", &format!("id = 'm'\n{}", column("t", "b", "INT", "a * 2", ""))).expect(0);
+        run("next.sql", "ALTER TABLE t DROP b").expect(2).expect_words(&["dotfill close m"]);
 
         db.execute_batch(&format!("{before}; INSERT INTO t (id, a) VALUES (2, 2)")).unwrap();
         for file in files {
-            run("next.sql", file).expect_code(2).expect_words(&["not derived yet"]);
+            run("next.sql", file).expect(2).expect_words(&["not derived yet"]);
         }
-        run("other.sql", "ALTER TABLE t ADD c; ALTER TABLE t RENAME c TO d").expect_code(0);
-        dotfill(&["run", "m", "--db", db.db(), "--close"]).expect_code(0);
-        run("next.sql", &rebuild("b")).expect_code(0);
+        run("other.sql", "ALTER TABLE t ADD c; ALTER TABLE t RENAME c TO d").expect(0);
+        dotfill(&["run", "m", "--db", db.db(), "--close"]).expect(0);
+        run("next.sql", &rebuild("b")).expect(0);
         assert_eq!(db.texts("SELECT group_concat(b) FROM t"), [Some("2,4".to_owned())]);
     }
 }
@@ -202,14 +198,14 @@ fn after_the_application_has_dropped_the_source_close_keeps_the_values() {
     scene.on(0, "INSERT INTO t (id) VALUES (3)");
     scene.on_all(&alter(DROP));
 
-    scene.command("run", 0, &[]).expect_code(2).expect_words(&["dotfill close m"]);
-    let refused = scene.command("rollback", 0, &[]).expect_code(2);
+    scene.command("run", 0, &[]).expect(2).expect_words(&["dotfill close m"]);
+    let refused = scene.command("rollback", 0, &[]).expect(2);
     refused.expect_words(&["cannot be derived again", "dotfill close m"]);
     scene.command("close", 0, &[]).expect_complete().expect_words(&["unverified", "1 changed"]);
     let values = "SELECT group_concat(quote(app) || twice) FROM t";
     assert_eq!(scene.replica(0).value::<String>(values, []), "'Web1'2,'Web2'4,NULL6");
-    scene.command("forget", 0, &[]).expect_code(2).expect_words(&["dotfill publish m"]);
-    scene.command("forget", 0, &["--anyway"]).expect_code(0);
+    scene.command("forget", 0, &[]).expect(2).expect_words(&["dotfill publish m"]);
+    scene.command("forget", 0, &["--anyway"]).expect(0);
 
     scene.command("rollback", 1, &["--drop-anyway"]).expect_complete();
     assert_eq!(scene.replica(1).count("SELECT count(app) FROM t"), 0);
@@ -221,7 +217,7 @@ fn a_chained_migration_closes_after_its_source() {
     let chained = "-- dotfill: derive\nALTER TABLE t ADD loud; UPDATE t SET loud = upper(app)";
     scene.command("run", 0, &[]).expect_complete();
     for (verb, flags) in [("run", &["--close"][..]), ("close", &[])] {
-        let refused = scene.other_file(verb, "loud.sql", chained, flags).expect_code(2);
+        let refused = scene.other_file(verb, "loud.sql", chained, flags).expect(2);
         refused.expect_words(&["dotfill close m"]);
     }
 
@@ -242,7 +238,7 @@ fn a_forgotten_conversion_is_not_repeated_by_the_next_replica() {
         (0..2).for_each(|on| drop(Service::of("node", &scene.replica(on))));
         for on in 0..2 {
             scene.with_extension("run", on, &["--close"]).expect_complete();
-            scene.command("forget", on, &[]).expect_code(0);
+            scene.command("forget", on, &[]).expect(0);
             scene.replicate();
         }
         scene.assert_everywhere("SELECT group_concat(n) FROM t", values);
@@ -258,9 +254,9 @@ fn the_claim_on_a_recurring_job_ends_with_forget() {
         assert_eq!(run.counter("rows_written"), 1, "round {round}");
         scene.replicate();
         if round == 1 {
-            scene.with_extension("forget", on, &[]).expect_code(0);
+            scene.with_extension("forget", on, &[]).expect(0);
         } else {
-            scene.command("forget", on, &[]).expect_code(0);
+            scene.command("forget", on, &[]).expect(0);
         }
         scene.replicate();
     }

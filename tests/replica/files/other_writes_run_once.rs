@@ -8,7 +8,7 @@ use crate::crsqlite::fleet::Service;
 fn plan_and_run_name_the_cost_and_offer_to_derive() {
     for (value, is_derivable) in [("n", true), ("random()", false)] {
         let scene = Scene::new(1, 30, &format!("ALTER TABLE t ADD c; UPDATE t SET c = {value}"));
-        let plan = scene.with_extension("plan", 0, &[]).expect_code(0);
+        let plan = scene.with_extension("plan", 0, &[]).expect(0);
         assert_eq!(plan.json["statements"][1]["fleet"]["could_be_derived"], is_derivable);
 
         let run = scene.with_extension("run", 0, &[]).expect_complete();
@@ -41,7 +41,7 @@ fn a_second_replica_makes_only_the_schema_change() {
     scene.with_extension("run", 0, &[]).expect_complete();
     scene.replicate();
     scene.write_file("UPDATE t SET n = n * 100");
-    scene.with_extension("run", 1, &[]).expect_code(2).expect_words(&["--run-again"]);
+    scene.with_extension("run", 1, &[]).expect(2).expect_words(&["--run-again"]);
 }
 
 #[test]
@@ -55,7 +55,7 @@ fn also_if_it_runs_the_file_in_a_group() {
     let (folder, library) = (scene.path(""), extension().to_str().unwrap());
     for on in [1, 0] {
         dotfill(&["run", &folder, "--db", &scene.db(on), "--crsqlite", library, "--replicate"])
-            .expect_code(0);
+            .expect(0);
         scene.replicate();
     }
     scene.assert_everywhere("SELECT group_concat(n) FROM t", "11,21,31");

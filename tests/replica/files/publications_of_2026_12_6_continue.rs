@@ -43,7 +43,7 @@ fn with_new_triggers_and_records_that_beat_the_default() {
         assert!(replica.count(former) >= 3, "premise");
         command(&replica, &["close", "zone"]).expect_complete();
         assert_eq!(replica.count(former), 0);
-        let findings = doctor().expect_code(doctor_code).stdout;
+        let findings = doctor().expect(doctor_code).stdout;
         assert_eq!(findings.contains("dotfill publish zone"), doctor_code == 1, "{findings}");
 
         replica.run("UPDATE people SET zone = 'ann' WHERE id = 1", []);
@@ -51,7 +51,7 @@ fn with_new_triggers_and_records_that_beat_the_default() {
         let report = command(&replica, &["publish", "zone"]).expect_complete();
         assert_eq!(report.counter("change_records_written"), 6, "{name}");
         assert_eq!(restored_from(&replica), "ann eu-Bob eu-Cy eu-Di eu-Ed eu-Flo eu-Gus");
-        doctor().expect_code(0);
+        doctor().expect(0);
     }
 }
 
@@ -80,7 +80,7 @@ fn and_those_of_the_next_release_keep_their_triggers_and_records() {
 fn also_after_forget() {
     let (_folder, replica) = stored("done");
     assert!(!restored_from(&replica).contains("eu-"), "premise");
-    command(&replica, &["forget", "zone"]).expect_code(0);
+    command(&replica, &["forget", "zone"]).expect(0);
     let file = format!("{FIXTURES}/files/zone.sql");
     command(&replica, &["run", &file, "--derive", "--close"]).expect_complete();
     dotfill(&["doctor", "--db", replica.db(), "--json"]).expect_words(&["--again"]);

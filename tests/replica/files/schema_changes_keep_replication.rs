@@ -12,7 +12,7 @@ fn assert_replicates(scene: &Scene) {
     scene.on(0, "INSERT INTO t (id) VALUES (99); UPDATE t SET config = 'x' WHERE id = 1");
     scene.replicate();
     assert_eq!(scene.rows(0), scene.rows(1));
-    scene.doctor(0).expect_code(0);
+    scene.doctor(0).expect(0);
 }
 
 #[test]
@@ -26,7 +26,7 @@ fn an_alter_is_written_or_implied() {
 
     for (file, sql) in files.chain(bare.map(|sql| (sql.to_owned(), sql))) {
         let scene = Scene::new(2, 9, &file);
-        scene.command("plan", 0, &[]).expect_code(0);
+        scene.command("plan", 0, &[]).expect(0);
         scene.with_extension("run", 0, &[]).expect_complete();
         scene.on(1, &alter(sql));
         assert_replicates(&scene);
@@ -38,8 +38,8 @@ fn a_new_table_records_the_rows_of_its_file() {
     let copy = "CREATE TABLE seen AS SELECT count(*) AS n FROM crsql_changes \
                 WHERE site_id = crsql_site_id() AND cid = 'v'";
     let scene = Scene::new(1, 3, &format!("{NEW_TABLE}; {copy}"));
-    scene.command("run", 0, &[]).expect_code(2).expect_words(&["--crsqlite"]);
-    scene.with_extension("plan", 0, &[]).expect_code(0);
+    scene.command("run", 0, &[]).expect(2).expect_words(&["--crsqlite"]);
+    scene.with_extension("plan", 0, &[]).expect(0);
     scene.with_extension("run", 0, &[]).expect_complete();
     assert_eq!(scene.replica(0).count("SELECT n FROM seen"), 1);
 }
@@ -74,12 +74,12 @@ fn a_file_that_is_refused_or_fails_changes_nothing() {
         (&alter("ALTER TABLE t ADD c; UPDATE t SET config = NULL"), 1, "NOT NULL"),
     ] {
         scene.write_file(file);
-        scene.with_extension("run", 0, &[]).expect_code(code).expect_words(&[reason]);
+        scene.with_extension("run", 0, &[]).expect(code).expect_words(&[reason]);
         assert_eq!(scene.schema(0), scene.schema(1), "{file}");
     }
 
     scene.write_file("ALTER TABLE t DROP n");
-    scene.with_extension("run", 0, &["--max-lock", "1ms", "--in-place"]).expect_code(6);
+    scene.with_extension("run", 0, &["--max-lock", "1ms", "--in-place"]).expect(6);
     scene.write_file("ALTER TABLE t ADD c");
     scene.with_extension("run", 0, &["--max-lock", "1ms"]).expect_complete();
 }
@@ -96,9 +96,9 @@ fn doctor_finds_each_damage_and_run_refuses_unrecorded_writes() {
     ] {
         let scene = Scene::new(1, 6, "UPDATE t SET n = 0 WHERE n IS NULL");
         scene.on(0, damage);
-        scene.doctor(0).expect_code(1).expect_words(&[words]);
+        scene.doctor(0).expect(1).expect_words(&[words]);
         for flags in [&[][..], &["--derive"]].into_iter().filter(|_| is_refused) {
-            scene.with_extension("run", 0, flags).expect_code(2).expect_words(&[words]);
+            scene.with_extension("run", 0, flags).expect(2).expect_words(&[words]);
         }
     }
 }
@@ -115,8 +115,8 @@ fn an_empty_alter_repairs_a_table() {
 fn a_unique_index_gets_a_warning() {
     let scene =
         Scene::new(1, 6, "-- dotfill: allow new-constraint\nCREATE UNIQUE INDEX i ON t (n)");
-    scene.command("plan", 0, &["--deny", "replicated-unique"]).expect_code(6);
-    scene.command("plan", 0, &["--deny", "all"]).expect_code(0);
+    scene.command("plan", 0, &["--deny", "replicated-unique"]).expect(6);
+    scene.command("plan", 0, &["--deny", "all"]).expect(0);
     scene.command("run", 0, &[]).expect_complete().expect_words(&["merges fail"]);
 }
 
@@ -126,13 +126,13 @@ fn on_corrosion_run_checks_what_the_agent_has_added() {
         + "CREATE TABLE u (id NOT NULL PRIMARY KEY); SELECT crsql_as_crr('u');";
     let scene = Scene::new(1, 3, &file);
     corrosion_tables(&scene.replica(0));
-    scene.with_extension("run", 0, &[]).expect_code(2).expect_words(&["dotfill schema"]);
-    scene.command("schema", 0, &[]).expect_code(0).expect_words(&["DEFAULT 3", "CREATE TABLE u"]);
+    scene.with_extension("run", 0, &[]).expect(2).expect_words(&["dotfill schema"]);
+    scene.command("schema", 0, &[]).expect(0).expect_words(&["DEFAULT 3", "CREATE TABLE u"]);
 
     scene.on(0, &file);
     let schema = scene.schema(0);
     for verb in ["plan", "run", "verify", "rollback"] {
-        scene.command(verb, 0, if verb == "run" { &["--in-place"] } else { &[] }).expect_code(0);
+        scene.command(verb, 0, if verb == "run" { &["--in-place"] } else { &[] }).expect(0);
     }
     assert_eq!(scene.schema(0), schema);
 }

@@ -59,7 +59,7 @@ fn each_statement_makes_what_is_planned() {
     for (file, records) in cases {
         let scene = Scene::new(1, 20, &file);
         mark_records(&scene);
-        let plan = scene.command("plan", 0, &["--replicate"]).expect_code(0);
+        let plan = scene.command("plan", 0, &["--replicate"]).expect(0);
         assert_eq!(planned(&plan), records, "{file}");
         let run = scene.with_extension("run", 0, &[]).expect_complete();
         assert_eq!(new_records(&scene), records, "{file}");
@@ -67,14 +67,14 @@ fn each_statement_makes_what_is_planned() {
             records == 0 || run.stderr.contains("record") || file.contains("TABLE p"),
             "{file}"
         );
-        scene.doctor(0).expect_code(0);
+        scene.doctor(0).expect(0);
     }
 }
 
 #[test]
 fn a_large_table_is_estimated_from_its_sample() {
     let scene = Scene::new(1, 10_000, "SELECT crsql_as_table('t'); SELECT crsql_as_crr('t')");
-    assert_eq!(planned(&scene.command("plan", 0, &[]).expect_code(0)), 20_000);
+    assert_eq!(planned(&scene.command("plan", 0, &[]).expect(0)), 20_000);
 }
 
 #[test]

@@ -21,7 +21,7 @@ fn bare(scene: &Scene, verb: &str, name: &str, on: usize, flags: &[&str]) -> Out
 fn published(file: &str) -> Scene {
     let scene = Scene::new(2, 3, file);
     scene.close_everywhere();
-    bare(&scene, "publish", "m.sql", 0, &[]).expect_code(0);
+    bare(&scene, "publish", "m.sql", 0, &[]).expect(0);
     scene.replicate();
     std::fs::write(scene.path("drop.sql"), DROP).unwrap();
     scene
@@ -37,7 +37,7 @@ fn a_new_column_is_derived_in_a_file_and_in_a_folder() {
         let scene = Scene::new(2, 3, &file);
         for on in 0..2 {
             for (verb, flags) in [("plan", &[][..]), ("run", flags), ("close", &[])] {
-                bare(&scene, verb, name, on, flags).expect_code(0);
+                bare(&scene, verb, name, on, flags).expect(0);
             }
         }
         assert_eq!(scene.replicate(), 0, "{file}");
@@ -92,24 +92,24 @@ fn a_source_is_emptied_only_where_it_could_be_dropped() {
             "UPDATE t SET config = 'x', n = NULL WHERE id > 0",
             &alter("UPDATE t SET n = NULL"),
         ] {
-            let refused = scene.other_file("run", "empty.sql", sql, &[]).expect_code(2);
+            let refused = scene.other_file("run", "empty.sql", sql, &[]).expect(2);
             refused.expect_words(&["empties a source", words, "--drop-anyway"]);
         }
         assert_eq!(scene.rows(0), rows);
     };
     scene.derive_everywhere();
     refuses_all("is not closed");
-    scene.other_file("run", "one.sql", "UPDATE t SET n = 7 WHERE id = 2", &[]).expect_code(0);
+    scene.other_file("run", "one.sql", "UPDATE t SET n = 7 WHERE id = 2", &[]).expect(0);
     scene.close_everywhere();
     refuses_all("no change record");
-    bare(&scene, "publish", "m.sql", 0, &[]).expect_code(0);
+    bare(&scene, "publish", "m.sql", 0, &[]).expect(0);
     scene.on(0, "INSERT INTO t (id, n) VALUES (9, 9)");
     refuses_all("t.owner of row (9)");
 
     scene.on(0, "UPDATE t SET owner = 'ann' WHERE id = 9");
     let run = |flags| scene.other_file("run", "empty.sql", "UPDATE t SET n = NULL", flags);
-    run(&["--batch-rows-max=1", "--stage=30"]).expect_code(4);
-    run(&[]).expect_code(0);
+    run(&["--batch-rows-max=1", "--stage=30"]).expect(4);
+    run(&[]).expect(0);
     scene.assert_everywhere(OWNERS, "o1,o7,o3,ann");
 }
 
@@ -126,18 +126,17 @@ fn other_writes_need_the_flag_and_deletes_do_not() {
     ] {
         scene.write_file(file);
         for name in ["m.sql", ""] {
-            let refused = bare(&scene, "run", name, 0, &[]).expect_code(2);
+            let refused = bare(&scene, "run", name, 0, &[]).expect(2);
             refused.expect_words(&["change records", "--replicate"]);
         }
         assert_eq!((scene.schema(0), scene.rows(0)), before, "{file}");
     }
 
     scene.write_file("UPDATE t SET n = n * 10");
-    bare(&scene, "run", "m.sql", 0, &["--replicate", "--batch-rows-max=1", "--stage=30"])
-        .expect_code(4);
-    bare(&scene, "run", "m.sql", 0, &[]).expect_code(0);
+    bare(&scene, "run", "m.sql", 0, &["--replicate", "--batch-rows-max=1", "--stage=30"]).expect(4);
+    bare(&scene, "run", "m.sql", 0, &[]).expect(0);
     std::fs::write(scene.path("purge.sql"), "DELETE FROM t WHERE n = 20").unwrap();
-    bare(&scene, "run", "purge.sql", 0, &[]).expect_code(0);
+    bare(&scene, "run", "purge.sql", 0, &[]).expect(0);
     scene.replicate();
     scene.assert_everywhere("SELECT group_concat(n) FROM t", "10,30");
 }
@@ -146,17 +145,17 @@ fn other_writes_need_the_flag_and_deletes_do_not() {
 fn a_file_says_what_a_default_means() {
     let fill = "ALTER TABLE t ADD c INT NOT NULL DEFAULT 0; UPDATE t SET c = n";
     let scene = Scene::new(1, 2, fill);
-    bare(&scene, "run", "m.sql", 0, &[]).expect_code(2).expect_words(&["keep-defaults"]);
+    bare(&scene, "run", "m.sql", 0, &[]).expect(2).expect_words(&["keep-defaults"]);
 
     for (file, wanted) in [
         (format!("{fill} WHERE c = 0"), "1,2,7"),
         (format!("-- dotfill: keep-defaults\n{fill}"), "1,2,0"),
     ] {
         let scene = Scene::new(1, 2, &file);
-        bare(&scene, "run", "m.sql", 0, &[]).expect_code(0);
+        bare(&scene, "run", "m.sql", 0, &[]).expect(0);
         scene.on(0, "INSERT INTO t (id, n) VALUES (9, 7)");
         for verb in ["close", "publish", "forget"] {
-            bare(&scene, verb, "m.sql", 0, &[]).expect_code(0);
+            bare(&scene, verb, "m.sql", 0, &[]).expect(0);
         }
         scene.assert_everywhere("SELECT group_concat(c) FROM t", wanted);
     }
@@ -173,11 +172,11 @@ fn a_source_stays_while_a_value_is_missing_or_outdated() {
         scene.on(1, write);
         scene.replicate();
         for (verb, name) in [("run", "drop.sql"), ("forget", "m.sql")] {
-            let refused = bare(&scene, verb, name, 0, &[]).expect_code(2);
+            let refused = bare(&scene, verb, name, 0, &[]).expect(2);
             refused.expect_words(&[&format!("t.owner of row ({id})"), "UPDATE those cells"]);
         }
         scene.on(0, &format!("UPDATE t SET owner = 'ann' WHERE id = {id}"));
-        bare(&scene, "run", "drop.sql", 0, &[]).expect_code(0);
+        bare(&scene, "run", "drop.sql", 0, &[]).expect(0);
     }
 }
 
@@ -185,11 +184,11 @@ fn a_source_stays_while_a_value_is_missing_or_outdated() {
 fn forget_waits_for_the_publication() {
     let scene = Scene::new(2, 3, OWNER);
     scene.close_everywhere();
-    bare(&scene, "forget", "m.sql", 0, &[]).expect_code(2).expect_words(&["dotfill publish"]);
-    bare(&scene, "publish", "m.sql", 0, &[]).expect_code(0);
-    bare(&scene, "forget", "m.sql", 1, &[]).expect_code(2);
+    bare(&scene, "forget", "m.sql", 0, &[]).expect(2).expect_words(&["dotfill publish"]);
+    bare(&scene, "publish", "m.sql", 0, &[]).expect(0);
+    bare(&scene, "forget", "m.sql", 1, &[]).expect(2);
     scene.replicate();
-    bare(&scene, "forget", "m.sql", 1, &[]).expect_code(0);
+    bare(&scene, "forget", "m.sql", 1, &[]).expect(0);
 }
 
 #[test]
@@ -202,12 +201,12 @@ fn close_and_publish_stop_at_a_live_node_that_is_not_known_to_have_run() {
         let line = output.stdout.lines().find_map(|line| line.trim().strip_prefix(label));
         line.unwrap().split_whitespace().skip(1).map(str::to_owned).collect::<Vec<_>>()
     };
-    let follow = |words: &[String]| dotfill(&Vec::from_iter(words.iter().map(String::as_str)));
-    let next = advice(bare(&scene, "run", "m.sql", 0, &[]).expect_code(0), "next");
+    let follow = |words: &[String]| dotfill(&words.iter().map(String::as_str).collect::<Vec<_>>());
+    let next = advice(bare(&scene, "run", "m.sql", 0, &[]).expect(0), "next");
     assert_eq!(next[0], "run");
-    let then = advice(follow(&next).expect_code(0), "then");
-    bare(&scene, "close", "m.sql", 0, &[]).expect_code(2).expect_words(&["10.0.0.2", "--anyway"]);
-    let next = advice(follow(&then).expect_code(0), "next");
+    let then = advice(follow(&next).expect(0), "then");
+    bare(&scene, "close", "m.sql", 0, &[]).expect(2).expect_words(&["10.0.0.2", "--anyway"]);
+    let next = advice(follow(&then).expect(0), "next");
     assert!(next[0] == "publish" && next.contains(&"--anyway".to_owned()), "{next:?}");
 
     let agent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -216,7 +215,7 @@ fn close_and_publish_stop_at_a_live_node_that_is_not_known_to_have_run() {
     let config = scene.path("agent.toml");
     std::fs::write(&config, format!("[db]\npath = '{}'\n[api]\naddr = '{address}'", scene.db(0)))
         .unwrap();
-    let refused = bare(&scene, "publish", "m.sql", 0, &["--agent", &config]).expect_code(2);
+    let refused = bare(&scene, "publish", "m.sql", 0, &["--agent", &config]).expect(2);
     refused.expect_words(&["10.0.0.2"]);
     assert_eq!(scene.replicate(), 0);
 }
@@ -227,20 +226,20 @@ fn outdated_rows_and_deltas_are_no_success() {
     let export =
         |name: &str| dotfill(&["export", "m", "--db", &scene.db(0), "--deltas", &scene.path(name)]);
     let apply = |name: &str, on| dotfill(&["apply", &scene.path(name), "--db", &scene.db(on)]);
-    bare(&scene, "run", "m.sql", 0, &[]).expect_code(0);
-    export("outdated").expect_code(0);
+    bare(&scene, "run", "m.sql", 0, &[]).expect(0);
+    export("outdated").expect(0);
     scene.on_all("UPDATE t SET n = 7 WHERE id = 2");
     dotfill(&["verify", "m", "--db", &scene.db(0), "--json"])
-        .expect_code(4)
+        .expect(4)
         .expect_words(&["dotfill run"]);
-    export("incomplete").expect_code(4);
+    export("incomplete").expect(4);
     scene.on(2, &alter(DROP));
-    apply("outdated", 1).expect_code(4);
-    apply("incomplete", 2).expect_code(4);
+    apply("outdated", 1).expect(4);
+    apply("incomplete", 2).expect(4);
 
-    bare(&scene, "run", "m.sql", 0, &[]).expect_code(0);
-    export("whole").expect_code(0);
-    (1..3).for_each(|on| drop(apply("whole", on).expect_code(0)));
+    bare(&scene, "run", "m.sql", 0, &[]).expect(0);
+    export("whole").expect(0);
+    (1..3).for_each(|on| drop(apply("whole", on).expect(0)));
     scene.assert_everywhere(OWNERS, "o1,o7,o3");
 }
 
@@ -255,12 +254,12 @@ fn records_have_a_pace_until_the_flag_lifts_it() {
         ("run", "rewrite.sql", "UPDATE t SET config = 'x'"),
         ("run", "purge.sql", "DELETE FROM t WHERE config = 'x'"),
     ] {
-        let done = scene.other_file(verb, name, sql, &[]).expect_code(0);
+        let done = scene.other_file(verb, name, sql, &[]).expect(0);
         assert!(done.json["seconds"].as_f64().unwrap() > seconds_min, "{}", done.json);
     }
 
     let scene = Scene::new(1, 2000, "DELETE FROM t WHERE id > 1");
-    let lifted = scene.with_extension("run", 0, &["--rows-per-second", "1000M"]).expect_code(0);
+    let lifted = scene.with_extension("run", 0, &["--rows-per-second", "1000M"]).expect(0);
     assert_eq!(lifted.json["throttled_seconds"], 0.0, "{}", lifted.json);
 }
 
@@ -281,11 +280,11 @@ fn the_printed_schema_of_a_generated_column_fits_its_migration() {
                   type = 'TEXT'\nvalue = \"'o' || n\"\nwritable = false";
     let (file, db) = (scene.path("g.toml"), scene.db(0));
     std::fs::write(&file, change).unwrap();
-    let printed = || dotfill(&["schema", &file, "--db", &db]).expect_code(0).stdout;
+    let printed = || dotfill(&["schema", &file, "--db", &db]).expect(0).stdout;
     let added = printed();
     scene.imitate_corrosion();
     assert!(printed().contains("owner TEXT GENERATED ALWAYS"), "{}", printed());
     scene.on(0, &added);
-    dotfill(&["run", &file, "--db", &db]).expect_code(0);
+    dotfill(&["run", &file, "--db", &db]).expect(0);
     scene.assert_everywhere(OWNERS, "o1,o2,o3");
 }

@@ -50,7 +50,7 @@ fn with_any_key_and_conflict_clause_whichever_trigger_fires_first() {
             [],
         );
         for verb in ["run", verb] {
-            dotfill(&[verb, &file, "--db", replica.db()]).expect_code(0);
+            dotfill(&[verb, &file, "--db", replica.db()]).expect(0);
         }
 
         let mut id = 0;
@@ -147,14 +147,14 @@ fn any_command_restores_the_triggers_and_forget_removes_them() {
     let triggers =
         "SELECT count(*) FROM sqlite_schema WHERE sql LIKE '%dotfill%' AND type = 'trigger'";
     close_everywhere(&scene);
-    scene.doctor(0).expect_code(0);
+    scene.doctor(0).expect(0);
     let half = ["--stage", "50", "--records-per-transaction", "1"];
     for (verb, flags, code) in
         [("close", &[][..], 0), ("run", &["--close"], 0), ("publish", &half, 4)]
     {
         scene.rebuild(0);
         scene.on(0, "DROP TRIGGER _dotfill_1_raise_update");
-        scene.with_extension(verb, 0, flags).expect_code(code);
+        scene.with_extension(verb, 0, flags).expect(code);
         assert_eq!(scene.replica(0).count(triggers), 5, "{verb}");
         scene.on(0, "REPLACE INTO t (id, owner) VALUES (30, 'cy')");
     }
@@ -210,7 +210,7 @@ fn close_waits_for_the_writes_that_the_agent_knows_of() {
     }
     let refused = scene.start("close", 0, &[]);
     scene.command("close", 1, &["--anyway"]).expect_complete();
-    refused.end().expect_code(2).expect_words(&["gaps", "--anyway"]);
+    refused.end().expect(2).expect_words(&["gaps", "--anyway"]);
 
     catch_up(&scene.replica(0));
     scene.command("close", 0, &[]).expect_complete();
