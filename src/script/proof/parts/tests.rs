@@ -43,7 +43,11 @@ fn store_plain_result(path: &Path, schema: &str, sql: &str) -> Connection {
     plain.execute_batch(&format!("{schema} BEGIN; {sql}; COMMIT")).expect(sql);
 
     let table = result_table(&plain);
-    let columns = Layout::of_table(&plain, table).expect(sql).columns.join(", ");
+    let mut columns = Layout::of_table(&plain, table).expect(sql).columns;
+    let is_generated =
+        "SELECT 1 FROM pragma_table_xinfo(?1) WHERE hidden AND name = trim(?2, '\"')";
+    columns.retain(|column| !plain.has("", is_generated, [table, column]).expect(sql));
+    let columns = columns.join(", ");
     let find = "SELECT substr(sql, instr(sql, '(')) FROM sqlite_schema WHERE name = ?1";
     let definition: String = plain.value("", find, [table]).expect(sql);
     plain.execute("ATTACH ?1 AS live", [path.to_str()]).expect("a database");
