@@ -25,8 +25,8 @@ const TABLE_FACTOR: u64 = 8;
 const INDEX_FACTOR: u64 = 64;
 /// A step that is planned again under the lock reads all of its pages there, so it is this many times smaller.
 const LOCKED_DIVISOR: usize = 8;
-/// The most that one step clears while nobody else uses the database.
-const CLEARED_BYTES_MAX: u64 = 8 << 20;
+/// The most that one step clears while nobody else uses the database, and while somebody does.
+const CLEARED_BYTES_MAX: [u64; 2] = [8 << 20, 1 << 20];
 /// The leaves that a thread reads in one snapshot.
 const TASK_LEAVES: usize = 512;
 
@@ -82,8 +82,9 @@ pub(super) fn free_in_steps(job: &mut Job<'_>, owner: &str, pages_max: usize) ->
     let Some(_pinned) = pin_pages(job)? else { return Ok(()) };
     let clears = clears_pages(job)?;
     loop {
-        let pages_max = if clears && !job.pace.has_company() {
-            let pages = job.pace.next_batch_bytes().min(CLEARED_BYTES_MAX) / job.pace.wal.bytes(1);
+        let pages_max = if clears {
+            let bytes_max = CLEARED_BYTES_MAX[usize::from(job.pace.has_company())];
+            let pages = job.pace.next_batch_bytes().min(bytes_max) / job.pace.wal.bytes(1);
             pages_max.max(usize::try_from(pages).unwrap_or(0))
         } else {
             pages_max
