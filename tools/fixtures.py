@@ -354,10 +354,10 @@ EXACT_DATABASES = {
 }
 
 # After 2027-01.4, only --in-place leaves these states.
-IN_PLACE = {"sql-half", "sql-done", "sql-archived", "reused-in-place", "lookup-half", "bulk-half", "virtual-rows-half"}
+IN_PLACE = {"sql-half", "sql-done", "sql-archived", "reused-in-place", "lookup-half", "virtual-rows-half"}
 IN_PLACE |= {"rebuild-half", "rebuild-done", *PURGE_DATABASES}
 # After 2027-01.4, no command leaves these: most have the undo log of a cut-over.
-FORMER = {"cut-switched", "shortcut-few-switched", "reused-switched", "keyless-renumbered", *CAUSE_DATABASES}
+FORMER = {"bulk-half", "cut-switched", "shortcut-few-switched", "reused-switched", "keyless-renumbered", *CAUSE_DATABASES}
 # Their estimate is no longer misled by that sample.
 FORMER |= {*WRITES_DATABASES}
 

@@ -69,13 +69,8 @@ fn in_a_statement_that_is_evaluated_whole() {
 }
 
 #[test]
-fn in_a_bulk_fill() {
-    check(Route::Bulk);
-}
-
-#[test]
-fn in_a_bulk_fill_that_batches_take_over() {
-    check(Route::DeclinedBulk);
+fn in_a_new_table() {
+    check(Route::NewTable);
 }
 
 #[test]

@@ -79,7 +79,7 @@ mod later_writes_are_kept_or_reported;
 mod locks_keep_their_promise;
 mod long_files_and_folders;
 mod many_tables_switch_at_once;
-mod new_tables_and_indexes_are_built_in_bulk;
+mod new_tables_and_indexes_in_place;
 mod no_unchecked_write_goes_back;
 mod no_write_is_lost;
 mod nothing_grows_faster_than_its_table;

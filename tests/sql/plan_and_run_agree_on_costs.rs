@@ -321,23 +321,6 @@ fn a_running_fill_names_the_index_of_its_plan() {
 }
 
 #[test]
-fn plan_and_run_say_why_a_new_table_is_not_filled_in_bulk() {
-    let sql = "CREATE TABLE codes (code TEXT PRIMARY KEY, item INT);
-        INSERT INTO codes SELECT printf('%x', id * 2654435761 % 4294967296), id FROM items";
-    for (flags, is_in_bulk) in [("", true), ("--no-pages", false)] {
-        let program = items(ROWID, "value", "5");
-        program.write("m.sql", sql);
-        let planned = program.ends(0, &format!("plan m.sql --in-place {flags}")).text;
-        assert_eq!(planned.contains("appear at once"), is_in_bulk, "{planned}");
-        assert_eq!(planned.contains("each batch"), !is_in_bulk, "{planned}");
-        let ran = program.ends(0, &format!("run m.sql --in-place {flags}")).text;
-        for said in [planned, ran] {
-            assert_eq!(said.contains("in batches, because --no-pages"), !is_in_bulk, "{said}");
-        }
-    }
-}
-
-#[test]
 fn a_table_without_rowids_in_utf16_is_sampled_all_over() {
     let program = Program::new(
         "PRAGMA encoding = 'UTF-16'; CREATE TABLE items (id TEXT PRIMARY KEY, serial INT) WITHOUT ROWID;

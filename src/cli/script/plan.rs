@@ -259,8 +259,7 @@ fn suggest_run(
 /// The way in which the file runs, and what that means for the application and the disk.
 fn way(plan: &ScriptPlan) -> Vec<(&'static str, String)> {
     let mut lines = vec![("way", crate::script::describe_way(&plan.way, &plan.way_reason))];
-    let shows_batches =
-        |one: &StatementPlan| one.verb.is_some() && one.rebuilds.is_none() && !one.is_in_bulk;
+    let shows_batches = |one: &StatementPlan| one.verb.is_some() && one.rebuilds.is_none();
     match plan.switch_seconds {
         Some(seconds) => {
             let time = units::estimate(seconds);
@@ -271,11 +270,6 @@ fn way(plan: &ScriptPlan) -> Vec<(&'static str, String)> {
         }
         None if plan.statements.iter().any(shows_batches) => {
             let sees = "the application sees each statement and each batch: some rows changed, others not yet";
-            lines.push(("visible", sees.to_owned()));
-        }
-        None if plan.statements.iter().any(|one| one.is_in_bulk) => {
-            let sees =
-                "the application sees each statement; the rows of a new table appear at once";
             lines.push(("visible", sees.to_owned()));
         }
         None => {}
@@ -329,12 +323,7 @@ fn lock(plan: &ScriptPlan) -> String {
 /// The first line about a statement. `None` for an index that is built online, which has its own.
 fn summary(plan: &StatementPlan, is_in_place: bool) -> Option<(&'static str, String)> {
     let about = if plan.is_exact { "" } else { "about " };
-    let how = match plan.why_not_in_bulk {
-        _ if !is_in_place => String::new(),
-        _ if plan.is_in_bulk => ", in bulk: they appear at once".to_owned(),
-        Some(why) => format!(", in batches, because {why}"),
-        None => ", in batches".to_owned(),
-    };
+    let how = if is_in_place { ", in batches" } else { "" };
     Some(match &plan.verb {
         _ if plan.is_untried => {
             ("rows", "not tried, because an earlier statement fails".to_owned())

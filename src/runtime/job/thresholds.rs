@@ -12,8 +12,8 @@ pub struct Thresholds {
     pub copied_rows: u64,
     /// The most rows of a copy that is written as rows because it is small.
     pub paged_rows: u64,
-    /// The fewest rows of a statement in place that fills a new table in bulk, or for which an index is postponed.
-    pub bulk_rows: u64,
+    /// The fewest rows of a statement in place for which an index is postponed.
+    pub postponing_rows: u64,
     /// Whether the proof may read its snapshot without copying it.
     pub shares_snapshot: bool,
     /// The size of the rows of one part of a proof, about.
@@ -52,7 +52,7 @@ impl Thresholds {
         shares_snapshot: true,
         copied_rows: 4096,
         paged_rows: 4096,
-        bulk_rows: 4096,
+        postponing_rows: 4096,
         part_bytes: 2 << 20,
         shared_rows: 2000,
         slice_rows: 8192,
@@ -75,7 +75,7 @@ impl Thresholds {
         shares_snapshot: false,
         copied_rows: 4096,
         paged_rows: 20,
-        bulk_rows: 20,
+        postponing_rows: 20,
         part_bytes: 16 << 10,
         shared_rows: 20,
         slice_rows: 64,

@@ -47,14 +47,13 @@ pub(crate) use analyse::survey::Survey;
 pub(crate) use analyse::survey::with_wal;
 pub(crate) use clean_up::abandon;
 pub(crate) use clean_up::{discard, forget, tidy};
-pub(crate) use copy::{check_placed, needs_small_batches};
+pub(crate) use copy::needs_small_batches;
 pub(crate) use run::run_with;
 pub(crate) use run::{Outcome, run};
 pub(crate) use shortcut::Shortcuts;
 pub(crate) use state::{Stage, State};
 pub(crate) use switch::substitute::{Prepared, Substitute, while_empty};
 pub(crate) use tables::activity::Activity;
-pub(crate) use tables::storage::{Storage, Twin};
 pub(crate) use tables::write_log::backlog;
 pub(crate) use undo::complete_log;
 pub(super) use undo::{

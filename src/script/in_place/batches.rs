@@ -53,7 +53,6 @@ pub(crate) fn run(
     writer.method.advice = Advice::find(runner, &batched, is_whole);
     runner.job.pace.known_cause = writer.method.advice.as_ref().map(Advice::to_string);
     let reading = Reading::new(runner);
-    super::bulk::run(runner, &mut writer, &reading)?;
     let catches_up = runner.ledger.own_fill().is_some();
     let write = |runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>| {
         if is_whole {

@@ -2,18 +2,16 @@
 //! really stores most of them as [edits], and keeps that for `run` and `status`.
 
 use super::advice::Advice;
-use super::{bulk, edits};
+use super::edits;
 use crate::analyse::rehearse::Step;
 use crate::analyse::{Batched, Verb};
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::job::report::FillMethod;
 use crate::job::thresholds::thresholds;
-use crate::job::throttle::Tuning;
 use crate::pages::{Edited, Obstacle};
 use crate::runner::Runner;
 use crate::runner::replicated::Route;
-use crate::statement::ledger::Ledger;
 
 /// The ledger is saved with each statement, so it keeps the methods of only so many.
 const KEPT_MAX: usize = 64;
@@ -28,46 +26,21 @@ pub(crate) enum Method {
     Batches,
     /// An `UPDATE` edits pages, unless it has this obstacle.
     Edits(Option<Obstacle>),
-    /// An `INSERT` fills a new table in bulk, unless there is this reason, which follows "because".
-    Bulk(Option<&'static str>),
-}
-
-/// The table that a statement writes.
-#[derive(Clone, Copy)]
-struct Target {
-    /// Whether the file has created it.
-    is_new: bool,
-    is_replicated: bool,
 }
 
 impl Method {
-    /// That of `step`, which runs as `batched`. `tuning` has the limits that are in force.
-    fn decide(
+    /// That of `step`, which runs as `batched`.
+    pub fn decide(
         (step, batched): (&Step, &Batched),
-        target: Target,
-        (options, tuning): (&RunOptions, &Tuning),
+        is_replicated: bool,
+        options: &RunOptions,
     ) -> Self {
         match batched.verb {
             _ if batched.target.is_none() || step.rebuild.is_some() => Self::Batches,
             Verb::Update if options.sql.no_pages => Self::Edits(Some(Obstacle::Flag)),
-            Verb::Update => Self::Edits(edits::find_obstacle(batched, target.is_replicated)),
-            Verb::Insert if target.is_new && !target.is_replicated => {
-                Self::Bulk(bulk::find_obstacle((step, batched), options, tuning))
-            }
+            Verb::Update => Self::Edits(edits::find_obstacle(batched, is_replicated)),
             Verb::Insert | Verb::Delete => Self::Batches,
         }
-    }
-
-    /// That of `steps[at]`, before the earlier ones have run. `steps` are the statements that `ledger` has not done.
-    pub fn foresee(
-        (ledger, options): (&Ledger, &RunOptions),
-        (steps, at): (&[Step], usize),
-        is_replicated: bool,
-    ) -> Self {
-        let Some(batched) = steps[at].batched() else { return Self::Batches };
-        let is_new = batched.verb == Verb::Insert && bulk::fills_new_table(ledger, steps, at);
-        let target = Target { is_new, is_replicated };
-        Self::decide((&steps[at], batched), target, (options, &options.tuning))
     }
 }
 
@@ -88,12 +61,9 @@ pub(super) struct Tally {
 impl Tally {
     /// Decides the method of `step`, which is about to run as `batched`.
     pub fn new(runner: &Runner<'_, '_>, (step, batched): (&Step, &Batched)) -> Self {
-        let target = Target {
-            is_new: bulk::has_created(&runner.ledger, &batched.clauses.table),
-            is_replicated: !matches!(runner.route, Route::Local),
-        };
-        let limits = (runner.job.options, runner.job.pace.tuning());
-        Self { decided: Method::decide((step, batched), target, limits), ..Self::default() }
+        let is_replicated = !matches!(runner.route, Route::Local);
+        let decided = Method::decide((step, batched), is_replicated, runner.job.options);
+        Self { decided, ..Self::default() }
     }
 
     /// Takes what is known before the first row.

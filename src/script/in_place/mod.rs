@@ -5,7 +5,6 @@
 
 pub(crate) mod advice;
 pub(crate) mod batches;
-pub(crate) mod bulk;
 pub(crate) mod calls;
 pub(crate) mod cascade;
 mod cold_pages;

@@ -6,7 +6,7 @@
 
 use rusqlite::Connection;
 
-use super::{bulk, plain};
+use super::plain;
 use crate::analyse::fallible::index_may_fail;
 use crate::analyse::rehearse::{How, Step, statements};
 use crate::analyse::{Batched, Verb, settings};
@@ -139,18 +139,11 @@ fn ends_wait(position: usize, (at, done): (usize, &Statement)) -> bool {
 }
 
 /// The names of the indexes that earlier `steps` create, and that do not exist yet while `steps[at]` writes many rows.
-pub(super) fn list_waiting(
-    (ledger, options): (&Ledger, &RunOptions),
-    steps: &[Step],
-    at: usize,
-) -> Vec<String> {
+pub(crate) fn list_waiting(steps: &[Step], at: usize) -> Vec<String> {
     let waiting = (at.saturating_sub(STATEMENTS_MAX)..at).filter_map(|own| {
         let index = Index::created_by(&steps[own])?;
-        let counts = |write: usize, _: &Batched| {
-            !bulk::is_expected((ledger, options), steps, own + 1 + write)
-        };
         let mut done = steps[..=own].iter().map(|step| &step.statement).enumerate();
-        let waits = own + index.delay(&steps[own + 1..], &counts) >= at;
+        let waits = own + index.delay(&steps[own + 1..], &|_, _| true) >= at;
         (waits && !done.any(|done| ends_wait(own, done))).then_some(index.name)
     });
     waiting.collect()
@@ -161,7 +154,7 @@ fn should_wait(runner: &Runner<'_, '_>, step: &Step, later: &[Step]) -> Result<b
     let (conn, migration) = (runner.job.conn(), runner.job.migration);
     let Some(index) = Index::created_by(step) else { return Ok(false) };
     let is_large = |name: &str| {
-        let rows = thresholds().bulk_rows;
+        let rows = thresholds().postponing_rows;
         let table = Table::read_to_index(conn, name);
         table.and_then(|table| table.count_rows_up_to(conn, rows)).is_ok_and(|count| count >= rows)
     };
@@ -178,13 +171,10 @@ fn should_wait(runner: &Runner<'_, '_>, step: &Step, later: &[Step]) -> Result<b
         let follows_fill = is_new
             && batched.verb == Verb::Update
             && later[..at].iter().any(|step| step.batched().is_some_and(fills_its_table));
-        // A bulk fill builds the index itself, and the application never sees the rows without it.
-        let is_built_aside = is_new && bulk::is_allowed(batched, options);
         // Each parent that the application deletes would scan the table, for as long as the batches take.
         let may_take_long =
             batched.verb == Verb::Insert || follows_fill || needs_small_batches(&options.tuning);
-        !is_built_aside
-            && (follows_fill || batched.sources.iter().any(|name| is_large(name)))
+        (follows_fill || batched.sources.iter().any(|name| is_large(name)))
             && (!may_take_long || finds_children(conn, &index).is_ok_and(|finds| !finds))
     };
     let delay = index.delay(later, &counts);

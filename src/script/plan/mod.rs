@@ -204,13 +204,8 @@ fn plan_file(
         {
             ledger.undo.dropped_at.get_or_insert(step.statement.line);
         }
-        let (seconds, footprint) = try_step(
-            live,
-            sample,
-            (steps, at, way),
-            (&ledger, options),
-            (&mut planned, &mut warnings),
-        )?;
+        let (seconds, footprint) =
+            try_step(live, sample, (steps, at, way), options, (&mut planned, &mut warnings))?;
         computing.push(seconds);
         let of_writes = write_cost(step, &planned).filter(|_| stamps.records_writes(step));
         planned.fleet = stamps.pass(conn, sample, &steps[at..])?.or(of_writes);

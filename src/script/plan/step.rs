@@ -10,16 +10,14 @@ use crate::analyse::rehearse::{How, Step};
 use crate::analyse::{counts, settings};
 use crate::db::expr::row_error;
 use crate::db::{self, DbError, used_bytes};
-use crate::in_place::bulk::{self, InBulk};
 use crate::in_place::cascade::{Cascade, Search};
 use crate::in_place::method::Method;
+use crate::in_place::postponed;
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::job::report::planned::{FleetCost, SampleRow, StatementPlan, Warning};
-use crate::job::thresholds::thresholds;
 use crate::migration::script::Statement;
 use crate::runner::replicated;
-use crate::statement::ledger::Ledger;
 use crate::way::Way;
 
 /// Tries step number `at`. Returns the seconds that computing its rows takes without storing them, and its disk in place.
@@ -27,7 +25,7 @@ pub(super) fn try_step(
     live: &mut Live<'_>,
     sample: &mut Sample,
     (steps, at, way): (&[Step], usize, Way),
-    (ledger, options): (&Ledger, &RunOptions),
+    options: &RunOptions,
     (planned, warnings): (&mut StatementPlan, &mut Vec<Warning>),
 ) -> Result<(f64, Footprint)> {
     let (conn, step) = (live.conn, &steps[at]);
@@ -52,19 +50,15 @@ pub(super) fn try_step(
             let transaction = cascade
                 .as_ref()
                 .map_or(Ok(0), |cascade| largest_transaction((conn, sample), cascade, options))?;
-            let mut method = match way {
-                Way::InPlace => Method::foresee((ledger, options), (steps, at), is_replicated),
+            let method = match way {
+                Way::InPlace => Method::decide((step, batched), is_replicated, options),
                 _ => Method::Batches,
             };
-            if method == Method::Bulk(None) {
-                method = Method::Bulk(bulk::obstacle_in_format(conn)?);
-            }
-            let fills_table = method == Method::Bulk(None);
-            let in_bulk = InBulk { fills_table, ..InBulk::of((ledger, options), steps, at) };
-            let fill = Fill::judge(conn, (sample, &in_bulk.indexes), (step, &method))?;
+            let postponed = postponed::list_waiting(steps, at);
+            let fill = Fill::judge(conn, (sample, &postponed), (step, &method))?;
             let counted = Counted {
                 fill: fill.as_ref(),
-                in_bulk: Some(&in_bulk).filter(|_| way == Way::InPlace),
+                postponed: if way == Way::InPlace { &postponed } else { &[] },
                 rows: matches.as_ref().map(|found| found.rows),
                 allows_stand_ins: true,
                 is_grouped: false,
@@ -79,13 +73,6 @@ pub(super) fn try_step(
                 planned.lock_seconds.max(long.map_or(0.0, |long| long.lock.as_secs_f64()));
             tried.map(|(written, seconds)| {
                 (computing, footprint) = (seconds, written.footprint);
-                planned.is_in_bulk = written.is_in_bulk;
-                if let Method::Bulk(why) = method
-                    && written.is_scattered
-                    && planned.rows_matching >= thresholds().bulk_rows
-                {
-                    planned.why_not_in_bulk = why;
-                }
                 planned.seconds += if way == Way::InPlace { written.seconds() } else { 0.0 };
                 if let Some(cascade) = cascade.as_ref().filter(|_| transaction > 0) {
                     footprint.add_transaction(transaction, cascade.share_of_slowest());

@@ -22,7 +22,6 @@ use crate::db::quote::ident;
 use crate::db::{self, Datum, DbError, Doing, Range, Sql, used_bytes};
 use crate::function::AskOptions;
 use crate::in_place::advice::advise_indexes;
-use crate::in_place::bulk::InBulk;
 use crate::in_place::cascade::Cascade;
 use crate::in_place::feed::Feed;
 use crate::in_place::proposal::{Proposal, Proposals};
@@ -157,8 +156,8 @@ pub(super) struct Counted<'c> {
     /// Whether it is known to go group by group, and so in the order of no b-tree.
     pub is_grouped: bool,
     pub cascade: Option<&'c Cascade>,
-    /// What it builds in bulk, if it runs in place.
-    pub in_bulk: Option<&'c InBulk>,
+    /// The indexes that are built after it, if it runs in place.
+    pub postponed: &'c [String],
     /// How it stores its rows, if it is an `UPDATE` in place.
     pub fill: Option<&'c Fill>,
 }
@@ -225,9 +224,8 @@ pub(super) fn try_batched(
     // The sample lacks the partners of most rows, so that each of the others stands for far more than usual.
     let is_sparse = scale > SPARSE_FACTOR * scan_scale;
     let mut before = Layout::read(conn, batched, dependents, is_sparse)?;
-    let in_bulk = counted.in_bulk.filter(|_| matching >= thresholds().bulk_rows);
-    if let Some(in_bulk) = in_bulk {
-        before.leave_out(in_bulk);
+    if matching >= thresholds().postponing_rows {
+        before.leave_out(counted.postponed);
     }
     let (writing, blocks) = try_storing(sample, batched, &proposals, planned)?;
     if is_grouped {
@@ -238,9 +236,7 @@ pub(super) fn try_batched(
         Trial { batched, before, after, blocks: &blocks, dependents, scale, is_grouped };
     trial.is_grouped |= counted.is_grouped;
     let mut written = trial.estimate(sample, &options.tuning, !options.sql.no_undo);
-    if in_bulk.is_some_and(|in_bulk| in_bulk.fills_table) {
-        written = written.in_bulk();
-    } else if planned.evaluated_whole.is_some() {
+    if planned.evaluated_whole.is_some() {
         // Its proposals are sorted and staged before its first write, which then reuses their pages.
         let staged = scaled(proposals.size() as u64, scale);
         written.footprint.temporary = staged.saturating_sub(written.footprint.grown);

@@ -22,7 +22,6 @@ use crate::analyse::{Batched, Verb};
 use crate::db::quote::{chain, ident};
 use crate::db::schema::Objects;
 use crate::db::{DbError, KeyKind, Sql, Table};
-use crate::in_place::bulk::InBulk;
 use crate::job::options::RunOptions;
 use crate::job::pace::{least_deletion, planned_holds};
 use crate::job::report::planned::Warning;
@@ -74,8 +73,6 @@ pub(super) struct Written {
     pub footprint: Footprint,
     /// Whether it changes a b-tree that is in another order than its rows.
     pub is_scattered: bool,
-    /// Whether it avoids that by filling its table in bulk.
-    pub is_in_bulk: bool,
     /// Whether the sample lacks rows on which these numbers depend.
     pub is_rough: bool,
 }
@@ -92,24 +89,6 @@ impl Written {
         let (wary, later) =
             (beside_writers * at_first, (alone * beside_writers).sqrt() * scattered);
         wary.min(WARY_SECONDS) + later * (1.0 - WARY_SECONDS / wary.max(WARY_SECONDS))
-    }
-
-    /// The same for a statement that fills its table in bulk, if batches would not just append its rows.
-    pub fn in_bulk(self) -> Self {
-        if !self.is_scattered {
-            return self;
-        }
-        // The workspace has the rows, and an index for the hand-over.
-        let bytes = self.by_copy + self.table;
-        let footprint = Footprint::of_copy(self.footprint.grown, self.table + self.table / 2);
-        Self {
-            alone: bytes,
-            beside_writers: bytes,
-            footprint,
-            is_scattered: false,
-            is_in_bulk: true,
-            ..self
-        }
     }
 
     /// Adds a written table, whose b-trees have these `sizes` before and after the trial. This share of that `stays`.
@@ -249,9 +228,10 @@ impl Layout {
     }
 
     /// Has the statement change none of the indexes that are postponed. Their growth still counts.
-    pub fn leave_out(&mut self, in_bulk: &InBulk) {
+    pub fn leave_out(&mut self, postponed: &[String]) {
         for tree in self.tables.iter_mut().flat_map(|table| &mut table.trees) {
-            tree.is_changed &= !in_bulk.has_index(&tree.name);
+            tree.is_changed &=
+                !postponed.iter().any(|index| index.eq_ignore_ascii_case(&tree.name));
         }
     }
 }

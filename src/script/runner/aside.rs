@@ -1,4 +1,4 @@
-//! Removes what a [bulk fill](crate::in_place::bulk) has in the database beside the application's table.
+//! Removes what a stopped bulk fill of an earlier release has in the database beside the application's table.
 //!
 //! `_dotfill_fill_<n>` is the twin of that table. `_dotfill_fill_<n>_gone_<i>` are logs, and the triggers that fill them
 //! have names that begin alike. While [`Ledger::void_after`] is set, the later records of the undo log describe the twin.
@@ -16,7 +16,7 @@ use crate::statement::ledger::Ledger;
 const WHAT: &str = "discard the rows that were built aside";
 
 /// The name of the twin.
-pub(crate) fn twin(ledger: &Ledger) -> String {
+fn twin(ledger: &Ledger) -> String {
     format!("_dotfill_fill_{}", ledger.n)
 }
 
@@ -29,7 +29,7 @@ fn list_tables(conn: &Connection, ledger: &Ledger) -> Result<Vec<String>, DbErro
 }
 
 /// Stops recording in the logs. The caller holds a write transaction.
-pub(crate) fn drop_triggers(conn: &Connection, ledger: &Ledger) -> Result<(), DbError> {
+fn drop_triggers(conn: &Connection, ledger: &Ledger) -> Result<(), DbError> {
     track::drop_all(conn, &format!("{}_", twin(ledger)))
 }
 

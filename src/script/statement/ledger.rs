@@ -83,7 +83,7 @@ pub(crate) struct Ledger {
     pub is_exact_purge: bool,
     /// See [`crate::runner::conflicts::virtual_tables`].
     pub virtual_digests: BTreeMap<String, String>,
-    /// The position of the last statement that has begun to fill its table aside without success, and how often it has.
+    /// Only earlier releases set it: the statement whose bulk fill they had begun without success, and how often.
     pub fill_attempts: Option<(usize, u32)>,
     /// The position of the last `'optimize'` that has begun to merge its search index.
     pub merging: Option<usize>,

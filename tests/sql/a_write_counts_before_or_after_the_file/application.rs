@@ -76,11 +76,6 @@ pub struct Application {
     pub keys: BTreeSet<(String, String, i64)>,
 }
 
-/// Whether this kind of write is to a table that the file fills.
-pub fn writes_result(kind: &str) -> bool {
-    RESULT_WRITES.contains(&kind)
-}
-
 /// The exceptions in `reference/limits.md`: one write reaches several rows of which a batch has taken some, or it overwrites
 /// a total that a roll-up is adding to.
 fn is_beyond_promise(form: &Form, kind: &str) -> bool {

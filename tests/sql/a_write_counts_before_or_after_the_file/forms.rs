@@ -11,9 +11,7 @@ pub enum Route {
     Rebuild,
     Edits,
     Whole,
-    Bulk,
-    /// The application writes to the new table while that is filled in bulk.
-    DeclinedBulk,
+    NewTable,
     PostponedIndex,
     Purge,
     /// Several statements, one after another.
@@ -39,10 +37,7 @@ pub struct Form {
 impl Route {
     /// Whether it is taken only for several thousand rows.
     pub fn needs_large_table(self) -> bool {
-        matches!(
-            self,
-            Self::Edits | Self::Bulk | Self::DeclinedBulk | Self::PostponedIndex | Self::Shortcut
-        )
+        matches!(self, Self::Edits | Self::PostponedIndex | Self::Shortcut)
     }
 
     /// Whether no flag asks for it.
@@ -190,19 +185,17 @@ pub const FORMS: &[Form] = &[
         "REPLACE INTO summary SELECT id, thread, kind, likes, NULL FROM posts ORDER BY day, id",
     )
     .adding(SUMMARY),
-    Form::new(Route::Bulk, COPY).adding(MIRROR_BY_POST),
-    Form::new(Route::Bulk, SORTED_COPY).adding(MIRROR),
-    Form::new(Route::Bulk, JOINED_COPY).adding(MIRROR),
-    Form::new(Route::Bulk, UPSERT_BY_KEY).adding(MIRROR),
-    Form::new(Route::Bulk, COPY_TO_SUMMARY).adding(SUMMARY_THAT_REPLACES),
-    Form::new(Route::Bulk, FIRST).adding(SUMMARY),
-    Form::new(Route::Bulk, LAST).adding(SUMMARY),
-    Form::new(Route::Bulk, SUM).adding(SUMMARY),
-    Form::new(Route::Bulk, ZERO_THEN_SUM).adding(SUMMARY),
-    Form::new(Route::DeclinedBulk, ZERO_THEN_SUM).adding(SUMMARY),
-    Form::new(Route::DeclinedBulk, LAST).adding(SUMMARY),
+    Form::new(Route::NewTable, COPY).adding(MIRROR_BY_POST),
+    Form::new(Route::NewTable, SORTED_COPY).adding(MIRROR),
+    Form::new(Route::NewTable, JOINED_COPY).adding(MIRROR),
+    Form::new(Route::NewTable, UPSERT_BY_KEY).adding(MIRROR),
+    Form::new(Route::NewTable, COPY_TO_SUMMARY).adding(SUMMARY_THAT_REPLACES),
+    Form::new(Route::NewTable, FIRST).adding(SUMMARY),
+    Form::new(Route::NewTable, LAST).adding(SUMMARY),
+    Form::new(Route::NewTable, SUM).adding(SUMMARY),
+    Form::new(Route::NewTable, ZERO_THEN_SUM).adding(SUMMARY),
     Form::new(
-        Route::DeclinedBulk,
+        Route::NewTable,
         "INSERT OR IGNORE INTO summary SELECT id, thread, kind, likes % 2, NULL FROM posts",
     )
     .adding(SUMMARY_OF_TWO_KEYS),

@@ -7,7 +7,7 @@ use dotfill::internal::engine::{self, LeftRow, Outcome, RunOptions, RunReport};
 use rusqlite::Connection;
 use serde_json::Value;
 
-use super::application::{Application, TABLES, WATCHED, Write, writes_result};
+use super::application::{Application, TABLES, WATCHED, Write};
 use super::forms::{Form, Route};
 use super::oracle::{PlainRun, Threads, read_threads};
 use crate::common::watch::AfterCommit;
@@ -39,19 +39,15 @@ struct Observer {
     /// How many commits have shown each.
     commits: BTreeMap<Route, u64>,
     statements: BTreeSet<String>,
-    is_filling_twin: bool,
 }
 
 impl Observer {
     fn look(&mut self, conn: &Connection) {
         let text = conn.query_row("SELECT state FROM _dotfill_scripts", [], |row| row.get(0));
         let state: Value = text.map_or(Value::Null, |text: String| text.parse().unwrap());
-        let (current, has_twin) = (&state["current"], !state["void_after"].is_null());
+        let current = &state["current"];
         self.statements.extend(current["digest"].as_str().map(str::to_owned));
-        let has_ended_twin = std::mem::replace(&mut self.is_filling_twin, has_twin) && !has_twin;
         let shown = [
-            (Route::Bulk, has_ended_twin && state["fill_attempts"].is_null()),
-            (Route::DeclinedBulk, has_ended_twin && !state["fill_attempts"].is_null()),
             (Route::PostponedIndex, !state["postponed"].is_null() && !current.is_null()),
             (Route::Purge, !current["picks"].is_null()),
             (Route::Whole, !current["staged"].is_null() && current["picks"].is_null()),
@@ -74,17 +70,14 @@ impl Observer {
         let way = if route.is_cut_over() { "cut-over" } else { "in place" };
         script.way.as_deref() == Some(way)
             && match route {
-                Route::Batches => commits(route) > 8 && commits(Route::Bulk) == 0 && !has_edits,
-                Route::Lookups => commits(Route::Batches) + commits(Route::Whole) > 4,
-                Route::Whole | Route::Purge | Route::VirtualRows => {
-                    commits(route) > 4 && commits(Route::Bulk) == 0
+                Route::Batches => commits(route) > 8 && !has_edits,
+                Route::Lookups | Route::NewTable => {
+                    commits(Route::Batches) + commits(Route::Whole) > 4
                 }
-                Route::Bulk
-                | Route::DeclinedBulk
-                | Route::PostponedIndex
-                | Route::OwnFill
-                | Route::Rebuild
-                | Route::Shortcut => commits(route) > 0,
+                Route::Whole | Route::Purge | Route::VirtualRows => commits(route) > 4,
+                Route::PostponedIndex | Route::OwnFill | Route::Rebuild | Route::Shortcut => {
+                    commits(route) > 0
+                }
                 Route::Edits => has_edits,
                 Route::Statements => self.statements.len() > 1 && commits(Route::Purge) == 0,
                 Route::CutOver | Route::ChosenCutOver => true,
@@ -108,7 +101,7 @@ fn options_for(route: Route, flags: Flags) -> RunOptions {
     let mut options = RunOptions::default();
     options.tuning.hold_ms = 1000;
     match route {
-        Route::Bulk | Route::DeclinedBulk | Route::PostponedIndex | Route::Shortcut => {}
+        Route::PostponedIndex | Route::Shortcut => {}
         Route::Edits => options.tuning.batch_rows_max = 400,
         _ => options.tuning.batch_rows_max = 100,
     }
@@ -137,7 +130,7 @@ impl History {
         scene.options.sql.in_place |= sabotage == Some(Sabotage::RunsInPlace);
         let (mut watched, mut last_change) = (Threads::new(), 0);
         let mut application = Application::new(connect(&scene.db), form, seed);
-        let (mut observer, mut commits_with_twin) = (Observer::default(), 0);
+        let mut observer = Observer::default();
         let monitor = AfterCommit::new(|moment| {
             observer.look(&application.conn);
             if !has_list {
@@ -145,12 +138,9 @@ impl History {
                     std::mem::replace(&mut watched, read_threads(&application.conn, WATCHED));
                 last_change = if earlier == watched { last_change } else { moment };
             }
-            commits_with_twin += u64::from(observer.is_filling_twin);
-            // A write to a new table ends its bulk fill, and a row that vanishes ends the edits of its batch.
+            // A row that vanishes ends the edits of its batch.
             let is_omitted = |kind: &str| match form.route {
                 _ if flags == Flags::Default => false,
-                Route::Bulk => writes_result(kind) && !observer.commits.contains_key(&Route::Bulk),
-                Route::DeclinedBulk => writes_result(kind) && commits_with_twin <= seed % 3,
                 Route::Edits => kind.contains("SELECT $n, $t, slug") && moment != 6 + seed % 10,
                 _ => false,
             };

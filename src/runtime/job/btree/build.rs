@@ -292,11 +292,6 @@ pub fn takes_online_way(
     Ok(can_be_built)
 }
 
-/// Whether [`build`] can make `index` in batches, however large its table is.
-pub fn can_build(job: &Job<'_>, index: &NewIndex) -> Result<bool> {
-    Ok(define(job, index)?.is_some())
-}
-
 fn run_statement(job: &mut Job<'_>, index: &NewIndex, record: Record<'_>) -> Result<()> {
     let what = format!("build index {}", ident(&index.name));
     let guard = BlobGuard::read(job, index)?;

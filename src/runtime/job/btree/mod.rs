@@ -46,7 +46,7 @@ mod write_log;
 pub use batch::transact;
 pub use blob_guard::BlobGuard;
 pub(crate) use build::prefers_online;
-pub use build::{build, build_recorded, can_build, takes_online_way};
+pub use build::{build, build_recorded, takes_online_way};
 pub use existing::{ExistingIndex, Judgement, are_sound, judge_existing};
 pub use holder::{forget, is_building, is_recording_writes};
 pub use remove::{

@@ -109,14 +109,6 @@ pub struct StatementPlan {
     #[serde(skip)]
     #[doc(hidden, alias = "internal")]
     pub merges_search_index: bool,
-    /// Whether it fills a new table in bulk, so that its rows appear at once.
-    #[serde(skip)]
-    #[doc(hidden, alias = "internal")]
-    pub is_in_bulk: bool,
-    /// Why it does not, if that would write less: a clause that follows "because".
-    #[serde(skip)]
-    #[doc(hidden, alias = "internal")]
-    pub why_not_in_bulk: Option<&'static str>,
     /// How it stores its rows, if it updates a large table in place.
     #[serde(flatten)]
     pub fill: FillMethod,

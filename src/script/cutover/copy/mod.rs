@@ -28,7 +28,6 @@ pub(super) use self::indexes::{build_indexes, name_failed_index};
 pub(crate) use self::method::needs_small_batches;
 pub(super) use self::method::why_rows;
 use self::parts::CopyParts;
-pub(crate) use self::placed::check as check_placed;
 use self::ranges::Means;
 pub(super) use self::sizing::{initial_progress, root_rows};
 pub(super) use self::whole::copy_whole;

@@ -51,7 +51,7 @@ pub(crate) struct Batches {
     pub(super) current: Option<Current>,
     /// The digests of that statement and the following ones, if they run in [one pass](crate::in_place::own_fill::one_pass).
     pub(super) sharing: Vec<String>,
-    /// While that statement fills its table [aside](crate::runner::aside): the last record of the undo log before that.
+    /// If an earlier release was filling its table [aside](crate::runner::aside): the last record of the undo log before that.
     pub(super) void_after: Option<i64>,
     /// Set while the write logs serve to catch up with the application, and not to list its rows.
     pub(super) own_fill: Option<OwnFill>,
@@ -169,11 +169,6 @@ impl Ledger {
     /// Returns the digests of the statements that have shared the pass.
     pub fn end_sharing(&mut self) -> Vec<String> {
         self.change_batches(|batches| std::mem::take(&mut batches.sharing)).unwrap_or_default()
-    }
-
-    /// The current statement begins to fill its table aside, after this `record` of the undo log.
-    pub fn begin_aside(&mut self, record: i64) -> Result<(), DbError> {
-        self.begin_in_place(|batches| batches.void_after = Some(record))
     }
 
     pub fn end_aside(&mut self) {

@@ -1,15 +1,13 @@
-//! The tables and indexes that a file creates are built in bulk. The results are those of ordinary batches, also after
-//! stops, kills and writes of the application, and far fewer bytes are written.
+//! A file in place fills its new tables, and postpones its indexes. The results are those of the order of its text, also
+//! after stops, kills and writes of the application.
 
 use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::Ordering;
 
 use dotfill::internal::engine::{self, Outcome, RunOptions};
-use dotfill::internal::monitor::{Monitor, Progress};
 use dotfill::migration::Migration;
 use rusqlite::Connection;
-use rusqlite::config::DbConfig;
 use serde_json::Value;
 
 use crate::common::watch::AfterCommit;
@@ -98,7 +96,7 @@ fn random_write(dice: &mut Dice, sql: &str, writes_new: bool) -> String {
     let resolves_conflicts =
         ["IGNORE", "REPLACE", "CONFLICT"].iter().any(|word| sql.contains(word));
     match dice.below(10) {
-        // Such a statement leaves a row that changes during a bulk fill, and batches have not read it yet.
+        // Such a statement leaves and lists a row that has changed since it was read, and a stop changes when that is.
         3 | 5 | 8 | 9 if resolves_conflicts && !writes_new => {
             format!("DELETE FROM items WHERE rowid = {row}")
         }
@@ -129,24 +127,15 @@ fn random_write(dice: &mut Dice, sql: &str, writes_new: bool) -> String {
 struct Application {
     conn: Connection,
     writes: Vec<String>,
-    dice: Dice,
-    /// Whether the job has been seen with a twin of the new table, or without the index that it has postponed.
-    has_seen_bulk: bool,
-    /// Whether a write has changed the number of rows in the new table, as a cascade does.
-    has_written_new: bool,
+    /// Whether the job has been seen without an index that it has postponed.
+    has_seen_postponed: bool,
 }
 
 impl Application {
-    fn new(scene: &Scene, writes: &[String], seed: u64) -> Self {
+    fn new(scene: &Scene, writes: &[String]) -> Self {
         let conn = connect(&scene.db);
         conn.execute_batch("PRAGMA foreign_keys = ON").unwrap();
-        Self {
-            conn,
-            writes: writes.to_vec(),
-            dice: Dice(seed),
-            has_seen_bulk: false,
-            has_written_new: false,
-        }
+        Self { conn, writes: writes.to_vec(), has_seen_postponed: false }
     }
 
     fn holds(&self, condition: &str) -> bool {
@@ -154,54 +143,20 @@ impl Application {
         self.conn.prepare(&sql).is_ok_and(|mut query| query.exists([]).unwrap())
     }
 
-    /// Whether the job has begun to work in bulk, and has not left that to batches.
-    fn has_ended_in_bulk(&self) -> bool {
-        self.has_seen_bulk && self.holds("state ->> 'fill_attempts' ISNULL")
-    }
-
-    /// Spreads the writes over the commits of a bulk fill. Batches get all of them before their first row.
-    fn after_commit(&mut self, is_bulk: bool) {
+    /// Makes all writes before the first row of the watched statement.
+    fn after_commit(&mut self) {
         let is_watched = "state ->> '$.current.sql' LIKE '%watched%' \
              AND (NOT state ->> '$.current.is_whole' OR state ->> '$.current.staged' NOTNULL)";
-        if !self.holds(is_watched) {
-            return;
+        if self.holds(is_watched) {
+            self.has_seen_postponed |= self.holds("state ->> 'postponed' NOTNULL");
+            self.write();
         }
-        self.has_seen_bulk |=
-            self.holds("state ->> 'void_after' NOTNULL OR state ->> 'postponed' NOTNULL");
-        let is_last_chance = "state ->> 'void_after' < (SELECT max(id) FROM _dotfill_undo_1) \
-             OR state ->> '$.current.verb' = 'update'";
-        let few = usize::try_from(self.dice.below(8)).unwrap();
-        self.write(if is_bulk && !self.holds(is_last_chance) { few } else { usize::MAX });
     }
 
-    fn write(&mut self, mut count: usize) {
-        while count > 0
-            && let Some(sql) = self.writes.pop()
-        {
-            let count_new = |conn: &Connection| {
-                conn.query_row("SELECT count(*) FROM built", [], |row| row.get::<_, u64>(0)).ok()
-            };
-            let before = count_new(&self.conn);
+    fn write(&mut self) {
+        while let Some(sql) = self.writes.pop() {
             self.conn.execute_batch(&sql).expect(&sql);
-            self.has_written_new |= count_new(&self.conn) != before;
-            // Batches take over then.
-            count = if self.has_written_new { usize::MAX } else { count - 1 };
         }
-    }
-}
-
-/// Prints the job's notes, which say why a fill has gone to batches.
-struct Noting<'m>(AfterCommit<'m>);
-
-impl Monitor for Noting<'_> {
-    fn progress(&self, _: &Progress) {}
-
-    fn note(&self, message: &str) {
-        eprintln!("{message}");
-    }
-
-    fn commit(&self, done: bool) {
-        self.0.commit(done);
     }
 }
 
@@ -209,13 +164,13 @@ impl Monitor for Noting<'_> {
 fn run(scene: &Scene, application: &mut Application, mut stop: Option<u64>) -> Outcome {
     let (options, count) = (&scene.options, application.writes.len());
     let monitor = AfterCommit::new(|_| {
-        application.after_commit(!options.sql.no_pages);
+        application.after_commit();
         if application.writes.len() < count || count == 0 {
             options.cancel.store(stop == Some(0), Ordering::Relaxed);
             stop = stop.map(|left| left.saturating_sub(1));
         }
     });
-    let report = engine::run(&scene.db, &scene.migration(), options, &Noting(monitor));
+    let report = engine::run(&scene.db, &scene.migration(), options, &monitor);
     options.cancel.store(false, Ordering::Relaxed);
     match report {
         Err(engine::RunError::Interrupted { .. }) => Outcome::Interrupted,
@@ -252,9 +207,9 @@ fn alone_each_fill_gives_the_rows_and_the_ids_of_the_plain_file() {
         let scene = scene(sql);
         let before = contents(&scene.db);
         scene.in_one_go().expect(sql);
-        let mut application = Application::new(&scene, &[], 0);
+        let mut application = Application::new(&scene, &[]);
         assert_eq!(run(&scene, &mut application, None), Outcome::Complete);
-        assert!(application.has_ended_in_bulk(), "premise: {sql}");
+        assert!(application.has_seen_postponed || sql != INDEXED, "premise");
         let plain = scene.folder.path().join("plain.db");
         assert_same(&result(&scene.db, true), &result(&plain, true), &sql);
         scene.rollback();
@@ -263,7 +218,7 @@ fn alone_each_fill_gives_the_rows_and_the_ids_of_the_plain_file() {
 }
 
 #[test]
-fn a_random_history_ends_in_bulk_as_in_batches() {
+fn a_random_history_ends_as_in_the_order_of_the_text() {
     if let Some((_, point, folder)) = kill::orders() {
         let monitor = AfterCommit::new(|commits| {
             if commits == point {
@@ -282,34 +237,33 @@ fn a_random_history_ends_in_bulk_as_in_batches() {
         let about = format!("seed {seed}: {sql}\n{writes:#?}");
 
         let former = scene_in_batches(sql);
-        let mut application = Application::new(&former, &writes, seed);
+        let mut application = Application::new(&former, &writes);
         assert_eq!(run(&former, &mut application, None), Outcome::Complete);
-        assert!(!application.has_seen_bulk && application.writes.is_empty(), "premise: {about}");
+        assert!(
+            !application.has_seen_postponed && application.writes.is_empty(),
+            "premise: {about}"
+        );
 
-        let bulk = scene(sql);
-        let mut application = Application::new(&bulk, &writes, seed);
+        let ours = scene(sql);
+        let mut application = Application::new(&ours, &writes);
         let stop = (dice.below(2) == 0).then(|| dice.below(12));
-        let is_stopped = run(&bulk, &mut application, stop) != Outcome::Complete;
+        let is_stopped = run(&ours, &mut application, stop) != Outcome::Complete;
         if is_stopped && dice.below(2) == 0 {
-            application.write(usize::MAX);
-            // The child may do the whole fill.
-            application.has_seen_bulk = true;
-            kill::killed(1 + dice.below(25), bulk.folder.path());
+            application.write();
+            kill::killed(1 + dice.below(25), ours.folder.path());
         }
         if !is_stopped || dice.below(4) > 0 {
-            assert_eq!(run(&bulk, &mut application, None), Outcome::Complete);
-            let may_decline = writes_new || application.has_written_new;
-            assert!(application.has_ended_in_bulk() || may_decline, "premise: {about}");
-            assert_same(&result(&bulk.db, false), &result(&former.db, false), &about);
+            assert_eq!(run(&ours, &mut application, None), Outcome::Complete);
+            assert_same(&result(&ours.db, false), &result(&former.db, false), &about);
         }
-        application.write(usize::MAX);
+        application.write();
         former.rollback();
-        bulk.rollback();
-        assert_same(&result(&bulk.db, false), &result(&former.db, false), &about);
+        ours.rollback();
+        assert_same(&result(&ours.db, false), &result(&former.db, false), &about);
     }
 }
 
-/// Runs the file alone, expects the plain result, and returns whether anything was built in bulk or postponed.
+/// Runs the file alone, expects the plain result, and returns whether an index was postponed.
 #[track_caller]
 fn run_as_plain(setup: &str, sql: &str) -> bool {
     run_scene_as_plain(&in_place(&(schema(ROWS) + setup), sql), sql)
@@ -317,48 +271,11 @@ fn run_as_plain(setup: &str, sql: &str) -> bool {
 
 fn run_scene_as_plain(scene: &Scene, sql: &str) -> bool {
     scene.in_one_go().expect(sql);
-    let mut application = Application::new(scene, &[], 0);
+    let mut application = Application::new(scene, &[]);
     assert_eq!(run(scene, &mut application, None), Outcome::Complete);
     let plain = scene.folder.path().join("plain.db");
     assert_same(&result(&scene.db, true), &result(&plain, true), &sql);
-    application.has_ended_in_bulk()
-}
-
-#[test]
-fn a_write_that_fires_no_trigger_stays() {
-    let few = "INSERT INTO built VALUES ('first', printf('%.9000c', 'x'))";
-    let many = "INSERT INTO built SELECT 'first', NULL UNION ALL SELECT id, id FROM teams";
-    let update = "UPDATE built SET n = substr(coalesce(n, ''), 2) || '!' WHERE item = 'first'";
-    let insert = "INSERT INTO built VALUES ('own', '!')";
-    for (earlier, write) in [(few, update), (many, update), ("SELECT 1", insert)] {
-        // The last of these commits directly precedes the exchange.
-        for wanted in 1.. {
-            let scene = scene(&format!(
-                "CREATE TABLE built (item TEXT UNIQUE, n); {earlier}; INSERT INTO built SELECT id, n FROM items AS watched"
-            ));
-            let (mut application, mut commits) = (Application::new(&scene, &[], 0), 0);
-            application
-                .conn
-                .set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false)
-                .unwrap();
-            let monitor = AfterCommit::new(|_| {
-                let has_twin = application.holds("state ->> 'void_after' NOTNULL");
-                commits += u64::from(has_twin);
-                if has_twin && commits == wanted {
-                    application.writes.push(write.to_owned());
-                    application.write(1);
-                }
-            });
-            engine::run(&scene.db, &scene.migration(), &scene.options, &monitor).unwrap();
-            drop(monitor);
-            if commits < wanted {
-                assert!(wanted > 3, "premise: {earlier}");
-                break;
-            }
-            let kept = scene.read("SELECT count(*) FROM built WHERE n LIKE '%!'");
-            assert_eq!(kept, "1", "after commit {wanted}: {earlier}; {write}");
-        }
-    }
+    application.has_seen_postponed
 }
 
 #[test]
@@ -371,7 +288,7 @@ fn a_replace_meets_every_conflict() {
             "CREATE TABLE built (item TEXT NOT NULL DEFAULT 'none' UNIQUE, {keys});
              REPLACE INTO built SELECT tags, n FROM items AS watched"
         );
-        assert_eq!(run_as_plain(setup, &sql), keys == "n UNIQUE");
+        run_as_plain(setup, &sql);
     }
 }
 
@@ -478,40 +395,6 @@ fn a_row_that_fails_is_reported_by_the_batches() {
 }
 
 #[test]
-fn a_key_that_begins_with_a_constant_is_filled_in_bulk() {
-    let scene = scene(
-        "CREATE TABLE built (kind TEXT, item TEXT, PRIMARY KEY (kind, item)) WITHOUT ROWID;
-         INSERT INTO built SELECT 'item', id FROM items AS watched",
-    );
-    let mut application = Application::new(&scene, &[], 0);
-    assert_eq!(run(&scene, &mut application, None), Outcome::Complete);
-    assert!(application.has_ended_in_bulk());
-    assert_eq!(scene.read("SELECT count(*) FROM built"), ROWS.to_string());
-}
-
-#[test]
-fn a_row_whose_parent_is_deleted_meanwhile_is_left_out_and_listed() {
-    let scene = scene(FILLS[11]);
-    let conn = connect(&scene.db);
-    let monitor = AfterCommit::new(move |_| {
-        if conn.prepare("SELECT 1 FROM _dotfill_fill_1").and_then(|mut rows| rows.exists([]))
-            == Ok(true)
-        {
-            conn.execute_batch("DELETE FROM labels WHERE id = 419").unwrap();
-        }
-    });
-    engine::run(&scene.db, &scene.migration(), &scene.options, &monitor).unwrap();
-    let children = scene.read("SELECT id FROM items WHERE n % 500 = 419 ORDER BY id");
-    assert!(!children.is_empty(), "premise");
-    assert_eq!(
-        scene.read("SELECT id FROM items EXCEPT SELECT item FROM built ORDER BY 1"),
-        children
-    );
-    // The statement has also looked that parent up.
-    assert_eq!(scene.keys_left().join(",").replace('\'', ""), format!("{children},419"));
-}
-
-#[test]
 fn an_index_of_a_new_table_waits_for_an_update_of_its_rows() {
     let scene = scene(
         "CREATE TABLE built (item TEXT, n INTEGER); CREATE INDEX by_item ON built (item);
@@ -519,9 +402,9 @@ fn an_index_of_a_new_table_waits_for_an_update_of_its_rows() {
     );
     let before = contents(&scene.db);
     scene.in_one_go().expect("the plain file");
-    let mut application = Application::new(&scene, &[], 0);
+    let mut application = Application::new(&scene, &[]);
     assert_eq!(run(&scene, &mut application, None), Outcome::Complete);
-    assert!(application.has_seen_bulk);
+    assert!(application.has_seen_postponed);
     let plain = scene.folder.path().join("plain.db");
     assert_same(&result(&scene.db, true), &result(&plain, true), &"after the run");
     scene.rollback();
@@ -547,27 +430,10 @@ fn an_index_keeps_its_place_if_it_constrains_or_is_searched() {
     ] {
         let mut scene = scene(&format!("ALTER TABLE items ADD COLUMN code TEXT; {index}; {rest}"));
         scene.options.sql.in_place = true;
-        let mut application = Application::new(&scene, &[], 0);
+        let mut application = Application::new(&scene, &[]);
         assert_eq!(run(&scene, &mut application, None), Outcome::Complete);
-        assert!(!application.has_seen_bulk, "{index}; {rest}");
+        assert!(!application.has_seen_postponed, "{index}; {rest}");
     }
-}
-
-#[test]
-fn a_deleted_parent_of_many_rows_leaves_the_fill_to_batches() {
-    let scene = scene(&FILLS[11].replace("n % 500", "n % 2"));
-    let conn = connect(&scene.db);
-    let monitor = AfterCommit::new(move |_| {
-        if conn.prepare("SELECT 1 FROM _dotfill_fill_1").and_then(|mut rows| rows.exists([]))
-            == Ok(true)
-        {
-            conn.execute_batch("DELETE FROM labels WHERE id = 1").unwrap();
-        }
-    });
-    engine::run(&scene.db, &scene.migration(), &scene.options, &monitor).unwrap();
-    let even = scene.read("SELECT count(*) FROM items WHERE n % 2 = 0");
-    assert_eq!(scene.read("SELECT count(*) FROM built"), even);
-    assert_eq!(scene.keys_left(), ["1"], "only the parent, which the statement looks up");
 }
 
 #[test]
@@ -582,9 +448,7 @@ fn a_stage_keeps_small_batches() {
 
 #[test]
 fn beside_an_application_the_bytes_stay_near_the_size_of_the_result() {
-    // In a trigger, that name is also the one of the written row.
-    let named_new = FILLS[5].replace("built", "new");
-    for sql in [FILLS[0], &named_new, INDEXED] {
+    for (sql, flags) in [(FILLS[0], &[][..]), (INDEXED, &["--in-place"])] {
         let scene = Scene::new(&schema(30_000), sql);
         let application = connect(&scene.db);
         application.execute_batch("SELECT * FROM teams").unwrap();
@@ -595,7 +459,8 @@ fn beside_an_application_the_bytes_stay_near_the_size_of_the_result() {
                 .arg(&scene.file)
                 .arg("--db")
                 .arg(&scene.db)
-                .args(["--json", "--in-place"]);
+                .arg("--json")
+                .args(flags);
             program.output().unwrap()
         });
         let report: Value = serde_json::from_slice(&run.stdout).unwrap();
@@ -603,10 +468,7 @@ fn beside_an_application_the_bytes_stay_near_the_size_of_the_result() {
             scene.read("SELECT page_count * page_size FROM pragma_page_count, pragma_page_size");
         let (written, size) =
             (report["bytes_written"].as_u64().unwrap(), size.parse::<u64>().unwrap());
-        assert!(
-            report["way"] == "in place" && written < 4 * size,
-            "{written} of {size}: {sql}\n{report}"
-        );
+        assert!(written < 4 * size, "{written} of {size}: {sql}\n{report}");
         for said in [plan.stdout, plan.stderr, run.stderr] {
             let said = String::from_utf8(said).unwrap();
             assert!(!said.contains("--atomic"), "{said}");
