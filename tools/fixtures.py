@@ -357,9 +357,11 @@ EXACT_DATABASES = {
 IN_PLACE = {"sql-half", "sql-done", "sql-archived", "reused-in-place", "lookup-half", "virtual-rows-half"}
 IN_PLACE |= {"rebuild-half", "rebuild-done", *PURGE_DATABASES}
 # After 2027-01.4, no command leaves these: most have the undo log of a cut-over.
-FORMER = {"bulk-half", "cut-switched", "shortcut-few-switched", "reused-switched", "keyless-renumbered", *CAUSE_DATABASES}
+FORMER = {"cut-switched", "shortcut-few-switched", "reused-switched", "keyless-renumbered", *CAUSE_DATABASES}
 # Their estimate is no longer misled by that sample.
 FORMER |= {*WRITES_DATABASES}
+# The bulk fill is deleted.
+FORMER |= {"bulk-half"}
 
 # Keys whose values scripts compare with a word. tests/releases/scripts.rs has the same list.
 WORDS = {"outcome", "phase", "mode", "verdict", "delivery", "strategy", "way", "severity", "name", "evaluated_by"}

@@ -104,6 +104,7 @@ def write_projects(folder: Path, sql: str) -> None:
 
 def find_environment(dotfill: Path) -> dict[str, str]:
     """Installs the frameworks on first use. The example `library` must have been built with `dotfill`."""
-    python, modules = (subprocess.check_output(ROOT / "tools" / name, text=True).strip() for name in ("recipes", "knex"))
+    python = subprocess.check_output(ROOT / "tools" / "recipes", text=True).strip()
+    modules = subprocess.check_output(ROOT / "tools" / "knex", text=True).strip()
     path = [str(dotfill.parent), str(dotfill.parent / "examples"), python, os.environ["PATH"]]
     return {**os.environ, "PATH": os.pathsep.join(path), "NODE_PATH": modules, "PYTHONDONTWRITEBYTECODE": "1"}

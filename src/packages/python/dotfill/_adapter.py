@@ -172,7 +172,8 @@ def restore_journal(connection: Any, note: str) -> None:
                 return
         time.sleep(0.02)
     log.warning(
-        "dotfill: the database stays in WAL mode until a later command finds it unused; to keep that mode, delete %s", note
+        "dotfill: the database stays in WAL mode until a later command finds it unused; to keep that mode, delete %s",
+        note,
     )
 
 

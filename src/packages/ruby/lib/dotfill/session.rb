@@ -59,7 +59,8 @@ module Dotfill
       rescue ActiveRecord::ActiveRecordError
         sleep 0.02
       end
-      warn "dotfill: the database stays in WAL mode until a later command finds it unused; to keep that mode, delete #{note}"
+      warn "dotfill: the database stays in WAL mode until a later command finds it unused; " \
+           "to keep that mode, delete #{note}"
     end
 
     # The block commits the connection's transaction, when dotfill needs the write lock.
