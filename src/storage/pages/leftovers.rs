@@ -2,14 +2,18 @@
 
 use rusqlite::Connection;
 
-use super::access::{Pages, Purpose};
-use super::format::parse_trunk;
+use super::access::{DEPTH_MAX, Pages, Purpose};
+use super::format::{Node, Shape, parse_trunk};
+use crate::db::schema::Objects;
 use crate::db::{self, DbError};
 
-/// How many free pages, and how many pages of the whole file, are read.
+/// How many free pages are read.
 const FREE_SAMPLE: usize = 16;
-const USED_SAMPLE: u32 = 64;
-/// So many pages of either sample must have such content. Fewer may be those of dotfill's own tables.
+/// How many leaves of one b-tree are read.
+const TREE_SAMPLE: usize = 64;
+/// Of all b-trees, a sixteenth of the file's pages is read, within these bounds.
+const USED_SAMPLE: (u32, u32) = (64, 1024);
+/// So many pages of either sample must have such content. Fewer may be an accident.
 const WITNESSES_MIN: usize = 8;
 /// A page that is otherwise cleared keeps about so many bytes of its header.
 const HEADER_BYTES: usize = 16;
@@ -22,24 +26,22 @@ pub fn keeps_deleted_content(conn: &Connection) -> Result<bool, DbError> {
         return Ok(false);
     }
     let pages = Pages::open(conn, Purpose::Migrating)?;
-    let has_content =
-        |page: &[u8]| page.iter().filter(|byte| **byte != 0).nth(HEADER_BYTES).is_some();
-    let count = |numbers: Vec<u32>, is_witness: &dyn Fn(&[u8]) -> bool| {
-        let mut found = numbers.into_iter().filter(|number| *number > 1 && pages.exists(*number));
-        found.try_fold(0, |sum, number| {
-            Ok::<_, DbError>(sum + usize::from(pages.inspect(number, is_witness)?))
-        })
-    };
-    if count(sample_free_pages(&pages)?, &has_content)? >= WITNESSES_MIN {
+    if count_uncleared_free_pages(&pages)? >= WITNESSES_MIN {
         return Ok(true);
     }
-    let last = pages.header.page_count;
-    let spread = (2..=last).step_by(last.div_ceil(USED_SAMPLE).max(1) as usize);
-    Ok(count(spread.collect(), &has_uncleared_block)? >= WITNESSES_MIN)
+    let mut trees = Objects::of(conn).trees()?;
+    trees.retain(|tree| !tree.table.starts_with("_dotfill"));
+    // An insert in the middle of an index frees blocks; an append to a table frees none.
+    trees.sort_by_key(|tree| tree.kind != "index");
+    let pages_left = (pages.header.page_count / 16).clamp(USED_SAMPLE.0, USED_SAMPLE.1);
+    let mut blocks = FreeBlocks { pages: &pages, pages_left, cleared: 0, uncleared: 0 };
+    trees.iter().try_for_each(|tree| blocks.sample(tree.root(), TREE_SAMPLE, 1))?;
+    // Many cleared blocks show that the others are older than the application's pragma.
+    Ok(blocks.uncleared >= WITNESSES_MIN && blocks.uncleared > 4 * blocks.cleared)
 }
 
-/// Some of the pages that the first trunks of the freelist name.
-fn sample_free_pages(pages: &Pages<'_>) -> Result<Vec<u32>, DbError> {
+/// Reads some of the pages that the first trunks of the freelist name.
+fn count_uncleared_free_pages(pages: &Pages<'_>) -> Result<usize, DbError> {
     let (mut trunk, mut sample) = (pages.header.first_trunk, Vec::new());
     for _ in 0..FREE_SAMPLE {
         if sample.len() >= FREE_SAMPLE || trunk == 0 || !pages.exists(trunk) {
@@ -50,19 +52,49 @@ fn sample_free_pages(pages: &Pages<'_>) -> Result<Vec<u32>, DbError> {
         sample.extend(leaves.into_iter().step_by(step));
         trunk = next;
     }
-    Ok(sample)
+    let has_content =
+        |page: &[u8]| page.iter().filter(|byte| **byte != 0).nth(HEADER_BYTES).is_some();
+    let mut found = sample.into_iter().filter(|number| *number > 1 && pages.exists(*number));
+    found.try_fold(0, |sum, number| Ok(sum + usize::from(pages.inspect(number, has_content)?)))
 }
 
-/// Whether `page` is a leaf whose first free block is mostly not zero.
-fn has_uncleared_block(page: &[u8]) -> bool {
-    const LEAVES: [u8; 2] = [0x0a, 0x0d];
+/// Counts leaves by their first free block.
+struct FreeBlocks<'p> {
+    pages: &'p Pages<'p>,
+    pages_left: u32,
+    cleared: usize,
+    uncleared: usize,
+}
+
+impl FreeBlocks<'_> {
+    /// Reads about so many `leaves` below the page `number`, evenly spread. A damaged page counts for nothing.
+    fn sample(&mut self, number: u32, leaves: usize, depth: usize) -> Result<(), DbError> {
+        if self.pages_left == 0 || depth > DEPTH_MAX || number < 2 || !self.pages.exists(number) {
+            return Ok(());
+        }
+        self.pages_left -= 1;
+        let interior = self.pages.inspect(number, |page| {
+            if !Shape::of(page[0])?.is_leaf {
+                return Node::parse(number, page);
+            }
+            let block = first_free_block(page)?;
+            let content = block.iter().filter(|byte| **byte != 0).count();
+            self.cleared += usize::from(content == 0 && block.len() > 4);
+            self.uncleared += usize::from(content > (block.len() / 2).max(4));
+            None
+        })?;
+        let mut children = interior.map(|node| node.pointers).unwrap_or_default();
+        children.retain(|pointer| pointer.chain_pages.is_none());
+        let mut chosen = children.iter().step_by(children.len().div_ceil(leaves).max(1));
+        let share = (leaves / chosen.len().max(1)).max(1);
+        chosen.try_for_each(|child| self.sample(child.page, share, depth + 1))
+    }
+}
+
+/// The bytes of a page's first free block, without its header.
+fn first_free_block(page: &[u8]) -> Option<&[u8]> {
     let word =
         |at: usize| Some(usize::from(u16::from_be_bytes(page.get(at..at + 2)?.try_into().ok()?)));
-    let body = || {
-        let start = word(1).filter(|start| *start > 0 && LEAVES.contains(&page[0]))?;
-        page.get(start + 4..start + word(start + 2)?)
-    };
-    body().is_some_and(|body| {
-        body.iter().filter(|byte| **byte != 0).count() > (body.len() / 2).max(4)
-    })
+    let start = word(1).filter(|start| *start > 0)?;
+    page.get(start + 4..start + word(start + 2)?)
 }
