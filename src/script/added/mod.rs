@@ -3,6 +3,7 @@
 //! [`Additions`] lists that, and writes the statements that drop it. [`values`] looks for a value that would be lost, and
 //! [`guard`] notices one that the application writes after that search.
 
+mod copy;
 mod guard;
 mod values;
 
@@ -156,6 +157,14 @@ impl<'m> Additions<'m> {
                 )));
             }
         }
+        let views = self.added.iter().filter_map(|one| match one {
+            Added::Other { kind, name } if kind == "view" => Some(name.as_str()),
+            _ => None,
+        });
+        let relations: Vec<&str> = self.tables().chain(views).collect();
+        if relations.is_empty() {
+            return Ok(None);
+        }
         let is_own = |one: &Object| self.added.iter().any(|own| own.is(&one.kind, &one.name));
         let mut others = Objects::of(conn)
             .kinds(&["index", "view", "trigger"])
@@ -164,11 +173,7 @@ impl<'m> Additions<'m> {
             .all()?;
         others.retain(|one| !is_own(one) && !one.name.starts_with(guard::PREFIX));
         let keys = ForeignKey::all(conn)?;
-        let views = self.added.iter().filter_map(|one| match one {
-            Added::Other { kind, name } if kind == "view" => Some(name.as_str()),
-            _ => None,
-        });
-        for name in self.tables().chain(views) {
+        for name in relations {
             if self.has_table(name) && db::relation(conn, name)?.is_none() {
                 return Ok(Some(format!("its table {} no longer exists", ident(name))));
             }

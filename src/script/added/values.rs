@@ -15,7 +15,7 @@ use crate::analyse::rehearse::run_to_end;
 use crate::analyse::settings;
 use crate::db::quote::{all, ident, list};
 use crate::db::schema::Objects;
-use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
+use crate::db::{self, DbError, Doing, Sql, Table};
 use crate::function::{AskOptions, Remembered};
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
@@ -23,7 +23,7 @@ use crate::locked::deadline::until_cancelled;
 use crate::migration::script::{Action, Ddl, ParsedSql, Statement, Temporary};
 use crate::statement::ledger::Ledger;
 
-const WHAT: &str = "compute the values of the file again";
+pub(super) const WHAT: &str = "compute the values of the file again";
 
 /// A new column that stores values, and its default as a literal.
 pub(super) struct NewColumn {
@@ -69,12 +69,15 @@ impl Additions<'_> {
     }
 
     /// Describes the values that dropping would lose, or why those cannot be told from computed ones.
-    pub fn find_loss(&self, db: &Path, options: &RunOptions) -> Result<Option<String>> {
-        let live = db::crdt::reader(db)?;
+    pub fn find_loss(
+        &self,
+        (live, db): (&Connection, &Path),
+        options: &RunOptions,
+    ) -> Result<Option<String>> {
         let first = self.file.files()[0].id.as_str();
         let ledger =
-            read_run(&live, first)?.map_or_else(|| Ledger::new(&live), |(ledger, _)| Ok(ledger))?;
-        let (columns, tables) = (self.stored_columns(&live)?, self.stored_tables(&live)?);
+            read_run(live, first)?.map_or_else(|| Ledger::new(live), |(ledger, _)| Ok(ledger))?;
+        let (columns, tables) = (self.stored_columns(live)?, self.stored_tables(live)?);
 
         let mut conn = db::open_private("").doing(WHAT)?;
         let encoding: String = live.setting("encoding")?;
@@ -162,43 +165,6 @@ impl Additions<'_> {
         Ok(None)
     }
 
-    /// Copies a table with its indexes, unless that is done. The new columns get their defaults.
-    fn copy_without_new_values(&self, conn: &Connection, table: &Table) -> Result<(), DbError> {
-        if Objects::tables(conn).named(&table.name).exists()? {
-            return Ok(());
-        }
-        let objects =
-            Objects::in_database(conn, "live").kinds(&["table", "index"]).on_table(&table.name);
-        let (tables, indexes): (Vec<_>, Vec<_>) = objects
-            .of_application()
-            .defined()
-            .all()?
-            .into_iter()
-            .partition(|one| one.kind == "table");
-        tables.iter().try_for_each(|one| conn.execute_batch(one.definition())).doing(WHAT)?;
-
-        let old = table.stored_columns().filter(|one| !self.has_column(&table.name, &one.name));
-        let rowid = table
-            .scan
-            .terms
-            .iter()
-            .filter(|_| table.key_kind == KeyKind::Rowid)
-            .map(|term| term.sql.clone());
-        let (names, name) =
-            (list(old.map(|one| ident(&one.name)).chain(rowid)), ident(&table.name));
-        conn.execute_batch(&format!(
-            "PRAGMA ignore_check_constraints = ON; INSERT INTO main.{name} ({names}) SELECT {names} FROM live.{name}"
-        ))
-        .doing(WHAT)?;
-        // Only a statement that looks rows of this table up needs them.
-        if self.effective().iter().any(|one| one.action == Action::Rows && one.text.reads_table()) {
-            let is_own = |name: &str| self.added.iter().any(|own| own.is("index", name));
-            let mut older = indexes.iter().filter(|index| !is_own(&index.name));
-            older.try_for_each(|index| conn.execute_batch(index.definition())).doing(WHAT)?;
-        }
-        Ok(())
-    }
-
     /// Whether a statement changes something that the private database has, or creates a table there.
     fn is_needed(&self, conn: &Connection, statement: &Statement) -> Result<bool, DbError> {
         let is_here = |name: &str| Objects::of(conn).named(name).exists();
@@ -206,7 +172,10 @@ impl Additions<'_> {
         Ok(match &statement.action {
             Action::Schema(_) | Action::Rows if statement.temporary == Temporary::Target => true,
             Action::Schema(Ddl::Create { kind, .. }) => match text.owning_table() {
-                Some(table) => is_here(&table)?,
+                Some(table) => {
+                    let counts = kind != "index" || text.creates_unique_index();
+                    is_here(&table)? && (counts || self.looks_up(&table))
+                }
                 None => kind == "table",
             },
             Action::Schema(Ddl::AddColumn { table, .. }) => self.has_table(table),

@@ -137,6 +137,13 @@ impl ParsedSql {
         self.names().any(|name| names.iter().any(|one| one.eq_ignore_ascii_case(&name)))
     }
 
+    /// How often it has this name, other than as the qualifier of another.
+    pub fn count_unqualifying(&self, name: &str) -> usize {
+        let tokens = self.tokens();
+        let is_named = |at: &usize| tokens.name(*at).eq_ignore_ascii_case(name);
+        tokens.all().filter(is_named).filter(|at| !tokens.is(at + 1, ".")).count()
+    }
+
     /// Every token as a name, without its quotes.
     pub fn names(&self) -> impl Iterator<Item = String> {
         let tokens = self.tokens();

@@ -74,15 +74,75 @@ fn deploys_and_a_purge_leave_three_tables_and_none_of_their_literals() {
 #[test]
 fn a_former_table_is_cleared_unless_the_file_or_the_database_says_otherwise() {
     let uncleared = "PRAGMA secure_delete = OFF; CREATE TABLE junk AS SELECT randomblob(400000); DROP TABLE junk";
-    for (before, pragma, is_cleared) in
-        [("", "", true), ("", "PRAGMA secure_delete = OFF;", false), (uncleared, "", false)]
-    {
-        let db = plain_db(&format!(
-            "{USERS} UPDATE users SET name = name || printf('%2000s', ''); {before}"
-        ));
+    // Inserts in the middle of an index leave free blocks in its leaves. Those are a small share of the file.
+    let indexed = "CREATE TABLE keys (key TEXT UNIQUE);
+        WITH RECURSIVE s(n) AS (VALUES (1) UNION ALL SELECT n + 1 FROM s WHERE n < 9000)
+        INSERT INTO keys SELECT printf('%d%.*c', n * n * 7919 % 1000003, 30 + n % 50, 'k') FROM s;
+        CREATE TABLE large AS SELECT zeroblob(8000000);";
+    let (off, grow) =
+        ("PRAGMA secure_delete = OFF;", "UPDATE users SET name = name || printf('%2000s', '');");
+    for (before, pragma, is_cleared) in [
+        (grow.to_owned(), "", true),
+        (grow.to_owned(), off, false),
+        (format!("{grow} {uncleared}"), "", false),
+        (format!("{grow} {indexed}"), "", true),
+        (format!("{off} {indexed} {grow}"), "", false),
+        // The application has begun to clear what it deletes.
+        (
+            format!(
+                "{off} {indexed} PRAGMA secure_delete = ON; {grow} DELETE FROM keys WHERE rowid % 9 = 0"
+            ),
+            "",
+            true,
+        ),
+    ] {
+        let db = plain_db(&format!("{USERS} {before}"));
         let file = write_file(&db, "m.sql", &format!("{pragma} UPDATE users SET name = 'gone'"));
         ends(0, &db, &["run", &file]);
         assert_eq!(occurrences(&db, "Name-") == 0, is_cleared, "{before} {pragma}");
+    }
+}
+
+#[test]
+fn a_written_value_is_found_in_every_kind_of_table_alone_and_among_many() {
+    let columns = "name TEXT NOT NULL COLLATE NOCASE, mail TEXT NOT NULL UNIQUE CHECK (mail LIKE '%@%'), \
+                   photo BLOB NOT NULL, doc TEXT NOT NULL, kind ANY AS (doc ->> '$.kind')";
+    let tables = [
+        format!("(id INTEGER PRIMARY KEY, {columns}) STRICT"),
+        format!("(id TEXT PRIMARY KEY NOT NULL, {columns})"),
+        format!("(id TEXT PRIMARY KEY, {columns}) WITHOUT ROWID"),
+    ];
+    let fills = [
+        "UPDATE users SET slug = iif(name = 'N3', 'three', kind)",
+        "UPDATE users SET slug = (SELECT title FROM teams WHERE teams.id = users.id % 2)",
+        "UPDATE users SET slug = (SELECT count(*) FROM (SELECT * FROM users) NATURAL JOIN teams)",
+    ];
+    for (table, fill) in tables.iter().flat_map(|table| fills.map(|fill| (table, fill))) {
+        let schema = format!(
+            "CREATE TABLE users {table}; CREATE TABLE teams (id INTEGER PRIMARY KEY, title, mail);
+             INSERT INTO teams VALUES (0, 'even', '0@a'), (1, 'odd', '1@a');
+             WITH RECURSIVE s(n) AS (VALUES (1) UNION ALL SELECT n + 1 FROM s WHERE n < 9)
+             INSERT INTO users SELECT n, 'n' || n, n || '@a', x'01', json_object('kind', n) FROM s"
+        );
+        let (db, oracle) = (plain_db(&schema), plain_db(&schema));
+        let file = write_file(&db, "m.sql", &format!("ALTER TABLE users ADD slug TEXT; {fill}"));
+        let list = format!("@{}", write_file(&db, "list", db.db()));
+        for name in [db.db(), &list] {
+            let command = |verb: &str| dotfill(&[verb, &file, "--db", name]);
+            command("run").expect(0);
+            db.execute_batch("UPDATE users SET slug = slug || '!' WHERE id = 3").unwrap();
+            let before = state(&db);
+            let refused = command("rollback").expect(6);
+            assert!((refused.stdout + &refused.stderr).contains("has 1 value"), "{table}: {fill}");
+            assert_eq!(state(&db), before, "{table}: {fill}");
+            db.execute_batch("UPDATE users SET slug = rtrim(slug, '!')").unwrap();
+            command("rollback").expect(0);
+            assert_eq!(
+                (state(&db), own_objects(&db).len()),
+                (state(&oracle), 3),
+                "{table}: {fill}"
+            );
+        }
     }
 }
 
