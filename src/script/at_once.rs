@@ -3,7 +3,7 @@
 //! same records as the locked way does for a packed file.
 //!
 //! The files of a folder always try it. A single file does so only among many databases, and keeps the name of the
-//! way that it would have taken alone; so does its [`rollback`]. Many databases also share their [`judgements`].
+//! way that it would have taken alone; so does its [`rollback`], or its way down. Many databases also share their [`judgements`].
 //!
 //! Files that depend on each other share one transaction, and still get a record each.
 //!
@@ -46,6 +46,7 @@ use crate::job::gap::Stretch;
 use crate::job::journal::SMALL_BYTES_MAX;
 use crate::job::monitor::Monitor;
 use crate::job::options::RunOptions;
+use crate::job::precondition;
 use crate::job::report::{Outcome, RunReport};
 use crate::job::session;
 use crate::job::settings::Settings;
@@ -442,11 +443,16 @@ fn apply_all(
         let Some((mut ledger, steps)) = findings.take(conn, at, file)? else { return Ok(None) };
 
         let id = migration.id.as_str();
+        precondition::check(conn, id, &options.sql.preconditions)?;
         MigrationRow::insert(conn, id, &migration.digest, &migration.text, Phase::Filling)?;
         let Some(rows_written) = apply(conn, (migration, options), &mut ledger, &steps)? else {
             return Ok(None);
         };
-        let report = complete(conn, (migration, options), &mut ledger)?;
+        let report = if options.sql.is_transient {
+            leave_no_record(conn, id, options)?
+        } else {
+            complete(conn, (migration, options), &mut ledger)?
+        };
         reports.push(RunReport { outcome: Outcome::Complete, rows_written, ..report });
         warnings.extend(application::warnings(migration, &steps));
         let unclosed =
@@ -495,6 +501,18 @@ fn apply(
         return Ok(None);
     }
     Ok(Some(locked::record(conn, (id, steps), &mut changes, &written?)?))
+}
+
+/// Ends a file that only undoes another: runs the statements that record that, and deletes its own rows.
+fn leave_no_record(conn: &Connection, id: &str, options: &RunOptions) -> Result<RunReport> {
+    const WHAT: &str = "record the rollback";
+    state::tidy::clearing(conn, || {
+        options.sql.history.iter().try_for_each(|row| history::insert(conn, row))?;
+        conn.run(WHAT, "DELETE FROM _dotfill_changes WHERE migration = ?1", [id])?;
+        conn.run(WHAT, "DELETE FROM _dotfill_migrations WHERE id = ?1", [id])?;
+        state::tidy::drop_unneeded(conn)
+    })?;
+    Ok(RunReport::new(id))
 }
 
 /// Records the file as verified and packed, writes its history row, and closes it if the options say so.

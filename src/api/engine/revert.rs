@@ -111,7 +111,7 @@ pub(super) fn revert(call: &Call<'_>, cleared: &mut Cleared) -> Result<Option<Ro
     if call.migration.script().is_none() || sql.is_transient || sql.expected.is_some() {
         return Ok(None);
     }
-    let conn = db::open(call.db, Access::Read)?;
+    let conn = db::crdt::reader(call.db)?;
     let own = own_id(id).ok_or_else(|| RunError::never_run(id, call.db))?;
     let mut report = None;
     if has_begun(&conn, id)? && has_taken_effect(&conn, own.as_str())? {
@@ -138,7 +138,7 @@ pub(super) fn revert(call: &Call<'_>, cleared: &mut Cleared) -> Result<Option<Ro
     let migration = &call.migration.clone().with_statements();
     let (call, guard) = (&Call { migration, ..*call }, Guard::of(id));
     let mut options = own_options(&conn, call)?;
-    let done = prepare(&conn, call, &mut options, cleared).and_then(|mut down| {
+    let done = prepare(&conn, call, Watch::Triggers, &mut options, cleared).and_then(|mut down| {
         down.id = own.clone();
         run_way_down(call, &down, &options)
     });
@@ -163,6 +163,44 @@ pub(super) fn revert(call: &Call<'_>, cleared: &mut Cleared) -> Result<Option<Ro
             Some(to_report(id, ran))
         }),
     }
+}
+
+/// Undoes a closed file in one transaction, on a small database among many. Returns `None` if that needs a job, or is
+/// refused; nothing is written then.
+#[cfg(feature = "cli")]
+pub(super) fn revert_at_once(
+    call: &Call<'_>,
+    among: script::at_once::Among<'_>,
+) -> Result<Option<RollbackReport>> {
+    let (id, mut cleared) = (call.migration.id.as_str(), Cleared::default());
+    let (Some(conn), Some(own)) = (among.conn.as_ref(), own_id(id)) else { return Ok(None) };
+    let migration = &call.migration.clone().with_statements();
+    let mut choose = || -> Result<Option<(Migration, RunOptions)>> {
+        let is_single = migration.roster().is_none() && StoredGroup::of_member(conn, id)?.is_none();
+        if !is_single || !script::is_bare(conn, id)? || has_begun(conn, id)? {
+            return Ok(None);
+        }
+        let mut options = own_options(conn, call)?;
+        let commits = Precondition::read(conn, "PRAGMA data_version".to_owned())?;
+        options.sql.preconditions.push(commits);
+        let call = &Call { migration, ..*call };
+        let mut down = prepare(conn, call, Watch::Commits, &mut options, &mut cleared)?;
+        down.id = own.clone();
+        Ok(Some((down, options)))
+    };
+    let Ok(Some((down, options))) = choose() else { return Ok(None) };
+    let ran = script::at_once::run_single(call.db, (&down, options), among, false, call.monitor)?;
+    Ok(ran.map(|ran| to_report(id, ran)))
+}
+
+/// How a value is noticed that the application writes between the search for a loss and the drop.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Watch {
+    /// By a [`Guard`].
+    Triggers,
+    /// The caller gives up after any commit of another connection.
+    #[cfg(feature = "cli")]
+    Commits,
 }
 
 fn stored(conn: &Connection, call: &Call<'_>, id: &str) -> Result<Migration> {
@@ -195,6 +233,7 @@ fn own_options(conn: &Connection, call: &Call<'_>) -> Result<RunOptions> {
 fn prepare(
     conn: &Connection,
     call: &Call<'_>,
+    watch: Watch,
     options: &mut RunOptions,
     cleared: &mut Cleared,
 ) -> Result<Migration> {
@@ -249,7 +288,7 @@ fn prepare(
         return down.ok_or_else(|| RunError::never_run(whole.id.as_str(), call.db));
     };
     cleared.way = Some("by dropping what it had added");
-    write_drops(conn, call, &additions, options)
+    write_drops(conn, call, &additions, watch, options)
 }
 
 /// Refuses to run a down migration unasked below a later file that may use the same tables. It was written for the
@@ -338,6 +377,7 @@ fn write_drops(
     conn: &Connection,
     call: &Call<'_>,
     additions: &Additions<'_>,
+    watch: Watch,
     options: &mut RunOptions,
 ) -> Result<Migration> {
     let (id, guard) = (call.migration.id.as_str(), Guard::of(call.migration.id.as_str()));
@@ -345,11 +385,13 @@ fn write_drops(
         if let Some(why) = additions.find_doubt(conn)? {
             return Err(would_lose(id, &why));
         }
-        write(call.db, call.options, |conn| {
-            options.sql.preconditions.extend(guard.install(conn, additions)?);
-            Ok(())
-        })?;
-        if let Some(why) = additions.find_loss(call.db, call.options)? {
+        if watch == Watch::Triggers {
+            write(call.db, call.options, |conn| {
+                options.sql.preconditions.extend(guard.install(conn, additions)?);
+                Ok(())
+            })?;
+        }
+        if let Some(why) = additions.find_loss((conn, call.db), call.options)? {
             return Err(would_lose(id, &why));
         }
     }

@@ -112,16 +112,24 @@ pub(crate) fn rollback_diagnosed(
     .map_err(|error| super::switched::after_rollback(db, migration, monitor, error))
 }
 
-/// Rolls a SQL file back in one transaction on `conn`; `None` if that needs a job, with nothing written.
+/// Rolls a SQL file back in one transaction, on a small database among many; `None` if that needs a job, with nothing written.
 #[cfg(feature = "cli")]
 pub(crate) fn roll_back_at_once(
-    conn: (Connection, &Path),
+    db: &Path,
     migration: &Migration,
     options: &RunOptions,
+    among: crate::script::at_once::Among<'_>,
     monitor: &dyn Monitor,
 ) -> Result<Option<RollbackReport>> {
+    use crate::job::state::Phase;
+
     let began = std::time::Instant::now();
-    let cleared = crate::script::at_once::roll_back(conn, migration, options, monitor)?;
+    let phase = |conn| Phase::of(conn, migration.id.as_str()).ok().flatten();
+    if migration.script().is_some() && among.conn.as_ref().and_then(phase) == Some(Phase::Closed) {
+        return super::revert::revert_at_once(&Call { db, migration, options, monitor }, among);
+    }
+    let Some(conn) = among.conn.take() else { return Ok(None) };
+    let cleared = crate::script::at_once::roll_back((conn, db), migration, options, monitor)?;
     Ok(cleared.map(|cleared| RollbackReport {
         migration: migration.id.to_string(),
         outcome: Outcome::Complete,

@@ -93,9 +93,9 @@ fn roll_back(options: &RunOptions, visit: &Visit, context: &Context) -> Result<(
         context.part.sources.load(name.as_ref()).ok()
     };
     let (Some(file), db, show) = (file, &context.db, Show::new(context)) else { return Ok(()) };
-    let report = visit.write(db, |conn| match conn.take() {
-        Some(conn) => engine::roll_back_at_once((conn, db), &file, options, &show),
-        None => Ok(None),
+    let report = visit.write(db, |conn| {
+        let among = Among { judgements: &visit.judgements, conn, joins_all: false };
+        engine::roll_back_at_once(db, &file, options, among, &show)
     })?;
     match report {
         Some(report) => {

@@ -183,6 +183,7 @@ fn add_file(key: &mut blake3::Hasher, file: &Migration, options: &RunOptions) {
     let sql = &options.sql;
     let choices =
         (sql.foreign_keys, sql.foreign_keys_doubt.is_some(), sql.atomic, sql.deploy.is_some());
+    key.update(&[sql.double_quoted_text.into()]);
     key.update(format!("{} {choices:?}\n", file.id).as_bytes()).update(&file.digest);
 }
 
