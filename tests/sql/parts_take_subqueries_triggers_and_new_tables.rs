@@ -38,9 +38,14 @@ const CHILDREN: &str = "CREATE TABLE tags (doc TEXT NOT NULL REFERENCES docs ON 
     INSERT INTO tags SELECT d.name, j.value FROM docs AS d, json_each(d.tags) AS j";
 const NUMBERED: &str = "CREATE TABLE tags (id INTEGER PRIMARY KEY AUTOINCREMENT, doc TEXT REFERENCES docs ON DELETE CASCADE, tag);
     INSERT INTO tags (doc, tag) SELECT d.name, j.value FROM docs AS d, json_each(d.tags) AS j";
+const SORTED: &str = "CREATE TABLE tags (doc TEXT COLLATE NOCASE REFERENCES docs ON DELETE CASCADE, note, tag,
+        PRIMARY KEY (tag DESC, doc)) WITHOUT ROWID;
+    CREATE INDEX tags_doc ON tags (doc);
+    INSERT INTO tags SELECT d.name, printf('%.*c', iif(d.n % 50, 9, d.n), 'x'), iif(j.value % 3, j.value, 't' || j.value)
+        FROM docs AS d, json_each(d.tags) AS j";
 
 /// What the database gets first, and the file.
-const FILES: [(&str, &str); 8] = [
+const FILES: [(&str, &str); 9] = [
     ("", IN_LIST),
     ("", "UPDATE t SET n = code NOT IN (SELECT code FROM p WHERE g < 6)"),
     ("", "DELETE FROM t WHERE id % 5 AND id IN (SELECT id FROM p WHERE g > 1); UPDATE t SET n = 0"),
@@ -48,6 +53,7 @@ const FILES: [(&str, &str); 8] = [
     (TOUCH, IN_LIST),
     (TOUCH_BY_NAME, "UPDATE docs SET n = -n"),
     ("", CHILDREN),
+    ("", SORTED),
     (
         "",
         "CREATE TABLE tags (t INT REFERENCES t, tag); INSERT INTO tags SELECT t.id, value FROM t, json_each(tags);
@@ -175,6 +181,19 @@ fn a_new_table_has_the_rowids_and_the_counts_of_the_plain_file() {
 }
 
 #[test]
+fn a_new_table_without_rowids_is_sorted_and_a_duplicate_of_two_parts_fails() {
+    let (scene, mirror) = scene("", SORTED);
+    let report = run(&scene);
+    assert_as_plain(&scene, &mirror, SORTED);
+    let rows = connect(&mirror).query_row("SELECT count(*) FROM tags", [], |row| row.get(0));
+    assert_eq!(Ok(report.statements.last().unwrap().rows_written), rows);
+    assert_eq!((report.copy_method, report.proof.scope), (Some("pages"), Some("all parts")));
+
+    let twin = "INSERT INTO docs SELECT upper(name), n, NULL, tags FROM docs WHERE rowid = 1";
+    self::scene(twin, SORTED).0.fails(&["UNIQUE constraint failed"]);
+}
+
+#[test]
 fn declared_ids_are_left_out_only_once_rows_have_come_or_gone() {
     for (write, left_out) in [
         ("UPDATE docs SET tags = '[7, 8]' WHERE rowid = 5", &[][..]),
@@ -204,17 +223,19 @@ fn declared_ids_are_left_out_only_once_rows_have_come_or_gone() {
 
 #[test]
 fn an_interrupted_new_table_is_completed() {
-    let (scene, mirror) = scene("", CHILDREN);
-    let (app, cancel) = (connect(&scene.db), Arc::clone(&scene.options.cancel));
-    let monitor = AfterCommit::new(move |_| {
-        let query = app.prepare("SELECT 1 FROM _dotfill_cut_1_copy0");
-        cancel.fetch_or(query.is_ok_and(|mut query| query.exists([]).unwrap()), Relaxed);
-    });
-    let stopped = engine::run(&scene.db, &scene.migration(), &scene.options, &monitor).unwrap();
-    assert_ne!(stopped.outcome, engine::Outcome::Complete);
-    scene.options.cancel.store(false, Relaxed);
-    run(&scene);
-    assert_as_plain(&scene, &mirror, CHILDREN);
+    for sql in [CHILDREN, SORTED] {
+        let (scene, mirror) = scene("", sql);
+        let (app, cancel) = (connect(&scene.db), Arc::clone(&scene.options.cancel));
+        let monitor = AfterCommit::new(move |_| {
+            let query = app.prepare("SELECT 1 FROM _dotfill_cut_1_copy0");
+            cancel.fetch_or(query.is_ok_and(|mut query| query.exists([]).unwrap()), Relaxed);
+        });
+        let stopped = engine::run(&scene.db, &scene.migration(), &scene.options, &monitor).unwrap();
+        assert_ne!(stopped.outcome, engine::Outcome::Complete);
+        scene.options.cancel.store(false, Relaxed);
+        run(&scene);
+        assert_as_plain(&scene, &mirror, sql);
+    }
 }
 
 #[test]
@@ -231,6 +252,7 @@ fn the_proof_in_parts_catches_a_wrong_copy() {
         // The trigger has not fired for this row.
         (TOUCH, MOST_ROWS, "SET touched = datetime() WHERE id = 12"),
         ("", CHILDREN, "SET tag = -5 WHERE rowid = 7"),
+        ("", SORTED, "SET note = 5 WHERE doc = 'd5831' AND tag = 1"),
         ("", NUMBERED, "SET id = 0 WHERE id = 1"),
     ] {
         let (scene, mirror) = scene(first, sql);

@@ -33,6 +33,7 @@ mod layout;
 mod load;
 mod merge;
 pub mod order;
+mod records;
 mod remove;
 mod runs;
 mod sample;

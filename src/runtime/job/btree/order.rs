@@ -14,7 +14,7 @@ use crate::pages::{self, Format, Keys, Packer, PageSource};
 pub struct RowOrder {
     format: Format,
     /// Empty if the key is a rowid.
-    key: Vec<Field>,
+    pub(super) key: Vec<Field>,
 }
 
 /// A position in a form that sorts as the b-tree does.

@@ -8,7 +8,7 @@
 //! | [`method`] | decides between finished pages and rows |
 //! | [`ranges`], [`sizing`] | join the threads and the writer of a copy by ranges |
 //! | [`parts`] | computes a range once, for the copy and its proof; otherwise a slice does |
-//! | [`numbered`] | gives rowids to the rows that parts make for a new table |
+//! | [`numbered`], [`sorted`] | give rowids to the rows that parts make for a new table; sort them if it has none |
 //! | [`pack`], [`placed`] | make the pages of a range; check a b-tree that has got pages |
 //! | [`whole`], [`indexes`] | compute a copy from all rows; build the indexes |
 
@@ -20,6 +20,7 @@ mod parts;
 mod placed;
 mod ranges;
 mod sizing;
+mod sorted;
 mod whole;
 
 use std::sync::Arc;

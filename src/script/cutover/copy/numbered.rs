@@ -13,12 +13,12 @@ use crate::cutover::slice::SliceRunner;
 use crate::cutover::special::counters::Counts;
 use crate::cutover::tables::copy_table::CopyTable;
 use crate::cutover::tables::rows::RowBuffer;
-use crate::db::{DbError, Position};
+use crate::db::{DbError, KeyKind, Position};
 use crate::lineage::{Anchor, Node, Reach};
 use crate::pages::Format;
 
-/// Whether the lineage says that each row of such a table derives from one row of one source, and
-/// from no other row there. The bytecode must say so too.
+/// Whether the lineage says that each row of such a table, or of a [sorted](super::sorted) one, derives from one row of
+/// one source, and from no other row there. The bytecode must say so too.
 pub(super) fn applies_to(file: PlannedFile<'_>, copy: &CopyPlan) -> bool {
     let [root, links @ ..] = &copy.flow.nodes[..] else { return false };
     let is_lookup = |link: &Node| {
@@ -26,9 +26,10 @@ pub(super) fn applies_to(file: PlannedFile<'_>, copy: &CopyPlan) -> bool {
             && link.reach != Reach::Veto
             && (link.source != root.source || link.reach == Reach::Existence)
     };
+    let is_sorted = copy.shape.table.key_kind == KeyKind::WithoutRowid && !copy.flow.keeps_keys;
     (root.anchor, root.reach) == (Anchor::Root, Reach::Rows)
         && links.iter().all(is_lookup)
-        && copy.flow.ids == IdOrigin::Assigned
+        && (copy.flow.ids == IdOrigin::Assigned || is_sorted)
         && !copy.flow.is_whole()
         && copy.former_name.is_none()
         && file.plan.numberings.is_empty()

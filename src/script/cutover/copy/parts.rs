@@ -23,6 +23,7 @@ use crate::cutover::undo::Fingerprints;
 use crate::db::record::RecordReader;
 use crate::db::{KeyKind, Range};
 use crate::job::Job;
+use crate::job::btree::order::RowOrder;
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::Result;
 use crate::lineage::Role;
@@ -117,6 +118,12 @@ impl<'c> CopyParts<'c> {
             values,
             failures: AtomicU32::new(0),
         }))
+    }
+
+    /// The order of the copy, if its records must be sorted.
+    pub fn order_to_sort(&self) -> Option<&RowOrder> {
+        let order = self.maker.order();
+        (!self.copy_table.copy.flow.keeps_keys && !order.has_rowids()).then_some(order)
     }
 
     pub fn part_rows(&self) -> u64 {

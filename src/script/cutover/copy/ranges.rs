@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use super::numbered::{NewRecords, Numberer};
 use super::pack::{Batch, Batcher, Covered};
 use super::parts::CopyParts;
-use super::{placed, sizing};
+use super::{placed, sizing, sorted};
 use crate::cutover::analyse::file::PlannedFile;
 use crate::cutover::slice::SliceRunner;
 use crate::cutover::slice::failure::RowFailure;
@@ -54,10 +54,10 @@ pub(super) struct Means<'m> {
 
 /// All that a thread can prepare for the writer.
 #[expect(clippy::large_enum_variant, reason = "a batch owns far more bytes than that")]
-enum Computed {
+pub(super) enum Computed {
     Rows(Box<ComputedRows>),
     Pages(Batch),
-    /// Records that have no rowids yet; `None` if their part has failed.
+    /// Records that are still to be numbered or sorted; `None` if their part has failed.
     Records(Option<NewRecords>),
 }
 
@@ -82,7 +82,7 @@ impl Waiting<'_> {
     }
 }
 
-struct ComputedRows {
+pub(super) struct ComputedRows {
     result: RangeResult,
     fingerprints: rows::RowBuffer,
 }
@@ -138,7 +138,10 @@ pub(super) fn copy_ranges(
     let verifiers =
         Verifiers { threads: threads / 4, queue: Some(threads), leave: &AtomicBool::new(false) };
     let format = means.format.filter(|_| !copy.flow.keeps_keys);
-    let numberer = format.map(|format| Numberer::new(&slices, copy_table, format));
+    let order = means.parts.and_then(CopyParts::order_to_sort);
+    let numberer = format.filter(|_| order.is_none());
+    let numberer = numberer.map(|format| Numberer::new(&slices, copy_table, format));
+    let mut sorted_rows = None;
     let mut waiting = Waiting { computed: VecDeque::new(), numberer };
     // Batches that are committed are also read back if the writer stops.
     let (stored, _) = verifiers.run(&verify, |to_verify| {
@@ -146,14 +149,13 @@ pub(super) fn copy_ranges(
             let ahead =
                 if means.parts.is_some() && format.is_none() { PARTS_AHEAD } else { SLICES_AHEAD };
             let mut results = ordered(scope, (threads, threads + ahead), &cut, &work)?;
-            let stored = store_ranges(
-                runner,
-                slices.file(),
-                writer,
-                at,
-                (&mut results, &mut waiting),
-                &to_verify,
-            );
+            let stored = if let Some(order) = order {
+                let rows = sorted::store(runner, writer, at, order, &mut results);
+                rows.map(|rows| sorted_rows = rows).map(|()| None)
+            } else {
+                let given = (&mut results, &mut waiting);
+                store_ranges(runner, slices.file(), writer, at, given, &to_verify)
+            };
             limit.leave.store(true, Relaxed);
             means.leave.filter(|_| stored.is_err()).inspect(|leave| leave.store(true, Relaxed));
             Ok(stored)
@@ -167,7 +169,8 @@ pub(super) fn copy_ranges(
     }
     if !copy.flow.keeps_keys {
         // After a failure it is computed whole, which also names the row.
-        let Some(rows) = waiting.numberer.as_ref().map(Numberer::rows) else { return Ok(()) };
+        let rows = sorted_rows.or(waiting.numberer.as_ref().map(Numberer::rows));
+        let Some(rows) = rows else { return Ok(()) };
         return writer.counters.update_progress(runner, at, |progress| {
             (progress.is_copied, progress.rows_done, progress.rows_total) = (true, rows, rows);
         });
@@ -301,7 +304,7 @@ fn take_batches(
 }
 
 /// Places `batches` in one transaction, with their checkpoint.
-fn place(
+pub(super) fn place(
     runner: &mut Runner<'_, '_>,
     writer: &mut CopyWriter<'_>,
     at: CopyId,

@@ -21,7 +21,7 @@ use crate::job::readers::Readers;
 use crate::job::thresholds::thresholds;
 use crate::pages::{Leaves, PageReader, PageSource};
 use crate::proof::subject::name_value;
-use crate::proof::usage::{TableId, Usage};
+use crate::proof::usage::Usage;
 use crate::proof::{Candidate, File, Halt, Measured, Proof, WHAT, Watch};
 
 /// About the size of the source rows of a part. Larger ones leave the processor's cache.
@@ -57,7 +57,7 @@ struct Reading {
 pub(crate) struct CopyMaker<'m> {
     maker: &'m PartMaker<'m>,
     table: &'m str,
-    source: TableId,
+    origin: Origin,
     split: &'m SplitTable,
     /// That of the copy.
     order: RowOrder,
@@ -197,7 +197,7 @@ impl PartMaker<'_> {
         self.for_origin(live, [table, source], |origin| origin.keeps_keys)
     }
 
-    /// The same if it confirms that `SQLite` numbers the rows in the order of those of `source`.
+    /// The same if it confirms that `SQLite` numbers the rows in the order of those of `source`, or the table has no rowids.
     /// Only [`CopyMaker::make_new_rows`] can make them.
     pub fn for_new_rows(
         &self,
@@ -205,7 +205,8 @@ impl PartMaker<'_> {
         table: &str,
         source: &str,
     ) -> Result<Option<CopyMaker<'_>>, DbError> {
-        self.for_origin(live, [table, source], |origin| origin.keeps_order)
+        let maker = self.for_origin(live, [table, source], |_| true)?;
+        Ok(maker.filter(|maker| maker.origin.keeps_order || !maker.order.has_rowids()))
     }
 
     fn for_origin(
@@ -238,7 +239,7 @@ impl PartMaker<'_> {
         Ok(Some(CopyMaker {
             maker: self,
             table: &copy.table,
-            source: origin.source,
+            origin: *origin,
             split,
             order,
             kept_before,
@@ -278,6 +279,10 @@ impl PartMaker<'_> {
 }
 
 impl CopyMaker<'_> {
+    pub fn order(&self) -> &RowOrder {
+        &self.order
+    }
+
     /// How many source rows a part should have. Each part changes the schema, which takes about as
     /// long as a thousand short rows.
     pub fn part_rows(&self) -> u64 {
@@ -334,7 +339,7 @@ impl CopyMaker<'_> {
         Ok(MadePart { conn: part.conn, source_rows, written, start, span, looked_up })
     }
 
-    /// As [`Self::make`], for rows whose rowids the caller assigns. Nothing of them can be remembered.
+    /// As [`Self::make`], for rows that the caller numbers or sorts. Nothing of them can be remembered.
     /// A step that writes the same rows in every part counts them only in the first range.
     pub fn make_new_rows(
         &self,
@@ -386,7 +391,8 @@ impl CopyMaker<'_> {
 
     fn run(&self, rows: SourceRows, look_up: Option<db::ReadShared>) -> Result<RangeRun, Halt> {
         let PartMaker { division, file, usage, watch, .. } = self.maker;
-        let mut part = division.template.open_with_rows(self.source, &rows.leaves, look_up)?;
+        let mut part =
+            division.template.open_with_rows(self.origin.source, &rows.leaves, look_up)?;
         watch.end_with(&mut part.conn)?;
         let done = division.run_steps(&part.conn, (file, usage), Steps::OfPart, Duration::ZERO)?;
         part.conn.execute_batch("COMMIT").doing(WHAT)?;

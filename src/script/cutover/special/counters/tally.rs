@@ -35,6 +35,11 @@ impl Counts {
         Self { written: written.into(), lost_id: None }
     }
 
+    pub fn add(&mut self, other: &Self) {
+        self.lost_id = self.lost_id.max(other.lost_id);
+        add_written(&mut self.written, other);
+    }
+
     /// Adds a range of `copy`, for which each step has `written` so many rows in the database `conn`.
     pub fn add_range(
         &mut self,
@@ -68,6 +73,13 @@ impl Counts {
     }
 }
 
+fn add_written(sums: &mut TiVec<StepId, u64>, counts: &Counts) {
+    sums.resize(sums.len().max(counts.written.len()), 0);
+    for (sum, rows) in sums.iter_mut().zip(&counts.written) {
+        *sum += rows;
+    }
+}
+
 /// What one transaction has done for a copy.
 pub(crate) struct Tally {
     pub progress: CopyProgress,
@@ -81,10 +93,7 @@ pub(crate) struct Tally {
 impl Tally {
     pub fn add(&mut self, counts: &Counts) {
         self.progress.lost_id = self.progress.lost_id.max(counts.lost_id);
-        self.written.resize(self.written.len().max(counts.written.len()), 0);
-        for (sum, rows) in self.written.iter_mut().zip(&counts.written) {
-            *sum += rows;
-        }
+        add_written(&mut self.written, counts);
     }
 
     /// Moves the checkpoint past a range whose rows each of the `steps` of a rebuild passes on unchanged.
