@@ -43,7 +43,7 @@ const FILES: &[&str] = &[
     "INSERT INTO named (code, n) SELECT k, v FROM c WHERE true ON CONFLICT (code) DO UPDATE SET n = n + excluded.n",
     "PRAGMA foreign_keys = ON; REPLACE INTO p (id, name) SELECT a + 1, b FROM bare WHERE a > 3",
     "PRAGMA foreign_keys = ON; REPLACE INTO p (id, name) SELECT 6, 'n2'; REPLACE INTO p (id, name) SELECT 3, 'n9'",
-    "UPDATE OR REPLACE p SET id = 5, name = 'n1' WHERE id = 20",
+    "PRAGMA foreign_keys = ON; UPDATE OR REPLACE p SET id = 5, name = 'n1' WHERE id = 20",
     "INSERT OR IGNORE INTO c SELECT p.id, j.value, 0 FROM p, json_each('[\"A\", \"z\"]') j",
     "CREATE TABLE sums AS SELECT n, count(*), sum(r) AS total FROM p GROUP BY n; CREATE INDEX by_total ON sums (total)",
     "CREATE TABLE copy AS SELECT * FROM p WHERE n; UPDATE copy SET n = -n; INSERT INTO copy (id) VALUES (1), (2)",

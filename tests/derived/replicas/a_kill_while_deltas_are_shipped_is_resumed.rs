@@ -145,6 +145,10 @@ fn apply(case: Case) {
             );
             b.run("UPDATE t SET target = 'user' WHERE id IN (3, 33, 60)", []);
             b.run("DELETE FROM t WHERE id = 9", []);
+            if rows_again && case.pick(true, false, false) {
+                // With other sources than the sender's, the deltas would be outdated here.
+                b.run("UPDATE t SET src = '[0]' WHERE id % 5 = 0", []);
+            }
         };
         let execute = |folder: &Path, monitor: &dyn Monitor| {
             let job = case.job(&folder.join("b.db"));

@@ -55,9 +55,9 @@ fn one_transaction_fits_into_the_estimate_and_not_into_much_less() {
         (children("", "id") + "; CREATE INDEX child_body ON child (body)", "REINDEX"),
     ] {
         let folder = folder(&setup, sql);
-        let kib =
-            u32::try_from(result(&folder, "plan")["disk_bytes"].as_u64().unwrap() >> 10).unwrap();
-        let run = "SQLITE_TMPDIR=. dotfill run m.sql --db t.db --disk-reserve 0";
+        let planned = result(&folder, "plan --in-place")["disk_bytes"].as_u64().unwrap();
+        let kib = u32::try_from(planned >> 10).unwrap();
+        let run = "SQLITE_TMPDIR=. dotfill run m.sql --db t.db --disk-reserve 0 --in-place";
         let more = format!("truncate -s -{}KiB filler", kib * 3 / 2 - kib * 2 / 3);
         on_volume(&folder, kib * 2 / 3, &format!(": '{setup}'; {run} && exit 9; {more}; {run}"))
             .says(&["full"]);
