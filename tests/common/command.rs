@@ -87,6 +87,11 @@ pub fn dotfill(args: &[&str]) -> Output {
     Output::new(&output)
 }
 
+/// The same in `folder`, where a command on several databases writes its journal.
+pub fn dotfill_in(folder: &Path, args: &[&str]) -> Output {
+    Output::new(&command(args).current_dir(folder).output().expect("the binary starts"))
+}
+
 /// Writes a migration file into `folder` and returns its path.
 pub fn migration_file(folder: &Path, toml: &str) -> String {
     let path = folder.join("migration.toml");

@@ -24,7 +24,7 @@ pub mod tool;
 mod unprivileged;
 pub mod watch;
 
-pub use command::{Output, Running, dotfill, follow, migration_file, start};
+pub use command::{Output, Running, dotfill, dotfill_in, follow, migration_file, start};
 pub use corrosion::{ACTOR, catch_up, corrosion_tables, miss, receive_part};
 pub use eventually::{eventually, with_enough_time};
 pub use extension::extension;

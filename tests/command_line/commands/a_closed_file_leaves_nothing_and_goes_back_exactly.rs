@@ -7,7 +7,7 @@ use dotfill::internal::monitor::{Monitor, Progress};
 use dotfill::{Migration, Options};
 use rusqlite::Connection;
 
-use crate::common::{Output, PlainDb, dotfill, plain_db, row_lines};
+use crate::common::{Output, PlainDb, dotfill, dotfill_in, plain_db, row_lines};
 
 const USERS: &str = "PRAGMA secure_delete = ON;
     CREATE TABLE users (id INTEGER PRIMARY KEY, name TEXT, price INT);
@@ -128,7 +128,7 @@ fn a_written_value_is_found_in_every_kind_of_table_alone_and_among_many() {
         let file = write_file(&db, "m.sql", &format!("ALTER TABLE users ADD slug TEXT; {fill}"));
         let list = format!("@{}", write_file(&db, "list", db.db()));
         for name in [db.db(), &list] {
-            let command = |verb: &str| dotfill(&[verb, &file, "--db", name]);
+            let command = |verb: &str| dotfill_in(db.folder(), &[verb, &file, "--db", name]);
             command("run").expect(0);
             db.execute_batch("UPDATE users SET slug = slug || '!' WHERE id = 3").unwrap();
             let before = state(&db);
