@@ -245,4 +245,7 @@ class Attempt {
   }
 }
 
-module.exports = { Attempt, BLOCKED, IN_PROGRESS, unexecuted };
+exports.Attempt = Attempt;
+exports.BLOCKED = BLOCKED;
+exports.IN_PROGRESS = IN_PROGRESS;
+exports.unexecuted = unexecuted;

@@ -237,4 +237,4 @@ function guard(client, attempt) {
   };
 }
 
-module.exports = { Batch };
+exports.Batch = Batch;

@@ -101,4 +101,6 @@ class Transaction {
   }
 }
 
-module.exports = { Transaction, batches, identifier };
+exports.Transaction = Transaction;
+exports.batches = batches;
+exports.identifier = identifier;

@@ -102,4 +102,5 @@ class Session {
   }
 }
 
-module.exports = { Again, Session };
+exports.Again = Again;
+exports.Session = Session;
