@@ -88,7 +88,7 @@ impl Member {
                     if name != "defer_foreign_keys" && is_on != rehearsal.first_settings.contains(name))
             }),
             forgives_violations: rehearsal.held.iter().any(|held| held.kind == forgiving),
-            results: queries.map(|queries| queries.results.clone()).unwrap_or_default(),
+            results: queries.map_or_default(|queries| queries.results.clone()),
             results_used: queries.map_or(0, |queries| queries.results_used),
         }))
     }

@@ -30,7 +30,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome, Failure> {
     crate::adapter::run(&context::Context {
         db: context.db.clone(),
         sql: context.sql_options(),
-        max_lock_text: flags.ways.max_lock.map(units::duration).unwrap_or_default(),
+        max_lock_text: flags.ways.max_lock.map_or_default(units::duration),
         functions: context.functions.clone(),
         cancel: Arc::clone(&context.cancel),
         host: context,

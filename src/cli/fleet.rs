@@ -375,7 +375,7 @@ fn table(id: &str, fleet: &Fleet) -> String {
             format!("verified, in {mode}, with guards (`dotfill object {id}` lists them)")
         }
         (None, Some(mode)) if !wanted.objects.is_empty() => {
-            let share = share.map(|share| share + " and").unwrap_or_default();
+            let share = share.map_or_default(|share| share + " and");
             format!("verified, in {mode}{share} for named objects ({})", wanted.objects.len())
         }
         (None, Some(mode)) => format!("verified, in {mode}{}", share.unwrap_or_default()),
@@ -390,7 +390,7 @@ fn table(id: &str, fleet: &Fleet) -> String {
     rows.extend(summary.listed.iter().map(|&report| {
         let percent =
             if report.updated_at == 0 { String::new() } else { format!("{} %", report.percent) };
-        let digest = fleet.rows(report).map(|rows| rows.to_string()).unwrap_or_default();
+        let digest = fleet.rows(report).map_or_default(|rows| rows.to_string());
         let Report { node, phase, mode, says, .. } = report.clone();
         let is_muted = report.answer.as_ref().is_some_and(Answer::is_muted);
         let phase = match (is_muted, phase.is_empty()) {

@@ -94,8 +94,8 @@ fn plan_derived(
             return format!("{text}\n{next}{more}");
         }
         text + &written(&plan, beside_writers)
-            + &publication.map(publish::Estimate::render).unwrap_or_default()
-            + &fleet_reports.map(traffic).unwrap_or_default()
+            + &publication.map_or_default(publish::Estimate::render)
+            + &fleet_reports.map_or_default(traffic)
     })
 }
 

@@ -91,7 +91,7 @@ impl Show {
     /// The form that fits standard error and the flags.
     pub fn new(context: &Context) -> Self {
         let name = context.part.name.as_ref().filter(|_| context.args.verb == Verb::Adapter);
-        let prefix = name.map(|name| format!("{name}: ")).unwrap_or_default();
+        let prefix = name.map_or_default(|name| format!("{name}: "));
         let is_quiet = context.is_quiet();
         let (db, is_one_of_many) = (context.db.clone(), context.part.is_one_of_many);
         let (bar, lines) = if is_quiet || !std::io::stderr().is_terminal() {

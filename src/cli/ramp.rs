@@ -22,7 +22,7 @@ pub fn skip(context: &Context) -> Result<Option<Outcome>, Failure> {
     let reason =
         format!("this replica is at {place:.2} % of the ramp, and --nodes-percent is {percent}");
     let ending = Ending { id: id.as_deref(), outcome: Outcome::Stopped, reason: Some(&reason) };
-    let name = ending.id.map(|id| format!("{id}: ")).unwrap_or_default();
+    let name = ending.id.map_or_default(|id| format!("{id}: "));
     context
         .tell(&ending, &serde_json::json!({}), || format!("{name}nothing done: {reason}\n"))
         .map(Some)

@@ -56,7 +56,7 @@ fn clauses(message: &str, colon: Option<usize>) -> Vec<&str> {
 /// The first command in backquotes that names its database, with the text before and after it.
 fn first_command(text: &str) -> Option<(&str, &str, &str)> {
     let quotes: Vec<usize> = text.match_indices('`').map(|(at, _)| at).collect();
-    quotes.chunks_exact(2).find_map(|pair| {
+    quotes.as_chunks::<2>().0.iter().find_map(|pair| {
         let command = &text[pair[0] + 1..pair[1]];
         // A backquote in a file's name would end the command too early.
         let is_whole = command.matches('\'').count().is_multiple_of(2) || command.contains("'\\''");

@@ -92,7 +92,7 @@ pub(super) fn tell(
     let bytes_written = report.script.is_none().then(|| meter.bytes());
     let without_job = || Usage::without_job(context.part.began.elapsed());
     let usage = usage.or_else(|| (!report.attached).then(without_job));
-    let down = file.map(down_of).unwrap_or_default();
+    let down = file.map_or_default(down_of);
     let metered = Metered { report, bytes_written, usage, down };
     super::agent::warn_beside_json(context, &report.migration);
     if let Some((group, script)) = context.part.group.as_ref().zip(report.script.as_ref()) {
@@ -211,7 +211,7 @@ fn rows(report: &RunReport) -> String {
         (true, Outcome::Done) => format!("{total} verified by another process"),
         (true, _) => "processed by another process".to_owned(),
         (false, _) => {
-            let held = empty.map(|empty| format!(", which held {empty}")).unwrap_or_default();
+            let held = empty.map_or_default(|empty| format!(", which held {empty}"));
             format!("{} of {total} written{held}", units::count(report.rows_written))
         }
     };

@@ -69,7 +69,7 @@ pub fn run(args: &control::Status, context: &Context) -> Result<Outcome, Failure
         let ended = context.tell(&ending, &about, || {
             let text = render(&all, context)
                 + &about.muted.iter().map(Muted::line).collect::<String>()
-                + &about.shrink.as_ref().map(Standing::line).unwrap_or_default();
+                + &about.shrink.as_ref().map_or_default(Standing::line);
             match not_started[..] {
                 [] => text,
                 _ => format!("{text}not started: {}\n", not_started.join(", ")),
@@ -146,7 +146,7 @@ fn summary(all: &[MigrationStatus], not_started: &[&str]) -> (Outcome, Option<St
         return (Outcome::InProgress, Some(format!("{owner} runs {}", one.id)));
     }
     if let Some(one) = all.iter().find(|one| one.phase == Phase::Failed) {
-        let why = one.failure.as_deref().map(|why| format!(": {why}")).unwrap_or_default();
+        let why = one.failure.as_deref().map_or_default(|why| format!(": {why}"));
         return (Outcome::Failed, Some(format!("migration {} has failed{why}", one.id)));
     }
     let reason = match (all.iter().find(|one| one.is_resumable()), not_started.first()) {
@@ -347,7 +347,7 @@ pub fn doctor(context: &Context) -> Result<Outcome, Failure> {
 /// A line for a finding, and one for its next command.
 fn line(Finding { severity, what, detail, next }: &Finding) -> String {
     let next = next.as_ref().map(|next| next.replace('\n', "\n             "));
-    let next = next.map(|next| format!("       next: {next}\n")).unwrap_or_default();
+    let next = next.map_or_default(|next| format!("       next: {next}\n"));
     let label = if *severity == Severity::Owed { "to do".to_owned() } else { severity.to_string() };
     format!("{label:<5}  {what}: {detail}\n{next}")
 }

@@ -13,7 +13,7 @@ pub(super) fn line(usage: Option<Usage>, context: &Context) -> Option<(&'static 
         Limit::Workers => "the workers".to_owned(),
         Limit::Headroom => "its headroom, because the system withholds processor time".to_owned(),
         Limit::Disk => "the disk".to_owned(),
-        Limit::Flag => format!("a flag ({})", flag.map(Signal::as_str).unwrap_or_default()),
+        Limit::Flag => format!("a flag ({})", flag.map_or_default(Signal::as_str)),
     };
     let noun = if threads == 1 { "thread" } else { "threads" };
     Some(("cores", format!("{threads} {noun}, {cores_busy:.1} cores busy; limited by {limit}")))

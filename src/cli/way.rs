@@ -34,7 +34,7 @@ pub(super) fn lines(status: &WayStatus) -> Vec<String> {
             );
         }
     }
-    let since = caught_up(&status.proof).map(|rows| format!("; {rows}")).unwrap_or_default();
+    let since = caught_up(&status.proof).map_or_default(|rows| format!("; {rows}"));
     lines.extend(proof(&status.proof, false).map(|line| format!("proof {line}{since}")));
     lines.extend(
         status.way_back.iter().map(|kept| format!("reversible: until `close` it keeps {kept}")),

@@ -42,7 +42,7 @@ pub(super) struct Constraint<'a> {
 /// The columns of a table's primary key; empty if it has none.
 fn primary_key(place: Place<'_>, table: &Table) -> Result<Vec<String>, Fault> {
     let key = catalog::read(place, &table.quoted(), "")?.into_iter().find(|row| row.kind == "p");
-    Ok(key.map(|key| sql::primary_key_columns(&key.definition)).unwrap_or_default())
+    Ok(key.map_or_default(|key| sql::primary_key_columns(&key.definition)))
 }
 
 impl<'a> Constraint<'a> {

@@ -57,7 +57,8 @@ fn as_first_parsed(printed: &str) -> String {
             text.insert_str(rest[4].bytes.end, "::character varying[]");
         } else if starts_with(rest, "ARRAY [") {
             // An element has ten tokens, and a comma or the bracket follows it.
-            let elements = rest[2..].chunks_exact(11).take_while(|one| starts_with(one, &element));
+            let elements =
+                rest[2..].as_chunks::<11>().0.iter().take_while(|one| starts_with(*one, &element));
             let mut literals = Vec::new();
             for one in elements {
                 literals.push(&printed[one[1].bytes.start..one[5].bytes.end]);

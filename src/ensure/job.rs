@@ -205,7 +205,7 @@ impl<'a> Job<'a> {
             definition: self.seen.found.map(|index| index.statement),
             builder: self.seen.in_way,
             progress: self.seen.progress,
-            examples: self.seen.verdict.map(|verdict| verdict.examples).unwrap_or_default(),
+            examples: self.seen.verdict.map_or_default(|verdict| verdict.examples),
         }
     }
 

@@ -222,7 +222,7 @@ pub(super) fn copy(session: &Session, table: &Table, key: Option<&str>) -> Resul
     let temporary_last = "/* set the search path */ SELECT set_config('search_path',
       concat_ws(', ', nullif(btrim(current_setting('search_path')), ''), 'pg_temp'), true)";
     session.run(temporary_last, &[])?;
-    let parted = key.map(|key| format!("PARTITION BY {key}")).unwrap_or_default();
+    let parted = key.map_or_default(|key| format!("PARTITION BY {key}"));
     let create =
         format!("CREATE TEMPORARY TABLE {copy} (LIKE {like} INCLUDING GENERATED) {parted}");
     session.run(&create, &[]).map_err(|fault| {

@@ -108,7 +108,7 @@ impl Target {
         refuse_unsupported(&params, &tls, &endpoints)?;
         let warning = add_passwords(&params, &user, &mut endpoints).err();
         let places = endpoints.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-        let database = params.text("dbname").map(|name| format!("/{name}")).unwrap_or_default();
+        let database = params.text("dbname").map_or_default(|name| format!("/{name}"));
         let shown = match database.rsplit_once('@') {
             // A password with `/` and without escapes may have been read as a port and a database.
             Some((_, rest)) => format!("postgres://***@{rest}"),

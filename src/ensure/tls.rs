@@ -101,6 +101,7 @@ impl Tls {
 
     /// Reads the files. With `is_used` false, no connection will be encrypted, and none is read.
     pub fn connector(&self, is_used: bool) -> Result<MakeRustlsConnect, String> {
+        #[expect(deprecated, reason = "the other provider, aws-lc, is a far larger C build")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let roots = if is_used && self.check != Check::Nothing { self.roots()? } else { vec![] };
         let verifier = Verifier::new(self.check, roots, provider.signature_verification_algorithms);

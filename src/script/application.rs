@@ -329,7 +329,7 @@ fn misspelt_index_column(
     };
     let index = schema.iter().find(|one| kind == "index" && one.is(kind, name));
     let Some(Definition { sql, .. }) = index else { return Ok(None) };
-    let terms = CreateIndex::parse(sql).map(|index| index.terms).unwrap_or_default();
+    let terms = CreateIndex::parse(sql).map_or_default(|index| index.terms);
     let what = "read the columns of an index";
     let expressions = "SELECT seqno FROM pragma_index_xinfo(?1) WHERE cid = -2";
     for at in scratch.all(what, expressions, [name], |row| row.get::<_, usize>(0))? {

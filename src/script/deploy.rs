@@ -113,7 +113,7 @@ fn count_logged_rows(
         let Some(block) = record.and_then(|record| Block::decode(&record.data?)) else { continue };
         for (entry, found) in block.entries.iter().zip(block.read_back(conn, &mut tables)?).rev() {
             let shape = &block.shapes[entry.shape];
-            let expected = Some(entry.fingerprint).filter(|_| shape.verb != Verb::Delete);
+            let expected = (shape.verb != Verb::Delete).then_some(entry.fingerprint);
             if !seen.insert((shape.table.clone(), entry.key.clone())) {
                 continue;
             }

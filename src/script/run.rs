@@ -526,7 +526,7 @@ fn summarise(
     });
     for (position, statement) in statements(migration).iter().enumerate() {
         let change = changes.iter().find(|change| change.position == position);
-        let counters = change.map(|change| change.counters).unwrap_or_default();
+        let counters = change.map_or_default(|change| change.counters);
         let (rows_left, rows_left_matching) =
             if change.is_some() { ledger.count_left(conn, position)? } else { (0, 0) };
         report.rows_left += rows_left;
@@ -560,7 +560,7 @@ pub fn report(
     script.undo_bytes = ledger.summarise_log(conn)?.1
         + ledger.cutover().map_or(0, cutover::State::kept_bytes)
         + ledger.undo.way_back.as_ref().map_or(0, |kept| kept.bytes);
-    report.phase = Phase::of(conn, id)?.map(|phase| phase.to_string()).unwrap_or_default();
+    report.phase = Phase::of(conn, id)?.map_or_default(|phase| phase.to_string());
     script.can_roll_back &= report.phase != Phase::Closed.as_str();
     if script.can_roll_back && !script.is_reversible {
         script.not_undone = Inverse::impossible(conn, &ledger)?;

@@ -64,12 +64,12 @@ pub fn play(file: &str, lines_max: usize) {
 
 pub fn blocks<'a>(lines: &[&'a str]) -> Vec<Block<'a>> {
     let fences: Vec<usize> = (0..lines.len()).filter(|&n| lines[n].starts_with("```")).collect();
-    let block = |pair: &[usize]| {
+    let block = |pair: &[usize; 2]| {
         let lines_of = pair[0] + 1..pair[1];
         let body = lines[lines_of.clone()].iter().map(|line| format!("{line}\n")).collect();
         Block { fence: &lines[pair[0]][3..], body, lines: lines_of }
     };
-    fences.chunks_exact(2).map(block).collect()
+    fences.as_chunks::<2>().0.iter().map(block).collect()
 }
 
 fn rewrite(path: &Path, lines: &[&str], differing: &[(Block<'_>, String)]) {

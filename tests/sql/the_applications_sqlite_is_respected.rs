@@ -58,6 +58,12 @@ fn only_arguments_that_are_known_to_agree_are_indexed() {
         ("datetime(day || 'T10:00:00.9997+02:00')", 40, "10:00:00.9997"),
         ("date(day || ' 24:00')", 53, "24:00"),
         ("CAST(CAST('41.785107' || n AS REAL) * 1000 AS INTEGER)", 40, "read from text"),
+        ("round(price)", 55, "round()"),
+        ("log(price, 8)", 55, "log()"),
+        ("printf('%#06x', n)", 55, "printf()"),
+        ("substr(zeroblob(n - 7), 1)", 55, "an empty BLOB"),
+        ("CAST(iif(n = 7, 'Inf', n) AS REAL)", 55, "read from text"),
+        ("date(day, '+1 month', '+01:00', 'floor')", 55, "'floor'"),
     ] {
         let sql = format!(
             "ALTER TABLE t ADD day; UPDATE t SET day = date(at); CREATE INDEX i ON t ({term})"
@@ -65,6 +71,20 @@ fn only_arguments_that_are_known_to_agree_are_indexed() {
         let flags = format!("m.sql --sqlite-version 3.{minor}");
         with("", &sql).ends(2, &format!("plan {flags}")).says(&["index \"i\"", cause]);
     }
+}
+
+#[test]
+fn a_later_version_gets_the_indexes_that_its_corrections_do_not_change() {
+    let terms = "lower(note), substr(note, 2), printf('%06x', n), date(substr(at, 1, 10), '+1 month'), n * 2";
+    with("", &format!("CREATE INDEX i ON t ({terms})")).ends(0, "run m.sql --sqlite-version 3.55");
+}
+
+/// `SQLite` 3.55 stores the REAL `-0.0` here, so dotfill cannot have that version while applications have earlier ones.
+#[test]
+fn a_negative_zero_becomes_an_integer_as_in_the_application() {
+    let program = with("", "UPDATE t SET n = (price - price) * -100");
+    program.ends(0, &format!("run m.sql {OLD}"));
+    assert_eq!(program.ask("SELECT count(*) FROM t WHERE typeof(n) = 'integer'"), "200");
 }
 
 #[test]

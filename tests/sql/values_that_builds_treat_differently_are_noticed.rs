@@ -138,8 +138,7 @@ fn run_with_late_blob(scene: &Scene, schema: &str, at: i32) -> (String, Older) {
         warnings: Mutex::default(),
     };
     let error = engine::run(&scene.db, &scene.migration(), &scene.options, &monitor).err();
-    let said =
-        monitor.warnings.into_inner() + &error.map(|one| one.to_string()).unwrap_or_default();
+    let said = monitor.warnings.into_inner() + &error.map_or_default(|one| one.to_string());
     (said, monitor.application.into_inner())
 }
 

@@ -16,7 +16,7 @@ GLIBC_MINOR = 28
 #: The processors that dotfill is released for, by their numbers in an ELF header.
 ELF_MACHINES = {62: "x86_64", 183: "aarch64"}
 ZIG_FOLDER = ROOT / "target/zig"
-ZIG_PACKAGES = ["cargo-zigbuild==0.24.1", "ziglang==0.17.1"]
+ZIG_PACKAGES = ["cargo-zigbuild==0.25.1", "ziglang==0.17.1"]
 
 
 def output_of(*command: str | Path, folder: Path = ROOT, variables: dict[str, str] | None = None) -> bytes:

@@ -245,7 +245,7 @@ fn uses_other_rows(conn: &Connection, table: &Table, sql: &ParsedSql, is_own_que
     let tokens = sql.tokens();
     let is_source = |at: &usize| {
         let start = (at + 1..tokens.all().end).find(|at| !tokens.is(*at, "("));
-        let name = start.map(|start| tokens.qualified_name(start).0).unwrap_or_default();
+        let name = start.map_or_default(|start| tokens.qualified_name(start).0);
         let views = || Objects::of(conn).kinds(&["view"]).named(&name);
         name.eq_ignore_ascii_case(&table.name) || views().exists().unwrap_or(true)
     };

@@ -113,7 +113,7 @@ pub fn assigns_ids(target: &Table, columns: &str, select: &str) -> bool {
         listed_columns(columns).iter().map(|name| declared(target, name)).collect()
     };
     let Some(at) = names.iter().position(|name| *name == target.key[0].name) else { return true };
-    let outputs = Select::parse_first(select).map(|first| first.outputs()).unwrap_or_default();
+    let outputs = Select::parse_first(select).map_or_default(|first| first.outputs());
     // The columns after a `*` can only be counted from the end.
     let is_named = |output: &&Output| output.star().is_none();
     let from_end = || outputs.iter().rev().take_while(is_named).nth(names.len() - 1 - at);

@@ -111,7 +111,7 @@ impl Query {
         match &clauses.body {
             Body::Update { sets, from, filter } => {
                 query.assign(&driver, sets);
-                query.joins = from.as_deref().map(joined).unwrap_or_default();
+                query.joins = from.as_deref().map_or_default(joined);
                 query.keeps_last = from.is_some();
                 query.filter = filter.clone();
             }
@@ -314,10 +314,9 @@ impl Query {
 
     /// The statement that stores one proposal. Its parameters are the key, unless it inserts, and the new values.
     pub fn store_sql(&self, clauses: &Clauses) -> String {
-        let conflict =
-            clauses.conflict.as_ref().map(|word| format!("OR {word} ")).unwrap_or_default();
+        let conflict = clauses.conflict.as_ref().map_or_default(|word| format!("OR {word} "));
         let table = format!("main.{}", ident(&clauses.table));
-        let at = self.driver.as_ref().map(|driver| driver.table.scan.is_at()).unwrap_or_default();
+        let at = self.driver.as_ref().map_or_default(|driver| driver.table.scan.is_at());
         match &clauses.body {
             Body::Update { .. } => {
                 let numbered = self.sets.iter().zip(self.key_width() + 1..);

@@ -185,8 +185,7 @@ pub(super) fn deferred_keys(scratch: &Connection, step: &Step) -> Result<Vec<For
     };
     let mut keys = Vec::new();
     for key in ForeignKey::all(scratch)?.into_iter().filter(may_violate) {
-        let definition =
-            db::relation(scratch, &key.child)?.map(|[.., sql]| sql).unwrap_or_default();
+        let definition = db::relation(scratch, &key.child)?.map_or_default(|[.., sql]| sql);
         let is_deferred = ParsedSql::new(definition).has_phrase("initially deferred");
         keys.extend((defers_all || is_deferred).then_some(key));
     }

@@ -78,7 +78,7 @@ pub fn occurs(conn: &Connection, steps: &[Step], at: usize, key: &ForeignKey) ->
         let only_adds = |step: &Step| matches!(step.ddl(), Some(Ddl::AddColumn { .. }));
         steps[..at].iter().all(|step| !step.changes(table) || only_adds(step))
     };
-    let sources = step.batched().map(super::Batched::reads).unwrap_or_default();
+    let sources = step.batched().map_or_default(super::Batched::reads);
     let names = list((0..columns.len()).map(|number| format!("v{number}")));
     let sql = format!(
         "{} SELECT 1 FROM main.{} WHERE ({}) IN (WITH _dotfill_new ({names}) AS ({select}\n) SELECT {} FROM _dotfill_new)",

@@ -54,7 +54,7 @@ pub(crate) fn read_in(conn: &Connection, ids: &[String]) -> Result<Vec<Option<St
         let Some(group) = StoredGroup::among(&groups, conn, id)? else { return Ok(own) };
         Ok(read_one(conn, &group.id)?.map(|whole| Standing {
             has_written_history: own.as_ref().is_some_and(|own| own.has_written_history),
-            digest: own.map(|own| own.digest).unwrap_or_default(),
+            digest: own.map_or_default(|own| own.digest),
             group: Some(group.id.clone()),
             ..whole
         }))

@@ -1,5 +1,4 @@
 //! The groups of flags for SQL files.
-#![expect(clippy::doc_markdown, reason = "the comments are shown as help")]
 
 use std::path::PathBuf;
 use std::time::Duration;

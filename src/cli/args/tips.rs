@@ -18,7 +18,7 @@ const TIPS: [(&str, &str); 7] = [
 /// Replaces the suggestions of an error that is about one of those words.
 pub(super) fn add(mut error: Error) -> Error {
     let word = error.get(ContextKind::InvalidSubcommand).or(error.get(ContextKind::InvalidArg));
-    let word = word.map(ToString::to_string).unwrap_or_default();
+    let word = word.map_or_default(ToString::to_string);
     if word == "[PAGE]" {
         // The possible values include every former name.
         error.remove(ContextKind::ValidValue);

@@ -20,7 +20,7 @@ fn has_word(text: &str, words: &[&str]) -> bool {
 /// Whether `path` is named like a backup. `all` are the sorted paths of its folder.
 fn is_named_as_backup(path: &Path, all: &[&Path]) -> bool {
     let stem = path.file_stem().unwrap_or_default().to_string_lossy();
-    let extension = path.extension().map(|it| format!(".{}", it.display())).unwrap_or_default();
+    let extension = path.extension().map_or_default(|it| format!(".{}", it.display()));
     let extends_other = |(at, _): (usize, &str)| {
         let (other, rest) =
             (path.with_file_name(format!("{}{extension}", &stem[..at])), &stem[at..]);
@@ -51,7 +51,7 @@ pub(super) fn find_problem(folder: &Path, databases: &[PathBuf]) -> Option<Strin
         .min_by_key(|path| (describe(path).0, path.iter().count(), path.as_os_str().len()))?;
     let kind = describe(usual);
     let other = all.iter().find(|path| describe(path) != kind)?;
-    let extension = usual.extension().map(|it| format!(".{}", it.display())).unwrap_or_default();
+    let extension = usual.extension().map_or_default(|it| format!(".{}", it.display()));
     let pattern = folder.join(format!("{}*{extension}", "*/".repeat(kind.1 - 1)));
     let remedy = if kind.1 == other.iter().count() && usual.extension() == other.extension() {
         "move backups out of the folder, or name the databases by a pattern or by --db @LIST"

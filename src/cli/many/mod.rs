@@ -131,7 +131,7 @@ pub fn run(files: &Files, context: &Context) -> Result<Outcome, Failure> {
     }
     context.tell(&ending, &about, || {
         let name = Some(context.name()).filter(|name| !name.is_empty());
-        let name = ending.id.or(name).map(|name| format!("{name}: ")).unwrap_or_default();
+        let name = ending.id.or(name).map_or_default(|name| format!("{name}: "));
         format!("{name}{headline}\n{}{}", tally.cause_table(), output::aligned(&lines))
     })
 }

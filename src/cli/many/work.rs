@@ -245,7 +245,7 @@ impl<'w> Work<'w> {
         let answered =
             crate::cli::log::naming(&file.path, || self.answer_unless_idle(file, &context));
         let undisturbed = context.part.visit.and_then(|visit| visit.end_undisturbed(&file.path));
-        let about = answered.as_ref().map(|(answer, _)| answer.value()).unwrap_or_default();
+        let about = answered.as_ref().map_or_default(|(answer, _)| answer.value());
         if let Some((Answer { outcome: Outcome::Done, .. }, was_short)) = answered {
             // Counting commits spares most small databases a second connection.
             let has_only_our_commits = || {
@@ -504,10 +504,10 @@ fn check_may_forget(migrations: &[Migration], context: &Context) -> Result<(), F
 
 /// Opens the journal of these migrations in the working directory.
 fn open_journal(migrations: &[Migration], context: &Context) -> Result<Journal, Failure> {
-    let id = migrations.first().map(|first| first.id.as_str()).unwrap_or_default();
+    let id = migrations.first().map_or_default(|first| first.id.as_str());
     let digests: Vec<String> = migrations.iter().map(|one| db::hex(&one.digest[..])).collect();
     let close = if context.flags().close { " closed" } else { "" };
-    let tool = context.flags().tool.as_ref().map(|name| format!(" {name}")).unwrap_or_default();
+    let tool = context.flags().tool.as_ref().map_or_default(|name| format!(" {name}"));
     let path = PathBuf::from(format!("{id}.files"));
     Journal::open(&path, &format!("1 {id} {}{close}{tool}", digests.join(" "))).map_err(|error| {
         Failure::refused(format!(

@@ -457,7 +457,7 @@ fn sample(row: &SampleRow) -> String {
             .nth(VALUE_CHARS)
             .map_or_else(|| text.clone(), |(end, _)| format!("{}...", &text[..end]))
     };
-    let key = row.key.as_ref().map(|key| format!("row ({})", shown(key))).unwrap_or_default();
+    let key = row.key.as_ref().map_or_default(|key| format!("row ({})", shown(key)));
     let cells = row.columns.iter().zip(&row.before).enumerate().map(|(at, (column, before))| {
         match row.after.get(at) {
             Some(after) => format!("{} {} -> {}", shown(column), value(before), value(after)),

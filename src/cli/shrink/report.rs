@@ -54,7 +54,7 @@ pub(super) fn render_preview(report: &ShrinkReport, db: &Path) -> String {
     for table in &report.tables {
         let [size, free, packable] =
             [table.bytes, table.bytes_free, table.bytes_packable].map(units::bytes);
-        let skipped = table.skipped.map(|why| format!("skipped: {why}")).unwrap_or_default();
+        let skipped = table.skipped.map_or_default(|why| format!("skipped: {why}"));
         rows.push([output::visible(&table.name), size, free, packable, skipped]);
     }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use jiff::{SignedDuration, Timestamp};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::cli::units;
 use crate::job::state::Sample;
@@ -37,7 +37,7 @@ impl Span<'_> {
 }
 
 /// Draws the chart; nothing if there is too little to show. `paused_until` extends a current pause.
-pub fn draw(samples: &[Sample], paused_until: Option<f64>) -> Markup {
+pub fn draw(samples: &[Sample], paused_until: Option<f64>) -> Html {
     let spans = spans(samples, paused_until);
     let (Some(first), Some(last)) = (samples.first(), spans.last()) else { return html! {} };
     if spans.iter().all(|span| span.rows == 0.0 && span.pause.is_none()) {

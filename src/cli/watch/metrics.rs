@@ -118,7 +118,7 @@ pub fn read(
         registry.register_with_unit(name, help, Unit::Seconds, family);
     }
     let written = Family::<_, Counter>::default();
-    written.get_or_create(&id.map(of).unwrap_or_default()).inc_by(bytes_written);
+    written.get_or_create(&id.map_or_default(of)).inc_by(bytes_written);
     let help = "What this process has written to the database, its WAL and temporary files";
     registry.register_with_unit("written", help, Unit::Bytes, written);
     let mut text = String::new();

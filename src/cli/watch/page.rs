@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use jiff::Timestamp;
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -102,7 +102,7 @@ pub fn draw(db: &Path, stories: &[Story], live: bool) -> String {
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 @if live { meta http-equiv="refresh" content=(REFRESH); }
                 title { (title) }
-                style { (PreEscaped(include_str!("page.css"))) }
+                style { (Html::from_already_escaped_const(include_str!("page.css"))) }
             }
             body {
                 p.database { "Database " code { (db.display()) } }
@@ -178,7 +178,7 @@ impl Story {
         (!open.is_empty()).then(|| format!("not on every node yet: {}", fleet::name_some(&open)))
     }
 
-    fn draw(&self) -> Markup {
+    fn draw(&self) -> Html {
         let status = &self.status;
         let (word, look) = self.state();
         let (percent, (_, rows_total)) =
@@ -221,7 +221,7 @@ impl Story {
     }
 
     /// The limits of the running process; otherwise those that `tune` has left for the next one.
-    fn limits(&self) -> Markup {
+    fn limits(&self) -> Html {
         let (settings, running) = (&self.status.settings, self.status.running);
         let set = if running { settings.in_force() } else { settings.asked.clone() };
         let Ok(tuning) = set.over(&Tuning::default()) else { return html! {} };
@@ -275,7 +275,7 @@ impl Story {
     }
 
     /// Estimated and measured figures, and the fate of old writes.
-    fn numbers(&self) -> Markup {
+    fn numbers(&self) -> Html {
         let status = &self.status;
         let took = match &self.samples[..] {
             [first, .., last] => {
@@ -333,7 +333,7 @@ impl Story {
         }
     }
 
-    fn fleet(&self) -> Markup {
+    fn fleet(&self) -> Html {
         let Some(summary) = self.fleet.as_ref().map(fleet::Fleet::summary) else { return html! {} };
         html! {
             h2 { "Nodes" }

@@ -1,13 +1,13 @@
 //! The rollout of a set migration, on the page and in the metrics.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::api::inspect::status::{Refusals, Rollout};
 use crate::cli::units::{count, float};
 use crate::job::state::Mode;
 
 /// The section of the page.
-pub(super) fn draw(rollout: &Rollout) -> Markup {
+pub(super) fn draw(rollout: &Rollout) -> Html {
     let percent = format!("{:.1} %", 100.0 * rollout.share());
     let ahead = match rollout.cohort {
         Some((ahead, all)) => format!("{percent} ({} of {})", count(ahead), count(all)),

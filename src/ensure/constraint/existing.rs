@@ -68,7 +68,7 @@ impl Row {
     fn is_key(&self, key: &Key, referenced: &Table, printed: &str) -> bool {
         let mut columns = key.referenced_columns.clone();
         if columns.is_empty() {
-            columns = self.primary_key.as_deref().map(sql::primary_key_columns).unwrap_or_default();
+            columns = self.primary_key.as_deref().map_or_default(sql::primary_key_columns);
         }
         let clause = key.clause(&referenced.quoted(), &columns);
         self.referenced == referenced.oid && sql::key_parts(printed) == sql::key_parts(&clause)

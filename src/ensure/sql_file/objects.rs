@@ -120,7 +120,7 @@ pub(super) fn refuse(part: Cursor<'_>, is_action: bool) -> Problem {
     let remedy = REMEDIES.iter().find(|(starts, _)| part.starts_with_any(starts));
     // `SET` as an action changes the table.
     let remedy = remedy.filter(|_| !is_action || part.starts_with("validate"));
-    let remedy = remedy.map(|(_, remedy)| format!("{remedy}; or, ")).unwrap_or_default();
+    let remedy = remedy.map_or_default(|(_, remedy)| format!("{remedy}; or, "));
     let problem = format!(
         "ensure does not run {}`{}`; from a SQL or TOML file it only builds indexes (CREATE INDEX), \
          checks and foreign keys (ALTER TABLE .. ADD CONSTRAINT); {remedy}{USE_MIXED}",

@@ -29,14 +29,16 @@ impl Certificate {
     pub fn parse(der: &[u8]) -> Result<Self, Error> {
         let parse = || -> x509_cert::der::Result<Self> {
             let whole = x509_cert::Certificate::from_der(der)?;
-            let fields = whole.tbs_certificate;
+            let fields = whole.tbs_certificate().clone();
             Ok(Self {
                 der: der.to_vec(),
-                signature: whole.signature.raw_bytes().to_vec(),
-                constraints: fields.get()?.map(|(_, found)| found),
-                usage: fields.get()?.map(|(_, found)| found),
-                purposes: fields.get()?.map(|(_, found)| found),
-                names: fields.get::<SubjectAltName>()?.map_or(vec![], |(_, found)| found.0),
+                signature: whole.signature().raw_bytes().to_vec(),
+                constraints: fields.get_extension()?.map(|(_, found)| found),
+                usage: fields.get_extension()?.map(|(_, found)| found),
+                purposes: fields.get_extension()?.map(|(_, found)| found),
+                names: fields
+                    .get_extension::<SubjectAltName>()?
+                    .map_or_default(|(_, found)| found.0),
                 fields,
             })
         };
@@ -45,12 +47,12 @@ impl Certificate {
 
     /// Its `SubjectPublicKeyInfo`, encoded.
     pub fn public_key(&self) -> Result<Vec<u8>, Error> {
-        let key = self.fields.subject_public_key_info.to_der();
+        let key = self.fields.subject_public_key_info().to_der();
         key.map_err(|_| CertificateError::BadEncoding.into())
     }
 
     pub fn check_dates(&self, now: UnixTime) -> Result<(), Error> {
-        let validity = &self.fields.validity;
+        let validity = self.fields.validity();
         if now.as_secs() < validity.not_before.to_unix_duration().as_secs() {
             Err(CertificateError::NotValidYet.into())
         } else if now.as_secs() > validity.not_after.to_unix_duration().as_secs() {
@@ -61,7 +63,7 @@ impl Certificate {
     }
 
     pub fn is_self_issued(&self) -> bool {
-        self.fields.subject == self.fields.issuer
+        self.fields.subject() == self.fields.issuer()
     }
 
     /// Whether this file understands every restriction that the certificate carries, and these allow
@@ -69,7 +71,7 @@ impl Certificate {
     pub fn is_simple(&self) -> bool {
         let known =
             [BasicConstraints::OID, KeyUsage::OID, ExtendedKeyUsage::OID, SubjectAltName::OID];
-        let is_understood = self.fields.extensions.iter().flatten().all(|extension| {
+        let is_understood = self.fields.extensions().into_iter().flatten().all(|extension| {
             known.contains(&extension.extn_id)
                 || !extension.critical && extension.extn_id != NameConstraints::OID
         });
@@ -90,7 +92,7 @@ impl Certificate {
     pub fn may_sign(&self, below: u8, is_trusted: bool) -> bool {
         let is_authority = match &self.constraints {
             Some(limits) => limits.ca && limits.path_len_constraint.is_none_or(|n| below <= n),
-            None if self.fields.version == Version::V1 => is_trusted && self.is_self_issued(),
+            None if self.fields.version() == Version::V1 => is_trusted && self.is_self_issued(),
             None => is_trusted && self.usage.is_some(),
         };
         is_authority && self.usage.is_none_or(|usage| usage.key_cert_sign())
@@ -105,9 +107,9 @@ impl Certificate {
         let signed = AnyRef::from_der(&other.der)
             .and_then(|whole| SliceReader::new(whole.value())?.tlv_bytes());
         let Ok(signed) = signed else { return false };
-        self.fields.subject == other.fields.issuer
+        self.fields.subject() == other.fields.issuer()
             && algorithms.iter().any(|algorithm| {
-                is_algorithm(&other.fields.signature, &algorithm.signature_alg_id())
+                is_algorithm(other.fields.signature(), &algorithm.signature_alg_id())
                     && self.verifies(*algorithm, signed, &other.signature)
             })
     }
@@ -119,7 +121,7 @@ impl Certificate {
         message: &[u8],
         signature: &[u8],
     ) -> bool {
-        let key = &self.fields.subject_public_key_info;
+        let key = self.fields.subject_public_key_info();
         let bytes = key.subject_public_key.raw_bytes();
         is_algorithm(&key.algorithm, &algorithm.public_key_alg_id())
             && algorithm.verify_signature(bytes, message, signature).is_ok()
@@ -138,7 +140,7 @@ impl Certificate {
             }
             has_own_kind |= is_address == matches!(name, GeneralName::IpAddress(_));
         }
-        let mut subject = self.fields.subject.0.iter().flat_map(|part| part.0.iter());
+        let mut subject = self.fields.subject().iter();
         let common = subject.find(|part| part.oid == rfc4519::CN).filter(|_| !has_own_kind);
         names.extend(common.map(|name| String::from_utf8_lossy(name.value.value()).into_owned()));
         if names.iter().any(|name| name_matches(name, &host.to_str())) {

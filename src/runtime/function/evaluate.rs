@@ -201,7 +201,7 @@ impl Resolver {
 
     /// What the calls that it has had made amount to.
     pub fn work(&self) -> Work {
-        self.0.as_ref().map(|state| state.work()).unwrap_or_default()
+        self.0.as_ref().map_or_default(|state| state.work())
     }
 
     fn lend<T>(&mut self, work: impl FnOnce() -> T) -> T {

@@ -96,7 +96,7 @@ pub fn held(conn: &Connection, id: &str, holder: &Holder) -> Result<RunError, Db
     Ok(RunError::Held {
         migration: id.to_owned(),
         owner: holder.owner().unwrap_or_default(),
-        host: process.map(|process| process.host.clone()).unwrap_or_default(),
+        host: process.map_or_default(|process| process.host.clone()),
         pid: process.map_or(0, |process| process.pid),
         percent: percent(&ChangeRow::of(conn, id)?),
     })

@@ -197,7 +197,7 @@ impl Migration {
         for (n, (was, is)) in self.said.iter().zip(&other.said).enumerate() {
             if let Some((was, is)) = was.iter().zip(is).find(|(was, is)| was.bytes != is.bytes) {
                 let change = n.checked_sub(1).map(|n| self.changes[n].to_string());
-                let of = change.map(|name| format!(" of change {n} ({name})")).unwrap_or_default();
+                let of = change.map_or_default(|name| format!(" of change {n} ({name})"));
                 return Some(format!("{}{of} was {}, is {}", was.key, was.shown(), is.shown()));
             }
         }
@@ -226,7 +226,7 @@ impl Migration {
 
 /// `FILE:LINE`, or `FILE` where no line is known.
 fn place(path: &Path, line: Option<usize>) -> String {
-    format!("{}{}", path.display(), line.map(|line| format!(":{line}")).unwrap_or_default())
+    format!("{}{}", path.display(), line.map_or_default(|line| format!(":{line}")))
 }
 
 /// Why a file was refused: the place, the key and the remedy. Nothing was written, and another try

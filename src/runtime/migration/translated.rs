@@ -95,7 +95,7 @@ impl Migration {
     #[doc(hidden, alias = "internal")]
     pub fn column_constraints(&self, change: usize) -> String {
         let sql = self.value_of(change, "constraints").filter(|sql| !sql.is_empty());
-        sql.map(|sql| format!(" {sql}")).unwrap_or_default()
+        sql.map_or_default(|sql| format!(" {sql}"))
     }
 
     /// Whether the index of change number `change` is to be hidden from a Corrosion agent.

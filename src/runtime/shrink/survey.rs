@@ -68,7 +68,7 @@ impl TableSpace {
         let merged_per_freed =
             if tree.kind == "index" { INDEX_MERGED_PER_FREED } else { TABLE_MERGED_PER_FREED };
         if is_ours(&tree.name) || is_ours(&tree.table) {
-            self.skipped = Some(IS_OURS).filter(|_| is_ours(&tree.table));
+            self.skipped = is_ours(&tree.table).then_some(IS_OURS);
         } else if fill.freed * merged_per_freed < fill.merged_leaves
             && bytes(fill.merged_leaves) > CHEAP_BYTES
         {

@@ -64,10 +64,8 @@ pub(crate) fn tidy(runner: &mut Runner<'_, '_>) -> Result<()> {
     let Some(state) = runner.ledger.cutover().cloned().filter(|state| !state.is_open()) else {
         return Ok(());
     };
-    let (prefix, kept) = (
-        prefix(runner.ledger.n),
-        state.undo.as_ref().map(super::state::Undo::tables).unwrap_or_default(),
-    );
+    let (prefix, kept) =
+        (prefix(runner.ledger.n), state.undo.as_ref().map_or_default(super::state::Undo::tables));
     let way_back = runner.ledger.undo.way_back.clone();
     btree::abandon(runner.job)?;
     for name in Objects::virtual_tables(runner.job.conn()).prefixed(&prefix).names()? {

@@ -108,7 +108,7 @@ const NO_ONLINE_WAY: &str = "cr-sqlite goes through the whole table while other 
 
 /// The end of a sentence that says `why` a unit does not take its online way.
 fn explain(why: Option<String>) -> String {
-    why.map(|why| format!(", because {why}")).unwrap_or_default()
+    why.map_or_default(|why| format!(", because {why}"))
 }
 
 fn too_long(

@@ -253,7 +253,7 @@ pub(super) fn stage(
             marks.drain(conn, former_pass.as_ref(), None, u64::try_from(unread).unwrap_or(0))?;
         }
         for (key, reason) in failures {
-            let table = driver.map(|driver| driver.name.clone()).unwrap_or_default();
+            let table = driver.map_or_default(|driver| driver.name.clone());
             let row = LeftRow {
                 line: step.statement.line,
                 table,

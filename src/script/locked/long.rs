@@ -161,7 +161,7 @@ fn search_of(step: &Step) -> Option<String> {
         list(values),
         ident(&clauses.table),
         ident(clauses.alias.as_ref().unwrap_or(&clauses.table)),
-        from.map(|from| format!(", {from}")).unwrap_or_default(),
+        from.map_or_default(|from| format!(", {from}")),
         filter.condition.as_deref().unwrap_or("1")
     ))
 }

@@ -37,7 +37,7 @@ pub(super) fn charge_copies(
     planned: &mut [StatementPlan],
     survey: Option<&Survey>,
 ) -> Result<Vec<f64>, DbError> {
-    let inherited = &survey.map(|survey| survey.plan.inherited_indexes()).unwrap_or_default();
+    let inherited = &survey.map_or_default(|survey| survey.plan.inherited_indexes());
     // The present name of each copy, and the number of the first step that writes it.
     let mut copies: Vec<(String, usize)> = Vec::new();
     for (at, step) in steps.iter().enumerate() {

@@ -119,7 +119,7 @@ impl<'d> Down<'d> {
         let target = schema::target(&present, kept);
         let back_flow = Flow::of(
             logs.iter().map(|log| &log.table),
-            file.map(statements).unwrap_or_default(),
+            file.map_or_default(statements),
             Direction::Down,
         );
         let new = logs.into_iter().map(|log| NewTable {
@@ -167,7 +167,7 @@ impl<'d> Down<'d> {
 
     /// The error for a statement of the down file.
     pub fn refusal(&self, step: &Step, problem: &str, remedy: &str) -> crate::job::error::RunError {
-        let at = self.file.map(|file| place(file, &step.statement)).unwrap_or_default();
+        let at = self.file.map_or_default(|file| place(file, &step.statement));
         blocked(self.id, format!("{at}: {problem}"), remedy)
     }
 

@@ -96,7 +96,7 @@ fn try_with(
         )?;
         down.steps.iter().try_for_each(|step| sample.run(step))?;
         let cells = |numbers: &[usize]| numbers.iter().filter_map(|at| pairing.cell(*at)).collect();
-        let source = pairing.source.as_ref().map(db::Table::sql).unwrap_or_default();
+        let source = pairing.source.as_ref().map_or_default(db::Table::sql);
         Ok(Outcome { keys, result: read(&source, cells(&pairing.key()), cells(lost))? })
     };
     sample.execute("BEGIN")?;

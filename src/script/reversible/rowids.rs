@@ -51,7 +51,7 @@ pub(super) fn place_rows(
     );
     let highest: i64 = scratch.conn.value(WHAT, &sql, [])?;
     loss.is_renumbered = highest > ROWID_MAX;
-    loss.highest_rowid = Some(highest).filter(|_| !loss.is_renumbered);
+    loss.highest_rowid = (!loss.is_renumbered).then_some(highest);
     scratch.execute(&format!(
         "UPDATE main.{rows} AS r SET place = {highest} + rowid \
          WHERE EXISTS (SELECT 1 FROM live.{name} AS d WHERE d.{rowid} = r.former)"

@@ -121,9 +121,7 @@ fn checks(definition: &str) -> Vec<Vec<String>> {
         let matters = |at: &usize| !tokens.is_any(*at, "( ) .") && !tokens.is(at + 1, ".");
         tokens.all().filter(matters).map(word).collect()
     };
-    CreateTable::parse(definition)
-        .map(|table| table.checks().map(words).collect())
-        .unwrap_or_default()
+    CreateTable::parse(definition).map_or_default(|table| table.checks().map(words).collect())
 }
 
 /// For each view, and for the triggers of each table, why statements that use them do not compile; `None` if they do.

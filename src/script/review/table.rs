@@ -242,11 +242,8 @@ impl<'s> Change<'s> {
             |check: &Vec<String>| check.iter().map(|word| self.renamed(word)).collect::<Vec<_>>();
         for new in after.checks.iter().filter(|new| new.iter().any(|word| old.contains(word))) {
             if !self.before.checks.iter().any(|check| renamed(check) == renamed(new)) {
-                let column = new
-                    .iter()
-                    .find(|word| old.contains(word))
-                    .map(|name| ident(name))
-                    .unwrap_or_default();
+                let column =
+                    new.iter().find(|word| old.contains(word)).map_or_default(|name| ident(name));
                 found
                     .push(new_constraint(self.author(""), &format!("a CHECK on {table}.{column}")));
             }

@@ -225,7 +225,7 @@ impl Ledger {
     /// How the statement at `position` stores its rows; empty unless it has begun to update a large table.
     pub fn fill_method(&self, position: usize) -> FillMethod {
         let found = self.fill_methods.iter().find(|(own, _)| *own == position);
-        found.map(|(_, method)| method.clone()).unwrap_or_default()
+        found.map_or_default(|(_, method)| method.clone())
     }
 
     /// The ledger of a file that has not begun, with the present time.

@@ -67,6 +67,6 @@ pub fn content(conn: &Connection, name: &str) -> Result<Option<Content>, DbError
 /// Whether a table that `SQLite` calls a shadow table is the application's own.
 pub fn is_namesake(conn: &Connection, table: &str) -> Result<bool, DbError> {
     let Some((owner, ending)) = table.rsplit_once('_') else { return Ok(false) };
-    let unused = read(conn, owner)?.map(|(_, unused)| unused).unwrap_or_default();
+    let unused = read(conn, owner)?.map_or_default(|(_, unused)| unused);
     Ok(unused.iter().any(|one| one.eq_ignore_ascii_case(ending)))
 }

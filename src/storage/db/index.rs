@@ -111,7 +111,7 @@ pub fn named(conn: &Connection, name: &str) -> Result<Named, DbError> {
     }
     // An automatic index has no text.
     let (written, condition) =
-        CreateIndex::parse(&create).map(|it| (it.terms, it.condition)).unwrap_or_default();
+        CreateIndex::parse(&create).map_or_default(|it| (it.terms, it.condition));
     let sql = "SELECT cid = -2, coalesce(name, 'rowid'), coalesce(upper(coll), ''), \"desc\", seqno \
                FROM pragma_index_xinfo(?1) WHERE key ORDER BY seqno";
     let terms = conn.all(&what, sql, [name], |row| {

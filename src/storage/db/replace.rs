@@ -303,7 +303,7 @@ fn unique_indexes(conn: &Connection, table: &Table) -> Result<Vec<UniqueIndex>, 
     let read = |name: &String| {
         let create = definition_of(conn, name)?;
         let (written, condition) =
-            CreateIndex::parse(&create).map(|it| (it.terms, it.condition)).unwrap_or_default();
+            CreateIndex::parse(&create).map_or_default(|it| (it.terms, it.condition));
         let mut reads = Vec::new();
         let mut render = |part: &str| expression(table, part, &mut reads);
         let filter = condition.map(|sql| render(unwrap_parentheses(sql)));

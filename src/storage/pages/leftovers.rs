@@ -83,7 +83,7 @@ impl FreeBlocks<'_> {
             self.uncleared += usize::from(content > (block.len() / 2).max(4));
             None
         })?;
-        let mut children = interior.map(|node| node.pointers).unwrap_or_default();
+        let mut children = interior.map_or_default(|node| node.pointers);
         children.retain(|pointer| pointer.chain_pages.is_none());
         let mut chosen = children.iter().step_by(children.len().div_ceil(leaves).max(1));
         let share = (leaves / chosen.len().max(1)).max(1);

@@ -256,7 +256,7 @@ impl Filter {
 
 /// The names in the `columns` of an `INSERT`.
 pub fn listed_columns(columns: &str) -> Vec<String> {
-    Tokens::new(columns).map(|tokens| tokens.listed_names(tokens.inside(0))).unwrap_or_default()
+    Tokens::new(columns).map_or_default(|tokens| tokens.listed_names(tokens.inside(0)))
 }
 
 /// Whether these result `columns` name `column`, or all columns.

@@ -104,7 +104,7 @@ pub fn has_extension(path: &Path, extension: &str) -> bool {
 }
 
 pub fn file_name(path: &Path) -> String {
-    path.file_name().map(OsStr::to_string_lossy).unwrap_or_default().into_owned()
+    path.file_name().map_or_default(OsStr::to_string_lossy).into_owned()
 }
 
 #[cfg(test)]

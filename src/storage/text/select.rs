@@ -315,7 +315,7 @@ impl Output {
                 has_alias: true,
             };
         }
-        let name = ColumnName::parse(&text).map(|column| column.name).unwrap_or_default();
+        let name = ColumnName::parse(&text).map_or_default(|column| column.name);
         Self { expression: text, name, has_alias: false }
     }
 

@@ -185,8 +185,7 @@ impl Writer {
                 same(format!("DELETE FROM machines WHERE id = '{id}'"))
             }
             (1..=3, Some(machine)) => {
-                let also =
-                    owner.as_ref().map(|owner| format!(", owner = '{owner}'")).unwrap_or_default();
+                let also = owner.as_ref().map_or_default(|owner| format!(", owner = '{owner}'"));
                 (machine.app, machine.own_owner) =
                     (unique.clone(), owner.or(machine.own_owner.take()));
                 same(update(format!("app = '{unique}'{also}")))

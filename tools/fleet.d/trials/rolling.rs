@@ -142,7 +142,7 @@ fn check_refuses(node: &Node) -> Outcome<()> {
         "UPDATE machines SET owner = 'early' WHERE id = 'm0000000'",
         "INSERT INTO machines (id, owner) VALUES ('early', 'early')",
     ] {
-        let said = node.api.execute(sql).err().map(|error| error.0).unwrap_or_default();
+        let said = node.api.execute(sql).err().map_or_default(|error| error.0);
         ensure(said.contains("until every node has it"), format!("{sql}: {said:?}"))?;
     }
     Ok(())

@@ -168,7 +168,7 @@ pub(super) fn note_assigning(
 /// every slice. Returns whether that has changed anything.
 fn share_small_table(catalog: &mut Catalog<'_>, object: ObjectId) -> bool {
     let parts = &catalog.objects[object].parts;
-    let values = parts.first().map(|part| part.values.clone()).unwrap_or_default();
+    let values = parts.first().map_or_default(|part| part.values.clone());
     let values = values.iter().map(|value| Value { is_assigned: false, ..value.without_lineage() });
     let has_new_ids = parts.iter().any(|part| part.values.iter().any(|value| value.is_assigned));
     match Part::of_all(&catalog.sources, parts, values.collect()) {

@@ -110,7 +110,7 @@ impl<'a> QueryTracer<'_, 'a> {
                 break;
             }
         }
-        Ok(best.map(|(_, relation)| relation).unwrap_or_default())
+        Ok(best.map_or_default(|(_, relation)| relation))
     }
 
     /// The rows of an arm, each traced to a row of item number `driver`.
@@ -184,7 +184,7 @@ impl<'a> QueryTracer<'_, 'a> {
 /// Rows that depend on all rows of `relation`.
 fn combine_all_rows(catalog: &Catalog<'_>, relation: &Relation) -> Result<Part, TraceError> {
     let first = relation.parts.first();
-    let value = |at| first.map(|part| Value::without_lineage(&part.values[at])).unwrap_or_default();
+    let value = |at| first.map_or_default(|part| Value::without_lineage(&part.values[at]));
     Part::of_all(&catalog.sources, &relation.parts, (0..relation.names.len()).map(value).collect())
 }
 

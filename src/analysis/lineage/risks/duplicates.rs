@@ -37,7 +37,7 @@ impl UniqueIndex<'_> {
                     let names = shape.table.columns.iter().map(|one| one.name.clone()).collect();
                     let row = Binding { names, values: row.to_vec(), ..Binding::default() };
                     let scope = Scope { bindings: vec![row], ..Scope::default() };
-                    expr.map(|expr| scope.value(expr)).unwrap_or_default()
+                    expr.map_or_default(|expr| scope.value(expr))
                 }
             };
             Value { collation: Collation::Explicit(collation.clone()), ..value }

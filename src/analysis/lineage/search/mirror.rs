@@ -124,7 +124,7 @@ impl Pair<'_> {
                 let is_known =
                     (side == known || self.shape.rowid() == Some(at)) && column.is_ordinary();
                 let sql = self.columns[at].clone().filter(|_| is_known);
-                sql.map(|sql| Value::of_source(column, sql)).unwrap_or_default()
+                sql.map_or_default(|sql| Value::of_source(column, sql))
             };
             let row = |side| (0..self.columns.len()).map(move |at| value(side, at));
             row_scope(self.shape, row(0).chain(row(1)).collect())

@@ -71,7 +71,7 @@ impl Judge<'_> {
         }
 
         let derivations = Derivation::list(&conn, ended.iter().map(|(.., file)| file), &columns)?;
-        let mut ends = wanted.retire.take().map(|it| it.ends).unwrap_or_default();
+        let mut ends = wanted.retire.take().map_or_default(|it| it.ends);
         ends.extend(ended.into_iter().map(|(id, ..)| id));
         ends.sort_unstable();
         ends.dedup();

@@ -138,7 +138,7 @@ impl Node<'_> {
             return Ok(());
         }
         let last = digests.last.get_or_insert_with(|| {
-            let values = recorded(&local.row).map(|proof| proof.digest).unwrap_or_default();
+            let values = recorded(&local.row).map_or_default(|proof| proof.digest);
             Reading { values, sources: String::new(), mark: mark.clone() }
         });
         let values = shorten(&last.values);

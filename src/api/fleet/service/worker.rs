@@ -274,7 +274,7 @@ impl Node<'_> {
 
     fn blocked(&self, what: &str, conditions: Vec<Condition>, patience: Duration) -> Blocked {
         let Condition { evidence, remedy, .. } = conditions.into_iter().find(|one| !one.holds)?;
-        let remedy = remedy.map(|remedy| format!("; {remedy}")).unwrap_or_default();
+        let remedy = remedy.map_or_default(|remedy| format!("; {remedy}"));
         Some(self.trouble(&format!("{what}: {evidence}{remedy}"), patience))
     }
 

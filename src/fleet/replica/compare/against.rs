@@ -232,9 +232,9 @@ impl Comparing {
         }
         let leaves = leaves_of(here.changes.len());
         self.check_fits(here, name, there, leaves)?;
-        for index in 0..here.changes.len() {
+        for (index, change) in there.changes[..here.changes.len()].iter().enumerate() {
             let tree = self.verify_here(here, index, leaves)?;
-            self.compared += &compare_leaves(&tree.leaves, &there.changes[index].leaves);
+            self.compared += &compare_leaves(&tree.leaves, &change.leaves);
         }
         Ok(())
     }

@@ -119,12 +119,12 @@ impl Keeper {
     pub fn open(path: &Path, db: &Path) -> Result<Self, DbError> {
         let open = || -> io::Result<File> {
             let mut file = append(path, db)?;
-            let mut last = [b'\n'];
+            let mut last = *b"\n";
             if file.metadata()?.len() > 0 {
                 file.seek(SeekFrom::End(-1))?;
                 file.read_exact(&mut last)?;
             }
-            if last != [b'\n'] {
+            if last != *b"\n" {
                 // A crash has torn that line; its row is kept again.
                 file.write_all(b"\n")?;
             }

@@ -153,7 +153,7 @@ impl Throttles {
 
     /// What signals want the operator to hear, once for each job; empty most of the time.
     pub fn take_warnings(&mut self) -> Vec<String> {
-        self.corrosion.as_mut().map(|c| std::mem::take(&mut c.warnings)).unwrap_or_default()
+        self.corrosion.as_mut().map_or_default(|c| std::mem::take(&mut c.warnings))
     }
 
     /// Takes another tuning. A query that stays the same is not asked any sooner.

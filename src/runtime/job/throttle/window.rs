@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use jiff::civil::Time;
 use jiff::tz::TimeZone;
-use jiff::{Timestamp, Zoned};
+use jiff::{Timestamp, ZonedDateTime};
 use serde::{Deserialize, Serialize};
 
 use super::{Pause, Signal, Verdict};
@@ -63,7 +63,7 @@ impl Window {
     }
 
     /// When it opens next; `None` if it is open.
-    fn next_opening(&self, unix_seconds: i64) -> Result<Option<Zoned>, jiff::Error> {
+    fn next_opening(&self, unix_seconds: i64) -> Result<Option<ZonedDateTime>, jiff::Error> {
         let now = Timestamp::from_second(unix_seconds)?;
         let opens = self.next_period(now)?.start;
         Ok((opens.timestamp() > now).then_some(opens))
@@ -78,15 +78,16 @@ impl Window {
     }
 
     /// The first period in which it is open that ends after `now`.
-    fn next_period(&self, now: Timestamp) -> Result<std::ops::Range<Zoned>, jiff::Error> {
-        let now = now.to_zoned(self.zone.clone());
+    fn next_period(&self, now: Timestamp) -> Result<std::ops::Range<ZonedDateTime>, jiff::Error> {
+        let now = now.to_zoned_datetime(self.zone.clone());
         // One that crosses midnight may have opened yesterday.
         let mut day = now.date().yesterday()?;
         loop {
             let next_day = day.tomorrow()?;
             let closing_day = if self.closes <= self.opens { next_day } else { day };
-            let opens = day.to_datetime(self.opens).to_zoned(self.zone.clone())?;
-            let closes = closing_day.to_datetime(self.closes).to_zoned(self.zone.clone())?;
+            let opens = day.to_datetime(self.opens).to_zoned_datetime(self.zone.clone())?;
+            let closes =
+                closing_day.to_datetime(self.closes).to_zoned_datetime(self.zone.clone())?;
             // On a day whose clocks change it may close before it opens.
             if now < closes && opens < closes {
                 return Ok(opens..closes);

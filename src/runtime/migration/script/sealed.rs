@@ -87,10 +87,7 @@ fn without_literals(statement: &Statement) -> String {
 pub fn statements_or_outline(text: &str, id: &str) -> Vec<Statement> {
     if !is_sealed(text) {
         let file = Migration::parse(text, Path::new(id)).ok();
-        return file
-            .and_then(|file| file.script)
-            .map(|script| script.statements)
-            .unwrap_or_default();
+        return file.and_then(|file| file.script).map_or_default(|script| script.statements);
     }
     let outline = text.lines().nth(2).and_then(|json| serde_json::from_str(json).ok());
     let statement = |sql: String| {

@@ -110,7 +110,7 @@ fn check_location(folder: &Folder, locations: &str) -> Result<(), String> {
     let real = folder.path.canonicalize().unwrap_or_default();
     let location =
         real.ancestors().find(|above| named.file_name().is_some() && above.ends_with(named));
-    let all = location.map(flyway::migrations).unwrap_or_default();
+    let all = location.map_or_default(flyway::migrations);
     match location.zip(all.iter().find(|path| !path.starts_with(&real))) {
         Some((location, other)) => Err(format!(
             "{SETTING} includes several folders, and with them {}; give dotfill all of {}",

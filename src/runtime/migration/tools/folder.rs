@@ -82,7 +82,7 @@ impl Folder {
 
     /// The text of the nearest file of this name above the folder, such as the project's `package.json`.
     pub(super) fn project_file(&self, name: &str) -> String {
-        SettingsFile::find(self, name).ok().flatten().map(|file| file.text).unwrap_or_default()
+        SettingsFile::find(self, name).ok().flatten().map_or_default(|file| file.text)
     }
 }
 

@@ -107,8 +107,7 @@ impl Flow {
         };
         let ids = ids(sources, &object.parts, shape).filter(|_| slicing == Slicing::Allowed);
         flow.ids = ids.unwrap_or(IdOrigin::Given);
-        flow.partition_key =
-            ids.map(|ids| partition_key(sources, object, shape, ids)).unwrap_or_default();
+        flow.partition_key = ids.map_or_default(|ids| partition_key(sources, object, shape, ids));
         flow.is_one_list = lists(sources, object, shape)
             .any(|columns| !flow.partition_key.iter().all(|at| columns.contains(at)));
         for part in &object.parts {

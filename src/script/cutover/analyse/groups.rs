@@ -59,7 +59,7 @@ impl Groups {
 
     /// The group of a table, an index, a view or a trigger of the plan.
     pub fn of_name(&self, name: &str) -> Group {
-        self.member(name).map(|member| Group(self.first(member))).unwrap_or_default()
+        self.member(name).map_or_default(|member| Group(self.first(member)))
     }
 
     fn member(&self, name: &str) -> Option<usize> {

@@ -40,8 +40,7 @@ impl Plan {
         steps: &[Step],
         equipped: &Connection,
     ) -> Result<(), DbError> {
-        let fired =
-            |step: &Step| step.effects().map(|all| all.triggers.clone()).unwrap_or_default();
+        let fired = |step: &Step| step.effects().map_or_default(|all| all.triggers.clone());
         if steps.iter().all(|step| fired(step).is_empty()) {
             return Ok(());
         }

@@ -138,7 +138,7 @@ impl Plan {
 /// The text that `SQLite` stores for a `CREATE INDEX`, with `name` in place of its own unless that is empty.
 pub(crate) fn stored_index(sql: &ParsedSql, name: &str) -> String {
     let name = Some(name).filter(|name| !name.is_empty());
-    CreateIndex::parse(sql).map(|index| index.stored_sql(name)).unwrap_or_default()
+    CreateIndex::parse(sql).map_or_default(|index| index.stored_sql(name))
 }
 
 /// Why the b-trees of a table cannot be built here, if they cannot.

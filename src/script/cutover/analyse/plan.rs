@@ -412,8 +412,7 @@ impl Plan {
             expressions.push(source.table.scan.columns());
             let text = expressions.join(", ");
             let words: Vec<&str> = Tokens::new(&text)
-                .map(|tokens| tokens.all().map(|at| tokens.word(at)).collect())
-                .unwrap_or_default();
+                .map_or_default(|tokens| tokens.all().map(|at| tokens.word(at)).collect());
             let named = (0..source.columns.len())
                 .filter(|column| words.contains(&source.column_sql(*column).as_str()));
             tracked.entry(at).or_default().extend(named);

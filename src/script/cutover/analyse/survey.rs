@@ -93,7 +93,7 @@ impl Survey {
         earlier: Option<Self>,
     ) -> Result<Self> {
         let begun = ledger.cutover().filter(|state| state.is_open());
-        let mut facts = begun.map(|state| state.facts.clone()).unwrap_or_default();
+        let mut facts = begun.map_or_default(|state| state.facts.clone());
         let small = begun
             .map_or(thresholds().small_rows.min(options.tuning.batch_rows_max), |state| {
                 state.small

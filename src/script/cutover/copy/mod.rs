@@ -101,7 +101,7 @@ fn fill_by_ranges(
         Some(_) => parts::prepare(runner.job, slices, &file, &candidate, &watch)?,
         None => None,
     };
-    let mut memory = maker.as_ref().map(PartMaker::new_memory).unwrap_or_default();
+    let mut memory = maker.as_ref().map_or_default(PartMaker::new_memory);
     for (at, copy_table) in tables.copies.iter_enumerated() {
         let (conn, progress) = (runner.job.conn(), &progress[at]);
         if progress.is_copied {

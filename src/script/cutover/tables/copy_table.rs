@@ -80,7 +80,7 @@ impl<'p> CopyTable<'p> {
 
     /// Its indexes, in the order of those that the table has after the file.
     pub fn indexes(&self) -> Vec<NewIndex> {
-        self.copy.storage().map(|storage| storage.twins(&self.name)).unwrap_or_default()
+        self.copy.storage().map_or_default(|storage| storage.twins(&self.name))
     }
 
     /// The table in which an index on the partition key finds its rows.
@@ -92,7 +92,7 @@ impl<'p> CopyTable<'p> {
     pub fn partition_key(&self) -> Vec<String> {
         let shape = &self.copy.shape;
         let term = |at: &usize| {
-            let collation = Some(shape.key_collation(*at)).filter(|_| shape.rowid() != Some(*at));
+            let collation = (shape.rowid() != Some(*at)).then_some(shape.key_collation(*at));
             shape.column_sql(*at)
                 + &collation.map_or(String::new(), |name| format!(" COLLATE {name}"))
         };
@@ -171,7 +171,7 @@ impl<'p> CopyTable<'p> {
 
     /// The records of the fingerprints of `rows`; none if it keeps no fingerprints.
     pub fn fingerprints_of<'r>(&self, rows: impl Iterator<Item = &'r [u8]>) -> RowBuffer {
-        self.fingerprints.as_ref().map(|one| one.compute(rows)).unwrap_or_default()
+        self.fingerprints.as_ref().map_or_default(|one| one.compute(rows))
     }
 
     /// Appends rows whose keys it does not have, with their [`Self::fingerprints_of`].

@@ -108,7 +108,7 @@ pub(crate) fn list_inserted(runner: &mut Runner<'_, '_>) -> Result<()> {
     if runner.ledger.rolls_back_as_in_place() {
         return Ok(());
     }
-    let passes = undo_of(&runner.ledger).map(|undo| undo.passes.clone()).unwrap_or_default();
+    let passes = undo_of(&runner.ledger).map_or_default(|undo| undo.passes.clone());
     for pass in passes.iter().filter(|pass| pass.shape.verb == Verb::Update) {
         let (conn, name) = (runner.job.conn(), &pass.shape.table);
         check_usable(conn, runner.job.id(), &runner.ledger, pass)?;

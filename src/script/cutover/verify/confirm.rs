@@ -58,7 +58,7 @@ pub(crate) fn describe_obstacle(
 ) -> Obstacle {
     let has_failed =
         |step: &Step| error.place() == Some(place(migration, &step.statement).as_str());
-    let cause = error.diagnosis().map(Diagnosis::explained_cause).unwrap_or_default();
+    let cause = error.diagnosis().map_or_default(Diagnosis::explained_cause);
     (
         steps.iter().position(has_failed).unwrap_or(0).into(),
         format!("it succeeds on all rows, but not on slices of them ({cause})"),

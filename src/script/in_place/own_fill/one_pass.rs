@@ -86,10 +86,9 @@ fn join(updates: &[Update<'_>]) -> ParsedSql {
         }));
     let conditions: Option<Vec<String>> =
         updates.iter().map(|update| Some(format!("({})", update.condition?))).collect();
-    let filter = conditions.map(|all| format!("WHERE {}", chain(all, " OR "))).unwrap_or_default();
+    let filter = conditions.map_or_default(|all| format!("WHERE {}", chain(all, " OR ")));
     let clauses = &updates[0].batched.clauses;
-    let alias =
-        clauses.alias.as_ref().map(|name| format!("AS {}", ident(name))).unwrap_or_default();
+    let alias = clauses.alias.as_ref().map_or_default(|name| format!("AS {}", ident(name)));
     ParsedSql::new(format!("UPDATE {} {alias} SET {sets} {filter}", ident(&clauses.table)))
 }
 

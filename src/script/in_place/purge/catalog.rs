@@ -151,7 +151,7 @@ impl Catalog<'_> {
                 (_, Some(alias)) => outputs.iter().find(|output| output.name == alias.name),
                 _ => return Some(term.clone()),
             };
-            Some(output?.expression.clone()).filter(|_| !has_star(select))
+            (!has_star(select)).then_some(output?.expression.clone())
         };
         partitions.dedup();
         let terms = match &partitions[..] {

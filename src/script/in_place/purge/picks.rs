@@ -66,7 +66,7 @@ fn pick_sql(sweep: &Sweep, with: &str) -> String {
     let may_begin = groups.divisible_at.as_deref().map_or_else(|| "0".to_owned(), join_terms);
     let group = format!("dense_rank() OVER ({order})");
     if !sweep.ranks_groups {
-        let within = sweep.rank.as_ref().map(|_| format!(", {rank}")).unwrap_or_default();
+        let within = sweep.rank.as_ref().map_or_default(|_| format!(", {rank}"));
         let name = groups.name_sql();
         return format!("{with} SELECT {group}, {may_begin}, {name}, {key} {rows} {order}{within}");
     }

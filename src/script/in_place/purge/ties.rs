@@ -102,8 +102,7 @@ impl Tie<'_> {
             tied.needs_order = is_ordered;
         }
         let select = self.restrict_select(select, &mut tied.links, 0)?.sql();
-        let conflict =
-            clauses.conflict.as_ref().map(|word| format!("OR {word}")).unwrap_or_default();
+        let conflict = clauses.conflict.as_ref().map_or_default(|word| format!("OR {word}"));
         let alias = ident(clauses.alias.as_ref().unwrap_or(&target.name));
         let (with, table) = (&clauses.with, target.sql());
         tied.rows_sql = format!("{with} {select}");

@@ -209,7 +209,7 @@ fn list_receivers(conn: &Connection, batched: &Batched, column: &str) -> Vec<Str
             copying.filter_map(|set| set.columns.first()).cloned().collect()
         }
         Body::Insert { columns, select, .. } => {
-            let outputs = Select::parse(select).map(|select| select.outputs()).unwrap_or_default();
+            let outputs = Select::parse(select).map_or_default(|select| select.outputs());
             let Ok(table) = Table::read_to_index(conn, &batched.clauses.table) else {
                 return Vec::new();
             };

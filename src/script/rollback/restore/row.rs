@@ -78,7 +78,7 @@ impl<'r> Row<'r> {
         if is_taken && self.table.key_kind != KeyKind::Rowid {
             return Ok((overtaken("its key has been taken by another row"), false));
         }
-        let key = Some(key).filter(|_| !is_taken && self.table.key_kind == KeyKind::Rowid);
+        let key = (!is_taken && self.table.key_kind == KeyKind::Rowid).then_some(key);
         let Statements { insert_sql, insert_with_rowid_sql, .. } = self.statements;
         let sql = if key.is_some() { insert_with_rowid_sql } else { insert_sql };
         Ok((self.execute(sql, key, self.old)?, is_taken))

@@ -242,9 +242,8 @@ fn journal(table: &Table, guarded: Option<&Ledger>) -> Vec<(&'static str, String
             format!("{found}, ')'"),
         )
     };
-    let guard = guarded
-        .map(|ledger| exists(ledger, "", pairs(&columns, "OLD.", is)) + ";")
-        .unwrap_or_default();
+    let guard =
+        guarded.map_or_default(|ledger| exists(ledger, "", pairs(&columns, "OLD.", is)) + ";");
     let values = columns
         .iter()
         .map(|column| format!("_dotfill_literal(NEW.{column})"))

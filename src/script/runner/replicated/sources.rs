@@ -370,7 +370,7 @@ fn steps_on_replicas(
         let needed = sources.describe_needed_sources().filter(|_| is_source);
         return Ok(needed.map(|why| format!("{why}; or add --drop-anyway to lose their sources")));
     }
-    let missing = survey.describe_missing().map(|it| it + "; ").unwrap_or_default();
+    let missing = survey.describe_missing().map_or_default(|it| it + "; ");
     let first = if can_publish {
         format!("first {publish}, and wait until its records have arrived here; or ")
     } else {

@@ -271,6 +271,9 @@ fn list_conversions(format: &str, version: SqliteVersion) -> Option<Vec<char>> {
 
 fn is_known_modifier(modifier: &str, version: SqliteVersion) -> bool {
     let modifier = modifier.to_ascii_lowercase();
+    if modifier == "floor" && version.has_later_corrections() {
+        return false;
+    }
     if let Some((minor, _)) = MODIFIERS.iter().find(|(_, all)| all.contains(&modifier.as_str())) {
         return version >= SqliteVersion::minor(*minor);
     }

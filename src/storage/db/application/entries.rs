@@ -216,6 +216,7 @@ impl<'t> Table<'t> {
     fn find_unstable_call(&self, expression: &[Token]) -> Result<Option<String>, DbError> {
         let built_in = built_in_functions(self.values.live)?;
         let has_our_reals = self.application.computes_like_own();
+        let is_later = self.application.has_later_corrections();
         for (name, arguments) in calls(expression) {
             let is_stable = match name {
                 _ if !built_in.iter().any(|one| one == name) => true,
@@ -226,11 +227,19 @@ impl<'t> Table<'t> {
                     }
                 }
                 "printf" | "format" => {
-                    arguments.first().is_some_and(|it| is_known_format(it, has_our_reals))
+                    arguments.first().is_some_and(|it| is_known_format(it, self.application))
                 }
                 "timediff" => false,
                 _ if has_our_reals => true,
-                "round" => arguments.len() == 1,
+                "round" => arguments.len() == 1 && !is_later,
+                "log" if is_later => arguments.len() == 1,
+                "substr" | "substring" if is_later && let Some(value) = arguments.first() => {
+                    let is_empty = [format!("({}) = x''", spelling(value))];
+                    match self.find_row("an empty BLOB in substr()", &is_empty)? {
+                        None => true,
+                        found => return Ok(found),
+                    }
+                }
                 "log" | "log10" | "log2" => self.application >= SqliteVersion::minor(40),
                 // Earlier versions leave out an empty text.
                 "concat_ws" => self.application.number() >= 3_050_002,
@@ -309,8 +318,9 @@ impl<'t> Table<'t> {
             )
         };
         let is_long_text = |value: &str| {
+            let is_later = self.application.has_later_corrections();
             format!(
-                "typeof({value}) IN ('text', 'blob') AND {}",
+                "typeof({value}) IN ('text', 'blob') AND ({} OR {is_later} AND CAST({value} AS TEXT) LIKE '%inf')",
                 is_long(&format!("({value}) + 0"))
             )
         };
@@ -401,18 +411,19 @@ fn calls(expression: &[Token]) -> impl Iterator<Item = (&str, Vec<&[Token]>)> {
     places.map(|at| (word(expression, at).trim_matches('"'), items(&expression[at..]).0))
 }
 
-/// Whether the format of `printf()` is a literal with conversions of integers and text only, or of REALs if a version
-/// `has_our_reals`.
-fn is_known_format(format: &[Token], has_our_reals: bool) -> bool {
+/// Whether the format of `printf()` is a literal with conversions of integers and text only, or of REALs if `version`
+/// converts those as ours does.
+fn is_known_format(format: &[Token], version: SqliteVersion) -> bool {
     let [(format, _)] = format else { return false };
     let is_known = |rest: &str| {
         let conversion = rest.trim_start_matches(|c: char| "0123456789+-.#,! l".contains(c));
-        // Since 3.50, `%#q` escapes control characters.
+        // Since 3.50, `%#q` escapes control characters. Since 3.55, the prefix of `%#06x` counts in its width.
         let is_alternate = rest[..rest.len() - conversion.len()].contains('#');
         conversion.starts_with(|c| {
-            "diuxXosc".contains(c)
+            "diusc".contains(c)
+                || "xXo".contains(c) && !(is_alternate && version.has_later_corrections())
                 || "qQ".contains(c) && !is_alternate
-                || has_our_reals && "feEgGqQwz".contains(c)
+                || version.computes_like_own() && "feEgGqQwz".contains(c)
         })
     };
     format.starts_with('\'') && format.replace("%%", "").split('%').skip(1).all(is_known)

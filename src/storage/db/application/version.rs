@@ -43,6 +43,12 @@ impl SqliteVersion {
         self.is_own_release() || (Self::minor(53)..Self::own()).contains(&self)
     }
 
+    /// Whether it has the corrections of 3.55 to `round()`, `log()`, `substr()`, `printf()`, `'floor'` and the text `Inf`,
+    /// which ours lacks.
+    pub(crate) fn has_later_corrections(self) -> bool {
+        self >= Self::minor(55)
+    }
+
     /// Whether it differs from ours only by patches.
     pub(crate) fn is_own_release(self) -> bool {
         self.0 / 1000 == Self::own().0 / 1000

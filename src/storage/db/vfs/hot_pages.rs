@@ -73,7 +73,7 @@ impl HotPages {
         let is_kept = is_page
             && !is_in_order
             && self.count_write(offset)
-            && self.free_pages.fetch_update(Relaxed, Relaxed, |free| free.checked_sub(1)).is_ok();
+            && self.free_pages.try_update(Relaxed, Relaxed, |free| free.checked_sub(1)).is_ok();
         if is_kept {
             self.pages.insert(offset, data.into());
         }

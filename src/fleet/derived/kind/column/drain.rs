@@ -258,7 +258,7 @@ impl Drain for Cells<'_> {
     fn pass_over(&self, conn: &Connection, message: String) -> Result<Drained> {
         let noted = self.take(conn, 1)?.keys;
         if !self.target.skip_errors || self.then == Then::Leave {
-            let key = Position(noted.into_iter().next().map(|(key, _)| key).unwrap_or_default());
+            let key = Position(noted.into_iter().next().map_or_default(|(key, _)| key));
             let table = self.target.table.name.clone();
             return Err(RunError::Row { table, key: key.to_string(), message });
         }

@@ -72,7 +72,7 @@ impl Target {
     pub(crate) fn describe_obstacle(&self, obstacle: &Obstacle) -> String {
         // Only a SQL file has the flag that turns foreign keys off.
         let remedy = obstacle.remedy().filter(|_| *obstacle != Obstacle::ForeignKey);
-        let remedy = remedy.map(|remedy| format!("; {remedy}")).unwrap_or_default();
+        let remedy = remedy.map_or_default(|remedy| format!("; {remedy}"));
         format!("fills {} row by row, because {obstacle}{remedy}", self.column_sql())
     }
 

@@ -358,7 +358,7 @@ impl Expressions {
         };
         let value = change.value.as_deref().map(|sql| judge("value", sql)).transpose()?;
         let filter = change.filter.as_deref().map(|sql| judge("where", sql)).transpose()?;
-        let mut sources = value.as_ref().map(|v| v.sources.clone()).unwrap_or_default();
+        let mut sources = value.as_ref().map_or_default(|v| v.sources.clone());
         for name in filter.iter().flat_map(|f| &f.sources) {
             if !sources.contains(name) {
                 sources.push(name.clone());

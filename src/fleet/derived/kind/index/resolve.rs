@@ -299,7 +299,7 @@ impl Case<'_> {
             return None;
         };
         let spell = |it: &str| if is_bare_name(self.conn, it) { it.to_owned() } else { ident(it) };
-        let filter = filter.as_ref().map(|sql| format!(" WHERE {sql}")).unwrap_or_default();
+        let filter = filter.as_ref().map_or_default(|sql| format!(" WHERE {sql}"));
         Some(format!("{} ON {} ({}){filter}", spell(name), spell(table), terms.join(", ")))
     }
 

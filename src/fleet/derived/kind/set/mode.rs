@@ -83,7 +83,7 @@ pub(crate) fn rejection(source: &str, table: &str, epoch: &str, client: Option<&
 
 /// What the client that wrote it has to do.
 pub(crate) fn upgrade(minimum_client: Option<&str>) -> String {
-    let to = minimum_client.map(|version| format!(" to {version}")).unwrap_or_default();
+    let to = minimum_client.map_or_default(|version| format!(" to {version}"));
     format!("upgrade{to} and resync")
 }
 

@@ -133,7 +133,7 @@ impl Schema for SetTarget {
             return Ok(set_note_tables(self));
         }
         let set = EpochSet::new(conn, migration, change.position, self.clone())?;
-        Ok(set.map(|set| set.current_schema()).unwrap_or_default())
+        Ok(set.map_or_default(|set| set.current_schema()))
     }
 
     /// What was written meanwhile to an old form that is followed is found by verification; what a closed

@@ -246,7 +246,7 @@ pub(crate) fn complete(
     Err(RunError::StillDiffers {
         table: ready.subject.table().name.clone(),
         rows: findings.proof.unverified,
-        example: findings.proof.examples.first().map(ToString::to_string).unwrap_or_default(),
+        example: findings.proof.examples.first().map_or_default(ToString::to_string),
         rounds: ROUNDS,
     })
 }

@@ -113,7 +113,7 @@ impl<'p> Candidates<'p> {
             within(table, &rows)
         );
         let own = self.statements.iter().find(|(one, _)| one.step == at);
-        let own = own.map(|(_, found)| found.lock().clone()).unwrap_or_default();
+        let own = own.map_or_default(|(_, found)| found.lock().clone());
         if !statement.extent.admits(conn, table, &own)?
             || conn.value(WHAT, &weigh, [BYTES_MAX / self.statements.len() as u64])?
         {

@@ -45,8 +45,8 @@ pub(super) fn suspect(old: &TableShape, hops: &[Hop<'_>]) -> Option<String> {
     }
     let last = hops.first()?.shape;
     for hop in hops {
-        for at in old.table.columns.len()..hop.shape.table.columns.len() {
-            let column = &last.columns[at];
+        let columns = &last.columns[..hop.shape.table.columns.len()];
+        for (at, column) in columns.iter().enumerate().skip(old.table.columns.len()) {
             let value = db::default_value(column.affinity, column.default.as_deref())?;
             all.push(refuses(hop.shape, at, &value.to_string()));
         }

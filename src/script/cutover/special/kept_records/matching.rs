@@ -218,13 +218,13 @@ fn match_values(
         }
     }
     let mut filled = Vec::new();
-    for at in 0..new.table.columns.len() {
+    for (at, column) in new.columns[..new.table.columns.len()].iter().enumerate() {
         let mut given = targets.iter().zip(&values).filter(|(target, _)| **target == at);
         let (value, None) = (given.next().map(|(_, value)| value), given.next()) else {
             return None;
         };
         if at >= count {
-            let value = value.or(new.columns[at].default.as_ref()).map_or("NULL", String::as_str);
+            let value = value.or(column.default.as_ref()).map_or("NULL", String::as_str);
             shows_default(last, at, value).then_some(())?;
             continue;
         }

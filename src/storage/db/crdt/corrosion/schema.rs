@@ -212,8 +212,7 @@ impl CreateIndex {
     /// As [`Self::why_rejected`], and also whatever the agent is not known to evaluate.
     pub fn why_unsafe(&self, conn: &Connection) -> Result<Option<String>, DbError> {
         let is_among = |words: &str, word: &str| words.split(' ').any(|one| one == word);
-        let word =
-            |at: usize| self.body.get(at).map(|it| it.to_ascii_lowercase()).unwrap_or_default();
+        let word = |at: usize| self.body.get(at).map_or_default(|it| it.to_ascii_lowercase());
         let is_known = |at: &usize| {
             let (before, own, next) = (word(at.wrapping_sub(1)), word(*at), word(at + 1));
             match own.chars().next().unwrap_or_default() {

@@ -265,8 +265,8 @@ impl ReadMarks {
         let mut locks = self.locks()?;
         for mark in first..first + count {
             if !locks.change_holder(mark, self.held[mark].get(), level) {
-                for changed in first..mark {
-                    locks.change_holder(changed, level, self.held[changed].get());
+                for (changed, held) in (first..).zip(&self.held[first..mark]) {
+                    locks.change_holder(changed, level, held.get());
                 }
                 return Ok(ffi::SQLITE_BUSY);
             }
