@@ -2,10 +2,10 @@
 
 use std::process::Command;
 
-use crate::tool::Folder;
+use crate::scene::Scene;
 
 /// Runs a shell script in the folder, with the caller's `PATH` (for Python), and returns what it printed.
-fn shell(folder: &Folder, script: &str) -> String {
+fn shell(folder: &Scene, script: &str) -> String {
     let mut shell = Command::new("sh");
     let output = shell.args(["-ec", script]).current_dir(folder.path("")).output().unwrap();
     assert!(output.status.success(), "{script}\n{output:?}");
@@ -13,7 +13,7 @@ fn shell(folder: &Folder, script: &str) -> String {
 }
 
 /// Fails unless the installed `program` has the `SQLite` that can write raw pages.
-fn assert_copies_pages(folder: &Folder, program: &str) {
+fn assert_copies_pages(folder: &Scene, program: &str) {
     let report = shell(
         folder,
         &format!(
@@ -29,7 +29,7 @@ fn assert_copies_pages(folder: &Folder, program: &str) {
 }
 
 /// Fails unless the installed `program` fills a column by editing the table's pages.
-fn assert_edits_pages(folder: &Folder, program: &str) {
+fn assert_edits_pages(folder: &Scene, program: &str) {
     let report = shell(
         folder,
         &format!(
@@ -48,7 +48,7 @@ fn assert_edits_pages(folder: &Folder, program: &str) {
 
 #[test]
 fn the_wheel_and_the_archive_run_a_migration() {
-    let folder = Folder::with_rows(100);
+    let folder = Scene::with_rows(100);
     let binary = std::env::var("DOTFILL_TEST_PROGRAM")
         .unwrap_or_else(|_| env!("CARGO_BIN_EXE_dotfill").to_owned());
     let packed = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tools/release"))

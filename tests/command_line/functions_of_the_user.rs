@@ -14,13 +14,14 @@ def _log(n):
 def _fixed(): return os.path.exists(_here + '/fixed')
 ";
 
-struct Scene {
+/// A database, a migration, and the Python file with the functions that it calls.
+struct Functions {
     db: PlainDb,
     sql: String,
     code: String,
 }
 
-impl Scene {
+impl Functions {
     /// A table `t` of 200 rows, a migration and a Python file.
     fn new(sql: &str, python: &str) -> Self {
         let db = plain_db(
@@ -35,9 +36,8 @@ impl Scene {
     }
 
     fn write(&self, name: &str, text: &str) -> String {
-        let path = self.db.folder().join(name);
-        fs::write(&path, text).unwrap();
-        path.to_str().unwrap().to_owned()
+        self.db.scene.write(name, text);
+        self.db.scene.arg(name)
     }
 
     fn line<'a>(&'a self, verb: &'a str, more: &[&'a str]) -> Vec<&'a str> {
@@ -59,7 +59,7 @@ impl Scene {
     }
 
     fn calls(&self) -> Vec<String> {
-        let log = fs::read_to_string(self.db.folder().join("calls")).unwrap_or_default();
+        let log = fs::read_to_string(self.db.scene.path("calls")).unwrap_or_default();
         log.lines().map(str::to_owned).collect()
     }
 
@@ -70,7 +70,7 @@ impl Scene {
 
 #[test]
 fn every_kind_of_statement_calls_once_for_each_row() {
-    let scene = Scene::new(
+    let scene = Functions::new(
         "UPDATE t SET v = twice(twice(n)) WHERE n % 2 = 0 AND twice(n) > 200;
          CREATE TABLE ids AS SELECT id, new_id() AS name, twice(n) FROM t;
          CREATE TABLE sums (k, total);
@@ -91,7 +91,7 @@ def new_id(): return uuid.uuid4().hex",
 /// Such a call needs no second pass: its answers are put among the other new values.
 #[test]
 fn a_call_that_is_a_whole_value_is_stored_as_sqlite_would_store_it() {
-    let scene = Scene::new(
+    let scene = Functions::new(
         "ALTER TABLE t ADD w TEXT; ALTER TABLE t ADD x INTEGER; ALTER TABLE t ADD y;
          UPDATE t SET v = 'before ' || n, w = mixed(n, 0), y = -n WHERE n <> 7;
          UPDATE t SET (v, y) = (v || '!', y * 2), x = mixed(n, 1);
@@ -131,12 +131,12 @@ fn bad_input_is_refused_before_anything_is_written() {
         ("f(n)", "def f(n): pass", &["--function", "g=echo hello"], "`hello`"),
         ("f(n)", "def f(n): pass", &["--load-extension", "none.so"], "cannot be loaded"),
     ] {
-        let scene = Scene::new(&sql(call), python);
+        let scene = Functions::new(&sql(call), python);
         let before = scene.schema();
         scene.run(flags).expect(2).expect_words(&[words]);
         assert_eq!((scene.schema(), scene.count("count(v)")), (before, 0), "{words}");
     }
-    let scene = Scene::new(&sql("f(n)"), "def f(n): pass");
+    let scene = Functions::new(&sql("f(n)"), "def f(n): pass");
     let mut command = Command::new(env!("CARGO_BIN_EXE_dotfill"));
     let output = command.args(scene.line("run", &[])).env("PATH", "/nowhere").output().unwrap();
     assert_eq!(output.status.code(), Some(2));
@@ -156,7 +156,7 @@ fn a_failure_names_its_row_and_keeps_the_work() {
             "def f(n):\n    if n == 150 and not _fixed(): {fault}\n    return uuid.uuid4().hex"
         );
         with_enough_time("the calls before the fault are answered", |factor| {
-            let scene = Scene::new("UPDATE t SET v = f(n)", &python);
+            let scene = Functions::new("UPDATE t SET v = f(n)", &python);
             let timeout = format!("{}s", seconds * factor);
             let failed = scene.run(&["--in-place", "--function-timeout", &timeout]);
             if failed.stderr.contains("did not answer") && !failed.stderr.contains("[150]") {
@@ -180,7 +180,7 @@ fn a_worker_that_dies_once_is_replaced() {
     let python = "def f(n):
     if n == 99 and not _fixed(): open(_here + '/fixed', 'w'); os._exit(1)
     return n";
-    let scene = Scene::new("UPDATE t SET v = f(n)", python);
+    let scene = Functions::new("UPDATE t SET v = f(n)", python);
     scene.run(&[]).expect_complete();
     assert_eq!(scene.count("sum(v = n)"), 200);
 }
@@ -191,11 +191,11 @@ fn skipped_rows_cost_no_second_call_and_share_no_answer() {
     _log(n)
     if n == 0: raise ValueError()
     return uuid.uuid4().hex";
-    let scene = Scene::new("UPDATE t SET v = f(n % 50)", python);
+    let scene = Functions::new("UPDATE t SET v = f(n % 50)", python);
     scene.run(&["--skip-errors"]).expect(0);
     assert_eq!((scene.count("count(DISTINCT v)"), scene.calls().len()), (196, 200));
 
-    let scene = Scene::new("UPDATE t SET v = f(n)", "def f(n): os._exit(1)");
+    let scene = Functions::new("UPDATE t SET v = f(n)", "def f(n): os._exit(1)");
     scene.run(&["--skip-errors"]).expect(1).expect_words(&["10 consecutive rows"]);
 }
 
@@ -210,7 +210,7 @@ fn a_slow_call_holds_no_lock_or_snapshot_and_ends_with_dotfill() {
     _log(f'{os.getpid()}\\n{subprocess.Popen([\"sleep\", \"600\"]).pid}')
     time.sleep(600)";
     for is_killed in [true, false] {
-        let scene = Scene::new("UPDATE t SET v = f(n)", python);
+        let scene = Functions::new("UPDATE t SET v = f(n)", python);
         let running = start(&scene.line("run", &["--workers", "2", "--function-timeout", "10m"]));
         eventually("both workers are in a call", || scene.calls().len() == 4);
         scene.db.execute("UPDATE t SET n = 0 WHERE id = 10", []).unwrap();
@@ -232,7 +232,7 @@ fn a_row_that_changes_during_its_call_gets_the_result_for_its_new_value() {
     _log(n)
     while n == 1 and not _fixed(): time.sleep(0.01)
     return -n";
-    let scene = Scene::new("UPDATE t SET v = f(n)", python);
+    let scene = Functions::new("UPDATE t SET v = f(n)", python);
     let running = start(&scene.line("run", &[]));
     eventually("the call has begun", || scene.calls().contains(&"1".to_owned()));
     scene.db.execute("UPDATE t SET n = 999 WHERE id = 10", []).unwrap();
@@ -244,7 +244,7 @@ fn a_row_that_changes_during_its_call_gets_the_result_for_its_new_value() {
 
 #[test]
 fn follow_calls_for_later_rows() {
-    let scene = Scene::new("UPDATE t SET v = f(n) WHERE v IS NULL", "def f(n): return -n");
+    let scene = Functions::new("UPDATE t SET v = f(n) WHERE v IS NULL", "def f(n): return -n");
     let running = start(&scene.line("run", &["--follow"]));
     eventually("the first rows", || scene.count("count(v)") == 200);
     scene.db.execute("INSERT INTO t (n) VALUES (777)", []).unwrap();
@@ -254,7 +254,7 @@ fn follow_calls_for_later_rows() {
 
 #[test]
 fn plan_calls_for_a_sample_and_many_files_share_their_workers() {
-    let scene = Scene::new("UPDATE t SET v = f(n)", "def f(n): _log(os.getpid()); return -n");
+    let scene = Functions::new("UPDATE t SET v = f(n)", "def f(n): _log(os.getpid()); return -n");
     let plan =
         dotfill(&["plan", &scene.sql, "--db", scene.db.db(), "--functions", &scene.code]).expect(0);
     assert!(plan.stdout.contains(&format!(" --functions {}\n", scene.code)), "{}", plan.stdout);
@@ -277,7 +277,7 @@ fn plan_calls_for_a_sample_and_many_files_share_their_workers() {
 
 #[test]
 fn only_the_command_line_can_load_a_library() {
-    let scene = Scene::new("UPDATE t SET v = crsql_pack_columns(n)", "");
+    let scene = Functions::new("UPDATE t SET v = crsql_pack_columns(n)", "");
     let library = crate::common::extension();
     let library = library.to_str().unwrap();
     let load = format!("load_extension('{library}', 'sqlite3_crsqlite_init')");
@@ -294,7 +294,7 @@ fn only_the_command_line_can_load_a_library() {
 
 #[test]
 fn nothing_in_the_database_starts_a_program_or_calls_a_function() {
-    let scene = Scene::new("UPDATE t SET v = f(n)", "_log('started')\ndef f(n): return n");
+    let scene = Functions::new("UPDATE t SET v = f(n)", "_log('started')\ndef f(n): return n");
     scene.run(&["--stage", "50", "--batch-rows-max", "20", "--workers", "1"]).expect(4);
     scene.run_with(&[]).expect(2).expect_words(&["no such function"]);
     dotfill(&["run", "m", "--db", scene.db.db()]).expect(2);
@@ -303,7 +303,7 @@ fn nothing_in_the_database_starts_a_program_or_calls_a_function() {
     for (call, flags) in
         [("f(1)", &["--in-place"][..]), ("f(1)", &[]), ("raise(ABORT, '') WHERE f(1)", &[])]
     {
-        let scene = Scene::new("UPDATE t SET v = 1", "def f(n): _log(n)");
+        let scene = Functions::new("UPDATE t SET v = 1", "def f(n): _log(n)");
         let trigger = format!("CREATE TRIGGER x AFTER UPDATE ON t BEGIN SELECT {call}; END");
         scene.db.execute_batch(&trigger).unwrap();
         scene.run(flags).expect(1).expect_words(&["a trigger calls f()"]);
@@ -311,7 +311,7 @@ fn nothing_in_the_database_starts_a_program_or_calls_a_function() {
     }
 
     // Orders of a fleet carry such files.
-    let scene = Scene::new("UPDATE t SET v = 1", "def f(n): _log(n)");
+    let scene = Functions::new("UPDATE t SET v = 1", "def f(n): _log(n)");
     for value in ["f(n)", "load_extension('x')"] {
         let toml = format!(
             "id = \"c\"\n[[change]]\nkind = \"column\"\ntable = \"t\"\ncolumn = \"c\"\ntype = \"TEXT\"\nvalue = \"{value}\""
@@ -330,7 +330,7 @@ fn a_statement_that_is_evaluated_whole_keeps_its_answers() {
     _log(n)
     if n == 150 and not _fixed(): raise ValueError()
     return uuid.uuid4().hex";
-    let scene = Scene::new(
+    let scene = Functions::new(
         "CREATE TABLE u (id, v);
          INSERT INTO u SELECT id, f(n) FROM t WHERE id NOT IN (SELECT id FROM u);
          INSERT INTO u VALUES (0, f(1)), (0, (SELECT f(max(n)) FROM t))",
@@ -343,7 +343,7 @@ fn a_statement_that_is_evaluated_whole_keeps_its_answers() {
     assert_eq!(scene.calls().len(), 203);
 
     let python = "def f(n): _log(n); return 1 // (len(open(_here + '/calls').read()) != 20)";
-    let scene = Scene::new("CREATE TABLE u AS SELECT f(0) FROM t ORDER BY n", python);
+    let scene = Functions::new("CREATE TABLE u AS SELECT f(0) FROM t ORDER BY n", python);
     let failed = scene.run(&["--workers", "1"]).expect(1);
     failed.expect_words(&["function f failed for [0]", "ZeroDivisionError"]);
 }
@@ -355,7 +355,7 @@ fn a_row_is_deleted_only_if_it_still_matches_when_its_answer_comes() {
     while n == 3 and not _fixed(): time.sleep(0.01)
     return 1";
     let sql = "DELETE FROM t WHERE f(n) AND NOT EXISTS (SELECT 1 FROM u WHERE u.id = t.id)";
-    let scene = Scene::new(sql, python);
+    let scene = Functions::new(sql, python);
     scene.db.execute_batch("CREATE TABLE u (id INTEGER PRIMARY KEY)").unwrap();
     let running = start(&scene.line("run", &[]));
     eventually("the call has begun", || scene.calls().contains(&"3".to_owned()));
@@ -368,7 +368,7 @@ fn a_row_is_deleted_only_if_it_still_matches_when_its_answer_comes() {
 #[test]
 fn status_names_the_bottleneck() {
     for (flags, wanted) in [(&[][..], "functions"), (&["--rows-per-second", "1"], "rate limit")] {
-        let scene = Scene::new("UPDATE t SET v = f(n)", "def f(n): time.sleep(0.5)");
+        let scene = Functions::new("UPDATE t SET v = f(n)", "def f(n): time.sleep(0.5)");
         let running = start(&scene.line("run", &[flags, &["--in-place"]].concat()));
         eventually(wanted, || {
             let status = dotfill(&["status", "--db", scene.db.db()]);

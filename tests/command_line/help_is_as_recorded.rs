@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use dotfill::internal::cli::args::Cli;
 
-use crate::tool::{Folder, call};
+use crate::scene::{Scene, call};
 
 fn folder() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/command_line/help")
@@ -93,7 +93,7 @@ fn without_arguments_it_says_how_to_begin() {
 /// What the examples of `plan` and `run` show is what they do.
 #[test]
 fn the_examples_are_true() {
-    let folder = Folder::with_rows(1);
+    let folder = Scene::with_rows(1);
     let customers =
         "CREATE TABLE customers (id INTEGER PRIMARY KEY, first_name TEXT, last_name TEXT);
         WITH r(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM r WHERE n < 5000)
@@ -118,7 +118,7 @@ fn the_examples_are_true() {
 
 #[test]
 fn every_command_has_a_manual_page() {
-    let folder = Folder::with_rows(1);
+    let folder = Scene::with_rows(1);
     call(&["man", &folder.arg("man")]).expect(0);
     for name in names() {
         let page = if name == "dotfill" { name } else { format!("dotfill-{name}") };

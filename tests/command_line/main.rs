@@ -23,4 +23,4 @@ mod teams_keep_their_migration_tool;
 mod text;
 mod the_python_package_works_with_django_and_alembic;
 
-use common::tool;
+use common::scene;

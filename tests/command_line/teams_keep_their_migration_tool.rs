@@ -5,18 +5,18 @@
 
 use std::process::Command;
 
-use crate::tool::{Folder, Output};
+use crate::scene::{Output, Scene};
 
 const CREATE: &str = "CREATE TABLE p (n INTEGER);\nINSERT INTO p VALUES (5);\n";
 const ADD: &str = "UPDATE p SET n = n + 1;\n";
 const SCALE: &str = "UPDATE p SET n = n * 10;\n";
 
 /// A folder `m` of migrations, and a database `t.db` that does not exist yet.
-pub struct Project(pub Folder);
+pub struct Project(pub Scene);
 
 impl Project {
     pub fn new(files: &[(&str, &str)]) -> Self {
-        let project = Self(Folder::with_rows(1));
+        let project = Self(Scene::with_rows(1));
         std::fs::remove_file(project.0.path("t.db")).unwrap();
         for (name, text) in files {
             project.write(name, text);

@@ -181,7 +181,7 @@ impl Drop for Running {
     }
 }
 
-fn command(args: &[&str]) -> Command {
+pub(super) fn command(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_dotfill"));
     command.args(args).env("NO_COLOR", "1").stdin(Stdio::null());
     command

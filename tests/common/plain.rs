@@ -2,27 +2,25 @@
 
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use rusqlite::Connection;
-use tempfile::TempDir;
+
+use super::Scene;
 
 /// A plain `SQLite` database in a folder of its own, with one application connection.
 pub struct PlainDb {
     connection: Connection,
     path: PathBuf,
-    _folder: TempDir,
+    pub scene: Scene,
 }
 
 /// A plain database made by `schema`.
 pub fn plain_db(schema: &str) -> PlainDb {
-    let folder = TempDir::new().unwrap();
-    let path = folder.path().join("plain.db");
-    let connection = Connection::open(&path).unwrap();
-    connection.busy_timeout(Duration::from_secs(30)).unwrap();
+    let scene = Scene::new();
+    let (connection, path) = (scene.connect("plain.db"), scene.path("plain.db"));
     connection.pragma_update(None, "journal_mode", "WAL").unwrap();
     connection.execute_batch(schema).unwrap();
-    PlainDb { connection, path, _folder: folder }
+    PlainDb { connection, path, scene }
 }
 
 impl PlainDb {
@@ -33,7 +31,7 @@ impl PlainDb {
 
     /// The folder of the database, which goes with it.
     pub fn folder(&self) -> &Path {
-        self.path.parent().expect("a file has a folder")
+        self.scene.root()
     }
 
     /// The first column of every row, as text or NULL.

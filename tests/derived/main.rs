@@ -17,4 +17,4 @@ mod plan_bill;
 mod replicas;
 mod sets;
 
-use common::{job, steal, tool, watch};
+use common::{job, scene, steal, watch};

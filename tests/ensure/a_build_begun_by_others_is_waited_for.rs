@@ -1,16 +1,16 @@
 //! Another tool, which knows nothing of our lock, is building the index already.
 
-use crate::scene::{INDEX, Scene, UNIQUE};
+use crate::database::{Database, INDEX, UNIQUE};
 use crate::sql::Sql;
 
-fn other_tool(scene: &Scene) -> std::thread::JoinHandle<Result<(), String>> {
+fn other_tool(scene: &Database) -> std::thread::JoinHandle<Result<(), String>> {
     let sql = format!("CREATE UNIQUE INDEX CONCURRENTLY {INDEX} ON users (lower(email))");
     Sql::open(&scene.url).start(&sql)
 }
 
 #[test]
 fn it_is_attached_to_and_not_removed() {
-    let scene = Scene::new(UNIQUE);
+    let scene = Database::new(UNIQUE);
     let writer = scene.writer();
     let other = other_tool(&scene);
     let pid = scene.building();
@@ -27,7 +27,7 @@ fn it_is_attached_to_and_not_removed() {
 
 #[test]
 fn when_it_fails_we_build() {
-    let scene = Scene::new(UNIQUE);
+    let scene = Database::new(UNIQUE);
     let writer = scene.writer();
     let other = other_tool(&scene);
     let pid = scene.building();
@@ -43,7 +43,7 @@ fn when_it_fails_we_build() {
 
 #[test]
 fn a_build_that_locks_writers_out_is_waited_for() {
-    let scene = Scene::new(UNIQUE);
+    let scene = Database::new(UNIQUE);
     let other = Sql::open(&scene.url);
     other.run(&format!("BEGIN; CREATE UNIQUE INDEX {INDEX} ON users (lower(email))"));
     let waiters = scene.waiters(2, &[]);

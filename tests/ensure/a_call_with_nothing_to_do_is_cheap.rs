@@ -1,7 +1,7 @@
 //! A call that finds all its objects writes nothing, takes a fixed number of connections, and still notices
 //! every difference.
 
-use crate::scene::{Scene, UNIQUE};
+use crate::database::{Database, UNIQUE};
 use crate::server::Server;
 
 const COLUMNS: &str = "(id int PRIMARY KEY, a int, b int, v varchar(9), s text, \"S\" text)";
@@ -25,7 +25,7 @@ const SPELLINGS: [&str; 12] = [
 #[test]
 fn it_writes_nothing_and_its_connections_do_not_grow() {
     let server = Server::start_with(&["log_connections=on"]);
-    let mut scene = Scene::on(&server, UNIQUE);
+    let mut scene = Database::on(&server, UNIQUE);
     scene.sql.run(&format!(
         "CREATE TABLE t {COLUMNS}; CREATE TABLE parts {COLUMNS} PARTITION BY LIST (id);
          CREATE TABLE mid PARTITION OF parts DEFAULT PARTITION BY LIST (id);
@@ -122,7 +122,7 @@ const KINDS: [&[&[&str]]; 3] = [
 /// the same for both, after it has run the file's statement on a twin of the table.
 #[test]
 fn random_definitions_are_verified_only_if_the_server_prints_them_alike() {
-    let mut scene = Scene::new(UNIQUE);
+    let mut scene = Database::new(UNIQUE);
     scene.sql.run(&format!(
         "CREATE TABLE t {COLUMNS}; CREATE SCHEMA twin; CREATE TABLE twin.t {COLUMNS};
          CREATE FUNCTION small(text) RETURNS text IMMUTABLE LANGUAGE sql AS 'SELECT lower($1)'"

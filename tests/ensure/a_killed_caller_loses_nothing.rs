@@ -1,10 +1,10 @@
 //! The process that has asked for a build is killed.
 
-use crate::scene::{Scene, UNIQUE, ends};
+use crate::database::{Database, UNIQUE, ends};
 
 #[test]
 fn the_server_goes_on_for_a_process_that_was_killed() {
-    let scene = Scene::new(UNIQUE);
+    let scene = Database::new(UNIQUE);
     let writer = scene.writer();
     let first = scene.start(&[]);
     let pid = scene.building();

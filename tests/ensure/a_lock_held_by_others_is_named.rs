@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::common::own_time::ends_within;
 use crate::common::{eventually, with_enough_time};
-use crate::scene::{Scene, UNIQUE};
+use crate::database::{Database, UNIQUE};
 use crate::sql::Sql;
 
 #[test]
@@ -14,7 +14,7 @@ fn the_end_of_our_time_says_who_is_in_the_way_and_leaves_the_build() {
 
 /// Returns false if the time was over before the build had met the writer.
 fn times_out_building(timeout_ms: u32) -> bool {
-    let scene = Scene::new(UNIQUE);
+    let scene = Database::new(UNIQUE);
     let writer = scene.writer();
     let pid = writer.cell("SELECT pg_backend_pid()");
     writer.run("SAVEPOINT s; UPDATE users SET gone = NULL WHERE id = 2");
@@ -42,7 +42,7 @@ fn times_out_building(timeout_ms: u32) -> bool {
 
 #[test]
 fn callers_that_only_wait_for_a_transaction_report_no_build() {
-    let mut scene = Scene::new(UNIQUE);
+    let mut scene = Database::new(UNIQUE);
     scene.sql_file("ALTER TABLE users ADD CONSTRAINT c CHECK (id > 0)");
     let _writer = scene.writer();
     let callers: Vec<_> = (0..3).map(|_| scene.start(&["--timeout", "2s"])).collect();
@@ -54,7 +54,7 @@ fn callers_that_only_wait_for_a_transaction_report_no_build() {
 
 #[test]
 fn no_wait_exits_with_5_beside_a_caller_that_waits_for_a_transaction() {
-    let mut scene = Scene::new(UNIQUE);
+    let mut scene = Database::new(UNIQUE);
     scene.sql_file("ALTER TABLE users ADD CONSTRAINT c CHECK (id > 0)");
     let caller = Sql::open(&scene.url);
     caller
@@ -68,7 +68,7 @@ fn no_wait_exits_with_5_beside_a_caller_that_waits_for_a_transaction() {
 
 #[test]
 fn a_table_that_is_locked_altogether_is_waited_for() {
-    let scene = Scene::new(UNIQUE);
+    let scene = Database::new(UNIQUE);
     let locker = Sql::open(&scene.url);
     locker.run("BEGIN; LOCK TABLE users IN ACCESS EXCLUSIVE MODE");
     let caller = scene.waiters(1, &[]).remove(0);

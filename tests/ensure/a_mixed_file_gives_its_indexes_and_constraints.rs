@@ -5,12 +5,12 @@ use std::process::Command;
 use serde_json::json;
 
 use crate::common::dotfill;
-use crate::scene::{Scene, UNIQUE};
+use crate::database::{Database, UNIQUE};
 use crate::server::binaries;
 
 #[test]
 fn other_statements_are_listed_and_never_run() {
-    let mut scene = Scene::new(UNIQUE);
+    let mut scene = Database::new(UNIQUE);
     scene.sql_file(
         "-- +goose Up
          ALTER TABLE users ADD COLUMN code text, ADD CONSTRAINT positive CHECK (id > 0);
@@ -43,7 +43,7 @@ fn other_statements_are_listed_and_never_run() {
 
 #[test]
 fn an_index_that_is_not_checked_is_not_called_verified() {
-    let mut scene = Scene::new(UNIQUE);
+    let mut scene = Database::new(UNIQUE);
     scene.sql_file("DO $$ BEGIN CREATE INDEX IF NOT EXISTS by_day ON users (gone); END $$");
     let said = dotfill(&["ensure", &scene.file, "--url", &scene.url, "--mixed"]).expect(0).stdout;
     assert!(said.contains("not checked: index by_day") && !said.contains("verified"), "{said}");
@@ -52,7 +52,7 @@ fn an_index_that_is_not_checked_is_not_called_verified() {
 
 #[test]
 fn names_are_cut_as_the_server_cuts_them() {
-    let mut scene = Scene::new(UNIQUE);
+    let mut scene = Database::new(UNIQUE);
     let (long, wide) = ("n".repeat(70), "\u{e9}".repeat(40));
     let index = format!("CREATE INDEX IF NOT EXISTS \"{wide}\" ON t{long} (c{long});");
     let file = format!(
@@ -76,7 +76,7 @@ fn names_are_cut_as_the_server_cuts_them() {
 
 #[test]
 fn the_settings_of_the_file_decide_what_it_means() {
-    let mut scene = Scene::new(UNIQUE);
+    let mut scene = Database::new(UNIQUE);
     scene.sql.run("CREATE SCHEMA shop; CREATE TABLE shop.users (at timestamptz)");
     scene.sql_file(
         "SELECT set_config('search_path', 'shop', false); BEGIN; SET LOCAL search_path = public; COMMIT;
@@ -89,7 +89,7 @@ fn the_settings_of_the_file_decide_what_it_means() {
 
 #[test]
 fn a_dump_is_found_where_it_was_made_and_built_once_elsewhere() {
-    let mut scene = Scene::new(UNIQUE);
+    let mut scene = Database::new(UNIQUE);
     let objects =
         "CREATE INDEX a_whole ON events (k); CREATE UNIQUE INDEX z_whole ON events (k, id);
       ALTER TABLE events ADD CONSTRAINT owned FOREIGN KEY (id) REFERENCES users;
@@ -122,7 +122,7 @@ fn a_dump_is_found_where_it_was_made_and_built_once_elsewhere() {
 
 #[test]
 fn named_parts_come_first_also_if_their_tables_are_to_come() {
-    let mut scene = Scene::new(UNIQUE);
+    let mut scene = Database::new(UNIQUE);
     scene.sql_file("CREATE INDEX whole ON ONLY events (k); CREATE INDEX part ON one (k)");
     let mut caller = scene.start(&["--timeout", "1m"]);
     caller.wait_for("waiting until it is created");
@@ -138,7 +138,7 @@ fn named_parts_come_first_also_if_their_tables_are_to_come() {
 
 #[test]
 fn an_invalid_index_fails_a_step_that_may_have_skipped_it() {
-    let mut scene = Scene::new(UNIQUE);
+    let mut scene = Database::new(UNIQUE);
     scene.sql.run("CREATE TABLE notes AS SELECT 1 AS n FROM generate_series(1, 2)");
     assert!(scene.sql.try_run("CREATE UNIQUE INDEX CONCURRENTLY by_n ON notes (n)").is_err());
     for (file, code) in [

@@ -4,7 +4,7 @@ use dotfill::ensure::{EnsureOptions, How, Target, ensure};
 use dotfill::types::Quiet;
 use dotfill::{Migration, Monitor, Progress};
 
-use crate::scene::{Scene, UNIQUE};
+use crate::database::{Database, UNIQUE};
 
 struct PanicsAtBuild;
 
@@ -18,7 +18,7 @@ impl Monitor for PanicsAtBuild {
 
 #[test]
 fn the_error_names_the_state_and_the_next_call_builds() {
-    let scene = Scene::new(UNIQUE);
+    let scene = Database::new(UNIQUE);
     let (target, options) = (Target::parse(&scene.url).unwrap(), EnsureOptions::default());
     let migration = Migration::parse(UNIQUE, "m.toml".as_ref()).unwrap();
     let error = ensure(&migration, &target, &options, &PanicsAtBuild).unwrap_err();

@@ -2,15 +2,15 @@
 //! callers, and whoever comes next goes on from what is done.
 
 use crate::common::eventually;
-use crate::scene::{Scene, ends};
+use crate::database::{Database, ends};
 use crate::sql::Sql;
 
 const EVENTS: &str = "id = 'events-email'\n[[change]]\nkind = 'index'\nname = 'events_email'\n\
                       table = 'events'\nexpressions = ['lower(events.email)']\n";
 
 /// Four partitions that hold rows; two of them are parts of a part, in another schema.
-fn scene(migration: &str) -> Scene {
-    let scene = Scene::new(migration);
+fn scene(migration: &str) -> Database {
+    let scene = Database::new(migration);
     scene.sql.run(
         "CREATE TABLE events (id int, email text) PARTITION BY RANGE (id);
          CREATE TABLE e1 PARTITION OF events FOR VALUES FROM (0) TO (100);
@@ -26,14 +26,14 @@ fn scene(migration: &str) -> Scene {
 }
 
 /// A unique index, which a row of the third partition prevents.
-fn scene_with_a_duplicate() -> Scene {
+fn scene_with_a_duplicate() -> Database {
     let scene = scene(&EVENTS.replace("['lower(events.email)']", "['id', 'email']\nunique = true"));
     scene.sql.run("INSERT INTO events VALUES (350, 'a350')");
     scene
 }
 
 /// The indexes on the table and its partitions: `name valid attached`.
-fn indexes(scene: &Scene) -> Vec<String> {
+fn indexes(scene: &Database) -> Vec<String> {
     let sql = "SELECT concat_ws(' ', i.indexrelid::regclass, i.indisvalid, h.inhparent::regclass)
       FROM pg_index i JOIN pg_class t ON t.oid = i.indrelid LEFT JOIN pg_inherits h ON
         h.inhrelid = i.indexrelid WHERE t.relname ~ '^e(vents|[123])' ORDER BY t.relname";
@@ -50,14 +50,14 @@ const ALL: [&str; 6] = [
 ];
 
 /// A transaction that has written into a partition: the build of its index waits.
-fn writer(scene: &Scene, id: u32) -> Sql {
+fn writer(scene: &Database, id: u32) -> Sql {
     let writer = Sql::open(&scene.url);
     writer.run(&format!("BEGIN; UPDATE events SET email = 'x' WHERE id = {id}"));
     writer
 }
 
 /// Waits until the index of a partition is being built.
-fn building(scene: &Scene, partition: &str) {
+fn building(scene: &Database, partition: &str) {
     let sql = format!(
         "SELECT count(*) FROM pg_stat_progress_create_index
          WHERE relid = '{partition}'::regclass AND phase LIKE 'waiting%'"
@@ -66,7 +66,7 @@ fn building(scene: &Scene, partition: &str) {
 }
 
 /// Waits until a caller's question about indexes waits for a partition's lock.
-fn waiting_to_read_indexes(scene: &Scene) {
+fn waiting_to_read_indexes(scene: &Database) {
     let waits = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database()
                  AND wait_event = 'relation' AND query LIKE '/* read the indexes%'";
     eventually("the question waits", || scene.sql.cell(waits) == "1");
@@ -183,7 +183,7 @@ fn an_invalid_part_that_a_plain_statement_has_adopted_is_built_again() {
 #[test]
 fn the_catalog_is_not_read_again_for_each_partition() {
     let reads = |partitions: u32| {
-        let mut scene = Scene::new(EVENTS);
+        let mut scene = Database::new(EVENTS);
         scene.sql.run("CREATE TABLE events (id int) PARTITION BY LIST (id)");
         for n in 0..partitions {
             scene.sql.run(&format!("CREATE TABLE e{n} PARTITION OF events FOR VALUES IN ({n})"));
@@ -297,7 +297,7 @@ fn a_verdict_that_was_read_before_a_retry_removes_none_of_its_work() {
     assert_eq!(oid(), before);
 }
 
-fn fail_third_partition(scene: &Scene, condition: &str) {
+fn fail_third_partition(scene: &Database, condition: &str) {
     scene.sql.run(&format!(
         "CREATE FUNCTION fail() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN
            IF current_query() ~ 'CONCURRENTLY.*old' THEN RAISE {condition}; END IF;

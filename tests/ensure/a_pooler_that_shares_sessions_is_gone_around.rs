@@ -4,7 +4,7 @@
 use std::process::{Child, Stdio};
 
 use crate::common::{dotfill, eventually};
-use crate::scene::{Scene, UNIQUE};
+use crate::database::{Database, UNIQUE};
 use crate::server::{Server, free_port, shared};
 use crate::sql::Sql;
 
@@ -34,7 +34,7 @@ impl Pooler {
         Self { child, port }
     }
 
-    fn url(&self, scene: &Scene) -> String {
+    fn url(&self, scene: &Database) -> String {
         scene.url.replace(&format!(":{}/", shared().port), &format!(":{}/", self.port))
     }
 }
@@ -48,7 +48,7 @@ impl Drop for Pooler {
 
 #[test]
 fn the_index_is_built_and_shared_connections_keep_their_settings() {
-    let scene = Scene::new(UNIQUE);
+    let scene = Database::new(UNIQUE);
     let pooler = Pooler::before(&format!("host=127.0.0.1 port={} user=postgres", shared().port));
     let url = pooler.url(&scene);
     let setting = "SELECT current_setting('statement_timeout') || current_setting('lock_timeout')";
@@ -63,7 +63,7 @@ fn the_index_is_built_and_shared_connections_keep_their_settings() {
 
 #[test]
 fn the_table_is_the_one_that_the_pooler_leads_to() {
-    let scene = Scene::new(UNIQUE);
+    let scene = Database::new(UNIQUE);
     let role = format!("tenant_{}", scene.database);
     scene.sql.run(&format!(
         "CREATE ROLE {role} LOGIN; CREATE SCHEMA AUTHORIZATION {role} CREATE TABLE users (email text);
@@ -81,7 +81,7 @@ fn the_table_is_the_one_that_the_pooler_leads_to() {
 
 #[test]
 fn without_another_way_it_is_refused() {
-    let scene = Scene::new(UNIQUE);
+    let scene = Database::new(UNIQUE);
     // By a socket, which has no address that could be told.
     let folder = shared().folder().display().to_string();
     let place = format!("host={folder} port={} user=postgres", shared().port);
@@ -93,7 +93,7 @@ fn without_another_way_it_is_refused() {
 
 #[test]
 fn a_server_on_a_host_that_the_url_does_not_name_is_not_contacted() {
-    let scene = Scene::new(UNIQUE);
+    let scene = Database::new(UNIQUE);
     let pooler = Pooler::before(&format!("host=127.0.0.1 port={} user=postgres", shared().port));
     let by_socket = format!(
         "host={} port={} dbname={}",

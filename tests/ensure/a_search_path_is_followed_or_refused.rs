@@ -1,6 +1,6 @@
 //! A step that may change its search path unseen. The server shows what each one really does.
 
-use crate::scene::{Scene, UNIQUE};
+use crate::database::{Database, UNIQUE};
 use crate::sql::Sql;
 
 const SCHEMA: &str = "CREATE SCHEMA tenant; CREATE TABLE tenant.users (id int); CREATE TABLE alone (id int);
@@ -12,7 +12,7 @@ const SCHEMA: &str = "CREATE SCHEMA tenant; CREATE TABLE tenant.users (id int); 
 const INDEX: &str = "CREATE INDEX i ON users (id)";
 
 /// The schema of `users` after these statements.
-fn meant(scene: &Scene, statements: &str) -> String {
+fn meant(scene: &Database, statements: &str) -> String {
     let session = Sql::open(&scene.url);
     session.run(statements);
     session.cell("SELECT relnamespace::regnamespace FROM pg_class WHERE oid = 'users'::regclass")
@@ -20,7 +20,7 @@ fn meant(scene: &Scene, statements: &str) -> String {
 
 #[test]
 fn a_change_that_cannot_be_followed_is_refused() {
-    let mut scene = Scene::new(UNIQUE);
+    let mut scene = Database::new(UNIQUE);
     scene.sql.run(SCHEMA);
     for statements in [
         "DO $$ BEGIN EXECUTE format('SET search_path = %I', 'tenant'); END $$",
@@ -54,7 +54,7 @@ fn a_change_that_cannot_be_followed_is_refused() {
 
 #[test]
 fn code_is_no_obstacle_where_the_table_is_certain() {
-    let mut scene = Scene::new(UNIQUE);
+    let mut scene = Database::new(UNIQUE);
     scene.sql.run(SCHEMA);
     for statements in [
         "SELECT calm(2)",

@@ -1,12 +1,12 @@
 //! Ctrl-C: the build ends on the server, too, and nothing is left of it.
 
 use crate::common::eventually;
-use crate::scene::{Scene, UNIQUE, ends};
+use crate::database::{Database, UNIQUE, ends};
 use crate::server::shared;
 
 #[test]
 fn the_builder_cancels_removes_and_exits_resumable() {
-    let scene = Scene::new(UNIQUE);
+    let scene = Database::new(UNIQUE);
     let writer = scene.writer();
     let caller = scene.start(&[]);
     scene.building();
@@ -26,7 +26,7 @@ fn the_builder_cancels_removes_and_exits_resumable() {
 
 #[test]
 fn what_cannot_be_removed_at_once_is_told_and_removed_by_the_next_call() {
-    let scene = Scene::new(UNIQUE);
+    let scene = Database::new(UNIQUE);
     let writer = scene.writer();
     let caller = scene.start(&[]);
     scene.building();
@@ -38,7 +38,7 @@ fn what_cannot_be_removed_at_once_is_told_and_removed_by_the_next_call() {
 
 #[test]
 fn one_who_waits_leaves_the_build_alone() {
-    let scene = Scene::new(UNIQUE);
+    let scene = Database::new(UNIQUE);
     let writer = scene.writer();
     let builder = scene.callers(1, &[]);
     let pid = scene.building();
@@ -56,7 +56,7 @@ fn one_who_waits_leaves_the_build_alone() {
 
 #[test]
 fn a_signal_before_the_first_connection_is_no_failure() {
-    let mut scene = Scene::new(UNIQUE);
+    let mut scene = Database::new(UNIQUE);
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     scene.url = format!("postgres://postgres@{}/d?connect_timeout=1", silent.local_addr().unwrap());
     let caller = scene.start(&["--timeout", "10m"]);

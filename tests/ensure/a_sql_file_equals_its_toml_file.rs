@@ -1,7 +1,7 @@
 //! `ensure FILE.sql`: the statements that people write, with the results of the equal TOML file.
 
 use crate::constraints_are_validated::{CHECK, FOREIGN_KEY, ORDERS};
-use crate::scene::{Scene, UNIQUE};
+use crate::database::{Database, UNIQUE};
 use crate::sql::Sql;
 use crate::standin::standin;
 
@@ -28,7 +28,7 @@ fn objects(sql: &Sql) -> Vec<Vec<String>> {
 
 #[test]
 fn the_result_is_that_of_running_the_statements() {
-    let (mut scene, plain) = (Scene::new(UNIQUE), Scene::new(UNIQUE));
+    let (mut scene, plain) = (Database::new(UNIQUE), Database::new(UNIQUE));
     scene.sql.run(TABLES);
     // One line end is inside a literal.
     let statements = STATEMENTS.replace('\n', "\r\n");
@@ -62,7 +62,7 @@ fn callers_with_either_file_share_the_verdict_and_the_result() {
             ),
         ),
     ] {
-        let mut scene = Scene::new(toml);
+        let mut scene = Database::new(toml);
         scene.sql.run(ORDERS);
         scene.sql.run(
             "INSERT INTO users VALUES (-1, 'USER7@example'); INSERT INTO orders VALUES (-1, 0, -1)",
@@ -82,7 +82,7 @@ fn callers_with_either_file_share_the_verdict_and_the_result() {
 
 #[test]
 fn a_mistake_in_a_later_statement_is_refused_before_the_first_is_built() {
-    let mut scene = Scene::new(UNIQUE);
+    let mut scene = Database::new(UNIQUE);
     for (statement, words) in [
         ("UPDATE users SET email = id::text", "TOML"),
         ("CREATE INDEX i ON to_come (a) WHERE", "42601"),
@@ -111,7 +111,7 @@ fn the_stand_in_for_cockroachdb_takes_it_too() {
 /// Definitions are tried on a temporary copy that has the table's name.
 #[test]
 fn a_definition_may_name_its_own_table() {
-    let mut scene = Scene::new(UNIQUE);
+    let mut scene = Database::new(UNIQUE);
     scene.sql.run(
         "CREATE TABLE t (a int); CREATE TABLE text (a int);
          CREATE FUNCTION f(t) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN 1; END'",

@@ -4,7 +4,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::common::eventually;
 use crate::constraints_are_validated::{CHECK, ORDERS};
-use crate::scene::{Scene, UNIQUE};
+use crate::database::{Database, UNIQUE};
 
 fn signal(pid: impl ToString, signal: Signal) {
     kill_process(Pid::from_raw(pid.to_string().parse().unwrap()).unwrap(), signal).unwrap();
@@ -12,7 +12,7 @@ fn signal(pid: impl ToString, signal: Signal) {
 
 #[test]
 fn the_timeout_and_a_signal_end_the_wait_for_an_answer() {
-    let mut scene = Scene::new(UNIQUE);
+    let mut scene = Database::new(UNIQUE);
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     scene.url =
         format!("postgres://postgres@{}/d?connect_timeout=3600", silent.local_addr().unwrap());
@@ -25,7 +25,7 @@ fn the_timeout_and_a_signal_end_the_wait_for_an_answer() {
 
 #[test]
 fn the_server_ends_the_trial_of_a_suspended_caller() {
-    let scene = Scene::new(CHECK);
+    let scene = Database::new(CHECK);
     scene.sql.run(ORDERS);
     scene.sql.run(
         "CREATE FUNCTION gate() RETURNS event_trigger LANGUAGE plpgsql AS
@@ -46,7 +46,7 @@ fn the_server_ends_the_trial_of_a_suspended_caller() {
 
 #[test]
 fn notices_do_not_end_the_build_of_a_killed_caller() {
-    let scene = Scene::new(&UNIQUE.replace("lower", "noisy"));
+    let scene = Database::new(&UNIQUE.replace("lower", "noisy"));
     scene.sql.run(
         "CREATE FUNCTION noisy(a text) RETURNS text IMMUTABLE LANGUAGE plpgsql AS
            $$ BEGIN RAISE WARNING '%', a; RETURN a; END $$",

@@ -3,14 +3,14 @@
 use std::io::{Read, Write};
 use std::net::TcpListener;
 
-use crate::scene::{Scene, UNIQUE};
+use crate::database::{Database, UNIQUE};
 use crate::server::Server;
 use crate::sql::Sql;
 
 #[test]
 fn whoever_finds_a_standby_asks_again() {
     let mut server = Server::start();
-    let scene = Scene::on(&server, UNIQUE);
+    let scene = Database::on(&server, UNIQUE);
     server.crash();
     server.stand_by();
     server.go_on();
@@ -30,7 +30,7 @@ fn whoever_finds_a_standby_asks_again() {
 
 #[test]
 fn a_timeout_while_the_server_recovers_is_no_failure() {
-    let (mut scene, listener) = (Scene::new(UNIQUE), TcpListener::bind("127.0.0.1:0").unwrap());
+    let (mut scene, listener) = (Database::new(UNIQUE), TcpListener::bind("127.0.0.1:0").unwrap());
     scene.url = format!("postgres://postgres@{}/d?sslmode=disable", listener.local_addr().unwrap());
     std::thread::spawn(move || {
         let fields = b"SFATAL\0C57P03\0Mthe database system is starting up\0\0";

@@ -1,7 +1,7 @@
 //! `--as-written`, which `--mixed` implies: `NOT VALID` and `ON ONLY` end as the plain statements do.
 
 use crate::common::dotfill;
-use crate::scene::{Scene, UNIQUE};
+use crate::database::{Database, UNIQUE};
 
 const FLAGS: [&str; 1] = ["--mixed"];
 const CHECK: &str = "ALTER TABLE users ADD CONSTRAINT late CHECK (id > 5) NOT VALID;";
@@ -27,7 +27,7 @@ fn the_catalog_is_that_of_the_plain_file() {
              ALTER INDEX whole ATTACH PARTITION part; ALTER INDEX whole ATTACH PARTITION other"
         ),
     ] {
-        let [mut guarded, mut built] = [(); 2].map(|()| Scene::new(UNIQUE));
+        let [mut guarded, mut built] = [(); 2].map(|()| Database::new(UNIQUE));
         guarded.sql.run(&format!("{EVENTS}; {file}"));
         built.sql.run(EVENTS);
         let plain = guarded.sql.run(CATALOG);
@@ -41,7 +41,7 @@ fn the_catalog_is_that_of_the_plain_file() {
 
 #[test]
 fn a_step_may_attach_only_some_partitions() {
-    let mut scene = Scene::new(UNIQUE);
+    let mut scene = Database::new(UNIQUE);
     let file = "CREATE INDEX whole ON ONLY events (k); CREATE INDEX part ON one (k);
                 ALTER INDEX whole ATTACH PARTITION part";
     scene.sql.run(&format!("{EVENTS}; {file}"));
@@ -59,7 +59,7 @@ fn a_step_may_attach_only_some_partitions() {
 
 #[test]
 fn a_failed_validation_names_the_flag_and_does_not_stop_it() {
-    let mut scene = Scene::new(UNIQUE);
+    let mut scene = Database::new(UNIQUE);
     scene.sql_file(CHECK);
     scene.ensure(&[]).expect(1).expect_words(&["--as-written"]);
     assert_eq!(
@@ -81,7 +81,7 @@ fn a_failed_validation_names_the_flag_and_does_not_stop_it() {
 
 #[test]
 fn a_constraint_that_another_call_has_begun_is_no_longer_its_to_remove() {
-    let mut scene = Scene::new(UNIQUE);
+    let mut scene = Database::new(UNIQUE);
     scene.sql.run(CHECK);
     let plain = scene.sql.run(CATALOG);
     scene

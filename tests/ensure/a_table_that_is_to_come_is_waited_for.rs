@@ -1,10 +1,10 @@
 //! Another migration is about to create the table, or its schema.
 
-use crate::scene::{Scene, UNIQUE};
+use crate::database::{Database, UNIQUE};
 
 #[test]
 fn the_index_is_built_when_the_table_is_there() {
-    let scene = Scene::new(&UNIQUE.replace("\"users\"", "\"shop.users\""));
+    let scene = Database::new(&UNIQUE.replace("\"users\"", "\"shop.users\""));
     let mut caller = scene.start(&["--timeout", "1m"]);
     caller.wait_for("there is no table \"shop.users\"");
     caller.wait_for("waiting until it is created");
@@ -14,7 +14,7 @@ fn the_index_is_built_when_the_table_is_there() {
 
 #[test]
 fn the_waiting_ends_with_the_time_or_at_once() {
-    let scene = Scene::new(&UNIQUE.replace("\"users\"", "\"other.users\""));
+    let scene = Database::new(&UNIQUE.replace("\"users\"", "\"other.users\""));
     let words = ["there is no table \"other.users\"", "there is public.users"];
     scene.time_out(1000, words[0]).expect(4).expect_words(&words);
     scene.ensure(&["--no-wait"]).expect(2).expect_words(&words);

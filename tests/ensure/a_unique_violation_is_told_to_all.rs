@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use serde_json::json;
 
-use crate::scene::{INDEX, Scene, UNIQUE, ends};
+use crate::database::{Database, INDEX, UNIQUE, ends};
 
-fn with_duplicates() -> Scene {
-    let scene = Scene::new(UNIQUE);
+fn with_duplicates() -> Database {
+    let scene = Database::new(UNIQUE);
     scene.sql.run(
         "INSERT INTO users VALUES (-1, 'USER7@example'), (-2, 'user9@EXAMPLE'), (-3, 'USER9@example'),
            (-4, NULL), (-5, NULL)",
@@ -93,7 +93,7 @@ fn a_verdict_is_not_believed_of_another_definition_or_against_the_catalog() {
 #[test]
 fn a_row_that_the_expression_fails_on_is_told() {
     let migration = UNIQUE.replace("lower(email)", "(100 / (id - 5))");
-    let scene = Scene::new(&migration.replace("unique = true", "unique = false"));
+    let scene = Database::new(&migration.replace("unique = true", "unique = false"));
     let output = scene.ensure(&[]).expect(1);
     assert_eq!(output.json["sqlstate"], "22012");
     output.expect_words(&["division by zero", "fix the rows"]);
@@ -104,7 +104,7 @@ fn a_row_that_the_expression_fails_on_is_told() {
 
 #[test]
 fn on_failure_keep_leaves_what_was_begun() {
-    let scene = Scene::new(&format!("{UNIQUE}on_failure = \"keep\"\n"));
+    let scene = Database::new(&format!("{UNIQUE}on_failure = \"keep\"\n"));
     scene.sql.run("INSERT INTO users VALUES (-1, 'USER7@example')");
     scene.ensure(&[]).expect(1);
     assert_eq!(scene.valid(), "f");

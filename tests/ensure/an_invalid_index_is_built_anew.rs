@@ -1,10 +1,10 @@
 //! An INVALID index that somebody has left behind: its name exists, and it is worth nothing.
 
-use crate::scene::{INDEX, Scene, UNIQUE, ends};
+use crate::database::{Database, INDEX, UNIQUE, ends};
 use crate::sql::Sql;
 
-fn with_leftover() -> Scene {
-    let scene = Scene::new(UNIQUE);
+fn with_leftover() -> Database {
+    let scene = Database::new(UNIQUE);
     scene.sql.run("INSERT INTO users VALUES (-1, 'USER7@example')");
     let left = scene
         .sql
@@ -54,7 +54,7 @@ fn one_with_another_definition_is_called_a_leftover_and_the_command_helps() {
 /// It would slow every write for ever, and refuse some.
 #[test]
 fn what_a_failure_could_not_take_back_the_next_call_does() {
-    let scene = Scene::new(UNIQUE);
+    let scene = Database::new(UNIQUE);
     scene.sql.run("INSERT INTO users VALUES (-1, 'USER7@example')");
     let reader = Sql::open(&scene.url);
     reader.run("BEGIN; SELECT count(*) FROM users");

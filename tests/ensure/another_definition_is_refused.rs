@@ -1,11 +1,11 @@
 //! The name is there and means something else: refused, with what differs; and what only is spelled
 //! another way is the same.
 
-use crate::scene::{INDEX, Scene, UNIQUE};
+use crate::database::{Database, INDEX, UNIQUE};
 
 /// The exit code of `ensure` where `ddl` has been there first.
 fn beside(ddl: &str, code: i32, words: &[&str]) {
-    let scene = Scene::new(UNIQUE);
+    let scene = Database::new(UNIQUE);
     scene.sql.run(ddl);
     let oid = "SELECT oid FROM pg_class WHERE relname = 'users_email'";
     let before = scene.sql.cell(oid);
@@ -65,7 +65,7 @@ fn another_spelling_and_what_is_the_operators_is_the_same() {
     ] {
         beside(ddl, 0, &["found"]);
     }
-    let scene = Scene::new(
+    let scene = Database::new(
         "id = \"m\"\n[[change]]\nkind = \"index\"\nname = \"users_email\"\ntable = \"public.users\"\n\
          columns = [\"email\", \"id\"]\nwhere = \"gone is null and id  >  7 -- young ones\"\n",
     );

@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use crate::common::{Output, Running};
 use crate::constraints_are_validated::{CHECK, FOREIGN_KEY, ORDERS};
-use crate::scene::{Scene, UNIQUE};
+use crate::database::{Database, UNIQUE};
 use crate::sql::Sql;
 use crate::standin::{VERSIONS, standin};
 
-fn on_each_server(migration: &str, test: impl Fn(&mut Scene)) {
+fn on_each_server(migration: &str, test: impl Fn(&mut Database)) {
     static DATABASES: AtomicU32 = AtomicU32::new(0);
     let Ok(url) = std::env::var("DOTFILL_COCKROACH_URL") else {
         return VERSIONS.into_iter().for_each(|version| test(&mut standin(version, migration)));
@@ -19,11 +19,11 @@ fn on_each_server(migration: &str, test: impl Fn(&mut Scene)) {
     let database = format!("dotfill_test_{}_{n}", std::process::id());
     admin.run(&format!("CREATE DATABASE {database}"));
     let url = format!("{}/{database}?sslmode=disable", url.trim_end_matches('/'));
-    test(&mut Scene::at(url, database.clone(), migration));
+    test(&mut Database::at(url, database.clone(), migration));
     admin.run(&format!("DROP DATABASE {database}"));
 }
 
-fn ensure(scene: &Scene, more: &[&str]) -> Output {
+fn ensure(scene: &Database, more: &[&str]) -> Output {
     scene.start(&[&["--timeout", "2m"], more].concat()).end()
 }
 

@@ -2,16 +2,16 @@
 
 use crate::common::eventually;
 use crate::constraints_are_validated::{CHECK, ORDERS};
-use crate::scene::{Scene, UNIQUE};
+use crate::database::{Database, UNIQUE};
 use crate::standin::standin;
 
-fn add_job(scene: &Scene, id: u32, description: &str) {
+fn add_job(scene: &Database, id: u32, description: &str) {
     let description = description.replace("OURS", &scene.database);
     scene.sql.run(&format!("INSERT INTO jobs VALUES ({id}, '{description}')"));
 }
 
 /// A scene whose index blocks, for as long as the scene lives, in statements that contain `words`.
-fn blocked_in(words: &str) -> Scene {
+fn blocked_in(words: &str) -> Database {
     let scene = standin(243, &UNIQUE.replace("lower", "gate"));
     scene.sql.run(&format!(
         "CREATE FUNCTION gate(a text) RETURNS text IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
@@ -22,7 +22,7 @@ fn blocked_in(words: &str) -> Scene {
     scene
 }
 
-fn await_block(scene: &Scene) {
+fn await_block(scene: &Database) {
     let waiting = "SELECT count(*) FROM pg_stat_activity
       WHERE datname = current_database() AND wait_event = 'advisory'";
     eventually("the statement blocks", || scene.sql.cell(waiting) == "1");

@@ -1,12 +1,12 @@
 //! Encryption as the URL asks for it, passwords that are never shown, servers that do not answer.
 
 use crate::common::Output;
-use crate::scene::{Scene, UNIQUE};
+use crate::database::{Database, UNIQUE};
 use crate::server::shared;
 
 /// What `ensure` says with other parameters of the URL, and another host.
 fn with(host: &str, query: &str) -> Output {
-    let mut scene = Scene::new(UNIQUE);
+    let mut scene = Database::new(UNIQUE);
     scene.url =
         format!("postgres://postgres:hunter2@{host}:{}/{}{query}", shared().port, scene.database);
     let watched = scene.status();
@@ -32,7 +32,7 @@ fn certificates_are_checked_where_that_is_asked_for() {
 
 #[test]
 fn a_connection_that_wants_encryption_has_it() {
-    let mut scene = Scene::new(UNIQUE);
+    let mut scene = Database::new(UNIQUE);
     let writer = scene.writer();
     scene.url = scene.url.replace("sslmode=disable", "sslmode=require");
     let caller = scene.start(&[]);
@@ -44,7 +44,7 @@ fn a_connection_that_wants_encryption_has_it() {
 
 #[test]
 fn what_does_not_answer_or_lets_nobody_in_is_told() {
-    let mut scene = Scene::new(UNIQUE);
+    let mut scene = Database::new(UNIQUE);
     let url = scene.url.clone();
     scene.url = url.replace(&scene.database, "nowhere");
     scene.ensure(&[]).expect(1).expect_words(&["database \"nowhere\" does not exist", "3D000"]);
@@ -71,7 +71,7 @@ fn what_does_not_answer_or_lets_nobody_in_is_told() {
 
 #[test]
 fn a_url_of_prisma_names_the_schema() {
-    let mut scene = Scene::new(UNIQUE);
+    let mut scene = Database::new(UNIQUE);
     scene.sql.run("CREATE SCHEMA \"My shop\"; CREATE TABLE \"My shop\".users (id int, email text)");
     scene.url += "&schema=My%20shop&connection_limit=1&pool_timeout=0&pgbouncer=true";
     scene.start(&[]).end().expect_complete();

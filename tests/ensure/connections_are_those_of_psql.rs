@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 use crate::common::eventually;
-use crate::scene::{Scene, UNIQUE};
+use crate::database::{Database, UNIQUE};
 use crate::server::Server;
 use crate::sql::Sql;
 
@@ -41,14 +41,14 @@ days=-1 issue expired ca localhost
 
 struct Setup {
     server: Server,
-    scene: Scene,
+    scene: Database,
     home: tempfile::TempDir,
 }
 
 impl Setup {
     fn new() -> Self {
         let (server, home) = (Server::start(), tempfile::tempdir().unwrap());
-        let scene = Scene::on(&server, UNIQUE);
+        let scene = Database::on(&server, UNIQUE);
         scene.sql.run(
             "SET password_encryption = 'scram-sha-256'; CREATE USER secret SUPERUSER PASSWORD 'a:b';
              CREATE USER tls SUPERUSER; CREATE USER plain SUPERUSER; CREATE USER client SUPERUSER;

@@ -2,7 +2,7 @@
 //! again if rows violate them.
 
 use crate::common::{Running, dotfill, eventually, plain_db};
-use crate::scene::Scene;
+use crate::database::Database;
 use crate::server::shared;
 use crate::sql::Sql;
 
@@ -18,14 +18,14 @@ pub const FOREIGN_KEY: &str = "id = 'f'\n[[change]]\nkind = 'constraint'\nname =
 const ADD_CHECK: &str =
     "ALTER TABLE orders ADD CONSTRAINT orders_rule CHECK (total>=0 and state in ('new','a\\b'))";
 
-fn scene(migration: &str) -> Scene {
-    let scene = Scene::new(migration);
+fn scene(migration: &str) -> Database {
+    let scene = Database::new(migration);
     scene.sql.run(ORDERS);
     scene
 }
 
 /// Each check and foreign key: its table, whether it is validated, and its comment.
-fn constraints(scene: &Scene) -> Vec<String> {
+fn constraints(scene: &Database) -> Vec<String> {
     let sql = "SELECT concat_ws(' ', conrelid::regclass, convalidated, obj_description(oid))
       FROM pg_constraint WHERE contype IN ('c', 'f') AND conname ~ '^orders' ORDER BY 1";
     scene.sql.run(sql).concat()
@@ -161,7 +161,7 @@ fn writers_continue_during_validation_and_ctrl_c_removes_the_constraint() {
 #[test]
 fn a_partitioned_table_gets_both_kinds() {
     for migration in [CHECK, FOREIGN_KEY] {
-        let scene = Scene::new(migration);
+        let scene = Database::new(migration);
         scene.sql.run(
             "CREATE TABLE orders (id int, user_id int, total int, state varchar(9)) PARTITION BY LIST (id);
              CREATE TABLE a PARTITION OF orders FOR VALUES IN (1);
@@ -183,7 +183,7 @@ fn a_partitioned_table_gets_both_kinds() {
 
 #[test]
 fn the_foreign_keys_that_partitions_have_are_adopted_or_avoided() {
-    let scene = Scene::new(FOREIGN_KEY);
+    let scene = Database::new(FOREIGN_KEY);
     scene.sql.run(
         "CREATE TABLE orders (id int, user_id int) PARTITION BY LIST (id);
          CREATE TABLE a PARTITION OF orders (CONSTRAINT orders_user CHECK (id = 1)) FOR VALUES IN (1);
@@ -197,7 +197,8 @@ fn the_foreign_keys_that_partitions_have_are_adopted_or_avoided() {
 
 #[test]
 fn sqlite_commands_refuse_a_constraint() {
-    let (scene, db) = (Scene::new(CHECK), plain_db("CREATE TABLE orders (id INTEGER PRIMARY KEY)"));
+    let (scene, db) =
+        (Database::new(CHECK), plain_db("CREATE TABLE orders (id INTEGER PRIMARY KEY)"));
     for command in ["run", "plan"] {
         let output = dotfill(&[command, &scene.file, "--db", db.db()]);
         output.expect(2).expect_words(&["dotfill ensure"]);

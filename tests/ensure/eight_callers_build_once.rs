@@ -1,10 +1,10 @@
 //! Eight services start at once: one builds, seven wait, all are told the same.
 
-use crate::scene::{Scene, UNIQUE, ends};
+use crate::database::{Database, UNIQUE, ends};
 
 #[test]
 fn eight_callers_build_once_and_all_say_done_when_it_is() {
-    let scene = Scene::new(UNIQUE);
+    let scene = Database::new(UNIQUE);
     let writer = scene.writer();
     let callers = scene.callers(8, &[]);
     scene.building();
@@ -23,7 +23,7 @@ fn eight_callers_build_once_and_all_say_done_when_it_is() {
 
 #[test]
 fn whoever_comes_later_finds_it() {
-    let scene = Scene::new(UNIQUE);
+    let scene = Database::new(UNIQUE);
     let built = scene.ensure(&[]).expect_complete();
     assert_eq!(built.json["indexes"][0]["how"], "built");
     let found = scene.ensure(&[]).expect_complete();
@@ -33,7 +33,7 @@ fn whoever_comes_later_finds_it() {
 
 #[test]
 fn without_waiting_the_second_caller_names_the_first() {
-    let scene = Scene::new(UNIQUE);
+    let scene = Database::new(UNIQUE);
     let writer = scene.writer();
     let first = scene.callers(1, &[]);
     let pid = scene.building();

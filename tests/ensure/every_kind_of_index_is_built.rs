@@ -1,6 +1,6 @@
 //! What people index, as they write it in `CREATE INDEX`: built, and known again.
 
-use crate::scene::Scene;
+use crate::database::Database;
 use crate::server::shared;
 
 /// The keys of each change, and the index that the server then has.
@@ -38,7 +38,7 @@ fn each_is_what_the_server_would_make_of_it() {
         format!("[[change]]\nkind = 'index'\nname = 'i{n}'\ntable = 'users'\n{keys}\n")
     };
     let changes: String = kinds.iter().enumerate().map(change).collect();
-    let scene = Scene::new(&format!("id = 'kinds'\n{changes}"));
+    let scene = Database::new(&format!("id = 'kinds'\n{changes}"));
     scene.sql.run(
         "CREATE FUNCTION label(users) RETURNS text IMMUTABLE LANGUAGE sql AS 'SELECT $1.email'",
     );
@@ -58,7 +58,7 @@ fn each_is_what_the_server_would_make_of_it() {
 
 #[test]
 fn equal_nulls_are_told_as_the_duplicates_that_they_are() {
-    let scene = Scene::new(
+    let scene = Database::new(
         "id = 'm'\n[[change]]\nkind = 'index'\nname = 'i'\ntable = 'users'\ncolumns = ['gone']\n\
          unique = true\nnulls_distinct = false\n",
     );
@@ -79,14 +79,15 @@ fn what_the_server_does_not_take_is_refused_with_its_words() {
         ("expressions = ['label(users)']", "function label(users) does not exist"),
     ] {
         let text = format!("[[change]]\nkind = 'index'\nname = 'i'\ntable = 'users'\n{keys}\n");
-        let scene = Scene::new(&format!("id = 'm'\n{text}"));
+        let scene = Database::new(&format!("id = 'm'\n{text}"));
         scene.ensure(&[]).expect(2).expect_words(&[words]);
     }
 }
 
 #[test]
 fn a_condition_that_changes_when_it_is_parsed_again_is_recognised() {
-    let scene = Scene::new(&format!("{}where = \"state IN ('a', 'b')\"", crate::scene::UNIQUE));
+    let scene =
+        Database::new(&format!("{}where = \"state IN ('a', 'b')\"", crate::database::UNIQUE));
     scene.sql.run("ALTER TABLE users ADD state varchar(9)");
     scene.ensure(&[]).expect_complete();
     scene.sql.run(

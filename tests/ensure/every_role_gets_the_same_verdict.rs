@@ -1,11 +1,11 @@
 //! Instances with roles of their own, in the group that owns the table; and rows that fail with a
 //! code which otherwise means a wrong definition.
 
-use crate::scene::{INDEX, Scene, UNIQUE, ends};
+use crate::database::{Database, INDEX, UNIQUE, ends};
 
 #[test]
 fn what_one_role_has_written_down_another_reads_and_removes() {
-    let scene = Scene::new(UNIQUE);
+    let scene = Database::new(UNIQUE);
     let group = format!("group_{}", scene.database);
     let roles = ["a", "b"].map(|name| format!("{name}_{}", scene.database));
     scene.sql.run(&format!(
@@ -33,7 +33,7 @@ fn what_one_role_has_written_down_another_reads_and_removes() {
 
 #[test]
 fn an_index_that_is_valid_counts_more_than_a_verdict_that_cannot_be_read() {
-    let scene = Scene::new(UNIQUE);
+    let scene = Database::new(UNIQUE);
     scene.sql.run(&format!(
         "CREATE UNIQUE INDEX {INDEX} ON users (lower(email));
          CREATE TABLE _dotfill_ensure (index_name text, round text, definition text, cause text,
@@ -47,7 +47,7 @@ fn an_index_that_is_valid_counts_more_than_a_verdict_that_cannot_be_read() {
 
 #[test]
 fn a_row_that_fails_with_a_code_of_the_definition_is_a_failure_of_the_data() {
-    let mut scene = Scene::new(UNIQUE);
+    let mut scene = Database::new(UNIQUE);
     scene.sql.run(
         "CREATE FUNCTION norm(t text) RETURNS text IMMUTABLE LANGUAGE plpgsql AS
            $$ BEGIN RETURN norm2(t); END $$",
@@ -69,7 +69,7 @@ fn a_row_that_fails_with_a_code_of_the_definition_is_a_failure_of_the_data() {
 
 #[test]
 fn a_role_that_cannot_read_a_table_cannot_read_its_rows_in_a_verdict() {
-    let mut scene = Scene::new(UNIQUE);
+    let mut scene = Database::new(UNIQUE);
     let [reader, other] = ["reader", "other"].map(|name| format!("{name}_{}", scene.database));
     scene.sql.run(&format!(
         "CREATE ROLE {reader}; CREATE ROLE {other}; INSERT INTO users VALUES (-1, 'USER7@example');

@@ -6,7 +6,7 @@
 #[path = "../common/mod.rs"]
 #[allow(dead_code, unused_imports, reason = "shared by several suites")]
 mod common;
-mod scene;
+mod database;
 mod server;
 mod sql;
 mod standin;

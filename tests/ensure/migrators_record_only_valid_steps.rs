@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use crate::common::eventually;
-use crate::scene::{Scene, UNIQUE};
+use crate::database::{Database, UNIQUE};
 use crate::server::{binaries, shared};
 use crate::sql::Sql;
 
@@ -26,11 +26,11 @@ fn block(start: &str) -> &'static str {
 }
 
 /// Runs eight migrators of the first recipe at once, and returns whether each has succeeded.
-fn migrate(scene: &Scene, folder: &Path) -> Vec<bool> {
+fn migrate(scene: &Database, folder: &Path) -> Vec<bool> {
     migrate_with(block("for step in"), scene, folder)
 }
 
-fn migrate_with(script: &str, scene: &Scene, folder: &Path) -> Vec<bool> {
+fn migrate_with(script: &str, scene: &Database, folder: &Path) -> Vec<bool> {
     let program = Path::new(env!("CARGO_BIN_EXE_dotfill")).parent().unwrap();
     let path = std::env::var("PATH").unwrap();
     let path = format!("{}:{}:{path}", program.display(), binaries().display());
@@ -45,7 +45,7 @@ fn migrate_with(script: &str, scene: &Scene, folder: &Path) -> Vec<bool> {
 
 #[test]
 fn the_recipe_of_the_manual_stops_eight_migrators_at_the_step_that_fails() {
-    let (scene, folder) = (Scene::new(UNIQUE), tempfile::tempdir().unwrap());
+    let (scene, folder) = (Database::new(UNIQUE), tempfile::tempdir().unwrap());
     fs::create_dir(folder.path().join("migrations")).unwrap();
     fs::write(folder.path().join("migrate.psql"), block("-- migrate.psql")).unwrap();
     for n in 0..10 {
@@ -76,7 +76,7 @@ fn the_recipe_of_the_manual_stops_eight_migrators_at_the_step_that_fails() {
 
 #[test]
 fn the_recipe_for_psql_runs_no_step_with_a_down_section() {
-    let (scene, folder) = (Scene::new(UNIQUE), tempfile::tempdir().unwrap());
+    let (scene, folder) = (Database::new(UNIQUE), tempfile::tempdir().unwrap());
     fs::create_dir(folder.path().join("migrations")).unwrap();
     fs::write(folder.path().join("migrate.psql"), block("-- migrate.psql")).unwrap();
     for marker in [
@@ -98,7 +98,7 @@ fn the_recipe_for_psql_runs_no_step_with_a_down_section() {
 
 #[test]
 fn the_recipe_for_dbmate_starts_no_instance_without_the_index() {
-    let (scene, folder) = (Scene::new(UNIQUE), tempfile::tempdir().unwrap());
+    let (scene, folder) = (Database::new(UNIQUE), tempfile::tempdir().unwrap());
     let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).unwrap();
     let step = |name: &str, up: &str| {
         let text =
@@ -144,7 +144,7 @@ fn a_wait_for_a_migrator_that_waits_for_the_lock_is_named_with_its_remedy() {
         ("ALTER TABLE users ADD CONSTRAINT c CHECK (id > 0)", "SELECT FROM users;"),
         ("CREATE INDEX i ON users (email)", "LOCK users IN SHARE MODE;"),
     ] {
-        let mut scene = Scene::new(UNIQUE);
+        let mut scene = Database::new(UNIQUE);
         scene.sql_file(statement);
         scene.sql.run("SELECT pg_advisory_lock(42)");
         let second = Sql::open(&scene.url);
@@ -167,7 +167,7 @@ fn a_wait_for_a_migrator_that_waits_for_the_lock_is_named_with_its_remedy() {
 
 #[test]
 fn an_advisory_lock_that_holds_no_build_up_is_not_mentioned() {
-    let scene = Scene::new(UNIQUE);
+    let scene = Database::new(UNIQUE);
     let writer = scene.writer();
     writer.run("SELECT pg_advisory_lock(42)");
     assert!(!scene.time_out(1500, "waits for pid").stderr.contains("deadlock"));

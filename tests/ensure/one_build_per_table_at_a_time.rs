@@ -2,13 +2,13 @@
 //! migrations, and beside other tools.
 
 use crate::common::{dotfill, eventually, migration_file, start};
-use crate::scene::{INDEX, Scene, UNIQUE, ends};
+use crate::database::{Database, INDEX, UNIQUE, ends};
 use crate::server::shared;
 use crate::sql::Sql;
 
 #[test]
 fn migrations_of_one_table_build_one_after_the_other() {
-    let scene = Scene::new(UNIQUE);
+    let scene = Database::new(UNIQUE);
     let folder = tempfile::tempdir().unwrap();
     let writer = scene.writer();
     let mut running: Vec<_> = ["id", "email", "gone"]
@@ -42,7 +42,7 @@ fn migrations_of_one_table_build_one_after_the_other() {
 
 #[test]
 fn an_operators_reindex_is_waited_for_and_nothing_removed() {
-    let scene = Scene::new(UNIQUE);
+    let scene = Database::new(UNIQUE);
     let create = format!("CREATE UNIQUE INDEX CONCURRENTLY {INDEX} ON users (lower(email))");
     scene.sql.run("INSERT INTO users VALUES (-1, 'USER7@example')");
     assert!(scene.sql.try_run(&create).is_err(), "it is left INVALID");
@@ -62,7 +62,7 @@ fn an_operators_reindex_is_waited_for_and_nothing_removed() {
 
 #[test]
 fn callers_who_wait_have_no_connection() {
-    let scene = Scene::new(UNIQUE);
+    let scene = Database::new(UNIQUE);
     let writer = scene.writer();
     let callers = scene.callers(12, &[]);
     scene.building();
@@ -81,7 +81,7 @@ fn callers_who_wait_have_no_connection() {
 
 #[test]
 fn a_table_that_another_migration_rewrites_is_waited_for_until_the_time_is_over() {
-    let scene = Scene::new(UNIQUE);
+    let scene = Database::new(UNIQUE);
     let locker = Sql::open(&scene.url);
     locker.run("BEGIN; LOCK TABLE users IN ACCESS EXCLUSIVE MODE");
     let output = scene.time_out(4000, "has or wants a lock on the table").expect(4);

@@ -1,12 +1,12 @@
 //! Verdicts that other releases have recorded.
 
-use crate::scene::{Scene, UNIQUE};
+use crate::database::{Database, UNIQUE};
 
 const DUPLICATE: &str = "INSERT INTO users VALUES (0, 'user7@example')";
 
 #[test]
 fn a_table_with_a_column_for_each_member_is_read_and_written() {
-    let scene = Scene::new(UNIQUE);
+    let scene = Database::new(UNIQUE);
     scene.sql.run(DUPLICATE);
     let definition = scene.ensure(&[]).expect(1).json["definition"].clone();
     scene.sql.run(&format!(
@@ -27,7 +27,7 @@ fn a_table_with_a_column_for_each_member_is_read_and_written() {
 
 #[test]
 fn a_verdict_without_a_version_counts_and_a_later_one_is_refused() {
-    let scene = Scene::new(UNIQUE);
+    let scene = Database::new(UNIQUE);
     scene.sql.run(DUPLICATE);
     scene.ensure(&[]).expect(1);
     assert_eq!(scene.sql.cell("SELECT verdict -> 'version' FROM _dotfill_ensure"), "1");

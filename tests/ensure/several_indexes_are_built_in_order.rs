@@ -1,6 +1,6 @@
 //! Several changes in one file: in order, and no further than to the first that is not proven.
 
-use crate::scene::Scene;
+use crate::database::Database;
 
 const THREE: &str = "id = \"three\"
 [[change]]
@@ -24,7 +24,7 @@ columns = [\"id\"]
 
 #[test]
 fn each_is_proven_before_the_next_begins() {
-    let scene = Scene::new(THREE);
+    let scene = Database::new(THREE);
     scene.sql.run("UPDATE users SET gone = '2026-11-21' WHERE id IN (3, 4, 500)");
     let output = scene.ensure(&[]).expect(1);
     assert_eq!(output.json["index"], "two");

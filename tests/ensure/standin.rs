@@ -28,7 +28,7 @@
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 
-use crate::scene::Scene;
+use crate::database::Database;
 use crate::server::shared;
 
 /// Versions on both sides of every difference.
@@ -43,8 +43,8 @@ const SCHEMA: &str = "CREATE SCHEMA copies;
 
 /// A scene whose URL leads to the stand-in for a version, such as 221 for 22.1. Its own session is direct,
 /// and the table `jobs` holds what `SHOW JOBS` lists.
-pub fn standin(version: u32, migration: &str) -> Scene {
-    let mut scene = Scene::new(migration);
+pub fn standin(version: u32, migration: &str) -> Database {
+    let mut scene = Database::new(migration);
     scene.sql.run(SCHEMA);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();

@@ -1,10 +1,10 @@
 //! `status --url`: what an index is now, and who is at it. Nothing is written.
 
-use crate::scene::{Scene, UNIQUE, ends};
+use crate::database::{Database, UNIQUE, ends};
 
 #[test]
 fn each_state_has_its_word_and_exit_code() {
-    let scene = Scene::new(UNIQUE);
+    let scene = Database::new(UNIQUE);
     let phase = |code: i32| {
         let output = scene.status().expect(code);
         let seen = &output.json["migrations"][0];

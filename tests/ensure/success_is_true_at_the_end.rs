@@ -1,13 +1,13 @@
 //! Exit code 0 speaks of every object of the file, as it is when the call ends.
 
-use crate::scene::{Scene, UNIQUE};
+use crate::database::{Database, UNIQUE};
 use crate::server::shared;
 
 const TWO: &str = "CREATE INDEX first ON others (a); CREATE INDEX users_email ON users (email)";
 
 /// The exit code of a call in which `ddl` runs while the second index is built.
-fn disturbed_by(ddl: &str) -> (Scene, i32) {
-    let mut scene = Scene::new(UNIQUE);
+fn disturbed_by(ddl: &str) -> (Database, i32) {
+    let mut scene = Database::new(UNIQUE);
     scene.sql.run("CREATE TABLE others (a int, b int)");
     scene.sql_file(TWO);
     let writer = scene.writer();
@@ -40,7 +40,7 @@ fn the_parameters_of_an_operator_class_are_compared() {
             "CREATE INDEX words ON users USING gist (to_tsvector('simple', email) tsvector_ops (siglen = {length}))"
         )
     };
-    let mut scene = Scene::new(UNIQUE);
+    let mut scene = Database::new(UNIQUE);
     scene.sql_file(&create(32));
     if shared().version() < 13 {
         return scene.ensure(&[]).expect(2).expect_words(&["42601"]);
@@ -53,7 +53,7 @@ fn the_parameters_of_an_operator_class_are_compared() {
 #[test]
 fn numbers_are_compared_with_all_their_digits() {
     let create = |limit: &str| format!("CREATE INDEX i ON users (id) WHERE id > '{limit}'::float8");
-    let mut scene = Scene::new(UNIQUE);
+    let mut scene = Database::new(UNIQUE);
     scene.sql.run(&format!("ALTER DATABASE {} SET extra_float_digits = -12", scene.database));
     scene.sql.run(&create("1.00001"));
     scene.sql_file(&create("1.00002"));

@@ -5,11 +5,11 @@ use std::time::Duration;
 use dotfill::ensure::cockroach::lease::Lease;
 use dotfill::ensure::{Link, Target};
 
-use crate::scene::{Scene, UNIQUE};
+use crate::database::{Database, UNIQUE};
 
 #[test]
 fn one_has_it_until_it_is_given_back_or_stands_still() {
-    let scene = Scene::new(UNIQUE);
+    let scene = Database::new(UNIQUE);
     let link = Link::new(&Target::parse(&scene.url).unwrap()).unwrap();
     let session = link.open().unwrap();
     let period = Duration::from_millis(400);

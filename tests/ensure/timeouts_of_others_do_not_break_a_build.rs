@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use crate::scene::{Scene, UNIQUE, ends};
+use crate::database::{Database, UNIQUE, ends};
 
 #[test]
 fn timeouts_of_the_role_and_the_database_are_not_ours() {
-    let scene = Scene::new(UNIQUE);
+    let scene = Database::new(UNIQUE);
     let database = &scene.database;
     // The test's own sessions are there before, and are not meant.
     let writer = scene.writer();
@@ -34,7 +34,7 @@ fn timeouts_of_the_role_and_the_database_are_not_ours() {
 
 #[test]
 fn a_build_that_is_cancelled_is_tried_again() {
-    let scene = Scene::new(UNIQUE);
+    let scene = Database::new(UNIQUE);
     let writer = scene.writer();
     let callers = scene.callers(2, &[]);
     let pid = scene.building();
@@ -50,7 +50,7 @@ fn a_build_that_is_cancelled_is_tried_again() {
 
 #[test]
 fn attempts_are_bounded_and_whoever_waits_gets_the_verdict() {
-    let scene = Scene::new(UNIQUE);
+    let scene = Database::new(UNIQUE);
     // The server itself ends every build in this database.
     scene.sql.run(
         "CREATE FUNCTION slow(text) RETURNS text IMMUTABLE LANGUAGE plpgsql AS

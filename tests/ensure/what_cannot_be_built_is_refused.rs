@@ -1,11 +1,11 @@
 //! What the server, or the file, does not allow is refused before anything is built.
 
-use crate::scene::{Scene, UNIQUE};
+use crate::database::{Database, UNIQUE};
 use crate::sql::Sql;
 
 /// What `ensure` says to a migration: exit code 2, these words, and no build.
 fn refused(migration: &str, ddl: &str, words: &[&str]) {
-    let scene = Scene::new(migration);
+    let scene = Database::new(migration);
     scene.sql.run(ddl);
     scene.ensure(&[]).expect(2).expect_words(words);
     assert_eq!(scene.builds(), 0);
@@ -45,7 +45,7 @@ fn other_kinds_belong_to_sqlite() {
 
 #[test]
 fn what_only_the_tables_below_reveal_is_no_fault_of_the_rows() {
-    let mut scene = Scene::new(UNIQUE);
+    let mut scene = Database::new(UNIQUE);
     scene.sql.run(
         "CREATE TABLE parts (id int, year int, a int) PARTITION BY LIST (id);
          CREATE TABLE p1 PARTITION OF parts DEFAULT PARTITION BY LIST (year);
@@ -71,7 +71,7 @@ fn what_only_the_tables_below_reveal_is_no_fault_of_the_rows() {
 
 #[test]
 fn a_function_that_the_role_may_not_call_is_no_fault_of_the_rows() {
-    let mut scene = Scene::new(&UNIQUE.replace("lower", "outer_one"));
+    let mut scene = Database::new(&UNIQUE.replace("lower", "outer_one"));
     let role = format!("owner_{}", scene.database);
     scene.sql.run(&format!(
         "CREATE ROLE {role} LOGIN; ALTER TABLE users OWNER TO {role}; GRANT CREATE ON SCHEMA public TO {role};
@@ -87,13 +87,13 @@ fn a_function_that_the_role_may_not_call_is_no_fault_of_the_rows() {
 
 #[test]
 fn a_role_that_may_not_is_told_what_it_lacks() {
-    let scene = Scene::new(UNIQUE);
+    let scene = Database::new(UNIQUE);
     let (role, database) = (format!("role_{}", scene.database), &scene.database);
     scene.sql.run(&format!(
         "CREATE ROLE {role} LOGIN; GRANT SELECT ON users TO {role};
          REVOKE TEMPORARY ON DATABASE {database} FROM PUBLIC"
     ));
-    let mut as_role = Scene::new(UNIQUE);
+    let mut as_role = Database::new(UNIQUE);
     as_role.url = scene.url.replace("postgres@", &format!("{role}@"));
     let without = as_role.ensure(&[]).expect(2);
     without.expect_words(&["GRANT TEMPORARY ON DATABASE", "42501"]);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::common::eventually;
-use crate::scene::{Scene, UNIQUE};
+use crate::database::{Database, UNIQUE};
 use crate::server::{Server, shared};
 use crate::sql::Sql;
 
@@ -18,7 +18,7 @@ const KEY: &str = "ALTER TABLE notes ADD CONSTRAINT k FOREIGN KEY (id) REFERENCE
 
 #[test]
 fn a_long_transaction_on_any_table_that_is_reached_is_waited_for() {
-    let mut scene = Scene::new(UNIQUE);
+    let mut scene = Database::new(UNIQUE);
     scene.sql.run(TABLES);
     for (statement, table) in [(INDEX, "e1"), (CHECK, "heir"), (KEY, "e1")] {
         let (writer, write) = (Sql::open(&scene.url), format!("DELETE FROM {table}"));
@@ -35,7 +35,7 @@ fn a_long_transaction_on_any_table_that_is_reached_is_waited_for() {
 
 #[test]
 fn a_long_transaction_that_begins_at_the_last_moment_is_not_queued_for() {
-    let mut scene = Scene::new(UNIQUE);
+    let mut scene = Database::new(UNIQUE);
     scene.sql.run(TABLES);
     scene.sql.run(&format!("ALTER DATABASE {} SET log_lock_waits = on", scene.database));
     scene.sql.run(&format!("ALTER DATABASE {} SET deadlock_timeout = '20ms'", scene.database));
@@ -57,7 +57,7 @@ fn a_long_transaction_that_begins_at_the_last_moment_is_not_queued_for() {
 
 #[test]
 fn a_table_that_short_transactions_never_leave_free_gets_its_turn() {
-    let mut scene = Scene::new(UNIQUE);
+    let mut scene = Database::new(UNIQUE);
     scene.sql.run(TABLES);
     let is_over = Arc::new(AtomicBool::new(false));
     let write = |_| {
@@ -82,7 +82,7 @@ fn a_table_that_short_transactions_never_leave_free_gets_its_turn() {
 fn autovacuum_gives_way() {
     let server =
         Server::start_with(&["autovacuum=on", "autovacuum_naptime=1", "deadlock_timeout=200ms"]);
-    let mut scene = Scene::on(&server, UNIQUE);
+    let mut scene = Database::on(&server, UNIQUE);
     scene.sql.run(TABLES);
     scene.sql.run(
         "ALTER TABLE e1 SET (autovacuum_vacuum_cost_delay = 100, autovacuum_vacuum_cost_limit = 1,
@@ -100,7 +100,7 @@ fn autovacuum_gives_way() {
 
 #[test]
 fn verdicts_are_in_no_publication() {
-    let scene = Scene::new(UNIQUE);
+    let scene = Database::new(UNIQUE);
     scene
         .sql
         .run("CREATE PUBLICATION p FOR ALL TABLES; INSERT INTO users VALUES (0, 'user7@example')");

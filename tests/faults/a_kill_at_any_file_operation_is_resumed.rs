@@ -4,12 +4,12 @@
 use std::fs;
 
 use crate::cases::{Before, Case, Tables};
-use crate::scene::{Scene, TRIES, expect, points};
 use crate::shim::Fault;
+use crate::template::{TRIES, Template, expect, points};
 
 #[track_caller]
 fn check(case: Case) {
-    let scene = Scene::new(case);
+    let scene = Template::new(case);
     let whole = scene.copy("whole");
     let ended = scene.call(&whole, None);
     assert_eq!(ended.code, Some(0), "{ended:#?}");
@@ -53,7 +53,7 @@ each_case! { check;
 fn between_the_close_and_the_last_commit() {
     let command = "run @m.sql --db @t.db";
     let scene =
-        Scene::new(Case { tables: Tables::Fill, before: Before::Rows, command, done: None });
+        Template::new(Case { tables: Tables::Fill, before: Before::Rows, command, done: None });
     let whole = scene.copy("whole");
     let operations = scene.call(&whole, None).operations;
     let want = scene.dump(&whole);

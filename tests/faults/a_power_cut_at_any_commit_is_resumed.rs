@@ -12,8 +12,8 @@ use rusqlite::Connection;
 
 use crate::common::row_lines;
 use crate::power_cut::{Kept, after_cut};
-use crate::scene::words;
 use crate::shim::record;
+use crate::template::words;
 
 const SCHEMA: &str = "PRAGMA page_size = 1024; PRAGMA journal_mode = WAL;
     CREATE TABLE t (id INTEGER PRIMARY KEY, a TEXT, b); CREATE UNIQUE INDEX t_a ON t (a); CREATE TABLE child (t REFERENCES t);

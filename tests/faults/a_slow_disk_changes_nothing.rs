@@ -1,12 +1,12 @@
 //! Every file operation takes its time: the command does what it does on a fast disk.
 
 use crate::cases::Case;
-use crate::scene::Scene;
 use crate::shim::Fault;
+use crate::template::Template;
 
 #[track_caller]
 fn check(case: Case) {
-    let scene = Scene::new(case);
+    let scene = Template::new(case);
     let (fast, slow) = (scene.copy("fast"), scene.copy("slow"));
     let ended = scene.call(&fast, None);
     assert_eq!(ended.code, Some(0), "{ended:#?}");

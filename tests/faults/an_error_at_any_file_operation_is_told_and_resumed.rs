@@ -5,12 +5,12 @@
 use std::fs;
 
 use crate::cases::Case;
-use crate::scene::{Scene, TRIES, points};
 use crate::shim::{Ended, Fault};
+use crate::template::{TRIES, Template, points};
 
 #[track_caller]
 fn check(case: Case) {
-    let scene = Scene::new(case);
+    let scene = Template::new(case);
     let whole = scene.copy("whole");
     let ended = scene.call(&whole, None);
     assert_eq!(ended.code, Some(0), "{ended:#?}");

@@ -12,8 +12,8 @@ mod common;
 #[macro_use]
 mod cases;
 mod power_cut;
-mod scene;
 mod shim;
+mod template;
 
 mod a_kill_at_any_file_operation_is_resumed;
 mod a_power_cut_at_any_commit_is_resumed;

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use crate::cases::Case;
 use crate::common::{Client, cores, eventually, row_lines};
-use crate::scene::Scene;
 use crate::shim::Fault;
+use crate::template::Template;
 
 /// Kills of one scene.
 const KILLS: usize = 4;
@@ -62,7 +62,7 @@ fn rows(place: &Path) -> Vec<String> {
 
 #[track_caller]
 fn check(case: Case) {
-    let mut scene = Scene::new(case);
+    let mut scene = Template::new(case);
     let whole = scene.copy("whole");
     let count = scene.call(&whole, None).operations.len();
     beside(&whole, || {});
@@ -107,7 +107,7 @@ impl Drop for Over<'_> {
 /// Everybody takes the write lock as often as possible and holds it for a while.
 #[track_caller]
 fn storm(case: Case) {
-    let mut scene = Scene::new(case);
+    let mut scene = Template::new(case);
     let still = scene.copy("still");
     assert_eq!(scene.call(&still, None).code, Some(0));
     let want = scene.dump(&still);
@@ -120,7 +120,7 @@ fn storm(case: Case) {
 }
 
 #[track_caller]
-fn call_in_storm(scene: &Scene, stormy: &Path) {
+fn call_in_storm(scene: &Template, stormy: &Path) {
     let path = stormy.join("t.db");
     let (done, taken) = (AtomicBool::new(false), AtomicU64::new(0));
     scope(|scope| {

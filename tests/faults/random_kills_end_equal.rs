@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use crate::cases::{Before, Case, Tables};
 use crate::common::cores;
-use crate::scene::Scene;
 use crate::shim::Fault;
+use crate::template::Template;
 
 const CASES: [(Tables, Before, &str, Option<&str>); 16] = [
     (Tables::Plain, Before::Rows, "run @m.toml --db @t.db --batch-rows-max 3", None),
@@ -65,7 +65,7 @@ impl Random {
 
 /// A case, and what an undisturbed command leaves.
 struct Known {
-    scene: Scene,
+    scene: Template,
     operations: usize,
     want: Vec<String>,
 }
@@ -74,7 +74,7 @@ impl Known {
     fn new(
         (tables, before, command, done): (Tables, Before, &'static str, Option<&'static str>),
     ) -> Self {
-        let scene = Scene::new(Case { tables, before, command, done });
+        let scene = Template::new(Case { tables, before, command, done });
         let whole = scene.copy("whole");
         let ended = scene.call(&whole, None);
         assert_eq!(ended.code, Some(0), "{ended:#?}");
@@ -134,7 +134,7 @@ fn however_often_a_command_is_killed() {
 fn the_seed_chooses_the_cores_on_any_machine() {
     let (tables, before, command) =
         (Tables::Plain, Before::Rows, "run @m.toml --db @t.db --json --batch-rows-max 7");
-    let mut scene = Scene::new(Case { tables, before, command, done: None });
+    let mut scene = Template::new(Case { tables, before, command, done: None });
     for (seed, threads) in [(0, 2), (1, 4)] {
         scene.env = cores(seed).into();
         let ended = scene.call(&scene.copy(&format!("seed{seed}")), None);

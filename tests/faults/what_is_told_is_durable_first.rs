@@ -2,15 +2,13 @@
 //! never syncs: the order of the file operations tells. And a file has its name durably before the
 //! command goes on.
 
-use std::fs;
 use std::path::PathBuf;
 
 use rusqlite::Connection;
-use tempfile::TempDir;
 
-use crate::common::dotfill;
-use crate::scene::words;
+use crate::common::{Scene, dotfill};
 use crate::shim::operations;
+use crate::template::words;
 
 const SET: &str = "id = \"m\"
 [[change]]
@@ -26,27 +24,26 @@ const OPERATION: &str = r#"{"op_id": "a", "object": {"table": "t", "key": [9]}, 
     "schema_version": 1, "effect": {"element": "x"}, "needs": {"object": true}}"#;
 
 /// A migration of a set, and an application that has the database open.
-struct Scene {
-    folder: TempDir,
-    place: PathBuf,
+struct OpenDatabase {
     application: Connection,
+    place: PathBuf,
+    folder: Scene,
 }
 
-impl Scene {
+impl OpenDatabase {
     fn new(journal: &str) -> Self {
-        let folder = TempDir::new().unwrap();
-        let place = folder.path().canonicalize().unwrap().join("place");
-        fs::create_dir_all(place.join("fleet")).unwrap();
-        fs::write(place.join("fleet/fleet.toml"), "[[replica]]\nid = \"r\"\n").unwrap();
-        fs::write(place.join("m.toml"), SET).unwrap();
-        fs::write(place.join("ops"), OPERATION.replace('\n', "") + "\n").unwrap();
-        let application = Connection::open(place.join("t.db")).unwrap();
+        let folder = Scene::new();
+        let place = folder.canonical_path("place");
+        folder.write("place/fleet/fleet.toml", "[[replica]]\nid = \"r\"\n");
+        folder.write("place/m.toml", SET);
+        folder.write("place/ops", OPERATION.replace('\n', "") + "\n");
+        let application = folder.connect("place/t.db");
         application
             .execute_batch(
                 "CREATE TABLE t (id INTEGER PRIMARY KEY, src TEXT); INSERT INTO t VALUES (1, 'a');",
             )
             .unwrap();
-        let scene = Self { folder, place, application };
+        let scene = Self { application, place, folder };
         let run = words(&scene.place, "run @m.toml --db @t.db");
         dotfill(&run.iter().map(String::as_str).collect::<Vec<_>>()).expect(0);
         let mode = format!("PRAGMA journal_mode = {journal}; PRAGMA synchronous = OFF");
@@ -80,7 +77,7 @@ fn assert_synced(done: &[String], file: &str, told: &str) {
 
 #[test]
 fn of_every_command_that_tells_something() {
-    let scene = Scene::new("WAL");
+    let scene = OpenDatabase::new("WAL");
     for (command, told) in [
         ("admit --db @t.db --ops @ops", "write stdout"),
         ("quarantine export --db @t.db --all", "write stdout"),
@@ -95,17 +92,16 @@ fn of_every_command_that_tells_something() {
         if command.starts_with("quarantine") {
             // What an operation of another kind leaves there.
             let other = OPERATION.replace("src.add", "src.frob").replace("\"a\"", "\"b\"");
-            fs::write(scene.place.join("ops"), other.replace('\n', "") + "\n").unwrap();
+            scene.folder.write("place/ops", other.replace('\n', "") + "\n");
             scene.after_a_commit("admit --db @t.db --ops @ops");
         }
         assert_synced(&scene.after_a_commit(command), "t.db-wal", told);
     }
-    drop(scene.folder);
 }
 
 #[test]
 fn without_a_wal_too() {
-    let scene = Scene::new("DELETE");
+    let scene = OpenDatabase::new("DELETE");
     let done = scene.after_a_commit("admit --db @t.db --ops @ops");
     assert_synced(&done, "t.db", "write stdout");
     // The journal is gone durably: it would take the commit back.
@@ -115,7 +111,7 @@ fn without_a_wal_too() {
 
 #[test]
 fn of_what_compaction_removes() {
-    let scene = Scene::new("WAL");
+    let scene = OpenDatabase::new("WAL");
     for mode in ["read-new-write-old", "read-new-write-both", "read-new-write-new"] {
         scene.after_a_commit(&format!("advance @m.toml --db @t.db --alone --to {mode}"));
     }

@@ -6,7 +6,7 @@ use dotfill::internal::segment::{ChainReader, ChainWriter, Item};
 use dotfill::migration::{Change, Migration};
 
 use crate::RELEASES;
-use crate::scene::{Scene, fixture, text};
+use crate::fixture::{Fixture, fixture, text};
 
 fn stream(name: &str) -> Vec<u8> {
     let digits = text(&format!("{name}.hex")).replace('\n', "");
@@ -26,19 +26,19 @@ fn files(mut stream: &[u8]) -> Vec<Vec<u8>> {
     files
 }
 
-fn unpack(scene: &Scene, name: &str) {
+fn unpack(scene: &Fixture, name: &str) {
     for (i, file) in files(&stream(name)).iter().enumerate() {
         let kind = ["", "header", "rows", "manifest"][usize::from(file[10])];
-        scene.write(&format!("deltas/{i:010}-{kind}.dotfill"), file);
+        scene.folder.write(&format!("deltas/{i:010}-{kind}.dotfill"), file);
     }
 }
 
 #[test]
 fn deltas_bring_every_value_exactly() {
     for name in ["2026-11/wide", "2026-11/wide-without-keys", "2026-12/wide"] {
-        let scene = Scene::with("wide.sql");
+        let scene = Fixture::with("wide.sql");
         unpack(&scene, name);
-        assert!(scene.call("inspect deltas").status.success(), "{name}");
+        assert_eq!(scene.call("inspect deltas").code, 0, "{name}");
         scene.done("apply deltas");
         for change in Migration::load(&fixture("wide.toml")).unwrap().changes {
             let Change::Column(change) = change else { panic!("only columns") };
@@ -51,10 +51,10 @@ fn deltas_bring_every_value_exactly() {
 
 #[test]
 fn deltas_without_keys_are_refused_where_the_rows_differ() {
-    let scene = Scene::with("wide.sql");
+    let scene = Fixture::with("wide.sql");
     scene.sql("UPDATE wide SET id = id + 1 WHERE id = 30");
     unpack(&scene, "2026-11/wide-without-keys");
-    let (_, said) = scene.ends(2, "apply deltas");
+    let said = scene.ends(2, "apply deltas").stderr;
     assert!(said.contains("export the deltas again"), "{said}");
     assert_eq!(scene.rows("SELECT count(small) FROM wide"), "0");
 }
@@ -62,9 +62,9 @@ fn deltas_without_keys_are_refused_where_the_rows_differ() {
 #[test]
 fn a_stream_of_sets_is_applied() {
     for release in RELEASES {
-        let scene = Scene::with("app.sql");
-        scene.write("stream", stream(&format!("{release}/labels")));
-        let input = File::open(scene.path("stream")).unwrap();
+        let scene = Fixture::with("app.sql");
+        scene.folder.write("stream", stream(&format!("{release}/labels")));
+        let input = File::open(scene.folder.path("stream")).unwrap();
         let done = scene.command("apply - --db app.db").stdin(input).output().unwrap();
         assert!(done.status.success(), "{release}: {done:?}");
         assert_eq!(scene.rows("SELECT * FROM labels_now ORDER BY 1, 2"), "1:a 1:b 2:c");
@@ -73,10 +73,11 @@ fn a_stream_of_sets_is_applied() {
 
 #[test]
 fn a_chain_in_the_old_layout_is_not_continued() {
-    let scene = Scene::with("app.sql");
+    let scene = Fixture::with("app.sql");
     unpack(&scene, "2026-11/labels");
-    let header = ChainReader::open_directory(&scene.path("deltas")).unwrap().header().clone();
-    let error = ChainWriter::resume(&scene.path("deltas"), &header, None).err().unwrap();
+    let header =
+        ChainReader::open_directory(&scene.folder.path("deltas")).unwrap().header().clone();
+    let error = ChainWriter::resume(&scene.folder.path("deltas"), &header, None).err().unwrap();
     assert!(error.to_string().contains("export into a new folder"), "{error}");
 }
 
@@ -110,29 +111,32 @@ fn a_wrong_byte_in_an_old_block_with_a_valid_digest_never_panics() {
 #[test]
 fn a_digest_is_compared() {
     for release in RELEASES {
-        let scene = Scene::with("app.sql");
-        fs::copy(fixture(&format!("{release}/digest.json")), scene.path("digest.json")).unwrap();
+        let scene = Fixture::with("app.sql");
+        fs::copy(fixture(&format!("{release}/digest.json")), scene.folder.path("digest.json"))
+            .unwrap();
         scene.done("run upper.toml");
         assert_eq!(scene.done("verify upper --against digest.json")["verdict"], "equal");
         scene.sql("UPDATE people SET loud = 'other' WHERE id = 1");
         scene.done("run upper.toml");
-        assert!(!scene.call("verify upper --db app.db --against digest.json").status.success());
+        assert_ne!(scene.call("verify upper --db app.db --against digest.json").code, 0);
     }
 }
 
 #[test]
 fn an_acknowledgement_opens_the_gate_and_a_later_one_is_refused() {
     for release in RELEASES {
-        let scene = Scene::with("app.sql");
-        scene.write("fleet/fleet.toml", "[[replica]]\nid = \"a\"\n[[replica]]\nid = \"b\"\n");
+        let scene = Fixture::with("app.sql");
+        scene
+            .folder
+            .write("fleet/fleet.toml", "[[replica]]\nid = \"a\"\n[[replica]]\nid = \"b\"\n");
         scene.done("run labels.toml");
         scene.done("ack labels --fleet fleet --replica b");
         let advance = "advance labels --fleet fleet --to read-new-write-old";
         scene.ends(6, advance);
         let ack = text(&format!("{release}/ack.json"));
-        scene.write("fleet/labels/a.json", ack.replace("\"format\": ", "\"format\": 9"));
-        assert!(scene.ends(2, advance).1.contains("a later release"));
-        scene.write("fleet/labels/a.json", ack);
+        scene.folder.write("fleet/labels/a.json", ack.replace("\"format\": ", "\"format\": 9"));
+        assert!(scene.ends(2, advance).stderr.contains("a later release"));
+        scene.folder.write("fleet/labels/a.json", ack);
         scene.done(advance);
     }
 }

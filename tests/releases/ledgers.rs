@@ -6,7 +6,7 @@ use dotfill::internal::rewrite_ledgers;
 use rusqlite::Connection;
 use serde_json::{Value, json};
 
-use crate::scene::{fixture, text};
+use crate::fixture::{fixture, text};
 use crate::{NEXT, with_sql_files};
 
 /// A database with only the ledgers of the fixture `name`, if that has any.

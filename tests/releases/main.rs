@@ -4,9 +4,13 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot continue has failed")]
 #![allow(clippy::pedantic, reason = "tests are written to be read, not to be called")]
 
+#[path = "../common/mod.rs"]
+#[allow(dead_code, unused_imports, reason = "shared by several suites")]
+mod common;
+
 mod documents;
+mod fixture;
 mod ledgers;
-mod scene;
 mod scripts;
 mod stored;
 mod stored_sql_files;
@@ -32,12 +36,12 @@ const NEXT: &str = "2027-01.5";
 
 /// The releases, and the next one once it is recorded.
 fn with_sql_files() -> Vec<&'static str> {
-    RELEASES.into_iter().chain(scene::fixture(NEXT).is_dir().then_some(NEXT)).collect()
+    RELEASES.into_iter().chain(fixture::fixture(NEXT).is_dir().then_some(NEXT)).collect()
 }
 
 #[test]
 fn every_recorded_release_is_tested() {
-    let entries = std::fs::read_dir(scene::fixture("")).unwrap().map(Result::unwrap);
+    let entries = std::fs::read_dir(fixture::fixture("")).unwrap().map(Result::unwrap);
     let folders = entries.filter(|entry| entry.path().is_dir() && entry.file_name() != "files");
     let mut names: Vec<_> = folders.map(|entry| entry.file_name()).collect();
     names.sort();

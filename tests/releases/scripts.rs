@@ -9,7 +9,7 @@ use dotfill::migration::Migration;
 use serde_json::Value;
 
 use crate::RELEASES;
-use crate::scene::{Scene, text};
+use crate::fixture::{Fixture, text};
 
 /// Keys whose values scripts compare with a word. `tools/fixtures.py` has the same list.
 const WORDS: &str = "outcome phase mode verdict delivery strategy way severity name evaluated_by";
@@ -57,15 +57,15 @@ fn no_flag_disappears() {
 #[test]
 fn no_key_word_or_exit_code_disappears() {
     let mut lost = Vec::new();
-    let scene = Scene::with("app.sql");
+    let scene = Fixture::with("app.sql");
     for db in ["other.db", "late.db"] {
-        fs::copy(scene.path("app.db"), scene.path(db)).unwrap();
+        fs::copy(scene.folder.path("app.db"), scene.folder.path(db)).unwrap();
     }
     let answers = text(&format!("{LAST}/answers.txt"));
     for pair in answers.lines().collect::<Vec<_>>().chunks(2) {
         let (done, mut found) = (scene.call(pair[0]), BTreeSet::new());
-        paths(&serde_json::from_slice(&done.stdout).unwrap(), "", &mut found);
-        found.insert(done.status.code().unwrap().to_string());
+        paths(&done.json(), "", &mut found);
+        found.insert(done.code.to_string());
         let gone: Vec<_> = pair[1].split_whitespace().filter(|one| !found.contains(*one)).collect();
         if !gone.is_empty() {
             lost.push(format!("{}: {}", pair[0], gone.join(" ")));
@@ -76,7 +76,7 @@ fn no_key_word_or_exit_code_disappears() {
 
 #[test]
 fn the_version_names_the_release_and_its_sqlite() {
-    let version = String::from_utf8(Scene::with("app.sql").call("--version").stdout).unwrap();
+    let version = Fixture::with("app.sql").call("--version").stdout;
     let (_, rest) = version.split_once("(release ").unwrap();
     let (release, sqlite) = rest.split_once(", SQLite ").unwrap();
     assert!(release > LAST, "{version}");
@@ -85,14 +85,14 @@ fn the_version_names_the_release_and_its_sqlite() {
 
 #[test]
 fn a_run_of_a_later_release_gets_no_request() {
-    let scene = Scene::with("app.sql");
-    fs::copy(scene.path("app.db"), scene.path("other.db")).unwrap();
+    let scene = Fixture::with("app.sql");
+    fs::copy(scene.folder.path("app.db"), scene.folder.path("other.db")).unwrap();
     for (first_line, code, after) in [("upper version=2\n", 2, ""), ("upper\n", 0, "tune")] {
-        scene.write(".dotfill-runs/1-a.run", first_line);
-        let run = fs::File::open(scene.path(".dotfill-runs/1-a.run")).unwrap();
+        scene.folder.write(".dotfill-runs/1-a.run", first_line);
+        let run = fs::File::open(scene.folder.path(".dotfill-runs/1-a.run")).unwrap();
         run.lock().unwrap();
         scene.ends(code, "tune upper.toml --hold-ms 2 --db other.db");
-        let sent = fs::read_to_string(scene.path(".dotfill-runs/1-a.run")).unwrap();
+        let sent = scene.folder.read(".dotfill-runs/1-a.run");
         assert_eq!(sent[first_line.len()..].split(' ').next(), Some(after));
     }
 }
@@ -106,23 +106,25 @@ fn a_file_with_delivery_keeps_its_digest() {
     assert_eq!(digest("delivery = \"derive\""), digest("strategy = \"derive\""));
     let both = file("delivery = \"derive\"\nstrategy = \"derive\"").unwrap_err().to_string();
     assert!(both.contains("former name"), "{both}");
-    let scene = Scene::with("app.sql");
-    scene.write("m.toml", text("upper.toml") + "delivery = \"virtual\"\nwritable = false");
+    let scene = Fixture::with("app.sql");
+    scene.folder.write("m.toml", text("upper.toml") + "delivery = \"virtual\"\nwritable = false");
     assert_eq!(scene.done("run m.toml")["changes"][0]["strategy"], "generated");
 }
 
 #[test]
 fn recheck_compares_the_rows_again() {
-    let scene = Scene::with("app.sql");
+    let scene = Fixture::with("app.sql");
     scene.done("run upper.toml --close");
     scene.sql("UPDATE people SET loud = NULL WHERE id = 1");
     scene.done("run upper.toml --close");
-    assert!(scene.ends(1, "run upper.toml --close --recheck").1.contains("1 row does not hold"));
+    assert!(
+        scene.ends(1, "run upper.toml --close --recheck").stderr.contains("1 row does not hold")
+    );
 }
 
 #[test]
 fn a_script_that_asks_for_an_earlier_release_is_refused() {
-    let scene = Scene::with("app.sql");
+    let scene = Fixture::with("app.sql");
     for line in ["run upper.toml --db app.db", "status --db app.db --json", "adapter --db app.db"] {
         let done = scene.command(line).env("DOTFILL_COMPAT", "2027-01.3").output().unwrap();
         assert_eq!(done.status.code(), Some(2), "{line}");

@@ -3,7 +3,7 @@
 use std::fs;
 
 use crate::RELEASES;
-use crate::scene::Scene;
+use crate::fixture::Fixture;
 
 const LOUD: &str = "SELECT loud FROM people ORDER BY id";
 /// After the application's writes in `tools/fixtures.py`.
@@ -14,11 +14,11 @@ const UNMARKED: &str = "SELECT name FROM sqlite_schema WHERE type = 'trigger' \
                         AND name GLOB '_dotfill*' AND sql NOT LIKE '%/* version %'";
 const SCHEMA: &str = "SELECT sql FROM sqlite_schema";
 
-fn each(names: &[&str], test: impl Fn(Scene)) {
+fn each(names: &[&str], test: impl Fn(Fixture)) {
     for release in RELEASES {
         for name in names {
             eprintln!("{release}/{name}");
-            test(Scene::stored(release, name));
+            test(Fixture::stored(release, name));
         }
     }
 }
@@ -27,17 +27,16 @@ fn each(names: &[&str], test: impl Fn(Scene)) {
 fn commands_that_only_read_write_nothing() {
     for (name, id) in [("following", "upper"), ("closed", "upper"), ("set-held", "labels")] {
         each(&[name], |scene| {
-            let before = fs::read(scene.path("app.db")).unwrap();
+            let before = fs::read(scene.folder.path("app.db")).unwrap();
             let status = &scene.done("status")["migrations"][0];
             assert_eq!(status["phase"], if name == "closed" { "closed" } else { "following" });
             assert!(status["problem"].is_null() && status["verified"]["rows"] != 0, "{status}");
-            let findings =
-                String::from_utf8(scene.call("doctor --db app.db --json").stdout).unwrap();
+            let findings = scene.call("doctor --db app.db --json").stdout;
             assert!(findings.contains("\"ok\"") && !findings.contains("\"wrong\""), "{findings}");
             for command in ["digest", "report", "quarantine list"] {
                 scene.done(&format!("{command} {id}"));
             }
-            assert!(before == fs::read(scene.path("app.db")).unwrap());
+            assert!(before == fs::read(scene.folder.path("app.db")).unwrap());
         });
     }
 }
@@ -56,8 +55,8 @@ fn a_column_continues_and_keeps_what_users_wrote() {
 
 #[test]
 fn a_derived_sql_file_continues() {
-    let scene = Scene::stored("2026-12.5", "derived-file");
-    scene.write("loud.sql", crate::scene::text("files/loud.sql"));
+    let scene = Fixture::stored("2026-12.5", "derived-file");
+    scene.folder.write("loud.sql", crate::fixture::text("files/loud.sql"));
     for command in ["run loud.sql", "verify loud", "close loud.sql", "forget loud --anyway"] {
         scene.done(command);
     }
@@ -75,18 +74,18 @@ fn a_replicated_column_gets_the_rule_of_ownership() {
         assert_eq!(scene.rows(rule), open);
     });
 
-    let scene = Scene::stored("2026-12.5", "derived-file");
+    let scene = Fixture::stored("2026-12.5", "derived-file");
     assert_eq!(scene.rows(rule), "move reset");
     scene.done("close loud");
     assert_eq!(scene.rows(rule), "carry_move outdate raise_insert raise_update");
     assert_eq!(scene.rows(LOUD), DERIVED);
 
-    let scene = Scene::stored("2026-12.6", "derived-file");
+    let scene = Fixture::stored("2026-12.6", "derived-file");
     assert_eq!(scene.rows(&rule.replace("crsql_clock", "/* rule 1 */")), earlier);
     scene.done("run loud");
     assert_eq!(scene.rows(&rule.replace("crsql_clock", "/* rule format _ */")), open);
 
-    let scene = Scene::stored("2027-01", "derived-file");
+    let scene = Fixture::stored("2027-01", "derived-file");
     assert_eq!(scene.rows(rule), earlier);
     scene.done("run loud");
     assert_eq!(scene.rows(rule), open);
@@ -160,7 +159,7 @@ fn derived_cells_get_clock_rows_at_version_0() {
 
 #[test]
 fn an_upgrade_that_fails_at_its_end_changes_nothing() {
-    let scene = Scene::stored("2026-11", "crsqlite");
+    let scene = Fixture::stored("2026-11", "crsqlite");
     // It refuses the second clock row that the upgrade adds.
     scene.sql("ALTER TABLE people__crsql_clock ADD no INT CHECK (key <> 3 OR col_name <> 'loud')");
     let before = scene.rows(SCHEMA);
@@ -178,7 +177,7 @@ fn old_triggers_that_were_dropped_or_follow_a_renamed_column_count_as_lost() {
         each(&["following"], |scene| {
             scene.sql(damage);
             let problem = &scene.call("status --db app.db --json").stdout;
-            assert!(String::from_utf8_lossy(problem).contains("_dotfill_1_"), "{damage}");
+            assert!(problem.contains("_dotfill_1_"), "{damage}");
         });
     }
 }
@@ -198,7 +197,7 @@ fn a_closed_migration_is_forgotten() {
 fn named_and_guarded_objects_keep_refusing_old_writes() {
     for (name, want) in [("set-named", [true, true, false]), ("set-guarded", [true, false, false])]
     {
-        let scene = Scene::stored("2026-12.5", name);
+        let scene = Fixture::stored("2026-12.5", name);
         scene.done("run labels");
 
         let write =
@@ -209,7 +208,7 @@ fn named_and_guarded_objects_keep_refusing_old_writes() {
 
 #[test]
 fn brief_reports_are_read() {
-    let status = Scene::stored("2026-12.5", "brief-reports").done("fleet status assignees");
+    let status = Fixture::stored("2026-12.5", "brief-reports").done("fleet status assignees");
     let node = &status["nodes"][9];
     assert!(node["mode"] == "compact-old" && node["phase"] == "closed", "{node}");
     assert!(node["percent"] == 100 && node["rows"] == "equal", "{node}");
@@ -271,10 +270,10 @@ fn what_a_later_release_stored_is_refused_with_that_reason() {
         "UPDATE _dotfill_migrations SET proof = replace(proof, '{\"version\":', '{\"version\":9')"
             .to_owned(),
     ] {
-        let scene = Scene::with("app.sql");
+        let scene = Fixture::with("app.sql");
         scene.done("run upper.toml");
         scene.sql(&later);
-        let (_, said) = scene.ends(2, "run upper.toml");
+        let said = scene.ends(2, "run upper.toml").stderr;
         assert!(said.contains("a later release"), "{later}: {said}");
     }
 }

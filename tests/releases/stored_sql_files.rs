@@ -1,6 +1,6 @@
 //! Databases in which a release has run SQL files, or has left them half done.
 
-use crate::scene::Scene;
+use crate::fixture::Fixture;
 use crate::with_sql_files;
 
 const PEOPLE: &str = "SELECT * FROM people ORDER BY id";
@@ -10,7 +10,7 @@ const OURS: &str = "SELECT name FROM sqlite_schema WHERE name GLOB '*_dotfill*'"
 const INDEXES: &str = "SELECT name FROM pragma_index_list('people')";
 
 /// Runs `test` on a database of each release that has stored one of this name, and checks that it ends clean.
-fn each(name: &str, id: &str, test: impl Fn(&Scene)) {
+fn each(name: &str, id: &str, test: impl Fn(&Fixture)) {
     let all = with_sql_files();
     let releases = match name {
         // Later releases build an index without a copy of its table.
@@ -40,7 +40,7 @@ fn each(name: &str, id: &str, test: impl Fn(&Scene)) {
         _ => &all[2..],
     };
     for release in releases {
-        let scene = Scene::stored(release, name);
+        let scene = Fixture::stored(release, name);
         scene.ends(
             if name.ends_with("half") || name.ends_with("prepared") { 4 } else { 0 },
             "status",
@@ -110,7 +110,7 @@ fn a_closed_file_is_known_by_its_digest() {
         assert_eq!(scene.rows("SELECT state ->> 'version' >= 11 FROM _dotfill_scripts"), "1");
         scene.done("run shout.sql");
         scene.done("close shout.sql");
-        scene.write("shout.sql", "UPDATE people SET name = 'edited';");
+        scene.folder.write("shout.sql", "UPDATE people SET name = 'edited';");
         scene.ends(2, "run shout.sql");
         assert_eq!(scene.rows(PEOPLE), "1:Al:3 2:BOB:3 3:CY:2 6:FLO:3 7:Gus:-");
     });
@@ -136,7 +136,7 @@ fn the_outline_of_a_closed_file_stops_the_rollback_of_an_earlier_one() {
     each("closed-outlined", "mark.sql zone.sql", |scene| {
         let outlined = "SELECT id FROM _dotfill_migrations WHERE text GLOB '*\n[[]\"ALTER TABLE*'";
         assert_eq!(scene.rows(outlined), "zone");
-        assert!(scene.ends(2, "rollback mark.sql").1.contains("zone"));
+        assert!(scene.ends(2, "rollback mark.sql").stderr.contains("zone"));
         scene.done("rollback zone.sql --drop-anyway");
         scene.done("rollback mark.sql");
         assert_eq!(scene.rows(PEOPLE), UNMIGRATED);
@@ -160,7 +160,7 @@ fn an_exact_purge_continues_with_the_rows_as_they_are_or_is_rolled_back() {
 fn the_members_of_a_group_are_applied_once() {
     for release in with_sql_files().into_iter().skip(5) {
         for name in ["group-prepared", "group-done"] {
-            let scene = Scene::stored(release, name);
+            let scene = Fixture::stored(release, name);
             scene.done("run mark.sql require.sql --close");
             scene.done("run mark.sql");
             assert_eq!(scene.rows(PEOPLE), "1:Al! 2:Bob! 3:Cy! 4:Di! 6:Flo! 7:Gus!", "{name}");
@@ -172,11 +172,11 @@ fn the_members_of_a_group_are_applied_once() {
 
 #[test]
 fn a_file_that_close_has_spared_can_be_rolled_back_or_forgotten() {
-    let scene = Scene::stored("2026-12.7", "group-spared");
+    let scene = Fixture::stored("2026-12.7", "group-spared");
     scene.done("rollback zone");
     assert_eq!(scene.rows("SELECT * FROM people WHERE id = 1"), "1:Ada!");
 
-    let scene = Scene::stored("2026-12.7", "group-spared");
+    let scene = Fixture::stored("2026-12.7", "group-spared");
     scene.done("forget mark");
     scene.done("close zone");
     scene.done("forget zone");
@@ -198,8 +198,8 @@ fn a_half_done_purge_continues() {
 
 #[test]
 fn an_index_continues_with_a_log_that_has_a_primary_key() {
-    let scene = Scene::stored("2026-12.6", "index-keyed-log");
-    scene.write("by_n.sql", "CREATE INDEX by_n ON notes (n);");
+    let scene = Fixture::stored("2026-12.6", "index-keyed-log");
+    scene.folder.write("by_n.sql", "CREATE INDEX by_n ON notes (n);");
     let holder = scene.rows("SELECT rootpage FROM sqlite_schema WHERE name = '_dotfill_btree_1'");
     scene.sql("REPLACE INTO notes VALUES (43, 600)");
     scene.done("run by_n.sql");
@@ -300,7 +300,7 @@ fn a_new_row_under_a_reused_id_is_recognised() {
     // Only a switch notes the last keys, by which the rollback lists an inserted row.
     for (name, listed) in [("reused-in-place", 1), ("reused-switched", 2)] {
         each(name, "demote", |scene| {
-            let (_, said) = scene.ends(6, "rollback demote.sql");
+            let said = scene.ends(6, "rollback demote.sql").stderr;
             assert!(said.contains("may be a new row"), "{name}: {said}");
             assert_eq!(scene.rows(admins), "Bob Di", "{name}");
             let report = scene.done("rollback demote.sql --anyway");
@@ -411,7 +411,7 @@ fn a_deleted_row_that_was_looked_up_is_listed_by_its_declared_key() {
     each("lookup-half", "rate", |scene| {
         scene.done("run rate.sql --left left.json --close");
         assert_eq!(scene.rows("SELECT id FROM bills WHERE total = 2"), "1 2");
-        let listed = std::fs::read_to_string(scene.path("left.json")).unwrap();
+        let listed = scene.folder.read("left.json");
         assert!(listed.contains(r#""table":"rates","key":"'b'","reason":"stale"#), "{listed}");
     });
 }
@@ -518,10 +518,10 @@ fn a_trigger_of_a_later_release_is_refused() {
     let edit = "PRAGMA writable_schema = ON; UPDATE sqlite_schema \
                 SET sql = replace(sql, '/* version ', '/* version 9') WHERE type = 'trigger'";
     for file in ["mark.sql --in-place", "rebuild.sql"] {
-        let scene = Scene::with("app.sql");
+        let scene = Fixture::with("app.sql");
         scene.ends(4, &format!("run {file} --stage 50 --batch-rows-max 2"));
         scene.sql(edit);
-        let (_, said) = scene.ends(2, &format!("run {file}"));
+        let said = scene.ends(2, &format!("run {file}")).stderr;
         assert!(said.contains("a later release"), "{file}: {said}");
     }
 }
@@ -533,12 +533,12 @@ fn a_state_of_a_later_release_is_refused() {
         ("cut-prepared", "$.cutover.version"),
         ("back-kept", "$.way_back.version"),
     ] {
-        let scene = Scene::stored("2026-12.5", name);
+        let scene = Fixture::stored("2026-12.5", name);
         scene.sql(&format!("UPDATE _dotfill_scripts SET state = json_set(state, '{path}', 99)"));
         let stored = || (scene.rows("SELECT state FROM _dotfill_scripts"), scene.rows(OURS));
         let before = stored();
         for command in ["run", "rollback", "close"] {
-            let (_, said) = scene.ends(2, &format!("{command} shout.sql"));
+            let said = scene.ends(2, &format!("{command} shout.sql")).stderr;
             assert!(said.contains("a later release"), "{command} with {path}: {said}");
         }
         assert_eq!(stored(), before, "{path}");

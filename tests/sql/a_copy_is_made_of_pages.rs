@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::common::job::assert_sound;
 use crate::common::watch::AfterCommit;
 use crate::program::Program;
-use crate::scene::{Scene, assert_same, connect, contents, has_low_thresholds, seed_count};
+use crate::sql_file::{SqlFile, assert_same, connect, contents, has_low_thresholds, seed_count};
 
 const ROWS: u64 = 9000;
 
@@ -74,8 +74,8 @@ const FILES: [&str; 13] = [
      INSERT INTO r SELECT n, name FROM pairs; DROP TABLE pairs; ALTER TABLE r RENAME TO pairs",
 ];
 
-fn scene(format: &str, sql: &str) -> Scene {
-    let mut scene = Scene::new("", sql);
+fn scene(format: &str, sql: &str) -> SqlFile {
+    let mut scene = SqlFile::new("", sql);
     std::fs::remove_file(&scene.db).unwrap();
     scene.write(&format!("{format} BEGIN; {} COMMIT; PRAGMA journal_mode = WAL", schema(ROWS)));
     scene.options.tuning.batch_rows_max = 8192;
@@ -129,7 +129,7 @@ fn random_formats_stay_sound_after_every_commit() {
         let mut scene = scene(&format, sql);
         scene.options.tuning.threads = dice.pick(&[1, 2, 5]);
         scene.options.sql.prepare = true;
-        let mirror = scene.folder.path().join("mirror.db");
+        let mirror = scene.folder.path("mirror.db");
         std::fs::copy(&scene.db, &mirror).unwrap();
         let about = format!("seed {seed}: {format} {sql}");
 
@@ -208,7 +208,7 @@ fn a_rollback_knows_the_rows_that_pages_have_stored() {
 }
 
 /// Runs the file, and does `act` once, after the first commit at which `is_due` has a row.
-fn run_with(scene: &Scene, is_due: &str, act: impl Fn() + Send) -> Result<RunReport, RunError> {
+fn run_with(scene: &SqlFile, is_due: &str, act: impl Fn() + Send) -> Result<RunReport, RunError> {
     let app = connect(&scene.db);
     let mut has_acted = false;
     let monitor = AfterCommit::new(move |_| {
@@ -242,7 +242,7 @@ fn a_write_that_no_trigger_saw_is_not_hidden_by_what_parts_remember() {
     let without_rowids = without_rowids.map(|case| ("UPDATE pairs SET old = n", case));
     for (sql, (write, is_seen)) in with_rowids.into_iter().chain(without_rowids) {
         let scene = scene("", sql);
-        let mirror = scene.folder.path().join("mirror.db");
+        let mirror = scene.folder.path("mirror.db");
         std::fs::copy(&scene.db, &mirror).unwrap();
         let db = scene.db.clone();
         let write_unseen = move || {
@@ -292,7 +292,7 @@ fn a_join_with_a_changed_table_is_computed_once_unless_that_table_is_written() {
         let mut scene = scene("", JOIN);
         scene.write("ALTER TABLE t ADD COLUMN name TEXT; UPDATE t SET name = 'd' || id; CREATE INDEX t_name ON t (name)");
         scene.options.tuning.threads = 2;
-        let mirror = scene.folder.path().join("mirror.db");
+        let mirror = scene.folder.path("mirror.db");
         connect(&scene.db).execute("VACUUM INTO ?1", [mirror.to_str()]).unwrap();
         let db = scene.db.clone();
         let act = move || {
@@ -326,7 +326,7 @@ fn a_join_that_may_repeat_a_row_keeps_every_result() {
              INSERT INTO k VALUES (1, 3, 3, 'a'), (2, 3, 4, 'A'), (3, 0, NULL, 'b'), (4, 0, NULL, 'c')",
             schema(300)
         );
-        let mut scene = Scene::new(&schema, &sql);
+        let mut scene = SqlFile::new(&schema, &sql);
         scene.options.sql.atomic = true;
         let wanted = scene.in_one_go().unwrap();
         scene.run();

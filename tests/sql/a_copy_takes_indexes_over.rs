@@ -1,7 +1,7 @@
 //! Which indexes pass from a table to its copy, and that the others are built. `contents` checks every index.
 
 use crate::a_file_cuts_over::prepare;
-use crate::scene::{Scene, contents};
+use crate::sql_file::{SqlFile, contents};
 
 const COLUMNS: &str = "code TEXT PRIMARY KEY NOT NULL, n INT, note TEXT, spare";
 const ROWS: &str = "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 60)
@@ -9,9 +9,9 @@ const ROWS: &str = "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM
 const WRITES: &str = "UPDATE t SET n = 77, note = 'Other' WHERE code = 'c5'; DELETE FROM t WHERE code = 'c6';
     UPDATE t SET code = 'moved' WHERE code = 'c7'; INSERT INTO t (code, n, note) VALUES ('new', 3, 'X')";
 
-fn scene(options: &str, index: &str, sql: &str) -> Scene {
+fn scene(options: &str, index: &str, sql: &str) -> SqlFile {
     let mut scene =
-        Scene::new(&format!("CREATE TABLE t ({COLUMNS}) {options}; {ROWS}; {index}"), sql);
+        SqlFile::new(&format!("CREATE TABLE t ({COLUMNS}) {options}; {ROWS}; {index}"), sql);
     scene.options.sql.atomic = true;
     scene
 }
@@ -23,7 +23,7 @@ fn rebuild(columns: &str, rest: &str, index: &str) -> String {
 }
 
 /// Switches after the application has written. Returns how many indexes have kept their b-trees.
-fn taken_over(scene: &mut Scene) -> usize {
+fn taken_over(scene: &mut SqlFile) -> usize {
     let roots = "SELECT rootpage FROM sqlite_schema WHERE type = 'index' AND tbl_name = 't'";
     let before = scene.read(roots);
     scene.switches_after(WRITES);

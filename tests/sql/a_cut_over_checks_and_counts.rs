@@ -4,7 +4,7 @@ use dotfill::internal::engine::{self, RunError, RunReport};
 
 use crate::a_file_cuts_over::prepare;
 use crate::program::Program;
-use crate::scene::{HUNDRED, Scene, contents};
+use crate::sql_file::{HUNDRED, SqlFile, contents};
 
 const OURS: &str = "SELECT count(*) FROM sqlite_schema WHERE name GLOB '_dotfill_cut*'";
 const REBUILD: &str =
@@ -16,8 +16,8 @@ const FAMILY: &str = "CREATE TABLE parent (id INTEGER PRIMARY KEY); INSERT INTO 
     CREATE TABLE child (id INTEGER PRIMARY KEY, parent INT REFERENCES parent, x);
     WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 2500) INSERT INTO child (id) SELECT x FROM c";
 
-fn family(sql: &str) -> Scene {
-    let mut scene = Scene::new(FAMILY, sql);
+fn family(sql: &str) -> SqlFile {
+    let mut scene = SqlFile::new(FAMILY, sql);
     scene.options.tuning.batch_rows_max = 1000;
     scene
 }
@@ -58,7 +58,7 @@ fn references_stay_once_foreign_keys_are_turned_off() {
 #[test]
 fn a_check_of_the_file_sees_the_writes_after_prepare() {
     let check = "CREATE TEMP TABLE guard (lost CHECK (lost = 0)); INSERT INTO guard SELECT count(*) FROM t WHERE n <= 0;";
-    let mut scene = Scene::new(HUNDRED, &format!("{check}\n{REBUILD}"));
+    let mut scene = SqlFile::new(HUNDRED, &format!("{check}\n{REBUILD}"));
     prepare(&mut scene);
     scene.write("UPDATE t SET n = 0 WHERE id = 50");
     scene.fails(&["m.sql:1", "CHECK constraint failed"]);
@@ -82,7 +82,7 @@ fn what_only_the_real_database_knows_is_read_there() {
         "CREATE TEMP TABLE t AS SELECT * FROM main.t; DELETE FROM main.t; INSERT INTO main.t SELECT id, n + 1, note FROM temp.t",
         "PRAGMA user_version = 4; UPDATE t SET n = (SELECT user_version FROM pragma_user_version); ALTER TABLE t DROP note",
     ] {
-        let scene = Scene::new(HUNDRED, sql);
+        let scene = SqlFile::new(HUNDRED, sql);
         let (expected, script) = (scene.in_one_go(), scene.run().script.unwrap());
         assert_eq!(Some(contents(&scene.db)), expected, "{sql}");
         assert!(!script.can_roll_back || !script.not_undone.is_empty(), "{sql}");
@@ -92,21 +92,21 @@ fn what_only_the_real_database_knows_is_read_there() {
 #[test]
 fn an_index_that_fails_for_a_row_is_named_as_the_file_names_it() {
     let index = "\nCREATE UNIQUE INDEX valid ON t (id, json(iif(n = 500, '{', '1')))";
-    let scene = Scene::new(&format!("{HUNDRED} INSERT INTO t VALUES (5, 500, '')"), index);
+    let scene = SqlFile::new(&format!("{HUNDRED} INSERT INTO t VALUES (5, 500, '')"), index);
     scene.fails(&["m.sql:2", "index valid of table t", "row (5)", "malformed JSON"]);
-    let mut scene = Scene::new(HUNDRED, &format!("{REBUILD}{index}"));
+    let mut scene = SqlFile::new(HUNDRED, &format!("{REBUILD}{index}"));
     prepare(&mut scene);
     scene.write("INSERT INTO t VALUES (5, 500, '')");
     scene.fails(&["m.sql:3", "index valid of table t", "row (5)", "malformed JSON"]);
 }
 
 /// 2,500 rows in a `STRICT` table with these further options.
-fn strict(options: &str, sql: &str) -> Scene {
+fn strict(options: &str, sql: &str) -> SqlFile {
     let table = format!(
         "{FAMILY}; CREATE TABLE s (id INT PRIMARY KEY, v ANY, CHECK (id > 0)) /* ) */ STRICT{options};
          INSERT INTO s SELECT id, '01' FROM child"
     );
-    let mut scene = Scene::new(&table, sql);
+    let mut scene = SqlFile::new(&table, sql);
     scene.options.tuning.batch_rows_max = 1000;
     scene
 }
@@ -177,7 +177,7 @@ fn the_result_counts_the_rows_that_catching_up_has_added_and_removed() {
         // A condition is not evaluated again for the count.
         ("UPDATE t SET note = 'b' WHERE n <= 50", vec![50]),
     ] {
-        let mut scene = Scene::new(HUNDRED, sql);
+        let mut scene = SqlFile::new(HUNDRED, sql);
         prepare(&mut scene);
         scene.write(
             "INSERT INTO t (id, n) VALUES (1, 70), (2, 70), (3, 0); DELETE FROM t WHERE id = 900",
@@ -204,7 +204,7 @@ fn slices_load_every_column_that_a_statement_can_read() {
         "CREATE TABLE u AS SELECT note, count(*) FROM t NATURAL JOIN c GROUP BY note",
         "PRAGMA foreign_keys = ON; CREATE TABLE u (parent REFERENCES c); INSERT INTO u SELECT 'c' || n FROM t",
     ] {
-        Scene::new(&format!("{HUNDRED} {children}"), sql)
+        SqlFile::new(&format!("{HUNDRED} {children}"), sql)
             .switches_after("UPDATE c SET id = 20, n = 2, price = -price WHERE code = 'c9'");
     }
 }
@@ -215,7 +215,7 @@ fn a_prepared_index_makes_no_write_of_the_application_fail() {
         [("note ->> 'a'", "1"), ("json_extract(note, '$.a')", "1"), ("lower(note) || (n + 1)", "0")]
     {
         let mut scene =
-            Scene::new(&HUNDRED.replace("'a'", "'{}'"), &format!("CREATE INDEX i ON t ({term})"));
+            SqlFile::new(&HUNDRED.replace("'a'", "'{}'"), &format!("CREATE INDEX i ON t ({term})"));
         prepare(&mut scene);
         assert_eq!(scene.read(&format!("{OURS} AND name GLOB '*copy0'")), copies, "{term}");
         scene.write("UPDATE t SET note = '{' WHERE id = 50");

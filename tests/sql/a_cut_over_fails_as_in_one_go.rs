@@ -5,7 +5,7 @@ use dotfill::internal::monitor::{Monitor, Progress};
 use parking_lot::Mutex;
 
 use crate::a_file_cuts_over::prepare;
-use crate::scene::{AfterCommit, Scene, assert_same, connect, contents};
+use crate::sql_file::{AfterCommit, SqlFile, assert_same, connect, contents};
 
 /// Only the first 100 rows of `t` have a child in `u`.
 const SCHEMA: &str = "
@@ -63,8 +63,8 @@ const CASES: [(&str, [&str; 2], &str); 13] = [
     ),
 ];
 
-fn scene(writes: &str, sql: &str) -> Scene {
-    let mut scene = Scene::new(&format!("{SCHEMA} {writes}"), sql);
+fn scene(writes: &str, sql: &str) -> SqlFile {
+    let mut scene = SqlFile::new(&format!("{SCHEMA} {writes}"), sql);
     scene.options.sql.atomic = true;
     scene.options.tuning.batch_rows_max = if sql.contains("UPDATE u") { 90 } else { 700 };
     scene

@@ -2,15 +2,15 @@
 
 use dotfill::internal::engine;
 
-use crate::scene::{AfterCommit, Contents, Scene, assert_same, contents, has_low_thresholds};
+use crate::sql_file::{AfterCommit, Contents, SqlFile, assert_same, contents, has_low_thresholds};
 
 /// The numbers from 1 to 120, as `i` of `n`. A table of so many rows is copied.
 const N: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 120)";
 
 /// Cuts over, and returns the former contents too.
 #[track_caller]
-fn switched(schema: &str, sql: &str) -> (Scene, Contents) {
-    let mut scene = Scene::new(&schema.replace("$N", N), sql);
+fn switched(schema: &str, sql: &str) -> (SqlFile, Contents) {
+    let mut scene = SqlFile::new(&schema.replace("$N", N), sql);
     (scene.options.sql.atomic, scene.options.tuning.batch_rows_max) = (true, 50);
     let before = contents(&scene.db);
     scene.run();
@@ -18,7 +18,7 @@ fn switched(schema: &str, sql: &str) -> (Scene, Contents) {
 }
 
 #[track_caller]
-fn assert_restored(scene: &Scene, before: &Contents) {
+fn assert_restored(scene: &SqlFile, before: &Contents) {
     assert_eq!(scene.rollback().kept, [""; 0], "{}", scene.migration().text);
     assert_same(&contents(&scene.db), before, &scene.migration().text);
 }
@@ -251,7 +251,7 @@ fn family(columns: &str, children: u32) -> String {
 }
 
 #[track_caller]
-fn assert_refused(scene: &Scene) {
+fn assert_refused(scene: &SqlFile) {
     let before = contents(&scene.db);
     let error = scene.try_rollback().expect_err("a refusal").to_string();
     assert!(error.contains("keys that other rows had before"), "{error}");
@@ -319,7 +319,7 @@ fn changed_keys_allow_other_writes() {
         if let Err(error) = scene.try_rollback_accepting() {
             // With larger tables, overlapping keys may be refused.
             let is_refused = error.to_string().contains("could end up under another parent");
-            assert!(is_refused && sql == SHIFT && crate::scene::has_low_thresholds(), "{error}");
+            assert!(is_refused && sql == SHIFT && crate::sql_file::has_low_thresholds(), "{error}");
             assert_same(&contents(&scene.db), &before, &write);
             continue;
         }
@@ -396,7 +396,7 @@ fn a_dropped_index_returns_with_its_statistics() {
 }
 
 /// Users 10, 20 and the last one were admins. The switch updates a table of 50 or 5,000 rows itself, and copies one of 500.
-fn demoted(key: &str, rows: u32) -> Scene {
+fn demoted(key: &str, rows: u32) -> SqlFile {
     let schema = format!(
         "CREATE TABLE u (id {key}, role, name, mail, seen); {}
          INSERT INTO u SELECT i, iif(i IN (10, 20, {rows}), 'admin', 'user'), 'n' || i, 'm' || i, 0 FROM n",

@@ -47,7 +47,7 @@ fn leave_group_open(program: &Program, members: &str) {
     let (db, mut options) = (program.path("a.db"), RunOptions::default());
     let sql =
         "SELECT id, text FROM _dotfill_migrations WHERE id GLOB 'deploy-*' AND phase = 'filling'";
-    let stored = crate::scene::connect(&db).query_row(sql, [], |row| row.try_into());
+    let stored = crate::sql_file::connect(&db).query_row(sql, [], |row| row.try_into());
     let (id, text): (String, String) = stored.unwrap();
     options.sql.stays_open = true;
     let group = Migration::parse(&text, id.as_ref()).unwrap();
@@ -409,7 +409,7 @@ fn only_files_that_lose_nothing_run_one_by_one_with_skip_errors() {
         ("SELECT 1", [counter, "UPDATE goods SET name = 'b'"], false),
     ] {
         let program = folder(&files);
-        let application = crate::scene::connect(&program.path("a.db"));
+        let application = crate::sql_file::connect(&program.path("a.db"));
         application.execute_batch(&format!("{schema}; UPDATE goods SET name = name")).unwrap();
         let ran = program.ends(0, &format!("{RUN} --skip-errors --json"));
         assert_eq!(each(&ran, "group")[0].is_string(), is_group, "{schema}: {files:?}");
@@ -420,7 +420,7 @@ fn only_files_that_lose_nothing_run_one_by_one_with_skip_errors() {
 fn a_skipped_row_never_misses_an_earlier_file() {
     let failing = "UPDATE goods SET euros = euros + json(iif(id = 1, '{', 1))";
     let program = folder(&[FILL, failing]);
-    let application = crate::scene::connect(&program.path("a.db"));
+    let application = crate::sql_file::connect(&program.path("a.db"));
     application.execute_batch(WRITES).unwrap();
     program.ends(1, &format!("{RUN} --skip-errors")).says(&["skips no row", "--drop-anyway"]);
     assert_eq!([program.ask(WRITTEN), program.ask(HISTORY)], ["", ""]);
@@ -626,7 +626,7 @@ fn a_toml_file_between_dependent_files_needs_an_idle_database() {
     let run = format!("{RUN} --tool none");
 
     let program = separated();
-    let application = crate::scene::connect(&program.path("a.db"));
+    let application = crate::sql_file::connect(&program.path("a.db"));
     application.execute_batch(WRITES).unwrap();
     program.ends(6, &run).says(&["no SQL file"]);
     drop(application);

@@ -1,13 +1,13 @@
 //! A failure names statement, row and cause; after a correction the same command continues.
 
-use crate::scene::{HUNDRED, Scene};
+use crate::sql_file::{HUNDRED, SqlFile};
 
 const BAD_JSON: &str =
     "UPDATE t SET n = n + 1000;\nUPDATE t SET n = -n, note = json(iif(note = 'bad', '{', '1'))";
 
 #[test]
 fn a_corrected_row_is_written_and_no_other_twice() {
-    let scene = Scene::in_place(
+    let scene = SqlFile::in_place(
         &format!(
             "{HUNDRED} ALTER TABLE t ADD doc DEFAULT '1'; UPDATE t SET doc = '{{' WHERE id = 900"
         ),
@@ -23,7 +23,7 @@ fn a_corrected_row_is_written_and_no_other_twice() {
 #[test]
 fn a_corrected_statement_continues_at_the_row_that_failed() {
     let scene =
-        Scene::new(&format!("{HUNDRED} UPDATE t SET note = 'bad' WHERE id = 900"), BAD_JSON);
+        SqlFile::new(&format!("{HUNDRED} UPDATE t SET note = 'bad' WHERE id = 900"), BAD_JSON);
     scene.fails(&["m.sql:2", "row (900)"]);
     scene.edit(&BAD_JSON.replace("'{'", "'2'"));
     scene.run();
@@ -54,7 +54,7 @@ fn every_kind_of_refusal_names_its_row_and_can_be_skipped() {
             "UPDATE t SET n = 0",
         ),
     ] {
-        let mut scene = Scene::in_place(&format!("{HUNDRED} {schema}"), sql);
+        let mut scene = SqlFile::in_place(&format!("{HUNDRED} {schema}"), sql);
         scene.fails(&["row (900)", "--skip-errors"]);
         scene.options.sql.skip_errors = true;
         let report = scene.run().script.expect("a report");
@@ -68,7 +68,7 @@ fn every_kind_of_refusal_names_its_row_and_can_be_skipped() {
 
 #[test]
 fn a_skipped_row_is_not_deleted_by_a_later_statement() {
-    let mut scene = Scene::new(
+    let mut scene = SqlFile::new(
         &format!("{HUNDRED} CREATE TABLE c (n CHECK (n <> 90))"),
         "INSERT INTO c SELECT n FROM t; DELETE FROM t",
     );

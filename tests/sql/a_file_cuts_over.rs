@@ -6,18 +6,18 @@ use std::time::Duration;
 use dotfill::internal::engine::{self, Outcome, RunError};
 use dotfill::internal::status::StatusReader;
 
-use crate::scene::{AfterCommit, HUNDRED, Scene, connect, contents};
+use crate::sql_file::{AfterCommit, HUNDRED, SqlFile, connect, contents};
 
 const CHILDREN: &str = "CREATE TABLE child (t INT); CREATE INDEX child_t ON child (t); INSERT INTO child SELECT id FROM t;";
 const CONVERT: &str =
     "ALTER TABLE t ADD COLUMN cents; UPDATE t SET cents = n * 100; ALTER TABLE t DROP COLUMN n";
 const OURS: &str = "SELECT count(*) FROM sqlite_schema WHERE name GLOB '_dotfill_cut*'";
 
-fn way(scene: &Scene) -> String {
+fn way(scene: &SqlFile) -> String {
     scene.run().script.and_then(|script| script.way).expect("a way")
 }
 
-pub fn prepare(scene: &mut Scene) {
+pub fn prepare(scene: &mut SqlFile) {
     scene.options.sql.prepare = true;
     let report = scene.try_run().expect("a run");
     assert!(
@@ -56,7 +56,7 @@ fn only_what_is_known_to_be_safe_runs_in_place() {
             "locked",
         ),
     ] {
-        let scene = Scene::new(HUNDRED, sql);
+        let scene = SqlFile::new(HUNDRED, sql);
         let plain = scene.in_one_go();
         assert_eq!((way(&scene).as_str(), Some(contents(&scene.db))), (wanted, plain), "{sql}");
     }
@@ -64,7 +64,7 @@ fn only_what_is_known_to_be_safe_runs_in_place() {
 
 #[test]
 fn a_prepared_file_shows_nothing_and_then_converts_later_writes() {
-    let mut scene = Scene::new(HUNDRED, CONVERT);
+    let mut scene = SqlFile::new(HUNDRED, CONVERT);
     prepare(&mut scene);
     assert_eq!(scene.read("SELECT name FROM pragma_table_info('t')"), "id,n,note");
     scene.write("UPDATE t SET n = 7 WHERE id = 10; INSERT INTO t VALUES (5, 8, 'new')");
@@ -81,7 +81,7 @@ fn a_prepared_file_shows_nothing_and_then_converts_later_writes() {
 
 #[test]
 fn a_run_takes_over_from_one_that_prepares_and_follows() {
-    let scene = Scene::new(HUNDRED, CONVERT);
+    let scene = SqlFile::new(HUNDRED, CONVERT);
     let mut follower = Command::new(env!("CARGO_BIN_EXE_dotfill"));
     follower.arg("run").arg(&scene.file).arg("--db").arg(&scene.db).args([
         "--prepare",
@@ -108,7 +108,7 @@ fn a_run_takes_over_from_one_that_prepares_and_follows() {
 fn a_rollback_before_the_switch_leaves_no_trace() {
     let search = "CREATE VIRTUAL TABLE f USING fts5(note); INSERT INTO f (rowid, note) SELECT id, note FROM t; DROP TABLE child";
     for sql in [CONVERT, search, "CREATE UNIQUE INDEX i ON t (n)"] {
-        let mut scene = Scene::new(&format!("{HUNDRED} {CHILDREN}"), sql);
+        let mut scene = SqlFile::new(&format!("{HUNDRED} {CHILDREN}"), sql);
         let before = contents(&scene.db);
         prepare(&mut scene);
         scene.rollback();
@@ -120,7 +120,7 @@ fn a_rollback_before_the_switch_leaves_no_trace() {
 fn a_rollback_after_the_switch_keeps_later_writes() {
     let sql = "UPDATE t SET n = n * 100; DELETE FROM t WHERE id > 980; CREATE UNIQUE INDEX i ON t (n);
                CREATE TRIGGER x BEFORE UPDATE OF n ON t WHEN NEW.n < 100 BEGIN SELECT RAISE(ABORT, 'cents'); END";
-    let scene = Scene::new(HUNDRED, sql);
+    let scene = SqlFile::new(HUNDRED, sql);
     assert!(scene.run().script.is_some_and(|script| script.can_roll_back && script.undo_bytes > 0));
     scene.write("UPDATE t SET n = 555 WHERE id = 20; UPDATE t SET note = 'b' WHERE id = 30; DELETE FROM t WHERE id = 40");
     scene.rollback();
@@ -134,7 +134,7 @@ fn a_rollback_after_the_switch_keeps_later_writes() {
 
 #[test]
 fn closing_frees_the_former_rows() {
-    let mut scene = Scene::new(HUNDRED, "UPDATE t SET n = n * 100");
+    let mut scene = SqlFile::new(HUNDRED, "UPDATE t SET n = n * 100");
     scene.options.sql.atomic = true;
     scene.run();
     assert_ne!(scene.read(OURS), "0");
@@ -150,7 +150,7 @@ fn closing_frees_the_former_rows() {
 fn a_row_is_skipped_unless_its_values_would_go() {
     let rows = format!("{HUNDRED} UPDATE t SET note = iif(id = 500, '{{', '[1]')");
     let mut scene =
-        Scene::new(&rows, "UPDATE t SET n = note ->> 0; ALTER TABLE t DROP COLUMN note");
+        SqlFile::new(&rows, "UPDATE t SET n = note ->> 0; ALTER TABLE t DROP COLUMN note");
     scene.fails(&["m.sql:1", "row (500)", "malformed JSON"]);
     scene.options.sql.skip_errors = true;
     assert!(matches!(scene.fails(&["row (500)", "not skipped"]), RunError::Blocked { .. }));
@@ -163,16 +163,16 @@ fn a_row_is_skipped_unless_its_values_would_go() {
 fn a_failure_of_a_result_that_is_computed_whole_names_its_row() {
     let rows = format!("{HUNDRED} UPDATE t SET note = iif(id = 730, '{{', json_array(n))");
     let sql = "CREATE TABLE e (t, value); INSERT INTO e SELECT t.id, value FROM t, json_each(note); DROP TABLE t";
-    Scene::new(&rows, sql).fails(&["row (730)", "malformed JSON"]);
+    SqlFile::new(&rows, sql).fails(&["row (730)", "malformed JSON"]);
     let twice = format!("{HUNDRED} UPDATE t SET n = 3 WHERE id = 880");
     let sql = "CREATE TABLE e (n INTEGER PRIMARY KEY); INSERT INTO e SELECT n FROM t; DROP TABLE t";
-    Scene::new(&twice, sql).fails(&["row (880)", "UNIQUE"]);
+    SqlFile::new(&twice, sql).fails(&["row (880)", "UNIQUE"]);
 }
 
 #[test]
 fn a_statement_whose_rows_nothing_needs_can_still_fail() {
     let sql = "CREATE TEMP TABLE guard (ok CHECK (ok)); INSERT INTO guard SELECT n < 100 FROM t; DROP TABLE t";
-    let scene = Scene::new(HUNDRED, sql);
+    let scene = SqlFile::new(HUNDRED, sql);
     scene.fails(&["CHECK constraint failed"]);
     assert_eq!(scene.read("SELECT count(*) FROM t"), "100");
 }
@@ -181,7 +181,7 @@ fn a_statement_whose_rows_nothing_needs_can_still_fail() {
 fn a_random_value_is_the_same_wherever_it_is_copied() {
     let sql = "ALTER TABLE t ADD uuid; UPDATE t SET uuid = hex(randomblob(8)); ALTER TABLE child ADD uuid;
                UPDATE child SET uuid = (SELECT uuid FROM t WHERE id = child.t); DROP INDEX child_t";
-    let mut scene = Scene::new(&format!("{HUNDRED} {CHILDREN}"), sql);
+    let mut scene = SqlFile::new(&format!("{HUNDRED} {CHILDREN}"), sql);
     prepare(&mut scene);
     scene.write("INSERT INTO child VALUES (10)");
     scene.run();
@@ -196,7 +196,7 @@ fn a_search_index_that_exists_is_rebuilt_beside_its_triggers() {
     let index = "CREATE VIRTUAL TABLE f USING fts5(note, content = t, content_rowid = id);
                  CREATE TRIGGER f_in AFTER INSERT ON t BEGIN INSERT INTO f (rowid, note) VALUES (NEW.id, NEW.note); END";
     let mut scene =
-        Scene::new(&format!("{HUNDRED} {index}"), "INSERT INTO f (f) VALUES ('rebuild')");
+        SqlFile::new(&format!("{HUNDRED} {index}"), "INSERT INTO f (f) VALUES ('rebuild')");
     prepare(&mut scene);
     scene.write("INSERT INTO t VALUES (5, 0, 'walrus')");
     assert_eq!(scene.read("SELECT count(*) FROM f('a')"), "0");
@@ -220,7 +220,7 @@ fn a_search_index_or_its_content_is_renamed() {
         ("INSERT INTO f (f) VALUES ('rebuild'); ALTER TABLE t RENAME TO u", "f"),
         (&format!("{fill}; DROP TABLE f; ALTER TABLE new RENAME TO f"), "f"),
     ] {
-        let mut scene = Scene::new(&format!("{HUNDRED} {index}"), sql);
+        let mut scene = SqlFile::new(&format!("{HUNDRED} {index}"), sql);
         prepare(&mut scene);
         scene.write("INSERT INTO t VALUES (5, 0, 'walrus')");
         assert_eq!(way(&scene), "cut-over", "{sql}");
@@ -238,8 +238,8 @@ const LARGE: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY, n INT, parent INT R
     WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 3000) INSERT INTO t SELECT x, x / 2, nullif(x / 9, 0) FROM c";
 
 /// Runs a file while the application changes a row after every commit.
-fn run_beside_a_steady_writer(sql: &str) -> (Scene, Result<engine::RunReport, RunError>) {
-    let mut scene = Scene::new(LARGE, sql);
+fn run_beside_a_steady_writer(sql: &str) -> (SqlFile, Result<engine::RunReport, RunError>) {
+    let mut scene = SqlFile::new(LARGE, sql);
     (scene.options.tuning.batch_rows_max, scene.options.sql.max_lock) =
         (2000, Some(Duration::ZERO));
     let conn = connect(&scene.db);
@@ -289,7 +289,7 @@ fn a_file_that_cannot_catch_up_changes_nothing_and_names_the_lock_that_would_do(
 #[test]
 fn many_updates_of_one_column_are_planned_in_little_time_and_memory() {
     let sql = "UPDATE t SET n = n + n - n + 1 WHERE id > 50;".repeat(40);
-    let mut scene = Scene::new(HUNDRED, &sql);
+    let mut scene = SqlFile::new(HUNDRED, &sql);
     let before: i64 = scene.read("SELECT sum(n) FROM t").parse().expect("a number");
     scene.options.sql.atomic = true;
     scene.run();
@@ -304,8 +304,8 @@ const FAMILY: &str = "CREATE TABLE u (id INTEGER PRIMARY KEY, n INT);
     CREATE VIEW v AS SELECT * FROM u;
     CREATE TRIGGER v_update INSTEAD OF UPDATE ON v BEGIN UPDATE u SET n = new.n WHERE id = old.id; END;";
 
-fn atomic(sql: &str) -> Scene {
-    let mut scene = Scene::new(FAMILY, sql);
+fn atomic(sql: &str) -> SqlFile {
+    let mut scene = SqlFile::new(FAMILY, sql);
     scene.options.sql.atomic = true;
     scene
 }
@@ -424,7 +424,7 @@ fn a_rollback_removes_a_new_constraint_before_it_restores_the_rows() {
     for constraint in ["ALTER COLUMN n SET NOT NULL", "ADD CONSTRAINT filled CHECK (n IS NOT NULL)"]
     {
         let set_up = format!("{FAMILY} UPDATE u SET n = NULL WHERE id = 7");
-        let scene = Scene::new(
+        let scene = SqlFile::new(
             &set_up,
             &format!("UPDATE u SET n = 1 WHERE n IS NULL; ALTER TABLE u {constraint}"),
         );

@@ -1,10 +1,10 @@
 //! `--follow` applies an `UPDATE` again to what old clients write.
 
-use crate::scene::{AfterCommit, HUNDRED, Scene, connect};
+use crate::sql_file::{AfterCommit, HUNDRED, SqlFile, connect};
 
 #[test]
 fn a_condition_that_a_written_row_still_matches_stops_it() {
-    let mut scene = Scene::new(HUNDRED, "UPDATE t SET n = n * 100");
+    let mut scene = SqlFile::new(HUNDRED, "UPDATE t SET n = n * 100");
     scene.options.follow = true;
     scene.fails(&["m.sql:1", "needs a WHERE"]);
     scene.edit("UPDATE t SET n = n * 100 WHERE n > 0");
@@ -16,7 +16,7 @@ fn a_condition_that_a_written_row_still_matches_stops_it() {
 
 #[test]
 fn a_row_that_is_converted_later_is_not_listed_as_left() {
-    let mut scene = Scene::new(HUNDRED, "UPDATE t SET note = 'b' WHERE note = 'a'");
+    let mut scene = SqlFile::new(HUNDRED, "UPDATE t SET note = 'b' WHERE note = 'a'");
     scene.options.follow = true;
     scene.run_part(50.0);
     scene.options.follow = false;
@@ -26,8 +26,8 @@ fn a_row_that_is_converted_later_is_not_listed_as_left() {
 }
 
 /// Runs half of a followed file. The next `run` finishes it, and catches up once.
-fn half_followed(schema: &str, sql: &str) -> Scene {
-    let mut scene = Scene::new(&format!("{HUNDRED} ALTER TABLE t ADD cents INT; {schema}"), sql);
+fn half_followed(schema: &str, sql: &str) -> SqlFile {
+    let mut scene = SqlFile::new(&format!("{HUNDRED} ALTER TABLE t ADD cents INT; {schema}"), sql);
     scene.options.follow = true;
     scene.run_part(50.0);
     scene.options.follow = false;

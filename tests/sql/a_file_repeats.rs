@@ -6,10 +6,10 @@ use std::sync::atomic::Ordering;
 use dotfill::internal::engine::{self, Outcome};
 
 use crate::common::is_long_run;
-use crate::common::tool::{Folder, eventually};
+use crate::common::scene::{Scene, eventually};
 use crate::common::watch::cancel_after;
 use crate::program::Program;
-use crate::scene::{HUNDRED, Scene, assert_same, contents, seed_count};
+use crate::sql_file::{HUNDRED, SqlFile, assert_same, contents, seed_count};
 
 const PURGE: &str = "-- dotfill: repeat\nDELETE FROM t WHERE n <= (SELECT day FROM today);";
 const COUNT: &str = "SELECT count(*) FROM t";
@@ -28,7 +28,7 @@ fn a_night_ends_as_the_plain_file_wherever_the_last_one_has_stopped() {
         "INSERT OR IGNORE INTO old SELECT id, n FROM t WHERE n < 0; DELETE FROM t WHERE n < 0";
     for seed in 0..seed_count(4) {
         let schema = format!("{HUNDRED} CREATE TABLE old (id INTEGER PRIMARY KEY, n)");
-        let (mut scene, plain) = (Scene::new(&schema, sql), Scene::new(&schema, sql));
+        let (mut scene, plain) = (SqlFile::new(&schema, sql), SqlFile::new(&schema, sql));
         scene.options.sql.repeat = true;
         scene.options.sql.atomic = seed % 4 == 3;
         for night in 0..5 {
@@ -153,7 +153,7 @@ fn two_at_once_do_it_once() {
 
 #[test]
 fn several_files_repeat_on_many_databases() {
-    let folder = Folder::with_rows(10);
+    let folder = Scene::with_rows(10);
     folder.write("1.sql", "UPDATE t SET a = a + 1");
     folder.write("2.sql", "DELETE FROM t WHERE a + 0 > 10");
     folder.shell("cp t.db u.db").expect(0);
@@ -178,7 +178,7 @@ fn a_finished_purge_says_how_to_repeat_it() {
 
 #[test]
 fn so_does_one_on_many_databases() {
-    let folder = Folder::with_rows(10);
+    let folder = Scene::with_rows(10);
     folder.write("m.sql", "DELETE FROM t WHERE a + 0 > 5");
     folder.shell("cp t.db u.db").expect(0);
     let hint = "dotfill run m.sql --db '*.db' --repeat";

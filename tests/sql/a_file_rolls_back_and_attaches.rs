@@ -4,21 +4,21 @@ use std::time::Duration;
 
 use dotfill::internal::engine::{self, RunError};
 
-use crate::scene::{HUNDRED, Scene, connect, contents};
+use crate::sql_file::{HUNDRED, SqlFile, connect, contents};
 
 const SMALL: &str = "CREATE TABLE k (id INTEGER PRIMARY KEY AUTOINCREMENT, a UNIQUE CHECK (a > 0)); INSERT INTO k (a) VALUES (1);";
 
-fn scene(sql: &str) -> Scene {
-    let mut scene = Scene::new(&format!("{HUNDRED} {SMALL}"), sql);
+fn scene(sql: &str) -> SqlFile {
+    let mut scene = SqlFile::new(&format!("{HUNDRED} {SMALL}"), sql);
     // A busy machine must not decide the result.
     scene.options.sql.max_lock = Some(Duration::from_mins(1));
     scene
 }
 
 /// `OLD` in `sql` is the path of a database with another table `t`, and a table `u`.
-fn with_old(sql: &str) -> Scene {
+fn with_old(sql: &str) -> SqlFile {
     let mut scene = scene("");
-    let old = scene.folder.path().join("old.db");
+    let old = scene.folder.path("old.db");
     let schema = "CREATE TABLE t (x, y); INSERT INTO t VALUES (1, 'p'), (2, 'q'); CREATE TABLE u (z); INSERT INTO u VALUES (7)";
     connect(&old).execute_batch(schema).expect("a database");
     scene.edit(
@@ -29,7 +29,7 @@ fn with_old(sql: &str) -> Scene {
 }
 
 #[track_caller]
-fn ends_as_in_one_go(scene: &Scene) {
+fn ends_as_in_one_go(scene: &SqlFile) {
     let sql = scene.migration().text;
     let (before, expected) = (contents(&scene.db), scene.in_one_go().expect(&sql));
     for is_exact in [false, true] {
@@ -152,8 +152,7 @@ fn an_attached_database_is_never_written() {
         ("ATTACH ':memory:' AS other", "temporary tables"),
     ] {
         let scene = with_old(&format!("ATTACH 'OLD' AS old; UPDATE t SET n = 0;\n{sql}"));
-        let files =
-            || ["a.db", "old.db"].map(|name| std::fs::read(scene.folder.path().join(name)).ok());
+        let files = || ["a.db", "old.db"].map(|name| std::fs::read(scene.folder.path(name)).ok());
         let before = files();
         scene.fails(&["m.sql:2", words]);
         assert!(files() == before, "{sql} has written");

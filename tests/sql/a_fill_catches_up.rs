@@ -11,7 +11,7 @@ use rusqlite::Connection;
 use crate::common::watch::AfterCommit;
 use crate::random_files_end_as_in_one_go::Dice;
 use crate::random_files_take_effect_at_one_moment::seeds;
-use crate::scene::{HUNDRED, Scene, assert_same, connect, contents};
+use crate::sql_file::{HUNDRED, SqlFile, assert_same, connect, contents};
 
 /// `tag` names a row for as long as it exists. `@` stands for the other columns.
 const TABLES: [&str; 6] = [
@@ -71,7 +71,7 @@ fn is_catching_up(conn: &Connection) -> bool {
 
 /// Runs the file, and calls `write` after each of its commits before the switch.
 fn run_beside(
-    scene: &Scene,
+    scene: &SqlFile,
     mut write: impl FnMut(&Connection) + Send,
 ) -> Result<RunReport, RunError> {
     let conn = connect(&scene.db);
@@ -154,7 +154,7 @@ fn check_history(seed: u64) {
         "{HUNDRED} ALTER TABLE t RENAME TO u; CREATE TABLE t {table};
          INSERT INTO t (k, tag, n, word) SELECT n, n, n * 37 % 100, iif(n % 4, 'one', 'two') FROM u"
     );
-    let (mut scene, model) = (Scene::new(&schema, file), Scene::new(&schema, file));
+    let (mut scene, model) = (SqlFile::new(&schema, file), SqlFile::new(&schema, file));
     scene.options.tuning.batch_rows_max = 20;
     let (dice, plain) = (Dice(seed), connect(&model.db));
     let mut application = Application { dice, plain, last_tag: 100, own_cells: BTreeMap::new() };
@@ -225,7 +225,7 @@ fn other_files_cut_over() {
         ),
         ("PRAGMA user_version = 2; UPDATE t SET a = n", false),
     ] {
-        let scene = Scene::new(&schema, &format!("ALTER TABLE t ADD a; {sql}"));
+        let scene = SqlFile::new(&schema, &format!("ALTER TABLE t ADD a; {sql}"));
         let way = scene.run().script.unwrap().way.unwrap();
         assert_eq!(way == "in place", is_in_place, "{way}: {sql}");
     }
@@ -236,7 +236,7 @@ fn an_index_comes_before_the_switch_and_a_version_after_it() {
     let file = format!(
         "{DOUBLE}; CREATE INDEX t_twice ON t (twice); CREATE TABLE u (x); PRAGMA user_version = 2"
     );
-    let (scene, mut has_seen_index) = (Scene::new(HUNDRED, &file), false);
+    let (scene, mut has_seen_index) = (SqlFile::new(HUNDRED, &file), false);
     let report = run_beside(&scene, |conn| {
         has_seen_index = scene.read("SELECT count(*) FROM pragma_index_list('t')") == "1";
         assert_eq!(scene.read("PRAGMA user_version"), "0");
@@ -254,7 +254,7 @@ fn an_index_comes_before_the_switch_and_a_version_after_it() {
 fn each_row_gets_its_own_answer_beside_a_writer_that_never_rests() {
     let file = "ALTER TABLE t ADD token INT; ALTER TABLE t ADD next INT;
         UPDATE t SET token = new_token(note) WHERE token IS NULL; UPDATE t SET next = token + 1";
-    let (mut scene, last) = (Scene::new(HUNDRED, file), AtomicI64::new(0));
+    let (mut scene, last) = (SqlFile::new(HUNDRED, file), AtomicI64::new(0));
     let new_token = move |_: &[Datum]| Ok(Datum::Integer(last.fetch_add(1, Ordering::Relaxed)));
     scene.options.functions =
         Functions::builder().closure("new_token", Some(1), new_token).start().unwrap();
@@ -271,7 +271,7 @@ const PARSE: &str =
 #[test]
 fn a_written_row_that_fails_is_named_and_can_be_corrected() {
     for (value, message) in [("'{'", "malformed JSON"), ("NULL", "NOT NULL constraint failed")] {
-        let scene = Scene::new(HUNDRED, PARSE);
+        let scene = SqlFile::new(HUNDRED, PARSE);
         scene.run_part(50.0);
         scene.write(&format!("UPDATE t SET n = {value} WHERE id IN (20, 30)"));
         scene.fails(&["row (20)", message]);
@@ -286,7 +286,7 @@ fn a_written_row_that_fails_is_named_and_can_be_corrected() {
 #[test]
 fn only_the_rows_that_fail_at_the_switch_are_skipped() {
     let schema = format!("{HUNDRED} UPDATE t SET n = '{{' WHERE id IN (10, 20)");
-    let mut scene = Scene::new(&schema, PARSE);
+    let mut scene = SqlFile::new(&schema, PARSE);
     scene.options.sql.skip_errors = true;
     scene.run_part(50.0);
     scene.write("UPDATE t SET n = 7 WHERE id = 20; UPDATE t SET n = '[' WHERE id = 30");
@@ -298,7 +298,7 @@ fn only_the_rows_that_fail_at_the_switch_are_skipped() {
 #[test]
 fn an_unfinished_fill_is_rolled_back_with_the_rows_that_have_caught_up() {
     let writes = "UPDATE t SET n = n + 1 WHERE id <= 300; INSERT INTO t (n) VALUES (1), (2)";
-    let (scene, model) = (Scene::new(HUNDRED, DOUBLE), Scene::new(HUNDRED, ""));
+    let (scene, model) = (SqlFile::new(HUNDRED, DOUBLE), SqlFile::new(HUNDRED, ""));
     scene.run_part(50.0);
     scene.write(writes);
     model.write(writes);
@@ -314,7 +314,7 @@ fn an_unfinished_fill_is_rolled_back_with_the_rows_that_have_caught_up() {
 
 #[test]
 fn rows_that_are_appended_without_triggers_are_filled() {
-    let (scene, mut has_appended) = (Scene::new(HUNDRED, DOUBLE), false);
+    let (scene, mut has_appended) = (SqlFile::new(HUNDRED, DOUBLE), false);
     let report = run_beside(&scene, |conn| {
         if is_catching_up(conn) && !std::mem::replace(&mut has_appended, true) {
             let triggers = rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER;
@@ -331,7 +331,7 @@ fn rows_that_are_appended_without_triggers_are_filled() {
 
 #[test]
 fn many_cells_of_the_application_stay() {
-    let mut scene = Scene::new(HUNDRED, DOUBLE);
+    let mut scene = SqlFile::new(HUNDRED, DOUBLE);
     scene.run_part(50.0);
     scene.options.tuning.batch_rows_max = 5000;
     scene.write("INSERT INTO t (n, twice) SELECT 1, -1 FROM t, t AS other LIMIT 4100");
@@ -342,7 +342,7 @@ fn many_cells_of_the_application_stay() {
 
 #[test]
 fn a_fill_keeps_its_way() {
-    let mut scene = Scene::new(HUNDRED, DOUBLE);
+    let mut scene = SqlFile::new(HUNDRED, DOUBLE);
     scene.run_part(50.0);
     scene.write("UPDATE t SET n = 0 WHERE id = 10");
     scene.edit(&format!("{DOUBLE}; UPDATE t SET n = NULL"));
@@ -352,7 +352,7 @@ fn a_fill_keeps_its_way() {
     assert_caught_up(&scene.run());
     assert_eq!(scene.read(WRONG_ROWS), "");
 
-    let mut scene = Scene::in_place(HUNDRED, DOUBLE);
+    let mut scene = SqlFile::in_place(HUNDRED, DOUBLE);
     scene.run_part(50.0);
     scene.write("INSERT INTO t (id, n) VALUES (5, 1)");
     scene.options.sql.in_place = false;
@@ -369,7 +369,7 @@ fn independent_updates_of_a_large_table_share_one_pass() {
         UPDATE t SET a = 1, b = n WHERE n < 50; UPDATE t SET a = n WHERE note = 7 OR n = 70;
         UPDATE t SET B = NULL WHERE n % 10 = 0; UPDATE t SET b = a + 1 WHERE id = 10";
     let writes = "UPDATE t SET n = 70 WHERE id IN (20, 5000); INSERT INTO t (n) VALUES (3)";
-    let (mut scene, model) = (Scene::new(&schema, file), Scene::new(&schema, file));
+    let (mut scene, model) = (SqlFile::new(&schema, file), SqlFile::new(&schema, file));
     scene.options.tuning.batch_rows_max = 500;
     scene.run_part(25.0);
     scene.write(writes);

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use crate::common::watch::AfterCommit;
 use crate::program::Program;
-use crate::scene::Scene;
+use crate::sql_file::SqlFile;
 
 const ROWS: u64 = 12_000;
 /// Without a limit, a fast machine derives so few rows in one transaction, and edits no pages.
@@ -189,7 +189,7 @@ fn rows_that_the_application_writes_before_their_cell_is_emptied_are_rolled_back
          INSERT INTO t SELECT x, printf('%60d', x), 0, zeroblob(iif(x % 700, 1, 9000)) FROM c"
     );
     for condition in ["", "WHERE id IN (SELECT id FROM t)"] {
-        let mut scene = Scene::in_place(&table, &format!("UPDATE t SET note = NULL {condition}"));
+        let mut scene = SqlFile::in_place(&table, &format!("UPDATE t SET note = NULL {condition}"));
         (scene.options.tuning.batch_rows_max, scene.options.tuning.threads) = (2000, 2);
         // Of a large row, this changes only an overflow page.
         let writes = AfterCommit::new(|_| {

@@ -3,13 +3,13 @@
 use dotfill::internal::engine::{self, Outcome};
 
 use crate::random_files_end_as_in_one_go::Dice;
-use crate::scene::{AfterCommit, HUNDRED, Scene, connect, seed_count};
+use crate::sql_file::{AfterCommit, HUNDRED, SqlFile, connect, seed_count};
 
 /// A job that needs more transactions does not advance.
 const COMMITS_MAX: u64 = 2000;
 
 /// Runs `sql`, while the application adds 1 to `hits` in hundreds of rows after each commit.
-fn run_beside_bursts(sql: &str, dice: &mut Dice) -> Scene {
+fn run_beside_bursts(sql: &str, dice: &mut Dice) -> SqlFile {
     let rows = if crate::common::is_long_run() { 10_000 } else { 1500 };
     let burst = 300 + dice.below(100);
     let schema = format!(
@@ -17,7 +17,7 @@ fn run_beside_bursts(sql: &str, dice: &mut Dice) -> Scene {
          WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c LIMIT {rows})
          INSERT INTO t SELECT x, x, 0, 'a' FROM c; CREATE INDEX by_n ON t (n)"
     );
-    let mut scene = Scene::new(&schema, sql);
+    let mut scene = SqlFile::new(&schema, sql);
     scene.options.tuning.batch_rows_max = 1000;
     scene.options.sql.online_indexes = true;
     scene.options.sql.max_lock = Some(std::time::Duration::from_secs(10));
@@ -75,7 +75,7 @@ fn only_a_change_that_can_matter_to_the_file_gets_a_mark() {
             "{HUNDRED} ALTER TABLE t ADD other; ALTER TABLE t ADD twice AS (coalesce(2 * other, -id));
              CREATE TABLE copy (id, n, note, other, twice); {index}"
         );
-        let mut scene = Scene::in_place(&schema, sql);
+        let mut scene = SqlFile::in_place(&schema, sql);
         scene.options.tuning.stage_percent = Some(40.0);
         let application = AfterCommit(parking_lot::Mutex::new(|| {
             scene.write("UPDATE t SET other = coalesce(other, 0) + 1 WHERE id = 10");

@@ -1,7 +1,7 @@
 //! Whether a join catches up does not depend on which of its tables is the largest.
 
 use crate::program::Program;
-use crate::scene::{assert_same, connect, contents};
+use crate::sql_file::{assert_same, connect, contents};
 
 const JOIN: &str = "FROM tokens t JOIN users u ON u.id = t.user";
 const WRITES: &str = "DELETE FROM users WHERE id = 2; INSERT INTO users VALUES (6, 'r1', 'back');

@@ -1,6 +1,6 @@
 //! A file must state the setting of foreign keys if their actions would reach the children of a key that it stores again.
 
-use crate::scene::{Scene, assert_same, contents};
+use crate::sql_file::{SqlFile, assert_same, contents};
 
 const SCHEMA: &str = "CREATE TABLE plan (id INTEGER PRIMARY KEY, name TEXT);
     CREATE TABLE member (plan REFERENCES plan ON DELETE CASCADE); CREATE TABLE source (id, name);
@@ -17,7 +17,7 @@ fn such_a_file_is_refused_until_it_does() {
         "DELETE FROM plan; INSERT INTO plan (name) VALUES ('x'), ('y')",
         "CREATE TEMP TABLE old AS SELECT * FROM plan; DELETE FROM plan; INSERT INTO plan SELECT * FROM old",
     ] {
-        let mut scene = Scene::new(SCHEMA, sql);
+        let mut scene = SqlFile::new(SCHEMA, sql);
         let before = contents(&scene.db);
         scene.fails(&["\"member\"", "--foreign-keys off"]);
         assert_same(&contents(&scene.db), &before, &sql);
@@ -38,7 +38,7 @@ fn other_files_run_with_foreign_keys() {
         "INSERT INTO plan VALUES (1, 'x') ON CONFLICT DO UPDATE SET name = 'x'",
         "PRAGMA foreign_keys = ON; REPLACE INTO plan VALUES (1, 'x')",
     ] {
-        let scene = Scene::new(SCHEMA, sql);
+        let scene = SqlFile::new(SCHEMA, sql);
         let wanted = scene.in_one_go().expect(sql);
         scene.run();
         assert_same(&contents(&scene.db), &wanted, &sql);

@@ -2,7 +2,7 @@
 
 use crate::a_file_cuts_over::prepare;
 use crate::program::Program;
-use crate::scene::{HUNDRED, Scene, assert_same, connect, contents};
+use crate::sql_file::{HUNDRED, SqlFile, assert_same, connect, contents};
 
 #[test]
 fn other_settings_give_other_copies() {
@@ -16,7 +16,7 @@ fn other_settings_give_other_copies() {
     ] {
         let edited = format!("PRAGMA {pragma}; {sql}");
         for [first, second] in [[sql, &edited], [&edited, sql]] {
-            let mut scene = Scene::new(&format!("{HUNDRED} {schema}"), second);
+            let mut scene = SqlFile::new(&format!("{HUNDRED} {schema}"), second);
             let expected = scene.in_one_go();
             scene.edit(first);
             prepare(&mut scene);
@@ -25,7 +25,7 @@ fn other_settings_give_other_copies() {
             assert_same(&contents(&scene.db), &expected.expect("the plain file succeeds"), &second);
         }
     }
-    let mut scene = Scene::new(&format!("{HUNDRED} {child}"), "DELETE FROM k WHERE id % 20 = 0");
+    let mut scene = SqlFile::new(&format!("{HUNDRED} {child}"), "DELETE FROM k WHERE id % 20 = 0");
     prepare(&mut scene);
     scene.options.sql.foreign_keys = Some(false);
     scene.run();
@@ -38,11 +38,11 @@ const INSERT_ALL: &str =
 #[test]
 fn an_index_does_not_follow_a_rotated_table() {
     let rotate = format!("ALTER TABLE t RENAME TO old; {HUNDRED} UPDATE t SET n = -n");
-    Scene::new(HUNDRED, "CREATE INDEX i ON t (n)").switches_after(&rotate);
+    SqlFile::new(HUNDRED, "CREATE INDEX i ON t (n)").switches_after(&rotate);
 
     let child = "CREATE TABLE child (id INTEGER PRIMARY KEY, up REFERENCES t);
         INSERT INTO child (id) SELECT NULL FROM t, t AS other LIMIT 2500;";
-    let mut scene = Scene::new(&format!("{HUNDRED} {child}"), "DROP TABLE t");
+    let mut scene = SqlFile::new(&format!("{HUNDRED} {child}"), "DROP TABLE t");
     scene.options.tuning.batch_rows_max = 1000;
     prepare(&mut scene);
     scene.write(&format!(
@@ -71,7 +71,7 @@ fn a_column_that_is_added_again_stays_empty() {
             again.to_owned(),
         ),
     ] {
-        Scene::new(&schema, "UPDATE t SET n = -n").switches_after(&writes);
+        SqlFile::new(&schema, "UPDATE t SET n = -n").switches_after(&writes);
     }
 }
 
@@ -80,7 +80,7 @@ fn a_trigger_that_is_created_again_hides_no_write() {
     for action in ["IGNORE", "FAIL, 'no'"] {
         let trigger =
             format!("CREATE TRIGGER up AFTER UPDATE ON t BEGIN SELECT RAISE({action}); END");
-        let mut scene = Scene::new(&format!("{HUNDRED} {trigger}"), INSERT_ALL);
+        let mut scene = SqlFile::new(&format!("{HUNDRED} {trigger}"), INSERT_ALL);
         prepare(&mut scene);
         scene.write(&format!("DROP TRIGGER up; {trigger}"));
         let written = connect(&scene.db).execute_batch("UPDATE t SET note = 'b' WHERE id = 30");
@@ -92,7 +92,7 @@ fn a_trigger_that_is_created_again_hides_no_write() {
 
 #[test]
 fn a_table_that_is_rebuilt_with_all_triggers_is_copied_again() {
-    let mut scene = Scene::new(HUNDRED, INSERT_ALL);
+    let mut scene = SqlFile::new(HUNDRED, INSERT_ALL);
     prepare(&mut scene);
     let triggers = "SELECT group_concat(sql, ';') FROM sqlite_schema WHERE type = 'trigger'";
     let triggers: String = connect(&scene.db).query_row(triggers, [], |row| row.get(0)).unwrap();
@@ -107,7 +107,7 @@ fn harmless_changes_of_the_schema_keep_the_copies() {
     let schema = format!(
         "PRAGMA auto_vacuum = FULL; VACUUM; CREATE TABLE first (x); {HUNDRED} ALTER TABLE t ADD spare; {trigger}"
     );
-    let mut scene = Scene::new(&schema, "UPDATE t SET n = random(); CREATE TABLE w (x)");
+    let mut scene = SqlFile::new(&schema, "UPDATE t SET n = random(); CREATE TABLE w (x)");
     prepare(&mut scene);
     let copy = scene.read("SELECT name FROM sqlite_schema WHERE name GLOB '_dotfill_cut*copy0'");
     let values = scene.read(&format!("SELECT n FROM {copy} WHERE id > 10"));
@@ -126,7 +126,7 @@ fn only_rows_that_still_fail_stay_listed() {
             "{HUNDRED} CREATE TABLE u (id {key} PRIMARY KEY, j TEXT, k) {options};
              INSERT INTO u SELECT id, iif(n <= 5, 'bad', '[1]'), NULL FROM t"
         );
-        let mut scene = Scene::new(&schema, "UPDATE u SET k = j ->> 0");
+        let mut scene = SqlFile::new(&schema, "UPDATE u SET k = j ->> 0");
         scene.options.sql.skip_errors = true;
         prepare(&mut scene);
         scene.write(

@@ -1,6 +1,6 @@
 //! Without flags, a batch of a purge treats the rows that the application has written as the plain file would.
 
-use crate::scene::{Scene, assert_same, contents};
+use crate::sql_file::{SqlFile, assert_same, contents};
 
 /// Owner `n` has the items `n`, `n + 100` and `n + 200`. The even owners are done.
 const SCHEMA: &str = "CREATE TABLE owners (id INTEGER PRIMARY KEY, is_done INTEGER, note TEXT);
@@ -18,7 +18,7 @@ const NEWEST: &str = "DELETE FROM items WHERE id NOT IN (SELECT id FROM
 
 /// Makes `writes`, which concern rows that no batch has reached, after the first batches.
 fn assert_writes_come_first(more_schema: &str, sql: &str, writes: &str) {
-    let [scene, plain] = [(); 2].map(|()| Scene::new(&format!("{SCHEMA} {more_schema}"), sql));
+    let [scene, plain] = [(); 2].map(|()| SqlFile::new(&format!("{SCHEMA} {more_schema}"), sql));
     scene.run_part(10.0);
     scene.write(writes);
     plain.write(writes);
@@ -80,7 +80,7 @@ fn a_row_that_a_write_pushes_out_of_the_newest_goes_with_its_group() {
 
 #[test]
 fn a_row_that_is_touched_after_the_files_instant_is_not_in_the_future() {
-    let scene = Scene::new(
+    let scene = SqlFile::new(
         &format!("{SCHEMA} UPDATE items SET at = 9e9"),
         "DELETE FROM items WHERE at > julianday('now')",
     );
@@ -92,7 +92,7 @@ fn a_row_that_is_touched_after_the_files_instant_is_not_in_the_future() {
 
 #[test]
 fn a_new_row_with_the_key_of_an_archived_one_stays() {
-    let scene = Scene::new(
+    let scene = SqlFile::new(
         SCHEMA,
         "INSERT INTO archive SELECT id, note FROM items WHERE at = 0; DELETE FROM items WHERE id IN (SELECT id FROM archive)",
     );
@@ -106,7 +106,7 @@ fn a_new_row_with_the_key_of_an_archived_one_stays() {
 fn a_stopped_purge_keeps_its_rules() {
     let sql = format!("DELETE FROM items WHERE {DONE}; DELETE FROM owners WHERE is_done");
     for (is_in_place, left) in [(true, "60"), (false, "")] {
-        let mut scene = Scene::new(SCHEMA, &sql);
+        let mut scene = SqlFile::new(SCHEMA, &sql);
         scene.options.sql.in_place = is_in_place;
         scene.run_part(10.0);
         scene.write("INSERT INTO items VALUES (900, 60, 1, 'new', NULL)");
@@ -141,7 +141,7 @@ fn any_other_delete_cuts_over_unless_it_repeats_and_can_only_leave_rows() {
         ),
     ] {
         for (repeats, wanted) in [false, true].into_iter().zip(in_batches) {
-            let mut scene = Scene::new(SCHEMA, &sql);
+            let mut scene = SqlFile::new(SCHEMA, &sql);
             (scene.options.sql.repeat, scene.options.tuning.batch_rows_max) = (repeats, 1000);
             let plain = scene.in_one_go().unwrap();
             let way = scene.run().script.unwrap().way.unwrap();
@@ -176,12 +176,12 @@ fn costly_children_that_no_write_can_save_go_before_their_parent() {
     let schema = "CREATE TABLE lines (id INTEGER PRIMARY KEY, owner INTEGER REFERENCES owners);
         INSERT INTO lines SELECT id, 1 FROM items;
         CREATE TRIGGER gone AFTER DELETE ON lines BEGIN DELETE FROM items WHERE id = old.id; END";
-    let scene = Scene::new(
+    let scene = SqlFile::new(
         &format!("{SCHEMA} {schema}"),
         "DELETE FROM lines WHERE owner = 1; DELETE FROM owners WHERE id = 1",
     );
     let mut counts = vec![180];
-    let monitor = crate::scene::AfterCommit(parking_lot::Mutex::new(|| {
+    let monitor = crate::sql_file::AfterCommit(parking_lot::Mutex::new(|| {
         counts.push(scene.read("SELECT count(*) FROM lines").parse::<u64>().unwrap());
     }));
     dotfill::internal::engine::run(&scene.db, &scene.migration(), &scene.options, &monitor)

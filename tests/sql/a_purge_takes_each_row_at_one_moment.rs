@@ -13,7 +13,7 @@ use rusqlite::functions::{Context, FunctionFlags};
 
 use crate::a_file_cuts_over::prepare;
 use crate::random_files_end_as_in_one_go::Dice;
-use crate::scene::{AfterCommit, Scene, assert_same, connect, contents, seed_count};
+use crate::sql_file::{AfterCommit, SqlFile, assert_same, connect, contents, seed_count};
 
 const CONDITIONS: [&str; 18] = [
     "sent BETWEEN 0 AND 500 AND size > 1",
@@ -72,7 +72,7 @@ fn numbers(conn: &Connection, sql: &str) -> BTreeSet<u64> {
 }
 
 /// Gives the file of `scene`, and the `others`, the function `is_odd`.
-fn define_is_odd(scene: &mut Scene, others: &[&Connection]) {
+fn define_is_odd(scene: &mut SqlFile, others: &[&Connection]) {
     let is_odd = |values: &[Datum]| {
         Ok(Datum::Integer(matches!(values[0], Datum::Integer(n) if n % 2 == 1).into()))
     };
@@ -158,7 +158,7 @@ fn random_purges_beside_a_writer_delete_what_matches_and_nothing_else() {
         let (condition, form) = (CONDITIONS[at % CONDITIONS.len()], FORMS[at % FORMS.len()]);
         let schema = schema(90, if seed % 3 == 0 { "WITHOUT ROWID" } else { "" });
         let sql = form.concat().replace('@', condition);
-        let (mut scene, about) = (Scene::new(&schema, &sql), format!("seed {seed}: {sql}"));
+        let (mut scene, about) = (SqlFile::new(&schema, &sql), format!("seed {seed}: {sql}"));
         // A file that repeats stays in batches for all of these.
         (scene.options.sql.in_place, scene.options.sql.repeat) = (seed % 4 == 0, seed % 4 > 0);
         let (live, twin) = (connect(&scene.db), Connection::open_in_memory().unwrap());
@@ -214,7 +214,7 @@ fn a_resumed_purge_gives_the_plain_result_and_is_rolled_back() {
     ] {
         let sql =
             format!("{first} {DELETE}").replace('@', "id NOT IN (SELECT s.mail FROM stars s)");
-        let scene = Scene::in_place(&format!("{} {more}", schema(200, "")), &sql);
+        let scene = SqlFile::in_place(&format!("{} {more}", schema(200, "")), &sql);
         let (before, wanted) = (contents(&scene.db), scene.in_one_go().expect(&sql));
         scene.run_part(20.0);
         scene.run();
@@ -242,7 +242,7 @@ fn other_spellings_spare_a_row_that_comes_into_use_with_all_that_belongs_to_it()
         let schema = schema(90, "")
             + "ALTER TABLE files ADD n; UPDATE files SET n = -mail; CREATE UNIQUE INDEX n ON files (n)";
         let sql = sql.concat().replace('@', "id NOT IN (SELECT s.mail FROM stars s)");
-        let [scene, plain] = [(); 2].map(|()| Scene::new(&schema, &sql));
+        let [scene, plain] = [(); 2].map(|()| SqlFile::new(&schema, &sql));
         scene.run_part(70.0);
         for one in [&scene, &plain] {
             one.write("INSERT INTO stars VALUES (89)");
@@ -254,8 +254,10 @@ fn other_spellings_spare_a_row_that_comes_into_use_with_all_that_belongs_to_it()
 
 #[test]
 fn a_null_in_the_list_of_not_in_saves_all_remaining_rows() {
-    let scene =
-        Scene::new(&schema(90, ""), "DELETE FROM mails WHERE id NOT IN (SELECT mail FROM starred)");
+    let scene = SqlFile::new(
+        &schema(90, ""),
+        "DELETE FROM mails WHERE id NOT IN (SELECT mail FROM starred)",
+    );
     scene.run_part(50.0);
     scene.write("INSERT INTO stars VALUES (NULL)");
     scene.run();
@@ -267,7 +269,7 @@ fn a_row_whose_copy_fails_is_named_and_stays_with_its_children() {
     let schema = schema(90, "")
         + "CREATE UNIQUE INDEX once ON archive (id); INSERT INTO archive (id) VALUES (40)";
     let mut scene =
-        Scene::new(&schema, &[FILES, ARCHIVE, DELETE].concat().replace('@', "sent >= 0"));
+        SqlFile::new(&schema, &[FILES, ARCHIVE, DELETE].concat().replace('@', "sent >= 0"));
     scene.fails(&["row (40)", "UNIQUE"]);
     scene.options.sql.skip_errors = true;
     assert_eq!(scene.run().rows_skipped, 1);
@@ -276,7 +278,7 @@ fn a_row_whose_copy_fails_is_named_and_stays_with_its_children() {
 
 #[test]
 fn no_statement_of_a_half_done_purge_may_be_edited() {
-    let scene = Scene::new(&schema(90, ""), &[ARCHIVE, DELETE].concat().replace('@', "size > 2"));
+    let scene = SqlFile::new(&schema(90, ""), &[ARCHIVE, DELETE].concat().replace('@', "size > 2"));
     scene.run_part(20.0);
     scene.edit(&(ARCHIVE.replace('@', "size > 2") + "DELETE FROM mails"));
     scene.fails(&["is not the one that has run here"]);
@@ -298,7 +300,7 @@ impl Monitor for Warnings {
 #[test]
 fn a_missing_index_is_named_and_the_scans_stay_few() {
     let mut scene =
-        Scene::new(&schema(9000, ""), &[FILES, DELETE].concat().replace('@', "size < 3"));
+        SqlFile::new(&schema(9000, ""), &[FILES, DELETE].concat().replace('@', "size < 3"));
     scene.options.tuning.batch_rows_max = 20_000;
     let (wanted, warnings) = (scene.in_one_go().unwrap(), Warnings::default());
     let report = engine::run(&scene.db, &scene.migration(), &scene.options, &warnings).unwrap();
@@ -315,7 +317,7 @@ fn an_explicit_limit_stops_a_batch_that_cannot_keep_it() {
     let sql = format!(
         "INSERT INTO archive (id, size) SELECT id, {endless} FROM mails; DELETE FROM mails"
     );
-    let mut scene = Scene::new(&schema(90, ""), &sql);
+    let mut scene = SqlFile::new(&schema(90, ""), &sql);
     scene.options.sql.max_lock = Some(std::time::Duration::from_millis(20));
     assert!(matches!(scene.fails(&["smallest batch", "--max-lock"]), RunError::Blocked { .. }));
     assert_eq!(scene.read("SELECT count(*) FROM mails"), "90");
@@ -327,7 +329,7 @@ fn a_roll_up_by_day_catches_up_with_rows_that_enter_and_leave_its_condition() {
         schema(5000, "") + "CREATE TABLE days (day TEXT, box INTEGER, n, PRIMARY KEY (day, box))";
     let sql = "INSERT INTO days SELECT date(2460000 + sent / 9), box, count(*) FROM mails WHERE sent < 500 GROUP BY 1, 2
         ON CONFLICT DO UPDATE SET n = n + excluded.n; DELETE FROM mails WHERE sent < 500";
-    let mut scene = Scene::new(&schema, sql);
+    let mut scene = SqlFile::new(&schema, sql);
     scene.options.tuning.batch_rows_max = 20_000;
     scene.switches_after(
         "UPDATE mails SET sent = 1008 - sent WHERE id < 5; DELETE FROM mails WHERE id = 6;
@@ -339,7 +341,7 @@ fn a_roll_up_by_day_catches_up_with_rows_that_enter_and_leave_its_condition() {
 fn thousands_of_children_go_with_their_parent_unless_the_lock_has_a_limit() {
     for max_lock in [None, Some(std::time::Duration::from_mins(1))] {
         let schema = schema(5100, "") + "UPDATE files SET mail = 7";
-        let mut scene = Scene::new(&schema, &[FILES, DELETE].concat().replace('@', "id = 7"));
+        let mut scene = SqlFile::new(&schema, &[FILES, DELETE].concat().replace('@', "id = 7"));
         (scene.options.sql.in_place, scene.options.sql.max_lock) = (true, max_lock);
         scene.options.tuning.batch_rows_max = 1000;
         let mut counts = BTreeSet::new();
@@ -358,7 +360,7 @@ fn thousands_of_children_go_with_their_parent_unless_the_lock_has_a_limit() {
 fn a_replace_can_move_a_row_back_among_the_newest() {
     for (index, id) in [("", "90"), ("CREATE UNIQUE INDEX once ON mails (size)", "NULL")] {
         let schema = format!("{} UPDATE mails SET sent = id, size = id; {index}", schema(90, ""));
-        let scene = Scene::new(
+        let scene = SqlFile::new(
             &schema,
             &DELETE.replace('@', "id NOT IN (SELECT id FROM mails ORDER BY sent DESC LIMIT 30)"),
         );
@@ -389,7 +391,7 @@ fn the_next_in_rank_takes_the_place_of_a_kept_row_that_is_deleted() {
     {
         let schema = schema(90, "") + "UPDATE mails SET sent = -id, box = (id + 1) % 16";
         let sql = [first, DELETE].concat().replace('@', condition);
-        let mut scene = Scene::new(&schema, &sql);
+        let mut scene = SqlFile::new(&schema, &sql);
         scene.options.sql.in_place = !first.is_empty();
         scene.run_part(50.0);
         scene.write("DELETE FROM mails WHERE id = 1");
@@ -401,7 +403,7 @@ fn the_next_in_rank_takes_the_place_of_a_kept_row_that_is_deleted() {
 #[test]
 fn a_row_that_is_used_again_is_no_longer_among_the_oldest() {
     let schema = schema(90, "") + "UPDATE mails SET sent = id";
-    let scene = Scene::new(
+    let scene = SqlFile::new(
         &schema,
         &DELETE.replace('@', "id IN (SELECT id FROM mails ORDER BY sent LIMIT 60)"),
     );
@@ -421,7 +423,7 @@ fn a_random_sample_keeps_its_size_and_spares_rows_in_use() {
     ] {
         let schema = schema(1200, "") + "DELETE FROM stars; UPDATE mails SET id = id - 1";
         let mut scene =
-            Scene::new(&schema, &DELETE.replace('@', &format!("{sample} AND {unused}")));
+            SqlFile::new(&schema, &DELETE.replace('@', &format!("{sample} AND {unused}")));
         scene.options.tuning.batch_rows_max = 100;
         scene.run_part(5.0);
         let in_use = "SELECT count(*) FROM mails WHERE id >= 1000";
@@ -439,7 +441,7 @@ fn a_cut_over_keeps_its_copies_while_old_rows_pass_the_cutoff_and_new_ones_arriv
     for cutoff in ["julianday('now') - at > 1", "at < julianday('now')"] {
         let schema = schema(90, "")
             + "ALTER TABLE mails ADD at; UPDATE mails SET box = 1, at = julianday() - 2";
-        let mut scene = Scene::new(&schema, &[COUNT, DELETE].concat().replace('@', cutoff));
+        let mut scene = SqlFile::new(&schema, &[COUNT, DELETE].concat().replace('@', cutoff));
         // Row 1 passes the cutoff 1.5 s from now, and the row that arrives is newer than the file's instant.
         scene.write(&format!(
             "UPDATE mails SET at = julianday() - {} + 1.5 / 86400 WHERE id = 1",
@@ -465,7 +467,7 @@ fn a_roll_up_switches_beside_a_steady_writer_of_rows_that_it_leaves_out() {
         // A write of a selected row would have the only group computed again, which ends the cut-over.
         let total = "INSERT INTO usage SELECT 0, count(*), sum(size) FROM mails WHERE @;";
         let sql = [total, DELETE].concat().replace('@', cutoff);
-        let mut scene = Scene::new(&(schema(5000, "") + "UPDATE mails SET sent = 1"), &sql);
+        let mut scene = SqlFile::new(&(schema(5000, "") + "UPDATE mails SET sent = 1"), &sql);
         (scene.options.sql.atomic, scene.options.tuning.batch_rows_max) = (true, 20_000);
         let mut written = 0;
         let monitor = AfterCommit(Mutex::new(|| {
@@ -499,7 +501,7 @@ fn a_roll_up_misses_no_write_that_changes_it() {
             let schema = schema(200, "")
                 + "UPDATE mails SET box = id % 4; DELETE FROM boxes WHERE id = 3;
                 INSERT INTO boxes VALUES (3, 1)";
-            Scene::new(&schema, &sql)
+            SqlFile::new(&schema, &sql)
                 .switches_after(&format!("UPDATE mails SET {write} WHERE id = 3"));
         }
     }

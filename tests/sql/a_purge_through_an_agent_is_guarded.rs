@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 
 use crate::common::{Client, corrosion_tables};
-use crate::scene::Scene;
+use crate::sql_file::SqlFile;
 
 const SCHEMA: &str = "CREATE TABLE mails (id TEXT NOT NULL PRIMARY KEY, sent TEXT);
     CREATE TABLE stars (mail TEXT NOT NULL PRIMARY KEY);
@@ -26,15 +26,15 @@ fn read_request(stream: &TcpStream) -> Option<Vec<String>> {
 }
 
 /// Runs `sql`. The application makes `write` just before the agent gets the first batch that deletes a mail.
-fn run_overtaken(sql: &str, write: &str) -> Scene {
+fn run_overtaken(sql: &str, write: &str) -> SqlFile {
     let (mut scene, listener) =
-        (Scene::new(SCHEMA, sql), TcpListener::bind("127.0.0.1:0").unwrap());
+        (SqlFile::new(SCHEMA, sql), TcpListener::bind("127.0.0.1:0").unwrap());
     let (agent, address) = (Client::open(&scene.db), listener.local_addr().unwrap());
     for table in ["mails", "stars", "files"] {
         agent.run("SELECT crsql_as_crr(?1)", [table]);
     }
     corrosion_tables(&agent);
-    let config = scene.folder.path().join("agent.toml");
+    let config = scene.folder.path("agent.toml");
     let settings = format!("db.path = '{}'\napi.addr = '{address}'", scene.db.display());
     std::fs::write(&config, settings).unwrap();
     scene.options.agent = Some(config);

@@ -7,7 +7,7 @@ use rusqlite::Connection;
 use serde_json::Value;
 
 use super::program::Program;
-use super::scene::{Contents, assert_same, connect, contents, seed_count};
+use super::sql_file::{Contents, assert_same, connect, contents, seed_count};
 
 const PURGE: &str = "DELETE FROM hits WHERE id <= 18000;";
 /// Without this, a copy also writes each page of the former table, to clear it.

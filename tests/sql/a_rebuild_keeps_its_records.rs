@@ -3,7 +3,7 @@
 use crate::a_file_cuts_over::prepare;
 use crate::older::Older;
 use crate::program::Program;
-use crate::scene::{Scene, assert_same, connect, contents};
+use crate::sql_file::{SqlFile, assert_same, connect, contents};
 
 const OLD: &str = "(id INTEGER PRIMARY KEY, n INT, note TEXT DEFAULT 'a')";
 const ROWS: &str = "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 5000)
@@ -19,8 +19,8 @@ fn schema(more: &str) -> String {
     format!("CREATE TABLE t {OLD}; {ROWS}; {more}")
 }
 
-fn scene(more: &str, sql: &str) -> Scene {
-    let mut scene = Scene::new(&schema(more), sql);
+fn scene(more: &str, sql: &str) -> SqlFile {
+    let mut scene = SqlFile::new(&schema(more), sql);
     scene.options.tuning.batch_rows_max = 2000;
     scene
 }
@@ -40,7 +40,7 @@ fn not_null() -> String {
 
 /// Runs the file, and compares the result with the file in one go. Returns whether `t` has kept its b-tree.
 #[track_caller]
-pub fn is_kept(scene: &Scene) -> bool {
+pub fn is_kept(scene: &SqlFile) -> bool {
     let (root, expected) = (scene.read(ROOT), scene.in_one_go().expect("a result"));
     scene.run();
     assert_same(&contents(&scene.db), &expected, &scene.migration().text);
@@ -228,7 +228,7 @@ fn commands_name_it_stop_it_and_take_it_back() {
 #[test]
 fn conditions_on_required_columns_are_checked_without_their_index() {
     let required = |sql: &str| {
-        let mut scene = Scene::new(
+        let mut scene = SqlFile::new(
             &schema("")
                 .replace("n INT,", "n INT NOT NULL REFERENCES p,")
                 .replace("CREATE TABLE t", "PRAGMA foreign_keys = OFF; CREATE TABLE t"),

@@ -1,11 +1,11 @@
 //! A runner that was suspended finds its successor's work before any transaction tells it that it has lost the lease.
 
-use crate::scene::{AfterCommit, HUNDRED, Scene};
+use crate::sql_file::{AfterCommit, HUNDRED, SqlFile};
 
 #[test]
 fn after_any_commit() {
     for at in 1.. {
-        let mut scene = Scene::new(HUNDRED, "UPDATE t SET n = n + 1; CREATE INDEX by_n ON t (n)");
+        let mut scene = SqlFile::new(HUNDRED, "UPDATE t SET n = n + 1; CREATE INDEX by_n ON t (n)");
         scene.options.sql.online_indexes = true;
         scene.options.tuning.batch_rows_max = 100;
         let mut commits = 0;

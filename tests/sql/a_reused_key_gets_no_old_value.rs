@@ -2,20 +2,20 @@
 
 use std::time::Duration;
 
-use crate::scene::{HUNDRED, Scene};
+use crate::sql_file::{HUNDRED, SqlFile};
 
 const DEMOTE: &str = "UPDATE u SET role = 'user' WHERE role = 'admin';";
 const ADMINS: &str = "SELECT name FROM u WHERE role = 'admin' ORDER BY name";
 const BY_ID: &str = "(id INTEGER PRIMARY KEY, role, name, mail, seen)";
 
 /// Runs `sql` on 5,000 users, of whom 10, 20, 4990 and 5000 are admins.
-fn migrated(table: &str, sql: &str, way: &str) -> Scene {
+fn migrated(table: &str, sql: &str, way: &str) -> SqlFile {
     let schema = format!(
         "CREATE TABLE k (a); CREATE TABLE u {table};
          WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 5000)
          INSERT INTO u SELECT i, iif(i IN (10, 20, 4990, 5000), 'admin', 'user'), 'n' || i, 'm' || i, 0 FROM n"
     );
-    let mut scene = Scene::new(&schema, sql);
+    let mut scene = SqlFile::new(&schema, sql);
     scene.options.tuning.batch_rows_max = 1000;
     scene.options.sql.max_lock = Some(Duration::from_secs(100));
     scene.options.sql.in_place = way == "in place";
@@ -24,7 +24,7 @@ fn migrated(table: &str, sql: &str, way: &str) -> Scene {
 }
 
 /// Stored by ranges, row by row, evaluated whole, as single statements, and under the lock.
-fn in_each_way(table: &str) -> [Scene; 5] {
+fn in_each_way(table: &str) -> [SqlFile; 5] {
     let single =
         [10, 20, 4990, 5000].map(|id| format!("UPDATE u SET role = 'user' WHERE id = {id};"));
     [
@@ -130,7 +130,7 @@ fn a_cell_that_a_trigger_counts_in_is_no_sign() {
 
 #[test]
 fn one_changed_cell_keeps_only_a_last_row_even_in_a_narrow_table() {
-    let scene = Scene::in_place(HUNDRED, "UPDATE t SET n = 0");
+    let scene = SqlFile::in_place(HUNDRED, "UPDATE t SET n = 0");
     scene.run();
     scene.write("UPDATE t SET note = 'b' WHERE id IN (20, 1000)");
     scene.rollback();
@@ -140,11 +140,11 @@ fn one_changed_cell_keeps_only_a_last_row_even_in_a_narrow_table() {
 #[test]
 fn what_a_later_file_has_updated_is_no_sign() {
     for is_atomic in [false, true] {
-        let mut first = Scene::new(HUNDRED, "UPDATE t SET n = 0");
+        let mut first = SqlFile::new(HUNDRED, "UPDATE t SET n = 0");
         first.write("INSERT INTO t SELECT id + 1, n, note FROM t");
         first.options.sql.atomic = is_atomic;
         first.run();
-        let mut second = Scene::new("", "");
+        let mut second = SqlFile::new("", "");
         (second.db, second.file) = (first.db.clone(), second.file.with_file_name("later.sql"));
         second.edit("UPDATE t AS x SET note = 'b'");
         second.run();

@@ -8,7 +8,7 @@ use dotfill::internal::monitor::Quiet;
 use dotfill::migration::Migration;
 
 use crate::program::Program;
-use crate::scene::{Scene, connect, contents};
+use crate::sql_file::{SqlFile, connect, contents};
 
 /// More rows than the switch changes itself in `users` and `posts`, and fewer in `kinds`.
 pub const BLOG: &str = "
@@ -30,7 +30,7 @@ pub const POINTS: &str = "ALTER TABLE users ADD points INT; UPDATE users SET poi
 pub const POINTS_DOWN: &str = "ALTER TABLE users ADD score REAL; UPDATE users SET score = points / 10.0; ALTER TABLE users DROP points;";
 
 pub struct Trip {
-    pub scene: Scene,
+    pub scene: SqlFile,
     pub mirror: PathBuf,
 }
 
@@ -38,8 +38,8 @@ impl Trip {
     /// Runs `up` reversibly.
     #[track_caller]
     pub fn new(more: &str, up: &str) -> Self {
-        let mut scene = Scene::new(&format!("{BLOG} {more}"), up);
-        let mirror = scene.folder.path().join("mirror.db");
+        let mut scene = SqlFile::new(&format!("{BLOG} {more}"), up);
+        let mirror = scene.folder.path("mirror.db");
         std::fs::copy(&scene.db, &mirror).unwrap();
         (scene.options.sql.reversible, scene.options.tuning.batch_rows_max) = (true, 1000);
         assert!(scene.run().script.unwrap().can_roll_back);
@@ -47,7 +47,7 @@ impl Trip {
     }
 
     pub fn down(mut self, sql: &str) -> Self {
-        let path = self.scene.folder.path().join("m.down.sql");
+        let path = self.scene.folder.path("m.down.sql");
         std::fs::write(&path, sql).unwrap();
         self.scene.options.sql.down = Some(Migration::load_down(&path).unwrap());
         self
@@ -407,7 +407,7 @@ fn a_down_file_that_drops_a_new_column_lists_its_writes() {
 #[test]
 fn a_later_file_waits_for_close_which_removes_a_prepared_rollback() {
     let Trip { mut scene, .. } = Trip::new("", POINTS).prepared();
-    let (first, later) = (scene.migration(), scene.folder.path().join("later.sql"));
+    let (first, later) = (scene.migration(), scene.folder.path("later.sql"));
     (scene.file, scene.options.sql.reversible) = (later, false);
     scene.edit("UPDATE users SET name = 'x'");
     scene.fails(&["is reversible", "dotfill close m"]);

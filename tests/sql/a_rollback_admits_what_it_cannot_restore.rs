@@ -4,16 +4,16 @@ use dotfill::internal::engine::{self, RunError};
 use dotfill::internal::monitor::Quiet;
 use dotfill::migration::Migration;
 
-use crate::scene::{HUNDRED, Scene, assert_same, contents};
+use crate::sql_file::{HUNDRED, SqlFile, assert_same, contents};
 
-fn in_place(schema: &str, sql: &str) -> Scene {
-    let mut scene = Scene::in_place(schema, sql);
+fn in_place(schema: &str, sql: &str) -> SqlFile {
+    let mut scene = SqlFile::in_place(schema, sql);
     scene.options.sql.stays_open = false;
     scene
 }
 
 #[track_caller]
-fn assert_blocked(scene: &Scene, words: &str) {
+fn assert_blocked(scene: &SqlFile, words: &str) {
     let error = scene.try_rollback().expect_err("rows stay");
     assert!(matches!(error, RunError::Blocked { .. }), "{error}");
     assert!(error.to_string().contains(words), "{error}");
@@ -132,7 +132,7 @@ fn a_former_parent_does_not_get_the_children_of_a_row_that_only_reuses_its_key()
 }
 
 /// Rolls a purge of ten rows back, after the application has taken the keys of two.
-fn with_two_unrestored_rows() -> Scene {
+fn with_two_unrestored_rows() -> SqlFile {
     let scene = in_place(HUNDRED, "DELETE FROM t WHERE n <= 10");
     scene.run();
     scene.write("INSERT INTO t VALUES (10, 77, 'new'), (20, 78, 'new')");
@@ -141,7 +141,7 @@ fn with_two_unrestored_rows() -> Scene {
 }
 
 #[track_caller]
-fn assert_both_return(scene: &Scene) {
+fn assert_both_return(scene: &SqlFile) {
     let error = engine::forget_with(&scene.db, "m", &scene.options).expect_err("the only copy");
     assert!(
         error.to_string().contains("2 rows") || error.to_string().contains("not closed"),
@@ -168,7 +168,7 @@ fn unrestored_rows_outlast_nightly_runs() {
 fn unrestored_rows_outlast_a_down_migration() {
     let mut scene = with_two_unrestored_rows();
     scene.run();
-    let down = scene.folder.path().join("undo-it.sql");
+    let down = scene.folder.path("undo-it.sql");
     std::fs::write(&down, "UPDATE t SET n = n WHERE id = 1000").expect("a file");
     scene.options.sql.down = Some(Migration::load(&down).expect("a down migration"));
     scene.try_rollback().expect("the down migration");
@@ -180,8 +180,8 @@ fn unrestored_rows_outlast_a_down_migration() {
 fn only_anyway_accepts_or_discards_a_row_whose_key_is_taken() {
     let mut scene = in_place(HUNDRED, "DELETE FROM t WHERE n <= 10");
     let close =
-        |scene: &Scene| engine::close(&scene.db, &scene.migration(), &scene.options, &Quiet);
-    let forget = |scene: &Scene| engine::forget_with(&scene.db, "m", &scene.options);
+        |scene: &SqlFile| engine::close(&scene.db, &scene.migration(), &scene.options, &Quiet);
+    let forget = |scene: &SqlFile| engine::forget_with(&scene.db, "m", &scene.options);
     let assert_kept = |error: RunError| {
         assert!(error.to_string().contains("2 rows are not restored"), "{error}");
     };

@@ -7,7 +7,7 @@ use dotfill::internal::engine::{self, Outcome, RollbackReport};
 use dotfill::internal::monitor::{Monitor, Progress};
 use parking_lot::Mutex;
 
-use crate::scene::{AfterCommit, Scene, assert_same, connect, contents};
+use crate::sql_file::{AfterCommit, SqlFile, assert_same, connect, contents};
 
 const COLUMN: &str = "ALTER TABLE t ADD x TEXT; UPDATE t SET x = 'x' || id";
 const TABLE: &str =
@@ -16,20 +16,20 @@ const TABLE: &str =
 /// More commits than this show that rows were restored in batches.
 const FEW_COMMITS: usize = 60;
 
-fn scene_of(rows: u32, schema: &str, sql: &str) -> Scene {
+fn scene_of(rows: u32, schema: &str, sql: &str) -> SqlFile {
     let table = format!(
         "CREATE TABLE t (id INTEGER PRIMARY KEY, token TEXT, views INTEGER DEFAULT 0);
          WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < {rows})
          INSERT INTO t (id, token) SELECT x, printf('%032d', x * 48271 % 65537) FROM c; {schema}"
     );
-    let mut scene = Scene::new(&table, sql);
+    let mut scene = SqlFile::new(&table, sql);
     scene.options.tuning.batch_rows_max = 2000;
     scene
 }
 
 /// Rolls back, and calls `after_commit` with the number of each commit. Also returns how many there were.
 fn roll_back(
-    scene: &Scene,
+    scene: &SqlFile,
     batch_rows: u64,
     mut after_commit: impl FnMut(usize) + Send,
 ) -> (RollbackReport, usize) {
@@ -44,7 +44,7 @@ fn roll_back(
     (report, commits)
 }
 
-fn has_x(scene: &Scene, table: &str) -> bool {
+fn has_x(scene: &SqlFile, table: &str) -> bool {
     scene.read(&format!("SELECT count(*) FROM pragma_table_info('{table}') WHERE name = 'x'"))
         == "1"
 }
@@ -245,7 +245,7 @@ fn an_index_of_the_file_goes_before_the_rows_under_it() {
 }
 
 /// Stops the job at its first warning.
-struct UntilWarned<'s>(&'s Scene, Mutex<Vec<String>>);
+struct UntilWarned<'s>(&'s SqlFile, Mutex<Vec<String>>);
 
 impl Monitor for UntilWarned<'_> {
     fn progress(&self, _: &Progress) {}

@@ -1,12 +1,12 @@
 //! A rollback restores what the file has changed, and lists what the application's later writes keep from that.
 
-use crate::scene::{AfterCommit, HUNDRED, Scene, assert_same, connect, contents};
+use crate::sql_file::{AfterCommit, HUNDRED, SqlFile, assert_same, connect, contents};
 
 const CHILD: &str = "CREATE TABLE child (t REFERENCES t ON DELETE CASCADE, what); INSERT INTO child VALUES (10, 'x'), (20, 'y');";
 
 #[test]
 fn a_row_whose_key_was_taken_is_not_restored_nor_its_children() {
-    let scene = Scene::new(&format!("{HUNDRED} {CHILD}"), "DELETE FROM t WHERE id <= 20");
+    let scene = SqlFile::new(&format!("{HUNDRED} {CHILD}"), "DELETE FROM t WHERE id <= 20");
     scene.run();
     scene.write("INSERT INTO t VALUES (10, 0, 'new')");
     let report = scene.rollback();
@@ -24,7 +24,7 @@ fn a_row_whose_key_was_taken_is_not_restored_nor_its_children() {
 #[test]
 fn what_the_application_has_written_or_refers_to_stays() {
     let sql = "ALTER TABLE t ADD a; ALTER TABLE t ADD b; UPDATE t SET a = n, b = n WHERE id > 10; INSERT INTO t (id) SELECT id + 1 FROM t";
-    let scene = Scene::new(&format!("{HUNDRED} {CHILD}"), sql);
+    let scene = SqlFile::new(&format!("{HUNDRED} {CHILD}"), sql);
     scene.run();
     scene.write("UPDATE t SET b = 'mine' WHERE id = 10; INSERT INTO child VALUES (11, 'z')");
     let kept = scene.rollback().kept.join("\n");
@@ -42,7 +42,7 @@ fn what_the_application_has_written_or_refers_to_stays() {
 
 #[test]
 fn a_corrected_file_runs_after_a_rollback() {
-    let scene = Scene::new(HUNDRED, "UPDATE t SET n = n * 10");
+    let scene = SqlFile::new(HUNDRED, "UPDATE t SET n = n * 10");
     scene.run();
     scene.edit("UPDATE t SET n = n * 100");
     scene.rollback();
@@ -53,7 +53,7 @@ fn a_corrected_file_runs_after_a_rollback() {
 #[test]
 fn no_undo_keeps_no_copy() {
     let mut scene =
-        Scene::new(HUNDRED, "UPDATE t SET note = NULL WHERE n < 9; DELETE FROM t WHERE n > 50");
+        SqlFile::new(HUNDRED, "UPDATE t SET note = NULL WHERE n < 9; DELETE FROM t WHERE n > 50");
     scene.options.sql.no_undo = true;
     assert_eq!(scene.run().script.expect("a report").undo_bytes, 0);
     assert!(scene.try_rollback().expect_err("no way back").to_string().contains("--no-undo"));
@@ -65,7 +65,7 @@ fn dropping_a_table_that_the_file_has_created_keeps_the_way_back() {
                ALTER TABLE m RENAME TO kept; DELETE FROM t WHERE id NOT IN (SELECT id FROM kept); DROP TABLE kept;
                ALTER TABLE t RENAME TO m; CREATE TABLE t (n); INSERT INTO t SELECT n FROM m; UPDATE t SET n = 0; DROP TABLE t;
                CREATE VIRTUAL TABLE f USING fts5(note); INSERT INTO f SELECT note FROM m";
-    let scene = Scene::new(HUNDRED, sql);
+    let scene = SqlFile::new(HUNDRED, sql);
     let before = contents(&scene.db);
     let plan = dotfill::internal::engine::plan_script(
         &scene.db,
@@ -111,7 +111,7 @@ fn an_inserted_row_goes_if_only_the_file_has_referred_to_it() {
         "INSERT INTO t (id) VALUES (5); UPDATE t SET boss = 5 WHERE id > 5",
         "INSERT INTO t (id) SELECT id + 1 FROM t; INSERT INTO c (id, t) SELECT id + 1, t + 1 FROM c; UPDATE t SET n = 0",
     ] {
-        let mut scene = Scene::new(&schema, sql);
+        let mut scene = SqlFile::new(&schema, sql);
         let before = contents(&scene.db);
         crate::a_file_cuts_over::prepare(&mut scene);
         scene.run();
@@ -122,7 +122,7 @@ fn an_inserted_row_goes_if_only_the_file_has_referred_to_it() {
 
 #[test]
 fn renumbered_parents_with_a_unique_value_return_after_a_cut_over() {
-    let mut scene = Scene::new(
+    let mut scene = SqlFile::new(
         &format!(
             "{HUNDRED} CREATE UNIQUE INDEX t_n ON t (n); CREATE TABLE c (t REFERENCES t ON UPDATE CASCADE);
              INSERT INTO c SELECT id FROM t"
@@ -142,7 +142,7 @@ fn after_a_cut_over_children_do_not_return_to_another_parent() {
         "DELETE FROM t WHERE n <= 2",
         "DELETE FROM t WHERE n <= 2; DELETE FROM child WHERE what = 'z'",
     ] {
-        let mut scene = Scene::new(&format!("{HUNDRED} {CHILD}"), sql);
+        let mut scene = SqlFile::new(&format!("{HUNDRED} {CHILD}"), sql);
         crate::a_file_cuts_over::prepare(&mut scene);
         scene.run();
         scene.write("INSERT INTO t VALUES (10, 0, 'new')");
@@ -153,7 +153,7 @@ fn after_a_cut_over_children_do_not_return_to_another_parent() {
 
 #[test]
 fn an_added_column_stays_if_a_write_has_changed_only_the_type_of_its_default() {
-    let scene = Scene::new(HUNDRED, "ALTER TABLE t ADD share DEFAULT 1");
+    let scene = SqlFile::new(HUNDRED, "ALTER TABLE t ADD share DEFAULT 1");
     scene.run();
     scene.write("UPDATE t SET share = 1.0 WHERE id = 10");
     assert!(scene.rollback().kept.concat().contains("the application has written it"));
@@ -164,7 +164,7 @@ fn an_added_column_stays_if_a_write_has_changed_only_the_type_of_its_default() {
 fn a_replaced_row_is_never_missing_while_it_is_restored() {
     for rows in [1, 7] {
         let schema = format!("{HUNDRED} CREATE TABLE new AS SELECT id, 0, 'b' FROM t");
-        let mut scene = Scene::new(&schema, "REPLACE INTO t SELECT * FROM new");
+        let mut scene = SqlFile::new(&schema, "REPLACE INTO t SELECT * FROM new");
         scene.run();
         scene.options.tuning.batch_rows_max = rows;
         let conn = connect(&scene.db);
@@ -179,12 +179,12 @@ fn a_replaced_row_is_never_missing_while_it_is_restored() {
 
 const REPLACED: &str = "SELECT tag || note FROM t ORDER BY tag";
 
-fn replace_three_rows(columns: &str, sql: &str) -> Scene {
+fn replace_three_rows(columns: &str, sql: &str) -> SqlFile {
     let schema = format!(
         "CREATE TABLE t {columns}; CREATE TABLE new (tag); INSERT INTO new VALUES (1), (2), (3), (2);
          INSERT INTO t (tag, note) VALUES (1, 'old'), (2, 'old'), (3, 'old')"
     );
-    Scene::new(&schema, sql)
+    SqlFile::new(&schema, sql)
 }
 
 #[test]
@@ -236,7 +236,7 @@ const UNIQUE_TAGS: [&str; 5] = [
 ];
 
 /// A cut-over has replaced the three rows, and inserted those up to tag 300.
-fn replace_by_cut_over(columns: &str, more: &str) -> Scene {
+fn replace_by_cut_over(columns: &str, more: &str) -> SqlFile {
     let sql = format!("REPLACE INTO t (tag, note) SELECT tag, 'new' FROM new; {more}");
     let mut scene = replace_three_rows(columns, &sql);
     scene.write(

@@ -8,7 +8,7 @@ use dotfill::internal::engine;
 use crate::a_file_cuts_over::prepare;
 use crate::common::is_long_run;
 use crate::random_files_end_as_in_one_go::Dice;
-use crate::scene::{AfterCommit, Contents, Scene, connect, contents};
+use crate::sql_file::{AfterCommit, Contents, SqlFile, connect, contents};
 
 const TABLES: &str = "CREATE TABLE p (id INTEGER PRIMARY KEY); INSERT INTO p VALUES (0), (1), (2);
     CREATE TABLE t (id INTEGER PRIMARY KEY, p INT REFERENCES p ON DELETE CASCADE, n INT, note TEXT);
@@ -40,8 +40,8 @@ fn own() -> String {
     schema("", DELETE, &format!("{DELETE} {ADD}"))
 }
 
-fn scene(schema: &str, sql: &str) -> Scene {
-    let mut scene = Scene::new(schema, sql);
+fn scene(schema: &str, sql: &str) -> SqlFile {
+    let mut scene = SqlFile::new(schema, sql);
     (scene.options.sql.atomic, scene.options.tuning.batch_rows_max) = (true, 60);
     scene
 }
@@ -67,7 +67,7 @@ fn random_write(dice: &mut Dice) -> String {
 /// Prepares beside a writer, writes again after the proof, switches, and rolls back.
 fn check(seed: u64, schema: &str, sql: &str) {
     let (mut scene, about) = (scene(schema, sql), format!("seed {seed}: {schema} {sql}"));
-    let plain = scene.folder.path().join("plain.db");
+    let plain = scene.folder.path("plain.db");
     std::fs::copy(&scene.db, &plain).unwrap();
     let (both, mut dice) = ([connect(&scene.db), connect(&plain)], Dice(seed));
     let mut write = move || {
@@ -171,7 +171,7 @@ fn the_proof_finds_an_index_that_is_not_current() {
     // `REPLACE` fires no delete trigger, so the former terms stay.
     let stale = "REPLACE INTO t VALUES (2, 0, 2, 'other')";
     for (schema, write, prepares) in [(external(), stale, true), (own(), DIRECT, false)] {
-        let (mut scene, plain) = (scene(&schema, UPDATE), Scene::new(&(schema + write), ""));
+        let (mut scene, plain) = (scene(&schema, UPDATE), SqlFile::new(&(schema + write), ""));
         prepare(&mut scene);
         scene.write(write);
         let sql = &mut scene.options.sql;

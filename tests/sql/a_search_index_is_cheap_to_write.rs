@@ -1,7 +1,7 @@
 //! After the switch, the application's writes do not merge the large segments that dotfill has written.
 
 use crate::a_file_cuts_over::prepare;
-use crate::scene::{HUNDRED, Scene};
+use crate::sql_file::{HUNDRED, SqlFile};
 
 /// A row with 30,000 different words, which take about 150 pages of the index.
 fn long_row(id: u32) -> String {
@@ -19,7 +19,7 @@ fn small_writes_leave_the_built_and_the_caught_up_segments_alone() {
              INSERT INTO f (rowid, note) SELECT id, note FROM t;
              CREATE TRIGGER f_in AFTER INSERT ON t BEGIN INSERT INTO f (rowid, note) VALUES (NEW.id, NEW.note); END"
         );
-        let mut scene = Scene::new(&format!("{HUNDRED} {} {}", long_row(1), long_row(5)), &sql);
+        let mut scene = SqlFile::new(&format!("{HUNDRED} {} {}", long_row(1), long_row(5)), &sql);
         for id in 2..=4 {
             prepare(&mut scene);
             scene.write(&long_row(id));

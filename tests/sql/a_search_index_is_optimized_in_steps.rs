@@ -6,7 +6,7 @@ use dotfill::Options;
 
 use crate::common::watch::AfterCommit;
 use crate::program::Program;
-use crate::scene::{Scene, connect, seed_count};
+use crate::sql_file::{SqlFile, connect, seed_count};
 
 const OPTIMIZE: &str = "INSERT INTO \"my f\" (\"my f\") VALUES ('optimize')";
 const BYTES: &str = "SELECT sum(length(block)) FROM \"my f_data\"";
@@ -28,7 +28,7 @@ fn the_index_ends_small_and_right_beside_a_writer() {
     for (seed, kind) in (0..seed_count(9)).zip(kinds.into_iter().cycle()) {
         let way = seed / 3 % 3;
         let sql = format!("{OPTIMIZE}; {}", if way == 1 { "DROP VIEW v" } else { "" });
-        let scene = Scene::new(&sparse_index(kind), &sql);
+        let scene = SqlFile::new(&sparse_index(kind), &sql);
         let (app, every) = (connect(&scene.db), 1 + seed % 4);
         let writer = Arc::new(AfterCommit::new(move |commits| {
             if commits % every == 0 {

@@ -1,6 +1,6 @@
 //! A table of the application may have the name of an inner table that a full-text table does without.
 
-use crate::scene::{HUNDRED, Scene, contents};
+use crate::sql_file::{HUNDRED, SqlFile, contents};
 
 #[test]
 fn a_table_with_the_name_of_an_inner_table_keeps_its_rows() {
@@ -19,7 +19,7 @@ fn a_table_with_the_name_of_an_inner_table_keeps_its_rows() {
             (create.clone(), rebuild.to_owned()),
             (format!("{create} {rebuild}"), "DROP TABLE page".to_owned()),
         ] {
-            let scene = Scene::new(&format!("{own} {before}"), &sql);
+            let scene = SqlFile::new(&format!("{own} {before}"), &sql);
             scene.run();
             let rows = scene.read(&format!("SELECT count(*) FROM {table} WHERE note = 'own'"));
             assert_eq!(rows, "100", "{before} {sql}");
@@ -38,7 +38,7 @@ fn such_a_table_is_migrated_online() {
              CREATE VIRTUAL TABLE page USING {module}(note, content='page_content');
              INSERT INTO page (page) VALUES ('rebuild')"
         );
-        let mut scene = Scene::new(&schema, "UPDATE page_content SET n = -n");
+        let mut scene = SqlFile::new(&schema, "UPDATE page_content SET n = -n");
         scene.switches_after("UPDATE page_content SET n = 1000 WHERE id = 10");
         assert_eq!(scene.read("SELECT sum(n) FROM page_content"), "-6049");
     }
@@ -52,7 +52,7 @@ fn a_file_may_index_or_read_a_real_inner_table() {
     ] {
         let fill =
             "CREATE VIRTUAL TABLE page USING fts5(note); INSERT INTO page SELECT note FROM t";
-        let mut scene = Scene::new(HUNDRED, &format!("{fill}; {sql}"));
+        let mut scene = SqlFile::new(HUNDRED, &format!("{fill}; {sql}"));
         scene.options.sql.atomic = true;
         let expected = scene.in_one_go();
         scene.run();

@@ -2,7 +2,7 @@
 
 use crate::older::Older;
 use crate::program::Program;
-use crate::scene::{HUNDRED, Scene};
+use crate::sql_file::{HUNDRED, SqlFile};
 
 const COLUMN: &str = "id = 'm'\n[[change]]\nkind = 'column'\ntable = 't'\ncolumn = 'twice'\ntype = 'INTEGER'\nvalue = 'n * 2'";
 const SET: &str = "id = 'm'\n[[change]]\nkind = 'or_set'\ntable = 't'\nadds = 'adds'\nremoves = 'removes'\nview = 'tags'\nsource = 'tags'\nformat = 'json'";
@@ -68,7 +68,7 @@ fn a_session_records_no_log_and_each_log_notices_a_replace() {
 
 #[test]
 fn notes_keep_their_numbers_when_a_vacuum_renumbers_their_rows() {
-    let scene = Scene::new(HUNDRED, "UPDATE t SET note = n");
+    let scene = SqlFile::new(HUNDRED, "UPDATE t SET note = n");
     scene.run_part(20.0);
     scene.write("UPDATE t SET n = -n WHERE id > 900");
     scene.run_part(50.0);

@@ -2,21 +2,21 @@
 //! same, on both sides of each condition.
 
 use crate::a_file_cuts_over::prepare;
-use crate::scene::{Scene, assert_same, contents};
+use crate::sql_file::{SqlFile, assert_same, contents};
 
 const NUMBERS: &str = "CREATE TEMP TABLE numbers AS WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c WHERE i < 2100) SELECT i FROM c";
 const TABLE: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY, n INT, note TEXT, gone INT);
     INSERT INTO t SELECT i, i % 20, 'w' || i, NULL FROM numbers WHERE i <= 200";
 
-fn scene(schema: &str, sql: &str) -> Scene {
-    let mut scene = Scene::new(&format!("{NUMBERS}; {schema}"), sql);
+fn scene(schema: &str, sql: &str) -> SqlFile {
+    let mut scene = SqlFile::new(&format!("{NUMBERS}; {schema}"), sql);
     (scene.options.sql.atomic, scene.options.tuning.batch_rows_max) = (true, 60);
     scene
 }
 
 /// Runs the file, compares the result with that in one go, and returns the way.
 #[track_caller]
-fn way(scene: &Scene) -> String {
+fn way(scene: &SqlFile) -> String {
     let plain = scene.in_one_go();
     let way = scene.run().script.and_then(|script| script.way).unwrap();
     assert_same(
@@ -267,7 +267,7 @@ fn only_a_search_trigger_that_changes_nothing_is_skipped() {
         scene.options.sql.max_lock = Some(std::time::Duration::from_secs(50));
         assert_eq!(way(&scene), wanted, "{schema}");
         let query = "SELECT group_concat(rowid) FROM f('w*')";
-        let plain = crate::scene::connect(&scene.folder.path().join("plain.db"));
+        let plain = crate::sql_file::connect(&scene.folder.path("plain.db"));
         assert_eq!(
             scene.read(query),
             plain.query_row(query, [], |row| row.get::<_, String>(0)).unwrap(),

@@ -2,7 +2,7 @@
 //! application writes before the switch.
 
 use crate::a_file_cuts_over::prepare;
-use crate::scene::Scene;
+use crate::sql_file::SqlFile;
 
 /// In `t`, each row has the one before it as `up`, and three share a `g`. The ids of `u` are not those of `t`.
 const SCHEMA: &str = "
@@ -16,7 +16,7 @@ const SCHEMA: &str = "
 fn assert_as_in_one_go(cases: &[[&str; 3]]) {
     let differs = |[schema, sql, writes]: &&[&str; 3]| {
         std::panic::catch_unwind(|| {
-            let mut scene = Scene::new(&format!("{SCHEMA} {schema}"), sql);
+            let mut scene = SqlFile::new(&format!("{SCHEMA} {schema}"), sql);
             scene.options.tuning.batch_rows_max = 16;
             scene.switches_after(writes);
         })
@@ -260,7 +260,7 @@ fn a_default_that_replaces_a_key_needs_its_parent() {
         "UPDATE t SET n = 1 WHERE id = 7",
     ]]);
     let schema = format!("{SCHEMA} {}", child("DEFAULT 7 REFERENCES t ON DELETE SET DEFAULT"));
-    let mut scene = Scene::new(&schema, "DELETE FROM t WHERE id / 10 = 5");
+    let mut scene = SqlFile::new(&schema, "DELETE FROM t WHERE id / 10 = 5");
     prepare(&mut scene);
     scene.write("DELETE FROM c WHERE t = 7; DELETE FROM t WHERE id = 7");
     scene.fails(&["FOREIGN KEY"]);
@@ -284,7 +284,7 @@ fn a_small_table_that_copies_refer_to_is_numbered_once() {
         "{SCHEMA} CREATE TABLE role (id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT NOT NULL)"
     );
     let sql = "INSERT INTO role (name) VALUES ('member'); UPDATE t SET n = (SELECT id FROM role WHERE name = 'member')";
-    let mut scene = Scene::new(&schema, sql);
+    let mut scene = SqlFile::new(&schema, sql);
     prepare(&mut scene);
     scene.write("INSERT OR IGNORE INTO role (name) VALUES (NULL)");
     scene.run();
@@ -295,7 +295,7 @@ fn a_small_table_that_copies_refer_to_is_numbered_once() {
 fn duplicates_fail_an_insert_although_no_copy_keeps_them() {
     let sql = "CREATE TEMP TABLE m (s TEXT PRIMARY KEY, id INT); INSERT INTO m SELECT s, id FROM t;
         UPDATE t SET n = (SELECT id FROM m WHERE m.id = t.id)";
-    let mut scene = Scene::new(&format!("{SCHEMA} UPDATE t SET s = 's1' WHERE id = 120"), sql);
+    let mut scene = SqlFile::new(&format!("{SCHEMA} UPDATE t SET s = 's1' WHERE id = 120"), sql);
     scene.options.tuning.batch_rows_max = 16;
     scene.fails(&["UNIQUE"]);
 }
@@ -309,7 +309,7 @@ fn what_a_statement_reads_unseen_is_not_empty_in_the_switch() {
         (counter, "SELECT min(id) FROM r", "1121"),
         (search, "SELECT count(*) FROM f WHERE f MATCH 'new'", "120"),
     ] {
-        let scene = Scene::new(SCHEMA, &format!("{sql}; ALTER TABLE t DROP COLUMN up"));
+        let scene = SqlFile::new(SCHEMA, &format!("{sql}; ALTER TABLE t DROP COLUMN up"));
         scene.run();
         assert_eq!(scene.read(query), wanted, "{sql}");
     }

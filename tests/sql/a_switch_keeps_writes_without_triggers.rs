@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
-use crate::scene::{AfterCommit, Scene, assert_same, connect, contents};
+use crate::sql_file::{AfterCommit, SqlFile, assert_same, connect, contents};
 
 const DROP: &str = "UPDATE t SET n = n * 2; ALTER TABLE t DROP COLUMN old";
 const SUMS: &str = "CREATE TABLE sums (kind INTEGER PRIMARY KEY, n);
@@ -28,8 +28,8 @@ const WRITES: [&str; 7] = [
     "UPDATE t SET id = 5000 + ?1 WHERE id = ?1 + 100",
 ];
 
-fn scene(table: &str, sql: &str) -> Scene {
-    let mut scene = Scene::new(
+fn scene(table: &str, sql: &str) -> SqlFile {
+    let mut scene = SqlFile::new(
         &format!(
             "CREATE TABLE t {table}; CREATE TABLE other (data);
              WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 300)
@@ -42,17 +42,17 @@ fn scene(table: &str, sql: &str) -> Scene {
     scene
 }
 
-fn connect_without_triggers(scene: &Scene) -> Connection {
+fn connect_without_triggers(scene: &SqlFile) -> Connection {
     let conn = connect(&scene.db);
     conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false).unwrap();
     conn
 }
 
 /// Writes after each of the job's commits, from the one that makes `begins` true until the switch.
-fn switches_beside_writes(scene: &Scene, begins: &str, after_write: impl Fn(usize) + Send) {
-    let (copy, sql) = (scene.folder.path().join("plain.db"), scene.migration().text);
+fn switches_beside_writes(scene: &SqlFile, begins: &str, after_write: impl Fn(usize) + Send) {
+    let (copy, sql) = (scene.folder.path("plain.db"), scene.migration().text);
     // Low thresholds build the helper index of a group online, and that build refuses such a writer.
-    if crate::scene::has_low_thresholds() && sql.contains("GROUP BY") {
+    if crate::sql_file::has_low_thresholds() && sql.contains("GROUP BY") {
         return;
     }
     std::fs::copy(&scene.db, &copy).unwrap();
@@ -123,7 +123,7 @@ fn writes_after_prepare_catch_up() {
         let writes = "INSERT INTO t VALUES (400, 9, 400, '', 0); DELETE FROM t WHERE id = 7;
             UPDATE t SET kind = 4, n = 999 WHERE id = 11; PRAGMA wal_checkpoint(TRUNCATE)";
         connect_without_triggers(&scene).execute_batch(writes).unwrap();
-        let copy = scene.folder.path().join("plain.db");
+        let copy = scene.folder.path("plain.db");
         std::fs::copy(&scene.db, &copy).unwrap();
         let plain = connect(&copy);
         let triggers = "SELECT group_concat('DROP TRIGGER ' || name, ';') FROM sqlite_schema WHERE type = 'trigger'";

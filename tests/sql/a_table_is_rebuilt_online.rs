@@ -7,7 +7,7 @@ use dotfill::migration::Migration;
 
 use crate::common::kill;
 use crate::older::Older;
-use crate::scene::{AfterCommit, HUNDRED, Scene, connect, contents};
+use crate::sql_file::{AfterCommit, HUNDRED, SqlFile, connect, contents};
 
 const AROUND: &str = "
     CREATE UNIQUE INDEX t_n ON t (n); CREATE TABLE parent (id INTEGER PRIMARY KEY); INSERT INTO parent VALUES (1);
@@ -40,8 +40,8 @@ const WRITES: &str = "PRAGMA foreign_keys = ON; UPDATE t SET note = NULL WHERE i
     UPDATE t SET n = -5 WHERE id = 50; UPDATE t SET n = 5 WHERE id = 900; INSERT INTO child VALUES (15)";
 
 /// What the file leaves in one go, where foreign keys must not cascade.
-fn in_one_go(scene: &Scene, sql: &str) -> (crate::scene::Contents, String) {
-    let copy = scene.folder.path().join("plain.db");
+fn in_one_go(scene: &SqlFile, sql: &str) -> (crate::sql_file::Contents, String) {
+    let copy = scene.folder.path("plain.db");
     connect(&copy).execute_batch(&format!("PRAGMA foreign_keys = OFF; {sql}")).expect(sql);
     (contents(&copy), sequence(&copy))
 }
@@ -54,8 +54,8 @@ fn sequence(db: &std::path::Path) -> String {
 #[test]
 fn every_form_carries_writes_over() {
     for sql in FORMS {
-        let scene = Scene::new(&format!("{HUNDRED} {AROUND}"), sql);
-        let (before, copy) = (contents(&scene.db), scene.folder.path().join("plain.db"));
+        let scene = SqlFile::new(&format!("{HUNDRED} {AROUND}"), sql);
+        let (before, copy) = (contents(&scene.db), scene.folder.path("plain.db"));
         std::fs::copy(&scene.db, &copy).expect("a copy");
         engine::plan_script(&scene.db, &scene.migration(), &scene.options, false).expect("a plan");
         scene.run_part(50.0);
@@ -116,8 +116,10 @@ fn a_row_that_the_new_definition_refuses_is_named_and_loses_no_work() {
         let sql = format!(
             "CREATE TABLE x (id INTEGER PRIMARY KEY, n, {column}); INSERT INTO x SELECT * FROM t; DROP TABLE t; ALTER TABLE x RENAME TO t"
         );
-        let scene =
-            Scene::new(&format!("{HUNDRED} UPDATE t SET note = NULL, n = 1 WHERE id = 900"), &sql);
+        let scene = SqlFile::new(
+            &format!("{HUNDRED} UPDATE t SET note = NULL, n = 1 WHERE id = 900"),
+            &sql,
+        );
         scene.fails(&["row (900)", cause]);
         assert_eq!(
             scene.read("SELECT count(*) FROM _dotfill_cut_1_copy0"),
@@ -135,14 +137,15 @@ fn a_row_that_the_new_definition_refuses_is_named_and_loses_no_work() {
 fn only_the_rows_that_are_kept_count_as_copied() {
     let sql = "CREATE TABLE x (id INTEGER PRIMARY KEY, n); INSERT INTO x SELECT id, n FROM t WHERE n <= 7;
                DROP TABLE t; ALTER TABLE x RENAME TO t";
-    assert_eq!(Scene::new(HUNDRED, sql).run().rows_written, 7);
+    assert_eq!(SqlFile::new(HUNDRED, sql).run().rows_written, 7);
 }
 
 #[test]
 fn plan_warns_of_steps_that_are_not_an_online_rebuild() {
     let sql = "CREATE TABLE x (n UNIQUE); INSERT OR IGNORE INTO x SELECT n % 7 FROM t; INSERT INTO f SELECT note FROM t;
                DROP TABLE t; ALTER TABLE x RENAME TO t";
-    let mut scene = Scene::new(&format!("{HUNDRED} CREATE VIRTUAL TABLE f USING fts5(note)"), sql);
+    let mut scene =
+        SqlFile::new(&format!("{HUNDRED} CREATE VIRTUAL TABLE f USING fts5(note)"), sql);
     scene.options.sql.in_place = true;
     let plan =
         engine::plan_script(&scene.db, &scene.migration(), &scene.options, true).expect("a plan");
@@ -153,7 +156,7 @@ fn plan_warns_of_steps_that_are_not_an_online_rebuild() {
 
 #[test]
 fn a_write_without_a_trigger_is_found_by_the_comparison() {
-    let scene = Scene::new(HUNDRED, FORMS[1]);
+    let scene = SqlFile::new(HUNDRED, FORMS[1]);
     scene.run_part(50.0);
     let conn = connect(&scene.db);
     conn.set_db_config(rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false)
@@ -168,7 +171,7 @@ fn a_write_without_a_trigger_is_found_by_the_comparison() {
 fn a_blob_that_is_written_after_its_row_was_compared_is_carried_over() {
     let sql = "CREATE TABLE x (id INTEGER PRIMARY KEY, body BLOB, salt); INSERT INTO x SELECT *, random() FROM t;
                DROP TABLE t; ALTER TABLE x RENAME TO t";
-    let scene = Scene::new(
+    let scene = SqlFile::new(
         "CREATE TABLE t (id INTEGER PRIMARY KEY, body BLOB); INSERT INTO t VALUES (1, x'00')",
         sql,
     );
@@ -205,7 +208,7 @@ fn a_parent_that_is_deleted_under_a_new_foreign_key_stops_the_swap() {
              DROP TABLE t; ALTER TABLE x RENAME TO t"
         );
         let parents = "CREATE TABLE p (id INTEGER PRIMARY KEY, code UNIQUE); INSERT INTO p SELECT n, n FROM t";
-        let scene = Scene::new(&format!("{HUNDRED} {parents}"), &sql);
+        let scene = SqlFile::new(&format!("{HUNDRED} {parents}"), &sql);
         let (conn, mut is_deleted) = (connect(&scene.db), false);
         let writes = AfterCommit(parking_lot::Mutex::new(move || {
             let is_copied = conn
@@ -236,7 +239,7 @@ fn in_place_a_table_that_a_rebuild_has_joined_is_not_dropped_with_new_writes() {
         DELETE FROM t WHERE n > 5;
         DROP TABLE p";
     let names = "CREATE TABLE p (id INTEGER PRIMARY KEY, name); INSERT INTO p VALUES (2, 'two'), (3, 'three')";
-    let mut scene = Scene::new(&format!("{HUNDRED} {names}"), sql);
+    let mut scene = SqlFile::new(&format!("{HUNDRED} {names}"), sql);
     scene.options.sql.in_place = true;
     scene.run_part(20.0);
     scene.write("UPDATE t SET n = 2 WHERE id = 40; UPDATE p SET name = 'late' WHERE id = 3");
@@ -250,15 +253,15 @@ fn in_place_a_table_that_a_rebuild_has_joined_is_not_dropped_with_new_writes() {
 fn rows_that_are_ignored_advance_the_sequence_as_in_one_go() {
     let sql = "CREATE TABLE x (id INTEGER PRIMARY KEY AUTOINCREMENT, n UNIQUE CHECK (n > 0));
                INSERT OR IGNORE INTO x SELECT id, n % 7 FROM t; DROP TABLE t; ALTER TABLE x RENAME TO t";
-    let scene = Scene::new(HUNDRED, sql);
-    std::fs::copy(&scene.db, scene.folder.path().join("plain.db")).expect("a copy");
+    let scene = SqlFile::new(HUNDRED, sql);
+    std::fs::copy(&scene.db, scene.folder.path("plain.db")).expect("a copy");
     assert_eq!(scene.run().rows_written, 6);
     assert_eq!((contents(&scene.db), sequence(&scene.db)), in_one_go(&scene, sql));
 }
 
 #[test]
 fn an_older_sqlite_keeps_its_connection_across_the_swap() {
-    let scene = Scene::new(&format!("{HUNDRED} {AROUND}"), FORMS[0]);
+    let scene = SqlFile::new(&format!("{HUNDRED} {AROUND}"), FORMS[0]);
     let mut older = Older::open(&scene.db);
     let mut ask = |sql: &str| older.ask(sql);
     scene.run_part(50.0);
@@ -275,7 +278,7 @@ fn an_older_sqlite_keeps_its_connection_across_the_swap() {
 
 #[test]
 fn another_open_migration_on_the_table_is_refused() {
-    let scene = Scene::new(HUNDRED, FORMS[1]);
+    let scene = SqlFile::new(HUNDRED, FORMS[1]);
     let column = "id = \"c\"\n[[change]]\nkind = \"column\"\ntable = \"t\"\ncolumn = \"m\"\ntype = \"INT\"\nvalue = \"n + 1\"";
     engine::run(
         &scene.db,

@@ -10,7 +10,7 @@ use dotfill::migration::Migration;
 use crate::common::kill;
 use crate::older::Older;
 use crate::random_files_end_as_in_one_go::Dice;
-use crate::scene::{AfterCommit, Scene, connect, contents, seed_count};
+use crate::sql_file::{AfterCommit, SqlFile, connect, contents, seed_count};
 
 const COLUMNS: &str = "u UNIQUE, a TEXT COLLATE NOCASE, b, r REAL, g AS (a || b)";
 const KEYS: [(&str, &str); 4] = [
@@ -189,8 +189,8 @@ fn random_definitions_survive_random_writes_and_kills() {
 }
 
 /// A table without NULLs, and a file that is run with `--online-indexes`.
-fn scene(sql: &str) -> Scene {
-    let mut scene = Scene::new("", sql);
+fn scene(sql: &str) -> SqlFile {
+    let mut scene = SqlFile::new("", sql);
     std::fs::remove_file(&scene.db).unwrap();
     create(&scene.db, (SETTINGS[0], KEYS[1]), false);
     scene.options = options();
@@ -198,7 +198,7 @@ fn scene(sql: &str) -> Scene {
 }
 
 /// Runs the file, and `write` once the holder of its index has `entries` entries.
-fn run_and_write(scene: &Scene, entries: u64, write: &str) -> Result<(), String> {
+fn run_and_write(scene: &SqlFile, entries: u64, write: &str) -> Result<(), String> {
     let (mut older, mut has_written) = (Older::open(&scene.db), false);
     let writer = AfterCommit(parking_lot::Mutex::new(|| {
         older.assert_sound();
@@ -301,7 +301,7 @@ fn holds_nulls(setting: &str, rows: u32, sql: &str, max_lock_ms: Option<u64>) ->
          WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n WHERE x < {rows})
          INSERT INTO t SELECT nullif(x % 5, 0), x, zeroblob(20) FROM n"
     );
-    let mut scene = Scene::new(&schema, sql);
+    let mut scene = SqlFile::new(&schema, sql);
     scene.options = RunOptions::default();
     scene.options.sql.max_lock = max_lock_ms.map(std::time::Duration::from_millis);
     let mut older = Older::open(&scene.db);
@@ -320,7 +320,7 @@ fn holds_nulls(setting: &str, rows: u32, sql: &str, max_lock_ms: Option<u64>) ->
 
 #[test]
 fn only_a_large_index_with_nulls_is_ever_half_built() {
-    let is_low = crate::scene::has_low_thresholds();
+    let is_low = crate::sql_file::has_low_thresholds();
     let of_copy =
         "UPDATE t SET a = a + b; ALTER TABLE t DROP COLUMN b; CREATE INDEX i ON t (a DESC)";
     for (setting, rows, max_lock_ms, is_large) in [
@@ -351,7 +351,7 @@ fn a_large_index_is_dropped_in_batches() {
         let index = format!(
             "{rows}; CREATE INDEX i ON t ({terms}, coalesce(a, 0) || zeroblob(300)); ANALYZE"
         );
-        let mut scene = Scene::new(&index, "DROP INDEX i");
+        let mut scene = SqlFile::new(&index, "DROP INDEX i");
         scene.options.sql.max_lock = Some(std::time::Duration::ZERO);
         scene.options.sql.no_pages = no_pages;
         let (mut older, mut batches) = (Older::open(&scene.db), 0);
@@ -379,7 +379,7 @@ fn a_replaced_table_is_emptied_in_batches() {
              DROP TABLE t; ALTER TABLE n RENAME TO t; CREATE INDEX i ON t (b, a DESC)",
             key.0, key.1
         );
-        let mut scene = Scene::new("", &sql);
+        let mut scene = SqlFile::new("", &sql);
         std::fs::remove_file(&scene.db).unwrap();
         create(&scene.db, (SETTINGS[at], key), true);
         scene.write("UPDATE t SET b = 'secret' || hex(zeroblob(200)) WHERE u % 5; CREATE INDEX i ON t (b DESC, a); VACUUM");

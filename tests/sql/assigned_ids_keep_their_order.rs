@@ -7,14 +7,14 @@ use dotfill::internal::engine;
 
 use crate::a_file_cuts_over::prepare;
 use crate::random_files_end_as_in_one_go::Dice;
-use crate::scene::{AfterCommit, Scene, assert_same, connect, contents};
+use crate::sql_file::{AfterCommit, SqlFile, assert_same, connect, contents};
 
 /// `t` has too many rows to be computed whole in the switch. Its ids have gaps, and many rows agree in `kind`.
-fn scene(schema: &str, sql: &str) -> Scene {
+fn scene(schema: &str, sql: &str) -> SqlFile {
     let table = "CREATE TABLE t (id INTEGER PRIMARY KEY, n INT, kind TEXT, list TEXT);
         WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 2100)
         INSERT INTO t SELECT x * 2, x * 37 % 2111, 'k' || (x % 300), json_array('mix', 'bake') FROM c;";
-    let mut scene = Scene::new(&format!("{table} {schema}"), sql);
+    let mut scene = SqlFile::new(&format!("{table} {schema}"), sql);
     scene.options.tuning.batch_rows_max = 2000;
     (scene.options.sql.atomic, scene.options.sql.max_lock) = (true, Some(Duration::ZERO));
     scene
@@ -145,7 +145,7 @@ fn ordinary_files_catch_up_beside_steady_updates() {
     let lookup = KINDS.replace("SELECT", "SELECT DISTINCT") + " ORDER BY kind";
     for sql in [COPY, KINDS, STEPS, &lookup] {
         let scene = scene("", sql);
-        let plain = scene.folder.path().join("plain.db");
+        let plain = scene.folder.path("plain.db");
         std::fs::copy(&scene.db, &plain).unwrap();
         let (live, mirror, mut dice) = (connect(&scene.db), connect(&plain), Dice(1));
         let application = AfterCommit(parking_lot::Mutex::new(move || {

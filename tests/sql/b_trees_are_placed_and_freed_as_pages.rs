@@ -10,14 +10,14 @@ use rusqlite::Connection;
 
 use crate::older::Older;
 use crate::program::Program;
-use crate::scene::{AfterCommit, Scene, connect, contents};
+use crate::sql_file::{AfterCommit, SqlFile, connect, contents};
 
 fn numbers(rows: u32) -> String {
     format!("WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n WHERE x < {rows})")
 }
 
-fn online(schema: &str, sql: &str) -> Scene {
-    let mut scene = Scene::new(schema, sql);
+fn online(schema: &str, sql: &str) -> SqlFile {
+    let mut scene = SqlFile::new(schema, sql);
     scene.options.sql.online_indexes = true;
     scene
 }
@@ -43,7 +43,7 @@ impl<F: FnMut() + Send> Monitor for Watcher<F> {
 }
 
 /// Returns how often an index was built again.
-fn run(scene: &Scene, after_commit: impl FnMut() + Send) -> u32 {
+fn run(scene: &SqlFile, after_commit: impl FnMut() + Send) -> u32 {
     let watcher = Watcher { after_commit: Mutex::new(after_commit), rebuilds: Mutex::new(0) };
     engine::run(&scene.db, &scene.migration(), &scene.options, &watcher).unwrap();
     Older::open(&scene.db).assert_sound();
@@ -121,7 +121,7 @@ fn an_index_of_many_buckets_is_as_dense_as_that_of_sqlite() {
                 .unwrap()
         };
         let is_dense = pages("i") <= pages("plain") * 11 / 10;
-        assert!(is_dense || crate::scene::has_low_thresholds(), "{terms}: {}", pages("i"));
+        assert!(is_dense || crate::sql_file::has_low_thresholds(), "{terms}: {}", pages("i"));
     }
 }
 
@@ -169,7 +169,7 @@ fn a_former_table_is_freed_without_being_written() {
             numbers(8000)
         );
         let [by_pages, by_rows] = [false, true].map(|no_pages| {
-            let mut scene = Scene::new(&schema, "PRAGMA secure_delete = OFF; DROP TABLE t");
+            let mut scene = SqlFile::new(&schema, "PRAGMA secure_delete = OFF; DROP TABLE t");
             scene.options.close = true;
             scene.options.sql.max_lock = Some(Duration::ZERO);
             scene.options.sql.no_pages = no_pages;
@@ -192,7 +192,7 @@ fn an_older_sqlite_finds_no_fault_while_a_former_index_with_nulls_is_freed() {
              {} INSERT INTO t SELECT iif(x % 50, zeroblob(100), NULL) FROM n; {setting}",
             numbers(8000)
         );
-        let mut scene = Scene::new(&schema, sql);
+        let mut scene = SqlFile::new(&schema, sql);
         scene.options.close = true;
         scene.options.sql.atomic = true;
         scene.options.sql.max_lock = max_lock;
@@ -204,7 +204,7 @@ fn an_older_sqlite_finds_no_fault_while_a_former_index_with_nulls_is_freed() {
     }
 }
 
-fn free_beside_an_application(scene: &Scene) -> RunReport {
+fn free_beside_an_application(scene: &SqlFile) -> RunReport {
     let wanted = scene.in_one_go();
     let mut older = Older::open(&scene.db);
     let mut steps = 0;

@@ -4,10 +4,10 @@ use dotfill::internal::engine;
 use dotfill::internal::monitor::Quiet;
 use dotfill::migration::Migration;
 
-use crate::scene::{HUNDRED, Scene};
+use crate::sql_file::{HUNDRED, SqlFile};
 
-fn in_place(schema: &str, sql: &str) -> Scene {
-    let mut scene = Scene::new(schema, sql);
+fn in_place(schema: &str, sql: &str) -> SqlFile {
+    let mut scene = SqlFile::new(schema, sql);
     scene.options.sql.in_place = true;
     scene
 }
@@ -32,7 +32,7 @@ fn a_bad_second_statement_keeps_the_first_from_running() {
         ("VACUUM INTO 'b.db'", "cannot run online"),
         ("CREATE TABLE t (a)", "already exists"),
     ] {
-        let mut scene = Scene::new(
+        let mut scene = SqlFile::new(
             &format!("{HUNDRED} CREATE TABLE c (t REFERENCES t); INSERT INTO c VALUES (10)"),
             &format!("UPDATE t SET n = 0;\n{sql}"),
         );
@@ -89,14 +89,14 @@ fn a_value_may_not_read_what_a_foreign_key_writes_for_another_row() {
 
 #[test]
 fn an_error_names_the_line_of_the_fault() {
-    Scene::new(HUNDRED, "\nUPDATE t\nSET n = 1\nWHER n = 2").fails(&["m.sql:4", "syntax error"]);
-    Scene::new(HUNDRED, "UPDATE t SET n = 1,\n  note = nite\nWHERE n = 2")
+    SqlFile::new(HUNDRED, "\nUPDATE t\nSET n = 1\nWHER n = 2").fails(&["m.sql:4", "syntax error"]);
+    SqlFile::new(HUNDRED, "UPDATE t SET n = 1,\n  note = nite\nWHERE n = 2")
         .fails(&["m.sql:2", "nite"]);
 }
 
 #[test]
 fn a_renamed_file_does_not_run_twice() {
-    let mut scene = Scene::new(HUNDRED, "UPDATE t SET n = n * 10");
+    let mut scene = SqlFile::new(HUNDRED, "UPDATE t SET n = n * 10");
     scene.run();
     scene.file = scene.file.with_file_name("renamed.sql");
     scene.edit("-- again\nupdate t set n = n*10;");
@@ -108,7 +108,7 @@ fn a_renamed_file_does_not_run_twice() {
 
 #[test]
 fn a_file_waits_for_an_unfinished_one_that_writes_its_table() {
-    let scene = Scene::in_place(HUNDRED, "UPDATE t SET n = n * 10");
+    let scene = SqlFile::in_place(HUNDRED, "UPDATE t SET n = n * 10");
     scene.run_part(50.0);
     let other =
         Migration::parse("DELETE FROM t WHERE n < 100", "other.sql".as_ref()).expect("a file");
@@ -121,7 +121,7 @@ fn a_file_waits_for_an_unfinished_one_that_writes_its_table() {
 
 #[test]
 fn an_unclosed_comment_may_follow_a_statement_but_not_cut_one_short() {
-    let scene = Scene::new(HUNDRED, "SELECT 1;\nDELETE FROM t /* only the first\nWHERE id = 10;");
+    let scene = SqlFile::new(HUNDRED, "SELECT 1;\nDELETE FROM t /* only the first\nWHERE id = 10;");
     scene.fails(&["m.sql:2", "never closed"]);
     scene.edit("SELECT 1;\nDELETE FROM t -- only the first\rWHERE id = 10\n; /* to do");
     scene.fails(&["m.sql:2", "carriage return"]);

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use dotfill::internal::engine::{self, RunError};
 
 use crate::program::Program;
-use crate::scene::{AfterCommit, HUNDRED, Scene, assert_same, connect, contents, seed_count};
+use crate::sql_file::{AfterCommit, HUNDRED, SqlFile, assert_same, connect, contents, seed_count};
 
 const CHAIN: &str = "CREATE TABLE s (id INTEGER PRIMARY KEY, series, previous REFERENCES s);
     INSERT INTO s SELECT id, n % 4, iif(n > 30, id - 40, NULL) FROM t;";
@@ -14,7 +14,7 @@ const CHAIN: &str = "CREATE TABLE s (id INTEGER PRIMARY KEY, series, previous RE
 /// Runs the file, which must end as in one go. Returns its way.
 #[track_caller]
 fn way_of(schema: &str, sql: &str) -> String {
-    let scene = Scene::new(&format!("{HUNDRED} {schema}"), sql);
+    let scene = SqlFile::new(&format!("{HUNDRED} {schema}"), sql);
     let wanted = scene.in_one_go().expect(sql);
     let way = scene.run().script.unwrap().way.unwrap();
     assert_same(&contents(&scene.db), &wanted, &sql);
@@ -61,7 +61,7 @@ fn related_rows_that_batches_can_take() {
         (&by_trigger, "DELETE FROM t WHERE n > 50"),
     ] {
         way_of(schema, sql);
-        let scene = Scene::in_place(&format!("{HUNDRED} {schema}"), sql);
+        let scene = SqlFile::in_place(&format!("{HUNDRED} {schema}"), sql);
         let wanted = scene.in_one_go().expect(sql);
         scene.run();
         assert_same(&contents(&scene.db), &wanted, &sql);
@@ -85,7 +85,7 @@ fn random_purges_of_related_rows_succeed_as_in_one_go() {
 
 #[test]
 fn a_purge_that_is_made_to_run_in_place_advises_what_is_possible() {
-    let mut scene = Scene::new(&format!("{HUNDRED} {CHAIN}"), "DELETE FROM s WHERE series < 2");
+    let mut scene = SqlFile::new(&format!("{HUNDRED} {CHAIN}"), "DELETE FROM s WHERE series < 2");
     scene.options.sql.in_place = true;
     scene.options.sql.no_undo = true;
     scene.fails(&["FOREIGN KEY", "dotfill forget"]);
@@ -115,7 +115,7 @@ const CHECK: &str = "INSERT INTO f (f, rank) VALUES ('integrity-check', 1)";
 #[test]
 fn a_search_index_is_refilled_online_and_stays_sound() {
     for (schema, empty) in [(EXTERNAL, EMPTY), (STORED, "DELETE FROM f")] {
-        let scene = Scene::new(&format!("{HUNDRED} {schema}"), &format!("{empty}; {FILL}"));
+        let scene = SqlFile::new(&format!("{HUNDRED} {schema}"), &format!("{empty}; {FILL}"));
         scene.run_part(30.0);
         scene.write(WRITES);
         assert_eq!(scene.run().script.unwrap().way.unwrap(), "cut-over");
@@ -127,9 +127,9 @@ fn a_search_index_is_refilled_online_and_stays_sound() {
 
 #[test]
 fn in_place_a_refill_is_one_transaction() {
-    let mut scene = Scene::new(&format!("{HUNDRED} {EXTERNAL}"), &format!("{EMPTY}; {FILL}"));
+    let mut scene = SqlFile::new(&format!("{HUNDRED} {EXTERNAL}"), &format!("{EMPTY}; {FILL}"));
     scene.options.sql.in_place = true;
-    let after_commit = crate::scene::AfterCommit(parking_lot::Mutex::new(|| scene.write(CHECK)));
+    let after_commit = crate::sql_file::AfterCommit(parking_lot::Mutex::new(|| scene.write(CHECK)));
     engine::run(&scene.db, &scene.migration(), &scene.options, &after_commit).unwrap();
     assert_eq!(scene.read("SELECT count(*) FROM f('a')"), "100");
 }
@@ -152,7 +152,7 @@ fn no_fill_of_a_table_runs_in_batches_unasked() {
         ("CREATE VIRTUAL TABLE f USING fts4(note);", format!("DELETE FROM f; {FILL}")),
         ("", format!("CREATE VIRTUAL TABLE f USING fts5(note, content = ''); {FILL}")),
     ] {
-        let scene = Scene::new(&format!("{HUNDRED} {schema}"), &sql);
+        let scene = SqlFile::new(&format!("{HUNDRED} {schema}"), &sql);
         let way = scene.run().script.unwrap().way.unwrap();
         assert_ne!(way, "in place", "{sql}");
     }
@@ -167,7 +167,7 @@ fn a_slow_search_of_a_virtual_table_is_refused_before_the_first_write() {
         [format!("DELETE FROM spans WHERE {slow}"), format!("UPDATE spans SET high = 100 + {slow}")]
     {
         let sql = format!("UPDATE t SET note = 'b'; {statement}");
-        let mut scene = Scene::new(&format!("{HUNDRED} {schema}"), &sql);
+        let mut scene = SqlFile::new(&format!("{HUNDRED} {schema}"), &sql);
         scene.options.sql.max_lock = Some(Duration::from_millis(25));
         let before = contents(&scene.db);
         let error = scene.fails(&["--max-lock", "nothing has changed"]);
@@ -191,7 +191,7 @@ fn a_count_that_a_definition_reads_is_right_or_refused() {
         ),
         (trigger("INSERT INTO log VALUES (1, changes())"), "DELETE FROM t WHERE n = 1"),
     ] {
-        let scene = Scene::new(&format!("{HUNDRED} {schema}"), &format!("{update}; {sql}"));
+        let scene = SqlFile::new(&format!("{HUNDRED} {schema}"), &format!("{update}; {sql}"));
         scene.fails(&["would also count"]);
         assert_eq!(scene.read("SELECT DISTINCT note FROM t"), "a");
     }
@@ -221,7 +221,7 @@ fn a_statement_counts_the_rows_of_its_own_table() {
     let schema = "CREATE TABLE parts (id INTEGER PRIMARY KEY, item, url); CREATE INDEX i ON parts (item);
         INSERT INTO parts (item) SELECT a.id FROM t AS a, t AS b WHERE b.n <= 4;
         CREATE TRIGGER changed AFTER UPDATE ON parts BEGIN UPDATE t SET n = n + 1 WHERE id = new.item; END;";
-    let mut scene = Scene::new(
+    let mut scene = SqlFile::new(
         &format!("{HUNDRED} {schema}"),
         "UPDATE t SET note = 'b'; UPDATE parts SET url = 1",
     );
@@ -337,7 +337,7 @@ fn purge_chains_beside(write: &str) -> bool {
         CREATE INDEX s_previous ON s (previous);
         WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 8000)
         INSERT INTO s SELECT x, x % 2, 0, iif(x > 2, x - 2, NULL) FROM c";
-    let mut scene = Scene::new(schema, "DELETE FROM s WHERE series = 0");
+    let mut scene = SqlFile::new(schema, "DELETE FROM s WHERE series = 0");
     scene.options.tuning.batch_rows_max = 2000;
     scene.options.sql.max_lock = Some(Duration::ZERO);
     let conn = connect(&scene.db);
@@ -369,7 +369,8 @@ fn a_fill_passes_each_row_once_whichever_hidden_rowids_are_missing() {
                 "CREATE TABLE t (n, c); WITH x(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM x LIMIT 9000)
                  INSERT INTO t SELECT n, NULL FROM x; DELETE FROM t WHERE {missing}"
             );
-            let mut scene = Scene::new(&schema, &format!("UPDATE t SET c = 'row ' || n {filter}"));
+            let mut scene =
+                SqlFile::new(&schema, &format!("UPDATE t SET c = 'row ' || n {filter}"));
             scene.options.tuning.batch_rows_max = 1000;
             let wanted = scene.in_one_go().unwrap();
             scene.run();
@@ -392,7 +393,7 @@ fn in_place_is_advised_unless_it_would_make_the_same_copy_or_lose_writes() {
         ("; DROP TABLE e", false),
         ("", true),
     ] {
-        let mut scene = Scene::new(schema, &format!("{fill}{end}"));
+        let mut scene = SqlFile::new(schema, &format!("{fill}{end}"));
         (scene.options.tuning.batch_rows_max, scene.options.sql.max_lock) =
             (2000, Some(Duration::ZERO));
         let conn = connect(&scene.db);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use dotfill::internal::engine::{self, Outcome};
 use serde_json::Value;
 
-use super::scene::{Scene, contents};
+use super::sql_file::{SqlFile, contents};
 
 /// 12,000 rows with an index on scattered values and one on ascending values.
 const USERS: &str = "CREATE TABLE users (id INTEGER PRIMARY KEY, email TEXT, created INTEGER, note TEXT);
@@ -17,7 +17,7 @@ const USERS: &str = "CREATE TABLE users (id INTEGER PRIMARY KEY, email TEXT, cre
 const LOWER: &str = "UPDATE users SET email = lower(email)";
 
 /// Runs the file. Returns the exit code, the JSON, the log, and the bytes that the kernel has counted.
-fn run(scene: &Scene, flags: &str) -> (u64, Value, String, u64) {
+fn run(scene: &SqlFile, flags: &str) -> (u64, Value, String, u64) {
     let script =
         format!("\"$0\" run \"$1\" --db \"$2\" --json {flags}; echo $?; grep wchar /proc/$$/io");
     let mut shell = Command::new("sh");
@@ -36,7 +36,7 @@ fn the_result_of_each_engine_has_the_bytes_that_the_kernel_counts() {
     for (name, text, flags) in
         [("m.sql", staged, ""), ("m.toml", column, ""), ("m.toml", column, "--batch-rows-max 500")]
     {
-        let mut scene = Scene::new(USERS, "");
+        let mut scene = SqlFile::new(USERS, "");
         scene.file.set_file_name(name);
         scene.edit(text);
         let (code, json, log, kernel) = run(&scene, flags);
@@ -50,7 +50,7 @@ fn the_result_of_each_engine_has_the_bytes_that_the_kernel_counts() {
 
 #[test]
 fn the_files_of_a_small_folder_have_the_bytes_that_the_kernel_counts() {
-    let mut scene = Scene::new("PRAGMA journal_mode = WAL; CREATE TABLE t (n)", "");
+    let mut scene = SqlFile::new("PRAGMA journal_mode = WAL; CREATE TABLE t (n)", "");
     scene.file.set_file_name("migrations");
     std::fs::create_dir(&scene.file).unwrap();
     for (name, text) in [("1.sql", "CREATE TABLE u (n)"), ("2.sql", "INSERT INTO u VALUES (1)")] {
@@ -74,18 +74,18 @@ fn counting_many_children_writes_none_of_them() {
         INSERT INTO lists SELECT DISTINCT list FROM items; CREATE INDEX by_list ON items (list);";
     let sql = "ALTER TABLE lists ADD COLUMN items INTEGER;
         UPDATE lists SET items = (SELECT count(*) FROM items WHERE list = lists.id)";
-    let scene = Scene::new(schema, sql);
+    let scene = SqlFile::new(schema, sql);
     let expected = scene.in_one_go().unwrap();
     let (code, _, log, kernel) = run(&scene, "--atomic");
     // With low thresholds every slice moves to a file.
-    let is_light = kernel < 4 << 20 || crate::scene::has_low_thresholds();
+    let is_light = kernel < 4 << 20 || crate::sql_file::has_low_thresholds();
     assert!(code == 0 && is_light, "{kernel} bytes, and the children have 18 MB: {log}");
     assert_eq!(contents(&scene.db), expected);
 }
 
 #[test]
 fn a_budget_stops_the_run_and_the_next_one_continues() {
-    let scene = Scene::new(USERS, LOWER);
+    let scene = SqlFile::new(USERS, LOWER);
     let expected = scene.in_one_go().unwrap();
     let (code, json, _, kernel) = run(&scene, "--in-place --bytes-written-max 1MiB");
     assert_eq!((code, json["outcome"].as_str()), (7, Some("over_budget")), "{json}");
@@ -103,7 +103,7 @@ fn a_rate_covers_all_that_a_cut_over_writes() {
     let schema = "CREATE TABLE t (id INTEGER PRIMARY KEY, n, body);
         WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 1000)
         INSERT INTO t SELECT x, x, zeroblob(3000) FROM c";
-    let scene = Scene::new(schema, "UPDATE t SET n = n + 1");
+    let scene = SqlFile::new(schema, "UPDATE t SET n = n + 1");
     let (code, json, log, kernel) = run(&scene, "--atomic --bytes-per-second 4MiB");
     // A slow machine only raises the bound. One MiB is for the first and the last transactions.
     let millis = Duration::from_secs_f64(json["seconds"].as_f64().expect(&log)).as_millis();
@@ -113,7 +113,7 @@ fn a_rate_covers_all_that_a_cut_over_writes() {
 
 #[test]
 fn the_applications_pages_do_not_count_when_the_job_copies_them() {
-    let scene = Scene::new(USERS, "UPDATE users SET note = 'b' WHERE id <= 500");
+    let scene = SqlFile::new(USERS, "UPDATE users SET note = 'b' WHERE id <= 500");
     let application = rusqlite::Connection::open(&scene.db).unwrap();
     let writes = "PRAGMA journal_mode = WAL; PRAGMA wal_autocheckpoint = 0;
         CREATE TABLE uploads AS SELECT zeroblob(8 << 20) AS body";
@@ -134,7 +134,7 @@ fn the_plan_is_right_within_a_factor_of_two() {
         "DELETE FROM users WHERE id <= 3000",
         "CREATE TABLE t (email TEXT PRIMARY KEY, n) WITHOUT ROWID; INSERT INTO t SELECT email, id FROM users",
     ] {
-        let mut scene = Scene::in_place(USERS, sql);
+        let mut scene = SqlFile::in_place(USERS, sql);
         // Batches of one size, however busy the machine is.
         (scene.options.tuning.batch_rows_max, scene.options.tuning.hold_ms) = (200, 1000);
         let plan = engine::plan_script(&scene.db, &scene.migration(), &scene.options, false);
@@ -160,7 +160,7 @@ fn the_plan_expects_duplicates_and_conflicts_that_its_sample_lacks() {
         "INSERT INTO contacts SELECT email, '', 1 FROM users WHERE true ORDER BY email \
          ON CONFLICT DO UPDATE SET uses = uses + 1",
     ] {
-        let mut scene = Scene::new(schema, sql);
+        let mut scene = SqlFile::new(schema, sql);
         (scene.options.tuning.batch_rows_max, scene.options.tuning.hold_ms) = (100, 1000);
         scene.options.sql.in_place = true;
         let plan = engine::plan_script(&scene.db, &scene.migration(), &scene.options, false);
@@ -178,7 +178,7 @@ fn the_plan_of_a_cut_over_is_right_within_a_factor_of_two() {
         "ALTER TABLE users ADD COLUMN age CHECK (age > 0)",
         "VACUUM",
     ] {
-        let mut scene = Scene::new(USERS, sql);
+        let mut scene = SqlFile::new(USERS, sql);
         (scene.options.tuning.batch_rows_max, scene.options.sql.atomic) = (20_000, true);
         scene.options.sql.max_lock = Some(std::time::Duration::from_secs(20));
         let plan =
@@ -186,7 +186,7 @@ fn the_plan_of_a_cut_over_is_right_within_a_factor_of_two() {
         assert!(!plan.statements[0].warnings.concat().contains("--atomic"));
         let (planned, written) = (plan.bytes_written, scene.run().script.unwrap().bytes_written);
         // Low thresholds make tiny batches and move every slice to a file, which no plan counts.
-        let least = if crate::scene::has_low_thresholds() { 1 } else { written / 2 };
+        let least = if crate::sql_file::has_low_thresholds() { 1 } else { written / 2 };
         assert!((least..=written * 2).contains(&planned), "{planned}, {written}: {sql}");
     }
 }
@@ -194,7 +194,7 @@ fn the_plan_of_a_cut_over_is_right_within_a_factor_of_two() {
 #[test]
 fn the_plan_of_a_cut_over_charges_only_the_copies_that_it_makes() {
     let planned = |sql: &str| {
-        let mut scene = Scene::new(USERS, sql);
+        let mut scene = SqlFile::new(USERS, sql);
         scene.options.sql.atomic = true;
         let plan = engine::plan_script(&scene.db, &scene.migration(), &scene.options, false);
         plan.unwrap().bytes_written
@@ -207,7 +207,7 @@ fn the_plan_of_a_cut_over_charges_only_the_copies_that_it_makes() {
 #[test]
 fn plan_names_atomic_only_where_in_place_is_wasteful() {
     for (sql, is_wasteful) in [(LOWER, true), ("UPDATE users SET created = created + 1", false)] {
-        let mut scene = Scene::in_place(USERS, sql);
+        let mut scene = SqlFile::in_place(USERS, sql);
         scene.options.tuning.batch_rows_max = 20;
         let plan = engine::plan_script(&scene.db, &scene.migration(), &scene.options, false);
         let warnings = plan.unwrap().statements[0].warnings.concat();

@@ -4,14 +4,14 @@
 use std::time::Duration;
 
 use crate::a_file_cuts_over::prepare;
-use crate::scene::Scene;
+use crate::sql_file::SqlFile;
 
-fn scene(rows: u32, schema: &str, sql: &str) -> Scene {
+fn scene(rows: u32, schema: &str, sql: &str) -> SqlFile {
     let numbers = format!(
         "CREATE TABLE n (i INTEGER PRIMARY KEY);
          WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c WHERE i < {rows}) INSERT INTO n SELECT i FROM c;"
     );
-    Scene::new(&format!("{numbers} {schema}"), sql)
+    SqlFile::new(&format!("{numbers} {schema}"), sql)
 }
 
 #[test]

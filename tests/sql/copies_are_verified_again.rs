@@ -1,10 +1,10 @@
 //! Writes that bypass the triggers while the schema changes, and what a copy may take over from its table.
 
 use crate::a_file_cuts_over::prepare;
-use crate::scene::{HUNDRED, Scene, assert_same, connect, contents};
+use crate::sql_file::{HUNDRED, SqlFile, assert_same, connect, contents};
 
 /// Makes `writes` while the triggers of `t` are set aside.
-fn import(scene: &Scene, writes: &str) {
+fn import(scene: &SqlFile, writes: &str) {
     let sql = "SELECT group_concat('DROP TRIGGER ' || name, ';'), group_concat(sql, ';') \
                FROM sqlite_schema WHERE type = 'trigger' AND tbl_name = 't'";
     let (drop, create): (String, String) =
@@ -26,7 +26,7 @@ fn writes_without_triggers_reach_every_kind_of_copy() {
         "DELETE FROM t WHERE n = 9; UPDATE t SET note = random() IS NULL",
     ] {
         let schema = format!("{HUNDRED} CREATE INDEX i ON t (n)");
-        let (mut scene, model) = (Scene::new(&schema, sql), Scene::new(&schema, sql));
+        let (mut scene, model) = (SqlFile::new(&schema, sql), SqlFile::new(&schema, sql));
         prepare(&mut scene);
         import(&scene, WRITES);
         model.write(WRITES);
@@ -41,7 +41,7 @@ fn writes_without_triggers_reach_every_kind_of_copy() {
 
 #[test]
 fn a_duplicate_that_no_trigger_has_seen_is_refused() {
-    let mut scene = Scene::new(HUNDRED, "CREATE UNIQUE INDEX i ON t (n)");
+    let mut scene = SqlFile::new(HUNDRED, "CREATE UNIQUE INDEX i ON t (n)");
     prepare(&mut scene);
     import(&scene, "UPDATE t SET n = 1 WHERE id = 500");
     scene.fails(&["UNIQUE constraint failed"]);
@@ -49,7 +49,7 @@ fn a_duplicate_that_no_trigger_has_seen_is_refused() {
 
 #[test]
 fn a_row_that_a_passing_index_has_replaced_stays_away() {
-    Scene::new(&format!("{HUNDRED} CREATE INDEX i ON t (n)"), "UPDATE t SET note = 'b'")
+    SqlFile::new(&format!("{HUNDRED} CREATE INDEX i ON t (n)"), "UPDATE t SET note = 'b'")
         .switches_after(
             "CREATE UNIQUE INDEX u ON t (n); REPLACE INTO t VALUES (5, 50, 'new'); DROP INDEX u",
         );
@@ -60,8 +60,10 @@ fn without_a_proof_a_prepared_file_is_verified_again_only_after_a_change_of_the_
     for (change, note) in
         [("UPDATE t SET n = 0 WHERE id = 10", "marked"), ("CREATE TABLE x (x)", "b")]
     {
-        let mut scene =
-            Scene::new(&format!("{HUNDRED} CREATE INDEX i ON t (note)"), "UPDATE t SET note = 'b'");
+        let mut scene = SqlFile::new(
+            &format!("{HUNDRED} CREATE INDEX i ON t (note)"),
+            "UPDATE t SET note = 'b'",
+        );
         prepare(&mut scene);
         let copy =
             scene.read("SELECT name FROM sqlite_schema WHERE name GLOB '_dotfill_cut*copy0'");
@@ -72,9 +74,9 @@ fn without_a_proof_a_prepared_file_is_verified_again_only_after_a_change_of_the_
     }
 }
 
-fn rebuilding(columns: &str) -> Scene {
+fn rebuilding(columns: &str) -> SqlFile {
     let index = "CREATE INDEX i ON m (v)";
-    Scene::new(
+    SqlFile::new(
         &format!(
             "{HUNDRED} CREATE TABLE m (id INTEGER PRIMARY KEY, v REAL); INSERT INTO m SELECT id, n / 2.0 FROM t; {index}"
         ),
@@ -102,9 +104,8 @@ fn an_index_with_whole_reals_passes_only_to_a_real_column() {
 
 #[test]
 fn a_backup_in_a_newer_file_format_continues() {
-    let mut scene = Scene::new("", "UPDATE t SET note = 'b'");
-    let (backup, legacy) =
-        (scene.folder.path().join("backup.db"), scene.folder.path().join("old.db"));
+    let mut scene = SqlFile::new("", "UPDATE t SET note = 'b'");
+    let (backup, legacy) = (scene.folder.path("backup.db"), scene.folder.path("old.db"));
     let conn = connect(&legacy);
     conn.set_db_config(rusqlite::config::DbConfig::SQLITE_DBCONFIG_LEGACY_FILE_FORMAT, true)
         .unwrap();
@@ -128,7 +129,7 @@ fn a_search_index_is_built_with_its_options() {
     );
     for (before, first) in [("", create), (create, "")] {
         let sql = format!("{first} INSERT INTO f (f) VALUES ('rebuild')");
-        let mut scene = Scene::new(&format!("{rows} {before}"), &sql);
+        let mut scene = SqlFile::new(&format!("{rows} {before}"), &sql);
         prepare(&mut scene);
         scene.write("DELETE FROM t WHERE id = 5");
         scene.run();

@@ -1,8 +1,8 @@
 //! A refused file and `--forget` leave none of dotfill's tables, unless something still needs them.
 
-use crate::common::tool::Folder;
+use crate::common::scene::Scene;
 use crate::program::Program;
-use crate::scene::HUNDRED;
+use crate::sql_file::HUNDRED;
 
 const SCHEMA: &str = "SELECT sql FROM sqlite_schema ORDER BY name";
 /// A temporary table hides `k`, so the file has no online way.
@@ -41,7 +41,7 @@ fn only_success_is_forgotten() {
 
 #[test]
 fn many_databases_keep_the_record_of_a_file_that_must_run_once() {
-    let folder = Folder::with_rows(10);
+    let folder = Scene::with_rows(10);
     folder.write("m.sql", "DELETE FROM t");
     folder.shell("dotfill run m.sql --db '*.db' --forget").expect(2).says(&["--repeat"]);
     assert_eq!(folder.number("SELECT count(*) FROM t"), 10);
@@ -49,7 +49,7 @@ fn many_databases_keep_the_record_of_a_file_that_must_run_once() {
 
 #[test]
 fn a_refused_file_is_unknown_afterwards() {
-    let folder = Folder::with_rows(100);
+    let folder = Scene::with_rows(100);
     folder.conn().execute_batch("CREATE TABLE k (a); ALTER TABLE t ADD n").unwrap();
     folder.write("m.sql", LOCKED);
     for (command, code) in [

@@ -4,7 +4,7 @@
 use serde_json::Value;
 
 use super::program::Program;
-use super::scene::{AfterCommit, Scene, assert_same, connect, contents};
+use super::sql_file::{AfterCommit, SqlFile, assert_same, connect, contents};
 
 /// Each of 20 shops has five sales. Those of one shop are 20 ids apart.
 const SCHEMA: &str = "PRAGMA journal_mode = WAL;
@@ -205,7 +205,7 @@ fn purge_of(condition: &str) -> String {
 #[test]
 fn an_idle_parent_stays_whole_or_goes_whole() {
     for condition in IDLE {
-        let mut scene = Scene::new(SCHEMA, &purge_of(condition));
+        let mut scene = SqlFile::new(SCHEMA, &purge_of(condition));
         scene.options.tuning.batch_rows_max = 2;
         let wanted = scene.in_one_go().unwrap();
         let application = connect(&scene.db);
@@ -225,7 +225,7 @@ fn an_idle_parent_stays_whole_or_goes_whole() {
         assert_eq!(scene.read("SELECT count(*) FROM sales WHERE shop = 10"), "6", "{condition}");
         assert_eq!(scene.read("SELECT count(*) FROM sales WHERE shop < 10"), "0", "{condition}");
 
-        let alone = Scene::new(SCHEMA, &purge_of(condition));
+        let alone = SqlFile::new(SCHEMA, &purge_of(condition));
         alone.run();
         assert_same(&contents(&alone.db), &wanted, &condition);
     }

@@ -9,7 +9,7 @@ use dotfill::internal::engine;
 use parking_lot::Mutex;
 
 use crate::program::Program;
-use crate::scene::{AfterCommit, Scene, connect};
+use crate::sql_file::{AfterCommit, SqlFile, connect};
 
 const SCHEMA: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY, plan TEXT, a, b);
     CREATE TABLE w (name TEXT PRIMARY KEY, plan TEXT, a) WITHOUT ROWID; CREATE TABLE tokens (id INTEGER PRIMARY KEY, a);
@@ -18,8 +18,8 @@ const SCHEMA: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY, plan TEXT, a, b);
     INSERT INTO w (name, plan) SELECT 'w' || id, plan FROM t";
 
 /// The function `token` returns the number of its calls.
-fn scene(builder: Builder, sql: &str) -> (Scene, Arc<AtomicI64>) {
-    let (mut scene, calls) = (Scene::new(SCHEMA, sql), Arc::<AtomicI64>::default());
+fn scene(builder: Builder, sql: &str) -> (SqlFile, Arc<AtomicI64>) {
+    let (mut scene, calls) = (SqlFile::new(SCHEMA, sql), Arc::<AtomicI64>::default());
     let own = Arc::clone(&calls);
     let token = move |_: &[Datum]| Ok(Datum::Integer(own.fetch_add(1, Relaxed)));
     scene.options.functions = builder.closure("token", Some(1), token).start().unwrap();

@@ -7,7 +7,7 @@ use dotfill::internal::engine::{self, LookOptions, RunError};
 use dotfill::internal::monitor::Quiet;
 
 use crate::common::with_enough_time;
-use crate::scene::{HUNDRED, Scene, connect};
+use crate::sql_file::{HUNDRED, SqlFile, connect};
 use crate::sqlite_judges_every_index::compile_extension;
 
 #[test]
@@ -28,7 +28,7 @@ fn a_deferred_key_names_the_row_without_a_parent() {
             "(7)",
         ),
     ] {
-        let mut scene = Scene::new(&schema, &format!("BEGIN; {sql}; COMMIT"));
+        let mut scene = SqlFile::new(&schema, &format!("BEGIN; {sql}; COMMIT"));
         scene.options.sql.atomic = true;
         scene.fails(&["FOREIGN KEY", row, parent]);
     }
@@ -52,11 +52,10 @@ fn a_counter_includes_the_rows_that_were_left_out() {
             "100",
         ),
     ] {
-        let mut scene = Scene::new(&schema, sql);
+        let mut scene = SqlFile::new(&schema, sql);
         scene.switches_after("UPDATE t SET note = 'b' WHERE n = 1");
         let seq = "SELECT CAST(seq AS TEXT) FROM sqlite_sequence WHERE name = 'a'";
-        let plain =
-            connect(&scene.folder.path().join("plain.db")).query_row(seq, [], |row| row.get(0));
+        let plain = connect(&scene.folder.path("plain.db")).query_row(seq, [], |row| row.get(0));
         assert_eq!((scene.read(seq), plain), (counter.to_owned(), Ok(counter.to_owned())), "{sql}");
     }
 }
@@ -72,13 +71,13 @@ fn a_counter_between_two_inserts_has_counted_only_the_first() {
         ("UPDATE sqlite_sequence SET seq = seq + 1000", "1200,1200"),
         ("INSERT INTO seen SELECT seq FROM sqlite_sequence", "200,200,100"),
     ] {
-        let mut scene = Scene::new(&schema, &format!("{insert}; {between}; {insert}"));
+        let mut scene = SqlFile::new(&schema, &format!("{insert}; {between}; {insert}"));
         scene.options.sql.atomic = true;
         scene.run();
         assert_eq!(scene.read(found), wanted, "{between}");
     }
     let sql = format!("{insert}; UPDATE sqlite_sequence SET seq = 1000 WHERE name = 'a'; {insert}");
-    let mut scene = Scene::new(&schema, &sql);
+    let mut scene = SqlFile::new(&schema, &sql);
     scene.switches_after("UPDATE t SET note = 'b' WHERE n = 1");
     assert_eq!(scene.read(found), "1100,1100");
 }
@@ -93,7 +92,7 @@ fn an_insert_fails_although_its_table_is_emptied() {
         let schema = format!(
             "{HUNDRED} INSERT INTO t (n) VALUES (1); CREATE TABLE guard (n CHECK (n < 90))"
         );
-        let mut scene = Scene::new(&schema, &format!("{sql}; UPDATE t SET note = 'b'"));
+        let mut scene = SqlFile::new(&schema, &format!("{sql}; UPDATE t SET note = 'b'"));
         scene.options.sql.atomic = true;
         scene.fails(&["CHECK constraint failed"]);
         assert_eq!(scene.read("SELECT DISTINCT note FROM t WHERE note NOT NULL"), "a", "{sql}");
@@ -116,7 +115,7 @@ fn verify_counts_no_row_that_its_own_statement_wrote_again() {
         (&nocase, letters),
     ] {
         let schema = format!("{HUNDRED} CREATE TABLE r {table}; INSERT INTO r VALUES (1, 0)");
-        let scene = Scene::in_place(&schema, sql);
+        let scene = SqlFile::in_place(&schema, sql);
         let changed = || {
             let found =
                 engine::verify(&scene.db, &scene.migration(), &LookOptions::default(), &Quiet);
@@ -130,12 +129,12 @@ fn verify_counts_no_row_that_its_own_statement_wrote_again() {
 }
 
 /// `big` has 30,000 rows, which refer to `t`.
-fn with_big(sql: &str) -> Scene {
+fn with_big(sql: &str) -> SqlFile {
     let schema = format!(
         "{HUNDRED} CREATE TABLE big (id INTEGER PRIMARY KEY, t REFERENCES t, x);
          WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 30000) INSERT INTO big SELECT x, 10, 1 FROM c"
     );
-    let mut scene = Scene::new(&schema, sql);
+    let mut scene = SqlFile::new(&schema, sql);
     scene.options.sql.max_lock = Some(Duration::from_millis(1));
     scene
 }
@@ -144,7 +143,7 @@ fn with_big(sql: &str) -> Scene {
 fn the_disk_leaves_out_inherited_indexes() {
     let mut scene = with_big("UPDATE big SET x = 2");
     scene.options.sql.atomic = true;
-    let disk = |scene: &Scene| {
+    let disk = |scene: &SqlFile| {
         engine::plan_script(&scene.db, &scene.migration(), &scene.options, false)
             .expect("a plan")
             .disk_bytes
@@ -189,7 +188,7 @@ fn runs_within_limit(limit_ms: u32) -> bool {
          INSERT INTO s VALUES ((SELECT x FROM big WHERE id = 30001))"
     ));
     scene.options.sql.in_place = true;
-    let library = scene.folder.path().join("slow.so");
+    let library = scene.folder.path("slow.so");
     compile_extension("slow.c", &library, &[]);
     scene.options.functions = Functions::builder().extension(library).start().unwrap();
     scene.options.sql.max_lock = Some(Duration::from_millis(limit_ms.into()));

@@ -1,9 +1,9 @@
 //! The life of a SQL file on the command line.
 
 use crate::common::{Output, dotfill, start};
-use crate::scene::{HUNDRED, Scene};
+use crate::sql_file::{HUNDRED, SqlFile};
 
-fn command(scene: &Scene, verb: &str, more: &[&str]) -> Output {
+fn command(scene: &SqlFile, verb: &str, more: &[&str]) -> Output {
     let (file, db) = (scene.file.to_str().expect("a path"), scene.db.to_str().expect("a path"));
     dotfill(&[&[verb, file, "--db", db], more].concat())
 }
@@ -12,7 +12,7 @@ fn command(scene: &Scene, verb: &str, more: &[&str]) -> Output {
 fn one_statement_may_change_more_pages_than_its_journal_keeps_in_memory() {
     let schema = "CREATE TABLE t (id INTEGER PRIMARY KEY, body, n);
                   INSERT INTO t VALUES (1, zeroblob(10000000), 1), (2, zeroblob(10000000), 2)";
-    let scene = Scene::new(schema, "UPDATE t SET n = n * 1000");
+    let scene = SqlFile::new(schema, "UPDATE t SET n = n * 1000");
     command(&scene, "run", &[]).expect(0);
     assert_eq!(scene.read("SELECT n || ' ' || length(body) FROM t"), "1000 10000000,2000 10000000");
 }
@@ -24,7 +24,7 @@ fn plan_shows_rows_triggers_an_index_and_the_point_of_no_return() {
          CREATE TRIGGER audit AFTER UPDATE ON t BEGIN INSERT INTO log VALUES (new.id); END"
     );
     let sql = "ALTER TABLE t ADD total;\nUPDATE t SET total = (SELECT sum(cents) FROM items i WHERE i.t = t.n * 10);\nDROP TABLE items";
-    let scene = Scene::new(&schema, sql);
+    let scene = SqlFile::new(&schema, sql);
     let said = command(&scene, "plan", &[]).expect(0).stdout;
     for words in [
         "row (10): total NULL -> 11",
@@ -47,7 +47,7 @@ fn plan_shows_rows_triggers_an_index_and_the_point_of_no_return() {
 
 #[test]
 fn a_file_lives_from_run_to_forget() {
-    let scene = Scene::new(HUNDRED, "ALTER TABLE t ADD m; UPDATE t SET n = n * 100");
+    let scene = SqlFile::new(HUNDRED, "ALTER TABLE t ADD m; UPDATE t SET n = n * 100");
     command(&scene, "run", &["--in-place", "--stage", "50", "--json"]).expect(4);
     assert_eq!(command(&scene, "status", &["--json"]).json["migrations"][0]["rows_written"], 50);
     command(&scene, "close", &["--json"]).expect(2);
@@ -56,7 +56,7 @@ fn a_file_lives_from_run_to_forget() {
     assert_eq!(command(&scene, "run", &["--json"]).expect(0).counter("rows_written"), 50);
     assert!(command(&scene, "status", &[]).stdout.contains("  done   100 %"));
     assert_eq!(command(&scene, "status", &["--json"]).json["migrations"][0]["phase"], "following");
-    let left = scene.folder.path().join("left.jsonl");
+    let left = scene.folder.path("left.jsonl");
     let verified =
         command(&scene, "verify", &["--json", "--left", left.to_str().expect("a path")]).expect(0);
     assert_eq!(verified.counter("rows_compared"), 100);
@@ -76,7 +76,7 @@ fn a_file_lives_from_run_to_forget() {
 
 #[test]
 fn several_processes_change_each_row_once() {
-    let scene = Scene::new(HUNDRED, "UPDATE t SET n = n * 100");
+    let scene = SqlFile::new(HUNDRED, "UPDATE t SET n = n * 100");
     let args = [
         "run",
         scene.file.to_str().expect("a path"),
@@ -98,7 +98,7 @@ fn several_processes_change_each_row_once() {
 
 #[test]
 fn a_damaged_undo_log_is_found() {
-    let scene = Scene::in_place(HUNDRED, "UPDATE t SET n = n * 100");
+    let scene = SqlFile::in_place(HUNDRED, "UPDATE t SET n = n * 100");
     scene.run();
     scene.write("UPDATE _dotfill_undo_1 SET data = zeroblob(9) WHERE id = 2");
     command(&scene, "verify", &["--json"]).expect(3);
@@ -106,7 +106,7 @@ fn a_damaged_undo_log_is_found() {
 
 #[test]
 fn plan_fails_if_it_shows_that_the_run_will() {
-    let scene = Scene::new(HUNDRED, "UPDATE t SET n = 0;\nCREATE UNIQUE INDEX i ON t (n)");
+    let scene = SqlFile::new(HUNDRED, "UPDATE t SET n = 0;\nCREATE UNIQUE INDEX i ON t (n)");
     let reason = &command(&scene, "plan", &["--json"]).expect(1).json["reason"];
     assert!(
         reason.as_str().is_some_and(|why| why.contains("line 2 will fail: UNIQUE")),
@@ -127,12 +127,12 @@ fn plan_fails_if_it_shows_that_the_run_will() {
 
 #[test]
 fn plan_of_a_folder_previews_each_file_on_what_the_earlier_ones_leave() {
-    let scene = Scene::new(HUNDRED, "ALTER TABLE t ADD m; UPDATE t SET m = n * 7");
+    let scene = SqlFile::new(HUNDRED, "ALTER TABLE t ADD m; UPDATE t SET m = n * 7");
     let plan = |second: &str| {
         std::fs::write(scene.file.with_file_name("n.sql"), second).expect("a file");
         dotfill(&[
             "plan",
-            scene.folder.path().to_str().expect("a path"),
+            scene.folder.root().to_str().expect("a path"),
             "--db",
             scene.db.to_str().expect("a path"),
         ])
@@ -144,8 +144,10 @@ fn plan_of_a_folder_previews_each_file_on_what_the_earlier_ones_leave() {
 
 #[test]
 fn the_advice_is_true() {
-    let scene =
-        Scene::new(&format!("{HUNDRED} CREATE VIRTUAL TABLE f USING fts5(note)"), "-- nothing yet");
+    let scene = SqlFile::new(
+        &format!("{HUNDRED} CREATE VIRTUAL TABLE f USING fts5(note)"),
+        "-- nothing yet",
+    );
     assert!(command(&scene, "run", &[]).expect(0).stderr.contains("has no statement to run"));
     command(&scene, "forget", &[]).expect(0);
     scene.edit("INSERT INTO f SELECT note FROM t");
@@ -159,7 +161,7 @@ fn the_advice_is_true() {
             .contains("to the virtual table \"f\" stays")
     );
 
-    let mut scene = Scene::new(HUNDRED, "UPDATE t SET note = n; ALTER TABLE t DROP COLUMN n");
+    let mut scene = SqlFile::new(HUNDRED, "UPDATE t SET note = n; ALTER TABLE t DROP COLUMN n");
     scene.options.sql.in_place = true;
     scene.run_part(50.0);
     scene.write("UPDATE t SET n = 0 WHERE id = 10");
@@ -173,7 +175,7 @@ fn the_advice_is_true() {
 
 #[test]
 fn the_remedy_for_an_exception_comes_before_its_traceback() {
-    let scene = Scene::new(HUNDRED, "UPDATE t SET n = inverse(n - 5)");
+    let scene = SqlFile::new(HUNDRED, "UPDATE t SET n = inverse(n - 5)");
     let code = scene.file.with_file_name("f.py");
     std::fs::write(&code, "def inverse(n):\n    return 1 / n\n").expect("a file");
     let said =
@@ -193,7 +195,7 @@ fn plan_runs_triggers_that_maintain_a_search_index() {
             "{HUNDRED} CREATE VIRTUAL TABLE f USING fts5(note, content = '{content}'); INSERT INTO f (rowid, note) SELECT id, note FROM t;
              CREATE TRIGGER gone AFTER DELETE ON t BEGIN INSERT INTO f (f, rowid, note) VALUES ('delete', old.id, old.note); END"
         );
-        let said = command(&Scene::new(&schema, "DELETE FROM t WHERE n > 90"), "plan", &[])
+        let said = command(&SqlFile::new(&schema, "DELETE FROM t WHERE n > 90"), "plan", &[])
             .expect(0)
             .stdout;
         assert!(said.contains("deletes 10 of 100 rows") && !said.contains("fail"), "{said}");

@@ -2,7 +2,7 @@
 
 use rusqlite::Connection;
 
-use crate::scene::{Scene, assert_same, contents};
+use crate::sql_file::{SqlFile, assert_same, contents};
 
 const SCHEMA: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY, n INT, day TEXT, doc TEXT, x0, x1, x2, x3, x4, x5, x6, x7);
     WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c WHERE i < 24)
@@ -80,7 +80,7 @@ fn update(calls: &[&str]) -> String {
 }
 
 fn check(sql: &str, way: &str) {
-    let mut scene = Scene::new(SCHEMA, sql);
+    let mut scene = SqlFile::new(SCHEMA, sql);
     scene.options.tuning.batch_rows_max = 16;
     scene.options.sql.max_lock = Some(std::time::Duration::from_secs(50));
     scene.options.sql.in_place = way == "in place";

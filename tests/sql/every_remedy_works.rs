@@ -8,7 +8,7 @@ use crate::nothing_grows_faster_than_its_table::{assert_plain_result, series, tw
 use crate::program::{Ended, Program};
 use crate::random_files_end_as_in_one_go::Dice;
 use crate::random_files_take_effect_at_one_moment::seeds;
-use crate::scene::connect;
+use crate::sql_file::connect;
 
 /// The second line of each file is to blame, for this cause.
 const FILES: [(&str, &str); 5] = [

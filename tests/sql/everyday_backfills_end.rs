@@ -1,7 +1,7 @@
 //! Common backfills end, have the result of the plain file, and blame no row for an error of all rows.
 
 use super::program::Program;
-use super::scene::{assert_same, connect, contents};
+use super::sql_file::{assert_same, connect, contents};
 use super::sqlite_judges_every_index::compile_extension;
 
 const NOTES: &str = "PRAGMA journal_mode = WAL;

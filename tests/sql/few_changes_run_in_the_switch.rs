@@ -7,7 +7,7 @@ use rusqlite::config::DbConfig;
 
 use crate::a_rebuild_keeps_its_records::{ROOT, is_kept};
 use crate::program::Program;
-use crate::scene::{AfterCommit, Scene, assert_same, connect, contents};
+use crate::sql_file::{AfterCommit, SqlFile, assert_same, connect, contents};
 
 const SCHEMA: &str =
     "CREATE TABLE t (id INTEGER PRIMARY KEY, n INT CHECK (n < 9000), note TEXT COLLATE NOCASE);
@@ -23,8 +23,8 @@ const SEARCH: &str = "CREATE VIRTUAL TABLE s USING fts5(note, content = t, conte
     CREATE TRIGGER changed AFTER UPDATE OF note ON t BEGIN INSERT INTO s (s, rowid, note) VALUES ('delete', old.id, old.note);
         INSERT INTO s (rowid, note) VALUES (new.id, new.note); END;";
 
-fn scene(more: &str, sql: &str) -> Scene {
-    let mut scene = Scene::new(&format!("{SCHEMA} {more}"), sql);
+fn scene(more: &str, sql: &str) -> SqlFile {
+    let mut scene = SqlFile::new(&format!("{SCHEMA} {more}"), sql);
     (scene.options.tuning.batch_rows_max, scene.options.sql.atomic) = (2000, true);
     scene
 }
@@ -118,7 +118,7 @@ fn a_failure_names_its_row() {
 }
 
 /// Runs the file, and makes `write` once the candidates have been searched.
-fn run_beside(scene: &Scene, write: &str, fires_triggers: bool) -> String {
+fn run_beside(scene: &SqlFile, write: &str, fires_triggers: bool) -> String {
     let (conn, mut write) = (connect(&scene.db), Some(write));
     conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, fires_triggers).unwrap();
     let monitor = AfterCommit(parking_lot::Mutex::new(move || {

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use crate::scene::{HUNDRED, Scene, contents};
+use crate::sql_file::{HUNDRED, SqlFile, contents};
 
 const FAMILY: &str = "CREATE TABLE p (id INTEGER PRIMARY KEY, name TEXT UNIQUE, more);
     INSERT INTO p (name) VALUES ('rex'), ('Bo'), ('mia');
     CREATE TABLE c (p REFERENCES p DEFERRABLE INITIALLY DEFERRED, n); INSERT INTO c VALUES (1, 1), (2, 2);";
 
-fn scene(sql: &str) -> Scene {
-    let mut scene = Scene::new(&format!("{HUNDRED} {FAMILY}"), sql);
+fn scene(sql: &str) -> SqlFile {
+    let mut scene = SqlFile::new(&format!("{HUNDRED} {FAMILY}"), sql);
     // A busy machine must not decide the result.
     scene.options.sql.max_lock = Some(Duration::from_mins(1));
     scene
@@ -87,7 +87,7 @@ fn the_header_is_set_and_rolled_back() {
 
 #[test]
 fn a_dump_with_statistics_and_a_virtual_table_loads() {
-    let source = Scene::new(
+    let source = SqlFile::new(
         "CREATE TABLE u (id INTEGER PRIMARY KEY AUTOINCREMENT, s); CREATE INDEX i ON u (s); INSERT INTO u VALUES (4, 'x');
          CREATE VIRTUAL TABLE f USING fts5(a); INSERT INTO f VALUES ('some words'); ANALYZE",
         "",
@@ -115,7 +115,7 @@ fn an_edit_of_the_schema_must_leave_it_readable() {
     let scene = scene(&edit("'CREATE TABLE t ('"));
     scene.fails(&["m.sql:2", "malformed"]);
     scene.edit(&edit("replace(sql, 'note TEXT', 'note TEXT DEFAULT ''new''')"));
-    let application = crate::scene::connect(&scene.db);
+    let application = crate::sql_file::connect(&scene.db);
     application.execute_batch("SELECT 1 FROM t LIMIT 0").expect("the old schema");
     scene.run();
     application.execute_batch("INSERT INTO t (id) VALUES (1)").expect("a row");

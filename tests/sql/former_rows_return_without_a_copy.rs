@@ -3,7 +3,7 @@
 use rusqlite::config::DbConfig;
 
 use crate::a_reversible_file_goes_back::Trip;
-use crate::scene::connect;
+use crate::sql_file::connect;
 
 const ROWS: &str =
     "INSERT INTO t (k, a, b, c) SELECT id, id, name, score FROM users; DELETE FROM t WHERE a = 9";

@@ -6,7 +6,7 @@ use crate::nothing_grows_faster_than_its_table::{
 };
 use crate::random_files_end_as_in_one_go::Dice;
 use crate::random_files_take_effect_at_one_moment::{check_file_by, seeds};
-use crate::scene::contents;
+use crate::sql_file::contents;
 
 /// `msgs` is large, and has ties, NULLs and texts that differ only in case. `c` is for the results.
 fn schema(dice: &mut Dice) -> String {

@@ -6,9 +6,9 @@ use dotfill::internal::engine::{self, RunError};
 use dotfill::internal::monitor::Recorder;
 
 use crate::common::panic::PanicAt;
-use crate::scene::{HUNDRED, Scene, assert_same, contents};
+use crate::sql_file::{HUNDRED, SqlFile, assert_same, contents};
 
-fn notes(scene: &Scene) -> String {
+fn notes(scene: &SqlFile) -> String {
     let recorder = Recorder::default();
     engine::run(&scene.db, &scene.migration(), &scene.options, &recorder).unwrap();
     recorder.notes().join("\n")
@@ -16,7 +16,7 @@ fn notes(scene: &Scene) -> String {
 
 #[test]
 fn plan_names_values_that_are_rewritten_from_themselves() {
-    let mut scene = Scene::new(HUNDRED, "");
+    let mut scene = SqlFile::new(HUNDRED, "");
     for (sql, cuts_over, is_warned) in [
         ("UPDATE t SET n = n * 100", false, true),
         ("UPDATE t SET (n, note) = (note, n)", false, true),
@@ -44,8 +44,8 @@ fn plan_names_values_that_are_rewritten_from_themselves() {
 #[test]
 fn run_warns_of_them_only_beside_a_writer() {
     let sql = "UPDATE t SET n = n * 100";
-    assert!(!notes(&Scene::in_place(HUNDRED, sql)).contains("mixed-values"));
-    let scene = Scene::in_place(HUNDRED, sql);
+    assert!(!notes(&SqlFile::in_place(HUNDRED, sql)).contains("mixed-values"));
+    let scene = SqlFile::in_place(HUNDRED, sql);
     scene.run_part(50.0);
     scene.write("INSERT INTO t VALUES (5, 1, 'new')");
     let notes = notes(&scene);
@@ -89,7 +89,7 @@ fn a_stored_row_whose_parent_the_application_deletes_is_left_out() {
         let sql = format!(
             "CREATE TABLE ports (t REFERENCES t {key}, port); INSERT INTO ports (port, t) SELECT {select}"
         );
-        let scene = Scene::in_place(&format!("{HUNDRED} {VISITS}"), &sql);
+        let scene = SqlFile::in_place(&format!("{HUNDRED} {VISITS}"), &sql);
         scene.run_part(50.0);
         scene.write("PRAGMA foreign_keys = ON; DELETE FROM t WHERE id IN (900, 990)");
         // Two rows are left out, and the cascade has deleted their four sources.
@@ -101,7 +101,7 @@ fn a_stored_row_whose_parent_the_application_deletes_is_left_out() {
 #[test]
 fn a_stored_row_that_never_had_a_parent_fails() {
     let sql = "CREATE TABLE ports (t REFERENCES t); INSERT INTO ports SELECT DISTINCT t + (t = 990) FROM visits";
-    Scene::new(&format!("{HUNDRED} {VISITS}"), sql).fails(&["FOREIGN KEY"]);
+    SqlFile::new(&format!("{HUNDRED} {VISITS}"), sql).fails(&["FOREIGN KEY"]);
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn a_panic_is_an_error_that_keeps_the_work_and_frees_the_lease() {
         "UPDATE t SET n = n * 100; CREATE INDEX i ON t (n)",
         "UPDATE t SET n = n * 100; ALTER TABLE t DROP note",
     ] {
-        let mut scene = Scene::new(&schema, sql);
+        let mut scene = SqlFile::new(&schema, sql);
         (scene.options.no_wait, scene.options.sql.online_indexes) = (true, true);
         scene.options.tuning.batch_rows_max = 60;
         let (before, expected, mut stages) =

@@ -1,13 +1,13 @@
 //! A text with half of a surrogate pair does not survive a conversion to UTF-8.
 
 use crate::a_file_cuts_over::prepare;
-use crate::scene::{HUNDRED, Scene, assert_same, connect, contents};
+use crate::sql_file::{HUNDRED, SqlFile, assert_same, connect, contents};
 
 /// Half of a pair at the end of a text, and before another character.
 const TEXTS: [&str; 2] = ["CAST(x'41003DD8' AS TEXT)", "CAST(x'3DD84100' AS TEXT)"];
 
-fn scene(schema: &str, sql: &str) -> Scene {
-    let mut scene = Scene::new("", sql);
+fn scene(schema: &str, sql: &str) -> SqlFile {
+    let mut scene = SqlFile::new("", sql);
     scene.db.set_file_name("wide.db");
     let all =
         format!("PRAGMA encoding = 'UTF-16le'; PRAGMA journal_mode = WAL; {HUNDRED} {schema}");

@@ -9,9 +9,9 @@ use dotfill::internal::engine::{self, RunOptions};
 use dotfill::internal::monitor::Quiet;
 use dotfill::migration::Migration;
 
-use crate::common::tool::eventually;
+use crate::common::scene::eventually;
 use crate::program::Program;
-use crate::scene::{AfterCommit, HUNDRED, Scene};
+use crate::sql_file::{AfterCommit, HUNDRED, SqlFile};
 
 const PURGE: &str = "DELETE FROM t WHERE n <= 80";
 const HALF: &str = "--stage 30 --batch-rows-max 10";
@@ -191,7 +191,7 @@ fn a_cut_over_carries_a_derived_column_only_with_its_keys_and_cells() {
 
 #[test]
 fn a_run_that_continues_after_its_switch_derives_the_outdated_cells() {
-    let scene = Scene::new(HUNDRED, "UPDATE t SET n = 0");
+    let scene = SqlFile::new(HUNDRED, "UPDATE t SET n = 0");
     let derived = Migration::parse(COLUMN, "c.toml".as_ref()).expect("a migration");
     engine::run(&scene.db, &derived, &RunOptions::default(), &Quiet).expect("a column");
     let options = RunOptions { cancel: Arc::default(), ..scene.options.clone() };

@@ -2,12 +2,12 @@
 
 use dotfill::internal::engine;
 
-use crate::scene::{HUNDRED, Scene};
+use crate::sql_file::{HUNDRED, SqlFile};
 
 const NESTING: &str = "json_array((SELECT json_array(1)))";
 
-fn for_old_application(schema: &str, sql: &str) -> Scene {
-    let mut scene = Scene::new(&format!("{HUNDRED} {schema}"), sql);
+fn for_old_application(schema: &str, sql: &str) -> SqlFile {
+    let mut scene = SqlFile::new(&format!("{HUNDRED} {schema}"), sql);
     scene.options.sql.sqlite_version = "3.45.1".parse().ok();
     scene
 }
@@ -69,7 +69,7 @@ fn a_view_or_a_trigger_that_would_quote_it_is_refused() {
 
 #[test]
 fn an_unknown_version_gets_a_warning() {
-    let scene = Scene::new(HUNDRED, &format!("UPDATE t SET note = {NESTING}"));
+    let scene = SqlFile::new(HUNDRED, &format!("UPDATE t SET note = {NESTING}"));
     let plan = engine::plan_script(&scene.db, &scene.migration(), &scene.options, false);
     assert!(plan.expect("a plan").warnings.iter().any(|one| one.message.contains("quoted string")));
 }

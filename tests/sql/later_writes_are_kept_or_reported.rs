@@ -5,7 +5,7 @@ use std::time::Duration;
 use dotfill::internal::engine::{self, RunError};
 
 use crate::a_file_cuts_over::prepare;
-use crate::scene::{AfterCommit, HUNDRED, Scene, connect};
+use crate::sql_file::{AfterCommit, HUNDRED, SqlFile, connect};
 
 const DATED: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY, at REAL, n INTEGER, note TEXT);
     WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 150)
@@ -19,8 +19,8 @@ fn tick() {
 }
 
 /// Prepares `sql`, inserts rows with the present time, and switches.
-fn switched(sql: &str) -> Scene {
-    let mut scene = Scene::new(DATED, sql);
+fn switched(sql: &str) -> SqlFile {
+    let mut scene = SqlFile::new(DATED, sql);
     scene.options.tuning.batch_rows_max = 100;
     prepare(&mut scene);
     tick();
@@ -60,7 +60,7 @@ fn the_copies_and_their_instant_are_kept_if_that_loses_nothing() {
 #[test]
 fn beside_a_steady_writer_a_comparison_with_now_needs_the_lock() {
     let sql = "DELETE FROM t WHERE at > julianday(); ALTER TABLE t DROP note";
-    let mut scene = Scene::new(DATED, sql);
+    let mut scene = SqlFile::new(DATED, sql);
     scene.options.tuning.batch_rows_max = 100;
     let mut inserted = 0;
     for max_lock in [Duration::ZERO, Duration::from_mins(1)] {
@@ -82,7 +82,7 @@ fn beside_a_steady_writer_a_comparison_with_now_needs_the_lock() {
 
 #[test]
 fn in_place_a_row_that_gets_the_present_time_is_not_in_the_future() {
-    let scene = Scene::new(DATED, "DELETE FROM t WHERE at > julianday('now')");
+    let scene = SqlFile::new(DATED, "DELETE FROM t WHERE at > julianday('now')");
     scene.run_part(30.0);
     tick();
     scene.write("UPDATE t SET at = julianday() WHERE id = 150");
@@ -113,7 +113,7 @@ fn a_source_that_changes_after_its_batch_is_listed() {
     ] {
         let schema =
             format!("{HUNDRED} ALTER TABLE t ADD cents INT; CREATE TABLE other AS SELECT * FROM t");
-        let mut scene = Scene::new(&schema, sql);
+        let mut scene = SqlFile::new(&schema, sql);
         scene.options.sql.in_place = true;
         scene.run_part(70.0);
         scene.write(write);
@@ -142,8 +142,10 @@ fn a_virtual_table_that_was_written_during_its_copy_is_kept() {
             "{HUNDRED} CREATE VIRTUAL TABLE v USING {module}; INSERT INTO v SELECT id, n, n FROM t"
         );
         for is_written in [false, true] {
-            let mut scene =
-                Scene::new(&schema, &format!("CREATE TABLE v_aside AS SELECT * FROM v; {removal}"));
+            let mut scene = SqlFile::new(
+                &schema,
+                &format!("CREATE TABLE v_aside AS SELECT * FROM v; {removal}"),
+            );
             (scene.options.sql.in_place, scene.options.sql.max_lock) =
                 (true, Some(Duration::from_mins(1)));
             scene.run_part(30.0);
@@ -169,7 +171,7 @@ fn with_foreign_keys_off_only_the_child_of_a_deleted_parent_is_left_out() {
     );
     let sql = "PRAGMA foreign_keys = OFF; CREATE TABLE seen (t INT REFERENCES t ON DELETE CASCADE);
         INSERT INTO seen SELECT DISTINCT t FROM visits ORDER BY t";
-    let scene = Scene::in_place(&schema, sql);
+    let scene = SqlFile::in_place(&schema, sql);
     scene.run_part(50.0);
     scene.write("PRAGMA foreign_keys = ON; DELETE FROM t WHERE id = 990");
     // One row is left out, and the cascade has deleted its source.
@@ -184,7 +186,7 @@ fn a_row_that_is_replaced_through_its_hidden_rowid_leaves_the_copy() {
     );
     let sql = "CREATE TABLE u (name TEXT PRIMARY KEY) WITHOUT ROWID; INSERT INTO u SELECT * FROM tags; DROP TABLE tags";
     for rowid in ["rowid", "OID"] {
-        Scene::new(&schema, sql)
+        SqlFile::new(&schema, sql)
             .switches_after(&format!("UPDATE OR REPLACE tags SET {rowid} = 7 WHERE name = '9'"));
     }
 }

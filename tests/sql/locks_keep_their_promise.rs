@@ -9,7 +9,7 @@ use dotfill::internal::monitor::{Monitor, Progress};
 use parking_lot::Mutex;
 
 use crate::program::Program;
-use crate::scene::{HUNDRED, Scene, connect};
+use crate::sql_file::{HUNDRED, SqlFile, connect};
 
 /// `t` has 40,000 rows, three indexes and a search index of FTS4.
 const LARGE: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY, n, note); CREATE VIEW v AS SELECT 1;
@@ -21,7 +21,7 @@ const ENDLESS: &str =
     "(WITH RECURSIVE e(x) AS (SELECT 1 UNION ALL SELECT x FROM e) SELECT count(*) FROM e)";
 
 /// Records each warning with the answer that a query has at that moment.
-struct Witness<'w>(&'w Scene, &'w str, Mutex<Vec<(String, String)>>);
+struct Witness<'w>(&'w SqlFile, &'w str, Mutex<Vec<(String, String)>>);
 
 impl Monitor for Witness<'_> {
     fn progress(&self, _: &Progress) {}
@@ -37,7 +37,7 @@ impl Monitor for Witness<'_> {
 fn a_long_lock_is_announced_before_it_is_taken() {
     let found = "SELECT count(*) FROM s WHERE s MATCH 'w7'";
     for in_place in [false, true] {
-        let mut scene = Scene::new(LARGE, REBUILD);
+        let mut scene = SqlFile::new(LARGE, REBUILD);
         scene.options.sql.in_place = in_place;
         let witness = Witness(&scene, found, Mutex::default());
         let report = engine::run(&scene.db, &scene.migration(), &scene.options, &witness).unwrap();
@@ -53,7 +53,7 @@ fn a_long_lock_is_announced_before_it_is_taken() {
 
 #[test]
 fn an_explicit_limit_refuses_it_before_the_first_write() {
-    let mut scene = Scene::new(LARGE, "");
+    let mut scene = SqlFile::new(LARGE, "");
     scene.options.sql.max_lock = Some(Duration::from_millis(25));
     let before = std::fs::read(&scene.db).unwrap();
     for (sql, in_place) in [
@@ -81,7 +81,7 @@ fn an_explicit_limit_refuses_it_before_the_first_write() {
 
 #[test]
 fn a_statement_that_turns_out_to_be_slow_is_rolled_back() {
-    let mut scene = Scene::new(
+    let mut scene = SqlFile::new(
         LARGE,
         &format!("INSERT INTO small VALUES (1); DELETE FROM s WHERE docid < {ENDLESS}"),
     );
@@ -195,10 +195,10 @@ fn full_auto_vacuum_frees_a_table_in_small_transactions() {
         "{HUNDRED} INSERT INTO t (note) SELECT zeroblob(3000) FROM t, (SELECT 1 FROM t LIMIT 15);
          PRAGMA auto_vacuum = FULL; VACUUM"
     );
-    let mut scene = Scene::new(&schema, "ALTER TABLE t DROP COLUMN n");
+    let mut scene = SqlFile::new(&schema, "ALTER TABLE t DROP COLUMN n");
     (scene.options.tuning.batch_rows_max, scene.options.tuning.wal_bytes_max) = (100, 4 << 20);
     let (conn, sizes) = (connect(&scene.db), Mutex::new(Vec::new()));
-    let measure = crate::scene::AfterCommit(Mutex::new({
+    let measure = crate::sql_file::AfterCommit(Mutex::new({
         let sizes = &sizes;
         move || {
             sizes

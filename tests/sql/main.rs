@@ -108,10 +108,10 @@ mod random_writes_survive_the_way_back;
 mod real_files_catch_up;
 mod results_say_what_happened;
 mod rows_that_share_values_catch_up;
-mod scene;
 #[path = "../faults/shim.rs"]
 #[allow(dead_code, reason = "shared with the fault tests")]
 mod shim;
+mod sql_file;
 mod sqlite_confirms_each_cut_over;
 mod sqlite_judges_every_index;
 mod statements_end_as_in_one_go;

@@ -1,7 +1,7 @@
 //! A switch that renames many tables hides its own from the statements. No row and no page is lost by that.
 
 use crate::program::Program;
-use crate::scene::{assert_same, connect, contents};
+use crate::sql_file::{assert_same, connect, contents};
 
 const WRITES: &str = "UPDATE t1 SET n = -1 WHERE id = 7; DELETE FROM t4 WHERE id = 9";
 

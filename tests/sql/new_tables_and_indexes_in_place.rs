@@ -14,7 +14,7 @@ use crate::common::watch::AfterCommit;
 use crate::common::{kill, row_lines};
 use crate::random_files_end_as_in_one_go::Dice;
 use crate::random_files_take_effect_at_one_moment::seeds;
-use crate::scene::{Contents, Scene, assert_same, connect, contents};
+use crate::sql_file::{Contents, SqlFile, assert_same, connect, contents};
 
 const ROWS: u64 = 4500;
 
@@ -70,19 +70,19 @@ const INDEXED: &str =
     "ALTER TABLE items ADD COLUMN code TEXT; CREATE INDEX by_code ON items (code, views);
      UPDATE items AS watched SET code = upper(id) WHERE code IS NULL";
 
-fn scene(sql: &str) -> Scene {
+fn scene(sql: &str) -> SqlFile {
     in_place(&schema(ROWS), sql)
 }
 
 /// With `--in-place` and batches of the usual size.
-fn in_place(schema: &str, sql: &str) -> Scene {
-    let mut scene = Scene { options: RunOptions::default(), ..Scene::new(schema, sql) };
+fn in_place(schema: &str, sql: &str) -> SqlFile {
+    let mut scene = SqlFile { options: RunOptions::default(), ..SqlFile::new(schema, sql) };
     scene.options.sql.in_place = true;
     scene
 }
 
 /// The same file in the order of its text, and in batches. An index that a later statement names keeps its place.
-fn scene_in_batches(sql: &str) -> Scene {
+fn scene_in_batches(sql: &str) -> SqlFile {
     let indexes = sql.split(';').filter_map(|one| one.trim().strip_prefix("CREATE INDEX"));
     let named = indexes
         .fold(sql.to_owned(), |sql, rest| format!("{sql}; CREATE INDEX IF NOT EXISTS{rest}"));
@@ -132,7 +132,7 @@ struct Application {
 }
 
 impl Application {
-    fn new(scene: &Scene, writes: &[String]) -> Self {
+    fn new(scene: &SqlFile, writes: &[String]) -> Self {
         let conn = connect(&scene.db);
         conn.execute_batch("PRAGMA foreign_keys = ON").unwrap();
         Self { conn, writes: writes.to_vec(), has_seen_postponed: false }
@@ -161,7 +161,7 @@ impl Application {
 }
 
 /// Runs the file beside `application`. With `stop`, it ends after so many commits from the first write on.
-fn run(scene: &Scene, application: &mut Application, mut stop: Option<u64>) -> Outcome {
+fn run(scene: &SqlFile, application: &mut Application, mut stop: Option<u64>) -> Outcome {
     let (options, count) = (&scene.options, application.writes.len());
     let monitor = AfterCommit::new(|_| {
         application.after_commit();
@@ -210,7 +210,7 @@ fn alone_each_fill_gives_the_rows_and_the_ids_of_the_plain_file() {
         let mut application = Application::new(&scene, &[]);
         assert_eq!(run(&scene, &mut application, None), Outcome::Complete);
         assert!(application.has_seen_postponed || sql != INDEXED, "premise");
-        let plain = scene.folder.path().join("plain.db");
+        let plain = scene.folder.path("plain.db");
         assert_same(&result(&scene.db, true), &result(&plain, true), &sql);
         scene.rollback();
         assert_same(&contents(&scene.db), &before, &sql);
@@ -250,7 +250,7 @@ fn a_random_history_ends_as_in_the_order_of_the_text() {
         let is_stopped = run(&ours, &mut application, stop) != Outcome::Complete;
         if is_stopped && dice.below(2) == 0 {
             application.write();
-            kill::killed(1 + dice.below(25), ours.folder.path());
+            kill::killed(1 + dice.below(25), ours.folder.root());
         }
         if !is_stopped || dice.below(4) > 0 {
             assert_eq!(run(&ours, &mut application, None), Outcome::Complete);
@@ -269,11 +269,11 @@ fn run_as_plain(setup: &str, sql: &str) -> bool {
     run_scene_as_plain(&in_place(&(schema(ROWS) + setup), sql), sql)
 }
 
-fn run_scene_as_plain(scene: &Scene, sql: &str) -> bool {
+fn run_scene_as_plain(scene: &SqlFile, sql: &str) -> bool {
     scene.in_one_go().expect(sql);
     let mut application = Application::new(scene, &[]);
     assert_eq!(run(scene, &mut application, None), Outcome::Complete);
-    let plain = scene.folder.path().join("plain.db");
+    let plain = scene.folder.path("plain.db");
     assert_same(&result(&scene.db, true), &result(&plain, true), &sql);
     application.has_seen_postponed
 }
@@ -405,7 +405,7 @@ fn an_index_of_a_new_table_waits_for_an_update_of_its_rows() {
     let mut application = Application::new(&scene, &[]);
     assert_eq!(run(&scene, &mut application, None), Outcome::Complete);
     assert!(application.has_seen_postponed);
-    let plain = scene.folder.path().join("plain.db");
+    let plain = scene.folder.path("plain.db");
     assert_same(&result(&scene.db, true), &result(&plain, true), &"after the run");
     scene.rollback();
     assert_same(&contents(&scene.db), &before, &"after the rollback");
@@ -449,7 +449,7 @@ fn a_stage_keeps_small_batches() {
 #[test]
 fn beside_an_application_the_bytes_stay_near_the_size_of_the_result() {
     for (sql, flags) in [(FILLS[0], &[][..]), (INDEXED, &["--in-place"])] {
-        let scene = Scene::new(&schema(30_000), sql);
+        let scene = SqlFile::new(&schema(30_000), sql);
         let application = connect(&scene.db);
         application.execute_batch("SELECT * FROM teams").unwrap();
         let [plan, run] = ["plan", "run"].map(|command| {

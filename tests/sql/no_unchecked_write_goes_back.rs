@@ -7,7 +7,7 @@ use dotfill::internal::engine::{self, RollbackReport, RunError};
 use dotfill::internal::monitor::{Monitor, Progress};
 
 use crate::a_reversible_file_goes_back::{POINTS, POINTS_DOWN, Trip};
-use crate::scene::connect;
+use crate::sql_file::connect;
 use crate::the_way_back_is_checked::{
     BOTH_FORMS, BOTH_FORMS_DOWN, LIKES, MARK, MARK_DOWN, SEARCH, SPLIT, SPLIT_DOWN, UNLINK,
 };

@@ -2,7 +2,7 @@
 
 use dotfill::internal::engine::RunError;
 
-use crate::scene::{HUNDRED, Scene};
+use crate::sql_file::{HUNDRED, SqlFile};
 
 #[test]
 fn a_drop_waits_for_a_decision_if_the_application_has_written_there() {
@@ -21,7 +21,7 @@ fn a_drop_waits_for_a_decision_if_the_application_has_written_there() {
             true,
         ),
     ] {
-        let mut scene = Scene::new(
+        let mut scene = SqlFile::new(
             &format!("{HUNDRED} ALTER TABLE t ADD cents"),
             &format!("UPDATE t SET cents = n * 100; {drop}"),
         );
@@ -47,7 +47,7 @@ fn a_row_is_deleted_only_if_it_matches_at_that_moment() {
         "id NOT IN (SELECT t + 0 FROM uses)",
         "NOT EXISTS (SELECT 1 FROM uses WHERE uses.t = t.id)",
     ] {
-        let scene = Scene::new(
+        let scene = SqlFile::new(
             &format!("{HUNDRED} CREATE TABLE uses (t)"),
             &format!("DELETE FROM t WHERE {condition}"),
         );
@@ -69,7 +69,7 @@ fn children_that_were_not_copied_are_not_deleted() {
         "DELETE FROM t WHERE note = 'a'",
         "DELETE FROM items WHERE t IN (SELECT id FROM t WHERE note = 'a')",
     ] {
-        let scene = Scene::new(&schema, &format!("{copy} {delete}"));
+        let scene = SqlFile::new(&schema, &format!("{copy} {delete}"));
         scene.run_part(30.0);
         scene.write("UPDATE t SET note = 'a' WHERE id = 10; INSERT INTO items SELECT min(id), 'late' FROM t WHERE id > 10");
         scene.run();
@@ -83,7 +83,7 @@ fn children_that_were_not_copied_are_not_deleted() {
 
 #[test]
 fn a_vacuum_stops_the_walk_of_a_table_that_has_lost_its_anchor() {
-    let scene = Scene::in_place(
+    let scene = SqlFile::in_place(
         &format!("{HUNDRED} CREATE TABLE bare AS SELECT n FROM t; DELETE FROM bare WHERE n < 20"),
         "UPDATE bare SET n = -n",
     );
@@ -102,7 +102,7 @@ fn a_vacuum_or_a_new_column_does_not_stop_a_table_with_a_key() {
     let schema = format!(
         "{HUNDRED} CREATE TABLE named (k TEXT PRIMARY KEY, n); INSERT INTO named SELECT id, n FROM t; DELETE FROM named WHERE n < 21"
     );
-    let scene = Scene::new(&schema, "UPDATE named SET n = -n");
+    let scene = SqlFile::new(&schema, "UPDATE named SET n = -n");
     scene.run_part(50.0);
     scene.write("VACUUM; ALTER TABLE named ADD other");
     scene.run();
@@ -111,9 +111,9 @@ fn a_vacuum_or_a_new_column_does_not_stop_a_table_with_a_key() {
 
 #[test]
 fn a_write_that_fires_no_trigger_is_not_called_verified() {
-    let scene = Scene::in_place(HUNDRED, "UPDATE t SET n = -n");
+    let scene = SqlFile::in_place(HUNDRED, "UPDATE t SET n = -n");
     scene.run_part(50.0);
-    let conn = crate::scene::connect(&scene.db);
+    let conn = crate::sql_file::connect(&scene.db);
     conn.set_db_config(rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false)
         .expect("a setting");
     conn.execute("UPDATE t SET n = 0 WHERE id = 30", []).expect("a write");
@@ -140,13 +140,13 @@ fn a_trigger_or_an_upsert_does_not_switch_verification_off() {
         ),
     ] {
         for is_overwritten in [false, true] {
-            let scene = Scene::in_place(&format!("{HUNDRED} {schema}"), sql);
+            let scene = SqlFile::in_place(&format!("{HUNDRED} {schema}"), sql);
             scene.run_part(97.0);
             if !is_overwritten {
                 scene.run();
                 continue;
             }
-            let conn = crate::scene::connect(&scene.db);
+            let conn = crate::sql_file::connect(&scene.db);
             conn.set_db_config(rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false)
                 .unwrap();
             conn.execute(&format!("UPDATE {table} SET n = 0 WHERE id = 30 OR id IS NULL"), [])
@@ -172,7 +172,7 @@ fn a_delete_after_a_copy_takes_only_what_was_copied() {
         (format!("t WHERE {old}"), old),
         ("idle".to_owned(), "id IN (SELECT id FROM idle)"),
     ] {
-        let scene = Scene::in_place(
+        let scene = SqlFile::in_place(
             &schema,
             &format!("INSERT INTO archive SELECT * FROM {copied}; DELETE FROM t WHERE {deleted}"),
         );
@@ -192,7 +192,7 @@ fn deleting_a_parent_destroys_no_child_or_reference_of_the_application() {
         "CREATE TABLE c (t); CREATE TRIGGER x AFTER DELETE ON t BEGIN DELETE FROM c WHERE t = OLD.id; END",
         "CREATE TABLE c (t); CREATE TRIGGER x BEFORE DELETE ON t BEGIN UPDATE c SET t = NULL WHERE t = OLD.id; END",
     ] {
-        let scene = Scene::in_place(
+        let scene = SqlFile::in_place(
             &format!("{HUNDRED} {child}; INSERT INTO c VALUES (980)"),
             "DELETE FROM t",
         );
@@ -209,12 +209,12 @@ fn deleting_a_parent_destroys_no_child_or_reference_of_the_application() {
 
 #[test]
 fn a_file_gives_way_to_one_that_claims_its_table_after_the_first_check() {
-    let first = Scene::in_place(HUNDRED, "UPDATE t SET n = n * 100");
-    let mut second = Scene::in_place("", "");
+    let first = SqlFile::in_place(HUNDRED, "UPDATE t SET n = n * 100");
+    let mut second = SqlFile::in_place("", "");
     (second.db, second.file) = (first.db.clone(), second.file.with_file_name("other.sql"));
     second.edit("UPDATE t SET n = -n");
     let mut once = Some(&first);
-    let overtakes = crate::scene::AfterCommit(parking_lot::Mutex::new(|| {
+    let overtakes = crate::sql_file::AfterCommit(parking_lot::Mutex::new(|| {
         if let Some(first) = once.take() {
             first.run_part(50.0);
         }

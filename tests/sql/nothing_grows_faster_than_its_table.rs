@@ -5,7 +5,7 @@ use std::process::Command;
 use crate::program::Program;
 use crate::random_files_end_as_in_one_go::Dice;
 use crate::random_files_take_effect_at_one_moment::seeds;
-use crate::scene::{assert_same, connect, contents};
+use crate::sql_file::{assert_same, connect, contents};
 
 /// A text that seems random, for each `x`.
 const TOKEN: &str = "printf('%08x-4000-8000-0123456789abcdef', x * 2654435761 % 4294967296)";

@@ -11,7 +11,7 @@ use rusqlite::config::DbConfig;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::common::watch::AfterCommit;
-use crate::scene::{Scene, assert_same, connect, contents, seed_count};
+use crate::sql_file::{SqlFile, assert_same, connect, contents, seed_count};
 
 /// `t` and `docs` are large enough for pages, and `p` is too large for each part to scan it.
 const SCHEMA: &str = "PRAGMA journal_mode = WAL;
@@ -62,18 +62,18 @@ const FILES: [(&str, &str); 9] = [
 ];
 
 /// The scene, and a mirror of its database for plain `SQLite`.
-fn scene(first: &str, sql: &str) -> (Scene, std::path::PathBuf) {
-    let mut scene = Scene::new(&format!("{SCHEMA}; {first}"), sql);
+fn scene(first: &str, sql: &str) -> (SqlFile, std::path::PathBuf) {
+    let mut scene = SqlFile::new(&format!("{SCHEMA}; {first}"), sql);
     scene.options.tuning.batch_rows_max = 8192;
     (scene.options.sql.atomic, scene.options.sql.stays_open) = (true, false);
-    let mirror = scene.folder.path().join("mirror.db");
+    let mirror = scene.folder.path("mirror.db");
     connect(&scene.db).execute("VACUUM INTO ?1", [mirror.to_str()]).unwrap();
     (scene, mirror)
 }
 
 /// Runs `sql` on the mirror, and compares. Of a time it only matters that it is a recent one.
 #[track_caller]
-fn assert_as_plain(scene: &Scene, mirror: &Path, sql: &str) {
+fn assert_as_plain(scene: &SqlFile, mirror: &Path, sql: &str) {
     connect(mirror)
         .execute_batch(&format!("PRAGMA foreign_keys = ON; BEGIN; {sql}; COMMIT"))
         .expect(sql);
@@ -87,7 +87,7 @@ fn assert_as_plain(scene: &Scene, mirror: &Path, sql: &str) {
     assert_same(&contents(&scene.db), &contents(mirror), &sql);
 }
 
-fn run(scene: &Scene) -> ScriptReport {
+fn run(scene: &SqlFile) -> ScriptReport {
     scene.run().script.unwrap()
 }
 

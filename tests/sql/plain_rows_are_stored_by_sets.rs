@@ -5,7 +5,7 @@ use dotfill::internal::engine::{self, LookOptions};
 use dotfill::internal::monitor::Quiet;
 
 use super::program::Program;
-use super::scene::{Scene, connect, contents};
+use super::sql_file::{SqlFile, connect, contents};
 
 /// 700 rows with gaps between some keys, and a value of each type in `v`.
 const SOURCE: &str = "CREATE TABLE s (id INTEGER PRIMARY KEY, n INTEGER, word TEXT, v);
@@ -13,8 +13,8 @@ const SOURCE: &str = "CREATE TABLE s (id INTEGER PRIMARY KEY, n INTEGER, word TE
     INSERT INTO s SELECT x + x / 100 * 50, x, 'w' || (x * 37 % 701),
       CASE x % 6 WHEN 0 THEN x WHEN 1 THEN x / 2.0 WHEN 2 THEN x || '' WHEN 3 THEN x'00ff' WHEN 4 THEN ' 1e2' END FROM c;";
 
-fn scene(schema: &str, sql: &str) -> Scene {
-    let mut scene = Scene::in_place(&format!("{SOURCE} {schema}"), sql);
+fn scene(schema: &str, sql: &str) -> SqlFile {
+    let mut scene = SqlFile::in_place(&format!("{SOURCE} {schema}"), sql);
     scene.options.tuning.batch_rows_max = 300;
     scene
 }
@@ -203,5 +203,5 @@ fn blocks_that_are_made_between_transactions_roll_back() {
     program.ends(0, "run m.sql --in-place");
     assert_eq!(program.ask("SELECT count(*) FROM u WHERE n = -id"), "20000");
     program.ends(0, "rollback m.sql");
-    crate::scene::assert_same(&contents(&program.path("a.db")), &before, &"");
+    crate::sql_file::assert_same(&contents(&program.path("a.db")), &before, &"");
 }

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::program::Program;
 use crate::random_files_end_as_in_one_go::Dice;
-use crate::scene::seed_count;
+use crate::sql_file::seed_count;
 
 #[track_caller]
 fn plan(program: &Program, sql: &str, flags: &str) -> Value {

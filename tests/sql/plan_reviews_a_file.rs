@@ -2,7 +2,7 @@
 
 use dotfill::internal::engine::{self, ScriptPlan};
 
-use crate::scene::{HUNDRED, Scene};
+use crate::sql_file::{HUNDRED, SqlFile};
 
 const SCHEMA: &str = "
     CREATE TABLE p (id INTEGER PRIMARY KEY, code TEXT NOT NULL UNIQUE, n CHECK (n > 0), o REFERENCES other);
@@ -19,7 +19,7 @@ const AGAIN: &str =
     "CREATE INDEX p_n ON p (n); CREATE TRIGGER g AFTER DELETE ON p BEGIN SELECT 1; END;";
 
 fn plan(schema: &str, sql: &str) -> ScriptPlan {
-    let scene = Scene::new(schema, sql);
+    let scene = SqlFile::new(schema, sql);
     engine::plan_script(&scene.db, &scene.migration(), &scene.options, false).expect(sql)
 }
 
@@ -94,7 +94,7 @@ fn each_warning_has_its_name() {
 
 #[test]
 fn a_denied_warning_fails_the_command() {
-    let scene = Scene::new(SCHEMA, "UPDATE other SET x = 1;\nALTER TABLE other DROP x");
+    let scene = SqlFile::new(SCHEMA, "UPDATE other SET x = 1;\nALTER TABLE other DROP x");
     let plan = |denied: &str| {
         let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_dotfill"));
         command
@@ -137,12 +137,12 @@ fn temporary_tables_and_pragmas_are_tried() {
 #[test]
 fn the_way_is_named_with_its_statement() {
     let rows = "INSERT INTO t SELECT id + 1, n, note FROM t;";
-    let mut scene = Scene::new(
+    let mut scene = SqlFile::new(
         &format!("{HUNDRED} {rows}"),
         "ALTER TABLE t ADD m;\nUPDATE t SET m = n;\nALTER TABLE t DROP n",
     );
     let plan =
-        |scene: &Scene| engine::plan_script(&scene.db, &scene.migration(), &scene.options, false);
+        |scene: &SqlFile| engine::plan_script(&scene.db, &scene.migration(), &scene.options, false);
     let cut = plan(&scene).expect("a plan");
     assert_eq!(
         (cut.way.as_str(), cut.way_line, &cut.copies[..]),

@@ -9,10 +9,11 @@ use dotfill::internal::engine::{self, RunOptions};
 use dotfill::internal::monitor::Quiet;
 use dotfill::migration::Migration;
 use serde_json::Value;
-use tempfile::TempDir;
+
+use crate::common::Scene;
 
 pub struct Program {
-    folder: TempDir,
+    folder: Scene,
 }
 
 /// How a command has ended.
@@ -36,19 +37,17 @@ impl Ended {
 
 impl Program {
     pub fn new(schema: &str) -> Self {
-        let folder = crate::common::folder_in_memory();
-        let program = Self { folder };
+        let program = Self { folder: Scene::in_memory() };
         program.ask(schema);
         program
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.folder.path(name)
     }
 
     pub fn write(&self, name: &str, text: &str) {
-        std::fs::create_dir_all(self.path(name).parent().unwrap()).unwrap();
-        std::fs::write(self.path(name), text).unwrap();
+        self.folder.write(name, text);
     }
 
     /// What the application's statements print.
@@ -63,9 +62,9 @@ impl Program {
 
     /// A command on the database. In `line`, a tilde is a space within an argument.
     pub fn command(&self, line: &str) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_dotfill"));
+        let mut command = self.folder.command(&[]);
         command.args(line.split_whitespace().map(|word| word.replace('~', " ")));
-        command.args(["--db", "a.db"]).current_dir(&self.folder);
+        command.args(["--db", "a.db"]);
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         command
     }

@@ -3,7 +3,7 @@
 
 use crate::random_files_end_as_in_one_go::Dice;
 use crate::random_files_take_effect_at_one_moment::{check_file, seeds};
-use crate::scene::{Scene, assert_same, contents};
+use crate::sql_file::{SqlFile, assert_same, contents};
 
 const COLLATIONS: [&str; 4] = ["BINARY", "NOCASE", "NOCASE", "RTRIM"];
 /// `@` is a column, and `#` a collation.
@@ -91,7 +91,7 @@ fn beside_a_random_application() {
 fn assert_counts(cases: &[(&str, &str)]) {
     for (query, count) in cases {
         let sql = format!("CREATE TABLE e (s TEXT COLLATE NOCASE); CREATE TABLE r AS {query}");
-        let mut scene = Scene::new(&schema(["BINARY", "NOCASE", "BINARY", "BINARY"]), &sql);
+        let mut scene = SqlFile::new(&schema(["BINARY", "NOCASE", "BINARY", "BINARY"]), &sql);
         (scene.options.sql.atomic, scene.options.tuning.batch_rows_max) = (true, 20);
         scene.options.sql.stays_open = false;
         let plain = scene.in_one_go();

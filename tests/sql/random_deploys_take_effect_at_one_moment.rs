@@ -11,7 +11,7 @@ use dotfill::{Migration, Options};
 use crate::common::{cores, is_long_run, kill};
 use crate::random_files_end_as_in_one_go::Dice;
 use crate::random_files_take_effect_at_one_moment::{file, random_write, schema, seeds, visible};
-use crate::scene::{AfterCommit, connect};
+use crate::sql_file::{AfterCommit, connect};
 
 /// The migrations that drop these tables depend on the first, so all between them are one group.
 const FIRST: &str = "CREATE TABLE early AS SELECT k FROM a; CREATE TABLE late AS SELECT k FROM a;";

@@ -8,7 +8,7 @@ use dotfill::internal::monitor::{Monitor, Progress};
 use dotfill::migration::Migration;
 
 use crate::common::kill;
-use crate::scene::{Scene, contents, seed_count};
+use crate::sql_file::{SqlFile, contents, seed_count};
 
 /// A seeded source of choices.
 pub struct Dice(pub u64);
@@ -140,19 +140,19 @@ fn random_files_end_as_in_one_go() {
         let dice = &mut Dice(seed);
         let schema = schema(dice);
         let sql = (0..=dice.below(3)).map(|_| statement(dice)).collect::<Vec<_>>().join(";\n");
-        let mut scene = Scene::new(&schema, &sql);
+        let mut scene = SqlFile::new(&schema, &sql);
         let (in_place, stays_open) = (seed % 2 == 1, seed % 4 == 2);
         (scene.options.sql.in_place, scene.options.sql.stays_open) = (in_place, stays_open);
         for (name, is_set) in [(IN_PLACE, in_place), (STAYS_OPEN, stays_open)] {
             if is_set {
-                std::fs::write(scene.folder.path().join(name), "").expect("a file");
+                std::fs::write(scene.folder.path(name), "").expect("a file");
             }
         }
         let before = contents(&scene.db);
         let Some(wanted) = scene.in_one_go() else { continue };
         for _ in 0..dice.below(3) {
             let (cores, point) = (crate::common::cores(seed), 1 + dice.below(24));
-            kills += u64::from(kill::killed_with(&cores, point, scene.folder.path()));
+            kills += u64::from(kill::killed_with(&cores, point, scene.folder.root()));
         }
         scene.options.tuning.batch_rows_max =
             [1, 3, 20_000][usize::try_from(dice.below(3)).expect("small")];

@@ -7,7 +7,7 @@ use dotfill::internal::engine::Outcome;
 
 use crate::random_files_end_as_in_one_go::Dice;
 use crate::random_files_take_effect_at_one_moment::{check_file_by, seeds};
-use crate::scene::{Contents, Scene, connect, contents};
+use crate::sql_file::{Contents, SqlFile, connect, contents};
 
 /// `s` has `values` different values, `t` twice as many.
 fn schema(values: u64, key: &str) -> String {
@@ -139,13 +139,13 @@ fn beside_a_steady_application() {
     }
 }
 
-fn normalising(schema: &str, head: &str) -> Scene {
-    let mut scene = Scene::new(schema, &format!("{head}; {}; {}", FILLS[0].0, READERS[0]));
+fn normalising(schema: &str, head: &str) -> SqlFile {
+    let mut scene = SqlFile::new(schema, &format!("{head}; {}; {}", FILLS[0].0, READERS[0]));
     scene.options.tuning.batch_rows_max = 600;
     scene
 }
 
-fn prepare(scene: &mut Scene) {
+fn prepare(scene: &mut SqlFile) {
     scene.options.sql.prepare = true;
     assert_eq!(scene.try_run().expect("a run").outcome, Outcome::Interrupted);
     scene.options.sql.prepare = false;
@@ -184,7 +184,7 @@ fn an_upsert_counts_later_writes_for_a_row_that_existed() {
     let sql = format!("{}; {}", FILLS[6].0, READERS[0]);
     let schema =
         format!("{} {}; INSERT INTO l VALUES (1, 's1', 0);", schema(701, KEYS[0]), LOOKUPS[0]);
-    let [mut scene, model] = [(); 2].map(|()| Scene::new(&schema, &sql));
+    let [mut scene, model] = [(); 2].map(|()| SqlFile::new(&schema, &sql));
     prepare(&mut scene);
     for one in [&scene, &model] {
         one.write("UPDATE a SET s = 's1' WHERE k = 2");
@@ -199,7 +199,7 @@ fn an_upsert_counts_later_writes_for_a_row_that_existed() {
 fn ids_that_serve_as_ranks_stay_exact() {
     let sql = "CREATE TEMP TABLE r (id INTEGER PRIMARY KEY, k INT UNIQUE); INSERT INTO r (k) SELECT k FROM a ORDER BY v, k;
                UPDATE a SET v = (SELECT id FROM r WHERE r.k = a.k)";
-    let mut scene = Scene::new(&schema(5, KEYS[0]), sql);
+    let mut scene = SqlFile::new(&schema(5, KEYS[0]), sql);
     scene.options.tuning.batch_rows_max = 600;
     prepare(&mut scene);
     scene.write("UPDATE a SET v = -1 WHERE k = 500");

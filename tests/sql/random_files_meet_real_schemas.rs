@@ -7,7 +7,7 @@ use rusqlite::Connection;
 
 use crate::random_files_end_as_in_one_go::Dice;
 use crate::random_files_take_effect_at_one_moment::{check_file_by, seeds};
-use crate::scene::{Contents, connect, contents};
+use crate::sql_file::{Contents, connect, contents};
 
 const KEYS: [&str; 4] = [
     "(id TEXT PRIMARY KEY, @)",

@@ -9,7 +9,7 @@ use rusqlite::Connection;
 
 use crate::older::Older;
 use crate::random_files_end_as_in_one_go::Dice;
-use crate::scene::{AfterCommit, Contents, Scene, assert_same, connect, contents, seed_count};
+use crate::sql_file::{AfterCommit, Contents, SqlFile, assert_same, connect, contents, seed_count};
 
 const KEYS: [&str; 4] = [
     "(k INTEGER PRIMARY KEY, g INT, v INT, s TEXT)",
@@ -208,14 +208,14 @@ fn checked_way(
     (batch_rows, result): (u64, fn(&Path) -> Contents),
 ) -> Option<String> {
     let about = format!("seed {seed}:\n{schema}\n{sql}");
-    let mut scene = Scene::new(schema, sql);
+    let mut scene = SqlFile::new(schema, sql);
     // The statements in a switch and the locked way are timed, which must not decide the result.
     scene.options.sql.max_lock = Some(std::time::Duration::from_mins(1));
     (scene.options.sql.atomic, scene.options.tuning.batch_rows_max) = (true, batch_rows);
     // A rollback fires triggers, and does not undo what they have done. The other files close, as by default.
     let rolls_back = !schema.contains("TRIGGER") && !sql.contains("DROP") && seed % 4 != 3;
     scene.options.sql.stays_open = rolls_back;
-    let plain = scene.folder.path().join("plain.db");
+    let plain = scene.folder.path("plain.db");
     std::fs::copy(&scene.db, &plain).expect("a copy");
     let (application, model, context) = (connect(&scene.db), connect(&plain), &about);
     let mut older = Older::open(&scene.db);
@@ -247,8 +247,8 @@ fn checked_way(
             assert_ne!(why, Some("the parts differed from the copies"), "{about}");
             // A large result that is computed whole cannot catch up. Emulated code may be too slow for the last round.
             let may_lock = sql.contains("random")
-                || crate::scene::has_low_thresholds()
-                || crate::scene::is_emulated();
+                || crate::sql_file::has_low_thresholds()
+                || crate::sql_file::is_emulated();
             let script = report.script.unwrap_or_default();
             let (way, reason) =
                 (script.way.unwrap_or_default(), script.way_reason.unwrap_or_default());

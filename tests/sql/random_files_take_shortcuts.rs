@@ -8,7 +8,7 @@ use dotfill::internal::engine::{self, Outcome, RunError};
 
 use crate::older::Older;
 use crate::random_files_end_as_in_one_go::{Dice, TABLES};
-use crate::scene::{AfterCommit, Scene, assert_same, connect, contents, seed_count};
+use crate::sql_file::{AfterCommit, SqlFile, assert_same, connect, contents, seed_count};
 
 const CHECK: &str = "PRAGMA integrity_check(1)";
 const INDEXES: [&str; 5] = [
@@ -51,12 +51,12 @@ fn random_write(dice: &mut Dice) -> String {
 /// the file fails.
 fn compare(seed: u64, schema: &str, sql: &str, write: fn(&mut Dice) -> String) -> String {
     let (mut dice, sql) = (Dice(!seed), format!("{sql} CREATE VIEW switched AS SELECT 1;"));
-    let mut scene = Scene::new(schema, &sql);
-    scene.options.sql.max_lock = crate::scene::max_lock();
+    let mut scene = SqlFile::new(schema, &sql);
+    scene.options.sql.max_lock = crate::sql_file::max_lock();
     (scene.options.tuning.batch_rows_max, scene.options.sql.atomic) = (1500, true);
     // Only a file that stays open can be rolled back after its switch.
     scene.options.sql.stays_open = !sql.contains("DROP TABLE") && seed % 4 != 3;
-    let plain = scene.folder.path().join("plain.db");
+    let plain = scene.folder.path("plain.db");
     std::fs::copy(&scene.db, &plain).expect("a copy");
     let (mut application, model) = (Older::open(&scene.db), connect(&plain));
     let (cancel, last, mut commits) = (&scene.options.cancel, dice.below(40), 0);

@@ -9,7 +9,7 @@ use dotfill::internal::engine::{self, RunError};
 use rusqlite::Connection;
 
 use crate::random_files_end_as_in_one_go::{Dice, TABLES};
-use crate::scene::{AfterCommit, Scene, assert_same, connect, contents, seed_count};
+use crate::sql_file::{AfterCommit, SqlFile, assert_same, connect, contents, seed_count};
 
 /// Every value is a word such as `<0042>`, so that it can be found anywhere. Counts each one in `bytes`.
 fn count_values(bytes: &[u8], counts: &mut BTreeMap<String, u32>) {
@@ -169,7 +169,7 @@ fn no_value_is_lost() {
             "INACTIVE",
             "NOT EXISTS (SELECT 1 FROM owners WHERE owners.k = t.k AND active)",
         );
-        let mut scene = Scene::new(&schema, &sql);
+        let mut scene = SqlFile::new(&schema, &sql);
         (scene.options.sql.in_place, scene.options.tuning.batch_rows_max) = (seed % 4 != 0, 4);
         let (conn, owed, history) = (connect(&scene.db), BTreeSet::new(), Vec::new());
         let mut application =
@@ -267,7 +267,7 @@ fn what_is_new_goes_unless_it_holds_a_value_of_the_application() {
         let numbered = |at: usize, sql: &str| sql.replace('#', &at.to_string());
         let statements = chosen.iter().enumerate().map(|(at, (sql, _))| numbered(at, sql));
         let sql = statements.collect::<Vec<_>>().join(";\n");
-        let (mut scene, twin) = (Scene::new(&schema, &sql), Scene::new(&schema, ""));
+        let (mut scene, twin) = (SqlFile::new(&schema, &sql), SqlFile::new(&schema, ""));
         (scene.options.sql.atomic, scene.options.tuning.batch_rows_max) =
             (dice.below(3) == 0, 1000);
         scene.run();

@@ -7,7 +7,7 @@
 use std::path::Path;
 
 use crate::random_files_end_as_in_one_go::Dice;
-use crate::scene::{Contents, Scene, assert_same, connect, contents, seed_count};
+use crate::sql_file::{Contents, SqlFile, assert_same, connect, contents, seed_count};
 
 /// The keywords after which a string is a name.
 const BEFORE_NAME: [&str; 12] = [
@@ -208,9 +208,9 @@ fn check(case: Case, seed: u64) {
     let schema = respell(&mut dice, &format!("{SCHEMA}\n{}", case.triggers));
     let sql = respell(&mut dice, case.file);
     let story = format!("seed {seed}:\n{schema}\n{sql}");
-    let mut scene = Scene::new(&schema, &sql);
+    let mut scene = SqlFile::new(&schema, &sql);
     let plain = |name: &str, sql: &str| {
-        let copy = scene.folder.path().join(name);
+        let copy = scene.folder.path(name);
         std::fs::copy(&scene.db, &copy).expect("a copy");
         connect(&copy).execute_batch(sql).expect(&story);
         rows(&copy)
@@ -245,7 +245,7 @@ fn every_spelling_gives_the_rows_of_sqlite() {
 fn an_alias_without_as_decides_the_order_of_an_archive() {
     let sql = "INSERT INTO log SELECT id, email end FROM users WHERE left > 1 ORDER BY end LIMIT 9;
                DELETE FROM users WHERE left > 1 AND id IN (SELECT id FROM log)";
-    let scene = Scene::new(&choose(&mut Dice(0), SCHEMA), sql);
+    let scene = SqlFile::new(&choose(&mut Dice(0), SCHEMA), sql);
     let wanted = scene.in_one_go().expect("a valid file");
     scene.run();
     assert_same(&contents(&scene.db), &wanted, &sql);

@@ -3,7 +3,7 @@
 
 use crate::program::Program;
 use crate::random_files_end_as_in_one_go::Dice;
-use crate::scene::seed_count;
+use crate::sql_file::seed_count;
 
 /// The declaration of `id`, and the options of its table.
 const KEYS: [(&str, &str); 6] = [

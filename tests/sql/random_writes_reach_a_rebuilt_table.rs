@@ -6,7 +6,7 @@ use dotfill::internal::engine;
 
 use crate::older::Older;
 use crate::random_files_end_as_in_one_go::{Dice, TABLES};
-use crate::scene::{AfterCommit, Scene, connect, contents, seed_count};
+use crate::sql_file::{AfterCommit, SqlFile, connect, contents, seed_count};
 
 /// The copy, and the columns of the unique indexes that the new table has besides that on `a`.
 const COPIES: [(&str, &[&str]); 4] = [
@@ -55,9 +55,9 @@ fn check(seed: u64) {
          WITH RECURSIVE c(x) AS (SELECT 0 UNION ALL SELECT x + 1 FROM c WHERE x < 1100) INSERT INTO p SELECT x, 2 * x FROM c;
          INSERT INTO t (k, a, b) SELECT 2 * id, id, id FROM p WHERE id BETWEEN 1 AND 60"
     );
-    let mut scene = Scene::new(&schema, &sql);
+    let mut scene = SqlFile::new(&schema, &sql);
     scene.options.sql.stays_open = false;
-    let plain = scene.folder.path().join("plain.db");
+    let plain = scene.folder.path("plain.db");
     std::fs::copy(&scene.db, &plain).expect("a copy");
     let (mut application, model) = (Older::open(&scene.db), connect(&plain));
     let (mut left, mut file, db) = (60_u32, Some(sql.as_str()), &scene.db);

@@ -12,7 +12,7 @@ use crate::power_cut::{Kept, after_cut};
 use crate::program::Program;
 use crate::random_files_end_as_in_one_go::Dice;
 use crate::random_files_take_effect_at_one_moment::seeds;
-use crate::scene::{connect, contents};
+use crate::sql_file::{connect, contents};
 
 /// A child table with a search index, and a table without a key that has one duplicate.
 const MORE: &str = "

@@ -1,7 +1,7 @@
 //! Shapes that real migrations have, on both sides of the rule that lets each catch up.
 
 use crate::program::Program;
-use crate::scene::{assert_same, connect, contents};
+use crate::sql_file::{assert_same, connect, contents};
 
 const SCHEMA: &str = "PRAGMA journal_mode = WAL;
     CREATE TABLE t (id INTEGER PRIMARY KEY, n INT, k INT, gear TEXT);

@@ -3,7 +3,7 @@
 use dotfill::internal::engine;
 
 use crate::program::Program;
-use crate::scene::{AfterCommit, HUNDRED, Scene, connect};
+use crate::sql_file::{AfterCommit, HUNDRED, SqlFile, connect};
 
 const CONVERT: &str = "UPDATE t SET n = n * 100; ALTER TABLE t DROP note;";
 
@@ -87,7 +87,7 @@ fn many_duplicates_end_the_copy_early() {
 #[test]
 fn a_slice_that_fails_ends_no_run_if_the_file_succeeds_on_a_snapshot() {
     let schema = format!("{HUNDRED} UPDATE t SET note = '{{}}' WHERE n <> 53");
-    let mut scene = Scene::new(&schema, "UPDATE t SET n = length(json(note))");
+    let mut scene = SqlFile::new(&schema, "UPDATE t SET n = length(json(note))");
     (scene.options.sql.atomic, scene.options.tuning.batch_rows_max) = (true, 40);
 
     // The rows before the failing one are stored after its slice has failed.
@@ -108,7 +108,7 @@ fn a_table_that_refers_to_itself_sets_another_key_online() {
         WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 200)
         INSERT INTO staff (id, boss) SELECT x, nullif(x / 2, 0) FROM c";
     for set in ["team = id % 2", "code = id"] {
-        let mut scene = Scene::new(schema, &format!("UPDATE staff SET {set}"));
+        let mut scene = SqlFile::new(schema, &format!("UPDATE staff SET {set}"));
         scene.options.sql.max_lock = Some(std::time::Duration::ZERO);
         scene.switches_after("INSERT INTO staff (id, boss) VALUES (999, 150)");
     }
@@ -116,7 +116,7 @@ fn a_table_that_refers_to_itself_sets_another_key_online() {
 
 #[test]
 fn an_error_of_the_library_says_that_the_file_has_switched() {
-    let scene = Scene::new(HUNDRED, CONVERT);
+    let scene = SqlFile::new(HUNDRED, CONVERT);
     let has_switched = || engine::has_switched(&scene.db, &scene.migration()).unwrap();
     assert!(!has_switched());
 

@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::program::Program;
 use crate::random_files_end_as_in_one_go::Dice;
 use crate::random_files_take_effect_at_one_moment::{check_file_by, seeds};
-use crate::scene::{AfterCommit, Contents, Scene, connect, contents};
+use crate::sql_file::{AfterCommit, Contents, SqlFile, connect, contents};
 
 const SCHEMA: &str = "PRAGMA journal_mode = WAL;
     CREATE TABLE dirs (id INTEGER PRIMARY KEY, up INT, name TEXT UNIQUE, links INT, label TEXT);
@@ -80,7 +80,7 @@ fn run_beside_writes(sql: &str, way: Way) -> (Program, Value) {
 
 #[track_caller]
 fn assert_same(program: &Program, sql: &str) {
-    crate::scene::assert_same(
+    crate::sql_file::assert_same(
         &contents(&program.path("a.db")),
         &contents(&program.path("plain.db")),
         &sql,
@@ -226,7 +226,7 @@ fn the_count_follows_later_writes_and_the_proof_finds_a_hidden_one() {
         INSERT INTO dirs (id) VALUES (9223372036854775807), (-9223372036854775808);
         UPDATE OR REPLACE dirs SET name = 'd3000' WHERE id = 1";
     for is_logged in [true, false] {
-        let mut scene = Scene::new(SCHEMA, COUNT);
+        let mut scene = SqlFile::new(SCHEMA, COUNT);
         scene.options.sql.atomic = true;
         let (conn, mut writes) = (connect(&scene.db), Some(writes));
         conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, is_logged).unwrap();
@@ -265,7 +265,7 @@ fn rows_that_indexes_find_are_written_in_the_switch() {
     program.leaves_open("m.sql --atomic --max-lock 60s");
     program.ends(0, "rollback m.sql");
     let before = Program::new(&format!("{SCHEMA}; {}", WRITES.join(";")));
-    crate::scene::assert_same(
+    crate::sql_file::assert_same(
         &contents(&program.path("a.db")),
         &contents(&before.path("a.db")),
         &"",

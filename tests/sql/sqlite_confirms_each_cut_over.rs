@@ -4,7 +4,7 @@ use rusqlite::config::DbConfig;
 use serde_json::{Value, json};
 
 use crate::program::Program;
-use crate::scene::connect;
+use crate::sql_file::connect;
 
 /// The keys have gaps, also the hidden rowids of `docs`.
 const SCHEMA: &str = "PRAGMA journal_mode = WAL;
@@ -80,7 +80,7 @@ fn the_result_says_whether_the_proof_ran_in_parts() {
         (&result["copy_proof_method"], &result["copy_proof_method_reason"]),
         (&json!("parts"), &Value::Null)
     );
-    assert!(result["copy_proof_bytes"] == 0 || crate::scene::has_low_thresholds(), "{result}");
+    assert!(result["copy_proof_bytes"] == 0 || crate::sql_file::has_low_thresholds(), "{result}");
 
     let program = with_file(CENTS);
     let planned = |flags| {
@@ -409,7 +409,7 @@ fn a_table_that_is_only_read_is_not_copied() {
     program.ask(EVENTS);
     let written = passes(&program, "--atomic")["bytes_written"].as_u64().unwrap();
     // Low thresholds make every proof copy its snapshot.
-    assert_eq!(written < 2 << 20, !crate::scene::has_low_thresholds(), "{written}");
+    assert_eq!(written < 2 << 20, !crate::sql_file::has_low_thresholds(), "{written}");
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use crate::older::Older;
 use crate::program::Program;
-use crate::scene::is_emulated;
+use crate::sql_file::is_emulated;
 
 const PEOPLE: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY, name TEXT, n, old);
     INSERT INTO t SELECT value, 'the name of person ' || value, value, 1 FROM generate_series(1, 5000);";

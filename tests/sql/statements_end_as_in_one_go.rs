@@ -4,7 +4,7 @@ use dotfill::internal::engine::{self, RunOptions};
 use dotfill::migration::Migration;
 
 use crate::common::kill;
-use crate::scene::{HUNDRED, Scene, connect, contents};
+use crate::sql_file::{HUNDRED, SqlFile, connect, contents};
 
 const SCHEMA: &str = "
     CREATE TABLE p (id INTEGER PRIMARY KEY, name TEXT UNIQUE, n INTEGER, r REAL, up INTEGER REFERENCES p ON DELETE SET NULL ON UPDATE CASCADE);
@@ -57,7 +57,7 @@ const FILES: &[&str] = &[
 #[test]
 fn every_form_ends_as_in_one_go_and_is_rolled_back() {
     for sql in FILES {
-        let scene = Scene::new(SCHEMA, sql);
+        let scene = SqlFile::new(SCHEMA, sql);
         let (before, wanted) = (contents(&scene.db), scene.in_one_go().expect(sql));
         assert_ne!(before, wanted, "{sql}");
         let plan =
@@ -90,7 +90,7 @@ fn a_kill_at_any_commit_changes_no_row_twice() {
 
 #[test]
 fn now_and_an_uncorrelated_subquery_have_one_value_across_restarts() {
-    let scene = Scene::in_place(
+    let scene = SqlFile::in_place(
         &format!("{HUNDRED} CREATE TABLE rate (r); INSERT INTO rate VALUES (2); ALTER TABLE t ADD at"),
         "UPDATE t SET n = n * (SELECT r FROM rate), note = strftime('%H:%M:%f', 'now'), at = julianday();
          UPDATE t SET at = at - julianday('NOW') + (CURRENT_TIMESTAMP <> datetime())",
@@ -112,7 +112,7 @@ fn a_trigger_fires_once_for_a_row_and_cannot_change_what_is_read() {
         "{HUNDRED} CREATE TABLE log (id);
          CREATE TRIGGER g AFTER UPDATE OF note ON t BEGIN INSERT INTO log VALUES (new.id); UPDATE t SET n = 0 WHERE id = new.id; END"
     );
-    let scene = Scene::new(&schema, "UPDATE t SET note = n WHERE n % 2");
+    let scene = SqlFile::new(&schema, "UPDATE t SET note = n WHERE n % 2");
     let wanted = scene.in_one_go();
     scene.run();
     assert_eq!(Some(contents(&scene.db)), wanted);

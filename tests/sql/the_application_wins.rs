@@ -7,7 +7,7 @@ use dotfill::internal::engine::{self, Outcome};
 use rusqlite::Connection;
 
 use crate::random_files_end_as_in_one_go::{Dice, TABLES};
-use crate::scene::{AfterCommit, HUNDRED, Scene, connect, seed_count};
+use crate::sql_file::{AfterCommit, HUNDRED, SqlFile, connect, seed_count};
 
 /// The cells `a` and `b` by `who`, a name that never changes.
 type Rows = BTreeMap<i64, (i64, i64)>;
@@ -96,7 +96,7 @@ fn random_writes_end_as_the_model_says() {
              INSERT INTO archive SELECT who, a, b FROM t WHERE b % 2 = 0 {order};
              DELETE FROM t WHERE b % 2 = 0"
         );
-        let scene = Scene::in_place(&schema, &sql);
+        let scene = SqlFile::in_place(&schema, &sql);
         let conn = connect(&scene.db);
         let mut model = Model { rows: rows(&conn, "t"), ..Model::default() };
         model.untouched = model.rows.keys().copied().collect();
@@ -136,7 +136,7 @@ fn random_writes_end_as_the_model_says() {
 
 #[test]
 fn rows_that_are_left_are_counted_and_listed() {
-    let scene = Scene::in_place(HUNDRED, "UPDATE t SET n = n * 100 WHERE note = 'a'");
+    let scene = SqlFile::in_place(HUNDRED, "UPDATE t SET n = n * 100 WHERE note = 'a'");
     scene.run_part(50.0);
     scene.write("UPDATE t SET n = 42 WHERE id IN (10, 990); INSERT INTO t VALUES (15, 7, 'new')");
     let report = scene.run().script.expect("a report");
@@ -154,7 +154,7 @@ fn rows_that_are_left_are_counted_and_listed() {
 fn a_row_that_the_application_has_inserted_is_neither_overwritten_nor_an_error() {
     for insert in ["INSERT", "REPLACE"] {
         let schema = format!("{HUNDRED} CREATE TABLE copy (id INTEGER PRIMARY KEY, n)");
-        let scene = Scene::in_place(
+        let scene = SqlFile::in_place(
             &schema,
             &format!("{insert} INTO copy SELECT id, n FROM t; DELETE FROM t"),
         );
@@ -170,7 +170,7 @@ fn a_row_that_the_application_has_inserted_is_neither_overwritten_nor_an_error()
 
 #[test]
 fn a_row_that_never_stops_changing_is_written_with_its_latest_values() {
-    let scene = Scene::in_place(HUNDRED, "UPDATE t SET note = n");
+    let scene = SqlFile::in_place(HUNDRED, "UPDATE t SET note = n");
     let conn = connect(&scene.db);
     let hot = AfterCommit(parking_lot::Mutex::new(move || {
         conn.execute("UPDATE t SET n = n + 1 WHERE id = 500 AND note = 'a'", []).expect("a write");
@@ -190,7 +190,7 @@ fn a_write_keeps_only_the_statements_that_depend_on_it_from_its_row() {
     ] {
         let schema = format!("{HUNDRED} ALTER TABLE t ADD cents; ALTER TABLE t ADD label");
         let scene =
-            Scene::in_place(&schema, &format!("UPDATE t SET cents = n * 100; UPDATE t {later}"));
+            SqlFile::in_place(&schema, &format!("UPDATE t SET cents = n * 100; UPDATE t {later}"));
         scene.run_part(20.0);
         scene.write(&format!("UPDATE t SET {write}"));
         assert!(scene.run().script.unwrap().rows_left > 0, "{later}");
@@ -204,7 +204,7 @@ fn a_write_keeps_only_the_statements_that_depend_on_it_from_its_row() {
 fn a_row_that_an_earlier_release_has_held_is_left_by_all_later_statements() {
     let schema = format!("{HUNDRED} ALTER TABLE t ADD cents; ALTER TABLE t ADD label");
     let scene =
-        Scene::in_place(&schema, "UPDATE t SET cents = n * 100; UPDATE t SET label = cents");
+        SqlFile::in_place(&schema, "UPDATE t SET cents = n * 100; UPDATE t SET label = cents");
     scene.run_part(20.0);
     scene.write("UPDATE t SET n = 7 WHERE id IN (10, 20)");
     scene.run_part(40.0);
@@ -219,7 +219,7 @@ fn a_row_that_an_earlier_release_has_held_is_left_by_all_later_statements() {
 #[test]
 fn a_write_that_changes_only_the_type_makes_a_copied_value_stale() {
     let schema = format!("{HUNDRED} ALTER TABLE t ADD a DEFAULT 5; ALTER TABLE t ADD b");
-    let scene = Scene::in_place(&schema, "UPDATE t SET b = a");
+    let scene = SqlFile::in_place(&schema, "UPDATE t SET b = a");
     scene.run_part(50.0);
     scene.write("UPDATE t SET a = 5.0 WHERE id = 10");
     assert_eq!(scene.run().script.unwrap().rows_left_matching, 1);
@@ -228,7 +228,7 @@ fn a_write_that_changes_only_the_type_makes_a_copied_value_stale() {
 #[test]
 fn a_row_that_was_replaced_through_a_unique_index_is_not_copied() {
     let schema = format!("{HUNDRED} CREATE UNIQUE INDEX by_n ON t (n); CREATE TABLE copy (id)");
-    let scene = Scene::in_place(&schema, "INSERT INTO copy SELECT id FROM t ORDER BY n");
+    let scene = SqlFile::in_place(&schema, "INSERT INTO copy SELECT id FROM t ORDER BY n");
     scene.run_part(50.0);
     scene.write("REPLACE INTO t VALUES (5, 99, 'new')");
     scene.run();
@@ -252,7 +252,7 @@ fn nor_is_one_that_was_replaced_after_the_readers_had_passed_it() {
             "{HUNDRED} ALTER TABLE t ADD twice AS (2 * n); CREATE UNIQUE INDEX u ON t {index};
              CREATE TABLE copy (id)"
         );
-        let mut scene = Scene::in_place(&schema, "INSERT INTO copy SELECT id FROM t");
+        let mut scene = SqlFile::in_place(&schema, "INSERT INTO copy SELECT id FROM t");
         scene.options.tuning.batch_rows_max = 10;
         let mut write = Some(write);
         let application = crate::common::watch::AfterCommit::new(|_| {
@@ -272,7 +272,7 @@ fn a_row_of_a_view_is_listed_under_the_key_that_is_in_its_way() {
          CREATE TABLE copy (id INTEGER PRIMARY KEY, n)"
     );
     let mut scene =
-        Scene::in_place(&schema, "UPDATE first SET n = 0; INSERT INTO copy SELECT * FROM v");
+        SqlFile::in_place(&schema, "UPDATE first SET n = 0; INSERT INTO copy SELECT * FROM v");
     scene.options.sql.in_place = true;
     scene.run_part(10.0);
     scene.write("INSERT INTO copy VALUES (500, 'own')");
@@ -285,7 +285,7 @@ fn a_row_of_a_view_is_listed_under_the_key_that_is_in_its_way() {
 fn a_row_that_moves_before_a_statement_is_evaluated_whole_is_copied() {
     for at in 1..=5 {
         let schema = format!("{HUNDRED} CREATE TABLE copy (n)");
-        let mut scene = Scene::in_place(&schema, "INSERT INTO copy SELECT n FROM t ORDER BY -n");
+        let mut scene = SqlFile::in_place(&schema, "INSERT INTO copy SELECT n FROM t ORDER BY -n");
         scene.options.tuning.batch_rows_max = 100;
         let mut commits = 0;
         let application = AfterCommit(parking_lot::Mutex::new(|| {
@@ -317,7 +317,7 @@ fn a_joined_value_is_stale_once_its_row_has_another_partner_or_none() {
         let file = format!(
             "UPDATE t SET label = {value} FROM k WHERE label IS NULL AND code = n AND note = 'a'"
         );
-        let scene = Scene::in_place(&schema, &file);
+        let scene = SqlFile::in_place(&schema, &file);
         scene.run_part(50.0);
         scene.write(&format!("UPDATE t SET {write} WHERE id = 10"));
         assert_eq!(scene.run().script.unwrap().rows_left_matching, left, "{value}, {write}");
@@ -339,7 +339,7 @@ fn a_join_key_is_found_in_any_condition_and_by_a_follower() {
     ] {
         for follows in [false, true] {
             let file = format!("UPDATE t SET label = title FROM k WHERE {condition}");
-            let mut scene = Scene::in_place(&schema, &file);
+            let mut scene = SqlFile::in_place(&schema, &file);
             scene.options.follow = follows;
             scene.run_part(50.0);
             scene.options.follow = false;

@@ -1,15 +1,15 @@
 //! Tables with as many columns as `SQLite` allows, columns with the names of constants, and statistics.
 
-use crate::scene::{HUNDRED, Scene, assert_same, contents};
+use crate::sql_file::{HUNDRED, SqlFile, assert_same, contents};
 
 /// `w` has 2,000 columns and 120 rows.
-fn widest(key: &str, sql: &str) -> Scene {
+fn widest(key: &str, sql: &str) -> SqlFile {
     let columns: String = (1..2000).map(|n| format!(", c{n}")).collect();
     let schema = format!(
         "CREATE TABLE w (id {key}{columns}); WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 120)
          INSERT INTO w (id, c1, c1999) SELECT x, x, -x FROM c"
     );
-    let mut scene = Scene::new(&schema, sql);
+    let mut scene = SqlFile::new(&schema, sql);
     scene.options.tuning.batch_rows_max = 1000;
     scene
 }
@@ -39,10 +39,10 @@ fn an_index_on_a_column_named_true_follows_writes() {
             "{HUNDRED} CREATE TABLE a (id INTEGER PRIMARY KEY, \"true\", \"FALSE\", text);
              INSERT INTO a SELECT id, n, n, zeroblob(3000) FROM t"
         );
-        let mut scene = Scene::new(&schema, &format!("CREATE UNIQUE INDEX i ON a {index}"));
+        let mut scene = SqlFile::new(&schema, &format!("CREATE UNIQUE INDEX i ON a {index}"));
         scene.options.sql.online_indexes = true;
-        let (conn, mut id) = (crate::scene::connect(&scene.db), 0);
-        let writes = crate::scene::AfterCommit(parking_lot::Mutex::new(move || {
+        let (conn, mut id) = (crate::sql_file::connect(&scene.db), 0);
+        let writes = crate::sql_file::AfterCommit(parking_lot::Mutex::new(move || {
             id += 10;
             conn.execute("UPDATE a SET \"true\" = \"true\" + 1000 WHERE id = ?1", [id]).unwrap();
         }));
@@ -57,7 +57,7 @@ fn an_index_on_a_column_named_true_follows_writes() {
 fn replace_by_an_expression_over_such_a_column_is_rolled_back() {
     let schema = "CREATE TABLE a (id INTEGER PRIMARY KEY, \"true\"); CREATE UNIQUE INDEX i ON a (abs(\"true\"));
                   INSERT INTO a VALUES (1, 5), (2, 6)";
-    let scene = Scene::new(schema, "REPLACE INTO a VALUES (3, -5)");
+    let scene = SqlFile::new(schema, "REPLACE INTO a VALUES (3, -5)");
     let before = contents(&scene.db);
     scene.run();
     assert_eq!(scene.read("SELECT id FROM a ORDER BY id"), "2,3");
@@ -70,7 +70,7 @@ const LARGE: &str = "INSERT INTO t (n) SELECT t.n FROM t, (SELECT 1 FROM t LIMIT
 #[test]
 fn a_dropped_index_leaves_no_statistics() {
     let schema = format!("{HUNDRED} {LARGE} CREATE INDEX i ON t (n); ANALYZE");
-    let scene = Scene::new(&schema, "DROP INDEX i; CREATE INDEX i ON t (note)");
+    let scene = SqlFile::new(&schema, "DROP INDEX i; CREATE INDEX i ON t (note)");
     let count = "SELECT count(*) > 0 FROM sqlite_stat1 WHERE idx = 'i' UNION ALL SELECT count(*) > 0 FROM sqlite_stat4 WHERE idx = 'i'";
     assert_eq!(scene.read(count), "1,1");
     scene.run();
@@ -79,6 +79,6 @@ fn a_dropped_index_leaves_no_statistics() {
 
 #[test]
 fn a_cut_over_counts_the_rows_of_a_table_that_it_empties() {
-    let scene = Scene::new(&format!("{HUNDRED} {LARGE}"), "DELETE FROM u; DROP TABLE t");
+    let scene = SqlFile::new(&format!("{HUNDRED} {LARGE}"), "DELETE FROM u; DROP TABLE t");
     assert_eq!(scene.run().script.unwrap().statements[0].rows_written, 5000);
 }

@@ -12,7 +12,7 @@ use crate::common::is_long_run;
 use crate::older::Older;
 use crate::program::Program;
 use crate::random_files_end_as_in_one_go::Dice;
-use crate::scene::{AfterCommit, Scene, assert_same, contents, seed_count};
+use crate::sql_file::{AfterCommit, SqlFile, assert_same, contents, seed_count};
 use crate::sqlite_judges_every_index::compile_collation;
 
 /// It answers before its commit, which then usually falls between dotfill's next look and its transaction.
@@ -55,7 +55,7 @@ fn random_schema(dice: &mut Dice, key: &str) -> String {
 
 /// Runs the file, and rolls it back if possible, with `upkeep` after commit number `at`. Returns whether there was such a commit.
 fn migrate_with_upkeep(
-    scene: &Scene,
+    scene: &SqlFile,
     application: &mut Older,
     (at, upkeep): (usize, &str),
     rows: &[String; 2],
@@ -93,7 +93,7 @@ fn random_files_meet_upkeep_at_every_commit() {
         let mut dice = Dice(seed);
         let schema = random_schema(&mut dice, KEYS[number % KEYS.len()]);
         let sql = FILES[number % FILES.len()].replace('@', &random_terms(&mut dice));
-        let mut scene = Scene::new("", &sql);
+        let mut scene = SqlFile::new("", &sql);
         scene.options = engine::RunOptions::default();
         scene.options.sql.max_lock = Some(Duration::ZERO);
         scene.options.tuning.hold_ms = 200;
@@ -104,12 +104,12 @@ fn random_files_meet_upkeep_at_every_commit() {
 
         let mut application = Older::open(&scene.db);
         if let Some(name) = [Some("NOCASE"), None, Some("RTRIM"), None, None][number % 5] {
-            let library = scene.folder.path().join("other.so");
+            let library = scene.folder.path("other.so");
             let native = compile_collation(&library, name, false);
             application.ask(&format!(".load {}\nSELECT 1", native.display()));
             scene.options.functions = Functions::builder().extension(library).start().unwrap();
         }
-        let backup = scene.folder.path().join("before.db").display().to_string();
+        let backup = scene.folder.arg("before.db");
         let before = application.ask(&format!("{schema};\n.backup {backup}\n{ROWS}"));
         let rows = [before, application.ask(&format!("{sql}; {ROWS}"))];
 
@@ -130,7 +130,7 @@ fn random_files_meet_upkeep_at_every_commit() {
 #[test]
 fn a_former_table_is_freed_between_any_number_of_reindexes() {
     for end in [")", ") WITHOUT ROWID"] {
-        let mut scene = Scene::new("", "DROP TABLE t");
+        let mut scene = SqlFile::new("", "DROP TABLE t");
         scene.options.sql.max_lock = Some(Duration::ZERO);
         let mut application = Older::open(&scene.db);
         application.ask(&format!(
@@ -148,7 +148,7 @@ fn a_former_table_is_freed_between_any_number_of_reindexes() {
 
 #[test]
 fn a_vacuum_before_the_switch_leaves_the_rollback_of_a_table_without_a_key() {
-    let mut scene = Scene::new("", "UPDATE t SET n = n * 100");
+    let mut scene = SqlFile::new("", "UPDATE t SET n = n * 100");
     scene.options = engine::RunOptions::default();
     scene.options.sql.stays_open = true;
     let mut application = Older::open(&scene.db);
@@ -170,12 +170,12 @@ const KEYLESS: &str = "CREATE TABLE t AS WITH RECURSIVE c(n) AS (SELECT 1 UNION 
 #[test]
 fn a_vacuum_at_any_commit_leaves_the_rollback_of_a_table_without_a_key() {
     let sql = "UPDATE t SET kind = -1; DELETE FROM t WHERE n % 4 = 0; INSERT INTO t SELECT n + 1000, 0, note FROM t WHERE n < 300";
-    let mut scene = Scene::new("", sql);
+    let mut scene = SqlFile::new("", sql);
     scene.options = engine::RunOptions::default();
     (scene.options.sql.atomic, scene.options.tuning.hold_ms) = (true, 200);
     scene.options.sql.stays_open = true;
     let mut application = Older::open(&scene.db);
-    let backup = scene.folder.path().join("before.db").display().to_string();
+    let backup = scene.folder.arg("before.db");
     let before = application.ask(&format!("{KEYLESS}\n.backup {backup}\n{ROWS}"));
     let rows = [before, application.ask(&format!("{sql}; {ROWS}"))];
     for at in (0..).step_by(if is_long_run() { 1 } else { 3 }) {
@@ -200,7 +200,7 @@ fn a_vacuum_at_every_commit_stops_no_run_in_place_and_leaves_its_rollback() {
         "ALTER TABLE t RENAME TO u; UPDATE u SET n = -n; CREATE TABLE v AS SELECT n FROM u; DELETE FROM v WHERE n % 2;
          UPDATE v SET n = n * 2; CREATE TABLE w (n); INSERT INTO w VALUES (1); UPDATE u SET kind = 0; VACUUM",
     ] {
-        let mut scene = Scene::new(&schema, sql);
+        let mut scene = SqlFile::new(&schema, sql);
         (scene.options.sql.in_place, scene.options.tuning.batch_rows_max) = (true, 200);
         // Beside a writer, the file's own `VACUUM` fails if it exceeds the limit.
         scene.options.sql.max_lock = Some(Duration::from_mins(1));
@@ -224,7 +224,7 @@ fn a_vacuum_at_every_commit_stops_no_run_in_place_and_leaves_its_rollback() {
 
 #[test]
 fn a_vacuum_leaves_the_rollback_of_a_run_that_has_stopped() {
-    let scene = Scene::new(KEYLESS, "UPDATE t SET kind = 0");
+    let scene = SqlFile::new(KEYLESS, "UPDATE t SET kind = 0");
     let before = contents(&scene.db);
     scene.run_part(50.0);
     scene.write("VACUUM");
@@ -248,7 +248,7 @@ fn a_vacuum_at_any_commit_leaves_the_way_back_of_a_table_without_a_key() {
                 }
             }));
             engine::rollback(&scene.db, &scene.migration(), &scene.options, &monitor).unwrap();
-            let mirror = contents(&scene.folder.path().join("mirror.db"));
+            let mirror = contents(&scene.folder.path("mirror.db"));
             assert_same(&contents(&scene.db), &mirror, &format!("{up}: {at}"));
             if commits < at {
                 break;
@@ -279,7 +279,7 @@ fn after_a_run_only_an_index_that_has_existed_all_the_time_keeps_the_rowids() {
         ("", "", format!("VACUUM; {KEY}"), false),
     ] {
         let scene =
-            Scene::new(&format!("{rows} {index}"), &format!("UPDATE t SET kind = 0; {more}"));
+            SqlFile::new(&format!("{rows} {index}"), &format!("UPDATE t SET kind = 0; {more}"));
         scene.run();
         scene.write(&upkeep);
         assert_eq!(scene.try_rollback().is_ok(), is_restored, "{upkeep}");
@@ -324,7 +324,7 @@ fn the_index_of_a_table_without_a_key_also_keeps_the_rollback_of_a_folder() {
 fn a_vacuum_after_a_finished_run_can_hide_which_row_is_gone() {
     for deleted in [1, 2] {
         let scene =
-            Scene::new("CREATE TABLE t (n); INSERT INTO t VALUES (7), (8)", "UPDATE t SET n = 0");
+            SqlFile::new("CREATE TABLE t (n); INSERT INTO t VALUES (7), (8)", "UPDATE t SET n = 0");
         scene.run();
         scene.write(&format!("DELETE FROM t WHERE rowid = {deleted}; VACUUM"));
         let error = scene.try_rollback().unwrap_err().to_string();
@@ -365,7 +365,7 @@ fn a_vacuum_among_random_writes_changes_no_result_of_the_rollback() {
             })
             .collect();
         let switch = |writes: &[String]| {
-            let mut scene = Scene::new(KEYLESS, sql);
+            let mut scene = SqlFile::new(KEYLESS, sql);
             scene.options = engine::RunOptions::default();
             (scene.options.sql.atomic, scene.options.sql.stays_open) = (true, true);
             scene.run();
@@ -399,7 +399,7 @@ fn a_vacuum_among_random_writes_changes_no_result_of_the_rollback() {
 /// The remaining row could be either of the two.
 #[test]
 fn after_a_vacuum_an_overwritten_row_next_to_a_deleted_one_stays_and_is_listed() {
-    let mut scene = Scene::new(KEYLESS, "UPDATE t SET kind = n * 10 WHERE n <> 360");
+    let mut scene = SqlFile::new(KEYLESS, "UPDATE t SET kind = n * 10 WHERE n <> 360");
     scene.options.sql.atomic = true;
     scene.run();
     scene.write("VACUUM; DELETE FROM t WHERE n = 361; UPDATE t SET kind = 77 WHERE n = 360");
@@ -409,7 +409,7 @@ fn after_a_vacuum_an_overwritten_row_next_to_a_deleted_one_stays_and_is_listed()
 
 #[test]
 fn a_vacuum_stops_the_rollback_if_one_of_several_equal_rows_is_gone() {
-    let mut scene = Scene::new(KEYLESS, "UPDATE t SET n = 0");
+    let mut scene = SqlFile::new(KEYLESS, "UPDATE t SET n = 0");
     scene.options.sql.atomic = true;
     scene.run();
     scene.write("DELETE FROM t WHERE rowid = 3; VACUUM");
@@ -424,7 +424,7 @@ fn a_vacuum_stops_the_rollback_if_one_of_several_equal_rows_is_gone() {
 #[test]
 fn a_first_null_just_before_a_large_index_is_dropped_leaves_every_commit_sound() {
     for at in 1..6 {
-        let mut scene = Scene::new("", "DROP INDEX i");
+        let mut scene = SqlFile::new("", "DROP INDEX i");
         scene.options.sql.max_lock = Some(Duration::ZERO);
         let mut application = Older::open(&scene.db);
         application.ask(

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 
 use crate::older::Older;
 use crate::program::Program;
-use crate::scene::{AfterCommit, Scene};
+use crate::sql_file::{AfterCommit, SqlFile};
 use crate::sqlite_judges_every_index::compile_extension;
 
 const USERS: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY, mail TEXT, name TEXT);
@@ -51,7 +51,7 @@ fn an_index_that_matches_a_blob_is_refused_in_every_version() {
 fn a_first_blob_at_any_commit_leaves_a_sound_file() {
     for first in ["", "ALTER TABLE t DROP old;"] {
         for at in 1.. {
-            let mut scene = Scene::new(
+            let mut scene = SqlFile::new(
                 "",
                 &format!("{first} CREATE INDEX i ON t (id) WHERE mail NOT LIKE 'b%'"),
             );
@@ -86,7 +86,7 @@ fn a_first_blob_at_any_commit_leaves_a_sound_file() {
 fn like_and_glob_keep_their_results_beside_an_index_that_is_guarded() {
     let values = "VALUES (NULL), (''), ('a'), ('A'), ('a%'), ('_'), ('%'), ('*'), ('[a-b]'), ('[^a]*'), ('?'), ('\\_'),
         (char(233)), (char(201)), ('a' || char(0) || 'b'), (1), (1.5), ('1%')";
-    let scene = Scene::new(
+    let scene = SqlFile::new(
         &format!(
             "CREATE TABLE t (a, b, found); CREATE INDEX i ON t (a LIKE b, a GLOB b);
              WITH v(x) AS ({values}) INSERT INTO t SELECT one.x, other.x, 0 FROM v AS one, v AS other"
@@ -96,7 +96,7 @@ fn like_and_glob_keep_their_results_beside_an_index_that_is_guarded() {
     );
     let wanted = scene.in_one_go().unwrap();
     scene.run();
-    crate::scene::assert_same(&crate::scene::contents(&scene.db), &wanted, &"");
+    crate::sql_file::assert_same(&crate::sql_file::contents(&scene.db), &wanted, &"");
     assert_eq!(scene.read("PRAGMA integrity_check"), "ok");
 }
 
@@ -126,7 +126,7 @@ impl Monitor for LateBlob {
 }
 
 /// Returns the error and the warnings of `scene`, and its application, for a BLOB after commit number `at`.
-fn run_with_late_blob(scene: &Scene, schema: &str, at: i32) -> (String, Older) {
+fn run_with_late_blob(scene: &SqlFile, schema: &str, at: i32) -> (String, Older) {
     let mut application = Older::open(&scene.db);
     application.ask(&format!(
         "CREATE TABLE t (id INTEGER PRIMARY KEY, mail, n);
@@ -155,7 +155,7 @@ fn a_first_blob_stops_a_file_that_runs_in_place_or_locked() {
         ("SELECT 1 WHERE 0", virtual_column),
     ] {
         for at in 1..5 {
-            let mut scene = Scene::new("", sql);
+            let mut scene = SqlFile::new("", sql);
             scene.options = RunOptions::default();
             (scene.options.sql.in_place, scene.options.tuning.batch_rows_max) = (true, 50);
             let (said, mut application) = run_with_late_blob(&scene, schema, at);
@@ -169,7 +169,7 @@ fn a_first_blob_stops_a_file_that_runs_in_place_or_locked() {
 fn a_first_blob_that_a_running_statement_matches_gets_a_warning() {
     for sql in ["DELETE FROM t WHERE mail LIKE 'b%'", "UPDATE t SET n = 0 WHERE mail NOT GLOB 'b*'"]
     {
-        let mut scene = Scene::new("", sql);
+        let mut scene = SqlFile::new("", sql);
         scene.options = RunOptions::default();
         let (said, _) = run_with_late_blob(&scene, "SELECT 1 WHERE 0", 1);
         assert!(said.contains(OPTION), "{sql}: {said}");

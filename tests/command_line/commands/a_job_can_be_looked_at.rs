@@ -6,19 +6,19 @@ use std::os::unix::fs::PermissionsExt;
 
 use serde_json::Value;
 
-use crate::tool::{Folder, eventually};
+use crate::scene::{Scene, eventually};
 
 /// Too many for one transaction.
 const ROWS: u32 = 60_000;
 
 /// The lines that a program has heard.
-fn heard(folder: &Folder) -> Vec<Value> {
+fn heard(folder: &Scene) -> Vec<Value> {
     let text = std::fs::read_to_string(folder.path("heard")).unwrap_or_default();
     text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
 /// A program that writes down what it hears.
-fn program(folder: &Folder) -> String {
+fn program(folder: &Scene) -> String {
     folder.write("hear", format!("#!/bin/sh\necho said\ncat >> '{}'\n", folder.arg("heard")));
     std::fs::set_permissions(folder.path("hear"), std::fs::Permissions::from_mode(0o755)).unwrap();
     folder.arg("hear")
@@ -26,7 +26,7 @@ fn program(folder: &Folder) -> String {
 
 #[test]
 fn a_page_and_its_numbers_are_served_while_it_runs() {
-    let folder = Folder::with_rows(ROWS);
+    let folder = Scene::with_rows(ROWS);
     // Free, as far as anybody can know.
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
@@ -91,9 +91,9 @@ fn a_page_and_its_numbers_are_served_while_it_runs() {
 
 #[test]
 fn text_of_the_database_is_text_on_the_page() {
-    let folder = Folder::with_rows(ROWS);
+    let folder = Scene::with_rows(ROWS);
     folder.conn().execute_batch("ALTER TABLE t RENAME TO \"<b>&t\"").unwrap();
-    let file = crate::tool::MIGRATION.replace("\"t\"", "\"<b>&t\"");
+    let file = crate::scene::MIGRATION.replace("\"t\"", "\"<b>&t\"");
     folder.write("m.toml", file);
     folder.run("report", &[]).expect(2).says(&["does not know it"]);
     folder.run("run", &[]).expect(0);
@@ -103,7 +103,7 @@ fn text_of_the_database_is_text_on_the_page() {
 
 #[test]
 fn a_program_hears_of_each_phase() {
-    let folder = Folder::with_rows(ROWS);
+    let folder = Scene::with_rows(ROWS);
     let program = program(&folder);
     folder.run("run", &["--on-event", "/no/such/program"]).expect(2).says(&["no such program"]);
     assert_eq!(folder.number("SELECT count(*) FROM sqlite_schema"), 1, "nothing is written");
@@ -123,7 +123,7 @@ fn a_program_hears_of_each_phase() {
     folder.run("rollback", &[]).expect(0);
     folder.run("forget", &[]).expect(0);
     folder.conn().execute_batch("UPDATE t SET a = '{' WHERE id = 1700").unwrap();
-    folder.write("m.toml", crate::tool::MIGRATION.replace("'l-' || a", "json(a)"));
+    folder.write("m.toml", crate::scene::MIGRATION.replace("'l-' || a", "json(a)"));
     folder.run("run", &["--on-event", &program]).expect(1);
     let told = heard(&folder);
     let last = told.last().unwrap();

@@ -8,15 +8,16 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::common::own_time::ends_within;
-use crate::tool::{Folder, Output};
+use crate::scene::{Output, Scene};
 
 /// Far less than the commands would take, and far more than they need to end.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// Two replicas whose expression has become slow: 2,000 rows at some 10 ms each.
-fn slow() -> Folder {
-    let folder = Folder::with_rows(2000);
-    folder.write("m.toml", crate::tool::MIGRATION.replace("'l-' || a", "length(hex(zeroblob(a)))"));
+fn slow() -> Scene {
+    let folder = Scene::with_rows(2000);
+    folder
+        .write("m.toml", crate::scene::MIGRATION.replace("'l-' || a", "length(hex(zeroblob(a)))"));
     folder.run("run", &["--quiet"]).expect(0);
     folder.conn().execute("UPDATE t SET a = 8000000", []).unwrap();
     folder.conn().execute("VACUUM INTO ?1", [folder.arg("u.db")]).unwrap();
@@ -65,7 +66,7 @@ fn a_long_scan_ends() {
 
 #[test]
 fn deltas_that_do_not_come_are_no_longer_waited_for() {
-    let folder = Folder::with_rows(10);
+    let folder = Scene::with_rows(10);
     let t = folder.arg("t.db");
     for input in [&b""[..], b"dot"] {
         let said = ends_soon(command(&["apply", "-", "--db", &t]), Some(input)).expect(4);
@@ -74,7 +75,7 @@ fn deltas_that_do_not_come_are_no_longer_waited_for() {
     folder.run("run", &["--quiet"]).expect(0);
     folder.run("export", &["--deltas", &folder.arg("d"), "--quiet"]).expect(0);
     let header = std::fs::read(folder.path("d/0000000000-header.dotfill")).unwrap();
-    let other = Folder::with_rows(10);
+    let other = Scene::with_rows(10);
     let u = other.arg("t.db");
     for bytes in [header.len() / 2, header.len()] {
         ends_soon(command(&["apply", "-", "--db", &u]), Some(&header[..bytes])).expect(4);
@@ -97,7 +98,7 @@ fn a_last_proof_ends_and_the_same_command_continues() {
 
 #[test]
 fn the_plan_of_a_sql_file_ends() {
-    let folder = Folder::with_rows(2000);
+    let folder = Scene::with_rows(2000);
     // A plan stops sampling after two seconds, but not within a row.
     let count =
         "WITH RECURSIVE n(i) AS (SELECT id UNION ALL SELECT i + 1 FROM n) SELECT max(i) FROM n";

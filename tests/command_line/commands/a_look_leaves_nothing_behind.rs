@@ -2,11 +2,11 @@
 
 use std::fs;
 
-use crate::tool::Folder;
+use crate::scene::Scene;
 
 #[test]
 fn beside_an_idle_file_in_wal_mode() {
-    let folder = Folder::with_rows(100);
+    let folder = Scene::with_rows(100);
     folder.run("run", &["--quiet"]).expect(0);
     let beside = || {
         let names = fs::read_dir(folder.path("")).unwrap().map(|entry| entry.unwrap().file_name());

@@ -1,10 +1,10 @@
 //! The whole life of a migration on a plain database.
 
-use crate::tool::{Folder, call};
+use crate::scene::{Scene, call};
 
 #[test]
 fn run_close_and_forget_leave_the_column_and_nothing_else() {
-    let folder = Folder::with_rows(3000);
+    let folder = Scene::with_rows(3000);
     let before = schema(&folder);
 
     let first = folder.run("run", &["--json"]).expect(0).json();
@@ -46,7 +46,7 @@ fn run_close_and_forget_leave_the_column_and_nothing_else() {
 
 #[test]
 fn rollback_takes_the_values_back_and_a_new_run_begins_anew() {
-    let folder = Folder::with_rows(2000);
+    let folder = Scene::with_rows(2000);
     folder.run("run", &[]).expect(0);
     let user = "UPDATE t SET label = 'mine' WHERE id = 5";
     folder.conn().execute(user, []).unwrap();
@@ -61,17 +61,17 @@ fn rollback_takes_the_values_back_and_a_new_run_begins_anew() {
         assert_eq!(again[name], closed[name], "{name}");
     }
     assert_eq!(again["rows_written"], 0);
-    let other = crate::tool::MIGRATION.replace("'l-'", "'m-'");
+    let other = crate::scene::MIGRATION.replace("'l-'", "'m-'");
     std::fs::write(folder.path("m.toml"), other).unwrap();
     folder.run("run", &["--close"]).expect(2).says(&["labels"]);
-    folder.write("m.toml", crate::tool::MIGRATION);
+    folder.write("m.toml", crate::scene::MIGRATION);
     assert_eq!(folder.number("SELECT count(*) FROM t WHERE label = 'l-' || a"), 1999);
     assert_eq!(folder.status()["phase"], "closed");
 }
 
 #[test]
 fn an_id_stands_for_the_file_that_was_run() {
-    let folder = Folder::with_rows(10);
+    let folder = Scene::with_rows(10);
     let db = folder.arg("t.db");
     folder.run("run", &["--stage", "50", "--batch-rows-max", "1"]).expect(4);
     std::fs::remove_file(folder.path("m.toml")).unwrap();
@@ -82,7 +82,7 @@ fn an_id_stands_for_the_file_that_was_run() {
 
 #[test]
 fn a_node_outside_the_ramp_does_nothing() {
-    let folder = Folder::with_rows(10);
+    let folder = Scene::with_rows(10);
     let output = folder.run("run", &["--nodes-percent", "0", "--json"]).expect(4);
     assert_eq!(output.json()["outcome"], "stopped");
     assert_eq!(folder.number("SELECT count(*) FROM sqlite_schema"), 1);
@@ -94,7 +94,7 @@ fn a_node_outside_the_ramp_does_nothing() {
     assert_eq!(folder.number("SELECT count(label) FROM t"), 10);
 }
 
-fn schema(folder: &Folder) -> String {
+fn schema(folder: &Scene) -> String {
     let conn = folder.conn();
     let mut statement = conn.prepare("SELECT sql FROM sqlite_schema ORDER BY name").unwrap();
     let rows = statement.query_map([], |row| row.get::<_, String>(0)).unwrap();

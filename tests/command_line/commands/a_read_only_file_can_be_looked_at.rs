@@ -4,7 +4,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 
 use crate::common::unprivileged;
-use crate::tool::{Folder, Output, call};
+use crate::scene::{Output, Scene, call};
 
 fn call_unprivileged(args: &[&str]) -> Output {
     unprivileged(|| call(args))
@@ -12,7 +12,7 @@ fn call_unprivileged(args: &[&str]) -> Output {
 
 #[test]
 fn status_works_and_run_is_refused() {
-    let folder = Folder::with_rows(100);
+    let folder = Scene::with_rows(100);
     folder.run("run", &[]).expect(0);
     let (m, db) = (folder.arg("m.toml"), folder.arg("t.db"));
     fs::set_permissions(&db, Permissions::from_mode(0o444)).unwrap();
@@ -33,12 +33,12 @@ fn status_works_and_run_is_refused() {
 
 /// A file in a folder that may not be written, and a folder for results.
 struct Locked {
-    folder: Folder,
+    folder: Scene,
     results: tempfile::TempDir,
 }
 
 impl Locked {
-    fn new(folder: Folder) -> Self {
+    fn new(folder: Scene) -> Self {
         let results = tempfile::TempDir::new().unwrap();
         for entry in fs::read_dir(folder.path("")).unwrap() {
             fs::set_permissions(entry.unwrap().path(), Permissions::from_mode(0o444)).unwrap();
@@ -65,14 +65,14 @@ impl Drop for Locked {
     }
 }
 
-fn proven() -> Folder {
-    let folder = Folder::with_rows(100);
+fn proven() -> Scene {
+    let folder = Scene::with_rows(100);
     folder.run("run", &[]).expect(0);
     folder
 }
 
 /// Removes what the last connection left beside the file; the file has everything.
-fn alone(folder: &Folder) {
+fn alone(folder: &Scene) {
     folder.conn().execute_batch("PRAGMA wal_checkpoint(TRUNCATE)").unwrap_or_default();
     for name in ["t.db-wal", "t.db-shm"] {
         let _ = fs::remove_file(folder.path(name));
@@ -119,7 +119,7 @@ fn a_log_that_cannot_be_read_is_named_with_the_remedy() {
     let (db, wal) =
         (fs::read(folder.path("t.db")).unwrap(), fs::read(folder.path("t.db-wal")).unwrap());
     drop(conn);
-    let copy = Folder::with_rows(0);
+    let copy = Scene::with_rows(0);
     alone(&copy);
     copy.write("t.db", db);
     copy.write("t.db-wal", wal);

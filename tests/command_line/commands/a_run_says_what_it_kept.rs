@@ -1,9 +1,9 @@
 //! `plan` and `run` say how many cells were empty and how many are kept, and what recomputes those.
 
-use crate::tool::{Folder, MIGRATION};
+use crate::scene::{MIGRATION, Scene};
 
-fn folder(update: &str) -> Folder {
-    let folder = Folder::with_rows(20);
+fn folder(update: &str) -> Scene {
+    let folder = Scene::with_rows(20);
     let column = "ALTER TABLE t ADD COLUMN label TEXT NOT NULL DEFAULT ''";
     folder.conn().execute_batch(&format!("{column}; {update}")).unwrap();
     folder

@@ -8,7 +8,7 @@ use rusqlite::Connection;
 use tempfile::TempDir;
 
 use crate::common::{Replica, extension};
-use crate::tool::Output;
+use crate::scene::Output;
 
 /// Runs a line as somebody pastes it, in `folder`.
 fn paste(folder: &Path, line: &str) -> Output {

@@ -3,21 +3,21 @@
 
 use rusqlite::config::DbConfig;
 
-use crate::tool::{Folder, MIGRATION};
+use crate::scene::{MIGRATION, Scene};
 
 /// Three rows, with `schema` added.
-fn with(schema: &str) -> Folder {
-    let folder = Folder::with_rows(3);
+fn with(schema: &str) -> Scene {
+    let folder = Scene::with_rows(3);
     write(&folder, schema);
     folder
 }
 
-fn write(folder: &Folder, sql: &str) {
+fn write(folder: &Scene, sql: &str) {
     folder.conn().execute_batch(sql).unwrap();
 }
 
 /// The values of a column of `t`, joined by commas.
-fn column(folder: &Folder, name: &str) -> String {
+fn column(folder: &Scene, name: &str) -> String {
     let sql = format!("SELECT group_concat(coalesce({name}, '-'), ',') FROM t");
     folder.conn().query_row(&sql, [], |row| row.get(0)).unwrap()
 }
@@ -68,7 +68,7 @@ fn a_trigger_that_is_created_during_the_run_is_checked() {
     let folder = with("ALTER TABLE t ADD at TEXT DEFAULT 'then'");
     folder.write("m.toml", format!("id = 'm'\n{}", change("t", "created", "at")));
     let running = folder.start("run", &["--follow"]);
-    crate::tool::eventually("it follows", || folder.status()["phase"] == "following");
+    crate::scene::eventually("it follows", || folder.status()["phase"] == "following");
     let touch = TOUCH.split_once(';').unwrap().1;
     write(&folder, &format!("{touch}; INSERT INTO t (a) VALUES ('new')"));
     running.end().expect(2).says(&["\"touch\""]);
@@ -131,7 +131,7 @@ fn a_trigger_that_ignores_our_writes_is_named() {
 
 #[test]
 fn saving_a_row_with_the_value_that_it_holds_claims_nothing() {
-    let folder = Folder::with_rows(6);
+    let folder = Scene::with_rows(6);
     folder.run("run", &[]).expect(0);
     write(
         &folder,
@@ -199,7 +199,7 @@ fn a_column_that_would_break_views_or_triggers_is_refused() {
 
 #[test]
 fn an_application_without_views_can_write() {
-    let folder = Folder::with_rows(1);
+    let folder = Scene::with_rows(1);
     folder.run("run", &[]).expect(0);
     let app = folder.conn();
     app.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_VIEW, false).unwrap();
@@ -212,7 +212,7 @@ fn an_application_without_views_can_write() {
 #[test]
 fn run_repairs_whatever_a_schema_tool_dropped() {
     for dropped in ["*", "migrations", "changes", "runner", "dirty_1"] {
-        let folder = Folder::with_rows(2);
+        let folder = Scene::with_rows(2);
         folder.run("run", &["--hold-ms", "2"]).expect(0);
         let conn = folder.conn();
         let sql = "SELECT group_concat('DROP TABLE ' || name, ';') FROM sqlite_schema \
@@ -228,7 +228,7 @@ fn run_repairs_whatever_a_schema_tool_dropped() {
 
 #[test]
 fn rollback_says_how_to_drop_the_column_and_run_begins_again() {
-    let folder = Folder::with_rows(2);
+    let folder = Scene::with_rows(2);
     folder.run("run", &[]).expect(0);
     let said = folder.run("rollback", &[]).expect(0).stdout;
     let drop = "ALTER TABLE \"t\" DROP COLUMN \"label\"";

@@ -2,10 +2,10 @@
 
 use rusqlite::config::DbConfig;
 
-use crate::tool::Folder;
+use crate::scene::Scene;
 
 /// Writes as nobody should: past the triggers.
-fn behind_our_back(folder: &Folder, sql: &str) {
+fn behind_our_back(folder: &Scene, sql: &str) {
     let conn = folder.conn();
     conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false).unwrap();
     conn.execute_batch(sql).unwrap();
@@ -13,7 +13,7 @@ fn behind_our_back(folder: &Folder, sql: &str) {
 
 #[test]
 fn a_cell_of_ours_that_differs_is_a_divergence() {
-    let folder = Folder::with_rows(500);
+    let folder = Scene::with_rows(500);
     folder.run("run", &[]).expect(0);
     behind_our_back(&folder, "UPDATE t SET label = 'wrong' WHERE id IN (7, 8)");
     let said = folder.run("verify", &["--json"]).expect(3).json();
@@ -25,7 +25,7 @@ fn a_cell_of_ours_that_differs_is_a_divergence() {
 
 #[test]
 fn users_cells_and_noted_rows_are_no_divergence() {
-    let folder = Folder::with_rows(500);
+    let folder = Scene::with_rows(500);
     folder.run("run", &[]).expect(0);
     folder.conn().execute("UPDATE t SET label = 'mine' WHERE id = 3", []).unwrap();
     folder.run("run", &[]).expect(0);
@@ -38,7 +38,7 @@ fn users_cells_and_noted_rows_are_no_divergence() {
 
 #[test]
 fn nothing_is_claimed_of_a_closed_migration_whose_rows_moved_on() {
-    let folder = Folder::with_rows(500);
+    let folder = Scene::with_rows(500);
     folder.run("run", &["--close"]).expect(0);
     folder.conn().execute("UPDATE t SET a = 'moved' WHERE id = 4", []).unwrap();
     let said = folder.run("verify", &["--json"]).expect(1).json();

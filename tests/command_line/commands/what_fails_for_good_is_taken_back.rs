@@ -3,20 +3,20 @@
 
 use rustix::process::Signal;
 
-use crate::tool::{Folder, MIGRATION, eventually};
+use crate::scene::{MIGRATION, Scene, eventually};
 
 const JSON: &str = "CASE WHEN a LIKE '{%' THEN a ->> '$.x' ELSE a END";
 
 /// Rows of which the last one fails.
-fn folder(rows: u32, rest: &str) -> Folder {
-    let folder = Folder::with_rows(rows);
+fn folder(rows: u32, rest: &str) -> Scene {
+    let folder = Scene::with_rows(rows);
     folder.write("m.toml", format!("{}{rest}\n", MIGRATION.replace("'l-' || a", JSON)));
     folder.conn().execute("UPDATE t SET a = '{' WHERE id = ?1", [rows]).unwrap();
     folder
 }
 
 /// What stands in the schema beside dotfill's own tables of state.
-fn schema(folder: &Folder) -> Vec<String> {
+fn schema(folder: &Scene) -> Vec<String> {
     let conn = folder.conn();
     let sql = "SELECT sql FROM sqlite_schema WHERE sql IS NOT NULL
         AND (name NOT GLOB '_dotfill_*' OR name GLOB '_dotfill_*[0-9]*') ORDER BY name";
@@ -33,7 +33,7 @@ fn everybody_who_waits_gets_the_same_failure() {
     eventually("it has begun", || folder.status()["percent"].as_f64() > Some(0.0));
     let others = [folder.start("run", &["--json"]), folder.start("run", &["--retry", "--json"])];
     let waiting = folder.start("wait", &["--json"]);
-    let told = |output: crate::tool::Output| output.expect(1).json()["reason"].clone();
+    let told = |output: crate::scene::Output| output.expect(1).json()["reason"].clone();
     let error = told(runner.end());
     let text = error.as_str().unwrap();
     for word in ["labels has failed", "30000", "malformed JSON", "--retry", "was dropped"] {

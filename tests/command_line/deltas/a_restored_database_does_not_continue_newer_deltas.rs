@@ -5,11 +5,11 @@ use std::fs;
 
 use rustix::process::Signal;
 
-use crate::tool::{Folder, eventually};
+use crate::scene::{Scene, eventually};
 
 /// Follows until the changes of `sql` are shipped.
 #[track_caller]
-fn follow(folder: &Folder, sql: &str) {
+fn follow(folder: &Scene, sql: &str) {
     let files = || fs::read_dir(folder.path("deltas")).map_or(0, Iterator::count);
     let running = folder.start("run", &["--deltas", &folder.arg("deltas"), "--follow"]);
     eventually("it follows", || folder.status()["phase"] == "following");
@@ -22,7 +22,7 @@ fn follow(folder: &Folder, sql: &str) {
 
 #[test]
 fn and_is_told_so() {
-    let folder = Folder::with_rows(3);
+    let folder = Scene::with_rows(3);
     follow(&folder, "UPDATE t SET a = 'first' WHERE id = 1");
     folder.conn().execute_batch("PRAGMA wal_checkpoint(TRUNCATE)").unwrap();
     fs::copy(folder.path("t.db"), folder.path("old.db")).unwrap();

@@ -6,20 +6,20 @@ use std::process::{Command, Stdio};
 
 use rustix::process::Signal;
 
-use crate::tool::{Folder, HELD, call, eventually};
+use crate::scene::{HELD, Scene, call, eventually};
 
-fn digest(folder: &Folder, db: &str) -> serde_json::Value {
+fn digest(folder: &Scene, db: &str) -> serde_json::Value {
     call(&["digest", &folder.arg("m.toml"), "--db", &folder.arg(db)]).json()["digest"].clone()
 }
 
 /// A second database with the same rows.
-fn copy(folder: &Folder) {
+fn copy(folder: &Scene) {
     folder.conn().execute("VACUUM INTO ?1", [folder.arg("b.db")]).unwrap();
 }
 
 #[test]
 fn through_a_pipe_into_apply() {
-    let folder = Folder::with_rows(20_000);
+    let folder = Scene::with_rows(20_000);
     copy(&folder);
     let binary = env!("CARGO_BIN_EXE_dotfill");
     let mut sender = Command::new(binary)
@@ -52,7 +52,7 @@ fn through_a_pipe_into_apply() {
 
 #[test]
 fn into_a_folder_and_says_what_it_has() {
-    let folder = Folder::with_rows(2_000);
+    let folder = Scene::with_rows(2_000);
     let dir = folder.arg("deltas");
     let output = folder.run("run", &["--deltas", &dir]).expect(0);
     for word in ["done and verified, following", "2,000 rows, ", "a complete chain"] {
@@ -66,7 +66,7 @@ fn into_a_folder_and_says_what_it_has() {
 
 #[test]
 fn a_failure_of_a_stream_is_told_on_standard_error() {
-    let folder = Folder::with_rows(100);
+    let folder = Scene::with_rows(100);
     folder.run("run", &["--close"]).expect(0);
     let output = folder.run("run", &["--deltas", "-", "--json"]).expect(2).says(&["closed"]);
     assert_eq!(output.stdout, "");
@@ -75,7 +75,7 @@ fn a_failure_of_a_stream_is_told_on_standard_error() {
 
 #[test]
 fn a_reader_that_goes_does_not_lose_the_fill() {
-    let folder = Folder::with_rows(100_000);
+    let folder = Scene::with_rows(100_000);
     let mut child = Command::new(env!("CARGO_BIN_EXE_dotfill"))
         .args(["run", &folder.arg("m.toml"), "--db", &folder.arg("t.db"), "--deltas", "-"])
         .stdout(Stdio::piped())
@@ -94,7 +94,7 @@ fn a_reader_that_goes_does_not_lose_the_fill() {
 
 #[test]
 fn a_second_writer_of_a_folder_exits_5() {
-    let folder = Folder::with_rows(50);
+    let folder = Scene::with_rows(50);
     let dir = folder.arg("deltas");
     folder.hold(true);
     let first = folder.start("run", &["--deltas", &dir, HELD[0], HELD[1]]);
@@ -114,7 +114,7 @@ fn a_second_writer_of_a_folder_exits_5() {
 
 #[test]
 fn ctrl_c_leaves_a_folder_that_is_continued() {
-    let folder = Folder::with_rows(3_000);
+    let folder = Scene::with_rows(3_000);
     let dir = folder.arg("deltas");
     folder.hold(true);
     let running = folder.start("run", &["--deltas", &dir, HELD[0], HELD[1]]);
@@ -134,7 +134,7 @@ fn ctrl_c_leaves_a_folder_that_is_continued() {
 /// With 200 MiB of address space; the values alone have 240 MB.
 #[test]
 fn needs_little_memory_however_slow_the_reader() {
-    let folder = Folder::with_rows(1_200);
+    let folder = Scene::with_rows(1_200);
     folder.write(
         "m.toml",
         "id = \"labels\"\n[[change]]\nkind = \"column\"\ntable = \"t\"\ncolumn = \"label\"\n\

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::tool::call;
+use crate::scene::call;
 
 /// A chain of 119 rows of three changes, as a release wrote it.
 fn fixture() -> PathBuf {

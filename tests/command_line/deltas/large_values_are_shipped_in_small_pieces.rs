@@ -5,14 +5,14 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::tool::{Folder, Output, call};
+use crate::scene::{Output, Scene, call};
 
 /// Address space of a command, the program included: far less than all values take.
 const KIBIBYTES: u32 = 256 << 10;
 
 /// Rows whose source is `bytes` random digits.
-fn folder(rows: u32, bytes: u32) -> Folder {
-    let folder = Folder::with_rows(rows);
+fn folder(rows: u32, bytes: u32) -> Scene {
+    let folder = Scene::with_rows(rows);
     folder
         .conn()
         .execute_batch(&format!("UPDATE t SET a = hex(randomblob({})); VACUUM;", bytes / 2))
@@ -47,7 +47,7 @@ fn rows_of(dir: &Path) -> Vec<(String, Vec<u8>)> {
 }
 
 /// Each beginning of a chain is completed to the chain.
-fn is_continued(folder: &Folder, whole: &str) {
+fn is_continued(folder: &Scene, whole: &str) {
     let files = rows_of(&folder.path(whole));
     assert!(files.len() > 4, "premise: several segments");
     for count in [2, files.len() / 2, files.len() - 2, files.len() - 1] {
@@ -62,7 +62,7 @@ fn is_continued(folder: &Folder, whole: &str) {
     }
 }
 
-fn is_applied(folder: &Folder, chain: &str) {
+fn is_applied(folder: &Scene, chain: &str) {
     let copy = folder.arg(&format!("{chain}.db"));
     fs::copy(folder.path("fresh.db"), &copy).unwrap();
     if chain == "some" {
@@ -108,8 +108,8 @@ fn of_a_megabyte() {
 /// They take few bytes in a segment, and many in memory.
 #[test]
 fn that_compress_to_nothing() {
-    let folder = Folder::with_rows(300);
-    let text = crate::tool::MIGRATION.replace("'l-' || a", "hex(zeroblob(524288 + a))");
+    let folder = Scene::with_rows(300);
+    let text = crate::scene::MIGRATION.replace("'l-' || a", "hex(zeroblob(524288 + a))");
     folder.write("m.toml", text);
     folder.run("run", &["--quiet", "--batch-rows-max", "32"]).expect(0);
     let (m, t, d) = (folder.arg("m.toml"), folder.arg("t.db"), folder.arg("d"));
@@ -128,7 +128,7 @@ fn that_compress_to_nothing() {
 
 #[test]
 fn a_value_as_large_as_a_delta_holds_is_shipped_and_a_larger_one_is_named() {
-    let folder = Folder::with_rows(5);
+    let folder = Scene::with_rows(5);
     // 16 MiB, less 16 bytes for each of the key and the value, and "l-".
     let most = (16 << 20) - 34;
     let sql = "UPDATE t SET a = substr(hex(randomblob(8388609)), 1, ?1) WHERE id = 3";

@@ -6,11 +6,11 @@ use std::process::{Command, Stdio};
 use rusqlite::config::DbConfig;
 use serde_json::{Value, json};
 
-use crate::tool::{Folder, MIGRATION, Output, call};
+use crate::scene::{MIGRATION, Output, Scene, call};
 
 /// `t.db` and a second replica `u.db` with the same rows, both filled.
-fn replicas(rows: u32) -> Folder {
-    let folder = Folder::with_rows(rows);
+fn replicas(rows: u32) -> Scene {
+    let folder = Scene::with_rows(rows);
     let conn = folder.conn();
     conn.execute("VACUUM INTO ?1", [folder.arg("u.db")]).unwrap();
     drop(conn);
@@ -20,14 +20,14 @@ fn replicas(rows: u32) -> Folder {
 }
 
 /// `dotfill digest` of `u.db`, in a file.
-fn digest(folder: &Folder) -> String {
+fn digest(folder: &Scene) -> String {
     let output = call(&["digest", &folder.arg("m.toml"), "--db", &folder.arg("u.db")]).expect(0);
     folder.write("u.json", &output.stdout);
     output.stdout
 }
 
 /// Past the triggers.
-fn corrupt(folder: &Folder, sql: &str) {
+fn corrupt(folder: &Scene, sql: &str) {
     let conn = folder.conn();
     conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false).unwrap();
     conn.execute_batch(sql).unwrap();
@@ -49,7 +49,7 @@ fn a_digest_is_one_small_object_with_or_without_json() {
 
 #[test]
 fn forty_changes_fit_too() {
-    let folder = Folder::with_rows(1000);
+    let folder = Scene::with_rows(1000);
     let change = |i| {
         format!(
             "[[change]]\nkind = \"column\"\ntable = \"t\"\ntype = \"TEXT\"\nvalue = \"a || '{i}'\"\n\
@@ -103,7 +103,7 @@ fn by_digest_in_a_file_or_a_pipe() {
 }
 
 /// `verify --against -` with the digest on standard input.
-fn piped(folder: &Folder, digest: &str) -> Output {
+fn piped(folder: &Scene, digest: &str) -> Output {
     use std::io::Write;
     let mut child = Command::new(env!("CARGO_BIN_EXE_dotfill"))
         .args(["verify", &folder.arg("m.toml"), "--db", &folder.arg("t.db"), "--json"])
@@ -201,7 +201,7 @@ fn a_digest_whose_sums_do_not_agree_with_its_leaves_is_refused() {
 
 /// Refused, with all of `words`; nothing is written.
 #[track_caller]
-fn refused(folder: &Folder, flags: &[&str], words: &[&str]) {
+fn refused(folder: &Scene, flags: &[&str], words: &[&str]) {
     let files = || ["t.db", "u.db", "u.json"].map(|name| fs::read(folder.path(name)).ok());
     let before = files();
     folder.run("verify", flags).expect(2).says(words);
@@ -264,7 +264,7 @@ fn halve_the_leaves(text: &str) -> String {
 
 #[test]
 fn replicas_that_are_not_proven_or_another_table_are_refused() {
-    let folder = Folder::with_rows(300);
+    let folder = Scene::with_rows(300);
     folder.conn().execute("VACUUM INTO ?1", [folder.arg("u.db")]).unwrap();
     folder.run("run", &[]).expect(0);
     let (m, u) = (folder.arg("m.toml"), folder.arg("u.db"));

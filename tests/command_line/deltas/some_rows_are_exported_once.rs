@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 
-use crate::tool::{Folder, call};
+use crate::scene::{Scene, call};
 
 const TWO: &str = "
 [[change]]
@@ -16,7 +16,7 @@ value = \"a || a\"
 
 #[test]
 fn over_several_changes_and_spellings() {
-    let folder = Folder::with_rows(0);
+    let folder = Scene::with_rows(0);
     folder
         .conn()
         .execute_batch(
@@ -24,7 +24,7 @@ fn over_several_changes_and_spellings() {
              INSERT INTO t VALUES ('One', '1'), ('two', '2'), ('3', '3'), ('four', '4');",
         )
         .unwrap();
-    folder.write("m.toml", format!("{}{TWO}", crate::tool::MIGRATION));
+    folder.write("m.toml", format!("{}{TWO}", crate::scene::MIGRATION));
     folder.run("run", &["--quiet"]).expect(0);
     folder.write(
         "only",
@@ -61,7 +61,7 @@ fn over_several_changes_and_spellings() {
 
 #[test]
 fn a_list_that_names_another_column_is_refused() {
-    let folder = Folder::with_rows(3);
+    let folder = Scene::with_rows(3);
     folder.run("run", &["--quiet"]).expect(0);
     folder.write(
         "only",

@@ -3,10 +3,10 @@
 use serde_json::Value;
 
 use crate::many::many_files_are_done_side_by_side::{Tenants, summary, tells};
-use crate::tool::Folder;
+use crate::scene::Scene;
 
 /// Three migrations in `steps/`, each of which reads the column of the one before.
-fn write_steps(folder: &Folder) {
+fn write_steps(folder: &Scene) {
     std::fs::create_dir(folder.path("steps")).unwrap();
     for (file, column, value) in
         [("1", "b", "a || ''"), ("2", "c", "json(b)"), ("10", "d", "c || '!'")]
@@ -24,7 +24,7 @@ fn ids(json: &Value) -> Vec<&str> {
 
 #[test]
 fn every_command_takes_the_folder() {
-    let folder = Folder::with_rows(5);
+    let folder = Scene::with_rows(5);
     write_steps(&folder);
     let call = |command: &str| folder.shell(&format!("dotfill {command} --db t.db"));
     tells(&call("plan steps").expect(0), &["\"b\"", "c: cannot be estimated until"]);
@@ -47,7 +47,7 @@ fn every_command_takes_the_folder() {
 
 #[test]
 fn a_bad_file_is_refused_before_the_first_one_runs() {
-    let folder = Folder::with_rows(5);
+    let folder = Scene::with_rows(5);
     write_steps(&folder);
     let run = "dotfill run steps --db t.db";
     folder.shell(&format!("cp steps/1.toml steps/11.toml; {run}")).expect(2).says(&["same id"]);
@@ -79,7 +79,7 @@ fn a_failure_stops_the_later_migrations_of_its_database_only() {
 
 #[test]
 fn an_id_is_not_taken_for_a_folder_of_the_same_name() {
-    let folder = Folder::with_rows(5);
+    let folder = Scene::with_rows(5);
     folder.run("run", &[]).expect(0);
     folder.shell("mkdir labels; dotfill close labels --db t.db").expect(0);
 }

@@ -1,9 +1,9 @@
 //! A command on many databases works within the limits of its process or names them, and leaves only the databases.
 
-use crate::tool::Folder;
+use crate::scene::Scene;
 
-fn tenants(count: u32) -> Folder {
-    let folder = Folder::with_rows(50);
+fn tenants(count: u32) -> Scene {
+    let folder = Scene::with_rows(50);
     folder.conn().pragma_update(None, "journal_mode", "delete").unwrap();
     folder.write("m.sql", "ALTER TABLE t ADD b; UPDATE t SET b = a * 2;");
     folder

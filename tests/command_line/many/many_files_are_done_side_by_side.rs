@@ -7,14 +7,14 @@ use rusqlite::Connection;
 use serde_json::Value;
 
 use crate::common::eventually;
-use crate::tool::{Folder, Output};
+use crate::scene::{Output, Scene};
 
 /// A folder with a migration of `t.label` and databases of `rows` rows in `tenants/`.
-pub struct Tenants(pub Folder);
+pub struct Tenants(pub Scene);
 
 impl Tenants {
     pub fn new(files: usize, rows: u32) -> Self {
-        let tenants = Self(Folder::with_rows(rows));
+        let tenants = Self(Scene::with_rows(rows));
         fs::create_dir_all(tenants.0.path("tenants/more")).unwrap();
         for i in 0..files {
             let folder = if i % 2 == 0 { "tenants" } else { "tenants/more" };

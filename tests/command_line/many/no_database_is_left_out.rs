@@ -9,7 +9,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::common::without_read_override;
 use crate::many::many_files_are_done_side_by_side::{Tenants, is_filled, tells};
-use crate::tool::eventually;
+use crate::scene::eventually;
 
 #[test]
 fn whatever_cannot_be_found_or_read_is_named_and_fails_the_run() {

@@ -1,10 +1,10 @@
 //! A row whose expression fails ends the run, and says so to all.
 
-use crate::tool::{Folder, MIGRATION};
+use crate::scene::{MIGRATION, Scene};
 
 #[test]
 fn the_reason_has_the_key_and_stays_until_the_row_is_corrected() {
-    let folder = Folder::with_rows(100);
+    let folder = Scene::with_rows(100);
     folder.write("m.toml", MIGRATION.replace("'l-' || a", "a ->> '$.x'"));
     folder.conn().execute("UPDATE t SET a = '{\"x\": 1}' WHERE id <> 42", []).unwrap();
     folder.conn().execute("UPDATE t SET a = '{' WHERE id = 42", []).unwrap();

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
-use crate::tool::{Folder, call};
+use crate::scene::{Scene, call};
 
 const FRAME_BYTES: u64 = 24 + 4096;
 const TABLE: &str = "_litestream_seq";
 
 /// Returns a database with this `table` and 12 MB to fill, and an application that never checkpoints.
-fn create(table: &str) -> (Folder, Connection) {
-    let folder = Folder::with_rows(30_000);
+fn create(table: &str) -> (Scene, Connection) {
+    let folder = Scene::with_rows(30_000);
     let app = folder.conn();
     app.execute_batch(&format!(
         "PRAGMA synchronous = OFF; PRAGMA wal_autocheckpoint = 0; CREATE TABLE {table} (id, seq);
@@ -27,7 +27,7 @@ fn create(table: &str) -> (Folder, Connection) {
 }
 
 /// Commits a row. Returns whether the last frame in the file then has another salt than its header.
-fn write_and_find_old_frame(folder: &Folder, app: &Connection) -> bool {
+fn write_and_find_old_frame(folder: &Scene, app: &Connection) -> bool {
     app.execute_batch("INSERT INTO visits VALUES (1); BEGIN IMMEDIATE").unwrap();
     let wal = File::open(folder.path("t.db-wal")).unwrap();
     let salt = |at| {
@@ -121,7 +121,7 @@ fn a_job_removes_the_frames_that_a_restart_by_the_application_has_left() {
     app.execute_batch("PRAGMA wal_checkpoint").unwrap();
     assert!(write_and_find_old_frame(&folder, &app), "premise");
     let running = folder.start("run", &["--rows-per-second", "10"]);
-    crate::tool::eventually("a truncation", || !write_and_find_old_frame(&folder, &app));
+    crate::scene::eventually("a truncation", || !write_and_find_old_frame(&folder, &app));
     assert!(folder.number("SELECT count(*) FROM visits") < 400, "they were overwritten instead");
     drop(running);
 }

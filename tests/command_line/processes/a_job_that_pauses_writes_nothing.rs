@@ -1,11 +1,11 @@
 //! A job that pauses leaves the database alone, hears who speaks to it, and is told from one that is
 //! gone by those who ask.
 
-use crate::tool::{Folder, HELD, eventually};
+use crate::scene::{HELD, Scene, eventually};
 
 #[test]
 fn but_it_answers() {
-    let folder = Folder::with_rows(100);
+    let folder = Scene::with_rows(100);
     folder.hold(true);
     let paused = folder.start_with_clock(50, "run", &[HELD[0], HELD[1], "--json"]);
     let silent = "SELECT count(*) FROM _dotfill_runner WHERE lease_ms = 86400000";

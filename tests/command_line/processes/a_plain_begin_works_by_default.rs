@@ -5,13 +5,13 @@ use std::time::Duration;
 use rusqlite::Connection;
 use rustix::process::{Pid, Signal, WaitOptions, waitpid};
 
-use crate::tool::{Folder, Running, eventually};
+use crate::scene::{Running, Scene, eventually};
 
 const READ: &str = "BEGIN; SELECT count(*) FROM visits";
 const WRITE: &str = "INSERT INTO visits VALUES (1)";
 
-fn start(rows: u32, flags: &[&str]) -> (Folder, Connection, Running) {
-    let folder = Folder::with_rows(rows);
+fn start(rows: u32, flags: &[&str]) -> (Scene, Connection, Running) {
+    let folder = Scene::with_rows(rows);
     let app = folder.conn();
     app.execute_batch("PRAGMA synchronous = OFF; CREATE TABLE visits (n)").unwrap();
     let running = folder.start("run", &[&["--batch-rows-max", "20"], flags].concat());
@@ -48,7 +48,7 @@ fn a_short_transaction_fails_only_without_pauses() {
 
 #[test]
 fn a_job_ends_while_long_reads_hold_all_read_marks() {
-    let folder = Folder::with_rows(2000);
+    let folder = Scene::with_rows(2000);
     let app = folder.conn();
     let begin_read = |_| {
         app.execute_batch("UPDATE t SET a = a || 'x' WHERE id = 1").unwrap();

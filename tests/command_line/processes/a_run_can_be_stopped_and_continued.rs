@@ -5,17 +5,17 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use rustix::process::Signal;
 
 use crate::common::own_time::ends_within;
-use crate::tool::{Folder, HELD, Running, call, eventually};
+use crate::scene::{HELD, Running, Scene, call, eventually};
 
 const ROWS: u32 = 60_000;
 const SLOWLY: [&str; 3] = ["--rows-per-second", "10000", "--json"];
 
 /// A run that has written something and is not near its end.
-fn slow_run(folder: &Folder) -> Running {
+fn slow_run(folder: &Scene) -> Running {
     begun_run(folder, &SLOWLY)
 }
 
-fn begun_run(folder: &Folder, flags: &[&str]) -> Running {
+fn begun_run(folder: &Scene, flags: &[&str]) -> Running {
     let running = folder.start("run", flags);
     eventually("the run has begun", || folder.status()["percent"].as_f64() > Some(0.0));
     running
@@ -24,7 +24,7 @@ fn begun_run(folder: &Folder, flags: &[&str]) -> Running {
 #[test]
 fn a_signal_ends_it_after_its_batch() {
     for signal in [Signal::INT, Signal::TERM] {
-        let folder = Folder::with_rows(ROWS);
+        let folder = Scene::with_rows(ROWS);
         let running = slow_run(&folder);
         folder.run("status", &[]).expect(5);
         running.signal(signal);
@@ -46,7 +46,7 @@ fn a_signal_ends_it_after_its_batch() {
 
 #[test]
 fn stop_reaches_it_from_another_process() {
-    let folder = Folder::with_rows(ROWS);
+    let folder = Scene::with_rows(ROWS);
     let running = slow_run(&folder);
     let owner = folder.status()["owner"].as_str().unwrap().to_owned();
     let asked = folder.run("stop", &["--json"]).expect(0).json();
@@ -58,7 +58,7 @@ fn stop_reaches_it_from_another_process() {
 
 #[test]
 fn a_second_run_says_who_is_at_it_and_how_far() {
-    let folder = Folder::with_rows(ROWS);
+    let folder = Scene::with_rows(ROWS);
     // The run has to outlast all the commands below.
     let running = begun_run(&folder, &["--rows-per-second", "500", "--json"]);
     let owner = folder.status()["owner"].as_str().unwrap().to_owned();
@@ -79,7 +79,7 @@ fn a_second_run_says_who_is_at_it_and_how_far() {
 
 #[test]
 fn who_waits_hears_of_the_proof() {
-    let folder = Folder::with_rows(ROWS / 2);
+    let folder = Scene::with_rows(ROWS / 2);
     let running = slow_run(&folder);
     let waiting = folder.start("wait", &["--timeout", "1m", "--json"]);
     assert_eq!(running.end().expect(0).json()["outcome"], "done");
@@ -88,7 +88,7 @@ fn who_waits_hears_of_the_proof() {
 
 #[test]
 fn a_killed_run_is_taken_over_at_once() {
-    let folder = Folder::with_rows(ROWS);
+    let folder = Scene::with_rows(ROWS);
     let running = slow_run(&folder);
     running.signal(Signal::KILL);
     running.end();
@@ -100,7 +100,7 @@ fn a_killed_run_is_taken_over_at_once() {
 
 #[test]
 fn a_follower_is_running_and_proven() {
-    let folder = Folder::with_rows(100);
+    let folder = Scene::with_rows(100);
     let running = folder.start("run", &["--follow", "--json"]);
     eventually("it is open", || folder.status()["phase"] == "following");
     folder.run("status", &[]).expect(5);
@@ -116,7 +116,7 @@ fn a_follower_is_running_and_proven() {
 
 #[test]
 fn a_pause_is_shown_with_its_reason() {
-    let folder = Folder::with_rows(100);
+    let folder = Scene::with_rows(100);
     folder.hold(true);
     let running = folder.start("run", &[HELD[0], HELD[1], "--json"]);
     eventually("the reason is told", || {
@@ -131,7 +131,7 @@ fn a_pause_is_shown_with_its_reason() {
 
 #[test]
 fn stage_and_window_end_it_resumable() {
-    let folder = Folder::with_rows(1000);
+    let folder = Scene::with_rows(1000);
     let part = folder.run("run", &["--stage", "50", "--batch-rows-max", "100", "--json"]);
     let part = part.expect(4).json();
     assert_eq!(part["outcome"], "stopped");
@@ -148,7 +148,7 @@ fn stage_and_window_end_it_resumable() {
 
 #[test]
 fn an_operator_pauses_and_tunes_it_from_another_shell() {
-    let folder = Folder::with_rows(3_000);
+    let folder = Scene::with_rows(3_000);
     // Unless `tune` lifts this limit, the run takes 150 s.
     let running = folder.start("run", &["--rows-per-second", "20", "--json"]);
     eventually("it has begun", || {
@@ -178,7 +178,7 @@ fn an_operator_pauses_and_tunes_it_from_another_shell() {
 
 #[test]
 fn who_takes_over_after_a_crash_keeps_to_its_limits() {
-    let folder = Folder::with_rows(1_500);
+    let folder = Scene::with_rows(1_500);
     folder.hold(true);
     let running = folder.start("run", &["--rows-per-second", "500", HELD[0], HELD[1]]);
     eventually("it has stored its limits", || {

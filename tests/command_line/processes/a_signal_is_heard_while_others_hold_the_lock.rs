@@ -5,7 +5,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 
 use crate::common::own_time::ends_within;
-use crate::tool::{Folder, Output, Running, eventually};
+use crate::scene::{Output, Running, Scene, eventually};
 
 /// Longer than one try to get the lock, much shorter than the patience.
 const SOON: Duration = Duration::from_secs(5);
@@ -21,7 +21,7 @@ fn interrupted(running: Running) -> Output {
 
 #[test]
 fn before_its_first_write_and_between_batches() {
-    let folder = Folder::with_rows(20_000);
+    let folder = Scene::with_rows(20_000);
     let other = folder.conn();
     other.execute_batch("BEGIN IMMEDIATE").unwrap();
     let report = interrupted(folder.start("run", &["--json"])).json();
@@ -39,7 +39,7 @@ fn before_its_first_write_and_between_batches() {
 
 #[test]
 fn of_the_commands_that_end_a_migration() {
-    let folder = Folder::with_rows(100);
+    let folder = Scene::with_rows(100);
     folder.run("run", &[]).expect(0);
     let other = folder.conn();
     for command in ["close", "rollback"] {

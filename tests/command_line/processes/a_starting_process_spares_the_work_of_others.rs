@@ -6,10 +6,10 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::common::own_time::ends_within;
-use crate::tool::{Folder, Output};
+use crate::scene::{Output, Scene};
 
 /// Starts a run while another connection has not committed `sql`. Suspends it for that commit and for `meanwhile`.
-fn run_behind(folder: &Folder, files: &str, sql: &str, meanwhile: &str) {
+fn run_behind(folder: &Scene, files: &str, sql: &str, meanwhile: &str) {
     let other = folder.conn();
     other.execute_batch(&format!("BEGIN IMMEDIATE; {sql}")).unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_dotfill"));
@@ -26,7 +26,7 @@ fn run_behind(folder: &Folder, files: &str, sql: &str, meanwhile: &str) {
 
 #[test]
 fn a_trigger_stays_if_its_table_has_appeared_meanwhile() {
-    let folder = Folder::with_rows(3);
+    let folder = Scene::with_rows(3);
     folder.write("m.sql", "CREATE TABLE other (a);");
     folder.shell("dotfill run m.sql --db t.db --in-place").expect(0);
     let trigger = "CREATE TRIGGER _dotfill_watch_9_1_insert AFTER INSERT ON t
@@ -36,8 +36,8 @@ fn a_trigger_stays_if_its_table_has_appeared_meanwhile() {
     assert_eq!(folder.number("SELECT count(*) FROM sqlite_schema WHERE type = 'trigger'"), 1);
 }
 
-fn run_and_roll_back() -> Folder {
-    let folder = Folder::with_rows(3);
+fn run_and_roll_back() -> Scene {
+    let folder = Scene::with_rows(3);
     folder.write("m.sql", "UPDATE t SET a = a + 10;");
     folder.write("m.down.sql", "UPDATE t SET a = a - 10;");
     folder.shell("dotfill run m.sql --db t.db; dotfill rollback m.sql --db t.db").expect(0);
@@ -74,7 +74,7 @@ fn a_file_that_joins_a_group_runs_once_for_all() {
 
 #[test]
 fn retry_outlasts_a_runner_that_died_before_it_tried() {
-    let folder = Folder::with_rows(3);
+    let folder = Scene::with_rows(3);
     let index = "kind = 'index'\nname = 'by_a'\ntable = 't'\ncolumns = ['a']\nunique = true";
     folder.write("m.toml", format!("id = 'm'\n[[change]]\n{index}"));
     folder.conn().execute_batch("UPDATE t SET a = 0").unwrap();
@@ -95,7 +95,7 @@ fn retry_outlasts_a_runner_that_died_before_it_tried() {
 
 #[test]
 fn a_migration_that_was_closed_meanwhile_is_a_success() {
-    let folder = Folder::with_rows(3);
+    let folder = Scene::with_rows(3);
     run_behind(&folder, "m.toml --close", "", "dotfill run m.toml --db t.db --close");
     assert_eq!(folder.number("SELECT count(label) FROM t"), 3);
 }

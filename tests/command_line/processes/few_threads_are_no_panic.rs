@@ -2,12 +2,12 @@
 
 use std::process::Command;
 
-use crate::tool::{Folder, Output};
+use crate::scene::{Output, Scene};
 
 const GIB: u32 = 1 << 20;
 
 /// A command whose threads reserve 1 GiB each, within `gib` GiB of addresses.
-fn within(gib: u32, folder: &Folder, command: &str, flags: &[&str]) -> Output {
+fn within(gib: u32, folder: &Scene, command: &str, flags: &[&str]) -> Output {
     let output = Command::new("sh")
         .args(["-c", &format!("ulimit -v {}; exec \"$0\" \"$@\"", gib * GIB + GIB / 2)])
         .arg(env!("CARGO_BIN_EXE_dotfill"))
@@ -23,7 +23,7 @@ fn within(gib: u32, folder: &Folder, command: &str, flags: &[&str]) -> Output {
 
 #[test]
 fn it_works_with_fewer_or_says_so() {
-    let folder = Folder::with_rows(3000);
+    let folder = Scene::with_rows(3000);
     // A small table is done at once, on one thread.
     let batches = ["--batch-rows-max", "1000"];
     within(0, &folder, "run", &batches).expect(1).says(&["cannot start a thread", "--threads 1"]);

@@ -6,16 +6,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::common::unprivileged;
-use crate::tool::{Folder, HELD, call, eventually};
+use crate::scene::{HELD, Scene, call, eventually};
 
-fn journal_mode(folder: &Folder) -> String {
+fn journal_mode(folder: &Scene) -> String {
     folder.conn().query_row("PRAGMA journal_mode", [], |row| row.get(0)).unwrap()
 }
 
 #[test]
 fn a_small_idle_file_keeps_its_journal_mode() {
     for command in ["run", "close", "rollback"] {
-        let folder = Folder::with_rows(3);
+        let folder = Scene::with_rows(3);
         folder.conn().pragma_update(None, "journal_mode", "delete").unwrap();
         folder.run("run", &[]).expect(0);
         folder.conn().execute("INSERT INTO t (a) VALUES ('new')", []).unwrap();
@@ -27,7 +27,7 @@ fn a_small_idle_file_keeps_its_journal_mode() {
 
 #[test]
 fn a_large_file_gets_its_journal_back_or_is_refused() {
-    let folder = Folder::with_rows(3);
+    let folder = Scene::with_rows(3);
     let sql = "PRAGMA journal_mode = DELETE; CREATE TABLE big AS SELECT zeroblob(9000000)";
     let app = folder.conn();
     app.execute_batch(sql).unwrap();
@@ -41,7 +41,7 @@ fn a_large_file_gets_its_journal_back_or_is_refused() {
 #[test]
 fn the_command_after_a_killed_job_restores_the_journal() {
     for command in ["run", "rollback"] {
-        let folder = Folder::with_rows(300);
+        let folder = Scene::with_rows(300);
         folder.conn().execute_batch("PRAGMA journal_mode = DELETE").unwrap();
         let running = folder.start("run", &["--rows-per-second", "1", "--batch-rows-max", "1"]);
         eventually("the job has begun", || {
@@ -58,7 +58,7 @@ fn the_command_after_a_killed_job_restores_the_journal() {
 
 #[test]
 fn a_look_at_a_read_only_file_in_a_writable_folder_leaves_nothing() {
-    let folder = Folder::with_rows(3);
+    let folder = Scene::with_rows(3);
     folder.run("run", &[]).expect(0);
     fs::set_permissions(folder.path("t.db"), Permissions::from_mode(0o444)).unwrap();
     for command in ["status", "plan", "verify", "wait", "digest"] {
@@ -79,7 +79,7 @@ fn a_file_that_changes_under_a_look_without_locks_gets_no_verdict() {
             file.set_modified(later).unwrap();
         }
     }
-    let folder = Folder::with_rows(3);
+    let folder = Scene::with_rows(3);
     folder.run("run", &[]).expect(0);
     let db = folder.path("t.db");
     let migration = dotfill::migration::Migration::load(&folder.path("m.toml")).unwrap();
@@ -93,7 +93,7 @@ fn a_file_that_changes_under_a_look_without_locks_gets_no_verdict() {
 /// Litestream keeps a read transaction open, and restarts the WAL once it has 1000 pages.
 #[test]
 fn the_smallest_wal_limit_lets_litestream_restart_the_wal() {
-    let folder = Folder::with_rows(25_000);
+    let folder = Scene::with_rows(25_000);
     let (reader, writer) = (folder.conn(), folder.conn());
     let wide =
         "ALTER TABLE t ADD pad; UPDATE t SET pad = zeroblob(300); PRAGMA wal_checkpoint(TRUNCATE)";
@@ -126,7 +126,7 @@ fn a_job_that_pauses_or_follows_leaves_checkpoints_to_the_application() {
     for (flags, key, state) in
         [(&HELD[..], "pause_reason", "pause-when"), (&["--follow"], "phase", "following")]
     {
-        let folder = Folder::with_rows(100);
+        let folder = Scene::with_rows(100);
         let (app, reader) = (folder.conn(), folder.conn());
         app.execute_batch("PRAGMA synchronous = OFF; CREATE TABLE cache (v)").unwrap();
         folder.hold(true);
@@ -148,7 +148,7 @@ fn a_job_that_pauses_or_follows_leaves_checkpoints_to_the_application() {
 
 #[test]
 fn a_job_that_pauses_for_a_full_wal_copies_it_instead_of_the_application() {
-    let folder = Folder::with_rows(100);
+    let folder = Scene::with_rows(100);
     let (app, reader) = (folder.conn(), folder.conn());
     app.execute_batch("PRAGMA synchronous = OFF; CREATE TABLE cache (v)").unwrap();
     folder.hold(true);
@@ -175,7 +175,7 @@ fn a_job_that_pauses_for_a_full_wal_copies_it_instead_of_the_application() {
 
 #[test]
 fn with_paused_readers_the_switch_to_wal_mode_fails_no_transaction() {
-    let folder = Folder::with_rows(3);
+    let folder = Scene::with_rows(3);
     let sql = "PRAGMA journal_mode = DELETE; CREATE TABLE big AS SELECT zeroblob(9000000)";
     folder.conn().execute_batch(sql).unwrap();
     let running = folder.start("run", &["--pause-readers"]);
@@ -197,7 +197,7 @@ fn with_paused_readers_the_switch_to_wal_mode_fails_no_transaction() {
 
 #[test]
 fn doctor_names_exclusive_locking_mode() {
-    let folder = Folder::with_rows(3);
+    let folder = Scene::with_rows(3);
     let app = folder.conn();
     app.execute_batch("PRAGMA locking_mode = EXCLUSIVE; UPDATE t SET a = 'x'").unwrap();
     let said = call(&["doctor", "--db", &folder.arg("t.db")]);
@@ -206,7 +206,7 @@ fn doctor_names_exclusive_locking_mode() {
 
 #[test]
 fn with_paused_readers_a_job_waits_while_long_reads_hold_all_read_marks() {
-    let folder = Folder::with_rows(2000);
+    let folder = Scene::with_rows(2000);
     let app = folder.conn();
     let write = "UPDATE t SET a = a || 'x' WHERE id = 1";
     let begin_read = |_| {

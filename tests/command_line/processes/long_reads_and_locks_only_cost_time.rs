@@ -1,26 +1,26 @@
 //! A job works on behind a long read, waits for a long write lock, and says who holds either.
 
-use crate::tool::{Folder, Running, eventually};
+use crate::scene::{Running, Scene, eventually};
 
 const DEFAULT_LIMIT: u64 = 64 << 20;
 
-fn wal_bytes(folder: &Folder) -> u64 {
+fn wal_bytes(folder: &Scene) -> u64 {
     folder.path("t.db-wal").metadata().unwrap().len()
 }
 
-fn wait_for_status(folder: &Folder, key: &str, words: &str) {
+fn wait_for_status(folder: &Scene, key: &str, words: &str) {
     eventually(words, || folder.status()[key].as_str().is_some_and(|text| text.contains(words)));
 }
 
 /// A table whose fill writes more than the default limit.
-fn wide_table() -> Folder {
-    let folder = Folder::with_rows(2000);
+fn wide_table() -> Scene {
+    let folder = Scene::with_rows(2000);
     let sql = "ALTER TABLE t ADD pad; UPDATE t SET pad = zeroblob(45000)";
     folder.conn().execute_batch(sql).unwrap();
     folder
 }
 
-fn expect_filled(folder: &Folder, running: Running) -> crate::tool::Output {
+fn expect_filled(folder: &Scene, running: Running) -> crate::scene::Output {
     let said = running.end().expect(0);
     assert_eq!(folder.number("SELECT count(*) FROM t WHERE label IS NOT 'l-' || a"), 0);
     said
@@ -90,7 +90,7 @@ fn a_wal_that_has_grown_behind_a_reader_is_truncated_beside_a_writer() {
 
 #[test]
 fn a_job_waits_for_a_write_lock_and_names_its_holder() {
-    let folder = Folder::with_rows(100_000);
+    let folder = Scene::with_rows(100_000);
     let running = folder.start_with_clock(50, "run", &["--rows-per-second", "10"]);
     let has_column = "SELECT count(*) FROM pragma_table_info('t') WHERE name = 'label'";
     eventually("the fill begins", || folder.number(has_column) == 1);

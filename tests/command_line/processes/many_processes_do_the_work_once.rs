@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::common::own_time::any_ends_within;
 use crate::common::with_enough_time;
-use crate::tool::{Folder, Running};
+use crate::scene::{Running, Scene};
 
 const LEASE_SECONDS: u64 = 2;
 
@@ -23,7 +23,7 @@ fn number(name: &str, usual: u32) -> u32 {
 }
 
 /// Kills whoever has the lease, once it has been seen at work for `rows` rows more; its number.
-fn kill_runner(folder: &Folder, rows: u64) -> Option<i64> {
+fn kill_runner(folder: &Scene, rows: u64) -> Option<i64> {
     let written = || folder.status()["rows_written"].as_u64().unwrap_or(0);
     let began = Instant::now();
     let before = written();
@@ -61,12 +61,12 @@ fn survives_kills(seconds: u32) -> bool {
     if rate != "0" {
         flags.extend(["--rows-per-second", &rate]);
     }
-    let alone = Folder::with_rows(rows);
+    let alone = Scene::with_rows(rows);
     let began = Instant::now();
     alone.run("run", &flags).expect(0);
     let undisturbed = began.elapsed();
 
-    let folder = Folder::with_rows(rows);
+    let folder = Scene::with_rows(rows);
     let running: Vec<Running> = (0..processes).map(|_| folder.start("run", &flags)).collect();
     let killed: Vec<i64> =
         (0..kills).map_while(|_| kill_runner(&folder, u64::from(rows / (kills + 2)))).collect();

@@ -5,7 +5,7 @@ use std::process::{Child, Command, Stdio};
 
 use dotfill::internal::db::{Access, open};
 
-use crate::tool::Folder;
+use crate::scene::Scene;
 
 /// Holds the locks on these bytes of the index until its input ends.
 const CHECKPOINT: &str = "import fcntl, sys
@@ -14,7 +14,7 @@ for byte in sys.argv[2:]: fcntl.lockf(index, fcntl.LOCK_EX, 1, int(byte))
 print(flush=True)
 sys.stdin.read()";
 
-fn hold(folder: &Folder, bytes: &[&str]) -> Child {
+fn hold(folder: &Scene, bytes: &[&str]) -> Child {
     let mut python = Command::new("python3");
     python.args(["-c", CHECKPOINT, &folder.arg("t.db-shm")]).args(bytes);
     let mut other = python.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
@@ -24,7 +24,7 @@ fn hold(folder: &Folder, bytes: &[&str]) -> Child {
 
 #[test]
 fn a_checkpoint_that_has_stalled_while_it_copies_stops_no_job() {
-    let folder = Folder::with_rows(200);
+    let folder = Scene::with_rows(200);
     let app = folder.conn();
     app.execute_batch("UPDATE t SET a = a || 'x'").unwrap();
     let mut other = hold(&folder, &["121", "123"]);
@@ -34,7 +34,7 @@ fn a_checkpoint_that_has_stalled_while_it_copies_stops_no_job() {
 
 #[test]
 fn a_commit_appends_until_the_checkpoint_has_ended() {
-    let folder = Folder::with_rows(3);
+    let folder = Scene::with_rows(3);
     let ours = open(&folder.path("t.db"), Access::Write).unwrap();
     let frames = |mode: &str| -> u32 {
         ours.query_row(&format!("PRAGMA wal_checkpoint({mode})"), [], |row| row.get(1)).unwrap()

@@ -3,11 +3,11 @@
 
 use std::os::unix::fs::MetadataExt;
 
-use crate::tool::{Folder, eventually};
+use crate::scene::{Scene, eventually};
 
 #[test]
 fn nothing_of_theirs_is_lost() {
-    let folder = Folder::with_rows(20_000);
+    let folder = Scene::with_rows(20_000);
     // The run lasts until `tune` lifts this limit.
     let running = folder.start("run", &["--rows-per-second", "100", "--json"]);
     let written = || folder.status()["rows_written"].as_u64().unwrap_or(0);
@@ -39,7 +39,7 @@ fn nothing_of_theirs_is_lost() {
 
 #[test]
 fn a_checkpoint_that_is_under_way_is_no_truncation() {
-    let folder = Folder::with_rows(5_000);
+    let folder = Scene::with_rows(5_000);
     folder.run("run", &[]).expect(0);
     // As a checkpoint that was cut short leaves it: the header is ahead of the file, the WAL has
     // the rest.

@@ -8,32 +8,32 @@ use serde_json::Value;
 
 use crate::common::own_time::{any_ends_within, ends_within};
 use crate::common::with_enough_time;
-use crate::tool::{Folder, MIGRATION, Running, eventually};
+use crate::scene::{MIGRATION, Running, Scene, eventually};
 
 const ROWS: u32 = 40_000;
 const SLOWLY: [&str; 3] = ["--rows-per-second", "300", "--json"];
 const WRONG: &str = "SELECT count(*) FROM t WHERE label IS NOT 'l-' || a";
 
 /// A run that has written something and is far from its end until [`speed_up`].
-fn slow_run(folder: &Folder) -> Running {
+fn slow_run(folder: &Scene) -> Running {
     let running = folder.start("run", &SLOWLY);
     eventually("the run has begun", || folder.status()["percent"].as_f64() > Some(0.0));
     running
 }
 
-fn speed_up(folder: &Folder) {
+fn speed_up(folder: &Scene) {
     folder.run("tune", &["--rows-per-second", "10000"]).expect(0);
 }
 
 /// A run beside it that has seen it.
-fn beside(folder: &Folder, flags: &[&str]) -> Running {
+fn beside(folder: &Scene, flags: &[&str]) -> Running {
     let running = folder.start("run", &[&["--json"], flags].concat());
     ends_within(running.id(), Duration::from_millis(500));
     running
 }
 
 /// Stops a process at a moment when it does not hold the write lock.
-fn stop_between_transactions(folder: &Folder, runner: &Running) {
+fn stop_between_transactions(folder: &Scene, runner: &Running) {
     let conn = folder.conn();
     conn.execute_batch("BEGIN IMMEDIATE").unwrap();
     runner.signal(Signal::STOP);
@@ -43,7 +43,7 @@ fn stop_between_transactions(folder: &Folder, runner: &Running) {
 }
 
 /// The rows that each token has written.
-fn rows_by_token(folder: &Folder) -> Vec<i64> {
+fn rows_by_token(folder: &Scene) -> Vec<i64> {
     let conn = folder.conn();
     let sql = "SELECT detail ->> '$.rows_written' FROM _dotfill_events WHERE kind = 'lease'";
     let mut statement = conn.prepare(sql).unwrap();
@@ -52,7 +52,7 @@ fn rows_by_token(folder: &Folder) -> Vec<i64> {
 
 #[test]
 fn they_return_the_verdict_of_the_runner() {
-    let folder = Folder::with_rows(ROWS);
+    let folder = Scene::with_rows(ROWS);
     let runner = slow_run(&folder);
     let others = [beside(&folder, &[]), beside(&folder, &[])];
     let waiting = folder.start("wait", &["--timeout", "1m", "--json"]);
@@ -73,7 +73,7 @@ fn they_return_the_verdict_of_the_runner() {
 
 #[test]
 fn one_takes_over_when_the_runner_dies() {
-    let folder = Folder::with_rows(ROWS);
+    let folder = Scene::with_rows(ROWS);
     let runner = slow_run(&folder);
     let others = [beside(&folder, &[]), beside(&folder, &[])];
     runner.signal(Signal::KILL);
@@ -90,7 +90,7 @@ fn one_takes_over_when_the_runner_dies() {
 
 #[test]
 fn a_runner_that_was_stopped_past_its_lease_writes_nothing_more() {
-    let folder = Folder::with_rows(ROWS);
+    let folder = Scene::with_rows(ROWS);
     let runner = slow_run(&folder);
     stop_between_transactions(&folder, &runner);
     speed_up(&folder);
@@ -118,7 +118,7 @@ fn a_runner_that_writes_nothing_for_long_keeps_its_lease() {
 
 /// Returns false after a takeover, which is right if the machine has stalled the runner for that many `seconds`.
 fn keeps_lease_of(seconds: u32) -> bool {
-    let folder = Folder::with_rows(240 * seconds);
+    let folder = Scene::with_rows(240 * seconds);
     // Some 20 ms for each row: to measure, to write, and to prove all of them in one go.
     let slow = "length(replace(hex(zeroblob(2000000)), '0', a)) || a";
     folder.write("m.toml", MIGRATION.replace("'l-' || a", slow));
@@ -140,7 +140,7 @@ fn keeps_lease_of(seconds: u32) -> bool {
 
 #[test]
 fn a_signal_ends_one_and_stop_ends_all() {
-    let folder = Folder::with_rows(ROWS);
+    let folder = Scene::with_rows(ROWS);
     let runner = slow_run(&folder);
     let (one, two) = (beside(&folder, &[]), beside(&folder, &[]));
     one.signal(Signal::INT);
@@ -158,7 +158,7 @@ fn a_signal_ends_one_and_stop_ends_all() {
 
 #[test]
 fn who_wants_more_goes_on_after_the_runner() {
-    let folder = Folder::with_rows(ROWS / 4);
+    let folder = Scene::with_rows(ROWS / 4);
     let runner = slow_run(&folder);
     let closing = beside(&folder, &["--close"]);
     speed_up(&folder);
@@ -173,22 +173,22 @@ fn who_wants_more_goes_on_after_the_runner() {
 
 #[test]
 fn another_file_under_the_same_id_is_refused_by_the_key_that_differs() {
-    let folder = Folder::with_rows(ROWS / 4);
+    let folder = Scene::with_rows(ROWS / 4);
     let runner = slow_run(&folder);
     folder.write("other.toml", MIGRATION.replace("'l-' || a", "'x-' || a"));
     let (other, db) = (folder.arg("other.toml"), folder.arg("t.db"));
     let words = ["another file", "value of change 1 (t.label)", "'l-' || a", "'x-' || a"];
-    crate::tool::call(&["run", &other, "--db", &db]).expect(2).says(&words);
+    crate::scene::call(&["run", &other, "--db", &db]).expect(2).says(&words);
     speed_up(&folder);
     runner.end().expect(0);
     for command in ["run", "close", "wait"] {
-        crate::tool::call(&[command, &other, "--db", &db]).expect(2).says(&words);
+        crate::scene::call(&[command, &other, "--db", &db]).expect(2).says(&words);
     }
 }
 
 #[test]
 fn a_recorded_proof_is_believed_only_while_writes_are_noted() {
-    let folder = Folder::with_rows(1000);
+    let folder = Scene::with_rows(1000);
     folder.run("run", &[]).expect(0);
     let wait = || folder.run("wait", &["--json"]);
     assert_eq!(wait().expect(0).json()["counted"], false);
@@ -213,7 +213,7 @@ fn a_recorded_proof_is_believed_only_while_writes_are_noted() {
 
 #[test]
 fn the_proof_says_what_made_it() {
-    let folder = Folder::with_rows(10);
+    let folder = Scene::with_rows(10);
     // Only who needs more than one transaction needs a lease, and has a token.
     folder.run("run", &["--batch-rows-max", "5"]).expect(0);
     let proof = folder.status()["verified"].clone();
@@ -225,7 +225,7 @@ fn the_proof_says_what_made_it() {
 
 #[test]
 fn a_closed_migration_is_told_by_the_proof_that_closed_it() {
-    let folder = Folder::with_rows(50);
+    let folder = Scene::with_rows(50);
     folder.run("run", &["--close"]).expect(0);
     let told = || folder.run("wait", &["--json"]).expect(0).json();
     let closed = told();

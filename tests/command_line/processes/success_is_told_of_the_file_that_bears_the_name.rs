@@ -4,12 +4,12 @@ use std::fs;
 
 use rusqlite::Connection;
 
-use crate::tool::{Folder, eventually};
+use crate::scene::{Scene, eventually};
 
 #[test]
 fn a_backup_that_is_restored_meanwhile_is_told_and_left_alone() {
     for flags in [&["--rows-per-second", "5000"][..], &["--follow"]] {
-        let folder = Folder::with_rows(20_000);
+        let folder = Scene::with_rows(20_000);
         let backup = fs::read(folder.path("t.db")).unwrap();
         let running = folder.start("run", flags);
         eventually("the run has begun", || folder.status()["percent"].as_f64() > Some(0.0));
@@ -24,7 +24,7 @@ fn a_backup_that_is_restored_meanwhile_is_told_and_left_alone() {
 
 #[test]
 fn a_file_that_others_have_open_by_another_name_is_refused() {
-    let folder = Folder::with_rows(100);
+    let folder = Scene::with_rows(100);
     fs::create_dir(folder.path("app")).unwrap();
     fs::hard_link(folder.path("t.db"), folder.path("app/t.db")).unwrap();
     folder.run("run", &[]).expect(2).says(&["t.db", "2 hard links", "--linked"]);

@@ -1,21 +1,21 @@
 //! A service with a read-only root, without `/tmp` and without `/proc`. The tests need user namespaces.
 
-use crate::tool::{Folder, Output};
+use crate::scene::{Output, Scene};
 
 /// It sorts more rows than `SQLite` keeps in memory.
 const SORTS: &str = "CREATE TABLE ranks AS
     SELECT min(id) AS id, row_number() OVER (ORDER BY min(a) DESC) AS place FROM t GROUP BY a || 'x';";
 const RANKS: &str = "SELECT count(*) FROM ranks WHERE id + place = 5001";
 
-fn folder() -> Folder {
-    let folder = Folder::with_rows(5000);
+fn folder() -> Scene {
+    let folder = Scene::with_rows(5000);
     folder.conn().execute_batch("UPDATE t SET a = printf('%05d%.2000c', id, 'x')").unwrap();
     folder.write("m.sql", SORTS);
     folder
 }
 
 /// Runs `command` where only the folder can be written. Its subfolder `small` has room for 64 KiB.
-fn confined(folder: &Folder, command: &str) -> Output {
+fn confined(folder: &Scene, command: &str) -> Output {
     let script = format!(
         r#"here=$PWD
         unset TMPDIR SQLITE_TMPDIR
@@ -63,7 +63,7 @@ fn a_folder_that_was_chosen_is_used_and_is_named_when_it_is_full() {
 
 #[test]
 fn a_folder_that_cannot_be_used_is_refused() {
-    let folder = Folder::with_rows(10);
+    let folder = Scene::with_rows(10);
     for name in ["missing", "m.toml"] {
         let refused = folder.run("run", &["--temp-dir", &folder.arg(name)]).expect(2);
         refused.says(&[&folder.arg(name), "--temp-dir"]);
@@ -73,7 +73,7 @@ fn a_folder_that_cannot_be_used_is_refused() {
 
 #[test]
 fn the_sample_of_a_killed_plan_is_removed_by_a_later_one() {
-    let folder = Folder::with_rows(10);
+    let folder = Scene::with_rows(10);
     let left = "mkdir .dotfill-plan-old .dotfill-plan-new; touch .dotfill-plan-old/sample
         touch -t 202001010000 .dotfill-plan-old; dotfill plan m.toml --db t.db";
     folder.shell(&format!("unset TMPDIR SQLITE_TMPDIR; {left}")).expect(0);

@@ -5,11 +5,11 @@ use std::fs;
 
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 
-use crate::tool::{Folder, call};
+use crate::scene::{Scene, call};
 
 #[test]
 fn as_an_argument_and_in_a_shared_folder() {
-    let folder = Folder::with_rows(10);
+    let folder = Scene::with_rows(10);
     folder.run("run", &[]).expect(0);
     let (m, db, pipe) = (folder.arg("m.toml"), folder.arg("t.db"), folder.arg("pipe"));
     mknodat(CWD, &pipe, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).unwrap();

@@ -3,13 +3,13 @@
 
 use std::fs;
 
-use crate::tool::{Folder, MIGRATION, call};
+use crate::scene::{MIGRATION, Scene, call};
 
 const BY_ID: [&str; 7] = ["stop", "wait", "close", "rollback", "forget", "verify", "digest"];
 
 /// Calls, and expects a refusal that leaves `t.db` as it was, in words and in JSON alike.
 #[track_caller]
-fn refused(folder: &Folder, args: &[&str], words: &[&str]) {
+fn refused(folder: &Scene, args: &[&str], words: &[&str]) {
     let before = fs::read(folder.path("t.db")).ok();
     call(args).expect(2).says(words);
     let mut json = args.to_vec();
@@ -21,7 +21,7 @@ fn refused(folder: &Folder, args: &[&str], words: &[&str]) {
 
 #[test]
 fn wrong_usage() {
-    let folder = Folder::with_rows(1);
+    let folder = Scene::with_rows(1);
     let (m, db) = (folder.arg("m.toml"), folder.arg("t.db"));
     refused(&folder, &["run", &m], &["--db <FILE>"]);
     refused(&folder, &["run", "--db", &db], &["<MIGRATION>"]);
@@ -34,7 +34,7 @@ fn wrong_usage() {
 
 #[test]
 fn flags_out_of_bounds() {
-    let folder = Folder::with_rows(1);
+    let folder = Scene::with_rows(1);
     let (m, db) = (folder.arg("m.toml"), folder.arg("t.db"));
     for (flags, words) in [
         (["--hold-ms", "0"], ["--hold-ms is 0", "1 to 1000"]),
@@ -55,7 +55,7 @@ fn flags_out_of_bounds() {
 
 #[test]
 fn queries_that_could_never_be_asked() {
-    let folder = Folder::with_rows(1);
+    let folder = Scene::with_rows(1);
     let (m, db) = (folder.arg("m.toml"), folder.arg("t.db"));
     for (sql, words) in [
         ("SELECT nonsense FROM", ["--pause-when", "incomplete input"]),
@@ -72,7 +72,7 @@ fn queries_that_could_never_be_asked() {
 
 #[test]
 fn files_that_are_no_database() {
-    let folder = Folder::with_rows(2000);
+    let folder = Scene::with_rows(2000);
     let m = folder.arg("m.toml");
     let whole = fs::read(folder.path("t.db")).unwrap();
     folder.write("text.db", "x".repeat(5000));
@@ -98,7 +98,7 @@ fn files_that_are_no_database() {
 
 #[test]
 fn migrations_that_the_database_does_not_know() {
-    let folder = Folder::with_rows(1);
+    let folder = Scene::with_rows(1);
     let db = folder.arg("t.db");
     for command in BY_ID.iter().chain(["run", "status"].iter()) {
         refused(&folder, &[command, "unheard", "--db", &db], &["unheard", &db, "dotfill status"]);
@@ -116,7 +116,7 @@ fn migrations_that_the_database_does_not_know() {
 
 #[test]
 fn malformed_migration_files() {
-    let folder = Folder::with_rows(1);
+    let folder = Scene::with_rows(1);
     let (m, db) = (folder.arg("m.toml"), folder.arg("t.db"));
     let cases = [
         ("vaule = \"a\"\n", ":9", "unknown key \"vaule\""),
@@ -137,7 +137,7 @@ fn malformed_migration_files() {
 
 #[test]
 fn migrations_that_do_not_fit_the_database() {
-    let folder = Folder::with_rows(1);
+    let folder = Scene::with_rows(1);
     let (m, db) = (folder.arg("m.toml"), folder.arg("t.db"));
     for (from, to, at, word) in [
         ("\"t\"", "\"u\"", ":5", "u"),
@@ -153,7 +153,7 @@ fn migrations_that_do_not_fit_the_database() {
 
 #[test]
 fn another_file_under_a_known_id() {
-    let folder = Folder::with_rows(1);
+    let folder = Scene::with_rows(1);
     folder.run("run", &[]).expect(0);
     folder.write("m.toml", MIGRATION.replace("l-", "m-"));
     for command in ["run", "close", "rollback", "verify"] {
@@ -164,7 +164,7 @@ fn another_file_under_a_known_id() {
 
 #[test]
 fn unusual_arguments_are_understood_or_refused() {
-    let folder = Folder::with_rows(1);
+    let folder = Scene::with_rows(1);
     folder.shell(r"dotfill $(printf '\377')").expect(2);
     folder.shell(r"dotfill man $(printf '\377')").expect(0);
     folder.run("run", &["--rows-per-second", "4.1M"]).expect(0);

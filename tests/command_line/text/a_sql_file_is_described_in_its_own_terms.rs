@@ -1,16 +1,16 @@
 //! Messages about a SQL file name its real state, count each row once, and report only rows that need attention.
 
-use crate::tool::{Folder, Output};
+use crate::scene::{Output, Scene};
 
-fn with_file(sql: &str) -> Folder {
-    let folder = Folder::with_rows(300);
+fn with_file(sql: &str) -> Scene {
+    let folder = Scene::with_rows(300);
     folder.write("f.sql", sql);
     folder
 }
 
 /// Both outputs of a command on the file.
 #[track_caller]
-fn said(folder: &Folder, command: &str, code: i32) -> String {
+fn said(folder: &Scene, command: &str, code: i32) -> String {
     let Output { stdout, stderr, .. } =
         folder.shell(&format!("dotfill {command} --db t.db")).expect(code);
     let text = stdout + &stderr;
@@ -67,7 +67,7 @@ fn only_rows_that_still_match_are_reported_as_left() {
 
 #[test]
 fn a_folder_says_that_nothing_is_pending_and_what_it_wrote() {
-    let folder = Folder::with_rows(10);
+    let folder = Scene::with_rows(10);
     folder.shell("mkdir m; printf -- '-- migrate:up\\nUPDATE t SET a = 1;\\n' > m/001_a.sql");
     let ran = folder.shell("dotfill run m --db t.db").expect(0).stdout;
     has(&ran, "1 migration; none is pending");
@@ -97,7 +97,7 @@ fn the_summary_of_many_databases_calls_only_compared_rows_verified() {
 
 #[test]
 fn the_summary_of_many_databases_cuts_no_cause_short() {
-    let folder = Folder::with_rows(3);
+    let folder = Scene::with_rows(3);
     let trigger = "CREATE TRIGGER g BEFORE UPDATE ON t BEGIN SELECT raise(ABORT, 'no'); END";
     folder.conn().execute_batch(trigger).unwrap();
     let ran = folder.shell("cp t.db u.db; dotfill run m.toml --db '*.db'").expect(1).stdout;

@@ -4,7 +4,7 @@
 use rusqlite::config::DbConfig;
 use serde_json::Value;
 
-use crate::tool::{Folder, Output};
+use crate::scene::{Output, Scene};
 
 const SET: &str = "id = \"tags\"\nepoch = \"tags-v2\"\nminimum_client = \"4.8.0\"\n\n[[change]]\n\
     kind = \"or_set\"\ntable = \"projects\"\nsource = \"tags\"\nformat = \"json\"\n\
@@ -26,7 +26,7 @@ fn object(output: &Output, streams: bool) -> String {
 
 /// Runs `dotfill COMMAND --json` and compares how it ends: the exit code and the migration's id.
 #[track_caller]
-fn ends(folder: &Folder, command: &str, code: usize, id: Option<&str>) {
+fn ends(folder: &Scene, command: &str, code: usize, id: Option<&str>) {
     let output = folder.shell(&format!("dotfill {command} --json"));
     assert_eq!(output.code, i32::try_from(code).unwrap(), "{command}: {output:#?}");
     let streams = ["export", "admit", "quarantine replay", "quarantine drop", "completions bash"];
@@ -47,7 +47,7 @@ fn ends(folder: &Folder, command: &str, code: usize, id: Option<&str>) {
 
 #[test]
 fn of_a_column() {
-    let folder = Folder::with_rows(100);
+    let folder = Scene::with_rows(100);
     folder.shell("cp t.db bare.db; cp t.db other.db; echo '{' > digest.json; mkdir d");
     let id = Some("labels");
     for (command, code, id) in [
@@ -99,7 +99,7 @@ fn of_a_column() {
 
 #[test]
 fn of_a_column_that_others_have_spoiled() {
-    let folder = Folder::with_rows(100);
+    let folder = Scene::with_rows(100);
     folder.run("run", &[]).expect(0);
     let conn = folder.conn();
     conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false).unwrap();
@@ -111,7 +111,7 @@ fn of_a_column_that_others_have_spoiled() {
 
 #[test]
 fn of_a_set() {
-    let folder = Folder::with_rows(1);
+    let folder = Scene::with_rows(1);
     folder.write("set.toml", SET);
     let rows = "CREATE TABLE projects (id TEXT PRIMARY KEY NOT NULL, tags TEXT);
         INSERT INTO projects VALUES ('P7', '[\"a\"]')";

@@ -1,6 +1,6 @@
 //! Each `dotfill` command that an output names is one that can be typed as it stands.
 
-use crate::tool::{Folder, Output};
+use crate::scene::{Output, Scene};
 
 /// The commands in a text: between backquotes, or at the end of a line.
 fn commands(text: &str) -> Vec<String> {
@@ -15,7 +15,7 @@ fn commands(text: &str) -> Vec<String> {
 
 /// Runs what the output names, on a copy of the folder.
 #[track_caller]
-fn try_all(folder: &Folder, said: &Output) -> usize {
+fn try_all(folder: &Scene, said: &Output) -> usize {
     let commands = commands(&format!("{}\n{}", said.stdout, said.stderr));
     for command in &commands {
         let here = command.replace("--db OTHER", "--db bare.db");
@@ -28,7 +28,7 @@ fn try_all(folder: &Folder, said: &Output) -> usize {
 
 #[test]
 fn in_the_life_of_a_column() {
-    let folder = Folder::with_rows(100);
+    let folder = Scene::with_rows(100);
     folder.shell("mv t.db 'my rows.db'; cp 'my rows.db' bare.db");
     let mut named = 0;
     for command in [

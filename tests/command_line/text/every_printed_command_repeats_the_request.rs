@@ -1,6 +1,6 @@
 //! Each command that dotfill prints is run as it stands, and does what the user had asked for.
 
-use crate::tool::{Folder, Output};
+use crate::scene::{Output, Scene};
 
 const UP: &str = "ALTER TABLE t ADD cents INT; UPDATE t SET cents = a * 100; ALTER TABLE t DROP a;";
 const DOWN: &str =
@@ -24,8 +24,8 @@ fn remedy(output: &Output) -> String {
 }
 
 /// A database, the file `m.sql`, and a dbmate folder in which two files do the same.
-fn folder() -> Folder {
-    let folder = Folder::with_rows(1000);
+fn folder() -> Scene {
+    let folder = Scene::with_rows(1000);
     folder.write("m.sql", UP);
     std::fs::create_dir(folder.path("deploy")).unwrap();
     let (fill, drop) = UP.rsplit_once("; ").unwrap();

@@ -1,10 +1,10 @@
 //! Byte order marks, URLs and equivalent types are accepted, and printed advice works.
 
-use crate::tool::{Folder, MIGRATION};
+use crate::scene::{MIGRATION, Scene};
 
 #[test]
 fn lists_and_digests_may_have_a_byte_order_mark_and_crlf() {
-    let folder = Folder::with_rows(3);
+    let folder = Scene::with_rows(3);
     folder.write("list", "\u{feff}t.db\r\n");
     folder.shell("dotfill run m.toml --db @list").expect(0);
     let digest = folder.run("digest", &[]).expect(0).stdout.replace('\n', "\r\n");
@@ -20,7 +20,7 @@ fn lists_and_digests_may_have_a_byte_order_mark_and_crlf() {
 
 #[test]
 fn operations_may_have_a_byte_order_mark() {
-    let folder = Folder::with_rows(1);
+    let folder = Scene::with_rows(1);
     let set = "id = 'tags'\n[[change]]\nkind = 'or_set'\ntable = 't'\nsource = 'a'\nformat = 'csv'\n\
                adds = 'adds'\nremoves = 'removes'\nview = 'tags'\nold_writes = 'reject'\n";
     folder.write("m.toml", set);
@@ -42,7 +42,7 @@ fn operations_may_have_a_byte_order_mark() {
 
 #[test]
 fn the_database_may_be_a_url_or_an_environment_variable() {
-    let folder = Folder::with_rows(3);
+    let folder = Scene::with_rows(3);
     folder.shell("URL=sqlite:///t.db dotfill run m.toml --db env:URL").expect(0);
     folder.shell("dotfill verify labels --db \"file://$PWD/t.db?mode=rwc\"").expect(0);
     folder.shell("dotfill status --db env:UNSET_NAME").expect(2).says(&["UNSET_NAME is not set"]);
@@ -52,7 +52,7 @@ fn the_database_may_be_a_url_or_an_environment_variable() {
 
 #[test]
 fn an_existing_column_may_have_another_type_of_the_same_affinity() {
-    let folder = Folder::with_rows(3);
+    let folder = Scene::with_rows(3);
     folder.conn().execute_batch("ALTER TABLE t ADD label varchar(200)").unwrap();
     folder.write("m.toml", MIGRATION.replace("TEXT", "INTEGER"));
     folder.run("run", &[]).expect(2).says(&["varchar(200)"]);
@@ -63,7 +63,7 @@ fn an_existing_column_may_have_another_type_of_the_same_affinity() {
 
 #[test]
 fn retry_takes_a_corrected_file_and_plan_refuses_other_edits() {
-    let folder = Folder::with_rows(3);
+    let folder = Scene::with_rows(3);
     let second = "[[change]]\nkind = 'column'\ntable = 't'\ncolumn = 'j'\ntype = 'TEXT'\n";
     let file = |value: &str| format!("{MIGRATION}{second}value = \"{value}\"\n");
     folder.write("m.toml", file("json('{' || a)"));
@@ -82,6 +82,6 @@ fn retry_takes_a_corrected_file_and_plan_refuses_other_edits() {
 
 #[test]
 fn keeping_to_a_rate_is_not_a_pause() {
-    let said = Folder::with_rows(10).run("run", &["--rows-per-second", "8"]).expect(0).stdout;
+    let said = Scene::with_rows(10).run("run", &["--rows-per-second", "8"]).expect(0).stdout;
     assert!(said.contains("throttled") && !said.contains("paused"), "{said}");
 }

@@ -4,14 +4,14 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};
 
-use crate::tool::{Folder, call};
+use crate::scene::{Scene, call};
 
 const SET: &str = "id = \"tags\"\n\n[[change]]\nkind = \"or_set\"\ntable = \"t\"\nsource = \"a\"\n\
     format = \"lines\"\nadds = \"adds\"\nremoves = \"removes\"\nview = \"visible\"\n";
 
 /// A column and a set are filled in `t.db`, and in `u.db`, which holds another row.
-fn scene() -> Folder {
-    let folder = Folder::with_rows(3);
+fn scene() -> Scene {
+    let folder = Scene::with_rows(3);
     folder.write("s.toml", SET);
     folder.write("notes", "of somebody\n");
     fs::copy(folder.path("t.db"), folder.path("u.db")).unwrap();
@@ -28,7 +28,7 @@ fn scene() -> Folder {
 }
 
 /// The commands that write a file, without its name.
-fn commands(folder: &Folder) -> [Vec<String>; 3] {
+fn commands(folder: &Scene) -> [Vec<String>; 3] {
     let words = |text: &str| {
         let is_file = |word: &&str| word.contains('.');
         text.split(' ')
@@ -42,7 +42,7 @@ fn commands(folder: &Folder) -> [Vec<String>; 3] {
     ]
 }
 
-fn run(command: &[String], file: &str) -> crate::tool::Output {
+fn run(command: &[String], file: &str) -> crate::scene::Output {
     let words: Vec<&str> = command.iter().map(String::as_str).chain([file]).collect();
     call(&words)
 }

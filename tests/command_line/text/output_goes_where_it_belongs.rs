@@ -1,10 +1,10 @@
 //! Standard output is the result, standard error the progress and the log.
 
-use crate::tool::{Folder, call};
+use crate::scene::{Scene, call};
 
 #[test]
 fn progress_is_lines_where_there_is_no_terminal() {
-    let folder = Folder::with_rows(3000);
+    let folder = Scene::with_rows(3000);
     let slow = ["--json", "--rows-per-second", "1000", "--batch-rows-max", "100"];
     let output = folder.run("run", &slow).expect(0).says(&["filling", " of 3,000 rows"]);
     assert!(!output.stderr.contains('\u{1b}') && !output.stderr.contains('\r'), "{output:?}");
@@ -13,7 +13,7 @@ fn progress_is_lines_where_there_is_no_terminal() {
 
 #[test]
 fn a_quick_command_says_nothing_of_its_progress() {
-    let folder = Folder::with_rows(100);
+    let folder = Scene::with_rows(100);
     for command in ["run", "verify"] {
         let began = std::time::Instant::now();
         let said = folder.run(command, &[]).expect(0).stderr;
@@ -24,7 +24,7 @@ fn a_quick_command_says_nothing_of_its_progress() {
 
 #[test]
 fn quiet_says_nothing_but_the_result() {
-    let folder = Folder::with_rows(100);
+    let folder = Scene::with_rows(100);
     let output = folder.run("run", &["--quiet"]).expect(0);
     assert_eq!(output.stderr, "");
     for word in ["labels: done and verified, following", "100 of 100 written", "dotfill close"] {
@@ -59,7 +59,7 @@ fn completions_are_scripts() {
 
 #[test]
 fn a_plan_is_a_table_or_an_object_and_writes_nothing() {
-    let folder = Folder::with_rows(5000);
+    let folder = Scene::with_rows(5000);
     let before = std::fs::read(folder.path("t.db")).unwrap();
     let table = folder.run("plan", &["--replicas", "3"]).expect(0).stdout;
     for word in ["5,000 rows", "derive", "3 replicas"] {

@@ -1,11 +1,11 @@
 //! The progress line, `status` and the page count a row once, however many statements it passes.
 
-use crate::tool::Folder;
+use crate::scene::Scene;
 
 #[test]
 fn in_place_and_in_a_cut_over() {
     for (way, word) in [("--in-place", "filling"), ("--atomic", "copying")] {
-        let folder = Folder::with_rows(1000);
+        let folder = Scene::with_rows(1000);
         folder.write("m.sql", "ALTER TABLE t ADD b; UPDATE t SET b = a; UPDATE t SET a = -id;");
         let run =
             format!("dotfill run m.sql --db t.db {way} --rows-per-second 100 --batch-rows-max 10");
@@ -27,7 +27,7 @@ fn in_place_and_in_a_cut_over() {
 
 #[test]
 fn a_purge_counts_the_rows_that_it_deletes() {
-    let folder = Folder::with_rows(3000);
+    let folder = Scene::with_rows(3000);
     folder.write("m.sql", "DELETE FROM t WHERE id IN (SELECT id FROM t ORDER BY id LIMIT 416);");
     let seen = folder.shell(
         "dotfill run m.sql --db t.db --rows-per-second 120 --batch-rows-max 10 2>&1

@@ -1,13 +1,13 @@
 //! A word of another tool leads to ours, and `plan` and `run` print no misleading figure.
 
-use crate::tool::Folder;
+use crate::scene::Scene;
 
 const TABLE: &str = "sqlite3 shop.db 'CREATE TABLE items (n); INSERT INTO items SELECT value FROM generate_series(1, 1000)'
     echo 'UPDATE items SET n = n + 1;' > more.sql";
 
 #[test]
 fn a_word_of_another_tool_leads_to_ours() {
-    let folder = Folder::with_rows(1);
+    let folder = Scene::with_rows(1);
     for (words, tip) in [
         ("undo", "`dotfill rollback`"),
         ("migrate", "`dotfill run "),
@@ -21,7 +21,7 @@ fn a_word_of_another_tool_leads_to_ours() {
 
 #[test]
 fn plan_promises_no_rollback_after_no_undo() {
-    let folder = Folder::with_rows(1);
+    let folder = Scene::with_rows(1);
     folder.shell(TABLE).expect(0);
     let plan = |flag: &str| folder.shell(&format!("dotfill plan more.sql --db shop.db {flag}"));
     plan("").expect(0).prints("not possible without a down migration");
@@ -33,7 +33,7 @@ fn plan_promises_no_rollback_after_no_undo() {
 
 #[test]
 fn plan_says_when_its_next_command_loses_values() {
-    let folder = Folder::with_rows(1);
+    let folder = Scene::with_rows(1);
     folder.shell(TABLE).expect(0);
     folder.shell("echo 'DROP TABLE items;' > drop.sql").expect(0);
     let plan = |flag: &str| folder.shell(&format!("dotfill plan drop.sql --db shop.db {flag}"));
@@ -43,7 +43,7 @@ fn plan_says_when_its_next_command_loses_values() {
 
 #[test]
 fn the_plan_of_a_folder_names_the_flag_that_keeps_dropped_values() {
-    let folder = Folder::with_rows(1);
+    let folder = Scene::with_rows(1);
     folder.shell(TABLE).expect(0);
     folder.shell("mkdir files && echo 'DROP TABLE items;' > files/1_drop.sql").expect(0);
     let text = folder.shell("dotfill plan files --db shop.db").expect(0).stdout;
@@ -52,7 +52,7 @@ fn the_plan_of_a_folder_names_the_flag_that_keeps_dropped_values() {
 
 #[test]
 fn a_run_that_only_switches_prints_no_rate() {
-    let folder = Folder::with_rows(1);
+    let folder = Scene::with_rows(1);
     folder.shell(TABLE).expect(0);
     let prepared = folder.shell("dotfill run more.sql --db shop.db --prepare").expect(4).stdout;
     assert!(prepared.contains("rows/s"), "{prepared}");

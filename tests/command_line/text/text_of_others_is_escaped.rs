@@ -2,20 +2,20 @@
 
 use rusqlite::config::DbConfig;
 
-use crate::tool::Folder;
+use crate::scene::Scene;
 
 const KEY: &str = "char(27) || '[2J' || char(155) || char(8238) || char(10) || 'done'";
 const VISIBLE: &str = "\\u001b[2J\\u009b\\u202e\\u000adone";
 
 #[test]
 fn in_an_error_and_in_a_result() {
-    let folder = Folder::with_rows(0);
+    let folder = Scene::with_rows(0);
     folder
         .conn()
         .execute_batch("DROP TABLE t; CREATE TABLE t (id TEXT PRIMARY KEY, a TEXT)")
         .unwrap();
     folder.conn().execute(&format!("INSERT INTO t VALUES ({KEY}, '{{')"), []).unwrap();
-    let text = crate::tool::MIGRATION.replace("'l-' || a", "json(a)");
+    let text = crate::scene::MIGRATION.replace("'l-' || a", "json(a)");
     folder.write("m.toml", text);
     folder.run("run", &[]).expect(1).says(&[VISIBLE]);
     folder.conn().execute("UPDATE t SET a = '1'", []).unwrap();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::tool::Folder;
+use crate::scene::Scene;
 
 fn words(text: &str) -> BTreeMap<&str, usize> {
     let mut counts = BTreeMap::new();
@@ -14,7 +14,7 @@ fn words(text: &str) -> BTreeMap<&str, usize> {
 
 #[test]
 fn links_and_pictures_are_shown_as_text() {
-    let folder = Folder::with_rows(1);
+    let folder = Scene::with_rows(1);
     folder.shell("COLUMNS=400 dotfill guide safety").expect(0).prints("Exclude [internal-tables]");
     let page = folder.shell("dotfill guide first-migration").expect(0).stdout;
     assert!(page.contains("[ catch up ]") && !page.contains(".svg"), "{page}");
@@ -22,7 +22,7 @@ fn links_and_pictures_are_shown_as_text() {
 
 #[test]
 fn every_page_is_wrapped_and_whole() {
-    let folder = Folder::with_rows(1);
+    let folder = Scene::with_rows(1);
     for page in dotfill::guide::PAGES.iter().filter(|page| page.name != "commands") {
         let shown =
             folder.shell(&format!("COLUMNS=60 dotfill guide {}", page.name)).expect(0).stdout;

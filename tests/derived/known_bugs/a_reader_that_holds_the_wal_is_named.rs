@@ -9,13 +9,13 @@ use std::fs;
 use std::time::Duration;
 
 use crate::common::own_time::ends_within;
-use crate::tool::{Folder, eventually};
+use crate::scene::{Scene, eventually};
 
 const LIMIT: u64 = 4 << 20;
 
 #[test]
 fn and_the_job_waits_below_its_limit() {
-    let folder = Folder::with_rows(300_000);
+    let folder = Scene::with_rows(300_000);
     let app = folder.conn();
     app.execute_batch("PRAGMA wal_checkpoint(TRUNCATE)").unwrap();
     let size = fs::metadata(folder.path("t.db")).unwrap().len();

@@ -2,7 +2,6 @@
 //! by the time it writes.
 
 use std::io::{Cursor, Read};
-use std::path::PathBuf;
 use std::sync::Mutex;
 use std::sync::atomic::Ordering;
 
@@ -10,9 +9,8 @@ use dotfill::internal::engine::{self, Deltas, Outcome, RunOptions};
 use dotfill::internal::monitor::Quiet;
 use dotfill::migration::Migration;
 use dotfill::types::WriteMeter;
-use tempfile::TempDir;
 
-use crate::common::{Client, eventually, is_long_run};
+use crate::common::{Client, Scene, eventually, is_long_run};
 use crate::deltas::{self, export, try_apply};
 use crate::job::{Job, assert_none, assert_sound, one_column};
 use crate::watch::AfterCommit;
@@ -45,17 +43,17 @@ fn insert(numbers: &str) -> String {
 }
 
 /// The deltas of a table, and a receiver with the same rows.
-struct Scene {
-    folder: TempDir,
+struct Shipment {
+    folder: Scene,
     receiver: Client,
 }
 
-impl Scene {
+impl Shipment {
     /// If the receiver `has_column`, each insert has left a clock row for it.
     fn new((key, end): Shape, crsqlite: bool, has_column: bool, rows: u32) -> Self {
-        let folder = TempDir::new().unwrap();
+        let folder = Scene::new();
         let create = |name: &str, crsqlite: bool, target: &str| {
-            let client = Client::open(&folder.path().join(name));
+            let client = Client::open(&folder.path(name));
             let columns = format!("{key}, part INT NOT NULL DEFAULT 0, n INT, pad BLOB{target}");
             client.run(&format!("CREATE TABLE t ({columns}, {end}"), []);
             if crsqlite {
@@ -69,19 +67,15 @@ impl Scene {
         };
         drop(create("a.db", false, ""));
         let receiver = create("b.db", crsqlite, if has_column { ", target TEXT" } else { "" });
-        let source = folder.path().join("a.db");
+        let source = folder.path("a.db");
         Job { options: RunOptions::default(), ..Job::new(&source, migration()) }.run();
-        export(&source, &migration(), &folder.path().join("deltas"));
+        export(&source, &migration(), &folder.path("deltas"));
         Self { folder, receiver }
-    }
-
-    fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
     }
 
     /// The chain as a stream, without its manifest.
     fn unfinished_stream(&self) -> Vec<u8> {
-        let files = std::fs::read_dir(self.path("deltas")).unwrap();
+        let files = std::fs::read_dir(self.folder.path("deltas")).unwrap();
         let mut files: Vec<_> = files.map(|entry| entry.unwrap().path()).collect();
         files.sort();
         files.pop();
@@ -104,10 +98,11 @@ fn each_page_is_written_about_once() {
     const ROWS: u32 = 8000;
     for (at, shape) in SHAPES.into_iter().enumerate() {
         for (crsqlite, has_column) in [(false, false), (true, at % 2 == 1)] {
-            let scene = Scene::new(shape, crsqlite, has_column, ROWS);
+            let scene = Shipment::new(shape, crsqlite, has_column, ROWS);
             let meter = WriteMeter::start();
             let report =
-                try_apply(&scene.path("b.db"), &scene.path("deltas"), 200, &Quiet).unwrap();
+                try_apply(&scene.folder.path("b.db"), &scene.folder.path("deltas"), 200, &Quiet)
+                    .unwrap();
             let pages = meter.bytes() / 4096;
 
             assert_eq!((report.outcome, report.rows_written), (Outcome::Complete, ROWS.into()));
@@ -153,12 +148,12 @@ fn random_writes_between_the_look_up_and_the_store_are_respected() {
         let shape = SHAPES[usize::try_from(seed % 5).unwrap()];
         let (crsqlite, has_rowid) =
             (seed % 4 != 0, shape.0.contains("TEXT") && !shape.1.ends_with("ROWID"));
-        let scene = Scene::new(shape, crsqlite, true, ROWS);
+        let scene = Shipment::new(shape, crsqlite, true, ROWS);
         if crsqlite && seed % 2 == 1 {
             // As if the column had been added after the rows.
             scene.receiver.run("DELETE FROM t__crsql_clock WHERE col_name = 'target'", []);
         }
-        let app = Mutex::new((Client::open(&scene.path("b.db")), seed));
+        let app = Mutex::new((Client::open(&scene.folder.path("b.db")), seed));
         let monitor = AfterCommit::new(|commits| {
             let (client, state) = &mut *app.lock().unwrap();
             *state = state
@@ -171,7 +166,9 @@ fn random_writes_between_the_look_up_and_the_store_are_respected() {
                     .unwrap();
             }
         });
-        let report = try_apply(&scene.path("b.db"), &scene.path("deltas"), 10, &monitor).unwrap();
+        let report =
+            try_apply(&scene.folder.path("b.db"), &scene.folder.path("deltas"), 10, &monitor)
+                .unwrap();
 
         // The application's new rows have no value in the deltas.
         assert!(report.outcome == Outcome::Complete || report.is_outdated, "seed {seed}");
@@ -197,38 +194,42 @@ fn random_writes_between_the_look_up_and_the_store_are_respected() {
 
 #[test]
 fn a_rollback_removes_the_clock_rows_that_were_written_ahead() {
-    let scene = Scene::new(WITHOUT_ROWID, true, false, 300);
+    let scene = Shipment::new(WITHOUT_ROWID, true, false, 300);
     let clocks = || scene.receiver.rows("SELECT * FROM t__crsql_clock", []);
     let before = clocks();
     let mut options = RunOptions::default();
     (options.tuning.batch_rows_max, options.tuning.stage_percent) = (30, Some(10.0));
-    let deltas = Deltas::Folder(scene.path("deltas"));
-    let report = engine::apply(&scene.path("b.db"), deltas, &options, &Quiet).unwrap();
+    let deltas = Deltas::Folder(scene.folder.path("deltas"));
+    let report = engine::apply(&scene.folder.path("b.db"), deltas, &options, &Quiet).unwrap();
     assert_eq!((report.outcome, report.rows, report.rows_written), (Outcome::Interrupted, 30, 30));
     assert_eq!(clocks().len(), before.len() + 300, "premise");
     scene.assert_values_are_managed();
 
-    Job::new(scene.path("b.db"), migration()).rollback();
+    Job::new(scene.folder.path("b.db"), migration()).rollback();
     assert_eq!(clocks(), before);
 }
 
 #[test]
 fn the_rows_before_the_damage_of_a_stream_are_stored() {
-    let scene = Scene::new(TEXT, true, false, 300);
+    let scene = Shipment::new(TEXT, true, false, 300);
     let stream = [scene.unfinished_stream(), vec![7; 200]].concat();
     let deltas = Deltas::Stream(Box::new(Cursor::new(stream)));
-    let error = engine::apply(&scene.path("b.db"), deltas, &RunOptions::default(), &Quiet);
+    let error = engine::apply(&scene.folder.path("b.db"), deltas, &RunOptions::default(), &Quiet);
     assert!(matches!(error, Err(engine::RunError::Delta(_))), "{error:?}");
     assert_none(&scene.receiver, UNFILLED);
-    assert_eq!(deltas::apply_deltas(scene.path("b.db"), &scene.path("deltas")).rows_unchanged, 300);
+    assert_eq!(
+        deltas::apply_deltas(scene.folder.path("b.db"), &scene.folder.path("deltas"))
+            .rows_unchanged,
+        300
+    );
 }
 
 #[test]
 fn the_rows_of_a_stream_that_falls_silent_are_stored() {
-    let scene = Scene::new(TEXT, false, true, 300);
+    let scene = Shipment::new(TEXT, false, true, 300);
     let (silent, _open) = std::io::pipe().unwrap();
     let deltas = Deltas::Stream(Box::new(Cursor::new(scene.unfinished_stream()).chain(silent)));
-    let (db, options) = (scene.path("b.db"), RunOptions::default());
+    let (db, options) = (scene.folder.path("b.db"), RunOptions::default());
     let cancel = std::sync::Arc::clone(&options.cancel);
     let applying = std::thread::spawn(move || engine::apply(&db, deltas, &options, &Quiet));
     eventually("the rows are stored", || scene.receiver.value::<u64>(UNFILLED, []) == 0);

@@ -7,7 +7,7 @@ use dotfill::Options;
 
 use super::random_file::{Author, connect, contents, pragma};
 use crate::common::job::assert_sound;
-use crate::common::tool::Folder;
+use crate::common::scene::Scene;
 use crate::common::watch::AfterCommit;
 use crate::common::{Records, Replica, is_long_run, merge};
 
@@ -52,7 +52,7 @@ fn every_commit_leaves_a_sound_file_with_all_writes() {
 
 #[test]
 fn one_large_value_moves_in_many_transactions() {
-    let folder = Folder::with_rows(10);
+    let folder = Scene::with_rows(10);
     let sql = format!(
         "{BALLAST}; UPDATE t SET a = hex(randomblob(1000000)) WHERE id = 5; DROP TABLE ballast"
     );
@@ -66,7 +66,7 @@ fn one_large_value_moves_in_many_transactions() {
 
 #[test]
 fn the_free_pages_that_stay_have_no_copy_of_a_row() {
-    let folder = Folder::with_rows(10);
+    let folder = Scene::with_rows(10);
     let app = folder.conn();
     app.execute_batch(&format!(
         "PRAGMA secure_delete = ON; {BALLAST}; CREATE TABLE cards (number);
@@ -88,7 +88,7 @@ fn the_free_pages_that_stay_have_no_copy_of_a_row() {
 
 #[test]
 fn many_roots_move_in_few_changes_of_the_schema() {
-    let folder = Folder::with_rows(10);
+    let folder = Scene::with_rows(10);
     let tables: String =
         (0..300).map(|n| format!("CREATE TABLE t{n} (a UNIQUE, b UNIQUE);")).collect();
     let app = folder.conn();
@@ -119,7 +119,7 @@ fn a_replica_gets_no_change_record_and_continues_to_merge() {
 
 #[test]
 fn a_prepared_cut_over_still_switches() {
-    let folder = Folder::with_rows(5000);
+    let folder = Scene::with_rows(5000);
     folder.conn().execute_batch(BALLAST).unwrap();
     folder.write("m.sql", "ALTER TABLE t ADD n; UPDATE t SET n = length(a); ALTER TABLE t DROP a; CREATE INDEX t_n ON t (n)");
     folder.shell("dotfill run m.sql --db t.db --prepare").expect(4);
@@ -142,7 +142,7 @@ fn a_prepared_cut_over_still_switches() {
 
 #[test]
 fn many_databases_shrink_only_when_asked() {
-    let folder = Folder::with_rows(10);
+    let folder = Scene::with_rows(10);
     folder.conn().execute_batch(BALLAST).unwrap();
     folder.write("m.sql", "DROP TABLE ballast");
     folder.shell("dotfill run m.sql --db t.db").expect(0).prints("dotfill shrink --db t.db");
@@ -160,7 +160,7 @@ fn many_databases_shrink_only_when_asked() {
 
 #[test]
 fn a_shrink_is_seen_and_steered_from_another_shell() {
-    let folder = Folder::with_rows(10);
+    let folder = Scene::with_rows(10);
     folder.conn().execute_batch(&format!("{BALLAST}; DROP TABLE ballast")).unwrap();
     for db in ["a1.db", "'a*.db'"] {
         folder.write("steer.sh", format!(
@@ -190,7 +190,7 @@ fn a_damaged_or_unknown_file_is_refused_unchanged() {
         (4096 + 8, &[1, 0, 0, 0], "does not exist"),
     ];
     for (offset, bytes, problem) in cases {
-        let folder = Folder::with_rows(2000);
+        let folder = Scene::with_rows(2000);
         folder.conn().execute_batch(&format!("{BALLAST}; DROP TABLE ballast")).unwrap();
         let db = folder.path("t.db");
         std::fs::File::options()
@@ -209,7 +209,7 @@ fn a_damaged_or_unknown_file_is_refused_unchanged() {
 
 #[test]
 fn the_sql_of_users_cannot_reach_raw_pages() {
-    let folder = Folder::with_rows(10);
+    let folder = Scene::with_rows(10);
     folder.conn().execute_batch(&format!("{BALLAST}; DROP TABLE ballast")).unwrap();
     for sql in [
         "UPDATE sqlite_dbpage SET data = zeroblob(4096) WHERE pgno = 2",

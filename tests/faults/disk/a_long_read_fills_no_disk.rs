@@ -2,7 +2,7 @@
 //! checkpoint has extended the database. The tests need user namespaces.
 
 use super::random_file::Author;
-use crate::common::tool::Folder;
+use crate::common::scene::Scene;
 
 /// Runs a job `$runs` times behind a read, each time until it pauses or fails, and prints the size of the WAL.
 /// At last it prints what is free after the checkpoint.
@@ -29,7 +29,7 @@ fn the_allowance_belongs_to_the_wal_and_new_pages_count() {
         let disk = if history == 0 { 300 + random.below(40) } else { 24 + random.below(40) };
         let flags = if history < 2 { "" } else { "--wal-bytes-max=8GiB" };
         let (page, runs) = (4096 << random.below(5), 2 + random.below(2));
-        let folder = Folder::with_rows(1);
+        let folder = Scene::with_rows(1);
         folder.write(
             "m.sql",
             format!("UPDATE t SET a = zeroblob({})", 100_000 + random.below(200_000)),

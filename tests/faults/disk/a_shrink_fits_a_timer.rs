@@ -10,11 +10,11 @@ use rusqlite::Connection;
 
 use super::random_file::{connect, contents, pragma};
 use crate::common::job::assert_sound;
-use crate::common::tool::Folder;
+use crate::common::scene::Scene;
 
 /// A folder with `a.db`, whose table `e` takes 6 MiB, and a connection to it.
-fn database(before: &str, after: &str) -> (Folder, Connection) {
-    let folder = Folder::with_rows(1);
+fn database(before: &str, after: &str) -> (Scene, Connection) {
+    let folder = Scene::with_rows(1);
     let app = connect(&folder.path("a.db"));
     app.execute_batch(&format!(
         "{before}; CREATE TABLE e (id INTEGER PRIMARY KEY, v);
@@ -25,7 +25,7 @@ fn database(before: &str, after: &str) -> (Folder, Connection) {
     (folder, app)
 }
 
-fn size(folder: &Folder, name: &str) -> u64 {
+fn size(folder: &Scene, name: &str) -> u64 {
     folder.path(name).metadata().unwrap().len()
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dotfill::{Migration, Options};
 
-use crate::common::tool::Folder;
+use crate::common::scene::Scene;
 use crate::common::watch::AfterCommit;
 
 #[test]
@@ -13,7 +13,7 @@ fn large_rows_after_small_ones_keep_the_wal_small() {
     for sql in
         ["ALTER TABLE t DROP n", "UPDATE t SET n = 'longer'", "CREATE TABLE u AS SELECT * FROM t"]
     {
-        let folder = Folder::with_rows(5000);
+        let folder = Scene::with_rows(5000);
         let fill = "ALTER TABLE t ADD n; UPDATE t SET a = hex(zeroblob(200000)) WHERE id > 4900";
         folder.conn().execute_batch(fill).unwrap();
         folder.write("m.sql", sql);
@@ -26,8 +26,8 @@ fn large_rows_after_small_ones_keep_the_wal_small() {
     }
 }
 
-fn with_children() -> Folder {
-    let folder = Folder::with_rows(150);
+fn with_children() -> Scene {
+    let folder = Scene::with_rows(150);
     let children = "CREATE TABLE child (parent INTEGER REFERENCES t ON DELETE CASCADE);
         CREATE INDEX child_parent ON child (parent); INSERT INTO child SELECT 7 FROM t, t AS other";
     folder.conn().execute_batch(children).unwrap();
@@ -109,7 +109,7 @@ fn a_cascade_needs_the_lock_if_its_cut_over_cannot_catch_up() {
 
 #[test]
 fn the_plan_counts_the_children_of_triggers_and_of_new_keys() {
-    let folder = Folder::with_rows(150);
+    let folder = Scene::with_rows(150);
     let children = "CREATE TABLE child (parent INTEGER REFERENCES t ON UPDATE CASCADE);
         CREATE INDEX child_parent ON child (parent); INSERT INTO child SELECT 7 FROM t, t AS other;
         CREATE TRIGGER tidy BEFORE DELETE ON t BEGIN SELECT 1; DELETE FROM child WHERE parent = OLD.id; END";
@@ -140,8 +140,8 @@ fn a_slow_trigger_is_interrupted_at_an_explicit_limit() {
     assert_eq!(folder.number("SELECT count(*) FROM t WHERE a GLOB '*[^!]!'"), 150);
 }
 
-fn with_virtual_table(module: &str) -> Folder {
-    let folder = Folder::with_rows(15000);
+fn with_virtual_table(module: &str) -> Scene {
+    let folder = Scene::with_rows(15000);
     let sql = format!(
         "CREATE VIRTUAL TABLE v USING {module}(k, a, b); INSERT INTO v SELECT id, id % 2, id FROM t"
     );

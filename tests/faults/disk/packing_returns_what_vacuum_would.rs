@@ -10,7 +10,7 @@ use rusqlite::config::DbConfig;
 
 use super::random_file::{Author, connect, contents, pragma};
 use crate::common::job::{assert_sound, objects};
-use crate::common::tool::Folder;
+use crate::common::scene::Scene;
 use crate::common::watch::AfterCommit;
 use crate::common::{Records, Replica, is_long_run, merge};
 
@@ -93,7 +93,7 @@ fn the_estimate_is_within_a_fifth_of_the_gain() {
         ("zeroblob(iif(x % 50, 90, 3000))", "DELETE FROM events WHERE id % 2 AND id > 9000"),
     ];
     for (body, thinning) in cases {
-        let folder = Folder::with_rows(10);
+        let folder = Scene::with_rows(10);
         let db = folder.path("a.db");
         let table = events(16_000, body);
         let sql = format!("PRAGMA page_size = 512; {table}; {thinning}; PRAGMA journal_mode = WAL");
@@ -119,7 +119,7 @@ fn the_estimate_is_within_a_fifth_of_the_gain() {
 
 #[test]
 fn a_sample_of_full_leaves_promises_nothing() {
-    let folder = Folder::with_rows(10);
+    let folder = Scene::with_rows(10);
     let db = folder.path("a.db");
     let sql = "PRAGMA page_size = 512;
         CREATE TABLE events (id INTEGER PRIMARY KEY, body);
@@ -135,7 +135,7 @@ fn a_sample_of_full_leaves_promises_nothing() {
 
 #[test]
 fn large_rows_that_fill_their_pages_by_half_promise_nothing() {
-    let folder = Folder::with_rows(10);
+    let folder = Scene::with_rows(10);
     folder.conn().execute_batch(&format!("{}; VACUUM", events(300, "zeroblob(2100)"))).unwrap();
 
     let report = dotfill::shrink(folder.path("t.db"), &Options::new().pack(true)).unwrap();
@@ -146,7 +146,7 @@ fn large_rows_that_fill_their_pages_by_half_promise_nothing() {
 
 #[test]
 fn packing_changes_no_schema_and_needs_no_collation_or_disk() {
-    let folder = Folder::with_rows(10);
+    let folder = Scene::with_rows(10);
     let app = folder.conn();
     app.create_collation("backwards", |left: &str, right: &str| right.cmp(left)).unwrap();
     let table = events(5000, "zeroblob(90)");
@@ -167,7 +167,7 @@ fn packing_changes_no_schema_and_needs_no_collation_or_disk() {
 
 #[test]
 fn a_defensive_reader_keeps_its_cursor_and_then_sees_the_packed_search_index() {
-    let folder = Folder::with_rows(10);
+    let folder = Scene::with_rows(10);
     let app = folder.conn();
     app.execute_batch(&format!(
         "{}; CREATE VIRTUAL TABLE words USING fts5(key); CREATE VIRTUAL TABLE boxes USING rtree(id, x, y);
@@ -213,7 +213,7 @@ fn a_defensive_reader_keeps_its_cursor_and_then_sees_the_packed_search_index() {
 #[test]
 fn no_copy_of_a_row_escapes_secure_delete() {
     for auto_vacuum in ["NONE", "INCREMENTAL"] {
-        let folder = Folder::with_rows(10);
+        let folder = Scene::with_rows(10);
         let app = connect(&folder.path("a.db"));
         app.execute_batch(&format!(
             "PRAGMA secure_delete = ON; PRAGMA auto_vacuum = {auto_vacuum};
@@ -253,7 +253,7 @@ fn a_replica_and_its_clocks_are_packed_without_a_change_record() {
 
 #[test]
 fn the_copy_of_an_open_migration_is_named_and_still_switches() {
-    let folder = Folder::with_rows(10);
+    let folder = Scene::with_rows(10);
     folder.conn().execute_batch(&events(6000, "zeroblob(90)")).unwrap();
     folder.write("m.sql", "ALTER TABLE events DROP extra; UPDATE events SET body = key || body");
     folder.shell("dotfill run m.sql --db t.db --prepare").expect(4);
@@ -269,7 +269,7 @@ fn the_copy_of_an_open_migration_is_named_and_still_switches() {
 
 #[test]
 fn users_are_told_what_they_would_gain() {
-    let folder = Folder::with_rows(10);
+    let folder = Scene::with_rows(10);
     folder.conn().execute_batch(&events(12_000, "zeroblob(900)")).unwrap();
     folder.write("m.sql", "DELETE FROM events WHERE id % 2");
     let advice = "dotfill shrink --db t.db --pack";

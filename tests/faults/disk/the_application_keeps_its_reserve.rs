@@ -1,11 +1,11 @@
 //! On a small volume, every way stops before the reserve, and continues once there is room. The
 //! tests need user namespaces.
 
-use crate::common::tool::{Folder, Output};
+use crate::common::scene::{Output, Scene};
 
 /// A table of 8 MiB.
-fn folder(sql: &str) -> Folder {
-    let folder = Folder::with_rows(4000);
+fn folder(sql: &str) -> Scene {
+    let folder = Scene::with_rows(4000);
     folder
         .conn()
         .execute_batch("UPDATE t SET a = hex(randomblob(1000)); PRAGMA journal_mode = WAL")
@@ -15,7 +15,7 @@ fn folder(sql: &str) -> Folder {
 }
 
 /// Runs `commands` on a volume that has so many KiB free until they remove the file `filler`.
-pub fn on_volume(folder: &Folder, free_kib: u32, commands: &str) -> Output {
+pub fn on_volume(folder: &Scene, free_kib: u32, commands: &str) -> Output {
     let script = format!(
         "unset TMPDIR SQLITE_TMPDIR
         mkdir -p volume; mount -t tmpfs -o size=128m none volume; cp t.db m.* volume; cd volume

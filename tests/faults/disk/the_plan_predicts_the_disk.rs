@@ -3,17 +3,17 @@
 use serde_json::Value;
 
 use super::the_application_keeps_its_reserve::on_volume;
-use crate::common::tool::Folder;
+use crate::common::scene::Scene;
 
 /// The sample has the first 40 of every 200 rows of `t`.
-fn folder(setup: &str, sql: &str) -> Folder {
-    let folder = Folder::with_rows(20_000);
+fn folder(setup: &str, sql: &str) -> Scene {
+    let folder = Scene::with_rows(20_000);
     folder.conn().execute_batch(&format!("{setup}; PRAGMA journal_mode = WAL")).unwrap();
     folder.write("m.sql", sql);
     folder
 }
 
-fn result(folder: &Folder, command: &str) -> Value {
+fn result(folder: &Scene, command: &str) -> Value {
     folder
         .shell(&format!("dotfill {command} m.sql --db t.db --wal-bytes-max 4MiB --json"))
         .expect(0)

@@ -1,7 +1,7 @@
 //! `fleet close` and `fleet publish` keep the order that derived columns need.
 
-use crate::common::{corrosion_tables, dotfill, extension, migration_file};
-use crate::crsqlite::fleet::{COLUMN, Scene, Service};
+use crate::common::{corrosion_tables, dotfill, extension};
+use crate::crsqlite::fleet::{COLUMN, Fleet, Service};
 
 const RECORDS: &str = "SELECT CAST(count(*) AS TEXT) FROM machines__crsql_clock \
                        WHERE col_name = 'owner' AND col_version > 0";
@@ -10,7 +10,7 @@ const TRIGGERS: &str = "SELECT CAST(count(*) AS TEXT) FROM sqlite_schema \
 
 #[test]
 fn no_node_closes_before_all_have_derived_the_last_rows() {
-    let scene = Scene::new();
+    let scene = Fleet::new();
     let _services = scene.start(COLUMN);
     // The query holds back only the node that has the row, because that table is not replicated.
     for node in &scene.nodes {
@@ -34,7 +34,7 @@ fn no_node_closes_before_all_have_derived_the_last_rows() {
 
 #[test]
 fn a_publication_waits_for_every_node_and_moves_to_another_one() {
-    let scene = Scene::new();
+    let scene = Fleet::new();
     let [a, b] = scene.start(COLUMN);
     scene.command(0, &["publish", "owner"]).expect(2).expect_words(&["fleet close"]);
     let closed = scene.command(0, &["close", "owner"]).expect(0);
@@ -70,7 +70,7 @@ fn a_publication_waits_for_every_node_and_moves_to_another_one() {
 #[test]
 fn a_changed_source_is_a_warning_and_a_late_row_needs_anyway() {
     for is_late in [false, true] {
-        let scene = Scene::new();
+        let scene = Fleet::new();
         let _services = scene.start(COLUMN);
         scene.command(0, &["close", "owner"]).expect(0);
         scene.nodes[0].run("UPDATE machines SET app = 'mail' WHERE id = 2", []);
@@ -88,7 +88,7 @@ fn a_changed_source_is_a_warning_and_a_late_row_needs_anyway() {
 
 #[test]
 fn a_finished_order_is_repeated_if_a_value_lacks_its_record() {
-    let scene = Scene::new();
+    let scene = Fleet::new();
     let _services = scene.start(COLUMN);
     scene.command(0, &["close", "owner"]).expect(0);
     scene.command(0, &["publish", "owner"]).expect(0);
@@ -102,10 +102,10 @@ fn a_finished_order_is_repeated_if_a_value_lacks_its_record() {
 
 #[test]
 fn commands_on_one_node_heed_the_reports_of_the_others() {
-    let scene = Scene::new();
+    let scene = Fleet::new();
     let _service = Service::of("a", &scene.nodes[0]);
     drop(Service::of("b", &scene.nodes[1]));
-    let file = migration_file(scene.folder.path(), COLUMN);
+    let file = scene.folder.migration_file(COLUMN);
     scene.nodes[1].alter("machines", "ALTER TABLE machines ADD COLUMN owner TEXT");
     scene.order(0, &["start", &file, "--nodes", "a,b"]);
     scene.until("the fill", || scene.status(0, "owner").json["nodes"][0]["done"] == true);
@@ -124,10 +124,10 @@ fn commands_on_one_node_heed_the_reports_of_the_others() {
 
 #[test]
 fn a_canary_is_not_closed_while_the_agent_knows_other_nodes() {
-    let scene = Scene::new();
+    let scene = Fleet::new();
     let service = Service::of("a", &scene.nodes[0]);
     drop(Service::of("b", &scene.nodes[1]));
-    let file = migration_file(scene.folder.path(), COLUMN);
+    let file = scene.folder.migration_file(COLUMN);
     scene.command(0, &["start", &file, "--nodes", "a"]).expect(0);
     drop(service);
 

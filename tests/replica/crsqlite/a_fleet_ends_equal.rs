@@ -5,10 +5,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::common::{
-    ChangeRecord, Records, Replica, apply, dotfill, eventually, merge, migration_file,
-};
-use crate::crsqlite::fleet::{COLUMN, SCHEMA, SET, Scene, Service};
+use crate::common::{ChangeRecord, Records, Replica, apply, dotfill, eventually, merge};
+use crate::crsqlite::fleet::{COLUMN, Fleet, SCHEMA, SET, Service};
 
 const OWNERS: &str =
     "SELECT group_concat(quote(owner)) FROM (SELECT owner FROM machines ORDER BY id)";
@@ -35,7 +33,7 @@ fn send_where(from: &Replica, to: &Replica, is_sent: impl Fn(&ChangeRecord) -> b
 
 #[test]
 fn closing_waits_for_rows_in_flight_and_reports_late_ones() {
-    let scene = Scene::new();
+    let scene = Fleet::new();
     let [a, b] = &scene.nodes;
     let _services = scene.start(COLUMN);
     // A client's row has reached one node, and the order overtakes it on the way to the other.
@@ -72,7 +70,7 @@ fn closing_waits_for_rows_in_flight_and_reports_late_ones() {
 
 #[test]
 fn an_update_that_overtakes_its_insert_is_no_late_row() {
-    let scene = Scene::new();
+    let scene = Fleet::new();
     let [a, b] = &scene.nodes;
     let _services = scene.start(COLUMN);
     scene.command(0, &["close", "owner"]).expect(0);
@@ -98,12 +96,12 @@ fn an_update_that_overtakes_its_insert_is_no_late_row() {
 
 #[test]
 fn a_node_that_missed_a_removal_does_not_count_and_runs_the_corrected_file() {
-    let scene = Scene::new();
+    let scene = Fleet::new();
     let [_a, b] = scene.start(&COLUMN.replace("'o-'", "'wrong-'"));
     drop(b);
     scene.order(0, &["remove", "owner"]);
     scene.until("the removal", || scene.status(0, "owner").json["nodes"][0]["phase"] == "removed");
-    let file = migration_file(scene.folder.path(), COLUMN);
+    let file = scene.folder.migration_file(COLUMN);
     let start = ["start", &file, "--nodes", "a,b"];
     scene
         .command(0, &start)
@@ -121,7 +119,7 @@ fn a_node_that_missed_a_removal_does_not_count_and_runs_the_corrected_file() {
 
 #[test]
 fn a_set_is_not_closed_midway_and_starts_clean_after_its_removal() {
-    let scene = Scene::new();
+    let scene = Fleet::new();
     let _services = scene.start(SET);
     let mode = ["mode", "tags", "read-new-write-new"];
     scene
@@ -157,7 +155,7 @@ fn a_set_is_not_closed_midway_and_starts_clean_after_its_removal() {
 
 #[test]
 fn an_epoch_closes_again_after_one_node_alone_went_back() {
-    let scene = Scene::new();
+    let scene = Fleet::new();
     let [_a, b] = scene.start(SET);
     let closed = ["mode", "tags", "read-new-write-new", "--oldest-client", "2.0"];
     scene.command(0, &closed).expect(0);
@@ -172,7 +170,7 @@ fn an_epoch_closes_again_after_one_node_alone_went_back() {
 
 #[test]
 fn a_node_with_dirty_objects_is_verified_between_two_jobs_of_its_service() {
-    let scene = Scene::new();
+    let scene = Fleet::new();
     let a = &scene.nodes[0];
     drop(scene.start(SET));
     a.run("INSERT INTO projects VALUES ('P2', '[\"c\"]')", []);
@@ -184,7 +182,7 @@ fn a_node_with_dirty_objects_is_verified_between_two_jobs_of_its_service() {
 
 #[test]
 fn a_gate_that_was_overtaken_by_writes_of_the_new_form_is_tried_again() {
-    let scene = Scene::new();
+    let scene = Fleet::new();
     let [a, b] = &scene.nodes;
     let services = scene.start(SET);
     let mode = |mode| ["mode", "tags", mode, "--oldest-client", "2.0"];
@@ -225,7 +223,7 @@ fn write_steadily(node: &Replica, name: &str, stop: &AtomicBool) -> u64 {
 
 #[test]
 fn the_gates_of_a_set_open_under_steady_writes() {
-    let scene = Scene::new();
+    let scene = Fleet::new();
     let _services = scene.start(SET);
     let stop = AtomicBool::new(false);
     let written: u64 = std::thread::scope(|scope| {
@@ -254,7 +252,7 @@ fn the_gates_of_a_set_open_under_steady_writes() {
 
 #[test]
 fn only_real_divergence_is_called_that() {
-    let scene = Scene::new();
+    let scene = Fleet::new();
     let [a, b] = &scene.nodes;
     let _services = scene.start(COLUMN);
     let rows = || {
@@ -277,10 +275,10 @@ fn only_real_divergence_is_called_that() {
 
 #[test]
 fn a_failure_on_one_node_ends_the_command_with_its_reason() {
-    let scene = Scene::new();
+    let scene = Fleet::new();
     scene.nodes[1].execute_batch("CREATE TABLE lookup (id INTEGER PRIMARY KEY, app TEXT)").unwrap();
     let _services = [Service::of("a", &scene.nodes[0]), Service::of("b", &scene.nodes[1])];
-    let file = migration_file(scene.folder.path(), &COLUMN.replace("machines", "lookup"));
+    let file = scene.folder.migration_file(&COLUMN.replace("machines", "lookup"));
     scene.command(1, &["start", &file, "--nodes", "a,b"]).expect(1);
     let status = scene.status(1, "owner").expect(1);
     let reason = status.json["reason"].as_str().unwrap();
@@ -291,8 +289,8 @@ fn a_failure_on_one_node_ends_the_command_with_its_reason() {
 
 #[test]
 fn a_sql_file_is_refused_with_the_advice_to_run_it_on_one_node() {
-    let scene = Scene::new();
-    let file = scene.folder.path().join("upper.sql");
+    let scene = Fleet::new();
+    let file = scene.folder.path("upper.sql");
     std::fs::write(&file, "UPDATE machines SET app = upper(app);").unwrap();
     let refused = scene.command(0, &["start", file.to_str().unwrap(), "--nodes", "a,b"]);
     refused.expect(2).expect_words(&["run it on one node", "upper.sql --db"]);
@@ -300,7 +298,7 @@ fn a_sql_file_is_refused_with_the_advice_to_run_it_on_one_node() {
 
 #[test]
 fn the_first_format_is_read_and_a_later_one_is_refused() {
-    let scene = Scene::new();
+    let scene = Fleet::new();
     let a = &scene.nodes[0];
     let _service = Service::of("a", a);
     drop(Service::of("b", &scene.nodes[1]));

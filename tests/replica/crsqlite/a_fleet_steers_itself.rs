@@ -3,13 +3,13 @@
 
 use dotfill::internal::status::StatusReader;
 
-use crate::common::{Replica, dotfill, extension, migration_file};
-use crate::crsqlite::fleet::{COLUMN, SET, Scene, Service};
+use crate::common::{Replica, dotfill, extension};
+use crate::crsqlite::fleet::{COLUMN, Fleet, SET, Service};
 
 #[test]
 fn a_column_takes_one_order_to_start_and_one_to_end() {
-    let scene = Scene::new();
-    let file = migration_file(scene.folder.path(), COLUMN);
+    let scene = Fleet::new();
+    let file = scene.folder.migration_file(COLUMN);
     let mut services = [Service::of("a", &scene.nodes[0]), Service::of("b", &scene.nodes[1])];
     scene.order(0, &["start", &file, "--nodes", "a,b"]);
     scene.until_done("owner");
@@ -50,8 +50,8 @@ fn a_column_takes_one_order_to_start_and_one_to_end() {
 
 #[test]
 fn a_set_goes_through_its_modes_with_one_order() {
-    let scene = Scene::new();
-    let file = migration_file(scene.folder.path(), SET);
+    let scene = Fleet::new();
+    let file = scene.folder.migration_file(SET);
     let _services = [Service::of("a", &scene.nodes[0]), Service::of("b", &scene.nodes[1])];
     scene.order(0, &["start", &file, "--nodes", "a,b"]);
     scene.until_done("tags");
@@ -81,8 +81,8 @@ fn a_set_goes_through_its_modes_with_one_order() {
 
 #[test]
 fn a_node_that_is_gone_for_good_is_waited_for_no_more_and_counts_again_when_it_returns() {
-    let scene = Scene::new();
-    let file = migration_file(scene.folder.path(), SET);
+    let scene = Fleet::new();
+    let file = scene.folder.migration_file(SET);
     let _service = Service::of("a", &scene.nodes[0]);
     // This one has been there, and is off now.
     drop(Service::of("b", &scene.nodes[1]));
@@ -106,7 +106,7 @@ fn a_node_that_is_gone_for_good_is_waited_for_no_more_and_counts_again_when_it_r
 
 #[test]
 fn named_objects_and_their_guards_are_alike_on_every_node() {
-    let scene = Scene::new();
+    let scene = Fleet::new();
     let a = &scene.nodes[0];
     a.run("INSERT INTO projects VALUES ('P2', '[1]'), ('P3', '[1]')", []);
     scene.replicate();

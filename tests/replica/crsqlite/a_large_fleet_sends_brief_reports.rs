@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::common::{Records, Replica, apply, dotfill, eventually, merge, migration_file};
-use crate::crsqlite::fleet::{COLUMN, SCHEMA, SET, Scene, Service};
+use crate::common::{Records, Replica, apply, dotfill, eventually, merge};
+use crate::crsqlite::fleet::{COLUMN, Fleet, SCHEMA, SET, Service};
 
 const LARGEST: &str = "SELECT max(length(node_site || ack || says)) FROM dotfill_replicas";
 const RECORDS: &str = "SELECT sum(col_version) FROM dotfill_replicas__crsql_clock";
@@ -25,7 +25,7 @@ fn merge_from_sites(node: &Replica, sites: std::ops::Range<u8>) {
 
 #[test]
 fn closing_waits_for_one_write_among_many_sites_and_is_silent_afterwards() {
-    let scene = Scene::new();
+    let scene = Fleet::new();
     let [a, b] = &scene.nodes;
     merge_from_sites(a, 10..110);
     scene.replicate();
@@ -72,7 +72,7 @@ fn closing_waits_for_one_write_among_many_sites_and_is_silent_afterwards() {
 
 #[test]
 fn five_nodes_close_an_epoch_briefly_and_refuse_a_node_that_is_too_old() {
-    let scene = Scene::new();
+    let scene = Fleet::new();
     let a = &scene.nodes[0];
     let more = ["c", "d", "e"].map(|name| {
         let node = Replica::with_tables(SCHEMA, &["machines", "projects"]);
@@ -90,7 +90,7 @@ fn five_nodes_close_an_epoch_briefly_and_refuse_a_node_that_is_too_old() {
         });
     };
 
-    scene.order(0, &["start", &migration_file(scene.folder.path(), SET), "--nodes", "a,b,c,d,e"]);
+    scene.order(0, &["start", &scene.folder.migration_file(SET), "--nodes", "a,b,c,d,e"]);
     scene.order(0, &["mode", "tags", "read-new-write-new", "--oldest-client", "2.0"]);
     until("the epoch", &|| scene.status(0, "tags").code == 0);
     let last = scene.status(0, "tags").json["nodes"][4].clone();
@@ -109,7 +109,7 @@ fn five_nodes_close_an_epoch_briefly_and_refuse_a_node_that_is_too_old() {
 
 #[test]
 fn a_large_fleet_is_summarised_with_the_nodes_that_it_waits_for() {
-    let scene = Scene::new();
+    let scene = Fleet::new();
     let a = &scene.nodes[0];
     drop(scene.start(COLUMN));
     let names: Vec<_> = (3..=100).map(|i| format!("edge-{i}")).collect();
@@ -130,9 +130,9 @@ fn a_large_fleet_is_summarised_with_the_nodes_that_it_waits_for() {
 
 #[test]
 fn a_plan_counts_the_reports_within_a_factor_of_two() {
-    let scene = Scene::new();
+    let scene = Fleet::new();
     let a = &scene.nodes[0];
-    let file = migration_file(scene.folder.path(), COLUMN);
+    let file = scene.folder.migration_file(COLUMN);
     let plan = |replicas| {
         let words = ["plan", &file, "--db", a.db(), "--replicas", replicas, "--json"];
         dotfill(&words).expect(0).json["fleet_reports"].clone()

@@ -1,14 +1,14 @@
 //! A rolling add and an owned index need every node of a Corrosion cluster.
 
-use crate::common::{dotfill, migration_file};
+use crate::common::dotfill;
 use crate::crsqlite::a_retirement_needs_every_node::add_member;
 use crate::crsqlite::a_rolling_add_sends_nothing_early::{doctor, of_corrosion, reload, start};
-use crate::crsqlite::fleet::{COLUMN, Scene, Service};
+use crate::crsqlite::fleet::{COLUMN, Fleet, Service};
 
 const INDEX: &str = "SELECT count(*) || '' FROM sqlite_schema WHERE name LIKE '%machines_by_app'";
 
-fn index_file(scene: &Scene, id: &str) -> String {
-    let file = scene.folder.path().join(format!("{id}.sql"));
+fn index_file(scene: &Fleet, id: &str) -> String {
+    let file = scene.folder.path(&format!("{id}.sql"));
     let text = "-- dotfill: own-indexes\nCREATE INDEX machines_by_app ON machines (app);";
     std::fs::write(&file, text).unwrap();
     file.display().to_string()
@@ -19,7 +19,7 @@ fn a_node_that_joins_a_rolling_add_mutes_and_is_waited_for() {
     let (scene, [_a, service_b]) = of_corrosion();
     let [a, b] = &scene.nodes;
     drop(service_b);
-    let file = migration_file(scene.folder.path(), COLUMN);
+    let file = scene.folder.migration_file(COLUMN);
     for command in ["plan", "schema"] {
         dotfill(&[command, &file, "--db", a.db()]).expect(0).expect_words(&["--rolling"]);
     }
@@ -49,7 +49,7 @@ fn a_node_that_joins_a_rolling_add_mutes_and_is_waited_for() {
 fn refusals_lead_to_the_flag_before_the_reload() {
     let (scene, _services) = of_corrosion();
     let db = scene.nodes[0].db();
-    let file = scene.folder.path().join("change.sql");
+    let file = scene.folder.path("change.sql");
     let refusal = |sql: &str, flags: &[&str]| {
         std::fs::write(&file, format!("ALTER TABLE machines {sql};")).unwrap();
         dotfill(&[&["plan", file.to_str().unwrap(), "--db", db], flags].concat()).expect(2)
@@ -61,7 +61,7 @@ fn refusals_lead_to_the_flag_before_the_reload() {
         refusal("DROP COLUMN app", flags).expect_words(&["--retire"]);
     }
 
-    let file = migration_file(scene.folder.path(), COLUMN);
+    let file = scene.folder.migration_file(COLUMN);
     scene.command(0, &["start", &file, "--nodes", "a,b"]).expect(1);
     let said = scene.paste_hint("owner").expect(0).stdout;
     assert!(said.contains("muted") && said.contains("add machines.owner"), "{said}");
@@ -136,7 +136,7 @@ fn an_owned_index_is_dropped_after_close_and_after_forget() {
     let _b = Service::of("b", &scene.nodes[1]);
     reload(&scene.nodes[0], "owner TEXT");
     reload(&scene.nodes[1], "owner TEXT");
-    let file = migration_file(scene.folder.path(), COLUMN);
+    let file = scene.folder.migration_file(COLUMN);
     scene.command(0, &["start", &file, "--nodes", "a,b"]).expect(0);
     assert_eq!(scene.on_both(INDEX), ["2"; 2]);
 }
@@ -149,13 +149,13 @@ fn the_owned_index_of_a_closed_column_is_dropped_as_the_refusal_says() {
     }
     let index = "[[change]]\nkind = \"index\"\nname = \"machines_by_app\"\ntable = \"machines\"\n\
                  columns = [\"app\"]\nowned = true\n";
-    let file = migration_file(scene.folder.path(), &format!("{COLUMN}{index}"));
+    let file = scene.folder.migration_file(&format!("{COLUMN}{index}"));
     scene.command(0, &["start", &file, "--nodes", "a,b"]).expect(0);
     scene.command(0, &["close", "owner"]).expect(0);
     let sql = "DROP INDEX \"machines_by_app\";";
     scene.command(0, &["remove", "owner"]).expect(2).expect_words(&[sql]);
 
-    let file = scene.folder.path().join("drop-index.sql");
+    let file = scene.folder.path("drop-index.sql");
     std::fs::write(&file, sql).unwrap();
     for node in &scene.nodes {
         dotfill(&["run", file.to_str().unwrap(), "--db", node.db()]).expect(0);

@@ -1,18 +1,18 @@
 //! `fleet start --retire` on replicas with Corrosion's tables.
 
 use crate::common::{
-    Output, Records, Replica, assert_order_is_as_recorded, corrosion_tables, merge, migration_file,
+    Output, Records, Replica, assert_order_is_as_recorded, corrosion_tables, merge,
 };
 use crate::crsqlite::a_rolling_add_sends_nothing_early::{doctor, of_corrosion, reload};
-use crate::crsqlite::fleet::{COLUMN, SCHEMA, Scene, Service};
+use crate::crsqlite::fleet::{COLUMN, Fleet, SCHEMA, Service};
 
 /// The values and the clock rows of `app`.
 pub const LEFT: &str = "SELECT (SELECT count(app) FROM machines) || ' ' || count(*) \
                     FROM machines__crsql_clock WHERE col_name = 'app'";
 const ROWS: &str = "SELECT count(*) || ' ' || total(id) || ' ' || count(owner) FROM machines";
 
-pub fn retire(scene: &Scene, sql: &str, more: &[&str]) -> Output {
-    let file = scene.folder.path().join("drop.sql");
+pub fn retire(scene: &Fleet, sql: &str, more: &[&str]) -> Output {
+    let file = scene.folder.path("drop.sql");
     std::fs::write(&file, sql).unwrap();
     let words = ["start", file.to_str().unwrap(), "--nodes", "a,b", "--retire"];
     scene.command(0, &[&words, more].concat())
@@ -88,7 +88,7 @@ fn every_row_still_reaches_a_new_node_and_late_records_are_emptied() {
 #[test]
 fn the_gates_of_a_drop_hold_and_the_order_that_reads_the_column_ends() {
     // With Corrosion's tables, a publication would need an agent.
-    let scene = Scene::new();
+    let scene = Fleet::new();
     let _services = scene.start(COLUMN);
     let refused = |sql: &str, why: &str| retire(&scene, sql, &[]).expect(2).expect_words(&[why]);
     for order in ["close", "publish"] {
@@ -112,14 +112,14 @@ fn the_gates_of_a_drop_hold_and_the_order_that_reads_the_column_ends() {
     assert_eq!(scene.on_both(LEFT), ["0 0"; 2]);
     assert_eq!(scene.on_both("SELECT group_concat(owner) FROM machines"), ["o-web,o-db"; 2]);
     assert_eq!(scene.on_both("SELECT group_concat(id) FROM dotfill_migrations"), ["drop"; 2]);
-    let file = migration_file(scene.folder.path(), COLUMN);
+    let file = scene.folder.migration_file(COLUMN);
     let again = scene.command(0, &["start", &file, "--nodes", "a,b"]);
     again.expect(2).expect_words(&["is retired"]);
 }
 
 #[test]
 fn a_node_that_missed_the_publication_keeps_the_source_of_its_unpublished_values() {
-    let scene = Scene::new();
+    let scene = Fleet::new();
     let [_a, service_b] = scene.start(&COLUMN.replace("|| app", "|| coalesce(app, '')"));
     let b = &scene.nodes[1];
     drop(service_b);

@@ -1,15 +1,15 @@
 //! No cell is emptied before every node has agreed, and none that a row or an order still needs.
 
-use crate::common::{Replica, corrosion_tables, dotfill, migration_file};
+use crate::common::{Replica, corrosion_tables, dotfill};
 use crate::crsqlite::a_retired_column_is_emptied_without_records::{DROP, LEFT, retire};
 use crate::crsqlite::a_rolling_add_sends_nothing_early::{of_corrosion, reload, start};
-use crate::crsqlite::fleet::{COLUMN, Scene, Service};
+use crate::crsqlite::fleet::{COLUMN, Fleet, Service};
 
 const APPS: &str = "SELECT coalesce(group_concat(app), '') FROM machines";
 const TRIGGERS: &str = "SELECT count(*) || '' FROM sqlite_schema WHERE name GLOB '_dotfill_mute_*'";
 
 /// Two nodes whose table has another column, so that `app` can be retired.
-fn scene() -> (Scene, [Service; 2]) {
+fn scene() -> (Fleet, [Service; 2]) {
     let (scene, services) = of_corrosion();
     for node in &scene.nodes {
         reload(node, "owner TEXT");
@@ -18,8 +18,8 @@ fn scene() -> (Scene, [Service; 2]) {
 }
 
 /// Two nodes on which `owner` is derived from `app`, and published.
-fn published(after_close: impl FnOnce(&Scene)) -> (Scene, [Service; 2]) {
-    let scene = Scene::new();
+fn published(after_close: impl FnOnce(&Fleet)) -> (Fleet, [Service; 2]) {
+    let scene = Fleet::new();
     let services = scene.start(COLUMN);
     scene.command(0, &["close", "owner"]).expect(0);
     after_close(&scene);
@@ -31,8 +31,8 @@ fn published(after_close: impl FnOnce(&Scene)) -> (Scene, [Service; 2]) {
     (scene, services)
 }
 
-fn drop_file(scene: &Scene) -> String {
-    let file = scene.folder.path().join("drop.sql");
+fn drop_file(scene: &Fleet) -> String {
+    let file = scene.folder.path("drop.sql");
     std::fs::write(&file, DROP).unwrap();
     file.display().to_string()
 }
@@ -44,7 +44,7 @@ pub fn add_member(node: &Replica, other: &Replica) {
     node.run(sql, [other.site_id()]);
 }
 
-fn status_says(scene: &Scene, id: &str, words: &str) -> bool {
+fn status_says(scene: &Fleet, id: &str, words: &str) -> bool {
     scene.status(0, id).stdout.contains(words)
 }
 
@@ -150,9 +150,9 @@ fn a_source_that_was_updated_after_the_publication_is_kept() {
     a.run("UPDATE machines SET owner = 'o-billing' WHERE id = 1", []);
     retire(&scene, DROP, &[]).expect(0);
     assert_eq!(scene.on_both("SELECT group_concat(owner) FROM machines"), ["o-billing,ann"; 2]);
-    let file = migration_file(scene.folder.path(), COLUMN);
+    let file = scene.folder.migration_file(COLUMN);
     dotfill(&["run", &file, "--db", a.db()]).expect(2).expect_words(&["is retired"]);
-    let file = migration_file(scene.folder.path(), &COLUMN.replace("\"owner\"", "\"team\""));
+    let file = scene.folder.migration_file(&COLUMN.replace("\"owner\"", "\"team\""));
     dotfill(&["run", &file, "--db", a.db()]).expect(2).expect_words(&["is retired"]);
 }
 
@@ -196,7 +196,7 @@ fn an_update_on_a_dropped_node_is_kept_until_its_value_is_derived() {
 fn a_retirement_and_a_migration_that_meet_both_stop() {
     let (scene, _services) = scene();
     let extension = crate::common::extension().display().to_string();
-    let (column, drop) = (migration_file(scene.folder.path(), COLUMN), drop_file(&scene));
+    let (column, drop) = (scene.folder.migration_file(COLUMN), drop_file(&scene));
     for (node, words) in scene.nodes.iter().zip([&[&*drop, "--retire"][..], &[&*column]]) {
         let place = ["--nodes", "a,b", "--db", node.db(), "--crsqlite", &extension, "--no-wait"];
         dotfill(&[&["fleet", "start"], words, &place].concat()).expect(0);
@@ -248,7 +248,7 @@ fn two_columns_with_random_keys_are_emptied_with_few_writes() {
     );
     let size = a.count("SELECT page_count * page_size FROM pragma_page_count, pragma_page_size");
     a.execute_batch("PRAGMA wal_checkpoint(TRUNCATE)").unwrap();
-    let file = scene.folder.path().join("drop.sql");
+    let file = scene.folder.path("drop.sql");
     std::fs::write(&file, "ALTER TABLE hosts DROP app; ALTER TABLE hosts DROP note;").unwrap();
     let extension = crate::common::extension().display().to_string();
     let order = |words: &[&str]| {

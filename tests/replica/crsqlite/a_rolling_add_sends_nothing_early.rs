@@ -5,15 +5,14 @@ use serde_json::Value;
 
 use crate::common::{
     Output, Records, Replica, assert_order_is_as_recorded, corrosion_tables, dotfill,
-    migration_file,
 };
-use crate::crsqlite::fleet::{COLUMN, Scene, Service};
+use crate::crsqlite::fleet::{COLUMN, Fleet, Service};
 
 const TRIGGERS: &str = "SELECT count(*) || '' FROM sqlite_schema WHERE name GLOB '_dotfill_mute_*'";
 const OWNERS: &str = "SELECT group_concat(id || owner, ' ') FROM machines";
 
-pub fn of_corrosion() -> (Scene, [Service; 2]) {
-    let scene = Scene::new();
+pub fn of_corrosion() -> (Fleet, [Service; 2]) {
+    let scene = Fleet::new();
     for node in &scene.nodes {
         corrosion_tables(node);
     }
@@ -21,8 +20,8 @@ pub fn of_corrosion() -> (Scene, [Service; 2]) {
     (scene, services)
 }
 
-pub fn start(scene: &Scene, migration: &str) -> Output {
-    let file = migration_file(scene.folder.path(), migration);
+pub fn start(scene: &Fleet, migration: &str) -> Output {
+    let file = scene.folder.migration_file(migration);
     scene.command(0, &["start", &file, "--nodes", "a,b", "--rolling"])
 }
 
@@ -39,7 +38,7 @@ pub fn doctor(node: &Replica) -> Output {
     dotfill(&["doctor", "--db", node.db(), "--json"])
 }
 
-fn reported(scene: &Scene, node: usize, key: &str) -> Value {
+fn reported(scene: &Fleet, node: usize, key: &str) -> Value {
     scene.status(0, "owner").json["nodes"][node][key].clone()
 }
 
@@ -56,7 +55,7 @@ fn assert_refuses(node: &Replica, column: &str) {
 }
 
 /// Every kind of write of an old client. Each must leave a record, or its version would be a gap.
-fn write_as_old_client(scene: &Scene, node: usize, id: u32) {
+fn write_as_old_client(scene: &Fleet, node: usize, id: u32) {
     for sql in [
         format!("INSERT INTO machines (id, app) VALUES ({id}, 'new'), ({id} + 1, 'new')"),
         format!("REPLACE INTO machines (id, app) VALUES ({id}, 'again')"),
@@ -156,7 +155,7 @@ fn what_cannot_be_muted_is_refused_and_doctor_finds_the_rest() {
     start(&scene, &COLUMN.replace("machines", "beats")).expect(2).expect_words(&["only its key"]);
 
     drop(service_b);
-    let file = migration_file(scene.folder.path(), COLUMN);
+    let file = scene.folder.migration_file(COLUMN);
     scene.order(0, &["start", &file, "--nodes", "a,b", "--rolling"]);
     doctor(b).expect(1).expect_words(&["not muted", "service"]);
     scene.until("a mutes", || reported(&scene, 0, "muted") == true);

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::common::{Output, Replica, dotfill, extension, merge, migration_file, start};
+use crate::common::{Output, Replica, Scene, dotfill, extension, merge, start};
 
 pub const COLUMN: &str = "id = \"owner\"\n[[change]]\nkind = \"column\"\ntable = \"machines\"\ncolumn = \"owner\"\n\
                       type = \"TEXT\"\nvalue = \"'o-' || app\"\n";
@@ -49,18 +49,18 @@ impl Drop for Service {
     }
 }
 
-pub struct Scene {
+pub struct Fleet {
     pub nodes: [Replica; 2],
-    pub folder: tempfile::TempDir,
+    pub folder: Scene,
 }
 
-impl Scene {
+impl Fleet {
     pub fn new() -> Self {
         let node = || Replica::with_tables(SCHEMA, &["machines", "projects"]);
         let nodes = [node(), node()];
         nodes[0].run("INSERT INTO machines VALUES (1, 'web'), (2, 'db')", []);
         nodes[0].run("INSERT INTO projects VALUES ('P1', '[\"a\",\"b\"]')", []);
-        let scene = Self { nodes, folder: tempfile::tempdir().unwrap() };
+        let scene = Self { nodes, folder: Scene::new() };
         scene.replicate();
         scene
     }
@@ -118,7 +118,7 @@ impl Scene {
     /// Starts both services and a migration.
     pub fn start(&self, migration: &str) -> [Service; 2] {
         let services = [Service::of("a", &self.nodes[0]), Service::of("b", &self.nodes[1])];
-        let file = migration_file(self.folder.path(), migration);
+        let file = self.folder.migration_file(migration);
         self.command(0, &["start", &file, "--nodes", "a,b"]).expect(0);
         services
     }

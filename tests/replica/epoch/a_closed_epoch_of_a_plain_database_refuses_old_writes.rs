@@ -3,7 +3,7 @@
 
 use crate::common::{plain_db, sqlite_shell};
 use crate::epoch::plain::Plain;
-use crate::epoch::scenario::{PROJECTS, REFUSAL, tags};
+use crate::epoch::set_migration::{PROJECTS, REFUSAL, tags};
 
 const ROWS: &str =
     "INSERT INTO projects VALUES ('P1', 'one', '[\"a\",\"b\"]'), ('P2', 'two', NULL)";

@@ -1,7 +1,7 @@
 //! A set whose old form is the rows of a child table, on real replicas.
 
 use crate::common::{Replica, dotfill, merge, merge_both_ways};
-use crate::epoch::scenario::Scene;
+use crate::epoch::set_migration::SetMigration;
 
 const SCHEMA: &str = "CREATE TABLE projects(id TEXT NOT NULL PRIMARY KEY, name TEXT);
     CREATE TABLE tags(project TEXT NOT NULL, tag TEXT NOT NULL, note TEXT, PRIMARY KEY (project, tag));";
@@ -30,13 +30,13 @@ fn shown(replica: &Replica, id: &str) -> String {
     )
 }
 
-fn closed(policy: &str) -> (Replica, Replica, Replica, Scene) {
+fn closed(policy: &str) -> (Replica, Replica, Replica, SetMigration) {
     let (a, b, old) = (replica(), replica(), replica());
     a.run("INSERT INTO projects VALUES ('P1', 'one'), ('P2', 'two')", []);
     a.run("INSERT INTO tags VALUES ('P1', 'a', NULL), ('P1', 'b', 'note')", []);
     merge_both_ways(&a, &b);
     merge_both_ways(&a, &old);
-    let scene = Scene::new(&toml(policy), &[&a, &b]);
+    let scene = SetMigration::new(&toml(policy), &[&a, &b]);
     scene.close_epoch(&[&a, &b]);
     (a, b, old, scene)
 }

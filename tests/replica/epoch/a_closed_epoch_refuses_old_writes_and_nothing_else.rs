@@ -3,14 +3,14 @@
 use rusqlite::ErrorCode;
 
 use crate::common::{Client, Replica, merge, merge_both_ways};
-use crate::epoch::scenario::{REFUSAL, Scene, add, projects, shown, tags};
+use crate::epoch::set_migration::{REFUSAL, SetMigration, add, projects, shown, tags};
 
 /// Two replicas in a closed epoch, with P1 (`a`, `b`) and P2 (no tags).
-fn closed(policy: &str) -> (Replica, Replica, Scene) {
+fn closed(policy: &str) -> (Replica, Replica, SetMigration) {
     let (a, b) = (projects(), projects());
     a.run("INSERT INTO projects VALUES ('P1', 'one', '[\"a\",\"b\"]'), ('P2', 'two', NULL)", []);
     merge_both_ways(&a, &b);
-    let scene = Scene::new(&tags(policy), &[&a, &b]);
+    let scene = SetMigration::new(&tags(policy), &[&a, &b]);
     scene.close_epoch(&[&a, &b]);
     (a, b, scene)
 }

@@ -10,7 +10,7 @@ use dotfill::internal::state::Mode;
 
 use crate::common::plain_db;
 use crate::epoch::plain::Plain;
-use crate::epoch::scenario::{PROJECTS, REFUSAL, tags};
+use crate::epoch::set_migration::{PROJECTS, REFUSAL, tags};
 
 const ROWS: &str = "WITH RECURSIVE i(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM i WHERE i < 400)
     INSERT INTO projects SELECT 'P' || i, 'n', '[\"a\",\"b' || (i % 3) || '\"]' FROM i;";

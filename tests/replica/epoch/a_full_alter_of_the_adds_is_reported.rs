@@ -1,7 +1,7 @@
 //! cr-sqlite's full `crsql_commit_alter` of the table of adds gives adds of ours clock rows.
 
 use crate::common::{Replica, dotfill, merge_both_ways};
-use crate::epoch::scenario::{Scene, add, projects, remove, shown, tags};
+use crate::epoch::set_migration::{SetMigration, add, projects, remove, shown, tags};
 
 const ROWS: &str = "WITH RECURSIVE i(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM i WHERE i < 20)
     INSERT INTO projects SELECT 'P' || i, 'n', '[\"a\",\"b\"]' FROM i;";
@@ -19,7 +19,7 @@ fn while_the_old_form_leads_and_after() {
     a.execute_batch(ROWS).unwrap();
     b.run("UPDATE projects SET name = 'b' WHERE id = 'P0'", []);
     merge_both_ways(&a, &b);
-    let scene = Scene::new(&tags("reject"), &[&a, &b]);
+    let scene = SetMigration::new(&tags("reject"), &[&a, &b]);
     for replica in [&a, &b] {
         scene.run(replica);
     }

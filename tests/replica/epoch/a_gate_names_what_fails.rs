@@ -5,7 +5,7 @@ use std::fs;
 use serde_json::Value;
 
 use crate::common::{Output, dotfill, merge_both_ways};
-use crate::epoch::scenario::{Scene, add, projects, site, tags};
+use crate::epoch::set_migration::{SetMigration, add, projects, site, tags};
 
 /// The failing conditions of a report: name and evidence.
 fn failing(output: &Output) -> Vec<(String, String)> {
@@ -36,7 +36,7 @@ fn each_condition_fails_with_its_evidence_and_then_holds() {
     merge_both_ways(&a, &b);
     b.run("UPDATE projects SET name = 'from b' WHERE id = 'P2'", []);
     merge_both_ways(&a, &b);
-    let scene = Scene::new(&tags("reject"), &[&a, &b]);
+    let scene = SetMigration::new(&tags("reject"), &[&a, &b]);
     scene.run(&a);
     scene.run(&b);
     let to = "read-new-write-old";
@@ -92,7 +92,7 @@ fn each_condition_fails_with_its_evidence_and_then_holds() {
     scene.advance(&a, old, &[]).expect(2).expect_words(&["--export FILE", "--no-export"]);
     scene.ack(&a);
     scene.ack(&b);
-    let kept = scene.folder().join("kept.jsonl");
+    let kept = scene.folder.path("kept.jsonl");
     let kept = kept.to_str().unwrap();
     refused(
         scene.advance(&a, old, &["--export", kept]),
@@ -111,7 +111,7 @@ fn each_condition_fails_with_its_evidence_and_then_holds() {
 fn people_read_a_table() {
     let a = projects();
     a.run("INSERT INTO projects VALUES ('P1', 'one', '[\"a\"]')", []);
-    let scene = Scene::new(&tags("reject"), &[&a]);
+    let scene = SetMigration::new(&tags("reject"), &[&a]);
     scene.run(&a);
     let args = ["advance", &scene.migration, "--db", a.db(), "--to", "read-new-write-old"];
     let output = dotfill(&args).expect(6);
@@ -136,7 +136,7 @@ fn people_read_a_table() {
 #[test]
 fn a_migration_of_columns_has_no_modes() {
     let a = projects();
-    let scene = Scene::new(
+    let scene = SetMigration::new(
         "id = \"names\"\n[[change]]\nkind = \"column\"\ntable = \"projects\"\ncolumn = \"upper\"\n\
          type = \"TEXT\"\nvalue = \"upper(name)\"\n",
         &[&a],

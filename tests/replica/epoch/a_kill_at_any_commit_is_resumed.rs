@@ -18,7 +18,7 @@ use rusqlite::types::Value;
 use crate::common::kill;
 use crate::common::{Client, extension, merge, merge_both_ways, plain_db};
 use crate::epoch::plain::{Plain, STEPS};
-use crate::epoch::scenario::{PROJECTS, projects, site, tags};
+use crate::epoch::set_migration::{PROJECTS, projects, site, tags};
 
 const ROWS: &str = "WITH RECURSIVE i(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM i WHERE i < 30)
     INSERT INTO projects SELECT 'P' || i, 'n', '[\"a\",\"b' || (i % 3) || '\"]' FROM i;";

@@ -1,7 +1,7 @@
 //! A REPLACE keeps the causal length of a set's object, also in the extension's cache.
 
 use crate::common::{Client, Replica, dotfill, extension};
-use crate::epoch::scenario::{Scene, add, shown, tags, with_one_project};
+use crate::epoch::set_migration::{SetMigration, add, shown, tags, with_one_project};
 
 const LENGTHS: &str =
     "SELECT group_concat(DISTINCT cl) FROM crsql_changes WHERE \"table\" = 'projects'";
@@ -55,10 +55,10 @@ fn check(replica: &Replica, writes: &[&str], has_name: bool) {
 #[test]
 fn beside_a_derived_column_and_in_either_order_of_the_triggers() {
     let [a] = &with_one_project();
-    let scene = Scene::new(&tags("reject"), &[a]);
+    let scene = SetMigration::new(&tags("reject"), &[a]);
     scene.run(a);
     add(a, "P1", "x");
-    let file = scene.folder().join("loud.sql");
+    let file = scene.folder.path("loud.sql");
     let derive = "-- dotfill: derive\nALTER TABLE projects ADD COLUMN loud TEXT;
         UPDATE projects SET loud = upper(name);";
     std::fs::write(&file, derive).unwrap();
@@ -79,7 +79,7 @@ fn beside_a_derived_column_and_in_either_order_of_the_triggers() {
 #[test]
 fn in_a_table_that_has_only_its_key_left() {
     let [a] = &with_one_project();
-    let scene = Scene::new(&tags("reject"), &[a]);
+    let scene = SetMigration::new(&tags("reject"), &[a]);
     scene.run(a);
     add(a, "P1", "x");
     for command in ["close", "forget"] {

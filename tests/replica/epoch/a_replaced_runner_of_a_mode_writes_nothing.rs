@@ -10,7 +10,7 @@ use dotfill::internal::state::Mode;
 use rusqlite::Connection;
 
 use crate::epoch::plain::{Plain, STEPS};
-use crate::epoch::scenario::{PROJECTS, tags};
+use crate::epoch::set_migration::{PROJECTS, tags};
 use crate::steal::steal_everywhere;
 
 const ROWS: &str = "WITH RECURSIVE i(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM i WHERE i < 30)

@@ -6,7 +6,9 @@ use crate::common::{
     Records, Replica, apply, apply_to_restored, dotfill, merge, merge_both_ways, plain_db,
 };
 use crate::epoch::plain::{Plain, STEPS};
-use crate::epoch::scenario::{PROJECTS, Scene, add, feed, remove, shown, tags, with_one_project};
+use crate::epoch::set_migration::{
+    PROJECTS, SetMigration, add, feed, remove, shown, tags, with_one_project,
+};
 
 fn recreate(replica: &Replica, list: Option<&str>) {
     replica.run("DELETE FROM projects WHERE id = 'P1'", []);
@@ -16,7 +18,7 @@ fn recreate(replica: &Replica, list: Option<&str>) {
 #[test]
 fn in_every_mode_and_whatever_arrives_first() {
     let [a, b] = &with_one_project();
-    let scene = Scene::new(&tags("reject"), &[a, b]);
+    let scene = SetMigration::new(&tags("reject"), &[a, b]);
     let check = |stage: &str| {
         recreate(a, None);
         add(a, "P1", stage);
@@ -59,7 +61,7 @@ fn in_every_mode_and_whatever_arrives_first() {
 #[test]
 fn a_new_list_may_have_a_removed_element_and_is_derived_without_records() {
     let [a] = &with_one_project();
-    let scene = Scene::new(&tags("reject"), &[a]);
+    let scene = SetMigration::new(&tags("reject"), &[a]);
     scene.run(a);
     let dot = || a.value::<String>("SELECT hex(dot) FROM project_tag_adds WHERE element = 'p'", []);
     let first = dot();
@@ -80,7 +82,7 @@ fn a_new_list_may_have_a_removed_element_and_is_derived_without_records() {
 #[test]
 fn deltas_fill_only_the_life_that_was_exported() {
     let [a, fed] = &with_one_project();
-    let scene = Scene::new(&tags("reject"), &[a]);
+    let scene = SetMigration::new(&tags("reject"), &[a]);
     scene.run(a);
     let first = scene.export(a, "first");
     recreate(a, Some(r#"["x",7]"#));
@@ -103,7 +105,7 @@ fn deltas_fill_only_the_life_that_was_exported() {
 fn a_late_write_to_a_former_life_adds_nothing() {
     for policy in ["translate", "quarantine"] {
         let [a, laptop] = &with_one_project();
-        let scene = Scene::new(&tags(policy), &[a]);
+        let scene = SetMigration::new(&tags(policy), &[a]);
         scene.close_epoch(&[a]);
         laptop.run(r#"UPDATE projects SET tags = '["decided"]'"#, []);
         merge(laptop, a);
@@ -121,7 +123,7 @@ fn a_late_write_to_a_former_life_adds_nothing() {
 #[test]
 fn admit_translates_a_list_that_loses_its_merge_into_the_present_life() {
     let [a, laptop] = &with_one_project();
-    let scene = Scene::new(&tags("translate"), &[a]);
+    let scene = SetMigration::new(&tags("translate"), &[a]);
     recreate(a, None);
     merge_both_ways(a, laptop);
     a.run(r#"UPDATE projects SET tags = '["q"]'"#, []);
@@ -139,7 +141,7 @@ fn admit_translates_a_list_that_loses_its_merge_into_the_present_life() {
         "op_id": "laptop-1", "object": {"table": "projects", "key": ["P1"]}, "kind": "tags.set",
         "schema_version": 1, "effect": {"elements": ["p", "x", "late"]},
     });
-    let file = scene.folder().join("operations.jsonl");
+    let file = scene.folder.path("operations.jsonl");
     std::fs::write(&file, format!("{operation}\n")).unwrap();
     let output = dotfill(&["admit", "--db", a.db(), "--ops", file.to_str().unwrap()]).expect(0);
     let decision: serde_json::Value = serde_json::from_str(&output.stdout).unwrap();
@@ -189,7 +191,7 @@ fn in_a_plain_table_only_the_new_list_counts() {
 #[test]
 fn while_clients_may_remove_no_element_is_shown_that_has_only_former_dots() {
     let [a] = &with_one_project();
-    let scene = Scene::new(&tags("reject"), &[a]);
+    let scene = SetMigration::new(&tags("reject"), &[a]);
     scene.write_both(&[a]);
     recreate(a, Some(r#"["p","x"]"#));
     assert_eq!(shown(a, "P1"), ["x"]);
@@ -219,9 +221,9 @@ fn in_a_plain_table_a_held_write_ends_with_its_object() {
 #[test]
 fn a_restored_replica_keeps_the_life_of_its_own_later_add() {
     let [a, b] = &with_one_project();
-    let scene = Scene::new(&tags("reject"), &[a, b]);
+    let scene = SetMigration::new(&tags("reject"), &[a, b]);
     scene.close_epoch(&[a, b]);
-    let backup = scene.folder().join("backup.db");
+    let backup = scene.folder.path("backup.db");
     a.run("VACUUM INTO ?1", [backup.to_str().unwrap()]);
     add(a, "P1", "former");
     merge(a, b);
@@ -243,7 +245,7 @@ fn objects_that_were_deleted_before_the_migration_keep_their_lives() {
     let many = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 300)
         INSERT INTO projects (id) SELECT 'D' || i FROM n";
     a.run(many, []);
-    let scene = Scene::new(&tags("reject"), &[b]);
+    let scene = SetMigration::new(&tags("reject"), &[b]);
     scene.run(b);
     a.run("DELETE FROM projects", []);
     a.run("INSERT INTO projects (id) VALUES ('D300')", []);
@@ -298,7 +300,7 @@ fn in_a_plain_table_a_recursive_replace_keeps_the_set() {
 #[test]
 fn with_recursive_triggers_a_replace_keeps_the_set_and_a_delete_ends_it() {
     let [a, b] = &with_one_project();
-    Scene::new(&tags("reject"), &[a, b]).close_epoch(&[a, b]);
+    SetMigration::new(&tags("reject"), &[a, b]).close_epoch(&[a, b]);
     a.pragma_update(None, "recursive_triggers", true).unwrap();
     for want in [&["p", "q", "x"][..], &["x"]] {
         add(a, "P1", "x");

@@ -5,7 +5,9 @@ use rusqlite::Connection;
 
 use crate::common::{Output, PlainDb, Replica, dotfill, extension, merge, plain_db};
 use crate::epoch::plain::{Plain, STEPS};
-use crate::epoch::scenario::{PROJECTS, Scene, add, remove, shown, tags, with_one_project};
+use crate::epoch::set_migration::{
+    PROJECTS, SetMigration, add, remove, shown, tags, with_one_project,
+};
 
 const RECREATE: &str =
     "DELETE FROM projects WHERE id = 'P1'; INSERT INTO projects (id) VALUES ('P1');";
@@ -29,7 +31,7 @@ fn shown_after(conn: &Connection, sql: &str) -> String {
     conn.query_row(all, [], |row| row.get(0)).unwrap()
 }
 
-fn finish(scene: &Scene, replica: &Replica) {
+fn finish(scene: &SetMigration, replica: &Replica) {
     for command in ["close", "forget"] {
         scene.command(command, replica, &[]).expect(0);
     }
@@ -38,7 +40,7 @@ fn finish(scene: &Scene, replica: &Replica) {
 #[test]
 fn the_rollback_of_a_purge_restores_sets_on_every_replica() {
     let [a, b] = &with_one_project();
-    let scene = Scene::new(&tags("reject"), &[a, b]);
+    let scene = SetMigration::new(&tags("reject"), &[a, b]);
     for replica in [a, b] {
         scene.run(replica);
         finish(&scene, replica);
@@ -63,7 +65,7 @@ fn the_rollback_of_a_purge_restores_sets_on_every_replica() {
 #[test]
 fn a_purge_in_a_closed_epoch_warns_that_its_sets_end() {
     let [a] = &with_one_project();
-    let scene = Scene::new(&tags("reject"), &[a]);
+    let scene = SetMigration::new(&tags("reject"), &[a]);
     scene.close_epoch(&[a]);
     scene.compact(&[a]);
     for (command, flag) in [("run", "--in-place"), ("rollback", "--drop-anyway")] {
@@ -77,7 +79,7 @@ fn a_purge_in_a_closed_epoch_warns_that_its_sets_end() {
 fn a_file_can_alter_tables_in_every_mode() {
     let [a] = &with_one_project();
     a.execute_batch("CREATE TABLE t0 (a)").unwrap();
-    let scene = Scene::new(&tags("reject"), &[a]);
+    let scene = SetMigration::new(&tags("reject"), &[a]);
     let rename = |n: u32| {
         let sql = format!("ALTER TABLE t{n} RENAME TO t{};", n + 1);
         on_file("run", a.db(), (&format!("rename{n}"), &sql), &[]);
@@ -119,7 +121,7 @@ fn a_rebuilt_plain_table_still_ends_its_sets() {
 fn after_crsql_as_table_a_set_works_without_the_extension() {
     for is_finished in [true, false] {
         let [a] = &with_one_project();
-        let scene = Scene::new(&tags("reject"), &[a]);
+        let scene = SetMigration::new(&tags("reject"), &[a]);
         scene.run(a);
         if is_finished {
             finish(&scene, a);
@@ -148,7 +150,7 @@ fn after_crsql_as_table_a_set_works_without_the_extension() {
 #[test]
 fn doctor_repairs_a_forgotten_set_that_has_lost_a_table() {
     let [a] = &with_one_project();
-    let scene = Scene::new(&tags("reject"), &[a]);
+    let scene = SetMigration::new(&tags("reject"), &[a]);
     scene.run(a);
     finish(&scene, a);
     remove(a, "P1", "q");
@@ -309,7 +311,7 @@ fn a_delete_is_prepared_only_if_no_object_can_get_a_deleted_key() {
 fn after_a_reset_of_the_clock_tables_no_object_gets_a_former_set() {
     for (last_write, want) in [("", "x"), ("DELETE FROM projects", "")] {
         let [a, b] = &with_one_project();
-        let scene = Scene::new(&tags("reject"), &[a, b]);
+        let scene = SetMigration::new(&tags("reject"), &[a, b]);
         for replica in [a, b] {
             scene.run(replica);
             scene.command("close", replica, &[]).expect(0);

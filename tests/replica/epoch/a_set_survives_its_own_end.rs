@@ -1,12 +1,14 @@
 //! A new replica gets the elements of a finished set, and a rollback restores no object without them.
 
 use crate::common::{dotfill, extension, merge, merge_both_ways};
-use crate::epoch::scenario::{Scene, add, projects, remove, shown, tags, with_one_project};
+use crate::epoch::set_migration::{
+    SetMigration, add, projects, remove, shown, tags, with_one_project,
+};
 
 #[test]
 fn a_new_replica_gets_the_published_elements_and_no_superseded_one() {
     let [a, b] = with_one_project();
-    let (scene, new) = (Scene::new(&tags("reject"), &[&a, &b]), projects());
+    let (scene, new) = (SetMigration::new(&tags("reject"), &[&a, &b]), projects());
     scene.run(&new);
     scene.command("close", &new, &[]).expect(0);
     a.run(r#"INSERT INTO projects VALUES ('P2', 'two', '["r","s"]')"#, []);
@@ -44,11 +46,11 @@ fn a_new_replica_gets_the_published_elements_and_no_superseded_one() {
 #[test]
 fn a_rollback_restores_no_object_without_its_set() {
     let [a] = with_one_project();
-    let scene = Scene::new(&tags("reject"), &[&a]);
+    let scene = SetMigration::new(&tags("reject"), &[&a]);
     scene.close_epoch(&[&a]);
     a.run("INSERT INTO projects (id, name) VALUES ('P2', 'two')", []);
     add(&a, "P2", "r");
-    let file = scene.folder().join("purge.sql");
+    let file = scene.folder.path("purge.sql");
     std::fs::write(&file, "DELETE FROM projects WHERE name = 'two'").unwrap();
     let command = |verb: &str, flags: &[&str]| {
         let (file, library) = (file.to_str().unwrap(), extension().to_str().unwrap());

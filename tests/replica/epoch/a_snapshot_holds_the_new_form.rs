@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::common::{Replica, dotfill, merge_both_ways, plain_db};
 use crate::epoch::plain::Plain;
-use crate::epoch::scenario::{PROJECTS, Scene, add, projects, remove, site, tags};
+use crate::epoch::set_migration::{PROJECTS, SetMigration, add, projects, remove, site, tags};
 
 const ROWS: &str = "WITH RECURSIVE i(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM i WHERE i < 1500)
     INSERT INTO projects SELECT 'P' || i, 'n', '[\"a\",\"b\"]' FROM i;";
@@ -73,7 +73,7 @@ fn replicas_that_hold_the_same_write_the_same() {
     a.execute_batch(ROWS).unwrap();
     b.run("UPDATE projects SET name = 'b' WHERE id = 'P0'", []);
     merge_both_ways(&a, &b);
-    let scene = Scene::new(&tags("reject"), &[&a, &b]);
+    let scene = SetMigration::new(&tags("reject"), &[&a, &b]);
     scene.close_epoch(&[&a, &b]);
     remove(&a, "P1", "a");
     remove(&a, "P2", "a");
@@ -81,7 +81,7 @@ fn replicas_that_hold_the_same_write_the_same() {
     add(&b, "P3", "a");
     add(&b, "P3", "c");
     merge_both_ways(&a, &b);
-    let file = scene.folder().join("new.jsonl");
+    let file = scene.folder.path("new.jsonl");
     std::fs::write(&file, "{\"format\":\"dotfill-snapshot\",\"at\":\"yesterday\"}\n").unwrap();
     let mut bodies = Vec::new();
     for replica in [&a, &b] {
@@ -116,7 +116,7 @@ fn replicas_that_hold_the_same_write_the_same() {
         bodies.push(text.split_once('\n').unwrap().1.rsplit_once("\n{").unwrap().0.to_owned());
     }
     assert_eq!(bodies[0], bodies[1]);
-    let left = std::fs::read_dir(scene.folder()).unwrap().flatten();
+    let left = std::fs::read_dir(scene.folder.root()).unwrap().flatten();
     let left: Vec<_> =
         left.filter(|f| f.file_name().to_string_lossy().contains(".dotfill-")).collect();
     assert!(left.is_empty(), "{left:?}");

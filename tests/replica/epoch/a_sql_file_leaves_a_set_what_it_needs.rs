@@ -2,7 +2,7 @@
 
 use crate::common::{Output, Replica, dotfill, extension, plain_db};
 use crate::epoch::plain::Plain;
-use crate::epoch::scenario::{PROJECTS, Scene, projects, shown, tags};
+use crate::epoch::set_migration::{PROJECTS, SetMigration, projects, shown, tags};
 
 const ROWS: &str = "WITH RECURSIVE i(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM i WHERE i < 200)
     INSERT INTO projects SELECT 'P' || i, 'n', '[\"a\",\"b\"]' FROM i;";
@@ -23,7 +23,7 @@ fn alter(replica: &Replica, sql: &str, flags: &[&str]) -> Output {
 fn an_open_set_keeps_its_names() {
     let replica = projects();
     replica.execute_batch(ROWS).unwrap();
-    let scene = Scene::new(&tags("reject"), &[&replica]);
+    let scene = SetMigration::new(&tags("reject"), &[&replica]);
     scene.run(&replica);
     let before = replica.schema();
     for sql in [
@@ -51,7 +51,7 @@ fn the_refusals_of_a_finished_set_go_with_its_list() {
     for (is_forgotten, flags) in [(false, &[][..]), (true, &["--max-lock", "1ms"])] {
         let replica = projects();
         replica.execute_batch(ROWS).unwrap();
-        let scene = Scene::new(&tags("reject"), &[&replica]);
+        let scene = SetMigration::new(&tags("reject"), &[&replica]);
         scene.close_epoch(&[&replica]);
         scene.compact(&[&replica]);
         scene.command("close", &replica, &[]).expect_complete();

@@ -2,7 +2,7 @@
 //! to write instead, and the old write stays pending until that was done.
 
 use crate::common::{Replica, corrosion_tables, merge};
-use crate::epoch::scenario::{PROJECTS, Scene, projects, shown, tags};
+use crate::epoch::set_migration::{PROJECTS, SetMigration, projects, shown, tags};
 
 const NEW_FORM: &str = "
     CREATE TABLE project_tag_adds(id TEXT NOT NULL, element NOT NULL, dot BLOB NOT NULL,
@@ -18,7 +18,7 @@ fn the_statements_are_told_and_once_the_agent_has_run_them_the_write_is_settled(
     let old = projects();
     a.run("INSERT INTO projects VALUES ('P1', 'one', '[\"a\"]')", []);
     corrosion_tables(&a);
-    let scene = Scene::new(&tags("reject"), &[&a]);
+    let scene = SetMigration::new(&tags("reject"), &[&a]);
     let run = || scene.command("run", &a, &[]).expect_complete();
     run();
     for mode in ["read-new-write-old", "read-new-write-both", "read-new-write-new"] {
@@ -67,7 +67,7 @@ fn the_agent_translates_a_child_row_and_hides_only_one_of_a_former_life() {
         "source = \"tags\"\nformat = \"json\"",
         "source_table = \"tags\"\nelement = \"tag\"",
     );
-    let scene = Scene::new(&file, &[&a]);
+    let scene = SetMigration::new(&file, &[&a]);
     let run = || scene.command("run", &a, &[]).expect_complete();
     run();
     for mode in ["read-new-write-old", "read-new-write-both", "read-new-write-new"] {

@@ -1,13 +1,15 @@
 //! Closing the epoch gives every replica the same list, which nothing changes or hides afterwards.
 
 use crate::common::{Replica, merge};
-use crate::epoch::scenario::{REFUSAL, Scene, add, feed, remove, shown, tags, with_one_project};
+use crate::epoch::set_migration::{
+    REFUSAL, SetMigration, add, feed, remove, shown, tags, with_one_project,
+};
 
 const NEW: &str = "read-new-write-new";
 const APPEND_X: &str = r#"UPDATE projects SET tags = '["p","q","x"]'"#;
 
-fn writing_both(a: &Replica, b: &Replica) -> Scene {
-    let scene = Scene::new(&tags("reject"), &[a, b]);
+fn writing_both(a: &Replica, b: &Replica) -> SetMigration {
+    let scene = SetMigration::new(&tags("reject"), &[a, b]);
     scene.write_both(&[a, b]);
     scene.ack(a);
     scene.ack(b);
@@ -45,7 +47,7 @@ fn one_remove_covers_a_write_of_both_forms() {
 #[test]
 fn compaction_does_not_hide_a_translated_element() {
     let [a, b, laptop] = &with_one_project();
-    let scene = Scene::new(&tags("translate"), &[a, b]);
+    let scene = SetMigration::new(&tags("translate"), &[a, b]);
     scene.close_epoch(&[a, b]);
     laptop.run(APPEND_X, []);
     merge(laptop, a);
@@ -68,7 +70,7 @@ fn a_replace_may_keep_a_guarded_list_but_not_clear_it() {
         assert_eq!(shown(replica, "P1"), ["p", "q"]);
     };
     let [a, fed] = &with_one_project();
-    let scene = Scene::new(&tags("reject"), &[a]);
+    let scene = SetMigration::new(&tags("reject"), &[a]);
     scene.write_both(&[a]);
     scene.advance(a, NEW, &["--object", "P1"]).expect(0);
     check(a);
@@ -81,7 +83,7 @@ fn a_replace_may_keep_a_guarded_list_but_not_clear_it() {
 #[test]
 fn the_epoch_closes_again_after_one_replica_went_back() {
     let [a, b] = &with_one_project();
-    let scene = Scene::new(&tags("reject"), &[a, b]);
+    let scene = SetMigration::new(&tags("reject"), &[a, b]);
     scene.close_epoch(&[a, b]);
     scene.command("rollback", a, &["--to", "read-new-write-both"]).expect(0);
     assert_eq!(scene.advance(a, NEW, &[]).expect(0).json["is_closing"], true);
@@ -97,7 +99,7 @@ fn after_a_step_back_an_old_client_can_remove_a_translated_element() {
         (&[], &["p", "q", "x"]),
     ] {
         let [a, b, laptop] = &with_one_project();
-        let scene = Scene::new(&tags("translate"), &[a, b]);
+        let scene = SetMigration::new(&tags("translate"), &[a, b]);
         scene.close_epoch(&[a, b]);
         laptop.run(APPEND_X, []);
         merge(laptop, a);

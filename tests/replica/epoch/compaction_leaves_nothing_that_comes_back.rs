@@ -4,7 +4,7 @@
 use std::fs;
 
 use crate::common::{Records, Replica, apply, merge, merge_both_ways};
-use crate::epoch::scenario::{Scene, add, projects, remove, shown, tags};
+use crate::epoch::set_migration::{SetMigration, add, projects, remove, shown, tags};
 
 /// Sends everything that a replica has, as if the other one had never seen it.
 fn resend(from: &Replica, to: &Replica) {
@@ -24,7 +24,7 @@ fn the_old_form_of_a_column_goes_without_a_change_record() {
     b.run("UPDATE projects SET name = 'b' WHERE id = 'P0'", []);
     merge_both_ways(&a, &b);
     merge_both_ways(&a, &old);
-    let scene = Scene::new(&tags("reject"), &[&a, &b]);
+    let scene = SetMigration::new(&tags("reject"), &[&a, &b]);
     scene.close_epoch(&[&a, &b]);
     remove(&a, "P1", "a");
     add(&b, "P2", "c");
@@ -33,7 +33,7 @@ fn the_old_form_of_a_column_goes_without_a_change_record() {
 
     scene.ack_ready(&a);
     scene.ack_ready(&b);
-    let kept = scene.folder().join("kept.jsonl");
+    let kept = scene.folder.path("kept.jsonl");
     for replica in [&a, &b] {
         let versions = Records::of(replica).versions;
         let args = ["--export", kept.to_str().unwrap()];
@@ -97,7 +97,7 @@ fn the_rows_of_a_child_table_leave_tombstones() {
     a.run("INSERT INTO tags VALUES ('P1', 'b', NULL)", []);
     merge_both_ways(&a, &b);
     let before = Records::of(&a);
-    let scene = Scene::new(toml, &[&a, &b]);
+    let scene = SetMigration::new(toml, &[&a, &b]);
     scene.close_epoch(&[&a, &b]);
     scene.ack_ready(&a);
     scene.ack_ready(&b);
@@ -136,7 +136,7 @@ fn compaction_keeps_to_the_size_of_a_batch() {
     for i in 1..=200 {
         a.run("INSERT INTO projects VALUES ('P' || ?1, 'n', '[\"a\"]')", [i]);
     }
-    let scene = Scene::new(&tags("reject"), &[a]);
+    let scene = SetMigration::new(&tags("reject"), &[a]);
     scene.close_epoch(&[a]);
     scene.ack_ready(a);
     // This snapshot keeps every transaction in the WAL.

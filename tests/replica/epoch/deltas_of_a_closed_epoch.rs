@@ -12,7 +12,7 @@ use rusqlite::Connection;
 
 use crate::common::{PlainDb, dotfill, migration_file, plain_db};
 use crate::epoch::plain::Plain;
-use crate::epoch::scenario::{PROJECTS, tags};
+use crate::epoch::set_migration::{PROJECTS, tags};
 
 const ROWS: &str =
     "INSERT INTO projects VALUES ('P1', 'one', '[\"a\",\"b\"]'), ('P2', 'two', NULL),

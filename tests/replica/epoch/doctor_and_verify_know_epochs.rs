@@ -2,7 +2,7 @@
 
 use crate::common::{Output, dotfill, merge, merge_both_ways, plain_db};
 use crate::epoch::plain::Plain;
-use crate::epoch::scenario::{PROJECTS, Scene, projects, tags};
+use crate::epoch::set_migration::{PROJECTS, SetMigration, projects, tags};
 use dotfill::internal::monitor::Quiet;
 use dotfill::internal::state::Mode;
 
@@ -56,7 +56,7 @@ fn verify_is_inconclusive_while_a_write_is_held() {
     a.run("INSERT INTO projects VALUES ('P1', 'one', '[\"a\"]')", []);
     merge_both_ways(&a, &b);
     merge_both_ways(&a, &old);
-    let scene = Scene::new(&tags("quarantine"), &[&a, &b]);
+    let scene = SetMigration::new(&tags("quarantine"), &[&a, &b]);
     scene.close_epoch(&[&a, &b]);
     old.run("UPDATE projects SET tags = '[\"a\",\"c\"]' WHERE id = 'P1'", []);
     merge(&old, &a);

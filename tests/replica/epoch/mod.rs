@@ -26,7 +26,7 @@ mod objects_enter_and_leave_an_epoch_one_by_one;
 pub mod plain;
 mod quarantined_writes_are_replayed_or_dropped;
 mod rollback_says_what_blocks_it;
-pub mod scenario;
+pub mod set_migration;
 mod sets_live_on_the_command_line;
 mod sets_of_an_earlier_release_are_upgraded;
 mod short_histories_that_once_failed;

@@ -10,7 +10,7 @@ use rusqlite::Connection;
 
 use crate::common::{merge, plain_db};
 use crate::epoch::plain::Plain;
-use crate::epoch::scenario::{PROJECTS, Scene, projects, shown, tags};
+use crate::epoch::set_migration::{PROJECTS, SetMigration, projects, shown, tags};
 
 /// Calls a function after each commit of a job, with a connection of the application.
 struct AfterCommit<F>(Mutex<(Connection, F)>);
@@ -83,7 +83,7 @@ fn old_writes_are_marked_in_batches() {
     let [a, b] = &[projects(), projects()];
     a.run(&insert_sql(30), []);
     merge(a, b);
-    let scene = Scene::new(&tags("reject"), &[a, b]);
+    let scene = SetMigration::new(&tags("reject"), &[a, b]);
     scene.write_both(&[a, b]);
     scene.ack(b);
     scene.advance_all(&[a], "read-new-write-new");

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::common::watch::cancel_after;
 use crate::common::{Output, PlainDb, dotfill, eventually, plain_db, start};
 use crate::epoch::plain::Plain;
-use crate::epoch::scenario::{PROJECTS, REFUSAL, tags};
+use crate::epoch::set_migration::{PROJECTS, REFUSAL, tags};
 
 const ADVANCE: &str = "advance --alone --to read-new-write-new";
 const BACK: &str = "rollback --to read-new-write-both";

@@ -1,16 +1,16 @@
 //! `quarantine replay` and `quarantine drop` of old-format writes that have arrived, on replicas.
 
 use crate::common::{Output, Replica, dotfill, merge, merge_both_ways};
-use crate::epoch::scenario::{Scene, projects, remove, shown, tags};
+use crate::epoch::set_migration::{SetMigration, projects, remove, shown, tags};
 
 /// Two replicas in a closed epoch; an old client's `c` for P1 has arrived on the first, and on the
 /// second by way of it.
-fn arrived(policy: &str) -> (Replica, Replica, Scene) {
+fn arrived(policy: &str) -> (Replica, Replica, SetMigration) {
     let (a, b, old) = (projects(), projects(), projects());
     a.run("INSERT INTO projects VALUES ('P1', 'one', '[\"a\"]')", []);
     merge_both_ways(&a, &b);
     merge_both_ways(&a, &old);
-    let scene = Scene::new(&tags(policy), &[&a, &b]);
+    let scene = SetMigration::new(&tags(policy), &[&a, &b]);
     scene.close_epoch(&[&a, &b]);
     old.run("UPDATE projects SET tags = '[\"a\",\"c\"]' WHERE id = 'P1'", []);
     merge(&old, &a);

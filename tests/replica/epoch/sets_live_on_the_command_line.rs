@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use crate::common::{
     Output, PlainDb, Replica, dotfill, eventually, extension, follow, migration_file, plain_db,
 };
-use crate::epoch::scenario::{PROJECTS, projects, shown, site, tags};
+use crate::epoch::set_migration::{PROJECTS, projects, shown, site, tags};
 
 /// The migration file of an old form.
 fn toml(source: &str) -> String {

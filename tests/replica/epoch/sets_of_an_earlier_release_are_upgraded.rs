@@ -3,7 +3,7 @@
 use std::fs;
 
 use crate::common::{Replica, dotfill, merge};
-use crate::epoch::scenario::{Scene, feed, site};
+use crate::epoch::set_migration::{SetMigration, feed, site};
 
 const SHOWN: &str = "SELECT group_concat(id || element, ' ' ORDER BY id, element) FROM labels_now";
 const ADDS: &str = "SELECT * FROM label_adds ORDER BY id, element, dot";
@@ -13,26 +13,26 @@ fn read_fixture(name: &str) -> String {
         .unwrap()
 }
 
-fn restore(stage: &str) -> (Replica, Scene, tempfile::TempDir) {
+fn restore(stage: &str) -> (Replica, SetMigration, tempfile::TempDir) {
     restore_from("2026-12.6", stage)
 }
 
-fn restore_from(release: &str, stage: &str) -> (Replica, Scene, tempfile::TempDir) {
+fn restore_from(release: &str, stage: &str) -> (Replica, SetMigration, tempfile::TempDir) {
     restore_dump(&format!("{release}/set-recreated-{stage}.sql"))
 }
 
-fn restore_dump(fixture: &str) -> (Replica, Scene, tempfile::TempDir) {
+fn restore_dump(fixture: &str) -> (Replica, SetMigration, tempfile::TempDir) {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("app.db");
     let dump = read_fixture(fixture);
     rusqlite::Connection::open(&path).unwrap().execute_batch(&dump).unwrap();
     let replica = Replica::at(&path);
-    let scene = Scene::new(&read_fixture("labels.toml"), &[&replica]);
+    let scene = SetMigration::new(&read_fixture("labels.toml"), &[&replica]);
     (replica, scene, folder)
 }
 
 /// Returns a new replica that has the records and the deltas of `from`.
-fn join(scene: &Scene, from: &Replica, name: &str) -> Replica {
+fn join(scene: &SetMigration, from: &Replica, name: &str) -> Replica {
     let posts = "CREATE TABLE posts (id INTEGER NOT NULL PRIMARY KEY, labels TEXT)";
     let (joiner, deltas) = (Replica::with_tables(posts, &["posts"]), scene.export(from, name));
     feed(&joiner, &deltas);
@@ -159,7 +159,7 @@ fn any_job_upgrades_the_triggers_of_format_3() {
     let (replica, scene, _folder) = restore_dump("set-format-3.sql");
     let former = "SELECT count(*) FROM sqlite_schema WHERE instr(sql, 'sets 3')";
     assert_eq!(replica.count(former), 3);
-    let file = scene.folder().join("other.sql");
+    let file = scene.folder.path("other.sql");
     fs::write(&file, "CREATE TABLE other (id INTEGER PRIMARY KEY);").unwrap();
     dotfill(&["run", file.to_str().unwrap(), "--db", replica.db()]).expect(0);
     assert_eq!(replica.count(former), 0);

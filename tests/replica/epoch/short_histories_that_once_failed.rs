@@ -6,7 +6,7 @@ use dotfill::internal::state::Mode;
 
 use crate::common::{PlainDb, dotfill, plain_db};
 use crate::epoch::plain::{Plain, STEPS};
-use crate::epoch::scenario::tags;
+use crate::epoch::set_migration::tags;
 
 const JSON: &str = "source = \"tags\"\nformat = \"json\"";
 const CSV: &str = "source = \"tags\"\nformat = \"csv\"";

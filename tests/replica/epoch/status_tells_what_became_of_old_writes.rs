@@ -2,7 +2,7 @@
 //! count is an event with a time.
 
 use crate::common::{Replica, dotfill, merge, merge_both_ways};
-use crate::epoch::scenario::{Scene, projects, remove, tags};
+use crate::epoch::set_migration::{SetMigration, projects, remove, tags};
 
 fn status(replica: &Replica) -> serde_json::Value {
     let output = dotfill(&["status", "--db", replica.db(), "--json"]).expect(0);
@@ -36,7 +36,7 @@ fn by_policy_outcome_and_reason() {
         }
         merge_both_ways(&a, &b);
         merge_both_ways(&a, &old);
-        let scene = Scene::new(&tags(policy), &[&a, &b]);
+        let scene = SetMigration::new(&tags(policy), &[&a, &b]);
         scene.close_epoch(&[&a, &b]);
         remove(&a, "P3", "a");
         for (id, text) in [
@@ -103,7 +103,7 @@ fn by_policy_outcome_and_reason() {
 fn disagreements_are_counted_as_they_open_and_end() {
     let a = projects();
     a.run("INSERT INTO projects VALUES ('P1', 'n', '[\"a\"]')", []);
-    let scene = Scene::new(&tags("reject"), &[&a]);
+    let scene = SetMigration::new(&tags("reject"), &[&a]);
     scene.run(&a);
     scene.advance_all(&[&a], "read-new-write-old");
     scene.advance_all(&[&a], "read-new-write-both");

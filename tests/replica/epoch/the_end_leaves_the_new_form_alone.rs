@@ -8,7 +8,9 @@ use crate::common::{
     PlainDb, Replica, dotfill, extension, merge, merge_both_ways, plain_db, sqlite_shell,
 };
 use crate::epoch::plain::Plain;
-use crate::epoch::scenario::{PROJECTS, REFUSAL, Scene, add, projects, remove, shown, tags};
+use crate::epoch::set_migration::{
+    PROJECTS, REFUSAL, SetMigration, add, projects, remove, shown, tags,
+};
 
 const ROWS: &str = "WITH RECURSIVE i(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM i WHERE i < 40)
     INSERT INTO projects SELECT 'P' || i, 'n', '[\"a\",\"b\"]' FROM i;";
@@ -33,7 +35,7 @@ fn on_replicas_old_writes_stay_refused_without_any_table_of_ours() {
     b.run("UPDATE projects SET name = 'b' WHERE id = 'P0'", []);
     merge_both_ways(&a, &b);
     merge_both_ways(&a, &old);
-    let scene = Scene::new(&tags("reject"), &[&a, &b]);
+    let scene = SetMigration::new(&tags("reject"), &[&a, &b]);
     scene.close_epoch(&[&a, &b]);
     remove(&a, "P1", "a");
     merge_both_ways(&a, &b);

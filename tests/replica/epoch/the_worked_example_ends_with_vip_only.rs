@@ -1,7 +1,7 @@
 //! A removed tag that an old client sends again, from three replicas that meet in any order.
 
 use crate::common::merge_both_ways;
-use crate::epoch::scenario::{REFUSAL, Scene, projects, remove, shown, tags};
+use crate::epoch::set_migration::{REFUSAL, SetMigration, projects, remove, shown, tags};
 
 #[test]
 fn all_three_show_vip_only_whoever_meets_first() {
@@ -9,7 +9,7 @@ fn all_three_show_vip_only_whoever_meets_first() {
     for order in orders {
         let replicas = [projects(), projects(), projects()];
         let [a, b, late] = &replicas;
-        let scene = Scene::new(&tags("reject"), &[a, b]);
+        let scene = SetMigration::new(&tags("reject"), &[a, b]);
         a.run("INSERT INTO projects VALUES ('P7', 'seven', '[\"urgent\",\"vip\"]')", []);
         merge_both_ways(a, b);
         merge_both_ways(a, late);

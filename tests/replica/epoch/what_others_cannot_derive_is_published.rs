@@ -2,7 +2,7 @@
 //! translated yet, so a replica in a closed epoch publishes their adds.
 
 use crate::common::{Records, merge, merge_both_ways};
-use crate::epoch::scenario::{Scene, projects, remove, shown, site, tags};
+use crate::epoch::set_migration::{SetMigration, projects, remove, shown, site, tags};
 
 #[test]
 fn a_late_replica_shows_what_it_can_no_longer_derive() {
@@ -10,7 +10,7 @@ fn a_late_replica_shows_what_it_can_no_longer_derive() {
     a.run("INSERT INTO projects VALUES ('P1', 'one', '[\"a\",\"b\"]')", []);
     merge_both_ways(&a, &b);
     merge_both_ways(&a, &late);
-    let scene = Scene::new(&tags("translate"), &[&a, &b]);
+    let scene = SetMigration::new(&tags("translate"), &[&a, &b]);
     scene.close_epoch(&[&a, &b]);
     late.run("UPDATE projects SET tags = '[\"b\",\"c\"]' WHERE id = 'P1'", []);
     merge(&late, &a);

@@ -1,6 +1,6 @@
 //! `--derive` gives the values of the plain file without change records, or refuses the file.
 
-use super::scene::{Scene, alter};
+use super::replicas::{Replicas, alter};
 use crate::common::{corrosion_tables, dotfill};
 use crate::crsqlite::fleet::{self, Service};
 
@@ -22,7 +22,7 @@ fn rows_and_columns_are_those_of_the_plain_file() {
         "ALTER TABLE t ADD c TEXT COLLATE NOCASE; ALTER TABLE t ADD d;
          UPDATE t SET c = iif(n > 6, n, config ->> 'app'); UPDATE t SET d = c IN ('web2', 7)",
     ] {
-        let scene = Scene::new(2, 12, file);
+        let scene = Replicas::new(2, 12, file);
         scene.command("plan", 0, &["--derive"]).expect(0);
         scene.command("run", 0, &["--derive"]).expect_complete();
         assert_eq!(scene.replicate(), 0, "{file}");
@@ -37,7 +37,7 @@ fn rows_and_columns_are_those_of_the_plain_file() {
 
 #[test]
 fn what_would_diverge_is_refused_with_its_line() {
-    let scene = Scene::new(1, 6, "");
+    let scene = Replicas::new(1, 6, "");
     let before = scene.replica(0).schema();
     for (statement, reason) in [
         ("UPDATE t SET n = n * 2", "the column that it fills"),
@@ -69,7 +69,7 @@ fn what_would_diverge_is_refused_with_its_line() {
 fn users_keep_a_default_that_they_have_written() {
     let flags = "ALTER TABLE t ADD flag INT NOT NULL DEFAULT 0; ALTER TABLE t ADD old;
                  UPDATE t SET flag = id > 0, old = 1";
-    let scene = Scene::new(2, 2, &format!("-- dotfill: keep-defaults\n{APP}{flags}"));
+    let scene = Replicas::new(2, 2, &format!("-- dotfill: keep-defaults\n{APP}{flags}"));
     scene.derive_everywhere();
     scene.on(0, "UPDATE t SET app = '', flag = 0, old = NULL WHERE id = 1");
     scene.on(0, "UPDATE OR IGNORE t SET app = NULL WHERE id = 2");
@@ -85,24 +85,24 @@ fn users_keep_a_default_that_they_have_written() {
 #[test]
 fn later_commands_need_no_flag() {
     let file = format!("{APP} ALTER TABLE t ADD c DEFAULT 7; UPDATE t SET c = n WHERE c = 7");
-    let scene = Scene::new(2, 20, &file);
+    let scene = Replicas::new(2, 20, &file);
     scene.command("run", 0, &["--derive"]).expect_complete();
     scene.command("rollback", 0, &[]).expect_complete();
     assert_eq!(scene.replica(0).count("SELECT count(*) FROM t WHERE app = '' AND c = 7"), 20);
 
-    scene.command("run", 0, &["--deltas", &scene.path("deltas")]).expect_complete();
-    dotfill(&["apply", &scene.path("deltas"), "--db", &scene.db(1)]).expect(0);
+    scene.command("run", 0, &["--deltas", &scene.folder.arg("deltas")]).expect_complete();
+    dotfill(&["apply", &scene.folder.arg("deltas"), "--db", &scene.db(1)]).expect(0);
     scene.command("verify", 0, &["--against", &scene.db(1)]).expect(0);
     scene.command("digest", 0, &[]).expect(0);
     scene.command("close", 0, &[]).expect_complete();
 
-    dotfill(&["run", &scene.path(""), "--db", &scene.db(0)]).expect(0);
+    dotfill(&["run", &scene.folder.arg(""), "--db", &scene.db(0)]).expect(0);
     assert_eq!((scene.rows(0), scene.replicate()), (scene.rows(1), 0));
 }
 
 #[test]
 fn values_of_an_earlier_migration_are_not_replaced() {
-    let scene = Scene::new(1, 6, "ALTER TABLE t ADD c; UPDATE t SET c = n");
+    let scene = Replicas::new(1, 6, "ALTER TABLE t ADD c; UPDATE t SET c = n");
     scene.command("run", 0, &["--derive", "--close"]).expect_complete();
     scene.command("forget", 0, &["--anyway"]).expect(0);
 
@@ -112,7 +112,7 @@ fn values_of_an_earlier_migration_are_not_replaced() {
 
 #[test]
 fn the_former_value_of_a_recreated_row_does_not_count_as_derived_earlier() {
-    let scene = Scene::new(2, 1, "UPDATE t SET c = 'o' || n WHERE c IS NULL");
+    let scene = Replicas::new(2, 1, "UPDATE t SET c = 'o' || n WHERE c IS NULL");
     scene.on_all(&alter("ALTER TABLE t ADD c TEXT"));
     scene.on(1, "INSERT INTO t (id, n, c) VALUES (2, 2, 'ann')");
     scene.replicate();
@@ -128,7 +128,7 @@ fn the_former_value_of_a_recreated_row_does_not_count_as_derived_earlier() {
 
 #[test]
 fn a_failing_row_can_be_skipped() {
-    let scene = Scene::new(1, 6, APP);
+    let scene = Replicas::new(1, 6, APP);
     scene.on(0, "UPDATE t SET config = '{' WHERE id = 2");
     scene.command("run", 0, &["--derive"]).expect(1);
 
@@ -138,7 +138,7 @@ fn a_failing_row_can_be_skipped() {
 
 #[test]
 fn on_corrosion_the_agent_adds_the_column_first() {
-    let scene = Scene::new(1, 6, APP);
+    let scene = Replicas::new(1, 6, APP);
     corrosion_tables(&scene.replica(0));
     scene.command("run", 0, &["--derive"]).expect(2).expect_words(&["NOT NULL DEFAULT ''"]);
     let schema = scene.command("schema", 0, &[]).expect(0);
@@ -153,9 +153,9 @@ fn on_corrosion_the_agent_adds_the_column_first() {
 
 #[test]
 fn a_fleet_starts_and_closes_it() {
-    let scene = fleet::Scene::new();
+    let scene = fleet::Fleet::new();
     let _services = [Service::of("a", &scene.nodes[0]), Service::of("b", &scene.nodes[1])];
-    let file = scene.folder.path().join("owner.sql").display().to_string();
+    let file = scene.folder.arg("owner.sql");
     let sql = "ALTER TABLE machines ADD owner TEXT; UPDATE machines SET owner = upper(app)";
     std::fs::write(&file, sql).unwrap();
 

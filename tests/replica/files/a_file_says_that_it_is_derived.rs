@@ -4,7 +4,7 @@
 use dotfill::internal::engine::{self, RunOptions};
 use dotfill::internal::monitor::Quiet;
 
-use super::scene::{Scene, alter};
+use super::replicas::{Replicas, alter};
 use crate::common::{corrosion_tables, dotfill, extension};
 
 const FILL: &str = "ALTER TABLE t ADD app TEXT; UPDATE t SET app = config ->> 'app';";
@@ -13,7 +13,7 @@ const APPS: &str = "SELECT group_concat(app) FROM t";
 #[test]
 fn no_command_needs_the_flag() {
     for head in ["-- dotfill: derive\n", "\u{feff}-- Owners\r\n\r\n  --Dotfill:  Derive\r\n"] {
-        let scene = Scene::new(2, 2, &format!("{head}{FILL}"));
+        let scene = Replicas::new(2, 2, &format!("{head}{FILL}"));
         assert_eq!(scene.command("plan", 0, &[]).json["changes"][0]["strategy"], "derive");
         for verb in ["run", "rollback", "run", "verify", "close"] {
             (0..2).for_each(|on| drop(scene.command(verb, on, &[]).expect(0)));
@@ -25,7 +25,7 @@ fn no_command_needs_the_flag() {
 
 #[test]
 fn a_marked_file_never_runs_as_it_is_written() {
-    let scene = Scene::new(1, 2, "");
+    let scene = Replicas::new(1, 2, "");
     let before = scene.schema(0);
     for (file, flags, reason) in [
         (format!("{FILL}\n-- dotfill: derive"), &[][..], "m.sql:2"),
@@ -39,7 +39,7 @@ fn a_marked_file_never_runs_as_it_is_written() {
         scene.with_extension("run", 0, flags).expect(2).expect_words(&[reason]);
     }
 
-    let file = dotfill::Migration::load(scene.path("m.sql").as_ref()).unwrap();
+    let file = dotfill::Migration::load(scene.folder.arg("m.sql").as_ref()).unwrap();
     let (db, options) = (scene.db(0), RunOptions::default());
     let error = engine::run(db.as_ref(), &file, &options, &Quiet).unwrap_err();
     assert!(error.to_string().contains("dotfill::derive"), "{error}");
@@ -48,8 +48,8 @@ fn a_marked_file_never_runs_as_it_is_written() {
 
 #[test]
 fn a_folder_derives_it_between_other_files_and_keeps_the_history() {
-    let scene = Scene::new(2, 2, "");
-    let folder = scene.path("migrations");
+    let scene = Replicas::new(2, 2, "");
+    let folder = scene.folder.arg("migrations");
     std::fs::create_dir(&folder).unwrap();
     for (name, sql) in [
         ("1_size", "ALTER TABLE t ADD size INT DEFAULT 3;"),
@@ -81,7 +81,7 @@ fn a_folder_derives_it_between_other_files_and_keeps_the_history() {
 
 #[test]
 fn on_corrosion_the_plan_comes_before_the_column() {
-    let scene = Scene::new(1, 6, FILL);
+    let scene = Replicas::new(1, 6, FILL);
     corrosion_tables(&scene.replica(0));
     let plan = scene.command("plan", 0, &["--derive", "--replicas", "3"]).expect(0);
     assert_eq!(plan.json["changes"][0]["cells"]["to_fill"]["about"], 6, "{}", plan.json);
@@ -94,7 +94,7 @@ fn on_corrosion_the_plan_comes_before_the_column() {
 
 #[test]
 fn on_corrosion_the_plan_also_comes_before_the_index() {
-    let scene = Scene::new(1, 6, &format!("{FILL} CREATE INDEX by_app ON t (app)"));
+    let scene = Replicas::new(1, 6, &format!("{FILL} CREATE INDEX by_app ON t (app)"));
     corrosion_tables(&scene.replica(0));
     let plan = scene.command("plan", 0, &["--derive"]).expect(0);
     assert_eq!(plan.json["indexes"][0]["rows"], 6, "{}", plan.json);
@@ -110,8 +110,8 @@ fn on_corrosion_the_plan_also_comes_before_the_index() {
 fn a_file_with_indexes_feeds_a_late_replica() {
     let file =
         format!("CREATE INDEX by_config ON t (config); {FILL} CREATE INDEX by_app ON t (app)");
-    let scene = Scene::new(3, 2, &file);
-    let (during, after) = (scene.path("during"), scene.path("after"));
+    let scene = Replicas::new(3, 2, &file);
+    let (during, after) = (scene.folder.arg("during"), scene.folder.arg("after"));
     scene.command("run", 0, &["--derive", "--close", "--deltas", &during]).expect_complete();
     for on in [0, 2] {
         scene.on(on, &alter("DROP INDEX IF EXISTS by_config; ALTER TABLE t DROP config"));

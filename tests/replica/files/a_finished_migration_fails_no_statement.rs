@@ -1,6 +1,6 @@
 //! The triggers that stay after `close` fail no statement, and go when they protect nothing.
 
-use super::scene::{OWNER, Scene, alter};
+use super::replicas::{OWNER, Replicas, alter};
 use crate::common::{Records, Replica, apply_to_restored};
 
 const TRIGGERS: &str =
@@ -9,8 +9,8 @@ const MARKS: &str = "SELECT count(*) FROM crsql_master WHERE key LIKE '%dotfill%
 const HIGHEST: &str = "SELECT max(col_version) FROM t__crsql_clock WHERE col_name = 'owner'";
 
 /// Closed replicas whose derived cells have no clock rows, as on Corrosion.
-fn closed() -> Scene {
-    let scene = Scene::new(2, 9, OWNER);
+fn closed() -> Replicas {
+    let scene = Replicas::new(2, 9, OWNER);
     scene.close_everywhere();
     scene.on_all("DELETE FROM t__crsql_clock WHERE col_name = 'owner'");
     scene
@@ -121,9 +121,9 @@ fn they_take_neither_a_stamp_nor_a_merge_for_a_write() {
     assert_eq!(scene.replica(1).count(HIGHEST), 1);
 
     // The copy has the publisher's site, so the records look like its own.
-    scene.replica(0).run("VACUUM INTO ?1", [scene.path("copy.db")]);
+    scene.replica(0).run("VACUUM INTO ?1", [scene.folder.arg("copy.db")]);
     scene.with_extension("publish", 0, &[]).expect_complete();
-    let copy = Replica::at(scene.path("copy.db").as_ref());
+    let copy = Replica::at(scene.folder.arg("copy.db").as_ref());
     Records::of(&scene.replica(0))
         .of_column("owner")
         .for_each(|record| apply_to_restored(&copy, record));
@@ -132,7 +132,7 @@ fn they_take_neither_a_stamp_nor_a_merge_for_a_write() {
 
 #[test]
 fn those_of_a_later_format_are_refused() {
-    let scene = Scene::new(2, 3, OWNER);
+    let scene = Replicas::new(2, 3, OWNER);
     scene.derive_everywhere();
     scene.command("close", 1, &[]).expect_complete();
     scene.on_all(

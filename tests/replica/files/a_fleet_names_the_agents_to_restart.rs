@@ -1,13 +1,13 @@
 //! An agent retries a failed write only when it starts, so `fleet close` may wait for that.
 
-use super::scene::Scene;
+use super::replicas::Replicas;
 use crate::common::{corrosion_tables, dotfill};
 
 #[test]
 fn for_a_node_that_lacks_writes() {
-    let scene = Scene::new(1, 1, "SELECT 1");
+    let scene = Replicas::new(1, 1, "SELECT 1");
     corrosion_tables(&scene.replica(0));
-    let tables = dotfill(&["schema", &scene.path("m.sql"), "--db", &scene.db(0)]).stdout;
+    let tables = dotfill(&["schema", &scene.folder.arg("m.sql"), "--db", &scene.db(0)]).stdout;
     scene.on(0, &tables);
     scene.on(
         0,

@@ -1,6 +1,6 @@
 //! A replica with the whole publication holds every value, and an incomplete one is never silent.
 
-use super::scene::{OWNER, Scene, alter};
+use super::replicas::{OWNER, Replicas, alter};
 use crate::common::{Records, apply, eventually, extension, merge};
 
 const OWNERS: &str = "SELECT group_concat(quote(owner), ' ') FROM t";
@@ -15,7 +15,7 @@ fn whatever_the_types_of_the_value_and_the_default() {
     for default in ["NULL", "0", "0.5", "'m'", "x'00'"] {
         let add = format!("ALTER TABLE t ADD owner BLOB COLLATE NOCASE DEFAULT {default}");
         let fill = format!("UPDATE t SET owner = CASE id {cases}END WHERE owner IS {default}");
-        let scene = Scene::new(2, 1, &format!("{add}; {fill}"));
+        let scene = Replicas::new(2, 1, &format!("{add}; {fill}"));
         scene.on_all(&alter(&add));
         scene.on(0, "DELETE FROM t");
         (2..)
@@ -32,7 +32,7 @@ fn whatever_the_types_of_the_value_and_the_default() {
 
 #[test]
 fn a_few_values_need_few_records_also_for_the_gate() {
-    let scene = Scene::new(1, 1000, &OWNER.replace("|| n", "|| n WHERE n % 100 = 0"));
+    let scene = Replicas::new(1, 1000, &OWNER.replace("|| n", "|| n WHERE n % 100 = 0"));
     let planned = scene.command("plan", 0, &["--derive"]).expect(0).json;
     assert_eq!(planned["publication"]["change_records"], 10);
     scene.close_everywhere();
@@ -43,7 +43,7 @@ fn a_few_values_need_few_records_also_for_the_gate() {
 
 #[test]
 fn a_row_that_arrives_meanwhile_is_named_and_keeps_its_value() {
-    let scene = Scene::new(2, 3, OWNER);
+    let scene = Replicas::new(2, 3, OWNER);
     scene.derive_everywhere();
     scene.on(1, "INSERT INTO t (id, n) VALUES (4, 4); DELETE FROM t WHERE id = 3");
     scene.on(1, "INSERT INTO t (id, n) VALUES (3, 0)");
@@ -69,7 +69,7 @@ fn a_row_that_arrives_meanwhile_is_named_and_keeps_its_value() {
 
 #[test]
 fn a_deleted_rows_value_is_not_published_over_the_new_rows() {
-    let scene = Scene::new(2, 1, OWNER);
+    let scene = Replicas::new(2, 1, OWNER);
     scene.close_everywhere();
     scene.on(1, "DELETE FROM t; INSERT INTO t VALUES (1, '', 1, 'ann'); UPDATE t SET config = 'x'");
     let records = Records::of(&scene.replica(1));
@@ -82,7 +82,7 @@ fn a_deleted_rows_value_is_not_published_over_the_new_rows() {
 
 #[test]
 fn an_old_clients_late_row_is_named_and_can_be_derived() {
-    let scene = Scene::new(2, 2, OWNER);
+    let scene = Replicas::new(2, 2, OWNER);
     scene.close_everywhere();
     scene.on(1, "INSERT INTO t (id, n) VALUES (3, 3); REPLACE INTO t (id, n) VALUES (2, 2)");
     scene.replicate();
@@ -112,7 +112,7 @@ fn a_users_insert_after_close_beats_an_old_clients_and_its_published_value() {
     for default in ["NULL", "'unknown'"] {
         let add = format!("ALTER TABLE t ADD owner TEXT DEFAULT {default}");
         let file = format!("{add}; UPDATE t SET owner = 'o' || n WHERE owner IS {default}");
-        let scene = Scene::new(2, 1, &file);
+        let scene = Replicas::new(2, 1, &file);
         scene.derive_everywhere();
         scene.command("close", 1, &[]).expect_complete();
         scene.on(0, "INSERT INTO t (id, n) VALUES (2, 2)");
@@ -134,7 +134,7 @@ fn a_users_insert_after_close_beats_an_old_clients_and_its_published_value() {
 
 #[test]
 fn a_users_value_without_a_record_keeps_its_version() {
-    let scene = Scene::new(1, 2, OWNER);
+    let scene = Replicas::new(1, 2, OWNER);
     scene.close_everywhere();
     scene.on(0, "UPDATE t__crsql_clock SET col_version = 2 WHERE key = 1 AND col_name = 'owner'");
     scene.with_extension("publish", 0, &[]).expect_complete();
@@ -145,7 +145,7 @@ fn a_users_value_without_a_record_keeps_its_version() {
 
 #[test]
 fn a_users_replace_with_the_default_beats_the_published_value() {
-    let scene = Scene::new(2, 2, OWNER);
+    let scene = Replicas::new(2, 2, OWNER);
     scene.close_everywhere();
     scene.with_extension("publish", 0, &[]).expect_complete();
     scene.on(1, "REPLACE INTO t (id, n, owner) VALUES (2, 2, NULL)");
@@ -155,7 +155,7 @@ fn a_users_replace_with_the_default_beats_the_published_value() {
 
 #[test]
 fn an_unfinished_one_is_visible_until_any_replica_has_completed_it() {
-    let scene = Scene::new(3, 4, OWNER);
+    let scene = Replicas::new(3, 4, OWNER);
     scene.close_everywhere();
     let left = |on| {
         let status = scene.command("status", on, &[]).expect(0).json;
@@ -182,7 +182,7 @@ fn an_unfinished_one_is_visible_until_any_replica_has_completed_it() {
 
 #[test]
 fn an_unfinished_one_is_visible_wherever_its_values_lie() {
-    let scene = Scene::new(2, 8300, &OWNER.replace("|| n", "|| n WHERE n > 8290"));
+    let scene = Replicas::new(2, 8300, &OWNER.replace("|| n", "|| n WHERE n > 8290"));
     scene.close_everywhere();
     let half = ["--stage", "50", "--records-per-transaction", "1"];
     scene.with_extension("publish", 0, &half).expect(4);
@@ -196,7 +196,7 @@ fn an_unfinished_one_is_visible_wherever_its_values_lie() {
 
 #[test]
 fn forget_warns_of_a_row_that_has_come_without_its_value_after_the_end() {
-    let scene = Scene::new(2, 2, OWNER);
+    let scene = Replicas::new(2, 2, OWNER);
     scene.derive_everywhere();
     scene.on(1, "INSERT INTO t (id, n) VALUES (3, 3)");
     scene.close_everywhere();
@@ -208,7 +208,7 @@ fn forget_warns_of_a_row_that_has_come_without_its_value_after_the_end() {
 
 #[test]
 fn a_batch_sends_nothing_for_cells_that_have_changed_since_the_survey() {
-    let scene = Scene::new(2, 8, &OWNER.replace("|| n", "|| id"));
+    let scene = Replicas::new(2, 8, &OWNER.replace("|| n", "|| id"));
     scene.close_everywhere();
     scene.on(1, "DELETE FROM t WHERE id = 8; INSERT INTO t VALUES (8, 'new', 8, 'bob')");
 
@@ -241,8 +241,11 @@ fn a_joining_replica_that_has_run_the_file_keeps_its_users_writes() {
 
 fn join_during_a_publication(flags: &[&str]) {
     let add = "ALTER TABLE t ADD owner TEXT DEFAULT 'unknown'";
-    let scene =
-        Scene::new(1, 3, &format!("{add}; UPDATE t SET owner = 'o' || n WHERE owner = 'unknown'"));
+    let scene = Replicas::new(
+        1,
+        3,
+        &format!("{add}; UPDATE t SET owner = 'o' || n WHERE owner = 'unknown'"),
+    );
     scene.close_everywhere();
     let sql: String = scene.replica(0).value("SELECT sql FROM sqlite_schema WHERE name = 't'", []);
     scene.on(1, &format!("{sql}; SELECT crsql_as_crr('t')"));
@@ -264,7 +267,7 @@ fn among_holes_in_the_key_numbers_and_in_a_wide_table() {
     let file = "ALTER TABLE other ADD v TEXT DEFAULT 'm'; \
                 UPDATE other SET v = iif(n % 100 < 70, 'z', 'a') || n WHERE v = 'm'";
     for more in ["", ", a, b, c, d, e, f, g, h, i, j, k"] {
-        let scene = Scene::new(1, 1, file);
+        let scene = Replicas::new(1, 1, file);
         // The `REPLACE` moves rows to the end of the table, where they keep their key numbers.
         scene.on(
             0,
@@ -290,7 +293,7 @@ fn among_holes_in_the_key_numbers_and_in_a_wide_table() {
 
 #[test]
 fn in_the_order_of_the_clock_table_whatever_the_columns_are_called() {
-    let scene = Scene::new(1, 1, "ALTER TABLE other ADD seq; UPDATE other SET seq = key || ts");
+    let scene = Replicas::new(1, 1, "ALTER TABLE other ADD seq; UPDATE other SET seq = key || ts");
     scene.on(
         0,
         "CREATE TABLE other (key TEXT NOT NULL PRIMARY KEY, ts) WITHOUT ROWID;
@@ -308,7 +311,7 @@ fn in_the_order_of_the_clock_table_whatever_the_columns_are_called() {
 
 #[test]
 fn but_no_users_value_again_if_the_table_has_another_order_than_its_clock_rows() {
-    let scene = Scene::new(1, 1, OWNER);
+    let scene = Replicas::new(1, 1, OWNER);
     scene.on(
         0,
         "WITH RECURSIVE c(i) AS (SELECT 2 UNION ALL SELECT i + 1 FROM c WHERE i < 100)
@@ -326,7 +329,7 @@ fn but_no_users_value_again_if_the_table_has_another_order_than_its_clock_rows()
 
 #[test]
 fn but_none_of_a_row_that_is_deleted_while_its_batch_waits_for_the_lock() {
-    let scene = Scene::new(1, 200, OWNER);
+    let scene = Replicas::new(1, 200, OWNER);
     scene.close_everywhere();
     let flags = ["--crsqlite", extension().to_str().unwrap(), "--rows-per-second", "100"];
     let running = scene.start("publish", 0, &flags);

@@ -6,7 +6,7 @@ use std::io::Read;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, SystemTime};
 
-use super::scene::Scene;
+use super::replicas::Replicas;
 use crate::common::{assert_order_is_as_recorded, corrosion_tables, dotfill};
 
 const INDEX: &str = "CREATE INDEX t_by_n ON t (n)";
@@ -16,20 +16,20 @@ const RECORD: &str = "DELETE FROM __corro_schema; INSERT INTO __corro_schema \
                       SELECT tbl_name, type, name, sql, 'api' FROM sqlite_schema \
                       WHERE tbl_name = 't' AND type IN ('table', 'index') AND sql NOT NULL";
 
-fn node(file: &str) -> Scene {
-    let scene = Scene::new(1, 20, file);
+fn node(file: &str) -> Replicas {
+    let scene = Replicas::new(1, 20, file);
     corrosion_tables(&scene.replica(0));
     scene.on(0, RECORD);
     let config = "[db]\npath = '0.db'\nschema_paths = ['app.sql']\n[api]\naddr = '127.0.0.1:0'\n";
-    std::fs::write(scene.path("c.toml"), config).unwrap();
+    scene.folder.write("c.toml", config);
     write_files(&scene, "");
     scene
 }
 
 /// The file is dated back, as if the operator had taken a moment until the next step.
-fn write_files(scene: &Scene, more: &str) {
-    std::fs::write(scene.path("app.sql"), format!("{TABLE}\n{more}")).unwrap();
-    let file = std::fs::File::open(scene.path("app.sql")).unwrap();
+fn write_files(scene: &Replicas, more: &str) {
+    scene.folder.write("app.sql", format!("{TABLE}\n{more}"));
+    let file = std::fs::File::open(scene.folder.arg("app.sql")).unwrap();
     file.set_modified(SystemTime::now() - Duration::from_secs(1)).unwrap();
 }
 
@@ -37,10 +37,10 @@ fn write_files(scene: &Scene, more: &str) {
 struct Agent(Child);
 
 impl Agent {
-    fn start(scene: &Scene) -> Self {
-        std::fs::write(scene.path("wait"), "echo; read line").unwrap();
+    fn start(scene: &Replicas) -> Self {
+        scene.folder.write("wait", "echo; read line");
         let mut command = Command::new("sh");
-        command.args(["wait", "agent", "--config=c.toml"]).current_dir(&scene.folder);
+        command.args(["wait", "agent", "--config=c.toml"]).current_dir(scene.folder.root());
         let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         process.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
         Self(process)
@@ -54,13 +54,13 @@ impl Drop for Agent {
 }
 
 #[track_caller]
-fn assert_next(scene: &Scene, step: &str) {
+fn assert_next(scene: &Replicas, step: &str) {
     scene.doctor(0).expect(1).expect_words(&["t_by_n", step]);
     scene.command("schema", 0, &[]).expect(0).expect_words(&[step]);
 }
 
-fn printed_schema(scene: &Scene) -> String {
-    dotfill(&["schema", &scene.path("m.sql"), "--db", &scene.db(0)]).expect(0).stdout
+fn printed_schema(scene: &Replicas) -> String {
+    dotfill(&["schema", &scene.folder.arg("m.sql"), "--db", &scene.db(0)]).expect(0).stdout
 }
 
 #[test]
@@ -178,8 +178,8 @@ fn schema_files_are_read_in_the_order_of_their_names() {
     let scene = node("");
     scene.on(0, &format!("{INDEX}; {RECORD}"));
     let config = "[db]\npath = '0.db'\nschema_paths = ['s']\n[api]\naddr = '127.0.0.1:0'\n";
-    std::fs::write(scene.path("c.toml"), config).unwrap();
-    std::fs::create_dir(scene.path("s")).unwrap();
+    scene.folder.write("c.toml", config);
+    std::fs::create_dir(scene.folder.arg("s")).unwrap();
     let _agent = Agent::start(&scene);
     let (commented, marked) = (format!("{TABLE} -- the table"), format!("\u{feff}{INDEX}"));
     for (texts, problem) in [
@@ -192,7 +192,7 @@ fn schema_files_are_read_in_the_order_of_their_names() {
         (["SELECT 1", TABLE, INDEX], Some("neither a table nor an index")),
     ] {
         for (name, text) in ["s/a.sql", "s/b.sql", "s/c.sql"].into_iter().zip(texts) {
-            std::fs::write(scene.path(name), text).unwrap();
+            scene.folder.write(name, text);
         }
         let found = scene.doctor(0).expect(problem.is_some().into());
         found.expect_words(problem.as_slice());

@@ -1,12 +1,12 @@
 //! A connection that has read `crsql_changes` keeps the former columns through an alter.
 
-use super::scene::{Scene, alter};
+use super::replicas::{Replicas, alter};
 use crate::common::Replica;
 
 const RENAME: &str = "ALTER TABLE t RENAME n TO m";
 const UPDATE: &str = "UPDATE t SET m = -1 WHERE id = 2";
 
-fn stale_connection(scene: &Scene) -> Replica {
+fn stale_connection(scene: &Replicas) -> Replica {
     let application = scene.replica(0);
     application.count("SELECT count(*) FROM crsql_changes");
     application
@@ -14,7 +14,7 @@ fn stale_connection(scene: &Scene) -> Replica {
 
 /// Runs `file` on the peer too, which must then receive all writes.
 #[track_caller]
-fn assert_peer_follows(scene: &Scene, file: &str) {
+fn assert_peer_follows(scene: &Replicas, file: &str) {
     scene.doctor(0).expect(0);
     scene.write_file(file);
     scene.with_extension("run", 1, &[]).expect_complete();
@@ -22,7 +22,7 @@ fn assert_peer_follows(scene: &Scene, file: &str) {
     assert_eq!(scene.rows(0), scene.rows(1), "{file}");
 }
 
-fn repair(scene: &Scene) {
+fn repair(scene: &Replicas) {
     let found = scene.doctor(0).expect(1);
     let next = found.json["findings"][0]["next"].as_str().unwrap();
     scene.on(0, next.strip_prefix("with the extension loaded: ").unwrap());
@@ -40,7 +40,7 @@ fn its_write_replicates_while_the_file_is_open() {
         ("ALTER TABLE t DROP n", insert, &["--max-lock", "1ms"]),
         ("ALTER TABLE t DROP n; ALTER TABLE t DROP config", insert, &[]),
     ] {
-        let scene = Scene::new(2, if flags.is_empty() { 3 } else { 300 }, file);
+        let scene = Replicas::new(2, if flags.is_empty() { 3 } else { 300 }, file);
         let application = stale_connection(&scene);
         scene.with_extension("run", 0, flags).expect_complete().expect_words(&["crsql_changes"]);
         application.run(write, []);
@@ -55,7 +55,7 @@ fn its_write_replicates_while_the_file_is_open() {
 
 #[test]
 fn afterwards_the_repair_of_doctor_records_only_that_write() {
-    let scene = Scene::new(2, 3, RENAME);
+    let scene = Replicas::new(2, 3, RENAME);
     let application = stale_connection(&scene);
     scene.with_extension("run", 0, &["--close"]).expect_complete();
     application.run(UPDATE, []);
@@ -66,7 +66,7 @@ fn afterwards_the_repair_of_doctor_records_only_that_write() {
 
 #[test]
 fn the_repair_also_follows_a_rollback_or_an_alter_by_hand() {
-    let scene = Scene::new(2, 3, RENAME);
+    let scene = Replicas::new(2, 3, RENAME);
     scene.with_extension("run", 0, &[]).expect_complete();
     let application = stale_connection(&scene);
     scene.with_extension("rollback", 0, &[]).expect_complete().expect_words(&["crsql_changes"]);
@@ -74,7 +74,7 @@ fn the_repair_also_follows_a_rollback_or_an_alter_by_hand() {
     repair(&scene);
     assert_peer_follows(&scene, "SELECT 1");
 
-    let scene = Scene::new(2, 3, "");
+    let scene = Replicas::new(2, 3, "");
     let application = stale_connection(&scene);
     scene.on(0, &alter(RENAME));
     application.run(UPDATE, []);

@@ -7,7 +7,7 @@ use dotfill::internal::engine::{self, Outcome};
 use dotfill::migration::Migration;
 use rusqlite::Connection;
 
-use super::scene::{OWNER, Scene, alter};
+use super::replicas::{OWNER, Replicas, alter};
 use crate::common::job::Job;
 use crate::common::watch::AfterCommit;
 use crate::common::{Replica, dotfill, extension};
@@ -15,7 +15,7 @@ use crate::common::{Replica, dotfill, extension};
 const SHORT: [&str; 2] = ["--max-lock", "1ms"];
 const COPIES: &str = "SELECT count(*) FROM sqlite_schema WHERE name GLOB '_dotfill_cut*'";
 
-fn job(scene: &Scene, name: &str, sql: &str) -> Job {
+fn job(scene: &Replicas, name: &str, sql: &str) -> Job {
     let mut job = Job::new(scene.db(0), Migration::parse(sql, Path::new(name)).unwrap());
     job.options.crsqlite = Some(extension().to_owned());
     job.options.sql.max_lock = Some(Duration::from_millis(1));
@@ -25,7 +25,7 @@ fn job(scene: &Scene, name: &str, sql: &str) -> Job {
 }
 
 /// Acts between the proof and the switch, where only triggers can notice a write.
-fn after_proof<'a>(scene: &'a Scene, act: impl FnOnce() + Send + 'a) -> AfterCommit<'a> {
+fn after_proof<'a>(scene: &'a Replicas, act: impl FnOnce() + Send + 'a) -> AfterCommit<'a> {
     let is_proven =
         "SELECT 1 FROM _dotfill_scripts WHERE state ->> '$.cutover.proof.outcome' = 'passed'";
     let conn = Connection::open(scene.db(0)).unwrap();
@@ -41,7 +41,7 @@ fn after_proof<'a>(scene: &'a Scene, act: impl FnOnce() + Send + 'a) -> AfterCom
 
 #[test]
 fn a_publication_beside_the_copy_is_kept() {
-    let scene = Scene::new(1, 400, OWNER);
+    let scene = Replicas::new(1, 400, OWNER);
     scene.close_everywhere();
     let publish = || drop(scene.with_extension("publish", 0, &[]).expect_complete());
     job(&scene, "drop.sql", "ALTER TABLE t DROP config")
@@ -52,10 +52,10 @@ fn a_publication_beside_the_copy_is_kept() {
 
 #[test]
 fn a_plan_advises_only_flags_that_the_run_accepts() {
-    let scene = Scene::new(1, 400, "");
+    let scene = Replicas::new(1, 400, "");
     scene.on(0, "CREATE TABLE plain (id INTEGER PRIMARY KEY, n); INSERT INTO plain VALUES (1, 2)");
     let [file, db, library] =
-        [Path::new(&scene.path("drop.sql")), Path::new(&scene.db(0)), extension()]
+        [Path::new(&scene.folder.arg("drop.sql")), Path::new(&scene.db(0)), extension()]
             .map(|path: &Path| path.display().to_string());
     for (table, is_accepted) in [("t", false), ("plain", true)] {
         std::fs::write(&file, format!("ALTER TABLE {table} DROP n")).unwrap();
@@ -68,7 +68,7 @@ fn a_plan_advises_only_flags_that_the_run_accepts() {
 
 #[test]
 fn a_late_row_keeps_its_last_record() {
-    let scene = Scene::new(1, 400, "");
+    let scene = Replicas::new(1, 400, "");
     let merge = "INSERT INTO crsql_changes VALUES \
                  ('t', crsql_pack_columns(999), 'n', 4, 1, 8, zeroblob(16), 1, 0, '5')";
     job(&scene, "m.sql", "ALTER TABLE t DROP n")
@@ -78,7 +78,7 @@ fn a_late_row_keeps_its_last_record() {
 
 #[test]
 fn a_column_that_is_written_during_its_rollback_stays() {
-    let scene = Scene::new(1, 400, "");
+    let scene = Replicas::new(1, 400, "");
     let job = job(&scene, "m.sql", "ALTER TABLE t ADD c");
     job.run();
     let write = after_proof(&scene, || scene.on(0, "UPDATE t SET c = 'late' WHERE id = 7"));
@@ -89,7 +89,7 @@ fn a_column_that_is_written_during_its_rollback_stays() {
 
 #[test]
 fn half_a_copy_is_given_up_by_a_rollback_or_for_the_lock() {
-    let scene = Scene::new(2, 400, "ALTER TABLE t DROP n");
+    let scene = Replicas::new(2, 400, "ALTER TABLE t DROP n");
     for (verb, flags, columns) in [("rollback", &[][..], 3), ("run", &["--in-place"], 2)] {
         scene.with_extension("run", 0, &[SHORT, ["--stage", "30"]].concat()).expect(4);
         assert!(scene.replica(0).count(COPIES) > 0, "premise");
@@ -103,7 +103,7 @@ fn half_a_copy_is_given_up_by_a_rollback_or_for_the_lock() {
 #[test]
 fn one_file_replicates_a_table_and_alters_it() {
     let file = format!("SELECT crsql_as_crr('t'); {}", alter("ALTER TABLE t DROP n"));
-    let scene = Scene::new(1, 400, &file);
+    let scene = Replicas::new(1, 400, &file);
     scene.on(0, "SELECT crsql_as_table('t')");
     scene.with_extension("run", 0, &SHORT).expect_complete();
     assert_eq!(
@@ -114,7 +114,7 @@ fn one_file_replicates_a_table_and_alters_it() {
 
 #[test]
 fn without_disk_the_lock_is_taken_if_it_is_allowed() {
-    let scene = Scene::new(1, 15_000, "ALTER TABLE t RENAME n TO m");
+    let scene = Replicas::new(1, 15_000, "ALTER TABLE t RENAME n TO m");
     let full = ["--disk-reserve", "900000GiB"];
     for (verb, name) in [("run", "m"), ("rollback", "n")] {
         let refused = scene.with_extension(verb, 0, &[SHORT, full].concat()).expect(6);
@@ -173,7 +173,7 @@ fn an_alter_that_needs_the_lock_says_why_and_keeps_to_the_limit() {
         (rebuild("k INTEGER NOT NULL PRIMARY KEY, n", "id, n"), "primary key"),
         (alter("UPDATE t SET n = crsql_db_version()"), "uses the extension"),
     ] {
-        let scene = Scene::new(2, 1500, &file);
+        let scene = Replicas::new(2, 1500, &file);
         scene.with_extension("run", 0, &SHORT).expect(6).expect_words(&[why, "--max-lock"]);
         assert_eq!(scene.schema(0), scene.schema(1));
         assert_eq!(scene.rows(0), scene.rows(1));
@@ -184,7 +184,7 @@ fn an_alter_that_needs_the_lock_says_why_and_keeps_to_the_limit() {
 
 #[test]
 fn a_late_value_without_a_record_is_not_overlooked() {
-    let scene = Scene::new(1, 400, "");
+    let scene = Replicas::new(1, 400, "");
     let file = rebuild("id INTEGER NOT NULL PRIMARY KEY, n, c", "id, n, nullif(n < 0, 0)");
     let mut job = job(&scene, "m.sql", &file);
     job.options.sql.max_lock = Some(Duration::from_micros(50));
@@ -195,7 +195,7 @@ fn a_late_value_without_a_record_is_not_overlooked() {
 
 #[test]
 fn rows_that_an_online_alter_has_written_are_counted_and_rolled_back() {
-    let scene = Scene::new(2, 400, &alter("UPDATE t SET n = -n WHERE id > 100"));
+    let scene = Replicas::new(2, 400, &alter("UPDATE t SET n = -n WHERE id > 100"));
     let run = scene.with_extension("run", 0, &SHORT).expect_complete();
     assert_eq!(run.counter("rows_written"), 300);
     scene.on_all("UPDATE t SET n = 0 WHERE id = 200");
@@ -206,7 +206,7 @@ fn rows_that_an_online_alter_has_written_are_counted_and_rolled_back() {
 
 #[test]
 fn plan_and_status_include_the_clock_rows() {
-    let scene = Scene::new(1, 400, "ALTER TABLE t DROP n");
+    let scene = Replicas::new(1, 400, "ALTER TABLE t DROP n");
     let expect_status = |stage: &str, rows: &str| {
         let shown = dotfill(&["status", "--db", &scene.db(0)]).stdout;
         assert!(shown.contains(stage) && shown.contains(rows), "{shown}");
@@ -238,7 +238,7 @@ fn a_new_table_is_rolled_back_online_and_keeps_its_tombstones_if_it_gets_a_row()
     let file = "CREATE TABLE u (id NOT NULL PRIMARY KEY, v); SELECT crsql_as_crr('u');
                 INSERT INTO u SELECT id, n FROM t";
     for (write, records) in [("SELECT 1", 0), ("INSERT INTO u VALUES (999, 1)", 401)] {
-        let scene = Scene::new(1, 400, "");
+        let scene = Replicas::new(1, 400, "");
         let job = job(&scene, "m.sql", file);
         job.run();
         let mut has_written = false;
@@ -265,7 +265,7 @@ fn a_new_table_is_rolled_back_online_and_keeps_its_tombstones_if_it_gets_a_row()
 fn a_table_that_is_no_longer_replicated_is_dropped_or_altered_online() {
     for drop in ["DROP TABLE t", "ALTER TABLE t DROP n; PRAGMA user_version = 3"] {
         let file = format!("SELECT crsql_as_table('t'); {drop}");
-        let scene = Scene::new(2, 900, &file);
+        let scene = Replicas::new(2, 900, &file);
         let mut job = job(&scene, "m.sql", &file);
         job.options.sql.max_lock = Some(Duration::from_micros(1));
         job.run();

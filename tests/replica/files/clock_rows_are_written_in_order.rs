@@ -1,7 +1,7 @@
 //! A fill, its rollback and its publication write each page of the clock table about once, whatever
 //! the order of the application's table. `plan` knows what they write.
 
-use super::scene::{OWNER, Scene, alter};
+use super::replicas::{OWNER, Replicas, alter};
 use crate::common::{Output, eventually, is_long_run};
 
 const ROWS: i64 = 6000;
@@ -18,14 +18,14 @@ const SHAPES: [&str; 4] = [
     "(id TEXT NOT NULL PRIMARY KEY, config TEXT, n INT)",
 ];
 
-fn scene(shape: &str, file: &str) -> Scene {
-    let scene = Scene::new(1, 1, file);
+fn scene(shape: &str, file: &str) -> Replicas {
+    let scene = Replicas::new(1, 1, file);
     scene.on(0, "SELECT crsql_as_table('t'); DROP TABLE t");
     scene.on(0, &format!("CREATE TABLE t {shape}; SELECT crsql_as_crr('t')"));
     scene
 }
 
-fn insert_rows(scene: &Scene, rows: i64) {
+fn insert_rows(scene: &Replicas, rows: i64) {
     scene.on(
         0,
         &format!(
@@ -36,7 +36,7 @@ fn insert_rows(scene: &Scene, rows: i64) {
 }
 
 /// Runs a command, and returns the bytes that it adds to the WAL. A reader keeps that from restarting.
-fn wal_bytes(scene: &Scene, command: impl FnOnce() -> Output) -> u64 {
+fn wal_bytes(scene: &Replicas, command: impl FnOnce() -> Output) -> u64 {
     let reader = scene.replica(0);
     reader.run("PRAGMA wal_checkpoint(TRUNCATE)", []);
     reader.execute_batch("BEGIN; SELECT count(*) FROM t").unwrap();
@@ -45,7 +45,7 @@ fn wal_bytes(scene: &Scene, command: impl FnOnce() -> Output) -> u64 {
 }
 
 /// The size of the table with cr-sqlite's tables and indexes.
-fn stored_bytes(scene: &Scene) -> u64 {
+fn stored_bytes(scene: &Replicas) -> u64 {
     scene.replica(0).value("SELECT sum(pgsize) FROM dbstat WHERE name GLOB 't*'", [])
 }
 
@@ -205,7 +205,7 @@ fn as_plan_has_said() {
 
 #[test]
 fn and_plan_counts_the_relays_of_corrosion() {
-    let scene = Scene::new(1, 100, OWNER);
+    let scene = Replicas::new(1, 100, OWNER);
     scene.on(0, &alter("ALTER TABLE t ADD COLUMN owner TEXT"));
     let wire_bytes = || {
         let plan = scene.command("plan", 0, &["--derive", "--replicas", "3"]).expect(0).json;

@@ -2,24 +2,25 @@
 
 use std::time::{Duration, Instant};
 
-use super::scene::{OWNER, Scene};
+use super::replicas::{OWNER, Replicas};
 use crate::common::{Records, Replica, dotfill, eventually, extension, merge};
 
 const RECORDS: &str =
     "SELECT count(*) FROM t__crsql_clock WHERE col_name = 'owner' AND db_version > 0";
 
-fn closed(rows: u32) -> Scene {
-    let scene = Scene::new(2, rows, OWNER);
+fn closed(rows: u32) -> Replicas {
+    let scene = Replicas::new(2, rows, OWNER);
     scene.close_everywhere();
     scene
 }
 
 #[test]
 fn as_plan_says_and_once_although_it_is_killed_and_continued_elsewhere() {
-    let scene = Scene::new(2, 10_000, OWNER);
+    let scene = Replicas::new(2, 10_000, OWNER);
     let estimate = scene.command("plan", 0, &["--derive", "--replicas", "3"]).expect(0).json;
     scene.derive_everywhere();
-    let told = dotfill(&["close", &scene.path("m.sql"), "--db", &scene.db(0)]).expect(0).stdout;
+    let told =
+        dotfill(&["close", &scene.folder.arg("m.sql"), "--db", &scene.db(0)]).expect(0).stdout;
     assert!(told.find("dotfill publish").is_some_and(|at| Some(at) < told.find("dotfill forget")));
     scene.command("close", 1, &[]).expect_complete();
     let counted = scene.command("plan", 0, &["--replicas", "3"]).expect(0).json;
@@ -77,11 +78,11 @@ fn stop_names_the_command_that_continues() {
 
 #[test]
 fn forget_is_advised_with_a_warning_if_a_folder_would_run_the_file_again() {
-    let scene = Scene::new(2, 3, &format!("-- dotfill: derive\n{OWNER}"));
-    let folder = scene.path("migrations");
+    let scene = Replicas::new(2, 3, &format!("-- dotfill: derive\n{OWNER}"));
+    let folder = scene.folder.arg("migrations");
     std::fs::create_dir(&folder).unwrap();
-    std::fs::copy(scene.path("m.sql"), format!("{folder}/1_m.sql")).unwrap();
-    for (on, name) in [folder.clone(), scene.path("m.sql")].into_iter().enumerate() {
+    std::fs::copy(scene.folder.arg("m.sql"), format!("{folder}/1_m.sql")).unwrap();
+    for (on, name) in [folder.clone(), scene.folder.arg("m.sql")].into_iter().enumerate() {
         dotfill(&["run", &name, "--db", &scene.db(on)]).expect(0);
         let told = dotfill(&["close", &name, "--db", &scene.db(on)]).expect(0).stdout;
         assert_eq!(told.contains("would run it again"), name == folder, "{told}");
@@ -111,7 +112,7 @@ fn writes_that_are_on_their_way_win_and_a_new_replica_gets_everything() {
 
 #[test]
 fn what_would_lose_values_is_refused() {
-    let scene = Scene::new(2, 9, OWNER);
+    let scene = Replicas::new(2, 9, OWNER);
     scene.derive_everywhere();
     scene.with_extension("publish", 0, &[]).expect(2).expect_words(&["dotfill close"]);
     scene.command("close", 0, &[]).expect_complete();
@@ -133,7 +134,7 @@ fn what_would_lose_values_is_refused() {
 
 #[test]
 fn also_a_value_that_a_connection_with_an_old_list_of_columns_has_not_recorded() {
-    let scene = Scene::new(2, 1, OWNER);
+    let scene = Replicas::new(2, 1, OWNER);
     let stale = scene.replica(0);
     stale.rows("SELECT * FROM crsql_changes", []);
     scene.derive_everywhere();

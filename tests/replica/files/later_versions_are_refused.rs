@@ -1,7 +1,7 @@
 //! cr-sqlite 0.18 cannot be run here. Its second set of clock tables is imitated, and refused by
 //! name; the timestamps that it requires are checked on 0.17, which has the same function.
 
-use super::scene::Scene;
+use super::replicas::Replicas;
 
 #[test]
 fn the_second_set_of_clock_tables_is_refused() {
@@ -13,7 +13,7 @@ fn the_second_set_of_clock_tables_is_refused() {
             "metadata-write-version",
         ),
     ] {
-        let scene = Scene::new(1, 6, "ALTER TABLE t ADD c; UPDATE t SET c = n");
+        let scene = Replicas::new(1, 6, "ALTER TABLE t ADD c; UPDATE t SET c = n");
         scene
             .other_file("run", "earlier.sql", "UPDATE t SET n = 0", &["--in-place"])
             .expect_complete();
@@ -32,7 +32,7 @@ fn the_second_set_of_clock_tables_is_refused() {
 
 #[test]
 fn every_transaction_has_a_timestamp() {
-    let scene = Scene::new(1, 30, "UPDATE t SET n = -id; INSERT INTO t (id, n) VALUES (99, -1)");
+    let scene = Replicas::new(1, 30, "UPDATE t SET n = -id; INSERT INTO t (id, n) VALUES (99, -1)");
     scene.on(0, "INSERT INTO crsql_master VALUES ('config.metadata-write-version', 1)");
     let recent = "SELECT count(*) FROM crsql_changes \
                   WHERE cid = 'n' AND abs((ts >> 32) - unixepoch()) < 600";

@@ -19,7 +19,7 @@ mod publications_of_2026_12_6_continue;
 mod random_alters_equal_a_locked_twin;
 mod random_derived_files_end_equal;
 mod random_writes_keep_their_owner;
-mod scene;
+mod replicas;
 mod schema_changes_keep_replication;
 mod schema_changes_make_the_planned_records;
 mod the_command_without_flags_is_safe;

@@ -1,6 +1,6 @@
 //! The change records around a rollback, an unfinished `crsql_as_crr`, and an ignored update.
 
-use super::scene::{OWNER, Scene, alter};
+use super::replicas::{OWNER, Replicas, alter};
 use crate::common::eventually;
 
 const CLOCKS: &str = "SELECT * FROM t__crsql_clock ORDER BY 1, 2";
@@ -8,7 +8,7 @@ const CLOCKS: &str = "SELECT * FROM t__crsql_clock ORDER BY 1, 2";
 #[test]
 fn the_rollback_of_an_alter_without_records_makes_none() {
     for flags in [&[][..], &["--max-lock", "1ms"]] {
-        let scene = Scene::new(1, 300, &alter("UPDATE t SET config = upper(config), n = id"));
+        let scene = Replicas::new(1, 300, &alter("UPDATE t SET config = upper(config), n = id"));
         let state = || (scene.rows(0), scene.replica(0).rows(CLOCKS, []));
         let before = state();
         scene.with_extension("run", 0, flags).expect_complete();
@@ -24,7 +24,7 @@ fn any_other_rollback_of_an_alter_announces_its_records() {
     for write in
         ["DELETE FROM t WHERE id = 2", "INSERT INTO t VALUES (9, 'x', 9, 9)", "UPDATE t SET c = 1"]
     {
-        let scene = Scene::new(2, 3, &alter(write));
+        let scene = Replicas::new(2, 3, &alter(write));
         scene.on_all(&alter("ALTER TABLE t ADD c"));
         scene.with_extension("run", 0, &[]).expect_complete();
         scene.replicate();
@@ -37,7 +37,7 @@ fn any_other_rollback_of_an_alter_announces_its_records() {
 
 #[test]
 fn a_drop_waits_for_the_records_of_crsql_as_crr() {
-    let scene = Scene::new(1, 1, "SELECT crsql_as_crr('u')");
+    let scene = Replicas::new(1, 1, "SELECT crsql_as_crr('u')");
     scene.on(
         0,
         "CREATE TABLE u (id INTEGER NOT NULL PRIMARY KEY, v);
@@ -62,7 +62,7 @@ fn a_drop_waits_for_the_records_of_crsql_as_crr() {
 #[test]
 fn only_an_update_that_takes_effect_moves_a_derived_cell() {
     for is_altered in [false, true] {
-        let scene = Scene::new(1, 3, OWNER);
+        let scene = Replicas::new(1, 3, OWNER);
         scene.derive_everywhere();
         if is_altered {
             scene.on(0, &alter("ALTER TABLE t ADD c"));

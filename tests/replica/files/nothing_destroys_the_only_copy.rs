@@ -1,7 +1,7 @@
 //! The source and the target of a derived column stay until that is safe, and no command empties
 //! values that cannot be derived again.
 
-use super::scene::{Scene, alter};
+use super::replicas::{Replicas, alter};
 use crate::common::job::column;
 use crate::common::{Replica, dotfill, merge, plain_db};
 use crate::crsqlite::fleet::Service;
@@ -28,7 +28,7 @@ fn edit_schema(old: &str, new: &str) -> String {
 
 #[test]
 fn a_file_waits_for_the_steps_that_remain() {
-    let scene = Scene::new(1, 3, APP);
+    let scene = Replicas::new(1, 3, APP);
     let rebuild = rebuild();
     let of_sources = [
         DROP,
@@ -68,7 +68,7 @@ fn a_file_waits_for_the_steps_that_remain() {
 
 #[test]
 fn a_closed_columns_source_can_be_renamed_and_stays_guarded() {
-    let scene = Scene::new(1, 3, APP);
+    let scene = Replicas::new(1, 3, APP);
     scene.close_everywhere();
     let rename = "ALTER TABLE t RENAME config TO settings";
     scene.other_file("run", "rename.sql", rename, &[]).expect_complete();
@@ -83,7 +83,7 @@ fn a_closed_columns_source_can_be_renamed_and_stays_guarded() {
 fn a_published_column_is_dropped_or_renamed_without_forget() {
     let replace = "ALTER TABLE t DROP config; ALTER TABLE t RENAME app TO config";
     for (file, column) in [("ALTER TABLE t DROP APP", "n"), (replace, "config")] {
-        let scene = Scene::new(1, 3, APP);
+        let scene = Replicas::new(1, 3, APP);
         scene.command("run", 0, &["--close"]).expect_complete();
         scene.with_extension("publish", 0, &[]).expect_complete();
         scene.other_file("run", "next.sql", file, &[]).expect_complete();
@@ -104,7 +104,7 @@ fn a_published_column_is_dropped_or_renamed_without_forget() {
 
 #[test]
 fn each_replica_waits_for_the_published_records() {
-    let scene = Scene::new(2, 3, APP);
+    let scene = Replicas::new(2, 3, APP);
     scene.derive_everywhere();
     (0..2).for_each(|on| drop(scene.command("close", on, &[]).expect_complete()));
     scene.with_extension("publish", 1, &[]).expect(0);
@@ -120,7 +120,7 @@ fn each_replica_waits_for_the_published_records() {
 
 #[test]
 fn the_rollback_of_an_earlier_file_waits_too() {
-    let scene = Scene::new(1, 3, &APP.replace("config", "settings"));
+    let scene = Replicas::new(1, 3, &APP.replace("config", "settings"));
     let rename = "ALTER TABLE t RENAME config TO settings";
     scene.other_file("run", "earlier.sql", rename, &[]).expect_complete();
     scene.command("run", 0, &[]).expect_complete();
@@ -193,7 +193,7 @@ fn a_plain_table_keeps_every_name_while_rows_wait() {
 #[test]
 fn after_the_application_has_dropped_the_source_close_keeps_the_values() {
     let file = format!("{APP}; ALTER TABLE t ADD twice; UPDATE t SET twice = id * 2");
-    let scene = Scene::new(2, 2, &file);
+    let scene = Replicas::new(2, 2, &file);
     scene.derive_everywhere();
     scene.on(0, "INSERT INTO t (id) VALUES (3)");
     scene.on_all(&alter(DROP));
@@ -213,7 +213,7 @@ fn after_the_application_has_dropped_the_source_close_keeps_the_values() {
 
 #[test]
 fn a_chained_migration_closes_after_its_source() {
-    let scene = Scene::new(1, 2, APP);
+    let scene = Replicas::new(1, 2, APP);
     let chained = "-- dotfill: derive\nALTER TABLE t ADD loud; UPDATE t SET loud = upper(app)";
     scene.command("run", 0, &[]).expect_complete();
     for (verb, flags) in [("run", &["--close"][..]), ("close", &[])] {
@@ -234,7 +234,7 @@ fn a_forgotten_conversion_is_not_repeated_by_the_next_replica() {
         ("UPDATE t SET n = 3 WHERE n = 2; UPDATE t SET n = 2 WHERE n = 1", "2,3,3"),
         ("DELETE FROM t WHERE n = 1; UPDATE t SET n = 1 WHERE n = 2", "1,3"),
     ] {
-        let scene = Scene::new(2, 3, sql);
+        let scene = Replicas::new(2, 3, sql);
         (0..2).for_each(|on| drop(Service::of("node", &scene.replica(on))));
         for on in 0..2 {
             scene.with_extension("run", on, &["--close"]).expect_complete();
@@ -247,7 +247,7 @@ fn a_forgotten_conversion_is_not_repeated_by_the_next_replica() {
 
 #[test]
 fn the_claim_on_a_recurring_job_ends_with_forget() {
-    let scene = Scene::new(2, 6, "UPDATE t SET n = 0 WHERE n = (SELECT max(n) FROM t)");
+    let scene = Replicas::new(2, 6, "UPDATE t SET n = 0 WHERE n = (SELECT max(n) FROM t)");
     (0..2).for_each(|on| drop(Service::of("node", &scene.replica(on))));
     for (round, on) in [0, 1, 0, 1].into_iter().enumerate() {
         let run = scene.with_extension("run", on, &["--close"]).expect_complete();

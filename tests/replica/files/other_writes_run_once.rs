@@ -1,13 +1,13 @@
 //! A write that travels in change records says so, and a second replica does not repeat it.
 
-use super::scene::Scene;
+use super::replicas::Replicas;
 use crate::common::{dotfill, extension};
 use crate::crsqlite::fleet::Service;
 
 #[test]
 fn plan_and_run_name_the_cost_and_offer_to_derive() {
     for (value, is_derivable) in [("n", true), ("random()", false)] {
-        let scene = Scene::new(1, 30, &format!("ALTER TABLE t ADD c; UPDATE t SET c = {value}"));
+        let scene = Replicas::new(1, 30, &format!("ALTER TABLE t ADD c; UPDATE t SET c = {value}"));
         let plan = scene.with_extension("plan", 0, &[]).expect(0);
         assert_eq!(plan.json["statements"][1]["fleet"]["could_be_derived"], is_derivable);
 
@@ -21,7 +21,7 @@ fn plan_and_run_name_the_cost_and_offer_to_derive() {
 
 #[test]
 fn a_second_replica_makes_only_the_schema_change() {
-    let scene = Scene::new(2, 3, "ALTER TABLE t ADD c; UPDATE t SET n = n * 10");
+    let scene = Replicas::new(2, 3, "ALTER TABLE t ADD c; UPDATE t SET n = n * 10");
     (0..2).for_each(|on| drop(Service::of("node", &scene.replica(on))));
     let values = "SELECT group_concat(n) || count(c) FROM t";
 
@@ -46,13 +46,13 @@ fn a_second_replica_makes_only_the_schema_change() {
 
 #[test]
 fn also_if_it_runs_the_file_in_a_group() {
-    let scene = Scene::new(2, 3, "UPDATE t SET n = n * 10");
+    let scene = Replicas::new(2, 3, "UPDATE t SET n = n * 10");
     (0..2).for_each(|on| drop(Service::of("node", &scene.replica(on))));
     scene.with_extension("run", 0, &[]).expect_complete();
     scene.replicate();
 
-    std::fs::write(scene.path("n.sql"), "UPDATE t SET n = n + 1").unwrap();
-    let (folder, library) = (scene.path(""), extension().to_str().unwrap());
+    scene.folder.write("n.sql", "UPDATE t SET n = n + 1");
+    let (folder, library) = (scene.folder.arg(""), extension().to_str().unwrap());
     for on in [1, 0] {
         dotfill(&["run", &folder, "--db", &scene.db(on), "--crsqlite", library, "--replicate"])
             .expect(0);
@@ -63,7 +63,7 @@ fn also_if_it_runs_the_file_in_a_group() {
 
 #[test]
 fn a_file_repeats_only_on_the_replica_that_has_claimed_it() {
-    let scene = Scene::new(
+    let scene = Replicas::new(
         2,
         3,
         "-- dotfill: repeat\nUPDATE t SET n = n * 10; DELETE FROM t WHERE n > 250",

@@ -9,7 +9,7 @@ use dotfill::internal::monitor::{Monitor, Quiet};
 use dotfill::migration::Migration;
 use rusqlite::Connection;
 
-use super::scene::{Dice, alter};
+use super::replicas::{Dice, alter};
 use super::version::{Native, Version, WebAssembly, run_on};
 use crate::common::job::Job;
 use crate::common::watch::AfterCommit;

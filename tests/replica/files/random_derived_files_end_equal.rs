@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rusqlite::types::Value;
 
-use super::scene::{Dice, Scene};
+use super::replicas::{Dice, Replicas};
 use crate::common::{eventually, is_long_run, merge};
 
 const ROWS: u32 = 60;
@@ -39,7 +39,7 @@ fn random_columns(dice: &mut Dice) -> Vec<(String, &'static str)> {
 }
 
 struct History {
-    scene: Scene,
+    scene: Replicas,
     dice: Dice,
     columns: Vec<(String, &'static str)>,
     /// The column and the statement of each write of a user to a new column.
@@ -120,7 +120,7 @@ fn with_writes_in_flight_and_kills() {
         let file: String = columns.iter().map(|(sql, _)| format!("{sql}\n")).collect();
         let file = format!("-- dotfill: keep-defaults\n{file}");
         let mut history =
-            History { scene: Scene::new(3, ROWS, &file), dice, columns, claims: Vec::new() };
+            History { scene: Replicas::new(3, ROWS, &file), dice, columns, claims: Vec::new() };
         (1..=40).for_each(|number| history.step(number));
 
         let (scene, case) = (&history.scene, format!("seed {seed}:\n{file}"));

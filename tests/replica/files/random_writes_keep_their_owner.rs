@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rusqlite::types::Value;
 
-use super::scene::{Dice, Scene, alter};
+use super::replicas::{Dice, Replicas, alter};
 use crate::common::{Records, Replica, apply, is_long_run, merge};
 
 const ROWS: usize = 12;
@@ -34,7 +34,7 @@ struct Write {
 }
 
 struct History {
-    scene: Scene,
+    scene: Replicas,
     dice: Dice,
     default: &'static str,
     is_corrosion: bool,
@@ -54,7 +54,7 @@ impl History {
         let add = format!("ALTER TABLE t ADD COLUMN owner TEXT DEFAULT {default}");
         let file =
             format!("{add}; UPDATE t SET owner = 'm' || n WHERE owner IS {default} AND n % 5;");
-        let scene = Scene::new(3, u32::try_from(ROWS).unwrap(), &file);
+        let scene = Replicas::new(3, u32::try_from(ROWS).unwrap(), &file);
 
         let is_corrosion = seed.is_multiple_of(3);
         if is_corrosion {

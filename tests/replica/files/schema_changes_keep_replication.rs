@@ -1,13 +1,13 @@
 //! Schema statements do what they do in `SQLite` with the extension, and never end replication unasked.
 
-use super::scene::{Scene, alter};
+use super::replicas::{Replicas, alter};
 use crate::common::corrosion_tables;
 
 const NEW_TABLE: &str = "CREATE TABLE u (id NOT NULL PRIMARY KEY, v); SELECT crsql_as_crr('u');
                          INSERT INTO u VALUES (1, 2); SELECT crsql_finalize()";
 
 #[track_caller]
-fn assert_replicates(scene: &Scene) {
+fn assert_replicates(scene: &Replicas) {
     assert_eq!(scene.schema(0), scene.schema(1));
     scene.on(0, "INSERT INTO t (id) VALUES (99); UPDATE t SET config = 'x' WHERE id = 1");
     scene.replicate();
@@ -25,7 +25,7 @@ fn an_alter_is_written_or_implied() {
     let files = bare.into_iter().chain(inside).map(|sql| (alter(sql), sql));
 
     for (file, sql) in files.chain(bare.map(|sql| (sql.to_owned(), sql))) {
-        let scene = Scene::new(2, 9, &file);
+        let scene = Replicas::new(2, 9, &file);
         scene.command("plan", 0, &[]).expect(0);
         scene.with_extension("run", 0, &[]).expect_complete();
         scene.on(1, &alter(sql));
@@ -37,7 +37,7 @@ fn an_alter_is_written_or_implied() {
 fn a_new_table_records_the_rows_of_its_file() {
     let copy = "CREATE TABLE seen AS SELECT count(*) AS n FROM crsql_changes \
                 WHERE site_id = crsql_site_id() AND cid = 'v'";
-    let scene = Scene::new(1, 3, &format!("{NEW_TABLE}; {copy}"));
+    let scene = Replicas::new(1, 3, &format!("{NEW_TABLE}; {copy}"));
     scene.command("run", 0, &[]).expect(2).expect_words(&["--crsqlite"]);
     scene.with_extension("plan", 0, &[]).expect(0);
     scene.with_extension("run", 0, &[]).expect_complete();
@@ -52,7 +52,7 @@ fn a_rollback_leaves_no_trace_in_the_tables_of_cr_sqlite() {
         "ALTER TABLE t RENAME id TO k",
         &alter("ALTER TABLE t RENAME n TO m; ALTER TABLE t ADD c; UPDATE t SET c = m"),
     ] {
-        let scene = Scene::new(2, 9, file);
+        let scene = Replicas::new(2, 9, file);
         scene.with_extension("run", 0, &[]).expect_complete();
         scene.with_extension("rollback", 0, &[]).expect_complete();
         assert_replicates(&scene);
@@ -61,7 +61,7 @@ fn a_rollback_leaves_no_trace_in_the_tables_of_cr_sqlite() {
 
 #[test]
 fn a_file_that_is_refused_or_fails_changes_nothing() {
-    let scene = Scene::new(2, 900, "");
+    let scene = Replicas::new(2, 900, "");
     for (file, code, reason) in [
         ("SELECT crsql_begin_alter('t'); ALTER TABLE t ADD c", 2, "never committed"),
         ("SELECT crsql_commit_alter('t')", 2, "crsql_begin_alter"),
@@ -94,7 +94,7 @@ fn doctor_finds_each_damage_and_run_refuses_unrecorded_writes() {
         ("DROP TABLE t", "clock table remains", false),
         ("CREATE UNIQUE INDEX i ON t (n)", "unique index", false),
     ] {
-        let scene = Scene::new(1, 6, "UPDATE t SET n = 0 WHERE n IS NULL");
+        let scene = Replicas::new(1, 6, "UPDATE t SET n = 0 WHERE n IS NULL");
         scene.on(0, damage);
         scene.doctor(0).expect(1).expect_words(&[words]);
         for flags in [&[][..], &["--derive"]].into_iter().filter(|_| is_refused) {
@@ -105,7 +105,7 @@ fn doctor_finds_each_damage_and_run_refuses_unrecorded_writes() {
 
 #[test]
 fn an_empty_alter_repairs_a_table() {
-    let scene = Scene::new(2, 6, &(alter("") + "UPDATE t SET n = 0"));
+    let scene = Replicas::new(2, 6, &(alter("") + "UPDATE t SET n = 0"));
     scene.on(0, "DROP TRIGGER t__crsql_utrig");
     scene.with_extension("run", 0, &[]).expect_complete();
     assert_replicates(&scene);
@@ -114,7 +114,7 @@ fn an_empty_alter_repairs_a_table() {
 #[test]
 fn a_unique_index_gets_a_warning() {
     let scene =
-        Scene::new(1, 6, "-- dotfill: allow new-constraint\nCREATE UNIQUE INDEX i ON t (n)");
+        Replicas::new(1, 6, "-- dotfill: allow new-constraint\nCREATE UNIQUE INDEX i ON t (n)");
     scene.command("plan", 0, &["--deny", "replicated-unique"]).expect(6);
     scene.command("plan", 0, &["--deny", "all"]).expect(0);
     scene.command("run", 0, &[]).expect_complete().expect_words(&["merges fail"]);
@@ -124,7 +124,7 @@ fn a_unique_index_gets_a_warning() {
 fn on_corrosion_run_checks_what_the_agent_has_added() {
     let file = alter("ALTER TABLE t ADD c INT DEFAULT 3")
         + "CREATE TABLE u (id NOT NULL PRIMARY KEY); SELECT crsql_as_crr('u');";
-    let scene = Scene::new(1, 3, &file);
+    let scene = Replicas::new(1, 3, &file);
     corrosion_tables(&scene.replica(0));
     scene.with_extension("run", 0, &[]).expect(2).expect_words(&["dotfill schema"]);
     scene.command("schema", 0, &[]).expect(0).expect_words(&["DEFAULT 3", "CREATE TABLE u"]);

@@ -1,17 +1,17 @@
 //! A schema statement makes exactly the change records that `plan` states, and its rollback none.
 
-use super::scene::{Scene, alter};
+use super::replicas::{Replicas, alter};
 use crate::common::{Output, Replica, merge};
 
 const REBUILD: &str = "DROP TABLE t; ALTER TABLE x RENAME TO t";
 const COLUMNS: &str = "CREATE TABLE x (id INTEGER NOT NULL PRIMARY KEY, config TEXT, n INT";
 
 /// Gives every clock row a timestamp that no later record has.
-fn mark_records(scene: &Scene) {
+fn mark_records(scene: &Replicas) {
     scene.on(0, "UPDATE t__crsql_clock SET ts = '7'");
 }
 
-fn new_records(scene: &Scene) -> u64 {
+fn new_records(scene: &Replicas) -> u64 {
     scene.replica(0).value("SELECT count(*) FROM crsql_changes WHERE ts <> '7'", [])
 }
 
@@ -57,7 +57,7 @@ fn each_statement_makes_what_is_planned() {
         ),
     ];
     for (file, records) in cases {
-        let scene = Scene::new(1, 20, &file);
+        let scene = Replicas::new(1, 20, &file);
         mark_records(&scene);
         let plan = scene.command("plan", 0, &["--replicate"]).expect(0);
         assert_eq!(planned(&plan), records, "{file}");
@@ -73,14 +73,17 @@ fn each_statement_makes_what_is_planned() {
 
 #[test]
 fn a_large_table_is_estimated_from_its_sample() {
-    let scene = Scene::new(1, 10_000, "SELECT crsql_as_table('t'); SELECT crsql_as_crr('t')");
+    let scene = Replicas::new(1, 10_000, "SELECT crsql_as_table('t'); SELECT crsql_as_crr('t')");
     assert_eq!(planned(&scene.command("plan", 0, &[]).expect(0)), 20_000);
 }
 
 #[test]
 fn a_rename_and_its_rollback_keep_every_version() {
-    let scene =
-        Scene::new(2, 20, "ALTER TABLE t RENAME CONFIG TO Settings; ALTER TABLE t RENAME id TO k");
+    let scene = Replicas::new(
+        2,
+        20,
+        "ALTER TABLE t RENAME CONFIG TO Settings; ALTER TABLE t RENAME id TO k",
+    );
     scene.on(0, "UPDATE t SET config = 'second' WHERE id = 7");
     scene.replicate();
     let clock = |name: &str| {
@@ -102,7 +105,7 @@ fn a_rename_and_its_rollback_keep_every_version() {
 #[test]
 fn a_row_whose_columns_are_dropped_still_reaches_a_new_replica() {
     let file = "ALTER TABLE t ADD c; ALTER TABLE t DROP n; ALTER TABLE t DROP config";
-    let scene = Scene::new(1, 20, file);
+    let scene = Replicas::new(1, 20, file);
     scene.with_extension("run", 0, &[]).expect_complete();
     scene.on(0, "DELETE FROM t WHERE id = 1; UPDATE t SET c = 'x' WHERE id = 2");
 

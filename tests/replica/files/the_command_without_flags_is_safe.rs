@@ -5,7 +5,7 @@ use std::process::Command;
 
 use dotfill::{Error, Migration, Options};
 
-use super::scene::{OWNER, Scene, alter};
+use super::replicas::{OWNER, Replicas, alter};
 use crate::common::{Output, corrosion_tables, dotfill, extension};
 use crate::crsqlite::a_retirement_needs_every_node::add_member;
 
@@ -13,17 +13,17 @@ const DROP: &str = "ALTER TABLE t DROP n";
 const OWNERS: &str = "SELECT group_concat(coalesce(owner, '-')) FROM t";
 
 /// Runs a command on `name` with the extension, and only these flags.
-fn bare(scene: &Scene, verb: &str, name: &str, on: usize, flags: &[&str]) -> Output {
-    let own = [verb, &scene.path(name), "--db", &scene.db(on), "--crsqlite"];
+fn bare(scene: &Replicas, verb: &str, name: &str, on: usize, flags: &[&str]) -> Output {
+    let own = [verb, &scene.folder.arg(name), "--db", &scene.db(on), "--crsqlite"];
     dotfill(&[&own[..], &[extension().to_str().unwrap()], flags].concat())
 }
 
-fn published(file: &str) -> Scene {
-    let scene = Scene::new(2, 3, file);
+fn published(file: &str) -> Replicas {
+    let scene = Replicas::new(2, 3, file);
     scene.close_everywhere();
     bare(&scene, "publish", "m.sql", 0, &[]).expect(0);
     scene.replicate();
-    std::fs::write(scene.path("drop.sql"), DROP).unwrap();
+    scene.folder.write("drop.sql", DROP);
     scene
 }
 
@@ -34,7 +34,7 @@ fn a_new_column_is_derived_in_a_file_and_in_a_folder() {
         (alter(OWNER.trim_end_matches(';')), "m.sql", &["--no-undo"]),
         (OWNER.to_owned(), "", &["--replicate"]),
     ] {
-        let scene = Scene::new(2, 3, &file);
+        let scene = Replicas::new(2, 3, &file);
         for on in 0..2 {
             for (verb, flags) in [("plan", &[][..]), ("run", flags), ("close", &[])] {
                 bare(&scene, verb, name, on, flags).expect(0);
@@ -48,8 +48,8 @@ fn a_new_column_is_derived_in_a_file_and_in_a_folder() {
 #[test]
 fn the_library_derives_a_new_column_in_every_call() {
     for head in ["", "-- dotfill: derive\n"] {
-        let scene = Scene::new(2, 3, &format!("{head}{OWNER}"));
-        let file = Migration::load(scene.path("m.sql").as_ref()).unwrap();
+        let scene = Replicas::new(2, 3, &format!("{head}{OWNER}"));
+        let file = Migration::load(scene.folder.arg("m.sql").as_ref()).unwrap();
         let (first, options) = (scene.db(0), Options::new().crsqlite(extension()));
         assert_eq!(dotfill::plan(&first, &file, &options).unwrap().changes.len(), 1);
         dotfill::run(&first, &file, &options.clone().no_undo(true)).unwrap();
@@ -73,9 +73,9 @@ fn the_library_derives_a_new_column_in_every_call() {
 
 #[test]
 fn the_library_sends_a_fill_only_on_request() {
-    let scene = Scene::new(2, 3, OWNER);
+    let scene = Replicas::new(2, 3, OWNER);
     scene.on(1, &alter("ALTER TABLE t ADD owner TEXT"));
-    let file = Migration::load(scene.path("m.sql").as_ref()).unwrap();
+    let file = Migration::load(scene.folder.arg("m.sql").as_ref()).unwrap();
     dotfill::run(scene.db(0), &file, &Options::new().crsqlite(extension()).replicate(true))
         .unwrap();
     assert!(scene.replicate() >= 3);
@@ -84,7 +84,7 @@ fn the_library_sends_a_fill_only_on_request() {
 
 #[test]
 fn a_source_is_emptied_only_where_it_could_be_dropped() {
-    let scene = Scene::new(1, 3, OWNER);
+    let scene = Replicas::new(1, 3, OWNER);
     let refuses_all = |words: &str| {
         let rows = scene.rows(0);
         for sql in [
@@ -115,7 +115,7 @@ fn a_source_is_emptied_only_where_it_could_be_dropped() {
 
 #[test]
 fn other_writes_need_the_flag_and_deletes_do_not() {
-    let scene = Scene::new(2, 3, "");
+    let scene = Replicas::new(2, 3, "");
     let before = (scene.schema(0), scene.rows(0));
     for file in [
         "UPDATE t SET n = n * 10",
@@ -135,7 +135,7 @@ fn other_writes_need_the_flag_and_deletes_do_not() {
     scene.write_file("UPDATE t SET n = n * 10");
     bare(&scene, "run", "m.sql", 0, &["--replicate", "--batch-rows-max=1", "--stage=30"]).expect(4);
     bare(&scene, "run", "m.sql", 0, &[]).expect(0);
-    std::fs::write(scene.path("purge.sql"), "DELETE FROM t WHERE n = 20").unwrap();
+    scene.folder.write("purge.sql", "DELETE FROM t WHERE n = 20");
     bare(&scene, "run", "purge.sql", 0, &[]).expect(0);
     scene.replicate();
     scene.assert_everywhere("SELECT group_concat(n) FROM t", "10,30");
@@ -144,14 +144,14 @@ fn other_writes_need_the_flag_and_deletes_do_not() {
 #[test]
 fn a_file_says_what_a_default_means() {
     let fill = "ALTER TABLE t ADD c INT NOT NULL DEFAULT 0; UPDATE t SET c = n";
-    let scene = Scene::new(1, 2, fill);
+    let scene = Replicas::new(1, 2, fill);
     bare(&scene, "run", "m.sql", 0, &[]).expect(2).expect_words(&["keep-defaults"]);
 
     for (file, wanted) in [
         (format!("{fill} WHERE c = 0"), "1,2,7"),
         (format!("-- dotfill: keep-defaults\n{fill}"), "1,2,0"),
     ] {
-        let scene = Scene::new(1, 2, &file);
+        let scene = Replicas::new(1, 2, &file);
         bare(&scene, "run", "m.sql", 0, &[]).expect(0);
         scene.on(0, "INSERT INTO t (id, n) VALUES (9, 7)");
         for verb in ["close", "publish", "forget"] {
@@ -182,7 +182,7 @@ fn a_source_stays_while_a_value_is_missing_or_outdated() {
 
 #[test]
 fn forget_waits_for_the_publication() {
-    let scene = Scene::new(2, 3, OWNER);
+    let scene = Replicas::new(2, 3, OWNER);
     scene.close_everywhere();
     bare(&scene, "forget", "m.sql", 0, &[]).expect(2).expect_words(&["dotfill publish"]);
     bare(&scene, "publish", "m.sql", 0, &[]).expect(0);
@@ -193,7 +193,7 @@ fn forget_waits_for_the_publication() {
 
 #[test]
 fn close_and_publish_stop_at_a_live_node_that_is_not_known_to_have_run() {
-    let scene = Scene::new(2, 3, OWNER);
+    let scene = Replicas::new(2, 3, OWNER);
     scene.derive_everywhere();
     corrosion_tables(&scene.replica(0));
     add_member(&scene.replica(0), &scene.replica(1));
@@ -212,7 +212,7 @@ fn close_and_publish_stop_at_a_live_node_that_is_not_known_to_have_run() {
     let agent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = agent.local_addr().unwrap();
     // The refusal comes before any request to the agent.
-    let config = scene.path("agent.toml");
+    let config = scene.folder.arg("agent.toml");
     std::fs::write(&config, format!("[db]\npath = '{}'\n[api]\naddr = '{address}'", scene.db(0)))
         .unwrap();
     let refused = bare(&scene, "publish", "m.sql", 0, &["--agent", &config]).expect(2);
@@ -222,10 +222,12 @@ fn close_and_publish_stop_at_a_live_node_that_is_not_known_to_have_run() {
 
 #[test]
 fn outdated_rows_and_deltas_are_no_success() {
-    let scene = Scene::new(3, 3, OWNER);
-    let export =
-        |name: &str| dotfill(&["export", "m", "--db", &scene.db(0), "--deltas", &scene.path(name)]);
-    let apply = |name: &str, on| dotfill(&["apply", &scene.path(name), "--db", &scene.db(on)]);
+    let scene = Replicas::new(3, 3, OWNER);
+    let export = |name: &str| {
+        dotfill(&["export", "m", "--db", &scene.db(0), "--deltas", &scene.folder.arg(name)])
+    };
+    let apply =
+        |name: &str, on| dotfill(&["apply", &scene.folder.arg(name), "--db", &scene.db(on)]);
     bare(&scene, "run", "m.sql", 0, &[]).expect(0);
     export("outdated").expect(0);
     scene.on_all("UPDATE t SET n = 7 WHERE id = 2");
@@ -245,7 +247,7 @@ fn outdated_rows_and_deltas_are_no_success() {
 
 #[test]
 fn records_have_a_pace_until_the_flag_lifts_it() {
-    let scene = Scene::new(1, 2000, OWNER);
+    let scene = Replicas::new(1, 2000, OWNER);
     scene.close_everywhere();
     // The last batch of 200 records is not waited for, and 250 may go at once.
     let seconds_min = (2000.0 - 450.0) / 5000.0;
@@ -258,16 +260,16 @@ fn records_have_a_pace_until_the_flag_lifts_it() {
         assert!(done.json["seconds"].as_f64().unwrap() > seconds_min, "{}", done.json);
     }
 
-    let scene = Scene::new(1, 2000, "DELETE FROM t WHERE id > 1");
+    let scene = Replicas::new(1, 2000, "DELETE FROM t WHERE id > 1");
     let lifted = scene.with_extension("run", 0, &["--rows-per-second", "1000M"]).expect(0);
     assert_eq!(lifted.json["throttled_seconds"], 0.0, "{}", lifted.json);
 }
 
 #[test]
 fn the_environment_names_the_extension() {
-    let scene = Scene::new(1, 3, "DELETE FROM t WHERE id = 1");
+    let scene = Replicas::new(1, 3, "DELETE FROM t WHERE id = 1");
     let mut run = Command::new(env!("CARGO_BIN_EXE_dotfill"));
-    run.args(["run", &scene.path("m.sql"), "--db", &scene.db(0)]);
+    run.args(["run", &scene.folder.arg("m.sql"), "--db", &scene.db(0)]);
     assert_eq!(run.output().unwrap().status.code(), Some(2));
     assert_eq!(run.env("DOTFILL_CRSQLITE", extension()).output().unwrap().status.code(), Some(0));
     scene.assert_everywhere("SELECT group_concat(id) FROM t", "2,3");
@@ -275,10 +277,10 @@ fn the_environment_names_the_extension() {
 
 #[test]
 fn the_printed_schema_of_a_generated_column_fits_its_migration() {
-    let scene = Scene::new(1, 3, "");
+    let scene = Replicas::new(1, 3, "");
     let change = "id = 'g'\n[[change]]\nkind = 'column'\ntable = 't'\ncolumn = 'owner'\n\
                   type = 'TEXT'\nvalue = \"'o' || n\"\nwritable = false";
-    let (file, db) = (scene.path("g.toml"), scene.db(0));
+    let (file, db) = (scene.folder.arg("g.toml"), scene.db(0));
     std::fs::write(&file, change).unwrap();
     let printed = || dotfill(&["schema", &file, "--db", &db]).expect(0).stdout;
     let added = printed();

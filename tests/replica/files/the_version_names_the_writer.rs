@@ -1,14 +1,14 @@
 //! The rule of ownership: a user's write has version 2 or more, and nothing else raises a derived
 //! cell above version 1.
 
-use super::scene::{OWNER, Scene, alter};
+use super::replicas::{OWNER, Replicas, alter};
 
 use crate::common::{
     Records, Replica, apply, catch_up, corrosion_tables, dotfill, merge, migration_file, miss,
 };
 
-fn filled() -> Scene {
-    let scene = Scene::new(2, 9, OWNER);
+fn filled() -> Replicas {
+    let scene = Replicas::new(2, 9, OWNER);
     scene.derive_everywhere();
     scene
 }
@@ -17,14 +17,14 @@ fn owner(id: u32) -> String {
     format!("SELECT quote(owner) FROM t WHERE id = {id}")
 }
 
-fn close_everywhere(scene: &Scene) {
+fn close_everywhere(scene: &Replicas) {
     for on in 0..2 {
         scene.command("close", on, &[]).expect_complete();
     }
 }
 
 /// Delivers every record of `from` again, as a sync does that has lost its position.
-fn resend(scene: &Scene, from: usize, to: usize) {
+fn resend(scene: &Replicas, from: usize, to: usize) {
     let receiver = scene.replica(to);
     for record in Records::of(&scene.replica(from)).changes {
         apply(&receiver, &record);
@@ -83,7 +83,7 @@ fn with_any_key_and_conflict_clause_whichever_trigger_fires_first() {
 fn a_users_value_beats_a_default_that_sorts_above_it() {
     let file = "ALTER TABLE t ADD COLUMN owner TEXT NOT NULL DEFAULT 'pending';
                 UPDATE t SET owner = 'big' || n WHERE owner = 'pending' AND n > 0;";
-    let scene = Scene::new(2, 1, file);
+    let scene = Replicas::new(2, 1, file);
     scene.derive_everywhere();
     scene.on(1, "INSERT INTO t (id, n) VALUES (20, 1)");
     scene.replicate();
@@ -127,7 +127,7 @@ fn a_stale_derived_value_never_reaches_a_closed_replica() {
 
 #[test]
 fn after_close_a_null_stays_and_a_value_moves_with_its_key() {
-    let scene = Scene::new(2, 9, OWNER);
+    let scene = Replicas::new(2, 9, OWNER);
     scene.on_all(&alter("ALTER TABLE t ADD COLUMN owner TEXT"));
     scene.imitate_corrosion();
     scene.derive_everywhere();
@@ -184,7 +184,7 @@ fn writes_succeed_after_the_application_has_renamed_the_key() {
 /// The triggers are needed even where no value was derived: another replica may publish one.
 #[test]
 fn a_replica_that_has_derived_nothing_protects_its_users_writes_too() {
-    let scene = Scene::new(2, 1, &OWNER.replace("|| n", "|| n WHERE n > 1"));
+    let scene = Replicas::new(2, 1, &OWNER.replace("|| n", "|| n WHERE n > 1"));
     scene.derive_everywhere();
     scene.command("close", 0, &[]).expect_complete();
     scene.on(1, "UPDATE t SET n = 2");

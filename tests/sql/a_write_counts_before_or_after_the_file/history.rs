@@ -11,7 +11,7 @@ use super::application::{Application, TABLES, WATCHED, Write};
 use super::forms::{Form, Route};
 use super::oracle::{PlainRun, Threads, read_threads};
 use crate::common::watch::AfterCommit;
-use crate::scene::{Scene, connect};
+use crate::sql_file::{SqlFile, connect};
 
 /// A fault that the oracle has to notice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,7 +126,7 @@ impl History {
         let file = format!("{} {};", form.additions, form.sql);
         let options = options_for(form.route, flags);
         let has_list = options.sql.in_place;
-        let mut scene = Scene { options, ..Scene::new(&schema, &file) };
+        let mut scene = SqlFile { options, ..SqlFile::new(&schema, &file) };
         scene.options.sql.in_place |= sabotage == Some(Sabotage::RunsInPlace);
         let (mut watched, mut last_change) = (Threads::new(), 0);
         let mut application = Application::new(connect(&scene.db), form, seed);
@@ -234,7 +234,7 @@ impl History {
 }
 
 /// A row that no longer matches its statement needs nothing, unless it is stale.
-fn find_listed(scene: &Scene, application: &mut Application) -> BTreeSet<i64> {
+fn find_listed(scene: &SqlFile, application: &mut Application) -> BTreeSet<i64> {
     for table in TABLES {
         application.record_keys(table, "true");
     }

@@ -8,9 +8,8 @@ use dotfill::internal::engine::{self, Outcome, RollbackReport, RunError, RunOpti
 use dotfill::internal::monitor::{Monitor, Progress, Quiet};
 use dotfill::migration::Migration;
 use rusqlite::Connection;
-use tempfile::TempDir;
 
-use crate::common::row_lines;
+use crate::common::{Scene, row_lines};
 
 /// `t(id, n, note)` with the keys 10, 20, .. 1000, and `n` from 1 to 100.
 pub const HUNDRED: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY, n INTEGER, note TEXT);
@@ -20,8 +19,8 @@ pub const HUNDRED: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY, n INTEGER, no
 /// The application's schema and rows.
 pub type Contents = BTreeMap<String, Vec<String>>;
 
-pub struct Scene {
-    pub folder: TempDir,
+pub struct SqlFile {
+    pub folder: Scene,
     pub db: PathBuf,
     pub file: PathBuf,
     pub options: RunOptions,
@@ -125,12 +124,12 @@ impl<F: FnMut() + Send> Monitor for AfterCommit<F> {
     }
 }
 
-impl Scene {
+impl SqlFile {
     /// The file takes its default way. It stays open afterwards, so that a test can read its records
     /// and replay its undo log.
     pub fn new(schema: &str, sql: &str) -> Self {
-        let folder = crate::common::folder_in_memory();
-        let (db, file) = (folder.path().join("a.db"), folder.path().join("m.sql"));
+        let folder = Scene::in_memory();
+        let (db, file) = (folder.path("a.db"), folder.path("m.sql"));
         connect(&db).execute_batch(&format!("PRAGMA journal_mode = WAL; {schema}")).expect(schema);
         let mut scene = Self { folder, db, file, options: RunOptions::default() };
         scene.options.tuning.batch_rows_max = 7;
@@ -237,7 +236,7 @@ impl Scene {
     /// Prepares, makes `writes`, and switches. The result must be that of the file in one go after those writes.
     #[track_caller]
     pub fn switches_after(&mut self, writes: &str) {
-        let (copy, sql) = (self.folder.path().join("plain.db"), self.migration().text);
+        let (copy, sql) = (self.folder.path("plain.db"), self.migration().text);
         std::fs::copy(&self.db, &copy).expect("a copy");
         connect(&copy).execute_batch(&format!("{writes}; {sql}")).expect(&sql);
         crate::a_file_cuts_over::prepare(self);
@@ -248,7 +247,7 @@ impl Scene {
 
     /// What `SQLite` makes of a copy with the file in one go; `None` if it fails.
     pub fn in_one_go(&self) -> Option<Contents> {
-        let copy = self.folder.path().join("plain.db");
+        let copy = self.folder.path("plain.db");
         std::fs::copy(&self.db, &copy).expect("a copy");
         let sql = std::fs::read_to_string(&self.file).expect("the file");
         connect(&copy).execute_batch(&sql).ok().map(|()| contents(&copy))

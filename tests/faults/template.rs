@@ -4,10 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use rusqlite::types::Value;
-use tempfile::TempDir;
 
 use crate::cases::{Before, Case, Tables};
-use crate::common::{Client, Output, dotfill, eventually, row_lines, start};
+use crate::common::{Client, Output, Scene, dotfill, eventually, row_lines, start};
 use crate::shim::{Ended, Fault, call_with};
 
 const MIGRATION: &str = "id = \"m\"
@@ -144,18 +143,18 @@ impl Case {
 }
 
 /// The folders of one case.
-pub struct Scene {
+pub struct Template {
     pub case: Case,
     /// Further environment variables of its command.
     pub env: Vec<(&'static str, &'static str)>,
-    folder: TempDir,
+    folder: Scene,
 }
 
-impl Scene {
+impl Template {
     /// The template of a case.
     pub fn new(case: Case) -> Self {
-        let scene = Self { case, env: Vec::new(), folder: TempDir::new().unwrap() };
-        let template = scene.place("template");
+        let scene = Self { case, env: Vec::new(), folder: Scene::new() };
+        let template = scene.folder.canonical_path("template");
         fs::create_dir(&template).unwrap();
         let migration = match case.tables {
             Tables::Plain | Tables::Replicated => MIGRATION.to_owned(),
@@ -216,14 +215,10 @@ impl Scene {
         scene
     }
 
-    fn place(&self, name: &str) -> PathBuf {
-        self.folder.path().canonicalize().unwrap().join(name)
-    }
-
     /// A fresh copy of the template.
     pub fn copy(&self, name: &str) -> PathBuf {
-        let place = self.place(name);
-        copy(&self.place("template"), &place);
+        let place = self.folder.canonical_path(name);
+        copy(&self.folder.canonical_path("template"), &place);
         place
     }
 

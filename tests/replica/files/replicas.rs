@@ -4,21 +4,20 @@
 use std::path::PathBuf;
 
 use rusqlite::types::Value;
-use tempfile::TempDir;
 
-use crate::common::{Output, Replica, Running, dotfill, extension, merge, start};
+use crate::common::{Output, Replica, Running, Scene, dotfill, extension, merge, start};
 
 /// A file that adds and fills one column.
 pub const OWNER: &str = "ALTER TABLE t ADD COLUMN owner TEXT; UPDATE t SET owner = 'o' || n;";
 
-pub struct Scene {
-    pub folder: TempDir,
+pub struct Replicas {
+    pub folder: Scene,
     replicas: usize,
 }
 
-impl Scene {
+impl Replicas {
     pub fn new(replicas: usize, rows: u32, file: &str) -> Self {
-        let scene = Self { folder: tempfile::tempdir().unwrap(), replicas };
+        let scene = Self { folder: Scene::new(), replicas };
         scene.write_file(file);
         scene.on_all(
             "CREATE TABLE t (id INTEGER NOT NULL PRIMARY KEY, config TEXT NOT NULL DEFAULT '', n INT);
@@ -33,16 +32,12 @@ impl Scene {
         scene
     }
 
-    pub fn path(&self, name: &str) -> String {
-        self.folder.path().join(name).display().to_string()
-    }
-
     pub fn db(&self, on: usize) -> String {
-        self.path(&format!("{on}.db"))
+        self.folder.arg(&format!("{on}.db"))
     }
 
     pub fn write_file(&self, sql: &str) {
-        std::fs::write(self.path("m.sql"), sql).unwrap();
+        self.folder.write("m.sql", sql);
     }
 
     pub fn replica(&self, on: usize) -> Replica {
@@ -79,7 +74,7 @@ impl Scene {
     }
 
     pub fn start(&self, verb: &str, on: usize, flags: &[&str]) -> Running {
-        start(&[&[verb, &self.path("m.sql"), "--db", &self.db(on), "--json"], flags].concat())
+        start(&[&[verb, &self.folder.arg("m.sql"), "--db", &self.db(on), "--json"], flags].concat())
     }
 
     pub fn command(&self, verb: &str, on: usize, flags: &[&str]) -> Output {
@@ -93,8 +88,8 @@ impl Scene {
 
     /// Writes `sql` to another file, and runs a command on that with the extension.
     pub fn other_file(&self, verb: &str, name: &str, sql: &str, flags: &[&str]) -> Output {
-        std::fs::write(self.path(name), sql).unwrap();
-        let own = [verb, &self.path(name), "--db", &self.db(0), "--json"];
+        self.folder.write(name, sql);
+        let own = [verb, &self.folder.arg(name), "--db", &self.db(0), "--json"];
         dotfill(&[&own[..], &as_written(verb, flags)].concat())
     }
 

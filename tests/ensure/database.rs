@@ -1,10 +1,9 @@
 //! A database with a table, and what happens to its index.
 
-use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, SystemTime};
 
-use crate::common::{Output, Running, dotfill, eventually, start, with_enough_time};
+use crate::common::{Output, Running, Scene, dotfill, eventually, start, with_enough_time};
 use crate::server::{Server, shared};
 use crate::sql::Sql;
 
@@ -16,15 +15,15 @@ pub const UNIQUE: &str = "id = \"users-email\"\n[[change]]\nkind = \"index\"\nna
                           table = \"users\"\nexpressions = [\"lower(email)\"]\nunique = true\n";
 
 /// A database of a test's own.
-pub struct Scene {
+pub struct Database {
     pub url: String,
     pub database: String,
     pub sql: Sql,
-    folder: Arc<tempfile::TempDir>,
+    folder: Scene,
     pub file: String,
 }
 
-impl Scene {
+impl Database {
     /// A database with 2000 users, on the server that tests share.
     pub fn new(migration: &str) -> Self {
         Self::on(shared(), migration)
@@ -42,20 +41,20 @@ impl Scene {
         sql.run("CREATE TABLE users (id int PRIMARY KEY, email text, gone date)");
         sql.run("INSERT INTO users SELECT g, 'User' || g::text || '@example' FROM generate_series(1, 2000) g",
         );
-        let folder = tempfile::tempdir().unwrap();
-        let file = crate::common::migration_file(folder.path(), migration);
-        Self { url, database, sql, folder: Arc::new(folder), file }
+        let folder = Scene::new();
+        let file = folder.migration_file(migration);
+        Self { url, database, sql, folder, file }
     }
 
-    /// Another migration file of this scene.
+    /// Another migration file of this database.
     pub fn migration(&mut self, text: &str) {
-        self.file = crate::common::migration_file(self.folder.path(), text);
+        self.file = self.folder.migration_file(text);
     }
 
-    /// Makes a SQL file the migration of this scene.
+    /// Makes a SQL file the migration of this database.
     pub fn sql_file(&mut self, text: &str) {
-        self.file = self.folder.path().join("m.sql").display().to_string();
-        std::fs::write(&self.file, text).unwrap();
+        self.folder.write("m.sql", text);
+        self.file = self.folder.arg("m.sql");
     }
 
     fn args<'a>(&'a self, more: &[&'a str]) -> Vec<&'a str> {
@@ -129,7 +128,7 @@ impl Scene {
         writer
     }
 
-    /// Waits until a build has begun, and waits for a [`Scene::writer`]; the number of its process.
+    /// Waits until a build has begun, and waits for a [`Database::writer`]; the number of its process.
     pub fn building(&self) -> String {
         let mut pid = String::new();
         eventually("a build waits for the writer", || {

@@ -1,11 +1,6 @@
 //! Replicas of a table of projects whose tags become an observed-remove set, and the fleet's folder.
 
-use std::fs;
-use std::path::Path;
-
-use tempfile::TempDir;
-
-use crate::common::{Output, Replica, dotfill, extension, merge_both_ways, migration_file};
+use crate::common::{Output, Replica, Scene, dotfill, extension, merge_both_ways};
 
 /// The table of most scenarios.
 pub const PROJECTS: &str =
@@ -31,28 +26,22 @@ pub fn projects() -> Replica {
 }
 
 /// A migration, and the folder in which its fleet meets.
-pub struct Scene {
+pub struct SetMigration {
     pub migration: String,
     pub fleet: String,
-    folder: TempDir,
+    pub folder: Scene,
 }
 
-impl Scene {
-    /// The scene of a migration file whose fleet requires these replicas.
+impl SetMigration {
+    /// A migration file whose fleet requires these replicas.
     pub fn new(toml: &str, required: &[&Replica]) -> Self {
-        let folder = TempDir::new().unwrap();
-        let migration = migration_file(folder.path(), toml);
-        let fleet = folder.path().join("fleet");
-        fs::create_dir(&fleet).unwrap();
+        let folder = Scene::new();
+        let migration = folder.migration_file(toml);
         let list: String =
             required.iter().map(|r| format!("[[replica]]\nid = \"{}\"\n", site(r))).collect();
-        fs::write(fleet.join("fleet.toml"), list).unwrap();
-        let fleet = fleet.into_os_string().into_string().unwrap();
+        folder.write("fleet/fleet.toml", list);
+        let fleet = folder.arg("fleet");
         Self { migration, fleet, folder }
-    }
-
-    pub fn folder(&self) -> &Path {
-        self.folder.path()
     }
 
     /// `dotfill COMMAND MIGRATION --db DB --json ..`. No replica joins later, so `forget` needs no
@@ -137,7 +126,7 @@ impl Scene {
     /// Exports the deltas of a replica to a new folder, and returns its path.
     #[track_caller]
     pub fn export(&self, replica: &Replica, name: &str) -> String {
-        let deltas = self.folder().join(name).display().to_string();
+        let deltas = self.folder.arg(name);
         self.command("export", replica, &["--deltas", &deltas]).expect(0);
         deltas
     }

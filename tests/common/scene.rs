@@ -1,7 +1,7 @@
-//! The binary, a folder with a plain database and a migration file, and waiting with a bound.
+//! The temporary folder of a test: its files, its databases, and the program run on them.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -15,19 +15,86 @@ pub use super::{Output, Running, eventually};
 pub const MIGRATION: &str = "id = \"labels\"\n\n[[change]]\nkind = \"column\"\ntable = \"t\"\n\
     column = \"label\"\ntype = \"TEXT\"\nvalue = \"'l-' || a\"\n";
 
-/// A folder with a database `t.db` and a migration file `m.toml`.
-pub struct Folder {
+/// A temporary folder, which is removed when this is dropped.
+pub struct Scene {
     folder: TempDir,
 }
 
-/// Flags with which [`Folder::hold`] holds a job.
+/// Flags with which [`Scene::hold`] holds a job.
 pub const HELD: [&str; 2] = ["--pause-when", "SELECT user_version FROM pragma_user_version"];
 
-impl Folder {
+impl Scene {
+    /// An empty folder.
+    pub fn new() -> Self {
+        Self { folder: TempDir::new().unwrap() }
+    }
+
+    /// An empty folder for a test that syncs often.
+    pub fn in_memory() -> Self {
+        Self { folder: super::folder_in_memory() }
+    }
+
+    /// The folder itself.
+    pub fn root(&self) -> &Path {
+        self.folder.path()
+    }
+
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.root().join(name)
+    }
+
+    /// The path of a file, with the symbolic links above the folder resolved.
+    pub fn canonical_path(&self, name: &str) -> PathBuf {
+        self.root().canonicalize().unwrap().join(name)
+    }
+
+    /// The path of a file, as an argument.
+    pub fn arg(&self, name: &str) -> String {
+        self.path(name).to_str().unwrap().to_owned()
+    }
+
+    /// Writes a file, and creates the folders that lead to it.
+    pub fn write(&self, name: &str, content: impl AsRef<[u8]>) {
+        let path = self.path(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, content).unwrap();
+    }
+
+    pub fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.path(name)).unwrap()
+    }
+
+    /// Writes `migration.toml`, and returns its path as an argument.
+    pub fn migration_file(&self, toml: &str) -> String {
+        super::migration_file(self.root(), toml)
+    }
+
+    /// Opens or creates a database, with a busy timeout.
+    pub fn connect(&self, name: &str) -> Connection {
+        let conn = Connection::open(self.path(name)).unwrap();
+        conn.busy_timeout(Duration::from_secs(30)).unwrap();
+        conn
+    }
+
+    /// `dotfill ARGS..` with the folder as its working directory, not yet started.
+    pub fn command(&self, args: &[&str]) -> Command {
+        let mut command = super::command::command(args);
+        command.current_dir(self.root());
+        command
+    }
+
+    /// The same, to its end.
+    pub fn call(&self, args: &[&str]) -> Output {
+        super::dotfill_in(self.root(), args)
+    }
+}
+
+/// The usual scene: a database `t.db` and a migration file `m.toml`.
+impl Scene {
     /// With `rows` rows in table `t`.
     pub fn with_rows(rows: u32) -> Self {
-        let folder = Self { folder: TempDir::new().unwrap() };
-        let conn = folder.conn();
+        let scene = Self::new();
+        let conn = scene.conn();
         conn.pragma_update(None, "journal_mode", "WAL").unwrap();
         conn.execute_batch(&format!(
             "CREATE TABLE t (id INTEGER PRIMARY KEY, a TEXT);
@@ -36,12 +103,8 @@ impl Folder {
         ))
         .unwrap();
         drop(conn);
-        folder.write("m.toml", MIGRATION);
-        folder
-    }
-
-    pub fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        scene.write("m.toml", MIGRATION);
+        scene
     }
 
     /// Has a job that was started with [`HELD`] write nothing, or go on.
@@ -49,19 +112,8 @@ impl Folder {
         self.conn().pragma_update(None, "user_version", i64::from(is_held)).unwrap();
     }
 
-    /// The path of a file, as an argument.
-    pub fn arg(&self, name: &str) -> String {
-        self.path(name).to_str().unwrap().to_owned()
-    }
-
-    pub fn write(&self, name: &str, content: impl AsRef<[u8]>) {
-        fs::write(self.path(name), content).unwrap();
-    }
-
     pub fn conn(&self) -> Connection {
-        let conn = Connection::open(self.path("t.db")).unwrap();
-        conn.busy_timeout(Duration::from_secs(30)).unwrap();
-        conn
+        self.connect("t.db")
     }
 
     /// One number.
@@ -88,7 +140,7 @@ impl Folder {
 
     /// The commands in a shell, in the folder, with dotfill in the path.
     pub fn shell(&self, commands: &str) -> Output {
-        let binary = std::path::Path::new(env!("CARGO_BIN_EXE_dotfill"));
+        let binary = Path::new(env!("CARGO_BIN_EXE_dotfill"));
         let path = format!("{}:/usr/bin:/bin", binary.parent().unwrap().display());
         let mut shell = Command::new("sh");
         shell.args(["-e", "-c", commands]).current_dir(self.path("")).env("PATH", path);

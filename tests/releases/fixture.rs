@@ -2,12 +2,13 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::Command;
 
 use rusqlite::Connection;
 use rusqlite::types::Value as Cell;
 use serde_json::Value;
-use tempfile::TempDir;
+
+use crate::common::{Output, Scene};
 
 pub fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/releases/fixtures").join(name)
@@ -17,19 +18,19 @@ pub fn text(name: &str) -> String {
     fs::read_to_string(fixture(name)).unwrap()
 }
 
-pub struct Scene {
-    folder: TempDir,
+pub struct Fixture {
+    pub folder: Scene,
     /// The fixture, for messages.
     about: String,
 }
 
-impl Scene {
+impl Fixture {
     /// `app.db` has what the SQL file creates.
     pub fn with(sql: &str) -> Self {
-        let scene = Self { folder: TempDir::new().unwrap(), about: sql.to_owned() };
+        let scene = Self { folder: Scene::new(), about: sql.to_owned() };
         for name in ["upper", "nulls", "indexed", "labels", "rows", "wide"] {
             let name = format!("{name}.toml");
-            scene.write(&name, text(&name));
+            scene.folder.write(&name, text(&name));
         }
         for name in [
             "mark.sql",
@@ -55,9 +56,9 @@ impl Scene {
             "visitors.sql",
             "zone.sql",
         ] {
-            scene.write(name, text(&format!("files/{name}")));
+            scene.folder.write(name, text(&format!("files/{name}")));
         }
-        scene.write("fleet/fleet.toml", "[[replica]]\nid = \"a\"\n");
+        scene.folder.write("fleet/fleet.toml", "[[replica]]\nid = \"a\"\n");
         scene.sql(&text(sql));
         scene
     }
@@ -66,17 +67,8 @@ impl Scene {
         Self::with(&format!("{release}/{name}.sql"))
     }
 
-    pub fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
-    }
-
-    pub fn write(&self, name: &str, bytes: impl AsRef<[u8]>) {
-        fs::create_dir_all(self.path(name).parent().unwrap()).unwrap();
-        fs::write(self.path(name), bytes).unwrap();
-    }
-
     pub fn conn(&self) -> Connection {
-        Connection::open(self.path("app.db")).unwrap()
+        self.folder.connect("app.db")
     }
 
     pub fn sql(&self, sql: &str) {
@@ -101,30 +93,26 @@ impl Scene {
     }
 
     pub fn command(&self, line: &str) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_dotfill"));
-        command.args(line.split(' ')).current_dir(&self.folder);
-        command
+        self.folder.command(&line.split(' ').collect::<Vec<_>>())
     }
 
     pub fn call(&self, line: &str) -> Output {
-        self.command(line).output().unwrap()
+        self.folder.call(&line.split(' ').collect::<Vec<_>>())
     }
 
-    /// Runs a command on `app.db` that has to end with `code`; returns its JSON and its messages.
+    /// Runs a command on `app.db` that has to end with `code`.
     #[track_caller]
-    pub fn ends(&self, code: i32, line: &str) -> (Value, String) {
+    pub fn ends(&self, code: i32, line: &str) -> Output {
         let done = self.call(&format!("{line} --db app.db --json"));
-        let (stdout, said) =
-            (String::from_utf8_lossy(&done.stdout), String::from_utf8_lossy(&done.stderr));
-        assert_eq!(done.status.code(), Some(code), "{}: {line}\n{stdout}{said}", self.about);
-        (serde_json::from_str(&stdout).unwrap_or_default(), said.into_owned())
+        assert_eq!(done.code, code, "{}: {line}\n{}{}", self.about, done.stdout, done.stderr);
+        done
     }
 
-    /// The same for success, without a warning about lost triggers.
+    /// The same for success, without a warning about lost triggers; returns its JSON.
     #[track_caller]
     pub fn done(&self, line: &str) -> Value {
-        let (json, said) = self.ends(0, line);
-        assert!(!said.contains("triggers of"), "{}: {line}\n{said}", self.about);
-        json
+        let done = self.ends(0, line);
+        assert!(!done.stderr.contains("triggers of"), "{}: {line}\n{}", self.about, done.stderr);
+        done.json
     }
 }
