@@ -79,6 +79,14 @@ fn a_later_version_gets_the_indexes_that_its_corrections_do_not_change() {
     with("", &format!("CREATE INDEX i ON t ({terms})")).ends(0, "run m.sql --sqlite-version 3.55");
 }
 
+#[test]
+fn columns_named_true_and_false_change_no_verdict() {
+    let named = r#"ALTER TABLE t ADD "true" DEFAULT 0; ALTER TABLE t ADD "false" DEFAULT 1"#;
+    let program = with(named, "CREATE INDEX i ON t (CAST(iif(n = 7, 'Inf', n) AS REAL))");
+    program.ends(2, "plan m.sql --sqlite-version 3.55").says(&["index \"i\"", "read from text"]);
+    program.ends(0, &format!("plan m.sql {OLD}"));
+}
+
 /// `SQLite` 3.55 stores the REAL `-0.0` here, so dotfill cannot have that version while applications have earlier ones.
 #[test]
 fn a_negative_zero_becomes_an_integer_as_in_the_application() {

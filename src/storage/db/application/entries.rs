@@ -318,11 +318,11 @@ impl<'t> Table<'t> {
             )
         };
         let is_long_text = |value: &str| {
-            let is_later = self.application.has_later_corrections();
-            format!(
-                "typeof({value}) IN ('text', 'blob') AND ({} OR {is_later} AND CAST({value} AS TEXT) LIKE '%inf')",
-                is_long(&format!("({value}) + 0"))
-            )
+            let mut differs = is_long(&format!("({value}) + 0"));
+            if self.application.has_later_corrections() {
+                differs = format!("{differs} OR CAST({value} AS TEXT) LIKE '%inf'");
+            }
+            format!("typeof({value}) IN ('text', 'blob') AND ({differs})")
         };
         let mut conditions = Vec::new();
         for (name, arguments) in calls(expression) {

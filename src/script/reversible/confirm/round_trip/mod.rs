@@ -264,6 +264,7 @@ impl<'r> RoundTrip<'r> {
         // An update records only the key and the changed cells.
         let has_key = log.key.iter().all(|key| pairs.iter().any(|(at, _)| at == key));
         pairs.retain(|(at, _)| !has_key || log.key.contains(at));
+        let has_key = u8::from(has_key);
         let sql = format!(
             "SELECT {} AS key FROM {} WHERE (op = {DELETE} OR {has_key} AND op <> {INSERT}) \
              AND {} IN (SELECT {} FROM live.{rows})",

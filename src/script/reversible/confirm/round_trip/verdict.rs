@@ -43,7 +43,7 @@ fn is_caused_by_file(pairing: &Pairing<'_>, at: usize, meaning: &Meaning<'_>) ->
     let (written, result) = (format!("w.v{at}"), format!("t.c{at}"));
     let is_unchanged =
         any(meaning.former.iter().map(|(_, former)| is_equal(&written, &format!("r.c{former}"))));
-    let is_constant = meaning.value.sources().is_empty();
+    let is_constant = u8::from(meaning.value.sources().is_empty());
     let is_reduced = format!(
         "{is_unchanged} AND {is_constant} OR CASE typeof({written}) \
          WHEN 'null' THEN {is_unchanged} \
