@@ -90,7 +90,7 @@ pub(super) fn forget_for(
         crate::job::earlier::sets::upgrade(&conn)?;
         let mut unfit = None;
         if matches!(check_forgettable(&conn, db, id, None), Err(RunError::Refused { .. })) {
-            let text = MigrationRow::read(&conn, id)?.map_or_default(|row| row.text);
+            let text = MigrationRow::read_text(&conn, id)?;
             unfit = match Migration::parse(&text, Path::new(id)) {
                 Ok(file) => engine_of(&file).why_only_forget(&mut conn, &file)?,
                 // Another release has stored it.
@@ -195,7 +195,7 @@ fn check_forgettable(conn: &Connection, db: &Path, id: &str, unfit: Option<&str>
 
 /// Lets other replicas run a SQL file again that this one has claimed.
 fn release_claims(conn: &Connection, db: &Path, id: &str, options: &RunOptions) -> Result<()> {
-    let text = MigrationRow::read(conn, id)?.map_or_default(|row| row.text);
+    let text = MigrationRow::read_text(conn, id)?;
     // Another release may have stored it.
     let Ok(file) = Migration::parse(&text, Path::new(id)) else { return Ok(()) };
     Ok(crate::script::release_forgotten(conn, db, &file, options)?)
@@ -222,7 +222,7 @@ fn remove(
     refuse_waiting(&tx, id)?;
     let changes = ChangeRow::of(&tx, id)?;
     let triggers_kept = standing(&tx, id)?;
-    let text = MigrationRow::read(&tx, id)?.map_or_default(|row| row.text);
+    let text = MigrationRow::read_text(&tx, id)?;
     let migration = Migration::parse(&text, Path::new(id)).ok();
     for change in changes {
         // A framework's loop has these on the tables that it looks up.

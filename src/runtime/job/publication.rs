@@ -65,7 +65,7 @@ pub fn of_change(conn: &Connection, change: &ChangeRow) -> Result<Publication, D
     publication.repeats = !has_rule_ended(conn, id)?
         && (newest_event(conn, id, RULE_UPGRADED)?.is_some() || !has_present_rule(conn, change.n)?);
 
-    let text = MigrationRow::read(conn, id)?.map_or_default(|row| row.text);
+    let text = MigrationRow::read_text(conn, id)?;
     // A text that does not parse was stored by a later release.
     let changes = Migration::parse(&text, Path::new(id)).map_or_default(|it| it.changes);
     let Some(Change::Column(column)) = changes.get(change.position) else { return Ok(publication) };

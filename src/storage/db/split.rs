@@ -54,6 +54,11 @@ impl Position {
         Some(Self(values))
     }
 
+    /// As [`Self::decode`], but without values if the bytes are something else.
+    pub fn of_encoded(bytes: &[u8]) -> Self {
+        Self::decode(bytes).unwrap_or(Self(Vec::new()))
+    }
+
     /// The form kept in a checkpoint: the encoded values, as hexadecimal digits.
     pub fn to_text(&self) -> String {
         hex(&encoded(&self.0))

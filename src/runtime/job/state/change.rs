@@ -58,6 +58,12 @@ impl MigrationRow {
         Ok(row)
     }
 
+    /// The text of one migration; empty if it has not run.
+    #[doc(hidden, alias = "internal")]
+    pub fn read_text(conn: &Connection, id: &str) -> Result<String, DbError> {
+        Ok(Self::read(conn, id)?.map_or_default(|row| row.text))
+    }
+
     /// The ids of all migrations, sorted.
     #[doc(hidden, alias = "internal")]
     pub fn ids(conn: &Connection) -> Result<Vec<String>, DbError> {

@@ -115,7 +115,7 @@ pub(crate) fn split(row: &[u8], count: usize) -> (&[u8], &[u8]) {
 }
 
 pub(crate) fn position(key: &[u8]) -> Position {
-    Position::decode(key).unwrap_or(Position(Vec::new()))
+    Position::of_encoded(key)
 }
 
 /// The statements that store rows of `columns` values by `insert`, the text before `VALUES`.

@@ -78,7 +78,7 @@ impl StoredGroup {
 
     /// The group as it was run. Once it is closed, it is [sealed](Migration::is_sealed).
     pub fn migration(&self, conn: &Connection) -> Result<Migration> {
-        let text = MigrationRow::read(conn, &self.id)?.map_or_default(|row| row.text);
+        let text = MigrationRow::read_text(conn, &self.id)?;
         Ok(Migration::parse(&text, Path::new(&self.id))?)
     }
 }

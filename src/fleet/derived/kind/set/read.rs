@@ -237,7 +237,7 @@ impl SetStore<'_> {
     ) -> Result<Vec<OwnAdds>, DbError> {
         let mut objects = Vec::new();
         for (key, adds) in StoredAdds::read(conn, self, pick, usize::MAX)?.objects() {
-            let key = Position::decode(key).map_or_default(|key| key.0);
+            let key = Position::of_encoded(key).0;
             dots.object(key.iter().map(Datum::as_ref));
             let mut ours = Vec::new();
             for (element, dot) in encoded_adds(adds) {

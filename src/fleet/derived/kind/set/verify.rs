@@ -77,7 +77,7 @@ pub(crate) fn see_objects(
     let mut strays = Vec::from_iter(there);
     strays.sort_unstable();
     for (cell, adds) in strays {
-        let key = Position::decode(cell).map_or_default(|key| key.0);
+        let key = Position::of_encoded(cell).0;
         if judge.object(&key, &Elements::default(), adds, &mut Vec::new())? == Holds::Wrong {
             see(&Seen { cell, key: cell.len(), sources: &[], cells: 0, held: Holds::Stray });
         }

@@ -175,7 +175,7 @@ fn verdicts(key: &[u8], [here, mut there]: [Vec<Hashes>; 2]) -> impl Iterator<It
     });
     let here: Vec<Hashes> = here.collect();
     let (diverged, in_flight) = tell_apart(here, there);
-    let key = Position::decode(key).map_or_default(|key| key.0);
+    let key = Position::of_encoded(key).0;
     [(RowVerdict::Diverged, diverged), (RowVerdict::InFlight, in_flight)]
         .into_iter()
         .filter(|(_, count)| *count > 0)
