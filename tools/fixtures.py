@@ -353,6 +353,25 @@ EXACT_DATABASES = {
     ]
 }
 
+# The notes of a rollback: a row that has returned under another rowid, and a parent whose key is taken.
+# Up to 2027-01.4 they are among the rows that were left alone.
+MOVE = ["run trim.sql --in-place", "INSERT INTO scores VALUES (-3);", "rollback trim.sql"]
+PETS = (
+    "CREATE TABLE pets(id INTEGER PRIMARY KEY, owner REFERENCES people ON DELETE CASCADE);"
+    "INSERT INTO pets SELECT id, id FROM people;"
+)
+NOTE_DATABASES = {
+    "notes-moved": [SCORES, f"{NEGATE} --in-place", *MOVE],
+    "notes-unrestored": [
+        PETS,
+        "run archive.sql --in-place --foreign-keys on",
+        "INSERT INTO people VALUES (2, 'New');",
+        "rollback archive.sql",
+    ],
+}
+# In that release, the files of a history are packed and stay open.
+PACKED_NOTE_DATABASES = {"notes-packed": [SCORES, "run negate.sql zone.sql", *MOVE]}
+
 # After 2027-01.4, only --in-place leaves these states.
 IN_PLACE = {"sql-half", "sql-done", "sql-archived", "reused-in-place", "lookup-half", "virtual-rows-half"}
 IN_PLACE |= {"rebuild-half", "rebuild-done", *PURGE_DATABASES}
@@ -433,12 +452,13 @@ def record_databases(program: Path, out: Path, sql_only: bool) -> None:
     if out.name >= "2027-01.3":
         databases |= BULK_DATABASES | MARKED_DATABASES
     if out.name >= "2027-01.4":
-        databases |= ROWID_DATABASES | LOOKUP_DATABASES
+        databases |= ROWID_DATABASES | LOOKUP_DATABASES | NOTE_DATABASES
     if out.name == "2027-01.4":
-        databases |= COPY_DATABASES
+        databases |= COPY_DATABASES | PACKED_NOTE_DATABASES
     if out.name > "2027-01.4":
         databases |= FILL_DATABASES | CLOSED_DATABASES | EXACT_DATABASES
         databases = {name: steps for name, steps in databases.items() if name not in FORMER}
+        databases["notes-unrestored"][-1] += " --anyway"
         for name in IN_PLACE:
             databases[name] = [f"{step} --in-place" if step.startswith("run ") else step for step in databases[name]]
     for name, steps in databases.items():

@@ -28,7 +28,7 @@ use crate::runner::conflicts::rules::{Pass, RowStates};
 use crate::runner::conflicts::write_log;
 use crate::runner::log::capture;
 use crate::runner::replicated::Route;
-use crate::statement::ledger::Ledger;
+use crate::statement::ledger::{Ledger, note};
 
 type Body<'b> = Box<dyn FnOnce(&Connection, &mut Ledger) -> Result<()> + 'b>;
 
@@ -53,6 +53,7 @@ pub(super) struct Runner<'r, 'a> {
 impl<'r, 'a> Runner<'r, 'a> {
     /// Sets the connection of `job` up for the file that `ledger` describes.
     pub fn new(job: &'r mut Job<'a>, mut ledger: Ledger) -> Result<Self> {
+        note::earlier::upgrade(job)?;
         if ledger.is_packed() {
             let unpack = |conn: &Connection| {
                 let mut unpacked = ledger.clone();

@@ -68,7 +68,10 @@ fn every_stored_ledger_converts_there_and_back_unchanged() {
                 );
             }
             if release == NEXT {
-                assert_eq!(written, stored, "{name}");
+                // Version 12 has no key of its own.
+                let raised =
+                    stored.iter().map(|it| it.replace(r#"{"version":11,"#, r#"{"version":12,"#));
+                assert_eq!(written, Vec::from_iter(raised), "{name}");
             }
             rewrite_ledgers(&conn).unwrap();
             assert_eq!(states(&conn), written, "{name}");
@@ -79,7 +82,9 @@ fn every_stored_ledger_converts_there_and_back_unchanged() {
 }
 
 fn state_of(name: &str) -> Value {
-    serde_json::from_str(&states(&load(&format!("2027-01.5/{name}.sql")).unwrap())[0]).unwrap()
+    let conn = load(&format!("2027-01.5/{name}.sql")).unwrap();
+    rewrite_ledgers(&conn).unwrap();
+    serde_json::from_str(&states(&conn)[0]).unwrap()
 }
 
 /// Stores `state`, converts it there and back, and returns the result or the error.

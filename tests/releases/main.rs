@@ -11,6 +11,7 @@ mod common;
 mod documents;
 mod fixture;
 mod ledgers;
+mod notes;
 mod scripts;
 mod stored;
 mod stored_sql_files;

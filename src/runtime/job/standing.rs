@@ -52,8 +52,8 @@ const SHARED: &str = "application applied btrees changes events fleet history in
 
 /// The tables that are named `_dotfill_KIND_N` or `_dotfill_KIND_N_M`.
 const NUMBERED: &str = "answers changed cohort dirty disagree ended former frontier ignored indexed_rowids left listed \
-    mapped marks missed notes oldwrite parents pending pins redirect refused reship retired rowids shadow staged touched undo \
-    excohort user witness";
+    mapped marks missed notes oldwrite parents pending pins redirect refused reship retired rollback_notes rowids shadow \
+    staged touched undo excohort user witness";
 
 /// The tables and triggers whose names begin with `_dotfill_KIND_N`.
 const FAMILIES: [&str; 6] = ["back", "btree", "cut", "fill", "rebuild", "watch"];

@@ -17,7 +17,7 @@ use crate::job::{Job, Unclaimed, session};
 use crate::locked::Limit;
 use crate::locked::deadline::Timer;
 use crate::migration::Migration;
-use crate::statement::ledger::{Ledger, Records};
+use crate::statement::ledger::{Ledger, Records, note};
 
 /// Holds warnings back: if the attempt is given up, the usual way repeats them.
 #[derive(Default)]
@@ -75,6 +75,7 @@ fn undo(job: &mut Job<'_>) -> Result<Cleared> {
         return Err(declined());
     }
 
+    note::earlier::upgrade(job)?;
     // Tables of its own would stay in the file as free pages.
     let was_packed = ledger.is_packed();
     if was_packed {

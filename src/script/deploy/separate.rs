@@ -206,6 +206,7 @@ impl Share {
             let (from, to) = (group.table("left"), own.table("left"));
             let sql = format!("INSERT INTO {to} SELECT * FROM {from}; DELETE FROM {from}");
             conn.execute_batch(&sql).doing(WHAT)?;
+            group.hand_notes_to(conn, &own)?;
         }
 
         Ledger::read(conn, rest.id.as_str())?.map_or(Ok(()), |closed| closed.remove(conn))?;

@@ -101,7 +101,7 @@ pub(super) fn drop_work(runner: &mut Runner<'_, '_>) -> Result<()> {
 
 /// Puts the noted rows from `least` on into the list of left rows, in place of those of an earlier rollback.
 fn list_stops(runner: &mut Runner<'_, '_>, least: Stop) -> Result<()> {
-    let (stops, left) = (Names(runner.ledger.n).work("stops"), runner.ledger.table("left"));
+    let stops = Names(runner.ledger.n).work("stops");
     if !db::has_table(runner.job.conn(), &stops)? {
         return Ok(());
     }
@@ -114,8 +114,8 @@ fn list_stops(runner: &mut Runner<'_, '_>, least: Stop) -> Result<()> {
         &format!("SELECT coalesce(max(rowid), 0) FROM {stops}"),
         [],
     )?;
-    let list = format!(
-        "INSERT OR IGNORE INTO {left} SELECT {}, 0, table_name, key, reason, 1 FROM {stops} \
+    let select = format!(
+        "SELECT {}, table_name, key, reason, 1 FROM {stops} \
          WHERE rowid > ?1 AND rowid <= ?1 + ?2 AND +kind >= {}",
         Note::Stays,
         least as u8
@@ -123,7 +123,10 @@ fn list_stops(runner: &mut Runner<'_, '_>, least: Stop) -> Result<()> {
     let mut done = 0;
     in_batches(runner, &mut |conn, rows| {
         let rows = rows.min(last - done);
-        conn.run(WHAT, &list, (done, rows))?;
+        if conn.has(WHAT, &select, (done, rows))? {
+            let notes = ledger.create_notes_table(conn)?;
+            conn.run(WHAT, &format!("INSERT OR IGNORE INTO {notes} {select}"), (done, rows))?;
+        }
         done += rows;
         Ok(rows)
     })

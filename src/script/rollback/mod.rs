@@ -31,6 +31,7 @@ use crate::runner::log::block::Tables;
 use crate::runner::log::kept::KEPT;
 use crate::runner::log::orphans::forget_missing_parents;
 use crate::runner::log::schema_undo::Inverse;
+use crate::runner::replicated::Route;
 use crate::runner::replicated::{removal, warn_of_stale_connections};
 use crate::statement::ledger::Ledger;
 use crate::statement::ledger::note::Note;
@@ -210,6 +211,11 @@ fn replay_log(
     }
     // Refused before the first write if it cannot be replicated.
     runner.route(is_replicated)?;
+    if matches!(runner.route, Route::Agent(_)) {
+        // A transaction that goes through the agent can create no table.
+        let ledger = &runner.ledger;
+        runner.job.session.transact_again(|conn| Ok(ledger.create_notes_table(conn)?))?;
+    }
     records::warn(runner)?;
     let inverses = Inverse::all(runner.job.conn(), &runner.ledger)?;
     let removals: Vec<_> = inverses.iter().filter_map(|(_, inverse)| removal(inverse)).collect();
@@ -263,8 +269,8 @@ pub(crate) fn look_at_later_writes(
 }
 
 fn list_left(conn: &Connection, ledger: &Ledger, cleared: &mut Cleared) -> Result<(), DbError> {
-    let mut rows =
-        ledger.count_left(conn, Note::Stays)?.0 + ledger.count_left(conn, Note::Inserted)?.0;
+    let mut rows = ledger.count_noted_rows(conn, Note::Stays)?
+        + ledger.count_noted_rows(conn, Note::Inserted)?;
     let mut named = 0;
     ledger.each_left(conn, &mut |row| {
         if row.line == 0 && row.table.is_empty() {

@@ -559,7 +559,7 @@ impl Replay<'_> {
                     let key = record.id.to_string();
                     let stays =
                         LeftRow { line: 0, table: String::new(), key, reason, matches: None };
-                    ledger.leave(conn, Note::Stays, &stays)?;
+                    ledger.note_row(conn, Note::Stays, &stays)?;
                     ledger.keep(conn, ("schema", false), data)?;
                 }
             }

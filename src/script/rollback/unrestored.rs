@@ -33,18 +33,17 @@ const UNRECORDED: &str = "what line ";
 const WHAT: &str = "look for rows that were not restored";
 
 /// The `FROM` clause of a query for these rows.
-fn source_sql(ledger: &Ledger) -> String {
-    format!(
-        "FROM {} WHERE position = {} AND table_name <> '' AND reason NOT IN ({})",
-        ledger.table("left"),
-        Note::Stays,
+fn source_sql(conn: &Connection, ledger: &Ledger) -> Result<String, DbError> {
+    Ok(format!(
+        "FROM {} WHERE table_name <> '' AND value NOT IN ({})",
+        ledger.notes_sql(conn, Note::Stays)?,
         list(OVERWRITTEN.map(text))
-    )
+    ))
 }
 
 /// Whether `row` is listed as one of them.
 fn includes(conn: &Connection, ledger: &Ledger, row: &LeftRow) -> Result<bool, DbError> {
-    let sql = format!("SELECT 1 {} AND table_name = ?1 AND key = ?2", source_sql(ledger));
+    let sql = format!("SELECT 1 {} AND table_name = ?1 AND key = ?2", source_sql(conn, ledger)?);
     conn.has(WHAT, &sql, [&row.table, &row.key])
 }
 
@@ -53,14 +52,15 @@ pub(super) fn leave(conn: &Connection, ledger: &Ledger, row: &LeftRow) -> Result
     if OVERWRITTEN.contains(&row.reason.as_str()) && includes(conn, ledger, row)? {
         return Ok(());
     }
-    ledger.leave(conn, Note::Stays, row)
+    ledger.note_row(conn, Note::Stays, row)
 }
 
 fn count(conn: &Connection, ledger: &Ledger) -> Result<u64, DbError> {
     if !ledger.has_kept(conn)? {
         return Ok(ledger.undo.inherited_rows);
     }
-    let listed: u64 = conn.value(WHAT, &format!("SELECT count(*) {}", source_sql(ledger)), [])?;
+    let listed: u64 =
+        conn.value(WHAT, &format!("SELECT count(*) {}", source_sql(conn, ledger)?), [])?;
     Ok(listed.max(ledger.undo.inherited_rows))
 }
 
@@ -71,7 +71,7 @@ fn describe(conn: &Connection, ledger: &Ledger) -> Result<Option<String>, DbErro
         1 => "1 row is not restored".to_owned(),
         rows => format!("{rows} rows are not restored"),
     };
-    let sql = format!("SELECT table_name, key, reason {} LIMIT 1", source_sql(ledger));
+    let sql = format!("SELECT table_name, key, value {} LIMIT 1", source_sql(conn, ledger)?);
     let first = conn.first(WHAT, &sql, [], |row| <(String, String, String)>::try_from(row))?;
     Ok(Some(match first {
         Some((table, key, why)) => {
@@ -83,6 +83,7 @@ fn describe(conn: &Connection, ledger: &Ledger) -> Result<Option<String>, DbErro
 
 /// Describes what would be lost with the undo log of the file `id`, if a rollback has failed to restore it.
 pub fn describe_unrestored(conn: &Connection, id: &str) -> Result<Option<String>, DbError> {
+    let _snapshot = crate::db::ensure_snapshot(conn)?;
     let Some(ledger) = Ledger::read(conn, id)? else { return Ok(None) };
     if ledger.missing_table(conn)?.is_some() {
         return Ok(None);

@@ -14,7 +14,8 @@
 //! - `_dotfill_staged_<n>(first, data)`: the proposals of the current statement, if it is evaluated whole; or the keys of a purge.
 //! - `_dotfill_answers_<n>(position, data)`: until then, what the user's functions have answered for it: zstd frames of
 //!   the blocks of a [`crate::function::Journal`].
-//! - `_dotfill_left_<n>`: the rows that were left alone ([`crate::runner::conflicts::left`]), and each [`note::Note`].
+//! - `_dotfill_left_<n>`: the rows that were left alone ([`crate::runner::conflicts::left`]).
+//! - `_dotfill_rollback_notes_<n>`, if it has any: each [`note::Note`].
 //! - `_dotfill_notes_<n>_<w>`, `_dotfill_marks_<n>_<w>`: the application's writes ([`crate::runner::conflicts::write_log`]).
 //! - `_dotfill_rowids_<n>` and `_dotfill_indexed_rowids_<n>`: notice a `VACUUM` ([`crate::db::witness`]). [`anchors`] make it harmless.
 //!
@@ -281,6 +282,7 @@ impl Ledger {
     /// Drops its row and its tables, whatever is left of them.
     pub fn remove(&self, conn: &Connection) -> Result<(), DbError> {
         self.drop_records(conn)?;
+        self.drop_notes(conn)?;
         self.drop_index_date(conn)?;
         let sql = "DELETE FROM _dotfill_scripts WHERE n = ?1";
         conn.run("drop dotfill's tables", sql, [self.n]).map(drop)

@@ -158,7 +158,7 @@ fn list(
                 let reason = "it was inserted since, and may have the new form".to_owned();
                 let (table, key) = (table.name.clone(), key.to_string());
                 let row = LeftRow { line: 0, table, key, reason, matches: Some(true) };
-                ledger.leave(conn, Note::Inserted, &row)?;
+                ledger.note_row(conn, Note::Inserted, &row)?;
             }
             Ok(())
         })?;

@@ -88,7 +88,7 @@ pub(crate) fn list(runner: &mut Runner<'_, '_>) -> Result<()> {
 pub(crate) fn warn(runner: &Runner<'_, '_>) -> Result<()> {
     let sql = format!(
         "SELECT reason, count(*), line, table_name, key FROM (SELECT reason, min(line) AS line, table_name, key \
-         FROM {} WHERE position >= 0 AND matches = 0 AND reason LIKE 'stale%' GROUP BY reason, table_name, key) \
+         FROM {} WHERE matches = 0 AND reason LIKE 'stale%' GROUP BY reason, table_name, key) \
          GROUP BY reason",
         runner.ledger.table("left")
     );

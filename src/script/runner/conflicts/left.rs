@@ -21,6 +21,7 @@ use crate::runner::log::block::{find_vacated_rowid, is_vacant, vacated_rowid};
 use crate::statement::key::Key;
 use crate::statement::ledger::Ledger;
 use crate::statement::ledger::note::Note;
+use crate::statement::ledger::note::earlier::IS_OF_STATEMENT;
 
 /// A row that a statement, or a rollback, has left as it was.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -87,12 +88,7 @@ pub(crate) fn shown_marked(
 }
 
 impl Ledger {
-    pub fn leave(
-        &self,
-        conn: &Connection,
-        position: impl rusqlite::ToSql,
-        row: &LeftRow,
-    ) -> Result<(), DbError> {
+    pub fn leave(&self, conn: &Connection, position: usize, row: &LeftRow) -> Result<(), DbError> {
         let sql = format!(
             "INSERT OR REPLACE INTO {} VALUES (?1, ?2, ?3, ?4, ?5, ?6)",
             self.table("left")
@@ -132,12 +128,15 @@ impl Ledger {
         with_inserted: bool,
         see: &mut dyn FnMut(LeftRow) -> bool,
     ) -> Result<(), DbError> {
+        // A job may move the notes of an earlier release meanwhile.
+        let _snapshot = db::ensure_snapshot(conn)?;
         let mut sql = format!(
-            "SELECT line, table_name, key, reason, matches FROM {0} WHERE {1} \
-             UNION ALL SELECT line, table_name, key, reason, matches FROM {0} WHERE position = {2} AND ?1",
+            "SELECT 0, * FROM {} \
+             UNION ALL SELECT line, table_name, key, reason, matches FROM {} WHERE {IS_OF_STATEMENT} \
+             UNION ALL SELECT 0, * FROM {} WHERE ?1",
+            self.notes_sql(conn, Note::Stays)?,
             self.table("left"),
-            Note::left_alone_sql(),
-            Note::Inserted
+            self.notes_sql(conn, Note::Inserted)?
         );
         let differences = crate::statement::ledger::cutover::differences_table(self.n);
         if db::has_table(conn, &differences)? {
@@ -155,11 +154,7 @@ impl Ledger {
     }
 
     /// How many rows the statement at a position has left alone, and how many of them still matched it.
-    pub fn count_left(
-        &self,
-        conn: &Connection,
-        position: impl rusqlite::ToSql,
-    ) -> Result<(u64, u64), DbError> {
+    pub fn count_left(&self, conn: &Connection, position: usize) -> Result<(u64, u64), DbError> {
         let sql = format!(
             "SELECT count(matches), coalesce(sum(matches), 0) FROM {} WHERE position = ?1",
             self.table("left")

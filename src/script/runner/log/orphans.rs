@@ -115,8 +115,7 @@ pub(crate) fn forget_missing_parents(
     conn: &Connection,
     ledger: &mut Ledger,
 ) -> Result<(), DbError> {
-    let left = ledger.table("left");
-    if !std::mem::take(&mut ledger.undo.missing_parents).is_empty() && db::has_table(conn, &left)? {
+    if !std::mem::take(&mut ledger.undo.missing_parents).is_empty() {
         ledger.forget_notes(conn, &[Note::MissingParents], None)?;
     }
     Ok(())

@@ -195,6 +195,7 @@ fn journal_all(conn: &Connection, ledger: &Ledger) -> Result<(), DbError> {
     let names = |sql: &str| conn.all(WHAT, sql, [], |row| row.get::<_, String>(0));
     crate::runner::log::capture::drop_temporary(conn, "_dotfill_journal_*")?;
     let mut own: Vec<String> = ["undo", "staged", "left"].map(|name| ledger.table(name)).into();
+    own.extend(ledger.find_notes_table(conn)?);
     own.extend(
         ledger.write_logs.iter().flat_map(|write_log| [write_log.notes(), write_log.marks()]),
     );

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 
-use super::note::Note;
+use super::note::earlier::IS_OF_STATEMENT;
 use super::{Ledger, Records, stored};
 use crate::analyse::rehearse::Step;
 use crate::db::{DbError, Sql};
@@ -82,9 +82,8 @@ impl Ledger {
     /// The rows that the file has left alone, unless they are too many for its own row.
     pub fn read_few_left(&self, conn: &Connection) -> Result<Option<Vec<Left>>, DbError> {
         let sql = format!(
-            "SELECT position, line, table_name, key, reason, matches FROM {} WHERE {} LIMIT {}",
+            "SELECT position, line, table_name, key, reason, matches FROM {} WHERE {IS_OF_STATEMENT} LIMIT {}",
             self.table("left"),
-            Note::left_alone_sql(),
             LEFT_MAX + 1
         );
         let left =
@@ -97,6 +96,7 @@ impl Ledger {
         if self.is_bare() || self.has_former_rows_or_copies() {
             return Ok(());
         }
+        self.drop_notes(conn)?;
         let Some(left) = self.read_few_left(conn)? else {
             return if self.can_pack(conn)? { self.pack(conn) } else { Ok(()) };
         };

@@ -1,40 +1,45 @@
-//! What a file stores for and about its rollback. Only this file knows where: in `_dotfill_left_<n>`, under negative
-//! positions, which no statement has.
+//! What a file stores for and about its rollback.
 //!
-//! A note has a table, a key and a value; the value is in the column `reason`.
+//! # Table (version 12 of the ledger)
+//! `_dotfill_rollback_notes_<n>(kind, table_name, key, value, matches)`: `kind` names a [`Note`]. Only the two kinds that users
+//! see have `matches`, as a [`LeftRow`] does.
+//!
+//! Most files never have a note, so the first one creates the table. A packed file keeps it, because the rollback of a later
+//! file writes it too. A closed file has none.
+
+pub(crate) mod earlier;
 
 use std::fmt;
 
-use rusqlite::types::ToSqlOutput;
-use rusqlite::{Connection, ToSql, params_from_iter};
+use rusqlite::{Connection, params_from_iter};
 
-use super::{Ledger, Stage};
+use super::{Ledger, stored};
 use crate::db::quote::list;
-use crate::db::{DbError, Sql};
+use crate::db::{self, DbError, Doing, Sql};
+use crate::runner::conflicts::left::LeftRow;
 
 const READ: &str = "read the notes of a rollback";
 const WRITE: &str = "write the notes of a rollback";
 
-/// The kinds of notes, with their stored positions. Users see the first two among the rows that were left alone. The others
-/// have their table in lower case.
+/// The kinds of notes. Users see the first two among the rows that were left alone. The others have their table in lower case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Note {
     /// A row or an object that the rollback has left as it was.
-    Stays = -1,
+    Stays,
     /// A row that the application has inserted since the switch.
-    Inserted = -5,
+    Inserted,
     /// A parent that the rollback has not restored.
-    LostParent = -2,
+    LostParent,
     /// A key that may belong to another row now.
-    DoubtfulKey = -3,
+    DoubtfulKey,
     /// For a rowid in the file's log, the one under which a rollback has returned that row.
-    NewRowid = -4,
+    NewRowid,
     /// The same the other way round.
-    FormerRowid = -7,
+    FormerRowid,
     /// A JSON array with hashes of parents that were missing before the file, and are too many for its ledger. It has no table.
-    MissingParents = -6,
+    MissingParents,
     /// A table that was rebuilt, for when its place in the schema no longer shows that.
-    Rebuilt = -8,
+    Rebuilt,
 }
 
 impl Note {
@@ -46,11 +51,6 @@ impl Note {
     pub const RENAMED: [Self; 5] =
         [Self::Inserted, Self::DoubtfulKey, Self::NewRowid, Self::FormerRowid, Self::Rebuilt];
 
-    /// The condition for the rows that statements or a rollback have left alone.
-    pub fn left_alone_sql() -> String {
-        format!("position >= {}", Self::Stays)
-    }
-
     /// The condition for `notes`; with `has_table`, for those of the table `?1`.
     fn condition(notes: &[Self], has_table: bool) -> String {
         let table = match notes {
@@ -58,46 +58,56 @@ impl Note {
             [Self::Stays | Self::Inserted] => " AND table_name = ?1",
             _ => " AND table_name = lower(?1)",
         };
-        format!("position IN ({}){table}", list(notes.iter().map(Self::to_string)))
+        format!("kind IN ({}){table}", list(notes.iter().map(Self::to_string)))
     }
 }
 
+/// The stored name, as a SQL literal.
 impl fmt::Display for Note {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        (*self as i64).fmt(f)
+        f.write_str(match self {
+            Self::Stays => "'stays'",
+            Self::Inserted => "'inserted'",
+            Self::LostParent => "'lost-parent'",
+            Self::DoubtfulKey => "'doubtful-key'",
+            Self::NewRowid => "'new-rowid'",
+            Self::FormerRowid => "'former-rowid'",
+            Self::MissingParents => "'missing-parents'",
+            Self::Rebuilt => "'rebuilt'",
+        })
     }
 }
 
-impl ToSql for Note {
-    fn to_sql(&self) -> rusqlite::Result<ToSqlOutput<'_>> {
-        Ok((*self as i64).into())
-    }
+fn table_name(n: i64) -> String {
+    format!("_dotfill_rollback_notes_{n}")
 }
 
+/// Creates the table of file `n` unless it exists, and returns its name.
+fn create_table(conn: &Connection, n: i64) -> Result<String, DbError> {
+    let notes = table_name(n);
+    if !db::has_table(conn, &notes)? {
+        conn.execute_batch(&format!(
+            "CREATE TABLE {notes} (kind TEXT, table_name TEXT, key TEXT, value TEXT, \
+             matches INTEGER, PRIMARY KEY (kind, table_name, key)) WITHOUT ROWID"
+        ))
+        .doing(WRITE)?;
+        stored::raise_version(conn, n)?;
+    }
+    Ok(notes)
+}
+
+/// Reading. The notes may still be where an [`earlier`] release has put them.
 impl Ledger {
-    /// The table that has its notes, the condition for its own, and what precedes the values of a new one. A later file's
-    /// rollback writes those of a packed file without unpacking it.
-    fn locate_notes(&self) -> (String, String, String) {
-        let n = self.n;
-        match self.stage {
-            Stage::Finished(_) => {
-                ("_dotfill_packed_left".to_owned(), format!("n = {n}"), format!("{n}, "))
-            }
-            _ => (self.table("left"), "1".to_owned(), String::new()),
-        }
-    }
-
-    /// Writes a note that users do not see.
-    pub fn write_note(
-        &self,
-        conn: &Connection,
-        note: Note,
-        (table, key): (&str, &str),
-        value: &str,
-    ) -> Result<(), DbError> {
-        let (notes, _, first) = self.locate_notes();
-        let sql = format!("REPLACE INTO {notes} VALUES ({first}?1, 0, lower(?2), ?3, ?4, NULL)");
-        conn.run(WRITE, &sql, (note, table, key, value)).map(drop)
+    /// A subquery with `table_name`, `key`, `value` and `matches` of its notes of one kind.
+    pub fn notes_sql(&self, conn: &Connection, note: Note) -> Result<String, DbError> {
+        let earlier = earlier::select_sql(self, note);
+        Ok(match self.find_notes_table(conn)? {
+            Some(notes) => format!(
+                "(SELECT table_name, key, value, matches FROM {notes} WHERE kind = {note} \
+                 UNION ALL {earlier})"
+            ),
+            None => format!("({earlier})"),
+        })
     }
 
     pub fn read_note(
@@ -106,8 +116,8 @@ impl Ledger {
         note: Note,
         (table, key): (&str, &str),
     ) -> Result<Option<String>, DbError> {
-        let (left, condition) = (self.table("left"), Note::condition(&[note], true));
-        let sql = format!("SELECT reason FROM {left} WHERE {condition} AND key = ?2");
+        let notes = self.notes_sql(conn, note)?;
+        let sql = format!("SELECT value FROM {notes} WHERE table_name = lower(?1) AND key = ?2");
         conn.first(READ, &sql, (table, key), |row| row.get(0))
     }
 
@@ -119,69 +129,132 @@ impl Ledger {
         limit: i64,
         read: impl FnMut(&rusqlite::Row<'_>) -> rusqlite::Result<T>,
     ) -> Result<Vec<T>, DbError> {
-        let (left, condition) = (self.table("left"), Note::condition(&[note], true));
+        let notes = self.notes_sql(conn, note)?;
         let columns = match note {
-            Note::NewRowid | Note::FormerRowid => "CAST(key AS INTEGER), CAST(reason AS INTEGER)",
-            _ => "key, reason",
+            Note::NewRowid | Note::FormerRowid => "CAST(key AS INTEGER), CAST(value AS INTEGER)",
+            _ => "key, value",
         };
-        let sql = format!("SELECT {columns} FROM {left} WHERE {condition} LIMIT ?2");
+        let sql = format!("SELECT {columns} FROM {notes} WHERE table_name = lower(?1) LIMIT ?2");
         conn.all(READ, &sql, (table, limit), read)
+    }
+
+    /// How many of its notes of one kind are about a row, and not about an object of the schema.
+    pub fn count_noted_rows(&self, conn: &Connection, note: Note) -> Result<u64, DbError> {
+        conn.value(READ, &format!("SELECT count(matches) FROM {}", self.notes_sql(conn, note)?), [])
+    }
+
+    pub fn find_notes_table(&self, conn: &Connection) -> Result<Option<String>, DbError> {
+        let notes = table_name(self.n);
+        Ok(db::has_table(conn, &notes)?.then_some(notes))
+    }
+}
+
+/// What only a [`Runner`](crate::runner::Runner) does, which has moved the notes of earlier releases.
+impl Ledger {
+    /// Creates the table of its notes unless it exists, and returns its name.
+    pub fn create_notes_table(&self, conn: &Connection) -> Result<String, DbError> {
+        create_table(conn, self.n)
+    }
+
+    /// Writes a note that users do not see.
+    pub fn write_note(
+        &self,
+        conn: &Connection,
+        note: Note,
+        (table, key): (&str, &str),
+        value: &str,
+    ) -> Result<(), DbError> {
+        let notes = self.create_notes_table(conn)?;
+        let sql = format!("REPLACE INTO {notes} VALUES ({note}, lower(?1), ?2, ?3, NULL)");
+        conn.run(WRITE, &sql, (table, key, value)).map(drop)
+    }
+
+    /// Writes a note that users see as this `row`.
+    pub fn note_row(&self, conn: &Connection, note: Note, row: &LeftRow) -> Result<(), DbError> {
+        let notes = self.create_notes_table(conn)?;
+        let sql = format!("REPLACE INTO {notes} VALUES ({note}, ?1, ?2, ?3, ?4)");
+        conn.run(WRITE, &sql, (&row.table, &row.key, &row.reason, row.matches)).map(drop)
     }
 
     /// Whether it has a note of any kind but [`Note::Stays`].
     pub fn has_notes(&self, conn: &Connection) -> Result<bool, DbError> {
-        let sql = format!("SELECT 1 FROM {} WHERE position < {}", self.table("left"), Note::Stays);
+        let Some(notes) = self.find_notes_table(conn)? else { return Ok(false) };
+        // Unlike `<>`, two ranges pass over the rows that stay without reading them.
+        let sql = format!("SELECT 1 FROM {notes} WHERE kind < {0} OR kind > {0}", Note::Stays);
         conn.has(READ, &sql, [])
     }
 
     pub fn has_notes_about(
         &self,
         conn: &Connection,
-        notes: &[Note],
+        kinds: &[Note],
         table: &str,
     ) -> Result<bool, DbError> {
-        let (left, condition) = (self.table("left"), Note::condition(notes, true));
-        conn.has(READ, &format!("SELECT 1 FROM {left} WHERE {condition}"), [table])
+        let Some(notes) = self.find_notes_table(conn)? else { return Ok(false) };
+        let condition = Note::condition(kinds, true);
+        conn.has(READ, &format!("SELECT 1 FROM {notes} WHERE {condition}"), [table])
     }
 
-    /// Deletes all `notes`, or those about one `table`.
+    /// Deletes all notes of these `kinds`, or those about one `table`.
     pub fn forget_notes(
         &self,
         conn: &Connection,
-        notes: &[Note],
+        kinds: &[Note],
         table: Option<&str>,
     ) -> Result<(), DbError> {
-        let (left, condition) = (self.table("left"), Note::condition(notes, table.is_some()));
-        let sql = format!("DELETE FROM {left} WHERE {condition}");
+        let Some(notes) = self.find_notes_table(conn)? else { return Ok(()) };
+        let sql = format!("DELETE FROM {notes} WHERE {}", Note::condition(kinds, table.is_some()));
         conn.run(WRITE, &sql, params_from_iter(table)).map(drop)
     }
 
-    /// Deletes up to `rows` of the `notes`, and returns how many.
+    /// Deletes up to `rows` notes of these `kinds`, and returns how many.
     pub fn forget_some_notes(
         &self,
         conn: &Connection,
-        notes: &[Note],
+        kinds: &[Note],
         rows: u64,
     ) -> Result<u64, DbError> {
-        let (left, condition) = (self.table("left"), Note::condition(notes, false));
+        let Some(notes) = self.find_notes_table(conn)? else { return Ok(0) };
+        let condition = Note::condition(kinds, false);
         let sql = format!(
-            "DELETE FROM {left} WHERE (position, table_name, key) IN \
-             (SELECT position, table_name, key FROM {left} WHERE {condition} LIMIT ?1)"
+            "DELETE FROM {notes} WHERE (kind, table_name, key) IN \
+             (SELECT kind, table_name, key FROM {notes} WHERE {condition} LIMIT ?1)"
         );
         conn.run(WRITE, &sql, [i64::try_from(rows).unwrap_or(i64::MAX)])
     }
 
-    /// Has the `notes` about the table `from` be about `to`.
+    /// Has the notes of these `kinds` about the table `from` be about `to`.
     pub fn move_notes(
         &self,
         conn: &Connection,
-        notes: &[Note],
+        kinds: &[Note],
         (from, to): (&str, &str),
     ) -> Result<(), DbError> {
-        let ((left, is_own, _), condition) = (self.locate_notes(), Note::condition(notes, true));
-        let sql = format!(
-            "UPDATE OR REPLACE {left} SET table_name = lower(?2) WHERE {is_own} AND {condition}"
-        );
+        let Some(notes) = self.find_notes_table(conn)? else { return Ok(()) };
+        let condition = Note::condition(kinds, true);
+        let sql = format!("UPDATE OR REPLACE {notes} SET table_name = lower(?2) WHERE {condition}");
         conn.run(WRITE, &sql, (from, to)).map(drop)
+    }
+
+    /// Gives all its notes to another file, which has none.
+    pub fn hand_notes_to(&self, conn: &Connection, other: &Self) -> Result<(), DbError> {
+        let Some(from) = self.find_notes_table(conn)? else { return Ok(()) };
+        let to = other.create_notes_table(conn)?;
+        conn.run(WRITE, &format!("INSERT INTO {to} SELECT * FROM {from}"), [])?;
+        self.drop_notes(conn)
+    }
+
+    /// Drops the table of its notes if that is empty.
+    pub(super) fn drop_empty_notes(&self, conn: &Connection) -> Result<(), DbError> {
+        match self.find_notes_table(conn)? {
+            Some(notes) if !conn.has(READ, &format!("SELECT 1 FROM {notes}"), [])? => {
+                self.drop_notes(conn)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn drop_notes(&self, conn: &Connection) -> Result<(), DbError> {
+        conn.execute_batch(&format!("DROP TABLE IF EXISTS {}", table_name(self.n))).doing(WRITE)
     }
 }

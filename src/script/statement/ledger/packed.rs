@@ -6,7 +6,8 @@
 //! - `_dotfill_packed_rowids(n)` and `_dotfill_packed_indexed_rowids(n)`: a row with the rowid `-n`, unless the rows had
 //!   been renumbered before.
 //!
-//! A packed file is only read, through [`Ledger::table`]. Whoever writes it unpacks it first.
+//! A packed file is only read, through [`Ledger::table`]. Whoever writes it unpacks it first. Its [notes](super::note)
+//! stay in their own table.
 
 use rusqlite::Connection;
 
@@ -84,6 +85,7 @@ impl Ledger {
     pub fn pack(&mut self, conn: &Connection) -> Result<(), DbError> {
         self.copy_to_shared(conn, self.n)?;
         self.drop_tables(conn)?;
+        self.drop_empty_notes(conn)?;
         self.finish(Records::Packed)
     }
 

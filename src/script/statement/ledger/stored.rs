@@ -1,7 +1,7 @@
 //! The JSON of a [`Ledger`], in the column `state` of `_dotfill_scripts`. This file converts every version when it reads, and
 //! writes the present one.
 //!
-//! # Format (version 11)
+//! # Format (version 12)
 //! [`Stored`] has the keys, and [`super::forms`], [`cutover`] and [`way_back`] have the objects within.
 //!
 //! | version | what it adds |
@@ -14,6 +14,7 @@
 //! | 9 | `postponed` and `void_after` |
 //! | 10 | version 3 of blocks and of write logs, the logs of looked-up tables, the notes of moved rows and rebuilt tables, and [`way_back::Returned`] |
 //! | 11 | `own_fill`, `sharing`, `is_exact_purge`, `is_bare`, and the names of groups among the keys of a purge |
+//! | 12 | the table of its [notes](super::note) |
 //!
 //! The other optional keys need no version: without one, a ledger is treated as the releases before it did.
 //!
@@ -34,7 +35,7 @@ use super::{AddedColumn, Created, Ledger, Owed, Settings, UndoFacts, cutover, wa
 use crate::db::{self, DbError, Sql, SqliteVersion};
 use crate::job::report::FillMethod;
 
-const VERSION: u32 = 11;
+const VERSION: u32 = 12;
 
 /// The keys in their stored order. The fields of [`Ledger`] and of its parts say what they mean.
 #[derive(Serialize, Deserialize)]
@@ -400,6 +401,13 @@ impl Ledger {
 /// Reads every ledger, and writes it in the present form. Tests check that this changes no fact.
 pub fn rewrite_ledgers(conn: &Connection) -> Result<(), DbError> {
     Ledger::all(conn)?.iter().try_for_each(|(_, ledger)| ledger.save(conn))
+}
+
+/// Makes earlier releases refuse the file `n`, which is about to get a table that they do not know.
+pub(super) fn raise_version(conn: &Connection, n: i64) -> Result<(), DbError> {
+    let sql = "UPDATE _dotfill_scripts SET state = json_set(state, '$.version', ?2) \
+               WHERE n = ?1 AND state ->> 'version' < ?2";
+    conn.run("upgrade the state of a SQL file", sql, (n, VERSION)).map(drop)
 }
 
 /// A table-valued function with one JSON array for each row that the bare file `n` has left alone.
