@@ -1,5 +1,9 @@
 //! A page of the guide as plain text: its Markdown without what only a browser needs, wrapped for
-//! the terminal.
+//! the terminal. Its lists have only text.
+
+use std::ops::Range;
+
+use pulldown_cmark::{Event, LinkType, Options, Parser, Tag};
 
 use crate::cli::output::{self, fill};
 
@@ -8,143 +12,108 @@ const INDENT: &str = "    ";
 
 /// The page with its lines as they are written.
 pub(super) fn plain(markdown: &str) -> String {
-    let mut text = String::new();
-    for block in blocks(markdown) {
-        match block {
-            Block::Code(lines) => push_code(&mut text, &lines),
-            Block::Text(lines) | Block::Table(lines) => {
-                text = text + &spell_links(&lines.join("\n")) + "\n";
-            }
-            Block::Blank => push_blank(&mut text),
-        }
-    }
-    format!("{}\n", text.trim_end())
+    render(markdown, |_, source| format!("{}\n", source.trim_end()))
 }
 
 /// The page in lines of at most `width` columns. Code is never wrapped, so that it can be copied.
 pub(super) fn wrapped(markdown: &str, width: usize) -> String {
-    let mut text = String::new();
-    for block in blocks(markdown) {
-        match block {
-            Block::Code(lines) => push_code(&mut text, &lines),
-            Block::Text(lines) => text += &paragraph(&lines, width),
-            Block::Table(lines) => text += &table(&lines, width),
-            Block::Blank => push_blank(&mut text),
+    render(markdown, |block, source| match block {
+        Tag::Table(_) => table(&rows(source), width),
+        Tag::List(_) => {
+            let items = parts(source).filter(|(part, _)| *part == Tag::Item);
+            let item = |(_, at): (_, Range<usize>)| {
+                let (marker, words) = source[at].split_once(' ').unwrap_or_default();
+                paragraph(&format!("{marker} "), words, width)
+            };
+            items.map(item).collect()
         }
-    }
-    format!("{}\n", text.trim_end())
-}
-
-enum Block<'p> {
-    Code(Vec<&'p str>),
-    /// A heading, a paragraph, or one item of a list.
-    Text(Vec<&'p str>),
-    Table(Vec<&'p str>),
-    Blank,
-}
-
-fn blocks(markdown: &str) -> Vec<Block<'_>> {
-    let mut all = Vec::new();
-    let mut lines = markdown.lines();
-    let is_fence = |line: &str| line.trim_start().starts_with("```");
-    while let Some(line) = lines.next() {
-        let is_row = line.starts_with('|');
-        match all.last_mut() {
-            _ if is_fence(line) => {
-                all.push(Block::Code(lines.by_ref().take_while(|line| !is_fence(line)).collect()));
-            }
-            _ if line.trim().is_empty() => all.push(Block::Blank),
-            // Each picture is followed by its text form.
-            _ if is_link_definition(line) || line.starts_with("![") || is_fold(line) => {}
-            Some(Block::Table(rows)) if is_row => rows.push(line),
-            _ if is_row => all.push(Block::Table(vec![line])),
-            Some(Block::Text(own)) if !own[0].starts_with('#') && !begins_block(line) => {
-                own.push(line);
-            }
-            _ => all.push(Block::Text(vec![line])),
-        }
-    }
-    all
-}
-
-/// `[name]: target`. A sentence may begin in the same way, but has more words.
-fn is_link_definition(line: &str) -> bool {
-    let target = line.strip_prefix('[').and_then(|rest| rest.split_once("]: "));
-    target.is_some_and(|(name, target)| {
-        !name.contains(']')
-            && !target.contains(' ')
-            && (target.contains(".md") || target.contains('/'))
+        _ => paragraph("", source, width),
     })
 }
 
-/// Whether `line` begins or ends a part that a browser folds away.
-fn is_fold(line: &str) -> bool {
-    line.starts_with("<details>") || line == "</details>"
+/// Joins the blocks of a page. `text` makes the lines of one that is no code, from its source.
+fn render(markdown: &str, text: impl Fn(&Tag<'_>, &str) -> String) -> String {
+    let (markdown, mut end) = (spell_links(markdown), 0);
+    let markdown = without_definitions(&markdown);
+    let outermost = parts(markdown).filter(|(_, at)| {
+        let is_outermost = at.start >= end;
+        end = end.max(at.end);
+        is_outermost
+    });
+    let blocks = outermost.filter_map(|(part, at)| match (&part, &markdown[at]) {
+        (Tag::CodeBlock(_), source) => Some(textwrap::indent(&code(source), INDENT)),
+        // Each picture is followed by its text form.
+        (Tag::Paragraph, source) if source.starts_with("![") => None,
+        (Tag::Heading { .. } | Tag::Paragraph | Tag::List(_) | Tag::Table(_), source) => {
+            Some(text(&part, source))
+        }
+        _ => None,
+    });
+    blocks.collect::<Vec<_>>().join("\n")
+}
+
+/// Every block and span, with its place.
+fn parts(markdown: &str) -> impl Iterator<Item = (Tag<'_>, Range<usize>)> {
+    let events = Parser::new_ext(markdown, Options::ENABLE_TABLES).into_offset_iter();
+    events.filter_map(
+        |(event, at)| if let Event::Start(tag) = event { Some((tag, at)) } else { None },
+    )
 }
 
 /// Turns each `[words][page]` into `words [page]`, which reads like the other references to pages.
 /// Of a link within the page, `[words](#heading)`, only the words remain.
-fn spell_links(text: &str) -> String {
-    let mut text = text.to_owned();
-    for page in crate::guide::PAGES {
-        let target = format!("][{}]", page.name);
-        while let Some(end) = text.find(&target)
-            && let Some(start) = text[..end].rfind('[')
-        {
-            text.replace_range(end..=end, " ");
-            text.remove(start);
+fn spell_links(markdown: &str) -> String {
+    let (mut text, mut done) = (String::new(), 0);
+    for (part, at) in parts(markdown) {
+        let Tag::Link { link_type, dest_url, id, .. } = part else { continue };
+        let (target, spelled) = match link_type {
+            LinkType::Reference => (format!("][{id}]"), format!(" [{id}]")),
+            LinkType::Inline if dest_url.starts_with('#') => {
+                (format!("]({dest_url})"), String::new())
+            }
+            _ => continue,
+        };
+        text.extend([&markdown[done..at.start], &markdown[at.start + 1..at.end - target.len()]]);
+        text += &spelled;
+        done = at.end;
+    }
+    text + &markdown[done..]
+}
+
+/// A page ends with the targets of its links.
+fn without_definitions(markdown: &str) -> &str {
+    let parser = Parser::new(markdown);
+    let starts = parser.reference_definitions().iter().map(|(_, link)| link.span.start);
+    &markdown[..starts.min().unwrap_or(markdown.len())]
+}
+
+/// The lines between the fences.
+fn code(block: &str) -> String {
+    let text = |event| if let Event::Text(text) = event { Some(text.into_string()) } else { None };
+    Parser::new(block).filter_map(text).collect()
+}
+
+fn paragraph(marker: &str, source: &str, width: usize) -> String {
+    let words = source.trim_end().lines().map(str::trim).collect::<Vec<_>>().join(" ");
+    fill(&words, marker, &" ".repeat(marker.len()), width)
+}
+
+/// The cells of a table, the header first. `\|` is a bar within one.
+fn rows(table: &str) -> Vec<Vec<String>> {
+    let mut rows: Vec<Vec<String>> = Vec::new();
+    for (part, at) in parts(table) {
+        match (part, rows.last_mut()) {
+            (Tag::TableHead | Tag::TableRow, _) => rows.push(Vec::new()),
+            (Tag::TableCell, Some(row)) => row.push(table[at].trim().replace("\\|", "|")),
+            _ => {}
         }
     }
-    while let Some(end) = text.find("](#")
-        && let Some((start, length)) = text[..end].rfind('[').zip(text[end..].find(')'))
-    {
-        text.replace_range(end..=end + length, "");
-        text.remove(start);
-    }
-    text
-}
-
-fn begins_block(line: &str) -> bool {
-    line.starts_with('#') || marker(line).is_some()
-}
-
-/// The indent and the bullet or number with which an item of a list begins.
-fn marker(line: &str) -> Option<&str> {
-    let own = line.trim_start();
-    let after_number = own.trim_start_matches(|letter: char| letter.is_ascii_digit());
-    let numbered = after_number.strip_prefix(". ").filter(|_| after_number.len() < own.len());
-    let rest = own.strip_prefix("- ").or(numbered)?;
-    Some(&line[..line.len() - rest.len()])
-}
-
-fn push_blank(text: &mut String) {
-    if !text.ends_with("\n\n") {
-        text.push('\n');
-    }
-}
-
-fn push_code(text: &mut String, lines: &[&str]) {
-    push_blank(text);
-    *text += &textwrap::indent(&(lines.join("\n") + "\n"), INDENT);
-}
-
-fn paragraph(lines: &[&str], width: usize) -> String {
-    let indent = &lines[0][..lines[0].len() - lines[0].trim_start().len()];
-    let first = marker(lines[0]).unwrap_or(indent);
-    let words = lines.iter().map(|line| line.trim()).collect::<Vec<_>>().join(" ");
-    fill(&spell_links(&words)[first.len() - indent.len()..], first, &" ".repeat(first.len()), width)
+    rows
 }
 
 /// Aligned columns if they fit; otherwise a short paragraph for each row.
-fn table(lines: &[&str], width: usize) -> String {
-    let is_rule = |line: &&&str| line.chars().all(|letter| "|-: ".contains(letter));
-    let mut rows: Vec<Vec<String>> =
-        lines.iter().filter(|line| !is_rule(line)).map(|line| cells(&spell_links(line))).collect();
-    let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
-    for row in &mut rows {
-        row.resize(columns, String::new());
-    }
-    let aligned = output::table("  ", &rows, 0..0);
+fn table(rows: &[Vec<String>], width: usize) -> String {
+    let aligned = output::table("  ", rows, 0..0);
     let fits = aligned.lines().all(|line| textwrap::core::display_width(line) <= width);
     let Some((header, body)) = rows.split_first().filter(|_| !fits) else { return aligned };
 
@@ -157,12 +126,4 @@ fn table(lines: &[&str], width: usize) -> String {
         named.filter(|(_, (_, cell))| !cell.is_empty()).map(cell).collect::<String>()
     };
     body.iter().map(row).collect::<Vec<_>>().join("\n")
-}
-
-/// The cells of a row. `\|` is a bar within one.
-fn cells(line: &str) -> Vec<String> {
-    let row = line.trim().replace("\\|", "\0");
-    let row = row.strip_prefix('|').unwrap_or(&row);
-    let cells = row.strip_suffix('|').unwrap_or(row).split('|');
-    cells.map(|cell| cell.trim().replace('\0', "|")).collect()
 }
