@@ -28,6 +28,33 @@ const GAP: &str = "CREATE TABLE u (id TEXT PRIMARY KEY, email TEXT);
 const LOWER: &str = "UPDATE u SET email = lower(email);";
 
 #[test]
+fn what_a_trigger_has_deleted_or_emptied_returns() {
+    let tables = "CREATE TABLE u (id INTEGER PRIMARY KEY, pos); CREATE TABLE c (id INTEGER PRIMARY KEY, u, what);
+        $N INSERT INTO u SELECT i, i FROM n; INSERT INTO c SELECT id, id, 'of ' || id FROM u";
+    let tidy = "CREATE TRIGGER tidy AFTER DELETE ON u BEGIN";
+    let delete = format!("{tidy} DELETE FROM c WHERE u = OLD.id; END");
+    let below = |action: &str| {
+        format!(
+            "CREATE TABLE d (c REFERENCES c ON DELETE {action}, n); INSERT INTO d SELECT id, id FROM c; {delete}"
+        )
+    };
+    // The rollback's own triggers make these rows again, and count them again.
+    let mirror = format!(
+        "{delete}; CREATE TABLE total (n); INSERT INTO total VALUES (120);
+         CREATE TRIGGER less AFTER DELETE ON u BEGIN UPDATE total SET n = n - 1; END;
+         CREATE TRIGGER more AFTER INSERT ON u BEGIN
+           UPDATE total SET n = n + 1; INSERT INTO c VALUES (NEW.id, NEW.id, 'of ' || NEW.id); END"
+    );
+    let unlink = format!("{tidy} UPDATE c SET u = NULL WHERE u = OLD.id; END");
+    for triggers in [delete.clone(), unlink, below("CASCADE"), below("SET NULL"), mirror] {
+        let sql = "PRAGMA foreign_keys = ON; DELETE FROM u WHERE id % 2; UPDATE u SET pos = -pos";
+        let (scene, before) = switched(&format!("{tables}; {triggers}"), sql);
+        assert_eq!(scene.read("SELECT count(u) FROM c"), "60", "{triggers}");
+        assert_restored(&scene, &before);
+    }
+}
+
+#[test]
 fn a_vacuum_shifts_no_former_value() {
     let (scene, before) = switched(GAP, LOWER);
     scene.write("VACUUM");

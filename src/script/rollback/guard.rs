@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use rusqlite::Connection;
 
 use crate::analyse::Verb;
-use crate::db::effects::{Effects, Trigger, Writes, application_triggers};
+use crate::db::effects::{Effects, Trigger, Writes, application_triggers, is_filled_by_triggers};
 use crate::db::quote::{ident, text};
 use crate::db::{self, DbError, Doing};
 use crate::runner::log::block::Block;
-use crate::runner::log::capture::{drop_temporary, is_filled_by_triggers};
+use crate::runner::log::capture::drop_temporary;
 use crate::text::clauses::Body;
 use crate::text::parsed::ParsedSql;
 use crate::text::trigger::{CreateTrigger, Event};

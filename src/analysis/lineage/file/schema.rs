@@ -124,10 +124,14 @@ impl FileTracer<'_> {
         object.is_altered = true;
         match ddl {
             Ddl::RenameTable { to, .. } => object.name.clone_from(to),
-            Ddl::RenameColumn { from, to, .. }
-                if object.updated.remove(&from.to_ascii_lowercase()) =>
-            {
-                object.updated.insert(to.to_ascii_lowercase());
+            Ddl::RenameColumn { from, to, .. } => {
+                let (from, to) = (from.to_ascii_lowercase(), to.to_ascii_lowercase());
+                if let Some(is_emptied) = object.set_by_triggers.remove(&from) {
+                    object.set_by_triggers.insert(to.clone(), is_emptied);
+                }
+                if object.updated.remove(&from) {
+                    object.updated.insert(to);
+                }
             }
             Ddl::DropColumn { column, .. } => {
                 if let Some(column) = object.shape.as_ref().and_then(|shape| shape.position(column))

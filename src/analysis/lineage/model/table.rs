@@ -1,6 +1,6 @@
 //! The tables that a file touches: as they are before it, and while it runs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rusqlite::Connection;
 use typed_index_collections::TiVec;
@@ -102,6 +102,10 @@ pub struct Object {
     pub uses: BTreeSet<Use>,
     /// The columns that statements and foreign key actions set; not those that triggers set.
     pub updated: BTreeSet<String>,
+    /// The columns that triggers set, each with whether they only set it to NULL.
+    pub set_by_triggers: BTreeMap<String, bool>,
+    /// Whether a trigger deletes its rows, and none inserts any.
+    pub loses_rows: bool,
     /// Whether an update sets its key.
     pub sets_key: bool,
     /// Whether statements or foreign key actions insert or delete its rows.
@@ -211,6 +215,31 @@ impl TableShape {
 }
 
 impl Object {
+    /// Records that a write sets `column`. `is_direct` is false for a trigger's write.
+    pub(crate) fn note_update(&mut self, column: &Column, is_direct: bool, is_null: bool) {
+        let name = column.name.to_ascii_lowercase();
+        if is_direct {
+            self.updated.insert(name);
+        } else {
+            *self.set_by_triggers.entry(name).or_insert(true) &= is_null;
+        }
+    }
+
+    /// Whether the file creates it, or its statements or their foreign key actions write its rows.
+    pub fn is_written_directly(&self) -> bool {
+        self.source.is_none() || self.changes_rows || !self.updated.is_empty()
+    }
+
+    /// Whether triggers only empty the column `name`, which is in lower case.
+    pub fn loses_cells_of(&self, name: &str) -> bool {
+        self.set_by_triggers.get(name) == Some(&true)
+    }
+
+    /// Whether triggers delete rows or values that no trigger of a rollback would bring back.
+    pub fn has_losses(&self) -> bool {
+        self.loses_rows || self.set_by_triggers.values().any(|is_emptied| *is_emptied)
+    }
+
     pub(crate) fn new(name: &str, kind: Kind, shape: Option<TableShape>) -> Self {
         Self {
             name: name.to_owned(),
@@ -222,6 +251,8 @@ impl Object {
             parts: Vec::new(),
             uses: BTreeSet::new(),
             updated: BTreeSet::new(),
+            set_by_triggers: BTreeMap::new(),
+            loses_rows: false,
             sets_key: false,
             changes_rows: false,
             is_filled: false,

@@ -1,6 +1,6 @@
 //! What `UPDATE` and `DELETE` make of the parts of their table.
 
-use sqlite3_parser::ast::{Expr, FromClause, Operator, Set};
+use sqlite3_parser::ast::{Expr, FromClause, Literal, Operator, Set};
 
 use super::super::context::StatementState;
 use super::super::error::{Opaque, TraceError};
@@ -12,6 +12,7 @@ use super::super::query::{Item, Join, Usage};
 use super::super::risks::note_updated_keys;
 use super::super::syntax::unquoted;
 use super::{WriteTracer, store_parts};
+use crate::db::effects::is_filled_by_triggers;
 use crate::lineage::index_types::ObjectId;
 
 /// Which rows of a part a statement updates or deletes.
@@ -79,7 +80,11 @@ impl<'a> WriteTracer<'_, 'a> {
             shape,
             if matches!(chosen, Chosen::All) && !is_guarded { Vec::new() } else { kept.collect() },
         );
-        self.catalog.objects[object].changes_rows |= self.statement.is_direct();
+        if self.statement.is_direct() {
+            self.catalog.objects[object].changes_rows = true;
+        } else if !is_filled_by_triggers(&self.catalog.scratch, &shape.table.name)? {
+            self.catalog.objects[object].loses_rows = true;
+        }
         self.risks.hide_duplicates(object);
         self.trace_reactions(object, shape, &Event::Delete, &deleted)
     }
@@ -153,6 +158,12 @@ impl<'a> WriteTracer<'_, 'a> {
         if target.resolves_conflicts() {
             self.link_update_conflicts(target, &assigned, &mut before, &mut updated)?;
         }
+        let (object, is_direct) =
+            (&mut self.catalog.objects[target.object], self.statement.is_direct());
+        for Assignment { column, expr } in &assigned {
+            let is_null = matches!(expr, Some(Expr::Literal(Literal::Null)));
+            object.note_update(&shape.columns[*column], is_direct, is_null);
+        }
         self.change_rows(target.object, shape, &before, columns, &conditions, updated)
     }
 
@@ -170,11 +181,6 @@ impl<'a> WriteTracer<'_, 'a> {
         self.statement.check_update(object, shape, &columns)?;
         check_id_update(before, &columns)?;
         self.catalog.objects[object].sets_key |= shape.key().iter().any(|at| columns.contains(at));
-        if self.statement.is_direct() {
-            self.catalog.objects[object]
-                .updated
-                .extend(columns.iter().map(|at| shape.columns[*at].name.to_ascii_lowercase()));
-        }
         for generated in (0..width).filter(|at| shape.columns[*at].is_generated) {
             for part in &mut updated {
                 part.values[width + generated] = Value::default();

@@ -134,10 +134,10 @@ impl<'a> WriteTracer<'_, 'a> {
             shape.key().iter().any(|at| updated.contains(at));
         let names =
             if is_deleting { (0..shape.table.columns.len()).collect::<Vec<_>>() } else { updated };
-        if self.statement.is_direct() {
-            self.catalog.objects[target.object]
-                .updated
-                .extend(names.iter().map(|at| shape.columns[*at].name.to_ascii_lowercase()));
+        let (object, is_direct) =
+            (&mut self.catalog.objects[target.object], self.statement.is_direct());
+        for at in names {
+            object.note_update(&shape.columns[at], is_direct, false);
         }
         Ok(())
     }

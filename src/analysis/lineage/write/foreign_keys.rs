@@ -144,6 +144,15 @@ impl WriteTracer<'_, '_> {
             // The action keeps the key valid, so an unknown new value needs no parent of its own.
             child.other.iter().for_each(|at| part.values[width + at] = Value::default());
         }
+        let (is_direct, is_null) =
+            (self.statement.is_direct(), child.action(event) != Action::Cascade);
+        for at in &child.other {
+            self.catalog.objects[child.object].note_update(
+                &child.shape.columns[*at],
+                is_direct,
+                is_null,
+            );
+        }
         let chosen: Vec<Chosen> = before.iter().map(|_| Chosen::Where(Value::default())).collect();
         self.change_rows(child.object, &child.shape, &before, child.other.clone(), &chosen, written)
     }

@@ -457,6 +457,10 @@ impl Plan {
             CopyLayout::Search(search) if !search.options.is_empty() => Some(search.configure("")),
             _ => None,
         });
+        // The copies of earlier releases lack the fingerprints for these, and must begin again.
+        let losses = self.copies.iter().filter(|copy| {
+            !matches!(copy.layout, CopyLayout::Search(_)) && self.objects[copy.object].has_losses()
+        });
         let texts: Vec<String> = operations
             .chain(definitions.map(|one| one.sql.to_string()))
             .chain([shape])
@@ -472,6 +476,7 @@ impl Plan {
                     .filter(|copy| copy.keeps_stored())
                     .map(|copy| format!("{} stored", copy.name)),
             )
+            .chain(losses.map(|copy| format!("{} losses", copy.name)))
             .collect();
         blake3::hash(texts.join("\0").as_bytes()).to_hex().to_string()
     }

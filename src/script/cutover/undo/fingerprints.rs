@@ -30,11 +30,11 @@ pub(crate) struct Fingerprints {
 }
 
 impl Fingerprints {
-    /// `None` if a rollback leaves the table as it is: only triggers have written it, or it goes as a whole.
+    /// `None` if a rollback leaves the table as it is: only triggers have written it, and the rollback fires those
+    /// again; or it goes as a whole.
     pub fn of(plan: &Plan, copy: &CopyPlan, name: String) -> Option<Self> {
         let (object, table) = (&plan.objects[copy.object], &copy.shape.table);
-        let is_written =
-            object.source.is_none() || object.changes_rows || !object.updated.is_empty();
+        let is_written = object.is_written_directly() || object.has_losses();
         let is_of_crsqlite = CrTable::owner_of(&copy.name).is_some();
         if matches!(copy.layout, CopyLayout::Search(_)) || is_of_crsqlite || !is_written {
             return None;
@@ -44,8 +44,9 @@ impl Fingerprints {
         // Where rows do not keep their keys, another row may have taken the key of one.
         let is_in_place = copy.flow.keeps_keys && !object.is_filled;
         let is_updated = |name: &String| {
+            let name = name.to_ascii_lowercase();
             object.source.is_some()
-                && (!is_in_place || object.updated.contains(&name.to_ascii_lowercase()))
+                && (!is_in_place || object.updated.contains(&name) || object.loses_cells_of(&name))
         };
         let updated: Vec<String> = stored.iter().filter(|name| is_updated(name)).cloned().collect();
         let place = |name: &String| {
@@ -70,7 +71,10 @@ impl Fingerprints {
             written,
             declared_key,
             updated,
-            changes_rows: object.changes_rows || !is_in_place || object.source.is_none(),
+            changes_rows: object.changes_rows
+                || object.loses_rows
+                || !is_in_place
+                || object.source.is_none(),
         })
     }
 

@@ -75,7 +75,10 @@ impl Undo {
             .iter()
             .filter_map(|copy_table| Some((copy_table.copy, copy_table.fingerprints.as_ref()?)))
             .collect();
-        copies.sort_by_key(|(copy, _)| plan.last_step(copy));
+        // What triggers have deleted returns last: it may refer to the other rows, or to those that triggers make again.
+        copies.sort_by_key(|(copy, _)| {
+            (plan.last_step(copy), plan.objects[copy.object].is_written_directly())
+        });
         for (copy, prints) in copies {
             let (object, table) = (&plan.objects[copy.object], &copy.shape.table);
             let stored: Vec<String> =

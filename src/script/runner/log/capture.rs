@@ -14,7 +14,7 @@ use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::{Connection, Error, params_from_iter};
 
 pub(crate) use self::outer::Parameters;
-pub(crate) use self::side_effects::{SideEffect, is_filled_by_triggers};
+pub(crate) use self::side_effects::SideEffect;
 use super::block::{Block, Shape, Tables};
 use super::likeness::Describer;
 use crate::analyse::Verb;

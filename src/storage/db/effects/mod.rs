@@ -13,6 +13,8 @@ use rusqlite::config::DbConfig;
 
 use super::authorizer::{Access, Action, list_accesses};
 use super::{DbError, Doing, Sql, absent, fire_triggers};
+use crate::text::parsed::ParsedSql;
+use crate::text::trigger::CreateTrigger;
 
 pub use schema_copy::SchemaCopy;
 
@@ -111,6 +113,14 @@ pub fn application_triggers(conn: &Connection) -> Result<Vec<Trigger>, DbError> 
 /// Whether a trigger belongs to the application, and not to dotfill or cr-sqlite.
 pub fn is_application_trigger(name: &str) -> bool {
     !name.starts_with("_dotfill_") && !name.contains("__crsql_")
+}
+
+/// Whether a trigger inserts into `table`. A rollback lets that trigger make the rows again.
+pub fn is_filled_by_triggers(conn: &Connection, table: &str) -> Result<bool, DbError> {
+    let inserts = |trigger: CreateTrigger| trigger.writes_to(table).any(ParsedSql::is_insert);
+    Ok(application_triggers(conn)?
+        .iter()
+        .any(|trigger| CreateTrigger::parse(&trigger.sql).is_some_and(inserts)))
 }
 
 /// Describes writes for people: `updates users.updated_at, inserts into log`.

@@ -11,14 +11,13 @@ use rusqlite::Connection;
 use super::{Capture, Event, create_trigger};
 use crate::analyse::Verb;
 use crate::analyse::query::guards;
-use crate::db::effects::{Effects, TableWrites, Writes, application_triggers};
+use crate::db::effects::{Effects, TableWrites, Writes, is_filled_by_triggers};
 use crate::db::quote::{ident, list};
 use crate::db::{DbError, Table};
 #[cfg(doc)]
 use crate::runner::log::block::Shape;
 use crate::runner::log::sets::read_set_endings;
 use crate::statement::key::Key;
-use crate::text::parsed::ParsedSql;
 use crate::text::trigger::CreateTrigger;
 
 /// What the events of a shape are, if they are side effects.
@@ -225,12 +224,4 @@ impl Capture {
         }
         folded.into_iter().flatten().collect()
     }
-}
-
-/// Whether a trigger inserts into `table`. A rollback lets that trigger make the rows again.
-pub(crate) fn is_filled_by_triggers(conn: &Connection, table: &str) -> Result<bool, DbError> {
-    let inserts = |trigger: CreateTrigger| trigger.writes_to(table).any(ParsedSql::is_insert);
-    Ok(application_triggers(conn)?
-        .iter()
-        .any(|trigger| CreateTrigger::parse(&trigger.sql).is_some_and(inserts)))
 }
