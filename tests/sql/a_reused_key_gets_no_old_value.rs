@@ -8,14 +8,18 @@ const DEMOTE: &str = "UPDATE u SET role = 'user' WHERE role = 'admin';";
 const ADMINS: &str = "SELECT name FROM u WHERE role = 'admin' ORDER BY name";
 const BY_ID: &str = "(id INTEGER PRIMARY KEY, role, name, mail, seen)";
 
-/// Runs `sql` on 5,000 users, of whom 10, 20, 4990 and 5000 are admins.
-fn migrated(table: &str, sql: &str, way: &str) -> SqlFile {
-    let schema = format!(
+/// 5,000 users, of whom 10, 20, 4990 and 5000 are admins.
+fn users(table: &str) -> String {
+    format!(
         "CREATE TABLE k (a); CREATE TABLE u {table};
          WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 5000)
          INSERT INTO u SELECT i, iif(i IN (10, 20, 4990, 5000), 'admin', 'user'), 'n' || i, 'm' || i, 0 FROM n"
-    );
-    let mut scene = SqlFile::new(&schema, sql);
+    )
+}
+
+/// Runs `sql` on those users.
+fn migrated(table: &str, sql: &str, way: &str) -> SqlFile {
+    let mut scene = SqlFile::new(&users(table), sql);
     scene.options.tuning.batch_rows_max = 1000;
     scene.options.sql.max_lock = Some(Duration::from_secs(100));
     scene.options.sql.in_place = way == "in place";
@@ -110,10 +114,15 @@ fn a_kept_row_is_still_recognised_after_a_rename_is_undone() {
 
 #[test]
 fn a_new_column_goes_although_other_cells_have_changed() {
-    let scene = migrated(BY_ID, "ALTER TABLE u ADD plan; UPDATE u SET plan = 'free'", "in place");
-    scene.write("UPDATE u SET name = 'x', seen = 1 WHERE id IN (10, 5000)");
-    assert_eq!(scene.rollback().kept, [""; 0]);
-    assert_eq!(scene.read("SELECT count(*) FROM pragma_table_info('u')"), "5");
+    let sql = "ALTER TABLE u ADD plan; UPDATE u SET plan = 'free'";
+    let mut copied = SqlFile::new(&users(BY_ID), sql);
+    (copied.options.sql.atomic, copied.options.tuning.batch_rows_max) = (true, 1000);
+    copied.run();
+    for scene in [migrated(BY_ID, sql, "in place"), copied] {
+        scene.write("UPDATE u SET name = 'x', seen = 1 WHERE id IN (10, 5000)");
+        assert_eq!(scene.rollback().kept, [""; 0]);
+        assert_eq!(scene.read("SELECT count(*) FROM pragma_table_info('u')"), "5");
+    }
 }
 
 #[test]

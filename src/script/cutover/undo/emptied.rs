@@ -83,14 +83,14 @@ impl<'t> Emptied<'t> {
         let empties =
             [db::encoded(defaults.values()), all(Datum::Null), all(Datum::Text(Vec::new()))];
         let is_key = |name: &String| table.key.iter().any(|key| key.name == *name);
+        // As in place, an added column has no former value that a new row must be spared.
+        let has_former_values = !pass.sets_only_added_columns();
+        let is_sign = |name| has_former_values && !is_key(name) && !later.has(&table.name, name);
         Ok(Some(Self {
             table,
             plain,
             reading,
-            is_sign: others
-                .iter()
-                .map(|(name, _)| !is_key(name) && !later.has(&table.name, name))
-                .collect(),
+            is_sign: others.iter().map(|(name, _)| is_sign(name)).collect(),
             others,
             defaults,
             empties,

@@ -244,7 +244,7 @@ fn inserted_keys(
 }
 
 impl Pass {
-    fn sets_only_added_columns(&self) -> bool {
+    pub(super) fn sets_only_added_columns(&self) -> bool {
         self.origins[self.shape.guards.len()..].iter().all(Option::is_none)
     }
 
