@@ -50,6 +50,22 @@ fn has_x(scene: &SqlFile, table: &str) -> bool {
 }
 
 #[test]
+fn no_write_fails_when_the_drop_after_a_cut_over_continues() {
+    let mut scene = scene_of(3000, "", COLUMN);
+    scene.options.sql.atomic = true;
+    scene.run();
+    let (watching, cancel) =
+        ("SELECT count(*) FROM sqlite_schema WHERE type = 'trigger'", &scene.options.cancel);
+    let (report, _) = roll_back(&scene, 40, |_| cancel.store(scene.read(watching) != "0", Relaxed));
+    assert_eq!(report.outcome, Outcome::Interrupted, "premise");
+    assert_ne!(scene.read(watching), "0", "premise");
+    cancel.store(false, Relaxed);
+    let (_, commits) = roll_back(&scene, 40, |_| scene.write("INSERT INTO t DEFAULT VALUES"));
+    assert!(!has_x(&scene, "t"));
+    assert_eq!(scene.read("SELECT count(*) FROM t"), (3000 + commits).to_string());
+}
+
+#[test]
 fn what_the_application_has_not_written_takes_few_commits() {
     let files = [
         COLUMN,

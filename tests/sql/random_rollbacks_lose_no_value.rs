@@ -9,6 +9,7 @@ use dotfill::internal::engine::{self, RunError};
 use rusqlite::Connection;
 
 use crate::random_files_end_as_in_one_go::{Dice, TABLES};
+use crate::random_files_take_effect_at_one_moment::seeds;
 use crate::sql_file::{AfterCommit, SqlFile, assert_same, connect, contents, seed_count};
 
 /// Every value is a word such as `<0042>`, so that it can be found anywhere. Counts each one in `bytes`.
@@ -158,9 +159,8 @@ const OBSTACLE: &str = "CREATE TRIGGER obstacle BEFORE INSERT ON t WHEN NEW.k % 
 
 #[test]
 fn no_value_is_lost() {
-    let seeds = seed_count(12);
     let (mut with_kept, mut blocked) = (0, 0);
-    for seed in 0..seeds {
+    for seed in seeds(12) {
         let dice = &mut Dice(seed);
         let schema = schema(dice);
         let statement = |at: u64| dice.pick(&STATEMENTS).replace('#', &at.to_string());
@@ -217,7 +217,7 @@ fn no_value_is_lost() {
         }
     }
     assert!(
-        with_kept > seeds / 2 && blocked > 0,
+        with_kept > seed_count(12) / 2 && blocked > 0,
         "premise: {with_kept} rollbacks kept rows, {blocked} were blocked"
     );
 }
@@ -255,7 +255,7 @@ const OTHER_WRITES: [&str; 4] = [
 #[test]
 fn what_is_new_goes_unless_it_holds_a_value_of_the_application() {
     let (mut dropped_whole, mut stayed) = (0, 0);
-    for seed in 0..seed_count(16) {
+    for seed in seeds(16) {
         let dice = &mut Dice(seed);
         let schema = format!(
             "CREATE TABLE t {}; WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 2200)
@@ -288,7 +288,12 @@ fn what_is_new_goes_unless_it_holds_a_value_of_the_application() {
                 application.execute(own_write.replace("$k", &k.to_string()).replace("$a", &value));
             } else if commit < 20 {
                 let other = other.replace("$k", &k.to_string());
-                let _ = application.conn.execute_batch(&other);
+                if let Err(error) = application.conn.execute_batch(&other) {
+                    assert!(
+                        error.to_string().contains("no such table: n0"),
+                        "seed {seed}: {other}: {error}"
+                    );
+                }
                 let _ = connect(&twin.db).execute_batch(&other);
                 application.history.push(other);
             }

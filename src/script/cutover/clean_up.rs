@@ -77,8 +77,12 @@ pub(crate) fn tidy(runner: &mut Runner<'_, '_>) -> Result<()> {
         btree::drop_index(runner.job, name)?;
     }
     let mut tables = Objects::tables(runner.job.conn()).prefixed(&prefix).names()?;
+    // A rollback has triggers of this prefix while it drops a column. Without their table, every write would fail.
+    let triggers = Objects::triggers(runner.job.conn()).prefixed(&prefix).definitions()?;
     tables.retain(|name| {
-        !kept.contains(&name.as_str()) && !way_back.as_ref().is_some_and(|kept| kept.needs(name))
+        !kept.contains(&name.as_str())
+            && !way_back.as_ref().is_some_and(|kept| kept.needs(name))
+            && !triggers.iter().any(|sql| sql.contains(name))
     });
     btree::drop_tables(runner.job, &tables)?;
     if state.stage == Stage::Discarding {

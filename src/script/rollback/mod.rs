@@ -291,6 +291,7 @@ fn list_left(conn: &Connection, ledger: &Ledger, cleared: &mut Cleared) -> Resul
 /// Deletes the undo log and the former rows of a cut-over, after which no rollback is possible. The rows that an earlier
 /// rollback has not restored stay, unless the command has `--anyway`.
 pub(crate) fn purge_log(runner: &mut Runner<'_, '_>) -> Result<()> {
+    replay::whole::remove_watch(runner)?;
     crate::reversible::release(runner)?;
     crate::cutover::discard(runner)?;
     rowids::release(runner)?;

@@ -10,7 +10,7 @@ mod columns;
 mod entries;
 mod outline;
 mod statement;
-mod whole;
+pub(super) mod whole;
 
 use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;

@@ -63,7 +63,7 @@ pub(super) fn is_large(conn: &Connection, name: &str) -> Result<bool, DbError> {
 }
 
 /// Drops the triggers that an attempt, or a killed process, has left.
-pub(super) fn remove_watch(runner: &mut Runner<'_, '_>) -> Result<()> {
+pub(in crate::rollback) fn remove_watch(runner: &mut Runner<'_, '_>) -> Result<()> {
     let ledger = &runner.ledger;
     if Watch::exists(runner.job.conn(), ledger)? {
         btree::transact(runner.job, |conn, _| Ok(Watch::remove(conn, ledger)?))?;
