@@ -114,6 +114,10 @@ fn random_write(dice: &mut Dice, sql: &str, writes_new: bool) -> String {
         _ if writes_new && sql == INDEXED => {
             format!("UPDATE items SET code = 'own' WHERE rowid = {row}")
         }
+        _ if writes_new && sql.contains("REFERENCES labels") => format!(
+            "INSERT OR IGNORE INTO built SELECT items.id, (SELECT max(id) FROM labels) FROM items WHERE rowid = {}",
+            row % 900
+        ),
         _ if writes_new => format!(
             "INSERT OR IGNORE INTO built (item, n) SELECT NULL, {n} UNION ALL SELECT id, {n} FROM {} WHERE rowid = {}",
             if sql.contains("REFERENCES teams") { "teams" } else { "items" },

@@ -56,7 +56,14 @@ fn respell(dice: &mut Dice, template: &str) -> String {
         let token;
         (token, rest) = rest.split_at(length);
         if first == ' ' && dice.below(12) == 0 {
-            spelled += dice.pick(&["/* ; BEGIN ( ' */", " -- SET a = NULL, \"\n", "\n\t"]);
+            let gap = dice.pick(&["/* ; BEGIN ( ' */", " -- SET a = NULL, \"\n", "\n\t"]);
+            // `SQLite` itself fails for an added column that ends with such a comment.
+            let is_last = rest.trim_start().starts_with(';') || rest.trim().is_empty();
+            let adds_column = text[..text.len() - rest.len()]
+                .rsplit(';')
+                .next()
+                .is_some_and(|it| it.contains(" ADD "));
+            spelled += if is_last && adds_column && gap.contains("--") { " " } else { gap };
         } else if first.is_ascii_lowercase() {
             let name =
                 if dice.below(3) == 0 { token.to_ascii_uppercase() } else { token.to_owned() };
