@@ -97,6 +97,18 @@ impl Ledger {
         conn.run("record a row that is left alone", &sql, values).map(drop)
     }
 
+    /// Writes a note that users see as this `row`.
+    pub fn note_row(&self, conn: &Connection, note: Note, row: &LeftRow) -> Result<(), DbError> {
+        let notes = self.create_notes_table(conn)?;
+        let sql = format!("REPLACE INTO {notes} VALUES ({note}, ?1, ?2, ?3, ?4)");
+        conn.run(
+            "record a row that is not restored",
+            &sql,
+            (&row.table, &row.key, &row.reason, row.matches),
+        )
+        .map(drop)
+    }
+
     /// Takes a row off the list, because the statement at `position` has been applied to it after all.
     pub fn unlist(
         &self,

@@ -2,7 +2,7 @@
 //!
 //! # Table (version 12 of the ledger)
 //! `_dotfill_rollback_notes_<n>(kind, table_name, key, value, matches)`: `kind` names a [`Note`]. Only the two kinds that users
-//! see have `matches`, as a [`LeftRow`] does.
+//! see have `matches`, as the other rows that are left alone do.
 //!
 //! Most files never have a note, so the first one creates the table. A packed file keeps it, because the rollback of a later
 //! file writes it too. A closed file has none.
@@ -16,7 +16,6 @@ use rusqlite::{Connection, params_from_iter};
 use super::{Ledger, stored};
 use crate::db::quote::list;
 use crate::db::{self, DbError, Doing, Sql};
-use crate::runner::conflicts::left::LeftRow;
 
 const READ: &str = "read the notes of a rollback";
 const WRITE: &str = "write the notes of a rollback";
@@ -149,7 +148,7 @@ impl Ledger {
     }
 }
 
-/// What only a [`Runner`](crate::runner::Runner) does, which has moved the notes of earlier releases.
+/// What only a job does, which has [moved](earlier::upgrade) the notes of earlier releases.
 impl Ledger {
     /// Creates the table of its notes unless it exists, and returns its name.
     pub fn create_notes_table(&self, conn: &Connection) -> Result<String, DbError> {
@@ -167,13 +166,6 @@ impl Ledger {
         let notes = self.create_notes_table(conn)?;
         let sql = format!("REPLACE INTO {notes} VALUES ({note}, lower(?1), ?2, ?3, NULL)");
         conn.run(WRITE, &sql, (table, key, value)).map(drop)
-    }
-
-    /// Writes a note that users see as this `row`.
-    pub fn note_row(&self, conn: &Connection, note: Note, row: &LeftRow) -> Result<(), DbError> {
-        let notes = self.create_notes_table(conn)?;
-        let sql = format!("REPLACE INTO {notes} VALUES ({note}, ?1, ?2, ?3, ?4)");
-        conn.run(WRITE, &sql, (&row.table, &row.key, &row.reason, row.matches)).map(drop)
     }
 
     /// Whether it has a note of any kind but [`Note::Stays`].
