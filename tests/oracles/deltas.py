@@ -270,8 +270,11 @@ class Scene:
             eventually("b is up to date", lambda: are_alive() and recreated.issuperset(self.wrong_rows(b)))
         for process in followers:
             interrupt(history, process)
-        for command in commands:
-            self.expect(history.run(*command), 0)
+        self.expect(history.run(*commands[0]), 0)
+        applied = history.run(*commands[1])
+        self.expect(applied, *([0, 4] if recreated else [0]))
+        require(is_applied(applied), f"the followed chain is not applied: {applied}")
+        history.counts["followed chains with rows to repair"] += applied.code == 4
         history.counts["followed chains"] += 1
 
     def compare(self):

@@ -164,9 +164,12 @@ def play(history):
     together = compare(history, command, list(tenants))
     done = [name for name, result in zip(tenants, together, strict=True) if result["said"][0]["outcome"] == "done"]
     require("largest.db" in done, "the job has failed without any drift")
+    before_a_file = {name: [] for name in done}
     for name in done:
-        with connect(folder / "plain" / name) as db:
-            db.executescript(f"PRAGMA foreign_keys = ON; BEGIN; {''.join(files)} COMMIT")
+        for sql in files:
+            before_a_file[name].append(read_rows(folder / "plain" / name))
+            with connect(folder / "plain" / name) as db:
+                db.executescript(f"PRAGMA foreign_keys = ON; BEGIN; {sql} COMMIT")
         require(read_rows(folder / "plain" / name) == read_rows(folder / "together" / name), f"{name} has wrong rows")
     if blind_spot and SABOTAGED:
         paths = [folder / "blind" / name for name in tenants]
@@ -178,8 +181,9 @@ def play(history):
         # The manual says that a rollback fires the application's triggers again, and leaves their effects.
         counted = {"users": None} if name == "trigger.db" else {}
         if result["said"][0]["outcome"] == "done":
-            first = read_rows(folder / "first" / name)
-            require(result["rows"] | counted == first | counted, f"{name} is not rolled back")
+            # The rollback of a folder undoes the newest file, or its group.
+            wanted = [rows | counted for rows in before_a_file[name]]
+            require(result["rows"] | counted in wanted, f"{name} is not rolled back")
 
 
 if __name__ == "__main__":
