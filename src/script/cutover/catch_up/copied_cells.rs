@@ -6,8 +6,8 @@ use rusqlite::{Connection, params_from_iter};
 use crate::cutover::analyse::plan::Plan;
 use crate::cutover::tables::copy_table::CopyTable;
 use crate::cutover::tables::rows::{self, RowBuffer, RowChange};
-use crate::db::DbError;
 use crate::db::quote::list;
+use crate::db::{DbError, Position};
 
 /// The changes for the rows with these `keys`. A row that either table lacks needs none: the file has deleted it, or
 /// another image follows.
@@ -31,7 +31,7 @@ pub(super) fn changes(
     let mut changes = Vec::new();
     for old in copy_table.read_matching(conn, &copy_table.name, keys)?.iter() {
         let (key, mut present) = (rows::split(old, copy_table.key).0, RowBuffer::default());
-        present.read(conn, &sql, params_from_iter(rows::position(key).0))?;
+        present.read(conn, &sql, params_from_iter(Position::of_encoded(key).0))?;
         let mut new: Vec<&[u8]> = rows::cells(old).map(|(_, bytes)| bytes).collect();
         for (cell, (_, bytes)) in cells.iter().zip(present.iter().flat_map(rows::cells)) {
             new[cell.place] = bytes;

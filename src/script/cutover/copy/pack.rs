@@ -111,7 +111,7 @@ impl<'b> Batcher<'b> {
                 Keys::Rowids => Position(vec![Datum::Integer(last_rowid)]),
                 Keys::Records => {
                     let last = rows.get(usize::try_from(end - 1).expect("the rows are in memory"));
-                    rows::position(rows::split(last, self.copy_table.key).0)
+                    Position::of_encoded(rows::split(last, self.copy_table.key).0)
                 }
             };
             batches.push(Batch {

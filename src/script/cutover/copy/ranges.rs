@@ -357,7 +357,7 @@ fn store_range(
         let checkpoint = if is_last {
             through.clone()
         } else {
-            rows::position(rows::split(result.rows.get(end - 1), copy_table.key).0)
+            Position::of_encoded(rows::split(result.rows.get(end - 1), copy_table.key).0)
         };
         let passed =
             if is_last { result.passed } else { result.passed * end as u64 / total as u64 }

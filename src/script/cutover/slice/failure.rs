@@ -8,7 +8,6 @@
 use crate::analyse::explain::remedy_for_missing;
 use crate::cutover::analyse::file::PlannedFile;
 use crate::cutover::analyse::plan::CopyPlan;
-use crate::cutover::tables::rows;
 use crate::db::quote::{ident, shown};
 use crate::db::violation::Violation;
 use crate::db::{self, DbError, Position, Table};
@@ -113,7 +112,7 @@ pub(crate) fn describe_key(
 
 /// A value of a partition key, for messages.
 pub(crate) fn describe_partition(copy: &CopyPlan, value: &[u8]) -> String {
-    let values = rows::position(value).0.into_iter().map(|one| db::Position(vec![one]));
+    let values = Position::of_encoded(value).0.into_iter().map(|one| Position(vec![one]));
     let pairs = copy.flow.partition_key.iter().zip(values);
     db::quote::list(pairs.map(|(at, value)| format!("{} = {value}", copy.shape.columns[*at].name)))
 }

@@ -13,7 +13,7 @@ use crate::cutover::analyse::plan::CopyPlan;
 use crate::cutover::tables::copy_table::CopyTable;
 use crate::cutover::tables::rows::{self, RowBuffer, RowChange};
 use crate::cutover::tables::skipped::Skipped;
-use crate::db::{Doing, Sql};
+use crate::db::{Doing, Position, Sql};
 use crate::job::error::{Result, RunError};
 
 /// How far a slice follows the look-ups of the rows that it looks up, and how many values it may then have.
@@ -75,7 +75,7 @@ pub(crate) fn compute_partitions(
                     let table = slices.plan.root_table(copy);
                     (
                         &table.name,
-                        describe_key(&slices.readers, table, &rows::position(values.get(0)))?,
+                        describe_key(&slices.readers, table, &Position::of_encoded(values.get(0)))?,
                     )
                 } else {
                     (&copy.name, describe_partition(copy, values.get(0)))

@@ -23,7 +23,7 @@ use crate::cutover::pace;
 use crate::cutover::slice::SliceRunner;
 use crate::db::keys::parameters;
 use crate::db::quote::list;
-use crate::db::{self, DbError, Doing, KeyKind, Range, Splitter, Sql, Table};
+use crate::db::{self, DbError, Doing, KeyKind, Position, Range, Splitter, Sql, Table};
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
 use crate::lineage::index_types::SourceId;
@@ -307,7 +307,7 @@ impl BlockIndex {
         let sql = format!("SELECT {} FROM main.{table} WHERE {is_at}", self.values_sql());
         for key in keys.iter() {
             let mut values = RowBuffer::default();
-            if values.read(conn, &sql, params_from_iter(rows::position(key).0)).is_err() {
+            if values.read(conn, &sql, params_from_iter(Position::of_encoded(key).0)).is_err() {
                 return false;
             }
             for row in values.iter() {
@@ -358,7 +358,7 @@ impl BlockIndex {
         }
         let insert = format!("INSERT INTO {name} VALUES ({})", parameters(scan.terms.len()));
         for written in hashes.iter().filter_map(|hash| self.written.get(hash)).flatten() {
-            conn.run(WHAT, &insert, params_from_iter(rows::position(written).0))?;
+            conn.run(WHAT, &insert, params_from_iter(Position::of_encoded(written).0))?;
         }
         Ok(name)
     }

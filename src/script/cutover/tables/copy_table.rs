@@ -12,7 +12,7 @@ use crate::cutover::special::search_index::Finder;
 use crate::cutover::undo::Fingerprints;
 use crate::db::keys::parameters;
 use crate::db::quote::{all, ident, list};
-use crate::db::{self, DbError, Doing, Range, Sql};
+use crate::db::{self, DbError, Doing, Position, Range, Sql};
 use crate::job::btree::{NewIndex, schema};
 use crate::job::error::RunError;
 use crate::lineage::index_types::CopyId;
@@ -142,7 +142,7 @@ impl<'p> CopyTable<'p> {
         let sql = format!("SELECT {} FROM {table} WHERE {condition}", self.columns.join(", "));
         let mut rows = RowBuffer::default();
         values.iter().try_for_each(|value| {
-            rows.read(conn, &sql, params_from_iter(rows::position(value).0))
+            rows.read(conn, &sql, params_from_iter(Position::of_encoded(value).0))
         })?;
         let mut sorted = rows.sorted();
         sorted.dedup();
@@ -204,7 +204,7 @@ impl<'p> CopyTable<'p> {
         match change {
             RowChange::Delete(key) => {
                 let sql = format!("DELETE FROM {} WHERE {}", self.name, self.is_at(1));
-                conn.run(WHAT, &sql, params_from_iter(rows::position(key).0))?;
+                conn.run(WHAT, &sql, params_from_iter(Position::of_encoded(key).0))?;
                 self.finder.iter().try_for_each(|finder| finder.forget(conn, key))?;
                 self.fingerprints.iter().try_for_each(|one| one.forget(conn, key))?;
                 Ok(Applied::Deleted)
@@ -222,7 +222,7 @@ impl<'p> CopyTable<'p> {
                 table: self.copy.name.clone(),
                 problem: format!(
                     "row ({}): {}; correct the row or the expression, then repeat the command",
-                    db::quote::shown(&rows::position(change.key(self.key)).to_string()),
+                    db::quote::shown(&Position::of_encoded(change.key(self.key)).to_string()),
                     db::expr::plain(source)
                 ),
             },
@@ -272,7 +272,7 @@ impl<'p> CopyTable<'p> {
             self.name,
             self.is_at(1)
         );
-        other.read(conn, &select, params_from_iter(rows::position(key).0))?;
+        other.read(conn, &select, params_from_iter(Position::of_encoded(key).0))?;
         if !other.is_empty() {
             return Ok(Applied::Collides(row));
         }

@@ -8,7 +8,7 @@ use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Params};
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::db::{self, DbError, Inserts, Position};
+use crate::db::{self, DbError, Inserts};
 use crate::statement::key::values;
 
 /// The rows of one `INSERT`.
@@ -112,10 +112,6 @@ pub(crate) fn first_integer(row: &[u8]) -> Option<i64> {
 /// The first `count` values of a row, and the others.
 pub(crate) fn split(row: &[u8], count: usize) -> (&[u8], &[u8]) {
     row.split_at(cells(row).take(count).map(|(_, bytes)| bytes.len()).sum())
-}
-
-pub(crate) fn position(key: &[u8]) -> Position {
-    Position::of_encoded(key)
 }
 
 /// The statements that store rows of `columns` values by `insert`, the text before `VALUES`.

@@ -5,7 +5,6 @@
 
 use rusqlite::{Connection, params_from_iter};
 
-use super::rows;
 use crate::cutover::analyse::file::PlannedFile;
 use crate::cutover::slice::failure::RowFailure;
 use crate::cutover::special::utf16;
@@ -47,7 +46,7 @@ impl UniqueIndex<'_> {
             self.condition()
         );
         let Some(values) =
-            conn.first(WHAT, &sql, params_from_iter(rows::position(key).0), db::cells)?
+            conn.first(WHAT, &sql, params_from_iter(Position::of_encoded(key).0), db::cells)?
         else {
             return Ok(None);
         };
@@ -61,7 +60,7 @@ impl UniqueIndex<'_> {
         conn: &Connection,
         values: &[u8],
     ) -> Result<Option<[Position; 2]>, DbError> {
-        let values = rows::position(values).0;
+        let values = Position::of_encoded(values).0;
         let same = utf16::equal_exactly(self.terms(), &values);
         let (keys, table) = (self.table.scan.columns(), ident(&self.stored_in));
         let sql =
@@ -91,7 +90,7 @@ impl UniqueIndex<'_> {
         let key =
             |at: &Position| at.key(conn, source.unwrap_or(&stored)).map(|key| key.to_string());
         let (first, second) = (key(&positions[0])?, key(&positions[1])?);
-        let (failed, values) = (self.message(), rows::position(values).to_string());
+        let (failed, values) = (self.message(), Position::of_encoded(values).to_string());
         let (at, values) = (file.place(self.step), shown(&values));
         if first == second {
             return Ok(RowFailure::without_row(

@@ -12,7 +12,7 @@ use super::unreached::Unreached;
 use crate::cutover::pace;
 use crate::cutover::special::counters::Counters;
 use crate::cutover::special::search_index;
-use crate::db::{DbError, Range};
+use crate::db::{DbError, Position, Range};
 use crate::job::Job;
 use crate::job::btree::BlobGuard;
 use crate::job::budget::rows_within;
@@ -76,7 +76,7 @@ impl<'c> CopyWriter<'c> {
                     for guard in
                         self.guards.iter().filter(|guard| guard.table.name == copy_table.name)
                     {
-                        guard.check(conn, Some(&rows::position(&key)))?;
+                        guard.check(conn, Some(&Position::of_encoded(&key)))?;
                     }
                 }
                 Applied::Collides(row) => {
@@ -215,7 +215,7 @@ pub(crate) fn check_same(
         rows: changes.len() as u64,
         example: Some(format!(
             "row ({}) of the copy of table {}",
-            rows::position(first.key(copy_table.key)),
+            Position::of_encoded(first.key(copy_table.key)),
             copy_table.in_slice()
         )),
         diverged: false,

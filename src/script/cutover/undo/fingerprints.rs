@@ -10,7 +10,7 @@ use crate::cutover::tables::appends::Appends;
 use crate::cutover::tables::rows::{self, RowBuffer};
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::quote::list;
-use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
+use crate::db::{self, DbError, Doing, KeyKind, Position, Sql, Table};
 use crate::runner::log::block::fingerprint;
 
 /// The table `(k1, .., whole, written)` that has two fingerprints for each row of a copy: of all its columns, and of those
@@ -188,7 +188,7 @@ impl Fingerprints {
 
     pub fn forget(&self, conn: &Connection, key: &[u8]) -> Result<(), DbError> {
         let sql = format!("DELETE FROM {} WHERE {}", self.name, self.is_at);
-        conn.run(WHAT, &sql, params_from_iter(rows::position(key).0)).map(drop)
+        conn.run(WHAT, &sql, params_from_iter(Position::of_encoded(key).0)).map(drop)
     }
 }
 

@@ -66,7 +66,7 @@ impl Pass {
             let (values, others) = rows::split(values, self.origins.len());
             let old = self.with_defaults(values, &defaults);
             let (key, own) =
-                (Key::at(&rows::position(key)), rows::split(&old, self.shape.guards.len()).1);
+                (Key::at(&Position::of_encoded(key)), rows::split(&old, self.shape.guards.len()).1);
             let place = if let Key::Integer(rowid) = key { place_of(rowid) } else { None };
             let key = place.map_or(key, Place::key);
             let moved =

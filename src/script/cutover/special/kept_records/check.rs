@@ -15,7 +15,7 @@ use crate::cutover::slice::input::SliceLimit;
 use crate::cutover::slice::range::compute_range;
 use crate::cutover::state::{self, Stage, Verification, Work};
 use crate::cutover::tables::copy_table::CopyTable;
-use crate::cutover::tables::rows::{self, RowBuffer};
+use crate::cutover::tables::rows::RowBuffer;
 use crate::cutover::tables::writer::CopyWriter;
 use crate::cutover::{copy, pace};
 use crate::db::crdt::reader;
@@ -177,7 +177,7 @@ pub(crate) fn confirm_keys(
     keys: &RowBuffer,
 ) -> Result<()> {
     let Some(kept) = copy.kept.as_ref().filter(|_| !keys.is_empty()) else { return Ok(()) };
-    let picks: Vec<_> = keys.iter().map(rows::position).map(Pick::At).collect();
+    let picks: Vec<_> = keys.iter().map(Position::of_encoded).map(Pick::At).collect();
     confirm(slices, copy, &picks, Some(&kept.changes))
 }
 

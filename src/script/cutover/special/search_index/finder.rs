@@ -4,10 +4,9 @@ use rusqlite::{Connection, params_from_iter};
 
 use crate::cutover::analyse::plan::{CopyLayout, CopyPlan};
 use crate::cutover::tables::copy_table::WHAT;
-use crate::cutover::tables::rows;
 use crate::db::keys::parameters;
 use crate::db::quote::list;
-use crate::db::{DbError, Doing, Sql};
+use crate::db::{DbError, Doing, Position, Sql};
 
 /// An ordinary table with the rowid and the partition key of each row of the copy.
 #[derive(Clone, Debug)]
@@ -35,13 +34,13 @@ impl Finder {
     }
 
     pub fn record(&self, conn: &Connection, rowid: &[u8], partition: &[u8]) -> Result<(), DbError> {
-        let values = rows::position(&[rowid, partition].concat()).0;
+        let values = Position::of_encoded(&[rowid, partition].concat()).0;
         let sql = format!("REPLACE INTO {} VALUES ({})", self.name, parameters(values.len()));
         conn.run(WHAT, &sql, params_from_iter(values)).map(drop)
     }
 
     pub fn forget(&self, conn: &Connection, rowid: &[u8]) -> Result<(), DbError> {
         let sql = format!("DELETE FROM {} WHERE _dotfill_id = ?1", self.name);
-        conn.run(WHAT, &sql, params_from_iter(rows::position(rowid).0)).map(drop)
+        conn.run(WHAT, &sql, params_from_iter(Position::of_encoded(rowid).0)).map(drop)
     }
 }
