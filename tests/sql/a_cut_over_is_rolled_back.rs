@@ -45,8 +45,24 @@ fn what_a_trigger_has_deleted_or_emptied_returns() {
          CREATE TRIGGER more AFTER INSERT ON u BEGIN
            UPDATE total SET n = n + 1; INSERT INTO c VALUES (NEW.id, NEW.id, 'of ' || NEW.id); END"
     );
-    let unlink = format!("{tidy} UPDATE c SET u = NULL WHERE u = OLD.id; END");
-    for triggers in [delete.clone(), unlink, below("CASCADE"), below("SET NULL"), mirror] {
+    let unlinks = [
+        "u = NULL",
+        "u = nullif(u, OLD.id)",
+        "u = CASE WHEN u <> OLD.id THEN u END",
+        "u = (CASE u WHEN OLD.id THEN NULL ELSE u END)",
+        "u = iif(u = OLD.id, CAST(NULL AS INTEGER), u)",
+        "u = iif(u <> OLD.id, u)",
+        "(what, u) = (what, NULL)",
+        "u = -u WHERE u = OLD.id + 1000; UPDATE c SET u = NULL",
+    ]
+    .map(|set| format!("{tidy} UPDATE c SET {set} WHERE u = OLD.id; END"));
+    // The rollback's own triggers bring these values back, so no row is listed.
+    let count_down = format!(
+        "{tidy} UPDATE c SET u = nullif(u - OLD.id, 0) WHERE id = OLD.id; END;
+         CREATE TRIGGER more AFTER INSERT ON u BEGIN UPDATE c SET u = ifnull(u, 0) + NEW.id WHERE id = NEW.id; END"
+    );
+    let others = [delete.clone(), below("CASCADE"), below("SET NULL"), mirror, count_down];
+    for triggers in others.into_iter().chain(unlinks) {
         let sql = "PRAGMA foreign_keys = ON; DELETE FROM u WHERE id % 2; UPDATE u SET pos = -pos";
         let (scene, before) = switched(&format!("{tables}; {triggers}"), sql);
         assert_eq!(scene.read("SELECT count(u) FROM c"), "60", "{triggers}");

@@ -1,8 +1,9 @@
 //! Small questions about a syntax tree. They need neither the schema nor any lineage.
 
 use sqlite3_parser::ast::{
-    As, CompoundOperator, Expr, FromClause, JoinConstraint, JoinOperator, JoinType, OneSelect,
-    Operator, QualifiedName, ResolveType, ResultColumn, Select, SelectTable, Upsert, UpsertDo,
+    As, CompoundOperator, Expr, FromClause, JoinConstraint, JoinOperator, JoinType, Literal,
+    OneSelect, Operator, QualifiedName, ResolveType, ResultColumn, Select, SelectTable, Set,
+    Upsert, UpsertDo,
 };
 
 pub(crate) use crate::text::lexer::unquoted;
@@ -49,6 +50,35 @@ pub(crate) fn conjuncts<'a>(expr: Option<&'a Expr<'a>>) -> Vec<&'a Expr<'a>> {
 /// The values of a row value, or the one of another expression.
 pub(crate) fn row_value<'a>(expr: &'a Expr<'a>) -> Vec<&'a Expr<'a>> {
     if let Expr::Parenthesized(all) = expr { all.iter().collect() } else { vec![expr] }
+}
+
+/// For each column of an assignment, whether its value [names NULL](names_null).
+pub(crate) fn empties_columns<'a>(set: &'a Set<'a>) -> impl Iterator<Item = bool> {
+    let values = row_value(&set.expr);
+    (0..set.col_names.len()).map(move |at| values.get(at).is_some_and(|one| names_null(one)))
+}
+
+/// Whether NULL is one of the results that `expr` chooses from. A value that is merely computed from a NULL does not count.
+fn names_null(expr: &Expr<'_>) -> bool {
+    let is = |name: &str, other: &str| unquoted(name).eq_ignore_ascii_case(other);
+    match expr {
+        Expr::Literal(Literal::Null) => true,
+        Expr::Case { when_then_pairs, else_expr, .. } => {
+            else_expr.is_none_or(names_null)
+                || when_then_pairs.iter().any(|(_, then)| names_null(then))
+        }
+        Expr::FunctionCall { name, .. } if is(name.0, "iif") || is(name.0, "if") => {
+            let arguments = operands(expr);
+            let (pairs, otherwise) = arguments.as_chunks::<2>();
+            otherwise.iter().all(|one| names_null(one))
+                || pairs.iter().any(|[_, then]| names_null(then))
+        }
+        Expr::FunctionCall { name, .. } => is(name.0, "nullif"),
+        Expr::Cast { .. } | Expr::Collate(..) | Expr::Parenthesized(_) => {
+            operands(expr).into_iter().any(names_null)
+        }
+        _ => false,
+    }
 }
 
 pub(crate) fn arms<'a>(select: &'a Select<'a>) -> impl Iterator<Item = &'a OneSelect<'a>> {

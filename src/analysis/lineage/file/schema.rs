@@ -126,11 +126,10 @@ impl FileTracer<'_> {
             Ddl::RenameTable { to, .. } => object.name.clone_from(to),
             Ddl::RenameColumn { from, to, .. } => {
                 let (from, to) = (from.to_ascii_lowercase(), to.to_ascii_lowercase());
-                if let Some(is_emptied) = object.set_by_triggers.remove(&from) {
-                    object.set_by_triggers.insert(to.clone(), is_emptied);
-                }
-                if object.updated.remove(&from) {
-                    object.updated.insert(to);
+                for names in [&mut object.updated, &mut object.emptied_by_triggers] {
+                    if names.remove(&from) {
+                        names.insert(to.clone());
+                    }
                 }
             }
             Ddl::DropColumn { column, .. } => {

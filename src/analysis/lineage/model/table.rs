@@ -1,6 +1,6 @@
 //! The tables that a file touches: as they are before it, and while it runs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use rusqlite::Connection;
 use typed_index_collections::TiVec;
@@ -102,8 +102,8 @@ pub struct Object {
     pub uses: BTreeSet<Use>,
     /// The columns that statements and foreign key actions set; not those that triggers set.
     pub updated: BTreeSet<String>,
-    /// The columns that triggers set, each with whether they only set it to NULL.
-    pub set_by_triggers: BTreeMap<String, bool>,
+    /// The columns that a trigger may set to NULL.
+    pub emptied_by_triggers: BTreeSet<String>,
     /// Whether a trigger deletes its rows, and none inserts any.
     pub loses_rows: bool,
     /// Whether an update sets its key.
@@ -216,12 +216,12 @@ impl TableShape {
 
 impl Object {
     /// Records that a write sets `column`. `is_direct` is false for a trigger's write.
-    pub(crate) fn note_update(&mut self, column: &Column, is_direct: bool, is_null: bool) {
+    pub(crate) fn note_update(&mut self, column: &Column, is_direct: bool, may_empty: bool) {
         let name = column.name.to_ascii_lowercase();
         if is_direct {
             self.updated.insert(name);
-        } else {
-            *self.set_by_triggers.entry(name).or_insert(true) &= is_null;
+        } else if may_empty {
+            self.emptied_by_triggers.insert(name);
         }
     }
 
@@ -230,14 +230,9 @@ impl Object {
         self.source.is_none() || self.changes_rows || !self.updated.is_empty()
     }
 
-    /// Whether triggers only empty the column `name`, which is in lower case.
-    pub fn loses_cells_of(&self, name: &str) -> bool {
-        self.set_by_triggers.get(name) == Some(&true)
-    }
-
     /// Whether triggers delete rows or values that no trigger of a rollback would bring back.
     pub fn has_losses(&self) -> bool {
-        self.loses_rows || self.set_by_triggers.values().any(|is_emptied| *is_emptied)
+        self.loses_rows || !self.emptied_by_triggers.is_empty()
     }
 
     pub(crate) fn new(name: &str, kind: Kind, shape: Option<TableShape>) -> Self {
@@ -251,7 +246,7 @@ impl Object {
             parts: Vec::new(),
             uses: BTreeSet::new(),
             updated: BTreeSet::new(),
-            set_by_triggers: BTreeMap::new(),
+            emptied_by_triggers: BTreeSet::new(),
             loses_rows: false,
             sets_key: false,
             changes_rows: false,

@@ -1,6 +1,6 @@
 //! What `UPDATE` and `DELETE` make of the parts of their table.
 
-use sqlite3_parser::ast::{Expr, FromClause, Literal, Operator, Set};
+use sqlite3_parser::ast::{Expr, FromClause, Operator, Set};
 
 use super::super::context::StatementState;
 use super::super::error::{Opaque, TraceError};
@@ -10,7 +10,7 @@ use super::super::model::{
 };
 use super::super::query::{Item, Join, Usage};
 use super::super::risks::note_updated_keys;
-use super::super::syntax::unquoted;
+use super::super::syntax::{empties_columns, unquoted};
 use super::{WriteTracer, store_parts};
 use crate::db::effects::is_filled_by_triggers;
 use crate::lineage::index_types::ObjectId;
@@ -160,9 +160,8 @@ impl<'a> WriteTracer<'_, 'a> {
         }
         let (object, is_direct) =
             (&mut self.catalog.objects[target.object], self.statement.is_direct());
-        for Assignment { column, expr } in &assigned {
-            let is_null = matches!(expr, Some(Expr::Literal(Literal::Null)));
-            object.note_update(&shape.columns[*column], is_direct, is_null);
+        for (column, may_empty) in columns.iter().zip(sets.iter().flat_map(empties_columns)) {
+            object.note_update(&shape.columns[*column], is_direct, may_empty);
         }
         self.change_rows(target.object, shape, &before, columns, &conditions, updated)
     }

@@ -144,13 +144,13 @@ impl WriteTracer<'_, '_> {
             // The action keeps the key valid, so an unknown new value needs no parent of its own.
             child.other.iter().for_each(|at| part.values[width + at] = Value::default());
         }
-        let (is_direct, is_null) =
+        let (is_direct, may_empty) =
             (self.statement.is_direct(), child.action(event) != Action::Cascade);
         for at in &child.other {
             self.catalog.objects[child.object].note_update(
                 &child.shape.columns[*at],
                 is_direct,
-                is_null,
+                may_empty,
             );
         }
         let chosen: Vec<Chosen> = before.iter().map(|_| Chosen::Where(Value::default())).collect();

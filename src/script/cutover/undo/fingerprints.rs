@@ -46,7 +46,9 @@ impl Fingerprints {
         let is_updated = |name: &String| {
             let name = name.to_ascii_lowercase();
             object.source.is_some()
-                && (!is_in_place || object.updated.contains(&name) || object.loses_cells_of(&name))
+                && (!is_in_place
+                    || object.updated.contains(&name)
+                    || object.emptied_by_triggers.contains(&name))
         };
         let updated: Vec<String> = stored.iter().filter(|name| is_updated(name)).cloned().collect();
         let place = |name: &String| {
