@@ -155,6 +155,7 @@ pub fn target(conn: &Connection, value: &str) -> Target {
         fill_default: true,
         skip_errors: false,
         overwrite: true,
+        is_fed: false,
         strategy: Strategy::Derive,
         triggers: Vec::new(),
         layout: Layout::Plain,

@@ -152,6 +152,12 @@ def read(history, scene, name, moment):
     }
 
 
+def lacks_values(scene, db):
+    """Whether the application has inserted a row for which the deltas have no value. A default would stay."""
+    lacking = f"SELECT 1 FROM t WHERE n > {scene.rows} AND c IS NULL AND ({scene.value}) IS NOT NULL"
+    return scene.kind == "applied" and bool(db.execute(lacking).fetchall())
+
+
 def migrate(history, scene, name, flags):
     """Returns what the database holds after the job, and after its rollback."""
     shutil.copy(history.folder / "start.db", history.folder / name)
@@ -166,13 +172,15 @@ def migrate(history, scene, name, flags):
     # Without that flag, a write to the new column would count only after the switch.
     job += ["--in-place"] * (scene.kind == "in place")
     command = [*job, "--db", name, "--json"]
-    report = complete(history, [*command, *scene.flags, *flags], db, write, SMALL_TABLES).expect(0).json()
+    process = complete(history, [*command, *scene.flags, *flags], db, write, SMALL_TABLES)
+    # A row may have been inserted after the job's last look, or deleted again.
+    report = process.expect(*([0, 4] if scene.kind == "applied" else [0])).json()
     edited = (report.get("usage") or {}).get("rows_edited", 0)
     require(not (flags and edited), "--no-pages has edited pages")
     history.counts["edited rows"] += edited
     while writes:
         write()
-    history.run(*command, *flags).expect(0)
+    history.run(*command, *flags).expect(4 if lacks_values(scene, db) else 0)
     after = read(history, scene, name, "after the job")
 
     code = history.run("rollback", "m.sql", "--db", name).code

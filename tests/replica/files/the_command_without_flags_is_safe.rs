@@ -246,6 +246,38 @@ fn outdated_rows_and_deltas_are_no_success() {
 }
 
 #[test]
+fn a_row_that_is_inserted_after_its_deltas_is_no_success() {
+    let scene = Replicas::new(2, 3, OWNER);
+    let export = |name: &str| {
+        dotfill(&["export", "m", "--db", &scene.db(0), "--deltas", &scene.folder.arg(name)])
+    };
+    let apply = |name: &str| dotfill(&["apply", &scene.folder.arg(name), "--db", &scene.db(1)]);
+    let verify = || dotfill(&["verify", "m", "--db", &scene.db(1), "--json"]);
+    bare(&scene, "run", "m.sql", 0, &[]).expect(0);
+    export("first").expect(0);
+    apply("first").expect(0);
+
+    // Only the first of these rows waits for a value.
+    scene.on(
+        1,
+        "INSERT INTO t (id, n) VALUES (7, 7), (8, 8); UPDATE t SET owner = 'ann' WHERE id = 8",
+    );
+    scene.on(
+        1,
+        "UPDATE t SET owner = NULL WHERE id = 8; INSERT INTO t (id, n, owner) VALUES (9, 9, 'bo')",
+    );
+    assert_eq!(verify().expect(1).json["rows_different"], 1);
+    apply("first").expect(4);
+
+    scene.replicate();
+    bare(&scene, "run", "m.sql", 0, &[]).expect(0);
+    export("second").expect(0);
+    apply("second").expect(0);
+    verify().expect(0);
+    scene.assert_everywhere(OWNERS, "o1,o2,o3,o7,-,bo");
+}
+
+#[test]
 fn records_have_a_pace_until_the_flag_lifts_it() {
     let scene = Replicas::new(1, 2000, OWNER);
     scene.close_everywhere();

@@ -67,6 +67,8 @@ pub struct Target {
     /// older than the migration, in a table whose users' cells have clock rows, or that is to be
     /// recomputed whatever it holds.
     pub overwrite: bool,
+    /// Whether its values came from deltas, and nothing is noted although the migration is open.
+    pub is_fed: bool,
     /// How values reach the cells.
     pub strategy: Strategy,
     /// The application's triggers that fire when one is written.

@@ -224,9 +224,17 @@ impl Target {
     }
 
     /// The condition, over a row of the table, that its cell has a clock row which makes it a user's, once nothing is
-    /// noted any more: an empty cell is then what somebody has written.
+    /// noted any more: an empty cell is then what somebody has written, unless it [may still be filled](Self::is_fed).
     pub(crate) fn claimed_by_clock_sql(&self, cr: &CrTable) -> String {
-        let claims = if cr.published { "" } else { " AND col_version > 0" };
+        let claims = if cr.published {
+            String::new()
+        } else if self.is_fed {
+            let unwritten =
+                self.is_unwritten(&format!("{}.{}", self.table.sql(), self.column_sql()));
+            format!(" AND NOT {}", self.managed_clock_sql(cr, &[], &unwritten))
+        } else {
+            " AND col_version > 0".to_owned()
+        };
         format!(
             "EXISTS (SELECT 1 FROM {} WHERE key = {} AND col_name = {}{claims})",
             cr.clock,

@@ -191,6 +191,7 @@ fn place(
         fill_default: true,
         skip_errors: false,
         overwrite,
+        is_fed: false,
         strategy,
         triggers: Vec::new(),
         layout,

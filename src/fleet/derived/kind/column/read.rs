@@ -185,7 +185,7 @@ impl Read for Target {
             if let Layout::CrSqlite(cr) = &mut copy.layout {
                 cr.published = self.strategy == Strategy::Replicate;
             }
-            copy.strategy = Strategy::Default;
+            (copy.strategy, copy.is_fed) = (Strategy::Default, phase == Phase::Applied);
         }
         let is_tracked = copy.strategy.writes_cells();
         (Box::new(copy), is_tracked)

@@ -68,6 +68,7 @@ pub fn resolve_column(
         fill_default: change.fill_default,
         skip_errors: change.on_error == OnError::Skip,
         overwrite: if layout.is_plain() { change.overwrite } else { exists },
+        is_fed: false,
         strategy: Strategy::Derive,
         triggers: Vec::new(),
         layout,
