@@ -17,6 +17,7 @@ use crate::db::quote::shown;
 use crate::derived::kind::contents::Held;
 use crate::exchange::digest::DigestReport;
 use crate::job::progress::LookOptions;
+use crate::job::state::Phase;
 use crate::replica::compare::against::{Against, CompareOptions, Comparison};
 use crate::replica::compare::difference::{Difference, RowVerdict};
 use crate::replica::compare::verify::{Verdict, VerifyReport};
@@ -58,8 +59,12 @@ pub fn verify(args: &Verify, context: &Context) -> Result<Outcome, Failure> {
     let is_abandoned = has_abandoned_rows(db, &migration, &report)?;
     if is_abandoned {
         let run = context.command("run");
+        let status = StatusReader::open(db)?.one(&report.migration)?;
+        let is_fed = status.is_some_and(|status| status.phase == Phase::Applied);
+        let instead =
+            if is_fed { ". If this replica does not derive, apply newer deltas" } else { "" };
         report.reason =
-            Some(format!("no process derives the rows that have changed; `{run}` does"));
+            Some(format!("no process derives the rows that have changed; `{run}` does{instead}"));
     }
     let outcome = match report.verdict {
         Verdict::Equal if is_abandoned => Outcome::Stopped,

@@ -279,9 +279,12 @@ class Scene:
 
     def compare(self):
         """Returns the rows in which `verify` finds the replicas different."""
-        process = self.run(self.b, "verify", "job", "--against", self.a.name, "--diff", "diff.jsonl", codes=(0, 1, 3))
+        # A replica that does not derive may have dirty rows that hold the right values.
+        codes = (0, 1, 3) if self.role == "deriving" else (0, 1, 3, 4)
+        process = self.run(self.b, "verify", "job", "--against", self.a.name, "--diff", "diff.jsonl", codes=codes)
+        require(process.code != 4 or "apply newer deltas" in process.stdout, f"verify names no remedy: {process}")
         keys = [json.loads(line)["key"] for line in (self.history.folder / "diff.jsonl").read_text().splitlines()]
-        require(bool(keys) == bool(process.code), f"the exit code does not fit the list of differences: {process}")
+        require(bool(keys) == (process.code in (1, 3)), f"the exit code does not fit the differences: {process}")
         return [n for n in self.b.lives if list(self.fleet.key_of(n)) in keys]
 
     def send_differences(self, name):
