@@ -139,15 +139,16 @@ def rates_and_sizes_hold(history):
 
 
 def list_transaction_bytes(wal):
-    """Returns the size of each transaction in a write-ahead log that has never restarted."""
+    """Returns the bytes that each transaction has written and cleared. The log must never have restarted."""
     (page,) = struct.unpack_from(">I", wal, 8)
-    sizes = [0]
+    sizes = [[0, 0]]
     for frame in range(32, len(wal) - page, 24 + page):
-        sizes[-1] += page
+        is_cleared = wal[frame + 24 : frame + 24 + page] == bytes(page)
+        sizes[-1][is_cleared] += page
         # Only the last frame of a transaction has the size of the database.
         if any(wal[frame + 4 : frame + 8]):
-            sizes.append(0)
-    return sizes
+            sizes.append([0, 0])
+    return zip(*sizes, strict=True)
 
 
 def writers_wait_for_one_batch(history):
@@ -159,11 +160,13 @@ def writers_wait_for_one_batch(history):
     # This snapshot keeps every transaction in the log.
     db.executescript("UPDATE t SET n = 0 WHERE id = 1; BEGIN; SELECT * FROM t LIMIT 1")
     history.run("run", *way, *job[1:], "--batch-rows-max", batch).expect(0)
-    sizes = list_transaction_bytes((history.folder / "app.db-wal").read_bytes())
+    sizes, cleared = list_transaction_bytes((history.folder / "app.db-wal").read_bytes())
     db.execute("COMMIT")
     require(sum(sizes) >= rows * width and not count_wrong(db), f"the log lacks rows: {sizes}")
     # Pages are not full, and each transaction also stores its checkpoint.
     require(max(sizes) <= 2 * batch * width + (128 << 10), f"a transaction has more than one batch: {sizes}")
+    # A cut-over clears the pages of the former rows without reading those rows, so that has its own limit.
+    require(max(cleared) <= 1 << 20, f"a transaction clears too many pages: {cleared}")
 
 
 class ReplicatedTable:
