@@ -9,7 +9,7 @@ import signal
 import sqlite3
 import time
 
-from harness import eventually, main, require
+from harness import Broken, eventually, main, require
 
 COLUMNS = "email TEXT, zone TEXT COLLATE NOCASE, score INTEGER, note TEXT"
 TABLES = [
@@ -215,7 +215,10 @@ class Service:
                 self.transact([])
             return has_ended
 
-        eventually(f"{[process.name for process in processes]} end", have_ended)
+        try:
+            eventually(f"{[process.name for process in processes]} end", have_ended)
+        except Broken as broken:
+            raise Broken("\n".join([str(broken), *map(str, self.excuses)])) from None
 
     def read_pragma(self, name):
         return self.retry_while_busy(lambda: self.app.execute(f"PRAGMA {name}").fetchall())[0][0]

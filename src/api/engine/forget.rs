@@ -106,7 +106,7 @@ pub(super) fn forget_for(
             (Some(holder), _) if options.no_wait => return Err(held(&conn, id, &holder)?),
             _ => forgettable?,
         }
-        let claim = Claim { migration: id, lease: options.lease, expired: None };
+        let claim = Claim::new(id, options.lease);
         let clock = SystemClock::new();
         let begin = |conn: &Connection| {
             check_expected(conn, id, options)?;

@@ -7,7 +7,7 @@ use super::options::RunOptions;
 use crate::db::{DbError, SqliteVersion, application};
 use crate::job::error::{Result, RunError};
 use crate::job::known::check_same;
-use crate::job::state::lease::{Attempt, Claim, Holder, Lease, acquire, take};
+use crate::job::state::lease::{Attempt, Claim, Holder, Lease, acquire, take, take_over};
 use crate::job::state::{self, ChangeRow, MigrationRow, Part, Phase, percent};
 use crate::job::throttle::Clock;
 use crate::migration::Migration;
@@ -51,7 +51,7 @@ pub(crate) fn lease(
             None => Ok(MigrationRow::insert(conn, id, &migration.digest, &migration.text, begins)?),
         }
     };
-    let mut claim = Claim { migration: id, lease: options.lease, expired: None };
+    let mut claim = Claim::new(id, options.lease);
     let attempt = match claiming {
         Claiming::SilenceTimer => acquire(conn, claim, clock, &options.cancel, &begin)?,
         Claiming::Now(expired) => {
@@ -62,7 +62,7 @@ pub(crate) fn lease(
                     Attempt::Held(holder)
                 }
                 // A holder that was stopped inside a transaction keeps the lock that taking over needs.
-                Some(holder) => match take(conn, claim, &options.cancel, &begin) {
+                Some(holder) => match take_over(conn, claim, clock, &options.cancel, &begin) {
                     Err(RunError::Db(DbError::Busy { .. })) => Attempt::Held(holder),
                     other => other?,
                 },

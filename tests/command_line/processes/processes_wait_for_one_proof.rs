@@ -50,6 +50,34 @@ fn rows_by_token(folder: &Scene) -> Vec<i64> {
     statement.query_map([], |row| row.get(0)).unwrap().map(Result::unwrap).collect()
 }
 
+/// The application reads in overlapping transactions, so each attempt to take over first waits for one of them.
+#[test]
+fn a_stopped_runner_is_replaced_beside_long_reads() {
+    let folder = Scene::with_rows(ROWS);
+    let (readers, writer) = ([folder.conn(), folder.conn()], folder.conn());
+    writer.execute_batch("PRAGMA journal_mode = WAL; CREATE TABLE visits (n)").unwrap();
+    let runner = folder.start("run", &[&SLOWLY[..], &["--lease-seconds", "1"]].concat());
+    eventually("the run has begun", || folder.status()["percent"].as_f64() > Some(0.0));
+    stop_between_transactions(&folder, &runner);
+
+    let other = folder.start("run", &["--lease-seconds", "1", "--rows-per-second", "1M"]);
+    let holds = format!("SELECT count(*) FROM _dotfill_lease WHERE pid = {}", runner.id());
+    let mut turns = readers.iter().cycle();
+    eventually("the other process takes over", || {
+        writer.execute_batch("INSERT INTO visits VALUES (1)").unwrap();
+        let reader = turns.next().unwrap();
+        if !reader.is_autocommit() {
+            reader.execute_batch("COMMIT").unwrap();
+        }
+        reader.execute_batch("BEGIN; SELECT count(*) FROM visits").unwrap();
+        std::thread::sleep(Duration::from_millis(200));
+        folder.number(&holds) == 0
+    });
+    drop(readers);
+    other.end().expect(0);
+    assert_eq!(folder.number(WRONG), 0);
+}
+
 #[test]
 fn they_return_the_verdict_of_the_runner() {
     let folder = Scene::with_rows(ROWS);

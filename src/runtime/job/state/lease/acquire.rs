@@ -12,8 +12,8 @@ use crate::db::{self, DbError, Doing, Sql};
 use crate::job::state::{self, ChangeRow};
 use crate::job::throttle::Clock;
 
-/// An acquisition that had to wait this long for the write lock came after somebody who kept others
-/// from beating.
+/// An acquisition that had to wait this long for the write lock may have come after somebody who kept
+/// others from beating. It may also have waited for readers, or for a processor.
 const LOCKED: Duration = Duration::from_millis(50);
 
 /// Who asks for which lease.
@@ -25,6 +25,14 @@ pub struct Claim<'a> {
     /// Token and heartbeat that the caller has decided by: those of a holder that stood still for a
     /// period, or of a lease that was free. If the row has others by now, it is not taken.
     pub expired: Option<(i64, i64)>,
+    /// Whether the holder has had its second period, after a wait for the write lock.
+    pub has_spared: bool,
+}
+
+impl<'a> Claim<'a> {
+    pub const fn new(migration: &'a str, lease: Duration) -> Self {
+        Self { migration, lease, expired: None, has_spared: false }
+    }
 }
 
 /// What an attempt to take the lease came to.
@@ -69,7 +77,7 @@ pub fn acquire<E: From<DbError>>(
             Seen::Moved => return Ok(Attempt::Held(holder)),
             Seen::Expired => {
                 let expired = Some((holder.token, holder.heartbeat));
-                match take(conn, Claim { expired, ..claim }, cancel, begin)? {
+                match take_over(conn, Claim { expired, ..claim }, clock, cancel, begin)? {
                     // Given back at the last moment.
                     Attempt::Held(holder) if holder.is_free() => continue,
                     attempt => return Ok(attempt),
@@ -84,6 +92,23 @@ pub fn acquire<E: From<DbError>>(
     }
 }
 
+/// As [`take`]. If that spares a holder which has stood still, watches it for a second period, and
+/// spares it no more: every attempt may have to wait, as beside a stopped process that still reads.
+pub(crate) fn take_over<E: From<DbError>>(
+    conn: &mut Connection,
+    claim: Claim<'_>,
+    clock: &dyn Clock,
+    cancel: &AtomicBool,
+    begin: &dyn Fn(&Connection) -> Result<(), E>,
+) -> Result<Attempt, E> {
+    match take(conn, claim, cancel, begin)? {
+        Attempt::Held(holder) if claim.expired == Some((holder.token, holder.heartbeat)) => {
+            acquire(conn, Claim { has_spared: true, ..claim }, clock, cancel, begin)
+        }
+        attempt => Ok(attempt),
+    }
+}
+
 /// Takes the lease if it is free, its holder is gone, or has stood still as `claim` says. It is one
 /// transaction, which looks at the row again: whoever has beaten meanwhile keeps the lease.
 pub(crate) fn take<E: From<DbError>>(
@@ -95,7 +120,7 @@ pub(crate) fn take<E: From<DbError>>(
     let what = "take the lease";
     let asked = Instant::now();
     let tx = db::begin_unless(conn, TransactionBehavior::Immediate, what, cancel)?;
-    let locked = asked.elapsed() >= LOCKED;
+    let locked = asked.elapsed() >= LOCKED && !claim.has_spared;
     begin(&tx)?;
     let holder = Holder::read(&tx, claim.migration)?;
     if let Some(holder) = &holder {

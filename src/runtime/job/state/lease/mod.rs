@@ -39,7 +39,7 @@
 //! A holder that has the write lock for long (an index, a large batch) cannot be replaced
 //! meanwhile: T needs that lock. Its transaction has counted a heartbeat, so T finds a counter that
 //! has moved. Where a third party holds the lock, nobody can beat: an acquisition that had to wait
-//! for the lock does not take the lease, and its period starts again.
+//! for the lock does not take the lease, and its period starts again, but only once.
 //!
 //! Wall clocks are never read, let alone compared.
 
@@ -57,8 +57,8 @@ use super::ChangeRow;
 use crate::db::{DbError, Doing, Sql};
 use crate::job::state;
 
-pub(crate) use acquire::take;
 pub use acquire::{Attempt, Claim, acquire};
+pub(crate) use acquire::{take, take_over};
 pub use expiry::{Seen, SilenceTimer};
 pub(crate) use owner::Owner;
 pub use owner::this_host;

@@ -9,7 +9,7 @@ use super::*;
 use crate::job::throttle::{Clock, Moment, SimulatedClock};
 
 const PERIOD: Duration = Duration::from_secs(10);
-const CLAIM: Claim<'_> = Claim { migration: "m", lease: PERIOD, expired: None };
+const CLAIM: Claim<'_> = Claim::new("m", PERIOD);
 
 fn database() -> Connection {
     let conn = Connection::open_in_memory().expect("memory");
