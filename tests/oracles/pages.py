@@ -143,7 +143,10 @@ def read(history, scene, name, moment):
     cells = ", ".join(f"typeof({column}), hex({column})" for column in columns_of(db, "t"))
     # The extension gives a write any timestamp unless the application sets one. A lowered clock row keeps that.
     timestamp = "iif(db_version OR seq, 0, ts)"
-    clocks = f"SELECT key, col_name, col_version, db_version, site_id, seq, {timestamp} FROM t__crsql_clock"
+    # A user's write to a new row gets at least this version, and may get one more if it precedes the fill of that row.
+    least = 3 if "DEFAULT" in scene.column else 2
+    version = f"iif(key > {scene.rows} AND col_name = 'c', min(col_version, {least}), col_version)"
+    clocks = f"SELECT key, col_name, {version}, db_version, site_id, seq, {timestamp} FROM t__crsql_clock"
     unseen = "SELECT n FROM t WHERE c <> 'none' AND n NOT IN seen ORDER BY n"
     return {
         "rows": db.execute(f"SELECT {cells} FROM t ORDER BY {scene.key_names}").fetchall(),
