@@ -6,6 +6,7 @@ use rusqlite::Connection;
 
 use super::forms::{Form, Route};
 use crate::random_files_end_as_in_one_go::Dice;
+use crate::sql_file::has_low_thresholds;
 
 pub const TABLES: [&str; 5] = ["threads", "posts", "mirror", "summary", "search"];
 
@@ -54,6 +55,8 @@ pub const WATCHED: &str = "thread % 20 = 1";
 
 /// The application slows down so that its threads last for several times so many commits.
 const COMMITS_EXPECTED: usize = 40;
+/// The same for the many small slices and rounds of low thresholds.
+const COMMITS_EXPECTED_LOW: usize = 160;
 
 pub struct Write {
     pub sql: String,
@@ -142,7 +145,13 @@ impl Application {
     /// Tries some writes in the caller's transaction.
     pub fn write(&mut self, moment: u64, is_omitted: &dyn Fn(&str) -> bool) {
         assert!(!self.unwritten.is_empty(), "premise: a thread is left for commit {moment}");
-        for _ in 0..self.unwritten.len().div_ceil(COMMITS_EXPECTED).min(2 * self.kinds.len()) {
+        let count = if has_low_thresholds() {
+            // The last threads have to wait for some commits.
+            (self.unwritten.len() + self.pick(COMMITS_EXPECTED_LOW)) / COMMITS_EXPECTED_LOW
+        } else {
+            self.unwritten.len().div_ceil(COMMITS_EXPECTED)
+        };
+        for _ in 0..count.min(2 * self.kinds.len()) {
             self.turns += 1;
             let kind = self.kinds[self.turns % self.kinds.len()];
             if !is_omitted(kind) {
