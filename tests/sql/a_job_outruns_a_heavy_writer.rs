@@ -3,7 +3,7 @@
 use dotfill::internal::engine::{self, Outcome};
 
 use crate::random_files_end_as_in_one_go::Dice;
-use crate::sql_file::{AfterCommit, HUNDRED, SqlFile, connect, seed_count};
+use crate::sql_file::{AfterCommit, HUNDRED, SqlFile, connect, has_low_thresholds, seed_count};
 
 /// A job that needs more transactions does not advance.
 const COMMITS_MAX: u64 = 2000;
@@ -11,7 +11,8 @@ const COMMITS_MAX: u64 = 2000;
 /// Runs `sql`, while the application adds 1 to `hits` in hundreds of rows after each commit.
 fn run_beside_bursts(sql: &str, dice: &mut Dice) -> SqlFile {
     let rows = if crate::common::is_long_run() { 10_000 } else { 1500 };
-    let burst = 300 + dice.below(100);
+    // With low thresholds a round of catching up takes only 32 writes, instead of 4,096.
+    let burst = if has_low_thresholds() { 8 + dice.below(8) } else { 300 + dice.below(100) };
     let schema = format!(
         "CREATE TABLE t (id INTEGER PRIMARY KEY, n INTEGER, hits INTEGER, note TEXT);
          WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c LIMIT {rows})

@@ -11,7 +11,7 @@ use dotfill::migration::Migration;
 
 use crate::common::scene::eventually;
 use crate::program::Program;
-use crate::sql_file::{AfterCommit, HUNDRED, SqlFile};
+use crate::sql_file::{AfterCommit, HUNDRED, SqlFile, has_low_thresholds};
 
 const PURGE: &str = "DELETE FROM t WHERE n <= 80";
 const HALF: &str = "--stage 30 --batch-rows-max 10";
@@ -244,9 +244,11 @@ fn a_copy_that_needs_several_nights_gets_them() {
         let program = program("DELETE FROM t WHERE n % 2", "");
         program
             .ask("INSERT INTO t SELECT NULL, value, zeroblob(500) FROM generate_series(1, 10000)");
-        let night = "run night.sql --atomic --no-undo --no-proof --bytes-written-max 2MiB";
-        let nights = (1..30).find(|_| {
-            assert!(matches!(program.call(&format!("{night}{flag}")).code, 0 | 7));
+        let night = "run night.sql --atomic --no-undo --no-proof --bytes-written-max";
+        let nights = (1..30).find(|number| {
+            // Low thresholds move every slice to a file, so the run that switches writes more than the whole table.
+            let limit = if has_low_thresholds() && *number > 10 { "1GiB" } else { "2MiB" };
+            assert!(matches!(program.call(&format!("{night} {limit}{flag}")).code, 0 | 7));
             program.ask(COUNT) == "5050"
         });
         assert!(nights > Some(2), "{nights:?}");
@@ -321,11 +323,17 @@ fn only_the_application_keeps_a_parent_from_a_night() {
     {
         let program = program(night, "UPDATE child SET a = 1");
         add_children(&program, 0);
-        let mut night = start_night(&program, flag);
+        let night = start_night(&program, flag);
         program.ask("UPDATE child SET b = 1 WHERE id = 80");
         program.ends(0, &format!("run m.sql {flag}"));
         program.ask("UPDATE gate SET shut = 0");
-        assert!(night.wait().unwrap().success());
+        let ended = night.wait_with_output().unwrap();
+        // With low thresholds the deploy copies the children, for which it stops a paused night.
+        let is_stopped = has_low_thresholds() && flag.is_empty();
+        assert_eq!(ended.status.code(), Some(if is_stopped { 4 } else { 0 }), "{ended:?}");
+        if is_stopped {
+            program.ends(0, "run night.sql");
+        }
         assert_eq!(program.ask("SELECT count(*), min(n) FROM t"), left);
     }
 }
