@@ -11,8 +11,8 @@ const COMMITS_MAX: u64 = 2000;
 /// Runs `sql`, while the application adds 1 to `hits` in hundreds of rows after each commit.
 fn run_beside_bursts(sql: &str, dice: &mut Dice) -> SqlFile {
     let rows = if crate::common::is_long_run() { 10_000 } else { 1500 };
-    // With low thresholds a round of catching up takes only 32 writes, instead of 4,096.
-    let burst = if has_low_thresholds() { 8 + dice.below(8) } else { 300 + dice.below(100) };
+    // With low thresholds a round of catching up takes 32 writes instead of 4,096, so the bursts shrink alike.
+    let burst = if has_low_thresholds() { 2 + dice.below(2) } else { 300 + dice.below(100) };
     let schema = format!(
         "CREATE TABLE t (id INTEGER PRIMARY KEY, n INTEGER, hits INTEGER, note TEXT);
          WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c LIMIT {rows})
