@@ -39,15 +39,10 @@ pub fn orders() -> Option<(u64, u64, PathBuf)> {
     Some(serde_json::from_str(&orders).expect("orders"))
 }
 
-/// A program for another processor needs its emulator, which `tools/aarch64` names.
-fn this_program() -> Command {
-    let program = std::env::current_exe().expect("this test");
-    let Some(emulator) = std::env::var_os("DOTFILL_TEST_EMULATOR") else {
-        return Command::new(program);
-    };
-    let mut command = Command::new(emulator);
-    command.arg(program);
-    command
+/// The words that start this test program. One for another processor needs its emulator, which `tools/aarch64` names.
+pub fn this_program() -> Vec<String> {
+    let program = std::env::current_exe().expect("this test").display().to_string();
+    std::env::var("DOTFILL_TEST_EMULATOR").into_iter().chain([program]).collect()
 }
 
 /// Runs this test in a child; true if that was killed.
@@ -59,7 +54,9 @@ pub fn killed(point: u64, folder: &Path) -> bool {
 /// The same with further environment variables, such as [`super::cores`].
 #[track_caller]
 pub fn killed_with(env: &[(&str, &str)], point: u64, folder: &Path) -> bool {
-    let output = this_program()
+    let start = this_program();
+    let output = Command::new(&start[0])
+        .args(&start[1..])
         .args([std::thread::current().name().expect("the name of this test"), "--exact"])
         .env(ORDERS, serde_json::json!([CALLS.get(), point, folder]).to_string())
         .envs(super::extension::known())

@@ -5,8 +5,8 @@ use dotfill::internal::stages::Sabotage;
 
 /// The words that start it. The name of a [`Sabotage`] follows, and then the arguments of `dotfill`.
 pub fn command_line() -> Vec<String> {
-    let own = std::env::current_exe().unwrap().display().to_string();
-    [&own, "--exact", "sabotaged::program", "--ignored", "--quiet", "--"].map(str::to_owned).into()
+    let test = ["--exact", "sabotaged::program", "--ignored", "--quiet", "--"].map(str::to_owned);
+    [crate::common::kill::this_program(), test.into()].concat()
 }
 
 #[test]
