@@ -17,7 +17,7 @@ mod stored;
 mod stored_sql_files;
 
 /// Every release, oldest first.
-const RELEASES: [&str; 12] = [
+const RELEASES: [&str; 13] = [
     "2026-11",
     "2026-12",
     "2026-12.2",
@@ -30,10 +30,11 @@ const RELEASES: [&str; 12] = [
     "2027-01.2",
     "2027-01.3",
     "2027-01.4",
+    "2027-01.5",
 ];
 
 /// The next release. Until it is published, only the databases of its SQL files are recorded.
-const NEXT: &str = "2027-01.5";
+const NEXT: &str = "2027-01.6";
 
 /// The releases, and the next one once it is recorded.
 fn with_sql_files() -> Vec<&'static str> {
