@@ -8,7 +8,6 @@ pub(super) mod log;
 pub(crate) mod prefetch;
 pub(crate) mod reading;
 pub(super) mod replicated;
-pub(crate) mod unlogged;
 pub(crate) mod wal_limit;
 pub(crate) mod wasteful;
 
@@ -22,6 +21,7 @@ use crate::job::budget::TransactionBudget;
 use crate::job::error::Result;
 use crate::job::pace::Batch;
 use crate::job::session::Committed;
+pub(crate) use crate::job::unlogged;
 use crate::job::{Job, restart};
 use crate::runner::conflicts::drain::Drain;
 use crate::runner::conflicts::rules::{Pass, RowStates};

@@ -52,6 +52,7 @@ pub mod throttle;
 pub mod track;
 pub mod triggers;
 mod unclaimed;
+pub mod unlogged;
 pub(crate) mod upkeep;
 pub mod verifiers;
 pub mod wal;

@@ -52,7 +52,9 @@ pub(super) const THREADS_MAX: usize = 32;
 /// How often an index is built that turns out to differ from its table. The last time it is
 /// built from rows, which `SQLite` orders itself.
 const TRIES: u32 = 3;
-/// How often it is built in addition because the application's `REINDEX` has emptied its holder.
+/// How often the watch for writes without triggers catches up after one comparison.
+const SWEEPS_MAX: u32 = 32;
+/// How often an index is built in addition because the application's `REINDEX` has emptied its holder.
 const REINDEXES_MAX: u32 = 10;
 /// The forms of a log: with a primary key up to release 2026-12.6, and without one. Today's queries read both. An earlier
 /// release would overlook the records of the second; it finds another digest, and begins the index again.
@@ -420,7 +422,7 @@ fn build_one(
     writers: Writers,
     record: Record<'_>,
 ) -> Result<Option<Flaw>> {
-    let log = (writers == Writers::Application).then(|| WriteLog::new(index, holder));
+    let mut log = (writers == Writers::Application).then(|| WriteLog::new(index, holder));
     if let Some(guard) = &index.guard {
         // The log has every later write.
         let leave = Arc::<AtomicBool>::default();
@@ -449,39 +451,111 @@ fn build_one(
             log.prepare_next(job, holder, backlog);
         }
     }
-    let is_unwritten = log.is_none() || job.session.data_version()? == sort.data_version;
-    let expected = match scanned {
-        Some(scanned) if is_unwritten => Expected::Scanned(scanned, log.as_ref()),
-        _ => Expected::Table(scanned.map(|scanned| scanned.entries), log.as_ref()),
-    };
-    let (entries, flaw) = compare(job, index, holder, expected)?;
-    if flaw.is_some() {
-        return Ok(flaw);
+    for _ in 0..TRIES {
+        log.as_mut().map_or(Ok(()), |log| log.watch_cells(job))?;
+        let is_unwritten = log.is_none() || job.session.data_version()? == sort.data_version;
+        let expected = match scanned {
+            Some(scanned) if is_unwritten => Expected::Scanned(scanned, log.as_ref()),
+            _ => Expected::Table(scanned.map(|scanned| scanned.entries), log.as_ref()),
+        };
+        let (entries, flaw) = compare(job, index, holder, expected)?;
+        if flaw.is_some() {
+            return Ok(flaw);
+        }
+        let mut last_steps = LastSteps {
+            index,
+            log: log.as_ref(),
+            inserter: &mut inserter,
+            backlog,
+            had_entries: entries > 0,
+        };
+        match last_steps.run(job, holder, record)? {
+            Ending::Published => return Ok(None),
+            Ending::Flawed(flaw) => return Ok(Some(flaw)),
+            Ending::Undecided => {}
+        }
     }
-    let mut had_entries = entries > 0;
-    loop {
-        let published = batch::transact(job, |conn, budget| {
-            inserter.open(conn, holder)?;
-            let any = format!("SELECT 1 FROM {}", inserter.table);
-            // REINDEX empties a holder with NULLs, and does not change the schema's version.
-            if had_entries && !conn.has(WHAT, &any, [])? {
-                return Ok(Some(false));
+    Err(RunError::Blocked {
+        at: format!("index {}", ident(&index.name)),
+        problem: "dotfill cannot tell whether its table is written without triggers, because the application writes \
+                  too much, or the folder for temporary files is full; the entries are kept: free some disk or wait \
+                  for fewer writes, then repeat the command"
+            .to_owned(),
+    })
+}
+
+/// What follows the comparison of a holder.
+struct LastSteps<'s, 'i> {
+    index: &'i Definition,
+    log: Option<&'s WriteLog<'i>>,
+    inserter: &'s mut Inserter<'i>,
+    backlog: Backlog,
+    had_entries: bool,
+}
+
+enum Ending {
+    Published,
+    Flawed(Flaw),
+    /// The watch cannot tell whether the log has every write.
+    Undecided,
+}
+
+impl LastSteps<'_, '_> {
+    /// Catches up, and publishes the index in the transaction that finds no write left.
+    fn run(
+        &mut self,
+        job: &mut Job<'_>,
+        holder: &mut Holder,
+        record: Record<'_>,
+    ) -> Result<Ending> {
+        let (watch, mut sweeps) = (self.log.and_then(|log| log.watch.as_ref()), 0);
+        loop {
+            match batch::transact(job, |conn, budget| {
+                self.try_publish(conn, holder, budget, record)
+            })? {
+                Some(Ending::Undecided) if sweeps < SWEEPS_MAX => {
+                    sweeps += 1;
+                    // The rows that it returns may be in the log. The next check has them again.
+                    if watch.map(|watch| watch.sweep(job)).transpose()?.flatten().is_none() {
+                        return Ok(Ending::Undecided);
+                    }
+                }
+                Some(ending) => return Ok(ending),
+                None => self.log.iter().for_each(|log| log.prepare_next(job, holder, self.backlog)),
             }
-            if let Some(log) = &log
-                && !log.apply(conn, holder, &mut inserter, budget, &mut backlog)?
-            {
-                had_entries = conn.has(WHAT, &any, [])?;
+        }
+    }
+
+    /// Returns `None` if the log has further records.
+    fn try_publish(
+        &mut self,
+        conn: &Connection,
+        holder: &mut Holder,
+        budget: &mut batch::Budget,
+        record: Record<'_>,
+    ) -> Result<Option<Ending>> {
+        self.inserter.open(conn, holder)?;
+        let any = format!("SELECT 1 FROM {}", self.inserter.table);
+        // REINDEX empties a holder with NULLs, and does not change the schema's version.
+        if self.had_entries && !conn.has(WHAT, &any, [])? {
+            return Ok(Some(Ending::Flawed(Flaw::Emptied)));
+        }
+        if let Some(log) = self.log {
+            let is_empty = log.apply(conn, holder, self.inserter, budget, &mut self.backlog)?;
+            self.had_entries = conn.has(WHAT, &any, [])?;
+            if !is_empty {
                 return Ok(None);
             }
-            record(conn, &mut || publish(conn, index, holder))?;
-            Ok(Some(true))
-        })?;
-        if let Some(published) = published {
-            return Ok((!published).then_some(Flaw::Emptied));
+            match log.watch.as_ref().map(|watch| watch.check(conn)).transpose()? {
+                Some(None) => return Ok(Some(Ending::Undecided)),
+                Some(Some(changed)) if changed.iter().any(|keys| !keys.is_empty()) => {
+                    return Ok(Some(Ending::Flawed(Flaw::Differs)));
+                }
+                _ => {}
+            }
         }
-        if let Some(log) = &log {
-            log.prepare_next(job, holder, backlog);
-        }
+        record(conn, &mut || publish(conn, self.index, holder))?;
+        Ok(Some(Ending::Published))
     }
 }
 

@@ -3,6 +3,8 @@
 //! A record has a row's key and, unless the row is new, the old values of the columns that the index reads. The triggers
 //! evaluate nothing of the index, so they cannot fail. Applying a record deletes the entry of the old values, and inserts
 //! that of the row as it is now. Whichever version of a row the scan has seen, it is either current or in a record.
+//!
+//! The comparison with the table finds the writes without triggers that came before it, and a [`CellWatch`] the later ones.
 
 use std::ffi::CStr;
 
@@ -15,6 +17,7 @@ use super::entry;
 use super::holder::Holder;
 use super::layout::Collation;
 use super::load::Inserter;
+use crate::connection::Equipment;
 use crate::db::quote::{all, ident, list};
 use crate::db::replace::Collisions;
 use crate::db::{self, Affinity, DbError, Doing, KeyKind, Position, Sql};
@@ -22,6 +25,7 @@ use crate::job::Job;
 use crate::job::error::Result;
 use crate::job::pace::Backlog;
 use crate::job::track::{self, Triggers};
+use crate::job::unlogged::{CellWatch, Log, LoggedTable};
 
 const WHAT: &str = "apply the application's writes to an index";
 
@@ -100,6 +104,8 @@ pub(super) struct WriteLog<'l> {
     /// Select the entry of a record's old values, and that of its row now.
     old: String,
     current: String,
+    /// From the comparison on. Every applied record is noted there.
+    pub watch: Option<CellWatch>,
 }
 
 /// The old entry and the current one, where there is one.
@@ -114,7 +120,33 @@ impl<'l> WriteLog<'l> {
         let is_at = all(table.scan.terms.iter().zip(key).map(|(term, key)| {
             format!("{}{} = (SELECT {key} FROM {name} WHERE rowid = ?1)", term.sql, term.collate)
         }));
-        Self { index, old, current: index.select(&table.sql(), &is_at), name }
+        Self { index, old, current: index.select(&table.sql(), &is_at), name, watch: None }
+    }
+
+    /// Begins to watch the columns that the index reads, in place of an earlier watch.
+    pub fn watch_cells(&mut self, job: &Job<'_>) -> Result<()> {
+        let cells = LoggedTable::of_cells(&self.index.table, &self.index.reads);
+        let equipment =
+            Equipment { functions: job.options.functions.clone(), ..Equipment::default() };
+        self.watch = None;
+        let tables = vec![LoggedTable { log: Log::OldCells, ..cells }];
+        self.watch = CellWatch::begin(job, &equipment, tables)?;
+        Ok(())
+    }
+
+    /// Tells the watch that the records up to number `last` are applied.
+    fn note_applied(&self, conn: &Connection, last: i64) -> Result<(), DbError> {
+        let Some(watch) = self.watch.as_ref().filter(|_| last > 0) else { return Ok(()) };
+        let Definition { table, reads, .. } = self.index;
+        let applied = format!("FROM {} WHERE rowid <= {last}", self.name);
+        let key = table.scan.over('k').columns();
+        let old = table.stored_columns().filter_map(|column| {
+            reads.iter().position(|name| *name == column.name).map(|at| format!("v{at}"))
+        });
+        let image = list([key.clone()].into_iter().chain(old));
+        watch.note_removed(conn, 0, &format!("SELECT {image} {applied} AND is_old"))?;
+        let keys = format!("SELECT {key} {applied}");
+        watch.note(conn, 0, conn.all(WHAT, &keys, [], |row| db::cells(row).map(Position))?)
     }
 
     /// The first record after number `after`.
@@ -205,6 +237,7 @@ impl<'l> WriteLog<'l> {
             taken += 1;
             (last, fits) = (id, budget.spend(0, RECORD_BYTES));
         }
+        self.note_applied(conn, last)?;
         conn.run(WHAT, &format!("DELETE FROM {} WHERE rowid <= ?1", self.name), [last])?;
         let sql = format!("SELECT coalesce(max(rowid) - ?1, 0) FROM {}", self.name);
         let left = conn.value(WHAT, &sql, [last])?;

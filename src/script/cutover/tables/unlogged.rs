@@ -48,8 +48,8 @@ impl Unlogged {
     /// Announces that these `images` are dealt with next.
     pub fn note(&self, conn: &Connection, images: Images<'_>) -> Result<(), DbError> {
         let Some(watch) = &*self.0.read() else { return Ok(()) };
-        let mut own =
-            watch.tables().iter().enumerate().filter(|(_, one)| one.log == images.log.name);
+        let tables = watch.tables().iter().enumerate();
+        let mut own = tables.filter(|(_, logged)| logged.log_name() == Some(&images.log.name));
         own.try_for_each(|(at, logged)| watch.note(conn, at, &images.select(&logged.image_sql())))
     }
 
@@ -95,8 +95,8 @@ fn add_images(
     logged: &LoggedTable,
     images: &[Vec<Datum>],
 ) -> Result<(), DbError> {
-    let Some(first) = images.first() else { return Ok(()) };
-    let (log, columns, values) = (&logged.log, logged.image_sql(), keys::parameters(first.len()));
+    let (Some(first), Some(log)) = (images.first(), logged.log_name()) else { return Ok(()) };
+    let (columns, values) = (logged.image_sql(), keys::parameters(first.len()));
     let sql = format!("INSERT INTO main.{log} ({columns}, _dotfill_same) VALUES ({values}, 0)");
     let add = |image| conn.run("log a write without triggers", &sql, params_from_iter(image));
     images.iter().try_for_each(|image| add(image).map(drop))

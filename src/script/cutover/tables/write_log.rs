@@ -25,7 +25,7 @@ use crate::db::{self, DbError, Sql};
 use crate::job::track::{self, Triggers};
 use crate::lineage::index_types::SourceId;
 use crate::lineage::{Anchor, Key, Node, Reach, Source, Sources};
-use crate::runner::unlogged::LoggedTable;
+use crate::runner::unlogged::{Log, LoggedTable};
 
 const WHAT: &str = "read the application's writes";
 
@@ -104,7 +104,7 @@ impl<'p> SourceLog<'p> {
     pub fn logged(&self) -> LoggedTable {
         let (table, mut linking) = (self.source.table.clone(), self.names(""));
         linking.retain(|name| table.scan.terms.iter().all(|term| term.sql != *name));
-        LoggedTable { table, linking, log: self.name.clone() }
+        LoggedTable { table, linking, log: Log::Images(self.name.clone()) }
     }
 
     pub fn create(&self) -> String {

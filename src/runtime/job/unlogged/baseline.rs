@@ -131,17 +131,18 @@ impl Baseline {
                     }
                     let change = new.maps[at].compare([&mut former, &mut pages], root, written)?;
                     new.maps[at].apply(&change);
-                    changed.add_all(&change)?;
+                    changed.add_all(&change, &old.conn)?;
                     Some(&old.conn)
                 }
                 (Kept::Digests(digests), _) => {
-                    digests.compare_next((&mut pages, format, root), logged, &mut changed)?;
+                    digests.compare_next((&new.conn, format), logged, leave, &mut changed)?;
                     new.maps.push(TreeMap::read(&mut pages, format, root)?);
                     None
                 }
                 _ => return Ok(None),
             };
             let Some(images) = changed.find_missing(old)? else { return Ok(None) };
+            changed.keep_cells()?;
             missing.push(images);
         }
         if let Kept::Snapshot(old) = kept {
@@ -170,7 +171,8 @@ impl Baseline {
             let (mut former, _) = open_tree(&old.conn, logged, never)?;
             let (mut pages, root) = open_tree(conn, logged, never)?;
             let mut changed = ChangedRows::begin(notes, conn, (at, logged))?;
-            changed.add_all(&map.compare([&mut former, &mut pages], root, &written)?)?;
+            let change = map.compare([&mut former, &mut pages], root, &written)?;
+            changed.add_all(&change, &old.conn)?;
             let Some(images) = changed.find_missing(Some(&old.conn))? else { return Ok(None) };
             missing.push(images);
         }
@@ -213,11 +215,17 @@ struct Interruptible<'l, P> {
 
 impl<P: PageSource> PageSource for Interruptible<'_, P> {
     fn read(&mut self, page: u32, to: &mut [u8]) -> Result<(), DbError> {
-        if self.leave.load(Relaxed) {
-            let code = rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_INTERRUPT);
-            let source = rusqlite::Error::SqliteFailure(code, None);
-            return Err(DbError::Sql { doing: WHAT.to_owned(), source });
-        }
+        check_continues(self.leave)?;
         self.pages.read(page, to)
     }
+}
+
+/// Fails once `leave` is set.
+pub(super) fn check_continues(leave: &AtomicBool) -> Result<(), DbError> {
+    if leave.load(Relaxed) {
+        let code = rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_INTERRUPT);
+        let source = rusqlite::Error::SqliteFailure(code, None);
+        return Err(DbError::Sql { doing: WHAT.to_owned(), source });
+    }
+    Ok(())
 }

@@ -12,8 +12,12 @@
 //!
 //! The work is proportional to the written pages, apart from one scan of each table. Nothing is read unless another
 //! connection commits, or the [`baseline`] has to give up its snapshot.
+//!
+//! These operations serve a cut-over, which does not write its sources. The routes in place and the online index use
+//! the same baseline through a [`CellWatch`]; [`cells`] says how.
 
 mod baseline;
+mod cells;
 mod digests;
 mod notes;
 
@@ -28,6 +32,7 @@ use parking_lot::Mutex;
 use rusqlite::Connection;
 
 use self::baseline::Baseline;
+pub use self::cells::{CellWatch, Changed};
 use self::notes::Notes;
 use crate::connection::Equipment;
 use crate::db::locks::LockWatch;
@@ -43,16 +48,31 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// A check waits so long for that thread. If it takes longer, it is reading the tables.
 const LOOK_TIME: Duration = Duration::from_millis(2);
 
-/// A table whose writes triggers log. An *image* is a row's position in the table, followed by the `linking` columns.
-pub(crate) struct LoggedTable {
+/// A watched table. An *image* is a row's position in the table, followed by the `linking` columns.
+pub struct LoggedTable {
     pub table: Table,
     /// The SQL for the other columns whose old values the caller needs.
     pub linking: Vec<String>,
-    /// The name of the log, which has these columns under the same names.
-    pub log: String,
+    pub log: Log,
+}
+
+/// What explains a changed row.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Log {
+    /// An image in the table of this name, which has the columns of an image under the same names.
+    Images(String),
+    /// Only a note. Of the row's cells, only those of its image count.
+    None,
+    /// The same, if the caller has also removed the results of each former image of the row, as an index must.
+    OldCells,
 }
 
 impl LoggedTable {
+    /// The name of its log of images.
+    pub fn log_name(&self) -> Option<&str> {
+        if let Log::Images(name) = &self.log { Some(name) } else { None }
+    }
+
     /// The columns of an image, as SQL.
     pub fn image_sql(&self) -> String {
         list([self.table.scan.columns()].into_iter().chain(self.linking.iter().cloned()))
@@ -60,13 +80,15 @@ impl LoggedTable {
 }
 
 /// For each table, the images that its log lacks.
-pub(crate) type Missing = Vec<Vec<Vec<Datum>>>;
+pub type Missing = Vec<Vec<Vec<Datum>>>;
 
-pub(crate) struct UnloggedWrites {
+pub struct UnloggedWrites {
     shared: Arc<Shared>,
     notes: Mutex<Notes>,
     /// The `data_version` of the job's connection before the baseline.
     data_version: AtomicI64,
+    /// Whether the sweep that has taken the baseline has found no row.
+    was_complete: AtomicBool,
     /// Dropping the sender ends the thread.
     thread: Option<(mpsc::Sender<()>, JoinHandle<()>)>,
 }
@@ -78,7 +100,7 @@ struct Shared {
 }
 
 /// What a watch needs from its job, so that it can begin inside one of the job's transactions.
-pub(crate) struct Start {
+pub struct Start {
     db: PathBuf,
     equipment: Equipment,
     wal_bytes_max: u64,
@@ -124,7 +146,8 @@ impl UnloggedWrites {
                 own.baseline.lock().release_if_due(&own.tables, &locks, &own.has_ended);
             }
         })?;
-        Ok(Some(Self { shared, notes, data_version, thread: Some((end, thread)) }))
+        let (was_complete, thread) = (AtomicBool::new(true), Some((end, thread)));
+        Ok(Some(Self { shared, notes, data_version, was_complete, thread }))
     }
 
     pub fn tables(&self) -> &[LoggedTable] {
@@ -134,6 +157,10 @@ impl UnloggedWrites {
     /// Whether no other connection has committed since the baseline. `conn` is the job's connection.
     pub fn is_quiet(&self, conn: &Connection) -> Result<bool, DbError> {
         Ok(conn.setting::<i64>("data_version")? == self.data_version.load(Relaxed))
+    }
+
+    fn was_complete(&self) -> bool {
+        self.was_complete.load(Relaxed)
     }
 
     /// Notes the present state of the rows of table number `at` whose images the query `images` returns.
@@ -146,7 +173,11 @@ impl UnloggedWrites {
     pub fn sweep(&self, data_version: i64, leave: &AtomicBool) -> Result<Option<Missing>> {
         let (mut baseline, notes) = (self.shared.baseline.lock(), self.notes.lock());
         let missing = baseline.advance(&self.shared.tables, &notes, leave)?;
-        notes.clear()?;
+        if self.shared.tables.iter().any(|logged| logged.log_name().is_some()) {
+            notes.clear()?;
+        }
+        let is_complete = missing.as_ref().is_some_and(|all| all.iter().all(Vec::is_empty));
+        self.was_complete.store(is_complete, Relaxed);
         self.data_version.store(data_version, Relaxed);
         Ok(missing)
     }
@@ -157,6 +188,10 @@ impl UnloggedWrites {
         if self.is_quiet(conn)? {
             return Ok(Some(Missing::new()));
         }
+        self.compare_under_lock(conn)
+    }
+
+    fn compare_under_lock(&self, conn: &Connection) -> Result<Option<Missing>> {
         let Some(baseline) = self.shared.baseline.try_lock_for(LOOK_TIME) else { return Ok(None) };
         baseline.compare_under_lock(conn, &self.shared.tables, &self.notes.lock())
     }

@@ -2,29 +2,36 @@
 
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Transaction, params_from_iter};
-use xxhash_rust::xxh3::Xxh3;
 
-use super::{LoggedTable, WHAT};
+use super::{LoggedTable, WHAT, cells};
 use crate::db::quote::{ident, list};
 use crate::db::{self, Datum, DbError, Doing, KeyKind, Sql, Table, record};
 use crate::pages::TreeChange;
 
 /// `hash` is that of a row when it was last noted. Only the images of tables with linking columns are kept.
+/// [`cells`] uses `rows` too. For an index it keeps the hashes of the `former` images of each row, and of those whose
+/// entries are `removed`.
 const SCHEMA: &str = "PRAGMA cache_size = -2048;
     CREATE TABLE rows (tbl, key, hash, is_pending, PRIMARY KEY (tbl, key)) WITHOUT ROWID;
-    CREATE TABLE images (tbl, key, image, PRIMARY KEY (tbl, key, image)) WITHOUT ROWID";
+    CREATE TABLE images (tbl, key, image, PRIMARY KEY (tbl, key, image)) WITHOUT ROWID;
+    CREATE TABLE former (tbl, hash, key, PRIMARY KEY (tbl, key, hash)) WITHOUT ROWID;
+    CREATE TABLE removed (tbl, hash, PRIMARY KEY (tbl, hash)) WITHOUT ROWID";
 
 /// What has left the logs since the baseline.
 pub(super) struct Notes(Connection);
 
 /// A table with its number.
-type Numbered<'t> = (usize, &'t LoggedTable);
+pub(super) type Numbered<'t> = (usize, &'t LoggedTable);
 
 impl Notes {
     pub fn new() -> Result<Self, DbError> {
         let conn = db::open_private("").doing(WHAT)?;
         conn.execute_batch(SCHEMA).doing(WHAT)?;
         Ok(Self(conn))
+    }
+
+    pub fn begin(&self) -> Result<Transaction<'_>, DbError> {
+        self.0.unchecked_transaction().doing(WHAT)
     }
 
     pub fn clear(&self) -> Result<(), DbError> {
@@ -38,7 +45,7 @@ impl Notes {
         table: Numbered<'_>,
         images: &str,
     ) -> Result<(), DbError> {
-        let notes = self.0.unchecked_transaction().doing(WHAT)?;
+        let notes = self.begin()?;
         let mut keys = add_images(&notes, conn, table, images)?;
         keys.sort_unstable();
         keys.dedup();
@@ -50,7 +57,8 @@ impl Notes {
     }
 }
 
-/// The rows of one table that differ from the baseline. It leaves the notes as they were.
+/// The rows of one table that differ from the baseline. It leaves the notes as they were, unless
+/// [`Self::keep_cells`] ends it.
 pub(super) struct ChangedRows<'c> {
     notes: Transaction<'c>,
     conn: &'c Connection,
@@ -65,23 +73,48 @@ impl<'c> ChangedRows<'c> {
         conn: &'c Connection,
         table: Numbered<'c>,
     ) -> Result<Self, DbError> {
-        let notes = notes.0.unchecked_transaction().doing(WHAT)?;
-        Ok(Self { notes, conn, table, encoding: conn.setting("encoding")? })
+        Ok(Self { notes: notes.begin()?, conn, table, encoding: conn.setting("encoding")? })
     }
 
-    /// Adds a row by its rowid, or by the result of [`key_of`].
-    pub fn add(&mut self, rowid: i64, key: &[u8]) -> Result<(), DbError> {
+    /// Adds a row as the [digests](super::digests) name it. `former` is its hash in the baseline.
+    pub fn add(&mut self, rowid: i64, key: &[u8], former: i64) -> Result<(), DbError> {
+        if self.table.1.log_name().is_none() {
+            return cells::add_changed(&self.notes, self.table, key, former);
+        }
+        let sql = "INSERT OR IGNORE INTO rows VALUES (?1, ?2, NULL, 0)";
+        self.notes.run(WHAT, sql, (self.table.0, self.encode(rowid, key))).map(drop)
+    }
+
+    /// Adds the rows of `change`. `old` sees the baseline.
+    pub fn add_all(&mut self, change: &TreeChange, old: &Connection) -> Result<(), DbError> {
+        let logged = self.table.1;
+        for (rowid, record) in &change.rows {
+            let key = key_of(&logged.table, record);
+            if logged.log_name().is_some() {
+                self.add(*rowid, &key, cells::ABSENT)?;
+                continue;
+            }
+            let key = self.encode(*rowid, &key);
+            let former = cells::read_row(old, logged, &key)?.1;
+            if former != cells::read_row(self.conn, logged, &key)?.1 {
+                self.add(*rowid, &key, former)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends a sweep. A row whose watched cells have changed stays in the notes, because the new baseline has those.
+    pub fn keep_cells(self) -> Result<(), DbError> {
+        if self.table.1.log_name().is_some() { Ok(()) } else { self.notes.commit().doing(WHAT) }
+    }
+
+    /// The key in the notes for a rowid, or for the result of [`key_of`].
+    fn encode(&self, rowid: i64, key: &[u8]) -> Vec<u8> {
         let values: Vec<Datum> = match key {
             [] => vec![Datum::Integer(rowid)],
             _ => db::decode_all(key).map(|value| self.in_utf8(value)).collect(),
         };
-        let sql = "INSERT OR IGNORE INTO rows VALUES (?1, ?2, NULL, 0)";
-        self.notes.run(WHAT, sql, (self.table.0, encode_key(&values))).map(drop)
-    }
-
-    pub fn add_all(&mut self, change: &TreeChange) -> Result<(), DbError> {
-        let table = &self.table.1.table;
-        change.rows.iter().try_for_each(|(rowid, record)| self.add(*rowid, &key_of(table, record)))
+        encode_key(&values)
     }
 
     fn in_utf8(&self, value: ValueRef<'_>) -> Datum {
@@ -97,11 +130,14 @@ impl<'c> ChangedRows<'c> {
     /// The images that the log lacks. Returns `None` if they need the baseline's linking columns, and its snapshot,
     /// `old`, has ended.
     pub fn find_missing(
-        self,
+        &self,
         old: Option<&Connection>,
     ) -> Result<Option<Vec<Vec<Datum>>>, DbError> {
         let ((at, logged), conn) = (self.table, self.conn);
-        let pending = format!("SELECT {} FROM main.{}", logged.image_sql(), logged.log);
+        let Some(log) = logged.log_name() else {
+            return cells::settle(&self.notes, conn, self.table).map(Some);
+        };
+        let pending = format!("SELECT {} FROM main.{log}", logged.image_sql());
         for key in add_images(&self.notes, conn, self.table, &pending)? {
             let sql = "UPDATE rows SET is_pending = 1 WHERE tbl = ?1 AND key = ?2";
             self.notes.run(WHAT, sql, (at, key))?;
@@ -194,7 +230,7 @@ pub(super) fn key_of(table: &Table, record: &[u8]) -> Vec<u8> {
 
 /// A record may have an integer in place of a whole real, so both get one encoding.
 #[expect(clippy::cast_possible_truncation, reason = "the real is whole, and small enough")]
-fn encode_key(values: &[Datum]) -> Vec<u8> {
+pub(super) fn encode_key(values: &[Datum]) -> Vec<u8> {
     let mut key = Vec::new();
     for value in values {
         let value = match value.as_ref() {
@@ -208,25 +244,17 @@ fn encode_key(values: &[Datum]) -> Vec<u8> {
     key
 }
 
-fn decode(values: &[u8]) -> Vec<Datum> {
+pub(super) fn decode(values: &[u8]) -> Vec<Datum> {
     db::decode_all(values).map(Datum::from).collect()
 }
 
-fn select_row(table: &Table, columns: &str) -> String {
+pub(super) fn select_row(table: &Table, columns: &str) -> String {
     format!("SELECT {columns} FROM main.{} WHERE {}", table.sql(), table.scan.is_at())
 }
 
 /// The hash of the row with this `key`, or 0 if there is none.
 fn hash_row(conn: &Connection, table: &Table, key: &[u8]) -> Result<i64, DbError> {
     let sql = select_row(table, &list(table.stored_columns().map(|column| ident(&column.name))));
-    let hash = conn.first(WHAT, &sql, params_from_iter(decode(key)), |row| {
-        let (mut hash, mut bytes) = (Xxh3::new(), Vec::new());
-        for at in 0..row.as_ref().column_count() {
-            bytes.clear();
-            db::encode(row.get_ref(at)?, &mut bytes);
-            hash.update(&bytes);
-        }
-        Ok(hash.digest().cast_signed())
-    })?;
-    Ok(hash.unwrap_or(0))
+    let hash = conn.first(WHAT, &sql, params_from_iter(decode(key)), cells::hash_image)?;
+    Ok(hash.unwrap_or(cells::ABSENT))
 }

@@ -1,0 +1,220 @@
+//! Watches some columns for a job that writes the tables itself, or whose triggers ignore the other columns.
+//!
+//! # Invariant
+//! The caller's results have the watched cells of every row as they were in the baseline, or as they were when the row
+//! was last noted. A row that may have other cells is *changed*, whoever has written it, and stays so until it is noted.
+//!
+//! # How a route uses it
+//! 1. It calls [`CellWatch::begin`] before it reads the rows from which it computes its results. What an earlier process
+//!    has computed was not watched, so the route computes or compares that again.
+//! 2. It calls [`CellWatch::note`] in each transaction that brings the results of some rows up to date, and for the rows
+//!    whose watched cells it writes itself. Its writes to other columns need no note.
+//! 3. Before a transaction that is to show results, it calls [`CellWatch::sweep`], and catches up with those rows.
+//! 4. That transaction calls [`CellWatch::check`] before it writes a watched table. It shows the results only once it has
+//!    also caught up with those rows. If the check cannot tell, the route returns to step 3.
+//!
+//! If a sweep cannot tell, the route returns to step 1, or stops.
+
+use std::sync::Arc;
+
+use rusqlite::{Connection, Row, params_from_iter};
+use xxhash_rust::xxh3::Xxh3;
+
+use super::notes::{Numbered, decode, encode_key, select_row};
+use super::{LoggedTable, Missing, Start, UnloggedWrites, WHAT};
+use crate::connection::Equipment;
+use crate::db::quote::ident;
+use crate::db::{self, DbError, Doing, Position, Sql, Table};
+use crate::job::Job;
+use crate::job::cancellable::run_cancellable;
+use crate::job::error::Result;
+
+/// The most rows that a check reads under the write lock.
+const LOCKED_ROWS_MAX: u64 = 1 << 14;
+/// The hash of a row that does not exist.
+pub(super) const ABSENT: i64 = 0;
+
+/// The keys of the changed rows, for each table in the order of [`CellWatch::begin`].
+pub type Changed = Vec<Vec<Position>>;
+
+/// Finds the rows whose watched cells have changed. The documentation of its module says how to use it.
+pub struct CellWatch(UnloggedWrites);
+
+impl LoggedTable {
+    /// Watches the key of `table`, and the stored columns that these `columns` are or come from.
+    #[must_use]
+    pub fn of_cells(table: &Table, columns: &[String]) -> Self {
+        let wanted = table.with_bases(columns);
+        let stored = table.stored_columns().filter(|column| wanted.contains(&column.name));
+        let linking = stored.map(|column| ident(&column.name)).collect();
+        Self { table: table.clone(), linking, log: super::Log::None }
+    }
+}
+
+impl CellWatch {
+    /// Takes the baseline of `tables`, which come from [`LoggedTable::of_cells`]. Returns `None` if there is no table,
+    /// or this build cannot read pages.
+    pub fn begin(
+        job: &Job<'_>,
+        equipment: &Equipment,
+        tables: Vec<LoggedTable>,
+    ) -> Result<Option<Self>> {
+        let start = Start::new(job, equipment, 0)?;
+        Ok(UnloggedWrites::begin(job.conn(), &start, tables)?.map(Self))
+    }
+
+    pub fn tables(&self) -> &[LoggedTable] {
+        self.0.tables()
+    }
+
+    /// Records that the caller's results have the rows at `keys` of table number `at` as `conn` sees them now, also if
+    /// they do not exist.
+    pub fn note(
+        &self,
+        conn: &Connection,
+        at: usize,
+        keys: impl IntoIterator<Item = Position>,
+    ) -> Result<(), DbError> {
+        let (logged, notes) = (&self.tables()[at], self.0.notes.lock());
+        let notes = notes.begin()?;
+        for key in keys {
+            let key = encode_key(&key.0);
+            let (own_key, hash) = read_row(conn, logged, &key)?;
+            // A collation may have found the row under another spelling of its key.
+            for key in [Some(&key), own_key.as_ref().filter(|own| **own != key)].iter().flatten() {
+                if logged.log == super::Log::OldCells {
+                    let sql = "INSERT OR IGNORE INTO former SELECT tbl, hash, key FROM rows \
+                               WHERE tbl = ?1 AND key = ?2 AND hash <> 0 AND hash <> ?3";
+                    notes.run(WHAT, sql, (at, key, hash))?;
+                }
+                notes.run(WHAT, "REPLACE INTO rows VALUES (?1, ?2, ?3, 0)", (at, key, hash))?;
+            }
+        }
+        notes.commit().doing(WHAT)
+    }
+
+    /// For [`super::Log::OldCells`]: records that the caller has removed the results of the images that the query
+    /// `images` returns.
+    pub(crate) fn note_removed(
+        &self,
+        conn: &Connection,
+        at: usize,
+        images: &str,
+    ) -> Result<(), DbError> {
+        let notes = self.0.notes.lock();
+        let notes = notes.begin()?;
+        for hash in conn.all(WHAT, images, [], hash_image)? {
+            notes.run(WHAT, "INSERT OR IGNORE INTO removed VALUES (?1, ?2)", (at, hash))?;
+        }
+        notes.commit().doing(WHAT)
+    }
+
+    /// Returns the changed rows, and takes a new baseline. It holds no lock, and obeys requests to stop. Returns `None`
+    /// if it cannot tell, as when the folder for temporary files was full.
+    pub fn sweep(&self, job: &mut Job<'_>) -> Result<Option<Changed>> {
+        if self.is_untouched(job.conn())? {
+            return Ok(Some(vec![Vec::new(); self.tables().len()]));
+        }
+        let (data_version, leave) = (job.session.data_version()?, Arc::default());
+        let sweep = || self.0.sweep(data_version, &leave);
+        Ok(run_cancellable(job, &leave, &mut |_| Ok(()), |_| sweep())?.map(into_keys))
+    }
+
+    /// Returns the changed rows, or `None` if a sweep must come first. `conn` is the job's connection, which holds the
+    /// write lock and has not written the tables in this transaction.
+    pub fn check(&self, conn: &Connection) -> Result<Option<Changed>> {
+        if self.is_untouched(conn)? {
+            return Ok(Some(vec![Vec::new(); self.tables().len()]));
+        }
+        let noted = format!("SELECT 1 FROM rows LIMIT 1 OFFSET {LOCKED_ROWS_MAX}");
+        if self.0.notes.lock().begin()?.has(WHAT, &noted, [])? {
+            return Ok(None);
+        }
+        Ok(self.0.compare_under_lock(conn)?.map(into_keys))
+    }
+
+    /// Whether no other connection has committed since the baseline, and no row was changed then.
+    fn is_untouched(&self, conn: &Connection) -> Result<bool, DbError> {
+        Ok(self.0.is_quiet(conn)? && self.0.was_complete())
+    }
+}
+
+fn into_keys(missing: Missing) -> Changed {
+    missing.into_iter().map(|keys| keys.into_iter().map(Position).collect()).collect()
+}
+
+/// Records in `notes` that the row at `key` no longer has the cells of the baseline, whose hash is `former`.
+pub(super) fn add_changed(
+    notes: &Connection,
+    (at, logged): Numbered<'_>,
+    key: &[u8],
+    former: i64,
+) -> Result<(), DbError> {
+    if logged.log == super::Log::OldCells && former != ABSENT {
+        notes.run(WHAT, "INSERT OR IGNORE INTO former VALUES (?1, ?2, ?3)", (at, former, key))?;
+    }
+    notes.run(WHAT, "INSERT OR IGNORE INTO rows VALUES (?1, ?2, NULL, 0)", (at, key)).map(drop)
+}
+
+/// Returns the keys of the changed rows, and removes all other rows from `notes`. `conn` sees the present rows.
+pub(super) fn settle(
+    notes: &Connection,
+    conn: &Connection,
+    (at, logged): Numbered<'_>,
+) -> Result<Vec<Vec<db::Datum>>, DbError> {
+    let removed = "DELETE FROM former WHERE tbl = ?1 \
+                   AND hash IN (SELECT hash FROM removed WHERE tbl = ?1)";
+    notes.run(WHAT, removed, [at])?;
+    notes.run(WHAT, "DELETE FROM removed WHERE tbl = ?1", [at])?;
+    let (mut changed, mut last) = (Vec::new(), Vec::new());
+    let next = "SELECT key, hash FROM rows WHERE tbl = ?1 AND key > ?2 ORDER BY key";
+    while let Some((key, noted)) =
+        notes.first(WHAT, next, (at, &last), |row| <(Vec<u8>, Option<i64>)>::try_from(row))?
+    {
+        let hash = read_row(conn, logged, &key)?.1;
+        let is_current = noted == Some(hash) && {
+            let present = "DELETE FROM former WHERE tbl = ?1 AND key = ?2 AND hash = ?3";
+            let any = "SELECT 1 FROM former WHERE tbl = ?1 AND key = ?2";
+            notes.run(WHAT, present, (at, &key, hash))?;
+            !notes.has(WHAT, any, (at, &key))?
+        };
+        if is_current {
+            notes.run(WHAT, "DELETE FROM rows WHERE tbl = ?1 AND key = ?2", (at, &key))?;
+        } else {
+            changed.push(decode(&key));
+        }
+        last = key;
+    }
+    Ok(changed)
+}
+
+/// The key of the row at `key` as the table spells it, and the hash of its image.
+pub(super) fn read_row(
+    conn: &Connection,
+    logged: &LoggedTable,
+    key: &[u8],
+) -> Result<(Option<Vec<u8>>, i64), DbError> {
+    let sql = select_row(&logged.table, &logged.image_sql());
+    let found = conn.first(WHAT, &sql, params_from_iter(decode(key)), |row| {
+        Ok((Some(key_in_image(logged, row)?), hash_image(row)?))
+    })?;
+    Ok(found.unwrap_or((None, ABSENT)))
+}
+
+/// The encoded key with which the image in `row` begins.
+pub(super) fn key_in_image(logged: &LoggedTable, row: &Row<'_>) -> rusqlite::Result<Vec<u8>> {
+    let terms = 0..logged.table.scan.terms.len();
+    let values = terms.map(|at| row.get_ref(at).map(db::Datum::from));
+    Ok(encode_key(&values.collect::<Result<Vec<_>, _>>()?))
+}
+
+/// The hash of all values in `row`.
+pub(super) fn hash_image(row: &Row<'_>) -> rusqlite::Result<i64> {
+    let (mut hash, mut bytes) = (Xxh3::new(), Vec::new());
+    for at in 0..row.as_ref().column_count() {
+        bytes.clear();
+        db::encode(row.get_ref(at)?, &mut bytes);
+        hash.update(&bytes);
+    }
+    Ok(hash.digest().cast_signed())
+}
