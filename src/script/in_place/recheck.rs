@@ -5,20 +5,26 @@
 //!
 //! The condition must also hold without the rows that earlier statements have left alone: the children of a row that was
 //! not copied have not been copied either.
+//!
+//! A write without triggers leaves no note. So an exact purge that runs in ranges checks all of its rows again once
+//! another connection has committed.
 
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
-use super::proposal::{Piece, Proposals, Verdict};
+use super::proposal::{Piece, Proposal, Proposals, Verdict};
 use super::propose::Evaluation;
 use crate::analyse::query::{Query, Rows};
 use crate::analyse::{Batched, Verb};
 use crate::db::quote::all;
-use crate::db::{DbError, Pick, Range};
+use crate::db::{DbError, KeyKind, Pick, Range};
 use crate::runner::conflicts::rules::RowStates;
 use crate::statement::key::Key;
+
+/// One query checks neighbouring rowids if they are at most so far apart.
+const GAP_MAX: i64 = 16;
 
 pub(super) const NO_LONGER: &str =
     "the application has written rows that decide whether it is deleted";
@@ -35,7 +41,8 @@ fn deciding<'m>(
 
 /// Whether the writer may evaluate the condition again, with the answers that its functions have given.
 pub(crate) fn needs_answers(batched: &Batched, marks: &[RowStates]) -> bool {
-    deciding(batched, marks).next().is_some()
+    batched.verb == Verb::Delete && !batched.query.calls.is_empty()
+        || deciding(batched, marks).next().is_some()
 }
 
 /// A number that grows with each write of the application to those tables.
@@ -135,6 +142,46 @@ pub(crate) fn under_lock(
         }
     }
     Ok(end)
+}
+
+/// For an exact purge: passes over the proposals before `end` whose rows no longer match. The caller holds the write lock.
+pub(super) fn skip_unmatched(
+    conn: &Connection,
+    batched: &Batched,
+    piece: &mut Piece,
+    end: usize,
+) -> Result<(), DbError> {
+    if batched.verb != Verb::Delete || !batched.is_repeatable || batched.query.is_ordered() {
+        return Ok(());
+    }
+    // A call has no answer if its arguments have changed, and would fail the query for its neighbours.
+    let gap_max = if batched.query.calls.is_empty() { GAP_MAX } else { 0 };
+    let are_near = |first: &Proposal, next: &Proposal| {
+        let gap = first.key.rowid().zip(next.key.rowid()).and_then(|(a, b)| b.checked_sub(a));
+        gap.is_some_and(|gap| (1..=gap_max).contains(&gap)) && first.key != Key::Integer(i64::MIN)
+    };
+    let has_rowids = batched.driver().is_some_and(|table| table.key_kind != KeyKind::WithoutRowid);
+    let query = batched.query.keys_only();
+    let rows = &piece.proposals.rows[piece.next..end];
+    for near in rows.chunk_by(|first, next| has_rowids && are_near(first, next)) {
+        let mut found = None;
+        if let [first, .., last] = near {
+            let after = first.key.rowid().map(|rowid| Key::Integer(rowid - 1).position());
+            let range = Range { after, through: last.key.position(), rows: 0 };
+            found = matching(conn, &query, Pick::Range(&range))?;
+        }
+        for Proposal { key, .. } in near {
+            let alone = || matching(conn, &query, Pick::One(&key.position().0));
+            let matches = match &found {
+                Some(found) => found.contains(key),
+                None => piece.answers.get_mut().recall(alone)?.is_some_and(|own| !own.is_empty()),
+            };
+            if !matches {
+                piece.verdicts.entry(key.clone()).or_insert(Verdict::Skipped);
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Checks stored proposals, which are in the table's order, just before they are written. Their condition is too costly

@@ -20,7 +20,7 @@ use super::{recheck, stragglers};
 use crate::analyse::rehearse::Step;
 use crate::analyse::{Batched, Verb};
 use crate::db::violation::RowError;
-use crate::db::{DbError, Doing};
+use crate::db::{DbError, Doing, Sql};
 use crate::job::budget::TransactionBudget;
 use crate::job::error::{Result, RunError};
 use crate::job::state::ChangeRow;
@@ -80,6 +80,8 @@ pub(crate) struct Batch<'b> {
     pub skips_errors: bool,
     pub evaluates_in_lock: bool,
     pub gives_up: bool,
+    /// The connection's `data_version` before the first proposal was made, if this process has made all.
+    pub data_version: Option<i64>,
     /// After its time, no further rows are begun.
     pub budget: TransactionBudget,
     pub stored: Stored,
@@ -177,6 +179,9 @@ impl Batch<'_> {
         if self.source != Source::Staged {
             recheck::under_lock(conn, self.batched, self.marks, piece, end, self.budget.time)
                 .map(|checked| end = checked)?;
+        }
+        if self.ledger.is_exact_purge && Some(conn.setting("data_version")?) != self.data_version {
+            recheck::skip_unmatched(conn, self.batched, piece, end)?;
         }
         self.pins.leave_uncopied(conn, self.marks, piece, end)?;
         self.leave_orphaned(conn, piece, end)?;

@@ -86,6 +86,8 @@ pub(crate) struct Writer<'w> {
     pub evaluates_in_lock: bool,
     /// Whether a row that has changed since its evaluation is left alone, because it keeps changing.
     pub gives_up: bool,
+    /// See [`Batch::data_version`].
+    data_version: Option<i64>,
     /// The rows that the other statements of the file have passed, and have in all.
     others: (u64, u64),
     queue: VecDeque<Piece>,
@@ -122,6 +124,7 @@ impl<'w> Writer<'w> {
             feed,
             method: Tally::new(runner, (step, batched)),
             others,
+            data_version: staged.is_none().then(|| runner.job.session.data_version()).transpose()?,
             finds_collisions: batched.may_replace(),
             to_verify: None,
             unsent: Vec::new(),
@@ -370,6 +373,7 @@ impl<'w> Writer<'w> {
             skips_errors: runner.job.options.sql.skip_errors,
             evaluates_in_lock: self.evaluates_in_lock,
             gives_up: self.gives_up,
+            data_version: self.data_version,
             drain: &mut runner.drain,
             budget,
             stored: Stored::default(),

@@ -149,7 +149,19 @@ impl Batch<'_, '_> {
         // A deferred constraint fails at the commit, for any of the rows.
         *self.attempt =
             Attempt { rows: 0..done, statement: self.work.sweep.deleting, ..Attempt::default() };
+        self.note_own_writes()?;
         Ok((done, self.record()?))
+    }
+
+    /// Keeps the watch from taking the batch's writes for those of the application.
+    fn note_own_writes(&self) -> Result<(), DbError> {
+        let Work { verdicts, capture, sweep, .. } = &*self.work;
+        let Some(watch) = verdicts.watch() else { return Ok(()) };
+        let events = self.events.iter().flatten();
+        let captured = events.map(|event| (capture.shapes[event.shape].table.as_str(), &event.key));
+        let entries = self.blocks.iter().flat_map(|block| &block.entries);
+        let fed = entries.map(|entry| (sweep.selection.table.name.as_str(), &entry.key));
+        watch.note_own(self.conn, &captured.chain(fed).collect::<Vec<_>>())
     }
 
     fn find_latecomers(&self, rows: &[Picked]) -> Result<Joining, DbError> {

@@ -23,6 +23,7 @@ mod selection;
 mod siblings;
 mod sweep;
 mod ties;
+mod unlogged;
 mod verdicts;
 
 pub(crate) use self::bounds::warn_of_untied;

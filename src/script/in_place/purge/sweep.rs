@@ -53,8 +53,6 @@ const MOVED_KEYS: usize = 256;
 pub(super) struct Sweeper<'s> {
     work: Work<'s>,
     queue: Queue,
-    /// Whether the condition is costly to evaluate for a few keys; `None` until that has been needed.
-    is_costly: Option<bool>,
     finds_collisions: bool,
     /// The most keys of a transaction: while a row that fails is looked for, and since one was too long.
     suspects: usize,
@@ -137,7 +135,6 @@ impl<'s> Sweeper<'s> {
             missing_index: cost::missing_index(runner, (purge, sweep), &queries)?,
             queue: Queue { rows: Vec::new(), done: progress.keys_done(), total: picks.keys },
             work,
-            is_costly: None,
             finds_collisions: false,
             suspects: usize::MAX,
             ceiling: usize::MAX,
@@ -264,16 +261,17 @@ impl<'s> Sweeper<'s> {
         Ok(())
     }
 
-    /// Whether there is something to do for an outdated snapshot before the lock is taken again.
-    fn must_prepare(&self) -> bool {
+    /// Whether an outdated snapshot is to be replaced before the lock is taken again.
+    fn must_refresh(&self) -> bool {
         let verdicts = &self.work.verdicts;
-        verdicts.is_outdated()
-            && self.is_costly.is_none_or(|is_costly| is_costly && verdicts.debt.is_zero())
+        verdicts.is_outdated() && verdicts.is_costly == Some(true) && verdicts.debt.is_zero()
     }
 
     /// Measures the condition for one group, and takes a new snapshot if it is costly.
     fn prepare_verdicts(&mut self, runner: &mut Runner<'_, '_>) -> Result<()> {
-        if self.must_prepare() && self.is_costly.is_none() {
+        self.work.verdicts.sweep_watch(runner)?;
+        let verdicts = &self.work.verdicts;
+        if verdicts.is_costly.is_none() && (verdicts.is_outdated() || verdicts.is_doubted()) {
             let (count, conn, mut steps) = (self.queue.fill(runner, 1)?, runner.job.conn(), 0);
             let keys: Vec<_> = self.queue.rows[..count].iter().map(|row| &row.key).collect();
             until_cancelled(conn, &runner.job.options.cancel, "evaluating a condition", || {
@@ -281,9 +279,9 @@ impl<'s> Sweeper<'s> {
                 let failure = self.work.verdicts.rejected(conn, (&keys, &[]), &mut steps).err();
                 Ok(failure.map(row_error).transpose()?)
             })?;
-            self.is_costly = Some(cost::is_costly(steps, count));
+            self.work.verdicts.is_costly = Some(cost::is_costly(steps, count));
         }
-        if self.must_prepare() {
+        if self.must_refresh() {
             self.work.verdicts.refresh(runner)?;
             self.work.floor = Floor::default();
         }
@@ -327,7 +325,8 @@ impl<'s> Sweeper<'s> {
             let Some(deadline) = self.work.drain(conn, (&mut runner.drain, marks), budget)? else {
                 return Ok((0, Vec::new()));
             };
-            if self.work.verdicts.is_outdated() != was_outdated {
+            if self.work.verdicts.is_outdated() != was_outdated || self.work.verdicts.is_undecided()
+            {
                 return Ok((0, Vec::new()));
             }
             self.work.verdicts.read_marks(conn)?;
@@ -407,8 +406,10 @@ impl<'s> Sweeper<'s> {
                 &format!("a batch of this purge blocked writers for {} ms", hold.as_millis()),
             );
         }
-        if has_floor && self.work.verdicts.is_outdated() && self.work.sweep.tied.is_empty() {
-            self.is_costly = Some(true);
+        let verdicts = &mut self.work.verdicts;
+        let has_evaluated = verdicts.is_outdated() || verdicts.is_doubted();
+        if has_floor && has_evaluated && self.work.sweep.tied.is_empty() {
+            verdicts.is_costly = Some(true);
         }
         for row in self.queue.rows.drain(..keys) {
             self.work.refused.remove(&row.key);

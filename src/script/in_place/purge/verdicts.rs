@@ -3,6 +3,9 @@
 //! What a snapshot has found holds until the application writes something that the condition reads. From then on, each
 //! batch evaluates the condition for its keys under the lock. If that is costly, a new snapshot may take its place.
 //! The user's functions give their answers for those keys before the lock is taken.
+//!
+//! A write without triggers leaves no note. So an exact purge *doubts* its snapshot after any commit of another connection,
+//! and evaluates the condition too. For a costly one, a [watch](super::unlogged) confirms the next snapshot instead.
 
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
@@ -11,6 +14,7 @@ use rusqlite::{Connection, StatementStatus};
 
 use super::plan::{Purge, Sweep};
 use super::selection::fill_batch;
+use super::unlogged::{ConditionWatch, Finding};
 use super::{narrow, newest};
 use crate::analyse::Batched;
 use crate::analyse::constants::with_literal_instant;
@@ -41,11 +45,23 @@ enum Snapshot {
     Outdated,
 }
 
+/// What is known about the writes without triggers since the last snapshot.
+enum Unlogged {
+    /// With `--in-place`, only notes count.
+    Ignored,
+    /// No other connection has committed.
+    None,
+    Possible,
+    /// The flag says that the last check could not tell.
+    Watched(Box<ConditionWatch>, bool),
+}
+
 pub(super) struct Verdicts<'v> {
     statement: &'v Batched,
     /// The queries for the matching keys of a batch, and for all, without the statement's `WITH` clause.
     check: String,
     all: String,
+    sweep: &'v Sweep,
     table: &'v Table,
     /// Each table that the condition reads, with the condition for the notes that matter.
     watched: Vec<(RowStates, String)>,
@@ -58,6 +74,9 @@ pub(super) struct Verdicts<'v> {
     checks_present: bool,
     pub data_version: Option<i64>,
     snapshot: Snapshot,
+    unlogged: Unlogged,
+    /// Whether the condition is costly to evaluate for a few keys; `None` until that has been needed.
+    pub is_costly: Option<bool>,
     /// The sorted [`number`]s of the matching keys; `None` in the snapshot that has picked them.
     matching: Option<Vec<u64>>,
     /// See [`recheck::stand_ins`]. Only the tables that earlier statements have read can have any.
@@ -141,6 +160,7 @@ impl<'v> Verdicts<'v> {
             statement,
             check: narrow::check_sql(catalog, &checked),
             all: checked.keys_sql(),
+            sweep,
             table: &sweep.selection.table,
             watched,
             seen,
@@ -151,6 +171,8 @@ impl<'v> Verdicts<'v> {
             checks_present: is_exact && purge.steps[sweep.selecting].compares_now,
             data_version: None,
             snapshot: Snapshot::Used,
+            unlogged: if is_exact { Unlogged::None } else { Unlogged::Ignored },
+            is_costly: None,
             matching: None,
             read_earlier: if follows_copy { runner.marks.clone() } else { Vec::new() },
             without_uncopied: None,
@@ -171,6 +193,48 @@ impl<'v> Verdicts<'v> {
 
     pub fn is_outdated(&self) -> bool {
         self.snapshot == Snapshot::Outdated
+    }
+
+    /// Whether a write without triggers may have outdated the snapshot.
+    pub fn is_doubted(&self) -> bool {
+        matches!(self.unlogged, Unlogged::Possible)
+    }
+
+    /// Whether the last look at the application's writes needs work outside of the lock, before a batch can run.
+    pub fn is_undecided(&self) -> bool {
+        !self.is_outdated()
+            && (self.is_doubted() && self.is_costly.is_none()
+                || matches!(self.unlogged, Unlogged::Watched(_, true)))
+    }
+
+    pub fn watch(&self) -> Option<&ConditionWatch> {
+        if let Unlogged::Watched(watch, _) = &self.unlogged { Some(watch) } else { None }
+    }
+
+    /// Before the lock is taken: has the watch read the latest writes.
+    pub fn sweep_watch(&mut self, runner: &mut Runner<'_, '_>) -> Result<()> {
+        if let Unlogged::Watched(watch, _) = &mut self.unlogged
+            && watch.sweep(runner, self.last_rowid)? == Finding::Outdated
+        {
+            self.note_snapshot(true);
+        }
+        Ok(())
+    }
+
+    /// Whether a write without triggers has outdated the snapshot, or must be taken to have.
+    fn read_unlogged(&mut self, conn: &Connection, has_company: bool) -> Result<bool> {
+        Ok(match &mut self.unlogged {
+            Unlogged::Watched(watch, is_undecided) => {
+                let finding = watch.check(conn, self.last_rowid)?;
+                *is_undecided = finding == Finding::Undecided;
+                finding == Finding::Outdated
+            }
+            Unlogged::None | Unlogged::Possible if has_company => {
+                self.unlogged = Unlogged::Possible;
+                self.is_costly == Some(true) || self.has_calls()
+            }
+            _ => false,
+        })
     }
 
     /// Whether the snapshot that has picked the keys is outdated, or has been replaced.
@@ -203,12 +267,12 @@ impl<'v> Verdicts<'v> {
     }
 
     /// Looks at the application's latest writes. Call it under the lock, before the notes become marks.
-    pub fn read_notes(&mut self, conn: &Connection) -> Result<(), DbError> {
+    pub fn read_notes(&mut self, conn: &Connection) -> Result<()> {
         if self.is_outdated() {
             return Ok(());
         }
-        let mut is_outdated =
-            self.reads_virtual_table && Some(conn.setting("data_version")?) != self.data_version;
+        let has_company = Some(conn.setting("data_version")?) != self.data_version;
+        let mut is_outdated = self.reads_virtual_table && has_company;
         for (marks, matters) in &self.watched {
             let (last, drained) = marks.write_log.last_notes(conn)?;
             let seen = self.seen.insert(marks.table.name.clone(), last).unwrap_or_default();
@@ -220,12 +284,20 @@ impl<'v> Verdicts<'v> {
             is_outdated |= drained > seen
                 || last > seen && conn.has(WHAT, &sql, (last - seen, self.last_rowid))?;
         }
+        let is_outdated = is_outdated || self.read_unlogged(conn, has_company)?;
+        self.note_snapshot(is_outdated);
+        Ok(())
+    }
+
+    fn note_snapshot(&mut self, is_outdated: bool) {
+        if is_outdated && self.watch().is_some() {
+            self.unlogged = Unlogged::Possible;
+        }
         if self.snapshot == Snapshot::New {
             self.wasted = if is_outdated { self.wasted + 1 } else { 0 };
             self.debt = self.debt.saturating_mul(2_u32.saturating_pow(self.wasted));
         }
         self.snapshot = if is_outdated { Snapshot::Outdated } else { Snapshot::Used };
-        Ok(())
     }
 
     /// Looks for rows that earlier statements have left alone. Call it after the notes have become marks.
@@ -249,6 +321,9 @@ impl<'v> Verdicts<'v> {
         let width = self.table.scan.terms.len();
         let appended = self.last_rowid.map(|_| self.table);
         self.data_version = Some(runner.job.session.data_version()?);
+        let is_exact = !matches!(self.unlogged, Unlogged::Ignored);
+        let watch = is_exact.then(|| ConditionWatch::begin(runner, self.statement, self.sweep));
+        let watch = watch.transpose()?;
         let found = Reading::new(runner).long_snapshot(runner, |conn| {
             let mut keys =
                 conn.all(WHAT, &sql, [], |row| Ok(number(&Key::in_row(row, 0..width))))?;
@@ -266,6 +341,11 @@ impl<'v> Verdicts<'v> {
             found => {
                 (self.matching, self.seen, self.last_rowid) = found?;
                 self.snapshot = Snapshot::New;
+                self.unlogged = match watch {
+                    Some(Some(watch)) => Unlogged::Watched(Box::new(watch), false),
+                    Some(None) => Unlogged::None,
+                    None => Unlogged::Ignored,
+                };
             }
         }
         Ok(())
@@ -278,13 +358,19 @@ impl<'v> Verdicts<'v> {
         (keys, changed): (&[&'k Key], &[&'k Key]),
         steps: &mut u64,
     ) -> Result<HashSet<&'k Key>, DbError> {
-        let mut rejected = HashSet::new();
+        let (mut rejected, mut changed) = (HashSet::new(), changed.to_vec());
+        if let Some(watch) = self.watch().filter(|watch| !watch.rewritten.is_empty()) {
+            let known: HashSet<&Key> = changed.iter().copied().collect();
+            let rewritten = keys.iter().filter(|key| watch.rewritten.contains(**key));
+            changed.extend(rewritten.filter(|key| !known.contains(**key)));
+        }
+        let changed = &changed[..];
         if let Some(matching) = self.matching.as_ref().filter(|_| !self.is_outdated()) {
             let changed: HashSet<&Key> = changed.iter().copied().collect();
             let unchanged = keys.iter().filter(|key| !changed.contains(**key));
             rejected.extend(unchanged.filter(|key| matching.binary_search(&number(key)).is_err()));
         }
-        let doubted = if self.is_outdated() { keys } else { changed };
+        let doubted = if self.is_outdated() || self.is_doubted() { keys } else { changed };
         let own = (!doubted.is_empty()).then(|| (self.check_sql(), doubted));
         let mut queries = Vec::from_iter(own);
         queries.extend(self.without_uncopied.clone().map(|sql| (sql, keys)));

@@ -1,0 +1,112 @@
+//! Finds out whether a write without triggers has outdated the snapshot of a condition that is costly to evaluate.
+//!
+//! A cheap condition needs no watch: once another connection has committed, each batch evaluates it for its keys.
+
+use std::collections::HashSet;
+
+use rusqlite::Connection;
+
+use super::plan::Sweep;
+use crate::analyse::Batched;
+use crate::db::DbError;
+use crate::job::error::Result;
+use crate::job::unlogged::{CellWatch, Changed, LoggedTable};
+use crate::runner::Runner;
+use crate::runner::conflicts::rules::RowStates;
+use crate::statement::key::Key;
+
+/// The most rows that are remembered because their own cells have changed.
+const REWRITTEN_MAX: usize = 1 << 16;
+/// How often in a row a check may ask for a sweep.
+const UNDECIDED_MAX: u32 = 3;
+/// The number of the watched table that stands for the cells that the condition reads in the row itself.
+const OWN_CELLS: usize = 0;
+
+/// What a watch says about the snapshot that began after it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Finding {
+    Holds,
+    /// Also if the watch cannot tell.
+    Outdated,
+    /// [`ConditionWatch::sweep`] must come first.
+    Undecided,
+}
+
+pub(super) struct ConditionWatch {
+    cells: CellWatch,
+    /// The rows whose own cells have changed. Their batches evaluate the condition for them.
+    pub rewritten: HashSet<Key>,
+    undecided: u32,
+}
+
+impl ConditionWatch {
+    /// Watches what the condition of `statement` reads for `sweep`.
+    pub fn begin(
+        runner: &Runner<'_, '_>,
+        statement: &Batched,
+        sweep: &Sweep,
+    ) -> Result<Option<Self>> {
+        let own: Vec<String> = statement.own_reads.iter().cloned().collect();
+        let mut tables = vec![LoggedTable::of_cells(&sweep.selection.table, &own)];
+        for (name, columns) in &sweep.reads {
+            let columns: Vec<String> = columns.iter().cloned().collect();
+            let marks = RowStates::of(&runner.marks, name);
+            tables.extend(marks.map(|marks| LoggedTable::of_cells(&marks.table, &columns)));
+        }
+        let equipment = runner.ledger.equipment(runner.job.options);
+        let cells = CellWatch::begin(runner.job, &equipment, tables)?;
+        Ok(cells.map(|cells| Self { cells, rewritten: HashSet::new(), undecided: 0 }))
+    }
+
+    /// Reads the latest writes without the lock, so that the next check is short. Rows beyond `last_rowid` save no row.
+    pub fn sweep(
+        &mut self,
+        runner: &mut Runner<'_, '_>,
+        last_rowid: Option<i64>,
+    ) -> Result<Finding> {
+        let Some(changed) = self.cells.sweep(runner.job)? else { return Ok(Finding::Outdated) };
+        Ok(self.judge(runner.job.conn(), changed, last_rowid)?)
+    }
+
+    /// Reads the rest under the lock, before the batch writes.
+    pub fn check(&mut self, conn: &Connection, last_rowid: Option<i64>) -> Result<Finding> {
+        let Some(changed) = self.cells.check(conn)? else {
+            self.undecided += 1;
+            return Ok(if self.undecided > UNDECIDED_MAX {
+                Finding::Outdated
+            } else {
+                Finding::Undecided
+            });
+        };
+        self.undecided = 0;
+        Ok(self.judge(conn, changed, last_rowid)?)
+    }
+
+    fn judge(
+        &mut self,
+        conn: &Connection,
+        changed: Changed,
+        last_rowid: Option<i64>,
+    ) -> Result<Finding, DbError> {
+        let is_appended =
+            |key: Key| key.rowid().zip(last_rowid).is_some_and(|(id, last)| id > last);
+        for (at, positions) in changed.into_iter().enumerate() {
+            if at == OWN_CELLS {
+                self.rewritten.extend(positions.iter().map(Key::at));
+            } else if !positions.iter().map(Key::at).all(is_appended) {
+                return Ok(Finding::Outdated);
+            }
+            self.cells.note(conn, at, positions)?;
+        }
+        Ok(if self.rewritten.len() > REWRITTEN_MAX { Finding::Outdated } else { Finding::Holds })
+    }
+
+    /// Notes the rows that a batch has `written` itself, each with the name of its table.
+    pub fn note_own(&self, conn: &Connection, written: &[(&str, &Key)]) -> Result<(), DbError> {
+        for (at, logged) in self.cells.tables().iter().enumerate() {
+            let own = written.iter().filter(|(table, _)| *table == logged.table.name);
+            self.cells.note(conn, at, own.map(|(_, key)| key.position()))?;
+        }
+        Ok(())
+    }
+}
