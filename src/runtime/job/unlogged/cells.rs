@@ -20,7 +20,7 @@ use std::sync::Arc;
 use rusqlite::{Connection, Row, params_from_iter};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::notes::{Numbered, decode, encode_key, select_row};
+use super::notes::{Notes, Numbered, decode, encode_key, select_row};
 use super::{LoggedTable, Missing, Start, UnloggedWrites, WHAT};
 use crate::connection::Equipment;
 use crate::db::quote::ident;
@@ -75,22 +75,7 @@ impl CellWatch {
         at: usize,
         keys: impl IntoIterator<Item = Position>,
     ) -> Result<(), DbError> {
-        let (logged, notes) = (&self.tables()[at], self.0.notes.lock());
-        let notes = notes.begin()?;
-        for key in keys {
-            let key = encode_key(&key.0);
-            let (own_key, hash) = read_row(conn, logged, &key)?;
-            // A collation may have found the row under another spelling of its key.
-            for key in [Some(&key), own_key.as_ref().filter(|own| **own != key)].iter().flatten() {
-                if logged.log == super::Log::OldCells {
-                    let sql = "INSERT OR IGNORE INTO former SELECT tbl, hash, key FROM rows \
-                               WHERE tbl = ?1 AND key = ?2 AND hash <> 0 AND hash <> ?3";
-                    notes.run(WHAT, sql, (at, key, hash))?;
-                }
-                notes.run(WHAT, "REPLACE INTO rows VALUES (?1, ?2, ?3, 0)", (at, key, hash))?;
-            }
-        }
-        notes.commit().doing(WHAT)
+        note(&self.0.notes.lock(), conn, (at, &self.tables()[at]), keys)
     }
 
     /// For [`super::Log::OldCells`]: records that the caller has removed the results of the images that the query
@@ -141,6 +126,30 @@ impl CellWatch {
 
 fn into_keys(missing: Missing) -> Changed {
     missing.into_iter().map(|keys| keys.into_iter().map(Position).collect()).collect()
+}
+
+/// See [`CellWatch::note`].
+pub(super) fn note(
+    notes: &Notes,
+    conn: &Connection,
+    (at, logged): Numbered<'_>,
+    keys: impl IntoIterator<Item = Position>,
+) -> Result<(), DbError> {
+    let notes = notes.begin()?;
+    for key in keys {
+        let key = encode_key(&key.0);
+        let (own_key, hash) = read_row(conn, logged, &key)?;
+        // A collation may have found the row under another spelling of its key.
+        for key in [Some(&key), own_key.as_ref().filter(|own| **own != key)].iter().flatten() {
+            if logged.log == super::Log::OldCells {
+                let sql = "INSERT OR IGNORE INTO former SELECT tbl, hash, key FROM rows \
+                               WHERE tbl = ?1 AND key = ?2 AND hash <> 0 AND hash <> ?3";
+                notes.run(WHAT, sql, (at, key, hash))?;
+            }
+            notes.run(WHAT, "REPLACE INTO rows VALUES (?1, ?2, ?3, 0)", (at, key, hash))?;
+        }
+    }
+    notes.commit().doing(WHAT)
 }
 
 /// Records in `notes` that the row at `key` no longer has the cells of the baseline, whose hash is `former`.

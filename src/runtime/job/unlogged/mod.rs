@@ -38,7 +38,7 @@ use crate::connection::Equipment;
 use crate::db::locks::LockWatch;
 use crate::db::quote::list;
 use crate::db::raw_pages::RawPages;
-use crate::db::{Datum, DbError, Sql, Table, threads};
+use crate::db::{self, Datum, DbError, Position, Sql, Table, threads};
 use crate::job::Job;
 use crate::job::error::Result;
 
@@ -163,9 +163,15 @@ impl UnloggedWrites {
         self.was_complete.load(Relaxed)
     }
 
-    /// Notes the present state of the rows of table number `at` whose images the query `images` returns.
+    /// Notes the present state of the rows of table number `at` whose images the query `images` returns. For a table
+    /// without a log, it returns only their keys.
     pub fn note(&self, conn: &Connection, at: usize, images: &str) -> Result<(), DbError> {
-        self.notes.lock().note(conn, (at, &self.shared.tables[at]), images)
+        let (notes, logged) = (self.notes.lock(), &self.shared.tables[at]);
+        if logged.log_name().is_some() {
+            return notes.note(conn, (at, logged), images);
+        }
+        let keys = conn.all(WHAT, images, [], |row| db::cells(row).map(Position))?;
+        cells::note(&notes, conn, (at, logged), keys)
     }
 
     /// Returns `None` if such writes cannot be told or repeated, so that the caller must confirm its results again.
@@ -173,9 +179,9 @@ impl UnloggedWrites {
     pub fn sweep(&self, data_version: i64, leave: &AtomicBool) -> Result<Option<Missing>> {
         let (mut baseline, notes) = (self.shared.baseline.lock(), self.notes.lock());
         let missing = baseline.advance(&self.shared.tables, &notes, leave)?;
-        if self.shared.tables.iter().any(|logged| logged.log_name().is_some()) {
-            notes.clear()?;
-        }
+        let logged =
+            self.shared.tables.iter().enumerate().filter(|(_, table)| table.log_name().is_some());
+        logged.map(|(at, _)| at).try_for_each(|at| notes.clear(at))?;
         let is_complete = missing.as_ref().is_some_and(|all| all.iter().all(Vec::is_empty));
         self.was_complete.store(is_complete, Relaxed);
         self.data_version.store(data_version, Relaxed);

@@ -34,8 +34,10 @@ impl Notes {
         self.0.unchecked_transaction().doing(WHAT)
     }
 
-    pub fn clear(&self) -> Result<(), DbError> {
-        self.0.execute_batch("DELETE FROM rows; DELETE FROM images").doing(WHAT)
+    /// Forgets the notes about table number `at`.
+    pub fn clear(&self, at: usize) -> Result<(), DbError> {
+        let sql = format!("DELETE FROM rows WHERE tbl = {at}; DELETE FROM images WHERE tbl = {at}");
+        self.0.execute_batch(&sql).doing(WHAT)
     }
 
     /// See [`super::UnloggedWrites::note`].

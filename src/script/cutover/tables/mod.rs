@@ -119,8 +119,8 @@ impl<'p> CutoverTables<'p> {
                 });
             }
         }
-        let (logs, suspects) =
-            (plan.tracked().into_iter().map(log).collect(), Suspects(format!("{prefix}suspects")));
+        let logs: Vec<_> = plan.tracked().into_iter().map(log).collect();
+        let suspects = Suspects(format!("{prefix}suspects"));
         Self {
             candidates: Candidates::new(plan, &prefix),
             row_counts: RowCounts::new(plan),
@@ -130,8 +130,8 @@ impl<'p> CutoverTables<'p> {
             no_veto: copies.iter().map(|_| NoVeto::default()).collect(),
             prefix,
             copies,
+            unlogged: Unlogged::new(plan, &logs),
             logs,
-            unlogged: Unlogged::default(),
             kept_ids,
             prebuilt,
             copy_indexes,

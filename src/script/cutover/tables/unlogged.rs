@@ -6,19 +6,29 @@ use parking_lot::RwLock;
 use rusqlite::{Connection, params_from_iter};
 
 use super::write_log::{Images, SourceLog};
+use crate::cutover::analyse::plan::Plan;
 use crate::cutover::pace;
 use crate::cutover::setback::Setback;
+use crate::cutover::special::search_index::WatchedIndex;
 use crate::db::{Datum, DbError, Sql, keys};
 use crate::job::Job;
 use crate::job::error::Result;
-use crate::runner::unlogged::{LoggedTable, Start, UnloggedWrites};
+use crate::runner::unlogged::{LoggedTable, Missing, Start, UnloggedWrites};
 
 /// The images that one transaction adds.
 const BATCH_IMAGES: usize = 1024;
 
 /// Its methods do nothing while it does not watch.
-#[derive(Default)]
-pub(crate) struct Unlogged(RwLock<Option<UnloggedWrites>>);
+pub(crate) struct Unlogged {
+    watch: RwLock<Option<Watch>>,
+    indexes: Vec<WatchedIndex>,
+}
+
+struct Watch {
+    writes: UnloggedWrites,
+    /// For each inner table of a search index, its number among the watched tables and that of its index.
+    inner_tables: Vec<(usize, usize)>,
+}
 
 /// What a check under the write lock has found.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -31,41 +41,61 @@ pub(crate) enum Found {
 }
 
 impl Unlogged {
-    /// Begins to watch the sources of `logs`, unless it does. `conn` is the job's connection.
+    pub fn new(plan: &Plan, logs: &[SourceLog<'_>]) -> Self {
+        Self { watch: RwLock::default(), indexes: WatchedIndex::all(plan, logs) }
+    }
+
+    /// Begins to watch the sources of `logs` and the refilled search indexes, unless it does. `conn` is the job's connection.
     pub fn begin(&self, conn: &Connection, start: &Start, logs: &[SourceLog<'_>]) -> Result<()> {
-        let mut watch = self.0.write();
-        if watch.is_none() {
-            *watch =
-                UnloggedWrites::begin(conn, start, logs.iter().map(SourceLog::logged).collect())?;
+        let mut watch = self.watch.write();
+        if watch.is_some() {
+            return Ok(());
         }
+        let mut tables: Vec<_> = logs.iter().map(SourceLog::logged).collect();
+        let mut inner_tables = Vec::new();
+        for (number, index) in self.indexes.iter().enumerate() {
+            if let Some(inner) = index.read_inner_table(conn)? {
+                inner_tables.push((tables.len(), number));
+                tables.push(inner);
+            }
+        }
+        *watch = UnloggedWrites::begin(conn, start, tables)?
+            .map(|writes| Watch { writes, inner_tables });
         Ok(())
     }
 
     pub fn end(&self) {
-        self.0.write().take();
+        self.watch.write().take();
     }
 
     /// Announces that these `images` are dealt with next.
     pub fn note(&self, conn: &Connection, images: Images<'_>) -> Result<(), DbError> {
-        let Some(watch) = &*self.0.read() else { return Ok(()) };
-        let tables = watch.tables().iter().enumerate();
+        let Some(Watch { writes, inner_tables }) = &*self.watch.read() else { return Ok(()) };
+        for (at, index) in inner_tables.iter().map(|(at, number)| (*at, &self.indexes[*number])) {
+            if index.log == images.log.name {
+                writes.note(conn, at, &images.select(&index.rowid))?;
+            }
+        }
+        let tables = writes.tables().iter().enumerate();
         let mut own = tables.filter(|(_, logged)| logged.log_name() == Some(&images.log.name));
-        own.try_for_each(|(at, logged)| watch.note(conn, at, &images.select(&logged.image_sql())))
+        own.try_for_each(|(at, logged)| writes.note(conn, at, &images.select(&logged.image_sql())))
     }
 
     /// Adds what the logs lack, without a long lock.
     ///
     /// # Errors
-    /// [`Setback::NeedsProof`] if the former values of such a row are needed, and unknown.
+    /// [`Setback::NeedsProof`] if the former values of such a row are needed, and unknown; or if a search index was
+    /// written directly.
     pub fn sweep(&self, job: &mut Job<'_>) -> Result<()> {
-        let Some(watch) = &*self.0.read() else { return Ok(()) };
-        if watch.is_quiet(job.conn())? {
+        let Some(watch) = &*self.watch.read() else { return Ok(()) };
+        if watch.writes.is_quiet(job.conn())? {
             return Ok(());
         }
         let data_version = job.session.data_version()?;
-        let missing = pace::read_long(job, |limit| watch.sweep(data_version, &limit.leave))?;
+        let missing = pace::read_long(job, |limit| watch.writes.sweep(data_version, &limit.leave))?;
+        let missing = self.without_indexes(job.conn(), watch, missing)?;
         let missing = missing.ok_or_else(|| Setback::NeedsProof.unwind())?;
-        for (logged, images) in watch.tables().iter().zip(missing) {
+        for (logged, images) in watch.writes.tables().iter().zip(missing) {
             for images in images.chunks(BATCH_IMAGES) {
                 job.commit(None, |conn| Ok(add_images(conn, logged, images)?))?;
             }
@@ -76,17 +106,34 @@ impl Unlogged {
     /// Adds what the logs have lacked since the last sweep, if that is at most `images_max` for each. `conn` holds the
     /// write lock.
     pub fn check(&self, conn: &Connection, images_max: u64) -> Result<Found> {
-        let Some(watch) = &*self.0.read() else { return Ok(Found::Nothing) };
-        let missing = watch.check(conn)?;
+        let Some(watch) = &*self.watch.read() else { return Ok(Found::Nothing) };
+        let missing = self.without_indexes(conn, watch, watch.writes.check(conn)?)?;
         let Some(missing) =
             missing.filter(|all| all.iter().all(|one| one.len() as u64 <= images_max))
         else {
             return Ok(Found::Undecided);
         };
-        for (logged, images) in watch.tables().iter().zip(&missing) {
+        for (logged, images) in watch.writes.tables().iter().zip(&missing) {
             add_images(conn, logged, images)?;
         }
         Ok(if missing.iter().all(Vec::is_empty) { Found::Nothing } else { Found::Writes })
+    }
+
+    /// The images of `missing` that belong into a log. `None` also if a search index was written directly.
+    fn without_indexes(
+        &self,
+        conn: &Connection,
+        watch: &Watch,
+        missing: Option<Missing>,
+    ) -> Result<Option<Missing>, DbError> {
+        let Some(mut missing) = missing else { return Ok(None) };
+        for (at, number) in &watch.inner_tables {
+            let changed = missing.get_mut(*at).map_or_default(std::mem::take);
+            if !self.indexes[*number].is_explained(conn, &changed)? {
+                return Ok(None);
+            }
+        }
+        Ok(Some(missing))
     }
 }
 

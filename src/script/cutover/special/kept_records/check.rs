@@ -1,7 +1,8 @@
 //! Checks the rows of the tables that keep their records: all of them by ranges, and later those that the application writes.
 //!
 //! Checked rows count like copied ones for `--stage` and `--rows-per-second`. All are checked again
-//! after a change of the schema, and after `--prepare`.
+//! after a change of the schema, and after `--prepare`. Nothing watches for writes without triggers between two commands,
+//! so a run that continues also reads the rows of the earlier ones again, before it may switch.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -29,6 +30,7 @@ use crate::lineage::index_types::CopyId;
 use crate::runner::Runner;
 
 const WHAT: &str = "check the rows of a rebuilt table";
+const NO_SLICES: &str = "its rows cannot be checked in slices";
 
 /// The rows that a query reads.
 enum Pick<'p> {
@@ -56,7 +58,26 @@ pub(crate) fn check_all(
     }
     let (done, total) = state::of(runner).rows();
     runner.job.pace.stage(monitor::Stage::Filling, done, total);
-    slices.plan.copies.keys().try_for_each(|at| check_table(runner, slices, writer, at))
+    let (options, copies) = (&runner.job.options.sql, state::of(runner).copies.iter_enumerated());
+    let switches = !options.prepare && !options.no_proof && !runner.job.pace.is_staged();
+    let unwatched: Vec<CopyId> = copies
+        .filter(|(_, progress)| switches && progress.rows_done > 0)
+        .map(|(at, _)| at)
+        .collect();
+    slices.plan.copies.keys().try_for_each(|at| check_table(runner, slices, writer, at))?;
+    for at in unwatched {
+        state::update(runner, |state| state.duplicate_search = Work::Due)?;
+        runner.job.pace.stage(
+            monitor::Stage::Verifying,
+            0,
+            state::of(runner).copies[at].rows_total,
+        );
+        check_ranges(runner, slices, (&writer.tables.copies[at], None), &mut |runner, range| {
+            runner.job.pace.passed(range.rows);
+            Ok(())
+        })?;
+    }
+    Ok(())
 }
 
 fn check_table(
@@ -65,16 +86,38 @@ fn check_table(
     writer: &mut CopyWriter<'_>,
     at: CopyId,
 ) -> Result<()> {
-    let (plan, copy_table) = (slices.plan, &writer.tables.copies[at]);
-    let (copy, progress) = (copy_table.copy, &state::of(runner).copies[at]);
+    let (tables, progress) = (writer.tables, &state::of(runner).copies[at]);
     if progress.is_copied {
         return Ok(());
     }
-    let Some(kept) = copy.kept.as_ref().filter(|_| progress.by_ranges) else {
-        return Err(Setback::NeedsCopies("its rows cannot be checked in slices").unwind());
-    };
-    let (table, after) =
-        (plan.root_table(copy), progress.checkpoint.as_deref().and_then(Position::from_text));
+    if !progress.by_ranges {
+        return Err(Setback::NeedsCopies(NO_SLICES).unwind());
+    }
+    let after = progress.checkpoint.as_deref().and_then(Position::from_text);
+    check_ranges(runner, slices, (&tables.copies[at], after), &mut |runner, range| {
+        runner.job.turn()?;
+        let batch = Batch::new(BatchKind::Unsized, range.rows);
+        writer.counters.commit(runner, (at, Some(batch)), |_, _, tally| {
+            tally.pass_unchanged(range, slices.steps.len());
+            Ok(())
+        })?;
+        copy::count_passed(runner, range.rows);
+        Ok(())
+    })?;
+    writer.counters.update_progress(runner, at, |progress| {
+        (progress.is_copied, progress.rows_total) = (true, progress.rows_done);
+    })
+}
+
+/// Checks the rows of a table `after` a position on other threads, and gives each range to `pass` in turn.
+fn check_ranges(
+    runner: &mut Runner<'_, '_>,
+    slices: &SliceRunner<'_>,
+    (copy_table, after): (&CopyTable<'_>, Option<Position>),
+    pass: &mut dyn FnMut(&mut Runner<'_, '_>, &Range) -> Result<()>,
+) -> Result<()> {
+    let (copy, table) = (copy_table.copy, slices.plan.root_table(copy_table.copy));
+    let kept = copy.kept.as_ref().ok_or_else(|| Setback::NeedsCopies(NO_SLICES).unwind())?;
     let (rows, limit) = (range_rows(runner, slices, copy)?, SliceLimit::default());
     let cut = |hand_out: HandOut<'_, Range>| {
         let splitter = Splitter::new(table, rows, after.clone()).weighing(8);
@@ -88,12 +131,9 @@ fn check_table(
     let threads = runner.job.threads_beside_writers();
     std::thread::scope(|scope| {
         let mut checked = ordered(scope, (threads, threads + 2), &cut, &work)?;
-        let saved = save_checkpoints(runner, writer, at, slices.steps.len(), &mut checked);
+        let passed = pass_all(runner, &mut checked, pass);
         limit.leave.store(true, Relaxed);
-        saved
-    })?;
-    writer.counters.update_progress(runner, at, |progress| {
-        (progress.is_copied, progress.rows_total) = (true, progress.rows_done);
+        passed
     })
 }
 
@@ -105,23 +145,15 @@ fn range_rows(runner: &Runner<'_, '_>, slices: &SliceRunner<'_>, copy: &CopyPlan
     Ok(bounds.into_iter().flatten().fold(most, u64::min).max(1))
 }
 
-fn save_checkpoints(
+fn pass_all(
     runner: &mut Runner<'_, '_>,
-    writer: &mut CopyWriter<'_>,
-    at: CopyId,
-    steps: usize,
     checked: &mut Ordered<Range>,
+    pass: &mut dyn FnMut(&mut Runner<'_, '_>, &Range) -> Result<()>,
 ) -> Result<()> {
     loop {
         pace::await_next(runner.job, checked)?;
         let Some(range) = checked.next().transpose()? else { return Ok(()) };
-        runner.job.turn()?;
-        let batch = Batch::new(BatchKind::Unsized, range.rows);
-        writer.counters.commit(runner, (at, Some(batch)), |_, _, tally| {
-            tally.pass_unchanged(&range, steps);
-            Ok(())
-        })?;
-        copy::count_passed(runner, range.rows);
+        pass(runner, &range)?;
     }
 }
 
