@@ -1,6 +1,7 @@
 //! What is refused of a SQL file before anything is written, and how a file begins or continues.
 
 mod offer;
+mod purge_edits;
 mod stated_keys;
 
 use std::borrow::Cow;
@@ -32,14 +33,14 @@ use crate::runner::conflicts::checks::lost;
 use crate::runner::conflicts::needs::{self, check_is_free};
 use crate::runner::replicated::{Surveys, check_sources, list_surveyed};
 
+use crate::analyse::Refusal;
 use crate::analyse::attached::check_is_other;
 use crate::analyse::references::{check_dangling, check_independent_of_keys};
 use crate::analyse::rehearse::{Step, copy_schema, place, refused, rehearse, statements};
-use crate::analyse::{Refusal, Verb};
 use crate::connection::Equipment;
 use crate::statement::history::members::StoredGroup;
-use crate::statement::ledger::Ledger;
 use crate::statement::ledger::phase::has_no_effect;
+use crate::statement::ledger::{Current, Ledger};
 use crate::warning::{Concern, RunWarning};
 
 /// What the check before a run has found out.
@@ -251,6 +252,7 @@ fn judge_once(
         options,
     };
     let decision = pending.decide(Occasion::Check)?;
+    purge_edits::check_still_purges(&pending, &decision)?;
     if let Decision::InPlace { cascades, .. } = &decision {
         if found.is_none() {
             super::in_place::rebuild::check(conn, migration, &ledger, &steps, options)?;
@@ -416,19 +418,22 @@ pub(super) fn continued(
 ) -> Result<Option<Ledger>> {
     let id = migration.id.as_str();
     if migration.is_sealed() {
-        let problem =
-            "the database keeps no statement of a closed file, and the file is gone or has changed";
+        let problem = "the database keeps no statement of a closed or rolled-back file, and the \
+                       file is gone or has changed";
         return Err(RunError::refused(id, problem, "name the file in place of the id"));
     }
     let known = MigrationRow::read(conn, id)?;
     if let Some(known) = &known {
         crate::job::known::check_same(known, migration)?;
     }
-    let phase = known.map(|row| row.phase);
+    let phase = known.as_ref().map(|row| row.phase);
     if phase == Some(Phase::RollingBack) {
         return Err(RunError::not_verified(id, Phase::RollingBack));
     }
     if starts_afresh(conn, migration, options)? {
+        known.map_or(Ok(()), |known| {
+            purge_edits::check_failed_night(conn, migration, &known, options)
+        })?;
         return Ok(None);
     }
     let Some(mut ledger) = Ledger::read(conn, id)?.filter(|_| phase != Some(Phase::RolledBack))
@@ -444,7 +449,7 @@ pub(super) fn continued(
     if let Some(table) = ledger.missing_table(conn)? {
         return Err(lost(id, &format!("table {table} was dropped")));
     }
-    check_edits(conn, migration, &mut ledger, phase)?;
+    check_edits(conn, migration, &mut ledger, phase, options)?;
     Ok(Some(ledger))
 }
 
@@ -478,12 +483,13 @@ fn check_is_new(conn: &Connection, migration: &Migration, options: &RunOptions) 
     Ok(())
 }
 
-/// Refuses edits of statements that have written rows. One that has failed may be corrected.
+/// Refuses edits of statements that have written rows. One that has failed may be corrected, unless it has deleted rows.
 fn check_edits(
     conn: &Connection,
     migration: &Migration,
     ledger: &mut Ledger,
     phase: Option<Phase>,
+    options: &RunOptions,
 ) -> Result<()> {
     let (id, statements) = (migration.id.as_str(), statements(migration));
     let is_edited = |position: usize, digest: &String| {
@@ -509,7 +515,9 @@ fn check_edits(
             || changes.iter().any(|change| {
                 running.contains(&change.position) && change.counters.rows_written > 0
             });
-        let is_corrected = phase == Some(Phase::Failed) && !current.is_whole;
+        let is_corrected = phase == Some(Phase::Failed)
+            && !current.is_whole
+            && (options.sql.in_place || !current.deletes());
         if has_written && !is_corrected || position >= statements.len() {
             edited = edited.or(Some(position));
         }
@@ -522,8 +530,7 @@ fn check_edits(
         ),
         None => format!("statement {} has run here, and is no longer in the file", position + 1),
     };
-    let is_deleting = running.contains(&position)
-        && ledger.current().is_some_and(|one| one.verb == Verb::Delete || one.picks.is_some());
+    let is_deleting = running.contains(&position) && ledger.current().is_some_and(Current::deletes);
     if (ledger.settings.repeats || is_deleting)
         && matches!(phase, Some(Phase::Filling | Phase::Failed))
     {

@@ -309,6 +309,11 @@ impl Runner<'_, '_> {
             changes.extend(step.counters(conn, id)?);
         }
         let mut wanted = write_log::wanted(steps);
+        // The triggers of a file that repeats end with each run.
+        if self.ledger.can_roll_back() && !self.ledger.settings.repeats {
+            let parents = write_log::list_parents(conn, steps)?.into_iter();
+            wanted.extend(parents.map(|table| (table, Role::LookedUp)));
+        }
         if self.ledger.settings.follows {
             let followed = follow::tables(self.job.migration).into_iter();
             wanted.extend(followed.map(|table| (table, Role::Written)));

@@ -1,11 +1,11 @@
-//! Reduces the record of a closed file to digests, names and counts: no statement, no argument and no value stays.
+//! Reduces the record of a closed or rolled-back file to digests, names and counts: no statement, no argument and no value stays.
 
 use std::path::{Path, PathBuf};
 
 use rusqlite::Connection;
 
 use crate::analyse::rehearse::statements;
-use crate::db::{DbError, Sql};
+use crate::db::{self, DbError, Sql};
 use crate::job::options::RunOptions;
 use crate::job::request::Request;
 use crate::job::state::{MigrationRow, Phase, tidy};
@@ -59,6 +59,54 @@ pub fn seal_closed(
     tidy::after_job(conn, id)
 }
 
+/// Seals a file that has just been rolled back, and its members. Its job then deletes its errors and command lines. A file
+/// whose undo log keeps rows stays as it is, because a later rollback tries those again. The caller holds a write
+/// transaction.
+pub(crate) fn seal_rolled_back(
+    conn: &Connection,
+    (migration, options): (&Migration, &RunOptions),
+) -> Result<(), DbError> {
+    let (id, ledger) = (migration.id.as_str(), Ledger::read(conn, migration.id.as_str())?);
+    if options.sql.is_transient
+        || ledger.as_ref().map_or(Ok(false), |ledger| ledger.has_kept(conn))?
+    {
+        return Ok(());
+    }
+    tidy::clearing(conn, || {
+        let (origin, has_open_files) = (find_origin(conn, id, options)?, has_open_files(conn)?);
+        let repeats = ledger.as_ref().is_some_and(|ledger| ledger.settings.repeats);
+        if let Some(mut ledger) = ledger {
+            forget_values(conn, &mut ledger)?;
+            ledger.save(conn)?;
+        }
+        let members = migration.recorded_members().iter().map(|member| &member.file);
+        for file in members.chain([migration]) {
+            let row = MigrationRow::read(conn, file.id.as_str())?;
+            if let Some(row) =
+                row.filter(|row| row.phase == Phase::RolledBack && !is_sealed(&row.text))
+            {
+                replace_text(conn, (file, &row), repeats, origin.as_deref(), has_open_files)?;
+            }
+        }
+        Ok(())
+    })
+}
+
+/// Removes the statement, the keys and the answers of functions that an unfinished run has stored.
+fn forget_values(conn: &Connection, ledger: &mut Ledger) -> Result<(), DbError> {
+    if let Some(current) = ledger.current_mut() {
+        (current.sql, current.failed_row) = (String::new(), None);
+    }
+    let copies = ledger.cutover_mut().into_iter().flat_map(|state| &mut state.copies);
+    copies.for_each(|copy| copy.checkpoint = None);
+    for table in ["left", "answers"].map(|name| ledger.table(name)) {
+        if !ledger.is_packed() && !ledger.is_bare() && db::has_table(conn, &table)? {
+            conn.run(WHAT, &format!("DELETE FROM {table}"), [])?;
+        }
+    }
+    Ok(())
+}
+
 fn seal_one(
     conn: &Connection,
     (migration, options): (&Migration, &RunOptions),
@@ -71,19 +119,35 @@ fn seal_one(
     let Some(row) = MigrationRow::read(conn, id)?.filter(|row| !is_sealed(&row.text)) else {
         return Ok(());
     };
-    // A file that repeats may be closed by the name of its edited text.
-    let stored = (row.digest != migration.digest).then(|| Migration::parse(&row.text, id.as_ref()));
-    let migration = stored.as_ref().and_then(|stored| stored.as_ref().ok()).unwrap_or(migration);
-
-    ledger.remains.is_safe_to_repeat = is_claimed_and_safe_to_repeat(conn, migration, options)?;
+    let stored = parse_if_edited(migration, &row);
+    ledger.remains.is_safe_to_repeat =
+        is_claimed_and_safe_to_repeat(conn, stored.as_ref().unwrap_or(migration), options)?;
     // A checkpoint is the key of a row.
     let copies = ledger.cutover_mut().into_iter().flat_map(|state| &mut state.copies);
     copies.for_each(|copy| copy.checkpoint = None);
     conn.run(WHAT, "UPDATE _dotfill_changes SET checkpoint = NULL WHERE migration = ?1", [id])?;
+    replace_text(conn, (migration, &row), ledger.settings.repeats, origin, keeps_outline)
+}
 
+/// The file as it has run, if `migration` has another text. A file may be closed or rolled back by the name of that.
+fn parse_if_edited(migration: &Migration, row: &MigrationRow) -> Option<Migration> {
+    let is_edited = row.digest != migration.digest;
+    is_edited.then(|| Migration::parse(&row.text, row.id.as_ref()).ok()).flatten()
+}
+
+fn replace_text(
+    conn: &Connection,
+    (migration, row): (&Migration, &MigrationRow),
+    repeats: bool,
+    origin: Option<&Path>,
+    keeps_outline: bool,
+) -> Result<(), DbError> {
+    let stored = parse_if_edited(migration, row);
+    let migration = stored.as_ref().unwrap_or(migration);
     let outlined = if keeps_outline { statements(migration) } else { &[] };
-    let text = Seal::new(migration, ledger.settings.repeats, origin).to_text(outlined);
-    conn.run(WHAT, "UPDATE _dotfill_migrations SET text = ?2 WHERE id = ?1", (id, text)).map(drop)
+    let text = Seal::new(migration, repeats, origin).to_text(outlined);
+    conn.run(WHAT, "UPDATE _dotfill_migrations SET text = ?2 WHERE id = ?1", (&row.id, text))
+        .map(drop)
 }
 
 /// The file or the folder that the last `run` of migration `id` has named.

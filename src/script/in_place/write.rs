@@ -40,6 +40,7 @@ use crate::runner::log::capture::{self, Capture};
 use crate::runner::log::later::ConcurrentUpdates;
 use crate::runner::replicated::{Route, records_per_row};
 use crate::statement::key::Key;
+use crate::statement::ledger::Current;
 use crate::text::message::table_row;
 
 /// How long the writer waits for further proposals while it has some.
@@ -124,7 +125,10 @@ impl<'w> Writer<'w> {
             feed,
             method: Tally::new(runner, (step, batched)),
             others,
-            data_version: staged.is_none().then(|| runner.job.session.data_version()).transpose()?,
+            data_version: staged
+                .is_none()
+                .then(|| runner.job.session.data_version())
+                .transpose()?,
             finds_collisions: batched.may_replace(),
             to_verify: None,
             unsent: Vec::new(),
@@ -557,7 +561,16 @@ pub(super) fn row_failure(
     let may_be_repaired =
         step.batched().is_some_and(|one| one.defers_foreign_keys) || !step.doubts.is_empty();
     let at = place(runner.job.migration, &step.statement);
-    let mut diagnosis = diagnose_row(at, &row, &error.message, is_editable);
+    let has_deleted = !runner.job.options.sql.in_place
+        && runner.ledger.current().is_some_and(Current::deletes)
+        && ChangeRow::at(runner.job.conn(), runner.job.id(), step.position)?
+            .is_some_and(|change| change.counters.rows_written > 0);
+    let mut diagnosis = diagnose_row(at, &row, &error.message, is_editable && !has_deleted);
+    if has_deleted && runner.ledger.can_roll_back() {
+        diagnosis.facts.push(
+            "to correct the statement instead, first restore its rows with `dotfill rollback`",
+        );
+    }
     if may_be_repaired && error.breaks_foreign_key() {
         diagnosis.facts.push(if runner.ledger.can_roll_back() {
             "if a later row repairs the reference, run `dotfill rollback`, then the file with --atomic"

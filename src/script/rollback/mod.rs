@@ -10,6 +10,7 @@ mod replaced;
 mod replay;
 mod restore;
 pub(super) mod rowids;
+mod triggers;
 mod unique;
 pub(super) mod unrestored;
 
@@ -33,6 +34,7 @@ use crate::runner::log::orphans::forget_missing_parents;
 use crate::runner::log::schema_undo::Inverse;
 use crate::runner::replicated::Route;
 use crate::runner::replicated::{removal, warn_of_stale_connections};
+use crate::seal::seal_rolled_back;
 use crate::statement::ledger::Ledger;
 use crate::statement::ledger::note::Note;
 use crate::statement::ledger::way::Way;
@@ -163,6 +165,7 @@ pub fn rollback(job: &mut Job<'_>, make_way: MakeWay, cleared: &mut Cleared) -> 
         let is_strict = !job.options.sql.anyway && phase != Some(Phase::RolledBack);
         if is_strict {
             unrestored::check_recorded(job.conn(), id, &ledger)?;
+            triggers::check(job, &ledger)?;
         }
         let mut runner = Runner::new(job, ledger)?;
         runner.retry_on_schema_change(crate::runner::aside::discard)?;
@@ -174,15 +177,13 @@ pub fn rollback(job: &mut Job<'_>, make_way: MakeWay, cleared: &mut Cleared) -> 
         list_left(runner.job.conn(), &runner.ledger, cleared)?;
     }
     crate::runner::replicated::release(job)?;
-    let detail = [format!("{} rows restored", cleared.removed)]
-        .into_iter()
-        .chain(cleared.kept.clone())
-        .collect::<Vec<_>>()
-        .join("; ");
+    let (detail, file) =
+        (format!("{} rows restored", cleared.removed), (job.migration, job.options));
     job.session.transact_again(|conn| {
         ChangeRow::of(conn, id)?.iter().try_for_each(|change| change.remove(conn))?;
         MigrationRow::set_phase(conn, id, Phase::RolledBack, None)?;
         crate::statement::history::roll_back(conn, id)?;
+        seal_rolled_back(conn, file)?;
         Ok(state::event(conn, id, "rolled-back", &detail)?)
     })?;
     Ok(())
@@ -249,6 +250,8 @@ pub fn finish_way_back(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
         crate::reversible::finish(runner, cleared)?;
         purge_log(runner)
     })?;
+    let file = (runner.job.migration, runner.job.options);
+    runner.job.session.transact_again(|conn| Ok(seal_rolled_back(conn, file)?))?;
     Ok(list_left(runner.job.conn(), &runner.ledger, cleared)?)
 }
 

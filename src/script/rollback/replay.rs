@@ -11,6 +11,7 @@ mod entries;
 mod outline;
 mod statement;
 pub(super) mod whole;
+mod write_logs;
 
 use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
@@ -181,7 +182,10 @@ pub(super) fn undo_all(
         if is_atomic {
             *restored += replay.undo_at_once(runner, total)?;
         } else {
-            runner.transact(|conn, ledger| begin(conn, ledger, id))?;
+            // The writes of an agent would pass for the application's.
+            let keeps_logs = matches!(runner.route, Route::Local);
+            runner.transact(|conn, ledger| begin(conn, ledger, id, keeps_logs))?;
+            write_logs::drain(runner)?;
         }
         runner.empty_in_batches(&runner.ledger.table("staged"))?;
         crate::job::earlier::rebuilds::discard(runner.job)?;
@@ -190,6 +194,7 @@ pub(super) fn undo_all(
         }
         if !is_atomic {
             replay.undo_in_batches(runner, restored)?;
+            write_logs::remove(runner)?;
         }
         alter::clean_up(runner)?;
         btree::finish_drops(runner.job)
@@ -216,13 +221,13 @@ pub(super) fn undo_all(
 }
 
 /// Ends the run, and forgets what an earlier pass has listed: the kept records will be tried again.
-fn begin(conn: &Connection, ledger: &mut Ledger, id: &str) -> Result<()> {
+fn begin(conn: &Connection, ledger: &mut Ledger, id: &str, keeps_logs: bool) -> Result<()> {
+    if keeps_logs { write_logs::keep_usable(conn, ledger) } else { ledger.stop_tracking(conn) }?;
     (ledger.settings.follows, ledger.undo.is_blocked, ledger.undo.inherited_rows) =
         (false, false, 0);
     // Restored rows would pass for inserted ones.
     ledger.undo.table_ends.clear();
     ledger.drop_pins(conn)?;
-    ledger.stop_tracking(conn)?;
     crate::runner::replicated::drop_redirects(conn, ledger)?;
     Restorer::forget_stays(conn, ledger, u64::MAX)?;
     Ok(MigrationRow::set_phase(conn, id, Phase::RollingBack, None)?)
@@ -406,7 +411,7 @@ impl Replay<'_> {
             if !self.moved.is_empty() {
                 moved::prepare(conn, self.id, ledger, &self.moved)?;
             }
-            begin(conn, ledger, self.id)?;
+            begin(conn, ledger, self.id, false)?;
             let mut restored = 0;
             loop {
                 let next = last_record(conn, ledger)?;

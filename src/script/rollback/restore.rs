@@ -3,6 +3,7 @@
 mod cycles;
 mod holders;
 mod locate;
+mod marked;
 mod mutual;
 mod orphans;
 mod parents;
@@ -33,6 +34,7 @@ use crate::db::violation::RowError;
 use crate::db::{DbError, KeyKind, Position, Table};
 use crate::migration::script::Statement;
 use crate::runner::conflicts::left::{LeftRow, shown, shown_with_rowid};
+use crate::runner::conflicts::rules::RowStates;
 use crate::runner::log::block::{Block, Entry, Shape, Tables, is_vacant, vacated_rowid};
 use crate::runner::log::likeness::Recogniser;
 use crate::runner::log::orphans::parent_key_text;
@@ -93,6 +95,8 @@ pub(super) struct Restorer {
     /// Whether the list may have notes; `None` until that is looked up.
     has_notes: Option<bool>,
     recogniser: Recogniser,
+    /// What the application has written since an unfinished file began.
+    marks: Vec<RowStates>,
     /// Whether it leaves the rows that may be new ones.
     has_doubts: bool,
     /// For the tables that were asked about: whether each was rebuilt, and the earlier files that have written it.
@@ -121,6 +125,7 @@ impl Restorer {
             absent_parents: None,
             has_notes: None,
             recogniser: Recogniser::new(conn, ledger)?,
+            marks: Vec::new(),
             has_doubts,
             rebuilt: HashMap::new(),
             readers: HashMap::new(),
@@ -248,16 +253,22 @@ impl Restorer {
         };
         let row = Row::new(conn, &statements, old, &[]);
         let found = self.locate(ledger, &row, (block, entry))?;
+        let key = &found.key;
+        // An entry whose row has other values now stays without a mark.
+        if (shape.verb == Verb::Delete || found.is_unchanged(entry))
+            && let Some(stay) = self.find_marked((conn, ledger), (shape, old), key)?
+            && (shape.verb != Verb::Update || row.would_change(key, &shape.columns)?)
+        {
+            return Ok(Restored::No(stay));
+        }
         if let Some(stay) = self.doubt(&row, (block, entry), &found)? {
             return Ok(Restored::No(stay));
         }
-        let key = &found.key;
         if self.awaits_parent(conn, (shape, old), key)? {
             return Ok(Restored::NotYet(Stay::Overtaken(LOST_PARENT.to_owned())));
         }
         if self.would_be_orphan(conn, (shape, old), key)? {
-            let why = "the row that it refers to has been deleted since";
-            return Ok(Restored::NotYet(Stay::Overtaken(why.to_owned())));
+            return Ok(Restored::NotYet(Stay::Overtaken(marked::DELETED_PARENT.to_owned())));
         }
         match self.write((conn, ledger), &statements, (entry, old), found) {
             Err(error) if error.is_row_error() && !conn.is_autocommit() => {
@@ -319,7 +330,15 @@ impl Restorer {
             Verb::Delete => {
                 let (restored, has_moved) = row.insert_again(&found)?;
                 if restored == Restored::Yes {
+                    let place = if has_moved {
+                        Key::Integer(conn.last_insert_rowid())
+                    } else {
+                        found.key.clone()
+                    };
                     self.note_return(conn, ledger, table, &found.key, has_moved)?;
+                    // A mark there is about an earlier row, or about a write that the restored values include.
+                    let marks = RowStates::of(&self.marks, &table.name);
+                    marks.map_or(Ok(()), |marks| marks.remove(conn, &place))?;
                     let declared = || shape.old_values(old, table.key.iter().map(|key| &key.name));
                     self.sets.restore(conn, table, declared)?;
                 }

@@ -14,7 +14,7 @@ use crate::migration::script::sealed::{PREFIX, Seal};
 const WHAT: &str = "remove the records of a finished job";
 
 /// The events that order migrations, for the rollback of an open one. They have no text of the user's.
-const ORDERING: &str = "'started', 'verified', 'closed', 'lease'";
+const ORDERING: &str = "'started', 'verified', 'closed', 'rolled-back', 'lease'";
 /// The events that later commands depend on. Only a file that repeats still needs its choice about triggers.
 const LASTING: &str = "'agent-index'";
 const LASTING_IF_REPEATED: &str = "kind = 'user-triggers' AND detail = 'skip'";
@@ -37,7 +37,7 @@ pub fn clearing<T, E: From<DbError>>(
     done
 }
 
-/// If `id` is a closed SQL file, deletes its requests, errors and limits, and then does [`drop_unneeded`]. The caller
+/// If `id` is a closed or rolled-back SQL file, deletes its requests, errors and limits, and then does [`drop_unneeded`]. The caller
 /// holds a write transaction.
 pub fn after_job(conn: &Connection, id: &str) -> Result<(), DbError> {
     let Some(seal) = MigrationRow::read(conn, id)?.and_then(|row| Seal::read(&row.text)) else {

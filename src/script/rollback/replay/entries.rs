@@ -217,6 +217,7 @@ impl Replay<'_> {
         let deleted = block.used_shapes().filter(|shape| shape.verb == Verb::Delete);
         self.refilled.extend(deleted.map(|shape| shape.table.clone()));
         self.restorer.forget_table_ends();
+        self.restorer.read_writes(conn, ledger)?;
         let corrections = self.owners.begin_block_sql(conn, block)?;
         let is_guarded = guard::install(conn, block)?;
         let rest = self.attempt_exactly((conn, ledger), (block, undone), enforces, limit, tried)?;

@@ -16,7 +16,9 @@ use rusqlite::Connection;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 
 use crate::analyse::rehearse::Step;
-use crate::analyse::{Reads, Verb};
+use crate::analyse::{Batched, Reads, Verb};
+use crate::db::crdt::crsqlite::CrTable;
+use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{ident, list};
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
@@ -101,6 +103,28 @@ pub(crate) fn wanted(steps: &[Step]) -> Vec<(String, Role)> {
         wanted.extend(batched.other_reads.keys().map(|name| (name.clone(), role)));
     }
     wanted
+}
+
+/// The tables to which the rows refer that `steps` delete. A rollback must not return such a row to a new parent.
+pub(crate) fn list_parents(conn: &Connection, steps: &[Step]) -> Result<Vec<String>, DbError> {
+    let writes = steps.iter().filter(|step| step.rebuild.is_none()).filter_map(Step::batched);
+    let writes = writes.flat_map(Batched::writes).filter(|(_, writes)| writes.deletes);
+    let deleted: Vec<_> = writes.map(|(table, _)| table).collect();
+    let mut parents = Vec::new();
+    let keys = if deleted.is_empty() { Vec::new() } else { ForeignKey::all(conn)? };
+    for key in keys {
+        let is_altered = |step: &Step| {
+            let altered = step.ddl().and_then(|ddl| ddl.removes_from().or(ddl.changed_table()));
+            altered.is_some_and(|table| table.eq_ignore_ascii_case(&key.parent))
+        };
+        if deleted.iter().any(|table| table.eq_ignore_ascii_case(&key.child))
+            && !CrTable::exists(conn, &key.child)?
+            && steps.iter().all(|step| step.rebuild.is_none() && !is_altered(step))
+        {
+            parents.push(key.parent);
+        }
+    }
+    Ok(parents)
 }
 
 impl Ledger {

@@ -135,3 +135,10 @@ pub(crate) struct Current {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub picks: Option<Picks>,
 }
+
+impl Current {
+    /// Whether it is a `DELETE`, or shares its batches with one.
+    pub fn deletes(&self) -> bool {
+        self.verb == Verb::Delete || self.picks.is_some()
+    }
+}

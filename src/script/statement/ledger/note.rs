@@ -31,6 +31,8 @@ pub(crate) enum Note {
     LostParent,
     /// A key that may belong to another row now.
     DoubtfulKey,
+    /// A row that the application has inserted under a key which an entry or its reference names.
+    NewRow,
     /// For a rowid in the file's log, the one under which a rollback has returned that row.
     NewRowid,
     /// The same the other way round.
@@ -69,6 +71,7 @@ impl fmt::Display for Note {
             Self::Inserted => "'inserted'",
             Self::LostParent => "'lost-parent'",
             Self::DoubtfulKey => "'doubtful-key'",
+            Self::NewRow => "'new-row'",
             Self::NewRowid => "'new-rowid'",
             Self::FormerRowid => "'former-rowid'",
             Self::MissingParents => "'missing-parents'",
