@@ -68,6 +68,11 @@ fn files_in_place_and_their_rollbacks_keep_the_applications_writes() {
 }
 
 #[test]
+fn whatever_an_operator_does_exit_code_0_means_the_present_text() {
+    play("operators", 14);
+}
+
+#[test]
 fn a_follower_converts_every_old_write() {
     play("follow", 3);
 }
