@@ -65,7 +65,8 @@ impl<'a> Advice<'a> {
     /// The run that starts migration `id` again after this rollback, as it was started last time.
     pub fn run_again(&self, id: &str) -> Suggestion {
         let own = &self.args.request;
-        let of_rollback = self.plain("run", own).repeating(own).without(&["prepare", "left"]);
+        let of_rollback =
+            self.plain("run", own).repeating(own).without(&["prepare", "left", "foreign-keys"]);
         let again = self.stored(of_rollback, |of_rollback, conn| {
             let last = Request::read(conn, id, "run")?;
             let as_before =

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::args::control::{Forget, Rollback};
 use super::outcome::{Ending, Outcome};
-use super::{Context, Failure, group, left, modes, objects, output, script, units};
+use super::{Context, Failure, group, home, left, modes, objects, output, script, units};
 use crate::api::engine::{self, CloseReport, ForgetReport, RollbackReport};
 use crate::db::crdt::{environment, reader};
 use crate::db::quote::ident;
@@ -12,7 +12,7 @@ use crate::db::{self, Access};
 use crate::job::diagnosis::Remedy;
 use crate::job::error::RunError;
 use crate::job::options::RunOptions;
-use crate::job::report::Cleared;
+use crate::job::report::{Cleared, ListedStatement};
 use crate::migration::Migration;
 use crate::migration::tools::folder;
 use crate::script::reversible;
@@ -67,8 +67,13 @@ pub fn rollback(args: &Rollback, context: &Context) -> Result<Outcome, Failure> 
         return go_back(to, context);
     }
     let (migration, mut options) = (context.migration()?, context.options()?);
+    home::follow_tool(&migration, context, &mut options.sql)?;
     options.sql.down = down_file(&migration, context)?;
     let mut cleared = Cleared::default();
+    if let Some(down) = &options.sql.down {
+        options.sql.down_rules.obstacle.clone().map_or(Ok(()), Err)?;
+        cleared.note_down(down);
+    }
     let report = context.with_progress(|show| {
         let mut done =
             engine::rollback_diagnosed(&context.db, &migration, &options, show, &mut cleared);
@@ -99,7 +104,17 @@ pub fn rollback(args: &Rollback, context: &Context) -> Result<Outcome, Failure> 
     left::list(context, &report.migration).map_err(explain)?;
     let text = || script::rolled_back(&report, &cleared, context);
     let stop = report.reason.clone().filter(|_| cleared.is_prepared).map(engine::Stop::Stage);
-    context.tell(&ending, &report, text).inspect(|_| context.note_stop(stop.as_ref()))
+    let about = RolledBack { report: &report, down: &cleared.down };
+    context.tell(&ending, &about, text).inspect(|_| context.note_stop(stop.as_ref()))
+}
+
+/// The JSON of a SQL file's rollback.
+#[derive(serde::Serialize)]
+pub(super) struct RolledBack<'r> {
+    #[serde(flatten)]
+    pub report: &'r RollbackReport,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    pub down: &'r [ListedStatement],
 }
 
 /// Names the down file that lies beside `migration`, if its rollback was blocked for want of one.

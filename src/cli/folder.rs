@@ -4,15 +4,20 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use rusqlite::Connection;
+
 use super::Failure;
 use super::args::{Args, Command, Verb};
 use super::files::Files;
 use crate::api::inspect::standing;
-use crate::db::{self, Access};
+use crate::db::{self, Access, DbError};
+use crate::job::request::Request;
 use crate::job::state::MigrationRow;
+use crate::migration::script::sealed::Seal;
 use crate::migration::tools::folder::{self, Folder};
 use crate::migration::tools::{Entry, ForeignKeys, TOOLS, Tool, order};
 use crate::migration::{Migration, MigrationError, MigrationId, script};
+use crate::script::statement::history::members::StoredGroup;
 
 /// The commands that take several migrations.
 const VERBS: [Verb; 12] = [
@@ -39,6 +44,8 @@ pub(super) struct Sequence {
     pub digest: String,
     /// The application's own tool, whose history is read and written.
     pub tool: Option<&'static Tool>,
+    /// The folder, if the migrations are all that one has.
+    pub folder: Option<Folder>,
     /// The migrations as that tool sees them.
     pub entries: Vec<Entry>,
     /// Whether that tool enforces foreign keys.
@@ -87,12 +94,12 @@ impl Sequence {
         check_flags(args, files.is_some())?;
         let (paths, folder) = find(names)?;
         let is_whole = folder.is_some() || names.iter().any(is_folder);
-        let sequence = match (args.shared.tool.as_deref(), folder) {
+        let sequence = match (args.shared.tool.as_deref(), &folder) {
             (Some(name), Some(folder)) => match TOOLS.into_iter().find(|tool| tool.name == name) {
-                Some(tool) => Self::of_tool(tool, &folder)?,
+                Some(tool) => Self::of_tool(tool, folder)?,
                 None => Self::of_files(paths, &first_db)?,
             },
-            (None, Some(folder)) => Self::of_folder(paths, &folder, &first_db)?,
+            (None, Some(folder)) => Self::of_folder(paths, folder, &first_db)?,
             (_, None) => check_single(args).and_then(|()| Self::of_files(paths, &first_db))?,
         };
         if sequence.items.is_empty() {
@@ -102,7 +109,24 @@ impl Sequence {
                 names.join(", ")
             )));
         }
-        Self { is_folder: is_whole, ..sequence }.with_ids().map(|sequence| Some(Arc::new(sequence)))
+        Self { is_folder: is_whole, folder, ..sequence }
+            .with_ids()
+            .map(|sequence| Some(Arc::new(sequence)))
+    }
+
+    /// The migrations of the folder at `path`, if its tool has a history in `conn`, and the migration `id` is among them.
+    pub fn around(id: &str, path: &Path, conn: &Connection) -> Result<Option<Arc<Self>>, Failure> {
+        let folder = Folder::read(path)?;
+        let Some(tool) = Tool::of(&folder, Some(conn)) else { return Ok(None) };
+        let is_named = |entry: &Entry| script::id(&entry.path).is_ok_and(|own| own.as_str() == id);
+        if !tool.has_table(conn)? || !tool.entries(&folder)?.iter().any(is_named) {
+            return Ok(None);
+        }
+        Ok(Some(Arc::new(Self::of_tool(tool, &folder)?.with_ids()?)))
+    }
+
+    pub fn position(&self, id: &str) -> Option<usize> {
+        self.ids.iter().position(|own| own == id)
     }
 
     /// The migrations that dotfill can run.
@@ -137,6 +161,7 @@ impl Sequence {
             ids: Arc::default(),
             digest: String::new(),
             tool: None,
+            folder: None,
             entries: Vec::new(),
             foreign_keys: None,
             foreign_keys_doubt: None,
@@ -177,6 +202,7 @@ impl Sequence {
             ids: Arc::default(),
             digest: String::new(),
             tool: Some(tool),
+            folder: Some(folder.clone()),
             entries,
             foreign_keys: Some(keys == ForeignKeys::On),
             foreign_keys_doubt: keys.doubt().map(|_| keys),
@@ -286,6 +312,18 @@ fn find(names: &[String]) -> Result<(Vec<PathBuf>, Option<Folder>), Failure> {
     let dotted = || paths.iter().map(|path| Path::new(".").join(path));
     let folder = folder.filter(|folder| dotted().eq(folder.migrations.iter().cloned()));
     Ok((paths, folder))
+}
+
+/// The folder that the `run` of migration `id` has named. It may be gone.
+pub(super) fn recorded_folder(conn: &Connection, id: &str) -> Result<Option<PathBuf>, DbError> {
+    if let Some(seal) = MigrationRow::read(conn, id)?.and_then(|row| Seal::read(&row.text)) {
+        return Ok(seal.folder.map(PathBuf::from));
+    }
+    let group = StoredGroup::of_member(conn, id)?.map(|group| group.id);
+    Ok(Request::read(conn, group.as_deref().unwrap_or(id), "run")?.and_then(|request| {
+        let [operand] = &request.operands[..] else { return None };
+        Some(Path::new(&request.directory).join(operand)).filter(|path| path.is_dir())
+    }))
 }
 
 /// Whether a name is the id of a migration, although a folder has the same name.

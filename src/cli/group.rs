@@ -11,7 +11,6 @@ use super::{Context, Failure};
 use crate::api::engine;
 use crate::db::{self, Access};
 use crate::migration::Migration;
-use crate::migration::script::group::Joining;
 use crate::script::statement::history::members::StoredGroup;
 
 /// The keys of results whose value is a line, each with the key that names the member.
@@ -69,15 +68,9 @@ pub(super) fn way_down(
     migration: &Migration,
     context: &Context,
 ) -> Result<Option<Migration>, Failure> {
-    let load = |file: &Migration| context.part.sources.way_down(&file.path);
-    if migration.members().is_empty() {
-        return Ok(load(migration).transpose()?);
-    }
-
-    let files = migration.members().iter().rev().filter_map(|member| load(&member.file));
-    let files: Vec<Migration> = files.collect::<Result<_, _>>()?;
-    let Some(first) = files.first() else { return Ok(None) };
-    Ok(Some(Migration::group(first.id.clone(), &Vec::from_iter(&files), Joining::Anonymous)?))
+    let files = migration.files().into_iter().rev();
+    let downs = files.filter_map(|file| context.part.sources.way_down(&file.path));
+    Ok(Migration::join_ways_down(downs.collect::<Result<_, _>>()?)?)
 }
 
 /// Replaces each line of the group in `value` by a member and its line.

@@ -1,4 +1,5 @@
-//! `rollback` without a migration: finds the newest one, which must be the same in all databases.
+//! `rollback` without a migration: finds the newest one, which must be the same in all databases. dotfill's records lead to a
+//! folder, and then the history of that folder's tool decides.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -7,14 +8,19 @@ use rusqlite::Connection;
 
 use super::args::Cli;
 use super::files::Files;
+use super::home::Home;
+use super::sequence::newest::Newest;
 use super::{Context, Failure, output};
 use crate::api::engine;
 use crate::db::{self, Access, DbError, Doing};
 use crate::job::state::{self, MigrationRow, Phase};
+use crate::migration::Migration;
+use crate::migration::script::group::Joining;
+use crate::migration::tools::Tool;
 use crate::script::statement::history::members::StoredGroup;
 use crate::script::{self, reversible};
 
-/// Gives the command the id of that migration as its argument, and says so.
+/// Gives the command the id or the file of that migration as its argument, and says so.
 pub(super) fn name_migration(
     cli: &Cli,
     context: &mut Context,
@@ -26,7 +32,7 @@ pub(super) fn name_migration(
     };
     let mut newest: Option<(String, &Path)> = None;
     for db in &dbs {
-        let id = find(db);
+        let id = find(&Context { db: db.clone(), ..context.clone() });
         db::let_go(db);
         match (id?, &newest) {
             (id, Some((other, first))) if id != *other => {
@@ -50,8 +56,37 @@ pub(super) fn name_migration(
     Ok(())
 }
 
-/// The migration that `db` has begun last, of those that are not rolled back.
-fn find(db: &Path) -> Result<String, Failure> {
+/// The id of the newest migration, or its path if the application's own tool has applied it.
+fn find(context: &Context) -> Result<String, Failure> {
+    let id = find_own(&context.db)?;
+    let conn = db::open(&context.db, Access::Read)?;
+    let mut tool = None;
+    for other in Tool::all_in(&conn)? {
+        tool = tool.or(other.has_applied_any(&conn)?.then_some(other));
+    }
+    let is_finished = |row: &MigrationRow| matches!(row.phase, Phase::Following | Phase::Closed);
+    let Some((tool, row)) = tool.zip(MigrationRow::read(&conn, &id)?.filter(is_finished)) else {
+        return Ok(id);
+    };
+    let migration = Migration::parse(&row.text, Path::new(&id))?;
+    let Some(last) =
+        migration.files().pop().filter(|file| file.script().is_some() || file.is_translated())
+    else {
+        return Ok(id);
+    };
+
+    let unknown = || {
+        Failure::refused(format!(
+            "dotfill has last applied {id}, but table {} may have a later migration; name its folder, or pass {id} to roll back that one",
+            tool.table
+        ))
+    };
+    let Home { sequence, survey } = Home::find(last, context)?.ok_or_else(unknown)?;
+    Newest::find(&sequence, &survey, context)?.name(&sequence, &survey).ok_or_else(unknown)
+}
+
+/// The migration that dotfill has begun last in `db`, of those that are not rolled back.
+fn find_own(db: &Path) -> Result<String, Failure> {
     let conn = db::open(db, Access::Read)?;
     let conn = &conn.unchecked_transaction().doing("begin a snapshot")?;
     let files = script::list_newest_first(conn)?;
@@ -90,7 +125,10 @@ fn find_file(
         let mut id = undone.unwrap_or(id).to_owned();
         if let Some(group) = StoredGroup::of_member(conn, &id)?.filter(|_| undone.is_none()) {
             let is_last = group.roster.members.last().is_some_and(|member| member.id == id);
-            if is_last || group.phase != Phase::Closed {
+            let is_whole = is_last && group.roster.joining == Joining::Requested
+                || !engine::group::has_applied_all(conn, &group)?
+                || reversible::is_kept(conn, &group.id)?;
+            if is_whole {
                 id = group.id;
             }
         } else if undone.is_none()

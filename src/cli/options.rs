@@ -125,6 +125,7 @@ impl Context {
             prove: flags.ways.prove,
             reversible: flags.ways.reversible,
             down: None,
+            down_rules: crate::migration::tools::DownRules::default(),
             assume_foreign_keys: self
                 .args
                 .rollback()

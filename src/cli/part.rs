@@ -84,6 +84,7 @@ impl Part {
 /// What a folder, and the tool that it belongs to, say about one of its files.
 #[derive(Clone)]
 pub(super) struct InFolder {
+    pub sequence: Option<Arc<Sequence>>,
     pub history: Option<HistoryRow>,
     pub foreign_keys: Option<bool>,
     pub foreign_keys_doubt: Option<ForeignKeys>,

@@ -378,6 +378,9 @@ pub(super) fn rolled_back(report: &RollbackReport, cleared: &Cleared, context: &
     });
     // The rollback of a reversible file also lists the writes that it has lost.
     let label = if was_reversible { "note" } else { "not restored" };
+    lines.extend(
+        cleared.down.iter().map(|listed| ("down", format!("{}: {}", listed.at, listed.statement))),
+    );
     lines.extend(report.kept.iter().map(|kept| (label, kept.clone())));
     let Some(reason) = &report.reason else {
         if was_reversible && report.rows_cleared == 0 && cleared.way.is_none() {

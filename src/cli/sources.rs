@@ -3,13 +3,21 @@
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use super::Failure;
+use super::folder::Sequence;
 use crate::migration::tools::folder;
 use crate::migration::{Migration, MigrationError};
 
 type Loaded = Result<Migration, MigrationError>;
+
+type Around = Result<Option<Arc<Sequence>>, Failure>;
+
+/// A migration's id, its folder, and the tools that have a history in a database.
+type HomeKey = (String, PathBuf, Vec<&'static str>);
 
 /// What the command has read so far, by path.
 #[derive(Default)]
@@ -17,6 +25,7 @@ pub(super) struct Sources {
     migrations: Mutex<HashMap<PathBuf, Loaded>>,
     downs: Mutex<HashMap<PathBuf, Loaded>>,
     ways_down: Mutex<HashMap<PathBuf, Option<PathBuf>>>,
+    homes: Mutex<HashMap<HomeKey, Around>>,
 }
 
 impl Sources {
@@ -31,6 +40,11 @@ impl Sources {
 
     pub fn load_down(&self, path: &Path) -> Loaded {
         read_once(&self.downs, path, Migration::load_down)
+    }
+
+    /// The folder around a single migration, which `read` gives.
+    pub fn home(&self, key: HomeKey, read: impl FnOnce() -> Around) -> Around {
+        self.homes.lock().entry(key).or_insert_with(read).clone()
     }
 
     /// The down migration that its tool has for the migration at `path`.

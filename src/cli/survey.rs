@@ -1,5 +1,5 @@
 //! Where a sequence stands in one database, by dotfill's record and by the tool's history, and what stops a run before
-//! its first write.
+//! its first write. `undo_order` adds what a rollback takes.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -15,7 +15,7 @@ use crate::db::{self, Access, DbError, Doing};
 use crate::job::state::Phase;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl};
-use crate::migration::tools::{State, order};
+use crate::migration::tools::{History, State, order};
 
 /// What a database knows of each migration of a sequence.
 pub(super) struct Survey {
@@ -24,8 +24,14 @@ pub(super) struct Survey {
     pub states: Vec<Option<State>>,
     /// The positions of the new files that are derived although they do not say so.
     derived: HashSet<usize>,
-    /// Why the tool's history allows no run.
-    problem: Option<String>,
+    /// Why the folder or its tool's settings allow no run and no rollback.
+    folder_problem: Option<String>,
+    /// The same for the tool's history.
+    pub history_problem: Option<String>,
+    /// A version of that history which no file has.
+    pub missing: Option<String>,
+    /// The positions of the migrations that the tool can undo. It takes the last one first.
+    pub undoable: Vec<usize>,
 }
 
 impl Survey {
@@ -47,13 +53,22 @@ impl Survey {
     fn read_on(conn: &Connection, sequence: &Sequence) -> Result<Self, DbError> {
         let conn = conn.unchecked_transaction().doing("begin a snapshot")?;
         let standings = standing::read_in(&conn, &sequence.ids)?;
-        let (states, problem) = match sequence.tool {
-            Some(tool) => (tool.states(&conn, &sequence.entries)?, tool.problem(&conn)?),
-            None => (Vec::new(), None),
+        let History { states, problem, missing, undoable } = match sequence.tool {
+            Some(tool) => tool.read_history(&conn, &sequence.entries)?,
+            None => History::default(),
         };
-        let states = sequence.items.iter().map(|item| Some(states[item.entry?].clone())).collect();
-        let problem = sequence.problem.clone().or(problem);
-        let mut survey = Self { standings, states, derived: HashSet::new(), problem };
+        // The entries are among the items in their own order.
+        let positions: Vec<_> =
+            (0..sequence.items.len()).filter(|at| sequence.entry(*at).is_some()).collect();
+        let mut survey = Self {
+            standings,
+            states: sequence.items.iter().map(|item| Some(states[item.entry?].clone())).collect(),
+            derived: HashSet::new(),
+            folder_problem: sequence.problem.clone(),
+            history_problem: problem,
+            missing,
+            undoable: undoable.into_iter().map(|entry| positions[entry]).collect(),
+        };
         survey.stop_at_doubtful_skip(sequence);
         Ok(survey)
     }
@@ -107,7 +122,12 @@ impl Survey {
 
     /// Whether the tool has dealt with it without dotfill.
     pub fn is_foreign(&self, at: usize) -> bool {
-        self.is_unknown(at) && matches!(self.states[at], Some(State::Applied | State::Passed))
+        self.is_unknown(at) && (self.is_recorded(at) || self.states[at] == Some(State::Passed))
+    }
+
+    /// Whether the tool's history has it.
+    pub fn is_recorded(&self, at: usize) -> bool {
+        self.states[at].as_ref().is_some_and(State::is_recorded)
     }
 
     /// Whether nobody has begun it.
@@ -137,7 +157,8 @@ impl Survey {
 
     /// Refuses a history that the tool has marked as failed, or that is not the tool's.
     pub fn check_history(&self) -> Result<(), Failure> {
-        self.problem.as_ref().map_or(Ok(()), |problem| Err(Failure::refused(problem)))
+        let problem = self.folder_problem.as_ref().or(self.history_problem.as_ref());
+        problem.map_or(Ok(()), |problem| Err(Failure::refused(problem)))
     }
 
     /// Refuses a run that would repeat a migration, or run in a doubtful order.
@@ -165,7 +186,7 @@ impl Survey {
             .as_ref()
             .is_some_and(|one| one.has_written_history && one.phase != Phase::RollingBack);
         let problem = match (&self.states[at], &item.migration) {
-            (Some(State::Conflict(problem)), _) => problem.clone(),
+            (Some(State::Conflict(problem) | State::Edited(problem)), _) => problem.clone(),
             // The migrations before one that only the tool can run are run first.
             (Some(State::Pending), Err(error)) if entry.obstacle.is_none() => {
                 return Err(error.clone().into());
@@ -173,15 +194,7 @@ impl Survey {
             (Some(State::Applied), _)
                 if !self.is_unknown(at) && !self.is_verified(at) && !is_own_row =>
             {
-                let lacks_rollback =
-                    self.standings[at].as_ref().is_some_and(|one| one.lacks_rollback);
-                let verb = if lacks_rollback { "forget" } else { "rollback" };
-                format!(
-                    "{} has recorded it as applied, but dotfill's own run or rollback of it is not \
-                 finished, so rows may have been changed twice; check them, then end it with \
-                 `dotfill {verb} {id} --db FILE`",
-                    tool.name
-                )
+                self.describe_double_run(sequence, at)
             }
             (Some(State::Applied), _)
                 if self.is_verified(at) && !tool.has_checksums && is_edited() =>
@@ -203,6 +216,19 @@ impl Survey {
             _ => return Ok(()),
         };
         Err(Failure::refused(format!("{}: {problem}", item.path.display())).of(id))
+    }
+
+    /// The problem of a migration that the tool has applied while dotfill's own run of it was unfinished, with its remedy.
+    pub fn describe_double_run(&self, sequence: &Sequence, at: usize) -> String {
+        let lacks_rollback =
+            self.standings[at].as_ref().is_some_and(|standing| standing.lacks_rollback);
+        let verb = if lacks_rollback { "forget" } else { "rollback" };
+        format!(
+            "{} has recorded it as applied, but dotfill's own run or rollback of it is not finished, so rows may \
+             have been changed twice; check them, then end it with `dotfill {verb} {} --db FILE`",
+            sequence.tool.map_or("its tool", |tool| tool.name),
+            sequence.ids[at]
+        )
     }
 
     fn check_order(&self, sequence: &Sequence) -> Result<(), Failure> {

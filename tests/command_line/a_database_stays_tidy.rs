@@ -13,8 +13,9 @@ fn finished_files_have_no_tables_and_can_still_be_rolled_back() {
     assert_eq!(project.value(), 12);
     assert_eq!(project.read(&format!("{OWN_TABLES} AND type = 'table'")), "");
     project.call("verify m").expect(0);
+    project.call("rollback m").expect(2).says(&["took effect together"]);
     for _ in 0..2 {
-        project.call("rollback m").expect(0);
+        project.call("rollback m --together").expect(0);
     }
     assert_eq!(project.value(), 5);
     assert_eq!(project.read(&format!("{OWN_TABLES} AND type = 'table'")), "");

@@ -8,6 +8,7 @@ mod common;
 mod a_database_stays_tidy;
 mod a_folder_never_runs_what_its_tool_would_not;
 mod a_release_installs_without_rust;
+mod a_rollback_undoes_what_its_tool_would;
 mod a_way_down_never_runs;
 mod commands;
 mod deltas;

@@ -70,7 +70,7 @@ def repeated_rollback(history):
     whole = last.read_bytes()
     last.write_bytes(bytes(len(whole)))
     refused = history.run("rollback", "steps", "--db", "tenants", "--down").expect(2)
-    require("c.db cannot be read" in refused.stderr, refused)
+    require("because of tenants/c.db" in refused.stderr, refused)
     last.write_bytes(whole)
     summary = lines(history.run("rollback", "steps", "--db", "tenants", "--down", "--json").expect(0))[-1]
     require(summary["rolled_back"] == {"2-tags": 1}, summary)

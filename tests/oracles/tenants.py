@@ -177,15 +177,12 @@ def play(history):
         require(blind != together, f"a key without the {blind_spot} goes unnoticed")
         history.counts["sabotages noticed"] += 1
 
-    # The rollback of a folder undoes the newest file, or its group. Only these two files have a table in common.
-    dependent = {FILL, PURGE}
-    undone_from = {len(files) - 1} | {at for at, sql in enumerate(files) if {sql, files[-1]} == dependent}
+    # The rollback of a folder undoes only the newest file.
     for name, result in zip(done, compare(history, ["rollback", *command[1:]], done), strict=True):
         # The manual says that a rollback fires the application's triggers again, and leaves their effects.
         counted = {"users": None} if name == "trigger.db" else {}
         if result["said"][0]["outcome"] == "done":
-            wanted = [before_a_file[name][at] | counted for at in undone_from]
-            require(result["rows"] | counted in wanted, f"{name} is not rolled back")
+            require(result["rows"] | counted == before_a_file[name][-1] | counted, f"{name} is not rolled back")
 
 
 if __name__ == "__main__":

@@ -126,6 +126,9 @@ fn a_closed_file_goes_back_by_its_down_migration_or_by_dropping_what_it_has_adde
         // The value of the renamed row cannot be computed again.
         scene.ends(6, "rollback zone.sql");
         scene.sql("UPDATE people SET zone = 'eu-Al' WHERE id = 1");
+        // The new row has no value, which may be the application's choice.
+        scene.ends(6, "rollback zone.sql");
+        scene.sql("UPDATE people SET zone = 'eu-Gus' WHERE id = 7");
         scene.done("rollback zone.sql");
         assert_eq!(scene.rows(PEOPLE), UNMIGRATED);
     });

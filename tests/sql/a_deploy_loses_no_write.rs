@@ -503,7 +503,7 @@ fn a_group_can_run_again_after_a_write_and_its_rollback() {
     let program = folder(&["UPDATE goods SET euros = euros * 100", label]);
     leave_group_open(&program, "(1-m, 2-m)");
     program.ask("UPDATE goods SET euros = 7 WHERE id = 1");
-    for (command, wanted) in [("rollback f", "1|a|7|"), (RUN, "1|a|700||p700")] {
+    for (command, wanted) in [("rollback f --together", "1|a|7|"), (RUN, "1|a|700||p700")] {
         program.ends(0, command);
         assert_eq!(program.ask("SELECT * FROM goods WHERE id = 1"), wanted);
     }

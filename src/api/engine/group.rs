@@ -230,12 +230,23 @@ pub(crate) fn to_roll_back(db: &Path, id: &str) -> Result<Option<Migration>> {
     }
 }
 
+/// Whether `group` has applied all of its files, even if its run has ended before the close.
+pub(crate) fn has_applied_all(conn: &Connection, group: &StoredGroup) -> Result<bool, db::DbError> {
+    Ok(match group.phase {
+        Phase::Following | Phase::Closed => true,
+        Phase::RollingBack | Phase::RolledBack => false,
+        _ => script::closes(conn, &group.id)? && script::has_switched(conn, &group.id)?,
+    })
+}
+
 /// Without undo data, the members of a group can go back one at a time, unless the user has asked for the group.
 fn check_is_last_applied(conn: &Connection, group: &StoredGroup, id: &str) -> Result<()> {
     let later = group.roster.members.iter().rev().take_while(|member| member.id != id);
-    let phases = later.map(|member| Phase::of(conn, &member.id)).collect::<Result<Vec<_>, _>>()?;
-    let is_alone =
-        group.roster.joining == Joining::Dependent && !phases.contains(&Some(Phase::Closed));
+    let mut is_alone = group.roster.joining == Joining::Dependent;
+    for member in later {
+        is_alone &= Phase::of(conn, &member.id)? != Some(Phase::Closed)
+            || script::statement::history::is_reverted(conn, &member.id)?;
+    }
     if is_alone { Ok(()) } else { Err(not_alone(group, id, "")) }
 }
 

@@ -23,8 +23,9 @@ use crate::job::options::{RunOptions, SqlOptions};
 use crate::job::precondition::Precondition;
 use crate::job::report::{Cleared, Outcome, RunReport};
 use crate::job::state::{MigrationRow, Phase};
+use crate::migration::script::Action;
 use crate::migration::script::MARKER;
-use crate::migration::script::group::Joining;
+use crate::migration::tools::ForeignKeys;
 use crate::migration::{HistoryRow, Migration, MigrationId};
 use crate::script::added::{Additions, Guard, adopt_settings};
 use crate::script::statement::history::members::{StoredGroup, has_taken_effect};
@@ -171,8 +172,9 @@ pub(super) fn revert(call: &Call<'_>, cleared: &mut Cleared) -> Result<Option<Ro
 pub(super) fn revert_at_once(
     call: &Call<'_>,
     among: script::at_once::Among<'_>,
+    cleared: &mut Cleared,
 ) -> Result<Option<RollbackReport>> {
-    let (id, mut cleared) = (call.migration.id.as_str(), Cleared::default());
+    let id = call.migration.id.as_str();
     let (Some(conn), Some(own)) = (among.conn.as_ref(), own_id(id)) else { return Ok(None) };
     let migration = &call.migration.clone().with_statements();
     let mut choose = || -> Result<Option<(Migration, RunOptions)>> {
@@ -184,7 +186,7 @@ pub(super) fn revert_at_once(
         let commits = Precondition::read(conn, "PRAGMA data_version".to_owned())?;
         options.sql.preconditions.push(commits);
         let call = &Call { migration, ..*call };
-        let mut down = prepare(conn, call, Watch::Commits, &mut options, &mut cleared)?;
+        let mut down = prepare(conn, call, Watch::Commits, &mut options, cleared)?;
         down.id = own.clone();
         Ok(Some((down, options)))
     };
@@ -226,6 +228,12 @@ fn own_options(conn: &Connection, call: &Call<'_>) -> Result<RunOptions> {
     });
     let mut options = RunOptions { sql, close: true, follow: false, ..call.options.clone() };
     adopt_settings(conn, call.migration.files()[0].id.as_str(), &mut options)?;
+    // A setting that the user has chosen for the file also holds for its way down.
+    if let Some(keys) = given.down_rules.foreign_keys {
+        let is_on = keys == ForeignKeys::On;
+        let is_of_tool = *options.sql.foreign_keys.get_or_insert(is_on) == is_on;
+        options.sql.foreign_keys_doubt = (is_of_tool && keys.doubt().is_some()).then_some(keys);
+    }
     Ok(options)
 }
 
@@ -276,8 +284,12 @@ fn prepare(
 
     let given = call.options.sql.down.clone();
     let down = given.map_or_else(|| find_down_migration(whole), |down| Ok(Some(down)))?;
-    if down.is_some() && call.options.sql.down.is_none() {
-        check_is_on_top(conn, call)?;
+    if let Some(down) = &down {
+        follow_tool(call, down, options)?;
+        if call.options.sql.down.is_none() {
+            check_is_on_top(conn, call)?;
+        }
+        cleared.note_down(down);
     }
     let additions = if down.is_none() { Some(find_additions(conn, call)?) } else { None };
     if let Some((id, row)) = rows.first() {
@@ -291,38 +303,70 @@ fn prepare(
     write_drops(conn, call, &additions, watch, options)
 }
 
+/// Refuses a `down` migration that only its tool can run, and has the run check a pragma that the tool ignores.
+fn follow_tool(call: &Call<'_>, down: &Migration, options: &mut RunOptions) -> Result<()> {
+    let rules = &call.options.sql.down_rules;
+    if let Some(obstacle) = &rules.obstacle {
+        return Err(obstacle.clone().into());
+    }
+    if rules.ignores_key_pragma && rules.foreign_keys.is_some() {
+        let members = down.members().iter().map(|member| member.file.id.clone());
+        let ids = members.chain(own_id(call.migration.id.as_str()));
+        options.sql.ignored_key_pragmas = ids.map(|id| id.to_string()).collect();
+    }
+    Ok(())
+}
+
 /// Refuses to run a down migration unasked below a later file that may use the same tables. It was written for the
 /// state that its own file leaves.
 fn check_is_on_top(conn: &Connection, call: &Call<'_>) -> Result<()> {
-    let (id, files) = (call.migration.id.as_str(), call.migration.files());
+    let uses = |file: &Migration, table: &str| {
+        let mut statements = file.script().into_iter().flat_map(|script| &script.statements);
+        statements.any(|statement| statement.text.mentions(&[table]))
+    };
+    let mut tables = Objects::tables(conn).of_application().names()?;
+    tables.retain(|table| uses(call.migration, table));
+    let builds_on_it =
+        |later: &Migration| later.is_sealed() || tables.iter().any(|table| uses(later, table));
+    let Some(why) = find_later(conn, call, builds_on_it)? else { return Ok(()) };
+    let remedy = "roll that one back first, or add --down to run the down migration regardless";
+    Err(RunError::refused(
+        call.migration.id.as_str(),
+        format!("it cannot be rolled back: {why}"),
+        remedy,
+    ))
+}
+
+/// Describes the newest migration that dotfill has begun after the call's, that is still applied, and that `builds_on_it`.
+fn find_later(
+    conn: &Connection,
+    call: &Call<'_>,
+    builds_on_it: impl Fn(&Migration) -> bool,
+) -> Result<Option<String>> {
+    let files = call.migration.files();
     let is_own = |other: &str| files.iter().any(|file| file.id.as_str() == other);
     let all = script::list_newest_first(conn)?;
     // A file that its tool has applied has no place among them.
     let is_known = Phase::of(conn, files[files.len() - 1].id.as_str())?
-        .is_some_and(|it| it != Phase::RolledBack);
+        .is_some_and(|phase| phase != Phase::RolledBack);
     let place = all.iter().position(|(other, _)| is_own(other)).filter(|_| is_known);
-    let uses = |file: &Migration, table: &str| {
-        let mut statements = file.script().into_iter().flat_map(|script| &script.statements);
-        statements.any(|one| one.text.mentions(&[table]))
-    };
-    let mut tables = Objects::tables(conn).of_application().names()?;
-    tables.retain(|table| uses(call.migration, table));
     for (other, _) in &all[..place.unwrap_or(0)] {
-        if Phase::of(conn, other)? == Some(Phase::RolledBack)
+        // The members of a finished group are listed themselves, and may have gone back one by one.
+        let is_finished_group = StoredGroup::read(conn, other)?
+            .is_some_and(|group| matches!(group.phase, Phase::Following | Phase::Closed));
+        if is_finished_group
+            || Phase::of(conn, other)? == Some(Phase::RolledBack)
+            || history::is_reverted(conn, other)?
             || script::repeats(conn, other)?
             || other.ends_with(SUFFIX)
         {
             continue;
         }
-        let later = stored(conn, call, other)?.with_statements();
-        if later.is_sealed() || tables.iter().any(|table| uses(&later, table)) {
-            let why = format!("the later migration {other} may build on it");
-            let remedy =
-                "roll that one back first, or add --down to run the down migration regardless";
-            return Err(RunError::refused(id, format!("it cannot be rolled back: {why}"), remedy));
+        if builds_on_it(&stored(conn, call, other)?.with_statements()) {
+            return Ok(Some(format!("the later migration {other} may build on it")));
         }
     }
-    Ok(())
+    Ok(None)
 }
 
 /// The down migration of a file, or those of all members of a group with the last one first.
@@ -330,11 +374,7 @@ fn find_down_migration(migration: &Migration) -> Result<Option<Migration>> {
     let files = migration.files().into_iter().rev();
     let downs = files.map(|file| if file.is_sealed() { None } else { file.own_way_down() });
     let Some(downs) = downs.collect::<Option<Vec<_>>>() else { return Ok(None) };
-    let mut downs: Vec<Migration> = downs.into_iter().collect::<Result<_, _>>()?;
-    if downs.len() == 1 {
-        return Ok(downs.pop());
-    }
-    Ok(Some(Migration::group(migration.id.clone(), &Vec::from_iter(&downs), Joining::Anonymous)?))
+    Ok(Migration::join_ways_down(downs.into_iter().collect::<Result<_, _>>()?)?)
 }
 
 /// What the call's migration has created. Refuses one that has done more, or of which that is not known.
@@ -363,7 +403,16 @@ fn find_additions<'m>(conn: &Connection, call: &Call<'m>) -> Result<Additions<'m
         let lacks = if whole.roster().is_some() { "a file lacks a" } else { "it has no" };
         refuse(&format!("{state}, {lacks} down migration, and line {line} may have changed what existed before"), down)
     })?;
-    match additions.find_obstacle(conn)? {
+    if let Some(why) = additions.find_cascade(conn, call.options)? {
+        return Err(refuse(&why, down));
+    }
+    let redefines = |later: &Migration| {
+        let mut statements = later.script().into_iter().flat_map(|script| &script.statements);
+        statements.any(|statement| {
+            matches!(statement.action, Action::Schema(_)) && additions.is_named_in(&statement.text)
+        })
+    };
+    match additions.find_obstacle(conn)?.or(find_later(conn, call, redefines)?) {
         Some(why) => Err(refuse(
             &why,
             "roll back the later migrations first, or pass a down migration with --down FILE",

@@ -120,13 +120,18 @@ pub(crate) fn roll_back_at_once(
     options: &RunOptions,
     among: crate::script::at_once::Among<'_>,
     monitor: &dyn Monitor,
+    cleared: &mut Cleared,
 ) -> Result<Option<RollbackReport>> {
     use crate::job::state::Phase;
 
     let began = std::time::Instant::now();
     let phase = |conn| Phase::of(conn, migration.id.as_str()).ok().flatten();
     if migration.script().is_some() && among.conn.as_ref().and_then(phase) == Some(Phase::Closed) {
-        return super::revert::revert_at_once(&Call { db, migration, options, monitor }, among);
+        return super::revert::revert_at_once(
+            &Call { db, migration, options, monitor },
+            among,
+            cleared,
+        );
     }
     let Some(conn) = among.conn.take() else { return Ok(None) };
     let cleared = crate::script::at_once::roll_back((conn, db), migration, options, monitor)?;

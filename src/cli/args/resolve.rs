@@ -162,6 +162,7 @@ fn of_rollback(args: &Rollback) -> Run {
     shared.replicate = args.replicate;
     shared.ways.prepare = args.way_back.prepare;
     shared.ways.max_lock = args.way_back.max_lock;
+    shared.ways.foreign_keys.clone_from(&args.way_back.foreign_keys);
     shared.waivers.drop_anyway = args.way_back.drop_anyway;
     shared.application.ignore_sqlite_version = args.ignore_sqlite_version;
     shared

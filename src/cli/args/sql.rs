@@ -84,6 +84,10 @@ pub struct WayBack {
     /// Go back although values that the application has written are lost
     #[arg(long, id = "drop-anyway")]
     pub drop_anyway: bool,
+    /// The setting with which the down migration begins (that of its file)
+    #[arg(long, id = "foreign-keys", value_name = "on|off", value_parser = ["on", "off"])]
+    #[arg(hide_possible_values = true)]
+    pub foreign_keys: Option<String>,
     /// The application's setting, which decides whether cascades reach restored rows
     #[arg(long, id = "assume-foreign-keys", value_name = "on|off", value_parser = ["on", "off"])]
     #[arg(hide_possible_values = true)]

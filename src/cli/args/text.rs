@@ -1,6 +1,6 @@
 //! The help of flags that several commands declare, and the texts that follow the flags.
 
-pub const UNDONE: &str = "A file, an id, or a folder, of which only the newest file or group goes back; by default the database's newest migration";
+pub const UNDONE: &str = "A file, an id, or a folder, of which only the newest file goes back, or its group after --together or --reversible; by default the database's newest migration";
 pub const MIGRATIONS: &str = "A .sql or .toml file, several files, a folder of them, or the \
     id of a migration that the database knows";
 pub const DB: &str = "The database: a path, a sqlite: or file: URL, or env:NAME. Many \

@@ -2,14 +2,16 @@
 
 use crate::api::engine;
 use crate::cli::args::Verb;
+use crate::cli::end::RolledBack;
 use crate::cli::outcome::Ending;
 use crate::cli::progress::Show;
 use crate::cli::visit::Visit;
-use crate::cli::{Context, Failure, ramp, run};
+use crate::cli::{Context, Failure, home, ramp, run};
 use crate::db::written::WriteMeter;
 use crate::job::error::RunError;
 use crate::job::monitor::Quiet;
 use crate::job::options::RunOptions;
+use crate::job::report::Cleared;
 use crate::job::state::MigrationRow;
 use crate::migration::Migration;
 use crate::script::at_once::{self, Among};
@@ -93,13 +95,19 @@ fn roll_back(options: &RunOptions, visit: &Visit, context: &Context) -> Result<(
         context.part.sources.load(name.as_ref()).ok()
     };
     let (Some(file), db, show) = (file, &context.db, Show::new(context)) else { return Ok(()) };
+    let (mut options, mut cleared) = (options.clone(), Cleared::default());
+    if home::follow_tool(&file, context, &mut options.sql).is_err() {
+        // The ordinary way reports the refusal.
+        return Ok(());
+    }
     let report = visit.write(db, |conn| {
         let among = Among { judgements: &visit.judgements, conn, joins_all: false };
-        engine::roll_back_at_once(db, &file, options, among, &show)
+        engine::roll_back_at_once(db, &file, &options, among, &show, &mut cleared)
     })?;
     match report {
         Some(report) => {
-            context.tell(&Ending::done(&report.migration), &report, String::new).map(drop)
+            let about = RolledBack { report: &report, down: &cleared.down };
+            context.tell(&Ending::done(&report.migration), &about, String::new).map(drop)
         }
         None => Ok(()),
     }

@@ -52,7 +52,7 @@ pub(super) fn agree(
     let steps = found.into_iter().map(|(db, newest)| match newest {
         Ok(newest) => Ok((db, newest)),
         Err(failure) => Err(Failure::refused(format!(
-            "{} cannot be read, so it is unknown which migration is the newest of all databases \
+            "because of {}, it is unknown which migration is the newest of all databases \
              ({}); repair it or leave it out, or name the file to roll back",
             db.display(),
             failure.message

@@ -1,32 +1,35 @@
-//! `rollback` of a folder, which undoes only its newest file or group. Files that are named one by one all go back, unless one
-//! has run reversibly, or with `--down`.
+//! `rollback` of a folder, which undoes only the file that [`Survey::find_newest`] names, or the group that the user has asked
+//! for. Files that are named one by one all go back, unless one has run reversibly, or with `--down`.
 
 use std::path::Path;
+
+use rusqlite::Connection;
 
 use super::step::Step;
 use super::unit::Unit;
 use crate::api::engine;
-use crate::api::inspect::standing::Standing;
 use crate::cli::folder::Sequence;
 use crate::cli::part::Answer;
 use crate::cli::survey::Survey;
 use crate::cli::{Context, Failure, group};
-use crate::db::{self, Access};
+use crate::db::{self, Access, DbError};
 use crate::job::state::Phase;
 use crate::migration::script::group::Joining;
-use crate::migration::tools::State;
 use crate::script::reversible;
+use crate::script::statement::history::members::StoredGroup;
 
 /// The newest step of a database: one file, or a group.
 pub(in crate::cli) struct Newest {
-    /// The position of its last applied file.
+    /// The position of its newest file.
     at: Option<usize>,
-    /// Those of all files that go back with it.
+    /// The group that goes back with that file.
+    unit: Option<Unit>,
+    /// The positions by which the steps of several databases are compared.
     pub positions: Vec<usize>,
+    /// The positions of all files that are applied or begun.
+    applied: Vec<usize>,
     /// False if the command takes all files.
     pub goes_singly: bool,
-    /// The applied files from this position on have each taken effect alone, and have no undo data.
-    closed_from: usize,
 }
 
 /// How the newest step of a database relates to the one that a command undoes in all.
@@ -39,25 +42,46 @@ pub(in crate::cli) enum Relation {
 
 impl Newest {
     pub fn find(sequence: &Sequence, survey: &Survey, context: &Context) -> Result<Self, Failure> {
-        let (at, goes_singly) = position(sequence, survey, context)?;
-        let positions = match at {
-            Some(at) => unit(sequence, survey, at, context)?.map_or(vec![at], |it| it.positions),
-            None => Vec::new(),
+        let goes_singly = sequence.is_folder
+            || context.args.has_down()
+            || context.read(|conn| has_single_steps(sequence, survey, conn))?;
+        let at = survey.find_newest(sequence, context)?;
+        let unit = match at.filter(|at| goes_singly && survey.standings[*at].is_some()) {
+            Some(at) if goes_back_whole(sequence, survey, at, context)? => {
+                Unit::stored(sequence, survey, at, context)?
+            }
+            _ => None,
         };
-        let is_closed = |at: &usize| {
-            let is_alone = |one: &Standing| one.phase == Phase::Closed && one.group.is_none();
-            survey.is_foreign(*at) || survey.standings[*at].as_ref().is_some_and(is_alone)
+        // Where a group is unfinished, a small database may have applied its files one by one.
+        let is_one_step = |unit: &&Unit| {
+            unit.group.is_joined(Joining::Requested)
+                || at.is_some_and(|at| survey.is_recorded(at) || survey.is_verified(at))
         };
-        let closed_from = (0..at.map_or(0, |at| at + 1)).rev().take_while(is_closed).last();
-        Ok(Self { at, positions, goes_singly, closed_from: closed_from.unwrap_or(usize::MAX) })
+        let positions = unit
+            .as_ref()
+            .filter(is_one_step)
+            .map_or_else(|| Vec::from_iter(at), |unit| unit.positions.clone());
+        let is_applied = |at: &usize| survey.continues(*at) || survey.is_recorded(*at);
+        let applied = (0..sequence.items.len()).filter(is_applied).collect();
+        Ok(Self { at, unit, positions, applied, goes_singly })
+    }
+
+    /// The argument by which a command takes just this step.
+    pub fn name(&self, sequence: &Sequence, survey: &Survey) -> Option<String> {
+        let at = self.at?;
+        Some(match &self.unit {
+            Some(unit) => unit.group.id.to_string(),
+            None if survey.is_foreign(at) => sequence.items[at].path.display().to_string(),
+            None => sequence.ids[at].clone(),
+        })
     }
 
     pub fn relation_to(&self, step: &[usize]) -> Relation {
-        // A small database records no group, so its files go back as the group of the others does.
-        let can_join = self.at == step.last().copied() && step.first() >= Some(&self.closed_from);
-        if self.positions == step || can_join {
+        if self.positions == step {
             Relation::Same
-        } else if self.positions.last() < step.first() {
+        } else if self.positions.last() < step.first()
+            && !step.iter().any(|at| self.applied.contains(at))
+        {
             Relation::Behind
         } else {
             Relation::Other
@@ -91,80 +115,79 @@ pub(super) fn roll_back_one(
     survey: &Survey,
     context: &Context,
 ) -> Result<Option<Vec<Answer>>, Failure> {
-    let at = if let Some(step) = &context.part.rollback_step {
-        let newest = Newest::find(sequence, survey, context)?;
-        match newest.relation_to(step) {
-            Relation::Same if newest.positions[..] != step[..] => {
-                let (at, unit) = (step[step.len() - 1], Unit::joining(sequence, step)?);
-                return Ok(Some(answers(sequence, survey, (at, Some(unit)), context)));
-            }
-            Relation::Same => newest.at,
-            Relation::Behind => return Ok(Some(Vec::new())),
-            Relation::Other => {
-                return Err(newest.refuse(&context.db, (step, "the other databases"), sequence));
-            }
+    let newest = Newest::find(sequence, survey, context)?;
+    match context.part.rollback_step.as_deref().map(|step| (newest.relation_to(step), step)) {
+        Some((Relation::Behind, _)) => return Ok(Some(Vec::new())),
+        Some((Relation::Other, step)) => {
+            return Err(newest.refuse(&context.db, (step, "the other databases"), sequence));
         }
-    } else {
-        let (at, goes_singly) = position(sequence, survey, context)?;
-        at.filter(|_| goes_singly)
-    };
-    let Some(at) = at else { return Ok(None) };
-    let unit = unit(sequence, survey, at, context)?;
-    Ok(Some(answers(sequence, survey, (at, unit), context)))
+        None if !newest.goes_singly => return Ok(None),
+        Some((Relation::Same, _)) | None => {}
+    }
+    Ok(newest.at.map(|at| answers(sequence, survey, at, newest.unit, context)))
 }
 
-/// The position of the newest file, and whether the command takes only that one.
-fn position(
+/// Whether a list of files has one that has run reversibly, or whose rollback was interrupted.
+fn has_single_steps(
     sequence: &Sequence,
     survey: &Survey,
-    context: &Context,
-) -> Result<(Option<usize>, bool), Failure> {
-    let conn = db::open(&context.db, Access::Read)?;
-    let mut goes_singly = sequence.is_folder || context.args.has_down();
-    for (at, id) in sequence.ids.iter().enumerate().rev() {
-        // An interrupted command finishes its own file, and does not take the one before it.
-        let group = survey.standings[at].as_ref().and_then(|one| one.group.as_ref());
-        let is_undone = !survey.continues(at);
-        for id in group.into_iter().chain([id]) {
-            if is_undone && engine::is_being_undone(&conn, id)? {
-                return Ok((Some(at), true));
-            }
-            goes_singly = goes_singly || reversible::was_reversible(&conn, id)?;
-        }
-        if sequence.is_folder && !is_undone {
-            break;
+    conn: &Connection,
+) -> Result<bool, DbError> {
+    let groups = survey.standings.iter().flatten().filter_map(|standing| standing.group.as_ref());
+    for id in groups.chain(sequence.ids.iter()) {
+        if reversible::was_reversible(conn, id)? {
+            return Ok(true);
         }
     }
-    let is_applied = |at: &usize| match survey.states[*at] {
-        Some(State::Applied) => true,
-        _ => !survey.is_unknown(*at) && survey.continues(*at),
-    };
-    Ok(((0..sequence.items.len()).rfind(is_applied), goes_singly))
+    Ok(survey.find_interrupted(sequence, conn)?.is_some())
 }
 
-/// The group that goes back with the file at position `at`. With `--down`, files go back one at a time, unless the user has
-/// asked for the group, or it is reversible. They also do so once one of them has gone back alone.
-fn unit(
+/// Whether the file at position `at` takes its group with it. A finished one does so only after `--together` or
+/// `--reversible`, and not once a member has gone back alone. Refuses if the file can go neither way.
+fn goes_back_whole(
     sequence: &Sequence,
     survey: &Survey,
     at: usize,
     context: &Context,
-) -> Result<Option<Unit>, Failure> {
-    let Some(unit) = Unit::stored(sequence, survey, at, context)? else { return Ok(None) };
-    let conn = db::open(&context.db, Access::Read)?;
-    let is_last = unit.positions.last() == Some(&at);
-    let runs_down = (context.args.has_down() || !is_last) && survey.is_verified(at)
-        || engine::is_being_undone(&conn, &sequence.ids[at])?;
-    let is_whole = unit.group.is_joined(Joining::Requested) && is_last;
-    let goes_alone = runs_down && !is_whole && !reversible::is_kept(&conn, unit.group.id.as_str())?;
-    Ok((!goes_alone).then_some(unit))
+) -> Result<bool, Failure> {
+    let (conn, id) = (db::open(&context.db, Access::Read)?, &sequence.ids[at]);
+    let Some(group) = StoredGroup::of_member(&conn, id)? else { return Ok(false) };
+    if engine::is_being_undone(&conn, &group.id)? || reversible::is_kept(&conn, &group.id)? {
+        return Ok(true);
+    }
+    if !engine::group::has_applied_all(&conn, &group)? {
+        return Ok(group.phase != Phase::RolledBack);
+    }
+    let mut is_whole = group.roster.joining == Joining::Requested
+        || context.args.rollback().is_some_and(|rollback| rollback.one_group);
+    for member in &group.roster.members {
+        is_whole &= match sequence.position(&member.id) {
+            Some(at) => {
+                survey.continues(at)
+                    && survey.standings[at]
+                        .as_ref()
+                        .is_some_and(|own| own.group.as_ref() == Some(&group.id))
+            }
+            None => Phase::of(&conn, &member.id)? == Some(Phase::Closed),
+        };
+    }
+    if is_whole && !engine::is_being_undone(&conn, id)? {
+        return Ok(true);
+    }
+    let runs_down =
+        group.phase == Phase::Closed || group.phase == Phase::Following && context.args.has_down();
+    if !runs_down {
+        engine::group::to_roll_back(&context.db, id)?;
+    }
+    Ok(false)
 }
 
 /// Rolls back the file at position `at`, or its group `unit`.
 fn answers(
     sequence: &Sequence,
     survey: &Survey,
-    (at, unit): (usize, Option<Unit>),
+    at: usize,
+    unit: Option<Unit>,
     context: &Context,
 ) -> Vec<Answer> {
     let step = Step::new(sequence, survey, at, context).of_group(unit.as_ref());

@@ -37,6 +37,7 @@ impl<'s> Step<'s> {
         context.part.sequence = None;
         context.part.name = Some(sequence.items[at].path.display().to_string());
         context.part.in_folder = Some(InFolder {
+            sequence: whole.part.sequence.clone(),
             history: sequence.entry(at).map(|entry| entry.row.clone()),
             // A file that has begun keeps its setting.
             foreign_keys: sequence.foreign_keys.filter(|_| !survey.continues(at)),
@@ -82,9 +83,6 @@ impl<'s> Step<'s> {
 
     pub fn run(&self, context: &Context) -> Result<Outcome, Failure> {
         let verb = context.args.verb;
-        if verb == Verb::Rollback {
-            self.check_is_on_top()?;
-        }
         if let Some(why) = self.reason_to_skip() {
             return self.skip(why, context);
         }
@@ -206,24 +204,6 @@ impl<'s> Step<'s> {
             && self.survey.states[self.at] != Some(State::Pending)
             && (self.at + 1..self.sequence.items.len())
                 .any(|at| self.survey.standings[at].is_some() || self.survey.is_foreign(at))
-    }
-
-    /// Refuses to roll back a migration below one that only the tool can revert.
-    fn check_is_on_top(&self) -> Result<(), Failure> {
-        let is_applied = |at: &usize| {
-            self.survey.is_unknown(*at) && self.survey.states[*at] == Some(State::Applied)
-        };
-        match (self.at + 1..self.sequence.items.len()).find(is_applied) {
-            Some(later) if !self.survey.is_unknown(self.at) && self.reason_to_skip().is_none() => {
-                let (id, later) = (&self.sequence.ids[self.at], &self.sequence.ids[later]);
-                let problem = format!(
-                    "migration {id} is not rolled back: the later {later} was applied without \
-                     dotfill, so it has no undo log; revert that one with your tool first"
-                );
-                Err(Failure::refused(problem).of(id))
-            }
-            _ => Ok(()),
-        }
     }
 
     /// Whether the command skips the migration because another tool has applied it.

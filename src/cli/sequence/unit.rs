@@ -8,7 +8,6 @@ use crate::cli::folder::Sequence;
 use crate::cli::survey::Survey;
 use crate::cli::{Context, Failure};
 use crate::migration::Migration;
-use crate::migration::script::group::Joining;
 
 /// A group, and the positions of its members in the sequence.
 #[derive(Clone)]
@@ -19,15 +18,6 @@ pub(super) struct Unit {
 }
 
 impl Unit {
-    /// The finished files at `positions` as a group, which the database does not know.
-    pub fn joining(sequence: &Sequence, positions: &[usize]) -> Result<Self, Failure> {
-        let files =
-            positions.iter().map(|at| sequence.items[*at].migration.as_ref().map_err(Clone::clone));
-        let group =
-            Migration::recorded_group(&files.collect::<Result<Vec<_>, _>>()?, Joining::Dependent)?;
-        Ok(Self { group: Arc::new(group), positions: positions.to_vec(), is_reversible: false })
-    }
-
     /// The stored group of the migration at a position. Its members get their present paths.
     pub fn stored(
         sequence: &Sequence,
@@ -46,7 +36,7 @@ impl Unit {
         let mut files: Vec<_> = stored.members().iter().map(|member| member.file.clone()).collect();
         let mut positions = Vec::new();
         for file in &mut files {
-            if let Some(at) = sequence.ids.iter().position(|id| id == file.id.as_str()) {
+            if let Some(at) = sequence.position(file.id.as_str()) {
                 match &sequence.items[at].migration {
                     Ok(own) if file.is_sealed() && own.digest == file.digest => {
                         file.clone_from(own);

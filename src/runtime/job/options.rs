@@ -109,6 +109,9 @@ pub struct SqlOptions {
     /// The down migration for a rollback. For a reversible file, it translates later writes to the former schema. See
     /// [`Migration::load_down`](crate::migration::Migration::load_down).
     pub down: Option<crate::migration::Migration>,
+    /// For a rollback: how the file's own tool runs its down migration.
+    #[doc(hidden, alias = "internal")]
+    pub down_rules: crate::migration::tools::DownRules,
     /// For the rollback of a reversible file: whether the application enforces foreign keys, so that
     /// their actions apply to restored rows. Without it, the rollback stops where that is in doubt.
     pub assume_foreign_keys: Option<bool>,

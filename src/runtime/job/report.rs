@@ -214,9 +214,32 @@ pub struct Cleared {
     pub is_prepared: bool,
     /// How it undoes a file for which nothing was kept, as a clause.
     pub way: Option<&'static str>,
+    /// The statements of the down migration that it runs.
+    pub down: Vec<ListedStatement>,
+}
+
+/// A statement of a down migration.
+#[derive(Debug, Serialize)]
+pub struct ListedStatement {
+    /// `FILE:LINE`.
+    pub at: String,
+    /// Its beginning.
+    pub statement: String,
 }
 
 impl Cleared {
+    /// Lists the statements of `down`.
+    pub fn note_down(&mut self, down: &crate::migration::Migration) {
+        self.down.clear();
+        for file in down.files() {
+            let statements = file.script().into_iter().flat_map(|script| &script.statements);
+            self.down.extend(statements.map(|statement| ListedStatement {
+                at: format!("{}:{}", file.path.display(), statement.line),
+                statement: statement.summary(),
+            }));
+        }
+    }
+
     /// `fate` names an index, and says what has become of it.
     pub fn note_index(&mut self, fate: String) {
         self.kept.push(format!("index {fate}"));

@@ -2,6 +2,7 @@
 //!
 //! The triggers and their counter are ordinary objects, so that the migration which drops the additions can drop them at the
 //! same moment. Its switch requires that the counter has not moved. If the command is killed, they stay until the next one.
+//! Their names have a version, so that those of an earlier release cannot take their place.
 
 use rusqlite::Connection;
 
@@ -40,8 +41,12 @@ impl Guard {
         for column in additions.stored_columns(conn)? {
             let (table, name, has_value) =
                 (ident(&column.table.name), ident(&column.name), column.has_value("new"));
-            events.push(format!("INSERT ON {table} WHEN {has_value}"));
-            events.push(format!("UPDATE OF {name} ON {table} WHEN {has_value} AND new.{name} IS NOT old.{name} COLLATE BINARY"));
+            // Where the file computes values, the default may be the application's choice too.
+            let is_chosen = if additions.may_write(&column.name) { "true" } else { &has_value };
+            events.push(format!("INSERT ON {table} WHEN {is_chosen}"));
+            events.push(format!(
+                "UPDATE OF {name} ON {table} WHEN new.{name} IS NOT old.{name} COLLATE BINARY"
+            ));
         }
         for table in additions.stored_tables(conn)? {
             if Objects::virtual_tables(conn).named(table).exists()? {
@@ -50,7 +55,8 @@ impl Guard {
                     .push(Precondition::read(conn, format!("SELECT * FROM {}", ident(table)))?);
             } else {
                 events.extend(
-                    ["INSERT", "UPDATE"].map(|event| format!("{event} ON {}", ident(table))),
+                    ["INSERT", "UPDATE", "DELETE"]
+                        .map(|event| format!("{event} ON {}", ident(table))),
                 );
             }
         }
@@ -61,7 +67,7 @@ impl Guard {
             .doing(WHAT)?;
         for (at, event) in events.iter().enumerate() {
             conn.execute_batch(&format!(
-                "CREATE TRIGGER IF NOT EXISTS {counter}_{at} AFTER {event} \
+                "CREATE TRIGGER IF NOT EXISTS {counter}_v2_{at} AFTER {event} \
                  BEGIN UPDATE {counter} SET writes = writes + 1; END"
             ))
             .doing(WHAT)?;

@@ -1,8 +1,10 @@
 //! Undoes a closed file that only adds, by dropping what it has created.
 //!
 //! [`Additions`] lists that, and writes the statements that drop it. [`values`] looks for a value that would be lost, and
-//! [`guard`] notices one that the application writes after that search.
+//! [`guard`] notices one that the application writes after that search. [`cascade`] looks for older rows that the file has
+//! changed through a foreign key.
 
+mod cascade;
 mod copy;
 mod guard;
 mod values;
@@ -35,6 +37,7 @@ enum Added {
     Other {
         kind: String,
         name: String,
+        definition: ParsedSql,
     },
 }
 
@@ -88,7 +91,7 @@ impl<'m> Additions<'m> {
                 self.added.push(Added::Table(name));
             }
             Action::Schema(Ddl::Create { kind, name }) => {
-                self.added.push(Added::Other { kind, name });
+                self.added.push(Added::Other { kind, name, definition: statement.text.clone() });
             }
             Action::Schema(Ddl::AddColumn { table, .. }) if self.has_table(&table) => {}
             Action::Schema(Ddl::AddColumn { table, column }) => {
@@ -146,8 +149,44 @@ impl<'m> Additions<'m> {
         })
     }
 
-    /// Why the schema no longer allows the drops: something is gone, or is used by what has come later.
+    /// Whether `sql` names something that the file has created.
+    pub fn is_named_in(&self, sql: &ParsedSql) -> bool {
+        self.added.iter().any(|added| match added {
+            Added::Table(name) | Added::Other { name, .. } => sql.mentions(&[name]),
+            Added::Column { table, column } => sql.mentions(&[table]) && sql.mentions(&[column]),
+        })
+    }
+
+    /// Whether a statement or a trigger of the file may write the new table or column `name`.
+    fn may_write(&self, name: &str) -> bool {
+        let writes = |statement: &&Statement| {
+            statement.action == Action::Rows && statement.text.mentions(&[name])
+        };
+        self.effective().iter().any(writes)
+            || self.footprint.triggered.iter().any(|(_, table, column)| {
+                column.as_ref().unwrap_or(table).eq_ignore_ascii_case(name)
+            })
+    }
+
+    /// An index, a view or a trigger that has the name of one of the file's, and another definition.
+    fn find_replaced(&self, conn: &Connection) -> Result<Option<String>, DbError> {
+        for added in &self.added {
+            let Added::Other { kind, name, definition } = added else { continue };
+            let present = Objects::of(conn).kinds(&[kind]).named(name).definitions()?.pop();
+            if present.is_some_and(|sql| {
+                comparable(&ParsedSql::new(sql), kind) != comparable(definition, kind)
+            }) {
+                return Ok(Some(format!("its {kind} {} has been replaced", ident(name))));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Why the schema no longer allows the drops: something is gone, is replaced, or is used by what has come later.
     pub fn find_obstacle(&self, conn: &Connection) -> Result<Option<String>, DbError> {
+        if let Some(why) = self.find_replaced(conn)? {
+            return Ok(Some(why));
+        }
         for (table, column) in self.columns() {
             if db::spelled_column(conn, table, column)?.is_none() {
                 return Ok(Some(format!(
@@ -158,7 +197,7 @@ impl<'m> Additions<'m> {
             }
         }
         let views = self.added.iter().filter_map(|one| match one {
-            Added::Other { kind, name } if kind == "view" => Some(name.as_str()),
+            Added::Other { kind, name, .. } if kind == "view" => Some(name.as_str()),
             _ => None,
         });
         let relations: Vec<&str> = self.tables().chain(views).collect();
@@ -235,7 +274,7 @@ impl<'m> Additions<'m> {
                         ident(column)
                     ));
                 }
-                Added::Other { kind, name } => {
+                Added::Other { kind, name, .. } => {
                     let found = Objects::of(conn).kinds(&[kind]).named(name).first()?;
                     // An index goes with its table.
                     if found.is_some_and(|one| kind != "index" || !self.has_table(&one.table)) {
@@ -256,10 +295,25 @@ impl Added {
     fn is(&self, of_kind: &str, named: &str) -> bool {
         match self {
             Self::Table(name) => of_kind == "table" && name.eq_ignore_ascii_case(named),
-            Self::Other { kind, name } => kind == of_kind && name.eq_ignore_ascii_case(named),
+            Self::Other { kind, name, .. } => kind == of_kind && name.eq_ignore_ascii_case(named),
             Self::Column { .. } => false,
         }
     }
+}
+
+/// Whether a `CREATE` of this `kind` is unique, and its words after the name. `SQLite` respells the beginning when it stores
+/// the statement, and quotes names when it renames.
+fn comparable(sql: &ParsedSql, kind: &str) -> (bool, Vec<String>) {
+    let tokens = sql.tokens();
+    let name = tokens.skip(tokens.skip(tokens.skip(1, "unique"), kind), "if not exists");
+    let word = |at: usize| {
+        if tokens.is_literal(at) {
+            tokens.word(at).to_owned()
+        } else {
+            tokens.name(at).to_ascii_lowercase()
+        }
+    };
+    (tokens.is(1, "unique"), (tokens.qualified_name(name).1..tokens.all().end).map(word).collect())
 }
 
 /// The ledger of the run that has applied the file `id`, and the position of its first statement there.

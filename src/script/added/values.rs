@@ -1,7 +1,8 @@
 //! Looks for a value in the new tables and columns of a file that the file does not compute.
 //!
 //! The file runs again in a private database. That has copies of the tables with new columns, in which those are empty, and
-//! reads all other tables from the application's. A value that comes out the same can be dropped without loss.
+//! reads all other tables from the application's. A value that comes out the same can be dropped without loss. Any other one
+//! counts, also a default or a missing row: that may be an opt-out, which the next run would overwrite.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -119,14 +120,14 @@ impl Additions<'_> {
                 ident(&column.table.name),
                 column.has_value("a")
             );
-            filled.extend(conn.has(WHAT, &sql, [])?.then_some(column));
+            let is_filled = self.may_write(&column.name) || conn.has(WHAT, &sql, [])?;
+            filled.extend(is_filled.then_some(column));
         }
         let mut with_rows = Vec::new();
         for table in tables {
-            with_rows.extend(
-                conn.has(WHAT, &format!("SELECT 1 FROM live.{}", ident(table)), [])?
-                    .then_some(*table),
-            );
+            let sql = format!("SELECT 1 FROM live.{}", ident(table));
+            with_rows
+                .extend((self.may_write(table) || conn.has(WHAT, &sql, [])?).then_some(*table));
         }
         if filled.is_empty() && with_rows.is_empty() {
             return Ok(None);
@@ -148,7 +149,7 @@ impl Additions<'_> {
         let describe = |count: u64, place: String, what: &str| {
             let plural = if count == 1 { "" } else { "s" };
             format!(
-                "{place} has {count} {what}{plural} that the file does not compute from the present rows"
+                "{place} has {count} {what}{plural} in which it differs from what the file computes from the present rows"
             )
         };
         for column in filled {
@@ -203,13 +204,12 @@ fn count_other_cells(conn: &Connection, column: &NewColumn) -> Result<u64, DbErr
         .map(|term| format!("b.{0} = a.{0}{1}", term.sql, term.collate)));
     let sql = format!(
         "SELECT count(*) FROM live.{table} AS a LEFT JOIN main.{table} AS b ON {same_row} \
-         WHERE {} AND a.{cell} IS NOT b.{cell} COLLATE BINARY",
-        column.has_value("a")
+         WHERE a.{cell} IS NOT b.{cell} COLLATE BINARY"
     );
     conn.value(WHAT, &sql, [])
 }
 
-/// A row counts if the application's table has it more often than the computed one.
+/// A row counts if the application's table has it more or less often than the computed one. A changed row counts once.
 fn count_other_rows(conn: &Connection, table: &str) -> Result<u64, DbError> {
     let sql = "SELECT name FROM pragma_table_info(?1, 'live')";
     let names: Vec<String> = conn.all(WHAT, sql, [table], |row| row.get(0))?;
@@ -220,8 +220,8 @@ fn count_other_rows(conn: &Connection, table: &str) -> Result<u64, DbError> {
         format!("{} FROM {schema}.{table} AS t", list(cells))
     };
     let sql = format!(
-        "SELECT coalesce(sum(surplus), 0) FROM (SELECT sum(sign) AS surplus \
-         FROM (SELECT 1 AS sign, {} UNION ALL SELECT -1, {}) GROUP BY {} HAVING surplus > 0)",
+        "SELECT coalesce(max(sum(max(surplus, 0)), sum(max(-surplus, 0))), 0) FROM (SELECT sum(sign) AS surplus \
+         FROM (SELECT 1 AS sign, {} UNION ALL SELECT -1, {}) GROUP BY {} HAVING surplus <> 0)",
         select("live"),
         select("main"),
         list((0..names.len()).map(|at| format!("c{at} COLLATE BINARY")))

@@ -87,7 +87,7 @@ pub fn is_written(conn: &Connection, id: &str) -> Result<bool, DbError> {
 }
 
 /// Whether the tool has removed the history row that dotfill wrote.
-pub(crate) fn is_reverted(conn: &Connection, id: &str) -> Result<bool, DbError> {
+pub fn is_reverted(conn: &Connection, id: &str) -> Result<bool, DbError> {
     let Some((row, true)) = read(conn, id)? else { return Ok(false) };
     Ok(row.is_present(conn)? == Some(false))
 }

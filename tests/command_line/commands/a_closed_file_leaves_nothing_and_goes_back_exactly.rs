@@ -151,16 +151,30 @@ fn what_a_file_has_added_is_dropped_unless_a_value_would_be_lost() {
     let db = plain_db(USERS);
     let (file, oracle) = (write_file(&db, "slugs.sql", SLUGS), plain_db(USERS));
     assert!(ends(0, &db, &["run", &file]).stdout.contains("--reversible"));
-    let writes = "DELETE FROM users WHERE id > 300; INSERT INTO users (name) VALUES ('New')";
+    let writes = "DELETE FROM users WHERE id > 300";
     for conn in [&db, &oracle] {
         conn.execute_batch(writes).unwrap();
     }
     for (write, undo) in [
         (
             "UPDATE users SET slug = 'NAME-1.' WHERE id = 1",
-            "UPDATE users SET slug = NULL WHERE id = 1",
+            "UPDATE users SET slug = 'name-1.' WHERE id = 1",
         ),
-        ("INSERT INTO seen SELECT * FROM seen LIMIT 1", "DELETE FROM seen WHERE rowid > 7"),
+        // The default, and a missing row, may be the application's choice.
+        (
+            "UPDATE users SET slug = '' WHERE id = 1",
+            "UPDATE users SET slug = 'name-1.' WHERE id = 1",
+        ),
+        (
+            "UPDATE users SET slug = NULL WHERE id = 1",
+            "UPDATE users SET slug = 'name-1.' WHERE id = 1",
+        ),
+        ("INSERT INTO users (name) VALUES ('New')", "DELETE FROM users WHERE id > 300"),
+        (
+            "DELETE FROM seen WHERE rowid = 8",
+            "INSERT INTO seen SELECT 'Name-8.', at FROM seen LIMIT 1",
+        ),
+        ("INSERT INTO seen SELECT * FROM seen LIMIT 1", "DELETE FROM seen WHERE rowid > 8"),
     ] {
         db.execute_batch(write).unwrap();
         let before = state(&db);
@@ -177,8 +191,66 @@ fn what_a_file_has_added_is_dropped_unless_a_value_would_be_lost() {
     assert_eq!(state(&db), state(&oracle));
 }
 
+#[test]
+fn a_column_or_a_table_that_the_application_has_emptied_is_not_dropped() {
+    for write in ["UPDATE users SET slug = ''", "DELETE FROM seen"] {
+        let db = plain_db(USERS);
+        let file = write_file(&db, "slugs.sql", SLUGS);
+        ends(0, &db, &["run", &file]);
+        db.execute_batch(write).unwrap();
+        ends(6, &db, &["rollback", &file]).expect_words(&["differs"]);
+    }
+}
+
+#[test]
+fn a_cascade_from_a_new_table_has_no_rollback_by_dropping() {
+    let link = "CREATE TABLE teams (id INTEGER PRIMARY KEY, size); INSERT INTO teams (id) VALUES (0), (1);
+        ALTER TABLE users ADD team REFERENCES teams ON DELETE CASCADE; UPDATE users SET team = id % 2;";
+    for (last, keys, code) in [
+        ("DELETE FROM teams WHERE id = 1", "on", 2),
+        ("REPLACE INTO teams VALUES (1, 5)", "on", 2),
+        ("DROP TABLE teams; CREATE TABLE teams (id INTEGER PRIMARY KEY)", "on", 2),
+        ("DELETE FROM teams WHERE id = 1", "off", 0),
+        ("UPDATE teams SET size = 5", "on", 0),
+    ] {
+        let db = plain_db(USERS);
+        let (file, original) = (write_file(&db, "m.sql", &format!("{link} {last}")), state(&db));
+        ends(0, &db, &["run", &file, "--foreign-keys", keys, "--max-lock", "20s"]);
+        let migrated = state(&db);
+        ends(code, &db, &["rollback", &file]);
+        assert_eq!(state(&db), if code == 0 { original } else { migrated }, "{last}, {keys}");
+    }
+}
+
+#[test]
+fn what_has_taken_the_name_of_an_addition_is_not_dropped() {
+    let (index, table) =
+        ("CREATE INDEX IF NOT EXISTS main.x ON users (name)", "CREATE TABLE x (a)");
+    let trigger = "CREATE TRIGGER x AFTER DELETE ON users BEGIN SELECT 'a'; END";
+    for (first, later, is_by_hand) in [
+        (index, "DROP INDEX x; CREATE UNIQUE INDEX x ON users (name)".to_owned(), true),
+        (trigger, format!("DROP TRIGGER x; {}", trigger.replace("'a'", "'A'")), true),
+        (index, format!("DROP INDEX x; {index}"), false),
+        (table, "ALTER TABLE x ADD b".to_owned(), false),
+    ] {
+        let db = plain_db(USERS);
+        let file = write_file(&db, "first.sql", first);
+        for verb in ["run", "rollback", "run"] {
+            ends(0, &db, &[verb, &file]);
+        }
+        if is_by_hand {
+            db.execute_batch(&later).unwrap();
+        } else {
+            ends(0, &db, &["run", &write_file(&db, "later.sql", &later)]);
+        }
+        let before = state(&db);
+        ends(2, &db, &["rollback", &file]).expect_words(&["later migration"]);
+        assert_eq!(state(&db), before, "{later}");
+    }
+}
+
 /// Writes the new column after the first commit of a rollback, and so after its search for such values.
-struct LateWriter<'p>(&'p Path, std::sync::Once);
+struct LateWriter<'p>(&'p Path, &'p str, std::sync::Once);
 
 impl Monitor for LateWriter<'_> {
     fn progress(&self, _: &Progress) {}
@@ -189,22 +261,28 @@ impl Monitor for LateWriter<'_> {
 
     fn commit(&self, done: bool) {
         if done {
-            let write = "UPDATE users SET slug = 'late' WHERE id = 3";
-            self.1.call_once(|| Connection::open(self.0).unwrap().execute_batch(write).unwrap());
+            self.2.call_once(|| Connection::open(self.0).unwrap().execute_batch(self.1).unwrap());
         }
     }
 }
 
 #[test]
 fn a_value_that_is_written_during_the_rollback_stops_it() {
-    let db = plain_db(USERS);
-    let (path, file) = (Path::new(db.db()), Migration::parse(SLUGS, "slugs.sql".as_ref()).unwrap());
-    dotfill::run(path, &file, &Options::new()).unwrap();
-    let writer = LateWriter(path, std::sync::Once::new());
-    let error = engine::rollback(path, &file, &RunOptions::default(), &writer).unwrap_err();
-    assert!(error.to_string().contains("has just written"), "{error}");
-    assert_eq!(db.texts("SELECT slug FROM users WHERE id = 3"), [Some("late".to_owned())]);
-    assert_eq!(own_objects(&db).len(), 3, "{:?}", own_objects(&db));
+    for write in [
+        "UPDATE users SET slug = 'late' WHERE id = 3",
+        "UPDATE users SET slug = '' WHERE id = 3",
+        "DELETE FROM seen",
+    ] {
+        let db = plain_db(USERS);
+        let (path, file) =
+            (Path::new(db.db()), Migration::parse(SLUGS, "slugs.sql".as_ref()).unwrap());
+        dotfill::run(path, &file, &Options::new()).unwrap();
+        let writer = LateWriter(path, write, std::sync::Once::new());
+        let error = engine::rollback(path, &file, &RunOptions::default(), &writer).unwrap_err();
+        assert!(error.to_string().contains("has just written"), "{write}: {error}");
+        assert_eq!(db.texts("SELECT slug FROM users WHERE id = 4"), [Some("name-4.".to_owned())]);
+        assert_eq!(own_objects(&db).len(), 3, "{:?}", own_objects(&db));
+    }
 }
 
 #[test]
@@ -233,7 +311,7 @@ fn a_file_that_has_changed_values_needs_its_down_migration() {
 }
 
 #[test]
-fn a_folder_goes_back_by_its_newest_group_and_then_by_its_newest_file() {
+fn a_folder_goes_back_file_by_file_unless_the_user_has_asked_for_a_group() {
     let db = plain_db(USERS);
     let folder = write_dbmate(&db, "1_notes", "CREATE TABLE notes (body);", "DROP TABLE notes;");
     ends(0, &db, &["run", &folder]);
@@ -253,11 +331,16 @@ fn a_folder_goes_back_by_its_newest_group_and_then_by_its_newest_file() {
     );
     let versions = || db.texts("SELECT version FROM schema_migrations").len();
     for rollback in [&["rollback", folder.as_str()][..], &["rollback"]] {
-        ends(0, &db, &["run", &folder]);
-        assert_eq!((versions(), own_objects(&db).len()), (3, 3));
-        ends(2, &db, &["rollback", "2-fill"]).expect_words(&["cannot be rolled back alone"]);
-        ends(0, &db, rollback);
-        assert_eq!((versions(), state(&db), own_objects(&db).len()), (1, first.clone(), 3));
+        for (flags, steps) in [(&[][..], &[2, 1][..]), (&["--together"], &[1])] {
+            ends(0, &db, &[&["run", &folder], flags].concat());
+            assert_eq!((versions(), own_objects(&db).len()), (3, 3));
+            ends(2, &db, &["rollback", "2-fill"]).expect_words(&["cannot be rolled back alone"]);
+            for left in steps {
+                ends(0, &db, rollback);
+                assert_eq!(versions(), *left, "{flags:?}, {rollback:?}");
+            }
+            assert_eq!((state(&db), own_objects(&db).len()), (first.clone(), 3));
+        }
     }
     ends(0, &db, &["rollback", &folder]);
     assert_eq!(versions(), 0);

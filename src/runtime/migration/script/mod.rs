@@ -132,26 +132,65 @@ pub(super) fn migration(text: &str, path: &Path) -> Result<Migration, MigrationE
 }
 
 fn single_file(text: &str, path: &Path) -> Result<Migration, MigrationError> {
-    let refused = |line, problem: String| MigrationError { at: place(path, line), problem };
+    // A stored text keeps the meaning that it had when it ran.
     let is_stored = is_stored_sql(text);
-    let text = text.strip_prefix(MARKER).unwrap_or(text);
+    let given = normalise(text.strip_prefix(MARKER).unwrap_or(text), path, is_stored)?;
+    let refused = |line, problem: String| MigrationError { at: place(path, line), problem };
+    check_is_up(path).map_err(|problem| refused(None, problem))?;
+    let id = id(path).map_err(|problem| refused(None, problem))?;
+    let text = if is_stored { Ok(given.clone()) } else { saved::clean(&given) };
+    let text = text.map_err(|(line, problem)| refused(Some(line), problem))?;
+    read_script(&text, &given, id, path, is_stored)
+}
+
+/// Reads the way down in a file: the part that is marked as one, or else all of it. Several sections of dbmate become a group.
+pub(super) fn way_down(text: &str, path: &Path) -> Result<Migration, MigrationError> {
+    let refused = |line, problem: String| MigrationError { at: place(path, line), problem };
+    let text = normalise(text.strip_prefix(MARKER).unwrap_or(text), path, false)?;
+    let sections = down::sections(&text)
+        .map_err(|error| refused(Some(line_of(&text, error.offset)), error.problem))?;
+    // The name of a down file gives no id.
+    let id = id(Path::new("back.sql")).map_err(|problem| refused(None, problem))?;
+    let read = |section: &String| {
+        saved::check_characters(section).map_err(|(line, problem)| refused(Some(line), problem))?;
+        read_script(section, section, id.clone(), path, false)
+    };
+    let mut parts: Vec<_> = sections.iter().map(read).collect::<Result<_, _>>()?;
+    if parts.len() == 1 {
+        return Ok(parts.remove(0));
+    }
+    Migration::group(id, &Vec::from_iter(&parts), group::Joining::Anonymous)
+}
+
+/// The text without a byte order mark, and with LF as its line end.
+fn normalise(text: &str, path: &Path, is_stored: bool) -> Result<String, MigrationError> {
+    let refused = |line, problem: String| MigrationError { at: place(path, line), problem };
     if text.len() > FILE_BYTES_MAX {
         let problem = format!("a migration file has at most {FILE_BYTES_MAX} bytes; split it up");
         return Err(refused(None, problem));
     }
     let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
-    let line_of = |text: &str, offset: usize| text[..offset].matches('\n').count() + 1;
     if let Some(offset) = text.find('\0') {
         let problem = "the file has a NUL byte; save it as UTF-8".to_owned();
         return Err(refused(Some(line_of(&text, offset)), problem));
     }
-    check_is_up(path).map_err(|problem| refused(None, problem))?;
-    let id = id(path).map_err(|problem| refused(None, problem))?;
-    // A stored text keeps the meaning that it had when it ran.
-    let given = if is_stored { text } else { saved::with_plain_ends(&text) };
-    let text = if is_stored { Ok(given.clone()) } else { saved::clean(&given) };
-    let text = text.map_err(|(line, problem)| refused(Some(line), problem))?;
-    let whole = down::without_marked_down(&text);
+    Ok(if is_stored { text } else { saved::with_plain_ends(&text) })
+}
+
+fn line_of(text: &str, offset: usize) -> usize {
+    text[..offset].matches('\n').count() + 1
+}
+
+/// Reads the statements of `text`, which is the part of the file `given` that is stored.
+fn read_script(
+    text: &str,
+    given: &str,
+    id: MigrationId,
+    path: &Path,
+    is_stored: bool,
+) -> Result<Migration, MigrationError> {
+    let refused = |line, problem: String| MigrationError { at: place(path, line), problem };
+    let whole = down::without_marked_down(text);
     let up = saved::before_unclosed_comment(&whole)
         .map_err(|error| refused(Some(line_of(&whole, error.offset)), error.problem))?;
     let unclosed_comment = (up.len() < whole.len()).then(|| line_of(&whole, up.len()));
@@ -187,7 +226,7 @@ fn single_file(text: &str, path: &Path) -> Result<Migration, MigrationError> {
         script: Some(Script {
             statements,
             unclosed_comment,
-            down: list_down(&down::left_out(&given, &whole)),
+            down: list_down(&down::left_out(given, &whole)),
             is_derived,
             owns_indexes,
             keeps_defaults,
@@ -195,21 +234,6 @@ fn single_file(text: &str, path: &Path) -> Result<Migration, MigrationError> {
             ..Script::empty()
         }),
     })
-}
-
-/// Reads the way down in a file: the part that is marked as one, or else all of it.
-pub(super) fn way_down(text: &str, path: &Path) -> Result<Migration, MigrationError> {
-    // The name of a down file gives no id.
-    let neutral = "back.sql";
-    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
-    let own = down::only_down(&text).map_err(|error| MigrationError {
-        at: place(path, Some(text[..error.offset].matches('\n').count() + 1)),
-        problem: error.problem,
-    })?;
-    let read = migration(&format!("{MARKER}{own}"), Path::new(neutral));
-    let named = |at: String| at.replacen(neutral, &place(path, None), 1);
-    read.map(|file| Migration { path: path.to_owned(), ..file })
-        .map_err(|error| MigrationError { at: named(error.at), ..error })
 }
 
 /// The statements of the down sections `sql`. If they are malformed, they count as one.

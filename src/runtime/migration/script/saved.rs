@@ -20,14 +20,18 @@ pub(super) fn with_plain_ends(text: &str) -> String {
 
 /// The text that dotfill runs and stores: without what follows a heading such as `-- Down`. A problem comes with its line.
 pub(super) fn clean(text: &str) -> Result<String, (usize, String)> {
-    let in_line = |text: &str, Malformed { offset, problem }| {
-        (text[..offset].matches('\n').count() + 1, problem)
-    };
     let text = down::without_headed_down(text).map_err(|error| in_line(text, error))?;
-    let up = down::without_marked_down(&text);
-    let checked = before_unclosed_comment(&up).and_then(check);
-    checked.map_err(|error| in_line(&up, error))?;
+    check_characters(&down::without_marked_down(&text))?;
     Ok(text)
+}
+
+/// Refuses placeholders, and characters that `SQLite` reads differently than they look. A problem comes with its line.
+pub(super) fn check_characters(sql: &str) -> Result<(), (usize, String)> {
+    before_unclosed_comment(sql).and_then(check).map_err(|error| in_line(sql, error))
+}
+
+fn in_line(text: &str, Malformed { offset, problem }: Malformed) -> (usize, String) {
+    (super::line_of(text, offset), problem)
 }
 
 /// The text with a semicolon in place of each breakpoint that lacks one, or that has SQL after it in its line.

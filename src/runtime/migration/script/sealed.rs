@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::group::Roster;
+use super::group::{Joining, Roster};
 use super::{Action, MARKER, ParsedSql, Script, Statement, Temporary};
 use crate::db::{hex, unhex};
 use crate::migration::tools::folder::{self, Folder};
@@ -148,6 +148,16 @@ impl Migration {
             [] => vec![self],
             members => members.iter().map(|member| &member.file).collect(),
         }
+    }
+
+    /// Joins down migrations, which run in this order. `None` if there is none.
+    #[doc(hidden, alias = "internal")]
+    pub fn join_ways_down(mut downs: Vec<Self>) -> Result<Option<Self>, MigrationError> {
+        if downs.len() < 2 {
+            return Ok(downs.pop());
+        }
+        let files: Vec<_> = downs.iter().flat_map(Self::files).collect();
+        Self::group(downs[0].id.clone(), &files, Joining::Anonymous).map(Some)
     }
 
     /// Whether it lacks statements, because it was read from the record of a closed file.

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::folder::{self, Folder, file_name, has_comment};
 use super::settings::{check_one_folder, check_variable, variable};
-use super::{Claim, Entry, ForeignKeys, Tool, down};
+use super::{Claim, Entry, ForeignKeys, Tool, down, versions};
 
 pub(super) const TOOL: Tool = Tool {
     name: "dbmate",
@@ -18,6 +18,9 @@ pub(super) const TOOL: Tool = Tool {
     claim,
     settings,
     list: |folder| Ok(list(folder)),
+    recorded: |conn| {
+        versions(conn, "SELECT CAST(version AS TEXT) FROM schema_migrations WHERE version NOT NULL")
+    },
     review: |_, _, _| Ok(()),
     failed: None,
 };

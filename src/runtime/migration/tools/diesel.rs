@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use super::folder::{self, Folder, file_name, title};
-use super::{Claim, Entry, ForeignKeys, Tool};
+use super::{Claim, Entry, ForeignKeys, Tool, versions};
 use crate::db::quote::text;
 use crate::text::tokens::Tokens;
 
@@ -22,6 +22,7 @@ pub(super) const TOOL: Tool = Tool {
     claim,
     settings,
     list: |folder| Ok(list(folder)),
+    recorded: |conn| versions(conn, "SELECT CAST(version AS TEXT) FROM __diesel_schema_migrations"),
     review: |_, _, _| Ok(()),
     failed: None,
 };
@@ -58,15 +59,14 @@ fn settings(folder: &Folder) -> Result<(), String> {
 }
 
 /// Why only Diesel can run a file, if so.
-fn obstacle(path: &Path) -> Option<String> {
+pub(super) fn obstacle(path: &Path) -> Option<String> {
     const FUNCTION: &str = "diesel_manage_updated_at";
     let sql = folder::text(path);
     let tokens = Tokens::new(&sql).ok()?;
-    tokens.all().any(|at| tokens.call(at).is_some_and(|name| name == FUNCTION)).then(|| {
-        format!(
-            "it calls {FUNCTION}(), which only Diesel has; apply it with `diesel migration run`"
-        )
-    })
+    tokens
+        .all()
+        .any(|at| tokens.call(at).is_some_and(|name| name == FUNCTION))
+        .then(|| format!("it calls {FUNCTION}(), which only Diesel has"))
 }
 
 fn is_up(path: &Path) -> bool {
@@ -84,7 +84,9 @@ fn list(folder: &Folder) -> Vec<Entry> {
             format!("DELETE FROM __diesel_schema_migrations WHERE version = {literal}"),
             format!("SELECT 1 FROM __diesel_schema_migrations WHERE version = {literal}"),
         );
-        Entry { obstacle: obstacle(path), ..entry }.ending_in("up.sql")
+        let obstacle =
+            obstacle(path).map(|why| format!("{why}; apply it with `diesel migration run`"));
+        Entry { obstacle, ..entry }.ending_in("up.sql")
     });
     let mut entries: Vec<_> = entries.collect();
     entries.sort_by_key(|entry| entry.version.clone());

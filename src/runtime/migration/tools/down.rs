@@ -146,6 +146,24 @@ pub(crate) fn only_down(text: &str) -> Result<String, Malformed> {
     Ok(left_out(text, &up))
 }
 
+/// The parts of [`only_down`] in the order in which they run, each with the lines of the others blanked. dbmate runs its
+/// sections from the last to the first; all other tools run them as one.
+pub(crate) fn sections(text: &str) -> Result<Vec<String>, Malformed> {
+    let (down, mut sections) = (only_down(text)?, Vec::<String>::new());
+    for (at, (line, kept)) in text.split_inclusive('\n').zip(down.split_inclusive('\n')).enumerate()
+    {
+        let begins =
+            kept == ";\n" && marker(line) == Some(Mark::Up) && reader_of(line) == Some("migrate:");
+        match sections.last_mut() {
+            Some(section) if !begins => section.push_str(kept),
+            _ => sections.push("\n".repeat(at) + kept),
+        }
+    }
+    sections.retain(|section| has_statement(section));
+    sections.reverse();
+    Ok(if sections.len() > 1 { sections } else { vec![down] })
+}
+
 /// The text with all lines blanked but those that its part `up` has blanked.
 pub(crate) fn left_out(text: &str, up: &str) -> String {
     let lines = text.split_inclusive('\n').zip(up.split_inclusive('\n'));
@@ -359,6 +377,15 @@ pub(super) fn unmarked_problem(text: &str) -> Option<String> {
         "it has another tool's marker of a down migration, and its own tool would run what follows; remove the marker, or \
          what follows it"
             .to_owned()
+    })
+}
+
+/// Why a tool that knows no markers would run other statements than dotfill takes for the way down in `text`.
+pub(super) fn unmarked_down_problem(text: &str, is_down_file: bool) -> Option<String> {
+    let has_way_up =
+        || only_down(text).is_ok_and(|down| down != text && has_statement(&left_out(text, &down)));
+    (is_down_file && has_way_up()).then(|| {
+        "it has another tool's marker of a way up, and its own tool would run what follows; remove that part".to_owned()
     })
 }
 

@@ -9,7 +9,7 @@ use serde::Deserialize;
 
 use super::folder::{self, Folder};
 use super::settings::SettingsFile;
-use super::{Claim, Entry, ForeignKeys, READ, State, Tool, checksums, down, refused};
+use super::{Claim, Entry, ForeignKeys, READ, State, Tool, checksums, down, refused, versions};
 use crate::db::{DbError, Sql};
 use crate::migration::MigrationError;
 use crate::text::input;
@@ -30,6 +30,12 @@ pub(super) const TOOL: Tool = Tool {
     claim,
     settings,
     list,
+    recorded: |conn| {
+        versions(
+            conn,
+            "SELECT CAST(created_at AS TEXT) FROM __drizzle_migrations WHERE created_at NOT NULL",
+        )
+    },
     review,
     failed: None,
 };

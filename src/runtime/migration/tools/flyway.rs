@@ -41,6 +41,7 @@ CREATE INDEX IF NOT EXISTS "flyway_schema_history_s_idx" ON "flyway_schema_histo
     claim,
     settings: |folder| Settings::read(folder).map(drop),
     list,
+    recorded,
     review,
     failed: Some((
         "SELECT script FROM flyway_schema_history WHERE NOT success",
@@ -81,6 +82,16 @@ fn numbers(version: &str) -> Option<Vec<u128>> {
     let mut parts = version.split('.').map(|part| part.parse().ok()).collect::<Option<Vec<_>>>()?;
     while parts.pop_if(|last| *last == 0).is_some() {}
     Some(parts)
+}
+
+/// The one spelling of all versions that Flyway takes for equal.
+pub(super) fn canonical(version: &str) -> String {
+    numbers(version).map_or_else(|| version.to_owned(), |parts| spell(&parts))
+}
+
+fn spell(version: &[u128]) -> String {
+    let parts: Vec<_> = version.iter().map(u128::to_string).collect();
+    if parts.is_empty() { "0".to_owned() } else { parts.join(".") }
 }
 
 fn is_migration(path: &Path) -> bool {
@@ -206,9 +217,7 @@ fn with_stops(mut entry: Entry, all: &[PathBuf], settings: &Settings) -> Entry {
 fn entry(folder: &Path, path: PathBuf, name: &Name) -> Result<Entry, MigrationError> {
     let mut bytes = input::without_bom(&folder::read(&path)?).to_vec();
     let obstacle = if has_extension(&path, "sql") {
-        placeholder(&String::from_utf8_lossy(&bytes), name)
-            .map(|name| format!("it has the placeholder {name}"))
-            .or_else(|| flyway_settings::obstacle(&path))
+        obstacle(&path, &String::from_utf8_lossy(&bytes), name.version.is_empty())
     } else {
         Some("it is code, not SQL".to_owned())
     };
@@ -244,33 +253,76 @@ fn entry(folder: &Path, path: PathBuf, name: &Name) -> Result<Entry, MigrationEr
     Ok(Entry { obstacle, checksums: vec![checksum.to_string()], ..entry })
 }
 
+/// Why only Flyway can run the script at `path`, whose text is `sql`.
+fn obstacle(path: &Path, sql: &str, is_repeatable: bool) -> Option<String> {
+    let placeholder =
+        placeholder(sql, is_repeatable).map(|name| format!("it has the placeholder {name}"));
+    placeholder.or_else(|| flyway_settings::obstacle(path))
+}
+
+/// Why only Flyway can run the undo script at `path`.
+pub(super) fn undo_obstacle(folder: &Folder, path: &Path) -> Option<String> {
+    let runs = |event: String| {
+        (event.contains("Undo") || event.ends_with("Connect")) && !event.contains("Error")
+    };
+    let callback = files(&folder.path, 0).into_iter().find(|path| event(path).is_some_and(runs));
+    obstacle(path, &folder::text(path), false).or_else(|| {
+        callback.map(|path| format!("Flyway would also run the callback {}", path.display()))
+    })
+}
+
+/// The version of an undo script, such as `U1_2__name.sql`, from its name in lower case.
+pub(super) fn undone_version(name: &str) -> Option<String> {
+    Some(canonical(&Name::read(&format!("v{}", name.strip_prefix('u')?))?.version))
+}
+
 /// The first `${name}` that has an effect. In a comment line it has one only on the checksum of a repeatable script.
-fn placeholder<'s>(sql: &'s str, name: &Name) -> Option<&'s str> {
-    let counts = |line: &&str| name.version.is_empty() || !line.trim_start().starts_with("--");
+fn placeholder(sql: &str, is_repeatable: bool) -> Option<&str> {
+    let counts = |line: &&str| is_repeatable || !line.trim_start().starts_with("--");
     sql.lines().filter(counts).find_map(|line| {
         let rest = &line[line.find("${")?..];
         Some(&rest[..=rest.find('}')?])
     })
 }
 
-fn review(conn: &Connection, entries: &[Entry], states: &mut [State]) -> Result<(), DbError> {
+/// A versioned migration that the history has as applied.
+struct Applied {
+    /// In its [`canonical`] spelling.
+    version: String,
+    /// `None` for code, which lies outside of the folder.
+    checksum: Option<String>,
+}
+
+/// The applied migrations in the order of their application, and the version of the baseline.
+fn read_applied(conn: &Connection) -> Result<(Vec<Applied>, Option<Vec<u128>>), DbError> {
     let sql = "SELECT version, type, CAST(checksum AS TEXT) FROM flyway_schema_history \
                WHERE version IS NOT NULL ORDER BY installed_rank";
-    let (mut rows, mut baseline) = (std::collections::BTreeMap::new(), None);
+    let (mut applied, mut baseline) = (Vec::<Applied>::new(), None);
     for (version, kind, checksum) in
         conn.all(READ, sql, [], |row| <(String, String, Option<String>)>::try_from(row))?
     {
         if kind.ends_with("BASELINE") {
             baseline = numbers(&version);
-        } else if kind.starts_with("UNDO") || kind == "DELETE" {
-            rows.remove(&numbers(&version));
-        } else {
-            rows.insert(numbers(&version), checksum.filter(|_| kind == "SQL"));
+            continue;
+        }
+        let version = canonical(&version);
+        applied.retain(|row| row.version != version);
+        if !kind.starts_with("UNDO") && kind != "DELETE" {
+            applied.push(Applied { version, checksum: checksum.filter(|_| kind == "SQL") });
         }
     }
+    Ok((applied, baseline))
+}
+
+fn recorded(conn: &Connection) -> Result<Vec<String>, DbError> {
+    Ok(read_applied(conn)?.0.into_iter().map(|row| row.version).collect())
+}
+
+fn review(conn: &Connection, entries: &[Entry], states: &mut [State]) -> Result<(), DbError> {
+    let (mut applied, baseline) = read_applied(conn)?;
     for (entry, state) in entries.iter().zip(states.iter_mut()) {
-        let version = numbers(&entry.version);
-        match rows.get(&version) {
+        let (version, spelled) = (numbers(&entry.version), canonical(&entry.version));
+        match applied.iter().find(|row| row.version == spelled).map(|row| &row.checksum) {
             _ if version.is_none() => {}
             Some(Some(checksum)) => {
                 *state = entry.state_with(checksum, ", or accept the edit with `flyway repair`");
@@ -280,14 +332,8 @@ fn review(conn: &Connection, entries: &[Entry], states: &mut [State]) -> Result<
         }
     }
     refuse_out_of_order(entries, states, "flyway -outOfOrder=true migrate");
-    // Rows without a checksum are those of code, which lies elsewhere.
-    rows.retain(|version, checksum| checksum.is_some() && *version > baseline);
-    for entry in entries {
-        rows.remove(&numbers(&entry.version));
-    }
-    let missing = rows.into_keys().flatten().next();
-    let missing =
-        missing.map(|parts| parts.iter().map(u128::to_string).collect::<Vec<_>>().join("."));
+    applied.retain(|row| row.checksum.is_some() && numbers(&row.version) > baseline);
+    let missing = TOOL.find_missing(applied.into_iter().map(|row| row.version).collect(), entries);
     refuse_missing(states, missing.as_ref(), "run `flyway repair` if it was deleted on purpose");
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use super::settings::SettingsFile;
-use super::{down, order, refused};
+use super::{down, flyway, numbered, order, refused};
 use crate::db::DbError;
 use crate::migration::MigrationError;
 use crate::text::input;
@@ -17,7 +17,7 @@ const IN_OWN_FOLDER: [&str; 2] = ["up.sql", "migration.sql"];
 const READ_BYTES_MAX: u64 = 256 << 20;
 
 /// A folder, listed once.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Folder {
     pub path: PathBuf,
     /// The names in it that are not hidden, sorted by their bytes.
@@ -121,7 +121,7 @@ pub(super) fn text(path: &Path) -> String {
 }
 
 /// Whether a migration's name begins with a version, as those of all tools do.
-pub(super) fn is_numbered(path: &Path) -> bool {
+pub fn is_numbered(path: &Path) -> bool {
     title(path).trim_start_matches('V').starts_with(|c: char| c.is_ascii_digit())
 }
 
@@ -175,17 +175,22 @@ pub fn way_down(path: &Path) -> Option<PathBuf> {
     }
     let name = file_name(path).to_lowercase();
     let stem = name.strip_suffix(".sql")?;
-    let undo = stem
-        .strip_prefix('v')
-        .and_then(|rest| rest.split_once("__"))
-        .map(|(version, _)| format!("u{version}__"));
     let wanted = match stem {
         "up" | "migration" => "down.sql".to_owned(),
         _ => format!("{}.down.sql", stem.strip_suffix(".up").unwrap_or(stem)),
     };
-    down::siblings(path).find(|sibling| {
-        let name = file_name(sibling).to_lowercase();
-        let is_named = name == wanted || undo.as_ref().is_some_and(|undo| name.starts_with(undo));
-        is_named && down::is_down(sibling) && down::has_statement(&text(sibling))
-    })
+    // Flyway, sqlx and golang-migrate pair the two files by their version alone.
+    let of_flyway = flyway::Name::read(&name).map(|own| flyway::canonical(&own.version));
+    let number = |name: &str, end: &str| Some(numbered(name.strip_suffix(end)?)?.0);
+    let own_number = number(&name, ".up.sql");
+    let is_partner = |other: &str| {
+        other == wanted
+            || of_flyway.is_some() && flyway::undone_version(other) == of_flyway
+            || own_number.is_some() && number(other, ".down.sql") == own_number
+    };
+    let lower = |path: &PathBuf| file_name(path).to_lowercase();
+    let partners =
+        down::siblings(path).filter(|other| is_partner(&lower(other)) && down::is_down(other));
+    let nearest = partners.min_by_key(|other| (lower(other) != wanted, other.clone()));
+    nearest.filter(|other| down::has_statement(&text(other)))
 }

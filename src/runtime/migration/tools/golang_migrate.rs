@@ -7,8 +7,8 @@ use rusqlite::Connection;
 
 use super::folder::{Folder, file_name, has_extension};
 use super::settings::variable;
-use super::{Claim, Entry, ForeignKeys, READ, State, Tool, numbered};
-use crate::db::{DbError, Sql};
+use super::{Claim, Entry, ForeignKeys, State, Tool, numbered, versions};
+use crate::db::DbError;
 
 pub(super) const TOOL: Tool = Tool {
     name: "golang-migrate",
@@ -23,6 +23,9 @@ pub(super) const TOOL: Tool = Tool {
     claim: |folder| Claim::by_files(folder, |path| version(path).is_some()),
     settings: |_| Ok(()),
     list: |folder| Ok(list(folder)),
+    recorded: |conn| {
+        versions(conn, "SELECT CAST(version AS TEXT) FROM schema_migrations WHERE version >= 0")
+    },
     review,
     failed: Some((
         "SELECT CAST(version AS TEXT) FROM schema_migrations WHERE dirty",
@@ -73,9 +76,7 @@ fn list(folder: &Folder) -> Vec<Entry> {
 
 /// Like the tool, refuses to continue from a version that the folder lacks.
 fn review(conn: &Connection, entries: &[Entry], states: &mut [State]) -> Result<(), DbError> {
-    let sql = "SELECT CAST(version AS TEXT) FROM schema_migrations WHERE version >= 0";
-    if let Some(version) = conn.first(READ, sql, [], |row| row.get::<_, String>(0))?
-        && !entries.iter().any(|entry| entry.version == version)
+    if let Some(version) = TOOL.find_missing((TOOL.recorded)(conn)?, entries)
         && let Some(next) = states.iter_mut().find(|state| **state == State::Pending)
     {
         *next = State::Conflict(format!(

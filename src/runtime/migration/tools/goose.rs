@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::folder::{self, Folder, file_name, has_comment, has_extension};
 use super::settings::{check_variable, variable};
-use super::{Claim, Entry, ForeignKeys, Tool, down, numbered, refuse_out_of_order};
+use super::{Claim, Entry, ForeignKeys, Tool, down, numbered, refuse_out_of_order, versions};
 
 pub(super) const TOOL: Tool = Tool {
     name: "goose",
@@ -25,12 +25,18 @@ pub(super) const TOOL: Tool = Tool {
     claim,
     settings: |folder| check_variable(folder, "GOOSE_TABLE", TOOL.table),
     list: |folder| Ok(list(folder)),
+    recorded: |conn| versions(conn, RECORDED),
     review: |_, entries, states| {
         refuse_out_of_order(entries, states, "goose -allow-missing up");
         Ok(())
     },
     failed: None,
 };
+
+/// Version 0 only marks that the table exists.
+const RECORDED: &str = "SELECT CAST(version_id AS TEXT) FROM goose_db_version \
+    WHERE id IN (SELECT max(id) FROM goose_db_version GROUP BY version_id) \
+    AND is_applied AND version_id <> 0 ORDER BY id";
 
 fn claim(folder: &Folder) -> Claim {
     let is_marked = |path: &Path| has_comment(path, &["+goose", "up"]);
@@ -45,7 +51,7 @@ const ANNOTATIONS: [&str; 7] =
     ["up", "down", "statementbegin", "statementend", "no transaction", "envsub on", "envsub off"];
 
 /// Why goose would refuse a SQL file.
-fn problem(sql: &str) -> Option<String> {
+pub(super) fn problem(sql: &str) -> Option<String> {
     let mut has_up = false;
     for line in sql.lines().filter(|line| line.trim_start().starts_with("--")) {
         let Some((_, rest)) = line.split_once("+goose") else { continue };
@@ -71,13 +77,17 @@ fn list(folder: &Folder) -> Vec<Entry> {
     files.into_iter().map(|(version, path)| entry(version, path)).collect()
 }
 
+/// Why only goose can run a file, if so.
+pub(super) fn obstacle(path: &Path) -> Option<&'static str> {
+    if has_extension(path, "go") {
+        return Some("it is Go code, not SQL");
+    }
+    has_comment(path, &["+goose", "envsub", "on"])
+        .then_some("it substitutes environment variables (ENVSUB ON)")
+}
+
 fn entry(version: i64, path: PathBuf) -> Entry {
-    let obstacle = if has_extension(&path, "go") {
-        Some("it is Go code, not SQL")
-    } else {
-        has_comment(&path, &["+goose", "envsub", "on"])
-            .then_some("it substitutes environment variables (ENVSUB ON)")
-    };
+    let obstacle = obstacle(&path);
     let is_sql = has_extension(&path, "sql");
     let problem = is_sql.then(|| problem(&folder::text(&path))).flatten();
     let entry = Entry::new(

@@ -1,7 +1,8 @@
 //! Other migration tools: their folders, their order and their history tables.
 //!
 //! Each tool is one file with one [`Tool`]. `folder` lists files, `order` sorts those of no known tool, and `down` has
-//! the one rule for what is a way down. Nothing here writes to a database.
+//! the one rule for what is a way down. `history` reads a tool's table for all commands, and `undo` says how a tool runs a
+//! way down. Nothing here writes to a database.
 //!
 //! A folder never runs what its tool would not. What dotfill does not understand stops it, at one of three levels:
 //! [`Tool::check_settings`] for the whole folder, a [`Stop`] while a migration is pending, and [`Entry::obstacle`] once
@@ -19,19 +20,23 @@ mod flyway_settings;
 pub mod folder;
 mod golang_migrate;
 mod goose;
+mod history;
 pub mod order;
 mod prisma;
 mod settings;
 mod sqlx;
 mod transaction;
+mod undo;
 
 use std::path::{Path, PathBuf};
 
 use rusqlite::Connection;
 
 use self::folder::Folder;
+pub use self::history::History;
+pub use self::undo::DownRules;
 use super::{MigrationError, place};
-use crate::db::quote::{ident, list};
+use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Sql};
 
@@ -97,6 +102,8 @@ pub struct Tool {
     settings: fn(&Folder) -> Result<(), String>,
     /// The migrations of a folder, in the tool's order.
     list: fn(&Folder) -> Result<Vec<Entry>, MigrationError>,
+    /// The versions that its history has as applied; in the order of their application, if the tool keeps that.
+    recorded: fn(&Connection) -> Result<Vec<String>, DbError>,
     /// Changes the states that the rows' queries have given, by the tool's further rules.
     review: Review,
     /// A query for a migration that the tool has begun and not finished, and the remedy.
@@ -190,10 +197,19 @@ struct Stop {
 pub enum State {
     Pending,
     Applied,
+    /// It is applied, but its checksum has changed since; the problem and its remedy.
+    Edited(String),
     /// It has no row, but the tool will never run it.
     Passed,
-    /// The tool would stop; the problem and its remedy.
+    /// It is pending, and the tool would stop; the problem and its remedy.
     Conflict(String),
+}
+
+impl State {
+    /// Whether the history has the migration, with any checksum.
+    pub fn is_recorded(&self) -> bool {
+        matches!(self, Self::Applied | Self::Edited(_))
+    }
 }
 
 impl Entry {
@@ -228,7 +244,7 @@ impl Entry {
         if self.checksums.iter().any(|own| own == checksum) {
             return State::Applied;
         }
-        State::Conflict(format!(
+        State::Edited(format!(
             "it was edited after it was applied: its checksum is not the one in the history; \
              restore its text and put the change into a new migration{remedy}"
         ))
@@ -330,55 +346,6 @@ impl Tool {
             && (self.columns.contains(&"dirty") || !names.iter().any(|name| name == "dirty")))
     }
 
-    /// Why the history allows no run at all, with the remedy.
-    pub fn problem(&self, conn: &Connection) -> Result<Option<String>, DbError> {
-        let (name, table) = (self.name, self.table);
-        if !self.has_table(conn)? {
-            return Ok(db::has_table(conn, table)?.then(|| {
-                format!(
-                    "the folder looks like one of {name}, but table {table} has other columns; name \
-                     the right tool with --tool, or pass --tool none"
-                )
-            }));
-        }
-        let Some((query, remedy)) = self.failed else { return Ok(None) };
-        let version = conn.first(READ, query, [], |row| row.get::<_, String>(0))?;
-        Ok(version.map(|version| {
-            format!(
-                "{name} has marked migration {version} as failed (dirty) in table {table}; repair \
-                 the database, then {remedy}"
-            )
-        }))
-    }
-
-    /// What the history says of each entry.
-    pub fn states(&self, conn: &Connection, entries: &[Entry]) -> Result<Vec<State>, DbError> {
-        let mut states = vec![State::Pending; entries.len()];
-        let has_table = self.has_table(conn)?;
-        if has_table {
-            for (state, entry) in states.iter_mut().zip(entries) {
-                if entry.row.is_present(conn)? == Some(true) {
-                    *state = State::Applied;
-                }
-            }
-            (self.review)(conn, entries, &mut states)?;
-        }
-        let mut head = String::new();
-        if !has_table {
-            let columns = list(self.columns.iter().map(|name| format!("NULL AS {name}")));
-            head = format!("WITH {} AS (SELECT {columns} WHERE 0) ", self.table);
-        }
-        for (state, entry) in states.iter_mut().zip(entries) {
-            for Stop { query, problem } in &entry.stops {
-                let applies = |query| conn.has(READ, &format!("{head}{query}"), []);
-                if *state == State::Pending && query.as_ref().map_or(Ok(true), applies)? {
-                    *state = State::Conflict(problem.clone());
-                }
-            }
-        }
-        Ok(states)
-    }
-
     /// A table of another name that has the columns of this tool's history, and records one of `entries`.
     pub fn renamed_table(
         &self,
@@ -404,13 +371,18 @@ impl Tool {
 
 const READ: &str = "read the history of migrations";
 
+/// The result of a query for versions.
+fn versions(conn: &Connection, sql: &str) -> Result<Vec<String>, DbError> {
+    conn.all(READ, sql, [], |row| row.get(0))
+}
+
 fn refused(path: &Path, problem: String) -> MigrationError {
     MigrationError { at: place(path, None), problem }
 }
 
 /// Marks the pending migrations that come before an applied one, for a tool that refuses them without `flag`.
 fn refuse_out_of_order(entries: &[Entry], states: &mut [State], flag: &str) {
-    let is_applied = |at: &usize| states[*at] == State::Applied && !entries[*at].version.is_empty();
+    let is_applied = |at: &usize| states[*at].is_recorded() && !entries[*at].version.is_empty();
     let Some(last) = (0..states.len()).rfind(is_applied) else { return };
     for state in states[..last].iter_mut().filter(|state| **state == State::Pending) {
         *state = State::Conflict(format!(

@@ -6,7 +6,7 @@ use rusqlite::Connection;
 
 use super::folder::{self, Folder, file_name, title};
 use super::settings::SettingsFile;
-use super::{Claim, Entry, ForeignKeys, READ, State, Tool, checksums};
+use super::{Claim, Entry, ForeignKeys, READ, State, Tool, checksums, versions};
 use crate::db::quote::text;
 use crate::db::{DbError, Sql};
 use crate::migration::MigrationError;
@@ -31,6 +31,9 @@ pub(super) const TOOL: Tool = Tool {
     claim,
     settings,
     list,
+    recorded: |conn| {
+        versions(conn, "SELECT migration_name FROM _prisma_migrations WHERE rolled_back_at IS NULL")
+    },
     review,
     failed: Some((
         "SELECT migration_name FROM _prisma_migrations \

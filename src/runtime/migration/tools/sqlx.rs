@@ -8,6 +8,7 @@ use super::folder::{self, Folder, file_name, has_extension};
 use super::settings::SettingsFile;
 use super::{
     Claim, Entry, ForeignKeys, READ, State, Tool, checksums, down, numbered, refuse_missing,
+    versions,
 };
 use crate::db::quote::text;
 use crate::db::{DbError, Sql};
@@ -31,6 +32,9 @@ pub(super) const TOOL: Tool = Tool {
     claim,
     settings: |folder| ignored_characters(folder).map(drop),
     list,
+    recorded: |conn| {
+        versions(conn, "SELECT CAST(version AS TEXT) FROM _sqlx_migrations ORDER BY version")
+    },
     review,
     failed: Some((
         "SELECT CAST(version AS TEXT) FROM _sqlx_migrations WHERE NOT success",
@@ -103,11 +107,8 @@ fn list(folder: &Folder) -> Result<Vec<Entry>, MigrationError> {
 }
 
 fn review(conn: &Connection, entries: &[Entry], states: &mut [State]) -> Result<(), DbError> {
-    let sql = "SELECT CAST(version AS TEXT) FROM _sqlx_migrations ORDER BY version";
-    let versions: Vec<String> = conn.all(READ, sql, [], |row| row.get(0))?;
-    let missing =
-        versions.iter().find(|version| entries.iter().all(|one| one.version != **version));
-    refuse_missing(states, missing, "correct its row in _sqlx_migrations");
+    let missing = TOOL.find_missing((TOOL.recorded)(conn)?, entries);
+    refuse_missing(states, missing.as_ref(), "correct its row in _sqlx_migrations");
     let sql = "SELECT lower(hex(checksum)) FROM _sqlx_migrations WHERE version = ?1";
     for (entry, state) in entries.iter().zip(states).filter(|(_, state)| **state == State::Applied)
     {

@@ -12,19 +12,28 @@ impl Tool {
     pub fn ignores_key_pragma(&self, folder: &Folder, path: &Path) -> bool {
         let text = folder::text(path).to_ascii_lowercase();
         text.contains("foreign_keys")
-            && self.has_transaction(folder, path, &text)
+            && self.has_transaction(folder, path, &text, "migrate:up")
             && sets_keys_before_commit(&down::without_marked_down(&text))
     }
 
-    /// Prisma has none, and Flyway leaves it out for this pragma.
-    fn has_transaction(&self, folder: &Folder, path: &Path, text: &str) -> bool {
-        let says = |words: &[&str]| {
-            let mut comments = text.lines().filter(|line| line.trim_start().starts_with("--"));
-            comments.any(|line| words.iter().all(|word| line.contains(word)))
-        };
+    /// The same for the down migration in the file at `path`.
+    pub(super) fn ignores_key_pragma_going_down(&self, folder: &Folder, path: &Path) -> bool {
+        let text = folder::text(path).to_ascii_lowercase();
+        self.has_transaction(folder, path, &text, "migrate:down")
+            && down::sections(&text)
+                .is_ok_and(|all| all.iter().any(|sql| sets_keys_before_commit(sql)))
+    }
+
+    /// Prisma has none, and Flyway leaves it out for this pragma. dbmate has an option after each `marker`.
+    fn has_transaction(&self, folder: &Folder, path: &Path, text: &str, marker: &str) -> bool {
+        let comments = || text.lines().filter(|line| line.trim_start().starts_with("--"));
+        let says =
+            |words: &[&str]| comments().any(|line| words.iter().all(|word| line.contains(word)));
         let is = |tool: &Self| tool.name == self.name;
         match () {
-            () if is(&dbmate::TOOL) => !says(&["migrate:up", "transaction:false"]),
+            () if is(&dbmate::TOOL) => {
+                comments().any(|line| line.contains(marker) && !line.contains("transaction:false"))
+            }
             () if is(&goose::TOOL) => !says(&["+goose", "no transaction"]),
             () if is(&sqlx::TOOL) => !text.starts_with("-- no-transaction"),
             () if is(&golang_migrate::TOOL) => variable(folder, "DATABASE_URL")
