@@ -93,6 +93,16 @@ fn deploys_a_derived_column_and_a_nightly_purge_work_together() {
 }
 
 #[test]
+fn dotfill_in_turn_with_dbmate_or_drizzle_equals_the_tool_alone() {
+    play("packaged_tools", 6);
+}
+
+#[test]
+fn dotfill_in_turn_with_sqlx_or_diesel_equals_the_tool_alone() {
+    play("compiled_tools", 6);
+}
+
+#[test]
 fn edited_pages_equal_the_statements_of_no_pages() {
     play("pages", 12);
 }
