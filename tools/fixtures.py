@@ -264,7 +264,7 @@ LOOKUP_DATABASES = {
 }
 
 # After 2027-01.4, a fill of new columns catches up with the application's writes.
-FILL_DATABASES = {"fill-half": [f"run zone.sql {HALF}", f"{ROW_WRITES} UPDATE people SET zone = 'own' WHERE id = 2;"]}
+FILL_DATABASES = {"fill-half": [f"run zone.sql {HALF}", ROW_WRITES]}
 
 TOGETHER = "run mark.sql require.sql --together"
 GROUP_DATABASES = {"group-prepared": [f"{TOGETHER} {PREPARE}", ROW_WRITES], "group-done": [ROW_WRITES, TOGETHER]}

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-use super::in_place::follow;
+use super::in_place::{follow, own_fill};
 use super::locked::deadline::until_cancelled;
 use super::review;
 use super::way::{Decision, Occasion, Pending};
@@ -210,6 +210,15 @@ fn judge_once(
         ledger.n > 0 || !crate::runner::replicated::stays_open(conn, migration)?;
     ledger.settings.repeats |= options.sql.repeats(migration);
     let equipment = ledger.equipment(options);
+    if own_fill::is_outdated(&ledger, migration) {
+        // The run drops the reserved columns first.
+        let copy = match schema.take() {
+            Some(schema) => schema,
+            None => copy_schema_exactly(conn, &equipment)?,
+        };
+        crate::rollback::reserved::forget(schema.insert(copy), &ledger)?;
+        ledger.forget_own_fill();
+    }
     let found = schema.as_ref().map(|schema| copy_schema(schema, &equipment)).transpose()?;
     let schema = match schema {
         Some(schema) => schema,
@@ -517,6 +526,7 @@ fn check_edits(
             });
         let is_corrected = phase == Some(Phase::Failed)
             && !current.is_whole
+            && ledger.own_fill().is_none()
             && (options.sql.in_place || !current.deletes());
         if has_written && !is_corrected || position >= statements.len() {
             edited = edited.or(Some(position));

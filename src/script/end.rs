@@ -270,5 +270,6 @@ pub(super) fn remove_all(conn: &Connection, ledger: &Ledger) -> Result<(), DbErr
     crate::runner::aside::forget(conn, ledger)?;
     crate::runner::replicated::drop_redirects(conn, ledger)?;
     ledger.write_logs.iter().try_for_each(|write_log| write_log.remove(conn))?;
+    crate::rollback::reserved::forget(conn, ledger)?;
     ledger.remove(conn)
 }

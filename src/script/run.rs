@@ -11,7 +11,7 @@ use super::check::{Checked, check, continued, starts_afresh};
 use super::in_place::{batches, follow, rebuild, stale};
 use super::in_place::{own_fill, plain, postponed, purge, virtual_rows};
 use super::plan::cheaper::{Choice, Chooser};
-use super::rollback::rowids;
+use super::rollback::{reserved, rowids};
 use super::runner::Runner;
 use super::way::{self, Decision, Fallback, Occasion, Pending, Way};
 use super::{cutover, end, repeating};
@@ -23,7 +23,7 @@ use crate::job::options::RunOptions;
 use crate::job::report::RowsMatching;
 use crate::job::report::RunReport;
 use crate::job::report::{ScriptReport, StatementReport};
-use crate::job::sharing::Need;
+use crate::job::sharing::{self, Need};
 use crate::job::state::lease::Holder;
 use crate::job::state::proof::Proof;
 use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
@@ -49,6 +49,9 @@ impl Runner<'_, '_> {
     /// Runs the statements that are left, and records that the file is verified.
     fn run_statements(&mut self, checked: Option<Decision>) -> Result<()> {
         super::runner::aside::discard(self)?;
+        if own_fill::is_outdated(&self.ledger, self.job.migration) {
+            return self.start_again();
+        }
         let (migration, ledger) = (self.job.migration, &self.ledger);
         let mut scratch = copy_schema(self.job.conn(), &ledger.equipment(self.job.options))?;
         postponed::rehearse(self, &scratch)?;
@@ -61,6 +64,10 @@ impl Runner<'_, '_> {
         }
         let (conn, options) = (self.job.conn(), self.job.options);
         let pending = Pending { conn, schema: None, migration, ledger, steps: &steps, options };
+        // The application may have added a view or a trigger that rules the fill out, and `--follow` needs plain batches.
+        if ledger.has_reserved_columns() && (ledger.settings.follows || !pending.is_own_fill()) {
+            return self.start_again();
+        }
         let decision = pending.decide(Occasion::Run(checked))?;
         let is_exact_purge = pending.purges_exactly(&decision);
         let must_match_nothing = !is_exact_purge && pending.must_match_nothing(&decision);
@@ -107,6 +114,16 @@ impl Runner<'_, '_> {
         btree::abandon(self.job)?;
         mark_stale_rows(self)?;
         self.record_proof()
+    }
+
+    /// Drops the reserved columns of an own fill that cannot continue, and runs its statements as if they had not begun.
+    fn start_again(&mut self) -> Result<()> {
+        let (conn, id) = (self.job.conn(), self.job.id());
+        let needs = reserved::list_needs(conn, &self.ledger)?;
+        sharing::refuse_first(conn, id, &needs::find_conflicts(conn, id, &needs)?)?;
+        repeating::make_way(self.job, &needs)?;
+        reserved::discard(self)?;
+        self.run_statements(None)
     }
 
     /// Replaces the `decision` to run in place by a copy that writes far less, if one may be taken.
@@ -219,12 +236,18 @@ impl Runner<'_, '_> {
     fn run_in_place(&mut self, steps: &[Step]) -> Result<()> {
         replicated::claim(self.job, steps)?;
         let steps = super::in_place::no_match::skip_statements(self, steps)?;
+        let (conn, migration, options) = (self.job.conn(), self.job.migration, self.job.options);
+        let pending =
+            Pending { conn, schema: None, migration, ledger: &self.ledger, steps, options };
+        if pending.runs_as_own_fill()? {
+            return own_fill::run(self, steps);
+        }
         purge::warn_of_untied(self, steps);
         self.track_and_count(steps)?;
         let mut rest = steps;
         while let Some(step) = rest.first() {
             postponed::build_due(self, rest)?;
-            own_fill::switch_before(self, rest)?;
+            own_fill::earlier::switch_before(self, rest)?;
             self.record_members()?;
             self.route(replicated::written(self.job.conn(), step)?.is_some())?;
             self.guard_virtual_tables(rest)?;
@@ -252,7 +275,7 @@ impl Runner<'_, '_> {
             rest = &rest[taken..];
         }
         postponed::build_due(self, &[])?;
-        own_fill::switch_before(self, &[])?;
+        own_fill::earlier::switch_before(self, &[])?;
         stale::list(self)?;
         stale::warn(self)
     }
@@ -318,9 +341,6 @@ impl Runner<'_, '_> {
             let followed = follow::tables(self.job.migration).into_iter();
             wanted.extend(followed.map(|table| (table, Role::Written)));
         }
-        let (migration, ledger, options) = (self.job.migration, &self.ledger, self.job.options);
-        let pending = Pending { conn, schema: None, migration, ledger, steps, options };
-        let begins_own_fill = pending.begins_own_fill()?;
         self.job.turn()?;
         let broken = self.transact(|conn, ledger| {
             // Of two files that have both passed their first check, the one without triggers gives way.
@@ -330,9 +350,6 @@ impl Runner<'_, '_> {
             let broken = ledger.forget_broken_lookups(conn)?;
             rowids::renew_witness(conn, ledger)?;
             ledger.renew_date(conn)?;
-            if begins_own_fill {
-                ledger.begin_own_fill()?;
-            }
             ledger.track_writes(conn, &wanted)?;
             ledger.anchor_written(conn, steps)?;
             for unbegun in ChangeRow::of(conn, id)?.iter().filter(|change| change.position >= begun)

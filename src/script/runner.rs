@@ -24,6 +24,7 @@ use crate::job::session::Committed;
 pub(crate) use crate::job::unlogged;
 use crate::job::{Job, restart};
 use crate::runner::conflicts::drain::Drain;
+use crate::runner::conflicts::lag::Lag;
 use crate::runner::conflicts::rules::{Pass, RowStates};
 use crate::runner::conflicts::write_log;
 use crate::runner::log::capture;
@@ -39,6 +40,8 @@ pub(super) struct Runner<'r, 'a> {
     pub ledger: Ledger,
     pub marks: Vec<RowStates>,
     pub drain: Drain,
+    /// Set during an own fill, which ends if the application outruns it.
+    pub lag: Option<Lag>,
     /// Rows that this process has written.
     pub rows_written: u64,
     /// Those of them that are in copies which have not switched, and go if those are discarded.
@@ -77,6 +80,7 @@ impl<'r, 'a> Runner<'r, 'a> {
             ledger,
             marks: Vec::new(),
             drain: Drain::default(),
+            lag: None,
             rows_written: 0,
             rows_in_copies: 0,
             route: Route::Local,
@@ -165,6 +169,7 @@ impl<'r, 'a> Runner<'r, 'a> {
             if let Some(value) = self.job.pace.after_commit(done, None) {
                 return Ok(value);
             }
+            self.check_lag(true)?;
             self.job.turn()?;
         }
     }

@@ -72,7 +72,8 @@ impl WayStatus {
         let Some(ledger) = Ledger::read(conn, id)? else { return Ok(None) };
         let proof = copy_proof(conn, &ledger)?;
         let way_back = WayBackStatus::read(conn, &ledger)?;
-        let fill = ledger.fill_method(ledger.done.len());
+        let last = ledger.fill_methods.last().filter(|_| ledger.has_reserved_columns());
+        let fill = ledger.fill_method(last.map_or(ledger.done.len(), |(position, _)| *position));
         let Some(recorded) = ledger.way.clone() else { return Ok(None) };
         let last_run_at =
             ledger.settings.repeats.then(|| format!("{}Z", ledger.settings.now.replace(' ', "T")));
@@ -200,6 +201,9 @@ pub fn stage_in_words(conn: &Connection, migration: &Migration) -> Result<&'stat
     Ok(match Ledger::read(conn, migration.id.as_str())? {
         Some(ledger) if ledger.has_done_all(all) => {
             "finishing a file whose statements have all taken effect"
+        }
+        Some(ledger) if ledger.has_only_reserved_columns() => {
+            "filling new columns, so the application's own columns are unchanged"
         }
         Some(ledger) if ledger.current().is_some() || !ledger.done.is_empty() => {
             "running a file of which a part has taken effect"

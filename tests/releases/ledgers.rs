@@ -68,10 +68,7 @@ fn every_stored_ledger_converts_there_and_back_unchanged() {
                 );
             }
             if release == NEXT {
-                // Version 12 has no key of its own.
-                let raised =
-                    stored.iter().map(|it| it.replace(r#"{"version":11,"#, r#"{"version":12,"#));
-                assert_eq!(written, Vec::from_iter(raised), "{name}");
+                assert_eq!(written, stored, "{name}");
             }
             rewrite_ledgers(&conn).unwrap();
             assert_eq!(states(&conn), written, "{name}");

@@ -77,6 +77,6 @@ fn the_job_of_another_file_moves_many_notes_of_every_kind() {
         let listed = format!("SELECT position, count(*) FROM {list} GROUP BY 1");
         assert_eq!(stored.rows(&listed), "0:5000", "the rows of a statement stay");
         let version = "SELECT state ->> 'version' FROM _dotfill_scripts WHERE n = 1";
-        assert_eq!(stored.rows(version), "12", "earlier releases must refuse the file");
+        assert_eq!(stored.rows(version), "13", "earlier releases must refuse the file");
     }
 }

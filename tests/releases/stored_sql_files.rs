@@ -7,6 +7,7 @@ const PEOPLE: &str = "SELECT * FROM people ORDER BY id";
 /// The first rows with the application's writes in `tools/fixtures.py`.
 const UNMIGRATED: &str = "1:Al 2:Bob 3:Cy 4:Di 6:Flo 7:Gus";
 const OURS: &str = "SELECT name FROM sqlite_schema WHERE name GLOB '*_dotfill*'";
+const COLUMNS: &str = "SELECT name FROM pragma_table_info('people')";
 const INDEXES: &str = "SELECT name FROM pragma_index_list('people')";
 
 /// Runs `test` on a database of each release that has stored one of this name, and checks that it ends clean.
@@ -88,15 +89,22 @@ fn an_update_continues_and_changes_no_row_twice() {
 
 #[test]
 fn a_fill_of_new_columns_continues_and_catches_up() {
+    // Only release 2027-01.5 has shown the column early, and there the application has written it.
+    let has_column = |scene: &Fixture| scene.rows(COLUMNS).contains(" zone");
     each("fill-half", "zone", |scene| {
+        let second = if has_column(scene) { "own" } else { "eu-Bob" };
         scene.done("run zone.sql");
         let zones = scene.rows("SELECT zone FROM people ORDER BY id");
-        assert_eq!(zones, "eu-Al own eu-Cy eu-Di eu-Flo eu-Gus");
+        assert_eq!(zones, format!("eu-Al {second} eu-Cy eu-Di eu-Flo eu-Gus"));
     });
     each("fill-half", "zone", |scene| {
+        let is_written = has_column(scene);
         scene.done("rollback zone.sql");
-        // The column stays for the application's value.
-        assert_eq!(scene.rows("SELECT * FROM people WHERE zone <> 'unknown'"), "2:Bob:own");
+        if is_written {
+            assert_eq!(scene.rows("SELECT * FROM people WHERE zone <> 'unknown'"), "2:Bob:own");
+        } else {
+            assert_eq!(scene.rows(COLUMNS), "id name");
+        }
         assert_eq!(scene.rows("SELECT id, name FROM people ORDER BY id"), UNMIGRATED);
     });
 }

@@ -1,7 +1,7 @@
 //! A file that only fills its own new columns runs in place, and ends as the plain SQL does at its last transaction.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
 
 use dotfill::Functions;
 use dotfill::internal::db::Datum;
@@ -97,8 +97,6 @@ struct Application {
     dice: Dice,
     plain: Connection,
     last_tag: u64,
-    /// What it has stored in new columns, by tag and column. Those writes come after the plain file.
-    own_cells: BTreeMap<(u64, &'static str), u64>,
 }
 
 impl Application {
@@ -116,35 +114,23 @@ impl Application {
         let fill_in = |sql: &str| {
             values.iter().fold(sql.to_owned(), |sql, (name, n)| sql.replace(name, &n.to_string()))
         };
-        let column = self.dice.pick(&["a", "b"]);
-        let (kind, has_column) =
-            (self.dice.below(8), conn.column_exists(None, "t", column).unwrap());
-        if kind == 0 && has_column {
-            let sql = fill_in(&format!("UPDATE t SET {column} = -$f WHERE tag = $t"));
-            if conn.execute(&sql, []).unwrap() > 0 {
-                self.own_cells.insert((tag, column), fresh);
-            }
-        } else if kind == 1 && has_column {
-            let sql = format!("INSERT INTO t (k, tag, n, {column}) VALUES ($f, $f, $n, -$f)");
-            conn.execute(&fill_in(&sql), []).unwrap();
-            self.plain
-                .execute(&fill_in("INSERT INTO t (k, tag, n) VALUES ($f, $f, $n)"), [])
+        assert!(!conn.column_exists(None, "t", "a").unwrap(), "the column is visible");
+        // A program that copies all columns may write a reserved one.
+        let reserved = find_reserved(conn, "a").filter(|_| self.dice.below(8) == 0);
+        if let Some(column) = reserved {
+            conn.execute(&fill_in(&format!("UPDATE t SET {column} = -$f WHERE tag = $t")), [])
                 .unwrap();
-            self.own_cells.insert((fresh, column), fresh);
-        } else {
-            let sql = fill_in(self.dice.pick(&WRITES));
-            conn.execute(&sql, []).expect(&sql);
-            self.plain.execute(&sql, []).unwrap();
         }
+        let sql = fill_in(self.dice.pick(&WRITES));
+        conn.execute(&sql, []).expect(&sql);
+        self.plain.execute(&sql, []).unwrap();
     }
+}
 
-    fn finish(self, file: &str) {
-        self.plain.execute_batch(file).unwrap();
-        for ((tag, column), value) in self.own_cells {
-            let sql = format!("UPDATE t SET {column} = -{value} WHERE tag = {tag}");
-            self.plain.execute(&sql, []).unwrap();
-        }
-    }
+/// The name that the new `column` of table `t` has before the switch.
+pub fn find_reserved(conn: &Connection, column: &str) -> Option<String> {
+    let sql = "SELECT name FROM pragma_table_info('t') WHERE name GLOB 'dotfill_new_*_' || ?1";
+    conn.query_row(sql, [column], |row| row.get(0)).ok()
 }
 
 fn check_history(seed: u64) {
@@ -157,7 +143,7 @@ fn check_history(seed: u64) {
     let (mut scene, model) = (SqlFile::new(&schema, file), SqlFile::new(&schema, file));
     scene.options.tuning.batch_rows_max = 20;
     let (dice, plain) = (Dice(seed), connect(&model.db));
-    let mut application = Application { dice, plain, last_tag: 100, own_cells: BTreeMap::new() };
+    let mut application = Application { dice, plain, last_tag: 100 };
 
     scene.run_part(15.0);
     let mut stops = 0;
@@ -182,7 +168,7 @@ fn check_history(seed: u64) {
     };
     assert_caught_up(&report);
     assert!(application.last_tag > 110, "premise: seed {seed} writes");
-    application.finish(file);
+    application.plain.execute_batch(file).unwrap();
     assert_same(
         &contents(&scene.db),
         &contents(&model.db),
@@ -223,7 +209,11 @@ fn other_files_cut_over() {
             "UPDATE t SET a = n; SELECT json(iif(count(*), 'unfilled', 0)) FROM t WHERE a ISNULL",
             false,
         ),
-        ("PRAGMA user_version = 2; UPDATE t SET a = n", false),
+        ("PRAGMA user_version = 2; UPDATE t SET a = n", true),
+        ("UPDATE t SET a = n; ALTER TABLE t ADD b REFERENCES u", true),
+        ("ALTER TABLE t ADD b REFERENCES u; ALTER TABLE t ADD c; UPDATE t SET c = n", false),
+        ("UPDATE t SET a = json_array(n); CREATE INDEX t_a ON t (a ->> 0)", false),
+        ("ALTER TABLE t ADD value; UPDATE t SET value = (SELECT value FROM json_each(n))", false),
     ] {
         let scene = SqlFile::new(&schema, &format!("ALTER TABLE t ADD a; {sql}"));
         let way = scene.run().script.unwrap().way.unwrap();
@@ -231,23 +221,117 @@ fn other_files_cut_over() {
     }
 }
 
+/// The exact text of the application's schema.
+fn read_schema(scene: &SqlFile) -> String {
+    scene.read("SELECT name || ': ' || sql FROM sqlite_schema WHERE name NOT GLOB '*_dotfill*' ORDER BY name")
+}
+
 #[test]
-fn an_index_comes_before_the_switch_and_a_version_after_it() {
-    let file = format!(
-        "{DOUBLE}; CREATE INDEX t_twice ON t (twice); CREATE TABLE u (x); PRAGMA user_version = 2"
-    );
-    let (scene, mut has_seen_index) = (SqlFile::new(HUNDRED, &file), false);
+fn nothing_of_the_file_shows_before_the_switch_and_its_schema_is_exact() {
+    let file = "CREATE TABLE u (x); CREATE INDEX u_x ON u (x); PRAGMA user_version = 2;
+        ALTER TABLE t ADD [Twice]  int /* of n */ DEFAULT 0; ALTER TABLE main.t ADD COLUMN `t` TEXT;
+        CREATE INDEX IF NOT EXISTS \"t twice\" ON t (TWICE DESC, \"t\") WHERE twice > 0;
+        CREATE VIEW v AS SELECT * FROM t; UPDATE t SET twice = 2 * n, t = t.twice; ALTER TABLE t ADD last AS (-twice)";
+    let (scene, model) = (SqlFile::new(HUNDRED, file), SqlFile::new(HUNDRED, file));
+    let visible = "SELECT name FROM sqlite_schema WHERE name NOT GLOB '*_dotfill*'
+        UNION ALL SELECT name FROM pragma_table_xinfo('t') WHERE name NOT GLOB 'dotfill_new_*'
+        UNION ALL SELECT * FROM pragma_user_version";
+    let mut has_seen_index = false;
     let report = run_beside(&scene, |conn| {
         has_seen_index = scene.read("SELECT count(*) FROM pragma_index_list('t')") == "1";
-        assert_eq!(scene.read("PRAGMA user_version"), "0");
+        assert_eq!(scene.read(visible), "t,id,n,note,0");
         conn.execute_batch("INSERT INTO t (n) VALUES (5)").unwrap();
+        model.write("INSERT INTO t (n) VALUES (5)");
     });
     assert_caught_up(&report.unwrap());
     assert!(has_seen_index);
-    assert_eq!(
-        (scene.read(WRONG_ROWS), scene.read("PRAGMA user_version")),
-        (String::new(), "2".into())
+    model.write(file);
+    assert_eq!(read_schema(&scene), read_schema(&model));
+    assert_same(&contents(&scene.db), &contents(&model.db), &file);
+    assert_eq!(scene.read("PRAGMA user_version"), "2");
+}
+
+#[test]
+fn a_view_or_a_trigger_that_would_see_the_column_makes_the_file_cut_over() {
+    let archive = "CREATE TABLE old (id, n, note); CREATE TRIGGER archive BEFORE DELETE ON t BEGIN";
+    for (objects, is_in_place) in [
+        ("CREATE VIEW v AS SELECT id, count(*) FROM t".to_owned(), true),
+        ("CREATE VIEW v AS SELECT * FROM t".to_owned(), false),
+        (
+            "CREATE VIEW v AS SELECT id FROM (SELECT * FROM t UNION SELECT 1, 2, 3)".to_owned(),
+            false,
+        ),
+        (format!("{archive} INSERT INTO old VALUES (OLD.id, OLD.n, OLD.note); END"), true),
+        (format!("{archive} INSERT INTO old SELECT * FROM t WHERE id = OLD.id; END"), false),
+        (format!("{archive} INSERT INTO t VALUES (NULL, 1, 2); END"), false),
+    ] {
+        let way = SqlFile::new(&format!("{HUNDRED} {objects}"), DOUBLE).run().script.unwrap().way;
+        assert_eq!(way.unwrap() == "in place", is_in_place, "{objects}");
+    }
+
+    let scene = SqlFile::new(HUNDRED, DOUBLE);
+    scene.run_part(50.0);
+    scene.write("CREATE TRIGGER touch AFTER UPDATE ON t BEGIN UPDATE t SET note = 'b' WHERE id = NEW.id; END");
+    scene.run();
+    assert_eq!(scene.read("SELECT DISTINCT note || (twice = 2 * n) FROM t"), "b1");
+}
+
+/// Makes `writes` in the middle of the fill, and compares its result with the plain `file` after them.
+#[track_caller]
+fn assert_catches_up(schema: &str, file: &str, writes: &str) {
+    let (scene, model) = (SqlFile::new(schema, file), SqlFile::new(schema, file));
+    scene.run_part(50.0);
+    scene.write(writes);
+    assert_caught_up(&scene.run());
+    model.write(&format!("{writes}; {file}"));
+    assert_same(&contents(&scene.db), &contents(&model.db), &file);
+}
+
+#[test]
+fn written_rows_get_the_same_results_as_the_others() {
+    let writes = "UPDATE t SET n = 0 WHERE id = 10; INSERT INTO t (n) VALUES (1), (2)";
+    let with_json = format!("{HUNDRED} ALTER TABLE t ADD list TEXT AS (json_array(n) -> '$')");
+    assert_catches_up(
+        &with_json,
+        "ALTER TABLE t ADD a; UPDATE t SET a = json_object('n', list)",
+        writes,
     );
+    let file = "ALTER TABLE t ADD a TEXT DEFAULT 0.00; UPDATE t SET a = a || n WHERE n % 2";
+    assert_catches_up(HUNDRED, file, writes);
+}
+
+#[test]
+fn no_row_gets_a_time_from_before_its_own_write() {
+    let file = "ALTER TABLE t ADD at REAL; UPDATE t SET at = unixepoch('now', 'subsec')";
+    let scene = SqlFile::new(HUNDRED, file);
+    scene.run_part(50.0);
+    let now = "unixepoch('subsec')";
+    scene.write(&format!(
+        "UPDATE t SET note = {now} WHERE id IN (10, 1000); INSERT INTO t (note) VALUES ({now})"
+    ));
+    assert_caught_up(&scene.run());
+    assert_eq!(scene.read("SELECT at >= CAST(note AS REAL) FROM t WHERE note <> 'a'"), "1,1,1");
+    assert_eq!(scene.read("SELECT count(DISTINCT at) FROM t WHERE note = 'a'"), "1");
+}
+
+#[test]
+fn an_edited_file_computes_all_its_cells_anew() {
+    let schema = format!("{HUNDRED} UPDATE t SET n = '{{' WHERE id = 800");
+    let failing = "ALTER TABLE t ADD a TEXT; ALTER TABLE t ADD b; CREATE INDEX t_b ON t (b);
+        UPDATE t SET b = 1; UPDATE t SET a = json(n)";
+    for edited in [
+        failing.replace("json(n)", "-n WHERE id > 500"),
+        failing.replace("json(n)", "n").replace("TEXT", "INT DEFAULT 5"),
+        "CREATE TABLE u (id, n, note); INSERT INTO u SELECT * FROM t; UPDATE t SET n = 0"
+            .to_owned(),
+    ] {
+        let (scene, model) = (SqlFile::new(&schema, failing), SqlFile::new(&schema, &edited));
+        scene.fails(&["row (800)"]);
+        scene.edit(&edited);
+        scene.run();
+        model.write(&edited);
+        assert_same(&contents(&scene.db), &contents(&model.db), &edited);
+    }
 }
 
 #[test]
@@ -258,7 +342,7 @@ fn each_row_gets_its_own_answer_beside_a_writer_that_never_rests() {
     let new_token = move |_: &[Datum]| Ok(Datum::Integer(last.fetch_add(1, Ordering::Relaxed)));
     scene.options.functions =
         Functions::builder().closure("new_token", Some(1), new_token).start().unwrap();
-    scene.options.sql.max_lock = Some(std::time::Duration::from_secs(10));
+    scene.options.sql.max_lock = Some(Duration::from_secs(10));
     let insert = "INSERT INTO t (note) VALUES ('a'), ('a')";
     assert_caught_up(&run_beside(&scene, |conn| conn.execute_batch(insert).unwrap()).unwrap());
     let sql = "SELECT count(*) > 100 AND count(DISTINCT token) = count(*) AND sum(next - token) = count(*) FROM t";
@@ -270,16 +354,18 @@ const PARSE: &str =
 
 #[test]
 fn a_written_row_that_fails_is_named_and_can_be_corrected() {
-    for (value, message) in [("'{'", "malformed JSON"), ("NULL", "NOT NULL constraint failed")] {
+    for (value, message) in
+        [("'{'", "malformed JSON"), ("NULL", "NOT NULL constraint failed: t.parsed")]
+    {
         let scene = SqlFile::new(HUNDRED, PARSE);
         scene.run_part(50.0);
         scene.write(&format!("UPDATE t SET n = {value} WHERE id IN (20, 30)"));
         scene.fails(&["row (20)", message]);
         scene.write("UPDATE t SET n = 7 WHERE id = 20");
         scene.fails(&["row (30)", message]);
-        scene.write("UPDATE t SET parsed = 'own' WHERE id = 30");
+        scene.write("UPDATE t SET n = 8 WHERE id = 30");
         assert_caught_up(&scene.run());
-        assert_eq!(scene.read("SELECT parsed FROM t WHERE id <= 40"), "1,7,own,4");
+        assert_eq!(scene.read("SELECT parsed FROM t WHERE id <= 40"), "1,7,8,4");
     }
 }
 
@@ -298,12 +384,15 @@ fn only_the_rows_that_fail_at_the_switch_are_skipped() {
 #[test]
 fn an_unfinished_fill_is_rolled_back_with_the_rows_that_have_caught_up() {
     let writes = "UPDATE t SET n = n + 1 WHERE id <= 300; INSERT INTO t (n) VALUES (1), (2)";
-    let (scene, model) = (SqlFile::new(HUNDRED, DOUBLE), SqlFile::new(HUNDRED, ""));
+    let file = format!("{DOUBLE}; CREATE INDEX t_twice ON t (twice)");
+    let (mut scene, model) = (SqlFile::new(HUNDRED, &file), SqlFile::new(HUNDRED, ""));
+    scene.options.sql.no_undo = true;
     scene.run_part(50.0);
     scene.write(writes);
     model.write(writes);
-    let report = run_beside(&scene, |_| {
-        if scene.read("SELECT twice FROM t WHERE id = 10") == "4" {
+    let report = run_beside(&scene, |conn| {
+        let column = find_reserved(conn, "twice").unwrap();
+        if scene.read(&format!("SELECT {column} FROM t WHERE id = 10")) == "4" {
             scene.options.cancel.store(true, Ordering::Relaxed);
         }
     });
@@ -313,31 +402,28 @@ fn an_unfinished_fill_is_rolled_back_with_the_rows_that_have_caught_up() {
 }
 
 #[test]
-fn rows_that_are_appended_without_triggers_are_filled() {
-    let (scene, mut has_appended) = (SqlFile::new(HUNDRED, DOUBLE), false);
-    let report = run_beside(&scene, |conn| {
-        if is_catching_up(conn) && !std::mem::replace(&mut has_appended, true) {
+fn writes_without_triggers_catch_up_at_every_moment() {
+    let file = format!("{DOUBLE} WHERE n % 3");
+    let without_rowid = HUNDRED.replace("TEXT)", "TEXT) WITHOUT ROWID");
+    for schema in [HUNDRED, &without_rowid] {
+        let (scene, model) = (SqlFile::new(schema, &file), SqlFile::new(schema, &file));
+        let mut count = 0;
+        let mut write = |conn: &Connection| {
+            count += 1;
+            let sql = format!(
+                "UPDATE t SET n = n + 1 WHERE id = {count} * 10; INSERT INTO t (id, n) VALUES ({count} * 70 + 1, {count})"
+            );
             let triggers = rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER;
             conn.set_db_config(triggers, false).unwrap();
-            conn.execute_batch(
-                "INSERT INTO t (id, n, twice) VALUES (2000, 1, NULL), (2001, 2, -1)",
-            )
-            .unwrap();
-        }
-    });
-    assert_caught_up(&report.unwrap());
-    assert_eq!(scene.read("SELECT twice FROM t WHERE id >= 2000"), "2,-1");
-}
-
-#[test]
-fn many_cells_of_the_application_stay() {
-    let mut scene = SqlFile::new(HUNDRED, DOUBLE);
-    scene.run_part(50.0);
-    scene.options.tuning.batch_rows_max = 5000;
-    scene.write("INSERT INTO t (n, twice) SELECT 1, -1 FROM t, t AS other LIMIT 4100");
-    assert_caught_up(&scene.run());
-    assert_eq!(scene.read(&format!("SELECT count(*) FROM ({WRONG_ROWS})")), "4100");
-    assert_eq!(scene.read("SELECT name FROM sqlite_schema WHERE name GLOB '_dotfill_[mw]a*'"), "");
+            conn.execute_batch(&sql).unwrap();
+            model.write(&sql);
+        };
+        scene.run_part(30.0);
+        write(&connect(&scene.db));
+        assert_caught_up(&run_beside(&scene, write).unwrap());
+        model.write(&file);
+        assert_same(&contents(&scene.db), &contents(&model.db), &schema);
+    }
 }
 
 #[test]
@@ -345,9 +431,6 @@ fn a_fill_keeps_its_way() {
     let mut scene = SqlFile::new(HUNDRED, DOUBLE);
     scene.run_part(50.0);
     scene.write("UPDATE t SET n = 0 WHERE id = 10");
-    scene.edit(&format!("{DOUBLE}; UPDATE t SET n = NULL"));
-    scene.fails(&["needs a cut-over", "dotfill rollback"]);
-    scene.edit(DOUBLE);
     scene.options.sql.in_place = true;
     assert_caught_up(&scene.run());
     assert_eq!(scene.read(WRONG_ROWS), "");
@@ -373,9 +456,6 @@ fn independent_updates_of_a_large_table_share_one_pass() {
     scene.options.tuning.batch_rows_max = 500;
     scene.run_part(25.0);
     scene.write(writes);
-    scene.edit(&file.replace("n = 70", "n = 71"));
-    scene.fails(&["is not the one that has run here"]);
-    scene.edit(file);
 
     let report = scene.run();
     assert_caught_up(&report);
@@ -384,4 +464,65 @@ fn independent_updates_of_a_large_table_share_one_pass() {
     assert_eq!(passes, [false, false, true, false, false, true]);
     model.write(&format!("{writes}; {file}"));
     assert_same(&contents(&scene.db), &contents(&model.db), &file);
+}
+
+#[test]
+fn a_shared_pass_fails_wherever_the_plain_file_does() {
+    let rows = "INSERT INTO t (n, note) SELECT t.n, iif(other.n = 7, NULL, 'x') FROM t, t AS other LIMIT 4100";
+    for (options, definition, message) in [
+        ("", "TEXT NOT NULL DEFAULT ''", "NOT NULL constraint failed: t.a"),
+        (" STRICT", "INT", "t.a"),
+    ] {
+        let schema = format!("{} {rows}", HUNDRED.replace("TEXT)", &format!("TEXT){options}")));
+        let file =
+            format!("ALTER TABLE t ADD a {definition}; UPDATE t SET a = note; UPDATE t SET a = 1");
+        let mut scene = SqlFile::new(&schema, &file);
+        scene.options.tuning.batch_rows_max = 500;
+        scene.fails(&[message]);
+    }
+}
+
+#[test]
+fn a_fill_that_cannot_keep_up_ends_and_continues_when_the_writer_rests() {
+    let mut scene = SqlFile::new(HUNDRED, "ALTER TABLE t ADD a INT; UPDATE t SET a = slow(n)");
+    // No transaction may wait for a call with the application's value.
+    let slow = |arguments: &[Datum]| {
+        let is_new = arguments[0] == Datum::Integer(0);
+        std::thread::sleep(Duration::from_millis(if is_new { 100 } else { 0 }));
+        Ok(arguments[0].clone())
+    };
+    scene.options.functions = Functions::builder().closure("slow", Some(1), slow).start().unwrap();
+    scene.options.sql.max_lock = Some(Duration::from_millis(20));
+    let write =
+        |conn: &Connection| conn.execute_batch("REPLACE INTO t (id, n) VALUES (1, 0)").unwrap();
+    let error = run_beside(&scene, write).unwrap_err();
+    assert!(error.is_blocked() && error.to_string().contains("repeat the command"), "{error}");
+    assert_caught_up(&scene.run());
+    assert_eq!(scene.read("SELECT id FROM t WHERE a IS NOT n"), "");
+}
+
+#[test]
+fn a_copy_drops_the_reserved_columns_of_a_large_table() {
+    let schema = format!(
+        "{HUNDRED} INSERT INTO t (n, note) SELECT t.n, printf('%300d', other.n) FROM t, t AS other"
+    );
+    let file = format!("ALTER TABLE t ADD other; {DOUBLE}");
+    let edited = file.replace("2 * n", "-n");
+    let (mut scene, model) = (SqlFile::new(&schema, &file), SqlFile::new(&schema, &edited));
+    scene.options.tuning.batch_rows_max = 2000;
+    scene.options.sql.max_lock = Some(Duration::from_millis(10));
+    for is_edited in [false, true] {
+        scene.run_part(50.0);
+        let root = "SELECT rootpage FROM sqlite_schema WHERE name = 't'";
+        let former_root = scene.read(root);
+        if is_edited {
+            scene.edit(&edited);
+            assert_caught_up(&scene.run());
+            model.write(&edited);
+        } else {
+            scene.try_rollback().unwrap();
+        }
+        assert_ne!(scene.read(root), former_root, "premise");
+        assert_same(&contents(&scene.db), &contents(&model.db), &is_edited);
+    }
 }

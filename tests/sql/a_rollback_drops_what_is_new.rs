@@ -22,7 +22,7 @@ fn scene_of(rows: u32, schema: &str, sql: &str) -> SqlFile {
          WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < {rows})
          INSERT INTO t (id, token) SELECT x, printf('%032d', x * 48271 % 65537) FROM c; {schema}"
     );
-    let mut scene = SqlFile::new(&table, sql);
+    let mut scene = SqlFile::in_place(&table, sql);
     scene.options.tuning.batch_rows_max = 2000;
     scene
 }

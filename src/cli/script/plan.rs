@@ -162,7 +162,9 @@ fn planned(plan: &ScriptPlan, context: &Context) -> String {
     let statements: String = plan
         .statements
         .iter()
-        .map(|one| planned_statement(one, plan.switch_seconds.is_none(), context))
+        .map(|one| {
+            planned_statement(one, plan.switch_seconds.is_none() || plan.way == "in place", context)
+        })
         .collect();
     format!("{head}{statements}{}\nin all\n{}", review(plan), output::aligned(&lines))
 }

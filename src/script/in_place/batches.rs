@@ -76,7 +76,7 @@ pub(crate) fn run(
     let change = ChangeRow { filled: true, phase: Phase::Following, ..writer.change.clone() };
     runner.transact_drained(writer.pass.as_ref(), |conn, ledger| {
         record_done(conn, ledger, step, &change, had_parents)?;
-        Ok(super::own_fill::one_pass::record_shared(conn, ledger, &change.migration)?)
+        Ok(super::own_fill::one_pass::record_shared(conn, ledger, &change)?)
     })
 }
 
@@ -90,7 +90,7 @@ pub(super) fn record_done(
 ) -> Result<(), DbError> {
     ledger.note_reads(&step.reads());
     ledger.undo.had_parents.extend(i64::try_from(step.position).ok().filter(|_| had_parents));
-    ledger.done.push(step.statement.digest.clone());
+    ledger.push_done(step.statement.digest.clone());
     ledger.end_statement();
     ledger.verified = ledger.last_record(conn)?;
     change.save(conn)

@@ -80,7 +80,7 @@ pub(super) fn find_tree(
     if tree.is_ok() {
         runner.job.start_yielding_readers();
         if let Some(Feed::Update(update)) =
-            writer.feed.as_mut().filter(|_| runner.ledger.settings.keeps_undo)
+            writer.feed.as_mut().filter(|_| runner.ledger.keeps_old_values())
         {
             update.add_sealer(runner.job.conn(), table)?;
         }
@@ -182,7 +182,7 @@ impl Planned {
                 Some(runner.job.conn()),
                 piece,
                 end - piece.next,
-                runner.ledger.settings.keeps_undo,
+                runner.ledger.keeps_old_values(),
             )?;
         }
         let edits =

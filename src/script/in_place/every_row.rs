@@ -19,6 +19,7 @@ use crate::runner::log::capture::take_events;
 use crate::runner::reading::Reading;
 use crate::runner::replicated::Route;
 use crate::statement::key::bind;
+use crate::statement::ledger::reserved::with_file_names;
 
 /// What has become of the first row that a statement takes from a range.
 enum Tried {
@@ -51,7 +52,8 @@ pub(super) fn diagnose(
     }
     let at = place(runner.job.migration, &step.statement);
     let effect = Effect::Other("the statement has written nothing");
-    (rows >= ROWS_TRIED_MIN).then(|| diagnose_all_rows(at, rows, message).with_effect(effect))
+    let message = with_file_names(message);
+    (rows >= ROWS_TRIED_MIN).then(|| diagnose_all_rows(at, rows, &message).with_effect(effect))
 }
 
 fn try_first_row(

@@ -142,7 +142,7 @@ impl Batch<'_> {
         if let Some(capture) = self.capture.as_mut().filter(|_| !events.is_empty()) {
             // These blocks may cover whole rows, and only a mark excuses a difference.
             self.drain.mark_all_columns();
-            for block in capture.blocks(conn, events, self.ledger.settings.keeps_undo)? {
+            for block in capture.blocks(conn, events, self.ledger.keeps_old_values())? {
                 self.record(conn, &block)?;
             }
         }
@@ -260,7 +260,7 @@ impl Batch<'_> {
         let Some(feed) = self.feed.filter(|_| end > piece.next) else { return Ok(end) };
         self.stored.last = Some((number, piece.proposals.rows[piece.next].key.clone()));
         let Written { rows, blocks, stopped_at, covers_whole_rows } = feed
-            .store(conn, piece, piece.next..end, (self.ledger.settings.keeps_undo, deadline))?
+            .store(conn, piece, piece.next..end, (self.ledger.keeps_old_values(), deadline))?
             .ok_or(RunError::TooMuch)?;
         if covers_whole_rows {
             self.drain.mark_all_columns();

@@ -249,7 +249,7 @@ pub(super) fn verifying_all<T>(
     let (id, marks) = (runner.job.id(), runner.marks.clone());
     let mut foreign_keys = ForeignKey::all(runner.job.conn())?;
     foreign_keys.retain(|key| {
-        ledger.settings.keeps_undo
+        ledger.keeps_old_values()
             && statements.iter().flat_map(|one| one.writes()).any(|(table, _)| *table == key.child)
     });
     let verifier = Verifier {

@@ -185,7 +185,7 @@ pub(super) fn walk(
         edits_every_row,
         recounted: is_recounted.then_some(table),
         skips_errors: runner.job.options.sql.skip_errors,
-        keeps_undo: runner.ledger.settings.keeps_undo,
+        keeps_undo: runner.ledger.keeps_old_values(),
         supply,
         called_value: batched.query.called_value().filter(|_| is_utf8),
         grain: supply.map_or(GRAIN_FIRST, |supply| supply.batches).into(),

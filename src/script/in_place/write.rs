@@ -41,6 +41,7 @@ use crate::runner::log::later::ConcurrentUpdates;
 use crate::runner::replicated::{Route, records_per_row};
 use crate::statement::key::Key;
 use crate::statement::ledger::Current;
+use crate::statement::ledger::reserved::with_file_names;
 use crate::text::message::table_row;
 
 /// How long the writer waits for further proposals while it has some.
@@ -114,7 +115,9 @@ impl<'w> Writer<'w> {
         let staged = runner.ledger.current().and_then(|current| current.staged);
         let is_replicated = !matches!(runner.route, Route::Local);
         let mut feed = Feed::find(runner.job.conn(), batched)?.filter(|_| !is_replicated);
-        if let Some(Feed::Update(update)) = feed.as_mut().filter(|_| runner.ledger.can_roll_back())
+        if let Some(Feed::Update(update)) = &mut feed
+            && runner.ledger.can_roll_back()
+            && runner.ledger.keeps_old_values()
         {
             update.add_likenesses(runner.job.conn(), &runner.ledger.undo.added_columns)?;
         }
@@ -331,7 +334,7 @@ impl<'w> Writer<'w> {
             if room == 0 || runner.job.pace.gap.left().is_zero() {
                 break;
             }
-            feed.prepare(Some(runner.job.conn()), piece, room, runner.ledger.settings.keeps_undo)?;
+            feed.prepare(Some(runner.job.conn()), piece, room, runner.ledger.keeps_old_values())?;
             if let Some((table, range)) = updated.zip(piece.range.as_ref()) {
                 // The transaction reports any error.
                 let _ = range.count(runner.job.conn(), table);
@@ -481,6 +484,8 @@ impl<'w> Writer<'w> {
             self.send_to_verifiers();
         }
         super::follow::check_settled(runner, self, &written)?;
+        let rows_left = self.change.rows_total.saturating_sub(self.change.counters.rows_passed);
+        runner.check_lag_with(rows_left, runner.drain.backlog.left > 0)?;
         stored.failure.map_or(Ok(()), |(key, error)| Err(self.failure(runner, &key, &error)?))
     }
 
@@ -565,7 +570,8 @@ pub(super) fn row_failure(
         && runner.ledger.current().is_some_and(Current::deletes)
         && ChangeRow::at(runner.job.conn(), runner.job.id(), step.position)?
             .is_some_and(|change| change.counters.rows_written > 0);
-    let mut diagnosis = diagnose_row(at, &row, &error.message, is_editable && !has_deleted);
+    let message = with_file_names(&error.message);
+    let mut diagnosis = diagnose_row(at, &row, &message, is_editable && !has_deleted);
     if has_deleted && runner.ledger.can_roll_back() {
         diagnosis.facts.push(
             "to correct the statement instead, first restore its rows with `dotfill rollback`",

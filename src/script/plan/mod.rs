@@ -123,6 +123,7 @@ fn plan_each(
             let can_prepare = crate::way::why_replicated(conn, steps)?.is_none();
             let of_blobs = review::warn_of_blob_handles((conn, &schema), steps, decision)?;
             let equipment = &ledger.equipment(options);
+            let is_own_fill = decision.way() == Way::InPlace && pending.runs_as_own_fill()?;
             let planned = plan_file(
                 &mut live,
                 &mut sample,
@@ -133,7 +134,15 @@ fn plan_each(
             earlier.extend(steps);
             // This applies the file to `schema`.
             let (reviewed, on_empty_tables) = review::review(&schema, steps, can_prepare)?;
-            let tried = way::Tried { conn, migration, steps, options, equipment, on_empty_tables };
+            let tried = way::Tried {
+                conn,
+                migration,
+                steps,
+                options,
+                equipment,
+                on_empty_tables,
+                is_own_fill,
+            };
             plans.push(planned.and_then(|(mut plan, in_parts)| {
                 tried.describe(decision, &in_parts, &mut plan)?;
                 plan.warnings.extend(of_blobs.into_iter().chain(reviewed));

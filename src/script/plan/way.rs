@@ -34,6 +34,7 @@ pub(super) struct Tried<'t> {
     pub equipment: &'t Equipment,
     /// How long its changes of the schema take on empty tables.
     pub on_empty_tables: Duration,
+    pub is_own_fill: bool,
 }
 
 impl Tried<'_> {
@@ -71,6 +72,10 @@ impl Tried<'_> {
         )?;
         if plan.switch_seconds.is_none() || !plan.copies.is_empty() {
             self.throttle(plan);
+        }
+        if self.is_own_fill {
+            let batch = Duration::from_millis(self.options.tuning.hold_ms);
+            plan.switch_seconds = Some((self.on_empty_tables + batch).as_secs_f64());
         }
         let mut indexes = plan.statements.iter().filter_map(|one| one.index_ways.as_ref());
         if !plan.copies.is_empty() || indexes.any(|ways| ways.is_online) {

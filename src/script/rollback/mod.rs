@@ -4,10 +4,12 @@ mod copies;
 mod dependents;
 mod guard;
 mod indexes;
+mod long_drop;
 mod moved;
 mod records;
 mod replaced;
 mod replay;
+pub(super) mod reserved;
 mod restore;
 pub(super) mod rowids;
 mod triggers;
@@ -91,6 +93,12 @@ fn check(conn: &Connection, id: &str, phase: Option<Phase>, ledger: Option<&Ledg
     let why = match (phase, ledger) {
         (Some(Phase::Closed), _) => Some("it is closed".to_owned()),
         (_, Some(ledger))
+            if ledger.has_only_reserved_columns() && ledger.missing_table(conn)?.is_none() =>
+        {
+            let conflicts = find_conflicts(conn, id, &reserved::list_needs(conn, ledger)?)?;
+            return sharing::refuse_first(conn, id, &conflicts);
+        }
+        (_, Some(ledger))
             if ledger.has_only_copies()
                 && ledger.missing_table(conn)?.is_none()
                 && !ledger.settings.keeps_undo =>
@@ -169,6 +177,11 @@ pub fn rollback(job: &mut Job<'_>, make_way: MakeWay, cleared: &mut Cleared) -> 
         }
         let mut runner = Runner::new(job, ledger)?;
         runner.retry_on_schema_change(crate::runner::aside::discard)?;
+        if runner.ledger.has_reserved_columns() {
+            let needs = reserved::list_needs(runner.job.conn(), &runner.ledger)?;
+            make_way(runner.job, &needs)?;
+            runner.retry_on_schema_change(reserved::discard)?;
+        }
         indexes::check(&mut runner)?;
         rowids::with_anchors(&mut runner, |runner| replay_log(runner, phase, make_way, cleared))?;
         if is_strict {
@@ -301,6 +314,7 @@ pub(crate) fn purge_log(runner: &mut Runner<'_, '_>) -> Result<()> {
     let inherited_rows =
         if runner.job.options.sql.anyway { 0 } else { runner.ledger.undo.inherited_rows };
     let condition = if inherited_rows > 0 { format!("position <> {KEPT}") } else { "1".to_owned() };
+    runner.empty_in_batches(&runner.ledger.table("staged"))?;
     runner.delete_in_batches(&runner.ledger.table("undo"), &condition)?;
     runner.transact(|conn, ledger| {
         ledger.verified = if inherited_rows > 0 { ledger.last_record(conn)? } else { 0 };

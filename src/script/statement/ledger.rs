@@ -11,7 +11,8 @@
 //!   `hash` is the BLAKE3 hash of `data`. A rollback has dealt with the last `undone` entries, and keeps
 //!   what it does not restore under negative ids ([`crate::runner::log::kept`]).
 //! - `_dotfill_pins_<n>`, while it is needed: the rows that a `DELETE` may take ([`crate::in_place::pins`]).
-//! - `_dotfill_staged_<n>(first, data)`: the proposals of the current statement, if it is evaluated whole; or the keys of a purge.
+//! - `_dotfill_staged_<n>(first, data)`: the proposals of the current statement, if it is evaluated whole; the keys of a purge;
+//!   or the hashes of the inputs of an own fill.
 //! - `_dotfill_answers_<n>(position, data)`: until then, what the user's functions have answered for it: zstd frames of
 //!   the blocks of a [`crate::function::Journal`].
 //! - `_dotfill_left_<n>`: the rows that were left alone ([`crate::runner::conflicts::left`]).
@@ -30,6 +31,7 @@ pub(crate) mod note;
 pub(crate) mod packed;
 pub mod phase;
 pub mod proof;
+pub(crate) mod reserved;
 mod stage;
 pub mod stored;
 pub mod way;
@@ -307,7 +309,14 @@ impl Ledger {
     pub fn note_done(&mut self, step: &Step) {
         match self.owed.postponed.iter().position(|position| *position == step.position) {
             Some(at) => _ = self.owed.postponed.remove(at),
-            None => self.done.push(step.statement.digest.clone()),
+            None => self.push_done(step.statement.digest.clone()),
+        }
+    }
+
+    /// Records the next statement by its `digest`. Under reserved names, a statement has no effect before the switch.
+    pub fn push_done(&mut self, digest: String) {
+        if !self.has_reserved_columns() {
+            self.done.push(digest);
         }
     }
 
@@ -321,9 +330,9 @@ impl Ledger {
         self.current()?.picks.as_ref()
     }
 
-    /// The digests of the statements that have begun, and are not done.
+    /// The digests of the statements that have begun to take effect, and are not done.
     pub fn running(&self) -> &[String] {
-        match self.current() {
+        match self.current().filter(|_| !self.has_reserved_columns()) {
             Some(Current { picks: Some(picks), .. }) => &picks.digests,
             Some(_) if !self.sharing().is_empty() => self.sharing(),
             Some(current) => std::slice::from_ref(&current.digest),
@@ -361,7 +370,7 @@ impl Ledger {
 
     /// Whether a message may advise the rollback of the unfinished file.
     pub(crate) fn accepts_rollback(&self) -> bool {
-        self.can_roll_back() || self.has_only_copies()
+        self.can_roll_back() || self.has_only_copies() || self.has_only_reserved_columns()
     }
 
     /// The step of a remedy that undoes the file `id`.

@@ -1,53 +1,77 @@
-//! Which files are known to end as the plain SQL does if they fill their own columns in place, and then
-//! [catch up](crate::in_place::own_fill).
+//! Which files are known to end as the plain SQL does if they run as an [own fill](crate::in_place::own_fill).
 
 use super::{Pending, why_not_in_place};
 use crate::analyse::queries::is_only_output;
-use crate::analyse::rehearse::{Step, statements};
-use crate::analyse::{Batched, Verb};
+use crate::analyse::rehearse::{Step, copy_schema, statements};
+use crate::analyse::{Batched, Refusal, Verb};
 use crate::db::{self, Column, KeyKind, Sql, Table};
+use crate::in_place::own_fill::onlookers;
+use crate::in_place::own_fill::reservation::Reservation;
 use crate::in_place::postponed::ROW_FUNCTIONS;
 use crate::job::error::Result;
 use crate::migration::script::{Action, Ddl, ParsedSql, Statement};
 
 impl Pending<'_> {
+    /// Whether the statements only add to the schema and fill new columns, and the application cannot notice those columns
+    /// under reserved names.
+    pub(crate) fn is_own_fill(&self) -> bool {
+        self.only_fills_new_columns() && self.can_reserve_columns().unwrap_or(false)
+    }
+
     /// Whether the statements only add to the schema, and fill new columns from their own row.
-    pub(super) fn is_own_fill(&self) -> bool {
-        let last_write = self.steps.iter().rposition(|step| step.statement.action == Action::Rows);
-        let is_admitted = |(at, step): (usize, &Step)| match &step.statement.action {
+    fn only_fills_new_columns(&self) -> bool {
+        let is_admitted = |step: &Step| match &step.statement.action {
             _ if why_not_in_place(step, &[]).is_some() => false,
             Action::Rows => self.sets_only_new_columns(step) && self.can_catch_up(step),
-            // A generated column would be checked in rows that are not filled yet.
+            // SQLite would check all rows in the switch.
             Action::Schema(Ddl::AddColumn { .. }) => {
                 !(step.sql.checks_rows() && step.sql.has_phrase("not null"))
             }
-            // The application may take a version number for the sign that the file is done.
-            Action::Header(_) => Some(at) > last_write,
             // A query that can fail is a check, which must see the rows of the switch.
             Action::Other => is_only_output(step),
-            Action::Schema(_) | Action::Afterwards(_) => true,
+            Action::Schema(_) | Action::Header(_) | Action::Afterwards(_) => true,
             Action::RolledBack(_) | Action::Attach(_) | Action::Detach(_) => false,
         };
         // In UTF-16, a text that is not valid would change on its way through a batch.
         self.conn.setting::<String>("encoding").is_ok_and(|encoding| encoding == "UTF-8")
-            && self.steps.iter().enumerate().all(is_admitted)
+            && self.steps.iter().all(is_admitted)
     }
 
-    /// Whether statements that are about to run in place begin an own fill. An option, or an earlier run, may have asked
-    /// for plain batches.
-    pub(crate) fn begins_own_fill(&self) -> Result<bool> {
-        Ok(self.writing_steps().next().is_some()
-            && self.why_forced_in_place()?.is_none()
-            && self.is_own_fill())
+    /// Tries the reserved columns on a copy of the schema. An error is that of a statement which does not work with them.
+    fn can_reserve_columns(&self) -> Result<bool, Refusal> {
+        // No ledger has the number 0, so these names differ from those of a fill that has begun.
+        let reservation = Reservation::new(self.steps, 0);
+        let is_reserved = |step: &Step| {
+            let table = &step.sql.clauses().table;
+            reservation.columns.iter().any(|column| column.table.eq_ignore_ascii_case(table))
+        };
+        if !self.writing_steps().all(is_reserved) || !reservation.constrains_no_write() {
+            return Ok(false);
+        }
+        let equipment = self.ledger.equipment(self.options);
+        let mut scratch = copy_schema(self.schema.unwrap_or(self.conn), &equipment)?;
+        Ok(reservation.keeps_meaning(&mut scratch, &self.options.functions)?
+            && !onlookers::exist(&mut scratch, &reservation)?)
     }
 
-    /// Refuses an own fill that has begun, if an edit of the file or of the schema keeps it from catching up.
+    /// Whether statements that are about to run in place begin or continue an own fill. An option, or an earlier run, may
+    /// have asked for plain batches.
+    pub(crate) fn runs_as_own_fill(&self) -> Result<bool> {
+        Ok(self.ledger.has_reserved_columns()
+            || self.writing_steps().next().is_some()
+                && self.why_forced_in_place()?.is_none()
+                && self.is_own_fill())
+    }
+
+    /// Refuses an own fill that an [earlier](crate::in_place::own_fill::earlier) release has begun, if an edit of the file or of the schema keeps it from catching up.
     pub(super) fn check_own_fill_continues(&self) -> Result<()> {
         let Some((state, first)) = self.ledger.own_fill().zip(self.steps.first()) else {
             return Ok(());
         };
         let write = self.writing_steps().next();
-        if self.is_own_fill() && !(state.has_switched && write.is_some()) {
+        let can_catch_up =
+            || self.only_fills_new_columns() && !(state.has_switched && write.is_some());
+        if state.digest.is_some() || can_catch_up() {
             return Ok(());
         }
         let problem = format!(
@@ -96,37 +120,17 @@ impl Pending<'_> {
             && !(query.is_ordered() || query.keeps_last || query.follows_plan)
             && !(step.compares_now || may_share_chance || step.sql.has_phrase("indexed by"))
             && step.doubts.is_empty()
-            && query.sets.iter().all(|name| self.is_independent(table, name))
             && read.all(|column| self.is_tracked(table, column, &step.sql))
     }
 
-    /// Whether a new column has the same default in all rows, and refers to no other row.
-    fn is_independent(&self, table: &Table, name: &str) -> bool {
-        let default = table.column(name).and_then(|column| column.default.as_deref());
-        db::default_value(table.affinity_of(name), default).is_some()
-            && self
-                .find_addition(&table.name, name)
-                .is_some_and(|it| !it.text.has_any("references"))
-    }
-
-    /// Whether the triggers notice each change of what `sql` reads of `column`, and a copy of the cell stays true while
-    /// the new columns are filled.
+    /// Whether the triggers notice each change of what `sql` reads of `column`.
     fn is_tracked(&self, table: &Table, column: &Column, sql: &ParsedSql) -> bool {
-        let mut bases = table.with_bases(std::slice::from_ref(&column.name)).into_iter();
-        let is_of_new_column =
-            column.generated && bases.any(|base| self.is_filled(&table.name, &base));
         // A write through a BLOB handle fires no trigger, and keeps the length.
-        let may_be_overwritten = column.is_declared_blob()
-            && table.key_kind != KeyKind::WithoutRowid
-            && column.key_position == 0
-            && self.find_addition(&table.name, &column.name).is_none()
-            && !is_only_measured(sql, &column.name);
-        !is_of_new_column && !may_be_overwritten
-    }
-
-    /// Whether the file adds this column, and it is not generated.
-    fn is_filled(&self, table: &str, column: &str) -> bool {
-        self.find_addition(table, column).is_some_and(|addition| !addition.text.checks_rows())
+        !column.is_declared_blob()
+            || table.key_kind == KeyKind::WithoutRowid
+            || column.key_position > 0
+            || self.find_addition(&table.name, &column.name).is_some()
+            || is_only_measured(sql, &column.name)
     }
 }
 

@@ -42,7 +42,7 @@ pub struct ScriptPlan {
     pub tables_changed_in_switch: Vec<String>,
     /// The free disk that the run needs.
     pub disk_bytes: u64,
-    /// The time of the one transaction in which the file takes effect; `None` in place.
+    /// The time of the one transaction in which the file takes effect; `None` in place, except for a fill of new columns.
     pub switch_seconds: Option<f64>,
     /// The time of the proof of its copies, which `seconds` includes; `None` if it has none.
     pub proof_seconds: Option<f64>,

@@ -3,7 +3,7 @@
 //! The switch must take all rows that the application has written since the transaction before it. So the limits of
 //! the pace hold while the backlog shrinks. Otherwise the time doubles, up to the longest lock that the pace allows.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::job::budget::TransactionBudget;
 use crate::job::pace::Backlog;
@@ -12,10 +12,6 @@ use crate::job::pace::Backlog;
 const STALLS_MIN: u32 = 2;
 /// Enough doublings to get from the shortest hold to the longest lock.
 const STALLS_MAX: u32 = STALLS_MIN + 10;
-/// The most rows that are computed ahead of a transaction, and the fewest.
-const PREPARED_ROWS: [u64; 2] = [64, 8192];
-/// For how long the backlog must stay above its minimum before that is reported.
-const PATIENCE: Duration = Duration::from_secs(10);
 
 /// The limits of one transaction.
 #[derive(Clone, Copy)]
@@ -31,21 +27,12 @@ pub(super) struct Allowance {
 pub(super) struct Effort {
     /// About the rows that are left.
     pub waiting: u64,
-    taken: u64,
     stalls: u32,
-    /// The smallest backlog, and when it was reached.
-    least: (u64, Instant),
-    has_warned: bool,
 }
 
 impl Effort {
     pub fn new(waiting: u64) -> Self {
-        Self { waiting, taken: 0, stalls: 0, least: (u64::MAX, Instant::now()), has_warned: false }
-    }
-
-    /// How many rows of a table should be ready for the next transaction.
-    pub fn next_rows(&self) -> u64 {
-        (2 * self.taken).clamp(PREPARED_ROWS[0], PREPARED_ROWS[1])
+        Self { waiting, stalls: 0 }
     }
 
     /// `usual` is the budget of the pace.
@@ -72,21 +59,6 @@ impl Effort {
         } else if gain > taken / 2 {
             self.stalls = self.stalls.saturating_sub(1);
         }
-        if waiting < self.least.0 {
-            self.least = (waiting, Instant::now());
-        }
-        self.taken = taken;
         Backlog { before, taken, left: waiting }
-    }
-
-    /// A warning, the first time that the rounds have gained nothing for a while.
-    pub fn take_warning(&mut self) -> Option<&'static str> {
-        let is_due =
-            !self.has_warned && self.stalls == STALLS_MAX && self.least.1.elapsed() > PATIENCE;
-        self.has_warned |= is_due;
-        is_due.then_some(
-            "the application writes faster than the new columns catch up; raise --max-lock, or let the application \
-             write less for a while",
-        )
     }
 }

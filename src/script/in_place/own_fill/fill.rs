@@ -1,43 +1,42 @@
 //! Catches up with the application's writes to one table.
 //!
-//! Rows are computed before a transaction, which stores each whose input is still the same. With the time that is left,
-//! the transaction computes further rows itself. Its writes are in the undo log like those of a batch.
+//! Rows go through the file in *parts*: their new cells get the defaults, and then each statement is evaluated and stored, on the
+//! table itself. One transaction does all that, unless a statement calls the user's functions. That one is evaluated between two
+//! transactions, and the second drops the rows that were written meanwhile. A row keeps its mark until its last statement.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
-use rusqlite::Connection;
+use rusqlite::{Connection, params_from_iter};
 
-use super::Round;
 use super::backlog::Backlog;
+use super::catch_up::Round;
+use super::earlier::OwnCells;
 use super::effort::Allowance;
-use super::scratch::{Computed, Row, Scratch};
-use crate::analyse::Verb;
-use crate::analyse::query::guards;
+use super::inputs::Inputs;
+use crate::analyse::Batched;
 use crate::analyse::rehearse::Step;
-use crate::db::quote::{ident, list};
+use crate::connection::{read_clock, set_instant};
+use crate::db::quote::{all, ident, list};
 use crate::db::violation::RowError;
-use crate::db::{self, DbError, Doing, Sql};
+use crate::db::{self, Datum, DbError, Doing, Sql};
 use crate::function::AskOptions;
-use crate::job::error::Result;
+use crate::in_place::proposal::{Piece, Verdict};
+use crate::in_place::propose::Evaluation;
+use crate::job::error::{Result, RunError};
 use crate::job::state::ChangeRow;
 use crate::runner::Runner;
 use crate::runner::conflicts::left::{LeftRow, shown};
 use crate::runner::conflicts::rules::{RowState, RowStates};
-use crate::runner::conflicts::write_log::label;
-use crate::runner::log::block::{Block, Fingerprint, Shape, Tables};
 use crate::runner::log::emptied::Defaults;
 use crate::runner::reading::Reading;
-use crate::statement::key::{Key, bind, values};
-use crate::statement::ledger::Ledger;
+use crate::statement::key::{Key, bind};
+use crate::statement::ledger::{Ledger, reserved};
 
-/// The most rows that are computed together, their bytes, and their time unless they call functions.
-const PART_ROWS: u64 = 256;
-const PART_BYTES: usize = 1 << 20;
+const WHAT: &str = "fill a row that the application has written";
+/// The most rows of a part, and its time under the lock.
+const PART_ROWS: usize = 256;
 const PART_TIME: Duration = Duration::from_millis(2);
-/// The memory of the rows that wait for a transaction, and about the work on them that a kill loses.
-const READY_BYTES: usize = 4 << 20;
-const READY_TIME: Duration = Duration::from_secs(1);
 
 /// A row for which a statement has failed.
 pub(super) struct Failure<'s> {
@@ -46,80 +45,83 @@ pub(super) struct Failure<'s> {
     pub error: RowError,
 }
 
-/// A row that is due.
-struct Due {
-    row: Row,
-    /// For each filled column, whether the application has set it.
-    owned: Vec<bool>,
-    /// `None` before it is computed, and if the application has set all of its cells.
-    computed: Option<Computed>,
+/// A row that is being computed. Statements are known by their numbers.
+struct Row {
+    key: Key,
+    /// Its mark when its part began. Every later write changes that.
+    mark: RowState,
+    /// Whether its cells had only their defaults then.
+    was_empty: bool,
+    own_cells: OwnCells,
+    /// The last statement that has matched it.
+    matched: Option<usize>,
+    /// The statement that has failed for it. The later ones leave it alone.
+    failure: Option<(usize, RowError)>,
 }
 
-impl Due {
-    fn needs_cells(&self) -> bool {
-        self.owned.contains(&false)
-    }
-
-    fn size(&self) -> usize {
-        let computed = self.computed.as_ref().map_or(0, |computed| computed.cells.len());
-        self.row.input.len() + self.row.cells.len() + computed
-    }
+#[derive(Default)]
+struct Part {
+    rows: Vec<Row>,
+    /// The next statement, and its proposals if it was evaluated outside the lock.
+    next: usize,
+    proposed: Option<Piece>,
+    /// What `'now'` is for these rows, if the file reads the clock. No write to them is later.
+    instant: Option<String>,
 }
 
 pub(super) struct Fill<'s> {
     marks: &'s RowStates,
-    steps: Vec<&'s Step>,
-    /// The columns that they set, and the labels of those.
-    columns: Vec<String>,
-    labels: Vec<String>,
-    defaults: Defaults,
-    scratch: Scratch<'s>,
+    statements: Vec<(&'s Step, &'s Batched)>,
+    /// The new columns with their defaults, and the statement that gives a row those.
+    defaults: Vec<(String, Datum)>,
+    reset_sql: String,
+    /// Whether an [earlier](super::earlier) release has begun the fill. Each part must then end in its transaction.
+    is_visible: bool,
     ask: AskOptions,
     backlog: Backlog<'s>,
-    ready: VecDeque<Due>,
-    /// The most rows of the next part; the rows of the last one, and their time.
-    part_rows: u64,
-    last_part: (u64, Duration),
-    /// What the present transaction has to record: its blocks, and for each statement the rows that it has filled for the
-    /// first time.
-    blocks: Vec<Block>,
+    /// The part that waits for the user's functions.
+    part: Option<Part>,
+    /// The most rows of the next part.
+    part_rows: usize,
+    /// The rows for which functions were last called, and the time of that.
+    last_calls: (usize, Duration),
+    /// What the present transaction has to record: for each statement, the rows that it has filled for the first time.
     filled: Vec<u64>,
     has_listed: bool,
 }
 
 impl<'s> Fill<'s> {
-    /// For those of `steps` that write the table of `marks`, if any does.
-    pub fn new(
-        runner: &Runner<'_, '_>,
-        marks: &'s RowStates,
-        steps: &'s [Step],
-    ) -> Result<Option<Self>> {
-        let (conn, table) = (runner.job.conn(), &marks.table);
-        let steps: Vec<&Step> = steps.iter().filter(|step| step.changes(&table.name)).collect();
-        let Some(first) = steps.first() else { return Ok(None) };
-        let statements: Vec<_> = steps.iter().copied().filter_map(Step::batched).collect();
-        let mut columns: Vec<String> = table.columns.iter().map(|one| one.name.clone()).collect();
-        columns.retain(|name| statements.iter().any(|one| one.query.sets.contains(name)));
-        let defaults = Defaults::of(table, &columns);
-        let end = runner.counters(first.position)?.0.checkpoint_position();
-        let equipment = runner.ledger.equipment(runner.job.options);
-        let scratch = Scratch::new((conn, &equipment), table, (&columns, &defaults), statements)?;
-        Ok(Some(Self {
-            backlog: Backlog::new(conn, marks, (&columns, &defaults), end)?,
-            labels: columns.iter().map(|name| label(name)).collect(),
+    /// For the table of `marks`, and those of `updates` that write it.
+    pub fn new(runner: &Runner<'_, '_>, marks: &'s RowStates, updates: &'s [Step]) -> Result<Self> {
+        let table = &marks.table;
+        let own = updates.iter().filter(|step| step.changes(&table.name));
+        let statements: Vec<_> = own.filter_map(|step| Some((step, step.batched()?))).collect();
+        let mut columns: Vec<String> = table.columns.iter().map(|it| it.name.clone()).collect();
+        columns.retain(|name| {
+            reserved::is_reserved(name)
+                || statements.iter().any(|(_, it)| it.query.sets.contains(name))
+        });
+        let values = Defaults::of(table, &columns).values().to_vec();
+        let defaults: Vec<_> = columns.into_iter().zip(values).collect();
+        let sets = list(defaults.iter().map(|(name, value)| format!("{} = {value}", ident(name))));
+        let is_empty = all(defaults.iter().map(|(name, value)| {
+            table.affinity_of(name).identical_sql(&ident(name), &value.to_string())
+        }));
+        let (name, is_at) = (table.sql(), table.scan.is_at());
+        Ok(Self {
+            backlog: Backlog::new(runner.job.conn(), marks)?,
+            reset_sql: format!("UPDATE main.{name} SET {sets} WHERE {is_at} AND NOT ({is_empty})"),
+            is_visible: !runner.ledger.has_reserved_columns(),
             ask: Reading::new(runner).ask_options(),
-            ready: VecDeque::new(),
-            part_rows: if scratch.calls_functions() { PART_ROWS } else { 8 },
-            last_part: (0, Duration::ZERO),
-            blocks: Vec::new(),
-            filled: vec![0; steps.len()],
+            part: None,
+            part_rows: 4,
+            last_calls: (0, Duration::ZERO),
+            filled: vec![0; statements.len()],
             has_listed: false,
             marks,
-            steps,
-            columns,
+            statements,
             defaults,
-            scratch,
-        }))
+        })
     }
 
     pub fn is_of(&self, table: &str) -> bool {
@@ -131,220 +133,189 @@ impl<'s> Fill<'s> {
         self.backlog.add(key);
     }
 
-    /// About the rows that are left; 0 only if none is.
-    pub fn waiting(&self) -> u64 {
-        self.backlog.waiting() + self.ready.len() as u64
-    }
-
-    /// Computes about so many `rows` outside the lock.
-    pub fn prepare(&mut self, reading: &Reading, rows: u64) -> Result<()> {
-        let (began, mut bytes) = (Instant::now(), self.ready.iter().map(Due::size).sum::<usize>());
-        while (self.ready.len() as u64) < rows
-            && self.backlog.waiting() > 0
-            && bytes < READY_BYTES
-            && began.elapsed() < READY_TIME
-        {
-            let mut part = reading.snapshot(|conn| {
-                self.backlog.search_marks(conn)?;
-                Ok(self.read_part(conn)?)
-            })?;
-            self.compute(&mut part)?;
-            bytes += part.iter().map(Due::size).sum::<usize>();
-            self.ready.extend(part);
-        }
+    /// Forgets its keys, and finds them by the marks, of which there are new ones.
+    pub fn search_again(&mut self, conn: &Connection) -> Result<(), DbError> {
+        self.backlog = Backlog::new(conn, self.marks)?;
         Ok(())
     }
 
-    /// Stores rows in the caller's transaction, which has drained all notes. Returns whether none is left.
+    /// About the rows that are left; 0 only if none is.
+    pub fn waiting(&self) -> u64 {
+        self.backlog.waiting() + self.part.as_ref().map_or(0, |part| part.rows.len() as u64)
+    }
+
+    /// Evaluates the statement for which a part waits. `conn` is outside of a transaction.
+    pub fn call_functions(&mut self, conn: &Connection) -> Result<()> {
+        let Some(mut part) = self.part.take() else { return Ok(()) };
+        if part.proposed.is_none() {
+            part.proposed = Some(self.evaluate(conn, &mut part)?);
+        }
+        self.part = Some(part);
+        Ok(())
+    }
+
+    /// Fills rows in the caller's transaction, which has drained all notes. Returns whether none is left.
     pub fn store(
         &mut self,
         conn: &Connection,
         ledger: &Ledger,
-        (allowance, deadline): (Allowance, Instant),
+        inputs: &Inputs,
+        allowance: Allowance,
+        deadline: Instant,
         round: &mut Round<'s>,
     ) -> Result<bool> {
-        while !self.backlog.search_end(conn)? {
-            if Instant::now() > deadline {
-                return Ok(false);
-            }
-        }
-        let is_spent = |round: &Round<'_>| {
-            round.failure.is_some()
-                || round.taken >= allowance.budget.rows
-                || round.taken > 0 && Instant::now() > deadline
-        };
-        while let Some(earlier) = self.ready.pop_front_if(|_| !is_spent(round)) {
-            round.taken += 1;
-            let Some(due) = self.read(conn, &earlier.row.key)? else { continue };
-            let is_same = due.row.input == earlier.row.input && due.row.key == earlier.row.key;
-            if !due.needs_cells() || is_same && earlier.computed.is_some() {
-                self.store_row(conn, ledger, Due { computed: earlier.computed, ..due }, round)?;
-            } else {
-                self.backlog.add(due.row.key);
-            }
-        }
-        while self.backlog.is_known() && self.backlog.waiting() > 0 && !is_spent(round) {
-            let mut part = self.read_part(conn)?;
-            round.taken += 1;
-            if part.iter().any(Due::needs_cells) && !self.may_compute(part.len(), allowance) {
-                for due in part {
-                    self.backlog.add(due.row.key);
-                }
+        // The statements are known to fire no trigger of the application, which says nothing about a table without any.
+        db::fire_triggers(conn, !self.statements.is_empty())?;
+        while self.waiting() > 0
+            && round.failure.is_none()
+            && round.taken < allowance.budget.rows
+            && (round.taken == 0 || Instant::now() <= deadline)
+        {
+            let began = Instant::now();
+            let mut part = match self.part.take() {
+                Some(part) => self.drop_written_rows(conn, part)?,
+                None => self.begin_part(conn, ledger, inputs, round)?,
+            };
+            if !self.run_statements(conn, &mut part, allowance)? {
+                // A whole part keeps the functions busy.
+                (self.part, self.part_rows) = (Some(part), PART_ROWS);
                 break;
             }
-            self.compute(&mut part)?;
-            round.taken += part.len().saturating_sub(1) as u64;
-            for due in part {
-                if round.failure.is_none() {
-                    self.store_row(conn, ledger, due, round)?;
-                }
-            }
+            let is_slow = began.elapsed() > PART_TIME && !part.rows.is_empty();
+            let rows = if is_slow { part.rows.len() / 2 } else { 2 * self.part_rows };
+            let calls_outside = self.last_calls.0 > 0 && !self.is_visible;
+            self.part_rows = if calls_outside { PART_ROWS } else { rows.clamp(1, PART_ROWS) };
+            part.rows.into_iter().try_for_each(|row| self.end_row(conn, ledger, row, round))?;
         }
         Ok(round.failure.is_none() && self.waiting() == 0)
     }
 
-    /// Whether so many `rows` may be computed under the lock. Functions are called there only if they have been fast enough
-    /// for all rows that are left.
-    fn may_compute(&self, rows: usize, allowance: Allowance) -> bool {
-        let (measured, took) = self.last_part;
-        let parts = (rows as u64 + self.waiting()).div_ceil(measured.max(1));
-        let needed = took.saturating_mul(u32::try_from(parts).unwrap_or(u32::MAX));
-        let is_fast = measured > 0 && needed <= allowance.time_max;
-        !self.scratch.calls_functions() || allowance.may_call && is_fast
+    /// Gives the defaults to the rows that are due among the next keys of the backlog, and removes the marks of the others.
+    fn begin_part(
+        &mut self,
+        conn: &Connection,
+        ledger: &Ledger,
+        inputs: &Inputs,
+        round: &mut Round<'s>,
+    ) -> Result<Part, DbError> {
+        let table = &self.marks.table;
+        let (columns, is_at) = (table.scan.columns(), table.scan.is_at());
+        let find_sql = format!("SELECT {columns} FROM main.{} WHERE {is_at}", table.sql());
+        let (mut rows, mut keys, mut noted) = (Vec::new(), HashSet::new(), Vec::new());
+        for _ in 0..self.part_rows {
+            let Some(written) = self.backlog.take(conn)? else { break };
+            let Some(mark) = self.marks.get(conn, &written)? else { continue };
+            // A collation can make two keys those of the same row.
+            let key =
+                conn.first(WHAT, &find_sql, params_from_iter(written.position().0), |row| {
+                    Ok(Key::in_row(row, 0..table.scan.terms.len()))
+                })?;
+            let is_due = self.marks.is_due(&mark) && !has_only_failed(&mark);
+            noted.extend((is_due || key.is_none()).then(|| written.position()));
+            let Some(key) = key.filter(|_| is_due) else {
+                round.taken += 1;
+                if mark.follow_from == 0 {
+                    self.marks.remove(conn, &written)?;
+                }
+                continue;
+            };
+            if keys.insert(key.clone()) {
+                let defaults = if self.is_visible { &self.defaults[..] } else { &[] };
+                let own_cells = OwnCells::read(conn, self.marks, &key, &mark, defaults)?;
+                let was_empty =
+                    conn.run(WHAT, &self.reset_sql, params_from_iter(key.position().0))? == 0;
+                rows.push(Row { key, mark, was_empty, own_cells, matched: None, failure: None });
+            }
+        }
+        inputs.note(conn, &table.name, noted)?;
+        let reads_clock = ledger.own_fill().is_some_and(|fill| fill.reads_clock);
+        Ok(Part { rows, instant: reads_clock.then(|| read_clock(0)), ..Part::default() })
     }
 
-    /// The rows that are due among the next keys of the backlog.
-    fn read_part(&mut self, conn: &Connection) -> Result<Vec<Due>, DbError> {
-        let (mut part, mut keys, mut bytes) = (Vec::new(), HashSet::new(), 0);
-        for _ in 0..self.part_rows {
-            let Some(key) = self.backlog.take() else { break };
-            // A collation can make two keys those of the same row.
-            if let Some(due) = self.read(conn, &key)?.filter(|due| keys.insert(due.row.key.clone()))
-            {
-                bytes += due.size();
-                part.push(due);
-            }
-            if bytes > PART_BYTES {
-                break;
+    /// Takes the rows out of `part` that the application has written since it began. The backlog has them again.
+    fn drop_written_rows(&self, conn: &Connection, mut part: Part) -> Result<Part, DbError> {
+        for row in std::mem::take(&mut part.rows) {
+            if self.marks.get(conn, &row.key)?.as_ref() == Some(&row.mark) {
+                part.rows.push(row);
             }
         }
         Ok(part)
     }
 
-    /// The row at `key`, if it is due.
-    fn read(&self, conn: &Connection, key: &Key) -> Result<Option<Due>, DbError> {
-        let mark = self.marks.get(conn, key)?.filter(|mark| self.marks.is_due(mark));
-        let Some(mark) = mark.filter(|mark| !has_only_failed(mark)) else { return Ok(None) };
-        let Some(row) = self.scratch.read(conn, key)? else { return Ok(None) };
-        // No batch has written an inserted row, and an inserted default counts as omitted.
-        let cells = values(&row.cells).zip(self.defaults.values()).zip(&self.labels);
-        let owned = cells.map(|((cell, default), label)| {
-            mark.changed.contains(label) || mark.is_inserted && cell != default.as_ref()
-        });
-        Ok(Some(Due { owned: owned.collect(), row, computed: None }))
-    }
-
-    /// Computes the rows of `part`, and learns how large the next one may be.
-    fn compute(&mut self, part: &mut [Due]) -> Result<()> {
-        let rows: Vec<&Row> =
-            part.iter().filter(|due| due.needs_cells()).map(|due| &due.row).collect();
-        if rows.is_empty() {
-            self.part_rows = (2 * self.part_rows).min(PART_ROWS);
-            return Ok(());
-        }
-        let (began, count) = (Instant::now(), rows.len() as u64);
-        let results = self.scratch.compute(&rows, &self.ask)?;
-        self.last_part = (count, began.elapsed());
-        for (due, computed) in part.iter_mut().filter(|due| due.needs_cells()).zip(results) {
-            due.computed = Some(computed);
-        }
-        let is_slow = self.last_part.1 > PART_TIME && !self.scratch.calls_functions();
-        let is_large = part.iter().map(Due::size).sum::<usize>() > PART_BYTES;
-        let next = if is_slow || is_large { count / 2 } else { 2 * self.part_rows };
-        self.part_rows = next.clamp(1, PART_ROWS);
-        Ok(())
-    }
-
-    /// Stores the cells that are not the application's, and settles the row's mark. A row at which the file stops stays due.
-    fn store_row(
+    /// Applies the remaining statements to `part` under the lock. Returns false if the next one must be evaluated outside.
+    fn run_statements(
         &mut self,
         conn: &Connection,
-        ledger: &Ledger,
-        Due { row, owned, computed }: Due,
-        round: &mut Round<'s>,
-    ) -> Result<(), DbError> {
-        let Computed { cells, matched, failure } = computed.unwrap_or_default();
-        let mut failure = failure.filter(|(number, _)| self.sets_any_of_ours(*number, &owned));
-        if failure.is_none() || self.ask.skip_errors {
-            match self.write(conn, ledger, (&row, &owned), &cells) {
-                Ok(true) => {
-                    round.written += 1;
-                    let first = matched.filter(|_| self.defaults.are_in(&row.cells));
-                    if let Some(number) = first {
-                        self.filled[number] += 1;
-                    }
+        part: &mut Part,
+        allowance: Allowance,
+    ) -> Result<bool> {
+        while part.next < self.statements.len() && !part.rows.is_empty() {
+            let batched = self.statements[part.next].1;
+            let piece = match part.proposed.take() {
+                Some(piece) => piece,
+                None if batched.query.calls.is_empty() || self.may_call(part, allowance) => {
+                    self.evaluate(conn, part)?
                 }
-                Ok(false) => {}
-                Err(error) => failure = Some((matched.unwrap_or(0), RowError::of(error)?)),
-            }
-        }
-        if self.ask.skip_errors {
-            self.list_failure(conn, ledger, &row.key, failure)?;
-        } else if let Some((number, error)) = failure {
-            round.failure = Some(Failure { step: self.steps[number], key: row.key, error });
-            return Ok(());
-        }
-        if !owned.contains(&true) {
-            return self.marks.remove(conn, &row.key);
-        }
-        let labels = self.labels.iter().zip(owned).filter(|(_, is_owned)| *is_owned);
-        let changed = labels.map(|(label, _)| label.clone()).collect();
-        self.marks.put(conn, &row.key, &RowState { changed, follow_from: 1, ..RowState::default() })
-    }
-
-    /// Whether statement `number`, or a later one, sets a cell that is not `owned` by the application.
-    fn sets_any_of_ours(&self, number: usize, owned: &[bool]) -> bool {
-        let later = self.steps[number..].iter().filter_map(|step| step.batched());
-        let is_ours = |name| self.columns.iter().zip(owned).any(|(own, is)| own == name && !is);
-        later.flat_map(|one| &one.query.sets).any(is_ours)
-    }
-
-    /// Writes those of `cells` that differ from the row's, and are not `owned`. Returns whether there are any.
-    fn write(
-        &mut self,
-        conn: &Connection,
-        ledger: &Ledger,
-        (row, owned): (&Row, &[bool]),
-        cells: &[u8],
-    ) -> Result<bool, DbError> {
-        let (what, table) = ("store a row", &self.marks.table);
-        let (mut columns, mut old, mut new) = (Vec::new(), Vec::new(), Vec::new());
-        for (at, (present, wanted)) in values(&row.cells).zip(values(cells)).enumerate() {
-            if !owned[at] && present != wanted {
-                columns.push(self.columns[at].clone());
-                db::encode(present, &mut old);
-                db::encode(wanted, &mut new);
-            }
-        }
-        if columns.is_empty() {
-            return Ok(false);
-        }
-        let numbered = columns.iter().zip(table.scan.terms.len() + 1..);
-        let sets = list(numbered.map(|(name, i)| format!("{} = ?{i}", ident(name))));
-        let sql = format!("UPDATE main.{} SET {sets} WHERE {}", table.sql(), table.scan.is_at());
-        let mut update =
-            db::absent::naming_functions(conn, || conn.prepare_cached(&sql)).doing(what)?;
-        let first = row.key.bind(&mut update).doing(what)?;
-        bind(&mut update, first, &new).and_then(|_| update.raw_execute()).doing(what)?;
-
-        if ledger.settings.keeps_undo {
-            let mut block = self.blocks.pop_if(|last| !last.is_full()).unwrap_or_default();
-            let (table, guards) = (table.name.clone(), guards(table, &columns));
-            let shape = block.number_of(Shape { table, verb: Verb::Update, columns, guards });
-            block.push(shape, (row.key.clone(), None), &old, Fingerprint::default());
-            self.blocks.push(block);
+                None => return Ok(false),
+            };
+            store_proposals(conn, batched, piece, part)?;
+            part.next += 1;
         }
         Ok(true)
+    }
+
+    /// Whether functions may be called under the lock. They must have been fast enough for all rows that are left.
+    fn may_call(&self, part: &Part, allowance: Allowance) -> bool {
+        let (measured, took) = self.last_calls;
+        let parts = (part.rows.len() as u64 + self.waiting()).div_ceil(measured.max(1) as u64);
+        let needed = took.saturating_mul(u32::try_from(parts).unwrap_or(u32::MAX));
+        self.is_visible || allowance.may_call && measured > 0 && needed <= allowance.time_max
+    }
+
+    /// Evaluates the next statement for the rows of `part`. Rows whose values are too large for it return to the backlog.
+    fn evaluate(&mut self, conn: &Connection, part: &mut Part) -> Result<Piece> {
+        let (query, began) = (&self.statements[part.next].1.query, Instant::now());
+        part.instant.iter().try_for_each(|instant| set_instant(conn, instant))?;
+        let rows = part.rows.iter().filter(|row| row.failure.is_none());
+        let keys: Vec<Key> = rows.map(|row| row.key.clone()).collect();
+        let evaluation = Evaluation { query, skipped: &HashSet::new() };
+        let pass = || Ok(evaluation.keys(conn, &keys)?);
+        let (piece, done) = query.calls.resolver(self.ask.clone()).resolve::<_, RunError>(pass)?;
+        for row in part.rows.extract_if(.., |row| keys[done..].contains(&row.key)) {
+            row.own_cells.restore(conn, self.marks, &row.key)?;
+            self.backlog.add(row.key);
+        }
+        if !query.calls.is_empty() {
+            self.last_calls = (done, began.elapsed());
+        }
+        Ok(piece)
+    }
+
+    /// Settles the mark of a row that has passed all statements. A row at which the file stops stays due.
+    fn end_row(
+        &mut self,
+        conn: &Connection,
+        ledger: &Ledger,
+        Row { key, was_empty, own_cells, matched, failure, .. }: Row,
+        round: &mut Round<'s>,
+    ) -> Result<(), DbError> {
+        round.taken += 1;
+        own_cells.restore(conn, self.marks, &key)?;
+        let failure = failure.filter(|_| own_cells.count() < self.defaults.len());
+        if self.ask.skip_errors {
+            self.list_failure(conn, ledger, &key, failure)?;
+        } else if let Some((number, error)) = failure {
+            round.failure.get_or_insert(Failure { step: self.statements[number].0, key, error });
+            return Ok(());
+        }
+        if let Some(number) = matched {
+            round.written += 1;
+            self.filled[number] += u64::from(was_empty);
+        }
+        match own_cells.to_mark() {
+            Some(mark) => self.marks.put(conn, &key, &mark),
+            None => self.marks.remove(conn, &key),
+        }
     }
 
     /// Has the list of skipped rows show the present `failure` of the row at `key`, and no earlier one.
@@ -360,36 +331,24 @@ impl<'s> Fill<'s> {
             "DELETE FROM {} WHERE position = ?1 AND table_name = ?2 AND key = ?3",
             ledger.table("left")
         );
-        for step in &self.steps {
+        for (step, _) in &self.statements {
             let listed = (step.position, table, &key);
             self.has_listed |= conn.run("update the list of skipped rows", &sql, listed)? > 0;
         }
         let Some((number, error)) = failure else { return Ok(()) };
-        let (step, table) = (self.steps[number], table.clone());
-        let row =
-            LeftRow { line: step.statement.line, table, key, reason: error.message, matches: None };
+        let (step, table) = (self.statements[number].0, table.clone());
+        let reason = reserved::with_file_names(&error.message);
+        let row = LeftRow { line: step.statement.line, table, key, reason, matches: None };
         self.has_listed = true;
         ledger.leave(conn, step.position, &row)
     }
 
-    /// Adds what the present transaction has done to the undo log, and to the counters of migration `id`.
-    pub fn record(
-        &mut self,
-        conn: &Connection,
-        ledger: &mut Ledger,
-        id: &str,
-    ) -> Result<(), DbError> {
-        let last = self.steps[self.steps.len() - 1];
-        for mut block in self.blocks.drain(..) {
-            // Sealing reads the rows back.
-            block.seal(conn, &mut Tables::default())?;
-            let statement = (last.position, last.statement.foreign_keys);
-            ledger.verified = ledger.append(conn, statement, "rows", &block.encode(true)?)?;
-        }
+    /// Adds what the present transaction has done to the counters of migration `id`.
+    pub fn record(&mut self, conn: &Connection, ledger: &Ledger, id: &str) -> Result<(), DbError> {
         let has_listed = std::mem::take(&mut self.has_listed);
         // The first statement of a shared pass has the counters of all.
         let mut filled = 0;
-        for (step, own) in self.steps.iter().zip(&mut self.filled).rev() {
+        for ((step, _), own) in self.statements.iter().zip(&mut self.filled).rev() {
             filled += std::mem::take(own);
             if (filled > 0 || has_listed)
                 && let Some(mut change) = ChangeRow::at(conn, id, step.position)?
@@ -406,6 +365,32 @@ impl<'s> Fill<'s> {
         }
         Ok(())
     }
+}
+
+/// Stores what `batched`, the next statement of `part`, has proposed for those of its rows that it still has.
+fn store_proposals(
+    conn: &Connection,
+    batched: &Batched,
+    mut piece: Piece,
+    part: &mut Part,
+) -> Result<(), DbError> {
+    let sql = batched.query.store_sql(&batched.clauses);
+    let mut store = db::absent::naming_functions(conn, || conn.prepare_cached(&sql)).doing(WHAT)?;
+    for proposal in &piece.proposals.rows {
+        let Some(row) = part.rows.iter_mut().find(|row| row.key == proposal.key) else { continue };
+        let error = if let Some(Verdict::Failed(error)) = piece.verdicts.remove(&row.key) {
+            Some(error)
+        } else {
+            let first = row.key.bind(&mut store).doing(WHAT)?;
+            bind(&mut store, first, piece.proposals.new_values(proposal)).doing(WHAT)?;
+            store.raw_execute().doing(WHAT).err().map(RowError::of).transpose()?
+        };
+        match error {
+            Some(error) => row.failure = Some((part.next, error)),
+            None => row.matched = Some(part.next),
+        }
+    }
+    Ok(())
 }
 
 /// Whether a row has its mark only because a batch has skipped it for an error.

@@ -1,7 +1,7 @@
 //! Runs neighbouring `UPDATE`s of a large table as one, so that its pages are written once.
 //!
-//! That is only known to give the same result if none of them can fail, or reads a column that one of them sets. The first
-//! has the counters of all, and [`Ledger::sharing`] has their digests until they are done.
+//! That is only known to give the same result if no expression can fail or reads a column that one of them sets, and no
+//! value that a column may refuse is overwritten. The first has the counters of all, and [`Ledger::sharing`] has their digests until they are done.
 
 use rusqlite::Connection;
 
@@ -68,6 +68,21 @@ fn list_updates(steps: &[Step]) -> Vec<Update<'_>> {
     updates
 }
 
+/// Whether the last of `updates` could overwrite a value that its column refuses. The plain file would fail for that value.
+fn may_hide_failure(updates: &[Update<'_>]) -> bool {
+    let Some((last, earlier)) = updates.split_last() else { return false };
+    let Some(table) = &last.batched.target else { return true };
+    let may_be_refused = |set: &Assignment| {
+        let value = ParsedSql::new(set.value.as_str());
+        let is_literal = value.tokens().all().len() == 1 && value.tokens().is_literal(0);
+        table.strict || table.column(&set.columns[0]).is_none_or(|it| it.not_null && !is_literal)
+    };
+    let is_overwritten = |set: &&Assignment| {
+        last.batched.query.sets.iter().any(|name| name.eq_ignore_ascii_case(&set.columns[0]))
+    };
+    earlier.iter().flat_map(|update| update.sets).filter(is_overwritten).any(may_be_refused)
+}
+
 /// One statement that gives each cell the value of the last of `updates` that sets it.
 fn join(updates: &[Update<'_>]) -> ParsedSql {
     let mut cases: Vec<(&String, Vec<String>)> = Vec::new();
@@ -105,16 +120,16 @@ pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<Option<
         Some(_) => runner.ledger.sharing().len(),
         None if runner.job.options.sql.skip_errors => 0,
         None if change.rows_total < thresholds().paged_rows => 0,
-        None => updates.len(),
+        None => (1..updates.len()).take_while(|at| !may_hide_failure(&updates[..=*at])).count() + 1,
     };
     updates.truncate(count);
     if updates.len() < 2 {
-        return note_sharing(runner, &[], &first.sql, &change).map(|()| None);
+        return note_sharing(runner, &[], &change).map(|()| None);
     }
 
     let (sql, (shared, later)) = (join(&updates), steps.split_at(updates.len()));
     let batched = batches::reanalyse(runner, first, rehearsed, &sql, None)?;
-    note_sharing(runner, shared, &sql, &change)?;
+    note_sharing(runner, shared, &change)?;
     let how = How::Batched { batched: Box::new(batched.clone()), create: None };
     let joined = Step { sql, how, ..first.clone() };
     batches::run(runner, &[&[joined], later].concat(), &batched, None)?;
@@ -122,14 +137,8 @@ pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<Option<
     Ok(Some(shared.len()))
 }
 
-/// Records that `shared` run as `sql`, whose counters are `change`. If they were corrected after a failure, that
-/// continues where the former text has stopped.
-fn note_sharing(
-    runner: &mut Runner<'_, '_>,
-    shared: &[Step],
-    sql: &ParsedSql,
-    change: &ChangeRow,
-) -> Result<()> {
+/// Records that `shared` run as one statement, whose counters are `change`.
+fn note_sharing(runner: &mut Runner<'_, '_>, shared: &[Step], change: &ChangeRow) -> Result<()> {
     let digests: Vec<String> = shared.iter().map(|step| step.statement.digest.clone()).collect();
     if digests == runner.ledger.sharing() {
         return Ok(());
@@ -137,11 +146,7 @@ fn note_sharing(
     runner.forget_counters();
     runner.commit(None, |conn, ledger| {
         ledger.begin_sharing(digests)?;
-        if change.counters.rows_written == 0 {
-            ledger.end_statement();
-        } else if let Some(current) = ledger.current_mut() {
-            current.sql = sql.to_string();
-        }
+        ledger.end_statement();
         for step in shared.iter().skip(1) {
             if let Some(own) = ChangeRow::at(conn, &change.migration, step.position)? {
                 ChangeRow { rows_total: 0, ..own }.save(conn)?;
@@ -151,15 +156,21 @@ fn note_sharing(
     })
 }
 
-/// Records the statements as done that have shared the pass of the last finished one.
+/// Records the statements as done that have shared the pass of the one whose counters are `first`.
 pub(crate) fn record_shared(
     conn: &Connection,
     ledger: &mut Ledger,
-    id: &str,
+    first: &ChangeRow,
 ) -> Result<(), DbError> {
-    for digest in ledger.end_sharing().into_iter().skip(1) {
-        ChangeRow::at(conn, id, ledger.done.len())?.map_or(Ok(()), |own| own.remove(conn))?;
-        ledger.done.push(digest);
+    let digests = ledger.end_sharing();
+    if digests.is_empty() {
+        return Ok(());
+    }
+    let mut later = ChangeRow::of(conn, &first.migration)?;
+    later.retain(|change| change.position > first.position);
+    for (digest, change) in digests.into_iter().skip(1).zip(later) {
+        change.remove(conn)?;
+        ledger.push_done(digest);
     }
     Ok(())
 }

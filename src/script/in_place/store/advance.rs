@@ -13,6 +13,7 @@ use crate::in_place::write::Source;
 use crate::job::state::ChangeRow;
 use crate::runner::conflicts::left::{LeftRow, shown};
 use crate::runner::conflicts::rules::{RowState, RowStates};
+use crate::statement::ledger::reserved::with_file_names;
 
 impl Batch<'_> {
     /// Records the verdicts before `end`, and moves the checkpoint there.
@@ -73,7 +74,7 @@ impl Batch<'_> {
             let left = match piece.verdicts.get(key) {
                 Some(Verdict::Left(why)) => Some(((*why).to_owned(), Some(true))),
                 Some(Verdict::Overwrites(..)) => Some((OVERWRITES.to_owned(), Some(true))),
-                Some(Verdict::Failed(error)) => Some((error.message.clone(), None)),
+                Some(Verdict::Failed(error)) => Some((with_file_names(&error.message), None)),
                 Some(Verdict::Skipped) | None => None,
             };
             let is_left = left.is_some();

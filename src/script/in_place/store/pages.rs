@@ -47,7 +47,7 @@ impl Batch<'_> {
             let made = piece.block.take().filter(|(made, _)| made == numbers && omitted.is_empty());
             let wanted = numbers.clone().filter(|at| omitted.binary_search(at).is_err());
             let make = || {
-                update.block(Some(conn), &piece.proposals, wanted, self.ledger.settings.keeps_undo)
+                update.block(Some(conn), &piece.proposals, wanted, self.ledger.keeps_old_values())
             };
             blocks.push(made.map_or_else(make, |(_, block)| Ok(block))?);
         }

@@ -23,25 +23,20 @@ use self::watch::Watch;
 use super::columns::list_last_undos;
 use super::outline::read_pending;
 use super::{Limit, Replay, Waiting, save};
-use crate::alter::{self, Altered, Assumption, Change, ChangeKind, LockedStep};
-use crate::analyse::rehearse::statements;
+use crate::alter::{self, Assumption, LockedStep};
 use crate::connection::set_foreign_keys;
-use crate::cutover::{Prepared, blob_handles};
+use crate::cutover::Prepared;
 use crate::db::foreign_keys::{Reference, references_to};
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::btree;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
 use crate::job::thresholds::thresholds;
+use crate::rollback::long_drop::{drop_online, find_long_lock, warn_of_lock};
 use crate::runner::Runner;
 use crate::runner::log::block::Tables;
 use crate::runner::log::schema_undo::Inverse;
 use crate::statement::ledger::{Created, Ledger};
-
-/// What `DROP COLUMN` takes for each byte of its table, about.
-const NANOSECONDS_PER_BYTE: u64 = 7;
-/// The longest such drop beside an application, unless `--max-lock` is given.
-const BRIEF_LOCK: Duration = Duration::from_millis(10);
 
 /// The longest chain of new tables that refer to each other and are dropped from its end.
 const REFERENCES_MAX: usize = 8;
@@ -69,23 +64,6 @@ pub(in crate::rollback) fn remove_watch(runner: &mut Runner<'_, '_>) -> Result<(
         btree::transact(runner.job, |conn, _| Ok(Watch::remove(conn, ledger)?))?;
     }
     Ok(())
-}
-
-/// How long dropping `columns` of `table` would hold the lock, if that is too long. Without others
-/// an online alter still pays for several columns, because it writes the table once.
-fn find_long_lock(
-    runner: &Runner<'_, '_>,
-    table: &str,
-    columns: usize,
-) -> Result<Option<Duration>, DbError> {
-    let (has_company, options) = (runner.job.pace.has_company(), runner.job.options);
-    if columns < 2 && !has_company {
-        return Ok(None);
-    }
-    let bytes = db::size::guessed(runner.job.conn(), table)? * columns as u64;
-    let needed = Duration::from_nanos(bytes * NANOSECONDS_PER_BYTE);
-    let disturbs = has_company && options.sql.max_lock.is_none() && needed > BRIEF_LOCK;
-    Ok((disturbs || alter::is_long(needed, options)).then_some(needed))
 }
 
 impl Replay<'_> {
@@ -291,24 +269,21 @@ struct Attempt<'a, 'r> {
 impl Attempt<'_, '_> {
     fn drop_all(&self, runner: &mut Runner<'_, '_>) -> Result<()> {
         let Removal { table, columns, .. } = self.removal;
-        let mut warning = None;
+        let mut long_lock = None;
         if !self.removal.is_of_table()
             && let Some(needed) = find_long_lock(runner, &table.name, columns.len())?
         {
-            let Some(why) = self.drop_online(runner)? else { return Ok(()) };
-            let is_long = alter::is_long(needed, runner.job.options);
-            warning = (is_long && runner.job.pace.has_company()).then(|| {
-                format!(
-                    "the rollback drops a column of {} while other writers wait, because {why}; that takes about {} ms",
-                    db::quote::shown(&table.sql()),
-                    needed.as_millis()
-                )
-            });
+            // The trial and the watch notice a blob in a dropped column.
+            let drops = self.removal.list_statements();
+            let Some(why) = drop_online(runner, table, columns, drops, self)? else {
+                return Ok(());
+            };
+            long_lock = Some((needed, why));
         }
         alter::clean_up(runner)?;
         self.begin(runner)?;
-        if let Some(warning) = &warning {
-            runner.job.monitor.warn(warning);
+        if let Some((needed, why)) = long_lock {
+            warn_of_lock(runner, table, needed, &why);
         }
 
         let mut ledger = runner.ledger.clone();
@@ -331,33 +306,6 @@ impl Attempt<'_, '_> {
         }
         runner.ledger = ledger;
         Ok(())
-    }
-
-    /// Drops the columns by an online alter. Returns why it has not, as a clause that follows "because".
-    fn drop_online(&self, runner: &mut Runner<'_, '_>) -> Result<Option<String>> {
-        let cancel = &runner.job.options.cancel;
-        let must_end = || crate::locked::deadline::is_cancelled(cancel);
-        // The trial and the watch notice a blob in a dropped column.
-        let table = (&self.removal.table, &self.removal.columns[..]);
-        if blob_handles::may_write(runner.job.conn(), table, &must_end)? {
-            return Ok(Some(
-                "a copy of the table could miss a write through a BLOB handle".to_owned(),
-            ));
-        }
-        let position = statements(runner.job.migration).len();
-        let change =
-            |(ddl, sql)| Change { kind: ChangeKind::Schema { ddl, sql }, position, line: 1 };
-        let changes: Vec<Change> = self.removal.list_statements().into_iter().map(change).collect();
-        match alter::run(runner, &changes, &[], self) {
-            Ok(Altered::Done) => Ok(None),
-            Ok(Altered::NeedsLock(why)) => Ok(Some(why)),
-            Ok(Altered::NeedsNoCopy) => Ok(Some("the table is too small for a copy".to_owned())),
-            Ok(Altered::Contradicted) => Err(RunError::unwinding(NeedsBatches)),
-            Err(error) if error.class().is_some() => {
-                Ok(Some(format!("a copy of the table has failed ({error})")))
-            }
-            Err(error) => Err(error),
-        }
     }
 
     /// Drops the columns, if there are any, and marks the records as discarded.

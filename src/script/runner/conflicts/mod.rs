@@ -2,6 +2,7 @@
 
 pub mod checks;
 pub(crate) mod drain;
+pub(crate) mod lag;
 pub(crate) mod left;
 pub(crate) mod needs;
 pub(crate) mod rules;

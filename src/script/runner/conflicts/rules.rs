@@ -71,8 +71,8 @@ pub(crate) struct RowState {
     /// The last note that makes a proposal for the row obsolete.
     #[serde(skip_serializing_if = "is_default")]
     pub note: i64,
-    /// The first statement that is to be applied again, if the file is followed. In an own fill, 1 once the row has
-    /// caught up.
+    /// The first statement that is to be applied again, if the file is followed. In an own fill of an earlier release,
+    /// 1 once a row with values of the application has caught up.
     #[serde(skip_serializing_if = "is_default")]
     pub follow_from: usize,
 }
@@ -223,6 +223,8 @@ pub(crate) struct RowStates {
     pub table: Table,
     /// In an own fill, the labels of the columns that the file has added.
     added: Option<BTreeSet<String>>,
+    /// See [`OwnFill::reads_clock`](crate::statement::ledger::forms::OwnFill::reads_clock).
+    reads_clock: bool,
     scan: ScanKey,
     get_sql: String,
     put_sql: String,
@@ -245,7 +247,16 @@ impl RowStates {
                 };
                 names.filter(is_added).map(label).collect()
             });
-            Ok(Self { write_log: write_log.clone(), table, added, scan, get_sql, put_sql })
+            let reads_clock = ledger.own_fill().is_some_and(|fill| fill.reads_clock);
+            Ok(Self {
+                write_log: write_log.clone(),
+                table,
+                added,
+                reads_clock,
+                scan,
+                get_sql,
+                put_sql,
+            })
         };
         let mut all = Vec::new();
         for write_log in &ledger.write_logs {
@@ -342,7 +353,7 @@ impl RowStates {
             let is_missed = mark.is_inserted || mark.is_behind || mark.todo_by.is_some();
             !mark.is_gone
                 && mark.follow_from == 0
-                && (is_missed || !mark.changed.is_disjoint(added))
+                && (is_missed || self.reads_clock || !mark.changed.is_disjoint(added))
         })
     }
 

@@ -15,6 +15,7 @@ use crate::db::DbError;
 use crate::db::replace::Collisions;
 use crate::migration::script::Ddl;
 use crate::runner::Runner;
+use crate::statement::ledger::reserved::is_reserved;
 
 /// The longest file that is examined. The work for each statement grows with the file.
 const STATEMENTS_MAX: usize = 32;
@@ -46,7 +47,9 @@ impl Runner<'_, '_> {
             let used = find_used_labels(conn, steps, marks)?;
             let names = marks.table.stored_columns().map(|column| column.name.as_str());
             // The text also has the columns that finished statements have set.
-            let unnamed = names.filter(|name| !file.iter().any(|one| one.text.mentions(&[name])));
+            let unnamed = names.filter(|name| {
+                !is_reserved(name) && !file.iter().any(|one| one.text.mentions(&[name]))
+            });
             let unused = unnamed.map(label).filter(|column| !used.contains(column));
             self.drain.unused.insert(marks.table.name.clone(), unused.collect());
         }

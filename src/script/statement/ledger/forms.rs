@@ -29,12 +29,19 @@ pub(crate) struct WriteLog {
 }
 
 /// How far an [own fill](crate::in_place::own_fill) is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct OwnFill {
     /// The position of its first statement.
     pub first: usize,
-    /// Whether it has caught up, so that only its write logs are left to remove.
+    /// Only release 2027-01.5 sets it: the fill has caught up, so that only its write logs are left to remove.
     pub has_switched: bool,
+    /// The digest of the text that fills its [reserved](super::reserved) columns; empty once they are being dropped.
+    /// `None` for a fill of release 2027-01.5, whose columns have their final names.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub digest: Option<String>,
+    /// Whether an `UPDATE` reads the clock. Every row that the application writes then needs a later instant.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reads_clock: bool,
 }
 
 /// One kind of entry: what was done to which columns of a table.

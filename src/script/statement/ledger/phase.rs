@@ -79,7 +79,7 @@ pub fn not_finished(conn: &Connection, id: &str, phase: Phase) -> Result<RunErro
         Phase::Failed => ("it has failed", "continues it once the cause is corrected"),
         other => return Ok(RunError::not_verified(id, other)),
     };
-    let can_undo = |ledger: Ledger| ledger.can_roll_back() || ledger.has_only_copies();
+    let can_undo = |ledger: Ledger| ledger.accepts_rollback();
     let end = if Ledger::read(conn, id)?.is_none_or(can_undo) { "rollback" } else { "forget" };
     let remedy = format!(
         "`dotfill run {id} --db FILE` {run_does}, and `dotfill {end} {id} --db FILE` gives it up"

@@ -17,10 +17,10 @@
 //! The caller of a transition holds a write transaction, and saves the ledger. A transition that ends something does nothing
 //! if that has not begun. One that begins something fails in a stage that does not allow it.
 
-use super::Ledger;
 use super::bare::Left;
 use super::cutover::{self, Scope, State, Undo};
 use super::forms::{Current, OwnFill};
+use super::{Ledger, reserved};
 use crate::db::DbError;
 
 /// What a file has under way.
@@ -148,13 +148,30 @@ impl Ledger {
         self.change_batches(|batches| batches.current = None);
     }
 
-    pub fn begin_own_fill(&mut self) -> Result<(), DbError> {
-        let own_fill = OwnFill { first: self.done.len(), has_switched: false };
+    /// Begins to fill reserved columns with the text that has this `digest`.
+    pub fn begin_own_fill(&mut self, digest: String, reads_clock: bool) -> Result<(), DbError> {
+        let (first, digest) = (self.done.len(), Some(digest));
+        let own_fill = OwnFill { first, has_switched: false, digest, reads_clock };
         self.begin_in_place(|batches| batches.own_fill = Some(own_fill))
     }
 
-    pub fn switch_own_fill(&mut self) {
-        self.change_batches(|it| it.own_fill.iter_mut().for_each(|fill| fill.has_switched = true));
+    /// No text may continue with the reserved columns, which are about to be dropped.
+    pub fn give_up_own_fill(&mut self) {
+        self.change_batches(|batches| {
+            batches.own_fill.iter_mut().for_each(|fill| fill.digest = Some(String::new()));
+        });
+    }
+
+    /// Returns to the state before the fill, whose reserved columns and write logs are gone.
+    pub fn forget_own_fill(&mut self) {
+        let first = self.done.len();
+        self.change_batches(|batches| *batches = Batches::default());
+        self.write_logs.clear();
+        self.fill_methods.retain(|(position, _)| *position < first);
+        self.undo.added_columns.retain(|added| !reserved::is_reserved(&added.column));
+        // The online alter that has dropped the columns is no cut-over of the file.
+        self.switched.take_if(|_| first == 0);
+        self.way = None;
     }
 
     pub fn end_own_fill(&mut self) {
@@ -290,8 +307,8 @@ impl Ledger {
         self.stage.batches()?.void_after
     }
 
-    pub fn own_fill(&self) -> Option<OwnFill> {
-        self.stage.batches()?.own_fill
+    pub fn own_fill(&self) -> Option<&OwnFill> {
+        self.stage.batches()?.own_fill.as_ref()
     }
 
     /// Its last cut-over of any scope: the one that is under way, or else the one that has switched.

@@ -1,7 +1,7 @@
 //! The JSON of a [`Ledger`], in the column `state` of `_dotfill_scripts`. This file converts every version when it reads, and
 //! writes the present one.
 //!
-//! # Format (version 12)
+//! # Format (version 13)
 //! [`Stored`] has the keys, and [`super::forms`], [`cutover`] and [`way_back`] have the objects within.
 //!
 //! | version | what it adds |
@@ -15,6 +15,7 @@
 //! | 10 | version 3 of blocks and of write logs, the logs of looked-up tables, the notes of moved rows and rebuilt tables, and [`way_back::Returned`] |
 //! | 11 | `own_fill`, `sharing`, `is_exact_purge`, `is_bare`, and the names of groups among the keys of a purge |
 //! | 12 | the table of its [notes](super::note) |
+//! | 13 | `own_fill.digest` and `own_fill.reads_clock`: the [reserved](super::reserved) columns of a fill, and the hashes of its inputs |
 //!
 //! The other optional keys need no version: without one, a ledger is treated as the releases before it did.
 //!
@@ -35,7 +36,7 @@ use super::{AddedColumn, Created, Ledger, Owed, Settings, UndoFacts, cutover, wa
 use crate::db::{self, DbError, Sql, SqliteVersion};
 use crate::job::report::FillMethod;
 
-const VERSION: u32 = 12;
+const VERSION: u32 = 13;
 
 /// The keys in their stored order. The fields of [`Ledger`] and of its parts say what they mean.
 #[derive(Serialize, Deserialize)]
@@ -190,7 +191,7 @@ impl Stored {
             current: self.current.take(),
             sharing: std::mem::take(&mut self.sharing),
             void_after: self.void_after,
-            own_fill: self.own_fill,
+            own_fill: self.own_fill.take(),
         };
         let mut stage = if self.is_altering {
             Stage::Altering(batches, None)

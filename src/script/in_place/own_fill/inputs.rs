@@ -1,0 +1,323 @@
+//! Finds the rows whose *inputs*, the key and the cells that the `UPDATE`s read, were written without triggers.
+//!
+//! 1. Before the batches, [`Inputs::record`] stores a hash of each row's inputs. The hashes outlast the process.
+//! 2. After the batches, [`Inputs::confirm`] begins a [`CellWatch`], and then marks each row whose hash is not among those of
+//!    its range. It reads nothing if no other connection has committed since step 1.
+//! 3. The watch finds the later writes, until the switch.
+//!
+//! # Format
+//! Each row of the ledger's table `staged` is one range. Its number is that of the write log, shifted by [`RANGE_BITS`], plus a
+//! count. Its data is the length of the range's last position in 4 bytes, that encoded position, and [`HASH_BYTES`] of the XXH3
+//! hash of each row. The last range of a table has no end, and no hashes.
+
+use std::collections::HashSet;
+
+use rusqlite::{Connection, params_from_iter};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::analyse::rehearse::Step;
+use crate::db::{self, DbError, Pick, Position, Range, Splitter, Sql};
+use crate::job::error::{Result, RunError};
+use crate::job::ordered::{Cut, ordered};
+use crate::job::pace::Batch;
+use crate::job::unlogged::{CellWatch, Changed, LoggedTable};
+use crate::runner::Runner;
+use crate::runner::conflicts::rules::{RowState, RowStates};
+use crate::runner::reading::Reading;
+use crate::statement::key::{Key, values};
+use crate::statement::ledger::reserved::is_reserved;
+
+const WHAT: &str = "look for writes without triggers";
+const RANGE_BITS: u32 = 40;
+const RANGE_ROWS: u64 = 4096;
+/// A changed row passes for one of its range with a chance of 4 in a billion.
+const HASH_BYTES: usize = 5;
+/// The most bytes of hashes, and the most marks, that one transaction writes.
+const BATCH_BYTES_MAX: u64 = 1 << 20;
+const BATCH_MARKS: usize = 512;
+/// How often the tables are compared before the run ends, because no watch of them lasts.
+const CONFIRMATIONS_MAX: u32 = 3;
+
+type Hash = [u8; HASH_BYTES];
+
+/// The inputs of one table.
+struct Source {
+    marks: RowStates,
+    columns: Vec<String>,
+    /// The number of its first range.
+    first: i64,
+}
+
+/// A stored range, without its beginning.
+struct Stored {
+    number: i64,
+    through: Position,
+    hashes: Vec<u8>,
+}
+
+/// The default watches nothing.
+#[derive(Default)]
+pub(super) struct Inputs {
+    sources: Vec<Source>,
+    /// The `data_version` of the job's connection before the first hash, if this process has made all.
+    data_version: Option<i64>,
+    watch: Option<CellWatch>,
+    confirmations: u32,
+}
+
+impl Inputs {
+    /// Stores the hashes that an earlier run has not, for the tables of `updates`.
+    pub fn record(runner: &mut Runner<'_, '_>, updates: &[Step]) -> Result<Self> {
+        let any_range = format!("SELECT 1 FROM {}", runner.ledger.table("staged"));
+        let is_resumed = runner.job.conn().has(WHAT, &any_range, [])?;
+        let data_version = (!is_resumed).then(|| runner.job.session.data_version()).transpose()?;
+        let mut sources = Vec::new();
+        for (marks, number) in runner.marks.iter().zip(0_i64..) {
+            let own = updates.iter().filter(|step| step.changes(&marks.table.name));
+            let statements: Vec<_> = own.filter_map(Step::batched).collect();
+            let read = statements.iter().flat_map(|batched| &batched.own_reads);
+            let columns = read.filter(|name| !is_reserved(name)).cloned().collect();
+            if !statements.is_empty() {
+                sources.push(Source { marks: marks.clone(), columns, first: number << RANGE_BITS });
+            }
+        }
+        sources.iter().try_for_each(|source| source.record(runner))?;
+        Ok(Self { sources, data_version, watch: None, confirmations: 0 })
+    }
+
+    /// Begins to watch the tables, and marks the rows that have changed until now.
+    pub fn confirm(&mut self, runner: &mut Runner<'_, '_>) -> Result<()> {
+        self.confirmations += 1;
+        if self.confirmations > CONFIRMATIONS_MAX {
+            let problem = "dotfill cannot tell whether the application has written rows without triggers; make room in \
+                           the folder for temporary files, then repeat the command, which continues";
+            let at = format!("migration {}", runner.job.id());
+            return Err(RunError::Blocked { at, problem: problem.to_owned() });
+        }
+        let tables = self.sources.iter().map(Source::watched).collect();
+        let equipment = runner.ledger.equipment(runner.job.options);
+        self.watch = CellWatch::begin(runner.job, &equipment, tables)?;
+        if self.data_version == Some(runner.job.session.data_version()?) {
+            return Ok(());
+        }
+        self.sources.iter().try_for_each(|source| source.confirm(runner))
+    }
+
+    /// Reads the latest writes without the lock, so that the next check is short. If they are too many for that, it marks their
+    /// rows, and returns true.
+    pub fn sweep(&mut self, runner: &mut Runner<'_, '_>) -> Result<bool> {
+        let Some(watch) = &self.watch else { return Ok(false) };
+        let Some(changed) = watch.sweep(runner.job)? else {
+            return self.confirm(runner).map(|()| true);
+        };
+        if !is_too_much(&changed) {
+            return Ok(false);
+        }
+        for (source, positions) in self.sources.iter().zip(changed) {
+            source.mark_in_batches(runner, &positions.iter().map(Key::at).collect::<Vec<_>>())?;
+        }
+        Ok(true)
+    }
+
+    /// Marks the rows that have changed since they were noted, and shows each with the name of its table. Returns false if a
+    /// sweep must come first. The caller holds the write lock, has drained all notes, and has written no row yet.
+    pub fn check(&self, conn: &Connection, see: &mut dyn FnMut(&str, Key)) -> Result<bool> {
+        let Some(watch) = &self.watch else { return Ok(true) };
+        let Some(changed) = watch.check(conn)?.filter(|changed| !is_too_much(changed)) else {
+            return Ok(false);
+        };
+        for (source, positions) in self.sources.iter().zip(changed) {
+            for key in positions.iter().map(Key::at) {
+                source.mark(conn, &key)?;
+                see(&source.marks.table.name, key);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Records that the rows of `table` at `keys` are computed from the cells that they have now.
+    pub fn note(&self, conn: &Connection, table: &str, keys: Vec<Position>) -> Result<(), DbError> {
+        let at = self.sources.iter().position(|source| source.marks.table.name == table);
+        self.watch.as_ref().zip(at).map_or(Ok(()), |(watch, at)| watch.note(conn, at, keys))
+    }
+}
+
+fn is_too_much(changed: &Changed) -> bool {
+    changed.iter().map(Vec::len).sum::<usize>() > BATCH_MARKS
+}
+
+impl Source {
+    fn watched(&self) -> LoggedTable {
+        LoggedTable::of_cells(&self.marks.table, &self.columns)
+    }
+
+    /// Calls `visit` with the hash and the cells of each row in `range`. They begin with its key.
+    fn scan(
+        &self,
+        conn: &Connection,
+        range: &Range,
+        visit: &mut dyn FnMut(Hash, &[u8]),
+    ) -> Result<(), DbError> {
+        let sql = self.marks.table.select(&self.watched().image_sql(), Pick::Range(range));
+        let mut cells = Vec::new();
+        db::scan_exact_values(
+            conn,
+            (WHAT, &sql),
+            params_from_iter(range.parameters()),
+            &mut |row| {
+                cells.clear();
+                row.encode(0..row.width(), &mut cells)?;
+                let bytes = xxh3_64(&cells).to_le_bytes();
+                visit(std::array::from_fn(|at| bytes[at]), &cells);
+                Ok(true)
+            },
+        )
+    }
+
+    fn record(&self, runner: &mut Runner<'_, '_>) -> Result<()> {
+        let (staged, reading) = (runner.ledger.table("staged"), Reading::new(runner));
+        let numbers = [self.first, self.first + (1 << RANGE_BITS) - 1];
+        let (mut number, start) = match read_last(runner.job.conn(), &staged, numbers)? {
+            Some(last) if last.through.0.is_empty() => return Ok(()),
+            Some(last) => (last.number + 1, Some(last.through)),
+            None => (self.first, None),
+        };
+        let cut: Cut<'_, Range> = &|hand_out| {
+            let mut splitter =
+                Splitter::new(&self.marks.table, RANGE_ROWS, start.clone()).estimating_rows();
+            while let Some(range) = reading.snapshot(|conn| Ok(splitter.next_range(conn)?))?
+                && hand_out(range)
+            {}
+            Ok(())
+        };
+        let hash = |range: Range| {
+            let mut data = encode_end(&range.through);
+            reading
+                .snapshot(|conn| Ok(self.scan(conn, &range, &mut |hash, _| data.extend(hash))?))?;
+            Ok(data)
+        };
+        let (threads, sql) =
+            (runner.job.threads(), format!("INSERT INTO {staged} VALUES (?1, ?2)"));
+        std::thread::scope(|scope| {
+            let end = Ok(encode_end(&Position(Vec::new())));
+            let mut ranges =
+                ordered(scope, (threads, 8 * threads), cut, &hash)?.chain([end]).peekable();
+            while ranges.peek().is_some() {
+                let mut room = runner.job.pace.next_batch_bytes().clamp(1, BATCH_BYTES_MAX);
+                let mut batch = Vec::new();
+                while let Some(data) = ranges.next_if(|_| room > 0).transpose()? {
+                    room = room.saturating_sub(data.len() as u64);
+                    batch.push((number, data));
+                    number += 1;
+                }
+                runner.job.commit(Batch::BOOKKEEPING, |conn| {
+                    let insert =
+                        |(number, data): &(i64, Vec<u8>)| conn.run(WHAT, &sql, (number, data));
+                    Ok(batch.iter().try_for_each(|range| insert(range).map(drop))?)
+                })?;
+            }
+            Ok(())
+        })
+    }
+
+    /// Marks the rows that are not as they were recorded.
+    fn confirm(&self, runner: &mut Runner<'_, '_>) -> Result<()> {
+        let (staged, reading) = (runner.ledger.table("staged"), Reading::new(runner));
+        let cut: Cut<'_, (Range, Vec<u8>)> = &|hand_out| {
+            let mut after = None;
+            for number in self.first.. {
+                // If a range is missing, all rows from there on count as changed.
+                let stored = reading.snapshot(|conn| Ok(read_last(conn, &staged, [number; 2])?))?;
+                let (through, hashes) =
+                    stored.map_or((Position(Vec::new()), Vec::new()), |it| (it.through, it.hashes));
+                let range = Range { after: after.replace(through.clone()), through, rows: 0 };
+                let is_last = range.is_open();
+                if !hand_out((range, hashes)) || is_last {
+                    break;
+                }
+            }
+            Ok(())
+        };
+        let compare = |(range, hashes): (Range, Vec<u8>)| {
+            reading.snapshot(|conn| Ok(self.find_changed(conn, &range, hashes.as_chunks().0)?))
+        };
+        let threads = runner.job.threads();
+        std::thread::scope(|scope| {
+            let mut changed = Vec::new();
+            for keys in ordered(scope, (threads, 4 * threads), cut, &compare)? {
+                changed.extend(keys?);
+                runner.job.wait_while_paused()?;
+                if changed.len() >= BATCH_MARKS {
+                    self.mark_in_batches(runner, &std::mem::take(&mut changed))?;
+                }
+            }
+            self.mark_in_batches(runner, &changed)
+        })
+    }
+
+    /// The rows of `range` that have none of its `hashes`, unless their marks make them catch up anyway.
+    fn find_changed(
+        &self,
+        conn: &Connection,
+        range: &Range,
+        hashes: &[Hash],
+    ) -> Result<Vec<Key>, DbError> {
+        let width = self.marks.table.scan.terms.len();
+        let (mut next, mut known, mut keys) = (0, None::<HashSet<&Hash>>, Vec::new());
+        self.scan(conn, range, &mut |hash, cells| {
+            let is_next = hashes.get(next) == Some(&hash);
+            next += 1;
+            if !is_next && !known.get_or_insert_with(|| hashes.iter().collect()).contains(&hash) {
+                keys.push(Key::of(values(cells).take(width).collect::<Vec<_>>().into_iter()));
+            }
+        })?;
+        let mut changed = Vec::new();
+        for key in keys {
+            let mark = self.marks.get(conn, &key)?;
+            let is_due = mark.is_some_and(|mark| self.marks.is_due(&mark) && mark.note > 0);
+            changed.extend((!is_due).then_some(key));
+        }
+        Ok(changed)
+    }
+
+    fn mark_in_batches(&self, runner: &mut Runner<'_, '_>, keys: &[Key]) -> Result<()> {
+        for batch in keys.chunks(BATCH_MARKS) {
+            runner.job.turn()?;
+            runner.transact_drained(None, |conn, _| {
+                Ok(batch.iter().try_for_each(|key| self.mark(conn, key))?)
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Makes the row at `key` due. Its mark then differs from any that a part has seen.
+    fn mark(&self, conn: &Connection, key: &Key) -> Result<(), DbError> {
+        let note = self.marks.get(conn, key)?.map_or(0, |mark| mark.note) + 1;
+        self.marks.put(conn, key, &RowState { is_behind: true, note, ..RowState::default() })
+    }
+}
+
+/// The last range in the table `staged` whose number is between these two `numbers`.
+fn read_last(
+    conn: &Connection,
+    staged: &str,
+    numbers: [i64; 2],
+) -> Result<Option<Stored>, DbError> {
+    let sql = format!(
+        "SELECT first, data FROM {staged} WHERE first BETWEEN ?1 AND ?2 ORDER BY first DESC LIMIT 1"
+    );
+    conn.first(WHAT, &sql, numbers, |row| {
+        let number = row.get(0)?;
+        let stored = row.get_ref(1)?.as_blob()?.split_first_chunk().and_then(|(length, rest)| {
+            let (through, hashes) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+            Some(Stored { number, through: Position::decode(through)?, hashes: hashes.to_vec() })
+        });
+        stored.ok_or(rusqlite::Error::InvalidQuery)
+    })
+}
+
+/// The beginning of the data of a range that ends at `through`.
+fn encode_end(through: &Position) -> Vec<u8> {
+    let position = db::encoded(&through.0);
+    [&u32::try_from(position.len()).unwrap_or(u32::MAX).to_le_bytes()[..], &position].concat()
+}
