@@ -360,9 +360,8 @@ impl<'w> Writer<'w> {
         let (timer, options) = (self.set_limits(runner), runner.job.options);
         let changes_before = runner.job.conn().total_changes();
         let mut budget = runner.job.pace.budget();
-        if timer.is_some() {
-            budget.time = budget.time.min(options.sql.statement_lock() / 4);
-        }
+        let share = timer.as_ref().map_or(Duration::MAX, |_| options.sql.statement_lock() / 4);
+        budget.time = budget.time.min(share);
         let mut batch = Batch {
             step: self.step,
             batched: self.batched,

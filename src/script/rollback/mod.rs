@@ -28,6 +28,7 @@ use crate::job::error::Result;
 use crate::job::report::Cleared;
 use crate::job::sharing::{self, Need, Needs};
 use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
+use crate::migration::script::sealed::is_sealed;
 use crate::runner::Runner;
 use crate::runner::conflicts::needs::find_conflicts;
 use crate::runner::log::block::Tables;
@@ -161,6 +162,11 @@ pub fn rollback(job: &mut Job<'_>, make_way: MakeWay, cleared: &mut Cleared) -> 
     if let Some(ledger) = ledger.as_ref().filter(|_| phase == Some(Phase::RolledBack))
         && !ledger.has_kept(job.conn())?
     {
+        // An earlier release, or a command that was killed, may have left the text.
+        if MigrationRow::read(job.conn(), id)?.is_some_and(|row| !is_sealed(&row.text)) {
+            let file = (job.migration, job.options);
+            job.session.transact_again(|conn| Ok(seal_rolled_back(conn, file)?))?;
+        }
         return Ok(list_left(job.conn(), ledger, cleared)?);
     }
     check(job.conn(), id, phase, ledger.as_ref())?;
