@@ -109,8 +109,8 @@ fn list_writes(
     };
     let mut all = TriggerWrites::new();
     for (trigger, writes) in effects.triggers {
-        // The undo log has what the triggers of a finished set write.
-        if trigger.starts_with("crsql_set_") || trigger.starts_with("dotfill_") {
+        // Some of dotfill's own triggers have names without the leading underscore.
+        if trigger.starts_with("dotfill_") {
             continue;
         }
         for (table, writes) in writes {
