@@ -46,12 +46,9 @@ pub(super) fn resolve(context: &Context) -> Result<Option<Context>, Failure> {
     let group = match groups.iter().find(|group| group.id == id) {
         Some(group) => Some(group.migration(&conn)?.with_statements()),
         None if verb == Verb::Rollback => engine::group::to_roll_back(&context.db, &id)?,
-        None if verb == Verb::Close => {
-            let options = context.options()?;
-            context
-                .with_progress(|show| engine::group::to_close(&context.db, &id, &options, show))?
+        None if verb == Verb::Close || acts_for_member => {
+            engine::group::of_member(&context.db, &id)?
         }
-        None if acts_for_member => engine::group::of_member(&context.db, &id)?,
         None => None,
     };
 

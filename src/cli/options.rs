@@ -147,7 +147,6 @@ impl Context {
             writes_acks: false,
             request: super::advice::to_remember(&self.args),
             expected: None,
-            stays_open: false,
             is_transient: false,
         });
         self.with_history(options)

@@ -51,7 +51,8 @@ use dotfill_storage::{db, pages, text};
 
 pub use analyse::references::children_with_actions;
 pub use check::{Checked, check, ways_back_in_the_way};
-pub use deploy::{Share, divide, has_later_writes};
+pub use cutover::LACK_OF_DISK;
+pub use deploy::divide;
 pub use end::{accepts_rollback, close, forget, release_undone, repack_after, why_only_forget};
 pub use in_place::calls::bottleneck;
 pub use in_place::follow::has_pending_rows;
@@ -72,8 +73,8 @@ pub use runner::replicated::{
 pub use seal::seal_closed;
 pub use statement::ledger::phase::has_begun_in_place;
 pub use statement::ledger::phase::{
-    awaits_packing, closes, has_no_effect, has_undo_data, is_bare, is_prepared, list_newest_first,
-    not_finished, repeats, shown_phase,
+    awaits_maintenance, awaits_packing, closes, has_no_effect, has_undo_data, is_bare, is_prepared,
+    list_newest_first, not_finished, repeats, shown_phase, skip_maintenance,
 };
 pub use statement::ledger::stored::rewrite_ledgers;
 pub use status::WayStatus;

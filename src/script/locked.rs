@@ -115,6 +115,7 @@ fn transact(
             return Ok(None);
         }
         awaited.iter().try_for_each(|rows| rows.end(conn))?;
+        ledger.settings.keeps_undo &= !(completes && ledger.closes_in_one_step());
         let back = SwitchBack::begin(conn, migration)?;
         let applied = timer.run(conn, &options.cancel, || {
             apply(conn, ledger, steps, &mut |step, ledger| {
@@ -168,7 +169,7 @@ pub(crate) fn apply<'s>(
     if steps.iter().any(|step| step.as_run().ddl().is_some()) {
         ledger.write_logs.iter().try_for_each(|write_log| write_log.drop_triggers(conn))?;
     }
-    let (mut written, first_record) = (Vec::new(), ledger.last_record(conn)?);
+    let mut written = Vec::new();
     let of_sets = LastingTriggers::read(conn)?;
     let of_columns = CarriedTriggers::read(conn, ledger)?;
     for step in steps {
@@ -184,7 +185,6 @@ pub(crate) fn apply<'s>(
     settings::drop_temporary_objects(conn)?;
     of_sets.restore(conn)?;
     of_columns.restore(conn)?;
-    ledger.note_table_ends(conn, first_record)?;
     ledger.verified = ledger.last_record(conn)?;
     ledger.track_writes(conn, &[])?;
     Ok(written)

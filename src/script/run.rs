@@ -62,7 +62,10 @@ impl Runner<'_, '_> {
         if !ledger.holds_tables() {
             check_is_free(self.job.conn(), self.job.id(), (ledger, &steps), &|_| is_way_back)?;
         }
-        let (conn, options) = (self.job.conn(), self.job.options);
+        if cutover::earlier::keep_way_back(self, &steps)? {
+            return self.run_statements(None);
+        }
+        let (conn, ledger, options) = (self.job.conn(), &self.ledger, self.job.options);
         let pending = Pending { conn, schema: None, migration, ledger, steps: &steps, options };
         // The application may have added a view or a trigger that rules the fill out, and `--follow` needs plain batches.
         if ledger.has_reserved_columns() && (ledger.settings.follows || !pending.is_own_fill()) {
@@ -103,7 +106,8 @@ impl Runner<'_, '_> {
             cutover::tidy(self)?;
         } else {
             // The undo records of these statements come after those of an earlier switch.
-            cutover::complete_log(self)?;
+            cutover::earlier::preserve_former_rows(self)?;
+            cutover::discard(self)?;
         }
         btree::finish_drops(self.job)?;
         super::in_place::crsql::resume(self, &steps)?;
@@ -192,7 +196,8 @@ impl Runner<'_, '_> {
                 decision.survey().map(|it| it.carried_columns(conn, self.job.migration, steps));
             self.ledger.owed.carried = carried.transpose()?.unwrap_or_default();
         }
-        if crate::locked::can_roll_back_after(&self.ledger, steps) {
+        let keeps_nothing = !is_in_place && self.ledger.closes_in_one_step();
+        if !keeps_nothing && crate::locked::can_roll_back_after(&self.ledger, steps) {
             orphans::note_missing_parents(self, steps, is_in_place)?;
         }
         Ok(())
@@ -586,11 +591,11 @@ pub fn report(
     script.can_roll_back &= report.phase != Phase::Closed.as_str();
     if script.can_roll_back && !script.is_reversible {
         script.not_undone = Inverse::impossible(conn, &ledger)?;
-        script.no_rollback_reason = cutover::Moved::never_restored(conn, &ledger)?.map(|table| {
-            let table = db::quote::ident(&table);
-            format!("rows of {table} refer to each other, and have keys that others had before")
-        });
-        script.can_roll_back = script.no_rollback_reason.is_none();
+    }
+    let is_open = report.phase == Phase::Following.as_str() && !ledger.settings.closes;
+    if is_open && !ledger.settings.keeps_undo && ledger.has_had_cut_over() {
+        let why = "its switch has kept no old values, so it needs a down migration";
+        script.no_rollback_reason = Some(why.to_owned());
     }
     report.rows_total = script.statements.iter().map(|one| one.rows_total).sum();
     report.rows_skipped = script.statements.iter().map(|one| one.rows_skipped).sum();

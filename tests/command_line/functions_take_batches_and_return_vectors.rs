@@ -92,6 +92,23 @@ fn arrays_and_quantized_vectors_reach_sqlite_vec() {
 }
 
 #[test]
+fn the_rollback_of_a_virtual_table_asks_for_its_extension_and_uses_it() {
+    let db = scene(&[]);
+    let sql = "CREATE VIRTUAL TABLE e USING vec0(a float[2]);
+               INSERT INTO e (rowid, a) SELECT id, json_array(id, id) FROM t";
+    run(&db, sql, &format!("--max-lock 60s {VEC}"), 0);
+    let roll_back = |words: &str| {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &format!("dotfill rollback m.sql --db \"$0\" 2>&1 {words}"), db.db()]);
+        let output = shell.current_dir(db.folder()).env("PATH", path()).output().unwrap();
+        String::from_utf8(output.stdout).unwrap()
+    };
+    assert!(roll_back("").contains("--load-extension"));
+    assert!(roll_back(VEC).contains("rolled back"));
+    assert_eq!(value(&db, "count(*) FROM sqlite_schema WHERE name = 'e'"), "0");
+}
+
+#[test]
 fn a_file_that_cannot_work_is_refused_with_its_cause() {
     let db = scene(&[
         ("latin.js", b"exports.f = (x) => '\xe9'"),

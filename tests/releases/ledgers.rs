@@ -24,9 +24,10 @@ fn load(name: &str) -> Option<Connection> {
     (!sql.is_empty()).then_some(conn)
 }
 
-/// `application` is kept beside a ledger between two jobs.
+/// `application` is kept beside a ledger between two jobs. The other two keys are no longer read.
 fn states(conn: &Connection) -> Vec<String> {
-    let sql = "SELECT json_remove(state, '$.application') FROM _dotfill_scripts ORDER BY n";
+    let sql = "SELECT json_remove(state, '$.application', '$.table_ends', '$.fill_attempts') \
+               FROM _dotfill_scripts ORDER BY n";
     let mut query = conn.prepare(sql).unwrap();
     query.query_map([], |row| row.get(0)).unwrap().map(Result::unwrap).collect()
 }

@@ -308,14 +308,13 @@ fn a_replaced_row_stays_deleted() {
 #[test]
 fn a_new_row_under_a_reused_id_is_recognised() {
     let admins = "SELECT name FROM members WHERE role = 'admin'";
-    // Only a switch notes the last keys, by which the rollback lists an inserted row.
-    for (name, listed) in [("reused-in-place", 1), ("reused-switched", 2)] {
+    for name in ["reused-in-place", "reused-switched"] {
         each(name, "demote", |scene| {
             let said = scene.ends(6, "rollback demote.sql").stderr;
             assert!(said.contains("may be a new row"), "{name}: {said}");
             assert_eq!(scene.rows(admins), "Bob Di", "{name}");
             let report = scene.done("rollback demote.sql --anyway");
-            assert_eq!(report["kept"].as_array().map(Vec::len), Some(listed), "{name}: {report}");
+            assert_eq!(report["kept"].as_array().map(Vec::len), Some(1), "{name}: {report}");
             assert_eq!(scene.rows(admins), "Bob Di", "{name}");
             scene.done("rollback demote.sql --anyway");
             assert_eq!(scene.rows(admins), "Bob Di Gus", "{name}");
@@ -456,6 +455,32 @@ fn a_cut_over_is_rolled_back_before_and_after_its_switch() {
             assert_eq!(scene.rows("SELECT id, name FROM people ORDER BY id"), UNMIGRATED, "{name}");
             assert_eq!(scene.rows(INDEXES), "");
         });
+    }
+}
+
+#[test]
+fn the_rollback_of_a_switched_cut_over_lists_later_rows_and_refuses_to_guess() {
+    each("cut-switched", "shout", |scene| {
+        // The file has deleted row 4.
+        scene.sql("CREATE TABLE notes (person REFERENCES people); INSERT INTO people VALUES (4, 'New', 3)");
+        let before = scene.rows(PEOPLE);
+        let said = scene.ends(6, "rollback shout.sql").stderr;
+        assert!(said.contains("row (4) is new") && said.contains("--down FILE"), "{said}");
+        assert_eq!(scene.rows(PEOPLE), before);
+
+        scene.sql("DELETE FROM people WHERE id = 4");
+        let kept = scene.done("rollback shout.sql")["kept"].to_string();
+        assert!(kept.contains("people (7): it was inserted since"), "{kept}");
+    });
+}
+
+#[test]
+fn a_cut_over_that_was_to_stay_open_continues_as_a_reversible_one() {
+    for release in &with_sql_files()[3..12] {
+        let scene = Fixture::stored(release, "cut-prepared");
+        assert_eq!(scene.done("run shout.sql")["is_reversible"], true, "{release}");
+        scene.done("rollback shout.sql");
+        assert_eq!(scene.rows(PEOPLE), UNMIGRATED, "{release}");
     }
 }
 

@@ -199,7 +199,8 @@ fn a_rollback_knows_the_rows_that_pages_have_stored() {
         ("", "UPDATE pairs SET old = n"),
         ("PRAGMA encoding = 'UTF-16be';", "UPDATE docs SET old = 'é' || n"),
     ] {
-        let scene = scene(format, sql);
+        let mut scene = scene(format, sql);
+        scene.options.sql.reversible = true;
         let before = contents(&scene.db);
         assert_eq!(script(scene.run()).copy_method, Some("pages"), "{sql}");
         scene.rollback();

@@ -128,12 +128,13 @@ fn a_skipped_row_leaves_no_entry_behind() {
 
 #[test]
 fn a_rollback_restores_the_rows_under_the_indexes_that_have_passed() {
-    let scene = scene(
+    let mut scene = scene(
         "",
         "CREATE INDEX i ON t (n); CREATE INDEX j ON t (note)",
         "UPDATE t SET note = upper(note)",
     );
     let before = contents(&scene.db);
+    scene.options.sql.reversible = true;
     scene.run();
     scene.rollback();
     assert_eq!(contents(&scene.db), before);

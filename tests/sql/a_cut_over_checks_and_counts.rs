@@ -125,8 +125,11 @@ fn a_strict_table_gets_a_column_without_a_copy_and_stays_strict() {
         assert!(plan.unwrap().copies.is_empty(), "{sql}");
         scene.run();
         assert_eq!(Some(contents(&scene.db)), expected, "{sql}");
-        scene.rollback();
-        assert_eq!(contents(&scene.db)["'s'"], before["'s'"], "{sql}");
+        // Only a file that does nothing but add is undone without a down migration.
+        if !sql.contains("RENAME") {
+            scene.rollback();
+            assert_eq!(contents(&scene.db)["'s'"], before["'s'"], "{sql}");
+        }
     }
     for column in ["n INT DEFAULT 'text'", "n INT NOT NULL", "n INT REFERENCES parent DEFAULT 1"] {
         let scene = strict("", &format!("ALTER TABLE s ADD {column}"));

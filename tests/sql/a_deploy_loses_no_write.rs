@@ -1,8 +1,5 @@
 //! Migrations that depend on each other take effect together, and each still has its own record.
 
-use dotfill::internal::engine::{self, Outcome, RunOptions};
-use dotfill::internal::monitor::Quiet;
-use dotfill::migration::Migration;
 use serde_json::{Value, json};
 
 use crate::program::{Ended, Program};
@@ -38,20 +35,6 @@ fn folder(files: &[&str]) -> Program {
 fn write(program: &Program, number: usize, sql: &str) {
     let down = if sql.contains("migrate:down") { "" } else { "-- migrate:down\n" };
     program.write(&format!("f/{number}_m.sql"), &format!("-- migrate:up\n{sql};\n{down}"));
-}
-
-/// Runs the group of `members`, and leaves it open with its undo log, as earlier releases did.
-#[track_caller]
-fn leave_group_open(program: &Program, members: &str) {
-    program.ends(4, &format!("{RUN} --stage 50")).says(&[members]);
-    let (db, mut options) = (program.path("a.db"), RunOptions::default());
-    let sql =
-        "SELECT id, text FROM _dotfill_migrations WHERE id GLOB 'deploy-*' AND phase = 'filling'";
-    let stored = crate::sql_file::connect(&db).query_row(sql, [], |row| row.try_into());
-    let (id, text): (String, String) = stored.unwrap();
-    options.sql.stays_open = true;
-    let group = Migration::parse(&text, id.as_ref()).unwrap();
-    assert_eq!(engine::run(&db, &group, &options, &Quiet).unwrap().outcome, Outcome::Complete);
 }
 
 /// The value of `key` for each migration of a result.
@@ -432,41 +415,6 @@ fn a_skipped_row_never_misses_an_earlier_file() {
 }
 
 #[test]
-fn the_newest_file_of_a_group_is_rolled_back_alone_unless_its_tables_were_written() {
-    for (written, code, wanted) in [
-        ("SELECT 1", 0, ["100", "1"]),
-        ("UPDATE sales SET good = 1", 0, ["100", "1"]),
-        ("UPDATE goods SET cents = 5 WHERE id = 1", 2, ["5", "1,2,3"]),
-        ("INSERT INTO goods (id, cents) VALUES (9000, 5)", 2, ["400,5", "1,2,3"]),
-    ] {
-        let program = folder(&[FILL, DOUBLE, DOUBLE]);
-        leave_group_open(&program, "(1-m, 2-m, 3-m)");
-        program.ask(written);
-        program.ends(code, "rollback f/3_m.sql");
-        program.ends(code, "rollback f/2_m.sql");
-        assert_eq!([program.ask(WRITTEN), program.ask(HISTORY)], wanted, "{written}");
-        program.ends(0, RUN);
-        assert_eq!(program.ask(HISTORY), "1,2,3");
-    }
-}
-
-#[test]
-fn close_of_one_file_leaves_the_later_ones_their_undo_logs() {
-    let fill = "UPDATE goods SET cents = euros * 100";
-    let label = "ALTER TABLE goods ADD label; UPDATE goods SET label = cents || ' cents'";
-    let program =
-        folder(&[fill, label, "ALTER TABLE goods ADD loud; UPDATE goods SET loud = label"]);
-    leave_group_open(&program, "(1-m, 2-m, 3-m)");
-    program.ends(0, "close f/1_m.sql");
-    program.ends(0, "rollback f/3_m.sql");
-    assert_eq!(program.ask("SELECT * FROM goods WHERE id = 1"), "1|a|1|100|100 cents");
-    program.ends(0, "close f/2_m.sql");
-    program.ends(0, "forget f/2_m.sql");
-    program.ends(2, "rollback f/1_m.sql").says(&["it is closed"]);
-    assert_eq!(program.ask(HISTORY), "1,2");
-}
-
-#[test]
 fn a_file_that_earlier_ones_cannot_affect_is_rolled_back_alone_after_any_write() {
     let program = folder(&[FILL, "UPDATE goods SET name = upper(name)"]);
     program.ends(0, &format!("{RUN} --in-place"));
@@ -476,37 +424,6 @@ fn a_file_that_earlier_ones_cannot_affect_is_rolled_back_alone_after_any_write()
     assert_eq!([program.ask(rows), program.ask(HISTORY)], ["a|100\nmine|5", "1"]);
     program.ends(0, "rollback f/1_m.sql");
     assert_eq!([program.ask(rows), program.ask(HISTORY)], ["a|\nmine|5", ""]);
-}
-
-#[test]
-fn a_file_that_fills_its_own_column_leaves_its_group_after_any_write() {
-    let label = "ALTER TABLE goods ADD label; UPDATE goods SET label = 'p' || euros";
-    let tag = "ALTER TABLE goods ADD tag; UPDATE goods SET tag = label || '!'";
-    let program = folder(&["UPDATE goods SET euros = euros * 100", label, tag]);
-    leave_group_open(&program, "(1-m, 2-m, 3-m)");
-    program.ask(&format!("{WRITES}; UPDATE goods SET label = 'mine' WHERE id = 2"));
-    let rows = "SELECT * FROM goods WHERE id IN (1, 2, 9000)";
-    for (file, history, wanted) in [
-        (3, "1,2", "1|a|7||p100\n2|a|100||mine\n9000||7||"),
-        (2, "1", "1|a|7||\n2|a|100||mine\n9000||7||"),
-        (1, "", "1|a|7||\n2|a|1||mine\n9000||7||"),
-    ] {
-        program.ends(0, "verify f/1_m.sql");
-        program.ends(0, &format!("rollback f/{file}_m.sql"));
-        assert_eq!([program.ask(HISTORY), program.ask(rows)], [history, wanted]);
-    }
-}
-
-#[test]
-fn a_group_can_run_again_after_a_write_and_its_rollback() {
-    let label = "ALTER TABLE goods ADD label; UPDATE goods SET label = 'p' || euros";
-    let program = folder(&["UPDATE goods SET euros = euros * 100", label]);
-    leave_group_open(&program, "(1-m, 2-m)");
-    program.ask("UPDATE goods SET euros = 7 WHERE id = 1");
-    for (command, wanted) in [("rollback f --together", "1|a|7|"), (RUN, "1|a|700||p700")] {
-        program.ends(0, command);
-        assert_eq!(program.ask("SELECT * FROM goods WHERE id = 1"), wanted);
-    }
 }
 
 #[test]
@@ -536,50 +453,6 @@ fn a_fill_after_a_drop_is_rolled_back_alone() {
         ("CREATE TABLE x (a)", format!("{fill}; DROP TABLE x")),
     ] {
         assert!(form_a_group(schema, &[&first, label]), "{first}");
-    }
-}
-
-#[test]
-fn a_fill_leaves_the_group_of_its_trigger_after_an_insert() {
-    let trigger = "CREATE TRIGGER t AFTER INSERT ON goods
-        BEGIN UPDATE goods SET cents = euros * 100 WHERE id = NEW.id; END";
-    let program = folder(&[trigger, FILL]);
-    leave_group_open(&program, "(1-m, 2-m)");
-    program.ask("INSERT INTO goods (id, euros) VALUES (9000, 7)");
-    program.ends(0, "rollback f/2_m.sql");
-    assert_eq!([program.ask(WRITTEN), program.ask(HISTORY)], ["700", "1"]);
-    program.ends(0, RUN);
-    assert_eq!([program.ask(WRITTEN), program.ask(HISTORY)], ["100,700", "1,2"]);
-}
-
-#[test]
-fn only_writes_that_the_earlier_files_would_change_keep_the_newest_from_going_back() {
-    let first = "ALTER TABLE goods ADD c; ALTER TABLE goods ADD spare; CREATE TABLE new (a);
-        UPDATE goods SET c = euros * 100; DELETE FROM few WHERE a = 1; UPDATE few SET a = 3 WHERE a = 2";
-    let second = "ALTER TABLE goods ADD label; UPDATE goods SET label = 'p' || c, c = c + 1";
-    for (written, code) in [
-        (WRITES, 0),
-        ("DELETE FROM goods WHERE id = 5; UPDATE few SET a = 4", 0),
-        ("UPDATE goods SET c = 5 WHERE id = 1", 2),
-        ("INSERT INTO goods (id, c) VALUES (9000, 5)", 2),
-        ("UPDATE goods SET spare = 5 WHERE id = 1", 2),
-        ("INSERT INTO new VALUES (5)", 2),
-        ("INSERT INTO few VALUES (1)", 2),
-        ("UPDATE few SET a = 2", 2),
-    ] {
-        let program = folder(&[first, second]);
-        program.ask("CREATE TABLE few (a); INSERT INTO few VALUES (0)");
-        leave_group_open(&program, "(1-m, 2-m)");
-        program.ask(written);
-        let rows = "SELECT sum(id * euros), count(spare) FROM goods; SELECT * FROM few, new";
-        let before = program.ask(rows);
-        program.ends(code, "rollback f/2_m.sql");
-        assert_eq!(program.ask(rows), before, "{written}");
-        assert_eq!(program.ask(HISTORY), if code == 0 { "1" } else { "1,2" }, "{written}");
-        if code == 0 {
-            assert_eq!(program.ask("SELECT id FROM goods WHERE c IS NOT euros * 100"), "");
-            program.ends(0, RUN);
-        }
     }
 }
 

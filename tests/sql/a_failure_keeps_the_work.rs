@@ -29,7 +29,7 @@ fn a_corrected_statement_continues_at_the_row_that_failed() {
     scene.run();
     assert_eq!(scene.read("SELECT count(*) || max(note) FROM t WHERE n = -id / 10 - 1000"), "1002");
     scene.edit(&BAD_JSON.replace("1000", "2000"));
-    scene.fails(&["m.sql:1", "rollback"]);
+    scene.fails(&["m.sql:1", "a new file"]);
 }
 
 #[test]

@@ -120,13 +120,13 @@ fn a_rollback_before_the_switch_leaves_no_trace() {
 fn a_rollback_after_the_switch_keeps_later_writes() {
     let sql = "UPDATE t SET n = n * 100; DELETE FROM t WHERE id > 980; CREATE UNIQUE INDEX i ON t (n);
                CREATE TRIGGER x BEFORE UPDATE OF n ON t WHEN NEW.n < 100 BEGIN SELECT RAISE(ABORT, 'cents'); END";
-    let scene = SqlFile::new(HUNDRED, sql);
-    assert!(scene.run().script.is_some_and(|script| script.can_roll_back && script.undo_bytes > 0));
-    scene.write("UPDATE t SET n = 555 WHERE id = 20; UPDATE t SET note = 'b' WHERE id = 30; DELETE FROM t WHERE id = 40");
+    let scene = SqlFile::reversible(HUNDRED, sql);
+    assert!(scene.run().script.is_some_and(|script| script.can_roll_back));
+    scene.write("UPDATE t SET note = 'b' WHERE id = 30; DELETE FROM t WHERE id = 40");
     scene.rollback();
     assert_eq!(
         scene.read("SELECT n || note FROM t WHERE id NOT BETWEEN 50 AND 980"),
-        "1a,555a,3b,99a,100a"
+        "1a,2a,3b,99a,100a"
     );
     assert_eq!(scene.read("SELECT count(*) FROM sqlite_schema WHERE tbl_name = 't'"), "1");
     assert_eq!(scene.read(OURS), "0");
@@ -134,11 +134,10 @@ fn a_rollback_after_the_switch_keeps_later_writes() {
 
 #[test]
 fn closing_frees_the_former_rows() {
-    let mut scene = SqlFile::new(HUNDRED, "UPDATE t SET n = n * 100");
-    scene.options.sql.atomic = true;
+    let mut scene = SqlFile::reversible(HUNDRED, "UPDATE t SET n = n * 100");
     scene.run();
     assert_ne!(scene.read(OURS), "0");
-    scene.options.close = true;
+    (scene.options.sql.reversible, scene.options.close) = (false, true);
     scene.run();
     assert_eq!(
         (scene.read(OURS).as_str(), scene.read("SELECT max(n) FROM t").as_str()),
@@ -410,7 +409,7 @@ fn these_kinds_of_statement_catch_up_row_by_row() {
 #[test]
 fn a_rollback_undoes_a_write_through_a_view() {
     let mut scene = atomic("UPDATE v SET n = id");
-    scene.options.tuning.batch_rows_max = 200;
+    (scene.options.sql.reversible, scene.options.tuning.batch_rows_max) = (true, 200);
     assert_eq!(
         (way(&scene).as_str(), scene.read("SELECT sum(n) FROM u").as_str()),
         ("cut-over", "180300")
@@ -424,7 +423,7 @@ fn a_rollback_removes_a_new_constraint_before_it_restores_the_rows() {
     for constraint in ["ALTER COLUMN n SET NOT NULL", "ADD CONSTRAINT filled CHECK (n IS NOT NULL)"]
     {
         let set_up = format!("{FAMILY} UPDATE u SET n = NULL WHERE id = 7");
-        let scene = SqlFile::new(
+        let scene = SqlFile::reversible(
             &set_up,
             &format!("UPDATE u SET n = 1 WHERE n IS NULL; ALTER TABLE u {constraint}"),
         );

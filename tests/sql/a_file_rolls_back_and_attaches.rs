@@ -38,8 +38,10 @@ fn ends_as_in_one_go(scene: &SqlFile) {
     }
     scene.run();
     assert_eq!(contents(&scene.db), expected, "{sql}");
-    scene.rollback();
-    assert_eq!(contents(&scene.db), before, "{sql}");
+    if scene.options.sql.in_place {
+        scene.rollback();
+        assert_eq!(contents(&scene.db), before, "{sql}");
+    }
 }
 
 #[test]

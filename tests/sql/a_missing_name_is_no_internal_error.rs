@@ -65,7 +65,7 @@ fn a_rollback_is_blocked_until_the_application_restores_the_name() {
         let program =
             Program::new(&format!("{SCHEMA} CREATE INDEX i ON t (n); CREATE VIEW v AS SELECT 1"));
         program.write("m.sql", sql);
-        program.leaves_open("m.sql");
+        program.ends(0, "run m.sql --in-place");
         program.ask(obstacle);
         program.ends(6, "rollback m.sql").says(&["remove the cause"]);
         program.ask(remedy);

@@ -6,12 +6,6 @@ use dotfill::migration::Migration;
 
 use crate::sql_file::{HUNDRED, SqlFile, assert_same, contents};
 
-fn in_place(schema: &str, sql: &str) -> SqlFile {
-    let mut scene = SqlFile::in_place(schema, sql);
-    scene.options.sql.stays_open = false;
-    scene
-}
-
 #[track_caller]
 fn assert_blocked(scene: &SqlFile, words: &str) {
     let error = scene.try_rollback().expect_err("rows stay");
@@ -36,7 +30,7 @@ fn runs(states: u32, timing: &str) -> String {
 #[test]
 fn rows_that_refer_to_each_other_return() {
     for timing in ["", "DEFERRABLE INITIALLY DEFERRED"] {
-        let scene = in_place(&runs(3, timing), "DELETE FROM run WHERE id % 2");
+        let scene = SqlFile::in_place(&runs(3, timing), "DELETE FROM run WHERE id % 2");
         let before = contents(&scene.db);
         scene.run();
         assert_eq!(scene.try_rollback().expect("all rows return").rows_cleared, 200);
@@ -48,7 +42,7 @@ fn rows_that_refer_to_each_other_return() {
 fn such_rows_return_from_different_records() {
     // All states belong to one run, so one transaction fills more than one record.
     let schema = runs(45, "") + "; UPDATE state SET run = 100";
-    let scene = in_place(&schema, "DELETE FROM run WHERE id = 100");
+    let scene = SqlFile::in_place(&schema, "DELETE FROM run WHERE id = 100");
     let before = contents(&scene.db);
     scene.run();
     scene.try_rollback().expect("all rows return");
@@ -58,7 +52,7 @@ fn such_rows_return_from_different_records() {
 #[test]
 fn such_rows_stay_out_together_if_one_has_lost_a_parent() {
     for timing in ["", "DEFERRABLE INITIALLY DEFERRED"] {
-        let scene = in_place(&runs(3, timing), "DELETE FROM run WHERE id % 2");
+        let scene = SqlFile::in_place(&runs(3, timing), "DELETE FROM run WHERE id % 2");
         scene.run();
         scene.write("DELETE FROM owner WHERE id = 5");
         assert_blocked(&scene, "4 rows are not restored");
@@ -95,7 +89,7 @@ fn replaced_parents_return_to_their_children() {
     ] {
         for batch_rows in [2, 1000] {
             let sql = format!("PRAGMA foreign_keys = {keys}; REPLACE INTO p (id, name) {rows}");
-            let mut scene = in_place(&parents(20, action), &sql);
+            let mut scene = SqlFile::in_place(&parents(20, action), &sql);
             scene.options.tuning.batch_rows_max = batch_rows;
             let before = contents(&scene.db);
             scene.run();
@@ -108,7 +102,7 @@ fn replaced_parents_return_to_their_children() {
 #[test]
 fn a_replacing_parent_stays_if_the_former_one_cannot_return() {
     let sql = "PRAGMA foreign_keys = OFF; REPLACE INTO p (id, name) SELECT x, 'N' || x FROM s";
-    let scene = in_place(&parents(20, ""), sql);
+    let scene = SqlFile::in_place(&parents(20, ""), sql);
     let before = contents(&scene.db);
     scene.run();
     scene.write("INSERT INTO p (id, name) VALUES (99, 'n15')");
@@ -124,7 +118,7 @@ fn a_replacing_parent_stays_if_the_former_one_cannot_return() {
 fn a_former_parent_does_not_get_the_children_of_a_row_that_only_reuses_its_key() {
     let sql = "PRAGMA foreign_keys = ON;
         REPLACE INTO p (id, name) SELECT iif(x = 1, 50, 20), iif(x = 1, 'n20', 'new') FROM s WHERE x <= 2";
-    let scene = in_place(&parents(20, "ON DELETE CASCADE"), sql);
+    let scene = SqlFile::in_place(&parents(20, "ON DELETE CASCADE"), sql);
     scene.run();
     scene.write("INSERT INTO c VALUES (99, 20)");
     assert_blocked(&scene, "not restored");
@@ -133,7 +127,7 @@ fn a_former_parent_does_not_get_the_children_of_a_row_that_only_reuses_its_key()
 
 /// Rolls a purge of ten rows back, after the application has taken the keys of two.
 fn with_two_unrestored_rows() -> SqlFile {
-    let scene = in_place(HUNDRED, "DELETE FROM t WHERE n <= 10");
+    let scene = SqlFile::in_place(HUNDRED, "DELETE FROM t WHERE n <= 10");
     scene.run();
     scene.write("INSERT INTO t VALUES (10, 77, 'new'), (20, 78, 'new')");
     scene.rollback();
@@ -178,7 +172,7 @@ fn unrestored_rows_outlast_a_down_migration() {
 
 #[test]
 fn only_anyway_accepts_or_discards_a_row_whose_key_is_taken() {
-    let mut scene = in_place(HUNDRED, "DELETE FROM t WHERE n <= 10");
+    let mut scene = SqlFile::in_place(HUNDRED, "DELETE FROM t WHERE n <= 10");
     let close =
         |scene: &SqlFile| engine::close(&scene.db, &scene.migration(), &scene.options, &Quiet);
     let forget = |scene: &SqlFile| engine::forget_with(&scene.db, "m", &scene.options);
@@ -206,7 +200,7 @@ fn only_anyway_accepts_or_discards_a_row_whose_key_is_taken() {
 
 #[test]
 fn overwritten_cells_need_no_flag() {
-    let scene = in_place(HUNDRED, "UPDATE t SET n = n + 1000");
+    let scene = SqlFile::in_place(HUNDRED, "UPDATE t SET n = n + 1000");
     scene.run();
     scene.write("UPDATE t SET n = 7 WHERE id = 10; DELETE FROM t WHERE id = 20");
     scene.write("UPDATE t SET n = NULL WHERE id = 30");
@@ -216,7 +210,7 @@ fn overwritten_cells_need_no_flag() {
 
 #[test]
 fn a_doubtful_row_is_overwritten_only_after_it_was_accepted() {
-    let mut scene = in_place(
+    let mut scene = SqlFile::in_place(
         &format!("{HUNDRED} ALTER TABLE t ADD tag; UPDATE t SET tag = id"),
         "UPDATE t SET n = 0",
     );
@@ -235,12 +229,14 @@ fn unrecorded_writes_stop_it_before_it_begins() {
     let schema = format!(
         "{HUNDRED} CREATE VIRTUAL TABLE f USING fts5(note); INSERT INTO f (rowid, note) SELECT id, note FROM t"
     );
-    let scene = in_place(&schema, "DELETE FROM f WHERE rowid < 55; DELETE FROM t WHERE id < 55");
+    let scene =
+        SqlFile::in_place(&schema, "DELETE FROM f WHERE rowid < 55; DELETE FROM t WHERE id < 55");
     scene.run();
     assert_blocked(&scene, "virtual table");
     assert_eq!(scene.read("SELECT count(*) FROM t"), "95");
 
-    let scene = in_place(&schema, "UPDATE t SET n = -n; INSERT INTO f (f) VALUES ('optimize')");
+    let scene =
+        SqlFile::in_place(&schema, "UPDATE t SET n = -n; INSERT INTO f (f) VALUES ('optimize')");
     scene.run();
     scene.try_rollback().expect("no row of the index has changed");
 }
@@ -251,13 +247,13 @@ fn a_key_with_a_null_identifies_no_row() {
         "{HUNDRED} CREATE TABLE q (org, team, owner, gb, PRIMARY KEY (org, team));
         INSERT INTO q SELECT 'acme', NULL, n, n FROM t"
     );
-    let scene = in_place(&schema, "UPDATE q SET gb = gb * 1000");
+    let scene = SqlFile::in_place(&schema, "UPDATE q SET gb = gb * 1000");
     scene.run();
     scene.write("UPDATE q SET gb = -1 WHERE owner <= 3");
     scene.try_rollback().expect("the application wins");
     assert_eq!(scene.keys_left().len(), 3);
 
-    let scene = in_place(&schema, "UPDATE q SET gb = 0");
+    let scene = SqlFile::in_place(&schema, "UPDATE q SET gb = 0");
     scene.run();
     scene.write(
         "CREATE TABLE r (org, team, owner, gb, PRIMARY KEY (org, team));

@@ -6,7 +6,7 @@ const CHILD: &str = "CREATE TABLE child (t REFERENCES t ON DELETE CASCADE, what)
 
 #[test]
 fn a_row_whose_key_was_taken_is_not_restored_nor_its_children() {
-    let scene = SqlFile::new(&format!("{HUNDRED} {CHILD}"), "DELETE FROM t WHERE id <= 20");
+    let scene = SqlFile::in_place(&format!("{HUNDRED} {CHILD}"), "DELETE FROM t WHERE id <= 20");
     scene.run();
     scene.write("INSERT INTO t VALUES (10, 0, 'new')");
     let report = scene.rollback();
@@ -24,7 +24,7 @@ fn a_row_whose_key_was_taken_is_not_restored_nor_its_children() {
 #[test]
 fn what_the_application_has_written_or_refers_to_stays() {
     let sql = "ALTER TABLE t ADD a; ALTER TABLE t ADD b; UPDATE t SET a = n, b = n WHERE id > 10; INSERT INTO t (id) SELECT id + 1 FROM t";
-    let scene = SqlFile::new(&format!("{HUNDRED} {CHILD}"), sql);
+    let scene = SqlFile::in_place(&format!("{HUNDRED} {CHILD}"), sql);
     scene.run();
     scene.write("UPDATE t SET b = 'mine' WHERE id = 10; INSERT INTO child VALUES (11, 'z')");
     let kept = scene.rollback().kept.join("\n");
@@ -42,7 +42,7 @@ fn what_the_application_has_written_or_refers_to_stays() {
 
 #[test]
 fn a_corrected_file_runs_after_a_rollback() {
-    let scene = SqlFile::new(HUNDRED, "UPDATE t SET n = n * 10");
+    let scene = SqlFile::in_place(HUNDRED, "UPDATE t SET n = n * 10");
     scene.run();
     scene.edit("UPDATE t SET n = n * 100");
     scene.rollback();
@@ -52,8 +52,10 @@ fn a_corrected_file_runs_after_a_rollback() {
 
 #[test]
 fn no_undo_keeps_no_copy() {
-    let mut scene =
-        SqlFile::new(HUNDRED, "UPDATE t SET note = NULL WHERE n < 9; DELETE FROM t WHERE n > 50");
+    let mut scene = SqlFile::in_place(
+        HUNDRED,
+        "UPDATE t SET note = NULL WHERE n < 9; DELETE FROM t WHERE n > 50",
+    );
     scene.options.sql.no_undo = true;
     assert_eq!(scene.run().script.expect("a report").undo_bytes, 0);
     assert!(scene.try_rollback().expect_err("no way back").to_string().contains("--no-undo"));
@@ -65,7 +67,7 @@ fn dropping_a_table_that_the_file_has_created_keeps_the_way_back() {
                ALTER TABLE m RENAME TO kept; DELETE FROM t WHERE id NOT IN (SELECT id FROM kept); DROP TABLE kept;
                ALTER TABLE t RENAME TO m; CREATE TABLE t (n); INSERT INTO t SELECT n FROM m; UPDATE t SET n = 0; DROP TABLE t;
                CREATE VIRTUAL TABLE f USING fts5(note); INSERT INTO f SELECT note FROM m";
-    let scene = SqlFile::new(HUNDRED, sql);
+    let scene = SqlFile::in_place(HUNDRED, sql);
     let before = contents(&scene.db);
     let plan = dotfill::internal::engine::plan_script(
         &scene.db,
@@ -111,9 +113,8 @@ fn an_inserted_row_goes_if_only_the_file_has_referred_to_it() {
         "INSERT INTO t (id) VALUES (5); UPDATE t SET boss = 5 WHERE id > 5",
         "INSERT INTO t (id) SELECT id + 1 FROM t; INSERT INTO c (id, t) SELECT id + 1, t + 1 FROM c; UPDATE t SET n = 0",
     ] {
-        let mut scene = SqlFile::new(&schema, sql);
+        let scene = SqlFile::in_place(&schema, sql);
         let before = contents(&scene.db);
-        crate::a_file_cuts_over::prepare(&mut scene);
         scene.run();
         assert_eq!(scene.rollback().kept, [""; 0], "{sql}");
         assert_same(&contents(&scene.db), &before, &sql);
@@ -121,39 +122,8 @@ fn an_inserted_row_goes_if_only_the_file_has_referred_to_it() {
 }
 
 #[test]
-fn renumbered_parents_with_a_unique_value_return_after_a_cut_over() {
-    let mut scene = SqlFile::new(
-        &format!(
-            "{HUNDRED} CREATE UNIQUE INDEX t_n ON t (n); CREATE TABLE c (t REFERENCES t ON UPDATE CASCADE);
-             INSERT INTO c SELECT id FROM t"
-        ),
-        "UPDATE t SET id = id + 5000; UPDATE t SET note = 'b'",
-    );
-    let before = contents(&scene.db);
-    crate::a_file_cuts_over::prepare(&mut scene);
-    scene.run();
-    assert_eq!(scene.rollback().kept, [""; 0]);
-    assert_same(&contents(&scene.db), &before, &"");
-}
-
-#[test]
-fn after_a_cut_over_children_do_not_return_to_another_parent() {
-    for sql in [
-        "DELETE FROM t WHERE n <= 2",
-        "DELETE FROM t WHERE n <= 2; DELETE FROM child WHERE what = 'z'",
-    ] {
-        let mut scene = SqlFile::new(&format!("{HUNDRED} {CHILD}"), sql);
-        crate::a_file_cuts_over::prepare(&mut scene);
-        scene.run();
-        scene.write("INSERT INTO t VALUES (10, 0, 'new')");
-        scene.rollback();
-        assert_eq!(scene.read("SELECT what FROM child"), "y", "{sql}");
-    }
-}
-
-#[test]
 fn an_added_column_stays_if_a_write_has_changed_only_the_type_of_its_default() {
-    let scene = SqlFile::new(HUNDRED, "ALTER TABLE t ADD share DEFAULT 1");
+    let scene = SqlFile::in_place(HUNDRED, "ALTER TABLE t ADD share DEFAULT 1");
     scene.run();
     scene.write("UPDATE t SET share = 1.0 WHERE id = 10");
     assert!(scene.rollback().kept.concat().contains("the application has written it"));
@@ -164,7 +134,7 @@ fn an_added_column_stays_if_a_write_has_changed_only_the_type_of_its_default() {
 fn a_replaced_row_is_never_missing_while_it_is_restored() {
     for rows in [1, 7] {
         let schema = format!("{HUNDRED} CREATE TABLE new AS SELECT id, 0, 'b' FROM t");
-        let mut scene = SqlFile::new(&schema, "REPLACE INTO t SELECT * FROM new");
+        let mut scene = SqlFile::in_place(&schema, "REPLACE INTO t SELECT * FROM new");
         scene.run();
         scene.options.tuning.batch_rows_max = rows;
         let conn = connect(&scene.db);
@@ -184,7 +154,7 @@ fn replace_three_rows(columns: &str, sql: &str) -> SqlFile {
         "CREATE TABLE t {columns}; CREATE TABLE new (tag); INSERT INTO new VALUES (1), (2), (3), (2);
          INSERT INTO t (tag, note) VALUES (1, 'old'), (2, 'old'), (3, 'old')"
     );
-    SqlFile::new(&schema, sql)
+    SqlFile::in_place(&schema, sql)
 }
 
 #[test]
@@ -199,7 +169,6 @@ fn a_replaced_row_does_not_return_once_its_successor_is_deleted() {
     ] {
         for (sql, rows) in [(select, 1), (select, 7), (values, 7)] {
             let mut scene = replace_three_rows(columns, sql);
-            scene.options.sql.in_place = true;
             scene.options.tuning.batch_rows_max = rows;
             scene.run();
             scene.write("DELETE FROM t WHERE tag = 2; UPDATE t SET tag = 9 WHERE tag = 3");
@@ -223,74 +192,6 @@ fn a_deleted_insert_withholds_only_the_rows_that_it_has_replaced() {
     let scene = replace_three_rows("(tag INTEGER PRIMARY KEY, note)", sql);
     scene.run();
     scene.write("DELETE FROM t WHERE tag = 7");
-    assert!(scene.rollback().kept.is_empty());
-    assert_eq!(scene.read(REPLACED), "1old,2old,3old");
-}
-
-const UNIQUE_TAGS: [&str; 5] = [
-    "(tag INT PRIMARY KEY, note)",
-    "(id INTEGER PRIMARY KEY, tag UNIQUE, note)",
-    "(id INTEGER PRIMARY KEY, tag, note); CREATE UNIQUE INDEX i ON t (tag + 1) WHERE tag > 0",
-    "(id INTEGER PRIMARY KEY, tag, note, twice AS (tag * 2) UNIQUE)",
-    "(tag UNIQUE, note, PRIMARY KEY (note, tag)) WITHOUT ROWID",
-];
-
-/// A cut-over has replaced the three rows, and inserted those up to tag 300.
-fn replace_by_cut_over(columns: &str, more: &str) -> SqlFile {
-    let sql = format!("REPLACE INTO t (tag, note) SELECT tag, 'new' FROM new; {more}");
-    let mut scene = replace_three_rows(columns, &sql);
-    scene.write(
-        "WITH s(i) AS (SELECT 4 UNION ALL SELECT i + 1 FROM s WHERE i < 300) INSERT INTO new SELECT i FROM s",
-    );
-    scene.options.sql.atomic = true;
-    scene.options.tuning.batch_rows_max = 100;
-    scene.run();
-    scene
-}
-
-#[test]
-fn a_cut_over_stops_before_it_restores_a_row_whose_successor_is_gone() {
-    // In the last table the file changes keys, which has its own refusal.
-    for columns in &UNIQUE_TAGS[..4] {
-        // The second write leaves what a deletion and a new row under the same rowid leave.
-        for write in ["DELETE FROM t WHERE tag = 2", "UPDATE t SET tag = 999 WHERE tag = 2"] {
-            let scene = replace_by_cut_over(columns, "");
-            scene.write(write);
-            let error = scene.try_rollback().expect_err(columns).to_string();
-            assert!(error.contains("2) of \"t\" would return"), "{error}");
-            // Row 9 has replaced nothing.
-            scene.write(
-                "DELETE FROM t WHERE tag IN (9, 999); INSERT INTO t (tag, note) VALUES (2, 'own')",
-            );
-            scene.rollback();
-            assert_eq!(scene.read(REPLACED), "1old,2own,3old", "{columns}");
-        }
-    }
-}
-
-#[test]
-fn a_replaced_row_stays_away_if_its_successor_is_deleted_while_a_cut_over_is_rolled_back() {
-    for columns in UNIQUE_TAGS {
-        let scene = replace_by_cut_over(columns, "");
-        let conn = connect(&scene.db);
-        let sql = "DELETE FROM t WHERE tag = 2 AND note = 'new' AND (SELECT count(*) FROM t) < 300";
-        let writer = AfterCommit(parking_lot::Mutex::new(move || conn.execute_batch(sql).unwrap()));
-        let report = dotfill::internal::engine::rollback(
-            &scene.db,
-            &scene.migration(),
-            &scene.options,
-            &writer,
-        );
-        let kept = report.unwrap().kept.concat();
-        assert!(kept.contains("2): the row that replaced it"), "{columns}: {kept}");
-        assert_eq!(scene.read(REPLACED), "1old,3old", "{columns}");
-    }
-}
-
-#[test]
-fn a_row_that_a_cut_over_may_have_deleted_does_not_stop_its_rollback() {
-    let scene = replace_by_cut_over(UNIQUE_TAGS[1], "DELETE FROM t WHERE tag = 2");
-    scene.write("DELETE FROM t WHERE tag = 9");
     assert!(scene.rollback().kept.is_empty());
     assert_eq!(scene.read(REPLACED), "1old,2old,3old");
 }

@@ -45,7 +45,7 @@ fn what_was_there_is_restored() {
             "DROP INDEX t_n; DROP TRIGGER x; ALTER TABLE t RENAME n TO m; UPDATE t SET m = 0; CREATE INDEX t_n ON t (m)",
         ),
     ] {
-        let scene = SqlFile::new(&format!("{HUNDRED} {schema}"), sql);
+        let scene = SqlFile::in_place(&format!("{HUNDRED} {schema}"), sql);
         let before = contents(&scene.db);
         scene.run();
         assert_eq!((scene.rollback().kept, contents(&scene.db)), (vec![], before), "{sql}");
@@ -94,7 +94,7 @@ fn an_obstacle_keeps_the_log_until_it_is_removed() {
 
 #[test]
 fn a_file_whose_rollback_is_blocked_can_be_forgotten() {
-    let mut scene = SqlFile::new(HUNDRED, "DELETE FROM t");
+    let mut scene = SqlFile::in_place(HUNDRED, "DELETE FROM t");
     scene.run();
     scene.write("DROP TABLE t");
     assert_blocked(&scene, "forget");
@@ -107,8 +107,7 @@ fn a_file_whose_rollback_is_blocked_can_be_forgotten() {
 fn a_row_whose_key_is_taken_keeps_its_copy_and_returns_later() {
     let sql = "ALTER TABLE t RENAME TO u; ALTER TABLE u ADD extra; UPDATE u SET note = 'b';
                CREATE TABLE archive AS SELECT id AS old_id, n FROM u; DELETE FROM u";
-    let mut scene = SqlFile::new(HUNDRED, sql);
-    scene.options.sql.in_place = true;
+    let scene = SqlFile::in_place(HUNDRED, sql);
     scene.run();
     scene.write("INSERT INTO u VALUES (10, 0, 'b', NULL)");
     scene.rollback();
@@ -119,13 +118,13 @@ fn a_row_whose_key_is_taken_keeps_its_copy_and_returns_later() {
     scene.write("DELETE FROM t WHERE id = 10");
     assert_eq!(
         (scene.rollback().kept, contents(&scene.db)),
-        (vec![], contents(&SqlFile::new(HUNDRED, "").db))
+        (vec![], contents(&SqlFile::in_place(HUNDRED, "").db))
     );
 }
 
 #[test]
 fn the_next_run_inherits_what_was_not_restored() {
-    let scene = SqlFile::new(HUNDRED, "DELETE FROM t WHERE id = 10");
+    let scene = SqlFile::in_place(HUNDRED, "DELETE FROM t WHERE id = 10");
     scene.run();
     scene.write("INSERT INTO t VALUES (10, 0, 'new')");
     scene.rollback();
@@ -138,7 +137,7 @@ fn the_next_run_inherits_what_was_not_restored() {
 
 #[test]
 fn earlier_values_follow_a_row_that_returns_under_another_rowid() {
-    let scene = SqlFile::new(
+    let scene = SqlFile::in_place(
         "CREATE TABLE t (a, b); INSERT INTO t VALUES ('old', 1)",
         "UPDATE t SET b = 2; DELETE FROM t",
     );
@@ -152,7 +151,7 @@ fn earlier_values_follow_a_row_that_returns_under_another_rowid() {
 fn a_child_is_not_restored_if_the_application_has_deleted_its_parent() {
     let schema =
         format!("{HUNDRED} CREATE TABLE c (t REFERENCES t); INSERT INTO c VALUES (10), (20)");
-    let scene = SqlFile::new(&schema, "DELETE FROM c");
+    let scene = SqlFile::in_place(&schema, "DELETE FROM c");
     scene.run();
     scene.write("DELETE FROM t WHERE id = 10");
     assert_eq!((scene.rollback().kept.len(), scene.read("SELECT t FROM c")), (1, "20".to_owned()));
@@ -165,7 +164,7 @@ fn an_emptied_cell_is_not_filled_in_what_may_be_a_new_row() {
             "CREATE TABLE t (id INTEGER PRIMARY KEY, name, phone{rest}; CREATE TABLE phones (id, number);
              INSERT INTO t VALUES (1, 'Ann', '111'), (2, 'Bob', '222')"
         );
-        let scene = SqlFile::new(
+        let scene = SqlFile::in_place(
             &schema,
             &format!("INSERT INTO phones SELECT id, phone FROM t; UPDATE t SET phone = {empty}"),
         );
@@ -195,7 +194,7 @@ fn a_replacement_that_the_application_has_written_stays_whole() {
             "UPDATE t SET n = 1 WHERE id = 10",
         ),
     ] {
-        let scene = SqlFile::new(HUNDRED, sql);
+        let scene = SqlFile::in_place(HUNDRED, sql);
         scene.run();
         scene.write(write);
         let before = contents(&scene.db);
@@ -215,8 +214,8 @@ fn a_later_file_that_depends_on_this_one_is_rolled_back_first() {
         ("UPDATE t SET note = 'n'; CREATE INDEX x ON t (n)", false),
     ] {
         let schema = format!("{HUNDRED} CREATE VIEW v AS SELECT n AS m FROM t");
-        let first = SqlFile::new(&schema, "ALTER TABLE t ADD extra; UPDATE t SET n = n * 100");
-        let mut second = SqlFile::new("", later);
+        let first = SqlFile::in_place(&schema, "ALTER TABLE t ADD extra; UPDATE t SET n = n * 100");
+        let mut second = SqlFile::in_place("", later);
         (second.db, second.file) = (first.db.clone(), second.file.with_file_name("later.sql"));
         second.edit(later);
         first.run();
@@ -237,7 +236,7 @@ fn deleting_an_inserted_row_takes_no_other_row_along() {
         let schema = format!(
             "{HUNDRED} CREATE TABLE c (t); CREATE TRIGGER x AFTER DELETE ON t BEGIN {action} WHERE t = OLD.id; END"
         );
-        let scene = SqlFile::new(&schema, "INSERT INTO t (id) SELECT id + 1 FROM t");
+        let scene = SqlFile::in_place(&schema, "INSERT INTO t (id) SELECT id + 1 FROM t");
         scene.run();
         scene.write("INSERT INTO c VALUES (11)");
         assert_eq!(scene.rollback().kept.len(), 1);

@@ -85,12 +85,9 @@ fn check(seed: u64, schema: &str, sql: &str) {
     scene.options.sql.prepare = false;
     assert_eq!(scene.run().script.unwrap().way.unwrap(), "cut-over", "{about}");
     assert_eq!(scene.read(PROOF), "passed", "{about}");
-    let before = state(&plain);
     connect(&plain).execute_batch(sql).expect(sql);
     assert!(state(&scene.db) == state(&plain), "{about}");
     scene.write("INSERT INTO f (f, rank) VALUES ('integrity-check', 1)");
-    scene.rollback();
-    assert!(state(&scene.db) == before, "after the rollback, {about}");
 }
 
 #[test]

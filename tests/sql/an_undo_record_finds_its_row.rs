@@ -1,7 +1,10 @@
 //! A rollback finds its rows after their hidden rowids have changed, or else lists them or refuses. It also keeps a replaced
 //! unique index in force.
 
+use dotfill::internal::engine;
+
 use crate::program::Program;
+use crate::sql_file::{AfterCommit, SqlFile};
 
 const KEYED: &str = "id TEXT PRIMARY KEY NOT NULL, n INTEGER, state TEXT";
 const KEYLESS: &str = "id TEXT, n INTEGER, state TEXT";
@@ -16,7 +19,7 @@ fn table(columns: &str) -> Program {
 
 fn run(program: &Program, name: &str, sql: &str, flags: &str) {
     program.write(name, sql);
-    program.leaves_open(&format!("{name} {flags}"));
+    program.ends(0, &format!("run {name} {flags}"));
 }
 
 /// What a schema tool does. The rows get other rowids.
@@ -50,19 +53,6 @@ fn but_not_in_a_new_row_with_its_key() {
 }
 
 #[test]
-fn among_the_new_keys_after_a_cut_over_and_a_rebuild() {
-    let program = table(KEYED);
-    let sql = "UPDATE t SET state = 'done' WHERE n % 2; INSERT INTO t SELECT 'c' || value, -value, 'copy' FROM other;";
-    program.ask("CREATE TABLE other AS SELECT value FROM generate_series(1, 200)");
-    run(&program, "m.sql", sql, "--atomic");
-    program.ask("UPDATE t SET state = 'mine' WHERE id = 'c3'");
-    rebuild(&program, KEYED);
-    program.ends(0, "rollback m.sql");
-    assert_eq!(program.ask("SELECT id FROM t WHERE n < 0"), "c3");
-    assert_eq!(program.ask(RESTORED), "500");
-}
-
-#[test]
 fn or_refuses_after_the_rebuild_of_a_table_without_a_key() {
     for has_way_back in [false, true] {
         let program = table(KEYLESS);
@@ -79,19 +69,17 @@ fn or_refuses_after_the_rebuild_of_a_table_without_a_key() {
 
 #[test]
 fn after_a_later_rollback_has_found_its_rowid_taken() {
-    for first in ["--in-place", "--atomic"] {
-        let program = table(KEYLESS);
-        run(&program, "m.sql", "UPDATE t SET state = 'done';", first);
-        // Each round moves the last rows again.
-        for (round, way) in ["--reversible", "--in-place", "--atomic"].into_iter().enumerate() {
-            run(&program, &format!("purge{round}.sql"), "DELETE FROM t WHERE n > 300;", way);
-            program.ask("INSERT INTO t SELECT 'new', -value, 'done' FROM generate_series(1, 50)");
-            program.ends(0, &format!("rollback purge{round}.sql"));
-        }
-        program.ends(0, "rollback m.sql");
-        assert_eq!(program.ask(RESTORED), "500", "{first}");
-        assert_eq!(program.ask("SELECT count(*) FROM t WHERE n < 0 AND state = 'done'"), "150");
+    let program = table(KEYLESS);
+    run(&program, "m.sql", "UPDATE t SET state = 'done';", "--in-place");
+    // Each round moves the last rows again.
+    for (round, way) in ["--reversible", "--in-place", "--in-place"].into_iter().enumerate() {
+        run(&program, &format!("purge{round}.sql"), "DELETE FROM t WHERE n > 300;", way);
+        program.ask("INSERT INTO t SELECT 'new', -value, 'done' FROM generate_series(1, 50)");
+        program.ends(0, &format!("rollback purge{round}.sql"));
     }
+    program.ends(0, "rollback m.sql");
+    assert_eq!(program.ask(RESTORED), "500");
+    assert_eq!(program.ask("SELECT count(*) FROM t WHERE n < 0 AND state = 'done'"), "150");
 }
 
 #[test]
@@ -107,8 +95,8 @@ fn a_cascade_hides_no_table_from_the_search_for_later_files() {
              CREATE TABLE items (id INTEGER PRIMARY KEY REFERENCES orders ON DELETE CASCADE, price INTEGER);
              INSERT INTO orders SELECT value, value FROM generate_series(1, 500); INSERT INTO items SELECT * FROM orders",
         );
-        run(&program, "first.sql", first, "--atomic");
-        run(&program, "second.sql", second, "--atomic");
+        run(&program, "first.sql", first, "--in-place");
+        run(&program, "second.sql", second, "--in-place");
         program.ends(2, "rollback first.sql").says(&["second"]);
         program.ends(0, "rollback second.sql");
         program.ends(0, "rollback first.sql");
@@ -130,27 +118,39 @@ const INDEXES: &str = "SELECT sql FROM sqlite_schema WHERE tbl_name = 'users' AN
 
 #[test]
 fn a_replaced_unique_index_is_back_before_the_rows() {
-    for way in ["--in-place", "--atomic"] {
-        for (name, change) in [("old", "rank + 1"), ("new", "rank + 1"), ("old", "5001 - rank")] {
-            let program = users();
-            let sql = format!(
-                "DROP INDEX old; UPDATE users SET rank = iif(id = 7, 9000, {change}); CREATE UNIQUE INDEX {name} ON users (rank DESC);"
-            );
-            run(&program, "m.sql", &sql, way);
-            let free =
-                program.ask("SELECT min(id) FROM users WHERE id NOT IN (SELECT rank FROM users)");
-            program.ask(&format!("INSERT INTO users VALUES (6000, {free})"));
-            program.ends(6, "rollback m.sql").says(&["UNIQUE"]);
-            assert_eq!(program.ask(INDEXES), "CREATE UNIQUE INDEX old ON users (rank)");
-            program.ask("DELETE FROM users WHERE id = 6000");
-            program.ends(0, "rollback m.sql");
-            assert_eq!(
-                program.ask("SELECT count(*) FROM users WHERE rank = id"),
-                "5000",
-                "{way} {sql}"
-            );
-        }
+    for (name, change) in [("old", "rank + 1"), ("new", "rank + 1"), ("old", "5001 - rank")] {
+        let program = users();
+        let sql = format!(
+            "DROP INDEX old; UPDATE users SET rank = iif(id = 7, 9000, {change}); CREATE UNIQUE INDEX {name} ON users (rank DESC);"
+        );
+        run(&program, "m.sql", &sql, "--in-place");
+        let free =
+            program.ask("SELECT min(id) FROM users WHERE id NOT IN (SELECT rank FROM users)");
+        program.ask(&format!("INSERT INTO users VALUES (6000, {free})"));
+        program.ends(6, "rollback m.sql").says(&["UNIQUE"]);
+        assert_eq!(program.ask(INDEXES), "CREATE UNIQUE INDEX old ON users (rank)");
+        program.ask("DELETE FROM users WHERE id = 6000");
+        program.ends(0, "rollback m.sql");
+        assert_eq!(program.ask("SELECT count(*) FROM users WHERE rank = id"), "5000", "{sql}");
     }
+}
+
+#[test]
+fn the_unique_index_of_the_file_stays_until_the_former_one_is_back() {
+    let schema = "CREATE TABLE pages (id INTEGER PRIMARY KEY, path, archived DEFAULT 0);
+        CREATE UNIQUE INDEX old ON pages (path);
+        WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 8000)
+        INSERT INTO pages (id, path) SELECT x, x FROM c";
+    let sql = "CREATE UNIQUE INDEX new ON pages (path) WHERE archived = 0; DROP INDEX old;
+        UPDATE pages SET archived = 1 WHERE id > 100";
+    let mut scene = SqlFile::in_place(schema, sql);
+    scene.options.tuning.batch_rows_max = 1000;
+    scene.run();
+    let writer = AfterCommit(parking_lot::Mutex::new(|| {
+        scene.write("INSERT OR IGNORE INTO pages (path) VALUES (1)");
+    }));
+    engine::rollback(&scene.db, &scene.migration(), &scene.options, &writer).unwrap();
+    assert_eq!(scene.read("SELECT count(*) + sum(archived) FROM pages"), "8000");
 }
 
 #[test]
@@ -171,16 +171,16 @@ fn a_changed_row_keeps_no_inserted_row_that_is_not_its_copy() {
     let upsert = "INSERT INTO points (user, n) SELECT id, 100 FROM users WHERE true ON CONFLICT DO UPDATE SET n = n + 100;";
     let apart = "INSERT INTO points (user, n) SELECT id, 100 FROM users WHERE id NOT IN (SELECT user FROM points);
                  UPDATE points SET n = 200 WHERE user % 2 = 0;";
-    for (sql, way) in [(upsert, "--in-place"), (upsert, "--atomic"), (apart, "--in-place")] {
+    for sql in [upsert, apart] {
         let program = users();
         program.ask(
             "CREATE TABLE points (user INTEGER PRIMARY KEY, n INTEGER, seen TEXT);
              INSERT INTO points SELECT id, 100, 'day ' || id FROM users WHERE id % 2 = 0",
         );
-        run(&program, "m.sql", sql, way);
+        run(&program, "m.sql", sql, "--in-place");
         program.ask("UPDATE points SET seen = 'today' WHERE user = 5000");
         program.ends(0, "rollback m.sql --anyway");
         let kept = "SELECT count(*) FROM points WHERE user % 2 OR user < 5000 AND n <> 100";
-        assert_eq!(program.ask(kept), "0", "{way} {sql}");
+        assert_eq!(program.ask(kept), "0", "{sql}");
     }
 }

@@ -128,6 +128,4 @@ fn an_unclosed_comment_may_follow_a_statement_but_not_cut_one_short() {
     scene.edit("DELETE FROM t WHERE id = 10;\n/* to do: it's\nDELETE FROM t;");
     scene.run();
     assert_eq!(scene.read("SELECT count(*) FROM t"), "99");
-    scene.rollback();
-    assert_eq!(scene.read("SELECT count(*) FROM t"), "100");
 }

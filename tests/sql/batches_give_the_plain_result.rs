@@ -264,65 +264,6 @@ fn run_warns_of_what_a_rebuild_loses() {
     }
 }
 
-const GOODS: &str = "PRAGMA journal_mode = WAL; CREATE TABLE u AS SELECT 1 AS one;
-    CREATE TABLE t (id INTEGER PRIMARY KEY, n, note, a, b);
-    INSERT INTO t SELECT value, value, 'a', 0, 0 FROM generate_series(1, 1500)";
-
-#[test]
-fn the_stored_cause_chooses_the_rollback_and_an_earlier_record_gets_one() {
-    // The record as release 2026-12.6 wrote it.
-    let earlier = r#"json_object('way', 'cut-over', 'line', 1, 'reason',
-        'line 1 computes from column "t"."n", which the file converts')"#;
-    for (path, value, back) in [
-        ("way", earlier, "1|1|5|0|0"),
-        ("way.cause", "'mixed-values'", "1|1|5|0|0"),
-        ("way.cause", "'statement'", "1|10|5|0|0"),
-    ] {
-        let program = Program::new(GOODS);
-        program.write("m.sql", "UPDATE t SET n = n * 10; UPDATE t SET note = n");
-        let application = connect(&program.path("a.db"));
-        application.execute_batch("UPDATE u SET one = 1").unwrap();
-        program.leaves_open("m.sql --max-lock 0s");
-        program.ask(&format!(
-            "UPDATE _dotfill_scripts SET state = json_set(state, '$.{path}', {value})"
-        ));
-        program.ask("UPDATE t SET note = 5 WHERE id = 1");
-        program.ends(0, "rollback m.sql");
-        assert_eq!(program.ask("SELECT * FROM t WHERE id = 1"), back, "{path}");
-    }
-}
-
-#[test]
-fn a_cut_over_for_mixed_values_is_rolled_back_as_in_place() {
-    for (later, written, back, again) in [
-        ("ALTER TABLE t ADD l; UPDATE t SET l = n", "n = 5", "1|5|a|0|0", "1|50|a|0|0|50"),
-        ("UPDATE t SET note = n", "note = 5", "1|1|5|0|0", "1|10|10|0|0"),
-        ("UPDATE t SET note = n + a", "note = 5, a = 1", "1|1|5|1|0", "1|10|11|1|0"),
-        ("UPDATE t SET note = n, a = 1", "note = 5", "1|1|5|1|0", "1|10|10|1|0"),
-        (
-            "UPDATE t SET a = n + (SELECT one FROM u WHERE rowid = 1)",
-            "n = 5",
-            "1|5|a|0|0",
-            "1|50|a|51|0",
-        ),
-    ] {
-        let program = Program::new(GOODS);
-        program.write("m.sql", &format!("UPDATE t SET n = n * 10; {later}"));
-        let application = connect(&program.path("a.db"));
-        application.execute_batch("UPDATE u SET one = 1").unwrap();
-        program.leaves_open("m.sql --max-lock 0s");
-        // Earlier releases stored this cause.
-        program.ask(
-            "UPDATE _dotfill_scripts SET state = json_set(state, '$.way.cause', 'mixed-values')",
-        );
-        program.ask(&format!("UPDATE t SET {written} WHERE id = 1"));
-        for (command, wanted) in [("rollback m.sql", back), ("run m.sql --max-lock 0s", again)] {
-            program.ends(0, command);
-            assert_eq!(program.ask("SELECT * FROM t WHERE id = 1"), wanted, "{later}");
-        }
-    }
-}
-
 #[test]
 fn a_purge_of_long_chains_ends_beside_a_writer() {
     // Whether it catches up with these depends on the machine.

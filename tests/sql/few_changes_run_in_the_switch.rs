@@ -30,7 +30,7 @@ fn scene(more: &str, sql: &str) -> SqlFile {
 }
 
 #[test]
-fn the_listed_statements_need_no_copy_and_roll_back() {
+fn the_listed_statements_need_no_copy() {
     for (more, sql) in [
         ("", &*format!("{UPDATE} ALTER TABLE t RENAME n TO m")),
         (
@@ -46,11 +46,10 @@ fn the_listed_statements_need_no_copy_and_roll_back() {
         ("ANALYZE", &DUPLICATES.replace("min(id)", "max(rowid)")),
     ] {
         let scene = scene(more, sql);
-        let before = contents(&scene.db);
+        let expected = scene.in_one_go().expect(sql);
         assert!(is_kept(&scene), "{more}; {sql}");
         assert_eq!(scene.read(PROOF), "passed", "{more}; {sql}");
-        scene.rollback();
-        assert_same(&contents(&scene.db), &before, &format!("{more}; {sql}"));
+        assert_same(&contents(&scene.db), &expected, &format!("{more}; {sql}"));
     }
 }
 
@@ -167,13 +166,6 @@ fn triggers_keep_a_search_index_current() {
         assert_eq!(run_beside(&scene, write, true), way, "{sql}");
         assert!(way == "locked" || scene.read(PROOF) == "passed", "{sql}");
         assert_eq!(scene.read("SELECT count(*) FROM s('word*')"), found, "{sql}");
-        scene.write(check);
-        scene.rollback();
-        assert_eq!(
-            scene.read("SELECT count(*) FROM s('word*') WHERE rowid <= 5000"),
-            "4998",
-            "{sql}"
-        );
         scene.write(check);
     }
 }

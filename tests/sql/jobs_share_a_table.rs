@@ -223,22 +223,6 @@ fn no_refusal_advises_a_rollback_without_an_undo_log() {
 }
 
 #[test]
-fn the_rollback_of_a_cut_over_leaves_out_all_descendants_of_a_deleted_parent() {
-    for flags in ["", "--batch-rows-max 10"] {
-        let program = program(PURGE, "DELETE FROM tree WHERE id > 2");
-        // Two chains, of the odd and of the even rows.
-        program.ask(
-            "CREATE TABLE tree (id INTEGER PRIMARY KEY, up REFERENCES tree);
-             INSERT INTO tree SELECT n, iif(n > 2, n - 2, NULL) FROM t UNION SELECT 500, 404",
-        );
-        program.leaves_open(&format!("m.sql --atomic --max-lock 60s {flags}"));
-        program.ask("DELETE FROM tree WHERE id = 1");
-        program.ends(6, "rollback m.sql").says(&["49 rows are not restored"]);
-        assert_eq!(program.ask("SELECT count(*), sum(id % 2), max(id) FROM tree"), "51|0|500");
-    }
-}
-
-#[test]
 fn a_copy_that_needs_several_nights_gets_them() {
     for flag in ["", " --forget"] {
         let program = program("DELETE FROM t WHERE n % 2", "");
@@ -283,20 +267,16 @@ fn a_rollback_restores_earlier_orphans_and_no_others() {
     let delete = "DELETE FROM child WHERE id < 90";
     let renames = "ALTER TABLE t RENAME TO u; ALTER TABLE child RENAME TO kid";
     for (sql, parent, orphans, flags, code) in [
-        (&*format!("{delete}; {renames}"), "u", 1, "--atomic", 0),
-        (&format!("{renames}; DELETE FROM kid WHERE id < 90"), "u", 1, "--atomic", 0),
-        (&format!("{delete}; {renames}"), "u", 1, "--atomic --batch-rows-max 10", 0),
-        (delete, "t", 1200, "--atomic", 0),
+        (&*format!("{delete}; {renames}"), "u", 1, "--in-place", 0),
+        (&format!("{renames}; DELETE FROM kid WHERE id < 90"), "u", 1, "--in-place", 0),
+        (&format!("{delete}; {renames}"), "u", 1, "--in-place --batch-rows-max 10", 0),
+        (delete, "t", 1200, "--in-place", 0),
         (delete, "t", 1, "--in-place --batch-rows-max 50", 0),
         (delete, "t", 1, HALF, 4),
     ] {
         let program = program(PURGE, sql);
         add_children(&program, orphans);
-        if code == 0 {
-            program.leaves_open(&format!("m.sql {flags}"));
-        } else {
-            program.ends(code, &format!("run m.sql {flags}"));
-        }
+        program.ends(code, &format!("run m.sql {flags}"));
         program.ask(&format!("DELETE FROM {parent} WHERE n = 1"));
         program.ends(6, "rollback m.sql").says(&["(1): the row that it refers to"]);
         let rows = program.ask("SELECT sum(id < 0), sum(id = 1), sum(id > 1) FROM child");
@@ -308,7 +288,7 @@ fn a_rollback_restores_earlier_orphans_and_no_others() {
 fn a_parent_that_is_deleted_during_the_rollback_keeps_its_children_out() {
     let program = program(PURGE, PURGE);
     add_children(&program, 0);
-    program.leaves_open("m.sql --atomic --batch-rows-max 10");
+    program.ends(0, "run m.sql --in-place --batch-rows-max 10");
     program.ask("CREATE TRIGGER again AFTER INSERT ON t BEGIN DELETE FROM t WHERE n = 7; END");
     program.ends(6, "rollback m.sql").says(&["1 row is not restored"]);
     assert_eq!(program.ask("SELECT count(*), sum(id = 7) FROM child"), "99|0");

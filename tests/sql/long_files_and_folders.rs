@@ -6,7 +6,7 @@ use crate::sql_file::{HUNDRED, SqlFile};
 #[test]
 fn the_ledger_of_a_long_file_is_json_with_every_digest() {
     let sql = "UPDATE t SET n = n + 1 WHERE id = 10;\n".repeat(230);
-    let mut scene = SqlFile::new(HUNDRED, &sql);
+    let mut scene = SqlFile::in_place(HUNDRED, &sql);
     scene.options.tuning.batch_rows_max = 1000;
     let script = scene.run().script.unwrap();
     assert!(script.statements.iter().all(|one| one.is_done && one.rows_written == 1));

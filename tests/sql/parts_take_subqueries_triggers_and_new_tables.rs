@@ -65,7 +65,7 @@ const FILES: [(&str, &str); 9] = [
 fn scene(first: &str, sql: &str) -> (SqlFile, std::path::PathBuf) {
     let mut scene = SqlFile::new(&format!("{SCHEMA}; {first}"), sql);
     scene.options.tuning.batch_rows_max = 8192;
-    (scene.options.sql.atomic, scene.options.sql.stays_open) = (true, false);
+    scene.options.sql.atomic = true;
     let mirror = scene.folder.path("mirror.db");
     connect(&scene.db).execute("VACUUM INTO ?1", [mirror.to_str()]).unwrap();
     (scene, mirror)

@@ -3,11 +3,7 @@
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
-use dotfill::internal::engine::{self, RunOptions};
-use dotfill::internal::monitor::Quiet;
-use dotfill::migration::Migration;
 use serde_json::Value;
 
 use crate::common::Scene;
@@ -80,27 +76,6 @@ impl Program {
         let ended = self.call(line);
         assert_eq!(ended.code, code, "{line}\n{}", ended.text);
         ended
-    }
-
-    /// Runs `FILE FLAGS..` with the library, and leaves the file open with its undo data, as earlier releases did.
-    #[track_caller]
-    pub fn leaves_open(&self, line: &str) {
-        let (mut words, mut options) = (line.split_whitespace(), RunOptions::default());
-        let migration = Migration::load(&self.path(words.next().unwrap())).unwrap();
-        while let Some(flag) = words.next() {
-            let mut number = || words.next().unwrap().trim_end_matches('s').parse().unwrap();
-            match flag {
-                "--atomic" => options.sql.atomic = true,
-                "--in-place" => options.sql.in_place = true,
-                "--reversible" => options.sql.reversible = true,
-                "--batch-rows-max" => options.tuning.batch_rows_max = number(),
-                "--max-lock" => options.sql.max_lock = Some(Duration::from_secs(number())),
-                _ => panic!("add {flag} here"),
-            }
-        }
-        options.sql.stays_open = true;
-        let report = engine::run(&self.path("a.db"), &migration, &options, &Quiet).expect(line);
-        assert_eq!(report.outcome, engine::Outcome::Complete, "{line}");
     }
 
     /// Expects `run` and its preview to refuse these arguments with `words`, and to write nothing.

@@ -93,7 +93,6 @@ fn assert_counts(cases: &[(&str, &str)]) {
         let sql = format!("CREATE TABLE e (s TEXT COLLATE NOCASE); CREATE TABLE r AS {query}");
         let mut scene = SqlFile::new(&schema(["BINARY", "NOCASE", "BINARY", "BINARY"]), &sql);
         (scene.options.sql.atomic, scene.options.tuning.batch_rows_max) = (true, 20);
-        scene.options.sql.stays_open = false;
         let plain = scene.in_one_go();
         scene.run();
         assert_eq!(scene.read("SELECT count(*) FROM r"), *count, "{query}");

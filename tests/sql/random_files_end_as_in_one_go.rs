@@ -8,7 +8,7 @@ use dotfill::internal::monitor::{Monitor, Progress};
 use dotfill::migration::Migration;
 
 use crate::common::kill;
-use crate::sql_file::{SqlFile, contents, seed_count};
+use crate::sql_file::{SqlFile, contents, contents_without_way_back, seed_count};
 
 /// A seeded source of choices.
 pub struct Dice(pub u64);
@@ -122,13 +122,13 @@ impl Monitor for AbortAt {
 fn random_files_end_as_in_one_go() {
     // This file tells a process that is to be killed which way to take.
     const IN_PLACE: &str = "in-place";
-    // This one asks it to keep the undo log of a cut-over.
-    const STAYS_OPEN: &str = "stays-open";
+    // This one asks it to keep a way back.
+    const REVERSIBLE: &str = "reversible";
     if let Some((_, point, folder)) = kill::orders() {
         let mut options = RunOptions::default();
         options.tuning.batch_rows_max = 1 + point % 5;
         options.sql.in_place = folder.join(IN_PLACE).exists();
-        options.sql.stays_open = folder.join(STAYS_OPEN).exists();
+        options.sql.reversible = folder.join(REVERSIBLE).exists();
         let migration = Migration::load(&folder.join("m.sql")).expect("a file");
         engine::run(&folder.join("a.db"), &migration, &options, &AbortAt(point.into()))
             .expect("a run");
@@ -141,9 +141,9 @@ fn random_files_end_as_in_one_go() {
         let schema = schema(dice);
         let sql = (0..=dice.below(3)).map(|_| statement(dice)).collect::<Vec<_>>().join(";\n");
         let mut scene = SqlFile::new(&schema, &sql);
-        let (in_place, stays_open) = (seed % 2 == 1, seed % 4 == 2);
-        (scene.options.sql.in_place, scene.options.sql.stays_open) = (in_place, stays_open);
-        for (name, is_set) in [(IN_PLACE, in_place), (STAYS_OPEN, stays_open)] {
+        let (in_place, reversible) = (seed % 2 == 1, seed % 4 == 2);
+        (scene.options.sql.in_place, scene.options.sql.reversible) = (in_place, reversible);
+        for (name, is_set) in [(IN_PLACE, in_place), (REVERSIBLE, reversible)] {
             if is_set {
                 std::fs::write(scene.folder.path(name), "").expect("a file");
             }
@@ -158,9 +158,9 @@ fn random_files_end_as_in_one_go() {
             [1, 3, 20_000][usize::try_from(dice.below(3)).expect("small")];
         scene.options.tuning.threads = 1 + usize::try_from(dice.below(4)).expect("small");
         scene.run();
-        assert_eq!(contents(&scene.db), wanted, "seed {seed}:\n{schema};\n{sql}");
+        assert_eq!(contents_without_way_back(&scene.db), wanted, "seed {seed}:\n{schema};\n{sql}");
         compared += 1;
-        if !in_place && !stays_open {
+        if !in_place && !reversible {
             continue;
         }
         let kept = scene.rollback().kept;

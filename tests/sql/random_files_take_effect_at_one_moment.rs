@@ -212,9 +212,9 @@ fn checked_way(
     // The statements in a switch and the locked way are timed, which must not decide the result.
     scene.options.sql.max_lock = Some(std::time::Duration::from_mins(1));
     (scene.options.sql.atomic, scene.options.tuning.batch_rows_max) = (true, batch_rows);
-    // A rollback fires triggers, and does not undo what they have done. The other files close, as by default.
-    let rolls_back = !schema.contains("TRIGGER") && !sql.contains("DROP") && seed % 4 != 3;
-    scene.options.sql.stays_open = rolls_back;
+    // The other files close, as by default.
+    let rolls_back = !schema.contains("TRIGGER") && !sql.contains("DROP") && seed % 4 == 0;
+    scene.options.sql.reversible = rolls_back;
     let plain = scene.folder.path("plain.db");
     std::fs::copy(&scene.db, &plain).expect("a copy");
     let (application, model, context) = (connect(&scene.db), connect(&plain), &about);
@@ -274,7 +274,9 @@ fn checked_way(
         }
     };
     in_one_go.unwrap_or_else(|error| panic!("{error}: {about}"));
-    assert_same(&result(&scene.db), &result(&plain), &about);
+    let mut got = result(&scene.db);
+    got.retain(|name, _| !name.contains("_dotfill_back_"));
+    assert_same(&got, &result(&plain), &about);
     let seen = older.ask("SELECT *, (SELECT count(*) FROM switched) FROM pragma_integrity_check");
     assert_eq!(seen, "ok|0", "{about}");
     if rolls_back {

@@ -54,8 +54,6 @@ fn compare(seed: u64, schema: &str, sql: &str, write: fn(&mut Dice) -> String) -
     let mut scene = SqlFile::new(schema, &sql);
     scene.options.sql.max_lock = crate::sql_file::max_lock();
     (scene.options.tuning.batch_rows_max, scene.options.sql.atomic) = (1500, true);
-    // Only a file that stays open can be rolled back after its switch.
-    scene.options.sql.stays_open = !sql.contains("DROP TABLE") && seed % 4 != 3;
     let plain = scene.folder.path("plain.db");
     std::fs::copy(&scene.db, &plain).expect("a copy");
     let (mut application, model) = (Older::open(&scene.db), connect(&plain));
@@ -92,7 +90,6 @@ fn compare(seed: u64, schema: &str, sql: &str, write: fn(&mut Dice) -> String) -
         }
         other => other,
     };
-    let before = contents(&plain);
     let expected = connect(&plain).execute_batch(&format!("BEGIN; {sql} COMMIT"));
     let outcome = match (ended, expected) {
         (Ok(report), Ok(())) if report.outcome == Outcome::Complete => {
@@ -107,15 +104,9 @@ fn compare(seed: u64, schema: &str, sql: &str, write: fn(&mut Dice) -> String) -
     assert_same(&contents(&scene.db), &contents(&plain), &format!("seed {seed}: {schema}\n{sql}"));
     // SQLite 3.40 reports NULLs that are not there in some `WITHOUT ROWID` tables, also after the file in one go.
     assert_eq!(Older::open(db).ask(CHECK), Older::open(&plain).ask(CHECK), "seed {seed}");
-    if outcome == "shortcut" && scene.options.sql.stays_open {
+    if outcome == "shortcut" && !sql.contains("DROP TABLE") {
         let proof = scene.read("SELECT state ->> '$.cutover.proof.outcome' FROM _dotfill_scripts");
         assert_eq!(proof, "passed", "seed {seed}: {schema}\n{sql}");
-        scene.rollback();
-        assert_same(
-            &contents(&scene.db),
-            &before,
-            &format!("rollback of seed {seed}: {schema}\n{sql}"),
-        );
     }
     outcome
 }

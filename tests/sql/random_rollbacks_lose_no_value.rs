@@ -169,8 +169,8 @@ fn no_value_is_lost() {
             "INACTIVE",
             "NOT EXISTS (SELECT 1 FROM owners WHERE owners.k = t.k AND active)",
         );
-        let mut scene = SqlFile::new(&schema, &sql);
-        (scene.options.sql.in_place, scene.options.tuning.batch_rows_max) = (seed % 4 != 0, 4);
+        let mut scene = SqlFile::in_place(&schema, &sql);
+        scene.options.tuning.batch_rows_max = 4;
         let (conn, owed, history) = (connect(&scene.db), BTreeSet::new(), Vec::new());
         let mut application =
             Application { conn, dice: Dice(!seed), owed, lost: None, values: 0, history };
@@ -267,9 +267,8 @@ fn what_is_new_goes_unless_it_holds_a_value_of_the_application() {
         let numbered = |at: usize, sql: &str| sql.replace('#', &at.to_string());
         let statements = chosen.iter().enumerate().map(|(at, (sql, _))| numbered(at, sql));
         let sql = statements.collect::<Vec<_>>().join(";\n");
-        let (mut scene, twin) = (SqlFile::new(&schema, &sql), SqlFile::new(&schema, ""));
-        (scene.options.sql.atomic, scene.options.tuning.batch_rows_max) =
-            (dice.below(3) == 0, 1000);
+        let (mut scene, twin) = (SqlFile::in_place(&schema, &sql), SqlFile::new(&schema, ""));
+        scene.options.tuning.batch_rows_max = 1000;
         scene.run();
         scene.options.sql.max_lock = (dice.below(2) == 0).then_some(Duration::ZERO);
         scene.options.tuning.batch_rows_max = 40;

@@ -6,6 +6,8 @@
 
 use std::path::Path;
 
+use dotfill::internal::engine::RunError;
+
 use crate::random_files_end_as_in_one_go::Dice;
 use crate::sql_file::{Contents, SqlFile, assert_same, connect, contents, seed_count};
 
@@ -224,10 +226,15 @@ fn check(case: Case, seed: u64) {
     };
     let (after, back) = (plain("after.db", &sql), plain("back.db", case.stays));
 
-    // After the application's writes, a cut-over has no plain way back.
-    scene.options.sql.atomic = case.writes.is_empty() && dice.below(2) == 0;
-    let rolls_back = !case.file.contains("DROP TABLE");
-    scene.options.sql.stays_open = rolls_back;
+    // The undo log shows how the statements were understood, and only a run in place keeps it.
+    let mut rolls_back =
+        !case.file.contains("DROP TABLE") && (!case.writes.is_empty() || dice.below(2) == 0);
+    scene.options.sql.in_place = rolls_back;
+    // Some files are refused in place.
+    if !rolls_back || scene.try_run().is_err_and(|error| matches!(error, RunError::Migration(_))) {
+        assert!(case.writes.is_empty(), "{story}");
+        (rolls_back, scene.options.sql.in_place, scene.options.sql.atomic) = (false, false, true);
+    }
     scene.try_run().unwrap_or_else(|error| panic!("{error}\n{story}"));
     assert_same(&rows(&scene.db), &after, &story);
     if !rolls_back {

@@ -31,8 +31,7 @@ fn schema(key: (&str, &str), rows: u32) -> String {
 
 /// The text, the flag and the down file of job number `n`. A purge also takes the newest rows, whose rowids are used again.
 fn invent(dice: &mut Dice, n: u32, key: (&str, &str), is_last: bool) -> [String; 3] {
-    let ways = ["--in-place", "--atomic", "--reversible", "--reversible"];
-    let way = dice.pick(&ways[..if is_last { 4 } else { 2 }]);
+    let way = if is_last && dice.below(3) > 0 { "--reversible" } else { "--in-place" };
     let (text, down) = match dice.below(if way == "--reversible" { 6 } else { 5 }) {
         0 => (format!("UPDATE orders SET price = price + 10 WHERE n > -{n}"), "UPDATE orders SET price = price - 10"),
         1 if way != "--reversible" => (format!("UPDATE orders SET state = 'done{n}'"), ""),
@@ -67,7 +66,7 @@ fn check_stack(seed: u64) {
 
     for (n, [text, way, _]) in jobs.iter().enumerate() {
         program.write(&format!("m{n}.sql"), &format!("{text};"));
-        program.leaves_open(&format!("m{n}.sql {way}"));
+        program.ends(0, &format!("run m{n}.sql {way}"));
     }
     for (n, [_, way, down]) in jobs.iter().enumerate().rev() {
         for db in [&program, &mirror].into_iter().filter(|_| has_writes) {
@@ -77,10 +76,8 @@ fn check_stack(seed: u64) {
         let flag = if way == "--reversible" && !down.is_empty() { "--down down.sql" } else { "" };
         let ended = program.call(&format!("rollback m{n}.sql {flag} --left left"));
         assert_eq!(ended.code, 0, "{about}\n{}", ended.text);
-        // A cut-over lists the new rows of a table that it has converted.
         let left = std::fs::read_to_string(program.path("left")).unwrap_or_default();
-        let is_new = |line: &str| has_writes && line.contains("it was inserted since");
-        assert!(left.lines().all(is_new), "{about}\n{left}");
+        assert_eq!(left, "", "{about}");
     }
     let rowid = if has_writes || !key.1.is_empty() { "" } else { "rowid," };
     let rows = format!("SELECT {rowid} * FROM orders ORDER BY n");

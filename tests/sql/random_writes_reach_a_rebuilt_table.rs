@@ -55,8 +55,7 @@ fn check(seed: u64) {
          WITH RECURSIVE c(x) AS (SELECT 0 UNION ALL SELECT x + 1 FROM c WHERE x < 1100) INSERT INTO p SELECT x, 2 * x FROM c;
          INSERT INTO t (k, a, b) SELECT 2 * id, id, id FROM p WHERE id BETWEEN 1 AND 60"
     );
-    let mut scene = SqlFile::new(&schema, &sql);
-    scene.options.sql.stays_open = false;
+    let scene = SqlFile::new(&schema, &sql);
     let plain = scene.folder.path("plain.db");
     std::fs::copy(&scene.db, &plain).expect("a copy");
     let (mut application, model) = (Older::open(&scene.db), connect(&plain));

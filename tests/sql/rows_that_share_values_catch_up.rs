@@ -262,7 +262,7 @@ fn rows_that_indexes_find_are_written_in_the_switch() {
 
     let program = planned(MOVE, AS_WRITTEN);
     program.ask(&WRITES.join(";"));
-    program.leaves_open("m.sql --atomic --max-lock 60s");
+    program.ends(0, "run m.sql --reversible --max-lock 60s");
     program.ends(0, "rollback m.sql");
     let before = Program::new(&format!("{SCHEMA}; {}", WRITES.join(";")));
     crate::sql_file::assert_same(

@@ -72,6 +72,13 @@ pub fn contents(db: &Path) -> Contents {
     found
 }
 
+/// As [`contents`], without the triggers of a reversible file that is open.
+pub fn contents_without_way_back(db: &Path) -> Contents {
+    let mut found = contents(db);
+    found.retain(|name, _| !name.starts_with("'_dotfill_back_"));
+    found
+}
+
 /// Fails with the first differences of each object, unless the contents are equal.
 #[track_caller]
 pub fn assert_same(got: &Contents, wanted: &Contents, about: &dyn std::fmt::Display) {
@@ -125,15 +132,13 @@ impl<F: FnMut() + Send> Monitor for AfterCommit<F> {
 }
 
 impl SqlFile {
-    /// The file takes its default way. It stays open afterwards, so that a test can read its records
-    /// and replay its undo log.
+    /// The file runs with the defaults, in small batches. It closes when it finishes.
     pub fn new(schema: &str, sql: &str) -> Self {
         let folder = Scene::in_memory();
         let (db, file) = (folder.path("a.db"), folder.path("m.sql"));
         connect(&db).execute_batch(&format!("PRAGMA journal_mode = WAL; {schema}")).expect(schema);
         let mut scene = Self { folder, db, file, options: RunOptions::default() };
         scene.options.tuning.batch_rows_max = 7;
-        scene.options.sql.stays_open = true;
         scene.edit(sql);
         scene
     }
@@ -142,6 +147,13 @@ impl SqlFile {
     pub fn in_place(schema: &str, sql: &str) -> Self {
         let mut scene = Self::new(schema, sql);
         scene.options.sql.in_place = true;
+        scene
+    }
+
+    /// As with `--reversible`.
+    pub fn reversible(schema: &str, sql: &str) -> Self {
+        let mut scene = Self::new(schema, sql);
+        scene.options.sql.reversible = true;
         scene
     }
 

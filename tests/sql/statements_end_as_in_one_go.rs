@@ -4,7 +4,7 @@ use dotfill::internal::engine::{self, RunOptions};
 use dotfill::migration::Migration;
 
 use crate::common::kill;
-use crate::sql_file::{HUNDRED, SqlFile, connect, contents};
+use crate::sql_file::{HUNDRED, SqlFile, connect, contents, contents_without_way_back};
 
 const SCHEMA: &str = "
     CREATE TABLE p (id INTEGER PRIMARY KEY, name TEXT UNIQUE, n INTEGER, r REAL, up INTEGER REFERENCES p ON DELETE SET NULL ON UPDATE CASCADE);
@@ -54,20 +54,40 @@ const FILES: &[&str] = &[
     "PRAGMA foreign_keys = ON; INSERT OR REPLACE INTO p (id, name) VALUES (1, 'n2'), (50, 'new')",
 ];
 
+/// Runs a file with the defaults, and on another database with the flag that `keep_open` sets, which is then rolled back.
+#[track_caller]
+pub fn ends_as_in_one_go_and_goes_back(
+    new_scene: &dyn Fn() -> SqlFile,
+    keep_open: fn(&mut RunOptions),
+) {
+    for is_open in [false, true] {
+        let mut scene = new_scene();
+        if is_open {
+            keep_open(&mut scene.options);
+        }
+        let about = format!("open: {is_open}: {}", scene.migration().text);
+        let (before, wanted) = (contents(&scene.db), scene.in_one_go().expect(&about));
+        scene.run();
+        assert_eq!(contents_without_way_back(&scene.db), wanted, "{about}");
+        assert_eq!(scene.run().rows_written, 0, "{about}");
+        if is_open {
+            let kept = scene.rollback().kept;
+            assert_eq!(contents(&scene.db), before, "{about}: {kept:?}");
+        }
+    }
+}
+
 #[test]
 fn every_form_ends_as_in_one_go_and_is_rolled_back() {
     for sql in FILES {
         let scene = SqlFile::new(SCHEMA, sql);
-        let (before, wanted) = (contents(&scene.db), scene.in_one_go().expect(sql));
-        assert_ne!(before, wanted, "{sql}");
+        assert_ne!(Some(contents(&scene.db)), scene.in_one_go(), "{sql}");
         let plan =
             engine::plan_script(&scene.db, &scene.migration(), &scene.options, false).expect(sql);
         assert!(plan.statements.iter().all(|one| one.failure.is_none()), "{plan:?}");
-        scene.run();
-        assert_eq!(contents(&scene.db), wanted, "{sql}");
-        assert_eq!(scene.run().rows_written, 0, "{sql}");
-        let rolled_back = scene.rollback();
-        assert_eq!(contents(&scene.db), before, "{sql}: {:?}", rolled_back.kept);
+        ends_as_in_one_go_and_goes_back(&|| SqlFile::new(SCHEMA, sql), |options| {
+            options.sql.in_place = true
+        });
     }
 }
 

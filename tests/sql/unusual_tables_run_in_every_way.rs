@@ -27,8 +27,10 @@ fn the_widest_table_runs_and_rolls_back() {
         let (before, expected) = (contents(&scene.db), scene.in_one_go().unwrap());
         assert_eq!(scene.run().script.unwrap().way.unwrap(), way);
         assert_same(&contents(&scene.db), &expected, &sql);
-        scene.rollback();
-        assert_same(&contents(&scene.db), &before, &sql);
+        if !atomic {
+            scene.rollback();
+            assert_same(&contents(&scene.db), &before, &sql);
+        }
     }
 }
 
@@ -57,7 +59,7 @@ fn an_index_on_a_column_named_true_follows_writes() {
 fn replace_by_an_expression_over_such_a_column_is_rolled_back() {
     let schema = "CREATE TABLE a (id INTEGER PRIMARY KEY, \"true\"); CREATE UNIQUE INDEX i ON a (abs(\"true\"));
                   INSERT INTO a VALUES (1, 5), (2, 6)";
-    let scene = SqlFile::new(schema, "REPLACE INTO a VALUES (3, -5)");
+    let scene = SqlFile::in_place(schema, "REPLACE INTO a VALUES (3, -5)");
     let before = contents(&scene.db);
     scene.run();
     assert_eq!(scene.read("SELECT id FROM a ORDER BY id"), "2,3");

@@ -80,7 +80,7 @@ fn migrate_with_upkeep(
     let report = engine::run(&scene.db, &migration, &scene.options, &monitor).unwrap();
     assert_eq!(report.outcome, Outcome::Complete);
     check(&rows[1]);
-    if !migration.text.contains("DROP") {
+    if scene.options.sql.reversible || scene.options.sql.online_indexes {
         engine::rollback(&scene.db, &migration, &scene.options, &monitor).unwrap();
         check(&rows[0]);
     }
@@ -99,7 +99,7 @@ fn random_files_meet_upkeep_at_every_commit() {
         scene.options.tuning.hold_ms = 200;
         scene.options.sql.online_indexes = sql.starts_with("CREATE");
         scene.options.sql.atomic = !scene.options.sql.online_indexes;
-        scene.options.sql.stays_open = !sql.contains("DROP");
+        scene.options.sql.reversible = sql.starts_with("UPDATE");
         scene.options.sql.prove = dice.below(3) == 0;
 
         let mut application = Older::open(&scene.db);
@@ -150,7 +150,7 @@ fn a_former_table_is_freed_between_any_number_of_reindexes() {
 fn a_vacuum_before_the_switch_leaves_the_rollback_of_a_table_without_a_key() {
     let mut scene = SqlFile::new("", "UPDATE t SET n = n * 100");
     scene.options = engine::RunOptions::default();
-    scene.options.sql.stays_open = true;
+    scene.options.sql.reversible = true;
     let mut application = Older::open(&scene.db);
     let before = application.ask(&format!(
         "CREATE TABLE t AS SELECT value AS n FROM generate_series(1, 500); DELETE FROM t WHERE n % 7 = 0; {ROWS}"
@@ -173,7 +173,7 @@ fn a_vacuum_at_any_commit_leaves_the_rollback_of_a_table_without_a_key() {
     let mut scene = SqlFile::new("", sql);
     scene.options = engine::RunOptions::default();
     (scene.options.sql.atomic, scene.options.tuning.hold_ms) = (true, 200);
-    scene.options.sql.stays_open = true;
+    scene.options.sql.reversible = true;
     let mut application = Older::open(&scene.db);
     let backup = scene.folder.arg("before.db");
     let before = application.ask(&format!("{KEYLESS}\n.backup {backup}\n{ROWS}"));
@@ -278,8 +278,10 @@ fn after_a_run_only_an_index_that_has_existed_all_the_time_keeps_the_rowids() {
         ("", "", format!("VACUUM; {INDEX}"), false),
         ("", "", format!("VACUUM; {KEY}"), false),
     ] {
-        let scene =
-            SqlFile::new(&format!("{rows} {index}"), &format!("UPDATE t SET kind = 0; {more}"));
+        let scene = SqlFile::in_place(
+            &format!("{rows} {index}"),
+            &format!("UPDATE t SET kind = 0; {more}"),
+        );
         scene.run();
         scene.write(&upkeep);
         assert_eq!(scene.try_rollback().is_ok(), is_restored, "{upkeep}");
@@ -323,102 +325,16 @@ fn the_index_of_a_table_without_a_key_also_keeps_the_rollback_of_a_folder() {
 #[test]
 fn a_vacuum_after_a_finished_run_can_hide_which_row_is_gone() {
     for deleted in [1, 2] {
-        let scene =
-            SqlFile::new("CREATE TABLE t (n); INSERT INTO t VALUES (7), (8)", "UPDATE t SET n = 0");
+        let scene = SqlFile::in_place(
+            "CREATE TABLE t (n); INSERT INTO t VALUES (7), (8)",
+            "UPDATE t SET n = 0",
+        );
         scene.run();
         scene.write(&format!("DELETE FROM t WHERE rowid = {deleted}; VACUUM"));
         let error = scene.try_rollback().unwrap_err().to_string();
         assert!(error.contains("may have renumbered the rows of \"t\""), "{error}");
         assert_eq!(scene.read("SELECT rowid || ':' || n FROM t"), "1:0");
     }
-}
-
-/// The rollback of a twin database, which has the same writes and no `VACUUM`, gives the expected rows.
-#[test]
-fn a_vacuum_among_random_writes_changes_no_result_of_the_rollback() {
-    const ALL: &str = "SELECT group_concat(line) FROM (SELECT n || ' ' || kind || ' ' || note AS line FROM t ORDER BY 1)";
-    let (seeds, mut refusals) = (seed_count(12), 0);
-    for seed in 0..seeds {
-        let mut dice = Dice(seed);
-        let sql = dice.pick(&[
-            "UPDATE t SET kind = 0",
-            "UPDATE t SET kind = n * 10 WHERE n % 3; DELETE FROM t WHERE n % 10 = 1",
-            "INSERT INTO t SELECT -n, kind, 'copy' FROM t",
-            "DELETE FROM t WHERE kind = 2",
-        ]);
-        let (mut deleted, mut overwritten) = (Vec::new(), Vec::new());
-        let mut writes: Vec<String> = (0..dice.below(6))
-            .map(|at| {
-                let (n, new) = (1 + dice.below(690), 1000 + at);
-                match dice.below(4) {
-                    0 => {
-                        deleted.push(n);
-                        format!("DELETE FROM t WHERE n = {n};")
-                    }
-                    1 => format!("INSERT INTO t VALUES ({new}, 0, 'new');"),
-                    2 => format!("UPDATE t SET note = 'mine' WHERE n BETWEEN {n} AND {n} + 2;"),
-                    _ => {
-                        overwritten.push(n);
-                        format!("UPDATE t SET kind = 77 WHERE n = {n};")
-                    }
-                }
-            })
-            .collect();
-        let switch = |writes: &[String]| {
-            let mut scene = SqlFile::new(KEYLESS, sql);
-            scene.options = engine::RunOptions::default();
-            (scene.options.sql.atomic, scene.options.sql.stays_open) = (true, true);
-            scene.run();
-            scene.write(&writes.concat());
-            scene
-        };
-        let twin = switch(&writes);
-        let at = usize::try_from(dice.below(writes.len() as u64 + 1)).unwrap();
-        writes.insert(at, "VACUUM;".to_owned());
-        let scene = switch(&writes);
-        let after = scene.read(ALL);
-        if let Ok(report) = scene.try_rollback_accepting() {
-            // An overwritten row next to a deleted one may be listed as deleted, and as inserted.
-            let are_neighbours = |a: u64, b: u64| {
-                let between = format!("n > {} AND n < {}", a.min(b), a.max(b));
-                twin.read(&format!("SELECT count(*) FROM t WHERE {between} AND kind <> 77")) == "0"
-            };
-            let is_doubtful = |a: &&u64| deleted.iter().any(|b| are_neighbours(**a, *b));
-            let doubtful = overwritten.iter().filter(is_doubtful).count();
-            let kept = twin.rollback().kept.len();
-            assert!((kept..=kept + doubtful).contains(&report.kept.len()), "{sql}; {writes:?}");
-            assert_eq!(scene.read(ALL), twin.read(ALL), "{sql}; {writes:?}");
-        } else {
-            assert_eq!(scene.read(ALL), after, "{sql}; {writes:?}");
-            refusals += 1;
-        }
-    }
-    assert!(refusals * 6 <= seeds, "{refusals} of {seeds}");
-}
-
-/// The remaining row could be either of the two.
-#[test]
-fn after_a_vacuum_an_overwritten_row_next_to_a_deleted_one_stays_and_is_listed() {
-    let mut scene = SqlFile::new(KEYLESS, "UPDATE t SET kind = n * 10 WHERE n <> 360");
-    scene.options.sql.atomic = true;
-    scene.run();
-    scene.write("VACUUM; DELETE FROM t WHERE n = 361; UPDATE t SET kind = 77 WHERE n = 360");
-    assert_eq!(scene.rollback().kept.len(), 2);
-    assert_eq!(scene.read("SELECT kind FROM t WHERE n BETWEEN 359 AND 362 ORDER BY n"), "4,77,2");
-}
-
-#[test]
-fn a_vacuum_stops_the_rollback_if_one_of_several_equal_rows_is_gone() {
-    let mut scene = SqlFile::new(KEYLESS, "UPDATE t SET n = 0");
-    scene.options.sql.atomic = true;
-    scene.run();
-    scene.write("DELETE FROM t WHERE rowid = 3; VACUUM");
-    let error = scene.try_rollback().unwrap_err().to_string();
-    assert!(error.contains("which row is which"), "{error}");
-    assert_eq!(
-        scene.read("SELECT max(n) + (SELECT count(*) FROM pragma_index_list('t')) FROM t"),
-        "0"
-    );
 }
 
 #[test]

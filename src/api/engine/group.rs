@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
+use super::ForgetReport;
 use super::choice::Call;
 use super::forget::{Purpose, forget_for};
-use super::{ForgetReport, RollbackReport};
 use crate::db::{self, Access, Doing};
 use crate::job::diagnosis::{Class, Kind};
 use crate::job::error::{Result, RunError, Stop};
@@ -21,11 +21,8 @@ use crate::job::state::lease::Sighting;
 use crate::job::state::{self, MigrationRow, Part, Phase};
 use crate::migration::Migration;
 use crate::migration::script::group::Joining;
+use crate::script;
 use crate::script::statement::history::members::{self, StoredGroup, has_taken_effect};
-use crate::script::{self, Share};
-
-/// The event of a group whose rollback is only meant for the member that the event names.
-const SPLIT: &str = "split";
 
 /// How often a run looks whether another process has finished removing a record.
 const REMOVAL_POLL: Duration = Duration::from_millis(20);
@@ -209,25 +206,14 @@ pub(crate) fn of_member(db: &Path, id: &str) -> Result<Option<Migration>> {
 pub(crate) fn to_roll_back(db: &Path, id: &str) -> Result<Option<Migration>> {
     let conn = db::open(db, Access::Read)?;
     let Some(group) = StoredGroup::of_member(&conn, id)? else { return Ok(None) };
-    if is_being_split(&conn, &group, id)? {
-        return Ok(None);
-    }
     let is_finished = matches!(group.phase, Phase::Following | Phase::Closed);
     if is_finished && !script::has_undo_data(&conn, &group.id)? {
         return check_is_last_applied(&conn, &group, id).map(|()| None);
     }
-    let is_newest = group.phase == Phase::Following
-        && group.roster.joining == Joining::Dependent
-        && group.roster.members.last().is_some_and(|member| member.id == id);
-    if is_newest && Share::find(&conn, &group.migration(&conn)?)?.is_some() {
+    if script::added::can_leave_open_group(&conn, id)? {
         return Ok(None);
     }
-    match if is_newest { script::has_later_writes(&conn, &group.migration(&conn)?)? } else { None }
-    {
-        Some(false) => Ok(None),
-        Some(true) => Err(not_alone(&group, id, ", and their tables have been written since")),
-        None => check_is_whole(db, id).and_then(|()| group.migration(&conn).map(Some)),
-    }
+    check_is_whole(db, id).and_then(|()| group.migration(&conn).map(Some))
 }
 
 /// Whether `group` has applied all of its files, even if its run has ended before the close.
@@ -247,140 +233,23 @@ fn check_is_last_applied(conn: &Connection, group: &StoredGroup, id: &str) -> Re
         is_alone &= Phase::of(conn, &member.id)? != Some(Phase::Closed)
             || script::statement::history::is_reverted(conn, &member.id)?;
     }
-    if is_alone { Ok(()) } else { Err(not_alone(group, id, "")) }
+    if is_alone { Ok(()) } else { Err(not_alone(group, id)) }
 }
 
 /// Refuses the rollback of the migration `id` if that would undo the rest of its group too.
 pub(crate) fn check_is_whole(db: &Path, id: &str) -> Result<()> {
     let conn = db::open(db, Access::Read)?;
     match StoredGroup::of_member(&conn, id)? {
-        Some(group) if has_taken_effect(&conn, &group.id)? => Err(not_alone(&group, id, "")),
+        Some(group) if has_taken_effect(&conn, &group.id)? => Err(not_alone(&group, id)),
         _ => Ok(()),
     }
 }
 
-fn not_alone(group: &StoredGroup, id: &str, detail: &str) -> RunError {
+fn not_alone(group: &StoredGroup, id: &str) -> RunError {
     let names = group.roster.names();
-    let cause = format!("it cannot be rolled back alone: {names} took effect together{detail}");
+    let cause = format!("it cannot be rolled back alone: {names} took effect together");
     let remedy = format!("`dotfill rollback {} --db FILE` takes all of them", group.id);
     Class::Refused.diagnose(id, cause, remedy).of_kind(Kind::NoRollback).into()
-}
-
-/// Whether an interrupted command has begun to roll `group` back for the sake of its member `id`.
-fn is_being_split(conn: &Connection, group: &StoredGroup, id: &str) -> Result<bool> {
-    let started = state::last_event(conn, &group.id, "started")?.unwrap_or_default().0;
-    let split = state::last_event(conn, &group.id, SPLIT)?;
-    Ok(matches!(group.phase, Phase::RollingBack | Phase::RolledBack)
-        && split.is_some_and(|(number, member)| number > started && member == id))
-}
-
-/// Rolls back the newest member of a group by undoing the group, and running the other members again.
-/// `None` if the migration has an undo log of its own, which it gets here if that is possible.
-pub(super) fn roll_back_newest(
-    call: &Call<'_>,
-    cleared: &mut Cleared,
-) -> Result<Option<RollbackReport>> {
-    let Call { db, options, monitor, .. } = *call;
-    let id = call.migration.id.as_str();
-    let conn = db::open(db, Access::Read)?;
-    let Some(stored) = StoredGroup::of_member(&conn, id)? else { return Ok(None) };
-    // A record that is being removed has had no effect, so any group that it has joined since stays.
-    if options.sql.expected.is_some() || to_roll_back(db, id)?.is_some() {
-        return Ok(None);
-    }
-    let group = stored.migration(&conn)?;
-    let mut whole = options.clone();
-    whole.sql.history = None;
-    if stored.phase == Phase::Following
-        && let Some(share) = Share::find(&conn, &group)?
-    {
-        let report =
-            separate_newest(&Call { migration: &group, options: &whole, ..*call }, &share)?;
-        let is_unfinished = report.outcome != Outcome::Complete;
-        return Ok(is_unfinished.then(|| RollbackReport { migration: id.to_owned(), ..report }));
-    }
-
-    let (files, earlier) = without_newest(&group)?;
-    let again = members::options_to_repeat(&conn, &stored, &files, options)?;
-    super::history::write(db, options, |conn| Ok(state::event(conn, &stored.id, SPLIT, id)?))?;
-    let report = super::rollback_diagnosed(db, &group, &whole, monitor, cleared)?;
-    let report = RollbackReport { migration: id.to_owned(), ..report };
-    if report.outcome != Outcome::Complete {
-        return Ok(Some(report));
-    }
-
-    if !report.kept.is_empty() {
-        monitor.warn(&format!(
-            "the files before {id} now run again, also on the rows that the rollback has kept; \
-             check those rows"
-        ));
-    }
-
-    let name = earlier.id.as_str();
-    monitor.note(&format!("{id} took effect in a group, so the files before it run again"));
-    let unfinished = || {
-        monitor
-            .warn(&format!("the files before {id} are rolled back too; run them to finish {name}"));
-    };
-    let ran = super::run_diagnosed(db, &earlier, &again, monitor).inspect_err(|_| unfinished())?;
-    let ran = ran.report;
-    if ran.outcome != Outcome::Complete {
-        unfinished();
-        return Ok(Some(RollbackReport { outcome: ran.outcome, reason: ran.reason, ..report }));
-    }
-    Ok(Some(report))
-}
-
-/// The files of `group` but its newest, and the migration that stands for them.
-fn without_newest(group: &Migration) -> Result<(Vec<&Migration>, Migration)> {
-    let mut files: Vec<_> = group.members().iter().map(|member| &member.file).collect();
-    files.pop();
-    let rest = match files[..] {
-        [only] => only.clone(),
-        _ => Migration::recorded_group(&files, Joining::Dependent)?,
-    };
-    Ok((files, rest))
-}
-
-/// Gives the newest file of the call's group its `share` of the undo log, and the others the rest.
-fn separate_newest(call: &Call<'_>, share: &Share) -> Result<RollbackReport> {
-    let mut job = super::script::claim_known(call)?;
-    let separated = share.separate(&mut job, &without_newest(call.migration)?.1);
-    let report = super::rollback::end(&mut job, separated, &Cleared::default())?;
-    drop(job);
-    if report.outcome == Outcome::Complete {
-        super::forget_with(call.db, call.migration.id.as_str(), call.options)?;
-    }
-    Ok(report)
-}
-
-/// As [`of_member`], for `close`. The later files leave the group first if they can, so that they
-/// keep their undo logs, as they would have if each had run by itself.
-pub(crate) fn to_close(
-    db: &Path,
-    id: &str,
-    options: &RunOptions,
-    monitor: &dyn Monitor,
-) -> Result<Option<Migration>> {
-    let conn = db::open(db, Access::Read)?;
-    let mut options = options.clone();
-    options.sql.history = None;
-    while let Some(stored) = StoredGroup::of_member(&conn, id)? {
-        let group = stored.migration(&conn)?;
-        let newest = stored.roster.members.last().map_or(id, |member| &member.id);
-        let may_leave = stored.phase == Phase::Following
-            && stored.roster.joining == Joining::Dependent
-            && newest != id;
-        let share = if may_leave { Share::find(&conn, &group)? } else { None };
-        let Some(share) = share else { return Ok(Some(group)) };
-
-        let call = Call { db, migration: &group, options: &options, monitor };
-        if separate_newest(&call, &share)?.outcome != Outcome::Complete {
-            return Err(RunError::Stopped(Stop::Interrupted));
-        }
-        monitor.note(&format!("{newest} has left its group, and can still be rolled back"));
-    }
-    Ok(None)
 }
 
 /// Forgets the migration `id`, and its group if it has one. The other members keep their records.

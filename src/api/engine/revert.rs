@@ -27,7 +27,7 @@ use crate::migration::script::Action;
 use crate::migration::script::MARKER;
 use crate::migration::tools::ForeignKeys;
 use crate::migration::{HistoryRow, Migration, MigrationId};
-use crate::script::added::{Additions, Guard, adopt_settings};
+use crate::script::added::{Additions, Guard, adopt_settings, can_leave_open_group};
 use crate::script::statement::history::members::{StoredGroup, has_taken_effect};
 use crate::script::statement::history::{self, REVERTED};
 use crate::script::{self, reversible};
@@ -83,7 +83,7 @@ fn history_row(
 }
 
 /// Whether the call's migration is finished and has no undo data, or its down migration is asked for in place of that.
-fn needs_way_down(conn: &Connection, call: &Call<'_>) -> Result<bool, DbError> {
+fn needs_way_down(conn: &Connection, call: &Call<'_>) -> Result<bool> {
     let files = call.migration.files();
     let last = files[files.len() - 1];
     let mut id = call.migration.id.to_string();
@@ -101,7 +101,10 @@ fn needs_way_down(conn: &Connection, call: &Call<'_>) -> Result<bool, DbError> {
         Some(Phase::Following) if call.options.sql.down.is_some() => {
             !reversible::is_kept(conn, &id)?
         }
-        Some(Phase::Following) => !script::has_undo_data(conn, &id)?,
+        Some(Phase::Following) => {
+            !script::has_undo_data(conn, &id)?
+                || can_leave_open_group(conn, call.migration.id.as_str())?
+        }
         _ => false,
     })
 }
@@ -120,15 +123,16 @@ pub(super) fn revert(call: &Call<'_>, cleared: &mut Cleared) -> Result<Option<Ro
             run_way_down(call, &stored(&conn, call, own.as_str())?, &own_options(&conn, call)?)?;
         report = Some(to_report(id, ran));
     } else if script::closes(&conn, id)?
-        && script::has_switched(&conn, id)?
+        && (script::has_switched(&conn, id)? || script::awaits_maintenance(&conn, call.migration)?)
         && !script::has_undo_data(&conn, id)?
         && Phase::of(&conn, id)? != Some(Phase::Closed)
         && !script::repeats(&conn, id)?
     {
         // Its run has ended between the switch and the close.
         let options = RunOptions { sql: sql.for_toml_files(), ..call.options.clone() };
-        let ran = super::run_diagnosed(call.db, &stored(&conn, call, id)?, &options, call.monitor)?
-            .report;
+        let file = stored(&conn, call, id)?;
+        write(call.db, call.options, |conn| Ok(script::skip_maintenance(conn, &file)?))?;
+        let ran = super::run_diagnosed(call.db, &file, &options, call.monitor)?.report;
         report = (ran.outcome != Outcome::Complete).then(|| to_report(id, ran));
     }
     let has_stopped = report.as_ref().is_some_and(|report| report.outcome != Outcome::Complete);
@@ -396,7 +400,7 @@ fn find_additions<'m>(conn: &Connection, call: &Call<'m>) -> Result<Additions<'m
     }
     let additions = Additions::read(conn, whole)?.map_err(|line| {
         let state = if Phase::of(conn, id).is_ok_and(|phase| phase == Some(Phase::Following)) {
-            "it has dropped something or ran with --no-undo"
+            "it has dropped something, has copied a table or ran with --no-undo"
         } else {
             "it is closed"
         };
@@ -436,11 +440,18 @@ fn write_drops(
         }
         if watch == Watch::Triggers {
             write(call.db, call.options, |conn| {
-                options.sql.preconditions.extend(guard.install(conn, additions)?);
+                call.options.functions.load_extensions(conn)?;
+                let conditions = guard.install(conn, additions);
+                options
+                    .sql
+                    .preconditions
+                    .extend(conditions.map_err(|error| name_extension(id, error))?);
                 Ok(())
             })?;
         }
-        if let Some(why) = additions.find_loss((conn, call.db), call.options)? {
+        if !can_leave_open_group(conn, id)?
+            && let Some(why) = additions.find_loss((conn, call.db), call.options)?
+        {
             return Err(would_lose(id, &why));
         }
     }
@@ -456,6 +467,17 @@ fn write_drops(
         &format!("{MARKER}{}", sql.join(";\n")),
         Path::new(&format!("{id}{SUFFIX}.sql")),
     )?)
+}
+
+/// Names the remedy if `error` says that a virtual table of the file `id` lacks its extension.
+fn name_extension(id: &str, error: DbError) -> RunError {
+    let DbError::Sql { source, .. } = &error else { return error.into() };
+    let cause = db::expr::plain(source);
+    if !cause.starts_with("no such module") && !cause.starts_with("no such tokenizer") {
+        return error.into();
+    }
+    let problem = format!("it has created a table that needs an extension ({cause})");
+    RunError::refused(id, problem, "load it with --load-extension PATH")
 }
 
 fn would_lose(id: &str, why: &str) -> RunError {

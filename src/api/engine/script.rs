@@ -154,8 +154,9 @@ impl Engine for ScriptEngine {
     }
 
     fn roll_back(&self, call: Call<'_>, cleared: &mut Cleared) -> Result<RollbackReport> {
-        if let Some(report) = super::group::roll_back_newest(&call, cleared)? {
-            return Ok(report);
+        // A record that is being removed has had no effect, so any group that it has joined since stays.
+        if call.options.sql.expected.is_none() {
+            super::group::to_roll_back(call.db, call.migration.id.as_str())?;
         }
         let mut job = claim_known(&call)?;
         let result = way_back::roll_back(&mut job, cleared);

@@ -156,9 +156,8 @@ pub fn close(
     options: &Options,
 ) -> Result<CloseReport> {
     pause_readers_as_guest();
-    let (id, monitor) = (migration.id.as_str(), options.monitor.as_ref());
-    let group = engine::group::to_close(db.as_ref(), id, &options.run, monitor)
-        .map_err(RunError::released)?;
+    let group =
+        engine::group::of_member(db.as_ref(), migration.id.as_str()).map_err(RunError::released)?;
     let (migration, run) = in_form(db.as_ref(), migration, options, Use::Continue)?;
     let migration = group.as_ref().unwrap_or(&migration);
     let report = engine::close(db.as_ref(), migration, &run, options.monitor.as_ref())?;

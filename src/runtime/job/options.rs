@@ -187,9 +187,6 @@ pub struct SqlOptions {
     /// The state in which the caller has decided to end a migration. Its lease is taken only in that state.
     #[doc(hidden, alias = "internal")]
     pub expected: Option<super::state::lease::Sighting>,
-    /// Leaves a finished file open with its undo data, as earlier releases did.
-    #[doc(hidden, alias = "internal")]
-    pub stays_open: bool,
     /// The caller forgets the file once it is closed, and reads its stored text until then.
     #[doc(hidden, alias = "internal")]
     pub is_transient: bool,
@@ -306,7 +303,7 @@ impl RunOptions {
         let is_in_place = sql.in_place || sql.drop_anyway && !sql.is_atomic();
         // The way back of a reversible file is closed by that file's rollback.
         let is_way_back = sql.rollback.is_some();
-        sql.reversible || is_in_place || self.follows_rows() || sql.stays_open || is_way_back
+        sql.reversible || is_in_place || self.follows_rows() || is_way_back
     }
 
     /// Whether `--prepare` or `--stage` ends the run before its files take effect.

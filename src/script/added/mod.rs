@@ -6,11 +6,13 @@
 
 mod cascade;
 mod copy;
+mod earlier;
 mod guard;
 mod values;
 
 use rusqlite::Connection;
 
+pub use self::earlier::can_leave_open_group;
 pub use self::guard::Guard;
 use crate::analyse::rehearse::statements;
 use crate::db::foreign_keys::ForeignKey;

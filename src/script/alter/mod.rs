@@ -133,7 +133,8 @@ pub(crate) fn clean_up(runner: &mut Runner<'_, '_>) -> Result<()> {
     if !runner.ledger.is_altering() {
         return Ok(());
     }
-    cutover::complete_log(runner)?;
+    cutover::earlier::preserve_former_rows(runner)?;
+    cutover::discard(runner)?;
     numbering::remove_all(runner)?;
     set_altering(runner, false)
 }

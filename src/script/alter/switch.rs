@@ -14,8 +14,8 @@ use crate::statement::ledger::cutover::prefix;
 
 /// What would run under a long lock. A rehearsal of the switch runs it too, and rolls that back.
 pub(crate) trait LockedStep {
-    /// Whether it writes rows that a rollback must be able to restore.
-    fn keeps_undo(&self) -> bool {
+    /// Whether it writes rows. The file then gives up its undo log in the switch.
+    fn writes_rows(&self) -> bool {
         false
     }
 
@@ -68,8 +68,8 @@ impl Switch<'_> {
 }
 
 impl Substitute for Switch<'_> {
-    fn keeps_undo(&self) -> bool {
-        self.locked.keeps_undo()
+    fn writes_rows(&self) -> bool {
+        self.locked.writes_rows()
     }
 
     fn begin(&self, runner: &mut Runner<'_, '_>) -> Result<()> {

@@ -12,7 +12,7 @@ use super::analyse::survey::Survey;
 use super::special::counters::Counters;
 use super::special::{assigned_ids, inherited_indexes, instant, utf16};
 use super::state::{
-    self, CopyProgress, Rollback, Scope, State, UnchangedIndexes, VERSION, VERSION_WITHOUT_MARKS,
+    self, CopyProgress, Scope, State, UnchangedIndexes, VERSION, VERSION_WITHOUT_MARKS,
 };
 use super::tables::CutoverTables;
 use super::verify::drift;
@@ -52,9 +52,6 @@ pub(super) fn initial_state(
     scope: Scope,
 ) -> State {
     let (plan, options) = (&survey.plan, runner.job.options);
-    let is_undoable = scope == Scope::File
-        && !runner.ledger.closes_with(steps)
-        && crate::locked::can_roll_back_after(&runner.ledger, steps);
     State {
         version: if plan.unread.is_empty() { VERSION_WITHOUT_MARKS } else { VERSION },
         scope,
@@ -65,7 +62,6 @@ pub(super) fn initial_state(
         takes_shortcut: plan.takes_shortcut(),
         tables: plan.tables(),
         open_ids: Some(BTreeSet::new()),
-        rollback: if is_undoable { Rollback::UntilClose } else { Rollback::UntilSwitch },
         indexes: inherited_indexes::choose(&runner.ledger, options),
         preparing_token: options.sql.prepare.then(|| runner.job.session.token()),
         ..State::default()
@@ -81,10 +77,7 @@ pub(super) fn begin_or_continue<'c>(
     initial: State,
 ) -> Result<Begun<'c>> {
     if let Some(stored) = runner.ledger.cutover() {
-        // Copies may have fingerprints that nobody needs any more, but must not lack those that are needed.
-        let has_fingerprints =
-            stored.rollback == Rollback::UntilClose || initial.rollback == Rollback::UntilSwitch;
-        let is_same = stored.is_open() && stored.digest == initial.digest && has_fingerprints;
+        let is_same = stored.is_open() && stored.digest == initial.digest;
         let conn = runner.job.conn();
         let is_usable = is_same
             && tables.is_intact(conn)?
@@ -139,7 +132,7 @@ fn continue_stored(
     let version = runner.job.session.schema_version();
     state::update(runner, |stored| {
         drift::distrust_after_change(stored, version);
-        (stored.rollback, stored.preparing_token) = (initial.rollback, initial.preparing_token);
+        (stored.has_fingerprints, stored.preparing_token) = (false, initial.preparing_token);
         if initial.indexes == UnchangedIndexes::Built {
             stored.disinherit();
         }

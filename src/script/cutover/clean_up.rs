@@ -24,12 +24,6 @@ fn helper_indexes(conn: &Connection, prefix: &str) -> Result<Vec<String>, DbErro
 
 /// Removes everything: a cut-over that has not switched leaves no trace, and one that has can no longer be rolled back.
 pub(crate) fn discard(runner: &mut Runner<'_, '_>) -> Result<()> {
-    if !runner.ledger.undo.table_ends.is_empty() {
-        runner.transact(|_, ledger| {
-            ledger.undo.table_ends.clear();
-            Ok(())
-        })?;
-    }
     let Some(state) = runner.ledger.cutover() else { return Ok(()) };
     if state.is_open() || state.undo.is_some() {
         runner.transact(|conn, ledger| Ok(begin_to_discard(conn, ledger)?))?;

@@ -9,7 +9,7 @@
 //! | [`catch_up`] | computes the rows again that logged writes affect |
 //! | [`verify`] | compares the copies with the file in one go, or else with a second computation |
 //! | [`switch`] | runs the file's schema statements on empty tables, and gives those the b-trees of the copies |
-//! | [`clean_up`], [`undo`] | remove the former rows, or turn them into an undo log |
+//! | [`clean_up`] | removes the former rows |
 //!
 //! | shared by the stages | what it does |
 //! |---|---|
@@ -19,6 +19,7 @@
 //! | [`related`] | tells the check of a way back which source rows belong together |
 //! | [`shortcut`] | says when a table may be read instead of copied |
 //! | [`setback`] | says why the stages must begin again |
+//! | [`earlier`] | rolls back the open cut-overs of earlier releases |
 //! | [`special`] | assigned ids, counters, inherited indexes, search indexes and UTF-16 |
 //!
 //! Until the switch no table of the application is written, and no constraint of the file can make its statements fail.
@@ -29,6 +30,7 @@ pub(crate) mod blob_handles;
 mod catch_up;
 mod clean_up;
 mod copy;
+pub(crate) mod earlier;
 mod pace;
 mod related;
 mod run;
@@ -39,10 +41,10 @@ mod special;
 mod state;
 mod switch;
 mod tables;
-mod undo;
 mod verify;
 
 pub(crate) use self::state::prefix;
+pub use analyse::disk::LACK_OF_DISK;
 pub(crate) use analyse::survey::Survey;
 pub(crate) use analyse::survey::with_wal;
 pub(crate) use clean_up::abandon;
@@ -55,9 +57,3 @@ pub(crate) use state::{Stage, State};
 pub(crate) use switch::substitute::{Prepared, Substitute, while_empty};
 pub(crate) use tables::activity::Activity;
 pub(crate) use tables::write_log::backlog;
-pub(crate) use undo::complete_log;
-pub(super) use undo::{
-    Moved, Updates, check_rowids, check_rows_are_known, check_successors, complete_log_at_once,
-    describe_renumbering, follow_inserted, has_written_copies, list_inserted, list_renumbered,
-    realign, rollback_obstacle,
-};

@@ -15,7 +15,7 @@ use super::slice::{SliceRunner, blame};
 use super::special::{
     assigned_ids, dangling, inherited_indexes, instant, kept_records, search_index,
 };
-use super::state::{self, Rollback, Scope, Stage, Verification};
+use super::state::{self, Scope, Stage, Verification};
 use super::switch::substitute::Substitute;
 use super::switch::{self, Around};
 use super::tables::CutoverTables;
@@ -170,10 +170,7 @@ fn attempt(
     let equipment = runner.ledger.equipment(runner.job.options);
     runner.route(false)?;
     let scope = if around.is_some() { Scope::Rebuild } else { Scope::File };
-    let mut initial = begin::initial_state(runner, survey, steps, &equipment, scope);
-    if substitute.is_some_and(Substitute::keeps_undo) {
-        initial.rollback = Rollback::UntilClose;
-    }
+    let initial = begin::initial_state(runner, survey, steps, &equipment, scope);
     let tables = CutoverTables::new(file.plan, &runner.ledger, &initial);
     let outcome =
         begin::begin_or_continue(runner, file, survey, &tables, initial).and_then(|begun| {

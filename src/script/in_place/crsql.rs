@@ -155,8 +155,7 @@ fn run_unit(runner: &mut Runner<'_, '_>, unit: &Unit<'_>, steps: &[Step]) -> Res
     let way = online::choose(runner.job.conn(), unit, needed, options)?;
     let mut why = if let UnitWay::Locked(why) = &way { why.clone() } else { None };
     if let UnitWay::Online(changes) = &way {
-        let is_undoable = locked::can_roll_back_after(&runner.ledger, unit.steps);
-        let locked = UnitInSwitch { unit, changes, wanted, migration, options, is_undoable };
+        let locked = UnitInSwitch { unit, changes, wanted, migration, options };
         // Another migration may have begun to derive from a column while its table was copied.
         if runner.ledger.is_altering() {
             locked.check_sources(runner.job.conn())?;

@@ -23,7 +23,9 @@ use crate::migration::Migration;
 use crate::migration::script::Upkeep;
 use crate::reversible::keeping_statistics;
 use crate::runner::Runner;
+use crate::runner::log::kept::KEPT;
 use crate::runner::reading::Reading;
+use crate::statement::history;
 
 /// The pages that one transaction of `incremental_vacuum` frees.
 const PAGES_PER_STEP: u64 = 128;
@@ -40,6 +42,7 @@ pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<()> {
         let Some(upkeep) = step.upkeep() else { continue };
         runner.route(false)?;
         runner.job.turn()?;
+        give_up_undo_data(runner)?;
         let is_postponed = step.position < runner.ledger.done.len();
         let warning = match run_one(runner, step, upkeep) {
             // A later statement of the file has renamed or dropped what it names.
@@ -64,6 +67,22 @@ pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Frees the undo data of a file that closes, once only its maintenance is left. A `VACUUM` would copy that data.
+fn give_up_undo_data(runner: &mut Runner<'_, '_>) -> Result<()> {
+    let (migration, options, ledger) = (runner.job.migration, runner.job.options, &runner.ledger);
+    if !ledger.settings.closes || ledger.done.is_empty() || !ledger.has_only_maintenance(migration)
+    {
+        return Ok(());
+    }
+    if ledger.settings.keeps_undo {
+        runner.transact(|conn, ledger| {
+            (ledger.settings.keeps_undo, ledger.verified) = (false, 0);
+            history::complete(conn, migration, options)
+        })?;
+    }
+    runner.delete_in_batches(&runner.ledger.table("undo"), &format!("position <> {KEPT}"))
 }
 
 fn is_missing(error: &DbError) -> bool {
@@ -204,8 +223,7 @@ fn free_pages(runner: &mut Runner<'_, '_>, pages: Option<u64>) -> Result<()> {
 /// Warns that old values, which are deleted only later, keep a file from shrinking.
 fn why_file_stays_large(runner: &Runner<'_, '_>) -> Result<Option<String>> {
     let (conn, ledger) = (runner.job.conn(), &runner.ledger);
-    let former = ledger.cutover().map_or(0, crate::statement::ledger::cutover::State::kept_bytes);
-    let kept = ledger.summarise_log(conn)?.1 + former;
+    let kept = ledger.summarise_log(conn)?.1;
     let matters =
         ledger.settings.keeps_undo && kept >= (db::used_bytes(conn)? / 10).max(NEGLIGIBLE_BYTES);
     Ok(matters.then(|| format!(

@@ -2,12 +2,11 @@
 
 use super::sample::Sample;
 use super::timing::{Stopwatch, sorting_factor};
-use super::trial::scaled;
 use super::written::{built_indexes, by_copy, by_search_copy, seconds_in_order};
 use crate::analyse::rehearse::Step;
 use crate::cutover::Survey;
 use crate::db::quote::ident;
-use crate::db::{self, DbError, Doing, Sql, Table};
+use crate::db::{self, DbError, Doing, Table};
 use crate::job::report::planned::{IndexWays, StatementPlan};
 use crate::locked::estimate::ratio;
 use crate::migration::script::Ddl;
@@ -24,8 +23,6 @@ const CHECK_FACTOR: f64 = 1.0;
 const LOADED_MAX: f64 = 20.0;
 /// The least of so many measurements counts: each takes about a millisecond, and any other process can lengthen it.
 const MEASUREMENTS: u32 = 3;
-/// What a fingerprint takes in its table, without its key.
-const FINGERPRINT_BYTES: u32 = 16;
 
 /// Gives the statement that fills a copy the time and the bytes of that copy. The others that write it get no bytes, and
 /// only their seconds of `computing`. `sample` is as the file leaves it. Without the `survey` of a cut-over, only its rebuilds copy.
@@ -95,28 +92,6 @@ pub(super) fn charge_copies(
         planned[at].bytes_written_beside_writers += bytes + bytes / 4;
     }
     Ok(in_parts)
-}
-
-/// Adds the fingerprints of the copied rows, which a rollback needs: a table with the key and a hash of each.
-/// Returns their size.
-pub(super) fn charge_fingerprints(
-    sample: &Sample,
-    survey: &Survey,
-    planned: &mut [StatementPlan],
-) -> Result<u64, DbError> {
-    let mut stored = 0;
-    for (name, at, _) in survey.copied() {
-        let Ok(table) = Table::read_to_index(&sample.conn, name) else { continue };
-        let key = table.scan.terms.iter().map(|term| format!("octet_length({})", term.sql));
-        let key = crate::db::quote::chain(key, " + ");
-        let sql =
-            format!("SELECT coalesce(sum({key} + {FINGERPRINT_BYTES}), 0) FROM {}", table.sql());
-        let bytes = scaled(sample.conn.value("measure the sample", &sql, [])?, sample.scale(name));
-        planned[at].bytes_written += 2 * bytes;
-        planned[at].bytes_written_beside_writers += 2 * bytes;
-        stored += bytes;
-    }
-    Ok(stored)
 }
 
 /// The seconds in which `SQLite` would copy the rows of a real table in memory, and build its indexes.

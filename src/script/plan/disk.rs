@@ -71,10 +71,9 @@ impl Footprint {
         sample: &Sample,
         survey: &Survey,
         planned: &[StatementPlan],
-        fingerprint_bytes: u64,
     ) -> Result<Self, DbError> {
         let (conn, plan, inherited) = (&sample.conn, &survey.plan, survey.inherited_indexes());
-        let (mut rows, mut indexes, mut computed_whole) = (fingerprint_bytes, Vec::new(), 0);
+        let (mut rows, mut indexes, mut computed_whole) = (0, Vec::new(), 0);
         for copy in &plan.copies {
             let (scale, tables, built) = if let Ok(table) = Table::read_to_index(conn, &copy.name) {
                 let built = built_indexes(conn, &table, &inherited)?;
@@ -210,22 +209,17 @@ impl<'s> Stages<'s> {
             && let Ok(survey) = rebuild::plan(self.live, &self.ledger, tried_steps, self.options)
         {
             self.footprints.fill(Footprint::default());
-            self.footprints[0] = Footprint::of_cut_over(sample, &survey, &[], 0)?;
+            self.footprints[0] = Footprint::of_cut_over(sample, &survey, &[])?;
         }
         Ok(())
     }
 
     /// The estimate, once all statements have run on `sample`.
-    pub fn peak(
-        self,
-        sample: &Sample,
-        planned: &[StatementPlan],
-        fingerprint_bytes: u64,
-    ) -> Result<u64, DbError> {
+    pub fn peak(self, sample: &Sample, planned: &[StatementPlan]) -> Result<u64, DbError> {
         let mut stages = match self.decision {
             Decision::InPlace { .. } | Decision::Maintenance { .. } => self.footprints,
             Decision::CutOver { survey, .. } if !survey.plan.is_trivial() => {
-                vec![Footprint::of_cut_over(sample, survey, planned, fingerprint_bytes)?]
+                vec![Footprint::of_cut_over(sample, survey, planned)?]
             }
             _ => vec![Footprint::at_once(self.live, &self.footprints)?],
         };

@@ -239,12 +239,7 @@ fn plan_file(
     let threads = crate::job::threads(options.tuning.threads);
     let in_parts =
         copies::charge_copies(sample, (steps, &computing, threads), &mut plan.statements, survey)?;
-    let undoable = survey
-        .filter(|_| ledger.can_roll_back() && !options.sql.no_undo && !ledger.closes_with(steps));
-    let fingerprints = undoable.map_or(Ok(0), |survey| {
-        copies::charge_fingerprints(sample, survey, &mut plan.statements)
-    })?;
-    plan.disk_bytes = stages.peak(sample, &plan.statements, fingerprints)?;
+    plan.disk_bytes = stages.peak(sample, &plan.statements)?;
     for planned in &plan.statements {
         plan.seconds += planned.seconds;
         plan.bytes_written += planned.bytes_written;

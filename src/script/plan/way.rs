@@ -53,8 +53,8 @@ impl Tried<'_> {
             Decision::InPlace { .. } | Decision::Maintenance { .. } => self.in_place(plan)?,
             Decision::CutOver { survey, .. } => {
                 self.cut_over(survey, in_parts, plan);
-                // A file that can still be rolled back keeps its former tables.
-                if !self.options.keep_file_open() || plan.point_of_no_return.is_some() {
+                // A reversible file keeps its former tables.
+                if !self.options.sql.reversible {
                     let bytes = super::written::by_clearing(self.conn, self.steps, survey)?;
                     plan.bytes_written += bytes;
                     plan.bytes_written_beside_writers += bytes;

@@ -5,7 +5,6 @@ mod dependents;
 mod guard;
 mod indexes;
 mod long_drop;
-mod moved;
 mod records;
 mod replaced;
 mod replay;
@@ -20,7 +19,7 @@ use rusqlite::Connection;
 
 use self::replay::Leeway;
 use crate::analyse::Verb;
-use crate::cutover::Moved;
+use crate::cutover::earlier;
 use crate::db::{self, DbError};
 use crate::job::Job;
 use crate::job::diagnosis::Class;
@@ -40,7 +39,6 @@ use crate::runner::replicated::{removal, warn_of_stale_connections};
 use crate::seal::seal_rolled_back;
 use crate::statement::ledger::Ledger;
 use crate::statement::ledger::note::Note;
-use crate::statement::ledger::way::Way;
 
 /// The rows that stay which the result names; `--left` lists all.
 const EXAMPLES: usize = 10;
@@ -50,30 +48,24 @@ pub(crate) fn rollback_obstacle(
     conn: &Connection,
     ledger: &Ledger,
 ) -> Result<Option<String>, DbError> {
-    find_obstacle(conn, ledger, &[])
-}
-
-/// The same for a rollback that will find the rows of the tables `realigned` again.
-fn find_obstacle(
-    conn: &Connection,
-    ledger: &Ledger,
-    realigned: &[String],
-) -> Result<Option<String>, DbError> {
     if let Some(line) = ledger.undo.dropped_at {
         return Ok(Some(format!(
             "its statement in line {line} has dropped a table or a column, or edited sqlite_schema"
         )));
     }
     if !ledger.settings.keeps_undo {
-        return Ok(Some("it ran with --no-undo".to_owned()));
+        let why = if ledger.has_had_cut_over() {
+            "it has taken effect, and keeps no old values"
+        } else {
+            "it ran with --no-undo"
+        };
+        return Ok(Some(why.to_owned()));
     }
     if let Some(table) = ledger.missing_table(conn)? {
         return Ok(Some(format!("table {table} was dropped")));
     }
-    why_renumbered(conn, ledger)?.map_or_else(
-        || crate::cutover::rollback_obstacle(conn, ledger, realigned),
-        |why| Ok(Some(why)),
-    )
+    why_renumbered(conn, ledger)?
+        .map_or_else(|| earlier::rollback_obstacle(conn, ledger), |why| Ok(Some(why)))
 }
 
 /// Why the rowids in the undo log no longer tell which row is which.
@@ -83,7 +75,10 @@ fn why_renumbered(conn: &Connection, ledger: &Ledger) -> Result<Option<String>, 
         if let Some(table) = tables.fitting(conn, shape)?
             && rowids::was_renumbered(conn, ledger, shape, &table)?
         {
-            return Ok(Some(crate::cutover::describe_renumbering(&table.name)));
+            return Ok(Some(format!(
+                "a rebuild, a VACUUM or a restored dump may have renumbered the rows of {}",
+                db::quote::ident(&table.name)
+            )));
         }
     }
     Ok(None)
@@ -106,12 +101,7 @@ fn check(conn: &Connection, id: &str, phase: Option<Phase>, ledger: Option<&Ledg
         {
             None
         }
-        (_, Some(ledger)) => match rollback_obstacle(conn, ledger)? {
-            Some(_) if ledger.can_roll_back() && ledger.missing_table(conn)?.is_none() => {
-                find_obstacle(conn, ledger, &rowids::list_realignable(conn, ledger)?)?
-            }
-            why => why,
-        },
+        (_, Some(ledger)) => rollback_obstacle(conn, ledger)?,
         (_, None) => {
             (!ChangeRow::of(conn, id)?.is_empty()).then(|| "its undo log was dropped".to_owned())
         }
@@ -120,16 +110,6 @@ fn check(conn: &Connection, id: &str, phase: Option<Phase>, ledger: Option<&Ledg
         let remedy = format!(
             "restore a backup, or undo it with a new file; `dotfill forget {id} --db FILE` ends it and keeps the rows as they are"
         );
-        if let Some(ledger) = ledger.filter(|one| one.can_roll_back())
-            && ledger.missing_table(conn)?.is_none()
-        {
-            crate::cutover::check_rowids(conn, id, ledger)?;
-            if ledger.way() == Some(Way::CutOver)
-                && why_renumbered(conn, ledger)?.as_ref() == Some(&why)
-            {
-                return Err(Class::Blocked.no_rollback(id, &why, remedy));
-            }
-        }
         return Err(Class::Refused.no_rollback(id, &why, remedy));
     }
     let Some(ledger) = ledger else {
@@ -181,6 +161,7 @@ pub fn rollback(job: &mut Job<'_>, make_way: MakeWay, cleared: &mut Cleared) -> 
             unrestored::check_recorded(job.conn(), id, &ledger)?;
             triggers::check(job, &ledger)?;
         }
+        earlier::check_rows_are_known(job.conn(), id, &ledger)?;
         let mut runner = Runner::new(job, ledger)?;
         runner.retry_on_schema_change(crate::runner::aside::discard)?;
         if runner.ledger.has_reserved_columns() {
@@ -219,14 +200,17 @@ fn replay_log(
     let is_replicated = ChangeRow::of(runner.job.conn(), id)?
         .iter()
         .any(|change| change.counters.change_records_written > 0);
-    look_at_later_writes(runner, phase)?;
+    if phase == Some(Phase::RolledBack) {
+        runner
+            .transact(|conn, ledger| Ok(ledger.forget_notes(conn, &[Note::Inserted], None)?))?;
+    }
     let continues_alter = phase == Some(Phase::RollingBack) && runner.ledger.is_altering();
-    // Where keys have moved, the replay completes the log in its one transaction, which cannot be replicated.
-    if runner.ledger.cutover().is_some()
-        && !continues_alter
-        && (is_replicated || Moved::all(runner.job.conn(), id, &runner.ledger)?.is_empty())
-    {
-        runner.retry_on_schema_change(crate::cutover::complete_log)?;
+    if runner.ledger.cutover().is_some() && !continues_alter {
+        runner.retry_on_schema_change(|runner| {
+            earlier::list_inserted(runner)?;
+            earlier::complete_log(runner)?;
+            crate::cutover::discard(runner)
+        })?;
         check(runner.job.conn(), id, phase, Some(&runner.ledger))?;
     }
     // Refused before the first write if it cannot be replicated.
@@ -272,22 +256,6 @@ pub fn finish_way_back(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
     let file = (runner.job.migration, runner.job.options);
     runner.job.session.transact_again(|conn| Ok(seal_rolled_back(conn, file)?))?;
     Ok(list_left(runner.job.conn(), &runner.ledger, cleared)?)
-}
-
-/// After a switch: stops if a row that the application has written is unknown, and lists those that it has inserted.
-pub(crate) fn look_at_later_writes(
-    runner: &mut Runner<'_, '_>,
-    phase: Option<Phase>,
-) -> Result<()> {
-    if phase == Some(Phase::RolledBack) {
-        runner
-            .transact(|conn, ledger| Ok(ledger.forget_notes(conn, &[Note::Inserted], None)?))?;
-    }
-    runner.retry_on_schema_change(|runner| {
-        crate::cutover::check_rows_are_known(runner.job.conn(), runner.job.id(), &runner.ledger)?;
-        crate::cutover::check_successors(runner)?;
-        crate::cutover::list_inserted(runner)
-    })
 }
 
 fn list_left(conn: &Connection, ledger: &Ledger, cleared: &mut Cleared) -> Result<(), DbError> {

@@ -3,7 +3,7 @@
 //!
 //! After an obstacle the rest of that statement is undone, and no earlier one: those may rely on what is missing.
 //!
-//! The log of a cut-over is ordered by table, not by statement, so an entry may wait for one that is undone later: an inserted
+//! The log of an earlier release's cut-over is ordered by table, not by statement, so an entry may wait for one that is undone later: an inserted
 //! parent for the update of its child. Such entries are kept, and tried again before the schema changes and at the end.
 
 mod columns;
@@ -22,11 +22,11 @@ use self::outline::Outline;
 use self::statement::Meter;
 use super::replaced::replacements;
 use super::restore::{Cycles, Restorer};
-use super::{moved, unique};
+use super::unique;
 use crate::alter;
 use crate::analyse::rehearse::statements;
 use crate::connection::set_foreign_keys;
-use crate::cutover::{Moved, Prepared};
+use crate::cutover::Prepared;
 use crate::db::quote::{ident, shown};
 use crate::db::{self, DbError, Sql};
 use crate::job::btree::{self, LargeIndexes};
@@ -95,7 +95,6 @@ struct Replay<'r> {
     replacements: HashSet<i64>,
     /// The records of added columns that the application is known to have written.
     written: HashSet<i64>,
-    moved: Vec<Moved>,
     /// Whether the whole log is undone in one transaction.
     is_atomic: bool,
     /// Whether a replaced [`unique`] index returns before the rows.
@@ -137,12 +136,10 @@ pub(super) fn undo_all(
     let (id, conn) = (runner.job.id(), runner.job.conn());
     let inverses = Inverse::all(conn, &runner.ledger)?;
     let replacements = replacements(&inverses);
-    let moved = Moved::all(conn, id, &runner.ledger)?;
     let is_unchecked = unique::has_unchecked_state(conn, &runner.ledger, &inverses)?;
-    let is_atomic = !moved.is_empty()
-        || (!replacements.is_empty() || is_unchecked)
-            && matches!(runner.route, Route::Local)
-            && !runner.ledger.has_kept(conn)?;
+    let is_atomic = (!replacements.is_empty() || is_unchecked)
+        && matches!(runner.route, Route::Local)
+        && !runner.ledger.has_kept(conn)?;
     let file = statements(runner.job.migration);
     let restorer = Restorer::new(conn, &runner.ledger, file, leeway != Leeway::Overwrite)?;
     let total = ChangeRow::rows_written(conn, id)?;
@@ -156,7 +153,6 @@ pub(super) fn undo_all(
         owners,
         replacements,
         written: HashSet::new(),
-        moved,
         is_atomic,
         restores_indexes_first: !is_unchecked,
         hides_exchanges: runner.ledger.has_had_cut_over()
@@ -225,8 +221,6 @@ fn begin(conn: &Connection, ledger: &mut Ledger, id: &str, keeps_logs: bool) -> 
     if keeps_logs { write_logs::keep_usable(conn, ledger) } else { ledger.stop_tracking(conn) }?;
     (ledger.settings.follows, ledger.undo.is_blocked, ledger.undo.inherited_rows) =
         (false, false, 0);
-    // Restored rows would pass for inserted ones.
-    ledger.undo.table_ends.clear();
     ledger.drop_pins(conn)?;
     crate::runner::replicated::drop_redirects(conn, ledger)?;
     Restorer::forget_stays(conn, ledger, u64::MAX)?;
@@ -395,10 +389,10 @@ impl Replay<'_> {
     /// Undoes the whole log in one transaction; returns the rows that were restored.
     fn undo_at_once(&mut self, runner: &mut Runner<'_, '_>, rows: u64) -> Result<u64> {
         if rows > ROWS_UNNOTICED {
-            let cause = match () {
-                () if !self.moved.is_empty() => "changed the keys of parent rows",
-                () if self.replacements.is_empty() => "replaced a unique index",
-                () => "replaced a table or a column",
+            let cause = if self.replacements.is_empty() {
+                "replaced a unique index"
+            } else {
+                "replaced a table or a column"
             };
             runner.job.monitor.warn(&format!(
                 "the file has {cause}, so its {rows} rows are rolled back in one transaction; \
@@ -408,9 +402,6 @@ impl Replay<'_> {
         runner.job.turn()?;
         let limit = Limit { rows: u64::MAX, time: Duration::MAX, may_wait: true };
         let done = runner.transact(|conn, ledger| {
-            if !self.moved.is_empty() {
-                moved::prepare(conn, self.id, ledger, &self.moved)?;
-            }
             begin(conn, ledger, self.id, false)?;
             let mut restored = 0;
             loop {
@@ -442,7 +433,6 @@ impl Replay<'_> {
                     return Err(self.blocked(&obstacle));
                 }
             }
-            moved::check_restored(conn, self.id, ledger, &self.moved)?;
             Ok(restored)
         });
         match done {
@@ -495,7 +485,6 @@ impl Replay<'_> {
                 return Err(self.blocked(&format!("{missing} was dropped or renamed")));
             }
         }
-        self.restorer.find_lost_parents(conn, ledger)?;
         if !self.enforces_foreign_keys(ledger, record, &block) {
             self.restorer.find_absent_parents(conn, ledger)?;
         }

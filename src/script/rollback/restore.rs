@@ -6,12 +6,11 @@ mod locate;
 mod marked;
 mod mutual;
 mod orphans;
-mod parents;
 mod row;
 mod statements;
 mod vacancies;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use rusqlite::Connection;
@@ -20,7 +19,6 @@ pub(super) use self::cycles::Cycles;
 use self::holders::Holders;
 use self::locate::{Found, How};
 use self::orphans::AbsentParents;
-use self::parents::Parent;
 use self::row::Row;
 use self::statements::{StatementCache, Statements};
 pub(super) use self::vacancies::Vacancy;
@@ -48,6 +46,9 @@ const REPLACED: &str = "replaced";
 
 const WHAT: &str = "restore a row";
 const LOST_PARENT: &str = "the row that it refers to was not restored";
+
+/// A parent, as [`lost_parent`] names it.
+type Parent = (String, String);
 
 /// Why an entry is not undone.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,8 +89,6 @@ pub(super) struct Restorer {
     copies: Copies,
     holders: Holders,
     sets: RestorableSets,
-    /// The parents that the pending records will not restore; `None` until those are read.
-    lost_parents: Option<HashSet<Parent>>,
     /// `None` if no orphans are looked for.
     absent_parents: Option<AbsentParents>,
     /// Whether the list may have notes; `None` until that is looked up.
@@ -121,7 +120,6 @@ impl Restorer {
             copies: Copies::new(conn, file)?,
             holders: Holders::default(),
             sets: RestorableSets::read(conn)?,
-            lost_parents: None,
             absent_parents: None,
             has_notes: None,
             recogniser: Recogniser::new(conn, ledger)?,
@@ -134,7 +132,7 @@ impl Restorer {
 
     pub fn read_schema_again(&mut self, conn: &Connection) -> Result<(), DbError> {
         (self.tables, self.foreign_keys) = (Tables::default(), ForeignKey::all(conn)?);
-        (self.holders, self.lost_parents) = (Holders::default(), None);
+        self.holders = Holders::default();
         (self.absent_parents, self.deferring) = (None, mutual::list_deferring(conn)?);
         (self.rebuilt, self.readers) = (HashMap::new(), HashMap::new());
         self.sets = RestorableSets::read(conn)?;
@@ -263,9 +261,6 @@ impl Restorer {
         }
         if let Some(stay) = self.doubt(&row, (block, entry), &found)? {
             return Ok(Restored::No(stay));
-        }
-        if self.awaits_parent(conn, (shape, old), key)? {
-            return Ok(Restored::NotYet(Stay::Overtaken(LOST_PARENT.to_owned())));
         }
         if self.would_be_orphan(conn, (shape, old), key)? {
             return Ok(Restored::NotYet(Stay::Overtaken(marked::DELETED_PARENT.to_owned())));
@@ -431,7 +426,7 @@ impl Restorer {
         let moves_keys = self.changes_parent_key(shape) && !self.foreign_keys.iter().any(is_own);
         if moves_keys && let Some(statements) = self.statements_for(conn, shape)? {
             let row = Row::new(conn, &statements, old, &self.foreign_keys);
-            lost.extend(row.former_parents(&entry.key, false)?);
+            lost.extend(row.former_parents(&entry.key)?);
         }
         for parent in lost {
             self.add_note(conn, ledger, Note::LostParent, &parent, "")?;

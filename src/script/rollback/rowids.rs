@@ -2,17 +2,13 @@
 //!
 //! A [rebuild](crate::runner::log::rebuilds) counts as a `VACUUM` here.
 //! The table has an [anchor](crate::statement::ledger::anchors) while the file or its rollback runs. If its rows were renumbered
-//! before, the fingerprints of a cut-over find them again.
-//!
-//! An overwritten row next to a deleted one then stays, and is listed as inserted. Without a copy,
-//! and for a restored dump, the rollback refuses and changes nothing. What a rollback has kept of
+//! before, the rollback refuses and changes nothing. What a rollback has kept of
 //! such a table then stays in the log of the next run, and is listed under its former rowid.
 
 use rusqlite::Connection;
 
 use super::why_renumbered;
 use crate::analyse::Verb;
-use crate::cutover;
 use crate::db::schema::Objects;
 use crate::db::{DbError, KeyKind, Table, witness};
 use crate::job::diagnosis::Class;
@@ -23,16 +19,6 @@ use crate::runner::log::block::{Block, Shape, Tables, vacant_key};
 use crate::runner::log::schema_undo::Inverse;
 use crate::statement::key::Key;
 use crate::statement::ledger::Ledger;
-
-/// The renumbered tables whose rows can be found again, because no undo record has their former rowids yet.
-pub(super) fn list_realignable(conn: &Connection, ledger: &Ledger) -> Result<Vec<String>, DbError> {
-    let mut tables = cutover::list_renumbered(conn, ledger)?;
-    if !tables.is_empty() {
-        let logged = ledger.logged_shapes(conn)?;
-        tables.retain(|table| !logged.iter().any(|shape| shape.table.eq_ignore_ascii_case(table)));
-    }
-    Ok(tables)
-}
 
 /// Runs `rollback` while the tables have anchors. Those stay if it is interrupted, or fails after it has begun.
 pub(super) fn with_anchors(
@@ -60,10 +46,6 @@ pub(super) fn with_anchors(
 }
 
 fn anchor_all(runner: &mut Runner<'_, '_>) -> Result<()> {
-    for table in list_realignable(runner.job.conn(), &runner.ledger)? {
-        cutover::realign(runner, &table)?;
-    }
-    cutover::follow_inserted(runner)?;
     let (conn, ledger, mut due) = (runner.job.conn(), &runner.ledger, Vec::new());
     for table in list_named_by_rowid(conn, ledger)? {
         if !ledger.anchors(conn).on_table(&table).exists()?

@@ -31,6 +31,14 @@ pub(super) fn created_by(inverse: &Inverse) -> Option<(&str, CreateIndex<'_>)> {
     Some((sql, CreateIndex::parse(sql).filter(|index| index.is_unique)?))
 }
 
+/// Whether `index` is unique, and its table lacks a former unique index that `undos` have yet to create. It must then stay
+/// until its turn, or the application could store duplicates meanwhile.
+pub(super) fn is_last_guard(undos: &[(i64, Inverse)], index: &Object) -> bool {
+    let mut former = undos.iter().filter_map(|(_, inverse)| created_by(inverse));
+    CreateIndex::parse(index.definition()).is_some_and(|own| own.is_unique)
+        && former.any(|(_, former)| former.table.eq_ignore_ascii_case(&index.table))
+}
+
 /// The indexes that the one which record `id` drops has replaced: unique ones that share a column with it.
 pub(super) fn list_replaced<'u>(
     conn: &Connection,

@@ -44,10 +44,10 @@ use serde::{Deserialize, Serialize};
 
 use self::digests::Digests;
 pub(crate) use self::forms::Current;
-use self::forms::{TableEnd, WriteLog};
+use self::forms::WriteLog;
 pub(crate) use self::stage::{Records, Stage};
 use self::way::{Recorded, Way};
-use crate::analyse::rehearse::{Start, Step};
+use crate::analyse::rehearse::{Start, Step, statements};
 use crate::connection::Equipment;
 use crate::db::witness;
 use crate::db::{self, DbError, Doing, KeyKind, Sql, SqliteVersion, Table};
@@ -55,12 +55,13 @@ use crate::job::application::sqlite_version;
 use crate::job::options::RunOptions;
 use crate::job::report::FillMethod;
 use crate::job::triggers;
-use crate::migration::script::Ddl;
+use crate::migration::Migration;
+use crate::migration::script::{Action, Ddl};
 
 /// The tables that every file has, without their number.
 const TABLES: [&str; 6] = ["undo", "staged", "answers", "left", "rowids", "indexed_rowids"];
 
-pub(crate) const UNDO_COLUMNS: &str = "id INTEGER PRIMARY KEY, position INTEGER, kind TEXT, \
+const UNDO_COLUMNS: &str = "id INTEGER PRIMARY KEY, position INTEGER, kind TEXT, \
     foreign_keys INTEGER, undone INTEGER DEFAULT 0, hash BLOB, data BLOB";
 
 /// What a database keeps of one SQL file.
@@ -86,8 +87,6 @@ pub(crate) struct Ledger {
     pub is_exact_purge: bool,
     /// See [`crate::runner::conflicts::virtual_tables`].
     pub virtual_digests: BTreeMap<String, String>,
-    /// Only earlier releases set it: the statement whose bulk fill they had begun without success, and how often.
-    pub fill_attempts: Option<(usize, u32)>,
     /// The position of the last `'optimize'` that has begun to merge its search index.
     pub merging: Option<usize>,
     /// How the last statements that update large tables store their rows, by their positions. It is only shown.
@@ -144,9 +143,8 @@ pub(crate) struct Owed {
 pub(crate) struct UndoFacts {
     /// The line of the first statement that has dropped a column, or a table that the file has not created.
     pub dropped_at: Option<usize>,
-    /// A parent whose rows a cut-over may have given each other's keys, if more statements have run since.
-    pub moved_parent: Option<String>,
-    pub table_ends: Vec<TableEnd>,
+    /// A table whose former rows, kept by an earlier release's switch, could not be matched when more statements ran.
+    pub doubtful_table: Option<String>,
     /// The tables that the file has created, by their latest names.
     pub created: Vec<Created>,
     /// Empty in a cut-over, whose switch treats new columns like any other, as its copies do.
@@ -360,12 +358,17 @@ impl Ledger {
         self.settings.closes || options.close
     }
 
-    /// Whether `steps`, which are all that are left and take effect together, complete a file that then closes.
-    /// A check that runs afterwards can still fail, so the file must remain undoable until then.
-    pub(crate) fn closes_with(&self, steps: &[Step]) -> bool {
-        self.settings.closes
+    /// Whether a switch or a locked transaction would be its whole effect, after which it closes.
+    pub(crate) fn closes_in_one_step(&self) -> bool {
+        self.settings.closes && self.done.is_empty() && self.current().is_none()
+    }
+
+    /// Whether the statements of `file` that are left only check or maintain the database.
+    pub(crate) fn has_only_maintenance(&self, file: &Migration) -> bool {
+        let mut rest = statements(file).iter().skip(self.done.len());
+        rest.all(|statement| matches!(statement.action, Action::Afterwards(_)))
             && self.owed.postponed.is_empty()
-            && steps.iter().all(|step| step.upkeep().is_none())
+            && self.own_fill().is_none()
     }
 
     /// Whether a message may advise the rollback of the unfinished file.
@@ -552,18 +555,7 @@ impl Ledger {
         kind: &str,
         data: &[u8],
     ) -> Result<i64, DbError> {
-        Self::append_to(conn, &self.table("undo"), position, foreign_keys, kind, data)
-    }
-
-    /// The same for any `table` that has the [`UNDO_COLUMNS`].
-    pub fn append_to(
-        conn: &Connection,
-        table: &str,
-        position: usize,
-        foreign_keys: bool,
-        kind: &str,
-        data: &[u8],
-    ) -> Result<i64, DbError> {
+        let table = self.table("undo");
         let sql = format!("INSERT INTO {table} VALUES (NULL, ?1, ?2, ?3, 0, ?4, ?5)");
         let hash = blake3::hash(data);
         conn.run(

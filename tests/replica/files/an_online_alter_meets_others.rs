@@ -194,13 +194,13 @@ fn a_late_value_without_a_record_is_not_overlooked() {
 }
 
 #[test]
-fn rows_that_an_online_alter_has_written_are_counted_and_rolled_back() {
+fn rows_that_an_online_alter_has_written_are_counted_and_need_a_down_migration() {
     let scene = Replicas::new(2, 400, &alter("UPDATE t SET n = -n WHERE id > 100"));
     let run = scene.with_extension("run", 0, &SHORT).expect_complete();
     assert_eq!(run.counter("rows_written"), 300);
-    scene.on_all("UPDATE t SET n = 0 WHERE id = 200");
-    scene.with_extension("rollback", 0, &SHORT);
-    assert_eq!(scene.rows(0), scene.rows(1));
+    let written = scene.rows(0);
+    scene.with_extension("rollback", 0, &SHORT).expect(2).expect_words(&["down migration"]);
+    assert_eq!(scene.rows(0), written);
     assert_eq!(scene.replica(0).count(COPIES), 0);
 }
 

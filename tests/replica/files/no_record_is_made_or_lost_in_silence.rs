@@ -7,16 +7,14 @@ const CLOCKS: &str = "SELECT * FROM t__crsql_clock ORDER BY 1, 2";
 
 #[test]
 fn the_rollback_of_an_alter_without_records_makes_none() {
-    for flags in [&[][..], &["--max-lock", "1ms"]] {
-        let scene = Replicas::new(1, 300, &alter("UPDATE t SET config = upper(config), n = id"));
-        let state = || (scene.rows(0), scene.replica(0).rows(CLOCKS, []));
-        let before = state();
-        scene.with_extension("run", 0, flags).expect_complete();
-        assert_ne!(state().0, before.0);
-        let back = scene.with_extension("rollback", 0, flags).expect_complete();
-        assert!(!back.stderr.contains("change records"), "{}", back.stderr);
-        assert_eq!(state(), before);
-    }
+    let scene = Replicas::new(1, 300, &alter("UPDATE t SET config = upper(config), n = id"));
+    let state = || (scene.rows(0), scene.replica(0).rows(CLOCKS, []));
+    let before = state();
+    scene.with_extension("run", 0, &[]).expect_complete();
+    assert_ne!(state().0, before.0);
+    let back = scene.with_extension("rollback", 0, &[]).expect_complete();
+    assert!(!back.stderr.contains("change records"), "{}", back.stderr);
+    assert_eq!(state(), before);
 }
 
 #[test]

@@ -27,7 +27,7 @@ pub struct ScriptReport {
     pub dropped_at_line: Option<usize>,
     /// Whether it keeps its former tables and a log of later writes, as `--reversible` asks.
     pub is_reversible: bool,
-    /// Why it cannot be rolled back, if it keeps an undo log and has dropped nothing.
+    /// Why no undo log can roll it back, if it stays open after a switch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub no_rollback_reason: Option<String>,
     /// Whether its updates are applied again to rows that the application writes.

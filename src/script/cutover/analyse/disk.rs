@@ -14,6 +14,9 @@ use crate::db::{self, DbError, Sql, Table};
 use crate::job::disk::space_for_rows;
 use crate::migration::script::ParsedSql;
 
+/// The first words of the refusal.
+pub const LACK_OF_DISK: &str = "its copies need about";
+
 /// Whether the copies may have far fewer rows than their sources.
 pub(super) fn may_drop_rows(steps: &[Step]) -> bool {
     steps.iter().any(|step| match step.batched().map(|batched| batched.verb) {
@@ -69,7 +72,7 @@ pub(super) fn why_too_small(
     let needed = copied.values().sum();
     Ok(space.lacks(needed).then(|| {
         format!(
-            "its copies need about {} of disk, without their indexes; {space}; free some space, or \
+            "{LACK_OF_DISK} {} of disk, without their indexes; {space}; free some space, or \
              `close` earlier migrations, whose pages are then reused",
             in_mib(needed)
         )

@@ -19,13 +19,12 @@
 mod carried;
 pub(super) mod checks;
 mod computed;
-mod disk;
+pub(super) mod disk;
 mod drivers;
 pub(super) mod file;
 pub(super) mod flow;
 pub(super) mod groups;
 mod guards;
-mod keys;
 pub(super) mod layout;
 pub(super) mod matching;
 pub(super) mod plan;

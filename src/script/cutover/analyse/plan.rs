@@ -457,7 +457,7 @@ impl Plan {
             CopyLayout::Search(search) if !search.options.is_empty() => Some(search.configure("")),
             _ => None,
         });
-        // The copies of earlier releases lack the fingerprints for these, and must begin again.
+        // Stored digests have this part, so their copies would begin again without it.
         let losses = self.copies.iter().filter(|copy| {
             !matches!(copy.layout, CopyLayout::Search(_)) && self.objects[copy.object].has_losses()
         });
@@ -512,15 +512,12 @@ impl Plan {
             let names: BTreeSet<&str> = switches.chain(pragmas.map(|(name, ..)| *name)).collect();
             all.extend(names.into_iter().map(|name| format!("{at} {name}")));
         }
-        // Release bcd8b598 has given the copy of a refilled table fingerprints of too few columns.
+        // Stored digests have this word, so their copies would begin again without it.
         let is_refilled = |copy: &CopyPlan| {
             let object = &self.objects[copy.object];
             copy.flow.keeps_keys && object.is_filled && object.source.is_some()
         };
         all.extend(self.copies.iter().any(is_refilled).then(|| "refilled".to_owned()));
-        // Its fingerprints have never had the declared key.
-        let has_keys = self.copies.iter().any(|copy| self.is_renumbered_under_keys(copy));
-        all.extend(has_keys.then(|| "declared keys".to_owned()));
         all
     }
 

@@ -1,5 +1,5 @@
-//! [Prefetches](crate::runner::prefetch) the index entries and the fingerprints that the
-//! changes of a copy need. Finding those changes has read the rows themselves.
+//! [Prefetches](crate::runner::prefetch) the index entries that the changes of a copy need.
+//! Finding those changes has read the rows themselves.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -21,7 +21,6 @@ enum Write {
     Insert,
     /// With the places of the changed cells.
     Update(Vec<usize>),
-    Fingerprint,
 }
 
 /// The queries for each kind of write so far, with the name of its table.
@@ -40,9 +39,6 @@ impl ColdPages {
             let key = change.key(copy_table.key);
             let (write, parameters) = classify(change, key);
             groups.entry((&copy_table.name, write)).or_default().push(&parameters);
-            if let Some(fingerprints) = &copy_table.fingerprints {
-                groups.entry((&fingerprints.name, Write::Fingerprint)).or_default().push(key);
-            }
         }
         for ((table, write), parameters) in groups {
             let is_full = self.0.len() >= KINDS_MAX;
@@ -92,6 +88,5 @@ fn plan(
             let changed: Vec<String> = places.iter().map(|at| names[*at].clone()).collect();
             Prefetch::updating(conn, &table, &changed)
         }
-        Write::Fingerprint => Ok(Prefetch::default().with_row(conn, &table)),
     }
 }

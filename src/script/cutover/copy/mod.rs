@@ -110,10 +110,7 @@ fn fill_by_ranges(
         // Placing pages maintains no index.
         let why =
             method::why_copy_has_rows(slices.file(), copy_table.copy, progress, runner.job.options);
-        let mut has_pages = why.is_none();
-        for name in copy_table.fingerprints.iter().map(|one| &one.name).chain([&copy_table.name]) {
-            has_pages &= Object::of_table(conn, name)?.len() == 1;
-        }
+        let has_pages = why.is_none() && Object::of_table(conn, &copy_table.name)?.len() == 1;
         let parts = maker.as_ref().filter(|_| has_pages);
         let parts = parts.map(|maker| CopyParts::new(conn, slices, maker, copy_table));
         let parts = parts.transpose()?.flatten();

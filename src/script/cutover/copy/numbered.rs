@@ -9,11 +9,10 @@ use super::pack::{Batch, Batcher, Covered};
 use crate::cutover::analyse::file::PlannedFile;
 use crate::cutover::analyse::flow::IdOrigin;
 use crate::cutover::analyse::plan::CopyPlan;
-use crate::cutover::slice::SliceRunner;
 use crate::cutover::special::counters::Counts;
 use crate::cutover::tables::copy_table::CopyTable;
 use crate::cutover::tables::rows::RowBuffer;
-use crate::db::{DbError, KeyKind, Position};
+use crate::db::{KeyKind, Position};
 use crate::lineage::{Anchor, Node, Reach};
 use crate::pages::Format;
 
@@ -46,18 +45,17 @@ pub(super) struct NewRecords {
 
 /// Gives the records of consecutive ranges their rowids.
 pub(super) struct Numberer<'n> {
-    slices: &'n SliceRunner<'n>,
     copy_table: &'n CopyTable<'n>,
     format: Format,
     last_rowid: i64,
 }
 
 impl<'n> Numberer<'n> {
-    pub fn new(slices: &'n SliceRunner<'n>, copy_table: &'n CopyTable<'n>, format: Format) -> Self {
-        Self { slices, copy_table, format, last_rowid: 0 }
+    pub fn new(copy_table: &'n CopyTable<'n>, format: Format) -> Self {
+        Self { copy_table, format, last_rowid: 0 }
     }
 
-    pub fn pack(&mut self, range: &NewRecords) -> Result<Vec<Batch>, DbError> {
+    pub fn pack(&mut self, range: &NewRecords) -> Vec<Batch> {
         let NewRecords { records, through, passed, counts } = range;
         let mut batcher = Batcher::new(self.copy_table, self.format);
         for record in records.iter() {
@@ -65,7 +63,7 @@ impl<'n> Numberer<'n> {
             batcher.push(self.last_rowid, record);
         }
         let covered = Covered { through, passed: *passed, counts };
-        batcher.finish(self.slices, &RowBuffer::default(), &covered)
+        batcher.finish(&RowBuffer::default(), &covered)
     }
 
     pub fn rows(&self) -> u64 {

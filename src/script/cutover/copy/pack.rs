@@ -10,7 +10,6 @@ use crate::cutover::special::counters::Counts;
 use crate::cutover::tables::copy_table::{CopyTable, WHAT};
 use crate::cutover::tables::rows::{self, RowBuffer};
 use crate::cutover::tables::storage::Twin;
-use crate::cutover::undo::Fingerprints;
 use crate::db::{Datum, DbError, Doing, KeyKind, Position};
 use crate::job::btree::schema::Object;
 use crate::pages::{self, Format, Keys, Leaves, Packer, PageReader};
@@ -21,7 +20,6 @@ const BATCH_BYTES: usize = 60 << 10;
 /// Consecutive rows of a copy, which one transaction places together with their checkpoint.
 pub(super) struct Batch {
     pub rows: Leaves,
-    pub fingerprints: Option<Leaves>,
     pub through: Position,
     /// The source rows that it stands for, and what the statements have done with those.
     pub passed: u64,
@@ -30,7 +28,7 @@ pub(super) struct Batch {
 
 impl Batch {
     pub fn bytes(&self) -> u64 {
-        (self.rows.bytes() + self.fingerprints.as_ref().map_or(0, Leaves::bytes)) as u64
+        self.rows.bytes() as u64
     }
 }
 
@@ -88,17 +86,10 @@ impl<'b> Batcher<'b> {
         })
     }
 
-    /// Returns at least one batch. For each record, `rows` has that of its fingerprints. If the copy
-    /// keeps none, they need only begin with its key, and are not used if that is a rowid.
-    pub fn finish(
-        mut self,
-        slices: &SliceRunner<'_>,
-        rows: &RowBuffer,
-        covered: &Covered<'_>,
-    ) -> Result<Vec<Batch>, DbError> {
+    /// Returns at least one batch. For each record, `rows` has one that begins with its key, unless that is a rowid.
+    pub fn finish(mut self, rows: &RowBuffer, covered: &Covered<'_>) -> Vec<Batch> {
         let last = std::mem::replace(&mut self.packer, Packer::new(self.format, self.keys));
         self.packed.push((last.finish(), self.last_rowid));
-        let mut fingerprints = self.pack_fingerprints(slices, rows)?.into_iter();
         let total: u64 = self.packed.iter().map(|(leaves, _)| leaves.rows()).sum();
         let share =
             |end: u64| if end == total { covered.passed } else { covered.passed * end / total };
@@ -116,49 +107,13 @@ impl<'b> Batcher<'b> {
             };
             batches.push(Batch {
                 rows: leaves,
-                fingerprints: fingerprints.next(),
                 through,
                 passed: share(end) - if first == 0 { 0 } else { share(first) },
                 counts: covered.counts.share(first..end, total),
             });
             first = end;
         }
-        Ok(batches)
-    }
-
-    /// The leaves of the fingerprints of each batch; none if the copy keeps no fingerprints.
-    fn pack_fingerprints(
-        &self,
-        slices: &SliceRunner<'_>,
-        rows: &RowBuffer,
-    ) -> Result<Vec<Leaves>, DbError> {
-        let Some(fingerprints) = &self.copy_table.fingerprints else { return Ok(Vec::new()) };
-        let mut packers: Vec<Packer> =
-            self.packed.iter().map(|_| Packer::new(self.format, self.keys)).collect();
-        let mut at = 0;
-        let mut taken = 0;
-        let mut push = |rowid: i64, record: &[u8]| {
-            if taken == self.packed[at].0.rows() && at + 1 < packers.len() {
-                at += 1;
-                taken = 0;
-            }
-            packers[at].push(rowid, record);
-            taken += 1;
-        };
-        let table = &self.copy_table.copy.shape.table;
-        if fingerprints.has_only_numbers(table) {
-            rows.iter().for_each(|record| Fingerprints::with_stored_form(record, &mut push));
-        } else {
-            let fill = |conn: &Connection| {
-                fingerprints.create(conn, table)?;
-                fingerprints.store(conn, rows.iter())
-            };
-            encode(slices, self.format, &fingerprints.name, &fill, &mut push)?;
-        }
-        let all: Vec<Leaves> = packers.into_iter().map(Packer::finish).collect();
-        let is_paired = all.iter().zip(&self.packed).all(|(own, (of, _))| own.rows() == of.rows());
-        assert!(is_paired, "each row of a copy has one fingerprint");
-        Ok(all)
+        batches
     }
 }
 

@@ -19,7 +19,6 @@ use crate::cutover::special::counters::{Counts, Passed};
 use crate::cutover::special::utf16;
 use crate::cutover::tables::copy_table::CopyTable;
 use crate::cutover::tables::rows::RowBuffer;
-use crate::cutover::undo::Fingerprints;
 use crate::db::record::RecordReader;
 use crate::db::{KeyKind, Range};
 use crate::job::Job;
@@ -91,15 +90,14 @@ impl<'c> CopyParts<'c> {
     ) -> Result<Option<Self>> {
         let copy = copy_table.copy;
         let source = &slices.plan.root_table(copy).name;
-        let maker = match (copy.flow.keeps_keys, &copy_table.fingerprints) {
-            (true, _) => maker.for_copy(conn, &copy.name, source)?,
-            (false, None) => maker.for_new_rows(conn, &copy.name, source)?,
-            (false, Some(_)) => None,
+        let maker = if copy.flow.keeps_keys {
+            maker.for_copy(conn, &copy.name, source)?
+        } else {
+            maker.for_new_rows(conn, &copy.name, source)?
         };
         let Some(maker) = maker else { return Ok(None) };
         let mut values = None;
         let needed_values = match copy.shape.table.key_kind {
-            _ if copy_table.fingerprints.is_some() => copy.columns.len(),
             KeyKind::WithoutRowid => copy_table.key,
             KeyKind::Integer | KeyKind::Rowid => 0,
         };
@@ -148,26 +146,19 @@ impl<'c> CopyParts<'c> {
         let mut rows = RowBuffer::default();
         let mut kept = 0;
         let mut values = Vec::new();
-        let mut recorder = copy_table.fingerprints.as_ref().map(Fingerprints::recorder);
-        let mut note = |values: &[u8], rows: &mut RowBuffer| match &mut recorder {
-            Some(record) => record(values, rows),
-            None => rows.push(values),
-        };
         let take = |rowid: i64, record: &[u8]| {
             batcher.push(rowid, record);
             kept += 1;
             values.clear();
             reader.take_if(|reader| reader.read(rowid, record, &mut values).is_none());
             if reader.is_some() {
-                note(&values, &mut rows);
+                rows.push(&values);
             }
         };
         let part = self.maker.make(&slices.readers, range, take).ok()?;
         utf16::check_texts(file, &part.conn, copy_table.copy).ok()?;
         if self.needed_values > 0 && reader.is_none() {
-            let all = copy_table.read_range(&part.conn, &copy_table.in_slice(), range).ok()?;
-            rows = RowBuffer::default();
-            all.iter().for_each(|values| note(values, &mut rows));
+            rows = copy_table.read_range(&part.conn, &copy_table.in_slice(), range).ok()?;
         }
 
         let mut counts = Counts::default();
@@ -182,7 +173,7 @@ impl<'c> CopyParts<'c> {
             )
             .ok()?;
         let covered = Covered { through: &range.through, passed, counts: &counts };
-        let batches = batcher.finish(slices, &rows, &covered).ok()?;
+        let batches = batcher.finish(&rows, &covered);
         self.maker.remember(part);
         Some(batches)
     }

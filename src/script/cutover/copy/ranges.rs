@@ -55,7 +55,7 @@ pub(super) struct Means<'m> {
 /// All that a thread can prepare for the writer.
 #[expect(clippy::large_enum_variant, reason = "a batch owns far more bytes than that")]
 pub(super) enum Computed {
-    Rows(Box<ComputedRows>),
+    Rows(Box<RangeResult>),
     Pages(Batch),
     /// Records that are still to be numbered or sorted; `None` if their part has failed.
     Records(Option<NewRecords>),
@@ -69,22 +69,16 @@ struct Waiting<'w> {
 }
 
 impl Waiting<'_> {
-    fn extend(&mut self, all: impl IntoIterator<Item = Computed>) -> Result<()> {
+    fn extend(&mut self, all: impl IntoIterator<Item = Computed>) {
         for computed in all {
             match (computed, &mut self.numberer) {
                 (Computed::Records(Some(records)), Some(numberer)) => {
-                    self.computed.extend(numberer.pack(&records)?.into_iter().map(Computed::Pages));
+                    self.computed.extend(numberer.pack(&records).into_iter().map(Computed::Pages));
                 }
                 (computed, _) => self.computed.push_back(computed),
             }
         }
-        Ok(())
     }
-}
-
-pub(super) struct ComputedRows {
-    result: RangeResult,
-    fingerprints: rows::RowBuffer,
 }
 
 /// A range of a copy that is committed, and the rows that it must have.
@@ -140,7 +134,7 @@ pub(super) fn copy_ranges(
     let format = means.format.filter(|_| !copy.flow.keeps_keys);
     let order = means.parts.and_then(CopyParts::order_to_sort);
     let numberer = format.filter(|_| order.is_none());
-    let numberer = numberer.map(|format| Numberer::new(&slices, copy_table, format));
+    let numberer = numberer.map(|format| Numberer::new(copy_table, format));
     let mut sorted_rows = None;
     let mut waiting = Waiting { computed: VecDeque::new(), numberer };
     // Batches that are committed are also read back if the writer stops.
@@ -163,9 +157,7 @@ pub(super) fn copy_ranges(
     })?;
     let failure = stored?;
     if state::of(runner).copies[at].has_pages {
-        let fingerprints = copy_table.fingerprints.iter().map(|one| &one.name);
-        let mut names = fingerprints.chain([&copy_table.name]);
-        names.try_for_each(|name| placed::check(runner.job, name))?;
+        placed::check(runner.job, &copy_table.name)?;
     }
     if !copy.flow.keeps_keys {
         // After a failure it is computed whole, which also names the row.
@@ -207,7 +199,6 @@ fn compute(
         return as_pages(batches);
     }
     let result = compute_range(slices, copy_table, range, limit)?;
-    let fingerprints = copy_table.fingerprints_of(result.rows.iter());
     let is_plain = result.failure.is_none()
         && result.skipped.is_empty()
         && result.rows.bytes() <= PACKED_BYTES_MAX;
@@ -215,15 +206,14 @@ fn compute(
         let mut batcher = Batcher::new(copy_table, format);
         let covered =
             Covered { through: &range.through, passed: result.passed, counts: &result.counts };
-        let encoded = batcher.encode(slices, &result.rows);
-        let keys = if fingerprints.is_empty() { &result.rows } else { &fingerprints };
-        match encoded.and_then(|()| batcher.finish(slices, keys, &covered)) {
+        match batcher.encode(slices, &result.rows).map(|()| batcher.finish(&result.rows, &covered))
+        {
             // A private database may lack a function or a collation that the job's own has.
             Err(error) if error.is_statement_error() => {}
             batches => return as_pages(batches?),
         }
     }
-    Ok(vec![Computed::Rows(Box::new(ComputedRows { result, fingerprints }))])
+    Ok(vec![Computed::Rows(Box::new(result))])
 }
 
 fn checkpoint(runner: &Runner<'_, '_>, at: CopyId) -> Option<Position> {
@@ -248,17 +238,17 @@ fn store_ranges(
                 pace::await_next(runner.job, results)?;
                 idle += asked.elapsed();
                 let Some(computed) = results.next().transpose()? else { return Ok(None) };
-                waiting.extend(computed)?;
+                waiting.extend(computed);
             }
             Some(Computed::Records(_)) => {
                 waiting.numberer = None;
                 return Ok(None);
             }
             Some(Computed::Rows(computed)) => {
-                check_may_skip(file, &computed.result.skipped)?;
+                check_may_skip(file, &computed.skipped)?;
                 store_range(runner, file, writer, at, &computed, to_verify)?;
-                if computed.result.failure.is_some() {
-                    return Ok(computed.result.failure);
+                if computed.failure.is_some() {
+                    return Ok(computed.failure);
                 }
             }
             Some(Computed::Pages(first)) => {
@@ -288,7 +278,7 @@ fn take_batches(
     let mut batches = vec![first];
     loop {
         if waiting.computed.is_empty() && results.is_ready_within(Duration::ZERO) {
-            waiting.extend(results.next().transpose()?.into_iter().flatten())?;
+            waiting.extend(results.next().transpose()?.into_iter().flatten());
         }
         let fits = |next: &mut Computed| {
             let Computed::Pages(batch) = next else { return false };
@@ -312,9 +302,7 @@ pub(super) fn place(
 ) -> Result<()> {
     let copy_table = &writer.tables.copies[at];
     let leaves: Vec<&Leaves> = batches.iter().map(|batch| &batch.rows).collect();
-    let fingerprints: Vec<&Leaves> = batches.iter().flat_map(|batch| &batch.fingerprints).collect();
-    let mut trees = vec![(copy_table.name.as_str(), &leaves[..])];
-    trees.extend(copy_table.fingerprints.iter().map(|one| (one.name.as_str(), &fingerprints[..])));
+    let trees = [(copy_table.name.as_str(), &leaves[..])];
     let passed: u64 = batches.iter().map(|batch| batch.passed).sum();
     let placing = Placing::prepare(runner.job.conn(), &trees)?;
     let kind = BatchKind::Placed { bytes: batches.iter().map(Batch::bytes).sum() };
@@ -339,7 +327,7 @@ fn store_range(
     file: PlannedFile<'_>,
     writer: &mut CopyWriter<'_>,
     at: CopyId,
-    ComputedRows { result, fingerprints }: &ComputedRows,
+    result: &RangeResult,
     to_verify: &Sender<Stored>,
 ) -> Result<()> {
     let (copy_table, total, mut first, mut credited) =
@@ -364,7 +352,7 @@ fn store_range(
                 - credited;
         let paced = PacedBatch::rows((end - first) as u64);
         writer.counters.commit(runner, (at, Some(paced)), |conn, ledger, tally| {
-            copy_table.append(conn, rows.clone(), (first..end).map(|row| fingerprints.get(row)))?;
+            copy_table.append(conn, rows.clone())?;
             tally.progress.checkpoint = Some(checkpoint.to_text());
             tally.progress.rows_done += passed;
             tally.add(&result.counts.share(first as u64..end as u64, total as u64));

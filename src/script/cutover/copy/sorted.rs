@@ -48,7 +48,7 @@ pub(super) fn store(
     let mut store = |leaves: Leaves, passed: u64, counts: Counts| -> Result<Placed> {
         // No run continues such a copy, so it needs no checkpoint.
         let through = Position(Vec::new());
-        let batch = Batch { rows: leaves, fingerprints: None, through, passed, counts };
+        let batch = Batch { rows: leaves, through, passed, counts };
         writer.prepare(runner.job)?;
         runner.job.turn_without_gap()?;
         place(runner, writer, at, &[batch])?;

@@ -22,8 +22,8 @@ pub(crate) trait Prepared {
 
 /// Work that leaves the same tables and indexes as the statements of a cut-over.
 pub(crate) trait Substitute {
-    /// Whether a rollback must be able to restore the rows that the copies change.
-    fn keeps_undo(&self) -> bool;
+    /// Whether the copies change values. The undo log cannot restore those.
+    fn writes_rows(&self) -> bool;
 
     /// Called in each run once the cut-over's tables exist, before any row is copied.
     fn begin(&self, runner: &mut Runner<'_, '_>) -> Result<()>;

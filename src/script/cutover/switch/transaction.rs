@@ -20,7 +20,7 @@ use crate::cutover::analyse::layout::stored_index;
 use crate::cutover::analyse::plan::CopyLayout;
 use crate::cutover::special::instant;
 use crate::cutover::special::{autoincrement, dangling, kept_records, search_index};
-use crate::cutover::state::{Rollback, Undo};
+use crate::cutover::state::Scope;
 use crate::cutover::tables::CutoverTables;
 use crate::cutover::tables::copy_table::CopyTable;
 use crate::cutover::tables::storage::{Heir, retire};
@@ -107,8 +107,8 @@ impl<'s> Switch<'s> {
         let keeper = plan.keeper(conn, ledger, steps)?;
         // FTS5 writes what it holds in memory at a savepoint.
         conn.execute_batch("SAVEPOINT flush; RELEASE flush").doing(WHAT)?;
-        let is_undoable =
-            ledger.cutover().is_some_and(|state| state.rollback == Rollback::UntilClose);
+        let keeps_undo = self.keeps_undo_log(ledger);
+        let is_undoable = keeps_undo && crate::locked::can_roll_back_after(ledger, steps);
         let highest = autoincrement::highest_ids(conn, plan, self.tables, ledger)?;
         self.heirs = self.tables.inherited.heirs(conn)?;
         kept_records::add_heirs(conn, plan, self.tables, &mut self.heirs)?;
@@ -121,7 +121,6 @@ impl<'s> Switch<'s> {
         }
         let (mut counts, mut late) = (Counts::new(steps), Vec::new());
         let mut budget = plan.indexed.budget;
-        let first_record = ledger.last_record(conn)?;
         let is_substituted = self.run_substitute(ledger, &highest)?;
         for (at, step) in StepId::enumerate(steps).filter(|_| !is_substituted) {
             self.begin_step(at, ledger)?;
@@ -157,16 +156,9 @@ impl<'s> Switch<'s> {
         of_sets.restore(conn)?;
         of_columns.restore(conn)?;
         keeper.map_or(Ok(()), |keeper| keeper.finish(conn, ledger))?;
-        let undo = is_undoable
-            .then(|| Undo::new(conn, ledger, self.tables, self.file, first_record))
-            .transpose()?;
-        let is_last = ledger.done.len() == statements(self.file.migration).len();
-        if is_last && !is_undoable && self.substitute.is_none() && ledger.closes_with(steps) {
-            ledger.settings.keeps_undo = false;
-        }
-        ledger.note_table_ends(conn, first_record)?;
+        ledger.settings.keeps_undo &= keeps_undo;
         ledger.verified = ledger.last_record(conn)?;
-        ledger.switch(undo.flatten());
+        ledger.switch();
         if let Some(state) = ledger.cutover_mut() {
             state.facts.seed = None;
             let caught_up = self.tables.activity.caught_up(conn)?;
@@ -175,6 +167,17 @@ impl<'s> Switch<'s> {
             }
         }
         Ok(back)
+    }
+
+    /// Whether the file may keep its undo log. A copy has no undo records, so the log would lack what it has changed.
+    fn keeps_undo_log(&self, ledger: &Ledger) -> bool {
+        if let Some(substitute) = self.substitute {
+            return !substitute.writes_rows();
+        }
+        // A rebuild among other statements drops its table, which ends the rollback of the file anyway.
+        let is_part = ledger.cutover().is_some_and(|state| state.scope == Scope::Rebuild);
+        let has_no_copies = self.tables.copies.is_empty();
+        is_part || ledger.settings.is_reversible || has_no_copies && !ledger.settings.closes
     }
 
     /// Returns false if there is none.

@@ -1,4 +1,4 @@
-//! Appends rows to a copy, or to the table of its fingerprints.
+//! Appends rows to a copy.
 //!
 //! `SQLite` searches the table for each rowid that it is given, but not for one that it assigns. So a rowid that follows the
 //! highest one is left to `SQLite`, which assigns that number to a table without `AUTOINCREMENT`.

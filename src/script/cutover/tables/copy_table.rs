@@ -9,7 +9,6 @@ use super::storage::Twin;
 use crate::cutover::analyse::plan::{CopyLayout, CopyPlan};
 use crate::cutover::special::autoincrement;
 use crate::cutover::special::search_index::Finder;
-use crate::cutover::undo::Fingerprints;
 use crate::db::keys::parameters;
 use crate::db::quote::{all, ident, list};
 use crate::db::{self, DbError, Doing, Position, Range, Sql};
@@ -31,19 +30,18 @@ pub(crate) struct CopyTable<'p> {
     /// The stored columns, as SQL.
     columns: Vec<String>,
     appends: Appends,
-    pub fingerprints: Option<Fingerprints>,
     finder: Option<Finder>,
 }
 
 impl<'p> CopyTable<'p> {
-    pub fn new(copy: &'p CopyPlan, name: String, fingerprints: Option<Fingerprints>) -> Self {
+    pub fn new(copy: &'p CopyPlan, name: String) -> Self {
         let columns: Vec<String> =
             copy.columns.iter().map(|at| copy.shape.column_sql(*at)).collect();
         let finder = Finder::of(copy, &name);
         let has_rowid = copy.storage().is_some() && copy.shape.rowid() == Some(copy.columns[0]);
         // The transaction is rolled back after a failure, so the statement needs no journal of its own.
         let appends = Appends::new("INSERT OR FAIL", &name, &columns, has_rowid);
-        Self { copy, name, key: copy.shape.key().len(), columns, appends, fingerprints, finder }
+        Self { copy, name, key: copy.shape.key().len(), columns, appends, finder }
     }
 
     /// The statement that inserts one of its rows into `table`.
@@ -74,8 +72,7 @@ impl<'p> CopyTable<'p> {
                 conn.execute_batch(&search.content(&self.name)).doing(WHAT)?;
             }
         }
-        self.finder.iter().try_for_each(|finder| finder.create(conn, self.copy))?;
-        self.fingerprints.iter().try_for_each(|one| one.create(conn, &self.copy.shape.table))
+        self.finder.iter().try_for_each(|finder| finder.create(conn, self.copy))
     }
 
     /// Its indexes, in the order of those that the table has after the file.
@@ -169,21 +166,14 @@ impl<'p> CopyTable<'p> {
         finder.record(conn, rows::split(row, self.key).0, &self.partition_of(row))
     }
 
-    /// The records of the fingerprints of `rows`; none if it keeps no fingerprints.
-    pub fn fingerprints_of<'r>(&self, rows: impl Iterator<Item = &'r [u8]>) -> RowBuffer {
-        self.fingerprints.as_ref().map_or_default(|one| one.compute(rows))
-    }
-
-    /// Appends rows whose keys it does not have, with their [`Self::fingerprints_of`].
+    /// Appends rows whose keys it does not have.
     pub fn append<'r>(
         &self,
         conn: &Connection,
         mut rows: impl Iterator<Item = &'r [u8]> + Clone,
-        fingerprints: impl Iterator<Item = &'r [u8]> + Clone,
     ) -> Result<(), DbError> {
         self.append_alone(conn, rows.clone())?;
-        rows.try_for_each(|row| self.note_partition(conn, row))?;
-        self.fingerprints.as_ref().map_or(Ok(()), |one| one.store(conn, fingerprints))
+        rows.try_for_each(|row| self.note_partition(conn, row))
     }
 
     /// Appends rows to its own table, and to no other.
@@ -206,7 +196,6 @@ impl<'p> CopyTable<'p> {
                 let sql = format!("DELETE FROM {} WHERE {}", self.name, self.is_at(1));
                 conn.run(WHAT, &sql, params_from_iter(Position::of_encoded(key).0))?;
                 self.finder.iter().try_for_each(|finder| finder.forget(conn, key))?;
-                self.fingerprints.iter().try_for_each(|one| one.forget(conn, key))?;
                 Ok(Applied::Deleted)
             }
             RowChange::Update { old, new } => self.update(conn, old, new),
@@ -259,7 +248,6 @@ impl<'p> CopyTable<'p> {
                 .doing(WHAT)?;
         }
         self.note_partition(conn, new)?;
-        self.fingerprints.iter().try_for_each(|one| one.record(conn, std::iter::once(new)))?;
         Ok(Applied::Stored(key.to_vec()))
     }
 
@@ -289,7 +277,6 @@ impl<'p> CopyTable<'p> {
         };
         let row = [&key, rest].concat();
         self.note_partition(conn, &row)?;
-        self.fingerprints.iter().try_for_each(|one| one.record(conn, std::iter::once(&row[..])))?;
         Ok(Applied::Stored(key))
     }
 }

@@ -30,8 +30,7 @@ use super::special::few_changes::Candidates;
 use super::special::inherited_indexes::InheritedIndexes;
 use super::special::kept_records;
 use super::special::row_counts::RowCounts;
-use super::state::{Rollback, State};
-use super::undo::Fingerprints;
+use super::state::State;
 use crate::db::{self, DbError, Doing};
 use crate::job::btree::NewIndex;
 use crate::job::error::Result;
@@ -63,12 +62,8 @@ pub(crate) struct CutoverTables<'p> {
 impl<'p> CutoverTables<'p> {
     pub fn new(plan: &'p Plan, ledger: &Ledger, state: &State) -> Self {
         let prefix = super::state::prefix(ledger.n);
-        let is_undoable = state.rollback == Rollback::UntilClose;
-        let copy_table = |(at, copy): (CopyId, &'p CopyPlan)| {
-            let fingerprints =
-                is_undoable.then(|| Fingerprints::of(plan, copy, format!("{prefix}wrote{at}")));
-            CopyTable::new(copy, format!("{prefix}copy{at}"), fingerprints.flatten())
-        };
+        let copy_table =
+            |(at, copy): (CopyId, &'p CopyPlan)| CopyTable::new(copy, format!("{prefix}copy{at}"));
         let copies: CopyTables<'p> = plan.copies.iter_enumerated().map(copy_table).collect();
         let inherited = InheritedIndexes::new(plan, &copies, state.indexes);
         let log = |(at, columns)| {
@@ -156,12 +151,7 @@ impl<'p> CutoverTables<'p> {
         let witness = format!("{}witness", self.prefix);
         let names =
             self.copies.iter().map(|one| &one.name).chain(self.logs.iter().map(|log| &log.name));
-        let fingerprints =
-            self.copies.iter().flat_map(|copy_table| &copy_table.fingerprints).map(|one| &one.name);
-        let names = names
-            .chain(&self.kept_ids.table)
-            .chain(fingerprints)
-            .chain([&self.unique.suspects.0, &witness]);
+        let names = names.chain(&self.kept_ids.table).chain([&self.unique.suspects.0, &witness]);
         for name in
             names.map(String::as_str).chain(self.copies.iter().map(CopyTable::searched_table))
         {

@@ -39,12 +39,6 @@ impl RowBuffer {
         self.ends.push(self.bytes.len());
     }
 
-    /// Appends the row that `write` adds to the bytes.
-    pub fn push_with(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
-        write(&mut self.bytes);
-        self.ends.push(self.bytes.len());
-    }
-
     /// The size of all rows.
     pub fn bytes(&self) -> usize {
         self.bytes.len()

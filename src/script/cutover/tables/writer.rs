@@ -137,9 +137,7 @@ impl<'c> CopyWriter<'c> {
         if self.has_indexes || new_rows.clone().count() < changes.len() {
             return self.apply_within(conn, at, changes, time);
         }
-        let copy_table = &self.tables.copies[at];
-        let fingerprints = copy_table.fingerprints_of(new_rows.clone());
-        copy_table.append(conn, new_rows, fingerprints.iter())?;
+        self.tables.copies[at].append(conn, new_rows)?;
         Ok(changes.len())
     }
 

@@ -50,8 +50,6 @@ pub(super) struct UnitInSwitch<'u> {
     pub wanted: &'u [(String, Role)],
     pub migration: &'u Migration,
     pub options: &'u RunOptions,
-    /// Whether the file can be rolled back after it.
-    pub is_undoable: bool,
 }
 
 impl UnitInSwitch<'_> {
@@ -69,8 +67,8 @@ impl UnitInSwitch<'_> {
 }
 
 impl LockedStep for UnitInSwitch<'_> {
-    fn keeps_undo(&self) -> bool {
-        self.is_undoable && self.unit.steps.iter().any(|step| step.statement.action == Action::Rows)
+    fn writes_rows(&self) -> bool {
+        self.unit.steps.iter().any(|step| step.statement.action == Action::Rows)
     }
 
     fn check(&self, conn: &Connection, ledger: &Ledger) -> Result<()> {

@@ -76,8 +76,7 @@ pub(crate) fn run(
         && let UnitWay::Online(changes) = &changes::list(conn, unit, options)?
     {
         let migration = runner.job.migration;
-        let is_undoable = locked::can_roll_back_after(&runner.ledger, group);
-        let locked = UnitInSwitch { unit, changes, wanted, migration, options, is_undoable };
+        let locked = UnitInSwitch { unit, changes, wanted, migration, options };
         return Ok(matches!(alter::run(runner, changes, &[], &locked)?, Altered::Done));
     }
     alter::clean_up(runner).map(|()| false)

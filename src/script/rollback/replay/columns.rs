@@ -139,9 +139,9 @@ impl Replay<'_> {
         if !alter::is_long(needed, runner.job.options) {
             return Ok(true);
         }
-        let is_one_alter = self.moved.is_empty()
-            && list_last_undos(conn, &runner.ledger)?.last().is_some_and(|(id, _)| *id == 1)
-            && undos.iter().all(|(_, inverse)| list_statements(conn, inverse).is_some());
+        let is_one_alter =
+            list_last_undos(conn, &runner.ledger)?.last().is_some_and(|(id, _)| *id == 1)
+                && undos.iter().all(|(_, inverse)| list_statements(conn, inverse).is_some());
         if is_one_alter {
             return Ok(self.plan_alter(runner, undos)?.is_blocked);
         }

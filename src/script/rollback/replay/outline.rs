@@ -10,7 +10,7 @@ use rusqlite::types::ValueRef;
 use super::columns::Undo;
 use crate::db::DbError;
 use crate::db::schema::Object;
-use crate::rollback::unique::list_replaced;
+use crate::rollback::unique::is_last_guard;
 use crate::runner::log::block::{Block, Shape};
 use crate::runner::log::schema_undo::Inverse;
 use crate::statement::key::Key;
@@ -103,9 +103,7 @@ pub(super) fn list_own_indexes(
             inverse.dropped_index().is_some_and(|name| name.eq_ignore_ascii_case(&index.name))
                 && !is_named_after(undos, *id, &index.name)
         });
-        if let Some((id, _)) = drop
-            && list_replaced(conn, undos, *id, &index.name)?.is_empty()
-        {
+        if drop.is_some() && !is_last_guard(undos, &index) {
             own.push(index);
         }
     }

@@ -7,8 +7,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use rusqlite::Connection;
 
-use super::parents::Parent;
-use super::{LOST_PARENT, Restored, Restorer, Stay, WHAT, lost_parent};
+use super::{LOST_PARENT, Parent, Restored, Restorer, Stay, WHAT, lost_parent};
 use crate::analyse::Verb;
 use crate::connection::set_foreign_keys;
 use crate::db::foreign_keys::ForeignKey;

@@ -4,7 +4,7 @@ use rusqlite::{Connection, params_from_iter};
 
 use super::locate::{Found, How};
 use super::statements::Statements;
-use super::{Restored, Stay, WHAT};
+use super::{Parent, Restored, Stay, WHAT, lost_parent};
 use crate::analyse::Verb;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::ident;
@@ -94,11 +94,6 @@ impl<'r> Row<'r> {
         Ok(self.read(&entry.key)?.as_deref().map(fingerprint) == Some(entry.fingerprint))
     }
 
-    /// Whether the row of an update has its old values.
-    pub fn is_restored(&self, entry: &Entry) -> Result<bool, DbError> {
-        Ok(!self.would_change(&entry.key, &self.shape.columns)?)
-    }
-
     /// Whether undoing the entry gives one of these columns another value in the row at `key`.
     pub fn would_change(&self, key: &Key, columns: &[String]) -> Result<bool, DbError> {
         let own: Vec<String> =
@@ -108,6 +103,22 @@ impl<'r> Row<'r> {
             return Ok(false);
         };
         Ok(self.shape.verb == Verb::Delete || self.cells(key, &own)? != Some(db::encoded(&old.0)))
+    }
+
+    /// The parents that exist again only if this entry, whose row is at `key`, is undone.
+    pub fn former_parents(&self, key: &Key) -> Result<Vec<Parent>, DbError> {
+        let mut parents = Vec::new();
+        let is_own = |key: &&ForeignKey| key.parent.eq_ignore_ascii_case(&self.shape.table);
+        for reference in self.foreign_keys.iter().filter(is_own) {
+            let columns: Vec<String> =
+                reference.columns.iter().map(|(_, parent)| parent.clone()).collect();
+            if let Some(values) = self.shape.old_values(self.old, columns.iter())
+                && self.would_change(key, &columns)?
+            {
+                parents.push(lost_parent(reference, &values));
+            }
+        }
+        Ok(parents)
     }
 
     /// Gives the row at `key` its old values, whatever it holds.

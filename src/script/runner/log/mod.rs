@@ -3,7 +3,6 @@
 pub mod block;
 pub(crate) mod capture;
 pub(crate) mod emptied;
-mod ends;
 pub(crate) mod kept;
 pub(crate) mod later;
 pub(crate) mod likeness;

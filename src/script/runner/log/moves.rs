@@ -121,11 +121,6 @@ impl Ledger {
         note(self, former)
     }
 
-    /// Forgets the moved rows of `table`, because all of its rows were renumbered.
-    pub fn forget_moves(&self, conn: &Connection, table: &str) -> Result<(), DbError> {
-        self.forget_notes(conn, &Note::MOVES, Some(table))
-    }
-
     /// Has its notes follow a table that its rollback has renamed, also those of earlier files.
     pub fn rename_notes(&self, conn: &Connection, rename: &Rename) -> Result<(), DbError> {
         if rename.table.is_some() {

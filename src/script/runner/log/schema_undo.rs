@@ -99,12 +99,6 @@ impl Inverse {
         Ok(Some(Self::Execute(vec![format!("ALTER TABLE {} {removal}", ident(table))])))
     }
 
-    /// Whether it removes something that can refuse old rows or react to them. It may be applied twice.
-    pub fn frees_rows(&self) -> bool {
-        matches!(self, Self::Drop { kind, .. } if kind == "index" || kind == "trigger")
-            || self.drops_constraint()
-    }
-
     fn drops_constraint(&self) -> bool {
         let drops = |tokens: Tokens<'_>| tokens.is(0, "alter") && tokens.is_any(3, "drop alter");
         matches!(self, Self::Execute(all) if all.len() == 1 && Tokens::new(&all[0]).is_ok_and(drops))

@@ -9,7 +9,6 @@ use rusqlite::Connection;
 
 use crate::db::{self, DbError, Sql};
 use crate::job::error::{Result, RunError};
-use crate::job::options::RunOptions;
 use crate::job::state::proof::Proof;
 use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
 use crate::migration::Migration;
@@ -102,36 +101,6 @@ pub fn allow_rollback(conn: &Connection, id: &str) -> Result<(), DbError> {
         ledger.save(conn)?;
     }
     Ok(())
-}
-
-/// The options with which some `files` of a finished `group` run again as they did there.
-pub fn options_to_repeat(
-    conn: &Connection,
-    group: &StoredGroup,
-    files: &[&Migration],
-    given: &RunOptions,
-) -> Result<RunOptions, DbError> {
-    let ledger = Ledger::read(conn, &group.id)?.unwrap_or_default();
-    let mut options = RunOptions { sql: given.sql.for_toml_files(), ..given.clone() };
-    options.user_triggers_skipped |= ledger.equipment(given).skips_triggers;
-    let sql = &mut options.sql;
-    sql.foreign_keys = ledger.settings.foreign_keys;
-    sql.double_quoted_text = ledger.settings.double_quoted_text;
-    sql.now = Some(ledger.settings.now);
-    sql.run_again = true;
-    sql.stays_open = true;
-    sql.atomic = true;
-    sql.folder = Some(group.roster.members.iter().map(|member| member.id.clone()).collect());
-
-    for file in files {
-        let row = super::read(conn, file.id.as_str())?.map(|(row, _)| row);
-        if files.len() == 1 {
-            sql.history = row;
-        } else {
-            sql.member_history.extend(row.map(|row| (file.id.to_string(), row)));
-        }
-    }
-    Ok(options)
 }
 
 /// Refuses to begin a file or a group if some of its statements also run under another id.

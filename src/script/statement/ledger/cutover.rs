@@ -23,8 +23,8 @@
 //! | `suspects` | values that may be duplicates |
 //! | `witness` | one row with rowid 2, which a `VACUUM` renumbers |
 //! | `old<k>` | after the switch, the former rows of a table |
-//! | `wrote<i>` | fingerprints of the rows of a copy, for a rollback |
-//! | `wrote<i>_now` | the rowids that those rows have after a `VACUUM`: see `cutover/undo/renumbering.rs` |
+//! | `wrote<i>` | of earlier releases: fingerprints of the rows of a copy, see `cutover/earlier/passes.rs` |
+//! | `wrote<i>_now` | the rowids that those rows have after a `VACUUM` |
 //! | `anchor<k>` | an empty index of a table without a key: see [`super::anchors`] |
 //!
 //! [`crate::lineage::facts`] has the format of the member `sizes`. The hash in `runtime/connection/seeded.rs` is part of the
@@ -47,7 +47,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use typed_index_collections::TiVec;
 
-pub use self::flags::{Rollback, Scope, Work};
+pub use self::flags::{Scope, Work};
 pub(crate) use self::flags::{UnchangedIndexes, Verification};
 use super::forms::{Inverse, Shape};
 use crate::lineage::Facts;
@@ -124,8 +124,9 @@ pub(crate) struct State {
     /// The search of the unique indexes for duplicates.
     #[serde(rename = "is_distinct")]
     pub duplicate_search: Work,
+    /// Only earlier releases set it: the copies have fingerprints, for a rollback after the switch.
     #[serde(rename = "is_undoable")]
-    pub rollback: Rollback,
+    pub has_fingerprints: bool,
     #[serde(default, rename = "inherits")]
     pub indexes: UnchangedIndexes,
     /// Why its copies are written as rows, and not as pages: a clause that follows "because".
@@ -148,7 +149,7 @@ pub(crate) struct State {
     pub switch_seconds: Option<f64>,
     /// When it has switched, in UTC.
     pub switched_at: Option<String>,
-    /// What a rollback after the switch needs.
+    /// What an earlier release has kept for a rollback after the switch: see `cutover/earlier`.
     pub undo: Option<Undo>,
 }
 
@@ -249,6 +250,16 @@ pub(crate) struct Undo {
     /// For each foreign key of a small table to a table whose key the file has set, a fingerprint of its values.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub references: BTreeMap<String, i64>,
+}
+
+impl Undo {
+    /// The tables of ours that it needs.
+    pub fn tables(&self) -> Vec<&str> {
+        let names = self.passes.iter().flat_map(|pass| {
+            pass.former.iter().chain([&pass.fingerprints]).chain(&pass.renumbering)
+        });
+        names.map(String::as_str).collect()
+    }
 }
 
 /// The rows of one table that were deleted, updated or inserted.

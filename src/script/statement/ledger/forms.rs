@@ -74,18 +74,6 @@ pub(crate) enum Inverse {
     Impossible(String),
 }
 
-/// The last rows of a table that a cut-over has updated without a copy. A rollback lists any other row there as inserted.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct TableEnd {
-    pub table: String,
-    /// The quoted columns of its declared key.
-    pub key: Vec<String>,
-    /// The position after which those rows begin, as text; `None` if they are all rows.
-    pub after: Option<String>,
-    /// The low halves of the 64-bit XXH3 hashes of their encoded keys.
-    pub known: Vec<u32>,
-}
-
 /// The number of the last note of each tracked table.
 pub(crate) type LastNotes = std::collections::BTreeMap<String, i64>;
 

@@ -231,14 +231,6 @@ impl Ledger {
         conn.run(WRITE, &sql, (from, to)).map(drop)
     }
 
-    /// Gives all its notes to another file, which has none.
-    pub fn hand_notes_to(&self, conn: &Connection, other: &Self) -> Result<(), DbError> {
-        let Some(from) = self.find_notes_table(conn)? else { return Ok(()) };
-        let to = other.create_notes_table(conn)?;
-        conn.run(WRITE, &format!("INSERT INTO {to} SELECT * FROM {from}"), [])?;
-        self.drop_notes(conn)
-    }
-
     /// Drops the table of its notes if that is empty.
     pub(super) fn drop_empty_notes(&self, conn: &Connection) -> Result<(), DbError> {
         match self.find_notes_table(conn)? {

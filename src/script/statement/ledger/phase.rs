@@ -3,9 +3,11 @@
 use rusqlite::Connection;
 
 use super::{Ledger, Stage, cutover};
+use crate::analyse::rehearse::statements;
 use crate::db::DbError;
 use crate::job::error::RunError;
 use crate::job::state::{ChangeRow, Phase};
+use crate::migration::Migration;
 
 /// Whether only the switch of the file is left.
 pub fn is_prepared(conn: &Connection, id: &str) -> Result<bool, DbError> {
@@ -22,6 +24,26 @@ pub fn repeats(conn: &Connection, id: &str) -> Result<bool, DbError> {
 /// Whether the file closes when it finishes. If it is verified but not closed, a run has to complete that.
 pub fn closes(conn: &Connection, id: &str) -> Result<bool, DbError> {
     Ok(Ledger::read(conn, id)?.is_some_and(|ledger| ledger.settings.closes))
+}
+
+/// Whether `file` has taken effect and given up its undo data, and at most its maintenance is left.
+pub fn awaits_maintenance(conn: &Connection, file: &Migration) -> Result<bool, DbError> {
+    let ledger = Ledger::read(conn, file.id.as_str())?;
+    Ok(Phase::of(conn, file.id.as_str())? != Some(Phase::RolledBack)
+        && ledger.is_some_and(|ledger| ledger.is_past_undo() && ledger.has_only_maintenance(file)))
+}
+
+/// Records the maintenance of `file` as done if nothing else is left of it, so that a rollback need not wait for that.
+/// The caller holds a write transaction.
+pub fn skip_maintenance(conn: &Connection, file: &Migration) -> Result<(), DbError> {
+    let ledger = Ledger::read(conn, file.id.as_str())?;
+    let Some(mut ledger) = ledger.filter(|ledger| ledger.has_only_maintenance(file)) else {
+        return Ok(());
+    };
+    for statement in statements(file).iter().skip(ledger.done.len()) {
+        ledger.done.push(statement.digest.clone());
+    }
+    ledger.save(conn)
 }
 
 /// Whether the file has kept something by which a rollback undoes it: a way back, or a complete undo log.

@@ -18,7 +18,7 @@
 //! if that has not begun. One that begins something fails in a stage that does not allow it.
 
 use super::bare::Left;
-use super::cutover::{self, Scope, State, Undo};
+use super::cutover::{self, Scope, State};
 use super::forms::{Current, OwnFill};
 use super::{Ledger, reserved};
 use crate::db::DbError;
@@ -200,15 +200,15 @@ impl Ledger {
         Ok(())
     }
 
-    /// The copies take effect. `undo` is what their rollback needs.
-    pub fn switch(&mut self, undo: Option<Undo>) {
+    /// The copies take effect.
+    pub fn switch(&mut self) {
         if let Some(state) = self.take_copies() {
             let stage = cutover::Stage::Switched;
-            self.switched = Some(State { stage, undo, is_falling_behind: false, ..*state });
+            self.switched = Some(State { stage, is_falling_behind: false, ..*state });
         }
     }
 
-    /// Gives up the copies, or the former rows that a switch has kept.
+    /// Gives up the copies, or the former rows that an earlier release's switch has kept.
     pub fn discard_copies(&mut self) {
         let Some(state) = self.cutover_mut() else { return };
         state.undo = None;

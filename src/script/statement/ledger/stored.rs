@@ -18,6 +18,7 @@
 //! | 13 | `own_fill.digest` and `own_fill.reads_clock`: the [reserved](super::reserved) columns of a fill, and the hashes of its inputs |
 //!
 //! The other optional keys need no version: without one, a ledger is treated as the releases before it did.
+//! `table_ends` and `fill_attempts` are no longer read.
 //!
 //! The crates below this one cannot call it, and query a few keys in SQL: see `job/sharing.rs` and `job/state/tidy.rs`.
 //! `db/application` borrows the key `application` between two jobs; it is no part of a ledger.
@@ -29,7 +30,7 @@ use serde::{Deserialize, Serialize};
 
 use super::bare::{self, Left, Remains, WrittenRow};
 use super::digests::Digests;
-use super::forms::{self, Current, TableEnd, WriteLog};
+use super::forms::{self, Current, WriteLog};
 use super::stage::{Batches, Records, Stage};
 use super::way::{Cause, Recorded, Way};
 use super::{AddedColumn, Created, Ledger, Owed, Settings, UndoFacts, cutover, way_back};
@@ -54,8 +55,6 @@ struct Stored {
     postponed: Vec<usize>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     void_after: Option<i64>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    fill_attempts: Option<(usize, u32)>,
     dropped_at: Option<usize>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     moved_parent: Option<String>,
@@ -71,8 +70,6 @@ struct Stored {
     way: Option<StoredWay>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     cutover: Option<cutover::State>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    table_ends: Vec<TableEnd>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_altering: bool,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -245,8 +242,7 @@ impl Stored {
             },
             undo: UndoFacts {
                 dropped_at: self.dropped_at,
-                moved_parent: self.moved_parent,
-                table_ends: self.table_ends,
+                doubtful_table: self.moved_parent,
                 created: self.created,
                 added_columns: self.added_columns,
                 had_parents: self.had_parents,
@@ -264,7 +260,6 @@ impl Stored {
             write_logs: self.write_logs,
             is_exact_purge: self.is_exact_purge,
             virtual_digests: self.virtual_digests,
-            fill_attempts: self.fill_attempts,
             merging: self.merging,
             fill_methods: self.fill_methods,
             remains: Remains { history, is_safe_to_repeat },
@@ -304,7 +299,6 @@ impl From<Ledger> for Stored {
             write_logs: ledger.write_logs,
             is_exact_purge: ledger.is_exact_purge,
             virtual_digests: ledger.virtual_digests,
-            fill_attempts: ledger.fill_attempts,
             merging: ledger.merging,
             fill_methods: ledger.fill_methods,
             now: settings.now,
@@ -321,8 +315,7 @@ impl From<Ledger> for Stored {
             group: settings.group,
             deploy: settings.deploy,
             dropped_at: undo.dropped_at,
-            moved_parent: undo.moved_parent,
-            table_ends: undo.table_ends,
+            moved_parent: undo.doubtful_table,
             created: undo.created,
             added_columns: undo.added_columns,
             had_parents: undo.had_parents,
@@ -422,10 +415,4 @@ pub(crate) fn forget_history_sql(id: &str) -> String {
         "UPDATE _dotfill_scripts SET state = json_remove(state, '$.remains.history') WHERE migration = {}",
         db::quote::text(id)
     )
-}
-
-/// Makes the members of the group `from` those of the group `to`.
-pub(crate) fn rename_group(conn: &Connection, from: &str, to: &str) -> Result<(), DbError> {
-    let sql = "UPDATE _dotfill_scripts SET state = json_set(state, '$.group', ?2) WHERE state ->> 'group' = ?1";
-    conn.run("rename a group", sql, (from, to)).map(drop)
 }

@@ -47,15 +47,6 @@ stored_as_bool! {
 }
 
 stored_as_bool! {
-    /// Until when a cut-over can be rolled back.
-    Rollback {
-        UntilSwitch = false,
-        /// The copies have fingerprints for that.
-        UntilClose = true,
-    }
-}
-
-stored_as_bool! {
     /// How a copy gets the indexes on columns that the file leaves unchanged.
     UnchangedIndexes {
         /// A cut-over that builds them never returns to inheriting them.
@@ -129,8 +120,8 @@ mod tests {
                 (Work::Due, verification, Work::Done)
             );
             assert_eq!(
-                (state.scope, state.rollback, state.indexes),
-                (Scope::File, Rollback::UntilSwitch, UnchangedIndexes::Inherited)
+                (state.scope, state.has_fingerprints, state.indexes),
+                (Scope::File, false, UnchangedIndexes::Inherited)
             );
             assert_eq!(serde_json::to_string(&state).expect("JSON"), text);
         }

@@ -15,7 +15,10 @@ use std::path::Path;
 
 use rusqlite::{Connection, params_from_iter};
 
+use super::passes::{SwitchedRow, read_present};
+use crate::analyse::Verb;
 use crate::analyse::rehearse::statements;
+use crate::cutover::state::Pass;
 use crate::cutover::tables::rows;
 use crate::db::keys::parameters;
 use crate::db::quote::{ident, list};
@@ -25,7 +28,7 @@ use crate::job::state::MigrationRow;
 use crate::migration::Migration;
 use crate::migration::script::group::{Joining, Roster};
 use crate::migration::script::{Action, Statement};
-use crate::runner::log::block::{Block, Fingerprint, Shape, fingerprint, read_rows};
+use crate::runner::log::block::{Block, Shape, fingerprint, read_rows};
 use crate::runner::log::emptied::Defaults;
 use crate::statement::key::{Key, values};
 use crate::statement::ledger::Ledger;
@@ -33,16 +36,48 @@ use crate::text::clauses::Body;
 
 /// The `UPDATE`s of one table, each with the columns that it sets.
 #[derive(Default)]
-pub(crate) struct Updates(Vec<(String, Vec<String>)>);
+pub(super) struct Updates(Vec<(String, Vec<String>)>);
 
 /// The encoded guards and columns of a row that has changed since the switch.
-pub(crate) struct Changed {
-    pub stored: Vec<u8>,
+pub(super) struct Changed {
+    stored: Vec<u8>,
     now: Vec<u8>,
 }
 
+/// Whether the switch has filled a `column` of a `table`, and no row has another value there now.
+pub(crate) fn is_unwritten(
+    conn: &Connection,
+    id: &str,
+    ledger: &Ledger,
+    (table, column): (&str, &str),
+) -> Result<bool> {
+    let is_own = |pass: &&Pass| {
+        pass.shape.verb == Verb::Update && pass.shape.table.eq_ignore_ascii_case(table)
+    };
+    let Some(pass) = super::passes_of(ledger).iter().find(is_own) else { return Ok(false) };
+    let mut names = pass.shape.guards.iter().chain(&pass.shape.columns);
+    let at = names.position(|name| name.eq_ignore_ascii_case(column));
+    let (Some(at), None) = (at, super::rollback_obstacle(conn, ledger)?) else { return Ok(false) };
+
+    let (updates, table) =
+        (Updates::to_undo(conn, id, ledger, table)?, Table::read_to_index(conn, table)?);
+    let (mut unwritten, mut after) = (0, None);
+    while let Some((switched, through)) = pass.next_rows(conn, after)? {
+        let present = read_present(conn, &table, &pass.shape, &switched)?;
+        let is_same = |(row, now): &(&SwitchedRow, Option<Vec<u8>>)| {
+            now.as_deref().map(fingerprint) == Some(row.written)
+                || updates.recompute(conn, &table, &pass.shape, row).is_some_and(|cells| {
+                    values(&cells.stored).nth(at) == values(&cells.now).nth(at)
+                })
+        };
+        unwritten += switched.iter().zip(present).filter(is_same).count() as u64;
+        after = Some(through);
+    }
+    Ok(unwritten == table.count_rows(conn)?)
+}
+
 impl Updates {
-    pub fn new(statements: &[Statement], table: &str) -> Self {
+    fn new(statements: &[Statement], table: &str) -> Self {
         let update = |statement: &Statement| {
             let clauses = statement.text.clauses();
             let Body::Update { sets, .. } = &clauses.body else { return None };
@@ -55,12 +90,7 @@ impl Updates {
     }
 
     /// Those that a rollback undoes one by one. After any other cut-over, a changed row stays whole.
-    pub(super) fn to_undo(
-        conn: &Connection,
-        id: &str,
-        ledger: &Ledger,
-        table: &str,
-    ) -> Result<Self> {
+    pub fn to_undo(conn: &Connection, id: &str, ledger: &Ledger, table: &str) -> Result<Self> {
         let is_apart = |row: &MigrationRow| {
             // Release 2026-12.5 ran most dependent files one by one.
             ledger.rolls_back_as_in_place()
@@ -73,18 +103,18 @@ impl Updates {
         Ok(Self::new(statements(&Migration::parse(&row.text, Path::new(id))?), table))
     }
 
-    /// `None` if the row at `key` still has the fingerprint `written`, or no guess has it. `former`
-    /// are the names and encoded values of the cells that are known from before the file.
+    /// `None` if the row still has what the switch has written, or no guess has that fingerprint.
     pub fn recompute(
         &self,
         conn: &Connection,
-        (table, shape): (&Table, &Shape),
-        (key, written): (&Key, Fingerprint),
-        former: (&[String], &[&[u8]]),
+        table: &Table,
+        shape: &Shape,
+        row: &SwitchedRow,
     ) -> Option<Changed> {
         if self.0.is_empty() {
             return None;
         }
+        let (key, written) = (&row.key, row.written);
         let read = |shape: &Shape| {
             let mut found = None;
             read_rows(conn, table, shape, &[key], &mut |_, row| found = Some(row.to_vec())).ok()?;
@@ -94,7 +124,7 @@ impl Updates {
         let guards = table.stored_columns().map(|column| column.name.clone()).collect();
         let whole = Shape { guards, columns: Vec::new(), ..shape.clone() };
         let mut before: Vec<_> = values(&read(&whole)?).map(Datum::from).collect();
-        for (name, value) in former.0.iter().zip(values(&former.1.concat())) {
+        for (name, value) in shape.guards.iter().chain(&shape.columns).zip(values(&row.old)) {
             before[whole.guards.iter().position(|one| one == name)?] = value.into();
         }
 
@@ -124,7 +154,7 @@ impl Updates {
     /// Adds two entries for a row of the first shape of `block`: one for the updates of which the
     /// application has changed a cell, and one for the others. `old` has the former columns.
     /// A row in which the file has emptied a cell stays whole: the others may have its only copy.
-    pub(super) fn push_apart(
+    pub fn push_apart(
         &self,
         block: &mut Block,
         table: &Table,
