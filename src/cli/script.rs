@@ -383,8 +383,8 @@ pub(super) fn rolled_back(report: &RollbackReport, cleared: &Cleared, context: &
     );
     lines.extend(report.kept.iter().map(|kept| (label, kept.clone())));
     let Some(reason) = &report.reason else {
-        if was_reversible && report.rows_cleared == 0 && cleared.way.is_none() {
-            // Whole tables return, so the count of the undo log's rows would mislead.
+        if was_reversible && cleared.way.is_none() {
+            // Whole tables return, and nothing counts the rows that differ from the new ones.
             lines.remove(0);
         }
         if conn

@@ -522,3 +522,25 @@ fn a_key_may_have_a_column_twice() {
         assert_eq!(program.ask("SELECT * FROM t ORDER BY a"), "a|1\nb|3\nc|2");
     }
 }
+
+#[test]
+fn a_write_outside_the_rows_that_the_file_selects_needs_no_conversion() {
+    let metrics = "CREATE TABLE metrics (id INTEGER PRIMARY KEY, kind TEXT, value REAL);
+        INSERT INTO metrics SELECT id, iif(id % 2, 'share', 'loss'), 0.5 FROM users";
+    let start =
+        || Trip::new(metrics, "UPDATE metrics SET value = value * 100 WHERE kind = 'share'");
+    start()
+        .both("UPDATE metrics SET value = 2 WHERE id = 2; INSERT INTO metrics VALUES (500, 'loss', 3)")
+        .prepared()
+        .both("UPDATE metrics SET value = 4 WHERE id = 4")
+        .goes_back();
+
+    for write in [
+        "UPDATE metrics SET value = 70 WHERE id = 1",
+        "INSERT INTO metrics VALUES (500, 'share', 70)",
+        "UPDATE metrics SET value = 70 WHERE id = 1; UPDATE metrics SET kind = 'loss' WHERE id = 1",
+        "UPDATE metrics SET value = 70, kind = 'loss' WHERE id = 1",
+    ] {
+        start().both(write).stops("the file has converted it");
+    }
+}

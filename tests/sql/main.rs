@@ -121,6 +121,7 @@ mod text_that_versions_read_differently_is_imitated_or_noticed;
 mod the_application_wins;
 mod the_applications_sqlite_is_respected;
 mod the_way_back_is_checked;
+mod the_way_back_keeps_writes_without_triggers;
 mod unusual_tables_run_in_every_way;
 mod upkeep_harms_no_file;
 mod values_that_builds_treat_differently_are_noticed;

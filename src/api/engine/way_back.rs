@@ -133,9 +133,11 @@ fn explained(id: &str, error: RunError) -> RunError {
     let own = reversible::path(id).display().to_string();
     let is_own = error.place().is_some_and(|at| at.starts_with(&own));
     let Some(problem) = error.problem().filter(|_| is_own) else { return error };
-    // Another migration is in the way.
+    // Another migration is in the way, or the disk is too small.
+    let has_own_remedy =
+        ["migration ", script::LACK_OF_DISK].map(|words| problem.starts_with(words));
     if let Some((cause, remedy)) =
-        problem.split_once("; ").filter(|_| problem.starts_with("migration "))
+        problem.split_once("; ").filter(|_| has_own_remedy.contains(&true))
     {
         return reversible::blocked(id, cause, remedy.to_owned());
     }

@@ -10,10 +10,12 @@ use super::log::Log;
 use super::loss::Loss;
 use super::references::Enforcement;
 use super::schema::{self, definitions, is_ordinary_table, is_virtual};
+use super::untouched::Untouched;
 use super::{Names, blocked, is_same, kept_of};
 use crate::analyse::rehearse::{Step, copy_schema, place, rehearse, statements};
 use crate::connection::Equipment;
 use crate::db::application::Definition;
+use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Doing, Sql, Table};
@@ -85,6 +87,7 @@ pub(super) struct Pairing<'d> {
     pub cells: Vec<Option<String>>,
     /// Its loss, if [`super::intact`] has found that.
     pub known_loss: Option<Loss>,
+    pub untouched: Untouched,
 }
 
 impl<'d> Down<'d> {
@@ -157,6 +160,10 @@ impl<'d> Down<'d> {
             kept.tables.iter().map(|old| down.pair(conn, &left, old)).collect::<Result<_, _>>()?;
         down.up_flow =
             Flow::of(down.old.iter().map(|old| &old.table), statements(&down.up), Direction::Up);
+        let keys = [ForeignKey::all(&down.former_schema)?, ForeignKey::all(conn)?].concat();
+        for at in 0..down.old.len() {
+            down.old[at].untouched = Untouched::find(&down, &down.old[at], &keys);
+        }
         Ok(down)
     }
 
@@ -284,6 +291,7 @@ impl<'d> Down<'d> {
             carrier,
             cells,
             known_loss: None,
+            untouched: Untouched::default(),
         })
     }
 }

@@ -105,12 +105,12 @@ pub(super) fn key_text(values: impl Iterator<Item = String>) -> String {
 }
 
 impl Log {
-    fn key_text(&self, side: Side) -> String {
+    pub(super) fn key_text(&self, side: Side) -> String {
         key_text(self.key.iter().map(|at| side.value(*at)))
     }
 
     /// The condition that an entry gives its row another key.
-    fn is_moved(&self) -> String {
+    pub(super) fn is_moved(&self) -> String {
         let is_kept = all(self.key.iter().map(|at| is_unchanged(*at)));
         format!("NEW.op = {UPDATE} AND NOT ({is_kept})")
     }

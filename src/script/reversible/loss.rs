@@ -214,6 +214,7 @@ impl Comparison<'_> {
             pairing.table.column(&pairing.columns[at]).is_some_and(|one| one.default.is_some());
         match pairing.cell(at) {
             Some(_) if self.references.iter().any(is_unchecked) => "1".to_owned(),
+            Some(_) if pairing.untouched.columns.contains(&at) => "0".to_owned(),
             Some(new) => differs(&old, &new),
             None if has_default => "1".to_owned(),
             None => format!("{old} NOT NULL"),

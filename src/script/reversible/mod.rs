@@ -14,6 +14,8 @@
 //! | [`keep`], [`log`] | in the file's switch: keep A, and record the writes from then on |
 //! | [`schema`], [`down`] | the former schema, and what the down file does to each table |
 //! | [`flow`], [`meaning`] | which columns the statements of both files copy, and which they set |
+//! | [`untouched`] | which cells and rows neither file can have changed, so that a difference is a write without triggers |
+//! | [`recompute`] | finds such writes in the columns that the file sets |
 //! | [`intact`] | compares the tables whose cells are only carried, without copying them |
 //! | [`patch`] | applies the writes to the former rows of such a table, so that no loss is stored and nothing is copied |
 //! | [`scratch`], [`rewind`] | compute down(B) in a private database; B is C without the recorded writes |
@@ -44,6 +46,7 @@ mod meaning;
 mod patch;
 mod prepare;
 mod probe;
+mod recompute;
 mod redefine;
 mod references;
 pub(crate) mod related;
@@ -56,6 +59,7 @@ mod statistics;
 mod switch;
 mod taken;
 mod unexplained;
+mod untouched;
 
 use rusqlite::Connection;
 

@@ -13,7 +13,9 @@ use super::references::Reference;
 use super::scratch::Scratch;
 use super::script::Script;
 use super::switch::check_stops;
-use super::{Names, Rollback, blocked, intact, kept_of, patch, probe, rowids, schema};
+use super::{
+    Names, Rollback, blocked, intact, kept_of, patch, probe, recompute, rowids, schema, untouched,
+};
 use crate::db::keys::parameters;
 use crate::db::quote::{ident, list, shown};
 use crate::db::{Doing, Sql};
@@ -124,10 +126,16 @@ fn build(runner: &mut Runner<'_, '_>, copied: &[usize]) -> Result<Built> {
     let (ledger, id, options) = (runner.ledger.clone(), runner.job.id(), runner.job.options);
     let schema = schema::digest(runner.job.conn(), Names(ledger.n))?;
     let mut down = Down::new(runner.job.conn(), id, &ledger, options)?;
+    if copied.is_empty() && !options.sql.drop_anyway {
+        recompute::check(runner.job, &ledger, &down)?;
+    }
     let references = Reference::all(runner.job.conn(), &down)?;
     let patches = intact::compare(runner.job, &mut down, &references, copied)?;
     let (scratch, filled) = Scratch::after_down(runner.job, &down)?;
     let losses = compare(runner.job, &ledger, &scratch, &down, &references)?;
+    if !options.sql.drop_anyway {
+        untouched::check_rows(&down, &losses)?;
+    }
     scratch.execute("DETACH live")?;
     let actions = NewAction::all(runner.job.conn(), &down)?;
     let follower = Follower {

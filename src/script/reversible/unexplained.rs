@@ -5,8 +5,9 @@ use super::follow::{Follower, Stop, Stops};
 use super::log::{DELETE, INSERT, Log, Side, UPDATE, is_unchanged};
 use super::meaning::Meaning;
 use super::references::Reference;
+use super::untouched::Selection;
 use crate::db;
-use crate::db::quote::ident;
+use crate::db::quote::{all, ident};
 
 impl Log {
     /// The condition that an entry writes column number `at`. An insert writes every cell.
@@ -18,6 +19,33 @@ impl Log {
     fn writes_value(&self, at: usize) -> String {
         let is_default = self.is_default(at, &Side::New.value(at));
         format!("{} AND (NEW.op = {UPDATE} OR NOT {is_default})", Self::writes(at))
+    }
+}
+
+impl Selection {
+    /// Notes a stop for a write to column number `at` that meets `when`, unless the file never selects its row.
+    ///
+    /// An entry may be applied long after its write, when the row has other values. So a spared write leaves a mark, and
+    /// a later entry that may move its row into or out of the selection is a stop.
+    fn stop_inside(
+        &self,
+        (log, at): (&Log, usize),
+        stops: &Stops<'_>,
+        why: &str,
+        when: &str,
+    ) -> String {
+        let is_outside = format!(
+            "EXISTS (SELECT 1 FROM {} WHERE {} AND ({}) IS NOT TRUE)",
+            log.table.sql(),
+            log.has_key("", &|at| Side::New.value(at)),
+            self.condition
+        );
+        let mark = |side: Side| format!("'{} {at} outside ' || {}", log.name, log.key_text(side));
+        let stays = all(self.columns.iter().chain(&log.key).map(|at| is_unchanged(*at)));
+        let may_move = format!("NEW.op = {UPDATE} AND NOT ({stays})");
+        stops.add(Stop::Cell, why, &format!("{may_move} AND {}", stops.has_mark(&mark(Side::Old))))
+            + &stops.add(Stop::Cell, why, &format!("{when} AND ({may_move} OR NOT {is_outside})"))
+            + &stops.mark(&mark(Side::New), &format!("{when} AND {is_outside}"))
     }
 }
 
@@ -68,12 +96,20 @@ impl Follower<'_> {
         }
         let columns = log.table.stored_columns().enumerate().filter_map(|(at, column)| {
             let meaning = self.down.meaning(number, at);
-            let (stop, problem, when) = match self.conversion((number, at), &meaning) {
-                Some(when) => (Stop::Cell, "the file has converted it", when),
-                None => self.lost_write((number, at), &meaning, has_consumed)?,
+            let why = |problem: &str| {
+                format!("column {} was written since, and {problem}", ident(&column.name))
             };
-            let why = format!("column {} was written since, and {problem}", ident(&column.name));
-            Some(stops.add(stop, &why, &when))
+            let Some(when) = self.conversion((number, at), &meaning) else {
+                let (stop, problem, when) =
+                    self.lost_write((number, at), &meaning, has_consumed)?;
+                return Some(stops.add(stop, &why(problem), &when));
+            };
+            let why = why("the file has converted it");
+            let selection = meaning.former.and_then(|(old, at)| Selection::of(self.down, old, at));
+            Some(match selection {
+                Some(selection) => selection.stop_inside((log, at), stops, &why, &when),
+                None => stops.add(Stop::Cell, &why, &when),
+            })
         });
         columns.collect()
     }

@@ -79,6 +79,10 @@ impl Patch {
             return Ok(None);
         }
         let Some(loss) = pair.loss(scratch)? else { return Ok(None) };
+        // The former rows lack a write that has fired no trigger.
+        if !loss.columns.is_disjoint(&pair.pairing.untouched.columns) {
+            return Ok(None);
+        }
         let refers =
             |at: usize| references.iter().any(|one| one.child == number && one.has_column(at));
         let is_lost = |at: &usize| pair.columns[*at].is_none() || loss.columns.contains(at);

@@ -1,0 +1,62 @@
+//! The rollback of a reversible file keeps a write that no trigger has logged, or stops for it.
+
+use rusqlite::config::DbConfig;
+
+use crate::a_reversible_file_goes_back::{POINTS, POINTS_DOWN, Trip};
+use crate::sql_file::connect;
+
+const DOCS: &str = "CREATE TABLE docs (id INTEGER PRIMARY KEY, size INT, body BLOB);
+    INSERT INTO docs SELECT id, id, CAST('old' AS BLOB) FROM users";
+const REBUILD: &str = "CREATE TABLE new (id INTEGER PRIMARY KEY, body BLOB NOT NULL);
+    INSERT INTO new SELECT id, body FROM docs; DROP TABLE docs; ALTER TABLE new RENAME TO docs";
+
+/// Writes the database and its mirror without triggers.
+fn write_unseen(trip: Trip, sql: &str) -> Trip {
+    for db in [&trip.scene.db, &trip.mirror] {
+        let conn = connect(db);
+        conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false).unwrap();
+        conn.execute_batch(sql).expect(sql);
+    }
+    trip
+}
+
+#[test]
+fn a_cell_that_the_file_leaves_alone_stays() {
+    for up in ["ALTER TABLE docs DROP size", "UPDATE docs SET size = size * 2", REBUILD] {
+        let trip = Trip::new(DOCS, up).both("UPDATE docs SET body = x'00' WHERE id = 8");
+        write_unseen(trip, "UPDATE docs SET body = x'01' WHERE id = 7").goes_back();
+    }
+}
+
+#[test]
+fn an_inserted_or_deleted_row_stops_the_rollback() {
+    for write in ["INSERT INTO docs (id) VALUES (500)", "DELETE FROM docs WHERE id = 7"] {
+        write_unseen(Trip::new(DOCS, "ALTER TABLE docs DROP size"), write).stops("triggers off");
+    }
+}
+
+#[test]
+fn a_converted_cell_stops_the_rollback() {
+    let trip = Trip::new(DOCS, "UPDATE docs SET size = size * 2");
+    write_unseen(trip, "UPDATE docs SET size = 0 WHERE id = 7").stops("row (7): column \"size\"");
+
+    let trip = Trip::new("", POINTS).down(POINTS_DOWN).write(
+        "UPDATE users SET points = 50 WHERE id = 3",
+        "UPDATE users SET score = 5 WHERE id = 3",
+    );
+    let conn = connect(&trip.scene.db);
+    conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false).unwrap();
+    conn.execute_batch("UPDATE users SET points = 0 WHERE id = 6").unwrap();
+    let trip = trip.stops("row (6): column \"points\"");
+    conn.execute_batch("UPDATE users SET points = 20 WHERE id = 6").unwrap();
+    trip.goes_back();
+}
+
+#[test]
+fn a_value_that_has_met_another_affinity_is_no_such_write() {
+    let codes = "CREATE TABLE codes (id INTEGER PRIMARY KEY, code TEXT);
+        INSERT INTO codes SELECT id, '00' || id FROM users";
+    let up = "CREATE TEMP TABLE x (id INT, code INT); INSERT INTO x SELECT * FROM codes;
+        DELETE FROM codes; INSERT INTO codes SELECT * FROM x";
+    Trip::new(codes, up).goes_back();
+}
