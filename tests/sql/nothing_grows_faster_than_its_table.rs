@@ -380,6 +380,21 @@ fn a_rollback_loads_no_table_for_writes_that_the_file_does_not_convert() {
 }
 
 #[test]
+fn a_rollback_that_drops_a_count_scans_no_table_for_each_row() {
+    let schema = format!(
+        "{} CREATE TABLE forums (id INTEGER PRIMARY KEY); INSERT INTO forums SELECT DISTINCT forum FROM posts",
+        posts(30_000, 300)
+    );
+    let count = "UPDATE forums SET n = (SELECT count(*) FROM posts WHERE forum = forums.id)";
+    for sql in [count, &format!("CREATE INDEX i ON posts (forum); {count}; DROP INDEX i")] {
+        let program = twins(&schema, &format!("ALTER TABLE forums ADD n INT; {sql}"));
+        cost_with(&program, "usual", "run m.sql");
+        let (read, size) = (cost_with(&program, "usual", "rollback m.sql").read, size(&program));
+        assert!(read < 20 * size, "{sql}: {read} KiB for {size}");
+    }
+}
+
+#[test]
 fn an_upsert_beyond_its_cache_keeps_each_proposal_once() {
     let totals = "CREATE TABLE totals (body TEXT PRIMARY KEY, n INT);
         INSERT INTO totals SELECT body || forum, 1 FROM posts WHERE true ON CONFLICT DO UPDATE SET n = n + 1";

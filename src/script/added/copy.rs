@@ -5,10 +5,19 @@ use rusqlite::Connection;
 use super::Additions;
 use super::values::WHAT;
 use crate::analyse::keyless::without_keys;
+use crate::db::explain::query_plan;
 use crate::db::quote::{ident, list};
 use crate::db::schema::{Object, Objects};
 use crate::db::{Column, DbError, Doing, KeyKind, Table};
-use crate::migration::script::{Action, Ddl};
+use crate::migration::script::{Action, Ddl, Statement};
+
+/// Whether `sql` has a correlated subquery that goes through a whole table.
+fn repeats_scan(conn: &Connection, sql: &str) -> bool {
+    let plan = query_plan(conn, sql, []).unwrap_or_default();
+    let is_correlated =
+        |id: i64| plan.iter().any(|line| line.id == id && line.text.starts_with("CORRELATED"));
+    plan.iter().any(|line| line.is_scan() && is_correlated(line.parent))
+}
 
 impl Additions<'_> {
     /// Whether the file may read other rows of `table` than the one that it writes.
@@ -24,6 +33,36 @@ impl Additions<'_> {
             }
             _ => false,
         })
+    }
+
+    /// Copies the application's tables that `statement` needs an index on, since none can be built in `live`: that of an
+    /// index which the file drops again, and those of a statement that scans a table for each row.
+    pub(super) fn copy_looked_up(
+        &self,
+        (conn, live): (&Connection, &Connection),
+        statement: &Statement,
+    ) -> Result<(), DbError> {
+        let text = &statement.text;
+        let needs_index = match &statement.action {
+            Action::Schema(Ddl::Create { kind, name }) => {
+                kind == "index" && !Objects::indexes(live).named(name).exists()?
+            }
+            Action::Rows => text.has_subquery() && repeats_scan(conn, text),
+            _ => false,
+        };
+        if !needs_index {
+            return Ok(());
+        }
+        for name in Objects::tables(live).of_application().names()? {
+            if text.mentions(&[&name])
+                && self.looks_up(&name)
+                && !self.has_table(&name)
+                && let Ok(table) = Table::read_to_index(live, &name)
+            {
+                self.copy_without_new_values(conn, &table)?;
+            }
+        }
+        Ok(())
     }
 
     /// Copies a table, unless that is done. The new columns get their defaults. A table that is not looked up needs no

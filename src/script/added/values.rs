@@ -12,6 +12,7 @@ use rusqlite::config::DbConfig;
 
 use super::{Additions, read_run};
 use crate::analyse::constants::with_one_instant;
+use crate::analyse::lookups::LookupIndexes;
 use crate::analyse::rehearse::run_to_end;
 use crate::analyse::settings;
 use crate::db::quote::{all, ident, list};
@@ -94,7 +95,7 @@ impl Additions<'_> {
             AskOptions { stop: vec![Arc::clone(&options.cancel)], ..AskOptions::default() };
         let functions = options.functions.remembering(asking);
         until_cancelled(&conn, &options.cancel, "comparing the values of the file", || {
-            match self.compare(&conn, &columns, &tables, &functions) {
+            match self.compare((&conn, live), &columns, &tables, &functions) {
                 Err(RunError::Db(DbError::Sql { source, .. })) if is_of_sql(&source) => {
                     Ok(Some(format!(
                         "its values cannot be computed again ({}), so the application may have written some",
@@ -108,7 +109,7 @@ impl Additions<'_> {
 
     fn compare(
         &self,
-        conn: &Connection,
+        (conn, live): (&Connection, &Connection),
         columns: &[NewColumn],
         tables: &[&str],
         functions: &Remembered,
@@ -138,11 +139,14 @@ impl Additions<'_> {
         }
         let skipped: Vec<&str> = self.tables().filter(|name| !tables.contains(name)).collect();
         for statement in self.effective().into_iter().filter(|one| !one.text.mentions(&skipped)) {
+            self.copy_looked_up((conn, live), statement)?;
             if self.is_needed(conn, statement)? {
                 let statement = Statement { foreign_keys: false, ..statement.clone() };
                 let sql = with_one_instant(&statement.text);
                 let run = |sql: &str| Ok::<_, RunError>(run_to_end(conn, sql).doing(WHAT)?);
+                let indexes = LookupIndexes::create(conn, &statement.text)?;
                 settings::with(conn, &statement, || functions.run(conn, &sql, run))?;
+                indexes.remove(conn)?;
             }
         }
 
