@@ -15,13 +15,13 @@ const PERIOD_MIN: Duration = Duration::from_secs(4);
 const VAIN_PERIODS_MAX: u32 = 3;
 /// The work must shrink by one row for so many writes of the application.
 const WRITES_PER_GAIN: u64 = 10;
-/// One transaction counts for this long at most, because the job may have paused before it.
-const STEP_MAX: Duration = Duration::from_secs(2);
 
 pub(crate) struct Lag {
     table_rows: u64,
     rows_left: u64,
+    /// When the last transaction ended, and for how long the job had paused until then.
     last_transaction: Instant,
+    paused: Duration,
     period: Period,
     vain_periods: u32,
 }
@@ -44,6 +44,9 @@ impl Runner<'_, '_> {
             return Ok(());
         };
         let took = std::mem::replace(&mut lag.last_transaction, Instant::now()).elapsed();
+        let paused = self.job.pace.paused().saturating_sub(self.job.pace.throttled());
+        let took = took.saturating_sub(paused.saturating_sub(lag.paused));
+        lag.paused = paused;
         let (id, notes, before) = (self.job.id(), self.drain.backlog, lag.vain_periods);
         lag.note(took, notes.taken, lag.rows_left + notes.left, is_behind);
         let cause = "the application writes rows faster than the new columns are filled";
@@ -69,13 +72,20 @@ impl Runner<'_, '_> {
 impl Lag {
     pub fn new(table_rows: u64) -> Self {
         let (last_transaction, period) = (Instant::now(), Period::default());
-        Self { table_rows, rows_left: table_rows, last_transaction, period, vain_periods: 0 }
+        Self {
+            table_rows,
+            rows_left: table_rows,
+            last_transaction,
+            paused: Duration::ZERO,
+            period,
+            vain_periods: 0,
+        }
     }
 
     fn note(&mut self, took: Duration, writes: u64, work: u64, is_behind: bool) {
         let period = &mut self.period;
         let gain = period.work.get_or_insert(work).saturating_sub(work);
-        period.time += took.min(STEP_MAX);
+        period.time += took;
         period.writes += writes;
         period.balance += if is_behind { 1 } else { -1 };
         if period.time >= if 4 * period.writes >= self.table_rows { PERIOD_MIN } else { PERIOD } {
