@@ -96,6 +96,16 @@ fn a_migration_that_the_tool_has_applied_is_the_newest_for_every_argument() {
 }
 
 #[test]
+fn a_list_of_files_includes_those_that_the_tool_has_applied() {
+    for (command, left) in [("rollback m/2_t", "a"), ("rollback m/1_t/up.sql m/2_t/up.sql", "")] {
+        let project = DIESEL.take_turns(1);
+        DIESEL.write_table(&project, 3, "c");
+        project.call(command).expect(0);
+        assert_eq!(project.read(TABLES), left, "{command}");
+    }
+}
+
+#[test]
 fn a_folder_that_is_older_than_the_database_is_refused() {
     for tool in [DBMATE, GOOSE, GOLANG_MIGRATE, DIESEL, FLYWAY] {
         let project = tool.take_turns(1);

@@ -1,8 +1,8 @@
 """dotfill and a real migration tool take turns on one database, and the tool alone migrates its twin.
 
-Between the commands, files are added, edited, broken and removed, and the application writes. After each command, the
-schema, the rows and the history must be those of the twin, unless dotfill has refused and changed nothing. It may refuse
-only once a file has been edited, removed, broken or added out of order.
+Between the commands, files are added, edited, broken and removed, and the application writes. After each command,
+the schema, the rows and the history must be those of the twin, unless dotfill has refused and changed nothing. It may
+refuse only once a file has been edited, removed, broken or added out of order.
 """
 
 import contextlib
@@ -21,10 +21,16 @@ ITEMS = """PRAGMA journal_mode = WAL; CREATE TABLE items (id INTEGER PRIMARY KEY
     INSERT INTO items SELECT n, n % 97 FROM s"""
 # Each way up with its way down. The conversions do not commute, so a wrong order shows in the rows.
 CHANGES = [
-    ("CREATE TABLE t{n} (id INTEGER PRIMARY KEY, price); INSERT INTO t{n} SELECT id, price FROM items;", "DROP TABLE t{n};"),
+    (
+        "CREATE TABLE t{n} (id INTEGER PRIMARY KEY, price); INSERT INTO t{n} SELECT id, price FROM items;",
+        "DROP TABLE t{n};",
+    ),
     ("CREATE TABLE t{n} (id INTEGER PRIMARY KEY, price);", "DROP TABLE t{n};"),
     ("ALTER TABLE items ADD c{n} INTEGER;\nUPDATE items SET c{n} = price + {n};", "ALTER TABLE items DROP c{n};"),
-    ("UPDATE items SET price = price * 3 + {n};", "UPDATE items SET price = price - {n};\nUPDATE items SET price = price / 3;"),
+    (
+        "UPDATE items SET price = price * 3 + {n};",
+        "UPDATE items SET price = price - {n};\nUPDATE items SET price = price / 3;",
+    ),
     ("CREATE INDEX i{n} ON items (price);", "DROP INDEX i{n};"),
 ]
 # It compiles, and fails on the second row.
@@ -77,7 +83,8 @@ class Drizzle(Tool):
 
     def command(self, _way, db):
         database = f"require('drizzle-orm/libsql').drizzle('file:{db}')"
-        return ["node", "-e", f"require('drizzle-orm/libsql/migrator').migrate({database}, {{ migrationsFolder: 'm' }})"]
+        script = f"require('drizzle-orm/libsql/migrator').migrate({database}, {{ migrationsFolder: 'm' }})"
+        return ["node", "-e", script]
 
 
 class Sqlx(Tool):
@@ -211,7 +218,7 @@ class Project:
         if after != wanted:
             require(after == before, f"dotfill has left {after}, and the tool {wanted}: {process}")
             gives_up = way == "down" and self.has_failed and process.code == 0
-            require(process.code != 0 or gives_up, f"dotfill reports success, but the tool has left {wanted}: {process}")
+            require(process.code != 0 or gives_up, f"dotfill succeeds, but the tool has left {wanted}: {process}")
             lacks_record = words == ["rollback"] and process.code == 2
             require(not self.is_regular or lacks_record, f"dotfill refuses without a reason: {process}")
             shutil.copy(self.folder / "former.db", self.folder / "twin.db")

@@ -9,6 +9,7 @@ use super::unit::Unit;
 use crate::api::inspect::standing::Standing;
 use crate::cli::args::Verb;
 use crate::cli::folder::Sequence;
+use crate::cli::home::Home;
 use crate::cli::outcome::{Ending, Outcome};
 use crate::cli::part::{Answer, InFolder};
 use crate::cli::survey::{Survey, awaits_history_table};
@@ -83,7 +84,9 @@ impl<'s> Step<'s> {
 
     pub fn run(&self, context: &Context) -> Result<Outcome, Failure> {
         let verb = context.args.verb;
-        if let Some(why) = self.reason_to_skip() {
+        if let Some(why) = self.reason_to_skip()
+            && !self.undoes_file_of_tool(context)?
+        {
             return self.skip(why, context);
         }
         self.sequence.items[self.at].migration.as_ref().map_err(Clone::clone)?;
@@ -204,6 +207,19 @@ impl<'s> Step<'s> {
             && self.survey.states[self.at] != Some(State::Pending)
             && (self.at + 1..self.sequence.items.len())
                 .any(|at| self.survey.standings[at].is_some() || self.survey.is_foreign(at))
+    }
+
+    /// Whether this is the rollback of a file that was named outside of its folder, and that only its tool has applied.
+    fn undoes_file_of_tool(&self, context: &Context) -> Result<bool, Failure> {
+        let may_have_tool = self.sequence.tool.is_none() && context.flags().tool.is_none();
+        let is_due =
+            context.args.verb == Verb::Rollback && may_have_tool && self.survey.is_unknown(self.at);
+        let (true, Ok(file)) = (is_due, &self.sequence.items[self.at].migration) else {
+            return Ok(false);
+        };
+        Ok(Home::find(file, context)?.is_some_and(|Home { sequence, survey }| {
+            sequence.position(file.id.as_str()).is_some_and(|at| survey.is_recorded(at))
+        }))
     }
 
     /// Whether the command skips the migration because another tool has applied it.

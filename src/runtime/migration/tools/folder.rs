@@ -68,7 +68,7 @@ impl Folder {
     pub fn hidden_migration(&self) -> Option<PathBuf> {
         let has_own = |path: &Path| IN_OWN_FOLDER.iter().any(|name| path.join(name).exists());
         let mut numbered = self.paths().filter(|path| self.is_one_migration() && is_numbered(path));
-        numbered.find(|path| is_migration(path) || has_own(path))
+        numbered.find(|path| is_migration(path) && !self.migrations.contains(path) || has_own(path))
     }
 
     /// A numbered subfolder that has files, but not `name`.
