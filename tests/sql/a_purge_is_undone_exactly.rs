@@ -101,6 +101,19 @@ fn a_deleted_row_does_not_return_to_a_new_parent() {
 }
 
 #[test]
+fn a_row_that_has_stayed_does_not_return_to_a_later_parent() {
+    let scene = SqlFile::new(USERS, "DELETE FROM messages WHERE id <= 80");
+    scene.run_part(50.0);
+    scene.write("DELETE FROM users WHERE id = 3");
+    scene.rollback();
+    scene.write("INSERT INTO users (id) VALUES (3)");
+    // The next run inherits the row.
+    scene.run_part(50.0);
+    scene.rollback();
+    assert_eq!(scene.read("SELECT count(*) || ' ' || sum(user = 3) FROM messages"), "99 0");
+}
+
+#[test]
 fn a_row_that_the_application_has_written_stays_although_it_has_the_values_of_the_file() {
     for write in [
         "DELETE FROM users WHERE id = 3; INSERT INTO users VALUES (3, 0, '{}')",

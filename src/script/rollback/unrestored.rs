@@ -122,6 +122,9 @@ pub(crate) fn inherit(
     }
     ledger.undo.inherited_rows = count(conn, earlier)?;
     ledger.settings.closes &= ledger.undo.inherited_rows == 0;
+    if ledger.undo.inherited_rows > 0 {
+        ledger.inherit_notes(conn, Note::NewRow, earlier)?;
+    }
     Ok(ledger.inherit_kept(conn, earlier)?)
 }
 

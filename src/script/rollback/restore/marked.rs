@@ -106,7 +106,12 @@ impl Restorer {
             // A row that the file has deleted may yet return, whoever has used its key meanwhile.
             let is_own = RowStates::of(&self.marks, &parent.name)
                 .is_none_or(|marks| !marks.write_log.is_only_looked_up);
-            return Ok((is_deleted && !is_own).then_some(DELETED_PARENT));
+            if !is_deleted || is_own {
+                return Ok(None);
+            }
+            // Any row that has this key in a later attempt is a new one.
+            self.add_note(conn, ledger, Note::NewRow, &(parent.name, values.to_text()), "")?;
+            return Ok(Some(DELETED_PARENT));
         };
         let mark = self.read_mark(conn, &parent.name, &key)?;
         let is_new = self.is_new((conn, ledger), (&parent.name, &key), mark.as_ref(), &columns)?;

@@ -231,6 +231,25 @@ impl Ledger {
         conn.run(WRITE, &sql, (from, to)).map(drop)
     }
 
+    /// Takes over the notes of one kind from an `earlier` run of the file.
+    pub fn inherit_notes(
+        &self,
+        conn: &Connection,
+        note: Note,
+        earlier: &Self,
+    ) -> Result<(), DbError> {
+        let Some(from) = earlier.find_notes_table(conn)? else { return Ok(()) };
+        let notes = format!("SELECT * FROM {from} WHERE kind = {note}");
+        if conn.has(READ, &notes, [])? {
+            conn.run(
+                WRITE,
+                &format!("INSERT INTO {} {notes}", self.create_notes_table(conn)?),
+                [],
+            )?;
+        }
+        Ok(())
+    }
+
     /// Drops the table of its notes if that is empty.
     pub(super) fn drop_empty_notes(&self, conn: &Connection) -> Result<(), DbError> {
         match self.find_notes_table(conn)? {
