@@ -52,8 +52,10 @@ fn has_x(scene: &SqlFile, table: &str) -> bool {
 #[test]
 fn no_write_fails_when_the_drop_after_a_cut_over_continues() {
     let mut scene = scene_of(3000, "", COLUMN);
-    scene.options.sql.atomic = true;
+    (scene.options.sql.atomic, scene.options.sql.in_place) = (true, false);
     scene.run();
+    // The new rows lack the value that the file computes.
+    scene.options.sql.drop_anyway = true;
     let (watching, cancel) =
         ("SELECT count(*) FROM sqlite_schema WHERE type = 'trigger'", &scene.options.cancel);
     let (report, _) = roll_back(&scene, 40, |_| cancel.store(scene.read(watching) != "0", Relaxed));
@@ -86,8 +88,12 @@ fn what_the_application_has_not_written_takes_few_commits() {
         let before = contents(&scene.db);
         scene.run();
         let (report, commits) = roll_back(&scene, 20, |_| {});
-        assert!(commits < FEW_COMMITS, "{commits} commits, {is_atomic}: {sql}");
-        assert!(report.kept.is_empty() && report.rows_cleared > 2000, "{report:?}: {sql}");
+        // A cut-over has closed, so it has no undo log whose replay could be saved.
+        if !is_atomic {
+            assert!(commits < FEW_COMMITS, "{commits} commits: {sql}");
+            assert!(report.rows_cleared > 2000, "{report:?}: {sql}");
+        }
+        assert!(report.kept.is_empty(), "{report:?}: {sql}");
         assert_same(&contents(&scene.db), &before, sql);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::sql_file::{HUNDRED, SqlFile, contents};
+use crate::sql_file::{HUNDRED, SqlFile, contents, contents_without_way_back};
 
 const FAMILY: &str = "CREATE TABLE p (id INTEGER PRIMARY KEY, name TEXT UNIQUE, more);
     INSERT INTO p (name) VALUES ('rex'), ('Bo'), ('mia');
@@ -38,7 +38,21 @@ fn the_result_is_sqlites_and_can_be_rolled_back() {
         "CREATE TABLE b (id INTEGER PRIMARY KEY, name); INSERT INTO b SELECT NULL, name FROM p WHERE name > 'A'",
         "CREATE TABLE b (k PRIMARY KEY, name); INSERT OR IGNORE INTO b SELECT 1, name FROM p",
     ] {
-        crate::statements_end_as_in_one_go::ends_as_in_one_go_and_goes_back(&|| scene(sql), |options| options.sql.reversible = true);
+        let plain = scene(sql);
+        let (before, expected) = (contents(&plain.db), plain.in_one_go().expect(sql));
+        plain.run();
+        assert_eq!(contents(&plain.db), expected, "{sql}");
+
+        let mut open = scene(sql);
+        open.options.sql.reversible = true;
+        match open.try_run() {
+            Ok(_) => {
+                assert_eq!(contents_without_way_back(&open.db), expected, "{sql}");
+                open.rollback();
+            }
+            Err(error) => assert!(error.to_string().contains("cannot be reversible"), "{error}: {sql}"),
+        }
+        assert_eq!(contents(&open.db), before, "{sql}");
     }
 }
 

@@ -38,14 +38,14 @@ pub const SPLIT_DOWN: &str = "ALTER TABLE users ADD note;
 
 #[test]
 fn a_column_is_converted_although_no_row_has_changed() {
-    Trip::new("", "UPDATE users SET score = score * 10 WHERE id < 0")
+    Trip::new("", "UPDATE users SET score = score * 10 WHERE score < 0")
         .write("UPDATE users SET score = 5 WHERE id = 7", "")
         .stops("has converted");
 }
 
 #[test]
 fn a_down_file_excuses_only_the_columns_that_it_sets() {
-    Trip::new("", "UPDATE users SET note = 'new' WHERE id < 50")
+    Trip::new("", "UPDATE users SET note = 'new' WHERE abs(id) < 50")
         .down("UPDATE users SET name = name")
         .write("UPDATE users SET note = 'new' WHERE id = 70", "")
         .stops("has converted");
