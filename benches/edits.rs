@@ -92,7 +92,7 @@ fn edits(c: &mut Criterion) {
             let all =
                 Selection { edits: Arc::clone(edits), numbers: 0..edits.len(), omitted: vec![] };
             let plan = Splice::plan(&conn, vec![all], usize::MAX).expect("a plan");
-            plan.expect("pages").apply(&conn, false).expect("written");
+            plan.expect("pages").apply(&conn).expect("written");
         };
         group.bench_function(format!("{name}, splice"), |b| {
             b.iter(|| rolled_back(&|| parts.iter().for_each(splice)));

@@ -73,7 +73,6 @@ impl Job<'_> {
             afresh()?
         };
         Ok(planned.inspect(|planned| {
-            self.session.expect_raw_pages();
             self.session.editing = Editing::Next(Arc::clone(planned.splice.tree()));
         }))
     }

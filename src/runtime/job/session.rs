@@ -82,8 +82,6 @@ pub struct Session<'a> {
     /// When it was written down how far the job is, and whether it paused.
     sampled: Option<(Instant, bool)>,
     within: Option<TransactionBudget>,
-    /// Whether the next transaction writes raw pages.
-    writes_raw_pages: bool,
     pub(super) editing: Editing,
     cancel: Arc<AtomicBool>,
     agent_start: AgentStart,
@@ -216,7 +214,6 @@ impl<'a> Session<'a> {
             began: Instant::now(),
             sampled: None,
             within: None,
-            writes_raw_pages: false,
             editing: Editing::None,
             cancel: Arc::clone(cancel),
             agent_start: AgentStart::default(),
@@ -350,18 +347,6 @@ impl<'a> Session<'a> {
         self.conn.setting("data_version")
     }
 
-    /// Empties the connection's cache, after a transaction that has written raw pages.
-    pub(crate) fn forget_pages(&mut self) {
-        db::forget_pages(&self.conn);
-        // SQLite counts that like a commit of another connection.
-        self.data_version += 1;
-    }
-
-    /// Empties the connection's cache after the next transaction, which writes raw pages.
-    pub fn expect_raw_pages(&mut self) {
-        self.writes_raw_pages = true;
-    }
-
     /// Has the triggers in place that fire in the next transaction.
     pub(super) fn prepare_triggers(&mut self) -> Result<()> {
         let migration = self.lease.as_ref().map_or("", Lease::migration);
@@ -387,9 +372,6 @@ impl<'a> Session<'a> {
         let mut value = None;
         let done =
             self.transact_within_budget(Box::new(|conn| body(conn).map(|made| value = Some(made))));
-        if std::mem::take(&mut self.writes_raw_pages) && self.conn.is_autocommit() {
-            self.forget_pages();
-        }
         let done = self.editing.judge(done, self.monitor);
         Ok(done?.map(|()| value.expect("what was committed has a value")))
     }

@@ -283,7 +283,6 @@ impl<'c, 'a> Compactor<'c, 'a> {
                 let mut edit = Edit::new(&pages, &mut layout.freelist, layout.target);
                 Ok((work(&mut edit, limit)?, edit.finish()?))
             });
-            session.forget_pages();
 
             if !matches!(done, Err(RunError::SchemaChanged)) {
                 let done = done?;

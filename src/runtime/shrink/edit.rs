@@ -106,11 +106,12 @@ impl<'e> Edit<'e> {
         self.claims.moves.push(moved);
     }
 
-    /// Fills `page` with zeros at once, if it is still free. Nothing refers to its content.
+    /// Fills `page` with zeros, if it is still free. Nothing refers to its content.
     pub fn clear(&self, page: u32) -> Result<(), DbError> {
         let Some(trunk) = self.freelist.listing(page) else { return Ok(()) };
         trunk.confirm(self.pages)?;
-        self.pages.write(page, Vec::new())
+        self.pages.write(page, &[]);
+        Ok(())
     }
 
     /// Moves up to `limit` high roots, and returns how many. The transaction must move no other
@@ -147,7 +148,7 @@ impl<'e> Edit<'e> {
     /// roll back.
     pub fn finish(mut self) -> Result<u64, DbError> {
         if self.claims.old_trunks.is_empty() && self.writes.is_empty() {
-            return Ok(0);
+            return self.pages.flush().map(|()| 0);
         }
         self.form_trunks()?;
         self.link_trunks()?;
@@ -157,11 +158,12 @@ impl<'e> Edit<'e> {
         let read = |page| pages.read(page);
         let audit = Audit::begin(&self.claims, pages.header.lock_page(), &read)?;
         let written: Vec<u32> = self.writes.iter().map(|(page, _)| *page).collect();
-        self.writes.into_iter().try_for_each(|(page, bytes)| pages.write(page, bytes))?;
+        self.writes.iter().for_each(|(page, bytes)| pages.write(*page, bytes));
         if let Some(problem) = audit.finish(&written, &read)? {
             return Err(pages.failed_audit(problem));
         }
 
+        pages.flush()?;
         update_roots(pages, &self.new_roots)?;
         if self.last_page < pages.header.page_count {
             pages.truncate(self.last_page)?;

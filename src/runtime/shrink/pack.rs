@@ -97,10 +97,7 @@ impl Tree<'_> {
             let merge = self.plan(&pages, leaves_max)?;
             merge.iter().try_for_each(|merge| merge.apply(&pages))?;
             Ok(merge)
-        });
-        job.session.forget_pages();
-
-        let done = done?;
+        })?;
         let merged = done.value.as_ref().filter(|merge| merge.frees_pages());
         let leaves = merged.map_or(0, |merge| merge.leaves as u64);
         Ok(job.pace.after_commit(done, Batch::rows(leaves)))

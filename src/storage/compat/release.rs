@@ -1,7 +1,7 @@
 //! The name of this release, and the refusal of `DOTFILL_COMPAT`.
 
 /// The name in `CHANGELOG.md`: the month, and a number if the month has several releases.
-pub const RELEASE: &str = "2027-01.5";
+pub const RELEASE: &str = "2027-01.6";
 
 /// The problem and the remedy if `DOTFILL_COMPAT` is set.
 ///

@@ -89,7 +89,7 @@ pub use open::{
     attach_to_read, begins_as_database, commit_private, fire_triggers, is_database, is_in_wal_mode,
     open_private, set_syncs,
 };
-pub use raw_pages::{forget_pages, open_in_memory, without_raw_pages};
+pub use raw_pages::{open_in_memory, without_raw_pages};
 pub use reserved::ignore_reserved_bytes;
 pub use scan::{
     Cells, INVALID_UTF16, LongQuery, ScannedRow, is_utf16, scan, scan_exact_values, scan_values,
@@ -103,12 +103,12 @@ pub use table::{
     COLLATIONS, COLUMNS_MAX, Column, KeyColumn, KeyKind, ROWID, ScanKey, ScanTerm, count_rows,
     definition, has_table, relation, rows_of, spelled_column,
 };
-pub(crate) use vfs::overwrite_pages;
 pub use vfs::{
     Overlay, Piece, ReadShared, ShiftedClock, Snapshot, WalMark, holds_write_lock,
     keep_checkpoint_lock, truncate_wal,
 };
 pub use vfs::{are_restarts_guarded, lacks_read_mark, pause_readers, pause_readers_briefly};
+pub(crate) use vfs::{overwrite_pages, rewrite_pages};
 pub use vfs::{pause_readers_as_guest, without_pausing_readers};
 pub use vfs::{sparing_transactions, take_wait_for_readers};
 pub use vfs::{with_own_process, without_foreign_checkpoints};

@@ -91,10 +91,9 @@ pub fn open_in_memory() -> rusqlite::Result<Connection> {
     Connection::open_in_memory().map(without_raw_pages)
 }
 
-/// Empties the cache of a connection that has written raw pages. It would otherwise keep what it
-/// has parsed from their former content.
+/// Empties the cache of a connection.
 #[expect(unsafe_code, reason = "only the C interface resets the cache")]
-pub fn forget_pages(conn: &Connection) {
+pub(super) fn forget_pages(conn: &Connection) {
     assert!(conn.is_autocommit(), "SQLite ignores this within a transaction");
     // SAFETY: the connection is open, and this operation takes no argument.
     let code = unsafe {

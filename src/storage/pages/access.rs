@@ -1,14 +1,17 @@
-//! The pages of a database within one transaction. The only code that writes `sqlite_dbpage`.
+//! The pages of a database within one transaction. What is written stays in a [`Patch`], where later reads find it.
 
-use rusqlite::types::ValueRef;
-use rusqlite::{CachedStatement, Connection, Statement};
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use rusqlite::Connection;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::Format;
 use super::format::{self, Node};
+use super::patch::Patch;
 use crate::db::raw_pages::RawPages;
 use crate::db::schema::{Object, Objects};
-use crate::db::{DbError, Doing, Lending, Sql};
+use crate::db::{DbError, Doing, Sql};
 
 /// Offsets in the file's header.
 pub const PAGE_COUNT: usize = 28;
@@ -20,7 +23,6 @@ const SCHEMA_VERSION: usize = 40;
 const COUNT_VALID_FOR: usize = 92;
 pub(super) const SCHEMA_FORMAT: usize = 44;
 const LARGEST_ROOT: usize = 52;
-const INCREMENTAL: usize = 64;
 const EXPANSION: std::ops::Range<usize> = 72..92;
 
 /// `SQLite` locks bytes at this offset, and never uses the page that has them.
@@ -38,8 +40,6 @@ pub struct Header {
     pub(crate) free_count: u32,
     pub(crate) first_trunk: u32,
     pub has_auto_vacuum: bool,
-    /// Whether that is `FULL`.
-    pub(crate) vacuums_at_commit: bool,
     pub(crate) is_in_wal_mode: bool,
 }
 
@@ -89,6 +89,10 @@ pub struct Pages<'c> {
     pub header: Header,
     sql: &'static RawPages,
     purpose: Purpose,
+    /// Shared with the results of [`Self::reopen`].
+    patch: Rc<RefCell<Patch>>,
+    /// Whether the patch assumes each page that is read.
+    assumes_reads: bool,
 }
 
 impl<'c> Pages<'c> {
@@ -112,13 +116,40 @@ impl<'c> Pages<'c> {
             free_count: word(FREE_COUNT),
             first_trunk: word(FIRST_TRUNK),
             has_auto_vacuum: word(LARGEST_ROOT) != 0,
-            vacuums_at_commit: word(LARGEST_ROOT) != 0 && word(INCREMENTAL) == 0,
             is_in_wal_mode: first[18] == 2,
         };
 
-        let pages = Self { conn, header, sql, purpose };
+        let patch = Rc::new(RefCell::new(Patch::new(first.len())));
+        let pages = Self { conn, header, sql, purpose, patch, assumes_reads: false };
         if !has_known_header(&first) {
             return Err(pages.unsupported("its header has fields that dotfill does not know"));
+        }
+        Ok(pages)
+    }
+
+    /// As [`Self::open`], for a patch that a later transaction writes. It assumes the first page, which has the version of
+    /// the schema, and each page that is read.
+    pub(super) fn open_for_patch(conn: &'c Connection) -> Result<Self, DbError> {
+        let pages = Self { assumes_reads: true, ..Self::open(conn, Purpose::Migrating)? };
+        pages.inspect(1, |_| ())?;
+        Ok(pages)
+    }
+
+    /// The same pages, with the freelist that the header has now.
+    pub(super) fn reopen(&self) -> Result<Self, DbError> {
+        let [free_count, first_trunk] = self.inspect(1, |first| {
+            [FREE_COUNT, FIRST_TRUNK].map(|at| format::read_u32(first, at).unwrap_or(0))
+        })?;
+        let header = Header { free_count, first_trunk, ..self.header };
+        Ok(Self { header, patch: Rc::clone(&self.patch), ..*self })
+    }
+
+    /// As [`Self::reopen`], for a file that ends at the `last` page.
+    pub(super) fn grow_to(&self, last: u32) -> Result<Self, DbError> {
+        let mut pages = self.reopen()?;
+        pages.header.page_count = last;
+        if last > self.header.page_count {
+            self.patch.borrow_mut().grows_to = Some(last);
         }
         Ok(pages)
     }
@@ -135,25 +166,19 @@ impl<'c> Pages<'c> {
 
     /// As [`Self::read`], without a copy.
     pub fn inspect<T>(&self, page: u32, look: impl FnOnce(&[u8]) -> T) -> Result<T, DbError> {
-        self.inspect_by(&mut *self.reading()?, page, look)
-    }
-
-    fn reading(&self) -> Result<CachedStatement<'c>, DbError> {
-        self.conn.prepare_cached(&self.sql.read).doing("read a page")
-    }
-
-    fn inspect_by<T>(
-        &self,
-        select: &mut Statement<'_>,
-        page: u32,
-        look: impl FnOnce(&[u8]) -> T,
-    ) -> Result<T, DbError> {
         if !self.exists(page) {
             return Err(self.damaged(page, "is referred to, but does not exist"));
         }
+        let usable = self.header.usable_bytes as usize;
+        if let Some(written) = self.patch.borrow().get(page) {
+            return Ok(look(&written[..usable]));
+        }
+        let mut select = self.conn.prepare_cached(&self.sql.read).doing("read a page")?;
         let seen = select.query_row([page], |row| {
-            let whole = row.get_ref(0)?.as_blob()?;
-            let (bytes, reserved) = whole.split_at(self.header.usable_bytes as usize);
+            let (bytes, reserved) = row.get_ref(0)?.as_blob()?.split_at(usable);
+            if self.assumes_reads {
+                self.patch.borrow_mut().assumed.insert(page, xxh3_128(bytes));
+            }
             Ok(reserved.iter().all(|byte| *byte == 0).then(|| look(bytes)))
         });
         seen.doing("read a page")?
@@ -161,10 +186,12 @@ impl<'c> Pages<'c> {
     }
 
     /// Whether each of these pages exists, and has the hash that an earlier transaction has seen.
-    pub(super) fn have_hashes(&self, hashes: &[(u32, u128)]) -> Result<bool, DbError> {
-        let mut select = self.reading()?;
+    pub(super) fn have_hashes(
+        &self,
+        hashes: impl IntoIterator<Item = (u32, u128)>,
+    ) -> Result<bool, DbError> {
         for (page, hash) in hashes {
-            if !self.exists(*page) || self.inspect_by(&mut select, *page, xxh3_128)? != *hash {
+            if !self.exists(page) || self.inspect(page, xxh3_128)? != hash {
                 return Ok(false);
             }
         }
@@ -184,52 +211,26 @@ impl<'c> Pages<'c> {
         Ok((next.ok_or_else(|| self.damaged(page, "does not fit its overflow chain"))?, bytes))
     }
 
-    /// Replaces a page by `bytes`, padded with zeros.
-    pub fn write(&self, page: u32, mut bytes: Vec<u8>) -> Result<(), DbError> {
-        assert!(bytes.len() <= self.header.usable_bytes as usize);
-        bytes.resize(self.header.page_bytes as usize, 0);
-        self.write_whole(page, &bytes)
-    }
-
-    /// Replaces a page, with its reserved bytes.
-    pub(crate) fn write_whole(&self, page: u32, bytes: &[u8]) -> Result<(), DbError> {
-        self.write_by(&mut self.writing(false)?, page, bytes)
-    }
-
-    /// The statement for [`Self::write_by`], which is to write `many` pages or few.
-    pub(super) fn writing(&self, many: bool) -> Result<Lending<'c>, DbError> {
-        Lending::new(self.conn, &self.sql.write, many).doing("write a page")
-    }
-
-    pub(super) fn write_by(
-        &self,
-        statement: &mut Lending<'_>,
-        page: u32,
-        bytes: &[u8],
-    ) -> Result<(), DbError> {
+    /// Replaces a page by `bytes`, padded with zeros. Only the patch has it until that is written.
+    pub fn write(&self, page: u32, bytes: &[u8]) {
         assert!(self.exists(page), "page {page} is part of the file");
-        assert_eq!(bytes.len(), self.header.page_bytes as usize, "a page is written whole");
-        let values = [ValueRef::Integer(page.into()), ValueRef::Blob(bytes)];
-        statement.run(values.into_iter()).doing("write a page")
+        self.patch.borrow_mut().set(page, bytes);
     }
 
-    /// As [`Self::write_whole`] for each of these `pages`, but need not read them. The caller must have no savepoint open.
-    pub(super) fn overwrite(&self, pages: &[(u32, &[u8])]) -> Result<(), DbError> {
-        assert!(pages.iter().all(|(page, _)| self.exists(*page)), "the pages are part of the file");
-        crate::db::overwrite_pages(self.conn, pages)
+    /// Makes room for so many `pages`, and a few that record their allocation.
+    pub(super) fn expect_writes(&self, pages: usize) {
+        self.patch.borrow_mut().reserve(pages + 8);
     }
 
-    /// Has `SQLite` parse the `replaced` b-tree pages again, so that SQL may use them.
-    ///
-    /// The connection keeps the parsed header of each cached page, and `sqlite_dbpage` does not
-    /// update it. A rollback does, so the pages are written once more and rolled back. In a
-    /// transaction that has changed the schema, that also closes the connection's imposters.
-    pub(crate) fn reparse(&self, replaced: impl IntoIterator<Item = u32>) -> Result<(), DbError> {
-        let what = "reload written pages";
-        self.conn.run(what, "SAVEPOINT _dotfill_reparse", [])?;
-        replaced.into_iter().try_for_each(|page| self.write(page, self.read(page)?))?;
-        self.conn.run(what, "ROLLBACK TO _dotfill_reparse", [])?;
-        self.conn.run(what, "RELEASE _dotfill_reparse", []).map(drop)
+    /// Takes what has been written so far.
+    pub(super) fn take_patch(&self) -> Patch {
+        self.patch.replace(Patch::new(self.header.page_bytes as usize))
+    }
+
+    /// Writes the patch within this transaction, which holds the write lock. Any SQL may follow, but no rollback to an earlier
+    /// savepoint. After an error, the caller must roll back.
+    pub fn flush(&self) -> Result<(), DbError> {
+        self.take_patch().write(self)
     }
 
     /// The root of a b-tree that a migration may write raw: one of dotfill's own.
@@ -243,7 +244,7 @@ impl<'c> Pages<'c> {
         root.ok_or_else(|| self.damaged(1, "names a b-tree without a root"))
     }
 
-    /// Has the commit remove all pages after `last`. A later [`Self::write`] would cancel that.
+    /// Has the commit remove all pages after `last`. A later [`Self::flush`] would cancel that.
     pub fn truncate(&self, last: u32) -> Result<(), DbError> {
         self.conn
             .execute(&self.sql.write, (last + 1, rusqlite::types::Null))

@@ -1,5 +1,5 @@
-//! Confirms a transaction that moves pages before it commits, from the pages as `SQLite` has them
-//! before and after.
+//! Confirms a transaction that moves pages before it writes them, from the pages as the database has
+//! them before, and as the patch has them afterwards.
 //!
 //! The census has shown that each page is referred to once or is free. The audit shows that the
 //! transaction preserves this, and changes nothing but pointers. It decodes pages by itself, so

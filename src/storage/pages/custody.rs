@@ -1,13 +1,13 @@
-//! Confirms, before the commit, that placing or freeing has written only pages that are dotfill's
+//! Confirms, before a patch is written, that placing or freeing writes only pages that are dotfill's
 //! to write, that each page is still referred to once or is free, and that the pointer maps say so.
 //!
-//! It reads the pages as `SQLite` has them before and after, and new leaves as it gets them,
+//! It reads the pages as the database has them before, and as the patch has them afterwards,
 //! with the decoder of [`super::audit`]. So it shares no mistake with the code that has written them.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use super::access::{Header, Pages};
+use super::access::{Header, PAGE_COUNT, Pages};
 use super::audit::{self, Kind, is_same_set};
 use super::format::{parse_trunk, read_u32};
 use crate::db::DbError;
@@ -28,15 +28,61 @@ fn node_references(page: u32, bytes: &[u8]) -> Option<Vec<(u32, Kind)>> {
     pointers.map(|(offset, kind)| Some((read_u32(bytes, offset)?, kind))).collect()
 }
 
-/// Fails unless the file uses as many more pages than `before` as `SQLite` has `lent`.
-pub(super) fn check_loan(before: &Header, pages: &Pages<'_>, lent: &[u32]) -> Result<(), DbError> {
-    let header = &pages.header;
-    let added = before.page_count + 1..=header.page_count;
-    let maps = added.filter(|page| header.has_auto_vacuum && map_at(header, *page) == *page);
-    if header.used_count() as usize != before.used_count() as usize + lent.len() + maps.count() {
-        return Err(pages.failed_audit("the header has a wrong count"));
+/// The state before pages are allocated.
+pub(super) struct Allocation {
+    header: Header,
+    /// The pages of the first trunks, which suffice unless they are all; and the trunk after those.
+    free: Vec<u32>,
+    next_trunk: u32,
+}
+
+impl Allocation {
+    pub fn begin(pages: &Pages<'_>, count: usize) -> Result<Self, DbError> {
+        let (free, next_trunk) = list_free_pages(pages, count)?;
+        if !is_same_set(&[&free], &[&free]) {
+            return Err(
+                pages.damaged(pages.header.first_trunk, "begins a freelist that has a page twice")
+            );
+        }
+        Ok(Self { header: pages.header, free, next_trunk })
     }
-    Ok(())
+
+    /// Fails unless the `taken` pages are exactly those that have left the freelist or are new in the file.
+    pub fn finish(self, pages: &Pages<'_>, taken: &[u32]) -> Result<(), DbError> {
+        let (before, after) = (&self.header, &pages.header);
+        let is_usable = |page: &u32| {
+            *page != after.lock_page() && !(after.has_auto_vacuum && map_at(after, *page) == *page)
+        };
+        let added: Vec<u32> =
+            (before.page_count + 1..=after.page_count).filter(is_usable).collect();
+        let kept = (self.free.len() + added.len()).saturating_sub(taken.len());
+        let (free, next_trunk) = list_free_pages(pages, kept)?;
+        let is_sound = is_same_set(&[&self.free, &added], &[&free, taken])
+            && next_trunk == self.next_trunk
+            && after.free_count as usize + self.free.len()
+                == before.free_count as usize + free.len()
+            && pages.inspect(1, |first| read_u32(first, PAGE_COUNT))? == Some(after.page_count)
+            && (after.page_count == before.page_count || added.last() == Some(&after.page_count));
+        if is_sound {
+            Ok(())
+        } else {
+            Err(pages.failed_audit("a new page is still free, or one is lost"))
+        }
+    }
+}
+
+/// The pages of as many trunks as have `count` of them, if the freelist is that long; and the trunk after those.
+fn list_free_pages(pages: &Pages<'_>, count: usize) -> Result<(Vec<u32>, u32), DbError> {
+    let (mut listed, mut trunk) = (Vec::new(), pages.header.first_trunk);
+    while listed.len() < count && trunk != 0 {
+        let parsed = pages.inspect(trunk, parse_trunk)?;
+        let (next, leaves) =
+            parsed.ok_or_else(|| pages.damaged(trunk, "is not a valid page of the freelist"))?;
+        listed.push(trunk);
+        listed.extend(leaves);
+        trunk = next;
+    }
+    Ok((listed, trunk))
 }
 
 fn targets(references: &[(u32, Kind)]) -> impl Iterator<Item = u32> {
@@ -123,14 +169,11 @@ impl ExpectedMaps {
 
 /// The state before leaves are placed.
 pub(super) struct Placement {
-    header: Header,
     roots: Vec<u32>,
     /// The right edges of the trees.
     edges: Vec<u32>,
     /// The pages to which the edges refer, in ascending order.
     referred: Vec<Link>,
-    /// The written b-tree pages that refer to no other.
-    childless: Vec<u32>,
 }
 
 impl Placement {
@@ -148,52 +191,35 @@ impl Placement {
             referred.extend(links(page, Kind::Node, &found));
         }
         referred.sort_unstable();
-        Ok(Self {
-            header: pages.header,
-            roots: roots.to_vec(),
-            edges,
-            referred,
-            childless: Vec::new(),
-        })
+        Ok(Self { roots: roots.to_vec(), edges, referred })
     }
 
-    /// Takes the `bytes` that `SQLite` was given for a whole page. Reading each leaf back would take a sixth of the hold.
-    pub fn note_write(&mut self, page: u32, bytes: &[u8]) {
-        let found = node_references(page, &bytes[..self.header.usable_bytes as usize]);
-        self.childless.extend(found.filter(Vec::is_empty).map(|_| page));
-    }
-
-    /// `lent` are the pages that `SQLite` has handed over, in ascending order. The pointer maps
+    /// `new` are the allocated pages, in ascending order. The pointer maps
     /// are written afterwards.
     pub fn finish(
-        mut self,
+        self,
         pages: &Pages<'_>,
-        lent: &[u32],
+        new: &[u32],
         written: &[u32],
     ) -> Result<ExpectedMaps, DbError> {
-        check_loan(&self.header, pages, lent)?;
         let changed: Vec<u32> =
             self.edges.iter().copied().filter(|page| written.contains(page)).collect();
-        if !is_same_set(&[written], &[lent, &changed]) {
+        if !is_same_set(&[written], &[new, &changed]) {
             return Err(pages.failed_audit("a page is written twice, or without a reason"));
         }
 
-        let is_ours = |page: &u32| lent.binary_search(page).is_ok() || self.edges.contains(page);
+        let is_ours = |page: &u32| new.binary_search(page).is_ok() || self.edges.contains(page);
         let mut unread: Vec<_> = self.roots.iter().map(|root| (*root, Kind::Node)).collect();
         let mut referred = Vec::new();
-        self.childless.sort_unstable();
-        while referred.len() <= self.referred.len() + lent.len()
+        while referred.len() <= self.referred.len() + new.len()
             && let Some((page, kind)) = unread.pop()
         {
-            if kind == Kind::Node && self.childless.binary_search(&page).is_ok() {
-                continue;
-            }
             let found = references(pages, page, kind)?;
             referred.extend(links(page, kind, &found));
             unread.extend(found.into_iter().filter(|(page, _)| is_ours(page)));
         }
         let numbers = |links: &[Link]| links.iter().map(|link| link.0).collect::<Vec<_>>();
-        if !is_same_set(&[&numbers(&referred)], &[&numbers(&self.referred), lent]) {
+        if !is_same_set(&[&numbers(&referred)], &[&numbers(&self.referred), new]) {
             return Err(pages.failed_audit("a page is not referred to exactly once"));
         }
         let is_new = |link: &Link| self.referred.binary_search(link).is_err();
@@ -269,15 +295,7 @@ pub(super) fn check_freelist(
     below: &Header,
     freed: &[u32],
 ) -> Result<(), DbError> {
-    let mut listed = Vec::new();
-    let mut trunk = pages.header.first_trunk;
-    while listed.len() < freed.len()
-        && let Some((next, leaves)) = pages.inspect(trunk, parse_trunk)?
-    {
-        listed.push(trunk);
-        listed.extend(leaves);
-        trunk = next;
-    }
+    let (listed, trunk) = list_free_pages(pages, freed.len())?;
     let is_sound = trunk == below.first_trunk
         && is_same_set(&[&listed], &[freed])
         && pages.header.page_count == below.page_count

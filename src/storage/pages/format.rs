@@ -46,6 +46,7 @@ impl Shape {
         is_known.then_some(Self { is_leaf: byte & 8 != 0, has_rowids: byte & 1 != 0 })
     }
 
+    #[inline]
     pub(crate) fn byte(self) -> u8 {
         match (self.is_leaf, self.has_rowids) {
             (false, false) => INDEX_INTERIOR,
@@ -55,6 +56,7 @@ impl Shape {
         }
     }
 
+    #[inline]
     pub fn header_bytes(self) -> usize {
         if self.is_leaf { 8 } else { 12 }
     }
@@ -200,16 +202,20 @@ pub fn read_u16(page: &[u8], at: usize) -> Option<usize> {
 
 #[inline]
 pub fn read_varint(page: &[u8], at: &mut usize) -> Option<u64> {
-    // Nearly all sizes and most rowids have one of these lengths.
-    if let Some(bytes) = page.get(*at..)?.first_chunk::<3>() {
+    // Nearly all sizes, and the rowids up to 268 million, have one of these lengths.
+    if let Some(bytes) = page.get(*at..)?.first_chunk::<4>() {
         // Without LTO, `array::map` is not inlined.
         let first = u64::from(bytes[0]);
         let second = u64::from(bytes[1]);
         let third = u64::from(bytes[2]);
         let (value, length) = match bytes {
-            [..0x80, _, _] => (first, 1),
-            [_, ..0x80, _] => ((first & 0x7f) << 7 | second, 2),
-            [_, _, ..0x80] => ((first & 0x7f) << 14 | (second & 0x7f) << 7 | third, 3),
+            [..0x80, ..] => (first, 1),
+            [_, ..0x80, ..] => ((first & 0x7f) << 7 | second, 2),
+            [_, _, ..0x80, _] => ((first & 0x7f) << 14 | (second & 0x7f) << 7 | third, 3),
+            [.., last @ ..0x80] => {
+                let high = (first & 0x7f) << 14 | (second & 0x7f) << 7 | third & 0x7f;
+                (high << 7 | u64::from(*last), 4)
+            }
             _ => return read_any_varint(page, at),
         };
         *at += length;

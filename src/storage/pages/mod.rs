@@ -2,20 +2,20 @@
 //! the records of a copy; [`Edits`] replace single fields of records in the application's b-trees.
 //!
 //! ```text
-//! any thread:  walk --> records --> Packer --> Leaves
-//! the writer:  Leaves --> place: borrow pages --> append --> custody --> commit
-//!              Pruning: plan in a snapshot --> write trunks --> custody --> commit
+//! a worker:    records --> Packer --> Leaves           edits --> Drafter --> drafts
+//! in the gap:  Placing, Splice or Pruning: allocate --> link --> audit (custody) --> Patch
+//! under lock:  Patch: confirm what it assumes --> write --> commit
 //! ```
 //!
-//! Apart from edits, a migration writes only pages that `SQLite` has handed over, the right edge of
-//! dotfill's own b-trees, the freelist, and the entries of those pages in the pointer maps of
-//! `auto_vacuum`. Each commit leaves a sound database, and nothing is remembered
-//! between two transactions. `shrink` uses [`access`], [`freelist`] and [`audit`] to move pages,
-//! and [`Merge`] to pack the application's b-trees in place.
+//! Apart from edits, a migration writes only unused pages, the right edge of dotfill's own b-trees, the
+//! freelist, the file's header, and the entries of those pages in the pointer maps of `auto_vacuum`. Each
+//! commit leaves a sound database. `shrink` uses [`access`], [`freelist`] and [`audit`] to move pages,
+//! and [`Merge`] to pack the application's b-trees in place. It makes its patches under the lock.
 //!
 //! Any bytes are valid input: a damaged page is an error.
 
 pub mod access;
+mod allocate;
 mod append;
 pub mod audit;
 mod builder;
@@ -28,6 +28,7 @@ mod leftovers;
 mod merge;
 mod opened;
 mod pack;
+mod patch;
 mod place;
 mod pointer_map;
 mod prune;

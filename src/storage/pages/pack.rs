@@ -45,11 +45,13 @@ impl Leaves {
     }
 
     /// The size of the leaves and their overflow pages in the database.
+    #[inline]
     pub fn bytes(&self) -> usize {
         self.pages.len() + self.overflow_pages * self.format.page_bytes
     }
 
     /// Whether there is no record.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.rows == 0
     }

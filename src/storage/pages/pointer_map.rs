@@ -77,7 +77,7 @@ pub(super) fn store(
             write_u32(&mut bytes, offset + 1, new.parent);
         }
         if bytes != original {
-            pages.write(map, bytes)?;
+            pages.write(map, &bytes);
             written.push(map);
         }
     }

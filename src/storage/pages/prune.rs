@@ -17,9 +17,9 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::access::{DEPTH_MAX, FIRST_TRUNK, FREE_COUNT, Header, Pages, Purpose, write_u32};
 use super::builder::Builder;
 use super::custody::{Release, chain_offsets};
-use super::format::{Node, Pointer, Shape};
+use super::format::{Node, Pointer, Shape, parse_overflow};
 use super::freelist::Trunk;
-use super::place::collect_chain;
+use super::patch::Patch;
 use super::pointer_map::{self, CHILD, Entry};
 use crate::db::{DbError, Sql};
 
@@ -41,6 +41,8 @@ pub struct Pruning {
     /// How many pointer maps have the freed pages.
     map_count: usize,
     is_last: bool,
+    /// See [`Self::prepare`].
+    patch: Option<Patch>,
 }
 
 /// What is left of a subtree.
@@ -136,6 +138,7 @@ impl Pruning {
             chained,
             map_count: maps.len(),
             is_last,
+            patch: None,
         }))
     }
 
@@ -167,25 +170,36 @@ impl Pruning {
         let pages = Pages::open(conn, Purpose::Migrating)?;
         if self.is_outdated_by(written)
             || pages.own_root(&self.tree)? != self.root
-            || !pages.have_hashes(&self.witnesses)?
+            || !pages.have_hashes(self.witnesses.iter().copied())?
         {
             return Ok(false);
         }
 
+        match &self.patch {
+            Some(patch) => patch.write_or(conn, || self.make_patch(conn)),
+            None => self.make_patch(conn)?.write(&pages),
+        }?;
+        Ok(true)
+    }
+
+    /// Makes the pages that [`Self::apply`] writes, in the snapshot of the plan. Returns their size.
+    pub fn prepare(&mut self, conn: &Connection) -> Result<u64, DbError> {
+        Ok(self.patch.insert(self.make_patch(conn)?).bytes())
+    }
+
+    fn make_patch(&self, conn: &Connection) -> Result<Patch, DbError> {
+        let pages = Pages::open_for_patch(conn)?;
         let parents = self.witnesses.iter().map(|(page, _)| *page);
         let release = Release::begin(&pages, self.root, parents)?;
-        for (number, page) in &self.rewritten {
-            pages.write_whole(*number, page.bytes())?;
-        }
         // The value 2, FAST, clears no free page.
         if conn.setting::<i64>("secure_delete")? == 1 {
-            let (zeros, mut writing) =
-                (vec![0; pages.header.page_bytes as usize], pages.writing(true)?);
-            self.freed.iter().try_for_each(|page| pages.write_by(&mut writing, *page, &zeros))?;
+            pages.expect_writes(self.freed.len() + self.rewritten.len());
+            self.freed.iter().for_each(|page| pages.write(*page, &[]));
         }
+        self.rewritten.iter().for_each(|(number, page)| pages.write(*number, page.bytes()));
         push_trunks(&pages, &pages.header, &self.freed)?;
         let rewritten: Vec<u32> = self.rewritten.iter().map(|(number, _)| *number).collect();
-        let after = Pages::open(conn, Purpose::Migrating)?;
+        let after = pages.reopen()?;
         let maps = release.finish(&after, &self.freed, &self.chained, &rewritten)?;
         if after.header.has_auto_vacuum {
             let entries = self.freed.iter().copied().map(Entry::free);
@@ -194,7 +208,7 @@ impl Pruning {
             };
             maps.confirm(&after, &pointer_map::store(&after, entries, &was_in_tree)?)?;
         }
-        pages.reparse(rewritten).map(|()| true)
+        Ok(pages.take_patch())
     }
 }
 
@@ -203,7 +217,7 @@ pub(super) fn push_trunks(pages: &Pages<'_>, below: &Header, freed: &[u32]) -> R
     let mut next = below.first_trunk;
     for members in freed.rchunks(Trunk::capacity(below)) {
         let mut trunk = Trunk::new(members);
-        pages.write(trunk.page, trunk.link(next, below))?;
+        pages.write(trunk.page, &trunk.link(next, below));
         next = trunk.page;
     }
 
@@ -211,7 +225,23 @@ pub(super) fn push_trunks(pages: &Pages<'_>, below: &Header, freed: &[u32]) -> R
     let mut first = pages.read(1)?;
     write_u32(&mut first, FIRST_TRUNK, next);
     write_u32(&mut first, FREE_COUNT, below.free_count.saturating_add(count));
-    pages.write(1, first)
+    pages.write(1, &first);
+    Ok(())
+}
+
+/// Adds the pages of the overflow chain that begins at `page` to `found`.
+fn collect_chain(
+    pages: &Pages<'_>,
+    mut page: u32,
+    length: u32,
+    found: &mut Vec<u32>,
+) -> Result<(), DbError> {
+    for pages_after in (0..length).rev() {
+        found.push(page);
+        let next = pages.inspect(page, |bytes| parse_overflow(bytes, pages_after))?;
+        page = next.ok_or_else(|| pages.damaged(page, "does not fit its overflow chain"))?;
+    }
+    Ok(())
 }
 
 struct Planner<'p> {

@@ -6,7 +6,7 @@ use rusqlite::Connection;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::access::{Pages, Purpose};
-use super::custody::{Placement, Release};
+use super::custody::{Allocation, Placement, Release};
 use super::*;
 use crate::db::schema::Object;
 use crate::db::{self, Access, Datum};
@@ -67,8 +67,7 @@ impl Scene {
         conn.execute_batch(&format!(
             "PRAGMA journal_mode = WAL; PRAGMA synchronous = OFF; PRAGMA cache_size = {}; \
              DELETE FROM {TREE}; CREATE TABLE other (a); \
-             CREATE TABLE _dotfill_changes (n INTEGER PRIMARY KEY, migration, was_plain); \
-             INSERT INTO _dotfill_changes VALUES (1, zeroblob(700), 0), (2, zeroblob(400), 1); {}",
+             {}",
             dice.pick(&[10, 2000]),
             dice.pick(&["", "VACUUM"]),
         ))
@@ -128,8 +127,6 @@ impl Scene {
         let fresh = Connection::open(self.conn.path().expect("a file")).expect("a connection");
         for conn in [&self.conn, &fresh] {
             assert_eq!(conn.setting::<String>("integrity_check").expect("a verdict"), "ok");
-            let lender = "SELECT sum(length(migration)) FROM _dotfill_changes";
-            assert_eq!(conn.value::<i64>("", lender, []).expect("a sum"), 1100);
         }
     }
 }
@@ -253,17 +250,16 @@ fn the_audit_finds_a_wrong_or_missing_entry_of_a_pointer_map() {
     freed.sort_unstable();
 
     let audit = |sabotage: &dyn Fn(&mut Vec<pointer_map::Entry>)| {
-        scene.sql("SAVEPOINT sabotage");
         let release = Release::begin(&pages, root, [root].into_iter()).expect("a root");
-        pages.write_whole(root, top.bytes()).expect("written");
+        pages.write(root, top.bytes());
         prune::push_trunks(&pages, &pages.header, &freed).expect("a freelist");
-        let after = Pages::open(&scene.conn, Purpose::Migrating).expect("pages");
+        let after = pages.reopen().expect("pages");
         let maps = release.finish(&after, &freed, &[], &[root]).expect("a sound tree");
         let mut entries = freed.iter().copied().map(pointer_map::Entry::free).collect();
         sabotage(&mut entries);
         let written = pointer_map::store(&after, entries, &|_, _| true).expect("written");
         let verdict = maps.confirm(&after, &written).map_err(|error| error.to_string());
-        scene.sql("ROLLBACK TO sabotage; RELEASE sabotage");
+        drop(pages.take_patch());
         verdict.err().is_some_and(|error| error.contains("a pointer map is wrong"))
     };
     assert!(!audit(&|_| ()));
@@ -279,7 +275,8 @@ fn a_damaged_pointer_map_is_refused() {
     scene.sql("BEGIN IMMEDIATE");
     let pruning = Pruning::plan(&scene.conn, TREE, usize::MAX).expect("a plan").expect("pages");
     let pages = Pages::open(&scene.conn, Purpose::Migrating).expect("pages");
-    pages.write(2, Vec::new()).expect("an empty map");
+    pages.write(2, &[]);
+    pages.flush().expect("an empty map");
     let error = pruning.apply(&scene.conn, &[]).expect_err("damage");
     assert!(error.to_string().contains("wrong entry in its pointer map"), "{error}");
 }
@@ -490,7 +487,7 @@ fn the_audits_find_foreign_and_lost_pages() {
     let maps = begin().finish(&pages, &[], &[root]).expect("nothing has changed");
     maps.confirm(&pages, &[]).expect("the file has no maps");
     assert!(problem(begin().finish(&pages, &[], &[1])).contains("without a reason"));
-    assert!(problem(begin().finish(&pages, &[1], &[1])).contains("wrong count"));
+    assert!(problem(begin().finish(&pages, &[1], &[1])).contains("exactly once"));
 
     let release = || Release::begin(&pages, root, [root].into_iter()).expect("a root");
     let (node, mut bytes) = pages.read_node(root).expect("a root");
@@ -499,11 +496,88 @@ fn the_audits_find_foreign_and_lost_pages() {
     );
     assert!(problem(release().finish(&pages, &[], &[], &[1])).contains("does not belong"));
 
-    let mut placement = begin();
+    let placement = begin();
     access::write_u32(&mut bytes, 8, node.pointers[0].page);
-    placement.note_write(root, &bytes);
-    pages.write(root, bytes).expect("written");
+    pages.write(root, &bytes);
     assert!(problem(placement.finish(&pages, &[], &[root])).contains("exactly once"));
+}
+
+/// A scene whose file has about 300 free pages, in three trunks.
+fn with_free_pages(auto_vacuum: u64) -> Scene {
+    let scene = Scene::large(0).with_auto_vacuum(auto_vacuum);
+    scene.sql("INSERT INTO other VALUES (zeroblob(150000)); DELETE FROM other");
+    scene
+}
+
+#[test]
+fn the_audit_of_an_allocation_finds_each_wrong_page_and_count() {
+    use access::{FIRST_TRUNK, FREE_COUNT, PAGE_COUNT};
+    let scene = with_free_pages(2);
+    scene.sql("BEGIN");
+    for count in [1, 150, 900] {
+        let passes = |field: Option<usize>, sabotage: &dyn Fn(&mut Vec<u32>)| {
+            let before = Pages::open_for_patch(&scene.conn).expect("pages");
+            let audit = Allocation::begin(&before, count).expect("a freelist");
+            let (after, mut taken) = allocate::allocate(&before, count).expect("pages");
+            sabotage(&mut taken);
+            let mut first = after.read(1).expect("the header");
+            field.inspect(|at| first[at + 3] ^= 1);
+            after.write(1, &first);
+            audit.finish(&after.reopen().expect("pages"), &taken).is_ok()
+        };
+        assert!(passes(None, &|_| ()));
+        assert!(!passes(None, &|taken| _ = taken.pop()));
+        assert!(!passes(None, &|taken| taken.push(taken[0])));
+        assert!(!passes(None, &|taken| taken[0] = root(&scene.conn)));
+        assert!(!passes(None, &|taken| taken[0] = 2), "a pointer map");
+        assert!([FIRST_TRUNK, FREE_COUNT, PAGE_COUNT].iter().all(|at| !passes(Some(*at), &|_| ())));
+    }
+}
+
+#[test]
+fn a_freelist_that_names_a_page_twice_or_a_missing_one_is_refused() {
+    let scene = with_free_pages(0);
+    let leaves = scene.pack(0..300);
+    for is_twice in [true, false] {
+        scene.sql("BEGIN IMMEDIATE");
+        let pages = Pages::open(&scene.conn, Purpose::Migrating).expect("pages");
+        let mut trunk = pages.read(pages.header.first_trunk).expect("a trunk");
+        let wrong = if is_twice { pages.header.first_trunk } else { pages.header.page_count + 1 };
+        access::write_u32(&mut trunk, 8, wrong);
+        pages.write(pages.header.first_trunk, &trunk);
+        pages.flush().expect("written");
+        let error = place(&scene.conn, &[(TREE, &[&leaves])]).expect_err("damage");
+        assert!(error.to_string().contains("the file is damaged"), "{error}");
+        scene.sql("ROLLBACK");
+    }
+}
+
+#[test]
+fn placing_keeps_to_the_most_pages_that_the_connection_allows() {
+    let scene = Scene::large(0);
+    scene.sql("VACUUM; PRAGMA max_page_count = 1; BEGIN IMMEDIATE");
+    let error = place(&scene.conn, &[(TREE, &[&scene.pack(0..300)])]).expect_err("no room");
+    assert!(error.to_string().contains("full"), "{error}");
+    let _ = scene.conn.execute_batch("ROLLBACK");
+    scene.check_file();
+}
+
+/// The connection has parsed the pages as parts of the former tree, and has them in its cache.
+#[test]
+fn pages_that_were_freed_or_rolled_back_are_parsed_again() {
+    let scene = Scene::large(0);
+    scene.sql("PRAGMA cache_size = 20000; BEGIN IMMEDIATE; SAVEPOINT trial");
+    scene.insert(100..300);
+    scene.sql("ROLLBACK TO trial; RELEASE trial");
+    for first in [0, 7] {
+        place(&scene.conn, &[(TREE, &[&scene.pack(first..300)])]).expect("placed");
+        assert!(rows(&scene.conn) == scene.rows[first..300]);
+        let pruning = Pruning::plan(&scene.conn, TREE, usize::MAX).expect("a plan").expect("pages");
+        assert!(pruning.apply(&scene.conn, &[]).expect("freed"));
+        scene.sql(&format!("DELETE FROM {TREE}"));
+    }
+    scene.sql("COMMIT");
+    scene.check_file();
 }
 
 #[test]
@@ -568,8 +642,9 @@ fn a_write_transaction_notices_a_changed_trunk_below_an_unchanged_one() {
         for (page, next) in links {
             let mut bytes = pages.read(page).expect("a trunk");
             access::write_u32(&mut bytes, 0, next);
-            pages.write(page, bytes).expect("a trunk");
+            pages.write(page, &bytes);
         }
+        pages.flush().expect("the trunks");
     });
     assert_eq!(conn.setting::<String>("integrity_check").expect("a verdict"), "ok");
     assert_eq!(refresh(), expected);

@@ -29,11 +29,12 @@ pub fn sort_next_places(pages: &Pages<'_>) -> Result<Option<usize>, DbError> {
 
         places.sort_unstable_by(|left, right| right.cmp(left));
         if places != members {
-            let first = write_trunk(pages, &places, write_trunk(pages, &others, next)?)?;
+            let first = write_trunk(pages, &places, write_trunk(pages, &others, next));
             let mut bytes = pages.read(link.0)?;
             write_u32(&mut bytes, link.1, first);
-            pages.write(link.0, bytes)?;
+            pages.write(link.0, &bytes);
             check_trunks(pages, link, &members, next)?;
+            pages.flush()?;
         }
         return Ok(Some(places.len()));
     }
@@ -61,11 +62,13 @@ fn read_trunk(pages: &Pages<'_>, trunk: u32) -> Result<(u32, Vec<u32>), DbError>
 }
 
 /// Lists `members`, if there are any, before the trunk `next`. Returns the first trunk.
-fn write_trunk(pages: &Pages<'_>, members: &[u32], next: u32) -> Result<u32, DbError> {
-    let Some((trunk, leaves)) = members.split_first() else { return Ok(next) };
+fn write_trunk(pages: &Pages<'_>, members: &[u32], next: u32) -> u32 {
+    let Some((trunk, leaves)) = members.split_first() else { return next };
     let count = u32::try_from(leaves.len()).expect("a trunk fits its page");
-    let bytes = [next, count].iter().chain(leaves).flat_map(|word| word.to_be_bytes()).collect();
-    pages.write(*trunk, bytes).map(|()| *trunk)
+    let bytes: Vec<u8> =
+        [next, count].iter().chain(leaves).flat_map(|word| word.to_be_bytes()).collect();
+    pages.write(*trunk, &bytes);
+    *trunk
 }
 
 /// Fails unless the trunks between `link` and `end` have exactly the `expected` pages.

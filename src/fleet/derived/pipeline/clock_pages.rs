@@ -163,7 +163,7 @@ impl DraftedBatch {
         let done = job.session.transact(|conn| {
             let splice = planned.confirm(conn, plan)?.ok_or(RunError::TooMuch)?;
             let declined = self.pick(splice.declined());
-            splice.apply(conn, !declined.is_empty())?;
+            splice.apply(conn)?;
             let mut added = splice.edited().rows;
             if !declined.is_empty() {
                 added += step.write(conn, &json_array(&declined), false)?;

@@ -7,14 +7,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use rusqlite::Connection;
 
+use super::Method;
 use super::build::THREADS_MAX;
 use super::schema::Object;
-use super::{Method, batch};
 use crate::db::crdt::reader;
 use crate::db::{self, DbError, Doing, Sql, WalMark};
 use crate::job::Job;
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError, Stop};
+use crate::job::pace::{Batch, BatchKind};
 use crate::job::pool::share;
 use crate::job::readers::Readers;
 use crate::pages::Pruning;
@@ -25,10 +26,8 @@ const TABLE_FACTOR: u64 = 8;
 const INDEX_FACTOR: u64 = 64;
 /// A step that is planned again under the lock reads all of its pages there, so it is this many times smaller.
 const LOCKED_DIVISOR: usize = 8;
-/// The most that one step clears while nobody else uses the database, and while somebody does.
-const CLEARED_BYTES_MAX: [u64; 2] = [8 << 20, 1 << 20];
 /// The leaves that a thread reads in one snapshot.
-const TASK_LEAVES: usize = 512;
+const TASK_LEAVES: usize = 128;
 
 /// Keeps `dotfill shrink` from moving pages, which would outdate the plans. Returns `None`
 /// if rows must be deleted instead.
@@ -77,15 +76,15 @@ fn clears_pages(job: &Job<'_>) -> Result<bool, DbError> {
     Ok(job.conn().setting::<i64>("secure_delete")? == 1)
 }
 
-/// Frees nearly all pages of the b-tree of `owner`, `pages_max` at a time, if that is possible.
+/// Frees nearly all pages of the b-tree of `owner`, if that is possible: `pages_max` at a time, or as many as one hold can clear.
 pub(super) fn free_in_steps(job: &mut Job<'_>, owner: &str, pages_max: usize) -> Result<()> {
     let Some(_pinned) = pin_pages(job)? else { return Ok(()) };
     let clears = clears_pages(job)?;
     loop {
+        job.turn_without_gap()?;
         let pages_max = if clears {
-            let bytes_max = CLEARED_BYTES_MAX[usize::from(job.pace.has_company())];
-            let pages = job.pace.next_batch_bytes().min(bytes_max) / job.pace.wal.bytes(1);
-            pages_max.max(usize::try_from(pages).unwrap_or(0))
+            let pages = job.pace.placing_room().bytes / job.pace.wal.bytes(1);
+            usize::try_from(pages).unwrap_or(usize::MAX).max(1)
         } else {
             pages_max
         };
@@ -94,11 +93,12 @@ pub(super) fn free_in_steps(job: &mut Job<'_>, owner: &str, pages_max: usize) ->
         if job.session.schema_changed()? {
             return Err(RunError::SchemaChanged);
         }
-        let Some(pruning) = Helpers::of(job).plan(&snapshot, owner, pages_max)? else {
+        let Some(mut pruning) = Helpers::of(job).plan(&snapshot, owner, pages_max)? else {
             return Ok(());
         };
+        let bytes = pruning.prepare(&snapshot)?;
         drop(snapshot);
-        let has_freed = batch::transact(job, |conn, _| {
+        let done = job.session.transact_interruptible(|conn| {
             if let Some(written) = mark.pages_written(conn)
                 && pruning.apply(conn, &written)?
             {
@@ -106,8 +106,10 @@ pub(super) fn free_in_steps(job: &mut Job<'_>, owner: &str, pages_max: usize) ->
             }
             let current = Pruning::plan(conn, owner, pages_max.div_ceil(LOCKED_DIVISOR))?;
             Ok(current.map_or(Ok(false), |current| current.apply(conn, &[]))?)
-        })?;
-        if !has_freed {
+        });
+        let done = done.map_err(|error| job.explain_interruption(error))?;
+        let kind = if clears { BatchKind::Placed { bytes } } else { BatchKind::Bookkeeping };
+        if !job.pace.after_commit(done, Batch::new(kind, 0)) {
             return Ok(());
         }
     }

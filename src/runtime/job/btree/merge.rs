@@ -18,7 +18,7 @@ use crate::pages::{Keys, Leaves, Packer};
 const CHUNK_ENTRIES: usize = 512;
 const CHUNK_BYTES: usize = 64 << 10;
 /// More threads would only wait for the writer, each with a finished bucket in memory.
-pub(super) const MERGERS_MAX: usize = 4;
+pub(super) const MERGERS_MAX: usize = 8;
 
 /// Consecutive entries.
 #[derive(Default)]

@@ -35,8 +35,7 @@ impl Session<'_> {
 
     fn check_enclosure(&self) -> Result<()> {
         let is_open = self.enclosure == Some(Enclosure::Intact) && !self.conn.is_autocommit();
-        // Raw pages need an empty cache afterwards, which only the end of a transaction gives.
-        if is_open && !self.writes_raw_pages { Ok(()) } else { Err(GIVEN_UP) }
+        if is_open { Ok(()) } else { Err(GIVEN_UP) }
     }
 
     pub(super) fn transact_enclosed(&mut self, body: Body<'_>) -> Result<Committed<()>> {

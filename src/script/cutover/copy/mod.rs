@@ -118,7 +118,7 @@ fn fill_by_ranges(
             let any_row = format!("SELECT 1 FROM {}", copy_table.name);
             if parts.is_none() || conn.has("look for rows", &any_row, [])? {
                 if progress.has_pages {
-                    placed::check(runner.job, &copy_table.name)?;
+                    placed::check(runner.job, &copy_table.name, progress.rows_done)?;
                 }
                 continue;
             }

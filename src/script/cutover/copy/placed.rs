@@ -10,7 +10,7 @@ use rusqlite::{Connection, params_from_iter};
 
 use crate::cutover::pace;
 use crate::db::quote::{all, ident};
-use crate::db::{DbError, Doing, KeyKind, Range, Splitter, Sql, Table, threads};
+use crate::db::{DbError, Doing, KeyKind, Range, Splitter, Sql, Table, size, threads};
 use crate::job::Job;
 use crate::job::btree::order::RowOrder;
 use crate::job::btree::schema::Object;
@@ -19,16 +19,17 @@ use crate::job::ordered::{HandOut, ordered};
 use crate::pages;
 
 const WHAT: &str = "check the pages of a copy";
-/// The walk finds the pages of so many ordinary rows in the cache, after the query has read them.
-const RANGE_ROWS: u64 = 4096;
+/// The walk finds so many bytes in the reader's cache, after the query has read them. Smaller ranges would leave cores idle.
+const RANGE_BYTES: u64 = 768 << 10;
+const RANGE_ROWS: (u64, u64) = (256, 32_768);
 /// So many ranges may be checked before the job's own thread gets a core to take their results.
 const RANGES_AHEAD: usize = 32;
 
-/// Reads all of dotfill's table `name`, on several threads.
+/// Reads all of dotfill's table `name`, which has about so many `rows`, on several threads.
 ///
 /// # Errors
 /// [`RunError::Unverified`] if it is damaged.
-pub(crate) fn check(job: &mut Job<'_>, name: &str) -> Result<()> {
+pub(crate) fn check(job: &mut Job<'_>, name: &str, rows: u64) -> Result<()> {
     let id = job.id().to_owned();
     let damaged = |problem: String| RunError::Unverified {
         migration: id.clone(),
@@ -41,7 +42,7 @@ pub(crate) fn check(job: &mut Job<'_>, name: &str) -> Result<()> {
              --no-pages"
         ),
     };
-    match read_all(job, name) {
+    match read_all(job, name, rows) {
         Ok(true) => Ok(()),
         Ok(false) => Err(damaged("its keys are out of order".to_owned())),
         Err(RunError::Db(error)) if pages::is_damage(&error) => Err(damaged(error.to_string())),
@@ -50,15 +51,17 @@ pub(crate) fn check(job: &mut Job<'_>, name: &str) -> Result<()> {
 }
 
 /// Whether the ranges, which together have all keys, pass their checks.
-fn read_all(job: &mut Job<'_>, name: &str) -> Result<bool> {
+fn read_all(job: &mut Job<'_>, name: &str, rows: u64) -> Result<bool> {
     let readers = &*Arc::clone(&job.pace.readers);
     let table = Table::read_to_index(job.conn(), name)?;
     let has_rowids = table.key_kind != KeyKind::WithoutRowid;
     let check = RangeCheck { table: &table, order: RowOrder::of(job.conn(), &table)? };
     // Without rowids, only the count shows that the ranges have all rows.
     let total = if has_rowids { None } else { Some(table.count_rows(job.conn())?) };
+    let row_bytes = (size::guessed(job.conn(), name)? / rows.max(1)).max(1);
+    let range_rows = (RANGE_BYTES / row_bytes).clamp(RANGE_ROWS.0, RANGE_ROWS.1);
     let cut = |hand_out: HandOut<'_, Range>| {
-        let splitter = Splitter::new(&table, RANGE_ROWS, None).estimating_rows();
+        let splitter = Splitter::new(&table, range_rows, None).estimating_rows();
         let end = readers.split(splitter, hand_out)?;
         hand_out(Range::beyond(end));
         Ok(())

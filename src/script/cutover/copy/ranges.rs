@@ -39,6 +39,7 @@ const PACKED_BYTES_MAX: usize = 4 << 20;
 /// threads busy while the WAL restarts.
 const SLICES_AHEAD: usize = 4;
 const PARTS_AHEAD: usize = 18;
+const PARTS_AHEAD_PER_THREAD: usize = 7;
 /// After so long, it is known whether the writer mostly waits for the threads.
 const TRIAL: Duration = Duration::from_millis(60);
 
@@ -140,8 +141,11 @@ pub(super) fn copy_ranges(
     // Batches that are committed are also read back if the writer stops.
     let (stored, _) = verifiers.run(&verify, |to_verify| {
         std::thread::scope(|scope| {
-            let ahead =
-                if means.parts.is_some() && format.is_none() { PARTS_AHEAD } else { SLICES_AHEAD };
+            let ahead = if means.parts.is_some() && format.is_none() {
+                (PARTS_AHEAD_PER_THREAD * threads).max(PARTS_AHEAD)
+            } else {
+                SLICES_AHEAD
+            };
             let mut results = ordered(scope, (threads, threads + ahead), &cut, &work)?;
             let stored = if let Some(order) = order {
                 let rows = sorted::store(runner, writer, at, order, &mut results);
@@ -157,7 +161,8 @@ pub(super) fn copy_ranges(
     })?;
     let failure = stored?;
     if state::of(runner).copies[at].has_pages {
-        placed::check(runner.job, &copy_table.name)?;
+        let rows = state::of(runner).copies[at].rows_done;
+        placed::check(runner.job, &copy_table.name, rows)?;
     }
     if !copy.flow.keeps_keys {
         // After a failure it is computed whole, which also names the row.

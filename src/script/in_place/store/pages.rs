@@ -7,7 +7,7 @@ use rusqlite::Connection;
 use super::Batch;
 use crate::in_place::edits::{Planned, select};
 use crate::in_place::feed::Feed;
-use crate::in_place::proposal::{Piece, Verdict};
+use crate::in_place::proposal::Piece;
 use crate::job::error::{Result, RunError};
 use crate::job::state::ChangeRow;
 use crate::pages::Selection;
@@ -51,10 +51,7 @@ impl Batch<'_> {
             };
             blocks.push(made.map_or_else(make, |(_, block)| Ok(block))?);
         }
-        let is_listed = |verdict: &Verdict| *verdict != Verdict::Skipped;
-        let statements_follow = splice.declined().iter().any(|declined| !declined.is_empty())
-            || queue.iter().take(ends.len()).any(|piece| piece.verdicts.values().any(is_listed));
-        splice.apply(conn, statements_follow)?;
+        splice.apply(conn)?;
         self.stored.edited = splice.edited();
 
         let parts = splice.selections().iter().zip(splice.declined()).zip(blocks);

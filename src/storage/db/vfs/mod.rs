@@ -11,7 +11,7 @@
 //! - Everything is written before the WAL is read, synced, measured or truncated.
 //! - Nothing is held once the write lock is released. Frames that are held then were never committed.
 //! - Writes to the database file never wait: a partial checkpoint records its progress without any later call
-//!   that could report a failed write. Only [`new_pages`] are written early.
+//!   that could report a failed write. Pages are only written early, in [`runs`].
 //! - What was read ahead is dropped whenever this connection takes or releases a lock, or changes that file. In between,
 //!   it has one snapshot, and nobody changes the bytes that belong to it; other bytes are not asked for.
 #![expect(unsafe_code, reason = "a VFS is a table of C functions")]
@@ -24,13 +24,13 @@ mod data_sync;
 mod gather;
 mod hot_pages;
 mod nameless;
-mod new_pages;
 mod overlay;
 mod overwriting;
 mod own_pages;
 mod read_marks;
 mod restart_guard;
 mod restart_lock;
+mod runs;
 mod wal;
 mod wal_growth;
 mod write_lock;
@@ -51,9 +51,8 @@ pub use self::checkpoint_lock::keep_checkpoint_lock;
 pub use self::clock::ShiftedClock;
 use self::data_sync::DataSync;
 use self::gather::Gather;
-use self::new_pages::NewPages;
 pub use self::overlay::{Overlay, Piece, ReadShared, Snapshot};
-pub(crate) use self::overwriting::overwrite_pages;
+pub(crate) use self::overwriting::{overwrite_pages, rewrite_pages};
 use self::own_pages::OwnPages;
 use self::read_marks::ReadMarks;
 pub(super) use self::read_marks::{find_lock_holder, find_other_reader};
@@ -67,6 +66,7 @@ pub(crate) use self::restart_guard::guard_restarts;
 use self::restart_lock::RestartLock;
 pub(super) use self::restart_lock::lock_restarts;
 pub use self::restart_lock::without_foreign_checkpoints;
+use self::runs::Runs;
 pub use self::wal::{WalMark, truncate_wal};
 use self::wal_growth::WalGrowth;
 use self::write_lock::WriteLock;
@@ -131,8 +131,11 @@ struct Buffers {
     /// Set while the WAL is open. Only checkpoints write the database file then.
     own_pages: RefCell<Option<Arc<OwnPages>>>,
     wal: Cell<Option<*mut sqlite3_file>>,
-    /// Set during a checkpoint that makes the database file grow.
-    new_pages: RefCell<Option<NewPages>>,
+    /// Whether the index of that WAL is shared. In exclusive locking mode it may be private.
+    has_shared_index: Cell<bool>,
+    /// Set during a checkpoint, unless the file has refused a run.
+    runs: RefCell<Option<Runs>>,
+    refuses_runs: Cell<bool>,
     /// Whether the next read gets a placeholder: see [`overwriting`].
     skips_read: Cell<bool>,
     restart_guard: Cell<RestartGuard>,
@@ -143,7 +146,7 @@ impl Buffers {
     fn forget_reads(&self) {
         self.db_ahead.borrow_mut().forget();
         self.wal_ahead.borrow_mut().forget();
-        self.new_pages.take();
+        self.runs.take();
     }
 }
 
@@ -255,6 +258,7 @@ unsafe extern "C" fn close(file: *mut sqlite3_file) -> c_int {
         if methods.is_wal {
             methods.buffers.own_pages.take();
             methods.buffers.wal.take();
+            methods.buffers.has_shared_index.set(false);
             methods.buffers.restart_lock.withdraw();
             if let Some(read_marks) = methods.buffers.read_marks.take() {
                 read_marks.close();
@@ -274,10 +278,15 @@ unsafe extern "C" fn map_index(
 ) -> c_int {
     // SAFETY: see `methods`.
     unsafe {
-        match methods(db).buffers.wal.get() {
-            Some(_) => real!(xShmMap(db, region, bytes, extends, to)),
-            None => ffi::SQLITE_IOERR_SHMMAP,
+        let buffers = &methods(db).buffers;
+        if buffers.wal.get().is_none() {
+            return ffi::SQLITE_IOERR_SHMMAP;
         }
+        let code = real!(xShmMap(db, region, bytes, extends, to));
+        buffers
+            .has_shared_index
+            .update(|known| known || code == ffi::SQLITE_OK && !(*to).is_null());
+        code
     }
 }
 
@@ -340,15 +349,17 @@ unsafe extern "C" fn control_db(
     operation: c_int,
     value: *mut c_void,
 ) -> c_int {
-    // SAFETY: see `methods`; the value of a hint is a size.
+    // SAFETY: see `methods`. A checkpoint holds its lock between these two operations.
     unsafe {
         let buffers = &methods(db).buffers;
-        let mut bytes = 0;
-        // With a WAL, only a checkpoint gives that hint. Its last operation ends the state again.
-        let grows = operation == ffi::SQLITE_FCNTL_SIZE_HINT
-            && buffers.wal.get().is_some()
-            && real!(xFileSize(db, &raw mut bytes)) == ffi::SQLITE_OK;
-        buffers.new_pages.replace(grows.then(|| NewPages::new(bytes, *value.cast::<i64>())));
+        if operation == ffi::SQLITE_FCNTL_CKPT_DONE {
+            buffers.runs.take();
+        } else if operation == ffi::SQLITE_FCNTL_CKPT_START
+            && buffers.has_shared_index.get()
+            && !buffers.refuses_runs.get()
+        {
+            buffers.runs.replace(wal::Copyable::read(db).as_ref().map(Runs::new));
+        }
         real!(xFileControl(db, operation, value))
     }
 }
@@ -367,7 +378,7 @@ unsafe extern "C" fn write_db(
     n: c_int,
     at: i64,
 ) -> c_int {
-    // SAFETY: see `methods`; SQLite passes `n` readable bytes, and the WAL is open while it is set.
+    // SAFETY: see `methods`; SQLite passes `n` readable bytes.
     unsafe {
         // A checkpoint continues to read the WAL, so only the database's buffer is dropped.
         methods(db).buffers.db_ahead.borrow_mut().forget();
@@ -375,17 +386,11 @@ unsafe extern "C" fn write_db(
         if own_pages.as_ref().is_none_or(|pages| pages.take(at, n.into())) {
             written::add(usize::try_from(n).unwrap_or(0));
         }
-        let mut new_pages = methods(db).buffers.new_pages.borrow_mut();
-        let Some((new_pages, wal)) = new_pages.as_mut().zip(methods(db).buffers.wal.get()) else {
-            return real!(xWrite(db, from, n, at));
-        };
+        let mut runs = methods(db).buffers.runs.borrow_mut();
+        let Some(runs) = runs.as_mut() else { return real!(xWrite(db, from, n, at)) };
         let page = std::slice::from_raw_parts(from.cast(), usize::try_from(n).unwrap_or(0));
-        let read_wal = &mut |to: &mut [u8], at| match read_through(wal, to, at) {
-            ffi::SQLITE_IOERR_SHORT_READ => Ok(()),
-            code => check(code),
-        };
-        let written =
-            new_pages.write(page, at, read_wal, &mut |data, at| write_through(db, data, at));
+        let file = &mut |data: &[u8], at| write_through(db, data, at);
+        let written = runs.write(page, at, file, &methods(db).buffers.refuses_runs);
         written.err().unwrap_or(ffi::SQLITE_OK)
     }
 }
@@ -405,8 +410,10 @@ unsafe fn read_with(
             overwriting::fill_placeholder(to);
             return ffi::SQLITE_OK;
         }
-        let mut new_pages = methods(file).buffers.new_pages.borrow_mut();
-        if methods(file).is_wal && new_pages.as_mut().is_some_and(|pages| pages.read(to, at)) {
+        if methods(file).is_wal
+            && let Some(runs) = methods(file).buffers.runs.borrow_mut().as_mut()
+            && runs.read(to, at, &mut |to, at| check(read_through(file, to, at)))
+        {
             return ffi::SQLITE_OK;
         }
         ahead.borrow_mut().read(to, at, &mut |to, at| read_through(file, to, at))

@@ -8,6 +8,7 @@
 //! - The pages are read as usual if `SQLite` needs their content: for a rollback journal, or to rewrite a whole sector.
 //! - No placeholder reaches the WAL. Rolling back to a savepoint would restore one, and the transaction then fails.
 
+use std::ffi::c_int;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::LazyLock;
 
@@ -16,10 +17,12 @@ use rusqlite::types::ValueRef;
 use rusqlite::{Connection, TransactionState};
 
 use super::{main_file, methods};
-use crate::db::raw_pages::RawPages;
-use crate::db::{DbError, Doing, Lending, forget_pages};
+use crate::db::raw_pages::{RawPages, forget_pages};
+use crate::db::{DbError, Doing, Lending};
 
 const WHAT: &str = "write a page";
+/// Binding fewer pages with a copy is faster than searching for the handle of their statement.
+const MANY_PAGES: usize = 32;
 
 /// The beginning of a placeholder. No b-tree page has its first byte.
 static PLACEHOLDER: LazyLock<[u8; 16]> = LazyLock::new(|| {
@@ -37,9 +40,14 @@ pub(super) fn is_placeholder(page: &[u8]) -> bool {
     page.starts_with(&*PLACEHOLDER)
 }
 
-/// Replaces each of these pages, if possible without reading it. The caller must not roll back to an earlier savepoint.
-pub(crate) fn overwrite_pages(conn: &Connection, pages: &[(u32, &[u8])]) -> Result<(), DbError> {
-    let mut statement = Lending::new(conn, &RawPages::grant(conn)?.write, true).doing(WHAT)?;
+/// Replaces each of these pages, if possible without reading it. Returns those that the connection had in its cache.
+/// The caller must not roll back to an earlier savepoint.
+pub(crate) fn overwrite_pages(
+    conn: &Connection,
+    pages: &[(u32, &[u8])],
+) -> Result<Vec<u32>, DbError> {
+    let mut statement = prepare(conn, pages.len())?;
+    let (mut cached, mut hits) = (Vec::new(), count_cache_hits(conn));
     let is_writing = conn.transaction_state(Some("main")) == Ok(TransactionState::Write);
     // SAFETY: our VFS has opened that file.
     let file = main_file(conn).filter(|file| is_writing && unsafe { needs_no_content(*file) });
@@ -49,16 +57,46 @@ pub(crate) fn overwrite_pages(conn: &Connection, pages: &[(u32, &[u8])]) -> Resu
     };
     let written = pages.iter().try_for_each(|(number, bytes)| {
         skip_read(true);
-        let values = [ValueRef::Integer((*number).into()), ValueRef::Blob(bytes)];
-        let written = statement.run(values.into_iter());
+        let written = write_page(&mut statement, *number, bytes);
         skip_read(false);
+        if std::mem::replace(&mut hits, count_cache_hits(conn)) != hits {
+            cached.push(*number);
+        }
         written
     });
     // SQLite has rolled back by itself, and may have got a placeholder for the first page.
     if written.is_err() && conn.is_autocommit() {
         forget_pages(conn);
     }
-    written.doing(WHAT)
+    written.map(|()| cached).doing(WHAT)
+}
+
+/// Replaces each of these pages so that a savepoint can restore it.
+pub(crate) fn rewrite_pages(conn: &Connection, pages: &[(u32, &[u8])]) -> Result<(), DbError> {
+    let mut statement = prepare(conn, pages.len())?;
+    pages
+        .iter()
+        .try_for_each(|(number, bytes)| write_page(&mut statement, *number, bytes))
+        .doing(WHAT)
+}
+
+fn prepare(conn: &Connection, pages: usize) -> Result<Lending<'_>, DbError> {
+    Lending::new(conn, &RawPages::grant(conn)?.write, pages >= MANY_PAGES).doing(WHAT)
+}
+
+fn write_page(statement: &mut Lending<'_>, number: u32, bytes: &[u8]) -> rusqlite::Result<()> {
+    statement.run([ValueRef::Integer(number.into()), ValueRef::Blob(bytes)].into_iter())
+}
+
+/// How often the connection has found a page in its cache. The count wraps around.
+fn count_cache_hits(conn: &Connection) -> c_int {
+    let (mut hits, mut most) = (0, 0);
+    // SAFETY: the connection is open, and the call writes two numbers.
+    unsafe {
+        let counter = ffi::SQLITE_DBSTATUS_CACHE_HIT;
+        ffi::sqlite3_db_status(conn.handle(), counter, &raw mut hits, &raw mut most, 0);
+    }
+    hits
 }
 
 /// Whether `SQLite` uses the former content neither of a page that it writes, nor of its neighbours.

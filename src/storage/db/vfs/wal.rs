@@ -23,12 +23,17 @@ const HEADER_WORDS: usize = 12;
 const TRANSACTIONS_WORD: usize = 2;
 const COMMITTED_WORD: usize = 4;
 const COPIED_WORD: usize = 24;
+/// The size of the database after the last commit, and the frames that the running checkpoint may copy.
+const PAGE_COUNT_WORD: usize = 5;
+const ATTEMPTED_WORD: usize = 32;
 /// These words change whenever the WAL starts again.
 const SALT_WORDS: Range<usize> = 8..10;
 /// The most frames that are read under the write lock.
 const FRAMES_MAX: usize = 4096;
 /// The most frames that are looked up in the index.
 const INDEXED_FRAMES_MAX: usize = 16_384;
+/// The same for a checkpoint, which needs 12 bytes for each.
+const COPYABLE_FRAMES_MAX: usize = 1 << 20;
 
 /// The end of the WAL at one moment. Every write of any connection adds a frame, whatever its statement.
 #[derive(Clone, Copy, Debug, Default)]
@@ -157,10 +162,46 @@ impl Frame {
     /// Frames are numbered from 0.
     pub fn read(conn: &Connection, number: u32, page_bytes: u64) -> Result<Self, c_int> {
         let (mut header, header_bytes) = ([0; FRAME_HEADER_BYTES], FRAME_HEADER_BYTES as u64);
-        let start = WAL_HEADER_BYTES + u64::from(number) * (header_bytes + page_bytes);
+        let page_bytes = usize::try_from(page_bytes).map_err(|_| ffi::SQLITE_CORRUPT)?;
+        let start = frame_offset(number, page_bytes).unsigned_abs();
         read_file(conn, ffi::SQLITE_FCNTL_JOURNAL_POINTER, &mut header, start)?;
         let page = u32::from_be_bytes([header[0], header[1], header[2], header[3]]);
         Ok(Self { page, offset: start + header_bytes, is_commit: header[4..8] != [0; 4] })
+    }
+}
+
+/// Where the header of frame `number` begins.
+pub(super) fn frame_offset(number: u32, page_bytes: usize) -> i64 {
+    (WAL_HEADER_BYTES + u64::from(number) * (FRAME_HEADER_BYTES + page_bytes) as u64).cast_signed()
+}
+
+/// What the index says to a checkpoint that has begun to copy.
+pub(super) struct Copyable {
+    /// The frames that it may copy.
+    pub frames: Range<u32>,
+    /// The page of each of those, and of each later frame that is committed.
+    pub pages: Vec<u32>,
+    /// The size of the database after the last commit.
+    pub page_count: u32,
+}
+
+impl Copyable {
+    /// # Safety
+    /// `db` is an open database file with a shared WAL index. Its connection holds the checkpoint lock, and has frames to copy,
+    /// so that the WAL neither restarts nor is recovered.
+    pub unsafe fn read(db: *mut sqlite3_file) -> Option<Self> {
+        // SAFETY: see above.
+        let map = &|region| unsafe { map_file_region(db, region) };
+        let words = map(0).ok()?;
+        let word = |at: usize| words[at].load(Ordering::Relaxed);
+        let frames = word(COPIED_WORD)..word(ATTEMPTED_WORD);
+        let (known, page_count) = (frames.start..word(COMMITTED_WORD), word(PAGE_COUNT_WORD));
+        // A commit enters its frames before it changes the header.
+        fence(Ordering::Acquire);
+        if frames.is_empty() || known.end < frames.end || known.len() > COPYABLE_FRAMES_MAX {
+            return None;
+        }
+        Some(Self { frames, pages: collect_page_numbers(map, known).ok()?, page_count })
     }
 }
 
@@ -192,12 +233,19 @@ fn read_index(conn: &Connection) -> Result<[u32; COPIED_WORD + 1], c_int> {
 }
 
 /// The page of each of these committed `frames`.
-fn read_page_numbers(conn: &Connection, mut frames: Range<u32>) -> Result<Vec<u32>, c_int> {
+fn read_page_numbers(conn: &Connection, frames: Range<u32>) -> Result<Vec<u32>, c_int> {
+    collect_page_numbers(&|region| map_region(conn, region), frames)
+}
+
+fn collect_page_numbers<'f>(
+    map: &dyn Fn(u32) -> Result<&'f [AtomicU32; REGION_FRAMES as usize], c_int>,
+    mut frames: Range<u32>,
+) -> Result<Vec<u32>, c_int> {
     let mut pages = Vec::with_capacity(frames.len());
     while !frames.is_empty() {
         let place = frames.start.checked_add(WORDS_BEFORE_FRAMES).ok_or(ffi::SQLITE_CORRUPT)?;
         let first = place % REGION_FRAMES;
-        let words = &map_region(conn, place / REGION_FRAMES)?[first as usize..];
+        let words = &map(place / REGION_FRAMES)?[first as usize..];
         pages.extend(words.iter().zip(&mut frames).map(|(word, _)| word.load(Ordering::Relaxed)));
     }
     Ok(pages)

@@ -1,6 +1,6 @@
 //! Reads what some pages of a b-tree contain, in a form that merging must not change.
 //!
-//! It reads the pages as `SQLite` has them before and after, with the decoder of
+//! It reads the pages as the database has them before, and as the patch has them afterwards, with the decoder of
 //! [`crate::pages::audit`]. So it shares no mistake with the code that has written them.
 
 use crate::db::DbError;

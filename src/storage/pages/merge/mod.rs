@@ -16,7 +16,7 @@ mod run;
 #[cfg(test)]
 mod tests;
 
-use super::access::{Pages, Purpose};
+use super::access::Pages;
 use super::builder::{Builder, rowid_divider};
 use super::format::{Shape, parse_trunk};
 use super::freelist::Trunk;
@@ -153,18 +153,14 @@ impl Merge {
         Ok(())
     }
 
-    /// Writes the pages, and checks them. After an error, the caller must roll back; otherwise it
-    /// must empty the connection's cache after the commit.
+    /// Checks the pages, and writes them. After an error, the caller must roll back.
     pub fn apply(&self, pages: &Pages<'_>) -> Result<(), DbError> {
         if !self.frees_pages() {
             return Ok(());
         }
         let before = Content::read(pages, self.root, &self.former)?;
-        let mut statement = pages.writing(true)?;
-        for (number, page) in &self.built {
-            pages.write_by(&mut statement, *number, page.bytes())?;
-        }
-        drop(statement);
+        pages.expect_writes(self.former.len());
+        self.built.iter().for_each(|(number, page)| pages.write(*number, page.bytes()));
 
         let mut written: Vec<u32> = self.built.iter().map(|(number, _)| *number).collect();
         written.sort_unstable();
@@ -174,15 +170,14 @@ impl Merge {
             pointer_map::update(pages, &self.former, &written, &freed)?;
             // Some free pages may stay, with copies of rows that `secure_delete` would never reach.
             // Without `auto_vacuum`, `shrink` clears those at its end.
-            freed.iter().try_for_each(|page| pages.write(*page, Vec::new()))?;
+            freed.iter().for_each(|page| pages.write(*page, &[]));
         }
         release(pages, freed)?;
 
         if Content::read(pages, self.root, &written)? != before {
             return Err(pages.failed_audit("merged pages differ from their originals"));
         }
-        // With `auto_vacuum = FULL`, the commit moves pages, and so parses them.
-        if pages.header.has_auto_vacuum { pages.reparse(written) } else { Ok(()) }
+        pages.flush()
     }
 }
 
@@ -203,7 +198,7 @@ fn release(pages: &Pages<'_>, mut freed: Vec<u32>) -> Result<(), DbError> {
         freed.sort_unstable();
     }
     prune::push_trunks(pages, &below, &freed)?;
-    custody::check_freelist(&Pages::open(pages.conn, Purpose::Shrinking)?, &below, &freed)
+    custody::check_freelist(&pages.reopen()?, &below, &freed)
 }
 
 /// Packs the cells of leaves.

@@ -1,9 +1,10 @@
 //! The check before the commit refuses a merge that has built a wrong page.
 
 use super::*;
+use crate::db::Sql;
 use crate::db::raw_pages::open_in_memory;
 use crate::db::schema::Object;
-use crate::db::{Sql, forget_pages};
+use crate::pages::access::Purpose;
 use crate::pages::format::{read_u16, read_u32};
 
 /// The offsets of the words that matter in `page`: its header, the places of its cells, and those.
@@ -43,12 +44,10 @@ fn a_damaged_page_is_refused_unless_the_rows_stay_right() {
                 refused += 1;
             } else {
                 // A divider may be any number between two rowids.
-                pages.reparse(merge.former).expect("the new pages");
                 let verdict: String = conn.setting("integrity_check").expect("a verdict");
                 assert_eq!((verdict.as_str(), &rows().expect("the rows")), ("ok", &expected));
             }
             conn.execute_batch("ROLLBACK").expect("a rollback");
-            forget_pages(&conn);
         }
         assert!(refused > 380, "{ending}: {refused}");
     }

@@ -183,8 +183,7 @@ impl Target {
                 writer.keep_managed(range, Filter::now(conn, self)?)?;
             }
         }
-        let has_declined = splice.declined().iter().any(|declined| !declined.is_empty());
-        splice.apply(conn, has_declined || batches.iter().any(needs_scan))?;
+        splice.apply(conn)?;
 
         let mut counts = Vec::new();
         let parts = splice.selections().iter().zip(splice.declined());

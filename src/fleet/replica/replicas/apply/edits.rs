@@ -69,7 +69,7 @@ impl Batch {
                 is_done[at - first] = false;
             }
         }
-        splice.apply(conn, is_done.contains(&false))?;
+        splice.apply(conn)?;
         let written = is_done.iter().filter(|is_done| **is_done).count() as u64;
         Ok(AppliedCount { written, values: written, ..AppliedCount::default() })
     }

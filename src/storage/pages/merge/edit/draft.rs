@@ -99,8 +99,8 @@ pub(super) struct Drafter<'d> {
     has_chains: bool,
     /// Whether an edit of the last branch has changed its row, or was declined.
     has_changed: bool,
-    /// The last changed row of each kind: the number of its edit, and that of its cell.
-    sampled: Vec<(RowKind, usize, usize)>,
+    /// The last changed row of each kind, by the number of its edit.
+    sampled: Vec<(RowKind, usize)>,
     cells: Cells,
     record: Record,
 }
@@ -286,7 +286,7 @@ impl<'d> Drafter<'d> {
         self.has_changed = true;
         let Some(fields) = fields else { return };
         let value = db::decode(self.edits[self.next].new).map(|(value, _)| value.data_type());
-        let row = (RowKind { fields, value }, self.next, self.cells.ends.len());
+        let row = (RowKind { fields, value }, self.next);
         match self.sampled.iter_mut().find(|earlier| earlier.0 == row.0) {
             Some(earlier) => *earlier = row,
             None => self.sampled.push(row),
@@ -320,11 +320,10 @@ impl<'d> Drafter<'d> {
         let mut counts = least.max(former.len())..=cells.ends.len();
         let spans = counts.find_map(|leaves| self.spread(first, weight, leaves))?;
 
-        let samples = self.sampled.iter().map(|(kind, edit, cell)| Sample {
+        let samples = self.sampled.iter().map(|(kind, edit)| Sample {
             kind: *kind,
             key: self.edits[*edit].key.to_vec(),
             new: self.edits[*edit].new.to_vec(),
-            leaf: spans.iter().position(|span| span.contains(cell)),
         });
         let samples = samples.collect();
 

@@ -19,7 +19,6 @@ struct Branch<'b> {
 }
 
 /// The pages of one tree that a transaction writes.
-#[derive(Default)]
 pub(super) struct Layout {
     /// For each draft, the number of each leaf.
     pub leaves: Vec<Vec<u32>>,
@@ -45,11 +44,6 @@ impl Layout {
         }
         builder.build(Some(interiors[0].number), &branches, 0);
         builder.layout
-    }
-
-    /// The numbers of all its pages.
-    pub fn numbers(&self) -> impl Iterator<Item = u32> {
-        self.leaves.iter().flatten().copied().chain(self.interiors.iter().map(|page| page.0))
     }
 }
 

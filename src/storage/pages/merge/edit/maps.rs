@@ -11,7 +11,7 @@ pub(super) fn record_parents(
     pages: &Pages<'_>,
     former: &[Interior],
     parents: &[(u32, &[u8])],
-    lent: &[u32],
+    allocated: &[u32],
 ) -> Result<Vec<u32>, DbError> {
     let former = former.iter().flat_map(|one| Entry::below(one.number, &one.page.node));
     let mut former: Vec<Entry> = former.collect();
@@ -25,7 +25,7 @@ pub(super) fn record_parents(
             .extend(Entry::below(*number, &node).filter(|new| former.binary_search(new).is_err()));
     }
     let may_replace = |new: Entry, old: Entry| {
-        old.role == new.role || old.is_overflow() && lent.binary_search(&old.page).is_ok()
+        old.role == new.role || old.is_free() && allocated.binary_search(&old.page).is_ok()
     };
     pointer_map::store(pages, entries, &may_replace)
 }

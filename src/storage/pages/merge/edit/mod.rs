@@ -3,8 +3,8 @@
 //!
 //! ```text
 //! a worker:    Edits --> draft new leaves in a snapshot --> audit
-//! the writer:  Splice::plan: confirm those drafts, and draft what they lack
-//!              Splice::apply: borrow pages --> new interior pages --> audit --> write --> read back
+//! in the gap:  Splice::plan: confirm those drafts, draft what they lack --> interior pages --> audit --> Patch
+//! under lock:  Splice::apply: write the patch --> read back
 //! ```
 //!
 //! # Terms

@@ -27,8 +27,6 @@ pub(super) struct Sample {
     pub kind: RowKind,
     pub key: Vec<u8>,
     pub new: Vec<u8>,
-    /// Which new leaf of its draft has the row; `None` if it is a divider.
-    pub leaf: Option<usize>,
 }
 
 /// The queries for one table. Those for a row select the columns in the order of their fields.

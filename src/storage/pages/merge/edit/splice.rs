@@ -13,8 +13,9 @@ use super::tree::Tree;
 use super::{DENSE_LEAVES, Edit, Edits, audit, maps};
 use crate::db::{self, DbError};
 use crate::pages::access::{Pages, Purpose};
-use crate::pages::custody::{self, ExpectedMaps};
-use crate::pages::place::borrow;
+use crate::pages::allocate::allocate;
+use crate::pages::custody::ExpectedMaps;
+use crate::pages::patch::Patch;
 
 /// Some of the edits of a list.
 #[derive(Clone, Debug)]
@@ -89,6 +90,8 @@ pub struct Splice {
     redrafted: Vec<Vec<usize>>,
     /// That of the table, and then those of its indexes.
     grafts: Vec<Graft>,
+    /// It assumes only the pages that record the allocation. The caller answers for those of the trees.
+    patch: Patch,
 }
 
 /// The number of a selection, and that of one of its edits.
@@ -130,7 +133,8 @@ impl Splice {
             }
             grafts.push(planner.finish());
         }
-        Ok(Some(Self { selections, declined, redrafted, grafts }))
+        let patch = make_patch(conn, &grafts)?;
+        Ok(Some(Self { selections, declined, redrafted, grafts, patch }))
     }
 
     pub fn tree(&self) -> &Arc<Tree> {
@@ -169,49 +173,22 @@ impl Splice {
         &self.redrafted
     }
 
-    /// Writes the pages. Statements of the same transaction may use their table only if
-    /// `statements_follow`. No savepoint may be open. After an error, the caller must roll back.
-    /// It must empty the connection's cache once the transaction has ended in either way.
+    /// Writes the pages. Any SQL may follow, but no rollback to an earlier savepoint. After an error, the caller must roll back.
     ///
     /// If `SQLite` then reads a sampled row differently than expected, it fails, and the tree has its
     /// [refutation](Tree::refutation).
-    pub fn apply(&self, conn: &Connection, statements_follow: bool) -> Result<(), DbError> {
+    pub fn apply(&self, conn: &Connection) -> Result<(), DbError> {
         let tree = self.tree();
-        let before = Pages::open(conn, Purpose::Migrating)?;
-        if !tree.is_current(&before) {
-            return Err(before.failed_audit("the schema has changed since the pages were planned"));
+        let pages = Pages::open(conn, Purpose::Migrating)?;
+        if !tree.is_current(&pages) {
+            return Err(pages.failed_audit("the schema has changed since the pages were planned"));
         }
         let samples = self.grafts[0].choose_samples();
-        let former = samples.iter().map(|(_, sample)| sample.read_former(conn, tree));
+        let former = samples.iter().map(|sample| sample.read_former(conn, tree));
         let former: Vec<_> = former.collect::<Result<_, _>>()?;
 
-        let count = self.grafts.iter().map(|graft| graft.new_pages).sum();
-        let lent = if count > 0 { borrow(&before, tree.lender, count)? } else { Vec::new() };
-        let pages = Pages::open(conn, Purpose::Migrating)?;
-        custody::check_loan(&before.header, &pages, &lent)?;
-
-        let (mut unused, mut layouts) = (&lent[..], Vec::new());
-        for graft in &self.grafts {
-            let own = unused.split_off(..graft.new_pages);
-            let own = own.ok_or_else(|| pages.failed_audit("it has borrowed too few pages"))?;
-            layouts.push(graft.write(&pages, own)?);
-        }
-
-        // With `auto_vacuum = FULL`, the commit moves pages, and so parses them.
-        let reads_any_page = statements_follow || pages.header.vacuums_at_commit;
-        let sampled = samples.iter().map(|(draft, it)| Some(layouts[0].leaves[*draft][it.leaf?]));
-        let mut needed: Vec<u32> = match sampled.collect::<Option<Vec<u32>>>() {
-            Some(leaves) if !reads_any_page => {
-                layouts[0].interiors.iter().map(|page| page.0).chain(leaves).collect()
-            }
-            _ => layouts.iter().flat_map(Layout::numbers).collect(),
-        };
-        // SQLite has marked the pages that it handed over as not parsed.
-        needed.retain(|page| lent.binary_search(page).is_err());
-        if !needed.is_empty() {
-            pages.reparse(needed)?;
-        }
-        for ((_, sample), former) in samples.iter().zip(former) {
+        self.patch.write_or(conn, || make_patch(conn, &self.grafts))?;
+        for (sample, former) in samples.iter().zip(former) {
             if let Some(difference) = sample.find_difference(conn, tree, former.as_deref())? {
                 return Err(pages.failed_audit(tree.refutation.get_or_init(|| difference)));
             }
@@ -220,7 +197,26 @@ impl Splice {
     }
 }
 
+/// Numbers the leaves of `grafts`, and makes and audits the pages above them.
+fn make_patch(conn: &Connection, grafts: &[Graft]) -> Result<Patch, DbError> {
+    let before = Pages::open_for_patch(conn)?;
+    before.expect_writes(grafts.iter().map(Graft::count_written_pages).sum());
+    let (pages, new) = allocate(&before, grafts.iter().map(|graft| graft.new_pages).sum())?;
+    let mut unused = &new[..];
+    for graft in grafts {
+        let own = unused.split_off(..graft.new_pages);
+        graft.write(&pages, own.ok_or_else(|| pages.failed_audit("it has too few new pages"))?)?;
+    }
+    Ok(pages.take_patch())
+}
+
 impl Graft {
+    /// A close upper bound.
+    fn count_written_pages(&self) -> usize {
+        let former: usize = self.drafts.iter().map(|draft| draft.former.len()).sum();
+        former + self.interiors.len() + self.new_pages
+    }
+
     fn all_drafts(&self) -> impl Iterator<Item = &Draft> {
         self.drafts.iter().chain(&self.kept).map(Arc::as_ref)
     }
@@ -230,45 +226,45 @@ impl Graft {
         self.interiors.iter().map(|interior| interior.number).chain(leaves)
     }
 
-    /// One row of each kind, after the number of its draft. A row in a leaf is the cheaper one to read.
-    fn choose_samples(&self) -> Vec<(usize, &Sample)> {
-        let mut chosen: Vec<(usize, &Sample)> = Vec::new();
-        for (number, draft) in self.drafts.iter().enumerate() {
-            for sample in &draft.samples {
-                match chosen.iter_mut().find(|(_, other)| other.kind == sample.kind) {
-                    Some(other) if other.1.leaf.is_none() => *other = (number, sample),
-                    Some(_) => {}
-                    None => chosen.push((number, sample)),
-                }
+    /// One row of each kind.
+    fn choose_samples(&self) -> Vec<&Sample> {
+        let mut chosen: Vec<&Sample> = Vec::new();
+        for sample in self.drafts.iter().flat_map(|draft| &draft.samples) {
+            if chosen.iter().all(|other| other.kind != sample.kind) {
+                chosen.push(sample);
             }
         }
         chosen
     }
 
-    /// Writes its pages, of which the new ones get the numbers `lent`.
-    fn write(&self, pages: &Pages<'_>, lent: &[u32]) -> Result<Layout, DbError> {
+    /// Writes its pages, of which the new ones get the numbers `new`.
+    fn write(&self, pages: &Pages<'_>, new: &[u32]) -> Result<(), DbError> {
         if self.drafts.is_empty() {
-            return Ok(Layout::default());
+            return Ok(());
         }
-        let mut unused = lent.iter().copied();
-        let allocate = &mut || unused.next().unwrap_or(0);
-        let layout = Layout::new(pages.header.format(), &self.interiors, &self.drafts, allocate);
-        audit::check_layout(&self.interiors, &self.drafts, &layout, lent)
+        let mut unused = new.iter().copied();
+        let next_page = &mut || unused.next().unwrap_or(0);
+        let layout = Layout::new(pages.header.format(), &self.interiors, &self.drafts, next_page);
+        audit::check_layout(&self.interiors, &self.drafts, &layout, new)
             .map_err(|problem| pages.failed_audit(problem))?;
 
         let leaves = self.drafts.iter().flat_map(|draft| &draft.leaves).map(|leaf| &leaf.page);
         let leaves = layout.leaves.iter().flatten().copied().zip(leaves);
         let all = leaves.chain(layout.interiors.iter().map(|(number, page)| (*number, page)));
-        let all: Vec<_> = all.map(|(number, page)| (number, page.bytes())).collect();
-        pages.overwrite(&all)?;
+        all.for_each(|(number, page)| pages.write(number, page.bytes()));
 
         if pages.header.has_auto_vacuum {
-            self.update_maps(pages, &layout, lent)?;
+            self.update_maps(pages, &layout, new)?;
         }
-        Ok(layout)
+        Ok(())
     }
 
-    fn update_maps(&self, pages: &Pages<'_>, layout: &Layout, lent: &[u32]) -> Result<(), DbError> {
+    fn update_maps(
+        &self,
+        pages: &Pages<'_>,
+        layout: &Layout,
+        allocated: &[u32],
+    ) -> Result<(), DbError> {
         let chained = self.drafts.iter().zip(&layout.leaves).filter(|(draft, _)| draft.has_chains);
         let leaves = chained.flat_map(|(draft, numbers)| {
             numbers.iter().copied().zip(draft.leaves.iter().map(|leaf| &leaf.page))
@@ -280,7 +276,7 @@ impl Graft {
         let former: Vec<_> = self.interiors.iter().map(|it| (it.number, it.page.bytes())).collect();
 
         let expected = ExpectedMaps::after_replacing(pages, &former, &parents)?;
-        expected.confirm(pages, &maps::record_parents(pages, &self.interiors, &parents, lent)?)
+        expected.confirm(pages, &maps::record_parents(pages, &self.interiors, &parents, allocated)?)
     }
 }
 
@@ -381,8 +377,8 @@ impl<'p> Planner<'p> {
         }
         let compared =
             draft.former.iter().filter(|leaf| suspects.binary_search(&leaf.page).is_ok());
-        let hashes: Vec<_> = compared.map(|leaf| (leaf.page, leaf.hash)).collect();
-        if cursor.fence() != draft.fence || !cursor.pages.have_hashes(&hashes)? {
+        let hashes = compared.map(|leaf| (leaf.page, leaf.hash));
+        if cursor.fence() != draft.fence || !cursor.pages.have_hashes(hashes)? {
             return Ok(false);
         }
 

@@ -5,7 +5,7 @@ use rusqlite::params_from_iter;
 use super::cursor::{Below, Cursor};
 use super::interior::Layout;
 use super::*;
-use crate::db::{Access, Datum, Sql, cells, encoded, forget_pages};
+use crate::db::{Access, Datum, Sql, cells, encoded};
 use crate::pages::Format;
 use crate::pages::audit::split_varint;
 use crate::pages::builder::{Builder, write_varint};
@@ -13,7 +13,6 @@ use crate::pages::format::read_u32;
 use crate::pages::opened::Opened;
 use crate::pages::tests::Dice;
 
-const LENDER: &str = "CREATE TABLE _dotfill_changes (n INTEGER PRIMARY KEY, was_plain)";
 const COLUMNS: [&str; 2] = ["late", "real"];
 
 /// A database that gets edits, and its twin.
@@ -31,7 +30,7 @@ impl Scene {
         let application = Connection::open(&path).expect("a database");
         let settings = format!(
             "PRAGMA page_size = {page_bytes}; PRAGMA auto_vacuum = {auto_vacuum};
-             PRAGMA journal_mode = WAL; PRAGMA synchronous = OFF; {LENDER}"
+             PRAGMA journal_mode = WAL; PRAGMA synchronous = OFF"
         );
         application.execute_batch(&settings).expect("a format");
         let conn = db::open(&path, Access::Write).expect("a database");
@@ -68,13 +67,12 @@ impl Scene {
         let mut declined: Vec<usize> = selected().collect();
         if let Some(splice) = &splice {
             declined.clone_from(&splice.declined()[0]);
-            splice.apply(&self.conn, !declined.is_empty()).expect("pages");
+            splice.apply(&self.conn).expect("pages");
         }
         for at in declined {
             store(&self.conn, at);
         }
         self.conn.execute_batch("COMMIT").expect("a commit");
-        forget_pages(&self.conn);
         selected().for_each(|at| store(&self.twin, at));
         splice.is_some()
     }
@@ -355,7 +353,7 @@ fn a_write_of_the_planning_transaction_stays() {
     conn.execute_batch("BEGIN; UPDATE t SET a = 'ROW 1501' WHERE k = 1501").expect("a write");
     let all = Selection { numbers: 0..edits.len(), edits, omitted: Vec::new() };
     let splice = Splice::plan(&conn, vec![all], usize::MAX).expect("a plan").expect("pages");
-    splice.apply(&conn, true).expect("written");
+    splice.apply(&conn).expect("written");
     let kept = conn.value::<String>("", "SELECT a FROM t WHERE k = 1501 AND c NOT NULL", []);
     assert_eq!(kept.expect("an edited row"), "ROW 1501");
 }

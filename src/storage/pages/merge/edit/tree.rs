@@ -17,7 +17,6 @@ use crate::db::sabotage::Sabotage;
 use crate::db::schema::Object;
 use crate::db::{self, Affinity, Datum, DbError, KeyKind, Sql, Table};
 use crate::pages::access::{Pages, Purpose};
-use crate::pages::place::LENDER;
 
 /// One field of a record.
 pub(super) struct Field {
@@ -60,8 +59,6 @@ pub(super) struct Index {
 /// A b-tree whose records may be edited, for as long as the schema stays as it is.
 pub struct Tree {
     pub(super) root: u32,
-    /// The root of the table through which pages are borrowed.
-    pub(super) lender: u32,
     schema_version: u32,
     /// The fields that order the records, ascending and by their bytes; 0 in a tree with rowids.
     pub(super) key_fields: usize,
@@ -161,9 +158,6 @@ impl Tree {
         if let Some(clause) = crate::pages::obstacle(conn)? {
             return Ok(Err(Obstacle::Other(clause)));
         }
-        let Some(lender) = Object::named(conn, LENDER)? else {
-            return Ok(Err(Obstacle::Other("dotfill's own tables are missing")));
-        };
 
         let field = |name: &String| {
             let column = table.column(name)?;
@@ -195,7 +189,6 @@ impl Tree {
         };
         Ok(Ok(Self {
             root: Object::existing(conn, &table.name)?.root(),
-            lender: lender.root(),
             schema_version: Pages::open(conn, Purpose::Migrating)?.header.schema_version,
             key_fields: if table.key_kind == KeyKind::WithoutRowid { table.key.len() } else { 0 },
             adds: false,

@@ -1,0 +1,88 @@
+//! Finds unused pages for a [patch](super::patch): first those of the freelist, and then those after the end of the file.
+//!
+//! A page needs only its number, so none of them is read. `SQLite` itself enforces `max_page_count` when they are written.
+
+use super::access::{FIRST_TRUNK, FREE_COUNT, PAGE_COUNT, Pages, write_u32};
+use super::custody::Allocation;
+use super::format::parse_trunk;
+use super::pointer_map::{self, Entry};
+use crate::db::DbError;
+
+/// The highest number that the file format allows a page.
+const PAGE_MAX: u32 = u32::MAX - 1;
+
+/// Takes `count` pages, which the caller must write. Returns them in ascending order, with the pages as they are afterwards.
+/// With `auto_vacuum`, their pointer maps call them free.
+pub(super) fn allocate<'c>(
+    before: &Pages<'c>,
+    count: usize,
+) -> Result<(Pages<'c>, Vec<u32>), DbError> {
+    if count == 0 {
+        return Ok((before.reopen()?, Vec::new()));
+    }
+    let audit = Allocation::begin(before, count)?;
+    let mut taken = Vec::with_capacity(count);
+    let first_trunk = take_free_pages(before, count, &mut taken)?;
+    let free_count = u32::try_from(taken.len()).ok();
+    let free_count = free_count
+        .and_then(|taken| before.header.free_count.checked_sub(taken))
+        .filter(|left| (*left == 0) == (first_trunk == 0))
+        .ok_or_else(|| before.damaged(1, "has a wrong number of free pages"))?;
+
+    let header = &before.header;
+    let (mut last, mut maps) = (header.page_count, Vec::new());
+    while taken.len() < count {
+        if last == PAGE_MAX {
+            return Err(before.refusal("it has as many pages as SQLite allows", "delete some rows"));
+        }
+        last += 1;
+        if last != header.lock_page() {
+            if is_map(before, last) { &mut maps } else { &mut taken }.push(last);
+        }
+    }
+    taken.sort_unstable();
+
+    let mut first = before.read(1)?;
+    write_u32(&mut first, PAGE_COUNT, last);
+    write_u32(&mut first, FIRST_TRUNK, first_trunk);
+    write_u32(&mut first, FREE_COUNT, free_count);
+    before.write(1, &first);
+    let after = before.grow_to(last)?;
+    if header.has_auto_vacuum {
+        maps.into_iter().for_each(|map| after.write(map, &[]));
+        // The last map may still have entries for pages that were once removed from the file.
+        let is_unused = |_, old: Entry| old.is_free() || old.page > header.page_count;
+        pointer_map::store(&after, taken.iter().copied().map(Entry::free), &is_unused)?;
+    }
+    audit.finish(&after, &taken)?;
+    Ok((after, taken))
+}
+
+fn is_map(pages: &Pages<'_>, page: u32) -> bool {
+    pages.header.has_auto_vacuum && pointer_map::locate(&pages.header, page).is_none()
+}
+
+/// Moves pages from the top of the freelist to `taken`, until that has `count` of them. Returns the first trunk that stays.
+fn take_free_pages(pages: &Pages<'_>, count: usize, taken: &mut Vec<u32>) -> Result<u32, DbError> {
+    let may_be_free = |page: &u32| *page > 1 && pages.exists(*page) && !is_map(pages, *page);
+    let mut trunk = pages.header.first_trunk;
+    while trunk != 0 && taken.len() < count {
+        let (next, mut leaves) = pages
+            .inspect(trunk, parse_trunk)?
+            .filter(|(_, leaves)| leaves.iter().chain([&trunk]).all(may_be_free))
+            .ok_or_else(|| pages.damaged(trunk, "is not a valid page of the freelist"))?;
+        let wanted = count - taken.len();
+        if wanted > leaves.len() {
+            taken.extend(leaves.into_iter().chain([trunk]));
+            trunk = next;
+            continue;
+        }
+        // Consecutive pages are checkpointed together, and low ones leave the end of the file free.
+        leaves.sort_unstable();
+        taken.extend(leaves.drain(..wanted));
+        let words = [next, u32::try_from(leaves.len()).expect("a trunk fits its page")];
+        let content: Vec<u8> = words.into_iter().chain(leaves).flat_map(u32::to_be_bytes).collect();
+        pages.write(trunk, &content);
+    }
+    Ok(trunk)
+}

@@ -1,0 +1,106 @@
+//! The one writer of raw pages.
+//!
+//! A *patch* has finished pages with their numbers, and the hashes of the pages that it assumes to be unchanged.
+//! [`Pages`] collects one in memory, where the audits read it, so neither needs the write lock. Under the lock, a patch is
+//! only confirmed and handed to `SQLite`.
+
+use std::collections::BTreeMap;
+
+use rusqlite::Connection;
+
+use super::access::{Pages, Purpose};
+use crate::db::{self, DbError, Sql};
+
+#[derive(Default)]
+#[must_use]
+pub struct Patch {
+    /// Where each page begins in `bytes`.
+    starts: BTreeMap<u32, usize>,
+    bytes: Vec<u8>,
+    page_bytes: usize,
+    /// The pages from which it follows, each with its hash.
+    pub(super) assumed: BTreeMap<u32, u128>,
+    /// The size of the database afterwards, if it grows.
+    pub(super) grows_to: Option<u32>,
+}
+
+impl Patch {
+    pub(super) fn new(page_bytes: usize) -> Self {
+        Self { page_bytes, ..Self::default() }
+    }
+
+    pub(super) fn reserve(&mut self, pages: usize) {
+        self.bytes.reserve(pages * self.page_bytes);
+    }
+
+    /// Sets a page to `content`, padded with zeros.
+    pub(super) fn set(&mut self, page: u32, content: &[u8]) {
+        assert!(content.len() <= self.page_bytes, "the content fits its page");
+        let end = self.bytes.len();
+        let start = *self.starts.entry(page).or_insert(end);
+        if start == end {
+            self.bytes.extend_from_slice(content);
+            self.bytes.resize(end + self.page_bytes, 0);
+        } else {
+            let (used, rest) = self.bytes[start..][..self.page_bytes].split_at_mut(content.len());
+            used.copy_from_slice(content);
+            rest.fill(0);
+        }
+    }
+
+    pub(super) fn get(&self, page: u32) -> Option<&[u8]> {
+        self.starts.get(&page).map(|start| &self.bytes[*start..][..self.page_bytes])
+    }
+
+    /// The size of its pages.
+    pub fn bytes(&self) -> u64 {
+        self.bytes.len() as u64
+    }
+
+    /// Writes it within the caller's write transaction. If a page that it assumes has changed, writes the result of
+    /// `make_again` instead.
+    pub(super) fn write_or(
+        &self,
+        conn: &Connection,
+        make_again: impl FnOnce() -> Result<Self, DbError>,
+    ) -> Result<(), DbError> {
+        let pages = Pages::open(conn, Purpose::Migrating)?;
+        if pages.have_hashes(self.assumed.iter().map(|(page, hash)| (*page, *hash)))? {
+            self.write(&pages)
+        } else {
+            make_again()?.write(&pages)
+        }
+    }
+
+    /// Hands the pages to `SQLite`. Any SQL may follow in the transaction, but no rollback to an earlier savepoint. After an
+    /// error, the caller must roll back. A transaction that is larger than the connection's cache writes its pages twice.
+    pub(super) fn write(&self, pages: &Pages<'_>) -> Result<(), DbError> {
+        let with_content = |page: u32| (page, self.get(page).expect("a page of the patch"));
+        let all: Vec<_> = self.starts.keys().copied().map(with_content).collect();
+        let cached = db::overwrite_pages(pages.conn, &all)?;
+        reload(pages.conn, &cached.into_iter().map(with_content).collect::<Vec<_>>())?;
+
+        if let Some(count) = self.grows_to
+            && pages.conn.setting::<u32>("page_count")? != count
+        {
+            return Err(pages.failed_audit("SQLite does not count the new pages"));
+        }
+        Ok(())
+    }
+}
+
+/// Has `SQLite` parse the `cached` pages again, and read the size of the database from the first page.
+///
+/// The connection keeps what it has parsed from each cached page, and `sqlite_dbpage` does not update that. A rollback does,
+/// so the pages are written once more and rolled back. In a transaction that has changed the schema, that also closes the
+/// connection's imposters.
+fn reload(conn: &Connection, cached: &[(u32, &[u8])]) -> Result<(), DbError> {
+    const WHAT: &str = "reload written pages";
+    if cached.is_empty() {
+        return Ok(());
+    }
+    conn.run(WHAT, "SAVEPOINT _dotfill_reload", [])?;
+    db::rewrite_pages(conn, cached)?;
+    conn.run(WHAT, "ROLLBACK TO _dotfill_reload", [])?;
+    conn.run(WHAT, "RELEASE _dotfill_reload", []).map(drop)
+}
