@@ -55,6 +55,8 @@ struct Snapshot {
     mark: WalMark,
     /// One for each table, from the first sweep on.
     maps: Vec<TreeMap>,
+    /// The maps of the first tables, if they were read before that sweep.
+    early_maps: Vec<TreeMap>,
     ends: Instant,
 }
 
@@ -80,7 +82,21 @@ impl Baseline {
         let mark = retry(|| Some(WalMark::take(&conn)).filter(|mark| mark.pages().is_some()));
         db::begin_snapshot(&conn)?;
         let ends = Instant::now() + self.patience;
-        Ok(Snapshot { conn, mark: mark.unwrap_or_default(), maps: Vec::new(), ends })
+        let (maps, early_maps) = Default::default();
+        Ok(Snapshot { conn, mark: mark.unwrap_or_default(), maps, early_maps, ends })
+    }
+
+    /// Reads the maps that the first sweep needs, which would otherwise leave all other cores idle. That ends soon after
+    /// `leave` is set. The sweep meets any error again, and reports it.
+    pub fn read_maps_early(&mut self, tables: &[LoggedTable], leave: &AtomicBool) {
+        let Kept::Snapshot(snapshot) = &mut self.kept else { return };
+        let read = |logged| {
+            let (mut pages, root) = open_tree(&snapshot.conn, logged, leave).ok()?;
+            TreeMap::read(&mut pages, self.format, root).ok()
+        };
+        if snapshot.maps.is_empty() && thresholds().shares_snapshot {
+            snapshot.early_maps = tables.iter().map_while(read).collect();
+        }
     }
 
     /// Replaces the snapshot by digests if it is in the way. That ends soon after `leave` is set.
@@ -118,6 +134,7 @@ impl Baseline {
         };
         if let Kept::Snapshot(old) = &mut kept {
             new.maps = std::mem::take(&mut old.maps);
+            new.maps.append(&mut old.early_maps);
         }
         let mut missing = Missing::new();
         for (at, logged) in tables.iter().enumerate() {

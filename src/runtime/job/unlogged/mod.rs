@@ -142,6 +142,11 @@ impl UnloggedWrites {
         let (own, db) = (Arc::clone(&shared), start.db.clone());
         let thread = threads::detached(move || {
             let locks = LockWatch::new(&db);
+            // A job that writes the tables itself soon gives up its first snapshot, and the maps with it.
+            let only_reads = own.tables.iter().all(|table| table.log_name().is_some());
+            if only_reads && locks.neighbour().is_some() {
+                own.baseline.lock().read_maps_early(&own.tables, &own.has_ended);
+            }
             while ended.recv_timeout(LOOK_EVERY) == Err(mpsc::RecvTimeoutError::Timeout) {
                 own.baseline.lock().release_if_due(&own.tables, &locks, &own.has_ended);
             }
