@@ -1,7 +1,8 @@
-"""An operator runs, stops, kills, edits and rolls back one file in random order, with default flags and beside a writer.
+"""An operator runs, stops, kills, edits and rolls back one file in random order, beside a writer.
 
-After every exit code 0 of `run`, the database equals the plain run of the present text at one moment among the writes.
-After every exit code 0 of `rollback`, it equals the writes alone. Any other exit code needs a cause that SQLite confirms.
+All commands have default flags. After every exit code 0 of `run`, the database equals the plain run of the present text
+at one moment among the writes. After every exit code 0 of `rollback`, it equals the writes alone. Any other exit code
+needs a cause that SQLite confirms.
 """
 
 import collections

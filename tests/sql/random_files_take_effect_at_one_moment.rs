@@ -213,7 +213,7 @@ fn checked_way(
     scene.options.sql.max_lock = Some(std::time::Duration::from_mins(1));
     (scene.options.sql.atomic, scene.options.tuning.batch_rows_max) = (true, batch_rows);
     // The other files close, as by default.
-    let rolls_back = !schema.contains("TRIGGER") && !sql.contains("DROP") && seed % 4 == 0;
+    let rolls_back = !schema.contains("TRIGGER") && !sql.contains("DROP") && seed.is_multiple_of(4);
     scene.options.sql.reversible = rolls_back;
     let plain = scene.folder.path("plain.db");
     std::fs::copy(&scene.db, &plain).expect("a copy");

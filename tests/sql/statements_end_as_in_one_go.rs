@@ -86,7 +86,7 @@ fn every_form_ends_as_in_one_go_and_is_rolled_back() {
             engine::plan_script(&scene.db, &scene.migration(), &scene.options, false).expect(sql);
         assert!(plan.statements.iter().all(|one| one.failure.is_none()), "{plan:?}");
         ends_as_in_one_go_and_goes_back(&|| SqlFile::new(SCHEMA, sql), |options| {
-            options.sql.in_place = true
+            options.sql.in_place = true;
         });
     }
 }

@@ -49,7 +49,9 @@ pub(super) fn allocate<'c>(
     before.write(1, &first);
     let after = before.grow_to(last)?;
     if header.has_auto_vacuum {
-        maps.into_iter().for_each(|map| after.write(map, &[]));
+        for map in maps {
+            after.write(map, &[]);
+        }
         // The last map may still have entries for pages that were once removed from the file.
         let is_unused = |_, old: Entry| old.is_free() || old.page > header.page_count;
         pointer_map::store(&after, taken.iter().copied().map(Entry::free), &is_unused)?;

@@ -54,7 +54,6 @@ pub(super) struct Means<'m> {
 }
 
 /// All that a thread can prepare for the writer.
-#[expect(clippy::large_enum_variant, reason = "a batch owns far more bytes than that")]
 pub(super) enum Computed {
     Rows(Box<RangeResult>),
     Pages(Batch),

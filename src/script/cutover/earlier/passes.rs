@@ -96,7 +96,7 @@ impl Pass {
                     let old = rows::split(&row.old, shape.guards.len()).1;
                     match updates.recompute(conn, &table, shape, &row) {
                         Some(cells) => {
-                            updates.push_apart(&mut block, &table, &row.key, old, &cells)
+                            updates.push_apart(&mut block, &table, &row.key, old, &cells);
                         }
                         None => block.push(0, (row.key, None), old, row.written),
                     }

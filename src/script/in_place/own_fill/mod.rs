@@ -66,7 +66,7 @@ pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<()> {
     let mut inputs = Inputs::record(runner, &updates)?;
     run_batches(runner, &updates, &changes)?;
     for index in &reservation.indexes {
-        if Object::named(runner.job.conn(), &index.reserved_name)?.is_none() {
+        if Object::named(runner.job.conn(), &index.working_name)?.is_none() {
             plain::run_neighbours(runner, &[reservation.rename_index(index)])?;
         }
     }
@@ -75,7 +75,7 @@ pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<()> {
     inputs.confirm(runner)?;
     catch_up::run(runner, &updates, inputs, &|conn, ledger| {
         switch(conn, ledger, migration, &steps[..count], &reservation)?;
-        Ok(history::complete(conn, migration, options)?)
+        history::complete(conn, migration, options)
     })?;
     locked::afterwards::run(runner, steps)
 }

@@ -16,7 +16,7 @@ pub(crate) fn exist(
     reservation: &Reservation<'_>,
 ) -> Result<bool, DbError> {
     let tables: Vec<&str> = reservation.columns.iter().map(|column| &*column.table).collect();
-    let is_reserved = |name: &str| reservation.columns.iter().any(|it| it.reserved_name == name);
+    let is_reserved = |name: &str| reservation.columns.iter().any(|it| it.working_name == name);
     db::fire_triggers(scratch, true)?;
     for object in Objects::of(scratch).kinds(&["view", "trigger"]).all()? {
         let sql = ParsedSql::new(object.definition());

@@ -28,7 +28,7 @@ pub(crate) struct Reserved<'s> {
     pub table: String,
     /// Its name in the file, and until the switch.
     name: &'s str,
-    pub reserved_name: String,
+    pub working_name: String,
 }
 
 pub(crate) struct Reservation<'s> {
@@ -51,15 +51,15 @@ impl<'s> Reservation<'s> {
                 Some(Ddl::Create { name, .. })
                     if let Some(table) = step.indexed_table().filter(|table| !is_new(table)) =>
                 {
-                    let reserved_name = reserved::index_name(n, step.position, name);
-                    reservation.indexes.insert(0, Reserved { step, table, name, reserved_name });
+                    let working_name = reserved::index_name(n, step.position, name);
+                    reservation.indexes.insert(0, Reserved { step, table, name, working_name });
                 }
                 Some(Ddl::AddColumn { table, column: name })
                     if !is_new(table) && reservation.needs_column(step.position, table, name) =>
                 {
-                    let reserved_name = reserved::column_name(n, step.position, name);
+                    let working_name = reserved::column_name(n, step.position, name);
                     let table = table.clone();
-                    reservation.columns.insert(0, Reserved { step, table, name, reserved_name });
+                    reservation.columns.insert(0, Reserved { step, table, name, working_name });
                 }
                 _ => {}
             }
@@ -85,8 +85,8 @@ impl<'s> Reservation<'s> {
     /// The statements that add the columns.
     pub fn list_additions(&self) -> Vec<Step> {
         let rename = |column: &Reserved<'_>| {
-            let edit = (column.find_name(), ident(&column.reserved_name));
-            let (table, name) = (column.table.clone(), column.reserved_name.clone());
+            let edit = (column.find_name(), ident(&column.working_name));
+            let (table, name) = (column.table.clone(), column.working_name.clone());
             column
                 .restate(column.step.sql.edited(vec![edit]), Ddl::AddColumn { table, column: name })
         };
@@ -96,7 +96,7 @@ impl<'s> Reservation<'s> {
     /// The statement that creates `index`.
     pub fn rename_index(&self, index: &Reserved<'_>) -> Step {
         let sql = self.rename_columns(index.step, &index.table, "(");
-        let name = index.reserved_name.clone();
+        let name = index.working_name.clone();
         let sql = CreateIndex::parse(&sql).map_or_default(|it| it.stored_sql(Some(&ident(&name))));
         index.restate(ParsedSql::new(sql), Ddl::Create { kind: "index".to_owned(), name })
     }
@@ -121,13 +121,13 @@ impl<'s> Reservation<'s> {
             let is_other_name = tokens.is_literal(at)
                 || tokens.is_any(at + 1, "( .")
                 || tokens.is_any(at - 1, "as collate");
-            let name = Some(tokens.name(at)).filter(|_| !is_other_name)?;
+            let name = (!is_other_name).then_some(tokens.name(at))?;
             let column = self.columns.iter().find(|column| {
                 column.step.position < step.position
                     && column.table.eq_ignore_ascii_case(table)
                     && column.name.eq_ignore_ascii_case(&name)
             })?;
-            Some((tokens.bytes(&(at..at + 1)), ident(&column.reserved_name)))
+            Some((tokens.bytes(&(at..at + 1)), ident(&column.working_name)))
         };
         let first = tokens.find(tokens.all(), start).map_or(usize::MAX, |at| at + 1);
         step.sql.edited((first..tokens.all().end).filter_map(rename).collect())
@@ -178,7 +178,7 @@ impl<'s> Reservation<'s> {
         // The trigger of another migration may name a reserved column too.
         for object in Objects::of(conn).mentioning(reserved::PREFIX).all()? {
             let is_it =
-                |index: &&Reserved<'_>| index.reserved_name.eq_ignore_ascii_case(&object.name);
+                |index: &&Reserved<'_>| index.working_name.eq_ignore_ascii_case(&object.name);
             if let Some(index) = self.indexes.iter().find(is_it) {
                 let sql = CreateIndex::parse(&index.step.sql).map(|it| it.stored_sql(None));
                 rename_statistics(conn, &object.name, index.name)?;
@@ -196,7 +196,7 @@ impl<'s> Reservation<'s> {
         let tokens = sql.tokens();
         let restore = |at: usize| {
             let name = tokens.name(at);
-            let column = self.columns.iter().find(|column| column.reserved_name == name)?;
+            let column = self.columns.iter().find(|column| column.working_name == name)?;
             let spelling = match object.kind.as_str() {
                 "table" => column.step.sql[column.find_name()].to_owned(),
                 _ => ident(column.name),

@@ -71,7 +71,7 @@ impl Restorer {
         for reference in references.cloned().collect::<Vec<_>>() {
             let children = reference.columns.iter().map(|(child, _)| child);
             let Some(values) = shape.old_values(old, children) else { continue };
-            if let Some(why) = self.why_parent_is_lost((conn, ledger), &reference, values)? {
+            if let Some(why) = self.why_parent_is_lost((conn, ledger), &reference, &values)? {
                 return Ok(Some(Stay::Overtaken(why.to_owned())));
             }
         }
@@ -82,7 +82,7 @@ impl Restorer {
         &mut self,
         (conn, ledger): (&Connection, &Ledger),
         reference: &ForeignKey,
-        values: Position,
+        values: &Position,
     ) -> Result<Option<&'static str>, DbError> {
         let parent = self.tables.get(conn, &reference.parent)?.cloned();
         let Some(parent) = parent.filter(|_| !values.0.contains(&Datum::Null)) else {
@@ -101,7 +101,7 @@ impl Restorer {
         let Some(key) = found else {
             let is_by_id = parent.key_kind == KeyKind::Integer
                 && matches!(&columns[..], [only] if only.eq_ignore_ascii_case(&parent.key[0].name));
-            let mark = is_by_id.then(|| self.read_mark(conn, &parent.name, &Key::at(&values)));
+            let mark = is_by_id.then(|| self.read_mark(conn, &parent.name, &Key::at(values)));
             let is_deleted = mark.transpose()?.flatten().is_some_and(|mark| mark.is_gone);
             // A row that the file has deleted may yet return, whoever has used its key meanwhile.
             let is_own = RowStates::of(&self.marks, &parent.name)

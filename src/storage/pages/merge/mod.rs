@@ -170,7 +170,9 @@ impl Merge {
             pointer_map::update(pages, &self.former, &written, &freed)?;
             // Some free pages may stay, with copies of rows that `secure_delete` would never reach.
             // Without `auto_vacuum`, `shrink` clears those at its end.
-            freed.iter().for_each(|page| pages.write(*page, &[]));
+            for page in &freed {
+                pages.write(*page, &[]);
+            }
         }
         release(pages, freed)?;
 

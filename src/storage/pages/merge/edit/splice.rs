@@ -91,7 +91,7 @@ pub struct Splice {
     /// That of the table, and then those of its indexes.
     grafts: Vec<Graft>,
     /// It assumes only the pages that record the allocation. The caller answers for those of the trees.
-    patch: Patch,
+    patch: Box<Patch>,
 }
 
 /// The number of a selection, and that of one of its edits.
@@ -133,7 +133,7 @@ impl Splice {
             }
             grafts.push(planner.finish());
         }
-        let patch = make_patch(conn, &grafts)?;
+        let patch = Box::new(make_patch(conn, &grafts)?);
         Ok(Some(Self { selections, declined, redrafted, grafts, patch }))
     }
 
