@@ -116,6 +116,7 @@ manual! {
     "For contributors" in "contributors/" {
         design "design": "how dotfill is built, and where new code goes",
         decisions "decisions": "why dotfill works the way it does",
+        edits "edits": "how a fill edits the pages of a table",
         lineage "lineage": "how a cut-over finds the rows of a slice",
         development "development": "tests, tools, releases and the layout of the source",
         protocol "protocol": "the protocol for a framework's adapter",

@@ -66,7 +66,7 @@ pages! {
         rollback rolling_rename set_rollout set_storage sql sqlite_versions tuning upgrading
     }
     "contributors/" {
-        admit decisions design development lineage protocol
+        admit decisions design development edits lineage protocol
     }
 }
 

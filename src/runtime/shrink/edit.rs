@@ -163,10 +163,12 @@ impl<'e> Edit<'e> {
             return Err(pages.failed_audit(problem));
         }
 
-        pages.flush()?;
-        update_roots(pages, &self.new_roots)?;
         if self.last_page < pages.header.page_count {
-            pages.truncate(self.last_page)?;
+            assert!(self.new_roots.is_empty(), "roots move in a transaction of their own");
+            pages.flush_and_truncate(self.last_page)?;
+        } else {
+            pages.flush()?;
+            update_roots(pages, &self.new_roots)?;
         }
         Ok(self.claims.moves.iter().filter(|moved| moved.from != moved.to).count() as u64)
     }

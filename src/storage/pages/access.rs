@@ -244,8 +244,18 @@ impl<'c> Pages<'c> {
         root.ok_or_else(|| self.damaged(1, "names a b-tree without a root"))
     }
 
-    /// Has the commit remove all pages after `last`. A later [`Self::flush`] would cancel that.
-    pub fn truncate(&self, last: u32) -> Result<(), DbError> {
+    /// As [`Self::flush`], for a patch whose header ends the file at the `last` page. The commit removes the later pages,
+    /// unless the transaction writes another patch or uses a savepoint.
+    pub fn flush_and_truncate(&self, last: u32) -> Result<(), DbError> {
+        // SQLite truncates only below the size that it knows, and writing a patch makes it read that from the header.
+        let mut first = self.read(1)?;
+        first.resize(self.header.page_bytes as usize, 0);
+        write_u32(&mut first, PAGE_COUNT, self.header.page_count);
+        self.write(1, &first);
+        self.flush()?;
+
+        write_u32(&mut first, PAGE_COUNT, last);
+        crate::db::rewrite_pages(self.conn, &[(1, &first)])?;
         self.conn
             .execute(&self.sql.write, (last + 1, rusqlite::types::Null))
             .map(drop)

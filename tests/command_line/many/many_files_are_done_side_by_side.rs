@@ -232,7 +232,7 @@ fn a_small_database_that_is_open_takes_one_transaction_and_rolls_back() {
     };
     assert_eq!(batches("--max-lock 1m"), [1, 1]);
 
-    write("INSERT INTO t (a) VALUES ('late')");
+    write("INSERT INTO t (a, label) VALUES ('late', 'l-late')");
     tenants.call("rollback m.sql --db 'tenants/**/*.db'").expect(0);
     assert!(!names.iter().any(|name| is_filled(&tenants, name)));
     // A file that exceeds the limit is rolled back, and takes the usual way.
