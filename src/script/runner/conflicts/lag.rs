@@ -1,7 +1,7 @@
 //! Ends an own fill that cannot keep up with the application.
 //!
-//! Transactions are judged in *periods*. A period is in vain if most of them have left writes of the application behind, and
-//! the remaining work has hardly shrunk. A single burst of writes costs one period, because the next ones work it off.
+//! Transactions are judged in *periods*. A period is in vain if a quarter of them have left writes of the application behind,
+//! and the remaining work has hardly shrunk. A single burst of writes costs one period, because the next ones work it off.
 
 use std::time::{Duration, Instant};
 
@@ -32,8 +32,9 @@ struct Period {
     work: Option<u64>,
     time: Duration,
     writes: u64,
-    /// The transactions that have left writes behind, less the others.
-    balance: i64,
+    transactions: u64,
+    /// Those that have left writes behind. Beside a steady bulk writer, only every second drain does.
+    behind: u64,
 }
 
 impl Runner<'_, '_> {
@@ -87,9 +88,11 @@ impl Lag {
         let gain = period.work.get_or_insert(work).saturating_sub(work);
         period.time += took;
         period.writes += writes;
-        period.balance += if is_behind { 1 } else { -1 };
+        period.transactions += 1;
+        period.behind += u64::from(is_behind);
         if period.time >= if 4 * period.writes >= self.table_rows { PERIOD_MIN } else { PERIOD } {
-            let is_vain = period.balance >= 0 && gain * WRITES_PER_GAIN < period.writes;
+            let is_vain =
+                4 * period.behind >= period.transactions && gain * WRITES_PER_GAIN < period.writes;
             self.vain_periods = if is_vain { self.vain_periods + 1 } else { 0 };
             self.period = Period { work: Some(work), ..Period::default() };
         }
@@ -101,20 +104,21 @@ mod tests {
     use super::*;
 
     /// The second in which the fill of a large table gives up, if each takes 1,000 writes, and leaves this `work`.
-    fn find_end(is_behind: bool, work: impl Fn(u64) -> u64) -> Option<u64> {
+    fn find_end(is_behind: impl Fn(u64) -> bool, work: impl Fn(u64) -> u64) -> Option<u64> {
         let mut lag = Lag::new(1_000_000);
         (1..100).find(|second| {
-            lag.note(Duration::from_secs(1), 1000, work(*second), is_behind);
+            lag.note(Duration::from_secs(1), 1000, work(*second), is_behind(*second));
             lag.vain_periods == VAIN_PERIODS_MAX
         })
     }
 
     #[test]
     fn only_a_lasting_lack_of_gain_ends_the_fill() {
-        assert_eq!(find_end(true, |second| 5000 + second), Some(30));
-        assert_eq!(find_end(true, |second| 5000 - second), Some(30));
-        assert_eq!(find_end(false, |second| 5000 - second), None);
+        assert_eq!(find_end(|_| true, |second| 5000 + second), Some(30));
+        assert_eq!(find_end(|second| second % 3 == 0, |_| 5000), Some(30));
+        assert_eq!(find_end(|_| true, |second| 5000 - second), Some(30));
+        assert_eq!(find_end(|_| false, |second| 5000 - second), None);
         let after_burst = |second| if second < 5 { 10 } else { 500_000 - 1000 * second };
-        assert_eq!(find_end(true, after_burst), None);
+        assert_eq!(find_end(|_| true, after_burst), None);
     }
 }
