@@ -25,7 +25,7 @@ fn each(name: &str, id: &str, test: impl Fn(&Fixture)) {
         "copy-half" => &all[11..12],
         "fill-half" | "exact-half" => &all[12..],
         _ if name.starts_with("closed-") => &all[12..],
-        "bulk-half" => &all[10..],
+        "bulk-half" => &all[10..13],
         "rowids-declared" | "rowids-prepared" | "lookup-half" => &all[11..],
         "replaced-done" => &all[7..],
         "marked-prepared" => &all[10..],
