@@ -135,9 +135,16 @@ fn a_write_without_triggers_stops_a_prepared_rollback() {
         ("DELETE FROM t WHERE k = 4", 4),
     ] {
         let trip = trip("(k INTEGER PRIMARY KEY, a, b UNIQUE, c)", DROP).prepared();
-        let conn = connect(&trip.scene.db);
-        conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false).unwrap();
-        conn.execute_batch(write).unwrap();
-        trip.stops(&format!("row ({key}) was written with triggers off")).goes_back();
+        for conn in [&trip.scene.db, &trip.mirror].map(|db| connect(db)) {
+            conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false).unwrap();
+            conn.execute_batch(write).unwrap();
+        }
+        let trip = trip.stops(&format!("row ({key}) was written with triggers off"));
+        // The next attempt keeps a cell that the file has left alone. It cannot keep a new or a deleted row.
+        if write.starts_with("UPDATE") {
+            trip.goes_back();
+        } else {
+            trip.stops("triggers off");
+        }
     }
 }
