@@ -79,7 +79,7 @@ fn define_is_odd(scene: &mut SqlFile, others: &[&Connection]) {
     scene.options.functions =
         Functions::builder().closure("is_odd", Some(1), is_odd).start().unwrap();
     for conn in others {
-        let is_odd = |call: &Context<'_>| Ok(call.get::<i64>(0)? % 2);
+        let is_odd = |call: &mut Context<'_>| Ok(call.get::<i64>(0)? % 2);
         conn.create_scalar_function("is_odd", 1, FunctionFlags::SQLITE_UTF8, is_odd).unwrap();
     }
 }

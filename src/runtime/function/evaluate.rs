@@ -99,7 +99,7 @@ impl Calls {
                 continue;
             }
             let number = site.number;
-            let call = move |context: &Context<'_>| {
+            let call = move |context: &mut Context<'_>| {
                 with_current(|state| state.call(number, context)).unwrap_or_else(|| {
                     Err(Error::UserFunctionError("a function cannot be called here".into()))
                 })

@@ -110,7 +110,7 @@ fn functions_get_the_calls_that_sqlite_would_make() {
         let (plain, wanted_log) = (database(), Arc::new(Mutex::new(Vec::new())));
         for name in ["f", "g", "h"] {
             let log = wanted_log.clone();
-            let call = move |call: &rusqlite::functions::Context<'_>| {
+            let call = move |call: &mut rusqlite::functions::Context<'_>| {
                 Ok(logged(name, &call.get(0)?, &log))
             };
             plain.create_scalar_function(name, 1, FunctionFlags::default(), call).expect("added");

@@ -196,7 +196,7 @@ pub(super) fn noting_ids(
     }
     let seen = Arc::new(Mutex::new(BTreeSet::new()));
     let (notes, flags) = (Arc::clone(&seen), FunctionFlags::SQLITE_INNOCUOUS);
-    let note = move |call: &rusqlite::functions::Context<'_>| {
+    let note = move |call: &mut rusqlite::functions::Context<'_>| {
         Ok(notes.lock().insert(call.get::<usize>(0)?))
     };
     conn.create_scalar_function("_dotfill_assigned", 1, flags, note).doing(WHAT)?;

@@ -112,7 +112,7 @@ fn add<T: SqlFnOutput>(
     conn: &Connection,
     name: &str,
     arguments: i32,
-    function: impl Fn(&Context<'_>) -> rusqlite::Result<T> + Send + 'static,
+    function: impl Fn(&mut Context<'_>) -> rusqlite::Result<T> + Send + 'static,
 ) -> Result<(), DbError> {
     let flags = FunctionFlags::SQLITE_UTF8
         | FunctionFlags::SQLITE_DETERMINISTIC

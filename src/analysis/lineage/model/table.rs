@@ -139,7 +139,8 @@ impl TableShape {
         }
         for (at, column) in table.columns.iter().enumerate() {
             let described = conn.column_metadata(Some("main"), &*table.name, &*column.name);
-            let collation = described.doing(what)?.1.unwrap_or(c"BINARY").to_string_lossy();
+            let (_, collation, ..) = described.doing(what)?;
+            let collation = collation.as_deref().unwrap_or(c"BINARY").to_string_lossy();
             let is_key = table.key_kind != KeyKind::Rowid && table.columns[at].key_position > 0;
             columns.push(Column {
                 name: column.name.clone(),

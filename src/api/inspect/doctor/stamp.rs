@@ -145,7 +145,7 @@ fn largest(doctor: &Doctor<'_>, target: &SetTarget, adds: &CrTable) -> Result<u6
     let what = "look for stamped adds";
     let (dots, keys) = (target.dots.clone(), target.keys());
     // Key and element: their migration dot.
-    let dot = move |context: &rusqlite::functions::Context<'_>| {
+    let dot = move |context: &mut rusqlite::functions::Context<'_>| {
         let key: Vec<ValueRef<'_>> = (1..context.len()).map(|i| context.get_raw(i)).collect();
         Ok(dots.clone().dot(&key, context.get_raw(0)).0.to_vec())
     };

@@ -89,7 +89,8 @@ impl Catalog<'_> {
     /// `None` if `table` has no such column.
     pub fn comparison(self, table: &Table, column: &str) -> Option<Comparison> {
         let described = self.conn.column_metadata(Some("main"), &*table.name, column).ok()?;
-        let collation = described.1.unwrap_or(c"BINARY").to_string_lossy().to_ascii_uppercase();
+        let collation = described.1.as_deref().unwrap_or(c"BINARY");
+        let collation = collation.to_string_lossy().to_ascii_uppercase();
         let affinity = match table.affinity_of(column) {
             Affinity::Integer | Affinity::Real => Affinity::Numeric,
             other => other,

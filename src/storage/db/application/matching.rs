@@ -90,7 +90,7 @@ impl MatchGuard {
         set_real_digits(&plain, real_digits(conn)?)?;
         let sql = format!("SELECT {function}({})", vec!["?"; arguments].join(", "));
         let watched = Arc::clone(&self.watched);
-        let call = move |call: &Context<'_>| {
+        let call = move |call: &mut Context<'_>| {
             match (call.get_raw(0), call.get_raw(1)) {
                 (ValueRef::Text(pattern), _) if pattern.len() > PATTERN_BYTES_MAX => {}
                 (ValueRef::Text(_), ValueRef::Null) if arguments == 2 => return Ok(None),
