@@ -47,6 +47,7 @@ fn assert_edits_pages(folder: &Scene, program: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_wheel_and_the_archive_run_a_migration() {
     let folder = Scene::with_rows(100);
     let binary = std::env::var("DOTFILL_TEST_PROGRAM")

@@ -71,6 +71,7 @@ fn all_held(crsqlite: Option<&Path>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn on_cr_sqlite_all_that_it_promises_holds() {
     all_held(Some(&extension()));
 }

@@ -133,6 +133,7 @@ fn each_part_uses_only_those_before_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_db_and_the_proof_query_the_schema() {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut readers = sources(&src);

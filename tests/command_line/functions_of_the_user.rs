@@ -69,6 +69,7 @@ impl Functions {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_kind_of_statement_calls_once_for_each_row() {
     let scene = Functions::new(
         "UPDATE t SET v = twice(twice(n)) WHERE n % 2 = 0 AND twice(n) > 200;
@@ -90,6 +91,7 @@ def new_id(): return uuid.uuid4().hex",
 
 /// Such a call needs no second pass: its answers are put among the other new values.
 #[test]
+#[ignore = "slow"]
 fn a_call_that_is_a_whole_value_is_stored_as_sqlite_would_store_it() {
     let scene = Functions::new(
         "ALTER TABLE t ADD w TEXT; ALTER TABLE t ADD x INTEGER; ALTER TABLE t ADD y;
@@ -117,6 +119,7 @@ def new_id(): return uuid.uuid4().hex",
 }
 
 #[test]
+#[ignore = "slow"]
 fn bad_input_is_refused_before_anything_is_written() {
     let sql =
         |call: &str| format!("ALTER TABLE t ADD w; UPDATE t SET v = 1; UPDATE t SET w = {call}");
@@ -144,6 +147,7 @@ fn bad_input_is_refused_before_anything_is_written() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_failure_names_its_row_and_keeps_the_work() {
     for (fault, words, seconds) in [
         ("raise KeyError('no customer')", "line 7, in f", 60),
@@ -186,6 +190,7 @@ fn a_worker_that_dies_once_is_replaced() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn skipped_rows_cost_no_second_call_and_share_no_answer() {
     let python = "def f(n):
     _log(n)
@@ -205,6 +210,7 @@ fn is_running(pid: &str) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_slow_call_holds_no_lock_or_snapshot_and_ends_with_dotfill() {
     let python = "def f(n):
     _log(f'{os.getpid()}\\n{subprocess.Popen([\"sleep\", \"600\"]).pid}')
@@ -227,6 +233,7 @@ fn a_slow_call_holds_no_lock_or_snapshot_and_ends_with_dotfill() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_row_that_changes_during_its_call_gets_the_result_for_its_new_value() {
     let python = "def f(n):
     _log(n)
@@ -243,6 +250,7 @@ fn a_row_that_changes_during_its_call_gets_the_result_for_its_new_value() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn follow_calls_for_later_rows() {
     let scene = Functions::new("UPDATE t SET v = f(n) WHERE v IS NULL", "def f(n): return -n");
     let running = start(&scene.line("run", &["--follow"]));
@@ -253,6 +261,7 @@ fn follow_calls_for_later_rows() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn plan_calls_for_a_sample_and_many_files_share_their_workers() {
     let scene = Functions::new("UPDATE t SET v = f(n)", "def f(n): _log(os.getpid()); return -n");
     let plan =
@@ -293,6 +302,7 @@ fn only_the_command_line_can_load_a_library() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nothing_in_the_database_starts_a_program_or_calls_a_function() {
     let scene = Functions::new("UPDATE t SET v = f(n)", "_log('started')\ndef f(n): return n");
     scene.run(&["--stage", "50", "--batch-rows-max", "20", "--workers", "1"]).expect(4);
@@ -325,6 +335,7 @@ fn nothing_in_the_database_starts_a_program_or_calls_a_function() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_statement_that_is_evaluated_whole_keeps_its_answers() {
     let python = "def f(n):
     _log(n)
@@ -349,6 +360,7 @@ fn a_statement_that_is_evaluated_whole_keeps_its_answers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_row_is_deleted_only_if_it_still_matches_when_its_answer_comes() {
     let python = "def f(n):
     _log(n)
@@ -366,6 +378,7 @@ fn a_row_is_deleted_only_if_it_still_matches_when_its_answer_comes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn status_names_the_bottleneck() {
     for (flags, wanted) in [(&[][..], "functions"), (&["--rows-per-second", "1"], "rate limit")] {
         let scene = Functions::new("UPDATE t SET v = f(n)", "def f(n): time.sleep(0.5)");

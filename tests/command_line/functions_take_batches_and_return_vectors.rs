@@ -41,6 +41,7 @@ fn value(db: &PlainDb, what: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_batch_has_the_size_that_was_set_and_fails_for_one_row() {
     let python = b"def f(ids, k):\n  assert 77 not in ids\n  return [i * j + len(ids) / 100 for i, j in zip(ids, k)]\nf.batch_rows = 50";
     let js = b"const f = (ids, k) => { if (ids.includes(77)) throw 1; return ids.map((i, n) => i * k[n] + ids.length / 100) }\nf.batchRows = 50";
@@ -72,6 +73,7 @@ fn a_program_with_a_cost_for_each_request_gets_large_ones() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn arrays_and_quantized_vectors_reach_sqlite_vec() {
     let python = b"import numpy as np\ndef f(n): return np.array([n, -1.0] * 4)\ndef i(n): return np.array([-1, 2], np.int8)\ndef s(n): return np.float32(n) / 2";
     let db = scene(&[("f.py", python)]);
@@ -109,6 +111,7 @@ fn the_rollback_of_a_virtual_table_asks_for_its_extension_and_uses_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_file_that_cannot_work_is_refused_with_its_cause() {
     let db = scene(&[
         ("latin.js", b"exports.f = (x) => '\xe9'"),

@@ -45,6 +45,7 @@ fn what_the_user_has_named_with_the_prefix_stays() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_file_of_functions_loads_whatever_its_comments_and_letter_case() {
     let twice = "function twice(n) { return n * 2; }";
     for (name, source) in [

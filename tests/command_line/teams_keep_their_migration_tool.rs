@@ -64,6 +64,7 @@ fn dbmate_file(up: &str, down: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn dbmate_and_dotfill_are_used_in_turn() {
     let project = Project::new(&[("1_p.sql", &dbmate_file(CREATE, "DROP TABLE p;"))]);
     let dbmate =
@@ -87,6 +88,7 @@ fn dbmate_and_dotfill_are_used_in_turn() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn drizzle_and_dotfill_are_used_in_turn() {
     let journal = |tags: &[&str]| {
         let entries =

@@ -29,21 +29,25 @@ fn package() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn django() {
     unittest("test_django");
 }
 
 #[test]
+#[ignore = "slow"]
 fn alembic() {
     unittest("test_alembic");
 }
 
 #[test]
+#[ignore = "slow"]
 fn knex() {
     unittest("test_knex");
 }
 
 #[test]
+#[ignore = "slow"]
 fn rails() {
     unittest("test_rails");
 }
@@ -55,6 +59,7 @@ fn one_migration_of_knex() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_migration_of_rails() {
     unittest("test_rails.Rails.test_forwards_and_backwards_beside_a_writer");
 }
@@ -67,11 +72,13 @@ fn a_write_between_the_batches_of_two_loops() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_deploys() {
     unittest("test_random_deploys");
 }
 
 #[test]
+#[ignore = "slow"]
 fn protocol() {
     unittest("test_protocol");
 }

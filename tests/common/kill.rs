@@ -57,7 +57,8 @@ pub fn killed_with(env: &[(&str, &str)], point: u64, folder: &Path) -> bool {
     let start = this_program();
     let output = Command::new(&start[0])
         .args(&start[1..])
-        .args([std::thread::current().name().expect("the name of this test"), "--exact"])
+        .arg(std::thread::current().name().expect("the name of this test"))
+        .args(["--exact", "--include-ignored"])
         .env(ORDERS, serde_json::json!([CALLS.get(), point, folder]).to_string())
         .envs(super::extension::known())
         .envs(env.iter().copied())

@@ -130,6 +130,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn rows_of_any_values_are_read_back(
         cells in proptest::collection::vec((any_datum(), any_datum(), any_datum()), 1..120)
     ) {

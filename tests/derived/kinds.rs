@@ -28,21 +28,33 @@ pub struct Case {
 }
 
 /// Makes a test of a function of a [`Case`], for each of these kinds, on a plain and on a replicated table.
+/// After a kind, `=> slow` marks both of its tests as slow, and `=> slow_if_replicated` only the second.
 macro_rules! for_kinds {
-    ($test:ident: $($name:ident = $kind:expr),+) => {
+    (@tests $test:ident, $kind:expr, slow) => {
+        $crate::kinds::for_kinds!(@tests $test, $kind, [#[ignore = "slow"]] [#[ignore = "slow"]]);
+    };
+    (@tests $test:ident, $kind:expr, slow_if_replicated) => {
+        $crate::kinds::for_kinds!(@tests $test, $kind, [] [#[ignore = "slow"]]);
+    };
+    (@tests $test:ident, $kind:expr, $([$(#[$plain:meta])?] [$(#[$replicated:meta])?])?) => {
+        #[test]
+        $($(#[$plain])?)?
+        fn on_a_plain_table() {
+            $test(Case::new($kind, false));
+        }
+
+        #[test]
+        $($(#[$replicated])?)?
+        fn on_a_replicated_table() {
+            $test(Case::new($kind, true));
+        }
+    };
+    ($test:ident: $($name:ident = $kind:expr $(=> $slow:ident)?),+) => {
         mod $test {
             $(mod $name {
                 use super::super::*;
 
-                #[test]
-                fn on_a_plain_table() {
-                    $test(Case::new($kind, false));
-                }
-
-                #[test]
-                fn on_a_replicated_table() {
-                    $test(Case::new($kind, true));
-                }
+                $crate::kinds::for_kinds!(@tests $test, $kind, $($slow)?);
             })+
         }
     };

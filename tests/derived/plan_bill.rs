@@ -316,11 +316,13 @@ fn derive_on_a_table_without_rowid_grows_as_predicted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn derive_on_a_replicated_table_grows_as_predicted() {
     compare("cr derive", Shape { replicated: true, ..PLAIN }, "derive", "");
 }
 
 #[test]
+#[ignore = "slow"]
 fn users_cells_of_a_replicated_table_stay_out_of_the_bill() {
     let fixture = Shape { replicated: true, ..PLAIN }.build();
     let conn = db::open(&fixture.path, db::Access::Write).expect("open");
@@ -342,11 +344,13 @@ fn users_cells_of_a_replicated_table_stay_out_of_the_bill() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replicate_grows_and_ships_as_predicted() {
     compare("cr replicate", Shape { replicated: true, ..PLAIN }, "replicate", "");
 }
 
 #[test]
+#[ignore = "slow"]
 fn replicate_with_text_keys_grows_and_ships_as_predicted() {
     let shape = Shape {
         key: ("TEXT PRIMARY KEY NOT NULL", ")"),
@@ -359,6 +363,7 @@ fn replicate_with_text_keys_grows_and_ships_as_predicted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_naive_update_is_billed_for_every_record_and_receiver() {
     let shape = Shape { rows: 30_000, replicated: true, ..PLAIN };
     let fixture = shape.build();

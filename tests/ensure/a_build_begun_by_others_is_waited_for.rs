@@ -9,6 +9,7 @@ fn other_tool(scene: &Database) -> std::thread::JoinHandle<Result<(), String>> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn it_is_attached_to_and_not_removed() {
     let scene = Database::new(UNIQUE);
     let writer = scene.writer();
@@ -26,6 +27,7 @@ fn it_is_attached_to_and_not_removed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn when_it_fails_we_build() {
     let scene = Database::new(UNIQUE);
     let writer = scene.writer();
@@ -42,6 +44,7 @@ fn when_it_fails_we_build() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_build_that_locks_writers_out_is_waited_for() {
     let scene = Database::new(UNIQUE);
     let other = Sql::open(&scene.url);

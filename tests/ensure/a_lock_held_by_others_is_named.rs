@@ -8,6 +8,7 @@ use crate::database::{Database, UNIQUE};
 use crate::sql::Sql;
 
 #[test]
+#[ignore = "slow"]
 fn the_end_of_our_time_says_who_is_in_the_way_and_leaves_the_build() {
     with_enough_time("the build waits for the writer", |factor| times_out_building(1500 * factor));
 }
@@ -67,6 +68,7 @@ fn no_wait_exits_with_5_beside_a_caller_that_waits_for_a_transaction() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_table_that_is_locked_altogether_is_waited_for() {
     let scene = Database::new(UNIQUE);
     let locker = Sql::open(&scene.url);

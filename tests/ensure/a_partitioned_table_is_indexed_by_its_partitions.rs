@@ -73,6 +73,7 @@ fn waiting_to_read_indexes(scene: &Database) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn callers_build_each_partition_once() {
     let scene = scene(EVENTS);
     let writer = writer(&scene, 150);
@@ -92,6 +93,7 @@ fn callers_build_each_partition_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_is_done_stays_when_the_caller_is_killed_or_interrupted() {
     let scene = scene(EVENTS);
     // Somebody has begun by hand.
@@ -201,6 +203,7 @@ fn the_catalog_is_not_read_again_for_each_partition() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_somebody_has_begun_from_above_is_completed() {
     let scene = scene(EVENTS);
     scene.sql.run(
@@ -215,6 +218,7 @@ fn what_somebody_has_begun_from_above_is_completed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_index_that_no_attachment_can_make_valid_is_replaced() {
     let scene = scene(EVENTS);
     scene
@@ -225,6 +229,7 @@ fn an_index_that_no_attachment_can_make_valid_is_replaced() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_failure_in_one_partition_is_everybodys_and_leaves_nothing() {
     let scene = scene_with_a_duplicate();
     let writer = writer(&scene, 150);
@@ -356,6 +361,7 @@ fn the_index_of_a_constraint_is_completed_only_if_the_partitions_have_the_constr
 
 /// The question about indexes waits for the partition's lock, with a snapshot that still has the index.
 #[test]
+#[ignore = "slow"]
 fn an_index_that_is_dropped_while_it_is_read_is_not_there() {
     let scene = scene(EVENTS);
     scene.sql.run("CREATE INDEX stays ON e1 (id); CREATE INDEX goes ON e2 (id)");

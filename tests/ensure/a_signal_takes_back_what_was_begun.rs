@@ -25,6 +25,7 @@ fn the_builder_cancels_removes_and_exits_resumable() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_cannot_be_removed_at_once_is_told_and_removed_by_the_next_call() {
     let scene = Database::new(UNIQUE);
     let writer = scene.writer();
@@ -37,6 +38,7 @@ fn what_cannot_be_removed_at_once_is_told_and_removed_by_the_next_call() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_who_waits_leaves_the_build_alone() {
     let scene = Database::new(UNIQUE);
     let writer = scene.writer();

@@ -13,6 +13,7 @@ fn the_index_is_built_when_the_table_is_there() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_waiting_ends_with_the_time_or_at_once() {
     let scene = Database::new(&UNIQUE.replace("\"users\"", "\"other.users\""));
     let words = ["there is no table \"other.users\"", "there is public.users"];

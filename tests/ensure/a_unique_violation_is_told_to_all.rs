@@ -16,6 +16,7 @@ fn with_duplicates() -> Database {
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_who_wait_get_the_same_verdict_with_example_keys() {
     let scene = with_duplicates();
     let writer = scene.writer();
@@ -40,6 +41,7 @@ fn all_who_wait_get_the_same_verdict_with_example_keys() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn later_callers_get_it_too_until_one_says_retry() {
     let scene = with_duplicates();
     let first = scene.ensure(&[]).expect(1);
@@ -61,6 +63,7 @@ fn later_callers_get_it_too_until_one_says_retry() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn several_who_retry_at_once_build_once_more() {
     let scene = with_duplicates();
     scene.ensure(&[]).expect(1);
@@ -76,6 +79,7 @@ fn several_who_retry_at_once_build_once_more() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_verdict_is_not_believed_of_another_definition_or_against_the_catalog() {
     let mut scene = with_duplicates();
     scene.ensure(&[]).expect(1);
@@ -103,6 +107,7 @@ fn a_row_that_the_expression_fails_on_is_told() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn on_failure_keep_leaves_what_was_begun() {
     let scene = Database::new(&format!("{UNIQUE}on_failure = \"keep\"\n"));
     scene.sql.run("INSERT INTO users VALUES (-1, 'USER7@example')");
@@ -113,6 +118,7 @@ fn on_failure_keep_leaves_what_was_begun() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lost_connection_leaves_neither_the_failed_index_nor_an_old_verdict() {
     let scene = with_duplicates();
     scene.sql.run(

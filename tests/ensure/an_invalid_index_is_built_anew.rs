@@ -16,6 +16,7 @@ fn with_leftover() -> Database {
 }
 
 #[test]
+#[ignore = "slow"]
 fn it_is_removed_and_built() {
     let scene = with_leftover();
     let trap = format!("CREATE UNIQUE INDEX IF NOT EXISTS {INDEX} ON users (lower(email))");
@@ -36,6 +37,7 @@ fn callers_at_once_remove_it_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_with_another_definition_is_called_a_leftover_and_the_command_helps() {
     let mut scene = with_leftover();
     scene.migration(&UNIQUE.replace("lower(email)", "upper(email)"));
@@ -53,6 +55,7 @@ fn one_with_another_definition_is_called_a_leftover_and_the_command_helps() {
 
 /// It would slow every write for ever, and refuse some.
 #[test]
+#[ignore = "slow"]
 fn what_a_failure_could_not_take_back_the_next_call_does() {
     let scene = Database::new(UNIQUE);
     scene.sql.run("INSERT INTO users VALUES (-1, 'USER7@example')");

@@ -16,6 +16,7 @@ fn beside(ddl: &str, code: i32, words: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_differs_is_shown() {
     let index = |what: &str| format!("CREATE UNIQUE INDEX {INDEX} ON users {what}");
     let refused = |ddl: &str, words: &[&str]| beside(ddl, 2, words);
@@ -58,6 +59,7 @@ fn what_is_no_index_of_the_table_is_named() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn another_spelling_and_what_is_the_operators_is_the_same() {
     for ddl in [
         "CREATE UNIQUE INDEX users_email ON public.users USING btree ((lower( users.email )))",

@@ -28,6 +28,7 @@ fn ensure(scene: &Database, more: &[&str]) -> Output {
 }
 
 #[test]
+#[ignore = "slow"]
 fn callers_share_one_build_and_leave_no_copy() {
     on_each_server(UNIQUE, |scene| {
         scene.status().expect(4);
@@ -56,6 +57,7 @@ fn duplicates_are_a_verdict_until_retry() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn constraints_are_validated_or_rolled_back() {
     on_each_server(CHECK, |scene| {
         scene.sql.run(ORDERS);

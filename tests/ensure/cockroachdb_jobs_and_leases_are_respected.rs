@@ -32,6 +32,7 @@ const JOB: &str =
     "CREATE UNIQUE INDEX CONCURRENTLY users_email ON OURS.public.users (lower(email) ASC)";
 
 #[test]
+#[ignore = "slow"]
 fn only_the_job_of_this_database_is_waited_for_however_long_its_description() {
     let scene = standin(243, UNIQUE);
     add_job(&scene, 7, &JOB.replace("OURS", "tenant2"));
@@ -46,6 +47,7 @@ fn only_the_job_of_this_database_is_waited_for_however_long_its_description() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_constraint_is_not_verified_while_its_job_runs() {
     let scene = standin(262, CHECK);
     scene.sql.run(ORDERS);
@@ -59,6 +61,7 @@ fn a_constraint_is_not_verified_while_its_job_runs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn ctrl_c_cancels_our_job_and_no_other() {
     let scene = blocked_in("CREATE");
     let caller = scene.start(&[]);
@@ -77,6 +80,7 @@ fn the_lease_is_released_while_the_build_still_runs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_lease_is_kept_alive_during_the_search_for_duplicates() {
     let scene = blocked_in("duplicate keys");
     scene.sql.run("INSERT INTO users VALUES (0, 'user7@example')");

@@ -15,6 +15,7 @@ fn with(host: &str, query: &str) -> Output {
 }
 
 #[test]
+#[ignore = "slow"]
 fn certificates_are_checked_where_that_is_asked_for() {
     let root = format!("&sslrootcert={}", shared().certificate());
     for query in ["", "?sslmode=disable", "?sslmode=prefer", "?sslmode=require"] {

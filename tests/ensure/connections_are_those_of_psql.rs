@@ -107,6 +107,7 @@ impl Setup {
 }
 
 #[test]
+#[ignore = "slow"]
 fn certificates_are_judged_alike() {
     let setup = Setup::new();
     for (certificate, root, is_signed, is_named) in [
@@ -140,6 +141,7 @@ fn certificates_are_judged_alike() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn modes_passwords_and_services_are_read_alike() {
     let setup = Setup::new();
     for (mode, tls, plain) in [

@@ -32,6 +32,7 @@ fn constraints(scene: &Database) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn callers_share_one_validation() {
     for migration in [CHECK, FOREIGN_KEY] {
         let scene = scene(migration);
@@ -46,6 +47,7 @@ fn callers_share_one_validation() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn violating_rows_are_one_verdict_and_the_constraint_is_removed() {
     let missing = "2 rows refer to the missing key (9999)";
     for (migration, words) in [(CHECK, "row (-1) violates it"), (FOREIGN_KEY, missing)] {
@@ -75,6 +77,7 @@ fn rows_without_a_primary_key_are_shown_whole() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_operators_unvalidated_constraint_is_validated_and_never_removed() {
     let scene = scene(CHECK);
     scene.sql.run(&format!("INSERT INTO orders VALUES (0, 1, -1); {ADD_CHECK} NOT VALID"));
@@ -87,6 +90,7 @@ fn an_operators_unvalidated_constraint_is_validated_and_never_removed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn another_rule_of_the_same_name_is_refused() {
     let key = "ALTER TABLE orders ADD CONSTRAINT orders_user FOREIGN KEY (user_id) REFERENCES";
     for (migration, existing) in [
@@ -102,6 +106,7 @@ fn another_rule_of_the_same_name_is_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_option_of_a_foreign_key_is_created_and_recognised() {
     let options = "referenced_columns = ['id']\non_update = 'set null'\ndeferrable = 'deferred'\n\
                    match = 'full'";
@@ -129,6 +134,7 @@ fn a_wrong_definition_is_refused_and_adds_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_lock_is_requested_behind_a_long_transaction() {
     let scene = scene(CHECK);
     let reader = Sql::open(&scene.url);
@@ -159,6 +165,7 @@ fn writers_continue_during_validation_and_ctrl_c_removes_the_constraint() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_partitioned_table_gets_both_kinds() {
     for migration in [CHECK, FOREIGN_KEY] {
         let scene = Database::new(migration);

@@ -3,6 +3,7 @@
 use crate::database::{Database, UNIQUE, ends};
 
 #[test]
+#[ignore = "slow"]
 fn eight_callers_build_once_and_all_say_done_when_it_is() {
     let scene = Database::new(UNIQUE);
     let writer = scene.writer();
@@ -32,6 +33,7 @@ fn whoever_comes_later_finds_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_waiting_the_second_caller_names_the_first() {
     let scene = Database::new(UNIQUE);
     let writer = scene.writer();

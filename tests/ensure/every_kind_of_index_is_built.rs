@@ -31,6 +31,7 @@ const KINDS: [(&str, &str); 11] = [
 ];
 
 #[test]
+#[ignore = "slow"]
 fn each_is_what_the_server_would_make_of_it() {
     let exists = |(keys, _): &(&str, &str)| shared().version() >= 15 || !keys.contains("nulls_");
     let kinds: Vec<_> = KINDS.into_iter().filter(exists).collect();
@@ -71,6 +72,7 @@ fn equal_nulls_are_told_as_the_duplicates_that_they_are() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_the_server_does_not_take_is_refused_with_its_words() {
     for (keys, words) in [
         ("columns = ['email']\nusing = 'btre'", "access method \"btre\" does not exist"),

@@ -4,6 +4,7 @@
 use crate::database::{Database, INDEX, UNIQUE, ends};
 
 #[test]
+#[ignore = "slow"]
 fn what_one_role_has_written_down_another_reads_and_removes() {
     let scene = Database::new(UNIQUE);
     let group = format!("group_{}", scene.database);
@@ -46,6 +47,7 @@ fn an_index_that_is_valid_counts_more_than_a_verdict_that_cannot_be_read() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_row_that_fails_with_a_code_of_the_definition_is_a_failure_of_the_data() {
     let mut scene = Database::new(UNIQUE);
     scene.sql.run(

@@ -97,6 +97,7 @@ fn the_recipe_for_psql_runs_no_step_with_a_down_section() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_recipe_for_dbmate_starts_no_instance_without_the_index() {
     let (scene, folder) = (Database::new(UNIQUE), tempfile::tempdir().unwrap());
     let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).unwrap();

@@ -7,6 +7,7 @@ use crate::server::shared;
 use crate::sql::Sql;
 
 #[test]
+#[ignore = "slow"]
 fn migrations_of_one_table_build_one_after_the_other() {
     let scene = Database::new(UNIQUE);
     let folder = tempfile::tempdir().unwrap();
@@ -61,6 +62,7 @@ fn an_operators_reindex_is_waited_for_and_nothing_removed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn callers_who_wait_have_no_connection() {
     let scene = Database::new(UNIQUE);
     let writer = scene.writer();
@@ -80,6 +82,7 @@ fn callers_who_wait_have_no_connection() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_table_that_another_migration_rewrites_is_waited_for_until_the_time_is_over() {
     let scene = Database::new(UNIQUE);
     let locker = Sql::open(&scene.url);

@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::database::{Database, UNIQUE, ends};
 
 #[test]
+#[ignore = "slow"]
 fn timeouts_of_the_role_and_the_database_are_not_ours() {
     let scene = Database::new(UNIQUE);
     let database = &scene.database;
@@ -49,6 +50,7 @@ fn a_build_that_is_cancelled_is_tried_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn attempts_are_bounded_and_whoever_waits_gets_the_verdict() {
     let scene = Database::new(UNIQUE);
     // The server itself ends every build in this database.

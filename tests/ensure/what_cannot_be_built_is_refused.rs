@@ -13,6 +13,7 @@ fn refused(migration: &str, ddl: &str, words: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_the_definition_names_must_be_there() {
     let of = |from: &str, to: &str| UNIQUE.replace(from, to);
     refused(&of("\"users\"", "\"Users\""), "", &["no table", "public.users", "case-sensitive"]);

@@ -52,4 +52,4 @@ fn untold(ended: &Ended, place: &str) -> Option<String> {
     Some(format!("{problem}: {:?} {}", ended.code, ended.stderr))
 }
 
-each_case!(check);
+each_case!(check, others slow);

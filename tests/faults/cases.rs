@@ -55,11 +55,20 @@ pub struct Case {
     pub done: Option<&'static str>,
 }
 
-/// One test of `check` for each case.
+/// One test of `check` for each case. `each_case! { slow check; .. }` marks the listed cases as slow, and
+/// `each_case!(check, others slow)` marks all the usual cases but the first.
 macro_rules! each_case {
-    ($check:path) => {
+    (slow $check:path; $($name:ident: $tables:ident, $before:ident $(($modes:literal))?,
+        $command:expr $(, $done:expr)?;)*) => {
+        each_case! { $check;
+            $(#[ignore = "slow"] $name: $tables, $before $(($modes))?, $command $(, $done)?;)*
+        }
+    };
+    ($check:path $(, others $slow:ident)?) => {
         each_case! { $check;
             run_on_a_plain_table: Plain, Rows, "run @m.toml --db @t.db --batch-rows-max 7";
+        }
+        each_case! { $($slow)? $check;
             run_from_the_middle: Plain, HalfRun, "run @m.toml --db @t.db --batch-rows-max 7";
             run_on_a_replicated_table: Replicated, Rows, "run @m.toml --db @t.db --batch-rows-max 7";
             run_that_publishes_records: Replicate, Rows, "run @m.toml --db @t.db --batch-rows-max 7";
@@ -104,9 +113,10 @@ macro_rules! each_case {
             rollback_of_a_rebuild: Rebuild, HalfRun, "rollback @m.sql --db @t.db --batch-rows-max 7";
         }
     };
-    ($check:path; $($name:ident: $tables:ident, $before:ident $(($modes:literal))?,
+    ($check:path; $($(#[$mark:meta])? $name:ident: $tables:ident, $before:ident $(($modes:literal))?,
         $command:expr $(, $done:expr)?;)*) => {
         $(#[test]
+        $(#[$mark])?
         fn $name() {
             let done: Option<&str> = None $(.or(Some($done)))?;
             let tables = $crate::cases::Tables::$tables;

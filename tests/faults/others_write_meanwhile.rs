@@ -85,12 +85,15 @@ fn check(case: Case) {
 }
 
 each_case! { check;
+    apply_to_a_plain_table: Plain, Deltas, "apply @deltas --db @t.db --batch-rows-max 7";
+}
+
+each_case! { slow check;
     run_on_a_plain_table: Plain, Rows, "run @m.toml --db @t.db --batch-rows-max 7";
     run_from_the_middle: Plain, HalfRun, "run @m.toml --db @t.db --batch-rows-max 7";
     run_on_a_replicated_table: Replicated, Rows, "run @m.toml --db @t.db --batch-rows-max 7";
     rollback_on_a_replicated_table: Replicated, Run,
         "rollback @m.toml --db @t.db --batch-rows-max 7";
-    apply_to_a_plain_table: Plain, Deltas, "apply @deltas --db @t.db --batch-rows-max 7";
     apply_to_a_replicated_table: Replicated, Deltas, "apply @deltas --db @t.db --batch-rows-max 7";
     run_of_a_set: Set, Rows, "run @m.toml --db @t.db --batch-rows-max 7";
 }

@@ -87,3 +87,15 @@ fn a_link_within_a_page_is_shown_as_its_words() {
     let page = crate::common::dotfill(&["guide", "functions"]).expect(0).stdout;
     assert!(page.contains("any program") && !page.contains("](#"), "{page}");
 }
+
+#[test]
+fn every_long_phase_has_a_nightly_job() {
+    let words = |path: &str, before: &str, after: char| -> Vec<String> {
+        let text = read(path);
+        let list = text.split_once(before).unwrap().1.split_once(after).unwrap().0;
+        list.split_whitespace().map(|word| word.trim_end_matches(',').to_owned()).collect()
+    };
+    let phases = words("tools/test", "long_phases=(", ')');
+    assert!(phases.iter().any(|phase| phase == "sql"), "{phases:?}");
+    assert_eq!(words(".github/workflows/nightly.yml", "phase: [", ']'), phases);
+}

@@ -98,6 +98,7 @@ fn dotfill_in_turn_with_dbmate_or_drizzle_equals_the_tool_alone() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn dotfill_in_turn_with_sqlx_or_diesel_equals_the_tool_alone() {
     play("compiled_tools", 6);
 }
@@ -139,6 +140,7 @@ fn the_oracle_of_pages_notices_a_wrong_cell_a_wrong_clock_row_and_a_lost_page() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_oracle_of_mixed_jobs_notices_a_sabotaged_rollback() {
     let folder = tempfile::tempdir().unwrap();
     let program = folder.path().join("dotfill");

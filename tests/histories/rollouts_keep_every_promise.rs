@@ -6,11 +6,13 @@ use crate::history::{Setup, Steering, Step, Storage, draw_steps};
 use crate::world::{Checked, Failure, Tally, fail, play};
 
 #[test]
+#[ignore = "slow"]
 fn on_crsqlite() {
     play_seeds(Storage::CrSqlite, Steering::Commands, if is_long_run() { 300 } else { 8 });
 }
 
 #[test]
+#[ignore = "slow"]
 fn on_two_tables() {
     let count = if is_long_run() { 60 } else { 4 };
     play_seeds(Storage::CrSqliteWithTwoTables, Steering::Commands, count);
@@ -27,6 +29,7 @@ fn beside_followers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn under_fleet_orders() {
     play_seeds(Storage::CrSqlite, Steering::Orders, if is_long_run() { 12 } else { 1 });
 }

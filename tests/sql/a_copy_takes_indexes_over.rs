@@ -31,6 +31,7 @@ fn taken_over(scene: &mut SqlFile) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_index_passes_only_if_its_entries_stay_the_same() {
     let (plain, lower) =
         ("CREATE INDEX i ON t (n DESC, note)", "CREATE INDEX i ON t (lower(note)) WHERE n > 2");

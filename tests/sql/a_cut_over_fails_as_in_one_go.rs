@@ -71,6 +71,7 @@ fn scene(writes: &str, sql: &str) -> SqlFile {
 }
 
 #[test]
+#[ignore = "slow"]
 fn for_a_row_that_is_there_from_the_start() {
     for (sql, [write, _], words) in CASES {
         let scene = scene(write, sql);
@@ -80,6 +81,7 @@ fn for_a_row_that_is_there_from_the_start() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn for_a_row_that_is_written_after_prepare() {
     for (sql, [write, correction], words) in CASES {
         let plain = scene(&format!("{write}; {correction}"), sql).in_one_go();

@@ -87,6 +87,7 @@ const CELLS: &str = "CREATE TABLE u (id INTEGER PRIMARY KEY, a TEXT, b TEXT);
 const REVERSE: &str = "UPDATE u SET pos = pos + 200; UPDATE u SET pos = 321 - pos";
 
 #[test]
+#[ignore = "slow"]
 fn exchanged_unique_values_are_restored() {
     let rows = "$N INSERT INTO u (id, pos) SELECT i, i FROM n";
     for (table, sql) in [

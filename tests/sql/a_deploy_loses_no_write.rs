@@ -43,6 +43,7 @@ fn each(ended: &Ended, key: &str) -> Value {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_dependent_files_and_those_between_them_are_a_group() {
     let copy = "CREATE TABLE new AS SELECT id, euros FROM goods";
     let trigger = "CREATE TRIGGER sold AFTER DELETE ON sales BEGIN SELECT 2; END";
@@ -135,6 +136,7 @@ fn every_command_names_each_member() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_failing_member_leaves_those_before_it_applied_unless_all_were_asked_for() {
     for (flag, history) in [("", "1"), ("--no-undo", "1"), ("--together", "")] {
         let program = folder(&[FILL, "UPDATE goods SET name = json(name) WHERE id = 900", DROP]);
@@ -250,6 +252,7 @@ fn a_prepared_deploy_takes_in_a_new_file_and_goes_back_as_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rollback_takes_together_for_files_that_have_run_as_one_group() {
     let create = "CREATE TABLE x (a);\n-- migrate:down\nDROP TABLE x";
     // The down migration of the fill leaves its column as it is.
@@ -370,6 +373,7 @@ fn replaced_rows_and_unique_keys_count() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_files_that_lose_nothing_run_one_by_one_with_skip_errors() {
     let constrain = ["UPDATE goods SET cents = id", "CREATE UNIQUE INDEX new ON goods (code)"];
     let counter =
@@ -427,6 +431,7 @@ fn a_file_that_earlier_ones_cannot_affect_is_rolled_back_alone_after_any_write()
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_fill_after_a_drop_is_rolled_back_alone() {
     let (fill, drop) = (
         "ALTER TABLE goods ADD c; UPDATE goods SET c = euros * 100",

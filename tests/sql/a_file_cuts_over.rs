@@ -250,6 +250,7 @@ fn run_beside_a_steady_writer(sql: &str) -> (SqlFile, Result<engine::RunReport, 
 }
 
 #[test]
+#[ignore = "slow"]
 fn groups_and_references_catch_up_row_by_row_without_an_index() {
     for sql in [
         "DELETE FROM t WHERE id > 400 AND id NOT IN (SELECT min(id) FROM t GROUP BY n); ALTER TABLE t RENAME n TO m",
@@ -347,6 +348,7 @@ fn a_row_that_fails_in_the_verification_is_named() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_later_statement_repairs_the_orphans_of_a_deferred_key() {
     for (change, repair) in [
         ("UPDATE u SET id = id + 1000", "UPDATE p SET uid = uid + 1000"),
@@ -365,6 +367,7 @@ fn a_later_statement_repairs_the_orphans_of_a_deferred_key() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn statements_that_slices_cannot_follow_still_run() {
     let chain = "UPDATE u SET n = (SELECT count(*) FROM p WHERE uid = u.id) + n;
                  UPDATE p SET tags = (SELECT n FROM u WHERE id = uid) % 7;";
@@ -376,6 +379,7 @@ fn statements_that_slices_cannot_follow_still_run() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn these_kinds_of_statement_catch_up_row_by_row() {
     for sql in [
         "UPDATE v SET n = id WHERE id % 2",

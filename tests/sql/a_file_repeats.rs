@@ -23,6 +23,7 @@ fn program(sql: &str) -> Program {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_night_ends_as_the_plain_file_wherever_the_last_one_has_stopped() {
     let sql =
         "INSERT OR IGNORE INTO old SELECT id, n FROM t WHERE n < 0; DELETE FROM t WHERE n < 0";
@@ -84,6 +85,7 @@ fn a_purge_that_ends_at_its_stage_is_still_shrunk() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn many_nights_leave_no_more_than_one() {
     for flags in ["", "--in-place", "--no-undo --close --shrink --pack"] {
         let program = program(PURGE);
@@ -132,6 +134,7 @@ fn the_last_run_rolls_back_even_after_one_that_could_not_begin() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_at_once_do_it_once() {
     let program = program("-- dotfill: repeat\nUPDATE t SET n = n + 1");
     for (sum, flags) in [("5150", ""), ("5250", ""), ("5350", "--forget"), ("5450", "--forget")] {
@@ -152,6 +155,7 @@ fn two_at_once_do_it_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn several_files_repeat_on_many_databases() {
     let folder = Scene::with_rows(10);
     folder.write("1.sql", "UPDATE t SET a = a + 1");

@@ -52,6 +52,7 @@ fn prepare(program: &Program) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_result_may_take_nothing_from_the_largest_table() {
     let plain = format!("SELECT token, NULL {JOIN}");
     for (tokens, query) in [
@@ -83,6 +84,7 @@ fn a_column_with_few_values_does_not_partition_a_copy_and_the_choice_lasts() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_join_of_a_file_has_its_own_driver() {
     let uses = "SELECT 'u' || s.id, NULL FROM uses s JOIN tokens t ON t.token = s.token";
     let tokens = format!("SELECT token, NULL {JOIN}");

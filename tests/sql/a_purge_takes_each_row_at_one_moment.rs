@@ -188,6 +188,7 @@ fn random_purges_beside_a_writer_delete_what_matches_and_nothing_else() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_resumed_purge_gives_the_plain_result_and_is_rolled_back() {
     let replies = "CREATE TABLE replies (a REFERENCES mails ON DELETE CASCADE, b REFERENCES mails ON DELETE CASCADE);
         INSERT INTO replies SELECT id, 201 - id FROM mails; CREATE TABLE kept (a, b)";
@@ -372,6 +373,7 @@ fn a_replace_can_move_a_row_back_among_the_newest() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_next_in_rank_takes_the_place_of_a_kept_row_that_is_deleted() {
     let conditions = [
         "id NOT IN (SELECT id FROM mails ORDER BY sent DESC LIMIT 30)",
@@ -437,6 +439,7 @@ fn a_random_sample_keeps_its_size_and_spares_rows_in_use() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cut_over_keeps_its_copies_while_old_rows_pass_the_cutoff_and_new_ones_arrive() {
     for cutoff in ["julianday('now') - at > 1", "at < julianday('now')"] {
         let schema = schema(90, "")
@@ -482,6 +485,7 @@ fn a_roll_up_switches_beside_a_steady_writer_of_rows_that_it_leaves_out() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_roll_up_misses_no_write_that_changes_it() {
     let by_box = "INSERT INTO usage SELECT box, count(*), sum(size) FROM";
     for sql in [

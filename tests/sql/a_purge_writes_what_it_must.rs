@@ -126,6 +126,7 @@ fn random_purges_end_as_in_place() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_a_copy_that_is_safe_and_far_cheaper_is_planned() {
     let blob = "ALTER TABLE hits ADD body BLOB;";
     let indexed_blob = &*format!("{blob} CREATE INDEX by_body ON hits (body)");
@@ -168,6 +169,7 @@ fn a_run_that_stops_early_has_deleted_rows() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_copy_that_outlasts_its_share_of_the_window_continues_in_place() {
     const SECONDS_LEFT: u64 = 30;
     let log = Log::new("", SLOW_PURGE);

@@ -49,6 +49,7 @@ pub fn is_kept(scene: &SqlFile) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_the_listed_differences_keep_the_records() {
     for (from, to, rows, keeps) in [
         ("n INT", "n BIGINT NOT NULL CHECK (u.n < 90)", ALL, true),
@@ -83,6 +84,7 @@ fn only_the_listed_differences_keep_the_records() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_row_that_would_change_brings_the_copy_back() {
     let edit = |from: &str, to: &str| {
         format!(
@@ -115,6 +117,7 @@ fn one_row_that_would_change_brings_the_copy_back() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_rebuilds_of_frameworks_keep_the_records() {
     let new = r#"("id" integer NOT NULL PRIMARY KEY AUTOINCREMENT, "n" bigint NOT NULL, "note" varchar(80) REFERENCES "p" ("id"))"#;
     let (all, sorted) = (r#""id", "n", "note""#, "`note`, `id`, `n`");
@@ -154,6 +157,7 @@ fn the_rebuilds_of_frameworks_keep_the_records() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_refused_row_is_named_whenever_it_was_written() {
     for (from, to, value, words) in [
         ("n INT", "n INT NOT NULL", "n = NULL", "NOT NULL"),
@@ -198,6 +202,7 @@ fn a_write_without_triggers_is_found_where_a_copy_is_proven_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn commands_name_it_stop_it_and_take_it_back() {
     let program = Program::new(&format!("PRAGMA journal_mode = WAL; {}", schema("")));
     program.write("m.sql", &format!("{} CREATE UNIQUE INDEX j ON t (note)", not_null()));

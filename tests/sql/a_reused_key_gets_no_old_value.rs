@@ -39,6 +39,7 @@ fn in_each_way(table: &str) -> [SqlFile; 4] {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_new_last_row_stays_and_the_log_keeps_the_old_value() {
     let others = ["TEXT PRIMARY KEY", "INT"].map(|key| BY_ID.replace("INTEGER PRIMARY KEY", key));
     for table in [BY_ID, &others[0], &others[1]] {

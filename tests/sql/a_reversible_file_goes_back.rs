@@ -138,6 +138,7 @@ impl Trip {
 }
 
 #[test]
+#[ignore = "slow"]
 fn on_an_idle_database_every_file_returns_without_a_down_file() {
     for up in [
         POINTS,
@@ -254,6 +255,7 @@ fn a_taken_key_is_named_and_the_restored_children_stay_with_their_parent() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_table_is_copied_only_if_its_rows_or_their_storage_differ() {
     let old = "k TEXT PRIMARY KEY, a INT NOT NULL CHECK (a > 0), b TEXT DEFAULT 'x', c UNIQUE";
     let more = format!(
@@ -346,6 +348,7 @@ fn no_trigger_fires_in_the_down_file() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_write_without_an_old_form_stops_the_rollback() {
     let (new, old) =
         ("UPDATE users SET points = 5 WHERE id = 7", "UPDATE users SET score = 0.5 WHERE id = 7");
@@ -452,6 +455,7 @@ fn a_folder_goes_back_one_file_at_a_time_with_its_own_way_down() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_writes_of_other_migrations_reach_the_logs() {
     let program = || {
         let program = Program::new(&format!(
@@ -482,6 +486,7 @@ fn the_writes_of_other_migrations_reach_the_logs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_write_that_changes_only_the_type_is_a_write() {
     let typeless = "CREATE TABLE settings (id INTEGER PRIMARY KEY, value, old TEXT);
         INSERT INTO settings SELECT id, 5, note FROM users;";

@@ -91,6 +91,7 @@ fn check(seed: u64, schema: &str, sql: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_usual_triggers_catch_up_and_roll_back() {
     let schemas = [
         external(),

@@ -12,6 +12,7 @@ fn long_row(id: u32) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn small_writes_leave_the_built_and_the_caught_up_segments_alone() {
     for options in ["", ", content = t, content_rowid = id", ", content = ''"] {
         let sql = format!(

@@ -12,6 +12,7 @@ const TABLE: &str = "PRAGMA journal_mode = WAL; CREATE TABLE t (id INTEGER PRIMA
 const WRITES: &str = "UPDATE t SET note = 'walrus', n = 0 WHERE id = 590; REPLACE INTO t (id, n, note, tags) VALUES (595, 7, '2', '[2]')";
 
 #[test]
+#[ignore = "slow"]
 fn a_session_records_no_log_and_each_log_notices_a_replace() {
     let (fill, half) = ("UPDATE t SET twice = n * 2", "--batch-rows-max 50 --stage 50");
     let (filled, delete) = ("t WHERE twice = n * 2", "DELETE FROM t WHERE id = 300");

@@ -28,6 +28,7 @@ fn way(scene: &SqlFile) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_large_table_of_any_key_is_only_read() {
     for key in [
         "(id TEXT PRIMARY KEY, @)",
@@ -71,6 +72,7 @@ fn a_column_that_no_statement_names_may_be_read() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_key_of_a_child_is_loaded_if_it_matters() {
     for key in [
         "(id TEXT PRIMARY KEY NOT NULL, @)",
@@ -277,6 +279,7 @@ fn only_a_search_trigger_that_changes_nothing_is_skipped() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_slice_leaves_out_only_unrelated_tables() {
     let table = |name: &str| {
         format!(

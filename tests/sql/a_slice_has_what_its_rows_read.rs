@@ -209,6 +209,7 @@ fn a_row_of_a_group_or_a_conflict_has_all_of_its_causes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_result_has_the_id_that_a_slice_assigns() {
     let new = |columns: &str, more: &str| {
         format!(

@@ -52,6 +52,7 @@ fn sequence(db: &std::path::Path) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_form_carries_writes_over() {
     for sql in FORMS {
         let scene = SqlFile::new(&format!("{HUNDRED} {AROUND}"), sql);

@@ -319,6 +319,7 @@ fn holds_nulls(setting: &str, rows: u32, sql: &str, max_lock_ms: Option<u64>) ->
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_a_large_index_with_nulls_is_ever_half_built() {
     let is_low = crate::sql_file::has_low_thresholds();
     let of_copy =
@@ -342,6 +343,7 @@ fn only_a_large_index_with_nulls_is_ever_half_built() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_large_index_is_dropped_in_batches() {
     let rows = "CREATE TABLE t (a, b); WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 12000)
                 INSERT INTO t SELECT nullif(x % 5, 0), iif(x % 7, x * 7919 % 12000, NULL) FROM c";
@@ -371,6 +373,7 @@ fn a_large_index_is_dropped_in_batches() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_replaced_table_is_emptied_in_batches() {
     // A file that copies the third kind of key runs under the lock.
     for (at, key) in KEYS.into_iter().enumerate().filter(|(at, _)| *at != 2) {

@@ -33,6 +33,7 @@ const LOG: &str = "CREATE TABLE log (seq INTEGER PRIMARY KEY, row INT, kind TEXT
 const TWICE: &str = "UPDATE t SET kind = upper(kind); UPDATE t SET kind = kind || '!'";
 
 #[test]
+#[ignore = "slow"]
 fn updates_alone_leave_the_ids_of_the_file_in_one_go() {
     let kinds = "UPDATE t SET kind = 'k' || (id % 7) WHERE id % 5 = 1; UPDATE t SET kind = 'new' WHERE id % 14 = 0";
     let numbers = "UPDATE t SET n = -id WHERE id IN (500, 3000)";

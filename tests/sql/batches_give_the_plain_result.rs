@@ -265,6 +265,7 @@ fn run_warns_of_what_a_rebuild_loses() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_purge_of_long_chains_ends_beside_a_writer() {
     // Whether it catches up with these depends on the machine.
     purge_chains_beside("UPDATE s SET n = n + 1 WHERE id <= 600");

@@ -66,6 +66,7 @@ fn the_files_of_a_small_folder_have_the_bytes_that_the_kernel_counts() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn counting_many_children_writes_none_of_them() {
     let schema =
         "CREATE TABLE lists (id INTEGER PRIMARY KEY); CREATE TABLE items (list INTEGER, body BLOB);
@@ -99,6 +100,7 @@ fn a_budget_stops_the_run_and_the_next_one_continues() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rate_covers_all_that_a_cut_over_writes() {
     let schema = "CREATE TABLE t (id INTEGER PRIMARY KEY, n, body);
         WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 1000)

@@ -100,6 +100,7 @@ fn in_place() {
 
 /// One at a time: a copy is verified by a query only if the analysis knows all of its functions.
 #[test]
+#[ignore = "slow"]
 fn in_a_cut_over() {
     for call in online(&calls()) {
         check(&format!("{}; ALTER TABLE t DROP COLUMN x7", update(&[call])), "cut-over");

@@ -349,16 +349,19 @@ fn try_cells(kind: Kind) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn for_a_derived_column() {
     try_cells(Kind::Column);
 }
 
 #[test]
+#[ignore = "slow"]
 fn for_an_update() {
     try_cells(Kind::Update);
 }
 
 #[test]
+#[ignore = "slow"]
 fn for_a_rebuild() {
     try_cells(Kind::Rebuild);
 }

@@ -30,6 +30,7 @@ fn scene(more: &str, sql: &str) -> SqlFile {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_listed_statements_need_no_copy() {
     for (more, sql) in [
         ("", &*format!("{UPDATE} ALTER TABLE t RENAME n TO m")),
@@ -54,6 +55,7 @@ fn the_listed_statements_need_no_copy() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn anything_else_is_copied() {
     let trigger = "CREATE TRIGGER g AFTER UPDATE OF n ON t BEGIN UPDATE t SET note = 'x' WHERE id = new.id; END;";
     for (more, sql) in [
@@ -147,6 +149,7 @@ fn a_write_that_the_log_lacks_is_found_with_and_without_the_proof() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn triggers_keep_a_search_index_current() {
     let check = "INSERT INTO s (s, rank) VALUES ('integrity-check', 1)";
     for (sql, write, way, found) in [
@@ -197,6 +200,7 @@ fn a_locked_run_removes_what_an_interrupted_one_has_left() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn commands_name_it_and_some_flags_copy() {
     let fresh = || {
         let program = Program::new(&format!("PRAGMA journal_mode = WAL; {SCHEMA}"));

@@ -24,6 +24,7 @@ fn is_patched(trip: &Trip) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_kind_of_write_reaches_every_kind_of_table() {
     let writes = |n: u32| {
         format!(
@@ -49,6 +50,7 @@ fn every_kind_of_write_reaches_every_kind_of_table() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_table_is_copied_if_a_write_could_fail_or_go_unchecked() {
     for (rest, up, wanted) in [
         ("b UNIQUE, c)", LOWER, true),
@@ -67,6 +69,7 @@ fn a_table_is_copied_if_a_write_could_fail_or_go_unchecked() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_former_constraint_stops_it_and_the_former_rows_are_restored() {
     let up = "CREATE TABLE n (k TEXT PRIMARY KEY, a, b); INSERT INTO n SELECT k, a, b FROM t; DROP TABLE t; ALTER TABLE n RENAME TO t";
     for (value, words) in [("NULL", "NOT NULL"), ("4", "UNIQUE")] {
@@ -94,6 +97,7 @@ fn a_prepared_rollback_survives_a_vacuum_and_another_down_file() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_write_that_is_logged_before_its_cause_is_kept() {
     let table = "(k INTEGER PRIMARY KEY, a REFERENCES t ON UPDATE CASCADE, b, c)";
     let shout = |column: &str| {
@@ -128,6 +132,7 @@ fn rows_whose_key_is_null_are_told_apart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_write_without_triggers_stops_a_prepared_rollback() {
     for (write, key) in [
         ("UPDATE t SET b = 'x' WHERE k = 3", 3),

@@ -105,6 +105,7 @@ fn a_stored_row_that_never_had_a_parent_fails() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_panic_is_an_error_that_keeps_the_work_and_frees_the_lease() {
     let schema = format!(
         "{HUNDRED} INSERT INTO t (n, note) SELECT n, zeroblob(900) FROM t, (VALUES (1), (2))"

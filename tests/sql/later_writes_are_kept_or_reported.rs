@@ -30,6 +30,7 @@ fn switched(sql: &str) -> SqlFile {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_row_inserted_after_prepare_is_not_in_the_future() {
     for sql in [
         "DELETE FROM t WHERE at > julianday('now')",
@@ -91,6 +92,7 @@ fn in_place_a_row_that_gets_the_present_time_is_not_in_the_future() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_source_that_changes_after_its_batch_is_listed() {
     let (fill, edit) = ("UPDATE t SET cents = n * 100", "UPDATE t SET n = 7 WHERE id = 10");
     let later = "CREATE TABLE later AS SELECT id FROM other";

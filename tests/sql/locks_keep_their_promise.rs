@@ -134,6 +134,7 @@ fn reserve_bytes(program: &Program, bytes: u8) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reserved_bytes_that_nothing_uses_need_no_extension() {
     for bytes in [8, 12] {
         let program = Program::new(LARGE);

@@ -4,6 +4,7 @@ use crate::program::Program;
 use crate::sql_file::{HUNDRED, SqlFile};
 
 #[test]
+#[ignore = "slow"]
 fn the_ledger_of_a_long_file_is_json_with_every_digest() {
     let sql = "UPDATE t SET n = n + 1 WHERE id = 10;\n".repeat(230);
     let mut scene = SqlFile::in_place(HUNDRED, &sql);

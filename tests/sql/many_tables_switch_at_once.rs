@@ -30,6 +30,7 @@ fn rebuilds(tables: std::ops::Range<usize>) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_result_is_that_of_one_go() {
     let two_series =
         format!("{} INSERT INTO marks VALUES ('half'); {}", rebuilds(0..4), rebuilds(4..8));

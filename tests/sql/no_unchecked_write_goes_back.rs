@@ -72,6 +72,7 @@ fn a_late_conversion_is_checked() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn many_late_writes_are_checked_before_the_lock() {
     let trip = || Trip::new("", POINTS).down(&POINTS_DOWN.replace("10.0", "10"));
     let many = "UPDATE users SET points = 900; UPDATE users SET points = 800";
@@ -88,6 +89,7 @@ fn a_late_loss_is_listed_with_drop_anyway() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_late_write_is_checked_with_the_rows_that_it_is_combined_with() {
     let trip = || Trip::new("", SPLIT).down(SPLIT_DOWN);
     stops(&trip(), "INSERT INTO notes VALUES (7, 1 + $n, 'x')", "row (7, 2)");
@@ -127,6 +129,7 @@ fn a_late_write_damages_no_search_index() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_write_that_needs_all_rows_is_checked_only_if_the_lock_allows_it() {
     let more = "WITH RECURSIVE n(i) AS (SELECT 121 UNION ALL SELECT i + 1 FROM n WHERE i < 20000)
                 INSERT INTO users (id, score) SELECT i, 0 FROM n";

@@ -395,6 +395,7 @@ fn a_rollback_that_drops_a_count_scans_no_table_for_each_row() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_upsert_beyond_its_cache_keeps_each_proposal_once() {
     let totals = "CREATE TABLE totals (body TEXT PRIMARY KEY, n INT);
         INSERT INTO totals SELECT body || forum, 1 FROM posts WHERE true ON CONFLICT DO UPDATE SET n = n + 1";
@@ -404,6 +405,7 @@ fn an_upsert_beyond_its_cache_keeps_each_proposal_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn status_says_why_a_copy_is_not_catching_up() {
     let program = twins(&posts(40_000, 2), NUMBER);
     let application = connect(&program.path("a.db"));

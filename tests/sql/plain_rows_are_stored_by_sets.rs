@@ -33,6 +33,7 @@ fn ends_as_in_one_go_and_rolls_back(schema: &str, sql: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn inserts_of_every_kind_of_key_and_value() {
     let integer = "(id INTEGER PRIMARY KEY, a REAL, b TEXT DEFAULT 'd', c AS (a + 1))";
     let clustered = "(a TEXT, b NUMERIC, c, PRIMARY KEY (b DESC, a)) WITHOUT ROWID";
@@ -70,6 +71,7 @@ fn rowids_that_sqlite_picks_at_random_are_rolled_back() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn deletes_of_runs_single_rows_and_large_rows() {
     let clustered =
         "CREATE TABLE t (k PRIMARY KEY, v) WITHOUT ROWID; INSERT INTO t SELECT n, v FROM s;
@@ -192,6 +194,7 @@ fn the_row_that_fails_is_named_or_skipped() {
 
 /// Beside another process the transactions vary in size, so they cut the pieces of the readers.
 #[test]
+#[ignore = "slow"]
 fn blocks_that_are_made_between_transactions_roll_back() {
     let program = Program::new(
         "PRAGMA journal_mode = WAL; CREATE TABLE t (id INTEGER PRIMARY KEY, n); INSERT INTO t SELECT value, value FROM generate_series(1, 20000)",

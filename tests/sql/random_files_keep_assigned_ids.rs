@@ -109,6 +109,7 @@ fn without_ids(db: &Path) -> Contents {
 }
 
 #[test]
+#[ignore = "slow"]
 fn beside_a_steady_application() {
     for seed in seeds(FILLS.len() as u64) {
         let mut dice = Dice(seed);

@@ -67,6 +67,7 @@ fn random_write(dice: &mut Dice) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn beside_a_random_application() {
     let mut failed = 0;
     let count = seeds(30).inspect(|&seed| {

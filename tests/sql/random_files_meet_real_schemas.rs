@@ -118,6 +118,7 @@ fn with_classes(db: &Path) -> Contents {
 }
 
 #[test]
+#[ignore = "slow"]
 fn beside_an_application_that_may_break_the_file() {
     let passes = |seed| {
         let mut dice = Dice(seed);

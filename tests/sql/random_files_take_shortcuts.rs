@@ -160,6 +160,7 @@ fn rebuild(seed: u64) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rebuilds_keep_their_records() {
     check_seeds(rebuild);
 }
@@ -212,6 +213,7 @@ fn few_changes(seed: u64) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn few_changes_run_in_the_switch() {
     check_seeds(few_changes);
 }

@@ -86,6 +86,7 @@ fn check(seed: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn whatever_its_key_and_its_copy() {
     let seeds = seed_count(40);
     (0..seeds).for_each(check);

@@ -276,6 +276,7 @@ fn goes_back_or_stops(seed: u64) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rollback_is_right_or_stops() {
     let mut all = seeds(40);
     if crate::common::is_long_run() {

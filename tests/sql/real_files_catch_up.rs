@@ -62,6 +62,7 @@ fn out_and_back(out: &str, back: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn new_ids_may_give_the_order_but_no_value() {
     for (out, back, way) in [
         ("ORDER BY id", "k, gear FROM spare ORDER BY id", Way::CatchesUp),
@@ -87,6 +88,7 @@ fn rows_that_come_and_go_keep_the_order_of_new_ids() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_end_of_an_index_is_read_in_the_switch() {
     let seeks = "INSERT OR IGNORE INTO marks SELECT 'c', coalesce(max(rowid), 0) FROM t UNION ALL SELECT 'd', min(t.id) FROM t;
         UPDATE marks SET last = (SELECT max(k) FROM t) WHERE name = 'a';
@@ -113,6 +115,7 @@ fn one_end_of_an_index_is_read_in_the_switch() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_guard_on_named_objects_is_a_constant() {
     let exists =
         |condition: &str| format!("EXISTS (SELECT * FROM sqlite_master WHERE {condition})");
@@ -144,6 +147,7 @@ fn a_guard_on_named_objects_is_a_constant() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_recursion_may_read_the_row_of_its_outer_query() {
     let split = |value: &str| {
         format!(
@@ -165,6 +169,7 @@ fn a_recursion_may_read_the_row_of_its_outer_query() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_join_may_read_one_row_of_a_large_table_for_all_rows() {
     for (condition, way) in [
         ("one.id = 9000", Way::CatchesUp),
@@ -180,6 +185,7 @@ fn a_join_may_read_one_row_of_a_large_table_for_all_rows() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_row_may_draw_its_value_in_a_subquery() {
     let insert = "INSERT INTO t (id, gear) VALUES (1, (SELECT hex(randomblob(16))))";
     let spread =

@@ -112,6 +112,7 @@ const LINK: &str = "UPDATE files SET owner = (SELECT id FROM owners WHERE dir = 
 const LINKED: &str = "SELECT f.name, o.name, length(owner) FROM main.files AS f LEFT JOIN main.owners AS o ON o.id = owner ORDER BY 1";
 
 #[test]
+#[ignore = "slow"]
 fn children_get_the_random_ids_of_their_parents() {
     let sql = format!("{OWNERS}; {FILL}; {LINK}");
     let (program, first) =
@@ -131,6 +132,7 @@ fn children_get_the_random_ids_of_their_parents() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_random_id_leads_back_to_its_row_until_that_table_is_written() {
     let back =
         "UPDATE files SET name = name || coalesce((SELECT name FROM owners WHERE id = owner), '')";
@@ -162,6 +164,7 @@ fn walk(step: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_walk_down_a_tree_follows_its_ancestors() {
     for (step, way) in [
         ("d.id, path || '/' || name FROM dirs AS d JOIN walk ON up = walk.id", PROVEN),
@@ -185,6 +188,7 @@ fn a_walk_down_a_tree_follows_its_ancestors() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_series_up_to_a_maximum_repeats_each_row() {
     for (limit, condition, way) in [
         ("max(links) FROM dirs", "n <= links", PROVEN),
@@ -208,6 +212,7 @@ const COUNT: &str = "UPDATE marks SET n = 1 + (SELECT count(*) FROM dirs);
     INSERT INTO marks SELECT 'd', COUNT(*) FROM dirs UNION ALL SELECT 'f', count(*) FROM files";
 
 #[test]
+#[ignore = "slow"]
 fn the_switch_is_given_the_number_of_rows() {
     assert_way(COUNT, PROVEN);
     for sql in [
@@ -255,6 +260,7 @@ const MOVE: &str =
     DELETE FROM dirs WHERE label = 'l7'";
 
 #[test]
+#[ignore = "slow"]
 fn rows_that_indexes_find_are_written_in_the_switch() {
     let (program, _) = run_beside_writes(MOVE, AS_WRITTEN);
     assert_same(&program, MOVE);
@@ -276,6 +282,7 @@ fn rows_that_indexes_find_are_written_in_the_switch() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_switch_that_exceeds_its_budget_is_rolled_back() {
     let program = planned(MOVE, AS_WRITTEN);
     program.ends(4, "run m.sql --prepare --max-lock 1m");
@@ -318,6 +325,7 @@ fn linked_rows(db: &Path) -> Contents {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_rule_holds_beside_a_random_application() {
     let schema =
         format!("{SCHEMA}; CREATE INDEX dirs_up ON dirs (up); CREATE TABLE c (dir INT, n INT)");

@@ -161,6 +161,7 @@ fn the_run_after_prepare_compares_all_rows_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn writes_that_no_trigger_saw_are_converted() {
     let rebuild = "CREATE TABLE new (name TEXT PRIMARY KEY, body TEXT NOT NULL); INSERT INTO new SELECT name, upper(body) FROM docs;
         DROP TABLE docs; ALTER TABLE new RENAME TO docs;";
@@ -205,6 +206,7 @@ fn writes_that_no_trigger_saw_are_converted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_what_sqlite_leaves_open_is_left_out() {
     let tickets = "CREATE TABLE tickets (id INTEGER PRIMARY KEY AUTOINCREMENT, made TEXT DEFAULT (date('now')), n INTEGER);
         INSERT INTO tickets SELECT NULL, CURRENT_TIMESTAMP, n FROM t; DROP TABLE t;";
@@ -365,6 +367,7 @@ fn the_assigned_rowids_of_a_refilled_search_index_are_left_out() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn functions_answer_from_what_prepare_has_stored() {
     let program = with_file("UPDATE t SET token = draw(n); ALTER TABLE t DROP COLUMN n");
     program.write(
@@ -385,6 +388,7 @@ fn functions_answer_from_what_prepare_has_stored() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_budget_that_the_proof_exceeds_prevents_the_switch() {
     let program = with_file(
         "UPDATE t SET token = hex(zeroblob(20000)) || n; UPDATE t SET token = length(token); ALTER TABLE t DROP COLUMN n",
@@ -413,6 +417,7 @@ fn a_table_that_is_only_read_is_not_copied() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_counter_is_right_whether_or_not_its_children_are_loaded() {
     for rest in [
         "x = (SELECT count(*) FROM events WHERE owner = t.id)",
@@ -439,6 +444,7 @@ fn a_counter_is_right_whether_or_not_its_children_are_loaded() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_keys_of_a_large_table_decide_what_they_decide_in_one_go() {
     let more = "INSERT INTO docs SELECT name || '-' || value, body || '-' || value FROM docs, json_each('[1,2,3]');
         UPDATE docs SET body = 'same' WHERE name IN ('d5', 'd6')";

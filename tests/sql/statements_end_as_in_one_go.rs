@@ -78,6 +78,7 @@ pub fn ends_as_in_one_go_and_goes_back(
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_form_ends_as_in_one_go_and_is_rolled_back() {
     for sql in FILES {
         let scene = SqlFile::new(SCHEMA, sql);

@@ -31,6 +31,7 @@ fn a_sql_file_counts_characters_as_the_application_does() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_index_over_malformed_text_is_sound() {
     let index = "CREATE INDEX i ON t (length(a), substr(a, 2, 1));";
     for (before, sql, flag) in [
@@ -71,6 +72,7 @@ fn with_value(pragma: &str, value: &str) -> Program {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_value_that_versions_read_differently_is_noticed_and_no_other() {
     let utf16 = "PRAGMA encoding = 'UTF-16le';";
     for (pragma, expression, disputed, plain) in [

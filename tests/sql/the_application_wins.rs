@@ -80,6 +80,7 @@ impl Model {
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_writes_end_as_the_model_says() {
     let seeds = seed_count(15);
     for seed in 0..seeds {
@@ -325,6 +326,7 @@ fn a_joined_value_is_stale_once_its_row_has_another_partner_or_none() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_join_key_is_found_in_any_condition_and_by_a_follower() {
     let schema = format!(
         "{HUNDRED} ALTER TABLE t ADD label; CREATE TABLE k (code INTEGER PRIMARY KEY, title);

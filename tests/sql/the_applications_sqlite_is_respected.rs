@@ -351,6 +351,7 @@ fn what_needs_a_function_of_the_application_is_refused_before_the_first_write() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn double_quoted_text_in_the_schema_stops_nothing() {
     let schema = r#"ALTER TABLE t ADD state DEFAULT "new" CHECK (state IN ("new", "old"));
         CREATE TABLE o (s CHECK (s <> "x")); CREATE INDEX p ON t (n) WHERE state = "new";

@@ -386,6 +386,7 @@ fn the_user_says_whether_a_cascade_has_reached_restored_rows() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_write_after_the_preparation_is_checked_and_can_be_given_up() {
     let trip = Trip::new("", BOTH_FORMS).down(BOTH_FORMS_DOWN).prepared();
     let mut trip = trip.write("UPDATE users SET score = 9 WHERE id = 6", "").stops("row (6)");

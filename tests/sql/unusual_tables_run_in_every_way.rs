@@ -15,6 +15,7 @@ fn widest(key: &str, sql: &str) -> SqlFile {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_widest_table_runs_and_rolls_back() {
     for (key, sql, atomic, way) in [
         ("INTEGER PRIMARY KEY", "DELETE FROM w WHERE c1 > 50", false, "in place"),

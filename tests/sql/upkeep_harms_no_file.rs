@@ -88,6 +88,7 @@ fn migrate_with_upkeep(
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_files_meet_upkeep_at_every_commit() {
     for (seed, number) in (0..seed_count(4)).zip(0_usize..) {
         let mut dice = Dice(seed);
@@ -128,6 +129,7 @@ fn random_files_meet_upkeep_at_every_commit() {
 
 /// `REINDEX` gives this index the same interior pages, and another overflow page.
 #[test]
+#[ignore = "slow"]
 fn a_former_table_is_freed_between_any_number_of_reindexes() {
     for end in [")", ") WITHOUT ROWID"] {
         let mut scene = SqlFile::new("", "DROP TABLE t");
@@ -168,6 +170,7 @@ const KEYLESS: &str = "CREATE TABLE t AS WITH RECURSIVE c(n) AS (SELECT 1 UNION 
     DELETE FROM t WHERE n % 7 = 0;";
 
 #[test]
+#[ignore = "slow"]
 fn a_vacuum_at_any_commit_leaves_the_rollback_of_a_table_without_a_key() {
     let sql = "UPDATE t SET kind = -1; DELETE FROM t WHERE n % 4 = 0; INSERT INTO t SELECT n + 1000, 0, note FROM t WHERE n < 300";
     let mut scene = SqlFile::new("", sql);
@@ -234,6 +237,7 @@ fn a_vacuum_leaves_the_rollback_of_a_run_that_has_stopped() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_vacuum_at_any_commit_leaves_the_way_back_of_a_table_without_a_key() {
     let writes = "DELETE FROM t WHERE n IN (3, 699); UPDATE t SET n = -n WHERE n IN (8, 400); INSERT INTO t (n) VALUES (0)";
     for up in ["ALTER TABLE t DROP kind", "DELETE FROM t WHERE kind = 2; ALTER TABLE t DROP kind"] {
@@ -338,6 +342,7 @@ fn a_vacuum_after_a_finished_run_can_hide_which_row_is_gone() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_first_null_just_before_a_large_index_is_dropped_leaves_every_commit_sound() {
     for at in 1..6 {
         let mut scene = SqlFile::new("", "DROP INDEX i");

@@ -48,6 +48,7 @@ fn an_index_that_matches_a_blob_is_refused_in_every_version() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_first_blob_at_any_commit_leaves_a_sound_file() {
     for first in ["", "ALTER TABLE t DROP old;"] {
         for at in 1.. {
@@ -143,6 +144,7 @@ fn run_with_late_blob(scene: &SqlFile, schema: &str, at: i32) -> (String, Older)
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_first_blob_stops_a_file_that_runs_in_place_or_locked() {
     let index = "CREATE INDEX i ON t (n) WHERE mail NOT LIKE 'b%'";
     let virtual_column = "ALTER TABLE t ADD g AS (mail GLOB 'b*'); CREATE INDEX i ON t (g, n)";
@@ -267,6 +269,7 @@ fn letters_beyond_ascii_get_a_warning_if_no_index_shows_the_build() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_extension_that_replaces_a_function_computes_the_index() {
     for (before, sql, flag) in [
         ("", LOWER_INDEX.to_owned(), "--online-indexes"),
@@ -340,6 +343,7 @@ fn a_statement_whose_result_depends_on_the_build_gets_a_warning() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_index_over_any_default_is_sound_or_refused() {
     let stable = ["5", "-1.5", "'7'", "0x10", "x'00'", "3000000000"];
     let others = [

@@ -179,6 +179,7 @@ fn from_file(name: &str, source: &str) -> (Result<Functions, FunctionError>, tem
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_value_makes_the_round_trip() {
     let conn = Connection::open_in_memory().expect("memory");
     conn.execute_batch("CREATE TABLE v (v)").expect("a table");
@@ -213,6 +214,7 @@ fn every_value_makes_the_round_trip() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn other_results_become_sql_values_or_name_their_type() {
     let python = "def r(n): return [True, [1, '\u{e9}'], {'b': None}, float('nan'), 2**63, {1}][n]";
     let javascript =
@@ -233,6 +235,7 @@ fn other_results_become_sql_values_or_name_their_type() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_import_does_not_replace_a_built_in_function() {
     let source = "from dataclasses import replace\nfrom os.path import basename\n\
                   def lower(text): return text.casefold()";

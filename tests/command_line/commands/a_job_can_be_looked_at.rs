@@ -25,6 +25,7 @@ fn program(folder: &Scene) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_page_and_its_numbers_are_served_while_it_runs() {
     let folder = Scene::with_rows(ROWS);
     // Free, as far as anybody can know.

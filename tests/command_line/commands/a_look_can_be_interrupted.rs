@@ -54,6 +54,7 @@ fn command(args: &[&str]) -> Command {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_long_scan_ends() {
     let folder = slow();
     let (m, t, u) = (folder.arg("m.toml"), folder.arg("t.db"), folder.arg("u.db"));
@@ -83,6 +84,7 @@ fn deltas_that_do_not_come_are_no_longer_waited_for() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_last_proof_ends_and_the_same_command_continues() {
     for command_name in ["run", "close"] {
         let folder = slow();
@@ -97,6 +99,7 @@ fn a_last_proof_ends_and_the_same_command_continues() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_plan_of_a_sql_file_ends() {
     let folder = Scene::with_rows(2000);
     // A plan stops sampling after two seconds, but not within a row.

@@ -25,6 +25,7 @@ fn schema(folder: &Scene) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn everybody_who_waits_gets_the_same_failure() {
     let folder = folder(30_000, "");
     let before = schema(&folder);
@@ -76,6 +77,7 @@ fn the_file_may_say_to_keep_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_users_wrote_into_the_column_stays() {
     let folder = folder(20_000, "");
     // The run does not reach the failing row until `tune` raises this limit.

@@ -133,6 +133,7 @@ fn ctrl_c_leaves_a_folder_that_is_continued() {
 
 /// With 200 MiB of address space; the values alone have 240 MB.
 #[test]
+#[ignore = "slow"]
 fn needs_little_memory_however_slow_the_reader() {
     let folder = Scene::with_rows(1_200);
     folder.write(

@@ -84,6 +84,7 @@ fn as_many_cells_as_fit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn as_many_numbers_in_texts_as_fit() {
     let mut rows = Rows::new(1);
     for i in 0..ROWS_MAX {
@@ -94,6 +95,7 @@ fn as_many_numbers_in_texts_as_fit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn texts_that_share_almost_everything() {
     let mut rows = Rows::new(1);
     let long = "x".repeat(60_000);
@@ -105,6 +107,7 @@ fn texts_that_share_almost_everything() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bytes_that_nothing_compresses() {
     let mut state = 1_u64;
     let mut noise = || {

@@ -96,17 +96,20 @@ fn check(rows: u32, bytes: u32) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn of_eight_kilobytes() {
     check(8000, 8192);
 }
 
 #[test]
+#[ignore = "slow"]
 fn of_a_megabyte() {
     check(40, 1 << 20);
 }
 
 /// They take few bytes in a segment, and many in memory.
 #[test]
+#[ignore = "slow"]
 fn that_compress_to_nothing() {
     let folder = Scene::with_rows(300);
     let text = crate::scene::MIGRATION.replace("'l-' || a", "hex(zeroblob(524288 + a))");
@@ -127,6 +130,7 @@ fn that_compress_to_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_value_as_large_as_a_delta_holds_is_shipped_and_a_larger_one_is_named() {
     let folder = Scene::with_rows(5);
     // 16 MiB, less 16 bytes for each of the key and the value, and "l-".

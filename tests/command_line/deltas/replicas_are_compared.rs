@@ -48,6 +48,7 @@ fn a_digest_is_one_small_object_with_or_without_json() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn forty_changes_fit_too() {
     let folder = Scene::with_rows(1000);
     let change = |i| {

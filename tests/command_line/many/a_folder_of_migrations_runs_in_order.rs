@@ -85,6 +85,7 @@ fn an_id_is_not_taken_for_a_folder_of_the_same_name() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sql_files_of_other_tools_run_once_on_each_database() {
     // With the default limit, the load of the machine decides whether the files fit one transaction.
     check_files_of_other_tools("60s", false);

@@ -133,6 +133,7 @@ fn pause_and_stop_hold_for_databases_that_the_run_has_not_reached() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn follow_needs_few_descriptors_and_takes_in_new_databases() {
     let tenants = Tenants::new(30, 3);
     let is_complete = |name: &str| {

@@ -78,6 +78,7 @@ fn a_second_run_says_who_is_at_it_and_how_far() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn who_waits_hears_of_the_proof() {
     let folder = Scene::with_rows(ROWS / 2);
     let running = slow_run(&folder);
@@ -99,6 +100,7 @@ fn a_killed_run_is_taken_over_at_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_follower_is_running_and_proven() {
     let folder = Scene::with_rows(100);
     let running = folder.start("run", &["--follow", "--json"]);

@@ -20,6 +20,7 @@ fn interrupted(running: Running) -> Output {
 }
 
 #[test]
+#[ignore = "slow"]
 fn before_its_first_write_and_between_batches() {
     let folder = Scene::with_rows(20_000);
     let other = folder.conn();

@@ -79,6 +79,7 @@ fn a_stopped_runner_is_replaced_beside_long_reads() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn they_return_the_verdict_of_the_runner() {
     let folder = Scene::with_rows(ROWS);
     let runner = slow_run(&folder);
@@ -140,6 +141,7 @@ fn a_runner_that_was_stopped_past_its_lease_writes_nothing_more() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_runner_that_writes_nothing_for_long_keeps_its_lease() {
     with_enough_time("the runner keeps its lease", keeps_lease_of);
 }
@@ -167,6 +169,7 @@ fn keeps_lease_of(seconds: u32) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_signal_ends_one_and_stop_ends_all() {
     let folder = Scene::with_rows(ROWS);
     let runner = slow_run(&folder);
@@ -185,6 +188,7 @@ fn a_signal_ends_one_and_stop_ends_all() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn who_wants_more_goes_on_after_the_runner() {
     let folder = Scene::with_rows(ROWS / 4);
     let runner = slow_run(&folder);

@@ -34,6 +34,7 @@ fn confined(folder: &Scene, command: &str) -> Output {
 }
 
 #[test]
+#[ignore = "slow"]
 fn they_are_beside_the_database_and_have_no_name() {
     for variable in ["", "TMPDIR=$here/small"] {
         let folder = folder();

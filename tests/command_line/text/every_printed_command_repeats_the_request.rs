@@ -36,6 +36,7 @@ fn folder() -> Scene {
 }
 
 #[test]
+#[ignore = "slow"]
 fn whoever_prints_it_a_stopped_prepare_continues_to_prepare() {
     for (name, flags) in [("m.sql", "--prepare"), ("deploy", "--together --prepare")] {
         for witness in ["", "status --db t.db", "doctor --db t.db", "status --db ../t.db"] {
@@ -108,6 +109,7 @@ fn stop_and_wait_continue_the_request_of_the_other_process() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn undo_takes_the_way_down_and_the_next_run_is_the_same_again() {
     for run in ["deploy", "one", "m.sql"] {
         let folder = folder();
@@ -167,6 +169,7 @@ fn a_remedy_continues_the_other_migration_as_it_was_started() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_toml_file_keeps_its_flags_and_other_commands_keep_the_functions() {
     let folder = folder();
     let stopped =

@@ -48,6 +48,7 @@ fn run(command: &[String], file: &str) -> crate::scene::Output {
 }
 
 #[test]
+#[ignore = "slow"]
 fn whatever_it_is_called() {
     let folder = scene();
     let open = folder.conn();

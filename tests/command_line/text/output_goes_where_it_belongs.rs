@@ -3,6 +3,7 @@
 use crate::scene::{Scene, call};
 
 #[test]
+#[ignore = "slow"]
 fn progress_is_lines_where_there_is_no_terminal() {
     let folder = Scene::with_rows(3000);
     let slow = ["--json", "--rows-per-second", "1000", "--batch-rows-max", "100"];

@@ -3,6 +3,7 @@
 use crate::scene::Scene;
 
 #[test]
+#[ignore = "slow"]
 fn in_place_and_in_a_cut_over() {
     for (way, word) in [("--in-place", "filling"), ("--atomic", "copying")] {
         let folder = Scene::with_rows(1000);

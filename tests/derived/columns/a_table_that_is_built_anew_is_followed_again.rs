@@ -80,6 +80,7 @@ fn when_one_trigger_was_dropped_or_rewritten() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn at_every_commit_of_a_run() {
     for at in 1.. {
         let (db, job) = database();

@@ -72,6 +72,7 @@ fn of_a_number_column() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn of_an_expression() {
     check("", "coalesce(src, 9007199254740993)");
     check("", "src || ''");

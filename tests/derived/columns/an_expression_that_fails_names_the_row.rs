@@ -26,6 +26,7 @@ const WRONG: &str = "SELECT count(*) FROM t WHERE target IS NOT
     CASE WHEN json_valid(src) THEN json_extract(src, '$.x') END";
 
 #[test]
+#[ignore = "slow"]
 fn it_stops_the_run_and_repairing_the_row_is_the_remedy() {
     for value in [VALUE, EXPENSIVE] {
         let (db, mut job) = database(value, "");

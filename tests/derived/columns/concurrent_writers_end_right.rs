@@ -268,31 +268,37 @@ fn on_a_plain_table_while_the_writer_evaluates() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn on_a_plain_table_while_readers_evaluate() {
     plain(EXPENSIVE, |job, connect| check(job, connect, "readers"));
 }
 
 #[test]
+#[ignore = "slow"]
 fn on_a_replicated_table_while_the_writer_evaluates() {
     replicated("'v-' || src", |job, connect| check(job, connect, "writer"));
 }
 
 #[test]
+#[ignore = "slow"]
 fn on_a_replicated_table_while_readers_evaluate() {
     replicated(EXPENSIVE, |job, connect| check(job, connect, "readers"));
 }
 
 #[test]
+#[ignore = "slow"]
 fn on_a_plain_table_while_deltas_are_shipped() {
     plain("'v-' || src", check_shipping);
 }
 
 #[test]
+#[ignore = "slow"]
 fn on_a_plain_table_while_readers_evaluate_and_deltas_are_shipped() {
     plain(EXPENSIVE, check_shipping);
 }
 
 #[test]
+#[ignore = "slow"]
 fn on_a_replicated_table_while_deltas_are_shipped() {
     replicated("'v-' || src", check_shipping);
 }

@@ -286,6 +286,7 @@ fn integer() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn integer_negative_sparse_and_at_both_ends() {
     check(&Kind::new("CREATE TABLE t (id INTEGER PRIMARY KEY, src, mark INT)", &["id"], |i| {
         vec![match i {
@@ -321,6 +322,7 @@ fn text_key_that_is_no_utf_8() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn blob_key() {
     check(&Kind::new("CREATE TABLE t (id BLOB PRIMARY KEY, src, mark INT)", &["id"], |i| {
         vec![format!("x'00{:06x}ff'", i)]
@@ -340,6 +342,7 @@ fn untyped_key_of_every_storage_class() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn real_key() {
     check(&Kind::new("CREATE TABLE t (id REAL PRIMARY KEY, src, mark INT)", &["id"], |i| {
         vec![format!("{i}.25")]
@@ -347,6 +350,7 @@ fn real_key() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn composite_rowid_key() {
     check(&Kind::new(
         "CREATE TABLE t (a INT, b TEXT, src, mark INT, PRIMARY KEY (a, b))",
@@ -365,6 +369,7 @@ fn composite_key_with_nulls_in_one_column() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn descending_integer_that_is_no_rowid() {
     check(&Kind::new(
         "CREATE TABLE t (id INTEGER PRIMARY KEY DESC, src, mark INT)",
@@ -392,6 +397,7 @@ fn without_rowid_by_an_integer() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_rowid_composite() {
     check(&Kind::new(
         "CREATE TABLE t (a INT, b TEXT, src, mark INT, PRIMARY KEY (a, b)) WITHOUT ROWID",
@@ -410,6 +416,7 @@ fn without_rowid_descending() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_rowid_mixed_directions() {
     check(&Kind::new(
         "CREATE TABLE t (a INT, b TEXT, c INT, src, mark INT, PRIMARY KEY (a, b DESC, c)) \
@@ -447,6 +454,7 @@ fn nocase_key_without_rowid() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rtrim_key() {
     check(&Kind::new(
         "CREATE TABLE t (id TEXT COLLATE RTRIM, n INT, src, mark INT, PRIMARY KEY (n, id)) \
@@ -460,6 +468,7 @@ fn rtrim_key() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_a_unique_not_null_column() {
     check(&Kind::new("CREATE TABLE t (src, id TEXT NOT NULL UNIQUE, mark INT)", &["id"], |i| {
         vec![text(i)]
@@ -467,6 +476,7 @@ fn only_a_unique_not_null_column() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn names_that_are_quoted_unicode_or_keywords() {
     let mut kind = Kind::new(
         "CREATE TABLE \"gr\"\"öße 'x' [select]\" (\"gr\"\"oup\" INT, \"wert; --\" TEXT, \
@@ -480,6 +490,7 @@ fn names_that_are_quoted_unicode_or_keywords() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn names_of_the_rowid_that_are_columns() {
     check(&Kind::new(
         "CREATE TABLE t (rowid TEXT, oid INT, src, mark INT, PRIMARY KEY (rowid))",
@@ -500,6 +511,7 @@ fn strict() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn strict_any() {
     let mut kind =
         Kind::new("CREATE TABLE t (id ANY PRIMARY KEY, src ANY, mark INT) STRICT", &["id"], |i| {
@@ -512,6 +524,7 @@ fn strict_any() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn foreign_keys_to_and_from_the_table() {
     let kind = Kind::new(
         "PRAGMA foreign_keys = ON;
@@ -527,6 +540,7 @@ fn foreign_keys_to_and_from_the_table() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn partial_and_expression_indexes() {
     check(&Kind::new(
         "CREATE TABLE t (id TEXT PRIMARY KEY, src, mark INT);
@@ -539,6 +553,7 @@ fn partial_and_expression_indexes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn generated_columns_beside_and_as_the_source() {
     let mut kind = Kind::new(
         "CREATE TABLE t (id INTEGER PRIMARY KEY, src, mark INT,
@@ -552,6 +567,7 @@ fn generated_columns_beside_and_as_the_source() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_value_of_the_key_itself() {
     let mut kind = Kind::new("CREATE TABLE t (id TEXT PRIMARY KEY, src, mark INT)", &["id"], |i| {
         vec![text(i)]
@@ -561,6 +577,7 @@ fn a_value_of_the_key_itself() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_source_that_is_null_on_some_rows() {
     let mut kind =
         Kind::new("CREATE TABLE t (id INTEGER PRIMARY KEY, src, mark INT)", &["id"], |i| {

@@ -445,6 +445,7 @@ proptest! {
     #![proptest_config(cases(64))]
 
     #[test]
+    #[ignore = "slow"]
     fn on_a_plain_table(schema in schema(), ops in proptest::collection::vec(op(), 1..50)) {
         plain_history(schema, &ops)?;
     }

@@ -114,6 +114,7 @@ fn assert_same(ours: &PlainDb, theirs: &Path, columns: &[Column]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn as_a_plain_update_does() {
     for (name, schema) in APPLICATIONS {
         let db = plain_db("");

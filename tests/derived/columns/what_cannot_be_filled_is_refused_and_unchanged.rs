@@ -174,6 +174,7 @@ fn a_truncated_file() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_file_whose_journal_cannot_be_a_wal() {
     let (folder, path) = database(SCHEMA);
     let other = Connection::open(&path).unwrap();

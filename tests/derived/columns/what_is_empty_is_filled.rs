@@ -41,6 +41,7 @@ fn the_default_of_an_added_column() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn in_every_type_and_kind_of_table() {
     let types = [
         ("TEXT", "('a' || 1)"),

@@ -53,6 +53,7 @@ fn by_close() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn and_no_success_is_said_before() {
     for commits in 1..12 {
         let (db, mut job) = database();

@@ -24,6 +24,7 @@ fn slow(factor: u32) -> PlainDb {
 }
 
 #[test]
+#[ignore = "slow"]
 fn those_who_wait_get_its_proof() {
     with_enough_time("the build takes longer than a lease period", |factor| {
         build_by_three(&slow(factor)) > 1.0
@@ -79,6 +80,7 @@ impl Monitor for Signal {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_signal_ends_it_with_nothing_written() {
     let db = slow(1);
     let job = Job::new(db.db(), index(REST));

@@ -39,6 +39,7 @@ const INDEXES: [(&str, i64); 10] = [
 ];
 
 #[test]
+#[ignore = "slow"]
 fn on_every_key() {
     for table in TABLES {
         for (rest, entries) in INDEXES {

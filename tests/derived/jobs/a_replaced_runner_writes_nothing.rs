@@ -17,7 +17,7 @@ fn job(case: Case, db: &Path) -> Job {
     job
 }
 
-for_kinds!(run: all);
+for_kinds!(run: column = DERIVED => slow_if_replicated, set = Kind::Set => slow_if_replicated, index = Kind::Index);
 fn run(case: Case) {
     steal_everywhere(case.pick(8, 8, 5), &|db| drop(case.table(db, 40)), &|db, monitor| {
         let Job { migration, options, .. } = job(case, db);
@@ -30,7 +30,7 @@ fn replicate() {
     run(Case::new(Kind::Column("replicate"), true));
 }
 
-for_kinds!(what_follows_a_run: all);
+for_kinds!(what_follows_a_run: column = DERIVED => slow_if_replicated, set = Kind::Set => slow, index = Kind::Index);
 fn what_follows_a_run(case: Case) {
     let open = |db: &Path| {
         let client = case.table(db, 40);
@@ -49,7 +49,7 @@ fn what_follows_a_run(case: Case) {
     });
 }
 
-for_kinds!(the_reverting_of_what_fails: values);
+for_kinds!(the_reverting_of_what_fails: column = DERIVED => slow_if_replicated, set = Kind::Set => slow_if_replicated);
 fn the_reverting_of_what_fails(case: Case) {
     // In the second range of the fill, so that there are values to take back.
     let broken = |db: &Path| {
@@ -71,7 +71,7 @@ fn the_reverting_of_what_fails(case: Case) {
     });
 }
 
-for_kinds!(apply: values);
+for_kinds!(apply: column = DERIVED => slow_if_replicated, set = Kind::Set => slow_if_replicated);
 fn apply(case: Case) {
     let folder = tempfile::tempdir().unwrap();
     let (source, deltas) = (job(case, &folder.path().join("t.db")), folder.path().join("deltas"));

@@ -51,11 +51,13 @@ fn run(db: &PlainDb, job: &Job, monitor: &AfterCommit<'_>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_column_is_added() {
     at_every_commit("", "ALTER TABLE t ADD COLUMN more{at} INT", run);
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_index_is_created() {
     at_every_commit("", "CREATE INDEX more ON t (src)", run);
 }
@@ -66,11 +68,13 @@ fn rows_are_renumbered() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rows_are_renumbered_while_older_values_are_read() {
     at_every_commit(", target TEXT", "VACUUM", run);
 }
 
 #[test]
+#[ignore = "slow"]
 fn rows_are_renumbered_and_noted() {
     let sql = "UPDATE t SET src = 'new' WHERE id < 'k3'; DELETE FROM t WHERE id > 'k9'; VACUUM";
     at_every_commit("", sql, |db, job, monitor| {
@@ -81,6 +85,7 @@ fn rows_are_renumbered_and_noted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rows_are_renumbered_during_a_rollback() {
     at_every_commit("", "VACUUM", |db, job, monitor| {
         job.run();
@@ -132,6 +137,7 @@ fn the_table_is_altered_beyond_recognition() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn notes_during_a_rollback_leave_nothing_of_ours() {
     let sql =
         "UPDATE t SET src = 'new' WHERE id < 'k3'; UPDATE t SET id = 'z' || id WHERE id > 'k8'";

@@ -229,6 +229,7 @@ fn the_wal_stays_below_its_limit() {
 
 /// Rows of a megabyte, whose values are small, large, and large and dear.
 #[test]
+#[ignore = "slow"]
 fn the_wal_stays_below_its_limit_whatever_a_row_weighs() {
     for value in ["substr(body, 1, 5)", "body || 'x'", "length(replace(hex(body), '3', 'three'))"] {
         let db = plain_db(

@@ -16,6 +16,7 @@ use crate::watch::AfterCommit;
 const ROWS: u64 = 400;
 
 #[test]
+#[ignore = "slow"]
 fn and_no_row_is_written_without_it() {
     let db = plain_db(&format!(
         "CREATE TABLE t (id INTEGER PRIMARY KEY, src TEXT);

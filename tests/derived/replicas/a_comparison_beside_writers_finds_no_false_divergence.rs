@@ -40,6 +40,7 @@ fn write(job: &Job, done: &AtomicBool, allowed: &AtomicUsize, written: &AtomicUs
 }
 
 #[test]
+#[ignore = "slow"]
 fn on_a_table_that_is_walked_by_rowid() {
     let schema = format!(
         "CREATE TABLE t (n INT, id TEXT PRIMARY KEY, src TEXT);

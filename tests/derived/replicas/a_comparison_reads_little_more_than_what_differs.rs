@@ -77,6 +77,7 @@ fn rows(insert: &str, from: u64, to: u64) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn of_integer_keys() {
     let pair = Pair::new(INTEGER, "(id, src) SELECT i * 100000, 'src ' || i");
     pair.check(0, 2 * ROWS);
@@ -93,6 +94,7 @@ fn of_integer_keys() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn of_composite_keys_without_a_rowid() {
     let insert = "(id, part, src) SELECT iif(i % 2, 'k', 'K') || (i / 100), i % 100, 'src ' || i";
     let pair = Pair::new(PAIR, insert);
@@ -106,6 +108,7 @@ fn of_composite_keys_without_a_rowid() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn of_text_keys_that_are_stored_elsewhere() {
     let pair = Pair::new(TEXT, "(id, src) SELECT 'key ' || i, 'src ' || i");
     pair.check(0, 2 * ROWS);

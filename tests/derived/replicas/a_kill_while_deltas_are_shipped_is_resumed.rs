@@ -76,13 +76,14 @@ fn run_killed_everywhere(case: Case, tables: &[&str], close: bool, half: bool, l
     });
 }
 
-for_kinds!(run: values);
+for_kinds!(run: column = DERIVED => slow, set = Kind::Set => slow);
 fn run(case: Case) {
     let key = if case.crsqlite { case.key } else { "INTEGER" };
     run_killed_everywhere(Case { key, ..case }, &["t"], case.crsqlite, false, 30);
 }
 
 #[test]
+#[ignore = "slow"]
 fn run_of_two_changes_of_tables_with_text_keys() {
     for kind in [DERIVED, Kind::Set] {
         run_killed_everywhere(
@@ -95,7 +96,7 @@ fn run_of_two_changes_of_tables_with_text_keys() {
     }
 }
 
-for_kinds!(run_beside_users: values);
+for_kinds!(run_beside_users: column = DERIVED => slow, set = Kind::Set => slow);
 fn run_beside_users(case: Case) {
     run_killed_everywhere(Case { key: "TEXT", ..case }, &["t"], case.crsqlite, true, 20);
     if !case.crsqlite {
@@ -122,7 +123,7 @@ fn ship_with_rows_again(case: Case, db: &Path, dir: &Path) {
     assert!(again >= 8, "premise: {again} rows come again");
 }
 
-for_kinds!(apply: values);
+for_kinds!(apply: column = DERIVED => slow, set = Kind::Set => slow);
 /// To a replica that lacks some rows. Of a column it has users' values, and NULLs at version 1, which an
 /// insert stamps; of a set it lacks the old form.
 fn apply(case: Case) {
@@ -173,6 +174,7 @@ fn apply(case: Case) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn export() {
     for kind in [DERIVED, Kind::Set] {
         let case = Case { kind, crsqlite: false, key: "INTEGER" };

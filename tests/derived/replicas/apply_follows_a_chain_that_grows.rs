@@ -25,6 +25,7 @@ fn rows(from: u32, to: u32) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn into_a_plain_table() {
     let migration = one_column("t", "target", "TEXT", "'v-' || src", "strategy = 'derive'");
     let a = plain_db(&format!("{TABLE}{}", rows(1, 400_000)));

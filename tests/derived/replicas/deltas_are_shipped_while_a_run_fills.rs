@@ -74,6 +74,7 @@ fn the_chain_is_that_of_an_export_for_every_kind_of_key() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn large_values_are_shipped_a_few_at_a_time() {
     let db = database(INTEGER, 40);
     let value = "'v-' || src || hex(zeroblob(1000000))";
@@ -283,6 +284,7 @@ fn a_sink_that_takes_nothing_does_not_keep_a_job_from_being_stopped() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_job_can_be_stopped_while_its_sink_blocks() {
     let db = database(INTEGER, 500);
     let job = job(&db);

@@ -94,6 +94,7 @@ impl Shipment {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_page_is_written_about_once() {
     const ROWS: u32 = 8000;
     for (at, shape) in SHAPES.into_iter().enumerate() {
@@ -142,6 +143,7 @@ fn write_as_application(choice: u64, n: u64, crsqlite: bool, has_rowid: bool) ->
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_writes_between_the_look_up_and_the_store_are_respected() {
     const ROWS: u32 = 200;
     for seed in 0..if is_long_run() { 400 } else { 20_u64 } {

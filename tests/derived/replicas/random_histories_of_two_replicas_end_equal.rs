@@ -164,6 +164,7 @@ proptest! {
     })]
 
     #[test]
+    #[ignore = "slow"]
     fn in_any_order(exists: bool, events in proptest::collection::vec(event(), 1..40)) {
         replicated_history(exists, &events)?;
     }

@@ -244,6 +244,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
+    #[ignore = "slow"]
     fn by_an_integer_key(
         events in proptest::collection::vec((1..=KEYS + 5, event(), any::<u8>()), 0..25),
     ) {
@@ -251,6 +252,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn by_a_text_key(
         events in proptest::collection::vec((1..=KEYS + 5, event(), any::<u8>()), 0..25),
     ) {

@@ -326,6 +326,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 60, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "slow"]
     fn of_one_plain_database(
         form in prop::sample::select(&FORMS[..]),
         ops in prop::collection::vec(op(), 0..30),

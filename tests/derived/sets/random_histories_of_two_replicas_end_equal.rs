@@ -140,6 +140,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 24, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "slow"]
     fn of_old_and_new_clients(events in prop::collection::vec((any::<bool>(), event()), 0..24)) {
         history(&events)?;
     }

@@ -75,6 +75,7 @@ fn all_adds(conn: &Connection) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_format_with_every_key() {
     for (declaration, names, expressions) in KEYS {
         for (format, old) in FORMS {

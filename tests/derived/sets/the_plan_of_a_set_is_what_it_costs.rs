@@ -34,6 +34,7 @@ fn used(conn: &rusqlite::Connection) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn disk_and_elements_of_a_plain_table() {
     let forms = [
         ("id INTEGER PRIMARY KEY", "i", "json_array('tag' || (i % 50), 'x' || (i % 7), i % 3)"),

@@ -9,6 +9,7 @@ use crate::common::scene::Scene;
 use crate::common::watch::AfterCommit;
 
 #[test]
+#[ignore = "slow"]
 fn large_rows_after_small_ones_keep_the_wal_small() {
     for sql in
         ["ALTER TABLE t DROP n", "UPDATE t SET n = 'longer'", "CREATE TABLE u AS SELECT * FROM t"]
@@ -84,6 +85,7 @@ fn a_cascade_above_the_limit_is_cut_over_and_rolled_back() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cascade_needs_the_lock_if_its_cut_over_cannot_catch_up() {
     let folder = with_children();
     folder.write("m.sql", "DELETE FROM t WHERE id = 7");
@@ -150,6 +152,7 @@ fn with_virtual_table(module: &str) -> Scene {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_statement_on_a_virtual_table_continues_from_its_checkpoint() {
     for (module, sql) in [
         ("fts5", "UPDATE v SET b = b + 1"),

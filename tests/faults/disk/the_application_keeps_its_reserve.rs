@@ -29,6 +29,7 @@ pub fn on_volume(folder: &Scene, free_kib: u32, commands: &str) -> Output {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_run_stops_and_continues() {
     let attaches = "ATTACH '../t.db' AS old; CREATE TABLE u AS SELECT * FROM old.t";
     for (sql, flags, code, result) in [
@@ -67,6 +68,7 @@ fn a_copy_that_loses_most_bytes_is_not_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn repeating_a_stopped_run_does_not_use_up_the_reserve() {
     let run = "dotfill run m.sql --db t.db --in-place --disk-reserve 3MiB";
     let commands = format!("for try in $(seq 12); do {run} && exit 9; done; test $(free) -ge 3072");
@@ -74,6 +76,7 @@ fn repeating_a_stopped_run_does_not_use_up_the_reserve() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_default_reserve_stops_only_a_job_that_would_take_much_of_the_rest() {
     // The volume's default reserve is 4 MiB.
     let small = "CREATE TABLE u AS SELECT a FROM t WHERE id <= 300; CREATE INDEX t_a ON t (substr(a, 1, 9))";
@@ -91,6 +94,7 @@ fn the_default_reserve_stops_only_a_job_that_would_take_much_of_the_rest() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_export_stops_and_continues() {
     let folder = folder("");
     folder.run("run", &[]).expect(0);
@@ -100,6 +104,7 @@ fn an_export_stops_and_continues() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_long_read_does_not_let_the_wal_take_the_reserve() {
     let run = "dotfill run m.sql --db t.db --in-place --no-undo --disk-reserve 3MiB";
     let commands = format!("sqlite3 t.db 'BEGIN; SELECT count(*) FROM t' '.system {run}'");
@@ -124,6 +129,7 @@ fn space_can_be_regained_below_the_reserve() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_full_disk_is_blamed_on_no_row_and_no_hardware() {
     for free_kib in [0, 2000] {
         let folder = folder("UPDATE t SET a = a || 'x'");
@@ -134,6 +140,7 @@ fn a_full_disk_is_blamed_on_no_row_and_no_hardware() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_plan_counts_the_rows_that_are_stored() {
     for (sql, flags, mib) in [
         ("CREATE TABLE u AS SELECT * FROM t", "", 12..24),
@@ -168,6 +175,7 @@ fn vacuum_runs_alone_and_names_the_undo_log() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_purge_continues_in_place_if_the_disk_fills_during_its_copy() {
     let folder = folder("DELETE FROM hits WHERE id <= 15000");
     let tables = "CREATE TABLE hold AS SELECT 1; CREATE TABLE hits (id INTEGER PRIMARY KEY, path);

@@ -41,6 +41,7 @@ const MOSTLY_ONE: &str = "iif(id % 5, 77, id)";
 const ONE_PARENT: &str = "DELETE FROM t WHERE id = 77";
 
 #[test]
+#[ignore = "slow"]
 fn one_transaction_fits_into_the_estimate_and_not_into_much_less() {
     let trigger = "; CREATE TRIGGER tidy AFTER DELETE ON t BEGIN DELETE FROM child WHERE parent = old.id; END";
     for (setup, sql) in [
@@ -65,6 +66,7 @@ fn one_transaction_fits_into_the_estimate_and_not_into_much_less() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_undo_log_includes_descendants() {
     let grandchildren = children("REFERENCES middle ON DELETE CASCADE", "id % 2")
         + "; CREATE TABLE middle (id INTEGER PRIMARY KEY, parent INTEGER UNIQUE REFERENCES t ON DELETE CASCADE);
@@ -93,6 +95,7 @@ fn the_undo_log_includes_descendants() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_copy_is_as_large_as_planned() {
     let large = |which: &str| {
         format!("ALTER TABLE t ADD n; UPDATE t SET a = zeroblob(200000) WHERE {which}")
@@ -166,6 +169,7 @@ fn rows_from_an_attached_database_count_in_the_file_and_in_the_wal() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_slow_query_is_scaled_to_all_its_rows() {
     let sql = "INSERT INTO u SELECT length(hex(zeroblob(1e6 + id))) FROM t GROUP BY id";
     let plan = result(&folder("CREATE TABLE u (n)", sql), "plan");

@@ -118,6 +118,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn what_comes_again_changes_nothing(steps in steps(), again in any::<prop::sample::Index>()) {
         let once = run(&steps);
         let mut twice = steps.clone();

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use crate::admit::projects::{Projects, json_of, lines, new_add, old_add};
 
 #[test]
+#[ignore = "slow"]
 fn a_file_and_the_same_file_again() {
     let projects = Projects::new(Mode::ReadNewWriteNew, "translate");
     let many: Vec<_> =

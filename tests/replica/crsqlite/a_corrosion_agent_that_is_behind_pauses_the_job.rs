@@ -61,12 +61,14 @@ fn assert_waits(name: &str, migration: &str, node: &Replica) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn run_waits() {
     let (node, migration) = node();
     assert_waits("run", &migration, &node);
 }
 
 #[test]
+#[ignore = "slow"]
 fn close_waits() {
     let (node, migration) = node();
     run(&migration, &node);
@@ -75,6 +77,7 @@ fn close_waits() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rollback_waits() {
     let (node, migration) = node();
     run(&migration, &node);

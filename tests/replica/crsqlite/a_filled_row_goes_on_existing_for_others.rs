@@ -64,6 +64,7 @@ impl Fleet {
 }
 
 #[test]
+#[ignore = "slow"]
 fn that_was_inserted_by_a_client_that_does_not_know_the_column() {
     // Who fills before the row reaches the replica that was off, and who passes it on.
     for (fillers, from) in [(vec![0], 0), (vec![0, 1], 1), (vec![1], 1), (vec![0, 1], 0)] {

@@ -9,6 +9,7 @@ const TRIGGERS: &str = "SELECT CAST(count(*) AS TEXT) FROM sqlite_schema \
                         WHERE type = 'trigger' AND sql LIKE '%rule format%'";
 
 #[test]
+#[ignore = "slow"]
 fn no_node_closes_before_all_have_derived_the_last_rows() {
     let scene = Fleet::new();
     let _services = scene.start(COLUMN);
@@ -33,6 +34,7 @@ fn no_node_closes_before_all_have_derived_the_last_rows() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_publication_waits_for_every_node_and_moves_to_another_one() {
     let scene = Fleet::new();
     let [a, b] = scene.start(COLUMN);
@@ -68,6 +70,7 @@ fn a_publication_waits_for_every_node_and_moves_to_another_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_changed_source_is_a_warning_and_a_late_row_needs_anyway() {
     for is_late in [false, true] {
         let scene = Fleet::new();
@@ -87,6 +90,7 @@ fn a_changed_source_is_a_warning_and_a_late_row_needs_anyway() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_finished_order_is_repeated_if_a_value_lacks_its_record() {
     let scene = Fleet::new();
     let _services = scene.start(COLUMN);

@@ -32,6 +32,7 @@ fn send_where(from: &Replica, to: &Replica, is_sent: impl Fn(&ChangeRecord) -> b
 }
 
 #[test]
+#[ignore = "slow"]
 fn closing_waits_for_rows_in_flight_and_reports_late_ones() {
     let scene = Fleet::new();
     let [a, b] = &scene.nodes;
@@ -69,6 +70,7 @@ fn closing_waits_for_rows_in_flight_and_reports_late_ones() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_update_that_overtakes_its_insert_is_no_late_row() {
     let scene = Fleet::new();
     let [a, b] = &scene.nodes;
@@ -95,6 +97,7 @@ fn an_update_that_overtakes_its_insert_is_no_late_row() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_that_missed_a_removal_does_not_count_and_runs_the_corrected_file() {
     let scene = Fleet::new();
     let [_a, b] = scene.start(&COLUMN.replace("'o-'", "'wrong-'"));
@@ -118,6 +121,7 @@ fn a_node_that_missed_a_removal_does_not_count_and_runs_the_corrected_file() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_set_is_not_closed_midway_and_starts_clean_after_its_removal() {
     let scene = Fleet::new();
     let _services = scene.start(SET);
@@ -154,6 +158,7 @@ fn a_set_is_not_closed_midway_and_starts_clean_after_its_removal() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_epoch_closes_again_after_one_node_alone_went_back() {
     let scene = Fleet::new();
     let [_a, b] = scene.start(SET);
@@ -181,6 +186,7 @@ fn a_node_with_dirty_objects_is_verified_between_two_jobs_of_its_service() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_gate_that_was_overtaken_by_writes_of_the_new_form_is_tried_again() {
     let scene = Fleet::new();
     let [a, b] = &scene.nodes;
@@ -222,6 +228,7 @@ fn write_steadily(node: &Replica, name: &str, stop: &AtomicBool) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_gates_of_a_set_open_under_steady_writes() {
     let scene = Fleet::new();
     let _services = scene.start(SET);
@@ -251,6 +258,7 @@ fn the_gates_of_a_set_open_under_steady_writes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_real_divergence_is_called_that() {
     let scene = Fleet::new();
     let [a, b] = &scene.nodes;
@@ -274,6 +282,7 @@ fn only_real_divergence_is_called_that() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_failure_on_one_node_ends_the_command_with_its_reason() {
     let scene = Fleet::new();
     scene.nodes[1].execute_batch("CREATE TABLE lookup (id INTEGER PRIMARY KEY, app TEXT)").unwrap();
@@ -297,6 +306,7 @@ fn a_sql_file_is_refused_with_the_advice_to_run_it_on_one_node() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_first_format_is_read_and_a_later_one_is_refused() {
     let scene = Fleet::new();
     let a = &scene.nodes[0];

@@ -7,6 +7,7 @@ use crate::common::{Replica, dotfill, extension};
 use crate::crsqlite::fleet::{COLUMN, Fleet, SET, Service};
 
 #[test]
+#[ignore = "slow"]
 fn a_column_takes_one_order_to_start_and_one_to_end() {
     let scene = Fleet::new();
     let file = scene.folder.migration_file(COLUMN);
@@ -49,6 +50,7 @@ fn a_column_takes_one_order_to_start_and_one_to_end() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_set_goes_through_its_modes_with_one_order() {
     let scene = Fleet::new();
     let file = scene.folder.migration_file(SET);
@@ -80,6 +82,7 @@ fn a_set_goes_through_its_modes_with_one_order() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_that_is_gone_for_good_is_waited_for_no_more_and_counts_again_when_it_returns() {
     let scene = Fleet::new();
     let file = scene.folder.migration_file(SET);
@@ -105,6 +108,7 @@ fn a_node_that_is_gone_for_good_is_waited_for_no_more_and_counts_again_when_it_r
 }
 
 #[test]
+#[ignore = "slow"]
 fn named_objects_and_their_guards_are_alike_on_every_node() {
     let scene = Fleet::new();
     let a = &scene.nodes[0];

@@ -24,6 +24,7 @@ fn merge_from_sites(node: &Replica, sites: std::ops::Range<u8>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn closing_waits_for_one_write_among_many_sites_and_is_silent_afterwards() {
     let scene = Fleet::new();
     let [a, b] = &scene.nodes;
@@ -71,6 +72,7 @@ fn closing_waits_for_one_write_among_many_sites_and_is_silent_afterwards() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn five_nodes_close_an_epoch_briefly_and_refuse_a_node_that_is_too_old() {
     let scene = Fleet::new();
     let a = &scene.nodes[0];
@@ -129,6 +131,7 @@ fn a_large_fleet_is_summarised_with_the_nodes_that_it_waits_for() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_plan_counts_the_reports_within_a_factor_of_two() {
     let scene = Fleet::new();
     let a = &scene.nodes[0];

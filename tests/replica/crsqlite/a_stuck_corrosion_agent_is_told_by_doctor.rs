@@ -25,6 +25,7 @@ fn assert_says(finding: &Value, words: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stuck_versions_and_gaps() {
     let pair = Pair::with_clockless_column(DERIVE);
     corrosion_tables(&pair.a);

@@ -28,12 +28,14 @@ fn interrupted_under_the_lock(pair: &Pair, until: impl FnOnce()) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn while_it_follows() {
     let pair = Pair::filled(DERIVE);
     interrupted_under_the_lock(&pair, || {});
 }
 
 #[test]
+#[ignore = "slow"]
 fn while_it_waits_for_an_agent() {
     let pair = Pair::with_clockless_column(DERIVE);
     pair.both().into_iter().for_each(|replica| corrosion_tables(replica));

@@ -87,6 +87,7 @@ impl Old {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_replicas_of_0_16_derive_the_same_and_users_win() {
     let (a, b) = (Old::new("", "(1, 'a'), (2, 'b'), (3, 'c')"), Old::new("", "(4, 'd')"));
     let before = a.records();
@@ -124,6 +125,7 @@ fn two_replicas_of_0_16_derive_the_same_and_users_win() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_value_whose_site_is_null_is_a_users() {
     let old = Old::new(", owner TEXT", "(1, 'a', 'mine'), (2, 'b', NULL)");
     Connection::open(&old.db).unwrap().execute_batch(NULL_SITES).unwrap();
@@ -133,6 +135,7 @@ fn a_value_whose_site_is_null_is_a_users() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_writes_change_records_is_refused_on_0_16() {
     let old = Old::new("", "(1, 'a,b')");
     let replicate = DERIVE.replace("derive", "replicate");

@@ -7,6 +7,7 @@ use crate::crsqlite::scenario::{DERIVE, Pair, command, run};
 const ZONE: &str = "ALTER TABLE machines ADD COLUMN zone TEXT";
 
 #[test]
+#[ignore = "slow"]
 fn of_a_user_in_whatever_order_replicas_meet() {
     for (who, first) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
         let pair = Pair::filled(DERIVE);

@@ -47,6 +47,7 @@ fn settle(pair: &Pair) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn changes_are_in_flight_until_they_are_merged_and_drained() {
     let pair = Pair::filled(DERIVE);
     compare(&pair, 0, "equal");
@@ -76,6 +77,7 @@ fn changes_are_in_flight_until_they_are_merged_and_drained() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_users_write_is_in_flight_until_it_is_merged() {
     for toml in [DERIVE, NATIVE] {
         let pair = Pair::without_column(toml);
@@ -125,6 +127,7 @@ fn a_cell_of_ours_that_was_corrupted_is_a_divergence() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn also_when_both_are_closed_or_one_of_them() {
     let pair = Pair::filled(DERIVE);
     pair.a.run("UPDATE machines SET owner = 'mine' WHERE id = 3", []);

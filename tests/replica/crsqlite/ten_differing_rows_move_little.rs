@@ -90,6 +90,7 @@ fn repair(sound: &Replica, damaged: &Replica) -> Output {
 
 /// It derives for itself: what was shipped tells which rows, and what is there fills what is NULL.
 #[test]
+#[ignore = "slow"]
 fn to_a_replica_that_is_open() {
     let pair = pair();
     damage(&pair.b);
@@ -101,6 +102,7 @@ fn to_a_replica_that_is_open() {
 
 /// Nothing has to move where a replica derives: it is told to, and does.
 #[test]
+#[ignore = "slow"]
 fn or_nothing_at_all_where_it_derives_again() {
     let pair = pair();
     damage(&pair.b);
@@ -112,6 +114,7 @@ fn or_nothing_at_all_where_it_derives_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn to_a_replica_that_is_closed() {
     let pair = pair();
     command("close", &pair.migration, &pair.b).expect(0);
@@ -165,6 +168,7 @@ fn to_a_replica_that_cannot_derive() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn to_a_replica_that_was_fed() {
     let pair = pair();
     let fed = Replica::machines_with_owner();

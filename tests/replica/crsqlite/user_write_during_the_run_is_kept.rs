@@ -14,6 +14,7 @@ const WRITES_MIN: i64 = 300;
 const STRIDE: i64 = 7_919;
 
 #[test]
+#[ignore = "slow"]
 fn from_another_connection() {
     let (a, b) = (Replica::machines_with_owner(), Replica::machines_with_owner());
     a.insert_machines(u32::try_from(ROWS).unwrap());

@@ -42,6 +42,7 @@ fn closed(policy: &str) -> (Replica, Replica, Replica, SetMigration) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rows_come_go_and_change_no_more() {
     let (a, b, _, scene) = closed("reject");
     for sql in [
@@ -73,6 +74,7 @@ fn rows_come_go_and_change_no_more() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rows_that_arrive_are_decided_and_a_row_that_went_leaves_its_element() {
     for (policy, want) in [("translate", "a b c"), ("reject", "a b"), ("quarantine", "a b")] {
         let (a, b, old, scene) = closed(policy);
@@ -149,6 +151,7 @@ fn a_row_of_a_former_life_does_not_hide_a_later_write_of_its_element() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rows_that_arrive_long_after_their_objects_get_no_remove() {
     let (a, _, old, scene) = closed("translate");
     old.run(

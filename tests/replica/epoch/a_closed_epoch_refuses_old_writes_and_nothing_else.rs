@@ -98,6 +98,7 @@ fn after_a_refusal_the_connection_goes_on_and_what_it_writes_is_replicated() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_merge_is_never_refused_and_the_next_writes_are_replicated() {
     for policy in ["reject", "translate", "quarantine"] {
         let (a, b, scene) = closed(policy);

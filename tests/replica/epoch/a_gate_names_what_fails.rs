@@ -30,6 +30,7 @@ fn refused(output: Output, name: &str, words: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_condition_fails_with_its_evidence_and_then_holds() {
     let (a, b) = (projects(), projects());
     a.run("INSERT INTO projects VALUES ('P1', 'one', '[\"a\",\"b\"]'), ('P2', 'two', NULL)", []);

@@ -41,6 +41,7 @@ fn at(db: &Path, policy: &str, steps: usize, writes: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_step_forward() {
     for (step, mode) in STEPS.into_iter().enumerate() {
         let writes = if step < 3 { OPEN } else { CLOSED };
@@ -72,6 +73,7 @@ fn the_way_back() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_run_that_settles_old_writes() {
     for policy in ["translate", "reject", "quarantine"] {
         let prepare = |db: &Path| at(db, policy, 3, CLOSED);

@@ -16,6 +16,7 @@ fn recreate(replica: &Replica, list: Option<&str>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn in_every_mode_and_whatever_arrives_first() {
     let [a, b] = &with_one_project();
     let scene = SetMigration::new(&tags("reject"), &[a, b]);

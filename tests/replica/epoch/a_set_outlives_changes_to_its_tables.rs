@@ -38,6 +38,7 @@ fn finish(scene: &SetMigration, replica: &Replica) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_rollback_of_a_purge_restores_sets_on_every_replica() {
     let [a, b] = &with_one_project();
     let scene = SetMigration::new(&tags("reject"), &[a, b]);
@@ -209,6 +210,7 @@ fn assert_replace_ends_the_set(conn: &Connection, stage: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_replace_through_another_unique_key_ends_a_plain_set() {
     for (constraint, steps) in
         [(" UNIQUE)", 1), (" UNIQUE)", 4), ("); CREATE UNIQUE INDEX names ON projects (name)", 4)]
@@ -253,6 +255,7 @@ fn a_rebuilt_plain_table_watches_the_constraints_that_it_has_now() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_way_of_a_file_ends_a_plain_set_and_its_rollback_restores_it() {
     let delete = "DELETE FROM projects WHERE name = 'one' OR name GLOB 'other*';";
     let replace = "REPLACE INTO projects (id, name) SELECT id || '+', name FROM projects;";

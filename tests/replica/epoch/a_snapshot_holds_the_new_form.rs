@@ -68,6 +68,7 @@ fn everything(replica: &Replica) -> BTreeSet<(String, String)> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replicas_that_hold_the_same_write_the_same() {
     let (a, b) = (projects(), projects());
     a.execute_batch(ROWS).unwrap();

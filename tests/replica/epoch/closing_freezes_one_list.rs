@@ -17,6 +17,7 @@ fn writing_both(a: &Replica, b: &Replica) -> SetMigration {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_accepted_write_to_a_canary_counts() {
     let [a, b] = &with_one_project();
     let scene = writing_both(a, b);
@@ -31,6 +32,7 @@ fn an_accepted_write_to_a_canary_counts() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_remove_covers_a_write_of_both_forms() {
     let [a, b] = &with_one_project();
     let scene = writing_both(a, b);
@@ -45,6 +47,7 @@ fn one_remove_covers_a_write_of_both_forms() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn compaction_does_not_hide_a_translated_element() {
     let [a, b, laptop] = &with_one_project();
     let scene = SetMigration::new(&tags("translate"), &[a, b]);
@@ -81,6 +84,7 @@ fn a_replace_may_keep_a_guarded_list_but_not_clear_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_epoch_closes_again_after_one_replica_went_back() {
     let [a, b] = &with_one_project();
     let scene = SetMigration::new(&tags("reject"), &[a, b]);
@@ -92,6 +96,7 @@ fn the_epoch_closes_again_after_one_replica_went_back() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn after_a_step_back_an_old_client_can_remove_a_translated_element() {
     for (lists, want) in [
         (&[r#"["p","q"]"#][..], &["p", "q"][..]),

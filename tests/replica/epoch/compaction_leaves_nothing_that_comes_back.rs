@@ -16,6 +16,7 @@ fn resend(from: &Replica, to: &Replica) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_old_form_of_a_column_goes_without_a_change_record() {
     let (a, b, old) = (projects(), projects(), projects());
     for i in 1..=50 {

@@ -28,6 +28,7 @@ fn quarantine(verb: &str, replica: &Replica, id: &str) -> Output {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_waits_is_shown_after_a_replay_and_gone_after_a_drop() {
     for (verb, want) in [("replay", &["a", "c"][..]), ("drop", &["a"][..])] {
         let (a, b, scene) = arrived("quarantine");
@@ -53,6 +54,7 @@ fn what_waits_is_shown_after_a_replay_and_gone_after_a_drop() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_was_refused_for_good_comes_back_with_a_dot_of_its_own() {
     let (a, b, scene) = arrived("reject");
     assert_eq!(shown(&a, "P1"), ["a"]);

@@ -242,6 +242,7 @@ impl Life {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_whole_way_with_every_word() {
     let life = Life::new("quarantine");
     to_a_closed_epoch(&life);

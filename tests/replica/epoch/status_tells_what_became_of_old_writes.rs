@@ -28,6 +28,7 @@ fn events(replica: &Replica) -> Vec<(String, String)> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn by_policy_outcome_and_reason() {
     for policy in ["translate", "reject", "quarantine"] {
         let (a, b, old) = (projects(), projects(), projects());

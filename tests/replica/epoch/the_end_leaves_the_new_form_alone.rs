@@ -29,6 +29,7 @@ fn forget(db: &str) -> crate::common::Output {
 }
 
 #[test]
+#[ignore = "slow"]
 fn on_replicas_old_writes_stay_refused_without_any_table_of_ours() {
     let (a, b, old) = (projects(), projects(), projects());
     a.execute_batch(ROWS).unwrap();

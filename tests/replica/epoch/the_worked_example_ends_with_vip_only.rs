@@ -4,6 +4,7 @@ use crate::common::merge_both_ways;
 use crate::epoch::set_migration::{REFUSAL, SetMigration, projects, remove, shown, tags};
 
 #[test]
+#[ignore = "slow"]
 fn all_three_show_vip_only_whoever_meets_first() {
     let orders = [[(0, 1), (1, 2), (0, 2)], [(2, 0), (2, 1), (0, 1)], [(1, 2), (0, 1), (2, 0)]];
     for order in orders {

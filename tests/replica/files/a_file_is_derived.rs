@@ -8,6 +8,7 @@ const APP: &str = "ALTER TABLE t ADD app TEXT NOT NULL DEFAULT '';
                    UPDATE t SET app = config ->> 'app';";
 
 #[test]
+#[ignore = "slow"]
 fn rows_and_columns_are_those_of_the_plain_file() {
     for file in [
         APP,
@@ -152,6 +153,7 @@ fn on_corrosion_the_agent_adds_the_column_first() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_fleet_starts_and_closes_it() {
     let scene = fleet::Fleet::new();
     let _services = [Service::of("a", &scene.nodes[0]), Service::of("b", &scene.nodes[1])];

@@ -11,6 +11,7 @@ const FILL: &str = "ALTER TABLE t ADD app TEXT; UPDATE t SET app = config ->> 'a
 const APPS: &str = "SELECT group_concat(app) FROM t";
 
 #[test]
+#[ignore = "slow"]
 fn no_command_needs_the_flag() {
     for head in ["-- dotfill: derive\n", "\u{feff}-- Owners\r\n\r\n  --Dotfill:  Derive\r\n"] {
         let scene = Replicas::new(2, 2, &format!("{head}{FILL}"));
@@ -47,6 +48,7 @@ fn a_marked_file_never_runs_as_it_is_written() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_folder_derives_it_between_other_files_and_keeps_the_history() {
     let scene = Replicas::new(2, 2, "");
     let folder = scene.folder.arg("migrations");

@@ -17,6 +17,7 @@ fn closed() -> Replicas {
 }
 
 #[test]
+#[ignore = "slow"]
 fn whatever_becomes_of_the_table_or_the_column() {
     let rebuild = "CREATE TABLE x (id INTEGER NOT NULL PRIMARY KEY, n); \
                    INSERT INTO x SELECT id, n FROM t; DROP TABLE t; ALTER TABLE x RENAME TO t";

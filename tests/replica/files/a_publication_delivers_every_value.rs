@@ -8,6 +8,7 @@ const RECORDS: &str = "SELECT count(*) FROM crsql_changes WHERE cid = 'owner' AN
 const DROP: &str = "ALTER TABLE t DROP n";
 
 #[test]
+#[ignore = "slow"]
 fn whatever_the_types_of_the_value_and_the_default() {
     let values = ["NULL", "-1", "0", "1", "0.5", "''", "'a'", "'M'", "'m'", "'Z'", "'z'", "x'00'"];
     let cases: String =
@@ -42,6 +43,7 @@ fn a_few_values_need_few_records_also_for_the_gate() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_row_that_arrives_meanwhile_is_named_and_keeps_its_value() {
     let scene = Replicas::new(2, 3, OWNER);
     scene.derive_everywhere();
@@ -207,6 +209,7 @@ fn forget_warns_of_a_row_that_has_come_without_its_value_after_the_end() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_batch_sends_nothing_for_cells_that_have_changed_since_the_survey() {
     let scene = Replicas::new(2, 8, &OWNER.replace("|| n", "|| id"));
     scene.close_everywhere();
@@ -328,6 +331,7 @@ fn but_no_users_value_again_if_the_table_has_another_order_than_its_clock_rows()
 }
 
 #[test]
+#[ignore = "slow"]
 fn but_none_of_a_row_that_is_deleted_while_its_batch_waits_for_the_lock() {
     let scene = Replicas::new(1, 200, OWNER);
     scene.close_everywhere();

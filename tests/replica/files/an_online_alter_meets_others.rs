@@ -164,6 +164,7 @@ fn rebuild(columns: &str, values: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_alter_that_needs_the_lock_says_why_and_keeps_to_the_limit() {
     let key = "id INTEGER NOT NULL PRIMARY KEY";
     for (file, why) in [

@@ -59,6 +59,7 @@ fn assert_near(what: &str, planned: &serde_json::Value, written: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn by_a_fill_its_rollback_and_a_publication() {
     for shape in &SHAPES[..if is_long_run() { 4 } else { 2 }] {
         let scene = scene(shape, OWNER);
@@ -163,6 +164,7 @@ fn before_the_values_and_a_rollback_removes_the_unused_ones() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn while_rows_are_deleted_moved_and_written() {
     let scene = scene(SHAPES[1], OWNER);
     insert_rows(&scene, ROWS);
@@ -186,6 +188,7 @@ fn while_rows_are_deleted_moved_and_written() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn as_plan_has_said() {
     let scene = scene(SHAPES[0], OWNER);
     insert_rows(&scene, 3 * ROWS);

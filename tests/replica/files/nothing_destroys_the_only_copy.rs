@@ -27,6 +27,7 @@ fn edit_schema(old: &str, new: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_file_waits_for_the_steps_that_remain() {
     let scene = Replicas::new(1, 3, APP);
     let rebuild = rebuild();
@@ -228,6 +229,7 @@ fn a_chained_migration_closes_after_its_source() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_forgotten_conversion_is_not_repeated_by_the_next_replica() {
     for (sql, values) in [
         ("UPDATE t SET n = n * 10", "10,20,30"),

@@ -281,6 +281,7 @@ fn beside_writes_merges_and_kills() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_same_on_0_16() {
     compare_histories(WebAssembly::start, if is_long_run() { 5 } else { 1 });
 }

@@ -16,6 +16,7 @@ fn assert_replicates(scene: &Replicas) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_alter_is_written_or_implied() {
     let rebuild = "CREATE TABLE x (id INTEGER NOT NULL PRIMARY KEY, config TEXT, n REAL);
                    INSERT INTO x SELECT * FROM t; DROP TABLE t; ALTER TABLE x RENAME TO t";

@@ -21,6 +21,7 @@ fn planned(plan: &Output) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_statement_makes_what_is_planned() {
     let plain =
         "CREATE TABLE p (id NOT NULL PRIMARY KEY, a, b); INSERT INTO p SELECT id, n, n FROM t";

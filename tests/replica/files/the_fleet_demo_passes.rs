@@ -3,6 +3,7 @@
 use crate::common::{dotfill, extension};
 
 #[test]
+#[ignore = "slow"]
 fn with_every_check() {
     let library = extension().to_str().unwrap();
     let demo = dotfill(&["demo", "fleet", "--rows", "500", "--crsqlite", library, "--json"]);

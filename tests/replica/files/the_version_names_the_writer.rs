@@ -32,6 +32,7 @@ fn resend(scene: &Replicas, from: usize, to: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn with_any_key_and_conflict_clause_whichever_trigger_fires_first() {
     let tables = [
         "id INTEGER NOT NULL PRIMARY KEY, n, owner TEXT)",
@@ -196,6 +197,7 @@ fn a_replica_that_has_derived_nothing_protects_its_users_writes_too() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn close_waits_for_the_writes_that_the_agent_knows_of() {
     let scene = filled();
     for on in 0..2 {

@@ -300,6 +300,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn no_changed_byte_panics() {
         let text = json(&digest(2, 1000)).into_bytes();
         for at in 0..text.len() {

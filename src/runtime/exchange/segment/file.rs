@@ -623,6 +623,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn the_blocks_of_a_segment_expand_to_a_bounded_number_of_bytes_together() {
         let large = block(1, &"x".repeat(15 << 20));
         let segment = forged(&large, 80).expect("some KiB");

@@ -369,6 +369,7 @@ const CLAUSES: [&[&str]; 5] = [
 ];
 
 #[test]
+#[ignore = "slow"]
 fn random_queries_that_split_give_the_rows_of_the_whole_file() {
     let seeds = if std::env::var_os("DOTFILL_TEST_LONG").is_some() { 2000 } else { 150 };
     let file = |seed: u64| {

@@ -77,6 +77,7 @@ fn fixture(settings: &str, wal: Wal) -> Fixture {
 }
 
 #[test]
+#[ignore = "slow"]
 fn it_has_the_rows_of_the_snapshot_and_only_its_own_changes() {
     for settings in [
         "PRAGMA page_size = 512; PRAGMA auto_vacuum = FULL",
