@@ -1,7 +1,7 @@
 //! A run, and a second run that verifies again, with a dear expression that parallel readers derive.
 
 mod common;
-#[path = "../tools/compare.d/indexed/jobs.rs"]
+#[path = "../tools/measuring/compare/indexed/jobs.rs"]
 mod jobs;
 
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};

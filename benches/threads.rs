@@ -1,7 +1,7 @@
 //! The stages of a SQL file that users wait for, by the number of threads.
 
 mod common;
-#[path = "../tools/compare.d/indexed/jobs.rs"]
+#[path = "../tools/measuring/compare/indexed/jobs.rs"]
 #[allow(dead_code, reason = "only its table is used")]
 mod jobs;
 

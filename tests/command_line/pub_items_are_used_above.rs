@@ -175,8 +175,14 @@ fn needlessly_pub(files: &[Source]) -> BTreeSet<String> {
 fn an_item_is_pub_only_for_a_higher_crate() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let read = |file: &Path| std::fs::read_to_string(file).expect("its text");
-    let folders =
-        ["src", "tests", "benches", "tools/compare.d", "tools/fleet.d", "tools/fuzz/fuzz_targets"];
+    let folders = [
+        "src",
+        "tests",
+        "benches",
+        "tools/measuring/compare",
+        "tools/measuring/fleet",
+        "tools/fuzz/fuzz_targets",
+    ];
     let files: Vec<Source> = (folders.iter().flat_map(|folder| sources(&root.join(folder))))
         .map(|file| (file.strip_prefix(root).expect("below").display().to_string(), read(&file)))
         .collect();

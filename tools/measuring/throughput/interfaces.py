@@ -10,7 +10,7 @@ import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 SHELL = (os.environ.get("SQLITE3", "sqlite3"), "-bail", "work.db", "BEGIN", ".read sql/1_job.sql", "COMMIT")
 
 DJANGO_SETTINGS = """import os

@@ -4,7 +4,7 @@
 
 mod api;
 mod census;
-#[path = "../compare.d/failed.rs"]
+#[path = "../compare/failed.rs"]
 mod failed;
 mod fleet;
 mod foreground;
@@ -17,7 +17,7 @@ mod program;
 mod schema;
 mod storm;
 mod subscriber;
-#[path = "../compare.d/table.rs"]
+#[path = "../compare/table.rs"]
 mod table;
 mod trials;
 mod way;

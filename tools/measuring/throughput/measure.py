@@ -8,7 +8,7 @@ is the rival's, so it should be a recent one. Bytes are counted only on Linux.
 With --cores it prints the speed on each number of emulated cores instead. That needs Linux, and uses one real core.
 With --tenants it measures one file on many databases, against `xargs` with the shell that $SQLITE3 names.
 With --interfaces it times whole commands: dotfill's, a Rust program's, and those of the four frameworks. That needs
-`cargo build --release --bins --example library`, and what `tools/packages test` installs.
+`cargo build --release --bins --example library`, and what `tools/installing/packages test` installs.
 """
 
 import argparse
@@ -31,7 +31,7 @@ from interfaces import INTERFACES, Interface, find_environment, write_projects
 from scenes import BACKFILLS, LARGE, OTHERS, SCENES, SHAPES, Scene
 from tenants import HEADER, Fleet
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 WRITER = Path(__file__).with_name("writer.py")
 REAL = Machine()
 IDLE_SECONDS = 2

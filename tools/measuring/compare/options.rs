@@ -64,7 +64,7 @@ pub struct Options {
     #[arg(long, value_name = "FILE", default_value = "python3")]
     pub python: PathBuf,
     /// The program that makes and applies patchsets with it
-    #[arg(long, value_name = "FILE", default_value = "tools/compare.d/patchset.py")]
+    #[arg(long, value_name = "FILE", default_value = "tools/measuring/compare/patchset.py")]
     pub patchset: PathBuf,
     /// The sqldiff program
     #[arg(long, value_name = "FILE", default_value = "sqldiff")]

@@ -177,7 +177,7 @@ def measure(program: Path, job: Job, db: Path) -> tuple[int, int, tuple[int, int
 def main() -> int:
     parser = argparse.ArgumentParser(prog="tools/bench-disk", description=__doc__)
     parser.add_argument("jobs", nargs="*", metavar="JOB", help=f"by default all: {', '.join(JOBS)}")
-    parser.add_argument("--dotfill", type=Path, default=Path(__file__).parents[2] / "target/release/dotfill")
+    parser.add_argument("--dotfill", type=Path, default=Path(__file__).parents[3] / "target/release/dotfill")
     parser.add_argument("--rows", type=int, default=200_000, help="at least 1,000")
     parser.add_argument("--live", action="store_true", help="beside a writer that commits 100 times a second")
     options = parser.parse_args()
