@@ -4,7 +4,7 @@
 
 use super::access::{FIRST_TRUNK, FREE_COUNT, PAGE_COUNT, Pages, write_u32};
 use super::custody::Allocation;
-use super::format::parse_trunk;
+use super::freelist::{encode_trunk, read_trunk};
 use super::pointer_map::{self, Entry};
 use crate::db::DbError;
 
@@ -60,19 +60,15 @@ pub(super) fn allocate<'c>(
     Ok((after, taken))
 }
 
-fn is_map(pages: &Pages<'_>, page: u32) -> bool {
+pub(super) fn is_map(pages: &Pages<'_>, page: u32) -> bool {
     pages.header.has_auto_vacuum && pointer_map::locate(&pages.header, page).is_none()
 }
 
 /// Moves pages from the top of the freelist to `taken`, until that has `count` of them. Returns the first trunk that stays.
 fn take_free_pages(pages: &Pages<'_>, count: usize, taken: &mut Vec<u32>) -> Result<u32, DbError> {
-    let may_be_free = |page: &u32| *page > 1 && pages.exists(*page) && !is_map(pages, *page);
     let mut trunk = pages.header.first_trunk;
     while trunk != 0 && taken.len() < count {
-        let (next, mut leaves) = pages
-            .inspect(trunk, parse_trunk)?
-            .filter(|(_, leaves)| leaves.iter().chain([&trunk]).all(may_be_free))
-            .ok_or_else(|| pages.damaged(trunk, "is not a valid page of the freelist"))?;
+        let (next, mut leaves) = read_trunk(pages, trunk)?;
         let wanted = count - taken.len();
         if wanted > leaves.len() {
             taken.extend(leaves.into_iter().chain([trunk]));
@@ -82,9 +78,7 @@ fn take_free_pages(pages: &Pages<'_>, count: usize, taken: &mut Vec<u32>) -> Res
         // Consecutive pages are checkpointed together, and low ones leave the end of the file free.
         leaves.sort_unstable();
         taken.extend(leaves.drain(..wanted));
-        let words = [next, u32::try_from(leaves.len()).expect("a trunk fits its page")];
-        let content: Vec<u8> = words.into_iter().chain(leaves).flat_map(u32::to_be_bytes).collect();
-        pages.write(trunk, &content);
+        pages.write(trunk, &encode_trunk(next, &leaves));
     }
     Ok(trunk)
 }

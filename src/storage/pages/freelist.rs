@@ -9,6 +9,7 @@
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::access::{Header, Pages};
+use super::allocate::is_map;
 use super::format;
 use crate::db::{DbError, WalMark};
 
@@ -16,6 +17,24 @@ use crate::db::{DbError, WalMark};
 const WITNESS_PAGES_MIN: usize = 32;
 /// The pages of a new trunk, however large a page is.
 pub const MEMBERS_MAX: usize = 1000;
+
+/// Returns the successor of the trunk at `page`, and the free pages that it lists.
+pub(super) fn read_trunk(pages: &Pages<'_>, page: u32) -> Result<(u32, Vec<u32>), DbError> {
+    pages.inspect(page, |bytes| decode_trunk(pages, page, bytes))?
+}
+
+fn decode_trunk(pages: &Pages<'_>, page: u32, bytes: &[u8]) -> Result<(u32, Vec<u32>), DbError> {
+    let may_be_free = |page: &u32| *page > 1 && pages.exists(*page) && !is_map(pages, *page);
+    format::parse_trunk(bytes)
+        .filter(|(_, leaves)| leaves.iter().chain([&page]).all(may_be_free))
+        .ok_or_else(|| pages.damaged(page, "is not a valid page of the freelist"))
+}
+
+/// The beginning of a trunk that lists `leaves`, and has the successor `next`.
+pub(super) fn encode_trunk(next: u32, leaves: &[u32]) -> Vec<u8> {
+    let count = u32::try_from(leaves.len()).expect("a trunk fits its page");
+    [next, count].iter().chain(leaves).flat_map(|word| word.to_be_bytes()).collect()
+}
 
 pub struct Trunk {
     pub page: u32,
@@ -40,9 +59,7 @@ impl Trunk {
     }
 
     fn parse(pages: &Pages<'_>, page: u32, bytes: &[u8]) -> Result<Self, DbError> {
-        let (next, mut members) = format::parse_trunk(bytes)
-            .filter(|(_, leaves)| leaves.iter().all(|leaf| *leaf > 1 && pages.exists(*leaf)))
-            .ok_or_else(|| pages.damaged(page, "is not a valid page of the freelist"))?;
+        let (next, mut members) = decode_trunk(pages, page, bytes)?;
         members.push(page);
         members.sort_unstable();
         Ok(Self { page, next, members, digest: Some(xxh3_128(bytes)) })
@@ -66,12 +83,9 @@ impl Trunk {
 
     /// Links it to `next`, and returns the page that the caller must write.
     pub fn link(&mut self, next: u32, header: &Header) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(header.page_bytes as usize);
-        let leaves = self.members.iter().filter(|member| **member != self.page);
-        for word in [next, self.count_after(0) - 1].iter().chain(leaves) {
-            bytes.extend_from_slice(&word.to_be_bytes());
-        }
-
+        let leaves: Vec<u32> =
+            self.members.iter().copied().filter(|member| *member != self.page).collect();
+        let mut bytes = encode_trunk(next, &leaves);
         assert!(bytes.len() <= header.usable_bytes as usize, "a trunk fits its page");
         bytes.resize(header.usable_bytes as usize, 0);
         (self.next, self.digest) = (next, Some(xxh3_128(&bytes)));

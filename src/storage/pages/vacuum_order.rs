@@ -6,7 +6,8 @@
 
 use super::access::{FIRST_TRUNK, Header, Pages, write_u32};
 use super::audit::is_same_set;
-use super::format::{parse_trunk, read_u32};
+use super::format::read_u32;
+use super::freelist::{encode_trunk, read_trunk};
 use crate::db::DbError;
 
 /// Sorts the first trunk that has places for moved pages, and returns how many it has; `None` if
@@ -19,7 +20,7 @@ pub fn sort_next_places(pages: &Pages<'_>) -> Result<Option<usize>, DbError> {
         if trunk == 0 {
             break;
         }
-        let (next, members) = read_trunk(pages, trunk)?;
+        let (next, members) = read_members(pages, trunk)?;
         let (mut places, others): (Vec<u32>, Vec<u32>) =
             members.iter().partition(|page| **page <= last_page);
         if places.is_empty() {
@@ -52,11 +53,8 @@ fn last_page_after_vacuum(header: &Header) -> u32 {
 }
 
 /// The successor of `trunk`, and the trunk itself followed by its leaves.
-fn read_trunk(pages: &Pages<'_>, trunk: u32) -> Result<(u32, Vec<u32>), DbError> {
-    let (next, mut members) = pages
-        .inspect(trunk, parse_trunk)?
-        .filter(|(_, leaves)| leaves.iter().all(|leaf| *leaf > 1 && pages.exists(*leaf)))
-        .ok_or_else(|| pages.damaged(trunk, "is not a valid page of the freelist"))?;
+fn read_members(pages: &Pages<'_>, trunk: u32) -> Result<(u32, Vec<u32>), DbError> {
+    let (next, mut members) = read_trunk(pages, trunk)?;
     members.insert(0, trunk);
     Ok((next, members))
 }
@@ -64,10 +62,7 @@ fn read_trunk(pages: &Pages<'_>, trunk: u32) -> Result<(u32, Vec<u32>), DbError>
 /// Lists `members`, if there are any, before the trunk `next`. Returns the first trunk.
 fn write_trunk(pages: &Pages<'_>, members: &[u32], next: u32) -> u32 {
     let Some((trunk, leaves)) = members.split_first() else { return next };
-    let count = u32::try_from(leaves.len()).expect("a trunk fits its page");
-    let bytes: Vec<u8> =
-        [next, count].iter().chain(leaves).flat_map(|word| word.to_be_bytes()).collect();
-    pages.write(*trunk, &bytes);
+    pages.write(*trunk, &encode_trunk(next, leaves));
     *trunk
 }
 
@@ -81,7 +76,7 @@ fn check_trunks(
     let mut trunk = pages.inspect(link.0, |bytes| read_u32(bytes, link.1))?.unwrap_or(0);
     let mut listed = Vec::new();
     while listed.len() < expected.len() {
-        let (next, members) = read_trunk(pages, trunk)?;
+        let (next, members) = read_members(pages, trunk)?;
         listed.extend(members);
         trunk = next;
     }
