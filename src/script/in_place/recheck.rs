@@ -129,7 +129,10 @@ pub(crate) fn under_lock(
     time: Duration,
 ) -> Result<usize, DbError> {
     let (queries, began) = (queries(conn, batched, marks, piece.others_seen)?, Instant::now());
-    for at in (piece.next..end).filter(|_| !queries.is_empty()) {
+    if queries.is_empty() {
+        return Ok(end);
+    }
+    for at in piece.next..end {
         if at > piece.next && began.elapsed() > time / 2 {
             return Ok(at);
         }
