@@ -427,6 +427,27 @@ fn writes_without_triggers_catch_up_at_every_moment() {
 }
 
 #[test]
+fn a_replace_without_triggers_that_keeps_the_inputs_catches_up() {
+    let without_rowid = HUNDRED.replace("TEXT)", "TEXT) WITHOUT ROWID");
+    let emptying =
+        "ALTER TABLE t ADD a INT DEFAULT 5; UPDATE t SET a = n; UPDATE t SET a = 5 WHERE a % 7 = 0";
+    for (schema, file) in [(HUNDRED, DOUBLE), (&without_rowid, DOUBLE), (HUNDRED, emptying)] {
+        let (scene, model) = (SqlFile::new(schema, file), SqlFile::new(schema, file));
+        let mut count = 0;
+        let report = run_beside(&scene, |conn| {
+            count += 1;
+            let triggers = rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER;
+            conn.set_db_config(triggers, false).unwrap();
+            let rows = format!("SELECT id, n, note FROM t WHERE id IN (10, {count} * 10)");
+            conn.execute_batch(&format!("REPLACE INTO t (id, n, note) {rows}")).unwrap();
+        });
+        assert_caught_up(&report.unwrap());
+        model.write(file);
+        assert_same(&contents(&scene.db), &contents(&model.db), &file);
+    }
+}
+
+#[test]
 fn a_fill_keeps_its_way() {
     let mut scene = SqlFile::new(HUNDRED, DOUBLE);
     scene.run_part(50.0);

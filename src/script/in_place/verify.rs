@@ -1,9 +1,9 @@
 //! Reads back what was stored, and compares it with the blocks that record it. Evaluates nothing of the statement.
 //!
 //! A run compares each block after its commit, on other threads. A row may differ only if the application has written
-//! it since, or if a later record is about the same key: each key is compared with its last record. Later, the triggers are
-//! gone and any row may have changed: `verify` then checks that the record is whole, and counts the rows that no longer
-//! hold what was written.
+//! it since, or if a later record is about the same key: each key is compared with its last record. An own fill computes
+//! any other row that differs again. After the run, the triggers are gone and any row may have changed: `verify` then checks
+//! that the record is whole, and counts the rows that no longer hold what was written.
 
 mod changed;
 
@@ -42,6 +42,8 @@ use crate::statement::ledger::{Ledger, Record};
 
 /// How many rows that differ a thread collects before it looks for their later records.
 const SUSPECTS_MAX: usize = 1 << 16;
+/// How many of them one transaction marks.
+const MARKS_MAX: usize = 512;
 
 /// The entries of a block whose rows do not hold what it says, and whether each of these rows is missing.
 fn differing<'b>(
@@ -66,6 +68,38 @@ fn block_of(record: Option<Record>) -> Option<Block> {
     } else {
         record.data.map(|_| Block::default())
     }
+}
+
+/// The block with the number `record`. It is empty if that record is missing or damaged.
+pub(super) fn read_block(
+    conn: &Connection,
+    ledger: &Ledger,
+    record: i64,
+) -> Result<Block, DbError> {
+    Ok(block_of(ledger.record(conn, record)?).unwrap_or_default())
+}
+
+/// The same block, with only the entries whose rows exist and hold something else.
+pub(super) fn list_changed_rows(
+    conn: &Connection,
+    ledger: &Ledger,
+    record: i64,
+) -> Result<Block, DbError> {
+    let (stored, tables) = (ledger.record(conn, record)?, &mut Tables::default());
+    if let Some(uniform) = uniform_block_of(stored.as_ref())
+        && uniform.is_confirmed(conn, tables)?
+    {
+        return Ok(Block::default());
+    }
+    let block = block_of(stored).unwrap_or_default();
+    let changed =
+        differing(conn, &block, tables)?.into_iter().filter(|(_, is_missing)| !is_missing);
+    let entries = changed.map(|(entry, _)| entry.clone()).collect();
+    Ok(Block { entries, ..block })
+}
+
+fn uniform_block_of(record: Option<&Record>) -> Option<UniformReader> {
+    UniformReader::decode(record.filter(|record| record.is_rows)?.data.as_deref()?)
 }
 
 /// A row that does not hold what a record says, although the application has not written it.
@@ -125,9 +159,7 @@ impl Verifier<'_> {
         stored: Option<&Record>,
         tables: &mut Tables,
     ) -> Result<bool, DbError> {
-        let bytes =
-            stored.filter(|record| record.is_rows).and_then(|record| record.data.as_deref());
-        let Some(block) = bytes.and_then(UniformReader::decode) else { return Ok(false) };
+        let Some(block) = uniform_block_of(stored) else { return Ok(false) };
         let mut referring = self.foreign_keys.iter().flat_map(|key| &key.columns);
         Ok(!referring.any(|(column, _)| block.shape.has_column(column))
             && block.is_confirmed(conn, tables)?)
@@ -246,6 +278,9 @@ pub(super) fn verifying_all<T>(
 ) -> Result<(T, bool)> {
     let (ledger, reading) = (runner.ledger.clone(), Reading::new(runner));
     let unverified = ledger.verified + 1..=ledger.last_record(runner.job.conn())?;
+    // Only another connection can have written a row without triggers, also before this run.
+    let quiet_version =
+        unverified.is_empty().then(|| runner.job.session.data_version()).transpose()?;
     let (id, marks) = (runner.job.id(), runner.marks.clone());
     let mut foreign_keys = ForeignKey::all(runner.job.conn())?;
     foreign_keys.retain(|key| {
@@ -276,9 +311,29 @@ pub(super) fn verifying_all<T>(
         done
     })?;
     for (_, mut suspects) in states.into_iter().filter(|(_, suspects)| !suspects.is_empty()) {
-        reading.snapshot(|conn| verifier.clear(conn, &mut suspects))?;
+        if runner.ledger.has_reserved_columns()
+            && quiet_version != Some(runner.job.session.data_version()?)
+        {
+            make_due(runner, &verifier.marks, suspects)?;
+        } else {
+            reading.snapshot(|conn| verifier.clear(conn, &mut suspects))?;
+        }
     }
     Ok((value, !verifier.foreign_keys.is_empty() && !verifier.has_orphan.load(Ordering::Relaxed)))
+}
+
+/// Has an own fill compute the rows of `suspects` again.
+fn make_due(runner: &mut Runner<'_, '_>, all: &[RowStates], suspects: Suspects) -> Result<()> {
+    for batch in Vec::from_iter(suspects).chunks(MARKS_MAX) {
+        runner.commit(None, |conn, _| {
+            for ((table, _), suspect) in batch {
+                RowStates::of(all, table)
+                    .map_or(Ok(()), |marks| marks.make_due(conn, &suspect.key))?;
+            }
+            Ok(())
+        })?;
+    }
+    Ok(())
 }
 
 /// What checking the record of a finished file has found.

@@ -19,6 +19,7 @@ mod allocate;
 mod append;
 pub mod audit;
 mod builder;
+mod cells;
 mod custody;
 mod divide;
 mod fill;
@@ -42,6 +43,7 @@ mod walk;
 use rusqlite::{Connection, ffi};
 
 pub use self::append::append;
+pub use self::cells::CellScan;
 pub use self::fill::Fill;
 pub use self::leftovers::keeps_deleted_content;
 pub use self::merge::{

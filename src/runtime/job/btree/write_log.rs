@@ -42,8 +42,10 @@ pub(super) fn table(conn: &Connection, index: &Definition, log: &str) -> Result<
     for (at, name) in index.reads.iter().enumerate() {
         let (_, collation, ..) =
             conn.column_metadata(Some("main"), table.name.as_str(), name.as_str()).doing(WHAT)?;
-        let collation =
-            collation.as_deref().map(CStr::to_string_lossy).and_then(|name| Collation::known(&name));
+        let collation = collation
+            .as_deref()
+            .map(CStr::to_string_lossy)
+            .and_then(|name| Collation::known(&name));
         let type_name = table.column(name).map_or("", |column| &column.type_name);
         let affinity = Affinity::of(type_name, table.strict).declaration();
         columns

@@ -63,6 +63,16 @@ impl CellWatch {
         Ok(UnloggedWrites::begin(job.conn(), &start, tables)?.map(Self))
     }
 
+    /// As [`Self::begin`], for a route that has only few rows left to write. Its first sweep is then prepared at once.
+    pub fn begin_after_writes(
+        job: &Job<'_>,
+        equipment: &Equipment,
+        tables: Vec<LoggedTable>,
+    ) -> Result<Option<Self>> {
+        let start = Start { has_written: true, ..Start::new(job, equipment, 0)? };
+        Ok(UnloggedWrites::begin(job.conn(), &start, tables)?.map(Self))
+    }
+
     pub fn tables(&self) -> &[LoggedTable] {
         self.0.tables()
     }

@@ -105,6 +105,8 @@ pub struct Start {
     equipment: Equipment,
     wal_bytes_max: u64,
     table_bytes: u64,
+    /// Whether a job that writes the tables itself has written most of their rows.
+    has_written: bool,
     /// Reading a large schema would make that transaction long.
     reader: Cell<Option<Connection>>,
 }
@@ -119,6 +121,7 @@ impl Start {
             equipment: equipment.clone(),
             wal_bytes_max,
             table_bytes,
+            has_written: false,
             reader,
         })
     }
@@ -139,12 +142,12 @@ impl UnloggedWrites {
         let baseline = Mutex::new(Baseline::take(conn, start)?);
         let shared = Arc::new(Shared { tables, baseline, has_ended: AtomicBool::new(false) });
         let (notes, (end, ended)) = (Mutex::new(Notes::new()?), mpsc::channel());
-        let (own, db) = (Arc::clone(&shared), start.db.clone());
+        let (own, db, has_written) = (Arc::clone(&shared), start.db.clone(), start.has_written);
         let thread = threads::detached(move || {
             let locks = LockWatch::new(&db);
-            // A job that writes the tables itself soon gives up its first snapshot, and the maps with it.
+            // A job that has yet to write the tables soon gives up its first snapshot, and the maps with it.
             let only_reads = own.tables.iter().all(|table| table.log_name().is_some());
-            if only_reads && locks.neighbour().is_some() {
+            if (only_reads || has_written) && locks.neighbour().is_some() {
                 own.baseline.lock().read_maps_early(&own.tables, &own.has_ended);
             }
             while ended.recv_timeout(LOOK_EVERY) == Err(mpsc::RecvTimeoutError::Timeout) {

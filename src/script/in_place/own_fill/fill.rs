@@ -48,11 +48,15 @@ pub(super) struct Failure<'s> {
 /// A row that is being computed. Statements are known by their numbers.
 struct Row {
     key: Key,
+    /// That key as the application has spelled it.
+    written: Key,
     /// Its mark when its part began. Every later write changes that.
     mark: RowState,
     /// Whether its cells had only their defaults then.
     was_empty: bool,
     own_cells: OwnCells,
+    /// Its watched cells, while its part waits for the next transaction.
+    cells: Vec<u8>,
     /// The last statement that has matched it.
     matched: Option<usize>,
     /// The statement that has failed for it. The later ones leave it alone.
@@ -173,10 +177,20 @@ impl<'s> Fill<'s> {
         {
             let began = Instant::now();
             let mut part = match self.part.take() {
-                Some(part) => self.drop_written_rows(conn, part)?,
+                Some(part) => self.drop_written_rows(conn, inputs, part)?,
                 None => self.begin_part(conn, ledger, inputs, round)?,
             };
-            if !self.run_statements(conn, &mut part, allowance)? {
+            let is_done = self.run_statements(conn, &mut part, allowance)?;
+            let table = &self.marks.table.name;
+            inputs.note(
+                conn,
+                table,
+                part.rows.iter().map(|row| row.written.position()).collect(),
+            )?;
+            if !is_done {
+                for row in &mut part.rows {
+                    row.cells = inputs.read_cells(conn, table, &row.key)?;
+                }
                 // A whole part keeps the functions busy.
                 (self.part, self.part_rows) = (Some(part), PART_ROWS);
                 break;
@@ -201,7 +215,7 @@ impl<'s> Fill<'s> {
         let table = &self.marks.table;
         let (columns, is_at) = (table.scan.columns(), table.scan.is_at());
         let find_sql = format!("SELECT {columns} FROM main.{} WHERE {is_at}", table.sql());
-        let (mut rows, mut keys, mut noted) = (Vec::new(), HashSet::new(), Vec::new());
+        let (mut part, mut keys, mut settled) = (Part::default(), HashSet::new(), Vec::new());
         for _ in 0..self.part_rows {
             let Some(written) = self.backlog.take(conn)? else { break };
             let Some(mark) = self.marks.get(conn, &written)? else { continue };
@@ -211,7 +225,7 @@ impl<'s> Fill<'s> {
                     Ok(Key::in_row(row, 0..table.scan.terms.len()))
                 })?;
             let is_due = self.marks.is_due(&mark) && !has_only_failed(&mark);
-            noted.extend((is_due || key.is_none()).then(|| written.position()));
+            settled.extend(key.is_none().then(|| written.position()));
             let Some(key) = key.filter(|_| is_due) else {
                 round.taken += 1;
                 if mark.follow_from == 0 {
@@ -224,19 +238,42 @@ impl<'s> Fill<'s> {
                 let own_cells = OwnCells::read(conn, self.marks, &key, &mark, defaults)?;
                 let was_empty =
                     conn.run(WHAT, &self.reset_sql, params_from_iter(key.position().0))? == 0;
-                rows.push(Row { key, mark, was_empty, own_cells, matched: None, failure: None });
+                let (cells, matched, failure) = Default::default();
+                part.rows.push(Row {
+                    key,
+                    written,
+                    mark,
+                    was_empty,
+                    own_cells,
+                    cells,
+                    matched,
+                    failure,
+                });
+            } else {
+                settled.push(written.position());
             }
         }
-        inputs.note(conn, &table.name, noted)?;
+        inputs.note(conn, &table.name, settled)?;
         let reads_clock = ledger.own_fill().is_some_and(|fill| fill.reads_clock);
-        Ok(Part { rows, instant: reads_clock.then(|| read_clock(0)), ..Part::default() })
+        Ok(Part { instant: reads_clock.then(|| read_clock(0)), ..part })
     }
 
     /// Takes the rows out of `part` that the application has written since it began. The backlog has them again.
-    fn drop_written_rows(&self, conn: &Connection, mut part: Part) -> Result<Part, DbError> {
+    fn drop_written_rows(
+        &mut self,
+        conn: &Connection,
+        inputs: &Inputs,
+        mut part: Part,
+    ) -> Result<Part, DbError> {
         for row in std::mem::take(&mut part.rows) {
-            if self.marks.get(conn, &row.key)?.as_ref() == Some(&row.mark) {
+            if self.marks.get(conn, &row.key)?.as_ref() != Some(&row.mark) {
+                continue;
+            }
+            if inputs.read_cells(conn, &self.marks.table.name, &row.key)? == row.cells {
                 part.rows.push(row);
+            } else {
+                // That write has fired no trigger.
+                self.backlog.add(row.key);
             }
         }
         Ok(part)

@@ -2,29 +2,35 @@
 //!
 //! 1. Before the batches, [`Inputs::record`] stores a hash of each row's inputs. The hashes outlast the process.
 //! 2. After the batches, [`Inputs::confirm`] begins a [`CellWatch`], and then marks each row whose hash is not among those of
-//!    its range. It reads nothing if no other connection has committed since step 1.
-//! 3. The watch finds the later writes, until the switch.
+//!    its range, and each that has [lost its new cells](super::resets). It reads nothing if no other connection has committed
+//!    since step 1.
+//! 3. The watch finds the later writes to the inputs and to the new cells, until the switch.
 //!
 //! # Format
 //! Each row of the ledger's table `staged` is one range. Its number is that of the write log, shifted by [`RANGE_BITS`], plus a
 //! count. Its data is the length of the range's last position in 4 bytes, that encoded position, and [`HASH_BYTES`] of the XXH3
 //! hash of each row. The last range of a table has no end, and no hashes.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 
-use rusqlite::{Connection, params_from_iter};
+use rusqlite::Connection;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::resets::mark_emptied_rows;
+use crate::analyse::Verb;
 use crate::analyse::rehearse::Step;
-use crate::db::{self, DbError, Pick, Position, Range, Splitter, Sql};
+use crate::db::{self, DbError, Doing, Position, Range, Splitter, Sql};
 use crate::job::error::{Result, RunError};
 use crate::job::ordered::{Cut, ordered};
 use crate::job::pace::Batch;
 use crate::job::unlogged::{CellWatch, Changed, LoggedTable};
+use crate::pages::CellScan;
 use crate::runner::Runner;
-use crate::runner::conflicts::rules::{RowState, RowStates};
+use crate::runner::conflicts::rules::RowStates;
+use crate::runner::log::block::{Shape, read_rows};
+use crate::runner::log::emptied::Defaults;
 use crate::runner::reading::Reading;
-use crate::statement::key::{Key, values};
+use crate::statement::key::{Key, take, values};
 use crate::statement::ledger::reserved::is_reserved;
 
 const WHAT: &str = "look for writes without triggers";
@@ -41,9 +47,13 @@ const CONFIRMATIONS_MAX: u32 = 3;
 type Hash = [u8; HASH_BYTES];
 
 /// The inputs of one table.
-struct Source {
+pub(super) struct Source {
     marks: RowStates,
+    /// The stored columns that the `UPDATE`s read, apart from the new ones.
     columns: Vec<String>,
+    /// The new columns, and their defaults.
+    filled: Vec<String>,
+    defaults: Defaults,
     /// The number of its first range.
     first: i64,
 }
@@ -53,6 +63,15 @@ struct Stored {
     number: i64,
     through: Position,
     hashes: Vec<u8>,
+}
+
+/// How the rows of a range compare with its hashes.
+#[derive(Default)]
+struct Compared {
+    /// The rows that have none of the hashes, unless their marks make them catch up anyway.
+    changed: Vec<Key>,
+    /// Whether a row with unchanged inputs has the defaults in all its new cells.
+    has_empty_row: bool,
 }
 
 /// The default watches nothing.
@@ -76,9 +95,8 @@ impl Inputs {
             let own = updates.iter().filter(|step| step.changes(&marks.table.name));
             let statements: Vec<_> = own.filter_map(Step::batched).collect();
             let read = statements.iter().flat_map(|batched| &batched.own_reads);
-            let columns = read.filter(|name| !is_reserved(name)).cloned().collect();
             if !statements.is_empty() {
-                sources.push(Source { marks: marks.clone(), columns, first: number << RANGE_BITS });
+                sources.push(Source::new(marks, &read.cloned().collect::<Vec<_>>(), number));
             }
         }
         sources.iter().try_for_each(|source| source.record(runner))?;
@@ -96,7 +114,7 @@ impl Inputs {
         }
         let tables = self.sources.iter().map(Source::watched).collect();
         let equipment = runner.ledger.equipment(runner.job.options);
-        self.watch = CellWatch::begin(runner.job, &equipment, tables)?;
+        self.watch = CellWatch::begin_after_writes(runner.job, &equipment, tables)?;
         if self.data_version == Some(runner.job.session.data_version()?) {
             return Ok(());
         }
@@ -128,18 +146,34 @@ impl Inputs {
         };
         for (source, positions) in self.sources.iter().zip(changed) {
             for key in positions.iter().map(Key::at) {
-                source.mark(conn, &key)?;
+                source.marks.make_due(conn, &key)?;
                 see(&source.marks.table.name, key);
             }
         }
         Ok(true)
     }
 
+    /// The watched cells of the row of `table` at `key`; none if it does not exist, or if nothing is watched.
+    pub fn read_cells(
+        &self,
+        conn: &Connection,
+        table: &str,
+        key: &Key,
+    ) -> Result<Vec<u8>, DbError> {
+        let source = self.sources.iter().find(|source| source.is_of(table));
+        source.map_or(Ok(Vec::new()), |source| source.read(conn, key, source.list_watched()))
+    }
+
     /// Records that the rows of `table` at `keys` are computed from the cells that they have now.
     pub fn note(&self, conn: &Connection, table: &str, keys: Vec<Position>) -> Result<(), DbError> {
-        let at = self.sources.iter().position(|source| source.marks.table.name == table);
+        let at = self.sources.iter().position(|source| source.is_of(table));
         self.watch.as_ref().zip(at).map_or(Ok(()), |(watch, at)| watch.note(conn, at, keys))
     }
+}
+
+fn hash_inputs(cells: &[u8]) -> Hash {
+    let bytes = xxh3_64(cells).to_le_bytes();
+    std::array::from_fn(|at| bytes[at])
 }
 
 fn is_too_much(changed: &Changed) -> bool {
@@ -147,31 +181,47 @@ fn is_too_much(changed: &Changed) -> bool {
 }
 
 impl Source {
-    fn watched(&self) -> LoggedTable {
-        LoggedTable::of_cells(&self.marks.table, &self.columns)
+    /// For `UPDATE`s that `read` these columns of the table with the write log `number`.
+    fn new(marks: &RowStates, read: &[String], number: i64) -> Self {
+        let (table, bases) = (&marks.table, marks.table.with_bases(read));
+        let stored = table.stored_columns().map(|column| column.name.clone());
+        let (filled, mut columns): (Vec<_>, Vec<_>) = stored.partition(|name| is_reserved(name));
+        columns.retain(|name| bases.contains(name));
+        let defaults = Defaults::of(table, &filled);
+        Self { marks: marks.clone(), columns, filled, defaults, first: number << RANGE_BITS }
     }
 
-    /// Calls `visit` with the hash and the cells of each row in `range`. They begin with its key.
-    fn scan(
-        &self,
-        conn: &Connection,
-        range: &Range,
-        visit: &mut dyn FnMut(Hash, &[u8]),
-    ) -> Result<(), DbError> {
-        let sql = self.marks.table.select(&self.watched().image_sql(), Pick::Range(range));
-        let mut cells = Vec::new();
-        db::scan_exact_values(
-            conn,
-            (WHAT, &sql),
-            params_from_iter(range.parameters()),
-            &mut |row| {
-                cells.clear();
-                row.encode(0..row.width(), &mut cells)?;
-                let bytes = xxh3_64(&cells).to_le_bytes();
-                visit(std::array::from_fn(|at| bytes[at]), &cells);
-                Ok(true)
-            },
-        )
+    pub fn is_of(&self, table: &str) -> bool {
+        self.marks.table.name == table
+    }
+
+    fn list_watched(&self) -> Vec<String> {
+        [&self.columns[..], &self.filled].concat()
+    }
+
+    fn watched(&self) -> LoggedTable {
+        LoggedTable::of_cells(&self.marks.table, &self.list_watched())
+    }
+
+    /// The encoded cells that the row at `key` has in `columns`; none if it does not exist.
+    fn read(&self, conn: &Connection, key: &Key, columns: Vec<String>) -> Result<Vec<u8>, DbError> {
+        let (table, mut cells) = (&self.marks.table, Vec::new());
+        let shape =
+            Shape { table: table.name.clone(), verb: Verb::Update, columns, guards: Vec::new() };
+        read_rows(conn, table, &shape, &[key], &mut |_, found| cells = found.to_vec())
+            .doing(WHAT)?;
+        Ok(cells)
+    }
+
+    /// Whether the row at `key` has the defaults in all its new cells.
+    pub fn is_empty_at(&self, conn: &Connection, key: &Key) -> Result<bool, DbError> {
+        Ok(self.defaults.are_in(&self.read(conn, key, self.filled.clone())?))
+    }
+
+    /// Whether its mark makes the row at `key` catch up.
+    pub fn is_due(&self, conn: &Connection, key: &Key) -> Result<bool, DbError> {
+        let mark = self.marks.get(conn, key)?;
+        Ok(mark.is_some_and(|mark| self.marks.is_due(&mark) && mark.note > 0))
     }
 
     fn record(&self, runner: &mut Runner<'_, '_>) -> Result<()> {
@@ -190,10 +240,11 @@ impl Source {
             {}
             Ok(())
         };
+        let inputs = CellScan::new(runner.job.conn(), &self.marks.table, &self.columns)?;
         let hash = |range: Range| {
             let mut data = encode_end(&range.through);
-            reading
-                .snapshot(|conn| Ok(self.scan(conn, &range, &mut |hash, _| data.extend(hash))?))?;
+            let add = &mut |cells: &[u8]| data.extend(hash_inputs(cells));
+            reading.snapshot(|conn| Ok(inputs.scan(conn, &range, add)?))?;
             Ok(data)
         };
         let (threads, sql) =
@@ -238,62 +289,72 @@ impl Source {
             }
             Ok(())
         };
+        let watched = CellScan::new(runner.job.conn(), &self.marks.table, &self.list_watched())?;
         let compare = |(range, hashes): (Range, Vec<u8>)| {
-            reading.snapshot(|conn| Ok(self.find_changed(conn, &range, hashes.as_chunks().0)?))
+            reading
+                .snapshot(|conn| Ok(self.compare(conn, &watched, &range, hashes.as_chunks().0)?))
         };
-        let threads = runner.job.threads();
+        let (threads, mut has_empty_row) = (runner.job.threads(), false);
         std::thread::scope(|scope| {
             let mut changed = Vec::new();
-            for keys in ordered(scope, (threads, 4 * threads), cut, &compare)? {
-                changed.extend(keys?);
+            for compared in ordered(scope, (threads, 4 * threads), cut, &compare)? {
+                let compared = compared?;
+                has_empty_row |= compared.has_empty_row;
+                changed.extend(compared.changed);
                 runner.job.wait_while_paused()?;
                 if changed.len() >= BATCH_MARKS {
                     self.mark_in_batches(runner, &std::mem::take(&mut changed))?;
                 }
             }
             self.mark_in_batches(runner, &changed)
-        })
+        })?;
+        if has_empty_row { mark_emptied_rows(runner, self) } else { Ok(()) }
     }
 
-    /// The rows of `range` that have none of its `hashes`, unless their marks make them catch up anyway.
-    fn find_changed(
+    /// Compares the `watched` cells of the rows in `range` with its `hashes`.
+    fn compare(
         &self,
         conn: &Connection,
+        watched: &CellScan,
         range: &Range,
         hashes: &[Hash],
-    ) -> Result<Vec<Key>, DbError> {
+    ) -> Result<Compared, DbError> {
         let width = self.marks.table.scan.terms.len();
-        let (mut next, mut known, mut keys) = (0, None::<HashSet<&Hash>>, Vec::new());
-        self.scan(conn, range, &mut |hash, cells| {
-            let is_next = hashes.get(next) == Some(&hash);
-            next += 1;
-            if !is_next && !known.get_or_insert_with(|| hashes.iter().collect()).contains(&hash) {
+        let (mut next, mut keys, mut compared) = (0, Vec::new(), Compared::default());
+        // A deleted row shifts the later ones by one place, so the search continues where it has found a row.
+        let mut places = None::<HashMap<&Hash, usize>>;
+        watched.scan(conn, range, &mut |cells| {
+            let mut filled = cells;
+            (0..width + self.columns.len()).for_each(|_| _ = take(&mut filled));
+            let hash = hash_inputs(&cells[..cells.len() - filled.len()]);
+            let place = if hashes.get(next) == Some(&hash) {
+                Some(next)
+            } else {
+                places.get_or_insert_with(|| hashes.iter().zip(0..).collect()).get(&hash).copied()
+            };
+            if let Some(place) = place {
+                next = place + 1;
+                compared.has_empty_row = compared.has_empty_row || self.defaults.are_in(filled);
+            } else {
                 keys.push(Key::of(values(cells).take(width).collect::<Vec<_>>().into_iter()));
             }
         })?;
-        let mut changed = Vec::new();
         for key in keys {
-            let mark = self.marks.get(conn, &key)?;
-            let is_due = mark.is_some_and(|mark| self.marks.is_due(&mark) && mark.note > 0);
-            changed.extend((!is_due).then_some(key));
+            if !self.is_due(conn, &key)? {
+                compared.changed.push(key);
+            }
         }
-        Ok(changed)
+        Ok(compared)
     }
 
-    fn mark_in_batches(&self, runner: &mut Runner<'_, '_>, keys: &[Key]) -> Result<()> {
+    pub fn mark_in_batches(&self, runner: &mut Runner<'_, '_>, keys: &[Key]) -> Result<()> {
         for batch in keys.chunks(BATCH_MARKS) {
             runner.job.turn()?;
             runner.transact_drained(None, |conn, _| {
-                Ok(batch.iter().try_for_each(|key| self.mark(conn, key))?)
+                Ok(batch.iter().try_for_each(|key| self.marks.make_due(conn, key))?)
             })?;
         }
         Ok(())
-    }
-
-    /// Makes the row at `key` due. Its mark then differs from any that a part has seen.
-    fn mark(&self, conn: &Connection, key: &Key) -> Result<(), DbError> {
-        let note = self.marks.get(conn, key)?.map_or(0, |mark| mark.note) + 1;
-        self.marks.put(conn, key, &RowState { is_behind: true, note, ..RowState::default() })
     }
 }
 

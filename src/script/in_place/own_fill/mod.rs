@@ -19,6 +19,7 @@ mod inputs;
 pub(crate) mod one_pass;
 pub(crate) mod onlookers;
 pub(crate) mod reservation;
+mod resets;
 
 use rusqlite::Connection;
 

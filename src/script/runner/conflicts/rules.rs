@@ -357,6 +357,12 @@ impl RowStates {
         })
     }
 
+    /// Makes an own fill catch up with the row at `key`. Its mark then differs from any that the fill has seen.
+    pub fn make_due(&self, conn: &Connection, key: &Key) -> Result<(), DbError> {
+        let note = self.get(conn, key)?.map_or(0, |mark| mark.note) + 1;
+        self.put(conn, key, &RowState { is_behind: true, note, ..RowState::default() })
+    }
+
     pub fn put(&self, conn: &Connection, key: &Key, mark: &RowState) -> Result<(), DbError> {
         let number = |n: usize| Datum::Integer(i64::try_from(n).unwrap_or(i64::MAX));
         let mut values = key.position().0;

@@ -1,0 +1,96 @@
+//! Finds the rows that have lost their new cells, although their inputs are the same. A `REPLACE` without triggers does that.
+//!
+//! Such a row is *empty*: all its new cells have their defaults. The blocks of the batches show whether it should be.
+
+use std::collections::HashMap;
+
+use rusqlite::Connection;
+
+use super::inputs::Source;
+use crate::db::DbError;
+use crate::in_place::verify::{list_changed_rows, read_block};
+use crate::job::error::Result;
+use crate::job::ordered::{Cut, ordered};
+use crate::runner::Runner;
+use crate::runner::reading::Reading;
+use crate::statement::key::Key;
+use crate::statement::ledger::Ledger;
+
+/// The most rows that wait for a later statement to explain why they are empty. Further ones just catch up.
+const SUSPECTS_MAX: usize = 1 << 18;
+
+/// Empty rows, each with the columns in which a statement has stored other values than the defaults.
+type Suspects = HashMap<Key, Vec<String>>;
+
+/// Marks the rows of `source` that are empty, although the batches have left values in them.
+pub(super) fn mark_emptied_rows(runner: &mut Runner<'_, '_>, source: &Source) -> Result<()> {
+    let (ledger, reading) = (runner.ledger.clone(), Reading::new(runner));
+    let last = ledger.last_record(runner.job.conn())?;
+    let cut: Cut<'_, i64> = &|hand_out| {
+        (1..=last).all(hand_out);
+        Ok(())
+    };
+    let compare = |record: i64| {
+        reading.snapshot(|conn| Ok((record, find_emptied(conn, &ledger, record, source)?)))
+    };
+    let threads = runner.job.threads();
+    std::thread::scope(|scope| {
+        let mut suspects = Suspects::new();
+        for compared in ordered(scope, (threads, 4 * threads), cut, &compare)? {
+            let (record, emptied) = compared?;
+            runner.job.wait_while_paused()?;
+            if !suspects.is_empty() {
+                excuse(runner.job.conn(), &ledger, record, source, &mut suspects)?;
+            }
+            for (key, columns) in emptied {
+                suspects.entry(key).or_default().extend(columns);
+            }
+            if suspects.len() >= SUSPECTS_MAX || record == last {
+                let keys: Vec<Key> = std::mem::take(&mut suspects).into_keys().collect();
+                source.mark_in_batches(runner, &keys)?;
+            }
+        }
+        Ok(())
+    })
+}
+
+/// The empty rows that differ from the block with the number `record`, and that would not catch up anyway.
+fn find_emptied(
+    conn: &Connection,
+    ledger: &Ledger,
+    record: i64,
+    source: &Source,
+) -> Result<Suspects, DbError> {
+    let (changed, mut emptied) = (list_changed_rows(conn, ledger, record)?, Suspects::new());
+    for entry in &changed.entries {
+        let shape = &changed.shapes[entry.shape];
+        if source.is_of(&shape.table)
+            && source.is_empty_at(conn, &entry.key)?
+            && !source.is_due(conn, &entry.key)?
+        {
+            emptied.insert(entry.key.clone(), shape.columns.clone());
+        }
+    }
+    Ok(emptied)
+}
+
+/// Forgets the columns of `suspects` that the block with the number `record` has written again.
+fn excuse(
+    conn: &Connection,
+    ledger: &Ledger,
+    record: i64,
+    source: &Source,
+    suspects: &mut Suspects,
+) -> Result<(), DbError> {
+    let block = read_block(conn, ledger, record)?;
+    for entry in &block.entries {
+        let shape = &block.shapes[entry.shape];
+        if let Some(columns) = suspects.get_mut(&entry.key).filter(|_| source.is_of(&shape.table)) {
+            columns.retain(|column| !shape.has_column(column));
+            if columns.is_empty() {
+                suspects.remove(&entry.key);
+            }
+        }
+    }
+    Ok(())
+}
