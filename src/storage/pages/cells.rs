@@ -90,7 +90,7 @@ impl Records {
         visit: Visit<'_>,
     ) -> Result<Option<Range>, DbError> {
         let is_current = conn.setting::<i64>("schema_version")? == self.schema_version;
-        let Some(rowids) = list_rowids(range).filter(|_| is_current) else {
+        let Some(rowids) = range.rowids().filter(|_| is_current) else {
             return Ok(Some(range.clone()));
         };
         let (mut reader, mut cells) = (self.reader.clone(), Vec::new());
@@ -114,17 +114,6 @@ impl Records {
         let after = last.map(|rowid| Position(vec![Datum::Integer(rowid)]));
         Ok(Some(Range { after: after.or_else(|| range.after.clone()), ..range.clone() }))
     }
-}
-
-/// Returns `None` if a bound of `range` is no rowid, or if no rowid can follow its beginning.
-fn list_rowids(range: &Range) -> Option<std::ops::RangeInclusive<i64>> {
-    let rowid = |position: &Position| match position.0[..] {
-        [Datum::Integer(rowid)] => Some(rowid),
-        _ => None,
-    };
-    let first =
-        range.after.as_ref().map_or(Some(i64::MIN), |after| rowid(after)?.checked_add(1))?;
-    Some(first..=if range.is_open() { i64::MAX } else { rowid(&range.through)? })
 }
 
 #[cfg(test)]
