@@ -13,15 +13,16 @@ use crate::pages::{Edited, Obstacle};
 use crate::runner::Runner;
 use crate::runner::replicated::Route;
 
-/// The ledger is saved with each statement, so it keeps the methods of only so many.
+/// The most statements whose methods the ledger keeps. The whole ledger is saved with each statement, so it must stay
+/// small.
 const KEPT_MAX: usize = 64;
-/// The reason if the rows were drafted, and their transaction has not used that.
+/// The reason to report if leaves were drafted for the rows, but their transaction has used a statement.
 const SMALL_BATCHES: Obstacle = Obstacle::Other("each batch changes only a few pages");
 
 /// What the statement and the flags allow. The table's schema, its rows and the application can still force batches.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Method {
-    /// Statements in batches, where there is no other method.
+    /// The rows are stored by statements in batches, and no other method applies.
     #[default]
     Batches,
     /// An `UPDATE` edits pages, unless it has this obstacle.
@@ -29,7 +30,7 @@ pub(crate) enum Method {
 }
 
 impl Method {
-    /// That of `step`, which runs as `batched`.
+    /// Decides the method of `step`, which runs as `batched`.
     pub fn decide(
         (step, batched): (&Step, &Batched),
         is_replicated: bool,
@@ -44,17 +45,17 @@ impl Method {
     }
 }
 
-/// The rows that this run has stored of one statement.
+/// Counts how this run has stored the rows of one statement.
 #[derive(Default)]
 pub(super) struct Tally {
     pub decided: Method,
-    /// Whether the statement is an `UPDATE` of a large table. Others have no method.
+    /// Whether the statement is an `UPDATE` of a large table. No method is reported for other statements.
     applies: bool,
-    /// What keeps all its rows from being edits.
+    /// The reason why none of the statement's rows can be stored as edits.
     obstacle: Option<Obstacle>,
     pub advice: Option<Advice>,
     edited: u64,
-    /// The other rows, by their reasons.
+    /// The number of rows that were not stored as edits, for each reason.
     unedited: Vec<(Obstacle, u64)>,
 }
 
@@ -66,13 +67,13 @@ impl Tally {
         Self { decided, ..Self::default() }
     }
 
-    /// Takes what is known before the first row.
+    /// Records the `obstacle` that is known before the first row is stored, if there is one.
     pub fn expect(&mut self, obstacle: Option<&Obstacle>) {
         (self.applies, self.obstacle) =
             (obstacle != Some(&Obstacle::SmallTable), obstacle.cloned());
     }
 
-    /// Counts a transaction that has stored so many `rows`, beginning with a piece that has this `obstacle`.
+    /// Counts a transaction that has stored this number of `rows`. `obstacle` is that of its first piece.
     pub fn count(&mut self, rows: u64, edited: Edited, obstacle: Option<&Obstacle>) {
         self.edited += edited.rows;
         // A transaction of edits leaves only the declined rows to a statement.
@@ -116,7 +117,7 @@ impl Tally {
         let obstacle = self.obstacle.as_ref().or(refuted).or(main);
 
         let (method, known) = (self.describe(obstacle), runner.ledger.fill_method(position));
-        // What an earlier run has found stays until this one knows better.
+        // The method that an earlier run has recorded stays until this run has stored enough rows to decide.
         if known == method || known.method.is_some() && obstacle.is_none() && !is_decided {
             return Ok(());
         }

@@ -32,11 +32,11 @@ const STATEMENTS_MAX: usize = 256;
 pub(crate) const ROW_FUNCTIONS: [&str; 5] =
     ["json_each", "json_tree", "jsonb_each", "jsonb_tree", "generate_series"];
 
-/// An index that constrains nothing.
+/// An index that is not unique, and so cannot make a write fail.
 struct Index {
     name: String,
     table: String,
-    /// Its terms and its condition.
+    /// The indexed terms and the `WHERE` clause of the index.
     body: ParsedSql,
     first_column: Option<String>,
 }
@@ -62,7 +62,7 @@ impl Index {
         columns.into_iter().any(|column| self.body.mentions(&[column]))
     }
 
-    /// Whether `batched` changes its entries.
+    /// Whether `batched` changes entries of the index.
     fn is_written_by(&self, batched: &Batched) -> bool {
         let Some(table) = batched.target.as_ref().filter(|table| self.is_on(&table.name)) else {
             return false;
@@ -73,7 +73,7 @@ impl Index {
             || table.with_bases(&indexed).iter().any(|name| batched.query.sets.contains(name))
     }
 
-    /// Whether `step` has the same cost and the same result without it.
+    /// Whether `step` has the same cost and the same result without the index.
     fn is_unused_by(&self, step: &Step) -> bool {
         let batched = match (&step.how, step.ddl()) {
             _ if step.rebuild.is_some() => return false,
@@ -92,7 +92,8 @@ impl Index {
             }
             _ => return false,
         };
-        // A walk uses no index of its table. Any other read may get its rows in the index's order, even of the key alone.
+        // A walk through ranges uses no index of its table. Any other read may get its rows in the index's order, even
+        // if it reads only the key.
         let is_walk = !batched.query.is_ordered()
             && !batched.query.follows_plan
             && !batched.moves_rows()
@@ -106,14 +107,15 @@ impl Index {
             && batched.writes().all(|(table, _)| table.eq_ignore_ascii_case(&batched.clauses.table))
     }
 
-    /// How many of the `later` statements run before it is built. `counts` says whether the write of one is worth that.
+    /// How many of the `later` statements run before the index is built. `counts` says whether a statement writes
+    /// enough rows to justify the wait.
     fn delay(&self, later: &[Step], counts: &dyn Fn(usize, &Batched) -> bool) -> usize {
         let mut of_file = later.split_inclusive(|step| step.statement.settings.ends_member);
         let near = of_file.next().unwrap_or_default().iter().take(STATEMENTS_MAX);
         let mut passed = near.take_while(|step| self.is_unused_by(step)).count();
-        // The inserts before a DELETE may share its batches.
+        // The inserts before a DELETE may run in the batches of that DELETE.
         let has_verb = |at: usize, verb| {
-            later.get(at).and_then(Step::batched).is_some_and(|one| one.verb == verb)
+            later.get(at).and_then(Step::batched).is_some_and(|batched| batched.verb == verb)
         };
         if has_verb(passed, Verb::Delete) {
             while passed > 0 && has_verb(passed - 1, Verb::Insert) {
@@ -121,16 +123,18 @@ impl Index {
             }
         }
         let is_write = |at: &usize| {
-            later[*at].batched().is_some_and(|one| self.is_written_by(one) && counts(*at, one))
+            later[*at]
+                .batched()
+                .is_some_and(|batched| self.is_written_by(batched) && counts(*at, batched))
         };
         let Some(last) = (0..passed).rfind(is_write) else { return 0 };
-        // A later run checks the rest of the file without the index.
+        // A later run would check the rest of the migration without the index, so no later statement may name it.
         if later.iter().any(|step| step.sql.mentions(&[&self.name])) { 0 } else { last + 1 }
     }
 }
 
-/// Whether the index at `position` cannot wait after the statement `done`, which has the position `at`. The application may
-/// need the successor of a dropped index, and a group records each of its files when that is done.
+/// Whether the index at `position` must be built after the statement `done`, which has the position `at`. The
+/// application may need the replacement of a dropped index, and a group records each migration as soon as that is done.
 fn ends_wait(position: usize, (at, done): (usize, &Statement)) -> bool {
     if at < position {
         return matches!(&done.action, Action::Schema(Ddl::Drop { kind, .. }) if kind == "index");
@@ -159,19 +163,20 @@ fn should_wait(runner: &Runner<'_, '_>, step: &Step, later: &[Step]) -> Result<b
         table.and_then(|table| table.count_rows_up_to(conn, rows)).is_ok_and(|count| count >= rows)
     };
     let is_new =
-        runner.ledger.undo.created.iter().any(|one| one.until.is_none() && index.is_on(&one.table));
+        runner.ledger.undo.created.iter().any(|new| new.until.is_none() && index.is_on(&new.table));
     let options = runner.job.options;
-    let fills_its_table = |one: &Batched| {
-        one.verb == Verb::Insert
-            && index.is_on(&one.clauses.table)
-            && one.sources.iter().any(|name| is_large(name))
+    let fills_its_table = |batched: &Batched| {
+        batched.verb == Verb::Insert
+            && index.is_on(&batched.clauses.table)
+            && batched.sources.iter().any(|name| is_large(name))
     };
     let counts = |at: usize, batched: &Batched| {
-        // The table may still be empty now.
+        // The table may be empty now, and be filled by an earlier statement.
         let follows_fill = is_new
             && batched.verb == Verb::Update
             && later[..at].iter().any(|step| step.batched().is_some_and(fills_its_table));
-        // Each parent that the application deletes would scan the table, for as long as the batches take.
+        // Without the index, each parent that the application deletes would scan the table, for as long as the batches
+        // take.
         let may_take_long =
             batched.verb == Verb::Insert || follows_fill || needs_small_batches(&options.tuning);
         (follows_fill || batched.sources.iter().any(|name| is_large(name)))
@@ -207,7 +212,7 @@ fn reads_only_rows(conn: &Connection, step: &Step, earlier: &[Step]) -> Result<b
     for name in step.reads().keys() {
         let is_it = |other: &str| other.eq_ignore_ascii_case(name);
         let creator =
-            earlier.iter().find(|one| one.given_name().is_some_and(|given| is_it(&given)));
+            earlier.iter().find(|other| other.given_name().is_some_and(|given| is_it(&given)));
         let is_ordinary = match (db::relation(conn, name)?, creator) {
             (Some([kind, ..]), _) => kind == "table" || kind == "view",
             (None, Some(creator)) => !creator.sql.creates_virtual_table(),
@@ -245,7 +250,7 @@ fn is_searched_by_trigger(conn: &Connection, index: &Index, step: &Step) -> Resu
     let indexed = table.columns.iter().filter(|column| index.has_any([&column.name]));
     let indexed: Vec<&str> = indexed.map(|column| column.name.as_str()).collect();
     for name in effects.triggers.keys() {
-        // An earlier statement has yet to create it.
+        // The trigger may not exist yet, because an earlier statement has yet to create it.
         let Some(sql) = db::definition(conn, "trigger", name)? else { return Ok(true) };
         let sql = ParsedSql::new(sql);
         if sql.reads_table() || sql.mentions(&indexed) {
@@ -291,12 +296,12 @@ fn list_steps(
     Ok(steps)
 }
 
-/// Creates the postponed indexes in `scratch`, so that the rest of the file is planned as in its first run.
+/// Creates the postponed indexes in `scratch`, so that the rest of the migration is planned as in its first run.
 pub(crate) fn rehearse(runner: &Runner<'_, '_>, scratch: &Connection) -> Result<(), DbError> {
     let file = (runner.job.migration, runner.job.options);
     for step in list_steps(scratch, file, &runner.ledger)?.iter().filter(|step| step.is_effective) {
         match scratch.execute_batch(&step.sql) {
-            // Building the index reports that.
+            // The error is reported later, when the index is built.
             Err(error) if db::is_statement_error(&error) => {}
             created => created.doing("copy the schema")?,
         }
@@ -313,7 +318,7 @@ pub(crate) fn build_due(runner: &mut Runner<'_, '_>, later: &[Step]) -> Result<(
     for step in list_steps(runner.job.conn(), file, &runner.ledger)? {
         if !should_wait(runner, &step, later)? {
             runner.route(false)?;
-            // Only the index runs. The others tell which tables stay tracked.
+            // Only the index is created. The later steps are passed so that their tables stay tracked.
             plain::run_neighbours(runner, &[&[step], later].concat())?;
         }
     }

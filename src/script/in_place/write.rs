@@ -46,12 +46,12 @@ use crate::text::message::table_row;
 
 /// How long the writer waits for further proposals while it has some.
 const GATHER_TIME: Duration = Duration::from_millis(100);
-/// The memory of the proposals of one transaction.
+/// The most memory for the proposals of one transaction.
 const GATHER_BYTES: usize = 8 << 20;
-/// Rows that a reader may go through at once however few a transaction may write.
+/// A range may have this many rows, even if a transaction may write fewer.
 const RANGE_ROWS_MIN: u64 = 128;
 
-/// The time of a transaction that only its pages limit.
+/// The time limit for a transaction that is limited only by its pages.
 const UNLIMITED: Duration = Duration::from_hours(1);
 
 /// Where proposals come from, which decides what the checkpoint is.
@@ -72,7 +72,7 @@ pub(crate) struct Writer<'w> {
     pub batched: &'w Batched,
     pub source: Source,
     pub pass: Option<Pass>,
-    /// As it was last committed.
+    /// The statement's counters and checkpoint, as they were last committed.
     pub change: ChangeRow,
     pub feed: Option<Feed>,
     pub(super) method: Tally,
@@ -80,9 +80,9 @@ pub(crate) struct Writer<'w> {
     pub pins: Pins,
     pub parents: Parents,
     pub cold_pages: Arc<ColdPages>,
-    /// Takes the number of each block that is committed.
+    /// Sends the number of each committed block to the verifiers.
     pub to_verify: Option<Sender<i64>>,
-    /// The committed blocks that it has not taken yet.
+    /// The committed blocks that have not been sent to the verifiers yet.
     unsent: Vec<i64>,
     /// Whether the picked rows are evaluated again under the lock, because they keep changing.
     pub evaluates_in_lock: bool,
@@ -90,7 +90,7 @@ pub(crate) struct Writer<'w> {
     pub gives_up: bool,
     /// See [`Batch::data_version`].
     data_version: Option<i64>,
-    /// The rows that the other statements of the file have passed, and have in all.
+    /// The rows that the migration's other statements have passed, and the total of their rows.
     others: (u64, u64),
     queue: VecDeque<Piece>,
     capture: Option<Capture>,
@@ -98,7 +98,7 @@ pub(crate) struct Writer<'w> {
     has_triggers: Option<(i64, bool)>,
     finds_collisions: bool,
     replaceable: Option<Replaceable<'w>>,
-    /// The most rows of the next transaction, while the row that makes one fail is looked for.
+    /// The most rows of the next transaction. It is lowered to find the row that makes a transaction fail.
     suspects: u64,
     rewrite_warning: rewrites::Pending,
     fan_out: fan_out::Watch,
@@ -167,20 +167,20 @@ impl<'w> Writer<'w> {
         )
     }
 
-    /// The rows that the file has passed, and has in all.
+    /// The rows that the whole migration has passed, and the total of its rows.
     fn progress(&self) -> (u64, u64) {
         (self.others.0 + self.change.counters.rows_passed, self.others.1 + self.change.rows_total)
     }
 
-    /// The most rows that one range, and one transaction, may go through if `rows` would be best.
+    /// The most rows that one range or one transaction may cover, given that the pace would prefer `rows`.
     pub fn range_rows_max(&self, runner: &Runner<'_, '_>, rows: u64) -> u64 {
         let tuning = runner.job.pace.tuning();
         let of_stage = tuning.stage_percent.map_or(u64::MAX, |_| self.progress().1 / 100);
         rows.max(RANGE_ROWS_MIN).min(tuning.batch_rows_max).min(of_stage).max(1)
     }
 
-    /// Stores what `next` gives until that is `None`. `next` is told how many rows a range should have at most.
-    /// It returns a blank piece if it has none yet.
+    /// Stores the pieces that `next` returns, until it returns `None`. `next` gets the most rows that a range should
+    /// have, and returns a blank piece if none is ready yet.
     pub fn write_all(
         &mut self,
         runner: &mut Runner<'_, '_>,
@@ -276,12 +276,13 @@ impl<'w> Writer<'w> {
         rows_within(bytes_max, granted).max(1) as u64
     }
 
-    /// Bounds the next transaction where its proposals do not show what it writes. Returns the timer
-    /// for cascades and triggers, if they have a limit.
+    /// Limits the next transaction if it may write more than its proposals show. Returns the timer for cascades and
+    /// triggers, if they have a time limit.
     fn set_limits(&self, runner: &mut Runner<'_, '_>) -> Option<Timer> {
         let job = &mut *runner.job;
         if self.capture.is_none() && matches!(self.feed, Some(Feed::Update(_))) {
-            // A small value rewrites its whole row. After an alarm, rows are stored one by one.
+            // Even a small value rewrites its whole row. If a transaction exceeds this budget, its rows are stored one
+            // by one.
             let pages = job.pace.next_batch_bytes() / job.pace.wal.bytes(1);
             job.session.within(TransactionBudget { pages, time: UNLIMITED, rows: u64::MAX });
         }
@@ -289,7 +290,7 @@ impl<'w> Writer<'w> {
         (limit != Limit::None && self.capture.is_some()).then(|| Timer::new(limit, &job.db))
     }
 
-    /// Has the temporary triggers in place, or out of the way, as the first piece needs them.
+    /// Installs or removes the temporary triggers of the undo log, depending on how the first piece is stored.
     fn choose_method(&mut self, runner: &Runner<'_, '_>) -> Result<()> {
         let conn = runner.job.conn();
         let next = self.feed.as_ref().zip(self.queue.front());
@@ -316,7 +317,7 @@ impl<'w> Writer<'w> {
         Ok(db::fire_triggers(conn, !feeds || has_triggers)?)
     }
 
-    /// Whether its transactions follow each other directly, and cost about the same for each row.
+    /// Whether the writer's transactions follow each other directly, and cost about the same for each row.
     fn has_even_batches(&self, runner: &Runner<'_, '_>) -> bool {
         matches!(self.feed, Some(Feed::Update(_) | Feed::Insert(_)))
             && self.source == Source::Ranges
@@ -325,7 +326,8 @@ impl<'w> Writer<'w> {
             && !runner.ledger.settings.follows
     }
 
-    /// While the application has its turn, makes the blocks of the next `rows` proposals, and reads the pages that they update.
+    /// Uses the application's turn to make the blocks of the next `rows` proposals, and to read the pages that they
+    /// update.
     fn use_gap(&mut self, runner: &Runner<'_, '_>, rows: u64) -> Result<()> {
         let Some(feed) = &self.feed else { return Ok(()) };
         let updated = self.batched.driver().filter(|_| matches!(feed, Feed::Update(_)));
@@ -336,7 +338,7 @@ impl<'w> Writer<'w> {
             }
             feed.prepare(Some(runner.job.conn()), piece, room, runner.ledger.keeps_old_values())?;
             if let Some((table, range)) = updated.zip(piece.range.as_ref()) {
-                // The transaction reports any error.
+                // This read only fills the cache. The transaction reports any error.
                 let _ = range.count(runner.job.conn(), table);
             }
             room = room.saturating_sub(piece.waiting());
@@ -488,7 +490,7 @@ impl<'w> Writer<'w> {
         stored.failure.map_or(Ok(()), |(key, error)| Err(self.failure(runner, &key, &error)?))
     }
 
-    /// Has every committed block verified.
+    /// Sends all committed blocks to the verifiers.
     fn send_to_verifiers(&mut self) {
         for record in self.unsent.drain(..) {
             let _ = self.to_verify.as_ref().map(|verifiers| verifiers.send(record));
@@ -501,7 +503,7 @@ impl<'w> Writer<'w> {
         let is_fed = self.capture.is_none();
         let Some(piece) = self.queue.get_mut(at) else { return };
         match (stored.refusal, message) {
-            // The feed does not tell which row it is.
+            // A feed does not tell which row has failed, so these pieces are stored row by row.
             _ if is_fed => self
                 .queue
                 .iter_mut()
@@ -533,8 +535,8 @@ impl<'w> Writer<'w> {
     }
 }
 
-/// Whether `table` has other triggers than those of this file. The file's own do nothing for our writes, but they make an
-/// update of a range take two passes.
+/// Whether `table` has triggers other than this migration's own. The migration's own triggers ignore its writes, but
+/// they make an update of a range take two passes.
 pub(super) fn has_foreign_triggers(runner: &Runner<'_, '_>, table: &str) -> Result<bool> {
     let own = format!("_dotfill_watch_{}_", runner.ledger.n);
     Ok(Objects::triggers(runner.job.conn()).on_table(table).not_prefixed(&own).exists()?)
@@ -562,8 +564,8 @@ pub(super) fn row_failure(
     if let Some(diagnosis) = super::every_row::diagnose(runner, step, &error.message) {
         return Ok(diagnosis.into());
     }
-    let may_be_repaired =
-        step.batched().is_some_and(|one| one.defers_foreign_keys) || !step.doubts.is_empty();
+    let may_be_repaired = step.batched().is_some_and(|batched| batched.defers_foreign_keys)
+        || !step.doubts.is_empty();
     let at = place(runner.job.migration, &step.statement);
     let has_deleted = !runner.job.options.sql.in_place
         && runner.ledger.current().is_some_and(Current::deletes)

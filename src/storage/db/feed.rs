@@ -15,7 +15,7 @@ use rusqlite::types::{ToSql, ToSqlOutput, ValueRef};
 
 use super::{DbError, Doing, decode, encode};
 
-/// Keys with one value each, in one allocation that parts and copies share.
+/// Keys with one value each. Their bytes are in one allocation, which clones and selections of these rows share.
 #[derive(Clone, Debug, Default)]
 pub struct PackedRows {
     bytes: Arc<Vec<u8>>,
@@ -82,13 +82,15 @@ impl PackedRows {
         Self { bytes: Arc::clone(&self.bytes), spans: numbers.map(|at| self.spans[at]).collect() }
     }
 
-    /// Returns a function that finds the number of the row with an encoded key. The order of the rows is fastest.
+    /// Returns a function that finds the number of the row with an encoded key. It is fastest if keys are asked for in
+    /// their order.
     pub fn finder(&self) -> impl FnMut(&[u8]) -> Option<usize> {
         let (mut last, mut by_key) = (0, None);
         move |key| self.find(key, &mut last, &mut by_key)
     }
 
-    /// Looks next to the row that was found `last`, and else in `by_key`, which it builds.
+    /// Finds a row next to the `last` one that was found. Otherwise it uses the map `by_key`, which it builds at the
+    /// first need.
     fn find(&self, key: &[u8], last: &mut usize, by_key: &mut Option<ByKey>) -> Option<usize> {
         let is_at = |at: &usize| self.spans.get(*at).is_some_and(|span| self.key(span) == key);
         *last = [*last + 1, *last, 0].into_iter().find(is_at).or_else(|| {
@@ -115,7 +117,8 @@ impl PackedRows {
         Self { bytes: Arc::clone(&self.bytes), spans }
     }
 
-    /// Runs `statement`, on this thread, with these rows behind `dotfill_has` and `dotfill_value`.
+    /// Runs `statement` on this thread. Meanwhile the SQL functions `dotfill_has` and `dotfill_value` answer from these
+    /// rows.
     pub fn feed<T>(self, statement: impl FnOnce() -> T) -> T {
         FEED.set(Feed { rows: self, ..Feed::default() });
         let result = statement();
@@ -160,7 +163,7 @@ impl Feed {
     }
 }
 
-/// The value that is encoded at an offset, which a function returns to `SQLite` without a copy of our own.
+/// An encoded value at an offset in shared bytes. An SQL function can return it without copying it first.
 pub struct Fed(pub Arc<Vec<u8>>, pub usize);
 
 impl ToSql for Fed {

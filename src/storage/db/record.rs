@@ -18,7 +18,8 @@ enum Place {
         number: usize,
         /// A `REAL` column stores a whole number as an integer.
         is_real: bool,
-        /// A record that is older than the column has no field for it.
+        /// Whether the column has a default. A record that is older than the column has no field for it, and shows that
+        /// default.
         has_default: bool,
     },
 }
@@ -27,9 +28,9 @@ enum Place {
 #[derive(Clone, Debug)]
 pub struct RecordReader {
     places: Vec<Place>,
-    /// How many fields of a record it needs.
+    /// The number of leading fields that must be decoded to reach all wanted columns.
     width: usize,
-    /// The serial type and the offset of each of those in the present record.
+    /// The serial type and the offset of each of those fields, in the record that is being read.
     fields: Vec<(u64, usize)>,
 }
 
@@ -113,7 +114,7 @@ pub fn serial_types(record: &[u8]) -> impl Iterator<Item = u64> {
     std::iter::from_fn(move || read_varint(header?, &mut at))
 }
 
-/// The bytes of a value with that serial type.
+/// The size in bytes of a value with that serial type.
 #[inline]
 pub(crate) fn size_of_value(kind: u64) -> Option<usize> {
     const SIZES: [usize; 10] = [0, 1, 2, 3, 4, 6, 8, 8, 0, 0];

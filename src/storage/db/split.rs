@@ -28,8 +28,8 @@ impl Position {
         Ok(Self(values))
     }
 
-    /// The key of the row that stands here, which people know it by; the position itself where that
-    /// is the key, or no row stands here.
+    /// The primary key of the row at this position, for messages. Returns the position itself if that is the key, or if
+    /// there is no such row.
     pub fn key(&self, conn: &Connection, table: &Table) -> Result<Self, DbError> {
         if table.key_kind != KeyKind::Rowid {
             return Ok(self.clone());
@@ -43,7 +43,7 @@ impl Position {
         Ok(found.unwrap_or_else(|| self.clone()))
     }
 
-    /// Reads what `encoded` made of the values; `None` if it is something else.
+    /// Decodes the result of `encoded`. Returns `None` for any other bytes.
     pub fn decode(mut bytes: &[u8]) -> Option<Self> {
         let mut values = Vec::new();
         while !bytes.is_empty() {
@@ -54,7 +54,7 @@ impl Position {
         Some(Self(values))
     }
 
-    /// As [`Self::decode`], but without values if the bytes are something else.
+    /// As [`Self::decode`], but returns a position without values for invalid bytes.
     pub fn of_encoded(bytes: &[u8]) -> Self {
         Self::decode(bytes).unwrap_or(Self(Vec::new()))
     }
@@ -85,7 +85,7 @@ pub struct Range {
     pub after: Option<Position>,
     /// The position of the last row; one without values if the range has no end.
     pub through: Position,
-    /// Rows when the range was cut; others may come and go.
+    /// The number of rows when the range was cut. The application may have inserted or deleted some since.
     pub rows: u64,
 }
 
@@ -95,18 +95,18 @@ impl Range {
         Self { after, through: Position(Vec::new()), rows: 0 }
     }
 
-    /// Whether it has no end.
+    /// Whether the range has no upper bound.
     pub fn is_open(&self) -> bool {
         self.through.0.is_empty()
     }
 
-    /// The values for the parameters of its condition.
+    /// The bounds of the range, as parameters for its SQL condition.
     pub fn parameters(&self) -> impl Iterator<Item = &dyn ToSql> {
         let after = self.after.iter().flat_map(|position| position.0.iter());
         after.chain(self.through.0.iter()).map(|value| value as &dyn ToSql)
     }
 
-    /// The number of the first parameter after its bounds.
+    /// The number of the first SQL parameter that the bounds of the range do not use.
     #[doc(hidden, alias = "internal")]
     pub fn next_parameter(&self) -> usize {
         self.parameters().count() + 1
@@ -136,8 +136,8 @@ impl Range {
         })
     }
 
-    /// Cuts off the first `rows` rows as they are now, at least one; the second range is the rest,
-    /// where there may be one.
+    /// Divides the range after its first `rows` rows, or after one row at least. The second result is the rest, unless
+    /// that is known to be empty.
     pub fn cut(
         self,
         conn: &Connection,
@@ -149,14 +149,15 @@ impl Range {
         let parameters = self.parameters().chain(std::iter::once(&rows as &dyn ToSql));
         let found = conn.first("cut a range of rows", &sql, params_from_iter(parameters), cells)?;
         let Some(through) = found else {
-            // It has fewer rows than it was said to: who cuts until a range is small must learn that.
+            // The range has fewer rows than it had when it was cut. A caller that divides it until it is small needs
+            // the lower number.
             return Ok((Self { rows: rows.min(self.rows), ..self }, None));
         };
         let (first, rest) = self.split_at(Position(through), rows);
         Ok((first, Some(rest)))
     }
 
-    /// Its first `rows` rows, of which the last is at `through`, and the rest.
+    /// Divides the range after the position `through`. The first part has this number of `rows`.
     #[doc(hidden, alias = "internal")]
     pub fn split_at(self, through: Position, rows: u64) -> (Self, Self) {
         let left = self.rows.saturating_sub(rows);
@@ -170,7 +171,7 @@ impl Range {
         Self { after: after.cloned(), through: through.clone(), rows: 0 }
     }
 
-    /// Its rowids, if its positions are integers.
+    /// The rowids in the range, if its bounds are integers.
     #[doc(hidden, alias = "internal")]
     pub fn rowids(&self) -> Option<RangeInclusive<i64>> {
         let first = match self.after.as_ref().map(|after| &after.0[..]) {
@@ -185,7 +186,7 @@ impl Range {
         }
     }
 
-    /// Its bounds, if each is one integer.
+    /// The bounds of the range, if each is one integer.
     #[doc(hidden, alias = "internal")]
     pub fn integers(&self) -> Option<(i64, i64)> {
         match (&self.after.as_ref()?.0[..], &self.through.0[..]) {
@@ -194,13 +195,13 @@ impl Range {
         }
     }
 
-    /// How many rows it has now.
+    /// Counts the rows that the range has now.
     #[doc(hidden, alias = "internal")]
     pub fn count(&self, conn: &Connection, table: &Table) -> Result<u64, DbError> {
         conn.value("count rows", &count_sql(table, self), params_from_iter(self.parameters()))
     }
 
-    /// What the rows weigh; their text and BLOBs are not read for that.
+    /// The total size of the values in the range. `SQLite` finds it without reading texts and BLOBs.
     fn bytes(&self, conn: &Connection, table: &Table) -> Result<u64, DbError> {
         let stored = table.stored_columns();
         let sum = chain(stored.map(|c| format!("total(octet_length({}))", ident(&c.name))), " + ");
@@ -214,7 +215,7 @@ impl Range {
         self.rows += next.rows;
     }
 
-    /// Executes a statement whose parameters are its bounds; returns how many rows were changed.
+    /// Executes a statement whose parameters are the bounds of the range. Returns how many rows it has changed.
     #[doc(hidden, alias = "internal")]
     pub fn run(&self, conn: &Connection, what: &str, sql: &str) -> Result<u64, DbError> {
         conn.run(what, sql, params_from_iter(self.parameters()))
@@ -224,14 +225,14 @@ impl Range {
 /// The rows that a statement is about.
 #[derive(Clone, Copy, Debug)]
 pub enum Pick<'p> {
-    /// Those of a range.
+    /// The rows of a range.
     Range(&'p Range),
-    /// The one with this key.
+    /// The row with this key.
     One(&'p [Datum]),
 }
 
 impl<'p> Pick<'p> {
-    /// The values for the parameters of its condition.
+    /// The parameters for the SQL condition that selects these rows.
     pub fn parameters(self) -> impl Iterator<Item = &'p dyn ToSql> {
         let (range, key) = match self {
             Self::Range(range) => (Some(range), &[][..]),
@@ -267,7 +268,7 @@ fn rowid_bounds(conn: &Connection, table: &Table) -> Result<Option<(i64, i64)>, 
 }
 
 impl Table {
-    /// Whether its `rows` rows leave no gap between their rowids.
+    /// Whether the table, which has this number of `rows`, has no gaps between its rowids.
     #[doc(hidden, alias = "internal")]
     pub fn has_every_rowid(&self, conn: &Connection, rows: u64) -> Result<bool, DbError> {
         let span = rowid_bounds(conn, self)?.map(|(lowest, highest)| highest.abs_diff(lowest));
@@ -279,20 +280,21 @@ pub fn count_sql(table: &Table, range: &Range) -> String {
     format!("SELECT count(*) FROM {}", table.rows(range))
 }
 
-/// Ranges of an integer key that are cut by arithmetic after one that was walked and found dense;
-/// twice as many after each further one in a row, up to the most.
+/// After a walk has found a range of an integer key to be dense, this many ranges are cut by arithmetic. The number
+/// doubles with each further dense range, up to a limit.
 const STRIDES: u32 = 15;
 const STRIDES_MAX: u32 = 240;
 
-/// What the rows of a light range weigh at most, unless it has one.
+/// A range is *light* if its values have at most this many bytes, or if it has only one row.
 const LIGHT_BYTES: u64 = 1 << 20;
-/// A range that is light with this many rows has ordinary rows, and its size suits the next ranges too.
+/// If a range with this many rows is light, its rows are of ordinary size, and the next ranges can have as many.
 const ORDINARY_ROWS: u64 = 1024;
-/// After a range of fewer rows, each is weighed. They begin with at least so many rows, so that
-/// they soon have their usual size again after a single large row.
+/// After a light range with fewer rows than [`ORDINARY_ROWS`], the size of every range is measured. Each begins with at
+/// least this many rows, so that ranges soon have their usual length again after a single large row.
 const HEAVY_ROWS_MIN: u64 = 64;
 
-/// Gets what is left of a table and the wanted rows, and may return the first part of that.
+/// Gets the rest of a table and the wanted number of rows. It may return the next range, and otherwise a query cuts
+/// that.
 type CutFirst<'c> = &'c mut dyn FnMut(&Range, u64) -> Result<Option<Range>, DbError>;
 
 /// Cuts one table into ranges, up to the row that is the last when it cuts the first: so there is an end however
@@ -305,15 +307,15 @@ type CutFirst<'c> = &'c mut dyn FnMut(&Range, u64) -> Result<Option<Range>, DbEr
 pub struct Splitter<'a> {
     table: &'a Table,
     rows: u64,
-    /// What is left; it has no end before the first cut.
+    /// The part of the table that has not been cut yet. It has no upper bound before the first cut.
     rest: Option<Range>,
     /// How many ranges may still be cut without a walk, and how many after the next dense one.
     strides: (u32, u32),
     /// Whether the positions are integers that may be cut by arithmetic.
     may_stride: bool,
-    /// One range in so many is weighed while they are light; none if this is 0.
+    /// While ranges are light, the size of every n-th one is measured. With 0, none is measured.
     weighs: u32,
-    /// Ranges since the last heavy one.
+    /// The number of light ranges since the last heavy one.
     light: u32,
     /// How many rows a light range has, once a larger one was too heavy.
     light_rows: u64,
@@ -328,7 +330,8 @@ impl<'a> Splitter<'a> {
         Self { table, rows, rest, strides, may_stride, weighs: 0, light: 0, light_rows }
     }
 
-    /// Cuts by arithmetic also a table with hidden rowids, if its `rows` rows leave no gap between those.
+    /// Allows cutting by arithmetic for a table with hidden rowids too, if its number of `rows` shows that the rowids
+    /// have no gaps.
     #[doc(hidden, alias = "internal")]
     pub fn knowing_rows(self, conn: &Connection, rows: u64) -> Result<Self, DbError> {
         if self.table.key_kind != KeyKind::Rowid {
@@ -337,14 +340,15 @@ impl<'a> Splitter<'a> {
         Ok(Self { may_stride: self.table.has_every_rowid(conn, rows)?, ..self })
     }
 
-    /// The same if nearly every rowid is taken, for a caller that needs no exact [`Range::rows`].
+    /// Allows cutting by arithmetic for any table in which nearly every rowid is taken. [`Range::rows`] is then only an
+    /// estimate.
     #[doc(hidden, alias = "internal")]
     pub fn estimating_rows(self) -> Self {
         Self { may_stride: self.table.key_kind != KeyKind::WithoutRowid, ..self }
     }
 
-    /// Cuts ranges that fit into memory, whatever their rows weigh. That reads each row, so after a light range the
-    /// next `every - 1` are taken on trust. With 0 none is weighed.
+    /// Makes ranges short enough to fit into memory, however large their rows are. Measuring a range visits each row,
+    /// so after a light range the next `every - 1` are not measured. With 0, none is measured.
     pub fn weighing(self, every: u32) -> Self {
         Self { weighs: every, ..self }
     }
@@ -371,7 +375,7 @@ impl<'a> Splitter<'a> {
         self.next_range_by(conn, &mut |_, _| Ok(None))
     }
 
-    /// As [`Self::next_range`], which cuts only the ranges that `cut` does not.
+    /// As [`Self::next_range`], but `cut` is asked for the range first.
     #[doc(hidden, alias = "internal")]
     pub fn next_range_by(
         &mut self,
@@ -432,7 +436,7 @@ impl<'a> Splitter<'a> {
         }
         let (mut range, more) = rest.cut(conn, self.table, rows)?;
         if more.is_none() {
-            // A rate limit is charged for what is said here.
+            // A rate limit is charged by this number, so it must be exact.
             range.rows = range.count(conn, self.table)?;
         }
         // If at least 9 of 10 numbers were taken, the next ranges need no walk.

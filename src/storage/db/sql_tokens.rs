@@ -17,20 +17,20 @@ const WORDS: &str = " and as between case cast collate current_date current_time
                      distinct else end escape exists false filter from glob in is isnull like match \
                      not notnull null or over raise regexp select then true when ";
 
-/// A token in the spelling that all of its spellings share, and its place in the text.
+/// A token in its normalised spelling, and its place in the text.
 pub type Token = (String, Range<usize>);
 
 /// The tokens of `sql`. Malformed text is left for `SQLite` to refuse.
 pub fn tokens(sql: &str) -> Vec<Token> {
     let token = |place: Range<usize>| {
         let text = &sql[place.clone()];
-        let is_open = place.end == sql.len() && lexer::places(text).any(|one| one.is_err());
+        let is_open = place.end == sql.len() && lexer::places(text).any(|place| place.is_err());
         (if is_open { text.to_owned() } else { normalised(text) }, place)
     };
     lexer::lenient_places(sql).into_iter().map(token).collect()
 }
 
-/// What `tokens` say, in one spelling.
+/// Joins normalised `tokens` into one text.
 pub fn spelling(tokens: &[Token]) -> String {
     tokens.iter().map(|(token, _)| token.as_str()).collect::<Vec<_>>().join(" ")
 }
@@ -61,7 +61,7 @@ pub fn items(tokens: &[Token]) -> (Vec<&[Token]>, &[Token]) {
     (found, &[])
 }
 
-/// A token in the spelling that all of its spellings share.
+/// Normalises a token, so that all its spellings give the same text.
 fn normalised(token: &str) -> String {
     match token {
         _ if token.starts_with('\'') => token.to_owned(),
@@ -76,7 +76,7 @@ fn is_word(c: char) -> bool {
     c == '_' || c == '$' || c.is_ascii_alphanumeric() || !c.is_ascii()
 }
 
-/// A quoted name: without the quotes if it needs none.
+/// Normalises a quoted name. The result has quotes only if the name needs them.
 fn name(text: &str) -> String {
     let inner = lexer::unquoted(text).to_ascii_lowercase();
     let is_plain = inner.starts_with(|c: char| is_word(c) && !c.is_ascii_digit())

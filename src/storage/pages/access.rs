@@ -27,7 +27,7 @@ const EXPANSION: std::ops::Range<usize> = 72..92;
 
 /// `SQLite` locks bytes at this offset, and never uses the page that has them.
 const LOCK_BYTE: u32 = 1 << 30;
-/// `SQLite` reads no deeper b-tree.
+/// The greatest depth of a b-tree that `SQLite` can read.
 pub const DEPTH_MAX: usize = 20;
 
 /// What the file's header says.
@@ -62,7 +62,7 @@ impl Header {
         self.pages_after(0).saturating_sub(self.free_count)
     }
 
-    /// The last page of a file that has the pages in use, and `spare` free ones.
+    /// The number of the last page if the file had only its used pages, and `spare` free ones.
     pub fn last_page_with(&self, spare: u32) -> u32 {
         let pages = self.used_count().saturating_add(spare);
         pages.saturating_add(u32::from(pages >= self.lock_page()))
@@ -76,7 +76,7 @@ pub(super) fn has_known_header(first: &[u8]) -> bool {
         && first[EXPANSION].iter().all(|byte| *byte == 0)
 }
 
-/// What the pages are opened for, which a refusal names.
+/// The reason for opening the pages. An error message names it.
 #[derive(Clone, Copy, Debug)]
 pub enum Purpose {
     Shrinking,
@@ -85,13 +85,13 @@ pub enum Purpose {
 
 pub struct Pages<'c> {
     pub conn: &'c Connection,
-    /// As it was when the pages were opened.
+    /// The file's header at the time when the pages were opened.
     pub header: Header,
     sql: &'static RawPages,
     purpose: Purpose,
-    /// Shared with the results of [`Self::reopen`].
+    /// The written pages. The results of [`Self::reopen`] share them.
     patch: Rc<RefCell<Patch>>,
-    /// Whether the patch assumes each page that is read.
+    /// Whether each page that is read is added to the assumptions of the patch.
     assumes_reads: bool,
 }
 
@@ -103,14 +103,14 @@ impl<'c> Pages<'c> {
         let first: Vec<u8> = conn.value("read the file's header", &sql.read, [1])?;
         let word = |at| format::read_u32(&first, at).expect("a page is longer than the header");
         let page_bytes = u32::try_from(first.len()).expect("a page has at most 64 KiB");
-        // `shrink` writes that field itself, and its audit compares the two.
+        // `shrink` writes the header's page count itself, and its audit compares that with SQLite's count.
         let has_count = matches!(purpose, Purpose::Migrating)
             && word(PAGE_COUNT) > 0
             && word(CHANGE_COUNTER) == word(COUNT_VALID_FOR);
         let header = Header {
             page_bytes,
             usable_bytes: page_bytes - u32::from(first[RESERVED_BYTES]),
-            // SQLite compiles a pragma anew each time.
+            // The header is preferred, because SQLite compiles a pragma anew for each call.
             page_count: if has_count { word(PAGE_COUNT) } else { conn.setting("page_count")? },
             schema_version: word(SCHEMA_VERSION),
             free_count: word(FREE_COUNT),
@@ -154,7 +154,7 @@ impl<'c> Pages<'c> {
         Ok(pages)
     }
 
-    /// Whether a pointer may name that page.
+    /// Whether `page` is part of the file, and is not the page with `SQLite`'s locks.
     pub fn exists(&self, page: u32) -> bool {
         (1..=self.header.page_count).contains(&page) && page != self.header.lock_page()
     }
@@ -211,18 +211,18 @@ impl<'c> Pages<'c> {
         Ok((next.ok_or_else(|| self.damaged(page, "does not fit its overflow chain"))?, bytes))
     }
 
-    /// Replaces a page by `bytes`, padded with zeros. Only the patch has it until that is written.
+    /// Replaces a page by `bytes`, padded with zeros. The change reaches `SQLite` only when the patch is written.
     pub fn write(&self, page: u32, bytes: &[u8]) {
         assert!(self.exists(page), "page {page} is part of the file");
         self.patch.borrow_mut().set(page, bytes);
     }
 
-    /// Makes room for so many `pages`, and a few that record their allocation.
+    /// Reserves memory in the patch for this number of `pages`, and for a few more that record their allocation.
     pub(super) fn expect_writes(&self, pages: usize) {
         self.patch.borrow_mut().reserve(pages + 8);
     }
 
-    /// Takes what has been written so far.
+    /// Returns the patch with all pages written so far, and begins an empty one.
     pub(super) fn take_patch(&self) -> Patch {
         self.patch.replace(Patch::new(self.header.page_bytes as usize))
     }
@@ -233,7 +233,7 @@ impl<'c> Pages<'c> {
         self.take_patch().write(self)
     }
 
-    /// The root of a b-tree that a migration may write raw: one of dotfill's own.
+    /// The root page of one of dotfill's own b-trees. A migration may append raw pages only to those.
     pub(super) fn own_root(&self, name: &str) -> Result<u32, DbError> {
         if !self.header.is_in_wal_mode {
             return Err(self.unsupported("it is not in WAL mode"));

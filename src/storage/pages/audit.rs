@@ -13,7 +13,7 @@ pub enum Kind {
     Overflow,
 }
 
-/// A page in use that is written. It stays in its place if `from` equals `to`.
+/// A used page that the transaction writes. The page keeps its number if `from` equals `to`.
 #[derive(Clone, Copy, Debug)]
 pub struct Move {
     pub from: u32,
@@ -21,10 +21,10 @@ pub struct Move {
     pub kind: Kind,
 }
 
-/// What a transaction says that it does.
+/// The changes that a transaction claims to make. The audit compares the pages with them.
 #[derive(Debug, Default)]
 pub struct Claims {
-    /// Always includes page 1.
+    /// The written pages, which always include page 1.
     pub moves: Vec<Move>,
     /// The moved pages to which the schema refers.
     pub roots: Vec<u32>,
@@ -39,13 +39,13 @@ type Read<'r, E> = &'r dyn Fn(u32) -> Result<Vec<u8>, E>;
 pub struct Audit<'c> {
     claims: &'c Claims,
     lock_page: u32,
-    /// The page of each move.
+    /// The content that the page of each move had before the transaction.
     originals: Vec<Vec<u8>>,
     before: FreeSpace,
 }
 
 impl<'c> Audit<'c> {
-    /// Call this before the first write.
+    /// Reads the pages that the `claims` concern. Call this before the first write.
     pub fn begin<E>(claims: &'c Claims, lock_page: u32, read: Read<'_, E>) -> Result<Self, E> {
         let originals =
             claims.moves.iter().map(|moved| read(moved.from)).collect::<Result<_, E>>()?;
@@ -57,7 +57,8 @@ impl<'c> Audit<'c> {
         })
     }
 
-    /// Call this after the last write. Returns what is wrong.
+    /// Compares the written pages with the claims, and returns the problem if there is one. Call this after the last
+    /// write.
     pub fn finish<E>(
         mut self,
         written: &[u32],
@@ -117,13 +118,13 @@ impl<'c> Audit<'c> {
     }
 }
 
-/// What the header and some trunks say.
+/// The free pages according to the file's header and some trunks of the freelist.
 struct FreeSpace {
     page_count: u32,
     free_count: u32,
-    /// Those trunks, and the pages that they list.
+    /// The numbers of the trunks that were read, and of the pages that they list.
     free: Vec<u32>,
-    /// The trunks to which they and the header point.
+    /// The numbers of the trunks to which the header and the read trunks point.
     links: Vec<u32>,
 }
 
@@ -183,7 +184,7 @@ pub(crate) fn pointer_offsets(number: u32, page: &[u8]) -> Option<Vec<usize>> {
     Some(pointers(number, page)?.into_iter().map(|(offset, _)| offset).collect())
 }
 
-/// As [`pointer_offsets`], each with the kind of the page that it names.
+/// As [`pointer_offsets`], but each offset comes with the kind of the page that it points to.
 pub(crate) fn pointers(number: u32, page: &[u8]) -> Option<Vec<(usize, Kind)>> {
     let base = if number == 1 { 100 } else { 0 };
     let header: &[u8; 8] = page.get(base..)?.first_chunk()?;
@@ -210,14 +211,14 @@ pub(crate) fn pointers(number: u32, page: &[u8]) -> Option<Vec<(usize, Kind)>> {
     Some(offsets)
 }
 
-/// `None` if the whole payload is in its cell.
+/// How many bytes of a payload stay in its cell. Returns `None` if the payload needs no overflow page.
 #[inline]
 pub(crate) fn bytes_before_overflow(
     payload: usize,
     usable: usize,
     is_table: bool,
 ) -> Option<usize> {
-    // The limit of the smallest page.
+    // A payload of this size fits into its cell even on the smallest page.
     if payload <= 94 {
         return None;
     }

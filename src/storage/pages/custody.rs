@@ -28,10 +28,10 @@ fn node_references(page: u32, bytes: &[u8]) -> Option<Vec<(u32, Kind)>> {
     pointers.map(|(offset, kind)| Some((read_u32(bytes, offset)?, kind))).collect()
 }
 
-/// The state before pages are allocated.
+/// The audit of an allocation. It remembers the freelist and the header as they were before.
 pub(super) struct Allocation {
     header: Header,
-    /// The pages of the first trunks, which suffice unless they are all; and the trunk after those.
+    /// The pages of enough trunks for the allocation, or of the whole freelist if that is too short.
     free: Vec<u32>,
     next_trunk: u32,
 }
@@ -71,7 +71,7 @@ impl Allocation {
     }
 }
 
-/// The pages of as many trunks as have `count` of them, if the freelist is that long; and the trunk after those.
+/// Reads trunks until it has found `count` free pages, or the freelist ends. Returns those pages, and the next trunk.
 fn list_free_pages(pages: &Pages<'_>, count: usize) -> Result<(Vec<u32>, u32), DbError> {
     let (mut listed, mut trunk) = (Vec::new(), pages.header.first_trunk);
     while listed.len() < count && trunk != 0 {
@@ -94,7 +94,7 @@ type Link = (u32, [u8; 5]);
 
 const FREE_ENTRY: [u8; 5] = [2, 0, 0, 0, 0];
 
-/// The links of the pages that `parent`, which is of that `kind`, has as its `references`.
+/// The entries that the pointer maps need for the `references` of page `parent`, which is of this `kind`.
 fn links(parent: u32, kind: Kind, references: &[(u32, Kind)]) -> impl Iterator<Item = Link> {
     let [a, b, c, d] = parent.to_be_bytes();
     references.iter().map(move |(page, own)| {
@@ -107,14 +107,14 @@ fn links(parent: u32, kind: Kind, references: &[(u32, Kind)]) -> impl Iterator<I
     })
 }
 
-/// The number of the pointer map that `page` is, or else that precedes it.
+/// The number of the last pointer map at or before `page`.
 fn map_at(header: &Header, page: u32) -> u32 {
     let span = header.usable_bytes / 5 + 1;
     let map = page.saturating_sub(2) / span * span + 2;
     if map == header.lock_page() { map + 1 } else { map }
 }
 
-/// What the pointer maps that a transaction changes must hold, by their numbers.
+/// The content that each changed pointer map must have after the transaction, by the number of its page.
 #[derive(Debug)]
 #[must_use]
 pub(super) struct ExpectedMaps(BTreeMap<u32, Vec<u8>>);
@@ -154,10 +154,13 @@ impl ExpectedMaps {
         };
         let mut former = links_of(former)?;
         former.sort_unstable();
-        Self::read(pages, links_of(new)?.into_iter().filter(|it| former.binary_search(it).is_err()))
+        Self::read(
+            pages,
+            links_of(new)?.into_iter().filter(|link| former.binary_search(link).is_err()),
+        )
     }
 
-    /// Call this once the maps are `written`.
+    /// Fails unless the `written` maps are the expected ones, with the expected content.
     pub fn confirm(self, pages: &Pages<'_>, written: &[u32]) -> Result<(), DbError> {
         let mut is_sound = written.iter().all(|map| self.0.contains_key(map));
         for (map, expected) in &self.0 {
@@ -167,7 +170,7 @@ impl ExpectedMaps {
     }
 }
 
-/// The state before leaves are placed.
+/// The audit of placing leaves. It remembers the right edges of the trees as they were before.
 pub(super) struct Placement {
     roots: Vec<u32>,
     /// The right edges of the trees.
@@ -194,8 +197,8 @@ impl Placement {
         Ok(Self { roots: roots.to_vec(), edges, referred })
     }
 
-    /// `new` are the allocated pages, in ascending order. The pointer maps
-    /// are written afterwards.
+    /// Checks the written pages, and returns what the pointer maps must get next. `new` are the allocated pages, in
+    /// ascending order.
     pub fn finish(
         self,
         pages: &Pages<'_>,
@@ -227,21 +230,21 @@ impl Placement {
     }
 }
 
-/// The places at which a leaf refers to overflow pages. A plan to free it must find the same ones.
+/// The offsets at which a leaf points to overflow pages. A plan that frees the leaf must have found the same ones.
 pub(super) fn chain_offsets(page: u32, leaf: &[u8]) -> Option<Vec<usize>> {
     Some(audit::pointers(page, leaf)?.into_iter().map(|(offset, _)| offset).collect())
 }
 
-/// The state before pages of a b-tree are freed.
+/// The audit of freeing some pages of a b-tree. It remembers their parents as they were before.
 pub(super) struct Release {
     header: Header,
     root: u32,
-    /// Some b-tree pages, with those to which each refers.
+    /// For each page that was read, the pages to which it refers.
     parents: BTreeMap<u32, Vec<(u32, Kind)>>,
 }
 
 impl Release {
-    /// `parents` include each interior page that is freed or lies above such a page.
+    /// Reads the `parents`, which must include each interior page that is freed, and each ancestor of one.
     pub fn begin(
         pages: &Pages<'_>,
         root: u32,
@@ -251,9 +254,10 @@ impl Release {
         Ok(Self { header: pages.header, root, parents: parents.collect::<Result<_, DbError>>()? })
     }
 
-    /// `freed` is in ascending order. `chained` are the overflow pages that the plan has found. Those
-    /// and the leaves are not read again, which would take as long as the plan did: see [`chain_offsets`].
-    /// The pointer maps are written afterwards.
+    /// Checks that exactly the `freed` pages have left the tree, and returns what the pointer maps must get next.
+    /// `freed` is in ascending order, and `chained` are the overflow pages that the plan has found. The audit does not
+    /// read leaves or overflow pages again, which would take as long as the plan did; [`chain_offsets`] has checked the
+    /// leaves.
     pub fn finish(
         self,
         pages: &Pages<'_>,

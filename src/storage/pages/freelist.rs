@@ -13,9 +13,10 @@ use super::allocate::is_map;
 use super::format;
 use crate::db::{DbError, WalMark};
 
-/// A trunk with fewer pages could be emptied and then filled with the same ones by chance.
+/// The fewest pages of a trunk that proves the freelist below it to be unchanged. A shorter trunk could be emptied, and
+/// by chance be filled with the same pages again.
 const WITNESS_PAGES_MIN: usize = 32;
-/// The pages of a new trunk, however large a page is.
+/// The most pages that a new trunk lists, however large a page is.
 pub const MEMBERS_MAX: usize = 1000;
 
 /// Returns the successor of the trunk at `page`, and the free pages that it lists.
@@ -38,16 +39,17 @@ pub(super) fn encode_trunk(next: u32, leaves: &[u32]) -> Vec<u8> {
 
 pub struct Trunk {
     pub page: u32,
-    /// The successor that the file has; 0 for none.
+    /// The next trunk according to the file, or 0 if this is the last.
     pub next: u32,
     /// The trunk itself and the pages that it lists, in ascending order.
     pub members: Vec<u32>,
-    /// The hash of its page; `None` until it is written.
+    /// The hash of the trunk's page, or `None` until that is written.
     digest: Option<u128>,
 }
 
 impl Trunk {
-    /// A new trunk for `members`, which are sorted. Low pages are used first, so it is the highest.
+    /// Creates a trunk for the sorted `members`. The highest one becomes the trunk's page, because low pages are used
+    /// first.
     pub fn new(members: &[u32]) -> Self {
         Self { page: members[members.len() - 1], next: 0, members: members.to_vec(), digest: None }
     }
@@ -81,7 +83,7 @@ impl Trunk {
         Err(pages.refusal("another program has rearranged its free pages", "repeat the command"))
     }
 
-    /// Links it to `next`, and returns the page that the caller must write.
+    /// Makes `next` the successor of the trunk, and returns the content that the caller must write to its page.
     pub fn link(&mut self, next: u32, header: &Header) -> Vec<u8> {
         let leaves: Vec<u32> =
             self.members.iter().copied().filter(|member| *member != self.page).collect();
@@ -116,7 +118,7 @@ impl Trunk {
 
 #[derive(Default)]
 pub struct Freelist {
-    /// The top of the stack comes first.
+    /// The trunks in the order of their chain. `SQLite` takes pages from the first one.
     pub trunks: Vec<Trunk>,
     /// When the copy was last known to be exact.
     exact_at: Option<WalMark>,
@@ -170,7 +172,7 @@ impl Freelist {
         if unread == 0 { Ok(()) } else { Err(wrong_count()) }
     }
 
-    /// The position of trunk `page`, if the copy is valid from there on, for `count` pages.
+    /// The position of the trunk at `page`, if the copy is still valid from that trunk on, and has `count` pages there.
     fn find_unchanged(&self, page: u32, bytes: &[u8], count: u32) -> Option<usize> {
         let at = self.trunks.iter().position(|trunk| trunk.page == page)?;
         let rest = &self.trunks[at..];
@@ -188,7 +190,7 @@ impl Freelist {
         self.trunks.iter().any(|trunk| trunk.members.binary_search(&page).is_ok())
     }
 
-    /// The trunk that lists `page`, if that is free and no trunk itself.
+    /// The trunk that lists `page`. Returns `None` if the page is in use, or is a trunk itself.
     pub fn listing(&self, page: u32) -> Option<&Trunk> {
         let lists =
             |trunk: &&Trunk| trunk.page != page && trunk.members.binary_search(&page).is_ok();

@@ -18,7 +18,8 @@ pub struct Patch {
     starts: BTreeMap<u32, usize>,
     bytes: Vec<u8>,
     page_bytes: usize,
-    /// The pages from which it follows, each with its hash.
+    /// The pages that were read to make the patch, each with its hash. The patch is valid only while they are
+    /// unchanged.
     pub(super) assumed: BTreeMap<u32, u128>,
     /// The size of the database afterwards, if it grows.
     pub(super) grows_to: Option<u32>,
@@ -52,13 +53,13 @@ impl Patch {
         self.starts.get(&page).map(|start| &self.bytes[*start..][..self.page_bytes])
     }
 
-    /// The size of its pages.
+    /// The total size of the patch's pages.
     pub fn bytes(&self) -> u64 {
         self.bytes.len() as u64
     }
 
-    /// Writes it within the caller's write transaction. If a page that it assumes has changed, writes the result of
-    /// `make_again` instead.
+    /// Writes the patch within the caller's write transaction. If an assumed page has changed, this writes the result
+    /// of `make_again` instead.
     pub(super) fn write_or(
         &self,
         conn: &Connection,

@@ -19,11 +19,11 @@ pub fn place(conn: &Connection, trees: Trees<'_>) -> Result<(), DbError> {
     Placing::prepare(conn, trees)?.apply(conn)
 }
 
-/// The two halves of [`place`]. The first needs no write lock. The second repeats it if a page that it has read has changed:
-/// the application may have taken pages, or have run `REINDEX`.
+/// Places leaves in two steps, of which only the second needs the write lock. That step repeats the first if a page
+/// that was read has changed, because the application may have allocated pages, or have run `REINDEX`.
 pub struct Placing<'p> {
     trees: Trees<'p>,
-    /// `None` if there is nothing to place.
+    /// The pages to write, or `None` if there are no leaves to place.
     patch: Option<Patch>,
 }
 

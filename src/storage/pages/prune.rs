@@ -23,35 +23,35 @@ use super::patch::Patch;
 use super::pointer_map::{self, CHILD, Entry};
 use crate::db::{DbError, Sql};
 
-/// A step ends once it must write about so many pointer maps. Each page of a scattered tree may have its own.
+/// The most pointer maps that one step writes, roughly. In a scattered tree, each freed page can be in a different map.
 const MAPS_MAX: usize = 256;
 
 /// One step of freeing a b-tree.
 pub struct Pruning {
     tree: String,
     root: u32,
-    /// In ascending order, once the plan is complete.
+    /// The pages that the step frees. They are in ascending order once the plan is complete.
     freed: Vec<u32>,
     /// The interior pages that lose children, and stay.
     rewritten: Vec<(u32, Builder)>,
     /// The hash of each interior page that was read, in ascending order of the pages.
     witnesses: Vec<(u32, u128)>,
-    /// The overflow pages below those.
+    /// The overflow pages of the freed cells.
     chained: Vec<u32>,
-    /// How many pointer maps have the freed pages.
+    /// The number of pointer maps that have entries for the freed pages.
     map_count: usize,
     is_last: bool,
-    /// See [`Self::prepare`].
+    /// The pages to write, once [`Self::prepare`] has made them.
     patch: Option<Patch>,
 }
 
 /// What is left of a subtree.
 #[derive(Default)]
 struct Remains {
-    /// All its pages, if it is thin.
+    /// All pages of the subtree, if it is thin.
     pages: Vec<u32>,
     rewritten: Vec<(u32, Builder)>,
-    /// Whether none of its interior pages can lose a child.
+    /// Whether the subtree is *thin*: none of its interior pages can lose a further child.
     is_thin: bool,
 }
 
@@ -62,8 +62,9 @@ impl Pruning {
         Self::plan_without(conn, tree, pages_max, &mut |_| false)
     }
 
-    /// As [`Self::plan`], with helpers that read the leaves. `find_plain` gets leaves in ascending order, and returns
-    /// what [`Self::find_plain`] does. The writes that outdate the plan count from before their snapshots too.
+    /// As [`Self::plan`], but other threads read the leaves. `find_plain` gets page numbers in ascending order, and
+    /// returns the result of [`Self::find_plain`] for them. The caller must treat every write since the earliest of
+    /// those threads' snapshots as a write since the plan.
     pub fn plan_with_helpers<E: From<DbError>>(
         conn: &Connection,
         tree: &str,
@@ -86,7 +87,7 @@ impl Pruning {
         })?)
     }
 
-    /// Those of the pages with these `numbers` that are leaves without overflow pages.
+    /// Returns the pages among `numbers` that are leaves without overflow pages.
     pub fn find_plain(conn: &Connection, numbers: &[u32]) -> Result<Vec<u32>, DbError> {
         let _snapshot = crate::db::ensure_snapshot(conn)?;
         let pages = Pages::open(conn, Purpose::Migrating)?;
@@ -101,7 +102,7 @@ impl Pruning {
         Ok(plain)
     }
 
-    /// Plans without reading the leaves of which `is_plain` says that they have no overflow pages.
+    /// Plans the step. It does not read a leaf if `is_plain` says that the leaf has no overflow pages.
     fn plan_without(
         conn: &Connection,
         tree: &str,
@@ -152,13 +153,13 @@ impl Pruning {
         self.witnesses.len() + self.map_count
     }
 
-    /// Whether `page` is one that it frees, or lies above such a page.
+    /// Whether the step frees `page`, or a page below it.
     fn has_read(&self, page: u32) -> bool {
         self.freed.binary_search(&page).is_ok()
             || self.witnesses.binary_search_by_key(&page, |(number, _)| *number).is_ok()
     }
 
-    /// Whether one of the `written` pages is among those that it frees, or above them.
+    /// Whether the step frees one of the `written` pages, or a page below one.
     pub fn is_outdated_by(&self, written: &[u32]) -> bool {
         written.iter().any(|page| self.has_read(*page))
     }
@@ -191,7 +192,7 @@ impl Pruning {
         let pages = Pages::open_for_patch(conn)?;
         let parents = self.witnesses.iter().map(|(page, _)| *page);
         let release = Release::begin(&pages, self.root, parents)?;
-        // The value 2, FAST, clears no free page.
+        // `secure_delete = FAST` has the value 2, and clears no free page.
         if conn.setting::<i64>("secure_delete")? == 1 {
             pages.expect_writes(self.freed.len() + self.rewritten.len());
             self.freed.iter().for_each(|page| pages.write(*page, &[]));
@@ -248,7 +249,8 @@ struct Planner<'p> {
     pages: &'p Pages<'p>,
     pages_max: usize,
     is_plain: &'p mut dyn FnMut(u32) -> bool,
-    /// Known once a leaf without overflow pages was read. Where all have some, helpers would read in vain.
+    /// The depth of the leaves, once a leaf without overflow pages was read. Until then, other threads are not asked to
+    /// read leaves, because they could not spare the plan any.
     leaf_depth: Option<usize>,
     freed: Vec<u32>,
     witnesses: Vec<(u32, u128)>,
@@ -257,7 +259,7 @@ struct Planner<'p> {
     maps: BTreeSet<u32>,
 }
 
-/// What a plan needs of one page.
+/// The part of a page's content that the plan needs.
 enum Content {
     Chains(Vec<Pointer>),
     Interior(Builder),

@@ -10,8 +10,8 @@ use super::format::read_u32;
 use super::freelist::{encode_trunk, read_trunk};
 use crate::db::DbError;
 
-/// Sorts the first trunk that has places for moved pages, and returns how many it has; `None` if
-/// no page has to move. After an error, the caller must roll back.
+/// Sorts the first trunk that has places for moved pages, and returns the number of those places. Returns `None` if no
+/// page has to move. After an error, the caller must roll back.
 pub fn sort_next_places(pages: &Pages<'_>) -> Result<Option<usize>, DbError> {
     let last_page = last_page_after_vacuum(&pages.header);
     // The page and the offset that refer to the trunk.
@@ -42,7 +42,8 @@ pub fn sort_next_places(pages: &Pages<'_>) -> Result<Option<usize>, DbError> {
     Ok(None)
 }
 
-/// Computed as `SQLite` does. A difference would only spoil the order.
+/// The last page that the file will have, computed as `SQLite` does. A wrong result would only spoil the order of the
+/// pages.
 fn last_page_after_vacuum(header: &Header) -> u32 {
     let entries = header.usable_bytes / 5;
     let after_last_map = header.page_count.saturating_sub(2) % (entries + 1);
@@ -59,7 +60,7 @@ fn read_members(pages: &Pages<'_>, trunk: u32) -> Result<(u32, Vec<u32>), DbErro
     Ok((next, members))
 }
 
-/// Lists `members`, if there are any, before the trunk `next`. Returns the first trunk.
+/// Writes a trunk for `members` with the successor `next`, and returns its page. Without members, it returns `next`.
 fn write_trunk(pages: &Pages<'_>, members: &[u32], next: u32) -> u32 {
     let Some((trunk, leaves)) = members.split_first() else { return next };
     pages.write(*trunk, &encode_trunk(next, leaves));

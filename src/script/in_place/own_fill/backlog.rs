@@ -8,7 +8,7 @@ use crate::db::{self, DbError, Range};
 use crate::runner::conflicts::rules::RowStates;
 use crate::statement::key::Key;
 
-/// The most keys in memory. A further one has the marks searched again.
+/// The most keys that are kept in memory. If more arrive, the marks are searched again later.
 const KEYS_MAX: usize = 1 << 16;
 /// The marks that one step of a search reads.
 const STEP_ROWS: usize = 1024;
@@ -17,7 +17,7 @@ pub(super) struct Backlog<'m> {
     marks: &'m RowStates,
     queue: VecDeque<Key>,
     queued: HashSet<Key>,
-    /// The marks that are yet to be searched, with about their number.
+    /// The range of marks that has not been searched yet, with an estimate of their number.
     unsearched: Option<Range>,
 }
 
@@ -28,7 +28,7 @@ impl<'m> Backlog<'m> {
         Ok(Self { marks, queue: VecDeque::new(), queued: HashSet::new(), unsearched })
     }
 
-    /// About the rows that are left; 0 only if none is.
+    /// An estimate of the rows that are left. It is 0 only if none is left.
     pub fn waiting(&self) -> u64 {
         self.queue.len() as u64 + self.unsearched.as_ref().map_or(0, |range| range.rows.max(1))
     }
@@ -46,7 +46,7 @@ impl<'m> Backlog<'m> {
         }
     }
 
-    /// The next key. It searches some marks if it knows none.
+    /// Returns the next key. If no key is in memory, this first searches some marks.
     pub fn take(&mut self, conn: &Connection) -> Result<Option<Key>, DbError> {
         if let Some(range) = self.unsearched.take_if(|_| self.queue.is_empty()) {
             self.search_marks(conn, &range)?;

@@ -17,7 +17,7 @@ use crate::runner::conflicts::drain::Drain;
 use crate::runner::conflicts::rules::RowStates;
 use crate::statement::ledger::Ledger;
 
-/// With at most so many rows left, a transaction prepares to be the last.
+/// If at most this many rows are left, the next transaction prepares to be the last.
 const LAST_ROWS: u64 = 256;
 
 /// Ends the fill, inside the transaction that has found every row filled.
@@ -26,10 +26,10 @@ type Switch<'s> = &'s dyn Fn(&Connection, &mut Ledger) -> Result<()>;
 /// What one transaction has done.
 #[derive(Default)]
 pub(super) struct Round<'s> {
-    /// The marks that it has dealt with, and the rows that it has computed again.
+    /// The number of marks that the transaction has processed, and of rows that it has computed again.
     pub taken: u64,
     pub written: u64,
-    /// The row at which the file stops.
+    /// The failed row that stops the migration.
     pub failure: Option<Failure<'s>>,
     /// Whether no row is left.
     is_last: bool,
@@ -89,7 +89,8 @@ pub(super) fn run(
     }
 }
 
-/// The watch of the inputs, and whether a transaction asks it for writes without triggers. Only then can it be the last.
+/// The watch of the inputs, and whether this transaction checks it for writes without triggers. Only a transaction that
+/// checks it can switch.
 #[derive(Clone, Copy)]
 struct Watch<'w> {
     inputs: &'w Inputs,

@@ -20,8 +20,9 @@ use crate::runner::conflicts::rules::{RowState, RowStates};
 use crate::runner::conflicts::write_log::label;
 use crate::statement::key::Key;
 
-/// Catches up and ends the fill, unless that can wait for the first of the `later` statements. An index is built before
-/// that, so that the rows which arrive meanwhile are filled. A new version number and a check come after it.
+/// Catches up and ends the fill, unless the first of the `later` statements should run before that. An index is built
+/// before the switch, so that the rows which arrive during its build are filled. A new version number and a check run
+/// after the switch.
 pub(crate) fn switch_before(runner: &mut Runner<'_, '_>, later: &[Step]) -> Result<()> {
     let Some(state) = runner.ledger.own_fill().cloned() else { return Ok(()) };
     let follows_switch =
@@ -48,7 +49,9 @@ fn analyse_updates(runner: &Runner<'_, '_>, first: usize) -> Result<Vec<Step>> {
     let mut schema = copy_schema(runner.job.conn(), &runner.ledger.equipment(runner.job.options))?;
     let done = statements(migration).iter().enumerate().take(runner.ledger.done.len());
     let mut steps = Vec::new();
-    for (position, statement) in done.skip(first).filter(|(_, it)| it.action == Action::Rows) {
+    for (position, statement) in
+        done.skip(first).filter(|(_, statement)| statement.action == Action::Rows)
+    {
         let step = analyse_again(runner, &mut schema, position)?;
         let step = step.filter(|step| step.effects().is_some_and(|all| all.triggers.is_empty()));
         steps.push(step.ok_or_else(|| {
@@ -63,8 +66,8 @@ fn analyse_updates(runner: &Runner<'_, '_>, first: usize) -> Result<Vec<Step>> {
     Ok(steps)
 }
 
-/// The values that the application has stored in the new columns of one row. They must return in the transaction that
-/// computes that row.
+/// The values that the application has stored in the new columns of one row. The transaction that computes the row must
+/// restore them.
 #[derive(Default)]
 pub(super) struct OwnCells(Vec<(String, Datum)>);
 
@@ -106,7 +109,8 @@ impl OwnCells {
         Ok(())
     }
 
-    /// The mark that remembers them once the row has caught up, if there are any.
+    /// The mark that remembers the application's columns after the row has caught up. Returns `None` if there are no
+    /// such columns.
     pub fn to_mark(&self) -> Option<RowState> {
         let changed = self.0.iter().map(|(column, _)| label(column)).collect();
         (!self.0.is_empty()).then(|| RowState { changed, follow_from: 1, ..RowState::default() })

@@ -8,24 +8,25 @@ use std::time::Duration;
 use crate::job::budget::TransactionBudget;
 use crate::job::pace::Backlog;
 
-/// So many rounds without a clear gain show that the cause is no single burst of writes.
+/// After this many rounds without a clear gain, the backlog cannot come from a single burst of writes.
 const STALLS_MIN: u32 = 2;
-/// Enough doublings to get from the shortest hold to the longest lock.
+/// Each further stall doubles the hold. This many are enough to get from the shortest hold to the longest lock.
 const STALLS_MAX: u32 = STALLS_MIN + 10;
 
 /// The limits of one transaction.
 #[derive(Clone, Copy)]
 pub(super) struct Allowance {
     pub budget: TransactionBudget,
-    /// Its work ends after this time, however long its notes have taken.
+    /// The transaction stops working after this time, however much of it was spent on reading notes.
     pub time_max: Duration,
-    /// Whether it may wait for the user's functions, because other rounds never find the last row.
+    /// Whether the transaction may call the user's functions under the lock. That is allowed once ordinary rounds fail
+    /// to finish.
     pub may_call: bool,
 }
 
-/// What the rounds so far have gained.
+/// The progress of the rounds so far, which decides how long the next one may be.
 pub(super) struct Effort {
-    /// About the rows that are left.
+    /// An estimate of the rows that are left.
     pub waiting: u64,
     stalls: u32,
 }
@@ -35,9 +36,9 @@ impl Effort {
         Self { waiting, stalls: 0 }
     }
 
-    /// `usual` is the budget of the pace.
+    /// The limits of the next transaction. `usual` is the budget that the pace grants.
     pub fn allowance(&self, usual: TransactionBudget, lock_max: Duration) -> Allowance {
-        // The rest is for the commit.
+        // A third of the longest lock is reserved for the commit.
         let time_max = usual.time.max(lock_max * 2 / 3);
         let Some(doublings) = self.stalls.checked_sub(STALLS_MIN) else {
             // Each row may be on another page, so the commit takes the other half of the time.
@@ -50,7 +51,7 @@ impl Effort {
         Allowance { budget, time_max, may_call: true }
     }
 
-    /// Learns from a round that has `taken` so many rows, after which so many are `waiting`.
+    /// Records a round that has processed `taken` rows, and has left `waiting` rows.
     pub fn note_round(&mut self, taken: u64, waiting: u64) -> Backlog {
         let before = std::mem::replace(&mut self.waiting, waiting);
         let gain = before.saturating_sub(waiting);

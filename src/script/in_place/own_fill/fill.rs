@@ -34,7 +34,7 @@ use crate::statement::key::{Key, bind};
 use crate::statement::ledger::{Ledger, reserved};
 
 const WHAT: &str = "fill a row that the application has written";
-/// The most rows of a part, and its time under the lock.
+/// The most rows of a part, and the time that a part should take under the lock.
 const PART_ROWS: usize = 256;
 const PART_TIME: Duration = Duration::from_millis(2);
 
@@ -45,21 +45,21 @@ pub(super) struct Failure<'s> {
     pub error: RowError,
 }
 
-/// A row that is being computed. Statements are known by their numbers.
+/// A row that is being computed. Its fields refer to statements by their places in [`Fill::statements`].
 struct Row {
     key: Key,
-    /// That key as the application has spelled it.
+    /// The row's key as the application has spelled it. A collation may allow several spellings.
     written: Key,
-    /// Its mark when its part began. Every later write changes that.
+    /// The row's mark when its part began. Every later write with triggers changes the mark.
     mark: RowState,
-    /// Whether its cells had only their defaults then.
+    /// Whether the row's new cells had only their defaults when its part began.
     was_empty: bool,
     own_cells: OwnCells,
-    /// Its watched cells, while its part waits for the next transaction.
+    /// The row's watched cells at the end of the last transaction, if its part spans several.
     cells: Vec<u8>,
-    /// The last statement that has matched it.
+    /// The last statement whose condition has matched the row.
     matched: Option<usize>,
-    /// The statement that has failed for it. The later ones leave it alone.
+    /// The statement that has failed for the row, with its error. Later statements skip the row.
     failure: Option<(usize, RowError)>,
 }
 
@@ -69,17 +69,18 @@ struct Part {
     /// The next statement, and its proposals if it was evaluated outside the lock.
     next: usize,
     proposed: Option<Piece>,
-    /// What `'now'` is for these rows, if the file reads the clock. No write to them is later.
+    /// The value of `'now'` for these rows, if the migration reads the clock. It is not earlier than any write to them.
     instant: Option<String>,
 }
 
 pub(super) struct Fill<'s> {
     marks: &'s RowStates,
     statements: Vec<(&'s Step, &'s Batched)>,
-    /// The new columns with their defaults, and the statement that gives a row those.
+    /// The new columns with their defaults. `reset_sql` stores those defaults in one row.
     defaults: Vec<(String, Datum)>,
     reset_sql: String,
-    /// Whether an [earlier](super::earlier) release has begun the fill. Each part must then end in its transaction.
+    /// Whether the new columns have their final names, because an [earlier](super::earlier) release has begun the fill.
+    /// Each part must then be finished within one transaction.
     is_visible: bool,
     ask: AskOptions,
     backlog: Backlog<'s>,
@@ -87,23 +88,24 @@ pub(super) struct Fill<'s> {
     part: Option<Part>,
     /// The most rows of the next part.
     part_rows: usize,
-    /// The rows for which functions were last called, and the time of that.
+    /// The number of rows for which functions were last called, and how long those calls took.
     last_calls: (usize, Duration),
-    /// What the present transaction has to record: for each statement, the rows that it has filled for the first time.
+    /// For each statement, the number of rows that the present transaction has filled for the first time.
     filled: Vec<u64>,
     has_listed: bool,
 }
 
 impl<'s> Fill<'s> {
-    /// For the table of `marks`, and those of `updates` that write it.
+    /// Prepares to catch up with the table of `marks`, by those of `updates` that write it.
     pub fn new(runner: &Runner<'_, '_>, marks: &'s RowStates, updates: &'s [Step]) -> Result<Self> {
         let table = &marks.table;
         let own = updates.iter().filter(|step| step.changes(&table.name));
         let statements: Vec<_> = own.filter_map(|step| Some((step, step.batched()?))).collect();
-        let mut columns: Vec<String> = table.columns.iter().map(|it| it.name.clone()).collect();
+        let mut columns: Vec<String> =
+            table.columns.iter().map(|column| column.name.clone()).collect();
         columns.retain(|name| {
             reserved::is_reserved(name)
-                || statements.iter().any(|(_, it)| it.query.sets.contains(name))
+                || statements.iter().any(|(_, batched)| batched.query.sets.contains(name))
         });
         let values = Defaults::of(table, &columns).values().to_vec();
         let defaults: Vec<_> = columns.into_iter().zip(values).collect();
@@ -132,18 +134,18 @@ impl<'s> Fill<'s> {
         self.marks.table.name == table
     }
 
-    /// Takes the key of a row that the application has written.
+    /// Adds a row that the application has written to the backlog.
     pub fn add(&mut self, key: Key) {
         self.backlog.add(key);
     }
 
-    /// Forgets its keys, and finds them by the marks, of which there are new ones.
+    /// Rebuilds the backlog from the marks. The caller has added marks without reporting their keys.
     pub fn search_again(&mut self, conn: &Connection) -> Result<(), DbError> {
         self.backlog = Backlog::new(conn, self.marks)?;
         Ok(())
     }
 
-    /// About the rows that are left; 0 only if none is.
+    /// An estimate of the rows that are left. It is 0 only if none is left.
     pub fn waiting(&self) -> u64 {
         self.backlog.waiting() + self.part.as_ref().map_or(0, |part| part.rows.len() as u64)
     }
@@ -168,7 +170,8 @@ impl<'s> Fill<'s> {
         deadline: Instant,
         round: &mut Round<'s>,
     ) -> Result<bool> {
-        // The statements are known to fire no trigger of the application, which says nothing about a table without any.
+        // The admission has shown that the statements fire none of the application's triggers. It has not examined a
+        // table without statements, so triggers stay off for that one.
         db::fire_triggers(conn, !self.statements.is_empty())?;
         while self.waiting() > 0
             && round.failure.is_none()
@@ -191,7 +194,7 @@ impl<'s> Fill<'s> {
                 for row in &mut part.rows {
                     row.cells = inputs.read_cells(conn, table, &row.key)?;
                 }
-                // A whole part keeps the functions busy.
+                // The next part gets the full size, so that the user's functions have enough rows to work on.
                 (self.part, self.part_rows) = (Some(part), PART_ROWS);
                 break;
             }
@@ -204,7 +207,8 @@ impl<'s> Fill<'s> {
         Ok(round.failure.is_none() && self.waiting() == 0)
     }
 
-    /// Gives the defaults to the rows that are due among the next keys of the backlog, and removes the marks of the others.
+    /// Takes the next keys from the backlog. Rows that are due get their defaults again and form the part. The other
+    /// rows lose their marks.
     fn begin_part(
         &mut self,
         conn: &Connection,
@@ -219,7 +223,8 @@ impl<'s> Fill<'s> {
         for _ in 0..self.part_rows {
             let Some(written) = self.backlog.take(conn)? else { break };
             let Some(mark) = self.marks.get(conn, &written)? else { continue };
-            // A collation can make two keys those of the same row.
+            // The row's own spelling of its key is used, because a collation can make two different keys find the same
+            // row.
             let key =
                 conn.first(WHAT, &find_sql, params_from_iter(written.position().0), |row| {
                     Ok(Key::in_row(row, 0..table.scan.terms.len()))
@@ -258,7 +263,8 @@ impl<'s> Fill<'s> {
         Ok(Part { instant: reads_clock.then(|| read_clock(0)), ..part })
     }
 
-    /// Takes the rows out of `part` that the application has written since it began. The backlog has them again.
+    /// Removes the rows from `part` that the application has written since the last transaction. They are in the
+    /// backlog again.
     fn drop_written_rows(
         &mut self,
         conn: &Connection,
@@ -301,7 +307,8 @@ impl<'s> Fill<'s> {
         Ok(true)
     }
 
-    /// Whether functions may be called under the lock. They must have been fast enough for all rows that are left.
+    /// Whether the user's functions may be called under the lock. Their last calls must have been fast enough for all
+    /// rows that are left.
     fn may_call(&self, part: &Part, allowance: Allowance) -> bool {
         let (measured, took) = self.last_calls;
         let parts = (part.rows.len() as u64 + self.waiting()).div_ceil(measured.max(1) as u64);
@@ -309,7 +316,8 @@ impl<'s> Fill<'s> {
         self.is_visible || allowance.may_call && measured > 0 && needed <= allowance.time_max
     }
 
-    /// Evaluates the next statement for the rows of `part`. Rows whose values are too large for it return to the backlog.
+    /// Evaluates the next statement for the rows of `part`. If the results exceed one piece, the remaining rows return
+    /// to the backlog.
     fn evaluate(&mut self, conn: &Connection, part: &mut Part) -> Result<Piece> {
         let (query, began) = (&self.statements[part.next].1.query, Instant::now());
         part.instant.iter().try_for_each(|instant| set_instant(conn, instant))?;
@@ -328,7 +336,8 @@ impl<'s> Fill<'s> {
         Ok(piece)
     }
 
-    /// Settles the mark of a row that has passed all statements. A row at which the file stops stays due.
+    /// Updates or removes the mark of a row that has passed all statements. A row whose failure stops the migration
+    /// stays due.
     fn end_row(
         &mut self,
         conn: &Connection,
@@ -355,7 +364,7 @@ impl<'s> Fill<'s> {
         }
     }
 
-    /// Has the list of skipped rows show the present `failure` of the row at `key`, and no earlier one.
+    /// Updates the list of skipped rows, so that it has only the present `failure` of the row at `key`.
     fn list_failure(
         &mut self,
         conn: &Connection,
@@ -383,7 +392,7 @@ impl<'s> Fill<'s> {
     /// Adds what the present transaction has done to the counters of migration `id`.
     pub fn record(&mut self, conn: &Connection, ledger: &Ledger, id: &str) -> Result<(), DbError> {
         let has_listed = std::mem::take(&mut self.has_listed);
-        // The first statement of a shared pass has the counters of all.
+        // The first statement of a shared pass holds the counters for all statements of that pass.
         let mut filled = 0;
         for ((step, _), own) in self.statements.iter().zip(&mut self.filled).rev() {
             filled += std::mem::take(own);
@@ -404,7 +413,7 @@ impl<'s> Fill<'s> {
     }
 }
 
-/// Stores what `batched`, the next statement of `part`, has proposed for those of its rows that it still has.
+/// Stores the proposals in `piece` for the rows that are still in `part`. `batched` is the part's next statement.
 fn store_proposals(
     conn: &Connection,
     batched: &Batched,

@@ -36,12 +36,13 @@ use crate::statement::ledger::reserved::is_reserved;
 const WHAT: &str = "look for writes without triggers";
 const RANGE_BITS: u32 = 40;
 const RANGE_ROWS: u64 = 4096;
-/// A changed row passes for one of its range with a chance of 4 in a billion.
+/// The bytes of a row's hash. A changed row matches some hash of its range with a chance of 4 in a billion.
 const HASH_BYTES: usize = 5;
 /// The most bytes of hashes, and the most marks, that one transaction writes.
 const BATCH_BYTES_MAX: u64 = 1 << 20;
 const BATCH_MARKS: usize = 512;
-/// How often the tables are compared before the run ends, because no watch of them lasts.
+/// How often the tables are compared with their hashes. Each failure of the watch needs a further comparison, and then
+/// the run ends.
 const CONFIRMATIONS_MAX: u32 = 3;
 
 type Hash = [u8; HASH_BYTES];
@@ -54,11 +55,11 @@ pub(super) struct Source {
     /// The new columns, and their defaults.
     filled: Vec<String>,
     defaults: Defaults,
-    /// The number of its first range.
+    /// The number under which the table's first range is stored.
     first: i64,
 }
 
-/// A stored range, without its beginning.
+/// A stored range of hashes. It begins where the previous one ends.
 struct Stored {
     number: i64,
     through: Position,
@@ -74,18 +75,20 @@ struct Compared {
     has_empty_row: bool,
 }
 
-/// The default watches nothing.
+/// The inputs of all filled tables. The default value watches nothing.
 #[derive(Default)]
 pub(super) struct Inputs {
     sources: Vec<Source>,
-    /// The `data_version` of the job's connection before the first hash, if this process has made all.
+    /// The `data_version` of the job's connection before the first hash. It is `None` if an earlier run has stored some
+    /// hashes.
     data_version: Option<i64>,
     watch: Option<CellWatch>,
     confirmations: u32,
 }
 
 impl Inputs {
-    /// Stores the hashes that an earlier run has not, for the tables of `updates`.
+    /// Hashes the inputs of the tables that `updates` write, and stores the hashes. It continues where an earlier run
+    /// has stopped.
     pub fn record(runner: &mut Runner<'_, '_>, updates: &[Step]) -> Result<Self> {
         let any_range = format!("SELECT 1 FROM {}", runner.ledger.table("staged"));
         let is_resumed = runner.job.conn().has(WHAT, &any_range, [])?;
@@ -121,8 +124,8 @@ impl Inputs {
         self.sources.iter().try_for_each(|source| source.confirm(runner))
     }
 
-    /// Reads the latest writes without the lock, so that the next check is short. If they are too many for that, it marks their
-    /// rows, and returns true.
+    /// Reads the latest writes without the lock, so that the next check under the lock is short. If too many rows have
+    /// changed for one check, this marks them, and returns true.
     pub fn sweep(&mut self, runner: &mut Runner<'_, '_>) -> Result<bool> {
         let Some(watch) = &self.watch else { return Ok(false) };
         let Some(changed) = watch.sweep(runner.job)? else {
@@ -137,8 +140,9 @@ impl Inputs {
         Ok(true)
     }
 
-    /// Marks the rows that have changed since they were noted, and shows each with the name of its table. Returns false if a
-    /// sweep must come first. The caller holds the write lock, has drained all notes, and has written no row yet.
+    /// Marks the rows that have changed since they were noted, and calls `see` with the table and the key of each.
+    /// Returns false if a sweep must come first. The caller holds the write lock, has drained all notes, and has
+    /// written no row yet.
     pub fn check(&self, conn: &Connection, see: &mut dyn FnMut(&str, Key)) -> Result<bool> {
         let Some(watch) = &self.watch else { return Ok(true) };
         let Some(changed) = watch.check(conn)?.filter(|changed| !is_too_much(changed)) else {
@@ -181,7 +185,7 @@ fn is_too_much(changed: &Changed) -> bool {
 }
 
 impl Source {
-    /// For `UPDATE`s that `read` these columns of the table with the write log `number`.
+    /// Describes the table of `marks`, whose `UPDATE`s `read` these columns. `number` is that of its write log.
     fn new(marks: &RowStates, read: &[String], number: i64) -> Self {
         let (table, bases) = (&marks.table, marks.table.with_bases(read));
         let stored = table.stored_columns().map(|column| column.name.clone());
@@ -271,7 +275,7 @@ impl Source {
         })
     }
 
-    /// Marks the rows that are not as they were recorded.
+    /// Marks the rows whose inputs differ from their hashes, and those that have lost their new cells.
     fn confirm(&self, runner: &mut Runner<'_, '_>) -> Result<()> {
         let (staged, reading) = (runner.ledger.table("staged"), Reading::new(runner));
         let cut: Cut<'_, (Range, Vec<u8>)> = &|hand_out| {
@@ -279,8 +283,10 @@ impl Source {
             for number in self.first.. {
                 // If a range is missing, all rows from there on count as changed.
                 let stored = reading.snapshot(|conn| Ok(read_last(conn, &staged, [number; 2])?))?;
-                let (through, hashes) =
-                    stored.map_or((Position(Vec::new()), Vec::new()), |it| (it.through, it.hashes));
+                let (through, hashes) = stored
+                    .map_or((Position(Vec::new()), Vec::new()), |stored| {
+                        (stored.through, stored.hashes)
+                    });
                 let range = Range { after: after.replace(through.clone()), through, rows: 0 };
                 let is_last = range.is_open();
                 if !hand_out((range, hashes)) || is_last {
@@ -377,7 +383,7 @@ fn read_last(
     })
 }
 
-/// The beginning of the data of a range that ends at `through`.
+/// Encodes the end of a range, `through`, with its length. The data of a stored range begins with that.
 fn encode_end(through: &Position) -> Vec<u8> {
     let position = db::encoded(&through.0);
     [&u32::try_from(position.len()).unwrap_or(u32::MAX).to_le_bytes()[..], &position].concat()

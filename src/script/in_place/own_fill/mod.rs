@@ -47,7 +47,7 @@ use crate::statement::ledger::Ledger;
 /// The tokens by which a statement reads the clock.
 const CLOCK_WORDS: &str = "'now' current_timestamp current_date current_time";
 
-/// Runs `steps`, which are all that are left of the file, or continues them.
+/// Runs or continues the fill. `steps` are all statements of the migration that are not done.
 pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<()> {
     let reservation = Reservation::new(steps, runner.ledger.n);
     runner.route(false)?;
@@ -81,13 +81,15 @@ pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<()> {
     locked::afterwards::run(runner, steps)
 }
 
-/// Whether the file has reserved columns that another text has filled, or that a rollback has begun to drop.
+/// Whether the reserved columns must be dropped first: an earlier text of the migration has filled them, or a rollback
+/// has begun.
 pub(crate) fn is_outdated(ledger: &Ledger, migration: &Migration) -> bool {
     let stored = ledger.own_fill().and_then(|fill| fill.digest.as_ref());
     stored.is_some_and(|digest| *digest != digest_file(migration))
 }
 
-/// Comments and the case of words make no difference, except in a column's definition, which the schema keeps as written.
+/// Hashes the text of the migration. Comments and the case of words make no difference, except in a column's
+/// definition, which the schema keeps as written.
 fn digest_file(migration: &Migration) -> String {
     let mut hasher = blake3::Hasher::new();
     for statement in statements(migration) {
@@ -116,7 +118,8 @@ fn begin(runner: &mut Runner<'_, '_>, steps: &[Step], reservation: &Reservation<
     db::fire_triggers(runner.job.conn(), true)?;
     let mut running = &steps[0];
     let begun = runner.transact(|conn, ledger| {
-        // Of two files that have both passed their first check, the one without triggers gives way.
+        // Two migrations of one table may both have passed their first check. The one that has not created its triggers
+        // yet is refused.
         check_is_free(conn, id, (ledger, steps), &|_| false)?;
         rowids::renew_witness(conn, ledger)?;
         ledger.renew_date(conn)?;
@@ -131,7 +134,8 @@ fn begin(runner: &mut Runner<'_, '_>, steps: &[Step], reservation: &Reservation<
         })?;
         ledger.track_writes(conn, &tables)?;
         ledger.anchor_written(conn, steps)?;
-        for unbegun in ChangeRow::of(conn, id)?.iter().filter(|it| it.position >= steps[0].position)
+        for unbegun in
+            ChangeRow::of(conn, id)?.iter().filter(|row| row.position >= steps[0].position)
         {
             unbegun.remove(conn)?;
         }
@@ -155,7 +159,8 @@ fn run_batches(runner: &mut Runner<'_, '_>, updates: &[Step], changes: &[ChangeR
         runner.job.pace.readers.close_idle();
     }
     // A statement that has shared the pass of an earlier one has no counters any more.
-    let is_done = |step: &&Step| changes.iter().all(|it| it.position != step.position || it.filled);
+    let is_done =
+        |step: &&Step| changes.iter().all(|row| row.position != step.position || row.filled);
     let mut rest = &updates[updates.iter().take_while(is_done).count()..];
     while let Some(batched) = rest.first().and_then(Step::batched) {
         if !reads_clock {
@@ -170,7 +175,8 @@ fn run_batches(runner: &mut Runner<'_, '_>, updates: &[Step], changes: &[ChangeR
     Ok(())
 }
 
-/// Has `steps` take effect inside the caller's transaction, which has found every row filled. The file gives up its undo log.
+/// Applies `steps` inside the caller's transaction, which has found every row filled. The migration gives up its undo
+/// log.
 fn switch(
     conn: &Connection,
     ledger: &mut Ledger,

@@ -40,7 +40,7 @@ impl<'s> Update<'s> {
         is_plain.then_some(Self { batched, sets, condition: filter.condition.as_deref() })
     }
 
-    /// Whether it names the same table in the same way as `other`, and reads nothing that `other` sets.
+    /// Whether this `UPDATE` names the same table in the same way as `other`, and reads no column that `other` sets.
     fn ignores(&self, other: &Self) -> bool {
         let (own, others) = (&self.batched.clauses, &other.batched.clauses);
         own.table.eq_ignore_ascii_case(&others.table)
@@ -48,14 +48,15 @@ impl<'s> Update<'s> {
             && !other.batched.query.sets.iter().any(|name| self.reads(name))
     }
 
-    /// No own fill reads a new column through a generated one, so its name tells.
+    /// Whether an expression mentions `column`. That suffices, because no own fill reads a new column through a
+    /// generated one.
     fn reads(&self, column: &str) -> bool {
         let mut expressions = self.sets.iter().map(|set| set.value.as_str()).chain(self.condition);
         expressions.any(|sql| ParsedSql::new(sql).mentions(&[column]))
     }
 }
 
-/// The first of `steps` that may share a pass.
+/// The longest run of `UPDATE`s at the beginning of `steps` that may share a pass.
 fn list_updates(steps: &[Step]) -> Vec<Update<'_>> {
     let mut updates: Vec<Update<'_>> = Vec::new();
     for next in steps.iter().take(STATEMENTS_MAX).map_while(Update::of) {
@@ -75,7 +76,8 @@ fn may_hide_failure(updates: &[Update<'_>]) -> bool {
     let may_be_refused = |set: &Assignment| {
         let value = ParsedSql::new(set.value.as_str());
         let is_literal = value.tokens().all().len() == 1 && value.tokens().is_literal(0);
-        table.strict || table.column(&set.columns[0]).is_none_or(|it| it.not_null && !is_literal)
+        table.strict
+            || table.column(&set.columns[0]).is_none_or(|column| column.not_null && !is_literal)
     };
     let is_overwritten = |set: &&Assignment| {
         last.batched.query.sets.iter().any(|name| name.eq_ignore_ascii_case(&set.columns[0]))
@@ -156,7 +158,7 @@ fn note_sharing(runner: &mut Runner<'_, '_>, shared: &[Step], change: &ChangeRow
     })
 }
 
-/// Records the statements as done that have shared the pass of the one whose counters are `first`.
+/// Records the other statements of a shared pass as done. `first` has the counters of the pass's first statement.
 pub(crate) fn record_shared(
     conn: &Connection,
     ledger: &mut Ledger,

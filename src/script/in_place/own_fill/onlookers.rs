@@ -10,17 +10,19 @@ use crate::db::{self, DbError, Sql};
 use crate::migration::script::ParsedSql;
 use crate::text::trigger::{CreateTrigger, Event};
 
-/// Whether any view or trigger would. `scratch` is a copy of the schema that has the columns of `reservation`.
+/// Whether any view or trigger would see a reserved column. `scratch` is a copy of the schema that has the columns of
+/// `reservation`.
 pub(crate) fn exist(
     scratch: &mut Connection,
     reservation: &Reservation<'_>,
 ) -> Result<bool, DbError> {
     let tables: Vec<&str> = reservation.columns.iter().map(|column| &*column.table).collect();
-    let is_reserved = |name: &str| reservation.columns.iter().any(|it| it.working_name == name);
+    let is_reserved =
+        |name: &str| reservation.columns.iter().any(|column| column.working_name == name);
     db::fire_triggers(scratch, true)?;
     for object in Objects::of(scratch).kinds(&["view", "trigger"]).all()? {
         let sql = ParsedSql::new(object.definition());
-        // One that reads the table only through a view sees no more than that view.
+        // An object that reads the table only through a view sees no more than that view, which is examined too.
         if !sql.mentions(&tables) {
             continue;
         }
@@ -34,7 +36,8 @@ pub(crate) fn exist(
                 |access| matches!(&access.action, Action::Read { column, .. } if is_reserved(column)),
             )
         } else {
-            // The number of columns is wrong now, or it needs what only the application has.
+            // The object does not compile: either its number of columns is wrong now, or it needs something that only
+            // the application has.
             let inserts = |trigger: &CreateTrigger| {
                 tables.iter().any(|table| trigger.writes_to(table).any(ParsedSql::is_insert))
             };

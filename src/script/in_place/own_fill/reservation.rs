@@ -26,7 +26,7 @@ const WHAT: &str = "give the new columns their names";
 pub(crate) struct Reserved<'s> {
     step: &'s Step,
     pub table: String,
-    /// Its name in the file, and until the switch.
+    /// The name that the migration gives the object. Until the switch, it has `working_name`.
     name: &'s str,
     pub working_name: String,
 }
@@ -38,7 +38,8 @@ pub(crate) struct Reservation<'s> {
 }
 
 impl<'s> Reservation<'s> {
-    /// For the `steps` of an own fill whose ledger has the number `n`.
+    /// Reserves the columns and the indexes of `steps`. `n` is the number of the fill's ledger, which is part of each
+    /// reserved name.
     pub fn new(steps: &'s [Step], n: i64) -> Self {
         let effective = || steps.iter().filter(|step| step.is_effective);
         let is_new = |table: &str| {
@@ -67,11 +68,13 @@ impl<'s> Reservation<'s> {
         reservation
     }
 
-    /// Whether a statement after `position` needs this column before the switch. A later column needs it for its own place.
+    /// Whether this column must exist before the switch, because a statement after `position` uses it. A later reserved
+    /// column counts as a use, since the order of the columns must stay.
     fn needs_column(&self, position: usize, table: &str, name: &str) -> bool {
         let is_on_table = |other: &&Reserved<'_>| other.table.eq_ignore_ascii_case(table);
         let updates = self.updates.iter().filter(|step| step.changes(table)).copied();
-        let mut users = updates.chain(self.indexes.iter().filter(is_on_table).map(|it| it.step));
+        let mut users =
+            updates.chain(self.indexes.iter().filter(is_on_table).map(|index| index.step));
         self.columns.iter().any(|column| is_on_table(&column))
             || users.any(|step| step.position > position && step.sql.mentions(&[name]))
     }
@@ -97,11 +100,12 @@ impl<'s> Reservation<'s> {
     pub fn rename_index(&self, index: &Reserved<'_>) -> Step {
         let sql = self.rename_columns(index.step, &index.table, "(");
         let name = index.working_name.clone();
-        let sql = CreateIndex::parse(&sql).map_or_default(|it| it.stored_sql(Some(&ident(&name))));
+        let sql =
+            CreateIndex::parse(&sql).map_or_default(|index| index.stored_sql(Some(&ident(&name))));
         index.restate(ParsedSql::new(sql), Ddl::Create { kind: "index".to_owned(), name })
     }
 
-    /// The `UPDATE`s, analysed on a copy of the schema that has the columns.
+    /// Analyses the `UPDATE`s with the reserved names, on a copy of the schema that has the reserved columns.
     pub fn rename_updates(
         &self,
         scratch: &mut Connection,
@@ -114,7 +118,7 @@ impl<'s> Reservation<'s> {
         self.updates.iter().map(rename).collect()
     }
 
-    /// The text of `step`, with the reserved names of the columns of `table` after the first token `start`.
+    /// The text of `step`, in which the columns of `table` have their reserved names from the first token `start` on.
     fn rename_columns(&self, step: &Step, table: &str, start: &str) -> ParsedSql {
         let tokens = step.sql.tokens();
         let rename = |at: usize| {
@@ -146,8 +150,8 @@ impl<'s> Reservation<'s> {
         self.columns.iter().all(is_plain) && self.indexes.iter().all(is_harmless)
     }
 
-    /// Whether `SQLite` compiles the same programs for the reserved names as for the file's. `scratch` has the schema
-    /// that the file finds, and gets the reserved columns.
+    /// Whether `SQLite` compiles the same programs for the reserved names as for the migration's own. `scratch` has the
+    /// schema as it is before the migration, and gets the reserved columns.
     pub fn keeps_meaning(
         &self,
         scratch: &mut Connection,
@@ -180,7 +184,7 @@ impl<'s> Reservation<'s> {
             let is_it =
                 |index: &&Reserved<'_>| index.working_name.eq_ignore_ascii_case(&object.name);
             if let Some(index) = self.indexes.iter().find(is_it) {
-                let sql = CreateIndex::parse(&index.step.sql).map(|it| it.stored_sql(None));
+                let sql = CreateIndex::parse(&index.step.sql).map(|create| create.stored_sql(None));
                 rename_statistics(conn, &object.name, index.name)?;
                 edited.push(Object { name: index.name.to_owned(), sql, ..object });
             } else if let Some(sql) = self.restore_names(&object) {
@@ -190,7 +194,7 @@ impl<'s> Reservation<'s> {
         schema::write(conn, &edited)
     }
 
-    /// The definition of `object` with the file's names, if it has a reserved one.
+    /// The definition of `object` with the migration's names. Returns `None` if it mentions no reserved name.
     fn restore_names(&self, object: &Object) -> Option<String> {
         let sql = ParsedSql::new(object.definition());
         let tokens = sql.tokens();
@@ -209,14 +213,14 @@ impl<'s> Reservation<'s> {
 }
 
 impl Reserved<'_> {
-    /// The bytes of a column's name in the statement that adds it.
+    /// The place of the column's name in the text of the statement that adds it.
     fn find_name(&self) -> Range<usize> {
         let tokens = self.step.sql.tokens();
         let at = tokens.skip(tokens.skip(tokens.qualified_name(2).1, "add"), "column");
         tokens.bytes(&(at..at + 1))
     }
 
-    /// Its step with the text `sql`, which makes this change of the schema.
+    /// A copy of the object's step, with the text `sql` and the schema change `ddl`.
     fn restate(&self, sql: ParsedSql, ddl: Ddl) -> Step {
         let mut step = self.step.clone();
         (step.statement.text, step.statement.action) = (sql.clone(), Action::Schema(ddl));
@@ -224,7 +228,8 @@ impl Reserved<'_> {
     }
 }
 
-/// Whether `sql` can add its column to a `table` that has a row. Only then is the default one valid constant.
+/// Whether `sql` can add its column to a `table` that has a row. `SQLite` then requires the default to be a valid
+/// constant.
 fn suits_a_row(table: &str, sql: &str) -> bool {
     let table = ident(table);
     let setup = format!("CREATE TABLE {table} (_dotfill); INSERT INTO {table} VALUES (1)");
@@ -234,7 +239,7 @@ fn suits_a_row(table: &str, sql: &str) -> bool {
     })
 }
 
-/// `step` with the text `sql`.
+/// Analyses `step` again, with the text `sql`.
 fn analyse_update(
     scratch: &mut Connection,
     functions: &Functions,
@@ -268,7 +273,8 @@ fn compile<'s>(
             }),
         };
         for instruction in bytecode(scratch, &select)? {
-            // These operands have a schema's version, names or an address.
+            // The operands of these instructions have the schema's version, names or an address, and so differ without
+            // a reason.
             let is_described = ["Transaction", "Explain", "VOpen"].contains(&&*instruction.opcode);
             let operands = [instruction.p1, instruction.p2, instruction.p3];
             instructions.extend((!is_described).then_some((
@@ -281,7 +287,7 @@ fn compile<'s>(
     Ok(instructions)
 }
 
-/// Has what the application's `ANALYZE` has stored about an index follow its name.
+/// Renames an index in the statistics that the application's `ANALYZE` may have stored.
 fn rename_statistics(conn: &Connection, from: &str, to: &str) -> Result<(), DbError> {
     for table in ["sqlite_stat1", "sqlite_stat4"] {
         if db::has_table(conn, table)? {

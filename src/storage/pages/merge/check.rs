@@ -8,7 +8,7 @@ use crate::pages::access::{DEPTH_MAX, Pages};
 use crate::pages::audit::{bytes_before_overflow, is_same_set, split_varint};
 use crate::pages::format::{read_u16, read_u32};
 
-/// The records in the pages that are read, and the subtrees between them that are not.
+/// The content of a b-tree: the records of the pages that were read, and the unread subtrees between them.
 #[derive(Default, PartialEq, Eq)]
 pub(super) struct Content {
     /// Whole cells in the order of their keys, with the dividers next to a subtree. A cell of an
@@ -21,9 +21,9 @@ pub(super) struct Content {
 #[derive(PartialEq, Eq)]
 struct Subtree {
     page: u32,
-    /// The length of `cells` before it.
+    /// The offset in `cells` at which the subtree belongs.
     place: usize,
-    /// The levels below it; its depth while the pages are read.
+    /// The number of levels below the subtree's root. While the pages are being read, this is its depth instead.
     height: usize,
 }
 
@@ -63,7 +63,7 @@ struct Reader<'r> {
     /// The last rowid, or the last divider between rowids.
     last_key: Option<i64>,
     follows_row: bool,
-    /// A divider after a rowid. It may change unless a subtree follows.
+    /// The last divider that followed a rowid. A merge may change such a divider, unless an unread subtree follows it.
     divider: Vec<u8>,
 }
 
@@ -119,7 +119,7 @@ impl Reader<'_> {
         (self.last_key.replace(key) <= Some(key)).then_some(())
     }
 
-    /// As [`Self::add_divider`].
+    /// Adds the record in the cell at `at`. Returns `None` if that is malformed or out of order.
     fn add_record(&mut self, page: &[u8], at: usize) -> Option<()> {
         let has_rowids = self.content.has_rowids;
         let (payload, mut rest) = split_varint(page.get(at..)?)?;

@@ -32,8 +32,8 @@ use run::{Branch, Run};
 
 /// The fewest leaves of a run. Shorter runs would seldom free a page.
 pub(super) const RUN_LEAVES: usize = 16;
-/// A run is rewritten if one in so many of its leaves becomes free. The estimate asks for more,
-/// so that a long run still gets what only some of its parts have promised.
+/// A run is rewritten if that frees at least one of this many leaves. The estimate of the gain demands more, so that a
+/// long run is still rewritten if only some of its parts gain.
 const LEAVES_PER_FREED: usize = 128;
 
 /// The way to a leaf: the index of a child for each level. It is only a hint, since the
@@ -49,7 +49,7 @@ pub struct Merge {
     root: u32,
     /// The pages that are replaced, in ascending order.
     former: Vec<u32>,
-    /// Empty if the run is full enough.
+    /// The new pages with their numbers. There are none if the run is full enough.
     built: Vec<(u32, Builder)>,
 }
 
@@ -114,7 +114,7 @@ impl Merge {
         let mut spare: Vec<u32> = former.iter().rev().copied().collect();
         let mut built = Vec::new();
         let mut path = LeafPath::new();
-        // The new page that leads to the last leaf.
+        // `marked` is the index of the new page that leads to the last leaf.
         let mut marked = packed.len() - 1;
         while packed.len() > 1 || !run.is_whole_level() {
             let mut branches = Vec::new();
@@ -126,7 +126,7 @@ impl Merge {
             }
 
             let level = run.rise(branches)?;
-            // An interior page keeps its number if it can, which spares pointer maps.
+            // An interior page keeps its number if it can, so that fewer pointer maps change.
             spare.extend(level.former.iter().rev().filter(|page| **page != self.root));
             former.extend(level.former);
             packed = pack_interior(pages.header.format(), shape, level.branches);
@@ -168,8 +168,8 @@ impl Merge {
         freed.retain(|page| written.binary_search(page).is_err());
         if pages.header.has_auto_vacuum {
             pointer_map::update(pages, &self.former, &written, &freed)?;
-            // Some free pages may stay, with copies of rows that `secure_delete` would never reach.
-            // Without `auto_vacuum`, `shrink` clears those at its end.
+            // Freed pages may stay in the file with copies of rows, which `secure_delete` would never reach. Without
+            // `auto_vacuum`, `shrink` clears them when it ends.
             for page in &freed {
                 pages.write(*page, &[]);
             }

@@ -69,11 +69,11 @@ fn has_set<'e>(
     edits: impl Iterator<Item = &'e Edit<'e>>,
 ) -> bool {
     let mut edits = edits.peekable();
-    let is_right = |(old, new): (&Row<'_>, &Row<'_>)| match edits.next_if(|it| old.has_key(it.key))
-    {
-        Some(edit) => new.is_edited(old, &tree.fields, edit),
-        None => new.cell == old.cell,
-    };
+    let is_right =
+        |(old, new): (&Row<'_>, &Row<'_>)| match edits.next_if(|edit| old.has_key(edit.key)) {
+            Some(edit) => new.is_edited(old, &tree.fields, edit),
+            None => new.cell == old.cell,
+        };
     before.len() == after.len() && before.iter().zip(after).all(is_right) && edits.next().is_none()
 }
 
@@ -87,7 +87,7 @@ fn has_added<'e>(
     let mut previous: Option<&Row<'_>> = None;
     for row in after {
         let is_added = before.next_if(|old| old.cell == row.cell).is_none();
-        let is_in_order = || previous.is_none_or(|it| it.precedes(row, tree.key_fields));
+        let is_in_order = || previous.is_none_or(|last| last.precedes(row, tree.key_fields));
         if is_added && !edits.next().is_some_and(|edit| row.is_added(&tree.fields, edit))
             || (is_added || follows_added) && !is_in_order()
         {
@@ -113,7 +113,7 @@ impl<'r> Rows<'r> {
         Self { has_rowids: tree.has_rowids(), usable, all: Vec::with_capacity(capacity) }
     }
 
-    /// Returns `None` if the branch is malformed.
+    /// Adds the rows of a leaf and of the divider before it. Returns `None` if they are malformed.
     fn read_branch(&mut self, divider: &'r [u8], whole: &'r [u8], is_new: bool) -> Option<()> {
         let (has_rowids, usable, first) = (self.has_rowids, self.usable, self.all.len());
         if !has_rowids && (first > 0 || !divider.is_empty()) {
@@ -137,8 +137,8 @@ impl<'r> Rows<'r> {
     }
 }
 
-/// Shows `visit` the bytes from each cell on, and is told the cell's length. A page that `is_new`
-/// must have its cells side by side at its end, and no other content.
+/// Calls `visit` with the bytes from the start of each cell, and `visit` returns the cell's length. A page that
+/// `is_new` must have its cells side by side at its end, and no other content.
 fn for_each_cell<'p>(
     whole: &'p [u8],
     usable: usize,
@@ -165,7 +165,7 @@ fn for_each_cell<'p>(
     (page[0] == kind && !offsets.is_empty() && (!is_new || is_tidy())).then_some(())
 }
 
-/// A page below those that are read, with the divider before it.
+/// An unread child of a page that was read, with the divider before it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Subtree<'s> {
     divider: &'s [u8],
@@ -173,7 +173,7 @@ struct Subtree<'s> {
     depth: usize,
 }
 
-/// The top of a tree.
+/// The interior pages that were read, from the root down, and the subtrees below them.
 struct Top<'t> {
     /// The interior pages that are read, by their numbers, and whether each is new.
     pages: Vec<(u32, &'t [u8], bool)>,
@@ -188,8 +188,9 @@ impl<'t> Top<'t> {
     fn read(former: &'t [Interior], layout: Option<&'t Layout>) -> Option<Self> {
         let new = layout.iter().flat_map(|layout| &layout.interiors);
         let new = new.map(|(number, page)| (*number, page.bytes(), true));
-        let mut pages: Vec<_> =
-            new.chain(former.iter().map(|one| (one.number, one.page.bytes(), false))).collect();
+        let mut pages: Vec<_> = new
+            .chain(former.iter().map(|former| (former.number, former.page.bytes(), false)))
+            .collect();
         pages.sort_by_key(|page| page.0);
         pages.dedup_by_key(|page| page.0);
         let root = former[0].page.bytes();
@@ -224,8 +225,8 @@ impl<'t> Top<'t> {
     }
 }
 
-/// Checks that the tree leads to the same pages as before, with the leaves of each draft in the
-/// place of its former ones, and that it uses each of its pages and of the `lent` ones once.
+/// Checks that the tree leads to the same pages as before, with the leaves of each draft in the place of its former
+/// ones. Also checks that the tree uses each of its former pages, and each newly `lent` one, exactly once.
 pub(super) fn check_layout(
     former: &[Interior],
     drafts: &[Arc<Draft>],
@@ -249,8 +250,11 @@ pub(super) fn check_layout(
             continue;
         };
         let (draft, numbers) = (&drafts[first_leaves[at].1], &layout.leaves[first_leaves[at].1]);
-        let read =
-            draft.former.iter().map(|it| Subtree { divider: &it.divider, page: it.page, ..*first });
+        let read = draft.former.iter().map(|leaf| Subtree {
+            divider: &leaf.divider,
+            page: leaf.page,
+            ..*first
+        });
         let present = rest.split_off(..draft.former.len()).unwrap_or_default();
         let fence = rest.first().map_or(&[][..], |next| next.divider);
         if !present.iter().copied().eq(read)

@@ -52,12 +52,12 @@ pub use self::splice::{Edited, Selection, Splice};
 pub use self::tree::Tree;
 use crate::db::{self, DbError, WalMark};
 
-/// The leaves that a worker drafts for one list of edits, in bytes. The writer drafts the rest.
+/// The most bytes of leaves that a worker drafts for one list of edits. The writer drafts the rest.
 const DRAFTED_BYTES_MAX: usize = 2 << 20;
-/// Edits are sparse if their drafts have fewer leaves on average. A short draft cannot share its
-/// growth with neighbours, so it would leave pages half empty.
+/// Edits count as sparse if their drafts average fewer leaves than this. A short draft cannot share its growth with
+/// neighbours, so it would leave pages half empty.
 const DENSE_LEAVES: usize = 4;
-/// That of a rowid with a short text, or of a clock row.
+/// The usual size of an edit: that of a rowid with a short text, or of a clock row.
 const EDIT_BYTES_USUAL: usize = 72;
 
 /// One edit. Its parts are values in the form of [`db::encode`].
@@ -65,9 +65,9 @@ const EDIT_BYTES_USUAL: usize = 72;
 struct Edit<'e> {
     /// The rowid, or the fields that order the tree.
     key: &'e [u8],
-    /// What the fields that are set must hold.
+    /// The values that the edited fields must hold before the edit.
     old: &'e [u8],
-    /// Their new values, or the fields after the key of an added record.
+    /// The new values of those fields. For an added record, these are the fields after its key.
     new: &'e [u8],
 }
 
@@ -79,9 +79,9 @@ pub struct Edits {
     bounds: Vec<[usize; 4]>,
     /// For each index of the tree, the entry of each added record.
     entries: Vec<Self>,
-    /// In the order of their edits.
+    /// The drafted leaves, in the order of their edits.
     drafts: Vec<Arc<Draft>>,
-    /// Precedes the snapshot of the drafts.
+    /// The state of the WAL just before the snapshot in which the drafts were made.
     read_at: WalMark,
 }
 
@@ -92,13 +92,17 @@ impl std::fmt::Debug for Edits {
 }
 
 impl Edits {
-    /// An empty list, with room for so many edits of a usual size.
+    /// Creates an empty list, with room for `count` edits of a usual size.
     pub fn with_capacity(tree: &Arc<Tree>, count: usize) -> Self {
         Self {
             tree: Arc::clone(tree),
             bytes: Vec::with_capacity(count * EDIT_BYTES_USUAL),
             bounds: Vec::with_capacity(count),
-            entries: tree.indexes.iter().map(|it| Self::with_capacity(&it.tree, count)).collect(),
+            entries: tree
+                .indexes
+                .iter()
+                .map(|index| Self::with_capacity(&index.tree, count))
+                .collect(),
             drafts: Vec::new(),
             read_at: WalMark::default(),
         }
@@ -147,7 +151,7 @@ impl Edits {
         self.bounds.is_empty()
     }
 
-    /// About the memory that the edits and their drafts take.
+    /// The approximate memory of the edits and their drafts, in bytes.
     pub fn size(&self) -> usize {
         let own = self.bytes.len() + self.len() * size_of::<[usize; 4]>();
         let drafts = self.drafts.iter().map(|draft| draft.size());
@@ -160,12 +164,12 @@ impl Edits {
         self.bounds.binary_search_by(order).ok()
     }
 
-    /// About how many edits like these fill so many new `leaves`.
+    /// Estimates how many edits like these fill the given number of new `leaves`.
     pub fn count_in(&self, leaves: u64) -> u64 {
         let sum =
             |count: fn(&Draft) -> usize| self.drafts.iter().map(|draft| count(draft) as u64).sum();
         let (edits, own_leaves): (u64, u64) = if self.drafts.is_empty() {
-            // They are all in the two leaves that are left to the writer.
+            // Without drafts, all edits are in the first and the last leaf, which are left to the writer.
             (self.len() as u64, 2)
         } else {
             (sum(|draft| draft.edits.len()), sum(Draft::count_leaves))
@@ -173,8 +177,8 @@ impl Edits {
         leaves.saturating_mul(edits) / own_leaves
     }
 
-    /// Where to end a transaction that should take about `count` edits from `start` on, and at most
-    /// `most`. It cuts no draft if it can, because the writer would have to repeat that one.
+    /// The end of a transaction that begins at edit `start`, and should take about `count` edits, but at most `most`.
+    /// The end lies between two drafts if possible, because the writer would have to draft a divided one again.
     pub fn end_between_drafts(&self, start: usize, count: usize, most: usize) -> usize {
         let wanted = self.len().min(start.saturating_add(count.max(1)));
         let end = self.end_of_whole_drafts(start, count.max(1), most);

@@ -20,7 +20,7 @@ const PLAIN: &str = "Init Goto Transaction TableLock Noop Halt HaltIfNull OpenWr
     Null SoftNull IsNull Integer Int64 Real String8 Copy SCopy IntCopy Column Rowid RealAffinity \
     Affinity TypeCheck MakeRecord SeekRowid NotExists SeekGE IdxGT NotFound NoConflict \
     FinishSeek Insert IdxInsert IdxDelete Delete";
-/// Those that only compute a value, as for a virtual column. None can fail, apart from a function.
+/// Instructions that only compute a value, as for a virtual column. Only a call of a function can fail.
 const COMPUTING: &str = "PureFunc Cast Concat Add Subtract Multiply Divide Remainder BitAnd BitOr \
     BitNot ShiftLeft ShiftRight Not And Or Eq Ne Lt Le Gt Ge If IfNot NotNull IsTrue ZeroOrNull \
     CollSeq Blob AddImm Once BeginSubrtn Return OpenEphemeral Found NullRow Rewind";
@@ -32,7 +32,8 @@ const TOTAL_FUNCTIONS: &str = "lower upper length octet_length substr substring 
 const PLAIN_HALTS: [i64; 2] = [0, 1555];
 const VIOLATED_CHECK: i64 = 275;
 
-/// What in the schema keeps edits from setting these `columns`. Triggers and foreign keys count if `conn` has them on.
+/// The part of the schema that prevents edits of these `columns`, if any. Triggers and foreign keys count only if they
+/// are enabled on `conn`.
 pub fn find_obstacle_to_update(
     conn: &Connection,
     table: &Table,
@@ -41,7 +42,7 @@ pub fn find_obstacle_to_update(
     if let Some(obstacle) = find_obstacle_in_table(conn, table)? {
         return Ok(Some(obstacle));
     }
-    if columns.iter().any(|name| table.column(name).is_none_or(|it| it.key_position > 0)) {
+    if columns.iter().any(|name| table.column(name).is_none_or(|column| column.key_position > 0)) {
         return Ok(Some(Obstacle::Other("it sets the table's key")));
     }
     let sql = format!(
@@ -65,7 +66,7 @@ pub fn find_obstacle_to_update(
     Ok(None)
 }
 
-/// What keeps all edits from the records of `table`.
+/// The property of `table` that prevents all edits of its records, if any.
 pub(super) fn find_obstacle_in_table(
     conn: &Connection,
     table: &Table,
@@ -82,7 +83,8 @@ pub(super) fn find_obstacle_in_table(
         return Ok(Some(Obstacle::Other("the database is in UTF-16")));
     }
     let stored = stored_columns(conn, table)?;
-    let computed = table.columns.iter().find(|one| one.generated && stored.contains(&one.name));
+    let computed =
+        table.columns.iter().find(|column| column.generated && stored.contains(&column.name));
     Ok(computed.map(|column| Obstacle::Generated(column.name.clone())))
 }
 
@@ -101,12 +103,13 @@ pub(super) fn find_obstacle_in_statement(
         program => program.doing(WHAT)?,
     };
     let computes = table.columns.iter().any(|column| column.generated);
-    let is_known = |one: &Instruction| {
-        (is_among(PLAIN, &one.opcode) || computes && is_among(COMPUTING, &one.opcode))
-            && (one.opcode != "Halt" || PLAIN_HALTS.contains(&one.p1))
+    let is_known = |instruction: &Instruction| {
+        (is_among(PLAIN, &instruction.opcode)
+            || computes && is_among(COMPUTING, &instruction.opcode))
+            && (instruction.opcode != "Halt" || PLAIN_HALTS.contains(&instruction.p1))
     };
-    let opened = program.iter().filter(|one| one.opcode == "OpenWrite");
-    let mut opened: Vec<i64> = opened.map(|one| one.p2).collect();
+    let opened = program.iter().filter(|instruction| instruction.opcode == "OpenWrite");
+    let mut opened: Vec<i64> = opened.map(|instruction| instruction.p2).collect();
     let mut roots: Vec<i64> = roots.iter().copied().map(i64::from).collect();
     opened.sort_unstable();
     roots.sort_unstable();
@@ -114,11 +117,19 @@ pub(super) fn find_obstacle_in_statement(
         return Ok(None);
     }
 
-    // The rest only chooses the words. A statement with a trigger or a foreign key opens all indexes.
-    let has = |opcodes: &str| program.iter().any(|one| is_among(opcodes, &one.opcode));
+    // The rest of this function only finds the reason to report. A statement with a trigger or a foreign key opens all
+    // indexes.
+    let has =
+        |opcodes: &str| program.iter().any(|instruction| is_among(opcodes, &instruction.opcode));
     let is_written = |root: i64| {
-        let mut opens = program.iter().filter(|one| one.opcode == "OpenWrite" && one.p2 == root);
-        opens.any(|open| program.iter().any(|one| one.opcode == "IdxInsert" && one.p1 == open.p1))
+        let mut opens = program
+            .iter()
+            .filter(|instruction| instruction.opcode == "OpenWrite" && instruction.p2 == root);
+        opens.any(|open| {
+            program
+                .iter()
+                .any(|instruction| instruction.opcode == "IdxInsert" && instruction.p1 == open.p1)
+        })
     };
     let index = Object::of_table(conn, &table.name)?.into_iter().find(|object| {
         let root = i64::from(object.root());
@@ -129,7 +140,10 @@ pub(super) fn find_obstacle_in_statement(
         _ if has("Program") => Obstacle::Trigger,
         Some(index) => Obstacle::Index(index.name),
         None if has("OpenRead") => Obstacle::ForeignKey,
-        None if program.iter().any(|one| one.opcode == "Halt" && one.p1 == VIOLATED_CHECK) => {
+        None if program.iter().any(|instruction| {
+            instruction.opcode == "Halt" && instruction.p1 == VIOLATED_CHECK
+        }) =>
+        {
             Obstacle::Check
         }
         None => DOES_MORE,
@@ -140,7 +154,7 @@ pub(super) fn find_obstacle_in_statement(
 fn accepts_any_value(conn: &Connection, table: &Table, column: &Column) -> Result<bool, DbError> {
     let sql = format!("SELECT {} FROM main.{} NOT INDEXED", ident(&column.name), table.sql());
     let program = bytecode(conn, &sql).doing(WHAT)?;
-    let mut calls = program.iter().filter(|one| one.opcode == "PureFunc");
+    let mut calls = program.iter().filter(|instruction| instruction.opcode == "PureFunc");
     let is_total = |call: &Instruction| {
         call.p4.split_once('(').is_some_and(|(name, _)| is_among(TOTAL_FUNCTIONS, name))
     };

@@ -13,12 +13,12 @@ use crate::pages::is_damage;
 
 const WHAT: &str = "read edited rows back";
 
-/// Each transaction checks one row of each kind.
+/// A class of edited rows. Each transaction has `SQLite` read back one row of each class.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) struct RowKind {
-    /// The number of fields in its former record; 0 if it is added.
+    /// The number of fields in the row's former record, or 0 if the row is new.
     pub fields: usize,
-    /// The type of its first new value.
+    /// The type of the row's first new value.
     pub value: Option<Type>,
 }
 
@@ -29,12 +29,13 @@ pub(super) struct Sample {
     pub new: Vec<u8>,
 }
 
-/// The queries for one table. Those for a row select the columns in the order of their fields.
+/// The queries that read rows of one table back. They select the columns in the order of the record's fields.
 #[derive(Default)]
 pub(super) struct Queries {
     pub columns: Vec<String>,
     former_row: String,
-    /// Finds no row in which a given value has a type that its column would have converted.
+    /// Selects an edited row. It finds nothing if a stored value has a type that the column's affinity would have
+    /// converted.
     new_row: String,
     /// Each virtual column, with the query that computes it for the rows between two keys.
     generated: Vec<(String, String)>,
@@ -45,7 +46,7 @@ impl Queries {
         let from = format!("FROM main.{} NOT INDEXED WHERE", table.sql());
         let names = list(stored.iter().map(|name| ident(name)));
         let former_row = format!("SELECT {names} {from} {}", table.scan.is_at());
-        // Numbers sort before all texts. A comparison applies the column's affinity, unless a `+` takes that off.
+        // Numbers sort before all texts. A comparison applies the column's affinity, unless the column has a unary `+`.
         let fit = given.iter().map(|name| {
             format!("({0} < '' COLLATE BINARY) IS (+{0} < '' COLLATE BINARY)", ident(name))
         });
@@ -78,12 +79,13 @@ impl Queries {
 }
 
 impl Sample {
-    /// The encoded values of the row; `None` if it does not exist yet.
+    /// Reads the encoded values of the row before its edit. Returns `None` if the row does not exist yet.
     pub fn read_former(&self, conn: &Connection, tree: &Tree) -> Result<Option<Vec<u8>>, DbError> {
         read_row(conn, &tree.queries.former_row, &self.key)
     }
 
-    /// How the written row differs from the `former` one with this edit, if it does.
+    /// Reads the written row, and describes how it differs from the `former` row with this edit applied. Returns `None`
+    /// if they are equal.
     pub fn find_difference(
         &self,
         conn: &Connection,

@@ -22,7 +22,7 @@ use crate::pages::patch::Patch;
 pub struct Selection {
     pub edits: Arc<Edits>,
     pub numbers: Range<usize>,
-    /// Those among `numbers` that are left out, in ascending order.
+    /// The numbers within `numbers` that are not selected, in ascending order.
     pub omitted: Vec<usize>,
 }
 
@@ -49,7 +49,7 @@ impl Selection {
         })
     }
 
-    /// The former leaves of those drafts that may differ in the open snapshot of `conn`, in ascending order.
+    /// The former leaves of the selected drafts that may have been written since they were read, in ascending order.
     fn find_suspects(&self, conn: &Connection) -> Vec<u32> {
         let mut leaves: Vec<u32> =
             self.drafts().flat_map(|draft| &draft.former).map(|leaf| leaf.page).collect();
@@ -68,7 +68,7 @@ impl Selection {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Edited {
     pub rows: u64,
-    /// The leaves of their table that hold them.
+    /// The number of the table's leaves that hold these rows.
     pub leaves: u64,
 }
 
@@ -88,13 +88,14 @@ pub struct Splice {
     selections: Vec<Selection>,
     declined: Vec<Vec<usize>>,
     redrafted: Vec<Vec<usize>>,
-    /// That of the table, and then those of its indexes.
+    /// The graft of the table, followed by those of its indexes.
     grafts: Vec<Graft>,
-    /// It assumes only the pages that record the allocation. The caller answers for those of the trees.
+    /// The pages to write. The patch assumes only the pages that record the allocation, so the caller must confirm that
+    /// the pages of the trees are unchanged.
     patch: Box<Patch>,
 }
 
-/// The number of a selection, and that of one of its edits.
+/// Identifies an edit by the number of its selection, and by its number in that list of edits.
 type Number = (usize, usize);
 
 impl Splice {
@@ -145,7 +146,8 @@ impl Splice {
         &self.selections
     }
 
-    /// Whether it has read any of the `written` pages. A page that is moved changes its parent.
+    /// Whether the plan has read any of the `written` pages. That also notices a moved page, because moving changes its
+    /// parent.
     pub fn is_outdated_by(&self, written: &[u32]) -> bool {
         let mut written = written.to_vec();
         written.sort_unstable();
@@ -155,9 +157,9 @@ impl Splice {
             .any(|page| written.binary_search(&page).is_ok())
     }
 
-    /// What it stores.
+    /// How many rows and leaves the splice stores.
     pub fn edited(&self) -> Edited {
-        let selected = self.selections.iter().map(|it| it.numbers.len() - it.omitted.len());
+        let selected = self.selections.iter().map(|own| own.numbers.len() - own.omitted.len());
         let rows = selected.sum::<usize>() - self.declined.iter().map(Vec::len).sum::<usize>();
         let leaves: usize = self.grafts[0].all_drafts().map(Draft::count_leaves).sum();
         Edited { rows: rows as u64, leaves: leaves as u64 }
@@ -211,7 +213,7 @@ fn make_patch(conn: &Connection, grafts: &[Graft]) -> Result<Patch, DbError> {
 }
 
 impl Graft {
-    /// A close upper bound.
+    /// A close upper bound for the number of pages that the graft writes.
     fn count_written_pages(&self) -> usize {
         let former: usize = self.drafts.iter().map(|draft| draft.former.len()).sum();
         former + self.interiors.len() + self.new_pages
@@ -226,7 +228,7 @@ impl Graft {
         self.interiors.iter().map(|interior| interior.number).chain(leaves)
     }
 
-    /// One row of each kind.
+    /// Chooses one changed row of each kind, for `SQLite` to read back.
     fn choose_samples(&self) -> Vec<&Sample> {
         let mut chosen: Vec<&Sample> = Vec::new();
         for sample in self.drafts.iter().flat_map(|draft| &draft.samples) {
@@ -237,7 +239,7 @@ impl Graft {
         chosen
     }
 
-    /// Writes its pages, of which the new ones get the numbers `new`.
+    /// Writes the pages of the graft into the patch. Its additional pages get the numbers in `new`.
     fn write(&self, pages: &Pages<'_>, new: &[u32]) -> Result<(), DbError> {
         if self.drafts.is_empty() {
             return Ok(());
@@ -273,7 +275,8 @@ impl Graft {
         let usable = pages.header.usable_bytes as usize;
         let parents: Vec<_> =
             parents.map(|(number, page)| (number, &page.bytes()[..usable])).collect();
-        let former: Vec<_> = self.interiors.iter().map(|it| (it.number, it.page.bytes())).collect();
+        let former: Vec<_> =
+            self.interiors.iter().map(|above| (above.number, above.page.bytes())).collect();
 
         let expected = ExpectedMaps::after_replacing(pages, &former, &parents)?;
         expected.confirm(pages, &maps::record_parents(pages, &self.interiors, &parents, allocated)?)
@@ -333,7 +336,9 @@ impl<'p> Planner<'p> {
         declined.extend(own.into_iter().map(|at| undrafted[at]));
         declined.sort_unstable();
         Ok(Some([declined, undrafted].map(|all| {
-            let of = |selection| all.iter().filter(|it| it.0 == selection).map(|it| it.1).collect();
+            let of = |selection| {
+                all.iter().filter(|edit| edit.0 == selection).map(|edit| edit.1).collect()
+            };
             (0..selections.len()).map(of).collect()
         })))
     }
@@ -354,8 +359,8 @@ impl<'p> Planner<'p> {
         Ok(Some(declined))
     }
 
-    /// Takes a draft if its branches are unchanged and in no other draft, and the pages allow it.
-    /// Only its leaves among the sorted `suspects` are compared.
+    /// Takes a draft if its branches are unchanged, belong to no other draft, and fit into the pages that are left.
+    /// Only those of its leaves that are among the sorted `suspects` are compared with their hashes.
     fn take(&mut self, draft: &Arc<Draft>, suspects: &[u32]) -> Result<bool, DbError> {
         let cursor = &mut self.cursor;
         if draft.leaves.len() > self.pages_left || !cursor.seek(&draft.key)? {
