@@ -72,7 +72,8 @@ pages! {
 
 #[test]
 fn readme() {
-    play("README.md", 200);
+    // A quarter of its lines only define links.
+    play("README.md", 230);
 }
 
 #[test]
