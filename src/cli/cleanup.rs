@@ -73,7 +73,7 @@ pub(super) fn run_with(context: &Context, command: Command) -> Result<Outcome, F
         // `--quiet` hides the job's own warning, but backups depend on it.
         if !log::log_enabled!(log::Level::Warn) && db::is_in_wal_mode(&context.db) {
             let warning = journal::describe_wal_mode(&context.db);
-            output::explain(&format!("{}: {warning}\n", context.db.display()))?;
+            output::explain_text(&format!("{}: {warning}\n", context.db.display()))?;
         }
     }
     result

@@ -42,7 +42,7 @@ pub fn guide(args: &Guide, context: &Context) -> Result<Outcome, Failure> {
     if !context.args.output.json && std::io::stdout().is_terminal() && page_through(&text) {
         return Ok(Outcome::Done);
     }
-    context.tell(&DONE, &json!({ "page": page.name, "text": &text }), || text.clone())
+    context.tell_file(&DONE, &json!({ "page": page.name, "text": &text }), &text)
 }
 
 /// The names of the pages, under their headings.

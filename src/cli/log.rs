@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use serde::Serialize;
 
 use super::args::{Args, Verb};
-use super::output;
+use super::{output, terminal};
 use crate::job::report::planned::Warning;
 
 /// The different warnings that are kept. A command that follows may never end.
@@ -136,6 +136,7 @@ impl Log for BesideBars {
             let line = format!("{:>5} {}{message}", record.level(), name.unwrap_or_default());
             // A line break inside a line is text of somebody else's: what follows must not pass for ours.
             let line = output::visible(line.trim_end()).replace('\n', "\n    ") + "\n";
+            let line = terminal::fit(io::stderr(), &line);
             // Nobody can be told that standard error is gone.
             let _ = self.0.suspend(|| io::stderr().write_all(line.as_bytes()));
         }

@@ -53,6 +53,7 @@ mod sources;
 mod status;
 mod survey;
 mod tell;
+mod terminal;
 mod undo_order;
 pub mod units;
 mod usage;
@@ -77,7 +78,8 @@ pub use context::Context;
 
 /// What somebody gets who only types the name.
 const WITHOUT_ARGUMENTS: &str = "\
-dotfill runs SQLite migrations beside a live application, on one database or a fleet of replicas.
+dotfill runs SQLite migrations beside a live application, on one database or a
+fleet of replicas.
 
   dotfill run changes.sql --db FILE    run a SQL file; `plan` previews it
   dotfill run migrations --db FILE     run your migration tool's folder
@@ -100,9 +102,21 @@ pub fn parse() -> Result<Cli, u8> {
             let _ =
                 output::json(&failure.ending(), &failure.details).map(|line| output::print(&line));
         }
-        let _ = error.print();
+        print_usage(&error);
         if refused { Outcome::Refused.code() } else { Outcome::Done.code() }
     })
+}
+
+/// Prints help, or a mistake in the arguments. Clap fits only its help to the terminal.
+fn print_usage(error: &clap::Error) {
+    let text = error.to_string();
+    let fitted = terminal::fit(std::io::stderr(), &text);
+    // Nobody can be told that the output is gone.
+    let _ = if error.use_stderr() && fitted != text {
+        write!(std::io::stderr(), "{fitted}")
+    } else {
+        error.print()
+    };
 }
 
 /// Runs a command and returns its exit code.
@@ -110,7 +124,7 @@ pub fn run(cli: &Cli) -> u8 {
     let args = match cli.parse() {
         Ok(args) => Arc::new(args),
         Err(error) => {
-            let _ = error.print();
+            print_usage(&error);
             return Outcome::Refused.code();
         }
     };
@@ -212,6 +226,7 @@ fn report(failure: &Failure, args: &Args, meter: &WriteMeter) -> u8 {
         let is_unchanged = is_metered && meter.bytes() == 0 && !args.shared.create;
         failure.message = refusal::lay_out(&failure, is_unchanged);
     }
-    let _ = writeln!(std::io::stderr(), "error: {}", failure.message);
+    let text = terminal::fit(std::io::stderr(), &format!("error: {}", failure.message));
+    let _ = writeln!(std::io::stderr(), "{text}");
     failure.outcome.code()
 }

@@ -47,7 +47,7 @@ pub(super) fn name_migration(
     let (id, _) =
         newest.ok_or_else(|| Failure::refused("--db names no database; check the path"))?;
     if !context.args.output.json {
-        output::explain(&format!("the newest migration is {id}\n"))?;
+        output::explain_text(&format!("the newest migration is {id}\n"))?;
     }
     let mut args = cli.parse().map_err(|error| Failure::refused(error.to_string()))?;
     Arc::make_mut(&mut args.request).operands = vec![id.clone()];

@@ -9,12 +9,12 @@ use serde::Serialize;
 use textwrap::{Options, WordSeparator, WordSplitter};
 
 use super::outcome::Ending;
-use super::{Failure, units};
+use super::{Failure, terminal, units};
 use crate::api::engine::FillMethod;
 use crate::db::NamedFile;
 use crate::db::quote::shown;
 
-/// Columns of a terminal that the text fits into.
+/// The longest line of a paragraph.
 pub(super) const WIDTH: usize = 100;
 
 /// The databases that results are about.
@@ -44,6 +44,16 @@ pub fn visible(text: &str) -> String {
 pub fn print(text: &str) -> Result<(), Failure> {
     check()?;
     write(&visible(text))
+}
+
+/// Writes a result for people, fitted to their terminal.
+pub(super) fn print_text(text: &str) -> Result<(), Failure> {
+    print(&terminal::fit(io::stdout(), &visible(text)))
+}
+
+/// Writes a message for people to standard error, fitted to their terminal.
+pub(super) fn explain_text(text: &str) -> Result<(), Failure> {
+    explain(&terminal::fit(io::stderr(), &visible(text)))
 }
 
 /// Begins a new picture, if a terminal shows it.
@@ -127,9 +137,18 @@ pub(super) fn section(title: &str, items: &[String]) -> String {
     format!("\n  {title}\n{}", items.collect::<String>())
 }
 
-/// `text` broken at spaces into lines of at most 100 columns, each after `indent`.
+/// `text` as a paragraph for standard output: in lines of at most [`WIDTH`] columns, or those of a narrower terminal.
 pub(super) fn wrap(indent: &str, text: &str) -> String {
-    fill(&text.split_whitespace().collect::<Vec<_>>().join(" "), indent, indent, WIDTH)
+    wrap_at(
+        terminal::columns(io::stdout()).map_or(WIDTH, |columns| columns.min(WIDTH)),
+        indent,
+        text,
+    )
+}
+
+/// `text` broken at spaces into lines of at most `width` columns, each after `indent`.
+pub(super) fn wrap_at(width: usize, indent: &str, text: &str) -> String {
+    fill(&text.split_whitespace().collect::<Vec<_>>().join(" "), indent, indent, width)
 }
 
 /// Breaks only at spaces, so that flags and paths stay whole.

@@ -9,7 +9,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use parking_lot::Mutex;
 
 use super::args::Verb;
-use super::{Context, Failure, units};
+use super::{Context, Failure, terminal, units};
 use crate::db::quote::shown;
 use crate::db::{self, Access};
 use crate::job::monitor::{Deleted, IndexProgress, Monitor, Progress, Stage};
@@ -24,6 +24,8 @@ const LINE_EVERY: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(250);
 /// Steps of the bar.
 pub(super) const STEPS: u64 = 1000;
+/// The columns of the bar, which leave room for the usual message on a terminal of 80.
+const BAR_COLUMNS: usize = 12;
 
 /// Shows what a job reports.
 pub struct Show {
@@ -99,7 +101,9 @@ impl Show {
             (ProgressBar::hidden(), (!is_quiet).then(|| Mutex::new(lines)))
         } else {
             let bar = context.bars.add(ProgressBar::new(STEPS));
-            if let Ok(style) = ProgressStyle::with_template("{bar:24} {wide_msg}") {
+            if let Ok(style) =
+                ProgressStyle::with_template(&format!("{{bar:{BAR_COLUMNS}}} {{msg}}"))
+            {
                 bar.set_style(style.progress_chars("=> "));
             }
             (bar, None)
@@ -118,7 +122,7 @@ impl Show {
         let line = shown(&format!("{}{}", self.prefix, told.line));
         let Some(lines) = &self.lines else {
             self.bar.set_position(told.steps);
-            self.bar.set_message(line);
+            self.bar.set_message(beside_bar(&line));
             return;
         };
         let mut lines = lines.lock();
@@ -233,7 +237,7 @@ impl Monitor for Show {
         if self.lines.is_some() {
             let _ = writeln!(std::io::stderr(), "{line}");
         } else {
-            self.bar.println(line);
+            self.bar.println(terminal::fit(std::io::stderr(), &line));
         }
     }
 
@@ -251,6 +255,12 @@ impl Monitor for Show {
         }
         self.warn(message);
     }
+}
+
+/// `message` in as many lines as it needs to the right of the bar.
+fn beside_bar(message: &str) -> String {
+    let margin = " ".repeat(BAR_COLUMNS + 1);
+    terminal::fit(std::io::stderr(), &format!("{margin}{message}")).trim_start().to_owned()
 }
 
 /// `filling 61.3 % of 1,000,000 rows, 410,000 rows/s, 0.9 s left`.

@@ -182,7 +182,7 @@ fn settle(
             failed += 1;
             let why = format!("row {id}: {why}");
             if !context.args.output.json {
-                output::explain(&format!("{why}\n"))?;
+                output::explain_text(&format!("{why}\n"))?;
             }
             reason.get_or_insert(why);
         }

@@ -151,8 +151,11 @@ pub(super) fn ran(
     }
     let is_closed =
         report.phase == "closed" && !script.only_maintains && !script.statements.is_empty();
-    let undo =
-        if is_closed { closed::describe_rollback(context) } else { undo(script, outcome, context) };
+    let undo = if is_closed {
+        closed::describe_rollback(context, None)
+    } else {
+        undo(script, outcome, context)
+    };
     lines.extend(undo.map(|line| ("undo", line)));
     lines.extend(super::usage::line(usage, context));
     lines.extend(
@@ -365,10 +368,7 @@ pub(super) fn verified(report: &VerifyReport) -> String {
 /// What `rollback` has done.
 pub(super) fn rolled_back(report: &RollbackReport, cleared: &Cleared, context: &Context) -> String {
     let restored = || ("rows", format!("{} restored", units::count(report.rows_cleared)));
-    let mut lines = vec![
-        cleared.way.map_or_else(restored, |way| ("undone", way.to_owned())),
-        ("time", units::seconds(report.seconds)),
-    ];
+    let mut lines = vec![cleared.way.map_or_else(restored, |way| ("undone", way.to_owned()))];
     let conn = crate::db::open(&context.db, crate::db::Access::Read);
     let was_reversible = conn.as_ref().is_ok_and(|conn| {
         crate::script::reversible::was_reversible(conn, &report.migration).unwrap_or(false)
@@ -381,6 +381,7 @@ pub(super) fn rolled_back(report: &RollbackReport, cleared: &Cleared, context: &
     lines.extend(
         cleared.down.iter().map(|listed| ("down", format!("{}: {}", listed.at, listed.statement))),
     );
+    lines.push(("time", units::seconds(report.seconds)));
     lines.extend(report.kept.iter().map(|kept| (label, kept.clone())));
     let Some(reason) = &report.reason else {
         if was_reversible && cleared.way.is_none() {

@@ -51,7 +51,7 @@ pub(super) fn suggest(context: &Context) -> Result<(), Failure> {
         Some(bytes) => format!("about {} of the file are unused", units::bytes(free_bytes + bytes)),
         None => format!("{} of the file are free", units::bytes(free_bytes)),
     };
-    output::print(&format!("  {space}; `{command}` releases them\n"))
+    output::print_text(&format!("  {space}; `{command}` releases them\n"))
 }
 
 /// Shrinks the database, as the flags ask. For `is_routine`, see [`Tasks`].

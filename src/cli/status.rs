@@ -14,7 +14,6 @@ use crate::api::inspect::status::{Chosen, MigrationStatus, StatusReader, WayStat
 use crate::api::inspect::suggestion::resuming_verb;
 use crate::job::publication::Unfinished;
 use crate::job::state::{Mode, Phase};
-use crate::job::throttle::describe_pause;
 use crate::text::message::with_migration;
 
 /// Time between two looks while somebody watches.
@@ -169,11 +168,17 @@ fn render(all: &[Status<'_>], context: &Context) -> String {
             .and_then(|way| way.stage)
             .filter(|stage| one.phase == Phase::Filling && *stage != "switched");
         let (percent, table_rows) = super::way::progress(one, way.as_ref(), *table_rows);
-        let percent = if percent >= 100.0 { 100.0.to_string() } else { format!("{percent:.1}") };
+        let done = match percent {
+            Some(100.0..) => "100 %".to_owned(),
+            Some(percent) => format!("{percent:.1} %"),
+            None => "-".to_owned(),
+        };
+        let is_finishing = one.running && one.is_sql && percent.is_none();
+        let stage = stage.or(is_finishing.then_some("finishing"));
         [
             one.id.clone(),
             stage.map_or_else(|| phase(one, shown_phase), str::to_owned),
-            percent + " %",
+            done,
             format!("{} of {}", units::count(table_rows.0), units::count(table_rows.1)),
             units::count(one.rows_dirty),
             running(one, way.as_ref()),
@@ -214,7 +219,12 @@ fn notes(status: &Status<'_>, all: &[Status<'_>], context: &Context) -> String {
     let closing = "old writes that arrive wait until all replicas refuse them".to_owned();
     let mut lines: Vec<String> = one.is_closing.then_some(closing).into_iter().collect();
     lines.extend(one.problem.clone());
-    lines.extend(status.slow_reason.as_ref().map(|reason| format!("slow: {reason}")));
+    lines.extend(
+        status
+            .slow_reason
+            .as_ref()
+            .map(|reason| format!("slow: {}", super::way::without_advice(reason))),
+    );
     lines.extend(status.unfinished_publication.map(|it| it.to_string()));
     if !members.is_empty() && !matches!(one.phase, Phase::Closed | Phase::RolledBack) {
         lines.push(format!("the group of {}", members.join(", ")));
@@ -227,6 +237,8 @@ fn notes(status: &Status<'_>, all: &[Status<'_>], context: &Context) -> String {
             || one.phase == Phase::Following && way.stage.is_some()
     };
     lines.extend(way.filter(is_told).into_iter().flat_map(super::way::lines));
+    let to_come = way.and_then(|way| super::way::stages_to_come(one, way));
+    lines.extend(to_come.map(|stages| format!("still to come: {stages}")));
     let mut text: String = lines.iter().map(|line| format!("  {id}: {line}\n")).collect();
     if !one.settings.asked.0.is_empty() {
         text = text + "  " + &settings::shown(id, &one.settings);
@@ -322,7 +334,7 @@ fn running(one: &MigrationStatus, way: Option<&WayStatus>) -> String {
         let _ = write!(text, ", bottleneck: {bottleneck}");
     }
     if let Some(reason) = &one.pause_reason {
-        let _ = write!(text, ", {}", describe_pause(reason));
+        let _ = write!(text, ", {}", super::way::pause(reason));
     }
     text
 }

@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::group::name_members;
 use super::json::with_warnings;
 use super::outcome::{Ending, Outcome};
-use super::output::{explain, json, print, write};
+use super::output::{explain, explain_text, json, print, print_text, write};
 use super::part::Answer;
 use super::{Context, Failure};
 use crate::job::error::Stop;
@@ -35,12 +35,12 @@ impl Context {
                 return Ok(ending.outcome);
             }
         }
-        let text = if self.args.output.json {
-            with_warnings(json(ending, about)?, super::log::warnings())
+        if self.args.output.json {
+            let line = with_warnings(json(ending, about)?, super::log::warnings());
+            if self.args.streams() { explain(&line) } else { print(&line) }?;
         } else {
-            text()
-        };
-        if self.args.streams() { explain(&text) } else { print(&text) }?;
+            if self.args.streams() { explain_text(&text()) } else { print_text(&text()) }?;
+        }
         Ok(ending.outcome)
     }
 

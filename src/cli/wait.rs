@@ -111,6 +111,8 @@ fn over(seen: &MigrationStatus, why: &str) -> Failure {
     };
     let progress = if seen.phase == Phase::Filling && seen.percent >= 100.0 {
         "prepared for its switch".to_owned()
+    } else if super::way::has_passed_all_rows(seen) {
+        "past its last row, but not finished".to_owned()
     } else {
         format!("{:.1} % done", seen.percent)
     };

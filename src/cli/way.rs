@@ -5,12 +5,14 @@ use crate::api::engine::CopyProof;
 use crate::api::inspect::status::MigrationStatus;
 use crate::db::quote::shown;
 use crate::job::state::Phase;
+use crate::job::throttle::{Signal, describe_pause};
 use crate::script::WayStatus;
 
 /// One sentence for each fact, apart from [`progress`] and [`seconds_left`].
 pub(super) fn lines(status: &WayStatus) -> Vec<String> {
     let mut lines = vec![crate::script::describe_way(&status.way, &status.way_reason)];
-    lines.extend(super::output::fill_method(&status.fill).map(|method| format!("fills {method}")));
+    let method = super::output::fill_method(&status.fill);
+    lines.extend(method.map(|method| format!("fills {}", without_advice(&method))));
     let began = status.last_run_at.as_deref().map(to_seconds);
     lines.extend(began.map(|at| format!("repeats; its last run began at {at} UTC")));
     let lock = status.switch_seconds.map(units::seconds);
@@ -57,19 +59,40 @@ pub(super) fn stage_percent(status: &WayStatus) -> Option<f64> {
         .map(|(done, total)| (100.0 * units::float(done) / units::float(total)).min(99.9))
 }
 
+/// The stages that an unfinished migration has not begun yet, so that nobody takes the end of
+/// its rows for its own end.
+pub(super) fn stages_to_come(status: &MigrationStatus, way: &WayStatus) -> Option<&'static str> {
+    match way.stage {
+        _ if status.phase != Phase::Filling => None,
+        Some("copying") => Some("any indexes, the checks and the switch"),
+        Some("loading") => Some("the checks and the switch"),
+        None if has_passed_all_rows(status) => Some("any indexes, and the last checks"),
+        _ => None,
+    }
+}
+
+/// Whether the work that is left is not counted in rows: indexes, checks, or cleaning up.
+pub(super) fn has_passed_all_rows(status: &MigrationStatus) -> bool {
+    status.phase == Phase::Filling
+        && status.rows_total > 0
+        && status.rows_passed >= status.rows_total
+}
+
 /// The percentage, and the rows that are done and all rows, as `status` and the page show them.
+/// A stage that does not count its work has no percentage.
 /// Copying counts over all runs, and each later stage has rows of its own. A proof reads a row
 /// several times, so its share is shown in rows of the tables.
 pub(super) fn progress(
     status: &MigrationStatus,
     way: Option<&WayStatus>,
     table_rows: (u64, u64),
-) -> (f64, (u64, u64)) {
+) -> (Option<f64>, (u64, u64)) {
     let is_later = |way: &&WayStatus| {
         status.phase == Phase::Filling && !matches!(way.stage, None | Some("copying" | "switched"))
     };
     let later = way.filter(is_later);
-    let percent = later.and_then(stage_percent).unwrap_or(status.percent);
+    let is_known = status.percent >= 100.0 || !has_passed_all_rows(status);
+    let percent = later.and_then(stage_percent).or(is_known.then_some(status.percent));
     let rows = match later.and_then(|way| Some((way.stage?, way.stage_rows?))) {
         Some(("proving", (done, total))) => {
             let share =
@@ -85,6 +108,22 @@ pub(super) fn progress(
 /// The time that the stage which [`progress`] shows still needs.
 pub(super) fn seconds_left(status: &MigrationStatus, way: Option<&WayStatus>) -> Option<f64> {
     way.and_then(|way| way.stage_seconds_left).or(status.seconds_left)
+}
+
+/// Why a job pauses. The WAL has a limit even without its flag, so the text names the WAL instead.
+pub(super) fn pause(reason: &str) -> String {
+    match reason.strip_prefix(Signal::WalBytesMax.as_str()) {
+        Some(size) => format!("paused: the WAL holds{size}"),
+        None => describe_pause(reason),
+    }
+}
+
+/// A `reason` of the engine without the clauses that recommend flags. The run prints those itself.
+pub(super) fn without_advice(reason: &str) -> String {
+    let mut clauses = reason.split("; ");
+    let cause = clauses.next();
+    let facts = cause.into_iter().chain(clauses.filter(|clause| !clause.contains("--")));
+    facts.collect::<Vec<_>>().join("; ")
 }
 
 fn caught_up(proof: &CopyProof) -> Option<String> {

@@ -41,6 +41,17 @@ fn every_command_has_the_recorded_help() {
 }
 
 #[test]
+fn the_word_help_does_what_the_flag_does() {
+    for command in [&[][..], &["run"], &["fleet"], &["fleet", "start"]] {
+        let by_flag = call(&[command, &["--help"]].concat()).expect(0).stdout;
+        assert_eq!(call(&[&["help"], command].concat()).expect(0).stdout, by_flag);
+    }
+    call(&["fleet", "help", "start"]).expect(0).prints("--nodes");
+    call(&["help", "help"]).expect(0).prints("More commands");
+    call(&["help", "rollbak"]).expect(2).says(&["rollbak", "rollback"]);
+}
+
+#[test]
 fn every_record_has_a_command() {
     for entry in fs::read_dir(folder()).unwrap() {
         let path = entry.unwrap().path();

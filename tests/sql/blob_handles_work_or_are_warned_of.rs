@@ -89,7 +89,7 @@ fn every_copy_of_a_table_that_may_hold_blobs_is_warned_of() {
         ("", "iif(value = 3000, x'00', value)", 6000, true),
         ("TEXT", "iif(value = 6000, x'00', value)", 6000, true),
         ("", "iif(value = 11000, x'00', value)", 22_000, true),
-        ("", "value", 6000, false),
+        ("", "value", 22_000, false),
         ("TEXT", "value", 22_000, false),
     ] {
         let columns = format!("(id INTEGER PRIMARY KEY, name TEXT, data {declared}, old INTEGER)");

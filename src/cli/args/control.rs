@@ -37,7 +37,7 @@ pub struct Plan {
     /// Count all rows instead of sampling them
     #[arg(long)]
     pub exact: bool,
-    /// Exit with 6 if the file has one of these warnings: all, or names such as dropped-column
+    /// Exit with 6 if the migration gets one of these warnings: all, or names such as dropped-column
     #[arg(long, value_name = "WARNINGS", value_parser = values::warning(), value_delimiter = ',')]
     #[arg(hide_possible_values = true)]
     pub deny: Vec<String>,
@@ -66,10 +66,10 @@ pub struct Run {
     /// Only `shrink` has this flag.
     #[arg(skip)]
     pub dry_run: bool,
-    /// Close the migration once it is verified; the default for a SQL file without --in-place or --follow
+    /// Close the migration once it is verified. A SQL migration does that by default, except with --in-place, --follow or --reversible
     #[arg(long)]
     pub close: bool,
-    /// Then also forget it, which removes dotfill's tables unless another migration needs them
+    /// Close the migration and forget it, which removes dotfill's tables unless another migration needs them
     #[arg(long, conflicts_with_all = ["follow", "prepare", "reversible", "baseline"])]
     pub forget: bool,
     /// Also export the values to a folder for `apply`; - for standard output
@@ -99,19 +99,19 @@ pub struct Run {
     #[arg(long, value_parser = values::tool(), help = text::TOOL)]
     pub tool: Option<String>,
     #[expect(clippy::option_option, reason = "clap's type for a flag whose value is optional")]
-    /// Record the files up to LAST, or all, as applied; runs none
+    /// Record the migrations up to LAST, or all of them, as applied, without running them
     #[arg(long, value_name = "LAST")]
     pub baseline: Option<Option<String>>,
     /// Create the database if it does not exist
     #[arg(long)]
     pub create: bool,
-    /// Run this in the transaction that completes the file, to record it
+    /// A statement that records the migration in your own history table; it runs in the last transaction
     #[arg(long, value_name = "SQL")]
     pub record: Option<String>,
-    /// Run this in the transaction that completes a later rollback
+    /// A statement that deletes that record; it runs in the last transaction of a later rollback
     #[arg(long, value_name = "SQL", requires = "record")]
     pub unrecord: Option<String>,
-    /// A query that returns a row while the file is recorded
+    /// A query that returns a row if your history table has the migration
     #[arg(long, id = "recorded-if", value_name = "SQL", requires = "record")]
     pub recorded_if: Option<String>,
     #[command(flatten)]
@@ -124,7 +124,7 @@ pub struct Run {
     /// Start this program at each phase change, with one line of JSON on its standard input
     #[arg(long, id = "on-event", value_name = "PROGRAM")]
     pub on_event: Option<PathBuf>,
-    /// Migrate this many first, such as 100 or 1%, and the rest only if all succeed
+    /// Migrate this many databases first, such as 100 or 1%, and the rest only if all succeed
     #[arg(long, value_name = "N|N%")]
     pub first: Option<Portion>,
     /// Start no further database once more than this many have failed
@@ -187,7 +187,7 @@ pub struct Close {
     pub pack: bool,
     #[arg(long, id = "optimize-fts", requires = "shrink", help = text::OPTIMIZE_FTS)]
     pub optimize_fts: bool,
-    /// Close although a replica is known to be behind, or discard rows that were not restored
+    /// Close even if a replica is known to be behind, or a rollback has left rows unrestored; their old values are discarded
     #[arg(long)]
     pub anyway: bool,
     #[command(flatten)]
@@ -202,25 +202,25 @@ pub struct Close {
 pub struct Rollback {
     #[command(flatten)]
     pub target: Folder,
-    /// Only return a set to this mode, if that loses no data
+    /// Return a set to this earlier mode instead of undoing its migration; refused if that loses data
     #[arg(long, value_name = "MODE", value_parser = values::mode(), hide_possible_values = true)]
     pub to: Option<Mode>,
     #[arg(long, id = "keep-guards", requires = "to", help = text::KEEP_GUARDS)]
     pub keep_guards: bool,
     #[arg(long, value_name = "FILE", help = text::LEFT)]
     pub left: Option<PathBuf>,
-    /// Refuse to undo several files unless they have run as one group
+    /// Refuse to undo several migrations unless they have run as one group
     #[arg(long = "together")]
     pub one_group: bool,
     /// Let the down migration write replicated rows, on this replica alone
     #[arg(long)]
     pub replicate: bool,
-    /// Accept that rows are not restored; once rolled back, also overwrite rows that may be new
+    /// Finish even if some rows cannot be restored. Repeated after a rollback, it also overwrites rows that may be new
     #[arg(long)]
     pub anyway: bool,
     #[command(flatten)]
     pub way_back: WayBack,
-    /// Only warn of syntax that it cannot read, or an index that it computes differently
+    /// Warn instead of refusing if the application's SQLite cannot read the new schema, or computes an index differently
     #[arg(long, id = "ignore-sqlite-version", help_heading = "The application's SQLite")]
     pub ignore_sqlite_version: bool,
     #[command(flatten)]
@@ -233,10 +233,10 @@ pub struct Rollback {
 pub struct Forget {
     #[command(flatten)]
     pub target: Folder,
-    /// Forget it although its values are not published, or rows were not restored
+    /// Forget the migration even if its values are unpublished, or a rollback has left rows unrestored
     #[arg(long)]
     pub anyway: bool,
-    /// The extension of cr-sqlite 0.16, to withdraw a claim on a file
+    /// The extension of cr-sqlite 0.16, needed there to withdraw this replica's claim on the migration
     #[arg(long, value_name = "PATH")]
     pub crsqlite: Option<PathBuf>,
     #[arg(long, value_name = "FILE", help = text::AGENT)]

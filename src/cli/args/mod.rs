@@ -44,7 +44,7 @@ pub struct Cli {
 impl Cli {
     /// Reads the arguments of a process.
     pub fn read(args: impl IntoIterator<Item = OsString>) -> clap::error::Result<Self> {
-        let args = passwords::hide_misplaced(repeat_db_flag(args));
+        let args = passwords::hide_misplaced(help_as_flag(repeat_db_flag(args)));
         // Describing all commands takes longer than most of them need for a small file.
         let named = args.get(1).and_then(|word| definition(word.to_str()?)).cloned();
         // The few flags of `run -h` and `rollback -h` fit one screen only without their headings.
@@ -91,6 +91,17 @@ impl Cli {
             .ok_or_else(|| clap::Error::new(clap::error::ErrorKind::InvalidSubcommand))?;
         Args::read(verb, &self.args)
     }
+}
+
+/// Turns `help run` into `run --help`, and `fleet help start` into `fleet start --help`.
+fn help_as_flag(mut args: Vec<OsString>) -> Vec<OsString> {
+    let first = args.get(1).and_then(|word| definition(word.to_str()?));
+    let at = if first.is_some_and(clap::Command::has_subcommands) { 2 } else { 1 };
+    while args.get(at).is_some_and(|word| word == "help") {
+        args.remove(at);
+        args.push("--help".into());
+    }
+    args
 }
 
 /// Moves the word after the command behind `--` if it may be an id that begins with a dash, as that of `_a.sql` does.

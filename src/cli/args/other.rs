@@ -74,7 +74,7 @@ pub struct Ensure {
     /// Retry a migration that has failed permanently
     #[arg(long)]
     pub retry: bool,
-    /// Keep finished partitions even if rows fail the build
+    /// Keep the indexes of finished partitions, even if the rows of another partition make the build fail
     #[arg(long, id = "keep-partitions")]
     pub keep_partitions: bool,
     #[command(flatten)]
@@ -84,10 +84,10 @@ pub struct Ensure {
 // How `ensure` and `status --url` read a SQL file.
 #[derive(Args)]
 pub struct ServerFile {
-    /// Take a SQL file's indexes and constraints, and list its other statements; implies --as-written
+    /// Run only the indexes and constraints of a SQL file, and list its other statements; implies --as-written
     #[arg(long, requires = "url")]
     pub mixed: bool,
-    /// Do not finish what a SQL file leaves NOT VALID, or ON ONLY its table
+    /// Do not validate a NOT VALID constraint, or build the partitions of an ON ONLY index
     #[arg(long, id = "as-written", requires = "url")]
     pub as_written: bool,
 }
@@ -100,7 +100,7 @@ pub struct Demo {
     /// The cr-sqlite extension
     #[arg(long, value_name = "PATH")]
     pub crsqlite: Option<PathBuf>,
-    /// Rows in each generated table; the fleet has 100000
+    /// Rows in each generated table; `demo fleet` uses 100000 by default
     #[arg(long, value_name = "N", default_value = "1000000")]
     #[arg(value_parser = value_parser!(u64).range(1..))]
     pub rows: u64,

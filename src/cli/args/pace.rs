@@ -21,7 +21,7 @@ pub struct Limits {
     /// Maximum change records per transaction, 1 to 1000 (200)
     #[arg(long, id = "records-per-transaction", value_name = "N")]
     pub records_per_transaction: Option<u64>,
-    /// Maximum rows written per second, such as 20k (none, but 5k change records)
+    /// Maximum rows written per second, such as 20k (no limit, except 5k change records per second on replicas)
     #[arg(long, id = "rows-per-second", value_name = "N", value_parser = values::count)]
     pub rows_per_second: Option<u64>,
     #[command(flatten)]
@@ -64,10 +64,10 @@ pub struct Job {
     #[arg(long, id = "bytes-written-max", value_name = "SIZE", value_parser = parse_bytes)]
     #[arg(help = text::BYTES_WRITTEN_MAX)]
     pub bytes_written_max: Option<u64>,
-    /// Do nothing unless this replica is in the first N percent
+    /// For a gradual rollout: do nothing unless this replica is among the first N percent of the replicas
     #[arg(long, id = "nodes-percent", value_name = "N", value_parser = values::percent)]
     pub nodes_percent: Option<f64>,
-    /// Take over after this long without a heartbeat
+    /// Take the job over from another process after this long without its heartbeat
     #[arg(long, id = "lease-seconds", value_name = "SECONDS", default_value = "10")]
     #[arg(value_parser = value_parser!(u64).range(1..=3600))]
     pub lease_seconds: u64,

@@ -45,10 +45,10 @@ pub struct Digest {
 pub struct Publish {
     #[command(flatten)]
     pub target: One,
-    /// Publish although a replica is behind, or late rows lack a value
+    /// Publish even if a replica is behind, or rows that arrived after `close` have no value
     #[arg(long)]
     pub anyway: bool,
-    /// Also repeat the records of an earlier release that can lose to the default
+    /// Also resend values that an earlier release published with a version too low to replace the column's default
     #[arg(long)]
     pub again: bool,
     #[command(flatten)]
@@ -65,7 +65,7 @@ pub struct Export {
     /// Instead write each set's current elements as JSON lines; - for standard output
     #[arg(long, value_name = "FILE|-", conflicts_with_all = ["deltas", "only"])]
     pub snapshot: Option<String>,
-    /// Only the rows that this file names; `verify --diff` writes it
+    /// Export only the rows listed in this file, which `verify --diff` writes
     #[arg(long, value_name = "DIFF")]
     pub only: Option<PathBuf>,
     #[arg(long, value_name = "N", default_value = "0", help = text::THREADS)]
@@ -113,7 +113,7 @@ pub struct Order {
     pub target: One,
     #[arg(long, value_name = "FILE", help = text::AGENT)]
     pub agent: Option<PathBuf>,
-    /// Without an agent: the cr-sqlite extension
+    /// The cr-sqlite extension, for a cluster without Corrosion agents
     #[arg(long, value_name = "PATH")]
     pub crsqlite: Option<PathBuf>,
     /// Return without waiting for the nodes
@@ -125,16 +125,16 @@ pub struct Order {
 pub struct FleetStart {
     #[command(flatten)]
     pub order: Order,
-    /// Implied for a SQL file
+    /// Fill the columns on each node, without change records; a SQL file always runs that way
     #[arg(long)]
     pub derive: bool,
     /// The nodes, by the names that `run --node` gives them: edge-1,edge-2
     #[arg(long, value_name = "NAMES", value_delimiter = ',', required = true)]
     pub nodes: Vec<String>,
-    /// On Corrosion, before the reloads: no node sends the new column until every node has it
+    /// On Corrosion: let no node send the new column until every node has it. Start this before you reload the agents
     #[arg(long)]
     pub rolling: bool,
-    /// On Corrosion, in place of the file's DROP COLUMN: empty the column permanently, and refuse writes
+    /// On Corrosion: instead of running the migration's DROP COLUMN, empty the column permanently and refuse writes to it
     #[arg(long, conflicts_with_all = ["rolling", "derive"])]
     pub retire: bool,
 }
@@ -183,7 +183,7 @@ pub struct FleetTune {
 pub struct FleetClose {
     #[command(flatten)]
     pub order: Order,
-    /// Close although the cluster has nodes that have not run it
+    /// Close even if some nodes of the cluster have not run the migration
     #[arg(long)]
     pub anyway: bool,
 }
@@ -192,7 +192,7 @@ pub struct FleetClose {
 pub struct FleetPublish {
     #[command(flatten)]
     pub order: Order,
-    /// Publish although a node has forgotten it, or late rows lack a value
+    /// Publish even if a node has forgotten the migration, or rows that arrived after `close` have no value
     #[arg(long)]
     pub anyway: bool,
     #[command(flatten)]

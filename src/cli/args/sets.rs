@@ -12,19 +12,19 @@ use crate::job::state::Mode;
 /// What is said of the time after the old form.
 #[derive(Args)]
 pub struct Readiness {
-    /// For compaction: every active writer writes the new form
+    /// Confirm, for compaction, that every active writer writes the new form
     #[arg(long, id = "writers-on-new-form")]
     pub writers_on_new_form: bool,
-    /// For compaction: old clients are blocked, or forced to resync
+    /// Confirm, for compaction, that old clients are blocked, or forced to resync
     #[arg(long, id = "old-clients-blocked")]
     pub old_clients_blocked: bool,
-    /// For compaction: repair tools no longer use the old form
+    /// Confirm, for compaction, that repair tools no longer use the old form
     #[arg(long, id = "repair-tools-moved")]
     pub repair_tools_moved: bool,
-    /// For compaction: snapshots and backups hold the new form
+    /// Confirm, for compaction, that snapshots and backups hold the new form
     #[arg(long, id = "snapshots-moved")]
     pub snapshots_moved: bool,
-    /// For compaction: dashboards no longer read the old form
+    /// Confirm, for compaction, that dashboards no longer read the old form
     #[arg(long, id = "dashboards-moved")]
     pub dashboards_moved: bool,
 }
@@ -50,7 +50,7 @@ pub struct Advance {
     pub to: Mode,
     #[arg(long, value_name = "DIR", conflicts_with = "alone", help = text::FLEET)]
     pub fleet: Option<PathBuf>,
-    /// There is no other replica
+    /// Confirm that this database has no other replica
     #[arg(long)]
     pub alone: bool,
     #[command(flatten)]
@@ -74,7 +74,7 @@ pub struct Ack {
     /// This replica's id in fleet.toml; by default cr-sqlite's site id
     #[arg(long, value_name = "ID")]
     pub replica: Option<String>,
-    /// The oldest client seen here, such as 4.8.0
+    /// The oldest client version that this replica has seen, such as 4.8.0
     #[arg(long, id = "oldest-client", value_name = "VERSION")]
     pub oldest_client: Option<String>,
     #[command(flatten)]
@@ -85,7 +85,7 @@ pub struct Ack {
 pub struct Object {
     #[command(flatten)]
     pub target: One,
-    /// Its key: a value, or a JSON array. Without it, list the objects of a partial rollout
+    /// The object's key: a value, or a JSON array. Without it, list the objects of a partial rollout
     #[arg(allow_negative_numbers = true)]
     pub key: Option<String>,
     /// Maximum number of objects or quarantined writes to show
@@ -101,7 +101,7 @@ pub struct Admit {
     /// The operations, one JSON object per line; - for standard input
     #[arg(long, value_name = "FILE|-")]
     pub ops: String,
-    /// Treat the objects of a --percent share as being in the new epoch
+    /// During a partial rollout, treat the objects that --percent has chosen as being in the new epoch
     #[arg(long, id = "by-object")]
     pub by_object: bool,
     #[arg(long, help = text::LINKED)]
@@ -142,7 +142,7 @@ pub struct QuarantineDrop {
     /// All waiting entries
     #[arg(long)]
     pub all: bool,
-    /// Instead, the operations that `admit` has buffered
+    /// Drop the operations that `admit` has buffered, instead of quarantined entries
     #[arg(long, conflicts_with = "all")]
     pub buffered: bool,
     #[command(flatten)]

@@ -12,16 +12,16 @@ use crate::db::SqliteVersion;
 #[derive(Args, Clone, Default)]
 #[command(next_help_heading = "SQL files")]
 pub struct Ways {
-    /// Cut over, even for a purge or a fill of new columns
+    /// Work on a copy and switch at one moment, even for a purge or a fill of new columns
     #[arg(long)]
     pub atomic: bool,
-    /// Make all pending files take effect at one moment, or none
+    /// Make all pending migrations take effect at one moment, or none
     #[arg(long, conflicts_with = "in-place")]
     pub together: bool,
     /// Do everything but the switch, and exit with 4; the next `run` switches
     #[arg(long)]
     pub prepare: bool,
-    /// Switch without comparing the copies with the file in one go
+    /// Skip the proof, which compares the copies with the result of the plain SQL
     #[arg(long, id = "no-proof")]
     pub no_proof: bool,
     /// Write everything row by row, not as finished pages
@@ -37,10 +37,10 @@ pub struct Ways {
     /// Run in batches without a copy; what the application writes meanwhile is not converted
     #[arg(long, id = "in-place", conflicts_with_all = ["atomic", "prepare"])]
     pub in_place: bool,
-    /// Maximum time that a statement or a file blocks other writers (100ms)
+    /// Maximum time for which the migration blocks other writers (100ms)
     #[arg(long, id = "max-lock", value_name = "TIME", value_parser = time::parse)]
     pub max_lock: Option<Duration>,
-    /// The setting with which a file begins (on)
+    /// Whether foreign keys are enforced when the migration begins (on)
     #[arg(long, id = "foreign-keys", value_name = "on|off", value_parser = ["on", "off"])]
     #[arg(hide_possible_values = true)]
     pub foreign_keys: Option<String>,
@@ -53,19 +53,19 @@ pub struct Ways {
 #[derive(Args, Clone, Default)]
 #[command(next_help_heading = "SQL files")]
 pub struct Waivers {
-    /// Keep no undo log, so an unfinished file cannot be rolled back either
+    /// Keep no undo log, so that even an unfinished migration cannot be rolled back
     #[arg(long, id = "no-undo")]
     pub no_undo: bool,
     /// Leave a row as it is if a statement fails for it, and continue
     #[arg(long, id = "skip-errors")]
     pub skip_errors: bool,
-    /// Run statements that have already run under another file name
+    /// Run the migration even if the same statements have run under another file name
     #[arg(long, id = "run-again")]
     pub run_again: bool,
-    /// Run the file afresh each time, as for a nightly purge
+    /// Run the migration afresh each time, as for a nightly purge
     #[arg(long)]
     pub repeat: bool,
-    /// Drop a table or column although the application has written it since it was read
+    /// Drop a table or column even if the application wrote to it after the migration had read it
     #[arg(long, id = "drop-anyway")]
     pub drop_anyway: bool,
 }
@@ -75,20 +75,20 @@ pub struct Waivers {
 #[command(next_help_heading = "SQL files")]
 pub struct WayBack {
     #[expect(clippy::option_option, reason = "clap's type for a flag whose value is optional")]
-    /// The down migration; by default the file's own. After --reversible, it translates later writes
+    /// The down migration; by default the migration's own. After --reversible, it converts the rows that were written since the switch
     #[arg(long, value_name = "FILE")]
     pub down: Option<Option<PathBuf>>,
     /// Do everything but the switch back, and exit with 4
     #[arg(long)]
     pub prepare: bool,
-    /// Go back although values that the application has written are lost
+    /// Roll back even if that loses values which the application has written
     #[arg(long, id = "drop-anyway")]
     pub drop_anyway: bool,
-    /// The setting with which the down migration begins (that of its file)
+    /// Whether foreign keys are enforced when the down migration begins (as for the migration itself)
     #[arg(long, id = "foreign-keys", value_name = "on|off", value_parser = ["on", "off"])]
     #[arg(hide_possible_values = true)]
     pub foreign_keys: Option<String>,
-    /// The application's setting, which decides whether cascades reach restored rows
+    /// Whether the application enforces foreign keys; this decides whether its deletions cascade to restored rows
     #[arg(long, id = "assume-foreign-keys", value_name = "on|off", value_parser = ["on", "off"])]
     #[arg(hide_possible_values = true)]
     pub assume_foreign_keys: Option<String>,
@@ -127,7 +127,7 @@ pub struct Application {
     /// The application's SQLite, such as 3.40.1; by default read from the database's header
     #[arg(long, id = "sqlite-version", value_name = "VERSION")]
     pub sqlite_version: Option<SqliteVersion>,
-    /// Only warn of syntax that it cannot read, or an index that it computes differently
+    /// Warn instead of refusing if the application's SQLite cannot read the new schema, or computes an index differently
     #[arg(long, id = "ignore-sqlite-version")]
     pub ignore_sqlite_version: bool,
 }

@@ -1,19 +1,18 @@
 //! The help of flags that several commands declare, and the texts that follow the flags.
 
-pub const UNDONE: &str = "A file, an id, or a folder, of which only the newest file goes back, or its group after --together or --reversible; by default the database's newest migration";
+pub const UNDONE: &str = "A file, an id or a folder; by default the newest migration that dotfill ran. In a folder, only the newest migration or group is undone";
 pub const MIGRATIONS: &str = "A .sql or .toml file, several files, a folder of them, or the \
     id of a migration that the database knows";
 pub const DB: &str = "The database: a path, a sqlite: or file: URL, or env:NAME. Many \
     commands also take a pattern, a folder, @LIST or -";
 pub const TOOL: &str = "The tool that the folder belongs to, if it is not recognised";
 pub const THREADS: &str = "Threads that read and compute; 0 is one per core";
-pub const THREADS_OF_JOB: &str =
-    "Threads that read and compute (0 is one per core), or databases at once (four per core)";
+pub const THREADS_OF_JOB: &str = "Threads that read and compute; 0 is one per core. With many databases: how many run at once; 0 is four per core";
 pub const TEMP_DIR: &str = "Put temporary files here instead of beside the database";
 pub const DISK_RESERVE: &str =
-    "Stop before less than this is free (64MiB, or 1/32 of a small disk)";
-pub const PAUSE_READERS: &str = "Wait longer for reads, so that every short plain BEGIN can write";
-pub const NO_PAUSE_READERS: &str = "Never make reads wait for a batch; a plain BEGIN can then fail";
+    "Stop before free disk space falls below this (64MiB, or 1/32 of a small disk)";
+pub const PAUSE_READERS: &str = "Wait longer for open reads, so that no short BEGIN fails to write";
+pub const NO_PAUSE_READERS: &str = "Never make reads wait for a batch. A transaction that starts with a plain BEGIN can then fail to write";
 pub const LINKED: &str =
     "Allow a database that has hard links, if no program opens it through them";
 pub const AGENT: &str = "The Corrosion agent's configuration file, if it is not detected";
@@ -27,33 +26,34 @@ pub const WINDOW: &str = "Write only at these times, such as 01:00-05:00[Europe/
 pub const BYTES_WRITTEN_MAX: &str =
     "Exit with 7 after writing this much to the database, its WAL and temporary files";
 pub const ONLINE_INDEXES: &str =
-    "Build each index in batches, even if its lock would be within --max-lock";
+    "Build every index in batches, even one that could be built within --max-lock";
 pub const DERIVE: &str = "Fill a SQL file's columns on each replica, without change records";
 pub const CRSQLITE: &str = "The cr-sqlite extension, for replicated tables ($DOTFILL_CRSQLITE)";
-pub const REPLICATE: &str = "Write replicated rows on this replica alone, and send their records";
-pub const LEFT: &str = "List the rows that a SQL file has left alone, or that fail its \
-    proof, in this file as JSON lines";
-pub const SHRINK: &str = "Afterwards, return the file's free space to the file system";
+pub const REPLICATE: &str = "Run on this replica only, and send the changed rows to the others";
+pub const LEFT: &str = "Write the rows that were left unchanged, or that fail the proof, \
+    to this file as JSON lines";
+pub const SHRINK: &str = "Afterwards, return the database's free space to the file system";
 pub const OPTIMIZE_FTS: &str = "With --shrink, first remove deleted entries from FTS5 indexes";
 pub const PACK: &str = "With --shrink, first merge partly empty pages, as VACUUM would";
 pub const FLEET: &str =
-    "The fleet's folder: fleet.toml lists the replicas, and `ack` writes its files there";
+    "The folder with fleet.toml, which lists the replicas; `ack` writes its files there";
 pub const ROWS: &str = "The numbers of the rows, as `quarantine list` shows them";
 pub const KEEP_GUARDS: &str =
-    "End a set's partial rollout; objects whose forms differ stay guarded";
+    "End a set's partial rollout. Objects whose old and new forms differ still refuse old writes";
 
 pub const FIRST_STEPS: &str = "\
 Examples:
   dotfill run changes.sql --db app.db    run a SQL file
   dotfill run migrations --db app.db     run your migration tool's folder
 
-`dotfill COMMAND -h` shows a command's flags, and `dotfill guide commands` all of them.
-`dotfill guide exit-codes` explains exit codes and --json; `dotfill --version` names the release.
+`dotfill help COMMAND` shows a command's flags, and `dotfill guide` the manual.
+`dotfill guide exit-codes` explains exit codes and --json.
+`dotfill --version` names the release.
 ";
 
 pub const EXIT_CODES: &str = "\
-Exit codes: 0 done; 1 failed; 2 invalid usage, or refused; 3 rows differ; 4 interrupted
-or stopped; 5 another process is running it; 6 a precondition is not met; 7 a budget was exceeded.
+Exit codes: 0 done; 1 failed; 2 invalid usage, or refused; 3 rows differ; 4 interrupted \
+or stopped; 5 another process is running it; 6 a precondition is not met; 7 a budget was exceeded. \
 After 4 and 7, repeat the command to continue.";
 
 /// The migration file of the examples.
@@ -85,7 +85,7 @@ pub const RUN_HELP: &str = example!(
   $ sqlite3 shop.db \"SELECT full_name FROM customers WHERE id = 1\"
   Ada Lovelace
 
-To correct a file that has run, write another. If `dotfill rollback` can undo it, you may instead
+To correct a migration that has run, write another. If `dotfill rollback` can undo it, you may instead \
 edit it and run it again."
 );
 
@@ -102,29 +102,32 @@ pub const ADMIT_HELP: &str = "\
 An operation: {\"op_id\": \"c7-42\", \"object\": {\"table\": \"projects\", \"key\": [\"P7\"]},
   \"kind\": \"tags.add\", \"schema_version\": 1, \"effect\": {\"element\": \"urgent\"}}
 
-The kinds of a set `tags`: version 1 (before its migration) tags.add {element} and tags.set
-{elements}; version 2 tags.add {element, dot} and tags.remove {dots}. Further members: epoch, needs,
-optional, semantic. The migrations are those that the database knows.
+A set named `tags` takes these kinds of operation:
+  version 1, before its migration  tags.add {element}, tags.set {elements}
+  version 2, after it              tags.add {element, dot}, tags.remove {dots}
 
-Decisions are remembered: feeding the same operations again gives the same decisions. An invalid
-line is answered with its number and an error, and later lines are still decided. If the first line
+An operation may also have the members epoch, needs, optional and semantic. It is judged by the \
+migrations that the database knows.
+
+Decisions are remembered: feeding the same operations again gives the same decisions. An invalid \
+line is answered with its number and an error, and later lines are still decided. If the first line \
 is invalid, nothing is written.
 
-Exit codes: 0 all decided; 1 some lines are invalid, or a failure; 2 nothing was written;
+Exit codes: 0 all decided; 1 some lines are invalid, or a failure; 2 nothing was written; \
 4 interrupted, or the buffer was full: feed the same operations again.";
 
 pub const SHRINK_HELP: &str = "\
-Moves pages from the end of the file into free ones, in short transactions, and truncates it.
+Moves pages from the end of the file into free ones, in short transactions, and truncates it. \
 No row changes, and no second copy is needed. After a kill, repeat the command to continue.";
 
 pub const ENSURE_HELP: &str = "\
-Connects as psql does: what the URL leaves out comes from the service file, the PG* variables and
-~/.pgpass, and sslmode has libpq's meaning. --url postgres:// takes everything from there. A pooler
+Connects as psql does: what the URL leaves out comes from the service file, the PG* variables and \
+~/.pgpass, and sslmode has libpq's meaning. --url postgres:// takes everything from there. A pooler \
 in transaction mode is bypassed, or refused. `dotfill guide postgres` has the details.
 
-Exit codes: 0 every index and constraint is valid and matches the file; 1 a build failed
-permanently, or the server is unreachable; 2 refused: the name has another definition, or the server
-rejects this one; 4 interrupted (Ctrl-C rolls the build back, SIGTERM leaves it running), or gave
+Exit codes: 0 every index and constraint is valid and matches the file; 1 a build failed \
+permanently, or the server is unreachable; 2 refused: the name has another definition, or the server \
+rejects this one; 4 interrupted (Ctrl-C rolls the build back, SIGTERM leaves it running), or gave \
 up with no build running; 5 a build is still running after --timeout, or with --no-wait.";
 
 pub const COMPLETIONS_HELP: &str = "\

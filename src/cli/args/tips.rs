@@ -5,12 +5,11 @@ use clap::error::{ContextKind, ContextValue, Error};
 const RUN: &str = "`dotfill run FILE --db FILE` applies a migration, or a folder of them";
 const ROLLBACK: &str = "`dotfill rollback` undoes a migration";
 
-const TIPS: [(&str, &str); 7] = [
+const TIPS: [(&str, &str); 6] = [
     ("migrate", RUN),
     ("up", RUN),
     ("undo", ROLLBACK),
     ("down", ROLLBACK),
-    ("help", "`dotfill --help` lists the commands, and `dotfill guide` the manual"),
     ("--url", "--db names a SQLite file; on PostgreSQL, use `dotfill ensure FILE --url URL`"),
     ("--rate", "--rows-per-second and --bytes-per-second limit the speed of a job"),
 ];

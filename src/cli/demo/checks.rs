@@ -20,7 +20,7 @@ pub(super) struct Demo<'d> {
 
 impl Demo<'_> {
     pub fn say(&self, text: &str) -> Result<(), Failure> {
-        if self.context.args.output.json { Ok(()) } else { output::print(text) }
+        if self.context.args.output.json { Ok(()) } else { output::print_text(text) }
     }
 
     pub fn check(&mut self, what: &'static str, held: bool) -> Result<(), Failure> {

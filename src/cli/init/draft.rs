@@ -7,7 +7,7 @@ use rusqlite::Connection;
 use super::guess::{ROWS_SEEN, guesses, name};
 use crate::api::inspect::doctor::shell::dotfill;
 use crate::cli::Failure;
-use crate::cli::output::wrap;
+use crate::cli::output::{WIDTH, wrap_at};
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::crdt::environment;
 use crate::db::quote::{ident, list, shown};
@@ -287,7 +287,7 @@ pub(super) fn comment(text: &str) -> String {
 
 /// `text` as lines that each begin with `indent`.
 pub(super) fn lines(indent: &str, text: &str) -> String {
-    wrap(indent, &shown(text))
+    wrap_at(WIDTH, indent, &shown(text))
 }
 
 /// `KEY = VALUE`, and what to know of it.

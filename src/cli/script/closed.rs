@@ -1,10 +1,12 @@
 //! What `plan` and `run` say about the rollback of a file that closes.
 
+use crate::api::engine::ScriptPlan;
 use crate::cli::Context;
 use crate::db::crdt::environment;
 
-/// What a rollback can do for the command's file once that is closed.
-pub(super) fn describe_rollback(context: &Context) -> Option<String> {
+/// What a rollback can do for the command's migration once that is closed. Only a `plan` also names
+/// the flag that would keep more, because after the run it is too late for that.
+pub(super) fn describe_rollback(context: &Context, plan: Option<&ScriptPlan>) -> Option<String> {
     let file = context.migration().ok().filter(|file| !file.is_sealed())?;
     if context.repeats(&file) {
         return (!context.flags().forget)
@@ -16,18 +18,25 @@ pub(super) fn describe_rollback(context: &Context) -> Option<String> {
         return None;
     }
     let command = context.advice().command("rollback");
-    // A replicated table has no cut-over, and so no way back.
-    let is_replicated = context.read(environment).is_ok_and(|found| found.crsqlite);
-    let flag = if is_replicated { "--in-place" } else { "--reversible" };
+    let flag = plan.and_then(|plan| flag_for_way_back(context, plan));
+    let way_back = flag.map_or_default(|flag| format!("; {flag} keeps a way back"));
     Some(if context.flags().forget {
-        format!("not possible after --forget; {flag} keeps a way back")
+        format!("not possible after --forget{way_back}")
     } else if file.files().iter().all(|own| context.part.sources.way_down(&own.path).is_some()) {
-        format!("`{command}` runs its down migration; only {flag} keeps the former values")
+        let values = flag.map_or_default(|flag| format!("; only {flag} keeps the former values"));
+        format!("`{command}` runs its down migration{values}")
     } else if crate::script::added::Additions::are_all_of(&file) {
-        format!(
-            "`{command}` drops what it adds, unless that loses a value; {flag} keeps a way back"
-        )
+        format!("`{command}` drops what it adds, unless that loses a value{way_back}")
     } else {
-        format!("not possible without a down migration; {flag} keeps a way back")
+        format!("not possible without a down migration{way_back}")
     })
+}
+
+/// The flag with which the planned run would keep the former values.
+fn flag_for_way_back(context: &Context, plan: &ScriptPlan) -> Option<&'static str> {
+    if !context.read(environment).is_ok_and(|found| found.crsqlite) {
+        return Some("--reversible");
+    }
+    // A replicated table has no cut-over. Its undo log holds changed rows, but nothing that is dropped.
+    plan.point_of_no_return.is_none().then_some("--in-place")
 }

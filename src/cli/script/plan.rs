@@ -178,7 +178,9 @@ fn undo(plan: &ScriptPlan, context: &Context, gains_way_back: bool) -> Vec<(&'st
             .unwrap_or(true)
         || context.flags().close;
     let undo = match plan.point_of_no_return {
-        _ if closes => ("undo", super::closed::describe_rollback(context).unwrap_or_default()),
+        _ if closes => {
+            ("undo", super::closed::describe_rollback(context, Some(plan)).unwrap_or_default())
+        }
         _ if context.flags().ways.reversible => (
             "undo",
             "the former tables and a log of writes; `rollback` works until `close`".to_owned(),

@@ -125,7 +125,7 @@ fn summarize(
     let (outcome, reason) = match worst {
         Some(Answer { failure: Some(failure), .. }) => {
             if !context.args.output.json && !context.part.is_one_of_many {
-                super::output::print(&text)?;
+                super::output::print_text(&text)?;
             }
             let mut failure = failure.clone();
             failure.details.extend(about.as_object().cloned().unwrap_or_default());

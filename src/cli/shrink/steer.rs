@@ -53,7 +53,10 @@ impl Standing {
     }
 
     pub fn line(&self) -> String {
-        let pause = self.pause_reason.as_ref().map(|reason| format!(", paused: {reason}"));
+        let pause = self
+            .pause_reason
+            .as_ref()
+            .map(|reason| format!(", {}", crate::cli::way::pause(reason)));
         format!("{NAME}: {}, {}{}\n", self.owner, pages(self), pause.unwrap_or_default())
     }
 }

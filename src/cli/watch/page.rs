@@ -137,9 +137,7 @@ impl Story {
             Phase::Filling if let Some(stage) = self.way.as_ref().and_then(|way| way.stage) => {
                 (stage, "busy")
             }
-            Phase::Filling if status.rows_total > 0 && status.rows_passed >= status.rows_total => {
-                ("verifying", "busy")
-            }
+            Phase::Filling if crate::cli::way::has_passed_all_rows(status) => ("verifying", "busy"),
             Phase::Filling if self.way.as_ref().is_some_and(|way| way.is_deleting) => {
                 ("deleting", "busy")
             }
@@ -183,12 +181,13 @@ impl Story {
         let (word, look) = self.state();
         let (percent, (_, rows_total)) =
             crate::cli::way::progress(status, self.way.as_ref(), self.table_rows);
-        let percent = percent.floor();
+        let percent = percent.map(f64::floor);
+        // A migration that was rolled back has no progress left.
+        let has_progress = status.rows_total > 0 && status.phase != Phase::RolledBack;
         html! {
             h1 { (status.id) }
             p.word.(look) { (word) }
-            // A failed or rolled back migration has no progress left.
-            @if status.rows_total > 0 && status.phase != Phase::RolledBack {
+            @if let Some(percent) = percent.filter(|_| has_progress) {
                 p.percent {
                     (percent) " % "
                     small { "of " (units::count(rows_total)) " rows" }

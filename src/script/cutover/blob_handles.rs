@@ -18,8 +18,10 @@ const WHAT: &str = "look for blobs";
 const RANGES_MAX: u64 = 4096;
 const RANGE_ROWS_MIN: u64 = 10_000;
 
-/// The rows that are searched for a warning, at each end of the table.
+/// The rows that are searched for a warning, at each end of the table. A table with a column that has no type is searched
+/// further, because it gets the warning unless the search has seen every row.
 const SAMPLE_ROWS: u32 = 10_000;
+const SAMPLE_ROWS_UNTYPED: u32 = 100_000;
 
 /// A quick form of [`may_write`], for warnings. A column without a type counts only if it holds a blob, or if the table is too
 /// large to tell. `schema` has the `table`, and `live` has its rows if it exists already.
@@ -33,19 +35,20 @@ pub(crate) fn may_hold_blobs(
     }
     // An earlier file of the same plan may create the table, or change its columns.
     let Ok(present) = Table::read_to_index(live, &table.name) else { return Ok(false) };
+    let has_untyped = columns.iter().any(|column| is_for_blobs(table, column));
+    let sample_rows = if has_untyped { SAMPLE_ROWS_UNTYPED } else { SAMPLE_ROWS };
     if let Some(has_blob) = has_blob_sql(live, &present)? {
         let (name, rowid) = (present.sql(), present.scan.columns());
         for order in ["ASC", "DESC"] {
-            let rows = format!("main.{name} ORDER BY {rowid} {order} LIMIT {SAMPLE_ROWS}");
+            let rows = format!("main.{name} ORDER BY {rowid} {order} LIMIT {sample_rows}");
             let sql = format!("SELECT 1 FROM (SELECT {has_blob} AS found FROM {rows}) WHERE found");
             if live.has(WHAT, &sql, [])? {
                 return Ok(true);
             }
         }
     }
-    let searched = u64::from(2 * SAMPLE_ROWS);
-    Ok(columns.iter().any(|column| is_for_blobs(table, column))
-        && (table.strict || present.count_rows_up_to(live, searched + 1)? > searched))
+    let searched = u64::from(2 * sample_rows);
+    Ok(has_untyped && (table.strict || present.count_rows_up_to(live, searched + 1)? > searched))
 }
 
 /// The tables whose rows a cut-over copies, by their names before the file, each with the first step that makes it do so.

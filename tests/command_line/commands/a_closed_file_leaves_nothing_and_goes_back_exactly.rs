@@ -150,7 +150,8 @@ fn a_written_value_is_found_in_every_kind_of_table_alone_and_among_many() {
 fn what_a_file_has_added_is_dropped_unless_a_value_would_be_lost() {
     let db = plain_db(USERS);
     let (file, oracle) = (write_file(&db, "slugs.sql", SLUGS), plain_db(USERS));
-    assert!(ends(0, &db, &["run", &file]).stdout.contains("--reversible"));
+    assert!(ends(0, &db, &["plan", &file]).stdout.contains("--reversible"));
+    assert!(ends(0, &db, &["run", &file]).stdout.contains("drops what it adds"));
     let writes = "DELETE FROM users WHERE id > 300";
     for conn in [&db, &oracle] {
         conn.execute_batch(writes).unwrap();

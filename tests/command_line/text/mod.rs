@@ -7,6 +7,7 @@ mod every_command_ends_in_the_same_way;
 mod every_hint_can_be_pasted;
 mod every_printed_command_repeats_the_request;
 mod input_is_read_as_people_save_it;
+mod no_line_is_wider_than_the_terminal;
 mod no_output_takes_the_place_of_something_else;
 mod output_goes_where_it_belongs;
 mod progress_counts_rows;

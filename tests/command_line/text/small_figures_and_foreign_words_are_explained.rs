@@ -11,7 +11,6 @@ fn a_word_of_another_tool_leads_to_ours() {
     for (words, tip) in [
         ("undo", "`dotfill rollback`"),
         ("migrate", "`dotfill run "),
-        ("help", "`dotfill --help`"),
         ("run m.sql --db shop.db --rate 5", "--rows-per-second"),
     ] {
         let error = folder.shell(&format!("dotfill {words}")).expect(2).stderr;
@@ -48,6 +47,8 @@ fn the_plan_of_a_folder_names_the_flag_that_keeps_dropped_values() {
     folder.shell("mkdir files && echo 'DROP TABLE items;' > files/1_drop.sql").expect(0);
     let text = folder.shell("dotfill plan files --db shop.db").expect(0).stdout;
     assert!(text.contains("--reversible keeps a way back"), "{text}");
+    let text = folder.shell("dotfill run files --db shop.db").expect(0).stdout;
+    assert!(text.contains("not possible") && !text.contains("--reversible"), "{text}");
 }
 
 #[test]

@@ -98,8 +98,10 @@ impl Doctor<'_> {
             Phase::Filling if is_sql => {
                 let detail = if crate::script::is_prepared(&self.conn, &row.id)? {
                     "prepared for its switch".to_owned()
+                } else if percent(changes) >= 99.9 {
+                    "at the end of its rows, but not finished".to_owned()
                 } else {
-                    format!("{:.1} % done", percent(changes).min(99.9))
+                    format!("{:.1} % done", percent(changes))
                 };
                 Finding::owed(what, detail, command()?.to_string())
             }

@@ -66,6 +66,10 @@ pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<()> {
         .map_err(|refusal| refused(migration, &steps[0].statement, refusal))?;
     let mut inputs = Inputs::record(runner, &updates)?;
     run_batches(runner, &updates, &changes)?;
+    let names = reservation.indexes.iter();
+    runner.job.pace.rename_indexes(
+        names.map(|index| (index.working_name.clone(), index.name.to_owned())).collect(),
+    );
     for index in &reservation.indexes {
         if Object::named(runner.job.conn(), &index.working_name)?.is_none() {
             plain::run_neighbours(runner, &[reservation.rename_index(index)])?;

@@ -27,7 +27,7 @@ pub(crate) struct Reserved<'s> {
     step: &'s Step,
     pub table: String,
     /// The name that the migration gives the object. Until the switch, it has `working_name`.
-    name: &'s str,
+    pub name: &'s str,
     pub working_name: String,
 }
 
