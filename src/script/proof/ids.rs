@@ -11,7 +11,8 @@ use std::collections::BTreeSet;
 
 use super::digest::Profile;
 use super::judge::{Finding, Judge};
-use super::subject::{Parent, References, Source, Stored};
+use super::parents::{Parent, REFERENCES_PER_ROW};
+use super::subject::{References, Source, Stored};
 use super::usage::TableId;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::ident;
@@ -24,6 +25,7 @@ const AMBIGUOUS_MAX: usize = 4;
 /// A subject whose ids differ.
 struct Renumbered {
     subject: usize,
+    rows: u64,
     /// The tables that statements write while they read its ids, and those that may derive from these.
     direct: BTreeSet<TableId>,
     derived: BTreeSet<TableId>,
@@ -100,6 +102,7 @@ impl Judge<'_> {
         let stable = (0..subject.layout.columns.len()).filter(is_stable).collect();
         Ok(Some(Renumbered {
             subject: at,
+            rows: plain.rows,
             derived: usage.downstream(direct.clone()),
             direct,
             stable,
@@ -188,7 +191,7 @@ impl Judge<'_> {
         let values =
             |profile: &Profile, place: usize| profile.columns.get(place).map(|one| one.values);
         for renumbered in parents {
-            let Some(parent) = self.parent(renumbered, keys) else { continue };
+            let Some(parent) = self.parent(renumbered, keys, plain.rows) else { continue };
             let all: References = places.iter().map(|place| (*place, parent.clone())).collect();
             let [plain_parents, switched_parents] = self.profiles(at, &all)?;
             for (&place, looked_up) in places.iter().zip(subject.layout.columns.len()..) {
@@ -218,7 +221,13 @@ impl Judge<'_> {
     }
 
     /// What identifies a row of a renumbered table: its stable columns, and the rows that its own references lead to.
-    fn parent(&self, renumbered: &Renumbered, keys: &[ForeignKey]) -> Option<Parent> {
+    /// So many `children` will look it up.
+    fn parent(
+        &self,
+        renumbered: &Renumbered,
+        keys: &[ForeignKey],
+        children: u64,
+    ) -> Option<Parent> {
         let subject = &self.subjects[renumbered.subject];
         let (Stored::Copy { table, .. }, layout) = (&subject.stored, &subject.layout) else {
             return None;
@@ -233,6 +242,7 @@ impl Judge<'_> {
             tables: [format!("main.{}", ident(&subject.name)), format!("live.{table}")],
             rowid: layout.columns[layout.rowid?].clone(),
             columns: (0..layout.columns.len()).filter_map(column).collect(),
+            is_listed: children > REFERENCES_PER_ROW * renumbered.rows,
         })
     }
 

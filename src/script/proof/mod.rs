@@ -34,6 +34,7 @@ mod judge;
 mod kept;
 mod layout;
 mod narrowed;
+mod parents;
 mod parts;
 mod plain;
 mod scratch;

@@ -7,6 +7,7 @@ use rusqlite::{Connection, params_from_iter};
 
 use super::digest::{Digest, Profile, Summing};
 use super::layout::{Layout, list_entries};
+use super::parents::{self, Parent};
 use super::usage::TableId;
 use super::watch::Watch;
 use super::{File, WHAT};
@@ -55,32 +56,6 @@ pub(super) struct Subject {
 }
 
 pub(super) type References = BTreeMap<usize, Parent>;
-
-/// A table whose rows have other ids on each side, and the columns that identify a row instead.
-#[derive(Clone, Debug)]
-pub(super) struct Parent {
-    /// Its quoted name on each side.
-    pub tables: [String; 2],
-    pub rowid: String,
-    pub columns: Vec<(String, Option<Parent>)>,
-}
-
-impl Parent {
-    /// The expression for the row that the id `value` refers to; the value itself if there is none.
-    fn lookup(&self, side: Side, value: &str, depth: usize) -> String {
-        let column = |(name, parent): &(String, Option<Self>)| {
-            let own = format!("p{depth}.{}", ident(name));
-            parent
-                .as_ref()
-                .map_or_else(|| own.clone(), |parent| parent.lookup(side, &own, depth + 1))
-        };
-        let (table, rowid) = (&self.tables[side as usize], ident(&self.rowid));
-        let columns = list(self.columns.iter().map(column));
-        format!(
-            "coalesce((SELECT _dotfill_pack({columns}) FROM {table} AS p{depth} WHERE p{depth}.{rowid} = {value}), {value})"
-        )
-    }
-}
 
 impl Subject {
     pub fn new(table: Option<TableId>, name: &str, layout: Layout, stored: Stored) -> Self {
@@ -158,9 +133,11 @@ impl Source for PlainRows<'_> {
             _ => format!("main.{} AS t NOT INDEXED", ident(&subject.name)),
         };
         let sql = format!("{} FROM {table}", subject.select(Side::Plain, references));
-        Ok(db::scan(self.0, (WHAT, &sql), [], &mut |cells| {
-            if subject.counts(cells) { see(cells).map(|()| true) } else { Ok(true) }
-        })?)
+        parents::with_lists(self.0, Side::Plain, references, &|step| step(), || {
+            Ok(db::scan(self.0, (WHAT, &sql), [], &mut |cells| {
+                if subject.counts(cells) { see(cells).map(|()| true) } else { Ok(true) }
+            })?)
+        })
     }
 }
 
@@ -255,7 +232,15 @@ impl SwitchedRows<'_> {
 
 impl Source for SwitchedRows<'_> {
     fn read(&self, subject: &Subject, references: &References, see: See<'_>) -> Result<()> {
-        self.read_range(subject, references, &Range::beyond(None), see)
+        let in_snapshot = |step: parents::Step<'_>| {
+            if self.watch.wait() {
+                return Err(RunError::Stopped(Stop::Interrupted));
+            }
+            self.readers.read(|_| step())
+        };
+        parents::with_lists(self.conn, Side::Switched, references, &in_snapshot, || {
+            self.read_range(subject, references, &Range::beyond(None), see)
+        })
     }
 }
 
