@@ -131,7 +131,8 @@ impl Chooser<'_> {
             }
             obstacle = self.find_obstacle(survey, (estimate, &cost))?;
         }
-        let is_wasteful_alone = !is_small && alone >= MARGIN * by_copy;
+        // Each group would write even a small table again.
+        let is_wasteful_alone = (!is_small || estimate.alternates) && alone >= MARGIN * by_copy;
         // Waiting for the application is only worth its time if that decides the way.
         let is_brief = is_small && estimate.tables < IDLE_BYTES_MIN;
         let is_open = obstacle.is_none() && !is_wasteful_alone && !is_brief;

@@ -15,6 +15,7 @@ mod latecomers;
 mod lookups;
 mod narrow;
 mod newest;
+mod order;
 mod picks;
 mod plan;
 mod progress;
@@ -29,11 +30,12 @@ mod verdicts;
 pub(crate) use self::bounds::warn_of_untied;
 pub(crate) use self::cost::advise_indexes;
 pub(crate) use self::exact::Purges;
+use self::order::Interleaving;
 use self::plan::Purge;
 use self::progress::Progress;
 pub(crate) use self::selection::count_matches;
 pub(crate) use self::siblings::find_alternating;
-use self::sweep::Sweeper;
+use self::sweep::{Ending, Sweeper};
 use super::batches;
 use super::stale::conflicts::{list_contested, list_deleted_totals};
 use super::verify::verifying_all;
@@ -41,7 +43,7 @@ use super::write::{Source, Writer};
 use super::{calls, staged, stragglers};
 use crate::analyse::rehearse::{How, Step};
 use crate::analyse::{Verb, settings};
-use crate::db::DbError;
+use crate::db::{DbError, Sql};
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
 use crate::job::state::{ChangeRow, Phase};
@@ -191,18 +193,26 @@ fn begin(
         virtual_rowids: None,
         picks: None,
     };
-    pick(runner, (purge, steps), (current, picks), progress)
+    pick(runner, (purge, steps), (current, picks), progress, 0)
 }
 
-/// Picks and stores the keys of the sweep that `picks` names, and makes it the current one.
+/// Picks and stores the keys of the sweep that `picks` names, and makes it the current one. They replace the
+/// `earlier` keys of the same sweep, if it has any, and are numbered after those: so a kill leaves either list whole.
 fn pick(
     runner: &mut Runner<'_, '_>,
     (purge, steps): (&Purge<'_>, &[Step]),
     (mut current, mut picks): (Current, Picks),
     progress: &mut Progress,
+    earlier: u64,
 ) -> Result<()> {
     let (sweep, table) = (&purge.sweeps[picks.sweep], runner.ledger.table("staged"));
-    runner.empty_in_batches(&table)?;
+    if earlier == 0 {
+        runner.empty_in_batches(&table)?;
+    } else {
+        let sql = format!("DELETE FROM {table} WHERE first >= ?1");
+        runner.transact(|conn, _| Ok(conn.run("remove stored keys", &sql, [earlier])?))?;
+    }
+    let interleaves = earlier == 0 && Interleaving::of(runner, purge, sweep) != Interleaving::Never;
     runner.job.pace.stage(Stage::Scanning, 0, 0);
     progress.data_version = Some(runner.job.session.data_version()?);
     let (db, marks) = (runner.job.db.clone(), runner.marks.clone());
@@ -210,13 +220,16 @@ fn pick(
     let statement = (purge.steps[sweep.selecting].position, &selecting.query.calls);
     let (seen, spill) = calls::evaluate_whole(runner, &reading, statement, |conn| {
         let with = &selecting.clauses.with;
-        Ok((verdicts::last_notes(conn, &marks)?, picks::pick(conn, sweep, with, &db)?))
+        Ok((
+            verdicts::last_notes(conn, &marks)?,
+            picks::pick(conn, sweep, with, (&db, interleaves))?,
+        ))
     })?;
     calls::record(runner, None)?;
-    (picks.seen, picks.keys) = (seen, staged::copy_in(runner, spill, &table, 0)?);
+    (picks.seen, picks.keys) = (seen, staged::copy_in(runner, spill, &table, earlier)?);
     let mut next = progress.clone();
     for (change, is_whole) in next.changes.iter_mut().zip(&picks.are_whole) {
-        if *is_whole && picks.sweep == progress.main_sweep {
+        if *is_whole && picks.sweep == progress.main_sweep && earlier == 0 {
             change.rows_total = picks.keys;
         }
     }
@@ -230,7 +243,7 @@ fn pick(
                 batches::prepare_target(conn, ledger, &steps[at..], batched, create.as_deref())?;
             }
         }
-        Ok(next.save(conn, ledger, 0)?)
+        Ok(next.save(conn, ledger, earlier)?)
     })?;
     runner.job.pace.after_commit(done, None);
     progress.advance_to(runner, next);
@@ -243,19 +256,24 @@ fn sweep_all(
     progress: &mut Progress,
     verify: &dyn Fn(i64),
 ) -> Result<()> {
+    let mut has_regrouped = false;
     while let Some((current, mut picks)) =
         runner.ledger.current().cloned().zip(runner.ledger.picks().cloned())
     {
         progress.report_deleted(runner);
         runner.job.pace.stage(Stage::Filling, progress.rows_passed(), progress.rows_total());
         // An exact sweep ends with the rows that have got other keys.
+        let mut ending = Ending::Complete;
         if progress.keys_done() < picks.keys || runner.ledger.is_exact_purge && picks.keys > 0 {
-            Sweeper::new(runner, purge, &picks, progress)?.run(runner, progress, verify)?;
+            let sweeper = Sweeper::new(runner, purge, &picks, progress, !has_regrouped)?;
+            ending = sweeper.run(runner, progress, verify)?;
         }
         runner.job.turn()?;
-        picks.sweep += 1;
+        has_regrouped = ending == Ending::NeedsWholeGroups;
+        let earlier = if has_regrouped { picks.keys } else { 0 };
+        picks.sweep += usize::from(!has_regrouped);
         let Some(sweep) = purge.sweeps.get(picks.sweep) else { break };
-        pick(runner, (purge, purge.steps), (current, picks), progress)
+        pick(runner, (purge, purge.steps), (current, picks), progress, earlier)
             .map_err(|error| failure(runner.job.migration, &purge.steps[sweep.selecting], error))?;
     }
     Ok(())

@@ -53,6 +53,12 @@ pub(super) fn is_one_cap(catalog: Catalog<'_>, selection: &Selection) -> bool {
         && has_cap(catalog, selection)
 }
 
+/// Whether one of the conditions keeps a list of first rows. That list is the same after any other row has gone.
+pub(super) fn keeps_one_list(catalog: Catalog<'_>, selection: &Selection) -> bool {
+    let ranking = Ranking { catalog, selection };
+    selection.conditions.iter().any(|term| ranking.parse_list(term).is_some())
+}
+
 /// The terms of `ORDER BY` by which the rows next to the kept ones go last. If the application deletes a kept row
 /// meanwhile, the next in rank then takes its place, and not whichever is left.
 pub(super) fn furthest_first(catalog: Catalog<'_>, selection: &Selection) -> Option<String> {

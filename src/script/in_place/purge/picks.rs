@@ -11,6 +11,7 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
+use super::order::Sorter;
 use super::plan::Sweep;
 use crate::db::quote::list;
 use crate::db::{self, DbError, Doing};
@@ -24,6 +25,8 @@ use crate::text::select::join_terms;
 
 /// The rows after which a group is divided, if it may be.
 const PART_ROWS: u64 = 32;
+/// The rows of each later part, if the parts are [interleaved](super::order).
+const INTERLEAVED_ROWS: u64 = 4;
 
 pub(super) struct Picked {
     pub key: Key,
@@ -85,11 +88,24 @@ pub(super) fn pick(
     conn: &Connection,
     sweep: &Sweep,
     with: &str,
-    db: &Path,
+    (db, interleaves): (&Path, bool),
 ) -> Result<Spill, DbError> {
     let sql = sweep.ordered_sql.clone().unwrap_or_else(|| pick_sql(sweep, with));
     let (mut spill, mut frame) = (Spill::beside(db)?, Proposals::default());
-    let (mut group, mut part_rows, mut stored) = (None, 0, Ok(()));
+    let mut store = |row: Picked| {
+        row.append_to(&mut frame);
+        if frame.rows.len() >= FRAME_ROWS { spill.push(&mut frame) } else { Ok(()) }
+    };
+    let has_free_order = sweep.groups.is_some()
+        && !sweep.ranks_groups
+        && !sweep.tied.iter().any(|tied| tied.needs_group_order);
+    let mut sorter = has_free_order.then(|| Sorter::new(interleaves)).transpose()?;
+    let mut pass_on = |row: Picked| match &mut sorter {
+        Some(sorter) => sorter.push(&row),
+        None => store(row),
+    };
+    let later_rows = if interleaves && has_free_order { INTERLEAVED_ROWS } else { PART_ROWS };
+    let (mut group, mut part_rows, mut rows_max, mut stored) = (None, 0, PART_ROWS, Ok(()));
     // Only the next row shows whether this one ends its group.
     let mut last: Option<Picked> = None;
     let width = sweep.selection.table.scan.terms.len();
@@ -100,7 +116,10 @@ pub(super) fn pick(
         if sweep.groups.is_some() {
             let (number, may_begin) =
                 (row.value(0).as_i64().ok(), row.value(1).as_i64().is_ok_and(|n| n == 1));
-            continues_group = number == group && !(may_begin && part_rows >= PART_ROWS);
+            continues_group = number == group && !(may_begin && part_rows >= rows_max);
+            if !continues_group {
+                rows_max = if number == group { later_rows } else { PART_ROWS };
+            }
             part_rows = if continues_group { part_rows } else { 0 } + u64::from(may_begin);
             if !sweep.ranks_groups {
                 ended_group = row.value(2).as_bytes().ok().map(<[u8]>::to_vec);
@@ -112,18 +131,14 @@ pub(super) fn pick(
         }
         let key = Key::of((row.len() - width..row.len()).map(|at| row.value(at)));
         if let Some(row) = last.replace(Picked { key, continues_group, ended_group }) {
-            row.append_to(&mut frame);
-        }
-        if frame.rows.len() >= FRAME_ROWS {
-            stored = spill.push(&mut frame);
+            stored = pass_on(row);
         }
         Ok(stored.is_ok())
     })?;
     stored?;
-    if let Some(row) = last {
-        row.append_to(&mut frame);
-    }
+    last.map_or(Ok(()), pass_on)?;
     super::verdicts::check_collations()?;
+    sorter.map_or(Ok(()), |sorter| sorter.finish(&mut store))?;
     spill.push(&mut frame).map(|()| spill)
 }
 

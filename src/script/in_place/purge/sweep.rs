@@ -9,6 +9,7 @@ use super::batch::{Attempt, Batch, Work, Written};
 use super::catalog::Catalog;
 use super::cost::{self, Floor};
 use super::latecomers::Latecomers;
+use super::order::Interleaving;
 use super::picks::{Picked, Queue, end_of_group};
 use super::plan::{Purge, Sweep};
 use super::progress::Progress;
@@ -50,6 +51,16 @@ const OVERRUNS_MAX: u32 = 3;
 /// The rows with other keys that are looked for at once.
 const MOVED_KEYS: usize = 256;
 
+/// The batches that may evaluate a costly condition for interleaved keys. Each reads a whole group for a few rows.
+const COSTLY_BATCHES_MAX: u32 = 16;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Ending {
+    Complete,
+    /// The remaining rows are to be picked again, group by group.
+    NeedsWholeGroups,
+}
+
 pub(super) struct Sweeper<'s> {
     work: Work<'s>,
     queue: Queue,
@@ -58,6 +69,8 @@ pub(super) struct Sweeper<'s> {
     suspects: usize,
     ceiling: usize,
     overruns: u32,
+    /// How many of the [`COSTLY_BATCHES_MAX`] are left, if the sweep can be regrouped.
+    costly_batches_left: Option<u32>,
     has_warned: bool,
     missing_index: Option<String>,
     fan_out: fan_out::Watch,
@@ -69,6 +82,7 @@ impl<'s> Sweeper<'s> {
         purge: &'s Purge<'s>,
         picks: &Picks,
         progress: &Progress,
+        may_be_interleaved: bool,
     ) -> Result<Self> {
         let (conn, sweep) = (runner.job.conn(), &purge.sweeps[picks.sweep]);
         let (step, delete) = (&purge.steps[sweep.deleting], purge.statements[sweep.deleting]);
@@ -131,6 +145,8 @@ impl<'s> Sweeper<'s> {
         let tied = sweep.tied.iter().map(|one| one.sql.clone());
         let queries: Vec<String> =
             tied.chain(work.copied_sql.clone()).chain([work.verdicts.check_sql()]).collect();
+        let may_regroup = may_be_interleaved
+            && Interleaving::of(runner, purge, sweep) == Interleaving::WhileSnapshotsHold;
         Ok(Self {
             missing_index: cost::missing_index(runner, (purge, sweep), &queries)?,
             queue: Queue { rows: Vec::new(), done: progress.keys_done(), total: picks.keys },
@@ -139,6 +155,7 @@ impl<'s> Sweeper<'s> {
             suspects: usize::MAX,
             ceiling: usize::MAX,
             overruns: 0,
+            costly_batches_left: may_regroup.then_some(COSTLY_BATCHES_MAX),
             has_warned: false,
             fan_out: fan_out::Watch::default(),
         })
@@ -150,7 +167,7 @@ impl<'s> Sweeper<'s> {
         runner: &mut Runner<'_, '_>,
         progress: &mut Progress,
         verify: &dyn Fn(i64),
-    ) -> Result<()> {
+    ) -> Result<Ending> {
         if self.missing_index.is_some() {
             self.warn(
                 runner,
@@ -169,7 +186,10 @@ impl<'s> Sweeper<'s> {
                 self.run_batches(runner, progress, verify, Some(await_pages))
             })?;
         }
-        self.follow_moves(runner, progress, verify)
+        if self.queue.done < self.queue.total {
+            return Ok(Ending::NeedsWholeGroups);
+        }
+        self.follow_moves(runner, progress, verify).map(|()| Ending::Complete)
     }
 
     /// Deals with the rows to which the application has given other keys.
@@ -202,7 +222,8 @@ impl<'s> Sweeper<'s> {
         }
     }
 
-    /// Without `await_pages`, it returns as soon as an application uses the database.
+    /// Without `await_pages`, it returns as soon as an application uses the database. It also returns once the sweep
+    /// must be regrouped.
     fn run_batches(
         &mut self,
         runner: &mut Runner<'_, '_>,
@@ -213,6 +234,7 @@ impl<'s> Sweeper<'s> {
         let records: u64 = self.work.purge.statements.iter().map(|one| records_per_row(one)).sum();
         let pages = runner.job.conn().setting("page_count")?;
         while self.queue.done < self.queue.total
+            && self.costly_batches_left != Some(0)
             && (await_pages.is_some() || !runner.job.pace.has_company())
         {
             self.prepare_verdicts(runner)?;
@@ -408,6 +430,9 @@ impl<'s> Sweeper<'s> {
         }
         let verdicts = &mut self.work.verdicts;
         let has_evaluated = verdicts.is_outdated() || verdicts.is_doubted();
+        if has_floor && has_evaluated {
+            self.costly_batches_left = self.costly_batches_left.map(|left| left.saturating_sub(1));
+        }
         if has_floor && has_evaluated && self.work.sweep.tied.is_empty() {
             verdicts.is_costly = Some(true);
         }

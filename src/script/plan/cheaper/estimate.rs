@@ -46,6 +46,8 @@ pub(super) struct Estimate {
     pub tables: u64,
     /// For each step of the file, what its batches write, if it has any.
     pub statements: Vec<Option<Written>>,
+    /// Whether a statement deletes group by group, where neighbouring rows are in different groups.
+    pub alternates: bool,
     /// As the file leaves it.
     sample: Sample,
     names: BTreeSet<String>,
@@ -89,7 +91,8 @@ impl Estimate {
         let Some(statements) = try_steps(chooser.pending, &all, &alternating, &mut sample)? else {
             return Ok(None);
         };
-        let estimate = Self { tables, statements, sample, names };
+        let estimate =
+            Self { tables, statements, alternates: !alternating.is_empty(), sample, names };
         if estimate.beside_writers() < wasteful {
             return Ok(None);
         }
