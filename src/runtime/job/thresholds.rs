@@ -22,6 +22,8 @@ pub struct Thresholds {
     pub shared_rows: u64,
     /// The most rows of a slice of the first copy. The splitter also bounds their bytes.
     pub slice_rows: u64,
+    /// The size after which the result of a slice is read in several pieces.
+    pub piece_bytes: usize,
     /// The most values of a facet in a slice that catches up, and the most images of one log in a round.
     pub slice_values: usize,
     pub round_images: u64,
@@ -56,6 +58,7 @@ impl Thresholds {
         part_bytes: 2 << 20,
         shared_rows: 2000,
         slice_rows: 8192,
+        piece_bytes: 4 << 20,
         slice_values: 512,
         round_images: 4096,
         slice_cache_kib: 12 << 10,
@@ -79,6 +82,7 @@ impl Thresholds {
         part_bytes: 16 << 10,
         shared_rows: 20,
         slice_rows: 64,
+        piece_bytes: 16 << 10,
         slice_values: 16,
         round_images: 32,
         slice_cache_kib: 16,

@@ -202,7 +202,8 @@ impl Range {
     }
 
     /// The total size of the values in the range. `SQLite` finds it without reading texts and BLOBs.
-    fn bytes(&self, conn: &Connection, table: &Table) -> Result<u64, DbError> {
+    #[doc(hidden, alias = "internal")]
+    pub fn bytes(&self, conn: &Connection, table: &Table) -> Result<u64, DbError> {
         let stored = table.stored_columns();
         let sum = chain(stored.map(|c| format!("total(octet_length({}))", ident(&c.name))), " + ");
         let sql = format!("SELECT CAST({sum} AS INTEGER) FROM {}", table.rows(self));

@@ -8,18 +8,16 @@ use crate::cutover::tables::copy_table::CopyTable;
 use crate::cutover::tables::rows::{self, RowBuffer, RowChange};
 use crate::db::quote::list;
 use crate::db::{DbError, Position};
+use crate::job::thresholds::thresholds;
 
-/// The changes for the rows with these `keys`. A row that either table lacks needs none: the file has deleted it, or
-/// another image follows.
-pub(super) fn changes(
+/// The changes for the rows with the next `keys`, of which it takes as many as fit into one piece. A row that either
+/// table lacks needs none: the file has deleted it, or another image follows.
+pub(super) fn changes<'k>(
     conn: &Connection,
     plan: &Plan,
     copy_table: &CopyTable<'_>,
-    keys: &RowBuffer,
+    keys: &mut impl Iterator<Item = &'k [u8]>,
 ) -> Result<Vec<RowChange>, DbError> {
-    if keys.is_empty() {
-        return Ok(Vec::new());
-    }
     let cells = &copy_table.copy.copied_cells;
     let source = &plan.sources[copy_table.copy.flow.nodes[0].source];
     let sql = format!(
@@ -28,8 +26,10 @@ pub(super) fn changes(
         source.table.sql(),
         source.table.scan.is_at()
     );
+    let (keys, bytes_max) = (keys.take(thresholds().slice_values), thresholds().piece_bytes);
+    let (stored, _) = copy_table.read_first_matching(conn, &copy_table.name, keys, bytes_max)?;
     let mut changes = Vec::new();
-    for old in copy_table.read_matching(conn, &copy_table.name, keys)?.iter() {
+    for old in stored.iter() {
         let (key, mut present) = (rows::split(old, copy_table.key).0, RowBuffer::default());
         present.read(conn, &sql, params_from_iter(Position::of_encoded(key).0))?;
         let mut new: Vec<&[u8]> = rows::cells(old).map(|(_, bytes)| bytes).collect();

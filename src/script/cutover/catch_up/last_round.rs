@@ -148,13 +148,14 @@ impl LastRound<'_> {
             return Ok(false);
         }
         for (at, keys) in with_cells.iter_enumerated() {
-            for (number, keys) in keys.chunks(thresholds().slice_values).enumerate() {
-                if number > 0 && limit.is_over() {
+            let mut keys = keys.iter().peekable();
+            while keys.peek().is_some() {
+                let changes =
+                    copied_cells::changes(self.conn, plan, &self.tables.copies[at], &mut keys)?;
+                self.writer.apply(self.conn, at, &changes)?;
+                if keys.peek().is_some() && limit.is_over() {
                     return Ok(false);
                 }
-                let changes =
-                    copied_cells::changes(self.conn, plan, &self.tables.copies[at], &keys)?;
-                self.writer.apply(self.conn, at, &changes)?;
             }
         }
         plan.copies.keys().try_for_each(|at| self.recompute_newest_blobs(at))?;

@@ -29,7 +29,7 @@ use self::store::store_slices;
 use super::analyse::plan::{CopyPlan, Obstacle, Plan};
 use super::slice::SliceRunner;
 use super::slice::input::SliceLimit;
-use super::slice::partitions::{Computed, compute_partitions, compute_together};
+use super::slice::partitions::{Computed, compute_in_pieces, compute_together};
 use super::special::assigned_ids::{self, IdTracker};
 use super::special::kept_records;
 use super::state::State;
@@ -191,10 +191,15 @@ impl<'c> CatchUp<'c> {
 
     /// Gives the rows of a copy with these `keys` their [`copied_cells`].
     fn copy_cells(&self, runner: &mut Runner<'_, '_>, at: CopyId, keys: &RowBuffer) -> Result<()> {
-        for keys in keys.chunks(thresholds().slice_values) {
+        let mut keys = keys.iter().peekable();
+        while keys.peek().is_some() {
             let snapshot = runner.job.conn().unchecked_transaction().doing("begin a snapshot")?;
-            let changes =
-                copied_cells::changes(&snapshot, self.slices.plan, &self.tables.copies[at], &keys)?;
+            let changes = copied_cells::changes(
+                &snapshot,
+                self.slices.plan,
+                &self.tables.copies[at],
+                &mut keys,
+            )?;
             drop(snapshot);
             self.writer.store(runner, at, &changes, Purpose::CatchUp)?;
         }
@@ -326,12 +331,18 @@ impl<'c> CatchUp<'c> {
                 compute_together(slices, copy_table, &rest, limit)
             })?
         {
-            let read = |values: RowBuffer| {
-                let rows =
-                    copy_table.read_matching(&slice.conn, &copy_table.in_slice(), &values)?;
-                Ok(Some((values, Computed { rows, skipped: Vec::new() })))
+            let (table, bytes_max, mut first) =
+                (copy_table.in_slice(), thresholds().piece_bytes, 0);
+            let mut read = || {
+                let next = (first..rest.len()).take(size).map(|at| rest.get(at));
+                let (rows, read) =
+                    copy_table.read_first_matching(&slice.conn, &table, next.clone(), bytes_max)?;
+                first += read;
+                let computed = Computed { rows, skipped: Vec::new() };
+                Ok((read > 0).then(|| Some((next.take(read).collect(), computed))))
             };
-            return store_slices(runner, &mut self.writer, slices, at, rest.chunks(size).map(read));
+            let pieces = std::iter::from_fn(|| Result::transpose(read()));
+            return store_slices(runner, &mut self.writer, slices, at, pieces);
         }
         self.recompute_in_slices(runner, at, &rest)
     }
@@ -347,10 +358,8 @@ impl<'c> CatchUp<'c> {
             (self.slices, &self.tables.copies[at], SliceLimit::default());
         let cold_pages = &self.cold_pages;
         let prefetches = copy_table.copy.storage().is_some() && runner.job.pace.has_company();
-        let compute = |values: RowBuffer| {
-            let computed =
-                compute_partitions(slices, copy_table, &values, slices.on_failure, &limit)?;
-            let Some(computed) = computed else { return Ok(None) };
+        let prepare = |piece: Result<Option<(RowBuffer, Computed)>>| {
+            let Some((values, computed)) = piece? else { return Ok(None) };
             if copy_table.copy.kept.is_some() {
                 kept_records::confirm_keys(slices, copy_table.copy, &values)?;
             } else if prefetches {
@@ -362,23 +371,17 @@ impl<'c> CatchUp<'c> {
             }
             Ok(Some((values, computed)))
         };
-        let size = thresholds().slice_values;
-        if values.len() <= size {
-            return store_slices(
-                runner,
-                &mut self.writer,
-                slices,
-                at,
-                values.chunks(size).map(compute),
-            );
+        let pieces = || compute_in_pieces(slices, copy_table, values, &limit).map(prepare);
+        if values.len() <= thresholds().slice_values {
+            return store_slices(runner, &mut self.writer, slices, at, pieces());
         }
-        let cut: Cut<'_, RowBuffer> = &|hand_out| {
-            values.chunks(size).all(hand_out);
+        let cut: Cut<'_, _> = &|hand_out| {
+            pieces().all(hand_out);
             Ok(())
         };
         // One thread computes the next slice meanwhile. A slice may be large, so no more of them wait.
         std::thread::scope(|scope| {
-            let computed = ordered(scope, (0, 1), cut, &compute)?;
+            let computed = ordered(scope, (0, 1), cut, &std::convert::identity)?;
             let stored = store_slices(runner, &mut self.writer, slices, at, computed);
             limit.leave.store(true, Ordering::Relaxed);
             stored

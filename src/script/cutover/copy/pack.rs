@@ -8,7 +8,7 @@ use rusqlite::Connection;
 use crate::cutover::slice::SliceRunner;
 use crate::cutover::special::counters::Counts;
 use crate::cutover::tables::copy_table::{CopyTable, WHAT};
-use crate::cutover::tables::rows::{self, RowBuffer};
+use crate::cutover::tables::rows::RowBuffer;
 use crate::cutover::tables::storage::Twin;
 use crate::db::{Datum, DbError, Doing, KeyKind, Position};
 use crate::job::btree::schema::Object;
@@ -102,7 +102,7 @@ impl<'b> Batcher<'b> {
                 Keys::Rowids => Position(vec![Datum::Integer(last_rowid)]),
                 Keys::Records => {
                     let last = rows.get(usize::try_from(end - 1).expect("the rows are in memory"));
-                    Position::of_encoded(rows::split(last, self.copy_table.key).0)
+                    self.copy_table.position_of(last)
                 }
             };
             batches.push(Batch {

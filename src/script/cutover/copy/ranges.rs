@@ -16,7 +16,7 @@ use crate::cutover::analyse::file::PlannedFile;
 use crate::cutover::slice::SliceRunner;
 use crate::cutover::slice::failure::RowFailure;
 use crate::cutover::slice::input::SliceLimit;
-use crate::cutover::slice::range::{RangeResult, compute_range};
+use crate::cutover::slice::range::{RangeResult, RangeWork};
 use crate::cutover::tables::copy_table::CopyTable;
 use crate::cutover::tables::rows;
 use crate::cutover::tables::skipped::check_may_skip;
@@ -98,6 +98,7 @@ pub(super) fn copy_ranges(
         Some(parts) => parts.part_rows(),
         None => sizing::root_rows(runner.job, &slices, copy)?,
     };
+    let rows = sizing::fit_to_result(runner.job, &slices, copy, rows)?;
     let rows_total = state::of(runner).copies[at].rows_total;
     let mut logs = writer.tables.logs.iter().filter(|_| ReadOrder::applies_to(&slices, copy));
     let log = logs.find(|log| log.number == copy.flow.nodes[0].source);
@@ -151,7 +152,7 @@ pub(super) fn copy_ranges(
                 rows.map(|rows| sorted_rows = rows).map(|()| None)
             } else {
                 let given = (&mut results, &mut waiting);
-                store_ranges(runner, slices.file(), writer, at, given, &to_verify)
+                store_ranges(runner, &slices, writer, at, given, &to_verify)
             };
             limit.leave.store(true, Relaxed);
             means.leave.filter(|_| stored.is_err()).inspect(|leave| leave.store(true, Relaxed));
@@ -202,8 +203,9 @@ fn compute(
     if let Some(batches) = means.parts.and_then(|parts| parts.compute(slices, range)) {
         return as_pages(batches);
     }
-    let result = compute_range(slices, copy_table, range, limit)?;
+    let result = RangeWork::new(range).next_piece(slices, copy_table, limit)?;
     let is_plain = result.failure.is_none()
+        && result.rest.is_none()
         && result.skipped.is_empty()
         && result.rows.bytes() <= PACKED_BYTES_MAX;
     if let Some(format) = means.format.filter(|_| is_plain) {
@@ -227,12 +229,13 @@ fn checkpoint(runner: &Runner<'_, '_>, at: CopyId) -> Option<Position> {
 /// Stores `results` up to the first row that has failed, and returns that failure.
 fn store_ranges(
     runner: &mut Runner<'_, '_>,
-    file: PlannedFile<'_>,
+    slices: &SliceRunner<'_>,
     writer: &mut CopyWriter<'_>,
     at: CopyId,
     (results, waiting): (&mut Ordered<Vec<Computed>>, &mut Waiting<'_>),
     to_verify: &Sender<Stored>,
 ) -> Result<Option<RowFailure>> {
+    let (file, copy_table) = (slices.file(), &writer.tables.copies[at]);
     let began = Instant::now();
     let mut idle = Duration::ZERO;
     loop {
@@ -253,6 +256,12 @@ fn store_ranges(
                 store_range(runner, file, writer, at, &computed, to_verify)?;
                 if computed.failure.is_some() {
                     return Ok(computed.failure);
+                }
+                if let Some(rest) = computed.rest {
+                    let piece = pace::read_long(runner.job, |limit| {
+                        rest.next_piece(slices, copy_table, limit)
+                    })?;
+                    waiting.computed.push_front(Computed::Rows(Box::new(piece)));
                 }
             }
             Some(Computed::Pages(first)) => {
@@ -349,7 +358,7 @@ fn store_range(
         let checkpoint = if is_last {
             through.clone()
         } else {
-            Position::of_encoded(rows::split(result.rows.get(end - 1), copy_table.key).0)
+            copy_table.position_of(result.rows.get(end - 1))
         };
         let passed =
             if is_last { result.passed } else { result.passed * end as u64 / total as u64 }

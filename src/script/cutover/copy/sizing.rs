@@ -5,8 +5,11 @@ use rusqlite::{Connection, params_from_iter};
 use crate::cutover::analyse::flow::{Lookup, Selection};
 use crate::cutover::analyse::matching::is_found_quickly;
 use crate::cutover::analyse::plan::{CopyPlan, Plan};
+use crate::cutover::pace;
 use crate::cutover::slice::SliceRunner;
+use crate::cutover::slice::input::{SliceInput, SliceLimit};
 use crate::cutover::state::CopyProgress;
+use crate::cutover::tables::rows::RowBuffer;
 use crate::db::{Doing, Range, Splitter};
 use crate::job::Job;
 use crate::job::error::Result;
@@ -17,6 +20,8 @@ use crate::lineage::{Anchor, Reach};
 /// A sample has so many neighbouring rows, from each of so many places.
 const SAMPLE_ROWS: u64 = 256;
 const PLACES: u64 = 3;
+/// The neighbouring rows on which the file is tried, to see how large they become.
+const TRIED_ROWS: u64 = 8;
 
 /// Counts the rows of a copy, and decides whether ranges are the cheaper way to compute it.
 pub(crate) fn initial_progress(
@@ -76,6 +81,51 @@ pub(super) fn slice_rows(job: &Job<'_>) -> u64 {
 /// stays in memory and its snapshot is short.
 pub(crate) fn root_rows(job: &Job<'_>, slices: &SliceRunner<'_>, copy: &CopyPlan) -> Result<u64> {
     Ok(sample(job.conn(), slices.plan, copy, SAMPLE_ROWS)?.root_rows().clamp(16, slice_rows(job)))
+}
+
+/// Lowers the `rows` of a range, if the file makes them so large that they would not fit into a piece. Rows that are
+/// large only in some places of the table change nothing: their results are read in several pieces.
+pub(super) fn fit_to_result(
+    job: &mut Job<'_>,
+    slices: &SliceRunner<'_>,
+    copy: &CopyPlan,
+    rows: u64,
+) -> Result<u64> {
+    // The user's functions must not be asked twice.
+    if !copy.flow.keeps_keys || slices.awaited.is_some() || slices.file().calls_functions(copy) {
+        return Ok(rows);
+    }
+    let table = slices.plan.root_table(copy);
+    pace::read_long(job, |limit| {
+        let mut fitting = count_fitting_rows(slices, copy, Range::beyond(None), limit)?;
+        if fitting < rows {
+            let divide =
+                |conn: &mut Connection| Ok(Range::dividing(conn, table, TRIED_ROWS, PLACES)?);
+            for place in slices.readers.read_long(divide)?.into_iter().skip(1) {
+                fitting = fitting.max(count_fitting_rows(slices, copy, place, limit)?);
+            }
+        }
+        Ok(fitting.clamp(1, rows))
+    })
+}
+
+/// How many rows give half a piece, if they are like the first ones of `place`.
+fn count_fitting_rows(
+    slices: &SliceRunner<'_>,
+    copy: &CopyPlan,
+    place: Range,
+    limit: &SliceLimit,
+) -> Result<u64> {
+    let mut splitter = Splitter::new(slices.plan.root_table(copy), TRIED_ROWS, place.after);
+    let Some(range) = slices.readers.read(|conn| Ok(splitter.next_range(conn)?))? else {
+        return Ok(u64::MAX);
+    };
+    let none = RowBuffer::default();
+    // The copy meets any failure again, and names its row.
+    let slice = slices.compute(SliceInput::Part(copy, Selection::Range(0, &range), &none), limit);
+    let bytes = slice.ok().and_then(|slice| range.bytes(&slice.conn, &copy.shape.table).ok());
+    let wanted = thresholds().piece_bytes as u64 / 2;
+    Ok(bytes.and_then(|bytes| (wanted * range.rows).checked_div(bytes)).unwrap_or(u64::MAX))
 }
 
 /// What some slices of a copy would load together.

@@ -40,10 +40,19 @@ fn synchronise(
     }
     let (rows, mut after) = (sizing::slice_rows(runner.job), None);
     let mut splitter = Splitter::new(&copy_table.copy.shape.table, rows, None).weighing(8);
+    let mut unfinished = None;
     loop {
-        let next = splitter.next_range(&slice.conn)?;
-        let range = Range { after: after.take(), ..next.clone().unwrap_or(Range::beyond(None)) };
-        let new = copy_table.read_range(&slice.conn, &copy_table.in_slice(), &range)?;
+        let mut next = match unfinished.take() {
+            Some(next) => next,
+            None => splitter.next_range(&slice.conn)?,
+        };
+        let mut range =
+            Range { after: after.take(), ..next.clone().unwrap_or(Range::beyond(None)) };
+        let (new, cut) = copy_table.read_piece(&slice.conn, &copy_table.in_slice(), &range)?;
+        if let Some(last) = cut {
+            range.through = last;
+            unfinished = Some(next.replace(range.clone()));
+        }
         let old = copy_table.read_range(runner.job.conn(), &copy_table.name, &range)?;
         let changes = rows::difference(&old, &new, copy_table.key);
         writer.store(runner, at, &changes, purpose)?;

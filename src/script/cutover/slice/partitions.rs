@@ -1,6 +1,6 @@
 //! Computes the rows of a copy for some values of its partition key.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use rusqlite::Connection;
 
@@ -15,6 +15,7 @@ use crate::cutover::tables::rows::{self, RowBuffer, RowChange};
 use crate::cutover::tables::skipped::Skipped;
 use crate::db::{Doing, Position, Sql};
 use crate::job::error::{Result, RunError};
+use crate::job::thresholds::thresholds;
 
 /// How far a slice follows the look-ups of the rows that it looks up, and how many values it may then have.
 const CLOSURE_LEVELS: usize = 64;
@@ -35,9 +36,36 @@ impl Computed {
         copy_table: &CopyTable<'_>,
         values: &RowBuffer,
     ) -> Result<Vec<RowChange>> {
-        let old = copy_table.read_matching(conn, &copy_table.name, values)?;
-        Ok(rows::difference(&old, &self.rows, copy_table.key))
+        let (name, bytes_max) = (&copy_table.name, thresholds().piece_bytes);
+        let (old, read) = copy_table.read_first_matching(conn, name, values.iter(), bytes_max)?;
+        if read == values.len() {
+            return Ok(rows::difference(&old, &self.rows, copy_table.key));
+        }
+
+        // The stored rows are too large to hold together, and of those that go only the keys are needed.
+        let key_of = |row| rows::split(row, copy_table.key).0;
+        let staying: HashSet<&[u8]> = self.rows.iter().map(key_of).collect();
+        let (mut left, mut kept) = (values.iter().peekable(), RowBuffer::default());
+        while left.peek().is_some() {
+            let (old, _) = copy_table.read_first_matching(conn, name, &mut left, bytes_max)?;
+            for row in old.iter() {
+                let key = rows::split(row, copy_table.key).0;
+                kept.push(if staying.contains(key) { row } else { key });
+            }
+        }
+        let mut sorted = kept.sorted();
+        sorted.dedup();
+        Ok(rows::difference(&sorted.into_iter().collect(), &self.rows, copy_table.key))
     }
+}
+
+/// What a slice has given for some values of a partition key.
+enum Outcome {
+    Computed(Computed),
+    /// Only the rows of so many values fit.
+    TooLarge(usize),
+    /// Only all rows together can tell whether they fail.
+    Undecided,
 }
 
 /// Computes the rows for some values of a partition key. `None` if only all rows together can tell whether they fail.
@@ -48,6 +76,51 @@ pub(crate) fn compute_partitions(
     on_failure: OnFailure,
     limit: &SliceLimit,
 ) -> Result<Option<Computed>> {
+    Ok(match compute_up_to(slices, copy_table, (values, usize::MAX), on_failure, limit)? {
+        Outcome::Computed(computed) => Some(computed),
+        Outcome::TooLarge(_) | Outcome::Undecided => None,
+    })
+}
+
+/// As [`compute_partitions`], in slices of a few `values` each, whose rows fit into one piece. Each comes with its values.
+pub(crate) fn compute_in_pieces<'c>(
+    slices: &'c SliceRunner<'_>,
+    copy_table: &'c CopyTable<'_>,
+    values: &'c RowBuffer,
+    limit: &'c SliceLimit,
+) -> impl Iterator<Item = Result<Option<(RowBuffer, Computed)>>> {
+    let (size_max, bytes_max) = (thresholds().slice_values, thresholds().piece_bytes);
+    let (mut first, mut size) = (0, size_max);
+    std::iter::from_fn(move || {
+        while first < values.len() {
+            let some: RowBuffer =
+                (first..values.len()).take(size).map(|at| values.get(at)).collect();
+            let on_failure = slices.on_failure;
+            let outcome = compute_up_to(slices, copy_table, (&some, bytes_max), on_failure, limit);
+            if let Ok(Outcome::TooLarge(fitting)) = outcome {
+                size = fitting;
+                continue;
+            }
+            first += some.len();
+            return Some(outcome.map(|outcome| {
+                let Outcome::Computed(computed) = outcome else { return None };
+                if computed.rows.bytes() < bytes_max / 4 {
+                    size = size_max.min(2 * size);
+                }
+                Some((some, computed))
+            }));
+        }
+        None
+    })
+}
+
+fn compute_up_to(
+    slices: &SliceRunner<'_>,
+    copy_table: &CopyTable<'_>,
+    (values, bytes_max): (&RowBuffer, usize),
+    on_failure: OnFailure,
+    limit: &SliceLimit,
+) -> Result<Outcome> {
     let (copy, mut computed, mut waiting) =
         (copy_table.copy, Computed::default(), vec![values.clone()]);
     while let Some(values) = waiting.pop().filter(|values| !values.is_empty()) {
@@ -59,7 +132,7 @@ pub(crate) fn compute_partitions(
                     && on_failure == OnFailure::Stop =>
             {
                 let Some(slice) = compute_closed(slices, copy, &values, limit)? else {
-                    return Ok(None);
+                    return Ok(Outcome::Undecided);
                 };
                 slice
             }
@@ -83,7 +156,7 @@ pub(crate) fn compute_partitions(
                 let failure =
                     RowFailure { at, table: table.clone(), key: Some(key), message: problem };
                 if !is_caused_by_a_root(slices, copy, &failure, limit)? {
-                    return Ok(None);
+                    return Ok(Outcome::Undecided);
                 }
                 if on_failure == OnFailure::Stop || !copy.flow.keeps_keys {
                     return Err(failure.into());
@@ -94,13 +167,18 @@ pub(crate) fn compute_partitions(
             }
             slice => slice?,
         };
-        let rows = copy_table.read_matching(&slice.conn, &copy_table.in_slice(), &values)?;
+        let table = copy_table.in_slice();
+        let (rows, read) =
+            copy_table.read_first_matching(&slice.conn, &table, values.iter(), bytes_max)?;
+        if read < values.len() {
+            return Ok(Outcome::TooLarge(read));
+        }
         if has_strays(&slice, copy_table, slices.plan.objects[copy.object].parts.len(), &rows)? {
-            return Ok(None);
+            return Ok(Outcome::Undecided);
         }
         rows.iter().for_each(|row| computed.rows.push(row));
     }
-    Ok(Some(computed))
+    Ok(Outcome::Computed(computed))
 }
 
 /// Computes one slice for any number of `values`, which loads each group only once. `None` if a statement fails there: only

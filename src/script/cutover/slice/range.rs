@@ -1,17 +1,23 @@
 //! Computes the result for a range of source keys. If a statement fails, it halves the range until it has the row.
+//!
+//! A file can make its rows far larger than their sources. A large result therefore stays in its slice, which moves to
+//! a temporary file, and is read piece by piece.
 
-use super::SliceRunner;
+use rusqlite::Connection;
+
 use super::blame::{bisect_range, is_caused_by_a_root};
 use super::failure::{OnFailure, RowFailure, describe_key};
 use super::input::{SliceInput, SliceLimit};
+use super::{Slice, SliceRunner, WHAT};
 use crate::cutover::analyse::flow::Selection;
 use crate::cutover::special::counters::{Counts, Passed};
 use crate::cutover::tables::copy_table::CopyTable;
 use crate::cutover::tables::rows::RowBuffer;
 use crate::cutover::tables::skipped::Skipped;
 use crate::db::violation::Violation;
-use crate::db::{Position, Range, Table};
+use crate::db::{Doing, Position, Range, Table};
 use crate::job::error::{Result, RunError};
+use crate::job::thresholds::thresholds;
 
 type Halves = (Range, Range);
 
@@ -30,64 +36,178 @@ pub(crate) struct RangeResult {
     pub skipped: Vec<Skipped>,
     /// The row after these, if it has failed.
     pub failure: Option<RowFailure>,
+    /// Set if these rows are only a piece of the result.
+    pub rest: Option<RangeWork>,
 }
 
-/// Computes a range of a copy that keeps its keys, up to the first row that fails and is not skipped.
+impl RangeResult {
+    fn push_rows(&mut self, rows: RowBuffer) {
+        if self.rows.is_empty() {
+            self.rows = rows;
+        } else {
+            rows.iter().for_each(|row| self.rows.push(row));
+        }
+    }
+}
+
+/// Computes a range of a copy that keeps its keys, up to the first row that fails and is not skipped. The caller must
+/// know that the result fits into memory.
 pub(crate) fn compute_range(
     slices: &SliceRunner<'_>,
     copy_table: &CopyTable<'_>,
     range: &Range,
     limit: &SliceLimit,
-) -> Result<RangeResult> {
-    let (mut result, table) = (RangeResult::default(), slices.plan.root_table(copy_table.copy));
-    let (mut waiting, none) = (vec![range.clone()], RowBuffer::default());
-    let mut splits = 0;
-    while let Some(range) = waiting.pop() {
-        let input = SliceInput::Part(copy_table.copy, Selection::Range(0, &range), &none);
-        let slice = match slices.compute(input, limit) {
-            Err(RunError::Statement { at, problem }) => {
-                splits += u32::from(Violation::named_in(&problem) == Some(Violation::Unique));
-                if splits > DUPLICATE_SPLITS_MAX && slices.on_failure == OnFailure::Stop {
-                    let failure = RowFailure::without_row(at, problem);
-                    result.failure =
-                        Some(name_duplicate(slices, copy_table, range, failure, limit)?);
-                    break;
-                }
-                let (rows, halves) = halves(slices, table, &range)?;
-                if let Some((first, second)) = halves {
-                    waiting.extend([second, first]);
-                    continue;
-                }
-                let mut failure =
-                    RowFailure { at, table: table.name.clone(), key: None, message: problem };
-                let is_own = is_caused_by_a_root(slices, copy_table.copy, &failure, limit)?;
-                let row = rows.first().filter(|_| is_own);
-                failure.key = row
-                    .map(|row| describe_key(&slices.readers, table, &row.through))
-                    .transpose()?;
-                let Some(row) = row.filter(|_| slices.on_failure == OnFailure::Skip) else {
-                    result.failure = Some(failure);
-                    break;
-                };
-                let unchanged = slices.compute_skipped(input, &failure, limit)?;
-                result.skipped.push(Skipped { key: crate::db::encoded(&row.through.0), failure });
-                unchanged
-            }
-            slice => slice?,
-        };
-        let rows = copy_table.read_range(&slice.conn, &copy_table.in_slice(), &range)?;
-        let passed = Passed { source: range.rows, kept: rows.len() as u64 };
-        let (file, written) = (slices.file(), &slice.written.raw);
-        result.counts.add_range(file, copy_table.copy, &slice.conn, written, passed)?;
-        if result.rows.is_empty() {
-            result.rows = rows;
+) -> Result<(RowBuffer, Option<RowFailure>)> {
+    let mut all = RangeWork::new(range).next_piece(slices, copy_table, limit)?;
+    while let Some(rest) = all.rest.take() {
+        let piece = rest.next_piece(slices, copy_table, limit)?;
+        all.push_rows(piece.rows);
+        (all.failure, all.rest) = (piece.failure, piece.rest);
+    }
+    Ok((all.rows, all.failure))
+}
+
+/// What is left of the computation of a range.
+pub(crate) struct RangeWork {
+    unread: Option<Unread>,
+    /// The ranges after that, with the next one last.
+    waiting: Vec<Range>,
+    duplicate_splits: u32,
+}
+
+/// A slice whose result is too large for one piece.
+struct Unread {
+    conn: Connection,
+    /// The keys that are left, with the number of source rows of the whole slice.
+    range: Range,
+    counts: Counts,
+    /// The rows of the result, and how many of them earlier pieces had.
+    total: u64,
+    read: u64,
+}
+
+impl RangeWork {
+    pub fn new(range: &Range) -> Self {
+        Self { unread: None, waiting: vec![range.clone()], duplicate_splits: 0 }
+    }
+
+    /// As [`compute_range`], for as many rows as fit into one piece. If one slice has more, the piece ends before it, so
+    /// that a result which waits for its turn takes little memory.
+    pub fn next_piece(
+        mut self,
+        slices: &SliceRunner<'_>,
+        copy_table: &CopyTable<'_>,
+        limit: &SliceLimit,
+    ) -> Result<RangeResult> {
+        let mut result = RangeResult::default();
+        if let Some(unread) = self.unread.take() {
+            self.unread = unread.read_piece(copy_table, &mut result)?;
         } else {
-            rows.iter().for_each(|row| result.rows.push(row));
+            while self.unread.is_none()
+                && result.rows.bytes() < thresholds().piece_bytes
+                && let Some(range) = self.waiting.pop()
+            {
+                if let Some(slice) = self.compute(slices, copy_table, &range, limit, &mut result)? {
+                    self.unread = take_result(slices, copy_table, slice, range, &mut result)?;
+                }
+            }
+        }
+        result.rest = (self.unread.is_some() || !self.waiting.is_empty()).then_some(self);
+        Ok(result)
+    }
+
+    /// The slice of `range`. After a failure there is none: its halves wait instead, or `result` names the row.
+    fn compute(
+        &mut self,
+        slices: &SliceRunner<'_>,
+        copy_table: &CopyTable<'_>,
+        range: &Range,
+        limit: &SliceLimit,
+        result: &mut RangeResult,
+    ) -> Result<Option<Slice>> {
+        let (table, none) = (slices.plan.root_table(copy_table.copy), RowBuffer::default());
+        let input = SliceInput::Part(copy_table.copy, Selection::Range(0, range), &none);
+        let (at, problem) = match slices.compute(input, limit) {
+            Err(RunError::Statement { at, problem }) => (at, problem),
+            slice => return slice.map(Some),
+        };
+        self.duplicate_splits +=
+            u32::from(Violation::named_in(&problem) == Some(Violation::Unique));
+        if self.duplicate_splits > DUPLICATE_SPLITS_MAX && slices.on_failure == OnFailure::Stop {
+            let failure = RowFailure::without_row(at, problem);
+            result.failure =
+                Some(name_duplicate(slices, copy_table, range.clone(), failure, limit)?);
+            self.waiting.clear();
+            return Ok(None);
+        }
+        let (rows, halves) = halves(slices, table, range)?;
+        if let Some((first, second)) = halves {
+            self.waiting.extend([second, first]);
+            return Ok(None);
         }
 
-        (result.passed, result.through) = (result.passed + range.rows, Some(range.through));
+        let mut failure = RowFailure { at, table: table.name.clone(), key: None, message: problem };
+        let is_own = is_caused_by_a_root(slices, copy_table.copy, &failure, limit)?;
+        let row = rows.first().filter(|_| is_own);
+        failure.key =
+            row.map(|row| describe_key(&slices.readers, table, &row.through)).transpose()?;
+        let Some(row) = row.filter(|_| slices.on_failure == OnFailure::Skip) else {
+            result.failure = Some(failure);
+            self.waiting.clear();
+            return Ok(None);
+        };
+        let unchanged = slices.compute_skipped(input, &failure, limit)?;
+        result.skipped.push(Skipped { key: crate::db::encoded(&row.through.0), failure });
+        Ok(Some(unchanged))
     }
-    Ok(result)
+}
+
+/// Adds what `slice` has computed for `range` to `result`, or returns it if that is more than one piece.
+fn take_result(
+    slices: &SliceRunner<'_>,
+    copy_table: &CopyTable<'_>,
+    Slice { conn, written, .. }: Slice,
+    range: Range,
+    result: &mut RangeResult,
+) -> Result<Option<Unread>> {
+    let (file, copy) = (slices.file(), copy_table.copy);
+    let (rows, cut) = copy_table.read_piece(&conn, &copy_table.in_slice(), &range)?;
+    if cut.is_none() {
+        let passed = Passed { source: range.rows, kept: rows.len() as u64 };
+        result.counts.add_range(file, copy, &conn, &written.raw, passed)?;
+        result.push_rows(rows);
+        (result.passed, result.through) = (result.passed + range.rows, Some(range.through));
+        return Ok(None);
+    }
+    let (total, mut counts) = (range.count(&conn, &copy.shape.table)?, Counts::default());
+    counts.add_range(
+        file,
+        copy,
+        &conn,
+        &written.raw,
+        Passed { source: range.rows, kept: total },
+    )?;
+    conn.cache_flush().doing(WHAT)?;
+    conn.execute_batch("PRAGMA cache_size = -512; PRAGMA shrink_memory").doing(WHAT)?;
+    Ok(Some(Unread { conn, range, counts, total, read: 0 }))
+}
+
+impl Unread {
+    /// Gives the empty `result` the next rows, with their share of the counts. Returns what is left.
+    fn read_piece(
+        self,
+        copy_table: &CopyTable<'_>,
+        result: &mut RangeResult,
+    ) -> Result<Option<Self>> {
+        let (rows, cut) = copy_table.read_piece(&self.conn, &copy_table.in_slice(), &self.range)?;
+        let read = self.read + rows.len() as u64;
+        let passed = |rows: u64| self.range.rows * rows / self.total;
+        result.passed = passed(read) - passed(self.read);
+        result.counts = self.counts.share(self.read..read, self.total);
+        result.through = Some(cut.clone().unwrap_or_else(|| self.range.through.clone()));
+        result.rows = rows;
+        Ok(cut.map(|last| Self { range: Range { after: Some(last), ..self.range }, read, ..self }))
+    }
 }
 
 /// Gives `failure` the first row of `range` that collides with an earlier one.

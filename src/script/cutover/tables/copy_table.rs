@@ -14,6 +14,7 @@ use crate::db::quote::{all, ident, list};
 use crate::db::{self, DbError, Doing, Position, Range, Sql};
 use crate::job::btree::{NewIndex, schema};
 use crate::job::error::RunError;
+use crate::job::thresholds::thresholds;
 use crate::lineage::index_types::CopyId;
 use crate::statement::key::bind;
 
@@ -108,15 +109,39 @@ impl<'p> CopyTable<'p> {
         table: &str,
         range: &Range,
     ) -> Result<RowBuffer, DbError> {
-        let scan = &self.copy.shape.table.scan;
-        let sql = format!(
-            "SELECT {} FROM {table} WHERE {} ORDER BY {}",
-            self.columns.join(", "),
-            scan.within(range),
-            scan.order()
-        );
         let mut rows = RowBuffer::default();
+        let sql = self.range_sql(table, range);
         rows.read(conn, &sql, params_from_iter(range.parameters())).map(|()| rows)
+    }
+
+    /// As [`Self::read_range`], for as many rows as fit into one piece. Returns the position of the last if more follow.
+    pub fn read_piece(
+        &self,
+        conn: &Connection,
+        table: &str,
+        range: &Range,
+    ) -> Result<(RowBuffer, Option<Position>), DbError> {
+        let (mut rows, mut has_more) = (RowBuffer::default(), false);
+        let (sql, bytes_max) = (self.range_sql(table, range), thresholds().piece_bytes);
+        db::scan(conn, ("read rows", &sql), params_from_iter(range.parameters()), &mut |row| {
+            has_more = rows.bytes() >= bytes_max;
+            if !has_more {
+                rows.push(row.bytes());
+            }
+            Ok(!has_more)
+        })?;
+        let last = has_more.then(|| self.position_of(rows.get(rows.len() - 1)));
+        Ok((rows, last))
+    }
+
+    pub fn position_of(&self, row: &[u8]) -> Position {
+        Position::of_encoded(rows::split(row, self.key).0)
+    }
+
+    fn range_sql(&self, table: &str, range: &Range) -> String {
+        let (scan, columns) = (&self.copy.shape.table.scan, self.columns.join(", "));
+        let (within, order) = (scan.within(range), scan.order());
+        format!("SELECT {columns} FROM {table} WHERE {within} ORDER BY {order}")
     }
 
     /// The rows of `table` whose partition key has one of `values`, by their rowids if they have any.
@@ -126,6 +151,17 @@ impl<'p> CopyTable<'p> {
         table: &str,
         values: &RowBuffer,
     ) -> Result<RowBuffer, DbError> {
+        Ok(self.read_first_matching(conn, table, values.iter(), usize::MAX)?.0)
+    }
+
+    /// As [`Self::read_matching`], until the rows have `bytes_max`. Also returns how many of the `values` it has read.
+    pub fn read_first_matching<'v>(
+        &self,
+        conn: &Connection,
+        table: &str,
+        mut values: impl Iterator<Item = &'v [u8]>,
+        bytes_max: usize,
+    ) -> Result<(RowBuffer, usize), DbError> {
         let is_required =
             self.copy.flow.partition_key.iter().map(|at| self.copy.shape.columns[*at].is_not_null);
         let terms = self.partition_key().into_iter().zip(is_required).zip(1..);
@@ -137,13 +173,16 @@ impl<'p> CopyTable<'p> {
             None => condition,
         };
         let sql = format!("SELECT {} FROM {table} WHERE {condition}", self.columns.join(", "));
-        let mut rows = RowBuffer::default();
-        values.iter().try_for_each(|value| {
-            rows.read(conn, &sql, params_from_iter(Position::of_encoded(value).0))
-        })?;
+        let (mut rows, mut read) = (RowBuffer::default(), 0);
+        while rows.bytes() < bytes_max
+            && let Some(value) = values.next()
+        {
+            rows.read(conn, &sql, params_from_iter(Position::of_encoded(value).0))?;
+            read += 1;
+        }
         let mut sorted = rows.sorted();
         sorted.dedup();
-        Ok(sorted.into_iter().collect())
+        Ok((sorted.into_iter().collect(), read))
     }
 
     /// The values of the partition key in a row.

@@ -154,6 +154,9 @@ pub(crate) fn difference(old: &RowBuffer, new: &RowBuffer, key: usize) -> Vec<Ro
     if old == new {
         return Vec::new();
     }
+    if old.is_empty() {
+        return new.iter().map(|row| RowChange::Insert(row.to_vec())).collect();
+    }
     // Usually few rows differ, and the others are at the same places.
     let differs = |at: &usize| *at >= old.len().min(new.len()) || old.get(*at) != new.get(*at);
     let [old, new]: [RowBuffer; 2] =

@@ -79,38 +79,45 @@ pub(super) fn find_differing_keys(
         is_repeatable || is_beyond_chance(slices.plan, copy_table.copy, change)
     };
     let (with_all_columns, computed) = (slices.loading_all_columns(), AtomicU64::new(0));
-    let work = |range: Range| {
-        let stored = slices
-            .readers
-            .read(|conn| Ok(copy_table.read_range(conn, &copy_table.name, &range)?))?;
-        let expected =
-            query.map(|query| read_expected_rows(slices, copy_table.copy, query, &range));
+    let compare = |range: &Range, stored: &RowBuffer| -> Result<Vec<RowChange>> {
+        let expected = query.map(|query| read_expected_rows(slices, copy_table.copy, query, range));
         if let Some(expected) = expected.transpose()?.flatten() {
-            let changes = rows::difference(&stored, &expected, copy_table.key);
+            let changes = rows::difference(stored, &expected, copy_table.key);
             // More differences suggest a wrong query rather than writes, so a slice decides.
             if changes.iter().filter(is_wrong).count() <= stored.len() / 4 {
-                return Ok((range.rows, changes, None));
+                return Ok(changes);
             }
         }
         let loads_all = computed.fetch_add(1, Relaxed).is_multiple_of(ALL_COLUMNS_EVERY);
         let slices = if loads_all { &with_all_columns } else { slices };
-        let result = compute_range(slices, copy_table, &range, &limit)?;
-        Ok((range.rows, rows::difference(&stored, &result.rows, copy_table.key), result.failure))
+        match compute_range(slices, copy_table, range, &limit)? {
+            (_, Some(failure)) => Err(failure.into()),
+            (rows, None) => Ok(rows::difference(stored, &rows, copy_table.key)),
+        }
+    };
+    // The rows may be far larger than their sources, so the stored ones decide how many are compared at once.
+    let work = |mut range: Range| {
+        let mut keys = Vec::new();
+        loop {
+            let (stored, cut) = slices
+                .readers
+                .read(|conn| Ok(copy_table.read_piece(conn, &copy_table.name, &range)?))?;
+            let through = cut.clone().unwrap_or_else(|| range.through.clone());
+            let changes = compare(&Range { through, ..range.clone() }, &stored)?;
+            keys.extend(
+                changes.iter().filter(is_wrong).map(|change| change.key(copy_table.key).to_vec()),
+            );
+            let Some(last) = cut else { return Ok((range.rows, keys)) };
+            range.after = Some(last);
+        }
     };
     std::thread::scope(|scope| {
         let (mut results, mut keys) =
             (ordered(scope, (threads, threads + 2), &cut, &work)?, HashSet::new());
         let compared = (|| loop {
             pace::await_next(job, &mut results)?;
-            let Some((rows, changes, failure)) = results.next().transpose()? else {
-                return Ok(());
-            };
-            if let Some(failure) = failure {
-                return Err(failure.into());
-            }
-            keys.extend(
-                changes.iter().filter(is_wrong).map(|change| change.key(copy_table.key).to_vec()),
-            );
+            let Some((rows, differing)) = results.next().transpose()? else { return Ok(()) };
+            keys.extend(differing);
             job.pace.passed(rows);
         })();
         limit.leave.store(true, Relaxed);

@@ -179,7 +179,7 @@ fn check_range(
     if is_clean {
         return Ok(rows);
     }
-    match compute_range(slices, copy_table, range, limit)?.failure {
+    match compute_range(slices, copy_table, range, limit)?.1 {
         None => Ok(rows),
         Some(_) if slices.plan.may_fail_falsely(copy) => {
             Err(Setback::NeedsCopies("only all rows together show whether one fails").unwind())
