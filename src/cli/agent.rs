@@ -26,6 +26,9 @@ fn describe(pending: &Pending, context: &Context) -> [String; 2] {
 /// The lines of that step for migration `id`, if one is left. Advice must not fail, so an
 /// unreadable database gives none.
 pub(super) fn next_lines(context: &Context, id: &str) -> Option<Vec<(&'static str, String)>> {
+    if context.part.lacks_agent {
+        return None;
+    }
     let pending = next_steps(&reader(&context.db).ok()?, config(context), id).ok()?;
     let described = pending.iter().map(|one| describe(one, context));
     let mut lines: Vec<_> =
@@ -48,7 +51,7 @@ pub(super) fn warnings(context: &Context, id: &str) -> Vec<String> {
 
 /// Gives those warnings if the result is JSON, or one line among many.
 pub(super) fn warn_beside_json(context: &Context, id: &str) {
-    if context.args.output.json || context.part.is_one_of_many {
+    if !context.part.lacks_agent && (context.args.output.json || context.part.is_one_of_many) {
         for warning in warnings(context, id) {
             log::warn!("{id}: {warning}");
         }

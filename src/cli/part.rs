@@ -34,6 +34,8 @@ pub(super) struct Part {
     pub group: Option<Arc<Migration>>,
     /// Whether its group was given up, because a later member has failed.
     pub precedes_failed_file: bool,
+    /// Whether the database is known to have no Corrosion agent.
+    pub lacks_agent: bool,
     /// Whether the database is one of many: then only the summary of all is shown.
     pub is_one_of_many: bool,
     /// The most threads that a job on such a database gets.
@@ -68,6 +70,7 @@ impl Part {
             in_folder: None,
             group: None,
             precedes_failed_file: false,
+            lacks_agent: false,
             is_one_of_many: false,
             threads: 1,
             visit: None,

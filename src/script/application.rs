@@ -81,7 +81,7 @@ impl Schemas {
         Ok(Self {
             unreadable: unreadable.map(|(one, mismatch)| (author(steps, one), mismatch)).collect(),
             quoted: quoted_json(&application, before.iter().chain(&after), steps),
-            changed: (0..after.len()).filter(|at| !before.contains(&after[*at])).collect(),
+            changed: Definition::find_changed(&before, &after),
             parsed: Parsed::default(),
             before,
             after,
@@ -178,13 +178,16 @@ fn quoted_json<'d>(
     }
     let differs = |sql: &ParsedSql| nested_json::with_json_calls(sql).is_some();
     let is_affected = |sql: &ParsedSql| differs(sql) || nested_json::has_unnested(sql);
-    let parsed = schema.map(|one| (one, ParsedSql::new(&one.sql)));
-    let affected: Vec<_> = parsed.filter(|(_, sql)| is_affected(sql)).collect();
     let uses = |step: &Step, one: &Definition| {
         let mut fired = step.effects().into_iter().flat_map(|effects| effects.triggers.keys());
         fired.any(|name| one.is("trigger", name))
             || one.kind == "view" && step.sql.mentions(&[&one.name])
     };
+    let writing =
+        steps.iter().enumerate().filter(|(_, step)| step.statement.action == Action::Rows);
+    let used = schema.filter(|one| writing.clone().any(|(_, step)| uses(step, one)));
+    let parsed = used.map(|one| (one, ParsedSql::new(&one.sql)));
+    let affected: Vec<_> = parsed.filter(|(_, sql)| is_affected(sql)).collect();
     let mismatch = |(at, step): (usize, &Step)| {
         let used = affected.iter().filter(|(one, _)| uses(step, one));
         let used = used.map(|(one, sql)| (one.title(), differs(sql)));
@@ -205,8 +208,6 @@ fn quoted_json<'d>(
             application.mismatch(&problem, "it may nest that value instead", remedy);
         Some((at, Mismatch::warning(problem, remedy)))
     };
-    let writing =
-        steps.iter().enumerate().filter(|(_, step)| step.statement.action == Action::Rows);
     writing.filter_map(mismatch).collect()
 }
 

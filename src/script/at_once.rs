@@ -28,7 +28,7 @@ use self::cores::Core;
 use self::judgements::Findings;
 pub use self::judgements::Judgements;
 pub use self::rollback::roll_back;
-use super::check::{judge, judge_with_losses};
+use super::check::{Turn, judge_knowing, judge_with_losses};
 use super::locked::deadline::Timer;
 use super::locked::{Limit, statement};
 use super::rollback::rowids;
@@ -323,8 +323,15 @@ impl<'s> Shared<'s> {
             // Only the files of a folder on an idle database take this way beside other migrations and replication.
             None if options.sql.folder.is_none() || joins_all || self.is_live => None,
             None => {
-                let judge = |file| Ok(judge_new(conn, &mut self.scratch, file)?.map(|(it, _)| it));
-                files.iter().map(judge).collect::<Result<Option<_>>>()?.map(Findings::Whole)
+                let judge = |(at, file)| {
+                    Ok(judge_new(conn, &mut self.scratch, (at, file))?.map(|(judged, _)| judged))
+                };
+                files
+                    .iter()
+                    .enumerate()
+                    .map(judge)
+                    .collect::<Result<Option<_>>>()?
+                    .map(Findings::Whole)
             }
         };
         let is_usable =
@@ -410,17 +417,17 @@ fn weighs_losses(conn: &Connection, migration: &Migration, options: &RunOptions)
     options.sql.folder.is_none() || review::replaced_tables(migration).any(has_rows)
 }
 
-/// Judges a new file; `None` if it does not fit this way.
+/// Judges a new file, which has this `position` in its transaction; `None` if it does not fit this way.
 fn judge_new(
     conn: &Connection,
     scratch: &mut Option<Connection>,
-    (migration, options): &File<'_>,
+    (position, (migration, options)): (usize, &File<'_>),
 ) -> Result<Option<(Judged, Decision)>> {
-    let (ledger, steps, decision) = if weighs_losses(conn, migration, options) {
-        judge_with_losses(conn, scratch, migration, options, Surveys::default())?
-    } else {
-        judge(conn, scratch, migration, options)?
-    };
+    let turn = if position == 0 { Turn::Next } else { Turn::Later };
+    let judge =
+        if weighs_losses(conn, migration, options) { judge_with_losses } else { judge_knowing };
+    let (ledger, steps, decision) =
+        judge(conn, (scratch, turn), migration, options, Surveys::default())?;
     let carried = decision.survey().map(|survey| survey.carried_columns(conn, migration, &steps));
     let fits = carried.transpose()?.is_none_or(|columns| columns.is_empty())
         && locked::can_run(conn, &ledger, &steps)?

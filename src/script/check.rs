@@ -51,6 +51,15 @@ pub struct Checked {
     pub(super) decision: Option<Decision>,
 }
 
+/// Whether the database itself has the schema that a file finds.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Turn {
+    /// All earlier files have run, so the judgement needs no further copy of the schema.
+    Next,
+    /// Earlier files may only have been rehearsed.
+    Later,
+}
+
 /// Refuses a file that cannot run on this database, or cannot continue there. Writes nothing.
 pub fn check(
     db: &Path,
@@ -65,7 +74,7 @@ pub fn check(
     until_cancelled(&conn, &options.cancel, "checking the file", || {
         let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
         let (_, steps, decision) =
-            judge_with_losses(&snapshot, &mut None, migration, options, surveys)?;
+            judge_with_losses(&snapshot, (&mut None, Turn::Next), migration, options, surveys)?;
         let mut warnings = super::application::warnings(migration, &steps);
         let allowed = crate::warning::allowed(migration);
         let states = if options.sql.in_place { intermediate_states(&steps) } else { Vec::new() };
@@ -142,17 +151,18 @@ pub(super) fn intermediate_states(steps: &[Step]) -> Vec<Warning> {
 /// As [`judge`], and adds the warnings of `plan` about what the file may lose to its steps.
 pub(super) fn judge_with_losses(
     conn: &Connection,
-    schema: &mut Option<Connection>,
+    (schema, turn): (&mut Option<Connection>, Turn),
     migration: &Migration,
     options: &RunOptions,
     surveys: Surveys,
 ) -> Result<(Ledger, Vec<Step>, Decision)> {
     if review::replaced_tables(migration).next().is_none() {
-        return judge_knowing(conn, schema, migration, options, surveys);
+        return judge_knowing(conn, (schema, turn), migration, options, surveys);
     }
     let equipment = Ledger::new(conn)?.equipment(options);
     let earlier = schema.as_ref().map(|schema| copy_schema(schema, &equipment)).transpose()?;
-    let (ledger, mut steps, decision) = judge_knowing(conn, schema, migration, options, surveys)?;
+    let (ledger, mut steps, decision) =
+        judge_knowing(conn, (schema, turn), migration, options, surveys)?;
     let mut before = earlier.map_or_else(|| copy_schema(conn, &equipment), Ok)?;
     listen(&mut before, Some(&options.cancel))?;
 
@@ -173,21 +183,21 @@ pub(super) fn judge(
     migration: &Migration,
     options: &RunOptions,
 ) -> Result<(Ledger, Vec<Step>, Decision)> {
-    judge_knowing(conn, schema, migration, options, Surveys::default())
+    judge_knowing(conn, (schema, Turn::Later), migration, options, Surveys::default())
 }
 
-fn judge_knowing(
+pub(super) fn judge_knowing(
     conn: &Connection,
-    schema: &mut Option<Connection>,
+    (schema, turn): (&mut Option<Connection>, Turn),
     migration: &Migration,
     options: &RunOptions,
     surveys: Surveys,
 ) -> Result<(Ledger, Vec<Step>, Decision)> {
     // The judgement uses up the schema of earlier files, so only that of the database can be judged again.
     let can_repeat = schema.is_none();
-    judge_once(conn, schema, migration, options, surveys).map_err(|refusal| {
+    judge_once(conn, (schema, turn), migration, options, surveys).map_err(|refusal| {
         let again = |other: &RunOptions| {
-            judge_once(conn, &mut None, migration, other, Surveys::default()).map(drop)
+            judge_once(conn, (&mut None, turn), migration, other, Surveys::default()).map(drop)
         };
         if can_repeat { offer::offer_in_place(refusal, options, again) } else { refusal }
     })
@@ -195,7 +205,7 @@ fn judge_knowing(
 
 fn judge_once(
     conn: &Connection,
-    schema: &mut Option<Connection>,
+    (schema, turn): (&mut Option<Connection>, Turn),
     migration: &Migration,
     options: &RunOptions,
     mut surveys: Surveys,
@@ -210,6 +220,7 @@ fn judge_once(
         ledger.n > 0 || !crate::runner::replicated::stays_open(conn, migration)?;
     ledger.settings.repeats |= options.sql.repeats(migration);
     let equipment = ledger.equipment(options);
+    let is_current = turn == Turn::Next && !own_fill::is_outdated(&ledger, migration);
     if own_fill::is_outdated(&ledger, migration) {
         // The run drops the reserved columns first.
         let copy = match schema.take() {
@@ -219,7 +230,9 @@ fn judge_once(
         crate::rollback::reserved::forget(schema.insert(copy), &ledger)?;
         ledger.forget_own_fill();
     }
-    let found = schema.as_ref().map(|schema| copy_schema(schema, &equipment)).transpose()?;
+    let earlier = schema.as_ref().filter(|_| !is_current);
+    let copy = earlier.map(|schema| copy_schema(schema, &equipment)).transpose()?;
+    let found = schema.is_some().then(|| copy.as_ref().unwrap_or(conn));
     let schema = match schema {
         Some(schema) => schema,
         None => schema.insert(copy_schema_exactly(conn, &equipment)?),
@@ -236,30 +249,18 @@ fn judge_once(
     if let Err(refusal) =
         check_sources(conn, schema, migration, (&mut steps, &[]), options, &mut surveys)
     {
-        let pending = Pending {
-            conn,
-            schema: found.as_ref(),
-            migration,
-            ledger: &ledger,
-            steps: &steps,
-            options,
-        };
+        let pending =
+            Pending { conn, schema: found, migration, ledger: &ledger, steps: &steps, options };
         let carried = list_carried(&pending).ok_or(refusal)?;
         check_sources(conn, schema, migration, (&mut steps, &carried), options, &mut surveys)?;
     }
-    crate::runner::replicated::check((conn, found.as_ref()), migration, &mut steps, options)?;
+    crate::runner::replicated::check((conn, found), migration, &mut steps, options)?;
     super::in_place::crsql::check_locks(conn, migration, &ledger, &mut steps, options)?;
     if options.follows_rows() || ledger.settings.follows {
         follow::check(migration)?;
     }
-    let pending = Pending {
-        conn,
-        schema: found.as_ref(),
-        migration,
-        ledger: &ledger,
-        steps: &steps,
-        options,
-    };
+    let pending =
+        Pending { conn, schema: found, migration, ledger: &ledger, steps: &steps, options };
     let decision = pending.decide(Occasion::Check)?;
     purge_edits::check_still_purges(&pending, &decision)?;
     if let Decision::InPlace { cascades, .. } = &decision {

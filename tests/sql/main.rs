@@ -59,6 +59,7 @@ mod blob_handles_work_or_are_warned_of;
 mod bytes_written_are_counted_and_limited;
 mod catching_up_keeps_ids_apart;
 mod copies_are_verified_again;
+mod costs_follow_the_job;
 mod dotfill_leaves_no_trace;
 mod doubtful_rows_are_listed;
 mod each_row_gets_its_own_call;

@@ -1,5 +1,7 @@
 //! What `plan` and `run` say about the rollback of a file that closes.
 
+use std::path::Path;
+
 use crate::api::engine::ScriptPlan;
 use crate::cli::Context;
 use crate::db::crdt::environment;
@@ -7,7 +9,14 @@ use crate::db::crdt::environment;
 /// What a rollback can do for the command's migration once that is closed. Only a `plan` also names
 /// the flag that would keep more, because after the run it is too late for that.
 pub(super) fn describe_rollback(context: &Context, plan: Option<&ScriptPlan>) -> Option<String> {
-    let file = context.migration().ok().filter(|file| !file.is_sealed())?;
+    // Opening the database for each file of a folder would parse its schema again and again.
+    let is_in_folder = context.part.in_folder.is_some() && context.part.group.is_none();
+    let file = if is_in_folder {
+        context.part.sources.load(Path::new(context.name())).ok()
+    } else {
+        context.migration().ok()
+    };
+    let file = file.filter(|file| !file.is_sealed())?;
     if context.repeats(&file) {
         return (!context.flags().forget)
             .then(|| "not possible; with --in-place, the last run can be rolled back".to_owned());

@@ -14,6 +14,7 @@ use crate::cli::part::Answer;
 use crate::cli::progress::Show;
 use crate::cli::survey::{Survey, awaits_history_table};
 use crate::cli::{Context, Failure, group, options, script};
+use crate::db::crdt::environment;
 use crate::migration::Migration;
 use crate::script::at_once::{self, Among};
 
@@ -217,8 +218,13 @@ impl<'w> Walk<'w> {
         show.finish();
 
         let reports = reports?;
+        // Otherwise each report would open the database again.
+        let lacks_agent =
+            reports.len() > 1 && context.read(environment).is_ok_and(|found| !found.corrosion);
         for (at, report) in (first..).zip(&reports) {
-            self.answers.extend(Step::new(sequence, survey, at, context).tell(report));
+            let mut step = Step::new(sequence, survey, at, context);
+            step.context.part.lacks_agent = lacks_agent;
+            self.answers.extend(step.tell(report));
             self.passed.insert(at);
         }
         self.is_stale |= !(joins_all && reports.is_empty());

@@ -133,7 +133,9 @@ fn read_claims_of_sql_files(conn: &Connection) -> Result<Vec<Claim>, DbError> {
         }));
     };
     add(Hold::Copies, rebuilds::list_open(conn)?);
-    if !db::has_table(conn, "_dotfill_scripts")? {
+    let is_unpacked = r#"NOT instr(state, '"is_packed":true')"#;
+    let unpacked = format!("SELECT 1 FROM _dotfill_scripts WHERE {is_unpacked}");
+    if !db::has_table(conn, "_dotfill_scripts")? || !conn.has(WHAT, &unpacked, [])? {
         return Ok(claims);
     }
     let is_kept = "state ->> '$.way_back.rollback.has_switched' IS NOT 1";
@@ -149,7 +151,7 @@ fn read_claims_of_sql_files(conn: &Connection) -> Result<Vec<Claim>, DbError> {
     ] {
         let sql = format!(
             "SELECT migration, {table} FROM _dotfill_scripts, json_each(state, '$.{list}') \
-             WHERE NOT instr(state, '\"is_packed\":true') AND {condition}"
+             WHERE {is_unpacked} AND {condition}"
         );
         add(hold, conn.all(WHAT, &sql, [], |row| row.try_into())?);
     }

@@ -166,8 +166,8 @@ impl Judgements {
         files: &[File<'_>],
     ) -> Result<Option<Findings>> {
         let (mut whole, mut verdicts) = (Vec::new(), Vec::new());
-        for file in files {
-            let Some((judged, verdict)) = Verdict::reach(conn, scratch, file)? else {
+        for placed in files.iter().enumerate() {
+            let Some((judged, verdict)) = Verdict::reach(conn, scratch, placed)? else {
                 return Ok(None);
             };
             whole.push(judged);
@@ -192,13 +192,13 @@ impl Verdict {
     fn reach(
         conn: &Connection,
         scratch: &mut Option<Connection>,
-        file @ (migration, options): &File<'_>,
+        placed @ (_, file @ (migration, options)): (usize, &File<'_>),
     ) -> Result<Option<(Judged, Option<Self>)>> {
         let before = match scratch {
             Some(schema) => Definition::all(schema)?,
             None => Definition::all(&copy_schema(conn, &Ledger::new(conn)?.equipment(options))?)?,
         };
-        let Some((judged, decision)) = judge_new(conn, scratch, file)? else { return Ok(None) };
+        let Some((judged, decision)) = judge_new(conn, scratch, placed)? else { return Ok(None) };
         let mut steps = judged.1.clone();
         let is_among =
             |concerns: &[Concern], name: &str| concerns.iter().any(|it| it.as_str() == name);

@@ -1,5 +1,6 @@
 //! The application's tables, indexes, views and triggers, as the text that the schema stores.
 
+use std::collections::HashSet;
 use std::sync::OnceLock;
 
 use rusqlite::Connection;
@@ -14,7 +15,7 @@ const CONSTRAINTS: &str =
     "constraint primary not null unique check default collate references generated as foreign";
 
 /// One row of `sqlite_schema`.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 pub struct Definition {
     /// `table`, `index`, `view` or `trigger`.
     pub kind: String,
@@ -32,6 +33,14 @@ impl Definition {
         })?;
         all.retain(|one| is_application_trigger(&one.name));
         Ok(all)
+    }
+
+    /// The positions in `after` of the definitions that `before` lacks.
+    pub fn find_changed(before: &[Self], after: &[Self]) -> Vec<usize> {
+        // Most files only append to the schema.
+        let same = before.iter().zip(after).take_while(|(old, new)| old == new).count();
+        let others: HashSet<&Self> = before[same..].iter().collect();
+        (same..after.len()).filter(|at| !others.contains(&after[*at])).collect()
     }
 
     pub fn is(&self, kind: &str, name: &str) -> bool {

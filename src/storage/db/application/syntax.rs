@@ -109,7 +109,8 @@ pub fn unreadable<'d>(
     (before, after): (&[Definition], &'d [Definition]),
     application: SqliteVersion,
 ) -> Result<Vec<(&'d Definition, Need)>, DbError> {
-    let changed: Vec<_> = after.iter().filter(|one| !before.contains(one)).collect();
+    let changed: Vec<_> =
+        Definition::find_changed(before, after).into_iter().map(|at| &after[at]).collect();
     if changed.is_empty() {
         return Ok(Vec::new());
     }
