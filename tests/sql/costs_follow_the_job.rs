@@ -148,11 +148,11 @@ fn a_purge_of_alternating_series_goes_through_its_table_once() {
     for sql in [&keep_first("at DESC", 10), &keep_first("at", 10), thin, newer] {
         let program = twins(&scans(8000), sql);
         let size = std::fs::metadata(program.path("a.db")).unwrap().len();
-        // The limit rules out a copy.
-        let line = "run m.sql --repeat --no-undo --batch-rows-max 400 --json";
+        // The limit rules out a copy, and the hold keeps a busy machine from making the batches smaller.
+        let line = "run m.sql --repeat --no-undo --batch-rows-max 400 --hold-ms 1000 --json";
         let result = program.ends(0, line).json();
         assert_eq!(result["way"], "in place", "{sql}");
-        assert!(result["bytes_written"].as_u64().unwrap() < 7 * size, "{sql}: {result}");
+        assert!(result["bytes_written"].as_u64().unwrap() < 5 * size, "{sql}: {result}");
         assert_plain_result(&program, sql);
     }
 }
