@@ -65,6 +65,8 @@ words! {
         AssumedForeignKeys = "assumed-foreign-keys",
         /// A write through a BLOB handle can prevent a switch, or fail.
         BlobHandle = "blob-handle",
+        /// One write of the application can have many rows computed again, so steady writes prevent the switch.
+        CostlyWrite = "costly-write",
     }
 }
 

@@ -142,7 +142,7 @@ pub(super) fn intermediate_states(steps: &[Step]) -> Vec<Warning> {
         let message = format!(
             "this {why} at another moment than the file's other statements take effect, so the application sees and writes a state in between"
         );
-        let remedy = "run the file as a cut-over, or while the application is stopped";
+        let remedy = "run the file without --in-place, or while the application is stopped";
         Some(Concern::IntermediateState.warning(step.statement.line, message, remedy))
     };
     single.filter_map(warning).collect()
@@ -197,7 +197,8 @@ pub(super) fn judge_knowing(
     let can_repeat = schema.is_none();
     judge_once(conn, (schema, turn), migration, options, surveys).map_err(|refusal| {
         let again = |other: &RunOptions| {
-            judge_once(conn, (&mut None, turn), migration, other, Surveys::default()).map(drop)
+            let judged = judge_once(conn, (&mut None, turn), migration, other, Surveys::default());
+            judged.is_ok_and(|(_, steps, _)| !super::way::adds_trigger_after_rows(&steps))
         };
         if can_repeat { offer::offer_in_place(refusal, options, again) } else { refusal }
     })

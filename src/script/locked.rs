@@ -11,6 +11,7 @@ mod failed_index;
 pub(crate) mod long;
 mod search_merge;
 pub mod statement;
+pub(crate) mod trial;
 
 use std::time::{Duration, Instant};
 
@@ -62,7 +63,7 @@ pub(crate) fn can_run(conn: &Connection, ledger: &Ledger, steps: &[Step]) -> Res
 }
 
 /// Runs `steps`, which are the ledger's next statements, in one transaction, and then those among them that run
-/// afterwards. Without a `limit`, warns if the lock has lasted longer than `--max-lock`.
+/// afterwards. With a lenient `limit`, warns if the lock has lasted longer than `--max-lock`.
 ///
 /// # Errors
 /// [`RunError::Statement`] if a statement fails; nothing of `steps` has happened then.
@@ -145,7 +146,7 @@ fn transact(
         Ok(Some(rows)) => runner.rows_written += rows,
     }
     runner.job.pace.note_lock(held);
-    if limit == Limit::None {
+    if limit.is_lenient() {
         warn_of_overrun(runner, &steps[0], held);
     }
     Ok(Some(Locked::Done))

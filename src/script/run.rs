@@ -466,6 +466,7 @@ fn run_once(job: &mut Job<'_>, mut checked: Checked, tally: &mut Tally) -> Resul
     // A command that was closing the file may have been killed.
     let Some(ledger) = start(job)? else { return end::close(job).map(drop) };
     let mut runner = Runner::new(job, ledger)?;
+    runner.cascade_lock = checked.decision.as_ref().map_or_default(Decision::cascade_lock);
     let done = runner.retry_on_schema_change(|runner| {
         runner.run_statements(checked.decision.take())?;
         follow::catch_up(runner, runner.job.options.follow && runner.ledger.settings.follows)?;

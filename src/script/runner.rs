@@ -12,6 +12,7 @@ pub(crate) mod wal_limit;
 pub(crate) mod wasteful;
 
 use std::cell::Cell;
+use std::time::Duration;
 
 use rusqlite::Connection;
 
@@ -50,6 +51,8 @@ pub(super) struct Runner<'r, 'a> {
     pub route: Route,
     /// Whether the file runs in place if its cut-over gives up.
     pub has_fallback: bool,
+    /// The estimated lock of the longest cascade that the run has warned of.
+    pub cascade_lock: Duration,
     place: Cell<Option<counters::Place>>,
 }
 
@@ -85,6 +88,7 @@ impl<'r, 'a> Runner<'r, 'a> {
             rows_in_copies: 0,
             route: Route::Local,
             has_fallback: false,
+            cascade_lock: Duration::ZERO,
             place: Cell::new(None),
         })
     }
@@ -146,6 +150,9 @@ impl<'r, 'a> Runner<'r, 'a> {
             }
             Ok(())
         })?;
+        if ledger.done.len() != self.ledger.done.len() {
+            self.job.pace.note_progress();
+        }
         self.ledger = ledger;
         self.marks = marks.unwrap_or_else(|| std::mem::take(&mut self.marks));
         Ok(done)

@@ -3,6 +3,7 @@
 //! A file must end as the plain SQL does in one transaction. So it cuts over, unless it only adds to the schema, fills
 //! its own columns ([`own_fill`]) or purges rows ([`purge`]). Nothing falls back to batches: only an option asks for them.
 
+mod advice;
 mod at_one_moment;
 mod decision;
 mod in_place;
@@ -13,6 +14,7 @@ mod rows;
 
 use rusqlite::Connection;
 
+pub(crate) use self::advice::adds_trigger_after_rows;
 pub(crate) use self::at_one_moment::{cut_over_or_lock, run_locked};
 pub(crate) use self::decision::Fallback;
 pub(crate) use self::decision::{Decision, Reason};
@@ -323,7 +325,7 @@ impl Pending<'_> {
         } else if !locked::can_run(self.conn, self.ledger, self.steps)? {
             (
                 format!("{text}, and your functions are never called under the lock"),
-                if step.rebuild.is_some() {
+                if step.rebuild.is_some() || adds_trigger_after_rows(self.steps) {
                     "split the file"
                 } else {
                     "split the file, or pass --in-place"

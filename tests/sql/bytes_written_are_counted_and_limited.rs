@@ -101,6 +101,26 @@ fn a_budget_stops_the_run_and_the_next_one_continues() {
 
 #[test]
 #[ignore = "slow"]
+#[ignore = "slow"]
+fn a_budget_that_no_sort_fits_is_refused_with_one_that_suffices() {
+    let schema = "CREATE TABLE t (id INTEGER PRIMARY KEY, body TEXT);
+        WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 24000)
+        INSERT INTO t SELECT x, printf('%08x%.990c', x * 2654435761 % 4294967296, 'a') FROM c";
+    let sorted = "CREATE TABLE u (body TEXT PRIMARY KEY, id) WITHOUT ROWID; INSERT INTO u SELECT body, id FROM t";
+    for sql in [sorted, "CREATE INDEX u ON t (body)"] {
+        let scene = SqlFile::new(schema, sql);
+        // The first run may do other work, such as earlier statements.
+        let mut runs = (0..3).map(|_| run(&scene, "--online-indexes --bytes-written-max 3MiB"));
+        let (code, json, ..) = runs.find(|(code, ..)| *code != 7).expect(sql);
+        assert_eq!(code, 6, "{json}");
+        let (_, flag) = json["reason"].as_str().unwrap().split_once("pass ").unwrap();
+        assert_eq!(run(&scene, flag).0, 0, "{flag}");
+        assert_eq!(scene.read("SELECT count(*) FROM sqlite_schema WHERE name = 'u'"), "1");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
 fn a_rate_covers_all_that_a_cut_over_writes() {
     let schema = "CREATE TABLE t (id INTEGER PRIMARY KEY, n, body);
         WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 1000)

@@ -1,5 +1,5 @@
 //! A file that cannot switch beside its application names its statement, the cause and remedies. Each of those, when
-//! followed, ends with 0.
+//! followed, ends with 0 and with the rows of the plain file.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::random_files_take_effect_at_one_moment::seeds;
 use crate::sql_file::connect;
 
 /// The second line of each file is to blame, for this cause.
-const FILES: [(&str, &str); 5] = [
+const FILES: [(&str, &str); 7] = [
     ("UPDATE t SET n = n - (SELECT avg(n) FROM t WHERE id % 2) + length(note)", "cannot catch up"),
     (
         "CREATE TABLE ranks AS SELECT id, rank() OVER (ORDER BY n, note) AS place FROM t;\nCREATE INDEX by_place ON ranks (place)",
@@ -27,7 +27,15 @@ const FILES: [(&str, &str); 5] = [
         "depends on many others",
     ),
     ("UPDATE t SET n = n + 1; UPDATE t SET note = changes() WHERE id = 1", "has no online way"),
+    (SPATIAL_FILL, "has no online way"),
+    (
+        "CREATE VIRTUAL TABLE r USING rtree(id, low, high); INSERT INTO r SELECT id, n, n FROM t; \
+         CREATE TRIGGER added AFTER INSERT ON t BEGIN INSERT INTO r VALUES (NEW.id, NEW.n, NEW.n); END",
+        "has no online way",
+    ),
 ];
+const SPATIAL_FILL: &str =
+    "CREATE VIRTUAL TABLE r USING rtree(id, low, high); INSERT INTO r SELECT id, n, n FROM t";
 
 #[derive(Clone, Copy, PartialEq)]
 enum Application {
@@ -37,19 +45,26 @@ enum Application {
 }
 
 fn new_program(sql: &str) -> Program {
+    with_rows(3000, sql)
+}
+
+fn with_rows(rows: u64, sql: &str) -> Program {
     let schema = format!(
         "CREATE TABLE t (id INTEGER PRIMARY KEY, n, note); {} INSERT INTO t SELECT x, x * 7 % 1000, 'a' FROM c",
-        series(3000)
+        series(rows)
     );
     twins(&schema, &format!("CREATE TABLE other (x);\n{sql}"))
 }
 
-/// Runs the file. A writer stores the values that a row has, so that the result does not depend on the moment.
+/// Runs the file. A writer stores the values that a row has, and also adds rows if the file has a trigger for those. So
+/// the result does not depend on the moment.
 fn run_beside(program: &Program, application: Application, flags: &str) -> Ended {
+    let adds_rows = std::fs::read_to_string(program.path("m.sql")).unwrap().contains("TRIGGER");
     let conn = (application != Application::IsStopped).then(|| connect(&program.path("a.db")));
     if let Some(conn) = &conn {
         conn.execute_batch("SELECT 1 FROM t WHERE 0").unwrap();
     }
+    let twin = connect(&program.path("plain.db"));
     let is_over = &AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(move || {
@@ -59,6 +74,11 @@ fn run_beside(program: &Program, application: Application, flags: &str) -> Ended
                     // The file may drop the table.
                     if conn.execute_batch(write).is_err() {
                         conn.execute_batch("ROLLBACK").unwrap();
+                    }
+                    if adds_rows {
+                        for conn in [conn, &twin] {
+                            conn.execute_batch("INSERT INTO t VALUES (NULL, 5, 'b')").unwrap();
+                        }
                     }
                 }
                 std::thread::sleep(Duration::from_millis(1));
@@ -90,7 +110,7 @@ fn follow(remedy: &str, flags: &str) -> (Application, String) {
 }
 
 #[test]
-fn every_remedy_of_a_file_that_needs_the_lock_ends_with_0() {
+fn every_remedy_of_a_file_that_needs_the_lock_gives_the_plain_rows() {
     let mut followed = 0;
     for (seed, (sql, cause)) in seeds(FILES.len() as u64).zip(FILES.iter().cycle()) {
         let flags = Dice(seed).pick(&["", "--atomic"]);
@@ -108,20 +128,47 @@ fn every_remedy_of_a_file_that_needs_the_lock_ends_with_0() {
         let json = ended.json();
         let (_, remedies) =
             json["reason"].as_str().unwrap().split_once("nothing has changed: ").unwrap();
+        let fills_new_table = *sql == SPATIAL_FILL || sql.starts_with("CREATE TABLE ranks");
+        assert_eq!(remedies.contains("--in-place"), fills_new_table, "{sql}\n{remedies}");
         for remedy in remedies.split(", ") {
             let (application, flags) = follow(remedy.trim_start_matches("or "), flags);
             let program = new_program(sql);
             let mut ended = run_beside(&program, application, &flags);
-            // The time is an estimate for a machine that is not overloaded.
+            // The machine may have become busier since the time was measured.
             if ended.code == 6 && remedy.starts_with("allow") {
                 ended = run_beside(&program, application, "--max-lock 1m");
             }
             assert_eq!(ended.code, 0, "{sql}\n{remedy}\n{}", ended.text);
-            if !flags.contains("--in-place") {
-                assert_plain_result(&program, remedy);
-            }
+            assert_plain_result(&program, remedy);
             followed += 1;
         }
     }
     assert!(followed > 0);
+}
+
+#[test]
+fn a_run_that_cannot_catch_up_is_announced_and_stops_before_its_copy() {
+    let whole = "UPDATE t SET note = (SELECT sum(n) FROM t)";
+    let by_one_row = "UPDATE t SET note = (SELECT n FROM t WHERE id = 143)";
+    for sql in [whole, by_one_row] {
+        let program = with_rows(12_000, sql);
+        let planned = program.ends(6, "plan m.sql --json --deny concurrent-write,costly-write");
+        planned.says(&["cannot catch up"]);
+        let pages = || program.ask("PRAGMA page_count").parse::<u64>().unwrap();
+        let before = pages();
+        let ended = run_beside(&program, Application::Writes, "--max-lock 0s");
+        assert!(ended.code == 6 && ended.text.contains("cannot catch up"), "{ended:?}");
+        // The table has 45 pages, and dotfill's own tables take some.
+        assert!(pages() < before + 40, "{before} pages, and now {}", pages());
+        assert_eq!(run_beside(&program, Application::Idles, "--max-lock 0s").code, 0, "{sql}");
+        assert_plain_result(&program, sql);
+    }
+}
+
+#[test]
+fn only_large_groups_are_announced() {
+    for (key, code) in [("note", 6), ("n", 0)] {
+        let sql = format!("CREATE TABLE sums AS SELECT {key}, sum(id) FROM t GROUP BY {key}");
+        with_rows(12_000, &sql).ends(code, "plan m.sql --deny costly-write");
+    }
 }

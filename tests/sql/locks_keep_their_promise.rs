@@ -2,14 +2,14 @@
 
 use std::io::Write;
 use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dotfill::internal::engine::{self, RunError};
 use dotfill::internal::monitor::{Monitor, Progress};
 use parking_lot::Mutex;
 
-use crate::program::Program;
-use crate::sql_file::{HUNDRED, SqlFile, connect};
+use crate::program::{Ended, Program};
+use crate::sql_file::{AfterCommit, HUNDRED, SqlFile, connect, contents};
 
 /// `t` has 40,000 rows, three indexes and a search index of FTS4.
 const LARGE: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY, n, note); CREATE VIEW v AS SELECT 1;
@@ -110,6 +110,129 @@ fn an_application_that_connects_during_the_lock_ends_it() {
         program.ask("SELECT sum(n), (SELECT count(*) FROM k) FROM t"),
         format!("5050|{requests}")
     );
+}
+
+/// Counts up to the value in table `k`.
+const COUNTING: &str = "(WITH RECURSIVE e(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM e \
+                        WHERE x < (SELECT bound FROM k)) SELECT count(*) FROM e)";
+
+/// Runs a file that is endless until the application has waited long for the lock, and then lowers the bound,
+/// and leaves only one row in its table.
+fn run_beside_impatient_application(schema: &str, sql: &str, flags: &str) -> (Program, Ended) {
+    let program = Program::new(&format!(
+        "PRAGMA journal_mode = WAL; {schema}; CREATE TABLE k AS SELECT 1e18 AS bound FROM generate_series(1, 50)"
+    ));
+    program.write("m.sql", sql);
+    let conn = connect(&program.path("a.db"));
+    conn.busy_timeout(Duration::ZERO).unwrap();
+    conn.execute_batch("SELECT * FROM k").unwrap();
+    let ended = std::thread::scope(|scope| {
+        let run = scope.spawn(|| program.call(&format!("run m.sql {flags}")));
+        let mut last_lock = Instant::now();
+        while !run.is_finished() {
+            if conn.execute_batch("BEGIN IMMEDIATE").is_ok() {
+                let has_waited = last_lock.elapsed() > Duration::from_millis(900);
+                conn.execute("UPDATE k SET bound = 3 WHERE ?1", [has_waited]).unwrap();
+                conn.execute("DELETE FROM k WHERE rowid > 1 AND ?1", [has_waited]).unwrap();
+                conn.execute_batch("COMMIT").unwrap();
+                last_lock = Instant::now();
+            }
+            std::thread::sleep(Duration::from_millis(2));
+        }
+        run.join().unwrap()
+    });
+    (program, ended)
+}
+
+#[test]
+fn without_the_flag_an_endless_lock_ends_and_the_advised_limit_suffices() {
+    let small = "CREATE TABLE s (n); INSERT INTO s VALUES (0)";
+    let spatial = "CREATE VIRTUAL TABLE s USING rtree(id, n, high); INSERT INTO s VALUES (1, 0, 9)";
+    let large = format!("{small}; CREATE TABLE t AS SELECT value FROM generate_series(1, 3000)");
+    let join = "UPDATE s SET n = (SELECT count(*) + 2 FROM k, k b, k c, k d, k e, k f)";
+    let counts = format!("UPDATE s SET n = {COUNTING}");
+    let in_switch = format!("UPDATE t SET value = value + 1; {join}");
+    let cases = [(small, join), (spatial, counts.as_str()), (large.as_str(), in_switch.as_str())];
+    std::thread::scope(|scope| {
+        for (schema, sql) in cases {
+            scope.spawn(move || {
+                let (program, ended) = run_beside_impatient_application(schema, sql, "--no-proof");
+                assert_eq!(ended.code, 6, "{sql}: {ended:?}");
+                assert_eq!(program.ask("SELECT n = 0 FROM s"), "1");
+                let (_, advice) = ended.text.split_once("with --max-lock").unwrap();
+                let time = advice.split(',').next().unwrap();
+                program.ends(0, &format!("run m.sql --max-lock {time}"));
+                assert_eq!(program.ask("SELECT n = 3 FROM s"), "1");
+            });
+        }
+    });
+}
+
+#[test]
+fn without_the_flag_an_endless_batch_is_rolled_back() {
+    let schema = format!(
+        "{HUNDRED} CREATE TABLE log (n);
+         CREATE TRIGGER gone AFTER DELETE ON t BEGIN INSERT INTO log VALUES ({COUNTING}); END"
+    );
+    let (program, ended) =
+        run_beside_impatient_application(&schema, "DELETE FROM t WHERE n = 7", "--in-place");
+    assert_eq!(ended.code, 0, "{ended:?}");
+    assert_eq!(program.ask("SELECT count(*), (SELECT sum(n) FROM log) FROM t"), "99|3");
+}
+
+#[test]
+fn a_locked_update_with_an_undo_log_keeps_its_plan_and_is_rolled_back() {
+    let schema = "CREATE TABLE e (id TEXT PRIMARY KEY, n); CREATE TABLE counted (n);
+        WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 2000)
+        INSERT INTO e SELECT 'e' || x, iif(x % 100, x, x + 0.0) FROM c";
+    let sql =
+        "WITH ranked AS MATERIALIZED (SELECT id, row_number() OVER (ORDER BY n) AS place FROM e)
+        UPDATE e SET n = (SELECT place FROM ranked WHERE ranked.id = e.id);
+        INSERT INTO counted VALUES (changes())";
+    let mut scene = SqlFile::new(schema, sql);
+    scene.options.sql.drop_anyway = true;
+    let (before, wanted) = (contents(&scene.db), scene.in_one_go().unwrap());
+    let report = scene.run().script.unwrap();
+    assert_eq!(report.way.unwrap(), "locked");
+    // Only the comparison that replaces the triggers leaves out the rows that keep their values.
+    assert!(report.undo_bytes < 2000, "{}", report.undo_bytes);
+    assert_eq!(contents(&scene.db), wanted);
+    scene.rollback();
+    assert_eq!(contents(&scene.db), before);
+}
+
+#[test]
+fn children_that_each_cost_a_scan_do_not_share_a_transaction() {
+    let schema = "CREATE TABLE accounts (id INTEGER PRIMARY KEY); INSERT INTO accounts VALUES (0), (1);
+        CREATE TABLE uploads (id INTEGER PRIMARY KEY, account INT REFERENCES accounts);
+        CREATE INDEX by_account ON uploads (account);
+        CREATE TABLE posts (cover INT REFERENCES uploads ON DELETE SET NULL, body);
+        WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 400)
+        INSERT INTO uploads SELECT x, x % 2 FROM c;
+        INSERT INTO posts SELECT u.id, zeroblob(900) FROM uploads AS u, uploads AS v WHERE v.id < 6";
+    let sql = "DELETE FROM uploads WHERE account = 1; DELETE FROM accounts WHERE id = 1";
+    let scene = SqlFile::new(schema, sql);
+    let (wanted, conn) = (scene.in_one_go().unwrap(), connect(&scene.db));
+    let (mut left, mut most) = (400, 0);
+    let (conn, left, most_seen) = (Mutex::new(conn), &mut left, &mut most);
+    let counter = AfterCommit(Mutex::new(|| {
+        let now: u64 =
+            conn.lock().query_row("SELECT count(*) FROM uploads", [], |row| row.get(0)).unwrap();
+        (*left, *most_seen) = (now, (*most_seen).max(*left - now));
+    }));
+    engine::run(&scene.db, &scene.migration(), &scene.options, &counter).unwrap();
+    assert!((1..=7).contains(&most), "{most} uploads in one transaction");
+    assert_eq!(contents(&scene.db), wanted);
+}
+
+#[test]
+fn a_dump_with_statistics_needs_no_lock() {
+    let program = Program::new(HUNDRED);
+    let dump = "CREATE TABLE u (s); INSERT INTO u VALUES (1); ANALYZE sqlite_schema;
+        INSERT INTO sqlite_stat1 VALUES ('u', 'i', '1 1'); CREATE INDEX i ON u (s)";
+    program.write("m.sql", dump);
+    assert_eq!(program.ends(0, "run m.sql --max-lock 0s --json").json()["way"], "cut-over");
+    assert_eq!(program.ask("SELECT * FROM sqlite_stat1"), "u|i|1 1");
 }
 
 #[test]

@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use dotfill::internal::engine;
+use dotfill::internal::engine::{self, RunError, RunReport};
 use rusqlite::Connection;
 
 use crate::older::Older;
@@ -239,6 +239,7 @@ fn checked_way(
     let ran = engine::run(&scene.db, &scene.migration(), &scene.options, &writes);
     drop(writes);
     let before = visible(&plain);
+    let is_announced = is_overtaken(&ran) && assert_plan_warns(&scene, &plain, &about);
     let in_one_go = connect(&plain).execute_batch(sql);
     let way = match ran {
         Ok(report) => {
@@ -246,7 +247,8 @@ fn checked_way(
             let why = report.script.as_ref().and_then(|script| script.proof.why_whole.as_deref());
             assert_ne!(why, Some("the parts differed from the copies"), "{about}");
             // A large result that is computed whole cannot catch up. Emulated code may be too slow for the last round.
-            let may_lock = sql.contains("random")
+            let may_lock = is_announced
+                || sql.contains("random")
                 || crate::sql_file::has_low_thresholds()
                 || crate::sql_file::is_emulated();
             let script = report.script.unwrap_or_default();
@@ -286,6 +288,24 @@ fn checked_way(
     Some(way)
 }
 
+/// Whether a run has needed the lock because its copies could not catch up. Emulated code may be too slow for any last round.
+fn is_overtaken(ran: &Result<RunReport, RunError>) -> bool {
+    let reason = ran.as_ref().ok().and_then(|report| report.script.as_ref()?.way_reason.as_ref());
+    reason.is_some_and(|reason| reason.contains("cannot catch up"))
+        && !crate::sql_file::is_emulated()
+}
+
+/// Expects `plan` to warn that the file of `scene` cannot catch up on `db`. Returns whether any table is too large for the
+/// last round, which excuses the lock.
+fn assert_plan_warns(scene: &SqlFile, db: &Path, about: &str) -> bool {
+    let plan = engine::plan_script(db, &scene.migration(), &scene.options, false).expect(about);
+    let warns = plan.warnings.iter().any(|warning| warning.message.contains("cannot catch up"));
+    assert!(warns, "plan has not said that the file cannot catch up: {about}");
+    connect(db)
+        .prepare("SELECT 1 FROM a LIMIT 1 OFFSET 2000")
+        .is_ok_and(|mut rows| rows.exists([]) == Ok(true))
+}
+
 /// The first `count` seeds, unless the environment asks for others.
 pub fn seeds(count: u64) -> std::ops::Range<u64> {
     let first = std::env::var("DOTFILL_TEST_SEED").map_or(0, |n| n.parse().expect("a number"));
@@ -300,4 +320,18 @@ fn beside_a_random_application() {
     // A few chosen seeds need not have that share.
     let is_sample = seeds(40).count() >= 40;
     assert!(!is_sample || cut_overs * 4 >= seeds(40).count() * 3, "{ways:?}");
+}
+
+/// The tables are too large for the last round to compute whole.
+#[test]
+fn plan_warns_of_each_file_that_cannot_catch_up() {
+    for seed in seeds(4) {
+        let mut dice = Dice(seed);
+        let schema = schema(&mut dice);
+        let sql = file(&mut dice, &schema);
+        // With more groups, the quadratic statements stay quick.
+        let large =
+            schema.replace("x < 110", "x < 2200").replace("% 41", "% 941").replace("% 47", "% 947");
+        checked_way(seed, (&large, &sql), dice, (random_write, 400), (2000, contents));
+    }
 }

@@ -79,6 +79,7 @@ fn denied(context: &Context, plan: &ScriptPlan) -> Option<String> {
         Concern::AssumedForeignKeys,
         Concern::LetterCase,
         Concern::BlobHandle,
+        Concern::CostlyWrite,
     ]
     .map(Concern::as_str);
     let is_denied =

@@ -235,6 +235,12 @@ impl<'a> Job<'a> {
     /// Ends a run, and adds to the engine's report what the job has measured. The second half of `result` is the
     /// reason for which the run stopped early.
     pub fn end_run(&mut self, result: Result<(RunReport, Option<Stop>)>) -> Result<FullReport> {
+        let result = result.and_then(|ended| match ended {
+            (_, Some(Stop::Budget(_))) if self.pace.has_wasted_budget() => {
+                Err(self.refuse_budget()?)
+            }
+            ended => Ok(ended),
+        });
         let (mut report, stop) = self.end(result)?;
         if let Some(script) = &mut report.script {
             script.index_method = self.index_method.map(btree::Method::name);
@@ -256,6 +262,18 @@ impl<'a> Job<'a> {
             ..report
         };
         Ok(FullReport { report: report.timed(self.started), stop, usage: Some(self.usage()) })
+    }
+
+    /// The error of a run whose budget ends before its first checkpoint.
+    fn refuse_budget(&self) -> Result<RunError> {
+        // The temporary files hold the rows that are read, their results, and each pass of a sort.
+        let bytes = (6 * db::used_bytes(self.conn())?).max(4 * self.pace.bytes_written());
+        let problem = format!(
+            "a sort or an evaluation that cannot be continued writes more to temporary files than --bytes-written-max \
+             allows, so the same command would never finish; the work so far is kept: pass --bytes-written-max {}MiB",
+            bytes.div_ceil(1 << 20)
+        );
+        Ok(RunError::Blocked { at: format!("migration {}", self.id()), problem })
     }
 
     /// The migration's id.

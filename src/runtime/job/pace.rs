@@ -100,6 +100,8 @@ pub struct Pace<'a> {
     reporter: Reporter,
     /// See [`Self::note_lock`].
     pub(super) longest_lock: Option<Duration>,
+    /// See [`Self::note_progress`].
+    has_progressed: bool,
 }
 
 impl<'a> Pace<'a> {
@@ -151,6 +153,7 @@ impl<'a> Pace<'a> {
             stop: None,
             reporter: Reporter::new(migration),
             longest_lock: None,
+            has_progressed: false,
         })
     }
 
@@ -184,6 +187,18 @@ impl<'a> Pace<'a> {
     pub fn bytes_written(&self) -> u64 {
         // The meter counts nothing under a foreign VFS.
         self.meter.bytes().max(self.work.bytes)
+    }
+
+    /// Records that the next run will not begin where this one has. A batch with rows does so by itself.
+    pub fn note_progress(&mut self) {
+        self.has_progressed = true;
+    }
+
+    /// Whether the job has spent its budget on temporary files, which end with it, before any progress. Every later run
+    /// would then stop at the same place.
+    pub(super) fn has_wasted_budget(&self) -> bool {
+        let is_temporary = |budget: u64| self.meter.temporary_bytes() >= budget / 4;
+        !self.has_progressed && self.budget_bytes.is_some_and(is_temporary)
     }
 
     /// What counts for the rates so far.

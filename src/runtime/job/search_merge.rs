@@ -6,8 +6,8 @@
 //! segments, FTS5 would never run out of work.
 //!
 //! FTS5 ends a step only between terms, and counts only the entries that stay. So a very common
-//! term, or a long range of terms whose rows are all deleted, makes one step longer. In a file, an
-//! explicit `--max-lock` stops at such a step.
+//! term, or a long range of terms whose rows are all deleted, makes one step longer. A file stops
+//! at a step that exceeds its limit.
 
 use std::time::Instant;
 

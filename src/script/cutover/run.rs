@@ -7,7 +7,7 @@ use super::analyse::plan::Obstacle;
 use super::analyse::survey::Survey;
 use super::begin::{self, Begun};
 use super::catch_up::checking::Checker;
-use super::catch_up::{CatchUp, duplicates, repeat};
+use super::catch_up::{CatchUp, duplicates, foresight, repeat};
 use super::setback::Setback;
 use super::shortcut::Shortcuts;
 use super::slice::failure::advise_on_random_values;
@@ -225,6 +225,9 @@ fn run_stages<'c>(
     state::announce(runner, ProgressOf::Stage)?;
     runner.job.pace.store_progress_by(Some(tables.activity.progress_sql()));
 
+    if let Some(obstacle) = foresight::find_overtaken(runner, slices, tables)? {
+        return Ok(Outcome::Overtaken(obstacle, Duration::ZERO));
+    }
     assigned_ids::keep(runner.job, slices)?;
     let mut writer = CopyWriter::new(tables, begun.counters);
     let (mut memory, began, paused) = (Memory::default(), Instant::now(), runner.job.pace.paused());

@@ -26,7 +26,7 @@ use crate::job::options::RunOptions;
 use crate::job::track;
 use crate::locked::deadline::Timer;
 use crate::locked::statement::{check_drop, failure, record};
-use crate::locked::{self, Limit, long};
+use crate::locked::{self, long};
 use crate::migration::Migration;
 use crate::migration::script::crsql::{Control, ControlCall};
 use crate::migration::script::{Action, Ddl};
@@ -195,7 +195,8 @@ fn run_locked(
     db::fire_triggers(runner.job.conn(), true)?;
 
     // A busy machine is no reason to refuse a short statement.
-    let limit = if needed <= allowed { Limit::None } else { long::limit_of_file(runner) };
+    let limit =
+        if needed <= allowed { long::limit_of_short(runner) } else { long::limit_of_file(runner) };
     let (timer, mut running) = (Timer::new(limit, &runner.job.db), &steps[0]);
     let done = runner.transact_drained(None, |conn, ledger| {
         let written = timer.run(conn, &options.cancel, || {
@@ -216,7 +217,7 @@ fn run_locked(
         return Err(too_long(
             migration,
             &steps[0],
-            needed,
+            needed.max(limit.time().saturating_mul(2)),
             why,
             Effect::Other("earlier statements are kept"),
         ));

@@ -3,7 +3,7 @@
 //! Those writes share a transaction: if the children went first, and the application then changed
 //! their parent so that it stays, they would be lost. Only a cut-over can divide them, which
 //! `script/way/purge.rs` chooses. In place, dotfill warns of such a row, and
-//! refuses it if the user has given a `--max-lock` that it exceeds.
+//! refuses it if it exceeds the user's `--max-lock`, or else twice the time that was announced.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::analyse::rehearse::{Step, place};
 use crate::db;
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
-use crate::locked::{self, Limit};
+use crate::locked::{self, Limit, long, trial};
 use crate::migration::Migration;
 use crate::runner::Runner;
 use crate::warning::Concern;
@@ -43,19 +43,34 @@ pub(crate) fn check(
 
         // An `UPDATE` may leave the key as it is, so it is tried.
         if options.sql.binds_every_lock() && lock >= limit * 2 && cascade.verb == Verb::Delete {
-            return Err(refusal(migration, step, &problem, lock));
+            return Err(refusal(migration, step, &problem, &locked::sufficient(lock)));
         }
         step.warnings.push(Concern::BlocksWriters.warning(step.statement.line, problem, REMEDY));
     }
     Ok(())
 }
 
-fn refusal(migration: &Migration, step: &Step, problem: &str, needed: Duration) -> RunError {
-    let allow = format!("allow the pause with --max-lock {}", locked::sufficient(needed));
+fn refusal(migration: &Migration, step: &Step, problem: &str, max_lock: &str) -> RunError {
+    let allow = format!("allow the pause with --max-lock {max_lock}");
     RunError::Blocked {
         at: place(migration, &step.statement),
         problem: format!("{problem}; {allow}, {REMEDY}"),
     }
+}
+
+/// The time after which a batch is rolled back if its cost is not bounded by its rows.
+pub(super) fn limit_of_batch(runner: &Runner<'_, '_>) -> Limit {
+    let options = &runner.job.options.sql;
+    if options.binds_every_lock() {
+        Limit::Total(options.statement_lock())
+    } else {
+        long::limit_of_announced(runner, runner.cascade_lock)
+    }
+}
+
+/// The most time that a batch with this `limit` plans to take.
+pub(super) fn share_of(limit: Limit) -> Duration {
+    limit.time() / 4
 }
 
 /// Watches the transactions of a running statement.
@@ -67,16 +82,12 @@ pub(super) struct Watch {
 
 impl Watch {
     /// The time after which a transaction of `step` is rolled back.
-    pub fn limit(step: &Step, options: &RunOptions) -> Limit {
+    pub fn limit(runner: &Runner<'_, '_>, step: &Step) -> Limit {
         let fans_out = step.batched().is_some_and(|batched| {
             let effects = &batched.effects;
             effects.direct.len() > 1 || !effects.triggers.is_empty() || batched.defers_foreign_keys
         });
-        if fans_out && options.sql.binds_every_lock() {
-            Limit::Total(options.sql.statement_lock())
-        } else {
-            Limit::None
-        }
+        if fans_out { limit_of_batch(runner) } else { Limit::None }
     }
 
     /// After a transaction that has reached that time. The caller tries again with a single row.
@@ -85,14 +96,13 @@ impl Watch {
         if self.overruns <= OVERRUNS_MAX {
             return runner.job.idle(db::busy_handler::SLEEP_MAX);
         }
-        let problem = "the cascades and triggers of one row block writers for longer than \
-                       --max-lock allows; the rows before it are done";
-        Err(refusal(
-            runner.job.migration,
-            step,
-            problem,
-            runner.job.options.sql.statement_lock() * 4,
-        ))
+        let problem = format!(
+            "the cascades and triggers of one row block writers {}; the rows before it are done",
+            long::describe_excess(runner.job.options)
+        );
+        let exceeded = limit_of_batch(runner).time().saturating_mul(4);
+        let max_lock = trial::sufficient(runner, std::slice::from_ref(step), exceeded);
+        Err(refusal(runner.job.migration, step, &problem, &max_lock))
     }
 
     /// After a transaction that has written `dependent` rows besides the statement's own.

@@ -42,7 +42,10 @@ pub(crate) fn neighbours(steps: &[Step]) -> usize {
 /// Runs the first of `steps` with its neighbours; returns how many these are.
 pub(crate) fn run_neighbours(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<usize> {
     if !matches!(runner.route, Route::Local) {
-        return run_replicated(runner, &steps[0]).map(|()| 1);
+        let state = Effect::Other("earlier statements are kept");
+        let attempt =
+            &mut |runner: &mut Runner<'_, '_>, limit| run_replicated(runner, &steps[0], limit);
+        return long::run_short(runner, &steps[..1], state, attempt).map(|()| 1);
     }
     if super::index::build_online(runner, steps)? {
         return Ok(1);
@@ -109,29 +112,35 @@ fn transact(
         return Ok(Locked::TooLong);
     }
     done.map_err(|error| failure(migration, running, error))?;
-    if limit == Limit::None {
+    if limit.is_lenient() {
         locked::warn_of_overrun(runner, &group[0], began.elapsed());
     }
     Ok(Locked::Done)
 }
 
 /// Runs one statement that writes a replicated table.
-fn run_replicated(runner: &mut Runner<'_, '_>, step: &Step) -> Result<()> {
+fn run_replicated(runner: &mut Runner<'_, '_>, step: &Step, limit: Limit) -> Result<Locked> {
     db::fire_triggers(runner.job.conn(), true)?;
+    let (timer, cancel) = (Timer::new(limit, &runner.job.db), &runner.job.options.cancel);
     loop {
         runner.job.turn()?;
         let mut ledger = runner.ledger.clone();
         let done = runner.route.transact(runner.job, &runner.ledger, |conn| {
-            run_one(conn, &mut ledger, step)?;
+            timer.run(conn, cancel, || Ok(run_one(conn, &mut ledger, step)?))?;
             ledger.done.push(step.statement.digest.clone());
             ledger.verified = ledger.last_record(conn)?;
             Ok(ledger.save(conn)?)
         });
+        if done.is_err() && timer.has_run_out() {
+            capture::take_events();
+            settings::restore(runner.job.conn(), &step.statement)?;
+            return Ok(Locked::TooLong);
+        }
         if let Some(done) = done.map_err(|error| failure(runner.job.migration, step, error))? {
             runner.job.pace.after_commit(done, None);
             runner.marks = RowStates::all(runner.job.conn(), &ledger)?;
             runner.ledger = ledger;
-            return Ok(());
+            return Ok(Locked::Done);
         }
     }
 }

@@ -141,6 +141,11 @@ impl ChildScan {
         Ok((time.as_secs_f64() * ratio(parents, 1) >= TOTAL_MIN.as_secs_f64()).then_some(time))
     }
 
+    /// The time of one scan, from the size of the table.
+    pub fn estimate(&self, conn: &Connection) -> Result<Duration, DbError> {
+        estimate::scan(conn, &self.key.child)
+    }
+
     fn describe(&self) -> String {
         format!(
             "for each row of {} that this deletes or gives another key, SQLite reads all of table {}",
@@ -166,7 +171,7 @@ pub(crate) fn warn(
     }
     for scan in ChildScan::all(conn, steps)? {
         let scans = scan.count_parents(conn, (steps, 1), options)?.by_one_row.max(1);
-        if estimate::scan(conn, &scan.key.child)?.mul_f64(ratio(scans, 1)) <= limit {
+        if scan.estimate(conn)?.mul_f64(ratio(scans, 1)) <= limit {
             continue;
         }
         let message = format!(

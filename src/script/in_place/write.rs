@@ -279,6 +279,7 @@ impl<'w> Writer<'w> {
     /// Limits the next transaction if it may write more than its proposals show. Returns the timer for cascades and
     /// triggers, if they have a time limit.
     fn set_limits(&self, runner: &mut Runner<'_, '_>) -> Option<Timer> {
+        let limit = fan_out::Watch::limit(runner, self.step);
         let job = &mut *runner.job;
         if self.capture.is_none() && matches!(self.feed, Some(Feed::Update(_))) {
             // Even a small value rewrites its whole row. If a transaction exceeds this budget, its rows are stored one
@@ -286,7 +287,6 @@ impl<'w> Writer<'w> {
             let pages = job.pace.next_batch_bytes() / job.pace.wal.bytes(1);
             job.session.within(TransactionBudget { pages, time: UNLIMITED, rows: u64::MAX });
         }
-        let limit = fan_out::Watch::limit(self.step, job.options);
         (limit != Limit::None && self.capture.is_some()).then(|| Timer::new(limit, &job.db))
     }
 
@@ -362,7 +362,7 @@ impl<'w> Writer<'w> {
         let (timer, options) = (self.set_limits(runner), runner.job.options);
         let changes_before = runner.job.conn().total_changes();
         let mut budget = runner.job.pace.budget();
-        let share = timer.as_ref().map_or(Duration::MAX, |_| options.sql.statement_lock() / 4);
+        let share = timer.as_ref().map_or(Duration::MAX, |timer| fan_out::share_of(timer.limit()));
         budget.time = budget.time.min(share);
         let mut batch = Batch {
             step: self.step,

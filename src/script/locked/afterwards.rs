@@ -7,7 +7,7 @@ use rusqlite::Connection;
 
 use super::deadline::{self, Timer};
 use super::statement::failure;
-use super::{Limit, Locked, long};
+use super::{Locked, long};
 use crate::analyse::rehearse::{Step, place, run_to_end};
 use crate::analyse::settings;
 use crate::db::free_space::{NEGLIGIBLE_BYTES, in_mib};
@@ -181,7 +181,7 @@ fn run_locked(runner: &mut Runner<'_, '_>, step: &Step) -> Result<()> {
         }
         let done = done?;
         runner.job.pace.note_lock(done.hold);
-        if limit == Limit::None {
+        if limit.is_lenient() {
             locked::warn_of_overrun(runner, step, done.hold);
         }
         runner.job.pace.after_commit(done, None);
@@ -271,10 +271,7 @@ fn vacuum_needs(class: Class, migration: &Migration, step: &Step, time: Duration
 /// Also returns whether the time has run out.
 fn try_vacuum(runner: &Runner<'_, '_>, sql: &str) -> (Result<(), DbError>, bool) {
     let (conn, options) = (runner.job.conn(), runner.job.options);
-    let limit = match long::limit_of_file(runner) {
-        Limit::None => Limit::BesideOthers(options.sql.effective_max_lock()),
-        limit => limit,
-    };
+    let limit = long::limit_of_file(runner);
     let (timer, mut done) = (Timer::new(limit, &runner.job.db), Ok(()));
     // VACUUM commits by itself, so one that ends late has still succeeded.
     let _ = timer.run(conn, &options.cancel, || {

@@ -27,6 +27,27 @@ pub(crate) enum Limit {
     /// Only the time counts during which another process has the database open. An application that connects for each
     /// request cannot be seen between two of them, but it can while it waits for the lock.
     BesideOthers(Duration),
+    /// The limit of a transaction that may exceed `--max-lock`, after which the run warns. Unless it `counts_always`,
+    /// the time counts as for [`Self::BesideOthers`].
+    Tolerated {
+        time: Duration,
+        counts_always: bool,
+    },
+}
+
+impl Limit {
+    /// Whether a transaction within this limit may still have exceeded `--max-lock`.
+    pub fn is_lenient(self) -> bool {
+        matches!(self, Self::None | Self::Tolerated { .. })
+    }
+
+    /// Its time; the longest duration if it has none.
+    pub fn time(self) -> Duration {
+        match self {
+            Self::None => Duration::MAX,
+            Self::Total(time) | Self::BesideOthers(time) | Self::Tolerated { time, .. } => time,
+        }
+    }
 }
 
 /// Measures a transaction against its [`Limit`].
@@ -71,7 +92,9 @@ impl Timer {
 
     /// Fails as [`Self::run`] does, between two statements.
     pub fn check(&self, cancel: &AtomicBool) -> Result<()> {
-        let counts = matches!(self.limit, Limit::Total(_)) || self.locks.neighbour().is_some();
+        let counts_always =
+            matches!(self.limit, Limit::Total(_) | Limit::Tolerated { counts_always: true, .. });
+        let counts = counts_always || self.locks.neighbour().is_some();
         let mut counted = self.counted.lock();
         let passed = std::mem::replace(&mut counted.0, Instant::now()).elapsed();
         counted.1 += if counts { passed } else { Duration::ZERO };
@@ -82,11 +105,12 @@ impl Timer {
         Ok(())
     }
 
+    pub fn limit(&self) -> Limit {
+        self.limit
+    }
+
     pub fn has_run_out(&self) -> bool {
-        match self.limit {
-            Limit::None => false,
-            Limit::Total(limit) | Limit::BesideOthers(limit) => self.counted.lock().1 >= limit,
-        }
+        self.counted.lock().1 >= self.limit.time()
     }
 }
 

@@ -1,18 +1,20 @@
-//! Statements that have no online way and that released versions have run under the lock, however long that took:
-//! `REINDEX`, `ANALYZE`, commands to a full-text index, and what `--in-place` runs as written.
+//! Limits the statements that have no online way, and that may lock for longer than the default of `--max-lock`:
+//! `REINDEX`, `ANALYZE`, commands to a full-text index, `UPDATE` and `DELETE` of a view and some of a virtual table, an
+//! index that cannot be built online, a locked file with no statement that could run in batches, and what `--in-place`
+//! runs as written.
 //!
-//! They still run, after a warning. If the user has given `--max-lock`, they keep to it or are refused.
+//! Without `--max-lock`, the run announces a time, and rolls the transaction back if it blocks an application for longer.
+//! With that flag, such statements are refused before the first write if the estimate is twice the limit, and otherwise
+//! tried. For them, `0s` means 100 ms.
 //!
-//! The same holds for the `'integrity-check'` of a search index, `UPDATE` and `DELETE` of a view
-//! and some of a virtual table, an index that cannot be built online, and a locked file with no
-//! statement that could run in batches. With `--max-lock`, they are refused before the first write
-//! if the estimate is twice the limit, and otherwise tried. For them, `0s` means 100 ms.
+//! Two kinds of transaction run to their end, because `SQLite` cannot interrupt their work, so that a rollback would
+//! only add to the lock: an announced `DROP TABLE`, and changes of the schema that read no row.
 
 use std::time::Duration;
 
 use rusqlite::Connection;
 
-use super::{Limit, Locked, deadline, estimate, sufficient};
+use super::{Limit, Locked, deadline, estimate, sufficient, trial};
 use crate::analyse::Verb;
 use crate::analyse::rehearse::{Step, place};
 use crate::db::quote::{ident, list};
@@ -27,11 +29,17 @@ use crate::runner::Runner;
 use crate::text::clauses::Body;
 use crate::warning::Concern;
 
+/// The least time that is announced, and the limit of a transaction that is expected to be short. A busy machine is no
+/// reason to refuse one.
+const TOLERATED_MIN: Duration = Duration::from_secs(1);
+/// The same for a short transaction if the user has given `--max-lock`.
+const GIVEN_MIN: Duration = Duration::from_millis(250);
+
 /// A statement that is expected to exceed the limit.
 pub(crate) struct LongLock {
     /// Its number among the steps.
     pub at: usize,
-    needed: Duration,
+    pub needed: Duration,
 }
 
 impl LongLock {
@@ -53,13 +61,14 @@ impl LongLock {
     }
 
     pub fn warning(&self, steps: &[Step]) -> Warning {
-        warning(&steps[self.at], Some(self.needed))
+        warning(&steps[self.at], self.needed)
     }
 
     /// Refuses the file before its first write if the statement has no chance to keep to a limit that the user has given.
     pub fn check(&self, migration: &Migration, steps: &[Step], options: &RunOptions) -> Result<()> {
         if options.sql.binds_every_lock() && self.needed >= options.sql.statement_lock() * 2 {
-            return Err(refusal(migration, &steps[self.at], self.needed, Effect::Unchanged));
+            let (step, max_lock) = (&steps[self.at], sufficient(self.needed));
+            return Err(refusal((migration, options), step, &max_lock, Effect::Unchanged));
         }
         Ok(())
     }
@@ -139,7 +148,8 @@ pub(crate) fn check_searches(
         // A query that fails needs an earlier statement.
         let search = || db::each_row(conn, ("try a statement", &sql), [], &mut |_| Ok(true));
         if deadline::within(conn, Some(limit), &options.cancel, search).1 {
-            return Err(refusal(migration, step, limit * 2, Effect::Unchanged));
+            let max_lock = sufficient(limit * 2);
+            return Err(refusal((migration, options), step, &max_lock, Effect::Unchanged));
         }
     }
     Ok(())
@@ -182,7 +192,7 @@ pub(crate) fn run<'r, 'a>(
     let suspects: Vec<usize> =
         (0..steps.len()).filter(|at| may_visit_many_rows(&steps[*at])).collect();
     if suspects.is_empty() {
-        return attempt(runner, Limit::None).map(drop);
+        return run_short(runner, steps, state, attempt);
     }
     let times = estimate::each(conn, steps)?;
     // The estimates ignore conditions, so they are upper bounds. A busy machine is no reason to refuse a short statement.
@@ -195,35 +205,86 @@ pub(crate) fn run<'r, 'a>(
             || inserts && step.sql.has_subquery() && options.sql.binds_every_lock()
     };
     let slowest = slowest.or_else(|| steps.iter().position(is_unbounded));
-    let Some(at) = slowest else { return attempt(runner, Limit::None).map(drop) };
-    let expected = Some(times[at]).filter(|time| *time > limit && visits_all_rows(&steps[at]));
-    run_slow(runner, (&steps[at], expected), state, attempt)
+    let Some(at) = slowest else { return run_short(runner, steps, state, attempt) };
+    let is_likely = times[at] > limit && visits_all_rows(&steps[at]);
+    run_slow(runner, Slow { steps, step: &steps[at], estimate: at_most, is_likely }, state, attempt)
 }
 
-/// As [`run`], once `step` is known to be the slow one. `expected` is its time if that is likely to exceed the limit.
-pub(crate) fn run_slow<'r, 'a>(
+/// As [`run`], for `steps` whose tables are small. Their expressions and triggers can still take any time.
+pub(crate) fn run_short<'r, 'a>(
     runner: &mut Runner<'r, 'a>,
-    (step, expected): (&Step, Option<Duration>),
+    steps: &[Step],
     state: Effect,
     attempt: Attempt<'_, 'r, 'a>,
 ) -> Result<()> {
-    let (migration, sql) = (runner.job.migration, &runner.job.options.sql);
-    let limit = sql.statement_lock();
-    if expected.is_none_or(|time| sql.binds_every_lock() && time < limit * 2) {
-        if attempt(runner, Limit::Total(limit))? == Locked::Done {
+    let Some(step) = steps.iter().rfind(|step| computes_rows(step)) else {
+        return attempt(runner, Limit::None).map(drop);
+    };
+    // Until its first turn, a job assumes that others write.
+    runner.job.turn()?;
+    let mut limit = limit_of_short(runner);
+    let builds_index = steps.iter().any(|step| step.indexed_table().is_some());
+    if builds_index && !runner.job.options.sql.binds_every_lock() {
+        limit = limit_of_announced(runner, estimate(runner.job.conn(), steps)?);
+    }
+    match attempt(runner, limit)? {
+        Locked::Done => Ok(()),
+        Locked::TooLong => Err(refuse_overrun(runner, (steps, step), limit, state)),
+    }
+}
+
+/// Whether `step` evaluates expressions for rows, or may go through a table.
+fn computes_rows(step: &Step) -> bool {
+    let step = step.as_run();
+    step.ddl().is_none() && !matches!(step.statement.action, Action::Header(_))
+        || step.indexed_table().is_some()
+        || visits_all_rows(step) && step.dropped_table().is_none()
+}
+
+/// A transaction that may exceed `--max-lock`.
+#[derive(Clone, Copy)]
+pub(crate) struct Slow<'s> {
+    pub steps: &'s [Step],
+    /// The one that messages name.
+    pub step: &'s Step,
+    pub estimate: Duration,
+    /// Whether no condition can make it much shorter than its estimate.
+    pub is_likely: bool,
+}
+
+/// As [`run`], once the transaction is known to be `slow`.
+pub(crate) fn run_slow<'r, 'a>(
+    runner: &mut Runner<'r, 'a>,
+    Slow { steps, step, estimate, is_likely }: Slow<'_>,
+    state: Effect,
+    attempt: Attempt<'_, 'r, 'a>,
+) -> Result<()> {
+    let (migration, options) = (runner.job.migration, runner.job.options);
+    let (time, is_binding) = (options.sql.statement_lock(), options.sql.binds_every_lock());
+    if !is_likely || is_binding && estimate < time * 2 {
+        if attempt(runner, Limit::Total(time))? == Locked::Done {
             return Ok(());
         }
         runner.job.idle(busy_handler::SLEEP_MAX)?;
+        if is_binding {
+            return Err(refuse_overrun(runner, (steps, step), Limit::Total(time), state));
+        }
     }
-    if sql.binds_every_lock() {
-        return Err(refusal(migration, step, expected.unwrap_or_default().max(limit * 2), state));
+    if is_binding {
+        return Err(refusal((migration, options), step, &sufficient(estimate), state));
     }
     let at = place(migration, &step.statement);
-    runner.job.monitor.warn(&format!("{at}: {}", warning(step, expected)));
-    attempt(runner, Limit::None).map(drop)
+    runner.job.monitor.warn(&format!("{at}: {}", warning(step, estimate)));
+    runner.job.turn()?;
+    let drops = step.dropped_table().is_some() && !steps.iter().any(computes_rows);
+    let limit = if drops { Limit::None } else { limit_of_announced(runner, estimate) };
+    match attempt(runner, limit)? {
+        Locked::Done => Ok(()),
+        Locked::TooLong => Err(refuse_overrun(runner, (steps, step), limit, state)),
+    }
 }
 
-/// The limit for a file that no released version has run locked beside an application.
+/// The limit for a file that runs locked only within `--max-lock`.
 pub(crate) fn limit_of_file(runner: &Runner<'_, '_>) -> Limit {
     let sql = &runner.job.options.sql;
     match sql.effective_max_lock() {
@@ -232,21 +293,70 @@ pub(crate) fn limit_of_file(runner: &Runner<'_, '_>) -> Limit {
     }
 }
 
-fn warning(step: &Step, expected: Option<Duration>) -> Warning {
-    let time = expected.map_or_else(
-        || "longer than --max-lock".to_owned(),
-        |time| format!("up to about {} ms", time.as_millis()),
-    );
-    let message = format!("this has no online way, and will block other writers for {time}");
-    let remedy = "run it when the application can wait; with an explicit --max-lock, dotfill refuses a longer lock";
+/// The limit for a transaction that is expected to be short.
+pub(crate) fn limit_of_short(runner: &Runner<'_, '_>) -> Limit {
+    match runner.job.options.sql.max_lock.filter(|given| !given.is_zero()) {
+        Some(given) => Limit::Tolerated { time: given.max(GIVEN_MIN), counts_always: true },
+        None => limit_of_announced(runner, Duration::ZERO),
+    }
+}
+
+/// The limit for a transaction that was announced by its `estimate`, unless `--max-lock` allows more.
+pub(crate) fn limit_of_announced(runner: &Runner<'_, '_>, estimate: Duration) -> Limit {
+    let time = announce(estimate).max(runner.job.options.sql.effective_max_lock());
+    Limit::Tolerated { time, counts_always: runner.job.pace.has_company() }
+}
+
+/// The longest lock that is promised for an `estimate`.
+fn announce(estimate: Duration) -> Duration {
+    estimate.saturating_mul(2).max(TOLERATED_MIN)
+}
+
+fn warning(step: &Step, estimate: Duration) -> Warning {
+    let message = "this has no online way, and will block other writers for";
+    let (message, remedy) = if step.dropped_table().is_some() {
+        (
+            format!("{message} about {} ms; SQLite cannot interrupt it", estimate.as_millis()),
+            "run it when the application can wait, or without --in-place",
+        )
+    } else {
+        (
+            format!("{message} up to {} ms", announce(estimate).as_millis()),
+            "run it when the application can wait; a longer lock is rolled back, and --max-lock sets another limit",
+        )
+    };
     Concern::BlocksWriters.warning(step.statement.line, message, remedy)
 }
 
-fn refusal(migration: &Migration, step: &Step, needed: Duration, state: Effect) -> RunError {
+/// The refusal of `steps`, whose transaction was rolled back at its `limit`. It names `step`.
+pub(crate) fn refuse_overrun(
+    runner: &mut Runner<'_, '_>,
+    (steps, step): (&[Step], &Step),
+    limit: Limit,
+    state: Effect,
+) -> RunError {
+    let max_lock = trial::sufficient(runner, steps, limit.time().saturating_mul(2));
+    refusal((runner.job.migration, runner.job.options), step, &max_lock, state)
+}
+
+/// The end of a sentence about a transaction that exceeds its limit.
+pub(crate) fn describe_excess(options: &RunOptions) -> &'static str {
+    if options.sql.binds_every_lock() {
+        "for longer than --max-lock allows"
+    } else {
+        "for longer than dotfill has expected"
+    }
+}
+
+fn refusal(
+    (migration, options): (&Migration, &RunOptions),
+    step: &Step,
+    max_lock: &str,
+    state: Effect,
+) -> RunError {
     let cause =
-        "this has no online way, and blocks other writers for longer than --max-lock allows";
-    let remedy =
-        format!("allow the pause with --max-lock {}, or remove the statement", sufficient(needed));
+        format!("this has no online way, and blocks other writers {}", describe_excess(options));
+    let remedy = format!("allow the pause with --max-lock {max_lock}, or remove the statement");
     let blocked = Class::Blocked.diagnose(place(migration, &step.statement), cause, remedy);
     blocked.of_kind(Kind::Lock).with_effect(state).into()
 }

@@ -17,11 +17,11 @@ pub(super) fn run(runner: &mut Runner<'_, '_>, step: &Step, table: &str) -> Resu
     let limit = if options.binds_every_lock() {
         Limit::Total(options.statement_lock())
     } else {
-        Limit::None
+        long::limit_of_short(runner)
     };
     let (mut merge, mut is_merging, mut longest) = (SearchMerge::new(table), true, Duration::ZERO);
     while is_merging {
-        let mut attempt = |runner: &mut Runner<'_, '_>, limit| {
+        let mut attempt = |runner: &mut Runner<'_, '_>, limit| -> Result<Locked> {
             runner.job.turn()?;
             let (timer, cancel) = (Timer::new(limit, &runner.job.db), &runner.job.options.cancel);
             let budget = runner.job.pace.budget();
@@ -40,12 +40,12 @@ pub(super) fn run(runner: &mut Runner<'_, '_>, step: &Step, table: &str) -> Resu
         };
         if attempt(runner, limit)? == Locked::TooLong {
             runner.job.idle(crate::db::busy_handler::SLEEP_MAX)?;
-            long::run_slow(
-                runner,
-                (step, None),
-                Effect::Other("the statements before it are done"),
-                &mut attempt,
-            )?;
+            // The machine may only have been busy.
+            if attempt(runner, limit)? == Locked::TooLong {
+                let state = Effect::Other("the statements before it are done");
+                let steps = std::slice::from_ref(step);
+                return Err(long::refuse_overrun(runner, (steps, step), limit, state));
+            }
         }
     }
     warn_of_overrun(runner, step, longest);

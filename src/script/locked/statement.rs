@@ -21,6 +21,7 @@ use crate::runner::conflicts::write_log::label;
 use crate::runner::log::capture::{self, Capture};
 use crate::runner::log::schema_undo::Inverse;
 use crate::statement::ledger::{Ledger, anchors};
+use crate::text::clauses::Body;
 
 /// Stops before `step` drops writes that the file has not seen, or a table to which rows refer.
 pub(crate) fn check_drop(
@@ -160,11 +161,24 @@ fn write_rows(
         Some(batched) => (effects.direct.clone(), batched.may_replace()),
         None => (effects.direct.clone(), true),
     };
+    let plan = || {
+        let read = || Ok::<_, DbError>(capture::read_plan(conn, &sql));
+        settings::with(conn, &step.statement, read)
+    };
+    let may_change_plan = matches!(step.sql.clauses().body, Body::Update { .. })
+        && step.sql.has_subquery()
+        && !step.sql.clauses().replaces()
+        && effects.triggers.is_empty();
+    let plain_plan = may_change_plan.then(plan).transpose()?;
     let capture =
         Capture::install(conn, &writes, may_replace.then_some(table.as_str()).as_slice())?;
     let mut capture = capture.with_side_effects(conn, effects, &writes)?;
     capture.added_columns.clone_from(&ledger.undo.added_columns);
-    let (written, events) = (run()?, capture.settle(conn)?);
+    let is_slowed = plain_plan.is_some() && plain_plan != Some(plan()?);
+    let former = if is_slowed { capture.compare_instead(conn)? } else { None };
+    let written = run()?;
+    former.map_or(Ok(()), |former| former.report_changes(conn))?;
+    let events = capture.settle(conn)?;
     for block in capture.blocks(conn, events, ledger.settings.keeps_undo)? {
         ledger.append(conn, (step.position, enforces), "rows", &block)?;
     }

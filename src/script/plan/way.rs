@@ -153,20 +153,12 @@ impl Tried<'_> {
         for copy in &survey.plan.copies {
             let names = if copy.kept.is_some() { &mut plan.kept_tables } else { &mut plan.copies };
             names.push(copy.name.clone());
-            let Some((step, why)) =
-                copy.why_whole.and_then(|(at, why)| Some((self.steps.get(at.index())?, why)))
-            else {
-                continue;
-            };
-            let message = format!(
-                "this cannot catch up row by row ({why}), so the file switches only if the application has not written what it reads"
-            );
+        }
+        for fragility in survey.plan.list_fragilities(self.conn) {
+            let Some(step) = self.steps.get(fragility.step.index()) else { continue };
             let remedy = "run it while those tables are not written, or allow the locked way with --max-lock";
-            plan.warnings.push(Concern::ConcurrentWrite.warning(
-                step.statement.line,
-                message,
-                remedy,
-            ));
+            let line = step.statement.line;
+            plan.warnings.push(fragility.concern.warning(line, fragility.message, remedy));
         }
     }
 

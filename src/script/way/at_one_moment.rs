@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::advice::{adds_trigger_after_rows, ends_as_plain_file_in_place};
 use super::{Reason, Way, has_run_locked};
 use crate::analyse::counts;
 use crate::analyse::rehearse::{Step, place};
@@ -9,18 +10,22 @@ use crate::cutover::{self, Outcome, Survey};
 use crate::db;
 use crate::job::diagnosis::{Class, Effect, Kind};
 use crate::job::error::{Result, RunError, Stop};
-use crate::locked::{self, Limit, Locked, long};
-use crate::migration::script::{Action, Ddl};
+use crate::locked::long::Slow;
+use crate::locked::{self, Limit, Locked, long, trial};
+use crate::migration::script::Action;
 use crate::runner::Runner;
 
 /// Why a file needs the lock.
 #[derive(Clone, Copy)]
-enum NoCopy<'s> {
-    /// It has no online way. A cut-over with this survey may have shown that.
-    Impossible(Option<&'s Survey>),
-    /// Its copies have not caught up with the application. Filling them has taken this time.
-    Overtaken(&'s Survey, Duration),
+enum NoCopy {
+    /// It has no online way.
+    Impossible,
+    /// Its copies cannot catch up with the application. Filling them has taken this time.
+    Overtaken(Duration),
 }
+
+/// A refused file with a longer estimate is not timed, since that would delay the refusal.
+const TIMED_ESTIMATE_MAX: Duration = Duration::from_secs(2);
 
 /// Runs `steps`, which have no online way, under the lock. `warning` is given before that.
 pub(crate) fn run_locked(
@@ -41,7 +46,7 @@ pub(crate) fn run_locked(
     if runner.ledger.cutover().is_some_and(|state| state.is_open() && state.takes_shortcut) {
         cutover::discard(runner)?;
     }
-    try_lock(runner, steps, reason, NoCopy::Impossible(None))
+    try_lock(runner, steps, reason, NoCopy::Impossible)
 }
 
 /// Runs `steps` as `survey` plans them, or under the lock if the copies cannot catch up.
@@ -91,7 +96,7 @@ pub(crate) fn cut_over_or_lock(
         }
         Outcome::Impossible((step, why)) => {
             let reason = Reason::not_online(&steps[step], &why);
-            try_lock(runner, steps, &reason, NoCopy::Impossible(Some(&survey)))
+            try_lock(runner, steps, &reason, NoCopy::Impossible)
         }
         Outcome::Overtaken((step, why), filling_time) => {
             let why = format!("cannot catch up with the application's writes: {why}");
@@ -99,7 +104,7 @@ pub(crate) fn cut_over_or_lock(
                 runner,
                 steps,
                 &Reason::of_step(&steps[step], &why),
-                NoCopy::Overtaken(&survey, filling_time),
+                NoCopy::Overtaken(filling_time),
             )
         }
     }
@@ -111,6 +116,7 @@ fn offer_batches(runner: &Runner<'_, '_>, steps: &[Step], mut error: RunError) -
         && runner.ledger.has_only_copies()
         && !runner.job.options.sql.is_atomic()
         && steps.iter().all(|step| step.not_in_place.is_none() && step.rebuild.is_none())
+        && !adds_trigger_after_rows(steps)
     {
         problem.push_str(" (after `dotfill rollback`, --in-place runs the file without a copy)");
     }
@@ -126,26 +132,10 @@ fn run_trivial(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<()> {
         let target = db::relation(runner.job.conn(), &step.sql.clauses().table)?;
         writes_virtual_table |= target.is_some_and(|[kind, ..]| kind == "virtual");
     }
-    if !writes_virtual_table {
-        return locked::run(runner, steps, Limit::None).map(drop);
-    }
-    long::run(runner, &steps[..inside], Effect::Unchanged, &mut |runner, limit| {
+    let run = if writes_virtual_table { long::run } else { long::run_short };
+    run(runner, &steps[..inside], Effect::Unchanged, &mut |runner, limit| {
         locked::run(runner, steps, limit)
     })
-}
-
-/// Whether `--in-place` avoids what has stopped the copies of `survey` at the `blamed` step. A
-/// rebuild is copied in the same way with that flag, and a drop would refuse to lose the application's writes.
-fn can_run_in_place(steps: &[Step], blamed: &Step, survey: Option<&Survey>) -> bool {
-    let copies = survey.iter().flat_map(|survey| &survey.plan.copies);
-    let whole = copies.filter_map(|copy| copy.why_whole).map(|(at, _)| &steps[at]);
-    let drops = |step: &Step| {
-        let drops_column = matches!(step.ddl(), Some(Ddl::DropColumn { .. }));
-        step.rebuild.is_none() && (step.dropped_table().is_some() || drops_column)
-    };
-    steps.iter().all(|step| step.not_in_place.is_none() && !drops(step))
-        && !has_run_locked(steps)
-        && whole.chain([blamed]).all(|step| step.rebuild.is_none())
 }
 
 /// Runs `steps` under the lock if that is short enough, or for as long as nobody notices.
@@ -153,7 +143,7 @@ fn try_lock(
     runner: &mut Runner<'_, '_>,
     steps: &[Step],
     reason: &Reason,
-    no_copy: NoCopy<'_>,
+    no_copy: NoCopy,
 ) -> Result<()> {
     // Until its first turn, a job assumes that others write.
     runner.job.turn()?;
@@ -164,16 +154,14 @@ fn try_lock(
     let limit = long::limit_of_file(runner);
     let runs_anyway = options.max_lock.is_none() && has_run_locked(steps);
     let may_fit = limit != Limit::Total(most) || locked::is_worth_trying(steps, needed, most);
-    if can_run && (runs_anyway || may_fit) {
+    let is_tried = can_run && (runs_anyway || may_fit);
+    if is_tried {
         runner.ledger.way = Some(reason.recorded(Way::Locked));
         if runs_anyway {
-            let expected = Some(needed).filter(|needed| *needed > most * 2);
-            return long::run_slow(
-                runner,
-                (step, expected),
-                Effect::Unchanged,
-                &mut |runner, limit| locked::run(runner, steps, limit),
-            );
+            let slow = Slow { steps, step, estimate: needed, is_likely: needed > most * 2 };
+            return long::run_slow(runner, slow, Effect::Unchanged, &mut |runner, limit| {
+                locked::run(runner, steps, limit)
+            });
         }
         if locked::run(runner, steps, limit)? == Locked::Done {
             return Ok(());
@@ -181,40 +169,42 @@ fn try_lock(
         needed = needed.max(most * 2);
     }
     // The estimate knows the sizes of the tables, but not the cost of the file's expressions.
-    if let NoCopy::Overtaken(_, filling_time) = no_copy {
-        needed = needed.max(filling_time);
-    }
-    let remedy = list_remedies(runner, (steps, step), can_run.then_some(needed), no_copy);
+    let max_lock = can_run.then(|| match no_copy {
+        _ if is_tried || needed <= TIMED_ESTIMATE_MAX => {
+            trial::sufficient(runner, steps, needed.max(Duration::from_millis(50)))
+        }
+        NoCopy::Overtaken(filling_time) => locked::sufficient(needed.max(filling_time)),
+        NoCopy::Impossible => locked::sufficient(needed),
+    });
+    let remedy = list_remedies(runner, steps, max_lock.as_deref(), no_copy);
     let at = place(runner.job.migration, &step.statement);
     let blocked = Class::Blocked.diagnose(at, &reason.text, remedy);
     Err(blocked.of_kind(Kind::Lock).with_effect(Effect::Unchanged).into())
 }
 
-/// The ways in which the same command succeeds after the `blamed` step has needed the lock. `needed` is the time of
-/// that lock, if the file can run under it.
+/// The ways in which the same command succeeds after `steps` have needed the lock. `max_lock` suffices for that lock, if
+/// the file can run under it.
 fn list_remedies(
     runner: &Runner<'_, '_>,
-    (steps, blamed): (&[Step], &Step),
-    needed: Option<Duration>,
-    no_copy: NoCopy<'_>,
+    steps: &[Step],
+    max_lock: Option<&str>,
+    no_copy: NoCopy,
 ) -> String {
     let options = &runner.job.options.sql;
-    let mut remedies = Vec::from_iter(needed.map(|needed| {
-        let needed = locked::sufficient(needed.max(Duration::from_millis(1)));
-        format!("allow a pause of the application's writes with --max-lock {needed}")
-    }));
+    let allow = |time| format!("allow a pause of the application's writes with --max-lock {time}");
+    let mut remedies = Vec::from_iter(max_lock.map(allow));
     // Without a copy, the lock counts while any other program has the database open, and always against a given limit.
-    let (survey, needs_lock) = match no_copy {
-        NoCopy::Impossible(survey) => (survey, needed.is_some()),
-        NoCopy::Overtaken(survey, _) => (Some(survey), false),
-    };
+    let needs_lock = max_lock.is_some() && matches!(no_copy, NoCopy::Impossible);
     let idle = match (needs_lock, options.max_lock) {
         (false, _) => "run the file while the application writes nothing",
         (true, None) => "run the file while the application is stopped",
         (true, Some(_)) => "run the file without --max-lock while the application is stopped",
     };
     remedies.push(idle.to_owned());
-    if !runner.ledger.settings.is_reversible && can_run_in_place(steps, blamed, survey) {
+    if !runner.ledger.settings.is_reversible
+        && !has_run_locked(steps)
+        && ends_as_plain_file_in_place(steps)
+    {
         let instead = if options.atomic { " instead of --atomic" } else { "" };
         remedies.push(format!("pass --in-place{instead}"));
     }

@@ -1,5 +1,7 @@
 //! How a file runs, as one value: `plan` describes it, and `run` carries it out.
 
+use std::time::Duration;
+
 use crate::analyse::rehearse::Step;
 use crate::cutover::Survey;
 use crate::in_place::cascade::Cascade;
@@ -87,6 +89,12 @@ impl Decision {
             | Self::Locked { .. }
             | Self::Unplanned { .. } => Way::Locked,
         }
+    }
+
+    /// The estimated lock of the longest cascade in its batches.
+    pub fn cascade_lock(&self) -> Duration {
+        let Self::InPlace { cascades, .. } = self else { return Duration::ZERO };
+        cascades.iter().map(|cascade| cascade.lock).max().unwrap_or_default()
     }
 
     pub fn reason(&self) -> &Reason {

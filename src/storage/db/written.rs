@@ -97,8 +97,13 @@ impl WriteMeter {
     /// copies them cannot wait. Heartbeats are left out: under a very low limit, they would prolong a pause forever.
     #[doc(hidden, alias = "internal")]
     pub fn paced_bytes(&self) -> u64 {
-        let temporary = self.count.0.temporary_bytes.load(Ordering::Relaxed);
-        2 * (WAL_BYTES.get() - self.wal_bytes_before) + temporary + self.count.unattributed()
+        2 * (WAL_BYTES.get() - self.wal_bytes_before) + self.temporary_bytes()
+    }
+
+    /// The bytes that have gone to temporary files.
+    #[doc(hidden, alias = "internal")]
+    pub fn temporary_bytes(&self) -> u64 {
+        self.count.0.temporary_bytes.load(Ordering::Relaxed) + self.count.unattributed()
     }
 
     /// Has the other threads wait once they have written `bytes` more to temporary files, until the next call or for

@@ -147,6 +147,11 @@ impl<'a> FileTracer<'a> {
                 return Ok(self.change_schema(at, ddl, &sql)?);
             }
             Action::Rows => self.row_statements(at, sql)?,
+            // Later statements write the tables of statistics, which it creates.
+            Action::Other if step.begins_with("analyze") => {
+                self.catalog.scratch.execute_batch(&sql).doing("rehearse a statement")?;
+                Vec::new()
+            }
             _ => Vec::new(),
         };
         for sql in statements {

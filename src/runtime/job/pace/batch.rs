@@ -86,6 +86,7 @@ impl Pace<'_> {
         self.learn_size(batch, done.hold, done.pages);
         self.count_work(batch, done.hold, done.pages);
         self.passed(batch.passed);
+        self.has_progressed |= batch.rows > 0 || batch.passed > 0;
         if done.stop {
             self.stop(Stop::Requested);
         }

@@ -7,6 +7,7 @@
 //! | [`flow`], [`matching`] | how a copy is partitioned, and the SQL that follows the lineage in both directions |
 //! | [`drivers`] | from which table of a join the rows of a copy are found |
 //! | [`checks`] | which statements must also run to see whether they fail |
+//! | [`fragile`] | which writes would keep the copies from catching up |
 //! | [`guards`] | which statements would have another meaning in a cut-over |
 //! | [`refills`] | whether an existing search index gets a copy in place of its triggers |
 //! | [`unused`] | which columns a slice need not load |
@@ -23,6 +24,7 @@ pub(super) mod disk;
 mod drivers;
 pub(super) mod file;
 pub(super) mod flow;
+mod fragile;
 pub(super) mod groups;
 mod guards;
 pub(super) mod layout;

@@ -8,6 +8,7 @@ pub(super) mod checking;
 mod cold_pages;
 mod copied_cells;
 pub(super) mod duplicates;
+pub(super) mod foresight;
 mod helper_indexes;
 mod lag;
 mod last_round;

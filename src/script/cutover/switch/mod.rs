@@ -6,7 +6,8 @@ mod hiding;
 pub(super) mod substitute;
 mod transaction;
 
-use std::time::Instant;
+use std::sync::atomic::AtomicBool;
+use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
@@ -14,18 +15,26 @@ use self::transaction::Switch;
 use super::analyse::file::PlannedFile;
 use super::catch_up::{CatchUp, repeat};
 use super::special::instant;
+use crate::analyse::settings;
 use crate::connection::read_clock;
 use crate::db::{self, Doing, Sql};
+use crate::job::diagnosis::Effect;
 use crate::job::error::Result;
 use crate::job::pace::Batch;
 use crate::lineage::index_types::StepId;
-use crate::locked::statement;
+use crate::locked::deadline::Timer;
+use crate::locked::long::{self, LongLock};
+use crate::locked::{Limit, statement};
+use crate::migration::script::Action;
 use crate::reversible::Gate;
 use crate::runner::Runner;
 use crate::runner::log::capture;
 use crate::statement::ledger::Ledger;
 
 const WHAT: &str = "switch to the copies";
+
+/// A signal does not end a switch that has begun.
+static UNCANCELLED: AtomicBool = AtomicBool::new(false);
 
 /// What a file that runs in place does around the switch of one of its rebuilds. It gets whether rows keep their keys, and
 /// the switch; it returns false, and does not switch, if it must catch up first.
@@ -43,9 +52,12 @@ pub(super) fn switch(
     around: Option<Around<'_>>,
 ) -> Result<bool> {
     let plan = catch_up.slices.plan;
+    let estimate = estimate_statements(runner, catch_up.slices.file())?;
     Gate::around(runner, Some(plan), |runner, gate| {
         repeat::converge(runner, catch_up, |runner, catch_up| {
-            try_switch(runner, catch_up, gate, around)
+            within_limit(runner, catch_up.slices.file(), estimate, |runner, timer| {
+                try_switch(runner, catch_up, (gate, timer), around)
+            })
         })
     })
 }
@@ -57,19 +69,61 @@ pub(super) fn rehearse(
     catch_up: &mut CatchUp<'_>,
     look: &mut dyn FnMut(&Connection) -> Result<()>,
 ) -> Result<Option<f64>> {
-    let mut seconds = None;
+    let (mut seconds, file) = (None, catch_up.slices.file());
+    let estimate = estimate_statements(runner, file)?;
     repeat::converge(runner, catch_up, |runner, catch_up| {
-        seconds = try_rehearsal(runner, catch_up, look)?;
+        seconds = within_limit(runner, file, estimate, |runner, timer| {
+            try_rehearsal(runner, catch_up, timer, look)
+        })?;
         Ok(seconds.is_some())
     })?;
     Ok(seconds)
+}
+
+/// Whether step number `at` computes rows in the switch, as it is written.
+fn runs_as_written(file: PlannedFile<'_>, at: usize) -> bool {
+    let step = file.steps[at].as_run();
+    matches!(step.statement.action, Action::Rows | Action::Other)
+        && !file.plan.computes_step(at.into())
+}
+
+/// The time that was announced for such steps; `None` if the switch only changes the schema.
+fn estimate_statements(runner: &Runner<'_, '_>, file: PlannedFile<'_>) -> Result<Option<Duration>> {
+    if !(0..file.steps.len()).any(|at| runs_as_written(file, at)) {
+        return Ok(None);
+    }
+    let (conn, options) = (runner.job.conn(), runner.job.options);
+    let long = LongLock::find(conn, file.steps, options, &|at| runs_as_written(file, at))?;
+    Ok(Some(long.map_or_default(|long| long.needed)))
+}
+
+/// Makes an `attempt` to switch, and refuses the file if its statements exceed the limit that follows from `estimate`.
+fn within_limit<T>(
+    runner: &mut Runner<'_, '_>,
+    file: PlannedFile<'_>,
+    estimate: Option<Duration>,
+    attempt: impl FnOnce(&mut Runner<'_, '_>, &Timer) -> Result<T>,
+) -> Result<T> {
+    let limit = estimate.map_or(Limit::None, |time| long::limit_of_announced(runner, time));
+    let timer = Timer::new(limit, &runner.job.db);
+    let done = attempt(runner, &timer);
+    if done.is_ok() || !timer.has_run_out() {
+        return done;
+    }
+    let inside = (0..file.steps.len()).filter(|at| runs_as_written(file, *at));
+    let mut inside = inside.map(|at| &file.steps[at]);
+    // After an interruption, a statement's settings may still be in force.
+    inside.clone().try_for_each(|step| settings::restore(runner.job.conn(), &step.statement))?;
+    let step = inside.next_back().unwrap_or(&file.steps[0]);
+    let state = Effect::Other("the application's tables are unchanged, and the copies are kept");
+    Err(long::refuse_overrun(runner, (file.steps, step), limit, state))
 }
 
 /// Switches, unless the copies must catch up first. Returns whether it has.
 fn try_switch(
     runner: &mut Runner<'_, '_>,
     catch_up: &mut CatchUp<'_>,
-    gate: &mut Gate<'_>,
+    (gate, timer): (&mut Gate<'_>, &Timer),
     around: Option<Around<'_>>,
 ) -> Result<bool> {
     let (tables, file, options) = (catch_up.tables, catch_up.slices.file(), runner.job.options);
@@ -97,7 +151,8 @@ fn try_switch(
         let mut switch = |ledger: &mut Ledger| {
             let mut switch = Switch::new(conn, tables, file, catch_up.substitute, &mut running);
             switch.now = instant::is_compared(file.steps).then(|| read_clock(0));
-            switch.run(ledger)?.map_or(Ok(()), |back| back.finish(conn, gate))?;
+            let back = timer.run(conn, &UNCANCELLED, || switch.run(ledger))?;
+            back.map_or(Ok(()), |back| back.finish(conn, gate))?;
             switch.record(ledger, options)?;
             counters.complete(conn, &switch.written)?;
             let now = conn.value(WHAT, "SELECT strftime('%Y-%m-%dT%H:%M:%fZ')", [])?;
@@ -121,13 +176,14 @@ fn try_switch(
 fn try_rehearsal(
     runner: &mut Runner<'_, '_>,
     catch_up: &mut CatchUp<'_>,
+    timer: &Timer,
     look: &mut dyn FnMut(&Connection) -> Result<()>,
 ) -> Result<Option<f64>> {
     let (tables, file, options) = (catch_up.tables, catch_up.slices.file(), runner.job.options);
     let (mut ledger, mut running) = (runner.ledger.clone(), StepId::FIRST);
     db::fire_triggers(runner.job.conn(), true)?;
     runner.job.turn()?;
-    let done = runner.job.session.transact(|conn| {
+    let done = runner.job.session.transact_interruptible(|conn| {
         let began = Instant::now();
         if !catch_up.last_round(conn)? {
             return Ok(None);
@@ -135,7 +191,7 @@ fn try_rehearsal(
         conn.execute_batch("SAVEPOINT rehearsal").doing(WHAT)?;
         options.sql.awaited.iter().try_for_each(|rows| rows.end(conn))?;
         let mut switch = Switch::new(conn, tables, file, catch_up.substitute, &mut running);
-        switch.run(&mut ledger)?;
+        timer.run(conn, &UNCANCELLED, || switch.run(&mut ledger))?;
         let looking = Instant::now();
         look(conn)?;
         let began = began + looking.elapsed();

@@ -109,6 +109,8 @@ pub(crate) fn prove(
     } else {
         state::announce(runner, ProgressOf::Proof)?;
         answers.restore(runner.job)?;
+        // The proof remembers a budget that it exceeds.
+        runner.job.pace.note_progress();
         let written = runner.job.pace.bytes_written();
         match prove_and_repair(runner, catch_up, memory, &mut record, &mut is_repaired) {
             Err(RunError::Stopped(stop @ Stop::Budget(_))) => {

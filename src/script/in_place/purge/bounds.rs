@@ -4,6 +4,7 @@
 //! children if it has too many, or if an earlier statement selects the same rows without belonging to the purge.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use rusqlite::Connection;
 
@@ -17,6 +18,7 @@ use crate::analyse::{Batched, Reads, Verb};
 use crate::db::Sql;
 use crate::db::explain::query_plan;
 use crate::db::quote::{ident, list};
+use crate::in_place::unindexed::ChildScan;
 use crate::job::journal::is_small_and_idle;
 use crate::job::options::RunOptions;
 use crate::runner::Runner;
@@ -25,6 +27,8 @@ use crate::warning::OF_RESULT;
 /// The most rows of a group that cannot be divided, and the most children of one row in one table.
 const GROUP_ROWS_MAX: u64 = 10_000;
 const CHILDREN_MAX: u64 = 5000;
+/// The most time for the scans that the children of one row cause, by an estimate that errs on the slow side.
+const SCANS_TIME_MAX: Duration = Duration::from_millis(200);
 /// The most of either where a long lock is better than the other ways: with `--in-place`, and in a file that repeats.
 const CHILDREN_IN_PLACE_MAX: u64 = 50_000;
 
@@ -56,11 +60,28 @@ impl<'p> Purge<'p> {
     pub fn has_many_children(
         &self,
         conn: &Connection,
-        sweep: &Sweep,
+        (sweep, file): (&Sweep, &[Step]),
         allows_long_lock: bool,
     ) -> bool {
-        let most = if allows_long_lock { CHILDREN_IN_PLACE_MAX } else { CHILDREN_MAX };
-        self.has_large_family(conn, sweep, most)
+        if allows_long_lock {
+            return self.has_large_family(conn, sweep, CHILDREN_IN_PLACE_MAX);
+        }
+        self.has_large_family(conn, sweep, self.count_affordable_children(conn, file))
+    }
+
+    /// The most children of one row that fit a short transaction. Deleting one may scan another table, for a foreign key
+    /// that neither has an index nor gets one in `file`.
+    fn count_affordable_children(&self, conn: &Connection, file: &[Step]) -> u64 {
+        let is_child = |scan: &&ChildScan| {
+            let position = file[scan.at].position;
+            self.steps[..self.last()].iter().any(|step| step.position == position)
+        };
+        // The run reports a schema that cannot be read.
+        let scans = ChildScan::all(conn, file).unwrap_or_default();
+        let times =
+            scans.iter().filter(is_child).map(|scan| scan.estimate(conn).unwrap_or_default());
+        let affordable = SCANS_TIME_MAX.as_nanos() / times.sum::<Duration>().as_nanos().max(1);
+        u64::try_from(affordable).unwrap_or(u64::MAX).clamp(1, CHILDREN_MAX)
     }
 
     /// Whether all earlier statements delete children by their reference alone. No write can then save their parents.
@@ -77,8 +98,9 @@ impl<'p> Purge<'p> {
     pub fn delete_costly_children_first(&mut self, conn: &Connection) {
         let (last, main) = (self.last(), self.sweeps.len() - 1);
         let fires = || self.statements[..last].iter().any(|one| !one.effects.triggers.is_empty());
+        let most = || self.count_affordable_children(conn, self.steps);
         if !self.may_delete_children_first()
-            || !fires() && !self.has_large_family(conn, &self.sweeps[main], CHILDREN_MAX)
+            || !fires() && !self.has_large_family(conn, &self.sweeps[main], most())
         {
             return;
         }

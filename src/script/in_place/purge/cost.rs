@@ -1,7 +1,7 @@
 //! Keeps the cost of a purge in proportion to its rows where no index finds them, and names the index that would.
 //!
-//! Batches grow until deleting takes as long as the scan. Only an explicit `--max-lock` stops the
-//! run for this.
+//! Batches grow until deleting takes as long as the scan. The run stops if even
+//! the smallest batch exceeds its limit.
 
 use std::time::Duration;
 

@@ -24,13 +24,15 @@ pub(crate) type Obstacle<'s> = (&'s Step, String);
 /// The statements of a file that only purges rows.
 pub(crate) struct Purges<'s> {
     all: Vec<Purge<'s>>,
+    file: &'s [Step],
     repeats: bool,
 }
 
 impl<'s> Purges<'s> {
     /// Reads only the schema.
     pub fn of(conn: &Connection, steps: &'s [Step], repeats: bool) -> Result<Self, Obstacle<'s>> {
-        let (mut purges, mut others, mut at) = (Self { all: Vec::new(), repeats }, Vec::new(), 0);
+        let (mut purges, mut others, mut at) =
+            (Self { all: Vec::new(), file: steps, repeats }, Vec::new(), 0);
         while let Some(step) = steps.get(at) {
             let Some(purge) = Purge::find(conn, &steps[at..]) else {
                 if !only_creates(step) && (step.batched().is_some() || !repeats) {
@@ -63,7 +65,7 @@ impl<'s> Purges<'s> {
                     Some("in groups too large for one batch")
                 }
                 () if !purge.may_delete_children_first()
-                    && purge.has_many_children(conn, sweep, allows_long_lock) =>
+                    && purge.has_many_children(conn, (sweep, self.file), allows_long_lock) =>
                 {
                     Some("with too many children for one batch")
                 }

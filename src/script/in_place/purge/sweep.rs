@@ -33,7 +33,7 @@ use crate::job::budget::TransactionBudget;
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::pace;
 use crate::locked::deadline::{Timer, until_cancelled};
-use crate::locked::{self, Limit};
+use crate::locked::{long, trial};
 use crate::migration::script::ParsedSql;
 use crate::runner::Runner;
 use crate::runner::conflicts::drain::Drain;
@@ -46,7 +46,7 @@ use crate::runner::replicated::{Route, records_per_row};
 use crate::statement::ledger::forms::Picks;
 use crate::warning::OF_RESULT;
 
-/// How often one group must exceed `--max-lock`, since the machine may only have been busy.
+/// How often one group must exceed the limit, since the machine may only have been busy.
 const OVERRUNS_MAX: u32 = 3;
 /// The rows with other keys that are looked for at once.
 const MOVED_KEYS: usize = 256;
@@ -325,16 +325,14 @@ impl<'s> Sweeper<'s> {
     ) -> Result<Vec<i64>> {
         let (options, step) =
             (runner.job.options, &self.work.purge.steps[self.work.sweep.deleting]);
-        let limit = if options.sql.binds_every_lock() && self.has_statements_to_run() {
-            Limit::Total(options.sql.statement_lock())
+        let limit = if self.has_statements_to_run() {
+            fan_out::limit_of_batch(runner)
         } else {
-            fan_out::Watch::limit(step, options)
+            fan_out::Watch::limit(runner, step)
         };
         let timer = Timer::new(limit, &runner.job.db);
-        let share =
-            if limit == Limit::None { Duration::MAX } else { options.sql.statement_lock() / 4 };
         let mut budget = runner.job.pace.budget();
-        budget.time = budget.time.min(share);
+        budget.time = budget.time.min(fan_out::share_of(limit));
         let (mut next, mut attempt) = (progress.clone(), Attempt::default());
         let (ledger, marks, changes_before) =
             (&runner.ledger, &runner.marks, runner.job.conn().total_changes());
@@ -446,7 +444,7 @@ impl<'s> Sweeper<'s> {
         self.overruns = 0;
     }
 
-    /// After a transaction of so many `keys` has exceeded an explicit `--max-lock`.
+    /// After a transaction of so many `keys` has exceeded its limit.
     fn note_overrun(&mut self, runner: &mut Runner<'_, '_>, keys: usize) -> Result<()> {
         let step = &self.work.purge.steps[self.work.sweep.deleting];
         if !self.has_statements_to_run() {
@@ -458,10 +456,12 @@ impl<'s> Sweeper<'s> {
         if self.overruns <= OVERRUNS_MAX {
             return runner.job.idle(db::busy_handler::SLEEP_MAX);
         }
+        let exceeded = fan_out::limit_of_batch(runner).time().saturating_mul(4);
+        let max_lock = trial::sufficient(runner, self.work.purge.steps, exceeded);
         let problem = format!(
-            "the smallest batch of this purge blocks writers for longer than --max-lock allows; the rows before it are \
-             done: allow the pause with --max-lock {}, or {}",
-            locked::sufficient(runner.job.options.sql.statement_lock() * 4),
+            "the smallest batch of this purge blocks writers {}; the rows before it are done: allow the pause with \
+             --max-lock {max_lock}, or {}",
+            long::describe_excess(runner.job.options),
             self.remedy()
         );
         Err(RunError::Blocked { at: place(runner.job.migration, &step.statement), problem })

@@ -3,6 +3,7 @@
 //! Temporary triggers, which only our connection has, report each row with its old values. At the end of a transaction
 //! the rows are read back, so a block describes what is stored after the application's triggers have run.
 
+mod compared;
 mod outer;
 mod side_effects;
 
@@ -13,6 +14,7 @@ use std::collections::{HashMap, HashSet};
 use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::{Connection, Error, params_from_iter};
 
+pub(crate) use self::compared::read_plan;
 pub(crate) use self::outer::Parameters;
 pub(crate) use self::side_effects::SideEffect;
 use super::block::{Block, Shape, Tables};
