@@ -20,6 +20,7 @@
 //! On `PostgreSQL` the table is unlogged, which keeps it out of every publication: a subscriber that lacks a
 //! published table stops applying changes. So a crash or a failover forgets the verdicts, and the next caller
 //! builds once more. Only the owner of the changed table may read it, whatever the default privileges are.
+//! On `CockroachDB` the table keeps its default privileges, so a verdict there quotes no row.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -129,7 +130,7 @@ impl Verdict {
             "INSERT INTO {table} (index_name, verdict) VALUES ($1, $2::jsonb)
              ON CONFLICT (index_name) DO UPDATE SET verdict = excluded.verdict"
         );
-        let mut note = json!(self);
+        let mut note = if is_postgres { json!(self) } else { json!(self.without_rows()) };
         note["version"] = json!(VERSION);
         let text = note.to_string();
         let write = || {
@@ -151,6 +152,20 @@ impl Verdict {
         };
         let mut tries = std::iter::repeat_with(write).take(TRIES - 1);
         tries.find(|written| !written.as_ref().is_err_and(is_race)).unwrap_or_else(write)
+    }
+
+    /// The same without anything that may quote a row, as the server's message does.
+    fn without_rows(&self) -> Self {
+        let (cause, flag) = match self.cause {
+            Cause::Data => ("rows of the table do not allow it", " with --retry"),
+            Cause::Effort => ("every attempt failed", ""),
+        };
+        let message = format!(
+            "{cause} ({}), and the server rolls its job back. Only the call that found this has printed the details; fix the cause, \
+             then repeat the command{flag}",
+            self.sqlstate
+        );
+        Self { message, examples: Vec::new(), ..self.clone() }
     }
 
     /// Removes the verdict with this key.

@@ -50,6 +50,8 @@ fn duplicates_are_a_verdict_until_retry() {
     on_each_server(UNIQUE, |scene| {
         scene.sql.run("INSERT INTO users VALUES (0, 'user7@example', NULL)");
         ensure(scene, &[]).expect(1).expect_words(&["2 rows have (user7@example)"]);
+        let stored = scene.sql.cell("SELECT verdict::text FROM _dotfill_ensure");
+        assert!(stored.contains("23505") && !stored.contains("user7"), "{stored}");
         scene.sql.run("DELETE FROM users WHERE id = 0");
         ensure(scene, &[]).expect(1).expect_words(&["an earlier call"]);
         ensure(scene, &["--retry"]).expect_complete();
