@@ -100,7 +100,7 @@ pub(super) fn begin<'c>(
 }
 
 fn describe_wait(db: &Path) -> String {
-    let locks = LockWatch::new(db);
+    let locks = LockWatch::new(db).naming();
     if !db::lacks_read_mark(db) {
         return slow::describe_lock(locks.writer());
     }

@@ -306,9 +306,10 @@ impl Wal {
         if !pauses {
             return Ok(None);
         }
-        let readers = locks.readers();
+        let readers = locks.naming().readers();
         let who = match readers.as_slice() {
             [] => "a reader".to_owned(),
+            [0] => format!("held by {}", crate::db::locks::name(0)),
             pids => format!(
                 "held by process {}",
                 pids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")

@@ -136,7 +136,7 @@ pub fn until_free<T>(
 
 /// Says who kept us waiting since `began`.
 pub(super) fn busy(db: Option<&Path>, what: &str, began: Instant) -> DbError {
-    let holder = match db.and_then(|db| LockWatch::new(db).blocker()) {
+    let holder = match db.and_then(|db| LockWatch::new(db).naming().blocker()) {
         _ if db.is_some_and(super::lacks_read_mark) => super::error::LONG_READS.to_owned(),
         Some(pid) => locks::name(pid),
         None => "another connection".to_owned(),

@@ -89,8 +89,8 @@ pub(super) fn owed_bytes(device: u64) -> u64 {
 /// Closes what is held of the database at `db`. To be called by a program of ours that works on
 /// many files, once it has no connection to this one.
 pub fn let_go(db: &Path) {
-    let shm = beside(db, "-shm");
-    HELD.lock().retain(|_, (_, path)| path != db && *path != shm);
+    let others = ["-shm", "-tshm"].map(|suffix| beside(db, suffix));
+    HELD.lock().retain(|_, (_, path)| path != db && !others.contains(path));
 }
 
 /// Brings everything that was committed to the database at `db` to the disk, whoever committed it.

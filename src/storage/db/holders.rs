@@ -1,7 +1,8 @@
 //! The other programs that have a database open. Outside of WAL mode an idle connection holds no lock, so only `/proc`
 //! shows it, and only for the processes that this user may inspect.
 
-use std::fs;
+use std::fs::{self, File};
+use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -47,4 +48,28 @@ pub fn is_holder(pid: u32, db: &Path) -> bool {
     };
     let mut descriptors = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
     descriptors.any(|one| is_database(&one.path()))
+}
+
+/// Another process whose lock of an open file description (OFD) covers one of these `bytes` of `file`. `F_GETLK` gives no id for such a
+/// lock. A shared lock counts only if `counts_shared`.
+pub(super) fn find_lock_owner(file: &File, bytes: Range<u64>, counts_shared: bool) -> Option<i32> {
+    let inode = file.metadata().ok()?.ino().to_string();
+    // A line is `lock: 1: OFDLCK ADVISORY WRITE -1 fe:00:INODE FIRST LAST`, with `EOF` for no last byte.
+    let is_wanted = |line: &str| match line.split_whitespace().collect::<Vec<_>>()[..] {
+        ["lock:", _, "OFDLCK", _, kind, _, id, first, last] => {
+            (counts_shared || kind == "WRITE")
+                && id.rsplit(':').next() == Some(&inode)
+                && first.parse().is_ok_and(|first: u64| first < bytes.end)
+                && last.parse().unwrap_or(u64::MAX) >= bytes.start
+        }
+        _ => false,
+    };
+    let is_owner = |pid: &u32| {
+        let mut descriptors =
+            fs::read_dir(format!("/proc/{pid}/fdinfo")).into_iter().flatten().flatten();
+        descriptors.any(|descriptor| {
+            fs::read_to_string(descriptor.path()).is_ok_and(|info| info.lines().any(is_wanted))
+        })
+    };
+    list_processes().filter(|pid| *pid != std::process::id()).find(is_owner)?.try_into().ok()
 }

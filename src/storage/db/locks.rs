@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rustix::process::FlockType;
 
 use super::vfs::{find_lock_holder, find_other_reader};
-use super::{beside, file};
+use super::{beside, file, holders};
 
 const WRITE_BYTE: usize = 120;
 const READ_BYTES: std::ops::Range<usize> = 123..128;
@@ -26,7 +26,7 @@ const OPEN_BYTE: usize = 128;
 /// Looks at the locks of one database.
 ///
 /// The descriptors are held as `db::file` says, one for all jobs of a process.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct LockWatch {
     file: Option<Arc<File>>,
     shm: Option<Arc<File>>,
@@ -34,6 +34,8 @@ pub struct LockWatch {
     is_sure: bool,
     /// A process that works for the job, and whether any other is known to have the database open.
     partner: Option<(u32, Arc<AtomicBool>)>,
+    /// See [`Self::naming`].
+    is_naming: bool,
 }
 
 impl LockWatch {
@@ -43,7 +45,13 @@ impl LockWatch {
         let shm = file::open(&beside(db, "-shm"));
         let is_absent = |error: &std::io::Error| error.kind() == std::io::ErrorKind::NotFound;
         let is_sure = shm.as_ref().err().is_none_or(is_absent);
-        Self { file: file::open(db).ok(), shm: shm.ok(), is_sure, partner: None }
+        Self { file: file::open(db).ok(), shm: shm.ok(), is_sure, partner: None, is_naming: false }
+    }
+
+    /// The same for a message. It searches `/proc` for the owner of an OFD lock, which is too slow for each transaction.
+    #[must_use]
+    pub fn naming(&self) -> Self {
+        Self { is_naming: true, ..self.clone() }
     }
 
     /// The process id of somebody else who has the database open, if there is one; 0 for a process
@@ -96,7 +104,7 @@ impl LockWatch {
     /// The process that has the whole file locked, so that no other can even read it. In WAL mode
     /// that lasts longer than a moment only with `locking_mode = EXCLUSIVE`.
     pub fn exclusive_holder(&self) -> Option<i32> {
-        holder(self.file.as_ref()?, ((1 << 30) + 2, 510), FlockType::ReadLock)
+        self.find_holder(self.file.as_ref()?, ((1 << 30) + 2, 510), FlockType::ReadLock)
     }
 
     /// The process that others wait for, in any journal mode.
@@ -124,24 +132,31 @@ impl LockWatch {
     }
 
     fn holder(&self, byte: usize) -> Option<i32> {
-        holder(self.shm.as_ref()?, (byte, 1), FlockType::WriteLock)
+        self.find_holder(self.shm.as_ref()?, (byte, 1), FlockType::WriteLock)
     }
 
     fn of_file(&self, typ: FlockType) -> Option<i32> {
-        holder(self.file.as_ref()?, (1 << 30, 512), typ)
+        self.find_holder(self.file.as_ref()?, (1 << 30, 512), typ)
     }
-}
 
-/// Who has a lock on some bytes of `file` that keeps others from one of this type.
-fn holder(file: &File, bytes: (usize, u16), typ: FlockType) -> Option<i32> {
-    // A process of another container has no number here, and neither has the library's lock on a read mark.
-    find_lock_holder(file, bytes, typ == FlockType::WriteLock).map(|pid| pid.max(0))
+    /// Who has a lock on some bytes of `file` that keeps others from one of this type.
+    fn find_holder(&self, file: &File, bytes: (usize, u16), typ: FlockType) -> Option<i32> {
+        let is_exclusive = typ == FlockType::WriteLock;
+        // A process of another container has the number 0 here, and an OFD lock has -1.
+        match find_lock_holder(file, bytes, is_exclusive)? {
+            -1 if self.is_naming => {
+                let (first, count) = (bytes.0 as u64, u64::from(bytes.1));
+                holders::find_lock_owner(file, first..first + count, is_exclusive).or(Some(0))
+            }
+            pid => Some(pid.max(0)),
+        }
+    }
 }
 
 /// A process, for people.
 pub fn name(pid: i32) -> String {
     match pid {
-        0 => "a process in another container".to_owned(),
+        0 => "a process that dotfill cannot identify, as in another container".to_owned(),
         pid => format!("process {pid}"),
     }
 }

@@ -58,6 +58,7 @@ pub mod statistics;
 mod table;
 pub mod temporary;
 pub mod threads;
+pub mod turso;
 pub mod unlocked;
 mod vfs;
 pub mod violation;
@@ -108,7 +109,7 @@ pub use vfs::{
     keep_checkpoint_lock, truncate_wal,
 };
 pub use vfs::{are_restarts_guarded, lacks_read_mark, pause_readers, pause_readers_briefly};
+pub use vfs::{has_own_process, with_own_process, without_foreign_checkpoints};
 pub(crate) use vfs::{overwrite_pages, rewrite_pages};
 pub use vfs::{pause_readers_as_guest, without_pausing_readers};
 pub use vfs::{sparing_transactions, take_wait_for_readers};
-pub use vfs::{with_own_process, without_foreign_checkpoints};

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 
 use super::DbError;
 use super::locks::LockWatch;
+use super::turso::TursoLock;
 
 /// The files on which jobs of this process are running, once for each job.
 static PINNED: Mutex<Vec<NamedFile>> = Mutex::new(Vec::new());
@@ -46,18 +47,18 @@ impl NamedFile {
 /// A job opens connections as it needs them. One to a file that has replaced the job's own would
 /// use the old file's log, and copy its pages into the new file.
 #[derive(Debug)]
-pub struct PinnedFile(NamedFile);
+pub struct PinnedFile(NamedFile, TursoLock);
 
 impl PinnedFile {
     pub fn at(path: &Path) -> Self {
         let file = NamedFile::at(path);
         PINNED.lock().push(file.clone());
-        Self(file)
+        Self(file, TursoLock::of(path))
     }
 
-    /// Whether the path still leads to it.
+    /// Whether the path still leads to it, and no program uses it without `SQLite`'s locks.
     pub fn check(&self) -> Result<(), DbError> {
-        self.0.check()
+        self.0.check().and_then(|()| self.1.check_still_free(&self.0.path))
     }
 }
 
@@ -96,8 +97,11 @@ pub(super) fn check_log(path: &Path) -> Result<(), DbError> {
         }
         std::thread::sleep(LOOK_AGAIN);
     }
-    let process =
-        found.map_or_else(String::new, |pid| format!(" ({})", crate::db::locks::name(pid)));
+    let process = LockWatch::new(path)
+        .naming()
+        .stranger()
+        .or(found)
+        .map_or_else(String::new, |pid| format!(" ({})", crate::db::locks::name(pid)));
     Err(DbError::unusable(
         path,
         format!("another program{process} has this file open by another name"),

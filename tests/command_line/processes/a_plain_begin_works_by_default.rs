@@ -81,6 +81,32 @@ fn ctrl_z_lets_the_batch_end() {
 }
 
 #[test]
+fn a_suspended_job_lets_the_application_checkpoint() {
+    suspend(Signal::TSTP, 8, |app| {
+        let pages: i64 = app.query_row("PRAGMA wal_checkpoint", [], |row| row.get(1)).unwrap();
+        assert!(pages >= 0, "the job has the checkpoint lock");
+        // With so many pages in the WAL, the job keeps that lock.
+        app.execute_batch("INSERT INTO visits VALUES (zeroblob(3500000))").unwrap();
+    });
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_killed_watcher_is_replaced() {
+    let (_folder, _app, running) = start(100_000, &[]);
+    let find_watcher = || {
+        let tasks = std::fs::read_dir(format!("/proc/{}/task", running.id())).unwrap().flatten();
+        let mut children =
+            tasks.filter_map(|task| std::fs::read_to_string(task.path().join("children")).ok());
+        children.find_map(|pids| Pid::from_raw(pids.trim().parse().ok()?))
+    };
+    eventually("a watcher", || find_watcher().is_some());
+    let first = find_watcher().unwrap();
+    rustix::process::kill_process(first, Signal::KILL).unwrap();
+    eventually("another watcher", || find_watcher().is_some_and(|pid| pid != first));
+}
+
+#[test]
 #[cfg(target_os = "linux")]
 fn the_application_reads_beside_a_stopped_job() {
     suspend(Signal::STOP, 8, |app| app.execute_batch("SELECT count(*) FROM visits").unwrap());

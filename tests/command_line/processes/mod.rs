@@ -15,5 +15,6 @@ mod many_processes_do_the_work_once;
 mod no_commit_restarts_the_wal_beside_a_checkpoint;
 mod others_open_and_close_the_database_meanwhile;
 mod processes_wait_for_one_proof;
+mod programs_with_other_locks_are_noticed;
 mod success_is_told_of_the_file_that_bears_the_name;
 mod temporary_files_need_no_temporary_folder;

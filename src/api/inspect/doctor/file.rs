@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use super::{Doctor, Finding, shell};
 use crate::db::free_space::in_mib;
-use crate::db::locks::LockWatch;
+use crate::db::locks::{self, LockWatch};
+use crate::db::turso::TursoLock;
 use crate::db::{DbError, Sql, beside};
 use crate::shrink::survey::Gain;
 
@@ -69,7 +70,7 @@ impl Doctor<'_> {
 /// Reports a program in exclusive locking mode. Nothing else can be examined then, and opening the
 /// database would only wait.
 pub(super) fn exclusive_lock(db: &std::path::Path) -> Option<Finding> {
-    let (locks, (times, pause)) = (LockWatch::new(db), LOOKS);
+    let (locks, (times, pause)) = (LockWatch::new(db).naming(), LOOKS);
     // Without a WAL every write transaction ends with that lock, so it has to last longer.
     let times = if crate::db::is_in_wal_mode(db) { 2 * times } else { 10 * times };
     let holder = locks.exclusive_holder()?;
@@ -84,6 +85,12 @@ pub(super) fn exclusive_lock(db: &std::path::Path) -> Option<Finding> {
     );
     let next = "stop that program, or have it use `PRAGMA locking_mode = NORMAL`";
     Some(Finding::wrong("exclusive lock", detail, next))
+}
+
+/// Reports a Turso that ignores `SQLite`'s locks. Nothing else can be examined then, because opening the database would harm it.
+pub(super) fn turso(db: &std::path::Path) -> Option<Finding> {
+    let (detail, next) = TursoLock::of(db).find_problem()?;
+    Some(Finding::wrong("Turso", detail, next))
 }
 
 /// Who is writing. A lock is taken and given back all the time; only one that is never free is a
@@ -115,6 +122,9 @@ pub(super) fn process(pid: i64) -> String {
 
 /// `process 1 (a)`, `processes 1 (a), 2 (b)`.
 fn processes(pids: &[i32]) -> String {
+    if pids == [0] {
+        return locks::name(0);
+    }
     let names: Vec<String> = pids.iter().map(|pid| process(i64::from(*pid))).collect();
     let noun = if names.len() == 1 { "process" } else { "processes" };
     format!("{noun} {}", names.join(", "))

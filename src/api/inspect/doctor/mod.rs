@@ -86,7 +86,7 @@ pub(crate) fn examine_with(
     db: &Path,
     by_framework: ByFramework<'_>,
 ) -> Result<Vec<Finding>, DbError> {
-    match file::exclusive_lock(db) {
+    match file::turso(db).or_else(|| file::exclusive_lock(db)) {
         Some(finding) => Ok(vec![finding]),
         None => db::unlocked::repeat_if_changed(db, || examine_once(db, by_framework)),
     }
@@ -95,7 +95,7 @@ pub(crate) fn examine_with(
 fn examine_once(db: &Path, by_framework: ByFramework<'_>) -> Result<Vec<Finding>, DbError> {
     let conn = db::open(db, Access::Read)?;
     crsqlite::register(&conn)?;
-    let locks = LockWatch::new(db);
+    let locks = LockWatch::new(db).naming();
     conn.execute_batch("BEGIN").doing("begin a snapshot")?;
     let environment = environment(&conn)?;
     let broken = standing::broken(&conn)?;

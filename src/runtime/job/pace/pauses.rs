@@ -197,7 +197,7 @@ impl Pace<'_> {
             if bytes == 0 {
                 break;
             }
-            let reader = super::slow::name(self.locks.long_reader());
+            let reader = super::slow::name(self.locks.naming().long_reader());
             let reason = format!("a long read by {reader} keeps {} in the WAL", in_mib(bytes));
             let is_hurried = self.cancel.load(Ordering::Relaxed)
                 || !matches!(self.stop, None | Some(Stop::Budget(_) | Stop::Stage(_)))

@@ -130,7 +130,7 @@ impl Pace<'_> {
         let reader = self
             .wal
             .held_bytes()
-            .map(|wal_bytes| Cause::Reader { pid: self.locks.long_reader(), wal_bytes });
+            .map(|wal_bytes| Cause::Reader { pid: self.locks.naming().long_reader(), wal_bytes });
         let of_waits = self.waits.judge(now, self.spent.waited);
         let paused = self.paused();
         let is_limited = paused > std::mem::replace(&mut self.waits.paused, paused);
@@ -194,12 +194,12 @@ pub fn read(conn: &Connection, id: &str, runner: i64) -> Result<Option<String>, 
 /// A process other than `runner` that stays in one write transaction.
 fn lasting_lock_holder(conn: &Connection, runner: i64) -> Option<i32> {
     let locks = LockWatch::new(Path::new(conn.path()?));
-    let holder = locks.writer().filter(|pid| *pid != 0 && i64::from(*pid) != runner)?;
+    let holder = locks.writer().filter(|pid| i64::from(*pid) != runner)?;
     let commits = WalMark::take(conn).commits();
     let began = Instant::now();
     while locks.writer() == Some(holder) && WalMark::take(conn).commits() == commits {
         if began.elapsed() >= LOCK_WATCH {
-            return Some(holder);
+            return locks.naming().writer().filter(|pid| *pid != 0);
         }
         std::thread::sleep(LOCK_WATCH / 50);
     }

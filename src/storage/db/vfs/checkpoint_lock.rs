@@ -6,6 +6,7 @@ use std::ffi::c_int;
 
 use rusqlite::{Connection, ffi};
 
+use super::read_marks::is_suspending;
 use super::{CHECKPOINT_LOCK, LOCK, UNLOCK, main_file, methods};
 
 /// What a connection does with the lock after a checkpoint.
@@ -40,9 +41,10 @@ pub(super) fn pass_on(
 }
 
 /// Has a connection that has read its database take the lock as soon as it is free, or release it. It must do that before it is closed or leaves
-/// WAL mode. Without effect under another VFS.
+/// WAL mode. Without effect under another VFS. The lock is released whenever Ctrl-Z is about to suspend the process.
 pub fn keep_checkpoint_lock(conn: &Connection, keeps: bool) {
     let Some(file) = main_file(conn) else { return };
+    let keeps = keeps && !is_suspending();
     // SAFETY: our VFS has opened that file. The lock is released only if it is held.
     unsafe {
         let keeping = &methods(file).buffers.checkpoint_lock;

@@ -57,7 +57,7 @@ use self::own_pages::OwnPages;
 use self::read_marks::ReadMarks;
 pub(super) use self::read_marks::{find_lock_holder, find_other_reader};
 pub use self::read_marks::{
-    lacks_read_mark, pause_readers, pause_readers_as_guest, pause_readers_briefly,
+    has_own_process, lacks_read_mark, pause_readers, pause_readers_as_guest, pause_readers_briefly,
     sparing_transactions, take_wait_for_readers, with_own_process, without_pausing_readers,
 };
 use self::restart_guard::RestartGuard;

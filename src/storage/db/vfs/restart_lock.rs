@@ -10,19 +10,44 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ffi::{CStr, CString, c_int};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::{Condvar, Mutex};
 use rusqlite::Connection;
 use rusqlite::ffi::{self, sqlite3_file, sqlite3_io_methods};
 
+use super::read_marks::is_suspending;
 use super::wal::find_file;
 use super::{CHECKPOINT_LOCK, FIRST_MARK, LOCK, UNLOCK, main_file, methods};
 use crate::db::{DbError, until_free};
 
 /// The first lock and the number of locks that a restart takes.
 const RESTART: (c_int, c_int) = (FIRST_MARK + 1, 4);
+
+/// The connections of this process that hold a checkpoint lock, or are asking for one.
+static HOLDERS: AtomicUsize = AtomicUsize::new(0);
+
+pub(super) fn is_checkpoint_lock_held() -> bool {
+    HOLDERS.load(Ordering::SeqCst) > 0
+}
+
+/// Counts among the [`HOLDERS`] while it exists.
+struct Holder;
+
+impl Holder {
+    /// A holder announces itself before it asks, so that a suspension cannot miss it.
+    fn unless_suspending() -> Option<Self> {
+        HOLDERS.fetch_add(1, Ordering::SeqCst);
+        Some(Self).filter(|_| !is_suspending())
+    }
+}
+
+impl Drop for Holder {
+    fn drop(&mut self) {
+        HOLDERS.fetch_sub(1, Ordering::SeqCst);
+    }
+}
 
 /// What the connections of this process to one database share.
 #[derive(Default)]
@@ -45,8 +70,8 @@ enum State {
 #[derive(Default)]
 pub(super) struct RestartLock {
     shared: Arc<Shared>,
-    /// Whether this connection is the one that [`State::Held`] stands for.
-    is_holder: Cell<bool>,
+    /// Set if this connection is the one that [`State::Held`] stands for.
+    holder: Cell<Option<Holder>>,
     /// Whether it has taken the checkpoint lock only for the current restart.
     has_borrowed: Cell<bool>,
 }
@@ -58,7 +83,7 @@ impl RestartLock {
         open.retain(|_, shared| shared.strong_count() > 0);
         let shared = open.get(db).and_then(Weak::upgrade).unwrap_or_default();
         open.insert(db.to_owned(), Arc::downgrade(&shared));
-        Self { shared, is_holder: Cell::new(false), has_borrowed: Cell::new(false) }
+        Self { shared, holder: Cell::new(None), has_borrowed: Cell::new(false) }
     }
 
     /// Passes a request for `n` locks from number `at` on to `real`.
@@ -67,18 +92,23 @@ impl RestartLock {
         (at, n, flags): (c_int, c_int, c_int),
         real: &dyn Fn(c_int, c_int, c_int) -> c_int,
     ) -> c_int {
-        match ((at, n), flags) {
+        // A former holder counts until the lock is released.
+        let holder = match ((at, n), flags) {
             (RESTART, LOCK) if !self.begin_restart(real) => return ffi::SQLITE_BUSY,
-            ((CHECKPOINT_LOCK, 1), UNLOCK) => self.withdraw(),
-            _ => {}
-        }
+            ((CHECKPOINT_LOCK, 1), UNLOCK) => self.stop_holding(),
+            ((CHECKPOINT_LOCK, 1), LOCK) => match Holder::unless_suspending() {
+                None => return ffi::SQLITE_BUSY,
+                holder => holder,
+            },
+            _ => None,
+        };
         let code = real(at, n, flags);
         match ((at, n), flags, code) {
             (RESTART, LOCK, ffi::SQLITE_OK) => {}
             (RESTART, ..) => self.end_restart(real),
             ((CHECKPOINT_LOCK, 1), LOCK, ffi::SQLITE_OK) => {
                 *self.shared.state.lock() = State::Held;
-                self.is_holder.set(true);
+                self.holder.set(holder);
             }
             _ => {}
         }
@@ -108,11 +138,15 @@ impl RestartLock {
 
     /// Precedes the release of the checkpoint lock.
     pub fn withdraw(&self) {
-        if self.is_holder.take() {
-            let mut state = self.shared.state.lock();
-            self.shared.restart_ended.wait_while(&mut state, |state| *state == State::Needed);
-            *state = State::Free;
-        }
+        self.stop_holding();
+    }
+
+    fn stop_holding(&self) -> Option<Holder> {
+        let holder = self.holder.take()?;
+        let mut state = self.shared.state.lock();
+        self.shared.restart_ended.wait_while(&mut state, |state| *state == State::Needed);
+        *state = State::Free;
+        Some(holder)
     }
 }
 

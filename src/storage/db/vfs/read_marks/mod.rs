@@ -53,6 +53,7 @@ use self::brief::{Credit, DRAIN_MIN, Wait};
 pub(in crate::db) use self::guest::find_other_reader;
 pub(in crate::db) use self::locks::find_lock_holder;
 use self::locks::{Level, Locks, LongReads, MARKS};
+pub(super) use self::watch::is_suspending;
 use super::{FIRST_MARK, LOCK, UNLOCK, WRITE_LOCK};
 use crate::db::DbError;
 
@@ -95,6 +96,12 @@ static CLOSED: Mutex<BTreeMap<PathBuf, LongReads>> = Mutex::new(BTreeMap::new())
 #[doc(hidden, alias = "internal")]
 pub fn with_own_process() {
     OWNS_PROCESS.store(true, Ordering::Relaxed);
+}
+
+/// Whether [`with_own_process`] was called. Otherwise the application itself may have called the library.
+#[doc(hidden, alias = "internal")]
+pub fn has_own_process() -> bool {
+    OWNS_PROCESS.load(Ordering::Relaxed)
 }
 
 /// Turns patient pauses on for the whole process, which must not have opened a database yet.

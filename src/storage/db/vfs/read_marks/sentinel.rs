@@ -6,7 +6,7 @@
 //! # Invariants
 //! - The sentinel releases no lock, and never weakens one that `SQLite` has asked for.
 //! - It uses only atomics and system calls, because it has no thread-local storage of its own.
-//! - It ends with this process.
+//! - It ends with this process. If somebody kills it earlier, another one takes its place.
 
 use std::os::fd::RawFd;
 use std::sync::atomic::Ordering::SeqCst;
@@ -80,14 +80,21 @@ pub(super) fn beat() {
 #[cfg(not(target_os = "linux"))]
 pub(super) fn start() {}
 
+#[cfg(not(target_os = "linux"))]
+pub(super) fn has_ended() -> bool {
+    false
+}
+
 #[cfg(target_os = "linux")]
-pub(super) use self::process::start;
+pub(super) use self::process::{has_ended, start};
 
 #[cfg(target_os = "linux")]
 mod process {
     use std::ffi::{c_int, c_void};
     use std::ptr::null_mut;
+    use std::sync::Once;
 
+    use parking_lot::Mutex;
     use rustix::process::{Signal, getpid, getppid, set_parent_process_death_signal, setpgid};
     use rustix::thread::{Timespec, nanosleep, set_name};
 
@@ -99,10 +106,13 @@ mod process {
     const STACK_BYTES: usize = 64 << 10;
 
     static PARENT: AtomicI32 = AtomicI32::new(0);
-    static SENTINEL: AtomicI32 = AtomicI32::new(0);
+    /// The id of the sentinel until it is collected. The end of this process keeps the mutex, so that no other one starts.
+    static SENTINEL: Mutex<Option<libc::pid_t>> = Mutex::new(None);
 
     /// Starts the sentinel if the system allows that. The calling thread must never end, and gets no more signals.
     pub fn start() {
+        static ENDS_AT_EXIT: Once = Once::new();
+        let Some(mut sentinel) = SENTINEL.try_lock() else { return };
         let stack = vec![0_u128; STACK_BYTES / size_of::<u128>()].leak().as_mut_ptr_range().end;
         PARENT.store(getpid().as_raw_nonzero().get(), SeqCst);
         // SAFETY: the stack is aligned and never freed, and `run` keeps this module's invariants. The sentinel inherits the
@@ -114,15 +124,34 @@ mod process {
             let pid =
                 libc::clone(run, stack.cast(), libc::CLONE_VM | libc::CLONE_FILES, null_mut());
             if pid > 0 {
-                SENTINEL.store(pid, SeqCst);
-                libc::atexit(end);
+                *sentinel = Some(pid);
+                ENDS_AT_EXIT.call_once(|| _ = libc::atexit(end));
             }
         }
     }
 
+    /// Whether somebody has killed the sentinel since the last call. One that somebody has stopped is continued.
+    pub fn has_ended() -> bool {
+        let Some(mut sentinel) = SENTINEL.try_lock() else { return false };
+        let Some(pid) = *sentinel else { return false };
+        let (mut status, flags) = (0, libc::__WALL | libc::WNOHANG | libc::WUNTRACED);
+        // SAFETY: the call writes one number.
+        if unsafe { libc::waitpid(pid, &raw mut status, flags) } != pid {
+            return false;
+        }
+        if libc::WIFSTOPPED(status) {
+            // SAFETY: that child was not collected, so the number is still its own.
+            unsafe { libc::kill(pid, libc::SIGCONT) };
+            return false;
+        }
+        *sentinel = None;
+        ENTRIES.iter().for_each(|entry| _ = entry.marks.fetch_and(!IN_USE, SeqCst));
+        true
+    }
+
     /// A container may have no process that would collect the sentinel.
     extern "C" fn end() {
-        let pid = SENTINEL.load(SeqCst);
+        let Some(pid) = *parking_lot::MutexGuard::leak(SENTINEL.lock()) else { return };
         // SAFETY: nobody else waits for that child, so the number is still its own.
         unsafe {
             libc::kill(pid, libc::SIGKILL);

@@ -1,4 +1,5 @@
-//! The thread that ends overdue and stalled pauses, and that lets Ctrl-Z suspend the process only between two transactions.
+//! The thread that ends overdue and stalled pauses, and that lets Ctrl-Z suspend the process only between two transactions,
+//! and without the checkpoint lock.
 
 use std::ffi::c_int;
 use std::io;
@@ -7,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{Builder, Thread, park, park_timeout, sleep};
 use std::time::{Duration, Instant};
 
+use super::super::restart_lock::is_checkpoint_lock_held;
 use super::locks::Locks;
 use super::{DRAIN, OPEN, POLL, SLOW_POLL, is_guest, sentinel};
 
@@ -21,6 +23,8 @@ const STACK_BYTES: usize = 256 << 10;
 
 static THREAD: OnceLock<io::Result<Thread>> = OnceLock::new();
 static MUST_SUSPEND: AtomicBool = AtomicBool::new(false);
+/// Set once the checkpoint lock is free. Until then, its holder may need the write lock, or wait for a writer.
+static STOPS_WRITERS: AtomicBool = AtomicBool::new(false);
 static HAS_NEIGHBOUR: AtomicBool = AtomicBool::new(false);
 /// Whether the thread has tried to start the sentinel.
 static HAS_SENTINEL: AtomicBool = AtomicBool::new(false);
@@ -56,9 +60,14 @@ pub(super) fn note_neighbour() {
     }
 }
 
+/// Whether the process is about to be suspended, so that no connection may take or keep the checkpoint lock.
+pub(in crate::db::vfs) fn is_suspending() -> bool {
+    MUST_SUSPEND.load(Ordering::SeqCst)
+}
+
 /// Whether no transaction may begin. A writer announces itself before it asks.
 pub(super) fn must_suspend() -> bool {
-    MUST_SUSPEND.load(Ordering::SeqCst)
+    is_suspending() && STOPS_WRITERS.load(Ordering::SeqCst)
 }
 
 fn run() {
@@ -66,7 +75,8 @@ fn run() {
     let mut quick_looks = 0_u32;
     loop {
         let is_due = HAS_NEIGHBOUR.load(Ordering::Relaxed) || began.elapsed() >= SENTINEL_AFTER;
-        if is_due && !is_guest() && !HAS_SENTINEL.load(Ordering::Relaxed) {
+        if is_due && !is_guest() && (!HAS_SENTINEL.load(Ordering::Relaxed) || sentinel::has_ended())
+        {
             sentinel::start();
             HAS_SENTINEL.store(true, Ordering::Relaxed);
         }
@@ -81,7 +91,7 @@ fn run() {
                 quick_looks = QUICK_LOOKS;
             }
         });
-        if must_suspend() {
+        if is_suspending() {
             suspend();
         }
     }
@@ -95,18 +105,23 @@ fn end_pauses(mut end: impl FnMut(&mut Locks)) {
 }
 
 fn suspend() {
-    let began = Instant::now();
-    let has_writer = || OPEN.lock().values().any(|it| it.has_writer.load(Ordering::SeqCst));
-    while must_suspend() && has_writer() && began.elapsed() < TRANSACTION_MAX {
-        sleep(SLOW_POLL);
-        end_pauses(Locks::resume_if_overdue);
-    }
+    let wait_while = |is_busy: &dyn Fn() -> bool| {
+        let began = Instant::now();
+        while is_suspending() && is_busy() && began.elapsed() < TRANSACTION_MAX {
+            sleep(SLOW_POLL);
+            end_pauses(Locks::resume_if_overdue);
+        }
+    };
+    wait_while(&is_checkpoint_lock_held);
+    STOPS_WRITERS.store(true, Ordering::SeqCst);
+    wait_while(&|| OPEN.lock().values().any(|database| database.has_writer.load(Ordering::SeqCst)));
     end_pauses(Locks::resume);
     if must_suspend() {
         // SAFETY: the call takes only a number. It returns when the process continues.
         unsafe { libc::raise(libc::SIGSTOP) };
         MUST_SUSPEND.store(false, Ordering::SeqCst);
     }
+    STOPS_WRITERS.store(false, Ordering::SeqCst);
 }
 
 fn handle_signals() {
