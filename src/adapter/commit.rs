@@ -189,6 +189,7 @@ fn options(context: &Context<'_>, members: &[Member]) -> Result<RunOptions, RunE
     let sql = &mut options.sql;
     // Only a file that keeps its undo log can be abandoned. A cut-over frees it when it is closed.
     sql.no_undo &= !sql.atomic;
+    sql.is_sqlite_version_found = sql.sqlite_version.is_none();
     sql.sqlite_version = sql.sqlite_version.or(members[0].sqlite);
     sql.history =
         Some(literal!(HistoryRow { insert: history_sql(members), delete: None, exists: None }));

@@ -18,8 +18,10 @@ use crate::db::expr::plain;
 use crate::db::quote::{ident, list};
 use crate::db::sql_tokens::tokens;
 use crate::db::{DbError, Sql, SqliteVersion};
+use crate::job::Job;
 use crate::job::application::{Application, Mismatch};
 use crate::job::error::Result;
+use crate::job::late_values::Writing;
 use crate::job::options::RunOptions;
 use crate::job::report::planned::Warning;
 use crate::job::state::Phase;
@@ -108,7 +110,7 @@ impl Schemas {
         let schema: Vec<&Definition> = self.before.iter().chain(changed).collect();
         let values = Values::new(
             live,
-            application.assumed_version(),
+            application.versions(),
             steps.iter().map(|step| step.statement.text.as_str()).collect(),
             schema.clone(),
         )
@@ -154,6 +156,21 @@ impl Schemas {
         }
         Ok(())
     }
+}
+
+/// Has `job` repeat the search of [`Schemas::check_rows`] on the rows that the application writes later. `after` is the schema that
+/// the `steps` leave.
+pub(super) fn guard_late_values(
+    job: &mut Job<'_>,
+    (steps, after): (&[Step], &[Definition]),
+    decision: &Decision,
+) -> Result<(), DbError> {
+    if crate::reversible::is_way_back(&job.migration.text) {
+        return Ok(());
+    }
+    let written = steps.iter().flat_map(|step| written_by(step, after)).collect();
+    let way = if decision.way() == Way::CutOver { Writing::Copies } else { Writing::Statements };
+    job.guard_values((after, written), way)
 }
 
 fn application_of<'c>(

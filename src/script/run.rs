@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
-use super::application::watch_late_blobs;
+use super::application::{guard_late_values, watch_late_blobs};
 use super::check::{Checked, check, continued, starts_afresh};
 use super::in_place::{batches, follow, rebuild, stale};
 use super::in_place::{own_fill, plain, postponed, purge, virtual_rows};
@@ -56,7 +56,8 @@ impl Runner<'_, '_> {
         let mut scratch = copy_schema(self.job.conn(), &ledger.equipment(self.job.options))?;
         postponed::rehearse(self, &scratch)?;
         let mut steps = rehearse(&mut scratch, migration, ledger.start(), self.job.options)?;
-        self.job.guard_matching(&Definition::all(&scratch)?);
+        let expected = Definition::all(&scratch)?;
+        self.job.guard_matching(&expected);
         check_intact(self.job.conn(), migration, ledger)?;
         let is_way_back = crate::reversible::is_way_back(&migration.text);
         if !ledger.holds_tables() {
@@ -112,6 +113,7 @@ impl Runner<'_, '_> {
         btree::finish_drops(self.job)?;
         super::in_place::crsql::resume(self, &steps)?;
         replicated::record_index_builds(self, &steps)?;
+        guard_late_values(self.job, (&steps, &expected), &decision)?;
         watch_late_blobs(self, &steps, decision, |runner, way| runner.carry_out(&steps, way))?;
         way::finish_cheaper_copy(self)?;
         crate::job::earlier::rebuilds::discard(self.job)?;

@@ -1,6 +1,7 @@
 //! The application has another `SQLite` than dotfill: its indexes stay sound, it can read the schema, and
 //! it gets the values that it would compute.
 
+use crate::an_unknown_sqlite_is_unknown::ask_newest;
 use crate::program::Program;
 use crate::random_files_end_as_in_one_go::Dice;
 
@@ -121,6 +122,17 @@ fn random_time(dice: &mut Dice) -> String {
 /// The `sqlite3` shell is the application, and computes every entry again.
 #[test]
 fn random_indexes_on_times_are_sound_or_refused() {
+    judge_indexes_on_times("", &|program| program.ask("PRAGMA integrity_check"));
+}
+
+#[test]
+fn random_indexes_on_times_are_sound_or_refused_for_the_newest_version() {
+    judge_indexes_on_times("--sqlite-version 3.55", &|program| {
+        ask_newest(program, "PRAGMA integrity_check")
+    });
+}
+
+fn judge_indexes_on_times(flags: &str, check: &dyn Fn(&Program) -> String) {
     const CALLS: [&str; 6] =
         ["date(", "time(", "datetime(", "unixepoch(", "julianday(", "strftime('%j %W %w %f', "];
     const MODIFIERS: [&str; 7] = [
@@ -153,9 +165,9 @@ fn random_indexes_on_times_are_sound_or_refused() {
         let term = |_| format!("{}at{})", dice.pick(&CALLS), dice.pick(&MODIFIERS));
         let terms: Vec<_> = (0..if odd == "NULL" { 30 } else { 1 }).map(term).collect();
         program.write("m.sql", &format!("CREATE INDEX i ON t ({})", terms.join(", ")));
-        let ended = program.call("run m.sql");
+        let ended = program.call(&format!("run m.sql {flags}"));
         assert!(ended.code == 0 || ended.code == 2 && odd != "NULL", "{terms:?}: {ended:?}");
-        assert_eq!(program.ask("PRAGMA integrity_check"), "ok", "{terms:?} of {odd}");
+        assert_eq!(check(&program), "ok", "{terms:?} of {odd}");
     }
 }
 
@@ -262,9 +274,10 @@ fn the_version_outlasts_our_own_writes() {
             program.ends(0, &format!("{command} {first} {flag}"));
         }
         program.refuses("plan", "view.sql", &["view \"v\"", "3.44"]);
-        // Nothing of dotfill is left, so the version is unknown.
-        program.ends(0, "forget m");
-        program.ends(0, "run view.sql").says(&["3.44", "--sqlite-version"]);
+        for command in ["forget m", "shrink"] {
+            program.ends(0, command);
+            program.refuses("plan", "view.sql", &["3.44", "The application has SQLite"]);
+        }
     }
 }
 
@@ -415,6 +428,6 @@ fn litestream_is_warned_of() {
     let program = with("CREATE TABLE _litestream_seq (id INTEGER PRIMARY KEY, seq INTEGER)", RAISE);
     program.write("d.toml", &column("c", "TEXT", "note").replace("\"m\"", "\"d\""));
     for line in ["plan d.toml", "run d.toml", "plan m.sql", "run m.sql"] {
-        program.ends(0, line).says(&["Litestream", "0.5.17"]);
+        program.ends(0, line).says(&["Litestream", "0.5.22"]);
     }
 }

@@ -5,21 +5,19 @@ use std::cell::OnceCell;
 
 use rusqlite::Connection;
 
+use super::late_values::{ValueCheck, WriteGuard, Writing};
 use super::letter_case::LetterCase;
 use super::options::RunOptions;
 use crate::db::application::entries::{Cause, Written, differing};
 use crate::db::application::syntax::unreadable;
 use crate::db::application::values::Values;
-use crate::db::application::{self, Definition};
+use crate::db::application::{self, Definition, VersionRange};
 use crate::db::quote::ident;
-use crate::db::{DbError, SqliteVersion, has_litestream};
+use crate::db::{DbError, SqliteVersion, has_litestream, has_own_process};
 
-/// The version that warnings assume if the application's is unknown: that of Debian 12.
-const ASSUMED: SqliteVersion = SqliteVersion::minor(40);
-
-const LITESTREAM: &str = "Litestream replicates this database. Up to 0.5.15 it checkpoints without \
-    the write lock, and a backfill can leave a replica that cannot be restored, or that restores \
-    with wrong pages. Use 0.5.17 or later, and test a restore afterwards";
+const LITESTREAM: &str = "Litestream replicates this database. Versions up to 0.5.20 can miss \
+    pages of the WAL, so a backfill can leave a replica that cannot be restored, or that restores \
+    with wrong pages. Use 0.5.22 or later, and test a restore afterwards";
 
 /// The version that the options state, or else the one that the database shows.
 pub fn sqlite_version(
@@ -35,6 +33,30 @@ impl super::Job<'_> {
         if !self.options.sql.ignore_sqlite_version {
             self.session.guard_matching(expected);
         }
+    }
+
+    /// Fails a build or a write that gives an index a value which [`Application::unsound_indexes`] would refuse. The job does what
+    /// `written` lists, and leaves the definitions `expected`.
+    pub fn guard_values(
+        &mut self,
+        (expected, written): (&[Definition], Vec<Written>),
+        way: Writing,
+    ) -> Result<(), DbError> {
+        let application = Application::of(self.conn(), self.options)?;
+        let guard = if application.refuses() {
+            let is_sql = way != Writing::Derived;
+            let check = ValueCheck {
+                versions: application.versions(),
+                imitated: application::imitated(application.version.filter(|_| is_sql)),
+                replaced: self.options.functions.replaced_functions().to_vec(),
+                folds_letters: false,
+            };
+            WriteGuard::new(self.conn(), check, (expected, written), way)?
+        } else {
+            None
+        };
+        self.session.value_guard = guard;
+        Ok(())
     }
 }
 
@@ -60,6 +82,8 @@ pub struct Application<'c> {
     version: Option<SqliteVersion>,
     /// Whether only dotfill's record has that version.
     is_remembered: bool,
+    /// Whether that version is newer than those that dotfill knows, and the user has not stated it.
+    is_unexamined: bool,
     proceeds: bool,
     /// Whether the migration restores definitions that have worked for the application before.
     restores: bool,
@@ -73,7 +97,18 @@ impl<'c> Application<'c> {
         let is_remembered =
             options.sql.sqlite_version.is_none() && application::is_remembered(conn);
         let letter_case = OnceCell::new();
-        Ok(Self { conn, version, is_remembered, proceeds, restores: false, letter_case })
+        let is_stated =
+            options.sql.sqlite_version.is_some() && !options.sql.is_sqlite_version_found;
+        let is_unexamined = !is_stated && version.is_some_and(|version| !version.is_examined());
+        Ok(Self {
+            conn,
+            version,
+            is_remembered,
+            is_unexamined,
+            proceeds,
+            restores: false,
+            letter_case,
+        })
     }
 
     /// The same for a rollback, which only stored values can stop.
@@ -151,9 +186,29 @@ impl<'c> Application<'c> {
         Ok(Some(warning))
     }
 
-    /// The version to judge by.
+    /// The version that must be able to read the definitions.
     pub fn assumed_version(&self) -> SqliteVersion {
-        self.version.unwrap_or(ASSUMED)
+        self.version.unwrap_or(VersionRange::ALL.oldest)
+    }
+
+    /// The versions that must agree about a value.
+    pub fn versions(&self) -> VersionRange {
+        if self.is_unexamined || self.is_hidden() {
+            VersionRange::ALL
+        } else {
+            VersionRange::only(self.assumed_version())
+        }
+    }
+
+    /// Whether the application may have any version. A program that calls the library has our own `SQLite`, so it is probably
+    /// the only writer of a database that shows no other version.
+    fn is_hidden(&self) -> bool {
+        self.version.is_none() && has_own_process()
+    }
+
+    /// Whether a difference between versions is refused, and not only warned of.
+    fn refuses(&self) -> bool {
+        !self.proceeds && (self.version.is_some() || self.is_hidden())
     }
 
     /// The version like which a SQL file computes.
@@ -161,9 +216,17 @@ impl<'c> Application<'c> {
         application::imitated(self.version)
     }
 
-    /// The warning for a statement that stores a REAL as text, if its digits are those of a version that is only remembered.
+    /// The warning for a statement that stores a REAL as text, if its digits are those of a version that is unknown or only remembered.
     pub fn warn_of_digits(&self) -> Option<Mismatch> {
         let own = SqliteVersion::own();
+        if self.is_hidden() {
+            let problem = format!(
+                "this statement may store a REAL as text, with the {} digits of dotfill's SQLite {own}. The application's version is \
+                 unknown, and versions before 3.52 write 15 digits",
+                own.real_digits()
+            );
+            return Some(Mismatch::warning(problem, "state its version with --sqlite-version"));
+        }
         let version = self
             .version
             .filter(|it| self.is_remembered && it.real_digits() != own.real_digits())?;
@@ -190,14 +253,20 @@ impl<'c> Application<'c> {
         may_refuse: bool,
     ) -> Mismatch {
         let problem = match self.version {
+            Some(version) if self.is_unexamined => format!(
+                "{problem}. The application has SQLite {version}, which is newer than the versions that dotfill knows, so it gets only \
+                 what all of those agree on: {harm}"
+            ),
             Some(version) if self.is_remembered => format!(
                 "{problem}. The application has SQLite {version}, unless it has upgraded since dotfill recorded that: {harm}"
             ),
             Some(version) => format!("{problem}. The application has SQLite {version}: {harm}"),
-            None => format!("{problem}. If the application has an older SQLite, {harm}"),
+            None => format!(
+                "{problem}. The database does not show the application's version; with another SQLite, {harm}"
+            ),
         };
         let mut remedy = format!("{remedy}; --sqlite-version states the application's version");
-        let is_refused = may_refuse && self.version.is_some() && !self.proceeds;
+        let is_refused = may_refuse && self.refuses();
         if is_refused {
             remedy += ", and --ignore-sqlite-version proceeds anyway";
         }

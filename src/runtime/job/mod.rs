@@ -24,6 +24,7 @@ pub mod gap;
 pub mod journal;
 pub mod known;
 pub mod lasting;
+pub mod late_values;
 pub(crate) mod letter_case;
 mod lock_wait;
 pub mod monitor;
@@ -354,7 +355,7 @@ fn check_not_replaced(pace: &Pace<'_>, conn: &Connection, db: &Path) -> Result<(
     let checked = pace.file.check();
     // Whoever opens the new file would take the log of the old one for its own. Who has done so by
     // now may have written to it.
-    if checked.is_err() && !LockWatch::new(db).is_in_use() {
+    if matches!(checked, Err(DbError::Replaced { .. })) && !LockWatch::new(db).is_in_use() {
         pace.wal.checkpointer().stop()?;
         Wal::empty(conn)?;
     }

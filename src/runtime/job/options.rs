@@ -154,6 +154,9 @@ pub struct SqlOptions {
     /// The version of the application's `SQLite`; by default the one that last wrote the database's
     /// header. Also for TOML files.
     pub sqlite_version: Option<SqliteVersion>,
+    /// Whether dotfill has found that version itself, so that nobody vouches for one that it does not know.
+    #[doc(hidden, alias = "internal")]
+    pub is_sqlite_version_found: bool,
     /// Only warns of a definition or an index that this version cannot use. Also for TOML files.
     pub ignore_sqlite_version: bool,
     /// Closes or publishes derived columns although this or another replica is known to be behind,
@@ -242,6 +245,7 @@ impl SqlOptions {
             bytes_written_max: self.bytes_written_max,
             fixed: self.fixed,
             sqlite_version: self.sqlite_version,
+            is_sqlite_version_found: self.is_sqlite_version_found,
             ignore_sqlite_version: self.ignore_sqlite_version,
             request: self.request.clone(),
             ..Self::default()

@@ -17,6 +17,7 @@ use super::budget::TransactionBudget;
 use super::edits::Editing;
 use super::firing::Firing;
 use super::gap::{Gap, Margin, until_next_try};
+use super::late_values::WriteGuard;
 use super::lock_wait;
 pub(crate) use super::lock_wait::give_up_soon;
 pub use super::lock_wait::without_waiting;
@@ -71,6 +72,7 @@ pub struct Session<'a> {
     commits: Option<u32>,
     firing: Firing,
     matching: Option<MatchGuard>,
+    pub(super) value_guard: Option<WriteGuard>,
     /// The number of the column change that the next transaction writes, if it writes only that.
     writes_only: Option<i64>,
     throttle: Option<String>,
@@ -197,6 +199,7 @@ impl<'a> Session<'a> {
         let mut session = Self {
             firing: Firing::new(&conn)?,
             matching: None,
+            value_guard: None,
             writes_only: None,
             conn,
             lease: None,
@@ -229,6 +232,7 @@ impl<'a> Session<'a> {
         let new = Self::without_lease(conn, self.monitor, &self.cancel)?;
         *self = Self {
             lease: self.lease.take(),
+            value_guard: self.value_guard.take(),
             paced_gap: self.paced_gap.take(),
             editing: std::mem::take(&mut self.editing),
             agent_start: self.agent_start.clone(),
@@ -386,14 +390,20 @@ impl<'a> Session<'a> {
         if alarm.end(&mut self.conn)? && result.is_err() { Err(RunError::TooMuch) } else { result }
     }
 
-    fn transact_all(&mut self, body: Body<'_>) -> Result<Committed<()>> {
-        let only = self.writes_only.take();
-        self.prepare_triggers()?;
-        let lease = self.lease.as_ref();
-        let migration = lease.map_or("", Lease::migration);
+    fn prepare_guards(&mut self) -> Result<(), DbError> {
         if let Some(matching) = &mut self.matching {
             matching.prepare(&self.conn, self.schema_version)?;
         }
+        let guard = self.value_guard.as_mut();
+        guard.map_or(Ok(()), |guard| guard.prepare(&mut self.conn, self.schema_version))
+    }
+
+    fn transact_all(&mut self, body: Body<'_>) -> Result<Committed<()>> {
+        let only = self.writes_only.take();
+        self.prepare_triggers()?;
+        self.prepare_guards()?;
+        let lease = self.lease.as_ref();
+        let migration = lease.map_or("", Lease::migration);
         let beats =
             !self.has_seen_writer() || self.beaten.is_none_or(|at| at.elapsed() >= BEAT_EVERY);
         if beats {
@@ -446,6 +456,9 @@ impl<'a> Session<'a> {
         result?;
         self.firing.unmark(conn)?;
         let schema_version = conn.setting("schema_version")?;
+        if let Some(guard) = &mut self.value_guard {
+            guard.check(conn, schema_version)?;
+        }
         if schema_version != self.schema_version {
             self.firing.accept(conn)?;
         }

@@ -37,7 +37,21 @@ pub(super) fn find_differing(
                     of_definition => warnings.extend(of_definition),
                 }
             }
-            if sql.get(1).is_some_and(|(kind, _)| kind == "table") {
+            if is_table(sql) {
+                let is_used = |column: &str| {
+                    let mut reading = texts.iter().filter(|(.., sql)| !is_table(sql));
+                    step.changes(table) || reading.any(|(.., sql)| may_read(sql, column))
+                };
+                if let Some(what) = values.find_later_default(table, sql, &is_used)? {
+                    let Mismatch { problem, remedy, .. } =
+                        Mismatch::warn_of(title, &Cause::Default(what));
+                    warnings.push(application.mismatch(
+                        &problem,
+                        "those rows would get other values",
+                        &remedy,
+                    ));
+                    continue;
+                }
                 let default = values.find_unstable_default(table, sql)?;
                 warnings
                     .extend(default.map(|what| Mismatch::warn_of(title, &Cause::Default(what))));
@@ -94,6 +108,19 @@ fn find_used<'d>(step: &Step, schema: &[&'d Definition]) -> Vec<&'d Definition> 
         }
     }
     used
+}
+
+fn is_table(sql: &[Token]) -> bool {
+    sql.get(1).is_some_and(|(kind, _)| kind == "table")
+        && sql.iter().all(|(word, _)| word != "select")
+}
+
+/// Whether `sql` names `column`, or selects all columns.
+fn may_read(sql: &[Token], column: &str) -> bool {
+    sql.windows(2).any(|pair| match (pair[0].0.as_str(), pair[1].0.as_str()) {
+        ("select" | "distinct" | "all" | "," | ".", "*") => true,
+        (_, word) => word == column,
+    })
 }
 
 fn is_fts4(sql: &[Token]) -> bool {

@@ -51,9 +51,8 @@ pub(super) fn check(runner: &mut Runner<'_, '_>) -> Result<()> {
     schema.extend(indexes.iter().cloned());
 
     let application = Application::of(conn, options)?.restoring();
-    let values =
-        Values::new(conn, application.assumed_version(), Vec::new(), schema.iter().collect())
-            .for_sql_file(application.imitated_version(), options.functions.replaced_functions());
+    let values = Values::new(conn, application.versions(), Vec::new(), schema.iter().collect())
+        .for_sql_file(application.imitated_version(), options.functions.replaced_functions());
     for Definition { name, table, sql, .. } in &indexes {
         let built =
             Written { table: table.clone(), index: Some(name.clone()), ..Written::default() };

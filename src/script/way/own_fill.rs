@@ -10,6 +10,7 @@ use crate::in_place::own_fill::reservation::Reservation;
 use crate::in_place::postponed::ROW_FUNCTIONS;
 use crate::job::error::Result;
 use crate::migration::script::{Action, Ddl, ParsedSql, Statement};
+use crate::text::index::CreateIndex;
 
 impl Pending<'_> {
     /// Whether the statements only add to the schema and fill new columns, and the application cannot notice those columns
@@ -120,7 +121,20 @@ impl Pending<'_> {
             && !(query.is_ordered() || query.keeps_last || query.follows_plan)
             && !(step.compares_now || may_share_chance || step.sql.has_phrase("indexed by"))
             && step.doubts.is_empty()
+            && !self.computes_unguarded_index(table)
             && read.all(|column| self.is_tracked(table, column, &step.sql))
+    }
+
+    /// Whether the file gives `table` an index whose late values [`crate::job::late_values`] could not check during a fill.
+    fn computes_unguarded_index(&self, table: &Table) -> bool {
+        let mut indexes =
+            self.steps.iter().filter_map(|step| CreateIndex::parse(&step.statement.text));
+        table.key_kind == KeyKind::WithoutRowid
+            && indexes.any(|index| {
+                index.table.eq_ignore_ascii_case(&table.name)
+                    && (index.condition.is_some()
+                        || index.terms.iter().any(|term| term.column.is_none()))
+            })
     }
 
     /// Whether the triggers notice each change of what `sql` reads of `column`.

@@ -11,6 +11,7 @@ use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 
 use super::application::settings::Choice;
+use super::turso;
 use super::{
     DbError, Doing, absent, application, begin, beside, clock, file, litestream, names, reserved,
     scratch, unlocked, vfs,
@@ -193,6 +194,9 @@ fn configure(mut conn: Connection, path: &Path, access: Access) -> Result<Connec
         conn.execute_batch("PRAGMA secure_delete = FAST").doing("configure the connection")?;
     }
     application::configure(&conn)?;
+    if access == Access::Write {
+        application::remember(&conn)?;
+    }
     Ok(conn)
 }
 
@@ -252,6 +256,7 @@ fn check_file(path: &Path, access: Access) -> Result<(), DbError> {
             "dotfill works on unencrypted SQLite files only",
         );
     }
+    turso::check_is_absent(path)?;
     if is_in_wal_mode(path) {
         names::check_log(path)?;
     }

@@ -43,7 +43,7 @@ pub(crate) fn check(
         statements.extend(target.into_iter().flat_map(as_statements));
         let values = Values::new(
             conn,
-            application.assumed_version(),
+            application.versions(),
             statements.iter().map(String::as_str).collect(),
             schema.iter().collect(),
         )
@@ -69,16 +69,14 @@ pub(crate) fn check(
     Ok(warnings)
 }
 
-/// The schema with the columns and indexes that `resolved` adds.
+/// The schema with the columns and indexes that `resolved` adds, and what those changes write.
 pub(crate) fn read_final_schema(
     conn: &Connection,
     resolved: &[ResolvedChange],
-) -> Result<Vec<Definition>> {
+) -> Result<(Vec<Definition>, Vec<Written>)> {
     let mut schema = Definition::all(conn)?;
-    for change in resolved {
-        apply(&mut schema, change);
-    }
-    Ok(schema)
+    let written = resolved.iter().flat_map(|change| apply(&mut schema, change)).collect();
+    Ok((schema, written))
 }
 
 /// The SQL that would add and fill the column of `target`.

@@ -10,10 +10,12 @@ use super::verify::again::Touched;
 use super::{application, rule, tracking, user_triggers};
 use crate::db::DbError;
 use crate::db::application::Definition;
+use crate::db::application::entries::Written;
 use crate::derived::kind::Subject;
 use crate::derived::kind::resolve::ResolvedChange;
 use crate::job::claim::Claiming;
 use crate::job::error::{Result, RunError};
+use crate::job::late_values::Writing;
 use crate::job::monitor::Monitor;
 use crate::job::options::RunOptions;
 use crate::job::state::Phase;
@@ -29,7 +31,7 @@ pub struct Planned<'a> {
     phase: Phase,
     warnings: Vec<String>,
     /// The schema that it leaves, if it writes values or builds indexes.
-    final_schema: Option<Vec<Definition>>,
+    final_schema: Option<(Vec<Definition>, Vec<Written>)>,
 }
 
 /// A [`Job`] with the changes that it works on.
@@ -92,8 +94,11 @@ impl<'a> Planned<'a> {
         let Self { job, resolved, order, phase, warnings, final_schema } = self;
         let start = Start { phase, fires_own_triggers: order.fires_triggers };
         let mut job = job.claim(claiming, start, monitor)?;
-        if let Some(schema) = final_schema {
+        if let Some((schema, written)) = final_schema {
             job.guard_matching(&schema);
+            if let Err(error) = job.guard_values((&schema, written), Writing::Derived) {
+                return job.end(Err(error.into()));
+            }
         }
         if let Err(error) = rule::restore_for(&mut job) {
             return job.end(Err(error));

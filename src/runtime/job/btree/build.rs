@@ -24,7 +24,7 @@ use super::merge::{Chunk, MERGERS_MAX};
 use super::schema::{self, Object};
 use super::sort::{Sorted, Sorter, Task, Turn};
 use super::write_log::{self, WriteLog};
-use super::{BlobGuard, Method, NewIndex, Writers, batch, remove};
+use super::{Method, NewIndex, ValueGuard, Writers, batch, remove};
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql, threads};
 use crate::job::cancellable::run_cancellable;
@@ -199,7 +199,7 @@ fn begin(
         remove::discard(job, &is_its)?;
         return run_statement(job, index, record).map(|()| None);
     };
-    definition.guard = BlobGuard::read(job, index)?;
+    definition.guard = ValueGuard::read(job, index)?;
     let former = digest(job.conn(), &definition, writers, KEYED_LOG)?;
     let digest = digest(job.conn(), &definition, writers, KEYLESS_LOG)?;
     for holder in Holder::all(job.conn(), job.id())? {
@@ -296,7 +296,7 @@ pub fn takes_online_way(
 
 fn run_statement(job: &mut Job<'_>, index: &NewIndex, record: Record<'_>) -> Result<()> {
     let what = format!("build index {}", ident(&index.name));
-    let guard = BlobGuard::read(job, index)?;
+    let guard = ValueGuard::read(job, index)?;
     batch::transact(job, |conn, _| {
         if let Some(guard) = &guard {
             guard.check(conn, None)?;

@@ -5,7 +5,7 @@ use rusqlite::{Connection, Params, params_from_iter};
 
 use super::entry::{self, Encoding, Form};
 use super::layout::Layout;
-use super::{BlobGuard, NewIndex};
+use super::{NewIndex, ValueGuard};
 use crate::db::application::characters::count_like_older;
 use crate::db::application::settings::{Choice, OWN_FLAG, real_digits, set_real_digits};
 use crate::db::quote::{all, ident, list, shown};
@@ -49,7 +49,7 @@ pub(super) struct Definition {
     /// Whether that connection has the `length()` and `substr()` of older versions.
     counts_like_older: bool,
     /// A build sets it.
-    pub guard: Option<BlobGuard>,
+    pub guard: Option<ValueGuard>,
 }
 
 impl Definition {

@@ -17,7 +17,6 @@
 //! index `.._nulls`, the table `.._writes` and the triggers that fill it ([`write_log`]).
 
 mod batch;
-mod blob_guard;
 mod build;
 mod compare;
 mod connections;
@@ -42,10 +41,10 @@ mod sort;
 #[cfg(test)]
 mod tests;
 pub mod twin;
+mod value_guard;
 mod write_log;
 
 pub use batch::transact;
-pub use blob_guard::BlobGuard;
 pub(crate) use build::prefers_online;
 pub use build::{build, build_recorded, takes_online_way};
 pub use existing::{ExistingIndex, Judgement, are_sound, judge_existing};
@@ -53,6 +52,7 @@ pub use holder::{forget, is_building, is_recording_writes};
 pub use remove::{
     LargeIndexes, abandon, drop_index, drop_table, drop_table_after, drop_tables, finish_drops,
 };
+pub use value_guard::ValueGuard;
 
 use rusqlite::Connection;
 

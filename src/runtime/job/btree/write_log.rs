@@ -168,9 +168,6 @@ impl<'l> WriteLog<'l> {
             old => old?,
         };
         let row = Position(key);
-        if let Some(guard) = &self.index.guard {
-            guard.check(conn, Some(&row))?;
-        }
         let current = self.index.first(conn, &self.current, [id]);
         let current = current.map_err(|error| self.index.blame_row(conn, &row, error))?;
         Ok(Some((id, [old, current])))
@@ -238,6 +235,13 @@ impl<'l> WriteLog<'l> {
             }
             taken += 1;
             (last, fits) = (id, budget.spend(0, RECORD_BYTES));
+        }
+        if let Some(guard) = self.index.guard.as_ref().filter(|_| last > 0) {
+            let key = self.index.table.scan.over('k').columns();
+            guard.check(
+                conn,
+                Some(&format!("SELECT {key} FROM {} WHERE rowid <= {last}", self.name)),
+            )?;
         }
         self.note_applied(conn, last)?;
         conn.run(WHAT, &format!("DELETE FROM {} WHERE rowid <= ?1", self.name), [last])?;

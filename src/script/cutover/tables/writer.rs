@@ -12,14 +12,16 @@ use super::unreached::Unreached;
 use crate::cutover::pace;
 use crate::cutover::special::counters::Counters;
 use crate::cutover::special::search_index;
-use crate::db::{DbError, Position, Range};
+use crate::db::quote::list;
+use crate::db::{DbError, Position, Range, decode_all};
 use crate::job::Job;
-use crate::job::btree::BlobGuard;
+use crate::job::btree::ValueGuard;
 use crate::job::budget::rows_within;
 use crate::job::error::{Result, RunError};
 use crate::job::pace::Batch;
 use crate::lineage::index_types::CopyId;
 use crate::runner::Runner;
+use crate::runner::replicated::literal;
 
 /// Why rows are written.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -35,7 +37,7 @@ pub(crate) struct CopyWriter<'c> {
     pub counters: Counters<'c>,
     pub unreached: Unreached,
     has_indexes: bool,
-    guards: Vec<BlobGuard>,
+    guards: Vec<ValueGuard>,
 }
 
 impl<'c> CopyWriter<'c> {
@@ -53,7 +55,7 @@ impl<'c> CopyWriter<'c> {
     pub fn with_indexes(self, job: &Job<'_>) -> Result<Self> {
         let mut guards = Vec::new();
         for index in &self.tables.copy_indexes {
-            guards.extend(BlobGuard::read(job, index)?);
+            guards.extend(ValueGuard::read(job, index)?);
         }
         Ok(Self { has_indexes: true, guards, ..self })
     }
@@ -65,6 +67,19 @@ impl<'c> CopyWriter<'c> {
 
     /// Applies `changes` to a copy inside the caller's transaction.
     pub fn apply(&self, conn: &Connection, at: CopyId, changes: &[RowChange]) -> Result<()> {
+        let mut stored = Vec::new();
+        self.apply_unguarded(conn, at, changes, &mut stored)?;
+        self.check_values(conn, at, stored)
+    }
+
+    /// Adds the positions of the stored rows to `stored`, as SQL, for [`Self::check_values`].
+    fn apply_unguarded(
+        &self,
+        conn: &Connection,
+        at: CopyId,
+        changes: &[RowChange],
+        stored: &mut Vec<String>,
+    ) -> Result<()> {
         let (copy_table, unique) = (&self.tables.copies[at], &self.tables.unique);
         for change in changes {
             let applied =
@@ -73,10 +88,8 @@ impl<'c> CopyWriter<'c> {
             match applied {
                 Applied::Stored(key) if self.has_indexes => {
                     unique.probe(conn, &copy_table.name, &key)?;
-                    for guard in
-                        self.guards.iter().filter(|guard| guard.table.name == copy_table.name)
-                    {
-                        guard.check(conn, Some(&Position::of_encoded(&key)))?;
+                    if !self.guards.is_empty() {
+                        stored.push(format!("({})", list(decode_all(&key).map(literal))));
                     }
                 }
                 Applied::Collides(row) => {
@@ -86,6 +99,18 @@ impl<'c> CopyWriter<'c> {
             }
         }
         Ok(())
+    }
+
+    fn check_values(&self, conn: &Connection, at: CopyId, stored: Vec<String>) -> Result<()> {
+        if stored.is_empty() {
+            return Ok(());
+        }
+        let name = &self.tables.copies[at].name;
+        let rows = format!("SELECT * FROM (VALUES {})", list(stored));
+        self.guards
+            .iter()
+            .filter(|guard| guard.table.name == *name)
+            .try_for_each(|guard| guard.check(conn, Some(&rows)))
     }
 
     /// Applies `changes` to a copy in as many transactions as the job's pace asks for.
@@ -149,11 +174,12 @@ impl<'c> CopyWriter<'c> {
         changes: &[RowChange],
         time: Duration,
     ) -> Result<usize> {
-        let (began, mut count) = (Instant::now(), 0);
+        let (began, mut count, mut stored) = (Instant::now(), 0, Vec::new());
         while count < changes.len() && (count == 0 || began.elapsed() < time) {
-            self.apply(conn, at, &changes[count..=count])?;
+            self.apply_unguarded(conn, at, &changes[count..=count], &mut stored)?;
             count += 1;
         }
+        self.check_values(conn, at, stored)?;
         Ok(count)
     }
 

@@ -6,9 +6,9 @@
 use rusqlite::Row;
 use rusqlite::types::ValueRef;
 
-use super::SqliteVersion;
 use super::definition::is_in;
 use super::values::Values;
+use super::{SqliteVersion, VersionRange};
 use crate::db::DbError;
 use crate::db::quote::text;
 use crate::db::sql_tokens::{Token, spelling};
@@ -50,7 +50,7 @@ enum Precision {
 /// What is known of a call before its rows are read.
 #[derive(Debug)]
 struct Call {
-    version: SqliteVersion,
+    versions: VersionRange,
     precision: Precision,
     /// Whether it computes with the time, and does not only print its fields.
     calculates: bool,
@@ -67,25 +67,26 @@ impl Values<'_> {
         name: &str,
         arguments: &[&[Token]],
     ) -> Result<Option<String>, DbError> {
-        let version = self.application;
+        let versions = self.versions;
         let (format, arguments) = match (name, arguments) {
             ("strftime", [format, rest @ ..]) => (literal(format), rest),
             ("date", _) => (Some(""), arguments),
             ("time" | "datetime", _) => (Some("%S"), arguments),
             _ => (Some("%s"), arguments),
         };
-        let Some(conversions) = format.and_then(|format| list_conversions(format, version)) else {
+        let Some(conversions) = format.and_then(|format| list_conversions(format, versions.oldest))
+        else {
             return Ok(Some("that format".to_owned()));
         };
         let Some((time, modifiers)) = arguments.split_first() else { return Ok(None) };
         let mut literals = modifiers.iter().filter_map(|modifier| literal(modifier));
-        if let Some(unknown) = literals.find(|modifier| !is_known_modifier(modifier, version)) {
+        if let Some(unknown) = literals.find(|modifier| !is_known_modifier(modifier, versions)) {
             return Ok(Some(format!("the modifier '{unknown}'")));
         }
 
         let shows = |these: &str| conversions.iter().any(|one| these.contains(*one));
         let call = Call {
-            version,
+            versions,
             precision: match (shows("fsJ"), shows("ST")) {
                 (true, _) => Precision::Fraction,
                 (false, true) => Precision::Seconds,
@@ -113,7 +114,7 @@ impl Call {
             let is_known = match value {
                 ValueRef::Null => true,
                 ValueRef::Text(text) if at > 0 => {
-                    str::from_utf8(text).is_ok_and(|it| is_known_modifier(it, self.version))
+                    str::from_utf8(text).is_ok_and(|it| is_known_modifier(it, self.versions))
                 }
                 _ if at > 0 => false,
                 ValueRef::Integer(_) => self.knows_number(row.get(at)?),
@@ -134,7 +135,7 @@ impl Call {
     }
 
     fn knows_fractions(&self) -> bool {
-        self.version >= SqliteVersion::minor(40)
+        self.versions.oldest >= SqliteVersion::minor(40)
     }
 
     fn knows_number(&self, number: f64) -> bool {
@@ -174,15 +175,16 @@ impl Call {
             return false;
         }
         let exact_digits = if self.knows_fractions() { 3 } else { 0 };
-        if self.version.computes_like_own()
+        if self.versions.oldest.computes_like_own()
             || fraction.iter().skip(exact_digits).all(|digit| *digit == b'0')
         {
             return true;
         }
         let may_carry = second == 59 && fraction.starts_with(b"999");
         // Later versions compute the last days of a month again.
-        let is_recomputed =
-            day > 28 && (hour, minute) == (23, 59) && self.version >= SqliteVersion::minor(41);
+        let is_recomputed = day > 28
+            && (hour, minute) == (23, 59)
+            && self.versions.newest >= SqliteVersion::minor(41);
         match self.precision {
             Precision::Fraction => false,
             _ if self.has_modifiers => false,
@@ -269,13 +271,13 @@ fn list_conversions(format: &str, version: SqliteVersion) -> Option<Vec<char>> {
     Some(found)
 }
 
-fn is_known_modifier(modifier: &str, version: SqliteVersion) -> bool {
+fn is_known_modifier(modifier: &str, versions: VersionRange) -> bool {
     let modifier = modifier.to_ascii_lowercase();
-    if modifier == "floor" && version.has_later_corrections() {
+    if modifier == "floor" && versions.has_later_corrections() {
         return false;
     }
     if let Some((minor, _)) = MODIFIERS.iter().find(|(_, all)| all.contains(&modifier.as_str())) {
-        return version >= SqliteVersion::minor(*minor);
+        return versions.oldest >= SqliteVersion::minor(*minor);
     }
     let unsigned = modifier.strip_prefix(['+', '-']).unwrap_or(&modifier);
     match unsigned.split_once(' ') {

@@ -4,14 +4,14 @@
 //! another value than the application computes, it misses rows, and its next write of that row fails
 //! with "database disk image is malformed". An expression passes if it only uses what is known to give
 //! the same result in every version. For some operations that depends on the values, and all rows
-//! decide: see [`super::rows`], [`super::dates`] and [`super::values`].
+//! decide: see [`super::rows`], [`super::dates`], [`super::later`] and [`super::values`].
 
 use super::definition::{Column, built_in_functions, is_in, word};
 use super::origins::{take_after, take_before};
 use super::readings::Reading;
 use super::rows::UNKNOWN;
-use super::values::{OPERAND_ENDS, Values, is_real_literal, is_short};
-use super::{Definition, SqliteVersion, dates};
+use super::values::{OPERAND_ENDS, Values, is_real_literal, is_short, list_evaluated};
+use super::{Definition, SqliteVersion, VersionRange, dates, later};
 use crate::db::effects::TableWrites;
 use crate::db::quote::ident;
 use crate::db::sql_tokens::{Token, items, spelling, tokens};
@@ -22,7 +22,7 @@ const EXACT: &str = "coalesce if ifnull iif likelihood likely max min nullif typ
     char json_array_length json_type json_valid json_extract -> ->>";
 /// The same among the functions and operators that read a text as a number. The math functions are those of
 /// the C library.
-const OF_NUMBERS: &str = "+ - * / % abs sign acos acosh asin asinh atan atan2 atanh ceil ceiling cos cosh \
+pub(super) const OF_NUMBERS: &str = "+ - * / % abs sign acos acosh asin asinh atan atan2 atanh ceil ceiling cos cosh \
     degrees exp floor ln log log10 log2 mod pi pow power radians round sin sinh sqrt tan tanh trunc";
 /// Functions whose result is the same unless an argument is a REAL.
 const OF_TEXT: &str = "concat concat_ws glob hex instr json json_array json_object json_quote length \
@@ -61,7 +61,7 @@ pub fn differing(
     let Some(table) = table else {
         return Ok(Vec::new());
     };
-    let (create, application) = (tokens(&table.sql), values.application);
+    let (create, application) = (tokens(&table.sql), values.versions.oldest);
     let table = Table { values, name: &table.name, columns: Column::all(&create), application };
     let indexes = schema
         .iter()
@@ -88,10 +88,19 @@ pub fn differing(
     Ok(found)
 }
 
+/// Whether `SQLite` computes the entries of `index`, or which rows have one, so that [`differing`] may depend on the rows.
+pub fn is_computed(table: &Definition, index: &Definition) -> bool {
+    let (create, index) = (tokens(&table.sql), tokens(&index.sql));
+    let (terms, filter) = items(&index);
+    !filter.is_empty()
+        || terms.iter().any(|term| bare(term).len() > 1 || list_evaluated(&create, term).len() > 1)
+}
+
 struct Table<'t> {
     values: &'t Values<'t>,
     name: &'t str,
     columns: Vec<Column<'t>>,
+    /// The oldest version that the application may have.
     application: SqliteVersion,
 }
 
@@ -144,6 +153,12 @@ impl<'t> Table<'t> {
         {
             return Ok(Some(Cause::Default(default)));
         }
+        // It also converts the other numbers of its row again.
+        if (is_affected || !rows.updates.is_empty())
+            && let Some(what) = self.find_later_real(terms)?
+        {
+            return Ok(Some(Cause::Computation(what)));
+        }
         if !is_affected {
             return Ok(None);
         }
@@ -167,6 +182,9 @@ impl<'t> Table<'t> {
             if let Some((function, what)) = self.values.find_reading(&entry, self.name, true)? {
                 return Ok(Some(Cause::Reading(function, what)));
             }
+            if let Some(what) = self.find_later_text(bare(expression))? {
+                return Ok(Some(Cause::Computation(what)));
+            }
             if let Some(name) = self.find_lacking_function(expression) {
                 return Ok(Some(Cause::Replaced(format!("{name}()"))));
             }
@@ -176,6 +194,36 @@ impl<'t> Table<'t> {
         }
         let computation = if has_other_version { self.find_computation(terms)? } else { None };
         Ok(computation.map(Cause::Computation).or(letters.map(Cause::Letters)))
+    }
+
+    /// Describes a REAL that only 3.55 keeps as it is, in a column that these terms compute with.
+    fn find_later_real(&self, terms: &[&[Token]]) -> Result<Option<String>, DbError> {
+        if !self.values.versions.has_later_corrections() {
+            return Ok(None);
+        }
+        let columns = self.reads(&terms.concat(), false);
+        let computed = columns.iter().filter_map(|column| column.generated());
+        let computed = computed.filter(|(_, is_stored)| !is_stored).map(|(sql, _)| sql);
+        let expressions = terms.iter().map(|term| bare(term)).filter(|term| term.len() > 1);
+        let mut conditions = Vec::new();
+        for expression in expressions.chain(computed) {
+            let columns = self.reads(expression, false).into_iter();
+            conditions
+                .extend(columns.filter_map(|column| later::kept_real_sql(expression, column)));
+        }
+        self.find_row(later::KEPT_REAL, &conditions)
+    }
+
+    /// Describes a text that `expression` may get, and that 3.55 reads as another number or as other JSON.
+    fn find_later_text(&self, expression: &[Token]) -> Result<Option<String>, DbError> {
+        if !self.values.versions.has_later_corrections() {
+            return Ok(None);
+        }
+        let columns = self.reads(expression, false).into_iter().filter_map(Column::name);
+        match self.find_row(later::INFINITY, &later::infinity_sql(expression, columns))? {
+            None => self.find_row(later::JSON5, &later::json5_sql(expression)),
+            found => Ok(found),
+        }
     }
 
     fn find_lacking_function(&self, expression: &[Token]) -> Option<&String> {
@@ -216,7 +264,7 @@ impl<'t> Table<'t> {
     fn find_unstable_call(&self, expression: &[Token]) -> Result<Option<String>, DbError> {
         let built_in = built_in_functions(self.values.live)?;
         let has_our_reals = self.application.computes_like_own();
-        let is_later = self.application.has_later_corrections();
+        let is_later = self.values.versions.has_later_corrections();
         for (name, arguments) in calls(expression) {
             let is_stable = match name {
                 _ if !built_in.iter().any(|one| one == name) => true,
@@ -227,7 +275,7 @@ impl<'t> Table<'t> {
                     }
                 }
                 "printf" | "format" => {
-                    arguments.first().is_some_and(|it| is_known_format(it, self.application))
+                    arguments.first().is_some_and(|it| is_known_format(it, self.values.versions))
                 }
                 "timediff" => false,
                 _ if has_our_reals => true,
@@ -318,10 +366,7 @@ impl<'t> Table<'t> {
             )
         };
         let is_long_text = |value: &str| {
-            let mut differs = is_long(&format!("({value}) + 0"));
-            if self.application.has_later_corrections() {
-                differs = format!("{differs} OR CAST({value} AS TEXT) LIKE '%inf'");
-            }
+            let differs = is_long(&format!("({value}) + 0"));
             format!("typeof({value}) IN ('text', 'blob') AND ({differs})")
         };
         let mut conditions = Vec::new();
@@ -342,14 +387,8 @@ impl<'t> Table<'t> {
                 _ => {}
             }
         }
-        let ends = format!("{OPERAND_ENDS} + - * / % < <= > >= & | << >>");
         for at in (0..expression.len()).filter(|at| word(expression, *at) == "->>") {
-            let sign = usize::from(word(expression, at + 1) == "-");
-            let last = at
-                + sign
-                + take_after(expression, at + sign, &format!("{ends} || -> ->> collate")).len();
-            let first = at - take_before(expression, at, &ends).len();
-            conditions.push(is_long(&format!("({})", spelling(&expression[first..=last]))));
+            conditions.push(is_long(&format!("({})", spelling(split_arrow(expression, at).1))));
         }
         if expression.iter().any(|(word, _)| is_in(OF_NUMBERS, word)) {
             let may_be_text =
@@ -381,6 +420,16 @@ impl<'t> Table<'t> {
     }
 }
 
+/// The left operand of the `->` or `->>` at this position, and the whole operation.
+pub(super) fn split_arrow(expression: &[Token], at: usize) -> (&[Token], &[Token]) {
+    let ends = format!("{OPERAND_ENDS} + - * / % < <= > >= & | << >>");
+    let sign = usize::from(word(expression, at + 1) == "-");
+    let last =
+        at + sign + take_after(expression, at + sign, &format!("{ends} || -> ->> collate")).len();
+    let first = at - take_before(expression, at, &ends).len();
+    (&expression[first..at], &expression[first..=last])
+}
+
 /// The value and the affinity in the parentheses of a `CAST`.
 fn split_cast(whole: &[Token]) -> (&[Token], Affinity) {
     let at = whole.iter().rposition(|(word, _)| word == "as").unwrap_or_default();
@@ -401,19 +450,19 @@ fn entry_sql(expression: &[Token], filter: &[Token], is_term: bool) -> String {
 }
 
 /// A token that is a name, in quotes.
-fn quoted(name: &str) -> String {
+pub(super) fn quoted(name: &str) -> String {
     if name.starts_with('"') { name.to_owned() } else { ident(name) }
 }
 
 /// Each word that a list in parentheses follows, with the items of the list.
-fn calls(expression: &[Token]) -> impl Iterator<Item = (&str, Vec<&[Token]>)> {
+pub(super) fn calls(expression: &[Token]) -> impl Iterator<Item = (&str, Vec<&[Token]>)> {
     let places = (0..expression.len()).filter(|at| word(expression, at + 1) == "(");
     places.map(|at| (word(expression, at).trim_matches('"'), items(&expression[at..]).0))
 }
 
-/// Whether the format of `printf()` is a literal with conversions of integers and text only, or of REALs if `version`
-/// converts those as ours does.
-fn is_known_format(format: &[Token], version: SqliteVersion) -> bool {
+/// Whether the format of `printf()` is a literal with conversions of integers and text only, or of REALs if all `versions`
+/// convert those as ours does.
+fn is_known_format(format: &[Token], versions: VersionRange) -> bool {
     let [(format, _)] = format else { return false };
     let is_known = |rest: &str| {
         let conversion = rest.trim_start_matches(|c: char| "0123456789+-.#,! l".contains(c));
@@ -421,9 +470,9 @@ fn is_known_format(format: &[Token], version: SqliteVersion) -> bool {
         let is_alternate = rest[..rest.len() - conversion.len()].contains('#');
         conversion.starts_with(|c| {
             "diusc".contains(c)
-                || "xXo".contains(c) && !(is_alternate && version.has_later_corrections())
+                || "xXo".contains(c) && !(is_alternate && versions.has_later_corrections())
                 || "qQ".contains(c) && !is_alternate
-                || version.computes_like_own() && "feEgGqQwz".contains(c)
+                || versions.oldest.computes_like_own() && "feEgGqQwz".contains(c)
         })
     };
     format.starts_with('\'') && format.replace("%%", "").split('%').skip(1).all(is_known)

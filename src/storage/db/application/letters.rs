@@ -59,11 +59,21 @@ impl<'s> Folding<'s> {
         key: &[String],
         count: usize,
     ) -> Result<Vec<Vec<db::Datum>>, DbError> {
+        self.find_among(conn, (&format!("main.{} NOT INDEXED", ident(table)), column), key, count)
+    }
+
+    /// The same among the `rows` of a `FROM` clause.
+    fn find_among(
+        &self,
+        conn: &Connection,
+        (rows, column): (&str, &str),
+        key: &[String],
+        count: usize,
+    ) -> Result<Vec<Vec<db::Datum>>, DbError> {
         let selected = [&[format!("{} AS _dotfill_text", ident(column))], key].concat().join(", ");
         let sql = format!(
-            "SELECT * FROM (SELECT {selected} FROM main.{} NOT INDEXED) \
-             WHERE octet_length(_dotfill_text) > length(_dotfill_text)",
-            ident(table)
+            "SELECT * FROM (SELECT {selected} FROM {rows}) \
+             WHERE octet_length(_dotfill_text) > length(_dotfill_text)"
         );
         let mut found = Vec::new();
         db::each_row(conn, (WHAT, &sql), [], &mut |row| {
@@ -85,7 +95,7 @@ impl Values<'_> {
     ) -> Result<Option<String>, DbError> {
         let mut foldings = Folding::list(sql);
         foldings.retain(|folding| !self.replaced.iter().any(|name| name == folding.function));
-        if foldings.is_empty() {
+        if foldings.is_empty() || self.skips_letters {
             return Ok(None);
         }
         let table = as_token(table);
@@ -94,7 +104,8 @@ impl Values<'_> {
             let function = folding.function;
             let search = |(table, column): (&str, &str), _: &[&[Token]]| {
                 self.search_once(&format!("{function}\0{table}\0{column}"), || {
-                    Ok(!folding.find_rows(self.live, (table, column), &[], 1)?.is_empty())
+                    let rows = self.unindexed_rows_sql(table);
+                    Ok(!folding.find_among(self.live, (&rows, column), &[], 1)?.is_empty())
                 })
             };
             for operand in &folding.operands {

@@ -2,13 +2,13 @@
 //!
 //! This module finds its version, makes our connections behave like it where `SQLite` allows, and
 //! lists what a migration would store that it cannot read ([`syntax`]) or computes differently
-//! ([`entries`], [`values`], [`letters`], [`readings`]). `job::application` decides what is refused.
+//! ([`entries`], [`values`], [`letters`], [`readings`], [`later`]). `job::application` decides what is refused.
 //!
 //! # The version
 //! `SQLite` writes its version into bytes 96 to 99 of the header whenever it writes the first page, so
 //! our own first write replaces the application's. It is therefore recorded in that transaction, in
 //! the only row of `_dotfill_application`. A header with another version than ours is newer than the
-//! record. Without either, the version is unknown. An application that has upgraded to our very version
+//! record. Without either, an [`attribute`] of the file may have it; otherwise it is unknown. An application that has upgraded to our very version
 //! looks like our own write, so messages say when the version [is only remembered](is_remembered).
 //! While all migrations are closed SQL files, that table is dropped, and the key `application` in the newest
 //! row of `_dotfill_scripts` has its two values.
@@ -33,10 +33,12 @@
 //! On ARM, C compilers fuse a multiplication and an addition, so
 //! `strftime('%f', 1700000002.0024843, 'unixepoch')` is `22.002` there and `22.003` on x86-64.
 
+mod attribute;
 pub mod characters;
 mod dates;
 mod definition;
 pub mod entries;
+mod later;
 pub mod letters;
 pub mod matching;
 mod origins;
@@ -54,7 +56,7 @@ use std::path::Path;
 use rusqlite::Connection;
 
 pub use self::definition::Definition;
-pub use self::version::SqliteVersion;
+pub use self::version::{SqliteVersion, VersionRange};
 use super::{DbError, Doing, Sql, has_table};
 use crate::db::marker;
 
@@ -66,8 +68,14 @@ const FORMAT: u32 = 1;
 pub fn version(conn: &Connection) -> Result<Option<SqliteVersion>, DbError> {
     match in_header(conn) {
         Some(version) => Ok(Some(version)),
-        None => Ok(recorded(conn)?.map(|(version, _)| version)),
+        None => Ok(recorded(conn)?.map(|(version, _)| version).or_else(|| attribute::read(conn))),
     }
+}
+
+/// Saves the version before a new connection can replace it in the header, or drop its record.
+pub(super) fn remember(conn: &Connection) -> Result<(), DbError> {
+    version(conn)?.into_iter().for_each(|version| attribute::write(conn, version));
+    Ok(())
 }
 
 /// The version like which a run computes: the application's if that is known, else dotfill's own.
@@ -85,7 +93,7 @@ pub fn is_remembered(conn: &Connection) -> bool {
 pub fn record(conn: &Connection, known: Option<SqliteVersion>) -> Result<(), DbError> {
     let before = recorded(conn)?;
     let version = known.or_else(|| in_header(conn)).or(before.map(|(version, _)| version));
-    let Some(version) = version else { return Ok(()) };
+    let Some(version) = version.or_else(|| attribute::read(conn)) else { return Ok(()) };
     let derived = "SELECT 1 FROM _dotfill_changes WHERE kind <> 'statement'";
     let digits = if conn.has(WHAT, derived, [])? || has_table(conn, "crsql_master")? {
         before.map_or_else(|| SqliteVersion::own().real_digits(), |(_, digits)| digits)
@@ -123,7 +131,7 @@ pub(super) fn configure(conn: &Connection) -> Result<(), DbError> {
     let digits = if conn.has(WHAT, sql, [])? {
         recorded(conn)?.map(|(_, digits)| digits)
     } else {
-        Some(imitated(in_header(conn)).real_digits())
+        Some(imitated(in_header(conn).or_else(|| attribute::read(conn))).real_digits())
     };
     digits.map_or(Ok(()), |digits| settings::set_real_digits(conn, digits))
 }

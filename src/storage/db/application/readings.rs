@@ -24,7 +24,7 @@ const WHAT: &str = "look for text that versions of SQLite read differently";
 const CONVERTING: &str =
     "|| cast concat concat_ws format lower ltrim printf replace rtrim trim upper";
 /// Those that look into a JSON document. Their second operand is a path.
-const JSON_READERS: &str = "-> ->> json_array_length json_each json_extract json_insert json_patch json_remove \
+pub(super) const JSON_READERS: &str = "-> ->> json_array_length json_each json_extract json_insert json_patch json_remove \
     json_replace json_set json_tree json_type";
 
 /// Further operators that bind less tightly than `->`.
@@ -204,12 +204,12 @@ impl Values<'_> {
         table: &str,
         is_indexed: bool,
     ) -> Result<Option<(String, Reading)>, DbError> {
-        if self.application >= characters::SINCE {
+        if self.versions.oldest >= characters::SINCE {
             return Ok(None);
         }
         let is_utf16 = self
             .search_once("encoding", || Ok(self.live.setting::<String>("encoding")? != "UTF-8"))?;
-        let is_before = |minor: u32| self.application < SqliteVersion::minor(minor);
+        let is_before = |minor: u32| self.versions.oldest < SqliteVersion::minor(minor);
         let token = as_token(table);
         let names: Names<'_> = list_names(sql).chain([token.as_str()]).collect();
         let calls = Call::list(sql);
@@ -286,9 +286,9 @@ impl Values<'_> {
             let is_converted = is_converted || passed.any(|(token, _)| is_in(CONVERTING, token));
             let condition = &reading.condition_sql(&ident(column), is_converted);
             let sql = format!(
-                "SELECT CAST({} AS TEXT) FROM main.{} WHERE {condition}",
+                "SELECT CAST({} AS TEXT) FROM {} WHERE {condition}",
                 ident(column),
-                ident(table)
+                self.rows_sql(table)
             );
             let is_found = self.search_once(&format!("{key} {sql}"), || {
                 let mut is_found = false;

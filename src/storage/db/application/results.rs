@@ -72,7 +72,8 @@ impl<'s> Comparison<'s> {
         });
         let columns = list(columns.iter().map(|name| ident(name)));
         let condition = source.map_or("true", |source| source.condition);
-        let mut rows = format!("SELECT {columns} FROM main.{} WHERE {condition}", ident(table));
+        let mut rows =
+            format!("SELECT {columns} FROM {} WHERE {condition}", values.rows_sql(table));
         if let Some(source) = source.filter(|source| !source.are_alike) {
             let name = as_token(source.column);
             let tables = [table, self.table].map(as_token);

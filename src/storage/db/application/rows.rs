@@ -11,7 +11,6 @@ use super::definition::{is_in, word};
 use super::origins::{Names, list_names, take_after};
 use super::values::Values;
 use crate::db::expr::plain;
-use crate::db::quote::ident;
 use crate::db::sql_tokens::{Token, as_token, spelling, tokens};
 use crate::db::{self, DbError};
 
@@ -98,7 +97,7 @@ impl Values<'_> {
         if variant.iter().any(|(token, _)| token == "select") {
             return None;
         }
-        let clauses = tables.iter().map(|table| format!("FROM main.{} NOT INDEXED", ident(table)));
+        let clauses = tables.iter().map(|table| format!("FROM {}", self.unindexed_rows_sql(table)));
         let mut found = Vec::new();
         for source in std::iter::once(String::new()).chain(clauses) {
             match self.live.prepare(&select_sql(variant, &source)) {

@@ -13,7 +13,7 @@ use rusqlite::Connection;
 
 use super::definition::{Column, is_in, word};
 use super::origins::{Names, Origins, list_names, take_after, take_before};
-use super::{Definition, SqliteVersion};
+use super::{Definition, SqliteVersion, VersionRange, later};
 use crate::db::imposter::has_short_record;
 use crate::db::quote::ident;
 use crate::db::schema::Objects;
@@ -36,7 +36,10 @@ pub struct Parsed(Arc<OnceLock<Origins>>);
 /// The rows that a migration finds.
 pub struct Values<'v> {
     pub(super) live: &'v Connection,
-    pub(super) application: SqliteVersion,
+    pub(super) versions: VersionRange,
+    /// If set, only the rows that meet this condition are searched: see [`Self::of_late_rows`].
+    late_rows: Option<&'v str>,
+    pub(super) skips_letters: bool,
     /// The version whose `length()` and `substr()` the migration has.
     pub(super) imitated: SqliteVersion,
     /// The built-in functions that the user's extensions replace, and whether the migration runs without those.
@@ -54,13 +57,15 @@ impl<'v> Values<'v> {
     /// `schema` has the definitions before and after the `statements`.
     pub fn new(
         live: &'v Connection,
-        application: SqliteVersion,
+        versions: VersionRange,
         statements: Vec<&'v str>,
         schema: Vec<&'v Definition>,
     ) -> Self {
         Self {
             live,
-            application,
+            versions,
+            late_rows: None,
+            skips_letters: false,
             imitated: SqliteVersion::own(),
             replaced: &[],
             lacks_extensions: false,
@@ -85,6 +90,26 @@ impl<'v> Values<'v> {
     /// The same if only the application has those extensions.
     pub fn lacking_replaced(self, replaced: &'v [String]) -> Self {
         Self { replaced, lacks_extensions: true, ..self }
+    }
+
+    /// Searches only the rows that meet `condition`, which were written after the first search. They have a value for every column,
+    /// and [`super::matching`] looks for their BLOBs. Letters matter only if the application `folds_letters`.
+    pub fn of_late_rows(self, condition: &'v str, folds_letters: bool) -> Self {
+        Self { late_rows: Some(condition), skips_letters: !folds_letters, ..self }
+    }
+
+    /// The rows of `table` that a search reads, for its `FROM` clause.
+    pub(super) fn rows_sql(&self, table: &str) -> String {
+        match self.late_rows {
+            Some(condition) => format!("(SELECT * FROM main.{} WHERE {condition})", ident(table)),
+            None => format!("main.{}", ident(table)),
+        }
+    }
+
+    /// The same for a search that must evaluate its expression on the rows, and not take it from an index.
+    pub(super) fn unindexed_rows_sql(&self, table: &str) -> String {
+        let rows = self.rows_sql(table);
+        if self.late_rows.is_some() { rows } else { rows + " NOT INDEXED" }
     }
 
     /// Whether the migration, or a trigger, may write a column with this name.
@@ -126,6 +151,9 @@ impl<'v> Values<'v> {
 
     /// Describes a `LIKE` or `GLOB` in `sql` that may get a BLOB from `table`, or from a table that `sql` names.
     pub fn find_matched_blob(&self, sql: &[Token], table: &str) -> Result<Option<String>, DbError> {
+        if self.late_rows.is_some() {
+            return Ok(None);
+        }
         let (table, names) = (as_token(table), OnceCell::new());
         for Matching { operator, operands, test, .. } in list_matchings(sql) {
             let names: &Names<'_> =
@@ -191,13 +219,30 @@ impl<'v> Values<'v> {
         self.find_default_among(table, Column::all(create).iter())
     }
 
+    /// The same for a default that 3.55 reads differently, among the columns for which `is_used` holds.
+    pub fn find_later_default(
+        &self,
+        table: &str,
+        create: &[Token],
+        is_used: &dyn Fn(&str) -> bool,
+    ) -> Result<Option<String>, DbError> {
+        let mut columns = Column::all(create);
+        columns.retain(|column| {
+            let differs = |default| !later::is_stable_default(default, column.affinity());
+            self.versions.has_later_corrections()
+                && column.default().is_some_and(differs)
+                && column.name().is_some_and(is_used)
+        });
+        self.find_default_among(table, columns.iter())
+    }
+
     /// The same among some of its `columns`.
     pub(super) fn find_default_among<'c>(
         &self,
         table: &str,
         columns: impl Iterator<Item = &'c Column<'c>>,
     ) -> Result<Option<String>, DbError> {
-        for column in columns {
+        for column in columns.filter(|_| self.late_rows.is_none()) {
             let (Some(name), Some(default)) = (column.name(), column.default()) else { continue };
             if self.reads_alike(default, column.affinity()) {
                 continue;
@@ -228,9 +273,11 @@ impl<'v> Values<'v> {
             })
         };
         if affinity == Affinity::Real && default.iter().any(is_rounded) {
-            return self.application == SqliteVersion::own();
+            return self.versions.oldest == SqliteVersion::own();
         }
-        self.application.computes_like_own() || is_stable_default(default, affinity)
+        (self.versions.oldest.computes_like_own() || is_stable_default(default, affinity))
+            && (!self.versions.has_later_corrections()
+                || later::is_stable_default(default, affinity))
     }
 
     /// Whether a row of `table` has no stored value for the column `name`, or will have none once the migration adds it.

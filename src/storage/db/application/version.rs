@@ -5,6 +5,9 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+/// The last minor version whose source has been compared with ours.
+const NEWEST_EXAMINED: u32 = 55;
+
 /// A version of `SQLite` 3. Parse it from text such as `3.40.1` or `3.45`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SqliteVersion(u32);
@@ -49,9 +52,38 @@ impl SqliteVersion {
         self >= Self::minor(55)
     }
 
+    /// Whether its differences from ours are known. Those of a newer one may be anywhere.
+    #[doc(hidden, alias = "internal")]
+    pub fn is_examined(self) -> bool {
+        self < Self::minor(NEWEST_EXAMINED + 1)
+    }
+
     /// Whether it differs from ours only by patches.
-    pub(crate) fn is_own_release(self) -> bool {
+    #[doc(hidden, alias = "internal")]
+    pub fn is_own_release(self) -> bool {
         self.0 / 1000 == Self::own().0 / 1000
+    }
+}
+
+/// The versions that an application may have. A result is safe if all of them compute it as ours does.
+#[derive(Clone, Copy, Debug)]
+pub struct VersionRange {
+    pub oldest: SqliteVersion,
+    pub newest: SqliteVersion,
+}
+
+impl VersionRange {
+    /// From the version of Debian 12 on.
+    pub const ALL: Self =
+        Self { oldest: SqliteVersion::minor(40), newest: SqliteVersion::minor(NEWEST_EXAMINED) };
+
+    pub fn only(version: SqliteVersion) -> Self {
+        Self { oldest: version, newest: version }
+    }
+
+    /// See [`SqliteVersion::has_later_corrections`].
+    pub(super) fn has_later_corrections(self) -> bool {
+        self.newest.has_later_corrections()
     }
 }
 
