@@ -68,7 +68,8 @@ pub use runner::conflicts::needs::is_unfinished_purge;
 pub use runner::derived::list_unmarked;
 pub use runner::log::kept::has_kept_records;
 pub use runner::replicated::{
-    derive, is_derived_by_default, local_share, release_forgotten, stays_open, why_column_is_needed,
+    check_copies_nothing, derive, is_derived_by_default, local_share, release_forgotten,
+    stays_open, why_column_is_needed,
 };
 pub use seal::seal_closed;
 pub use statement::ledger::phase::has_begun_in_place;

@@ -11,7 +11,7 @@ use crate::job::error::Result;
 use crate::job::options::SqlOptions;
 use crate::job::state::{MigrationRow, Phase};
 use crate::migration::{Migration, translated};
-use crate::script::{derive, is_derived_by_default};
+use crate::script::{check_copies_nothing, derive, is_derived_by_default};
 
 /// What a command does with a file.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -53,7 +53,11 @@ pub(crate) fn translation(
         Some(row) if usage == Use::Continue => {
             Ok(was_derived.then(|| translated::parse(&row.text, &file.path)).transpose()?)
         }
-        _ if file.is_marked_derived() || derives_by_default(&conn, file, options, usage)? => {
+        _ if file.is_marked_derived() => translate().map(Some),
+        _ if derives_by_default(&conn, file, options, usage)? => {
+            if !was_derived {
+                check_copies_nothing(&conn, file)?;
+            }
             translate().map(Some)
         }
         // The file may have been rewritten.

@@ -10,7 +10,7 @@ use super::mute::ColumnName;
 use super::retirement::{Derivation, LIMITS, Retirement};
 use crate::api::inspect::doctor::shell::word;
 use crate::db::cluster::{Cadence, Cluster, FORMAT, Stamp};
-use crate::db::{DbError, has_table};
+use crate::db::{DbError, SqliteVersion, has_table};
 use crate::job::error::{Result, RunError};
 use crate::job::settings::asker;
 use crate::job::state::{Mode, ObjectKey};
@@ -161,6 +161,23 @@ impl Order {
         Ok(Self { wanted: Wanted { by: by.to_owned(), ..wanted }, stamp })
     }
 
+    /// Refuses to derive values with another release of `SQLite` than the one that has started the migration. Derived values have no
+    /// change records, so replicas that compute them differently would stay different.
+    pub(super) fn check_sqlite(&self, id: &str) -> Result<()> {
+        let Some(other) = self.stamp.sqlite.filter(|version| !version.is_own_release()) else {
+            return Ok(());
+        };
+        let problem = format!(
+            "it was started by a dotfill with SQLite {other}, and this node's has {}, which may derive other values",
+            SqliteVersion::own()
+        );
+        Err(RunError::refused(
+            id,
+            problem,
+            "use that release of dotfill on this node until the migration has ended",
+        ))
+    }
+
     /// Signs the order with this operator's name and the time.
     pub(super) fn sign(&mut self, conn: &Connection) -> Result<()> {
         let (by, at) = asker(conn)?;
@@ -253,4 +270,21 @@ pub(super) fn later_release(id: &str, what: &str, sign: &str) -> RunError {
         "{what} was written by a later release of dotfill ({sign}; this release reads format {FORMAT})"
     );
     RunError::refused(id, problem, "upgrade dotfill on this node")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_order_of_another_sqlite_is_refused() {
+        let check = |sqlite: Option<SqliteVersion>| {
+            let by = Stamp { sqlite, ..Stamp::default() }.append_to("ada");
+            let order = Order::parse("m", &serde_json::json!({ "by": by }).to_string());
+            order.expect("an order").check_sqlite("m")
+        };
+        assert!(check(None).is_ok() && check(Some(SqliteVersion::own())).is_ok());
+        let refusal = check(Some(SqliteVersion::minor(99))).expect_err("a refusal");
+        assert!(refusal.to_string().contains("SQLite 3.99.0"), "{refusal}");
+    }
 }

@@ -100,6 +100,7 @@ pub fn give(
     }
     if is_start && (before.wanted.file.is_empty() || before.wanted.end == Some(End::Remove)) {
         order.stamp.run = order.stamp.order.clone();
+        order.stamp.sqlite = Some(crate::db::SqliteVersion::own());
     }
     order.publish(cluster, id)?;
     Ok(order)

@@ -12,7 +12,7 @@ use crate::db::keys::same;
 use crate::db::quote::{ident, list};
 use crate::db::replace::Collisions;
 use crate::db::schema::{Object, Objects};
-use crate::db::{DbError, Doing, Table, definition, has_table};
+use crate::db::{DbError, Doing, Sql, Table, definition, has_table};
 
 /// How the names of the triggers begin that last as long as the view of a set. No migration id contains a colon.
 pub const LASTING: &str = "_dotfill_kept_set:";
@@ -105,6 +105,41 @@ pub fn drop_refusals(conn: &Connection, table: &str, column: &str) -> Result<(),
     let kept = Objects::triggers(conn).on_table(table).prefixed("_dotfill_kept_");
     let refusals = kept.not_prefixed(LASTING).mentioning(&format!("NEW.{}", ident(column)));
     super::track::drop_named(conn, refusals.names()?)
+}
+
+/// The old form of a finished set, as the triggers show that refuse its writes. They outlast `forget`.
+pub struct FormerList {
+    pub table: String,
+    pub column: String,
+    /// Whether each row of that table is one element.
+    pub is_child_table: bool,
+}
+
+impl FormerList {
+    pub fn all(conn: &Connection) -> Result<Vec<Self>, DbError> {
+        let kept =
+            Objects::triggers(conn).prefixed("_dotfill_kept_").not_prefixed(LASTING).all()?;
+        let mut lists = Vec::new();
+        for trigger in &kept {
+            let Some(prefix) = trigger.name.strip_suffix("_update") else { continue };
+            let is_child_table = kept.iter().any(|other| other.name == format!("{prefix}_delete"));
+            let insert = kept.iter().find(|other| other.name == format!("{prefix}_insert"));
+            let Some(insert) = insert else { continue };
+            // Both forms of that trigger test whether the new list is empty.
+            let is_tested = |name: &String| {
+                insert.definition().contains(&format!("NEW.{} COLLATE BINARY IN (", ident(name)))
+            };
+            let sql = "SELECT name FROM pragma_table_info(?1, 'main')";
+            let columns = conn.all("list columns", sql, [&trigger.table], |row| row.get(0))?;
+            let former = |column| Self { table: trigger.table.clone(), column, is_child_table };
+            lists.extend(columns.into_iter().find(is_tested).map(former));
+        }
+        Ok(lists)
+    }
+
+    pub fn is(&self, table: &str, column: &str) -> bool {
+        self.table.eq_ignore_ascii_case(table) && self.column.eq_ignore_ascii_case(column)
+    }
 }
 
 /// The views of all sets with their triggers, as they were before some statements.

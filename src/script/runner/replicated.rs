@@ -11,6 +11,7 @@ mod check;
 mod consent;
 mod corrosion;
 mod derive;
+mod late_lists;
 mod once;
 mod open_sets;
 mod relay;
@@ -33,7 +34,7 @@ pub(crate) use self::alter::{
 };
 pub(crate) use self::check::check;
 pub(crate) use self::corrosion::record_index_builds;
-pub use self::derive::{derive, is_derived_by_default};
+pub use self::derive::{check_copies_nothing, derive, is_derived_by_default};
 pub use self::once::release_forgotten;
 pub(crate) use self::once::{claim, is_claimed_and_safe_to_repeat, release};
 use self::relay::Relay;
@@ -72,7 +73,7 @@ pub(crate) fn written<'s>(conn: &Connection, step: &'s Step) -> Result<Option<&'
     Ok(None)
 }
 
-/// Refuses a file that removes what a derived column or an open set still needs.
+/// Refuses a file that removes what a derived column or a set still needs.
 pub(crate) fn check_sources(
     conn: &Connection,
     result: &Connection,
@@ -82,6 +83,9 @@ pub(crate) fn check_sources(
     surveys: &mut Surveys,
 ) -> Result<()> {
     open_sets::check((conn, result), migration, steps, options.sql.drop_anyway)?;
+    if !options.sql.drop_anyway {
+        late_lists::check((conn, result), migration, steps)?;
+    }
     sources::check(conn, result, migration, (steps, carried), options, surveys)
 }
 
@@ -92,6 +96,7 @@ pub(crate) fn why_needed(
     drop_anyway: bool,
 ) -> Result<Option<String>, DbError> {
     match open_sets::why_needed(conn, ddl, drop_anyway)? {
+        None if !drop_anyway && let Some(why) = late_lists::why_needed(conn, ddl)? => Ok(Some(why)),
         None => sources::why_needed(conn, ddl, drop_anyway),
         why => Ok(why),
     }

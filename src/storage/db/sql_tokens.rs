@@ -36,7 +36,7 @@ pub fn spelling(tokens: &[Token]) -> String {
 }
 
 /// The token that any spelling of this name gives.
-pub(crate) fn as_token(name: &str) -> String {
+pub fn as_token(name: &str) -> String {
     spelling(&tokens(&ident(name)))
 }
 

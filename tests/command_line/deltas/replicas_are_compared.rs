@@ -233,6 +233,11 @@ fn what_cannot_be_compared_is_refused() {
             "\"migration_digest\":\"0",
             ["another migration file", "same migration file"],
         ),
+        (
+            "\"sqlite_version\":\"3.",
+            "\"sqlite_version\":\"3.1",
+            ["with SQLite 3.1", "same release"],
+        ),
         ("\"shape\":\"", "\"shape\":\"0", ["is not the same", "key columns"]),
         ("\"phase\":\"following\"", "\"phase\":\"filling\"", ["phase", "dotfill digest"]),
         ("\"format\"", "\"verdict\"", ["u.json is not a database", "dotfill digest"]),

@@ -102,6 +102,20 @@ fn close(job: &Plain) -> Result<Vec<String>, RunError> {
     engine::close(&job.db, &job.migration, &job.options, &Quiet).map(|report| report.triggers_kept)
 }
 
+#[test]
+fn a_late_list_is_not_dropped_after_the_set_is_forgotten() {
+    let (db, job) = compacted(&format!("{PROJECTS}; {ROWS}"), &tags("reject"));
+    close(&job).unwrap();
+    engine::forget(&job.db, "tags-or-set").unwrap();
+    merging(&db, "UPDATE projects SET tags = '[\"late\"]' WHERE id = 'P3'");
+    let file = db.folder().join("drop.sql");
+    std::fs::write(&file, "ALTER TABLE projects DROP COLUMN tags").unwrap();
+    let drop = || dotfill(&["run", file.to_str().unwrap(), "--db", db.db()]);
+    drop().expect(2).expect_words(&["holds data in 1 of its rows", "--drop-anyway"]);
+    merging(&db, "UPDATE projects SET tags = '[]' WHERE id = 'P3'");
+    drop().expect(0);
+}
+
 fn merging(db: &PlainDb, sql: &str) {
     let sql = format!(
         "BEGIN; INSERT INTO _dotfill_merging VALUES (1); {sql};

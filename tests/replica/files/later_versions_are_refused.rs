@@ -13,7 +13,7 @@ fn the_second_set_of_clock_tables_is_refused() {
             "metadata-write-version",
         ),
     ] {
-        let scene = Replicas::new(1, 6, "ALTER TABLE t ADD c; UPDATE t SET c = n");
+        let scene = Replicas::new(1, 6, "ALTER TABLE t ADD c; UPDATE t SET c = n + 1");
         scene
             .other_file("run", "earlier.sql", "UPDATE t SET n = 0", &["--in-place"])
             .expect_complete();

@@ -99,7 +99,9 @@ fn a_source_is_emptied_only_where_it_could_be_dropped() {
     };
     scene.derive_everywhere();
     refuses_all("is not closed");
-    scene.other_file("run", "one.sql", "UPDATE t SET n = 7 WHERE id = 2", &[]).expect(0);
+    let one = |flags| scene.other_file("run", "one.sql", "UPDATE t SET n = 7 WHERE id = 2", flags);
+    one(&[]).expect(2).expect_words(&["rewrites a source"]);
+    one(&["--drop-anyway"]).expect(0);
     scene.close_everywhere();
     refuses_all("no change record");
     bare(&scene, "publish", "m.sql", 0, &[]).expect(0);
@@ -142,8 +144,43 @@ fn other_writes_need_the_flag_and_deletes_do_not() {
 }
 
 #[test]
+fn a_file_says_whether_a_copy_follows_its_source() {
+    let copy = "ALTER TABLE t ADD saved INT; UPDATE t SET saved = (t.\"N\")";
+    let scene = Replicas::new(1, 2, copy);
+    bare(&scene, "run", "m.sql", 0, &[])
+        .expect(2)
+        .expect_words(&["dotfill: derive", "--replicate"]);
+    scene.write_file(&format!("-- dotfill: derive\n{copy}"));
+    bare(&scene, "run", "m.sql", 0, &[]).expect(0);
+}
+
+#[test]
+fn no_file_rewrites_the_source_of_an_open_column() {
+    let scene = Replicas::new(1, 3, OWNER);
+    scene.replica(0).run("CREATE TABLE u (a)", []);
+    scene
+        .replica(0)
+        .run("CREATE TRIGGER g AFTER INSERT ON u BEGIN UPDATE t SET n = NEW.a; END", []);
+    bare(&scene, "run", "m.sql", 0, &[]).expect(0);
+    for (sql, flag) in [
+        ("INSERT INTO u VALUES (7)", "--replicate"),
+        ("REPLACE INTO t (id, n) VALUES (1, 7)", "--replicate"),
+        ("INSERT OR REPLACE INTO t (id, n) VALUES (1, 7)", "--replicate"),
+        ("INSERT INTO t (id) VALUES (1) ON CONFLICT DO UPDATE SET n = 7", "--replicate"),
+        ("UPDATE t SET n = 7 WHERE n IS NULL", "--derive"),
+        ("UPDATE t SET n = n * 8", "--replicate"),
+    ] {
+        scene.folder.write("sale.sql", sql);
+        bare(&scene, "run", "sale.sql", 0, &[flag]).expect(2).expect_words(&["rewrites a source"]);
+    }
+    bare(&scene, "close", "m.sql", 0, &[]).expect(0);
+    bare(&scene, "run", "sale.sql", 0, &["--replicate"]).expect(0);
+    scene.assert_everywhere(OWNERS, "o1,o2,o3");
+}
+
+#[test]
 fn a_file_says_what_a_default_means() {
-    let fill = "ALTER TABLE t ADD c INT NOT NULL DEFAULT 0; UPDATE t SET c = n";
+    let fill = "ALTER TABLE t ADD c INT NOT NULL DEFAULT 0; UPDATE t SET c = n + 0";
     let scene = Replicas::new(1, 2, fill);
     bare(&scene, "run", "m.sql", 0, &[]).expect(2).expect_words(&["keep-defaults"]);
 

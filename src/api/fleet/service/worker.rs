@@ -164,6 +164,7 @@ impl Node<'_> {
                 migration
             }
         };
+        state.order.check_sqlite(id)?;
         job.update(state, |attempt| {
             (attempt.has_retried, attempt.follows_since) = (true, Some(Instant::now()));
         });
@@ -211,6 +212,7 @@ impl Node<'_> {
             };
             return done.map(|()| None);
         }
+        state.order.check_sqlite(&job.id)?;
         if let Some(step) = next_step(state, &local) {
             return self.step(job, state, &migration, step);
         }

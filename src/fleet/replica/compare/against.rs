@@ -16,8 +16,10 @@ use super::judge::{Judged, Pair, judge};
 use super::replica::Replica;
 use super::verify::VerifyReport;
 use super::walk::Walk;
+use crate::db::SqliteVersion;
 use crate::db::make_durable;
 use crate::db::output::check_output;
+use crate::db::quote::shown;
 use crate::derived::pipeline::verify::Findings;
 use crate::exchange::digest::DigestReport;
 use crate::exchange::digest::compare::{Compared, compare_leaves};
@@ -260,6 +262,16 @@ impl Comparing {
                          the same id"
                 ),
                 "compare replicas that have run the same migration file",
+            ));
+        }
+        if !there.sqlite_version.parse().is_ok_and(SqliteVersion::is_own_release) {
+            return Err(self.refused(
+                format!(
+                    "{name} was made with SQLite {}, which may derive other values than this dotfill's {}",
+                    shown(&there.sqlite_version),
+                    SqliteVersion::own()
+                ),
+                "use the same release of dotfill on both replicas, and make the digest again",
             ));
         }
         if there.changes.len() != here.changes.len() {

@@ -57,6 +57,7 @@ pub fn derive(conn: &Connection, file: &Migration, skips_errors: bool) -> Result
     for fill in &fills {
         if known.is_none() {
             fill.check_cells(conn).map_err(|why| not_derivable(file, fill.statement, why))?;
+            fill.check_is_no_source(conn, id).map_err(|why| refused(file, fill.statement, why))?;
         }
         if known.is_none() && !file.script().is_some_and(|script| script.keeps_defaults) {
             fill.check_default_is_explained().map_err(|why| refused(file, fill.statement, why))?;
@@ -105,6 +106,24 @@ pub fn is_derived_by_default(conn: &Connection, file: &Migration) -> Result<bool
         }
     }
     Ok(is_added && is_filled && !ForeignClaims::exist(conn, file)?)
+}
+
+/// Refuses to derive a bare copy of a column in a file that does not ask for that. Such a copy either renames its source, and must follow
+/// it, or saves its values, and must not.
+pub fn check_copies_nothing(conn: &Connection, file: &Migration) -> Result<()> {
+    let Translator { fills, .. } = Translator::read(conn, file)?;
+    if let Some((fill, (column, source))) =
+        fills.iter().find_map(|fill| Some((fill, fill.copied()?)))
+    {
+        let (column, source) = (ident(column), ident(source));
+        let problem = format!(
+            "this copies column {source} to {column}, and the file does not say whether the copy follows later changes of {source}. If it \
+             should, until `close`, as for a rename, begin the file with `{DERIVE}`. If it saves the present values, add the column in a \
+             file of its own on every replica, and then run the UPDATE on one replica with --replicate"
+        );
+        return Err(refused(file, fill.statement, Refusal(problem)));
+    }
+    Ok(())
 }
 
 /// The first statement that has no translation, and the reason.

@@ -3,7 +3,8 @@
 //! On a replicated table, a source, the target or the table may go once the migration is closed and
 //! published. Each replica judges by what it has received, so none drops a source before it has the
 //! published values. A source also stays while a row's value is missing or outdated. It may be renamed before that, and is then guarded under its new name.
-//! An `UPDATE` that empties a source counts as its drop.
+//! An `UPDATE` that empties a source counts as its drop. No file may rewrite a source before `close`: the column would follow, although
+//! the plain SQL leaves it alone, and it may hold the only copy of the former values.
 //!
 //! On a plain table they stay while rows wait to be derived, and the target cannot be dropped
 //! before the migration has ended.
@@ -125,6 +126,64 @@ fn check_empties_no_source(
     Ok(())
 }
 
+/// Why a later file may not write `column` of a replicated table yet. `migration` is that file's id.
+pub(super) fn why_followed(
+    conn: &Connection,
+    changes: &[ChangeRow],
+    migration: &str,
+    (table, column): (&str, &str),
+) -> Result<Option<String>, DbError> {
+    for change in changes {
+        if change.migration != migration
+            && !matches!(change.phase, Phase::Closed | Phase::RolledBack)
+            && change.strategy.writes_cells()
+            && change.reads.iter().any(|source| source.is(table, column))
+            && CrTable::exists(conn, &change.table)?
+            && has_column(conn, &change.table, &change.column)?
+        {
+            let (id, target) = (&change.migration, ident(&change.column));
+            return Ok(Some(format!(
+                "this rewrites a source: migration {id} derives column {}.{target} from {}, and is not closed, so {target} would \
+                 be computed again from the new values; first `dotfill close {id} --db FILE` on every replica",
+                ident(&change.table),
+                ident(column)
+            )));
+        }
+    }
+    Ok(None)
+}
+
+/// Refuses a statement that writes the source of an open column, also through a trigger or by replacing rows.
+fn check_rewrites_no_source(
+    conn: &Connection,
+    migration: &Migration,
+    changes: &[ChangeRow],
+    steps: &[Step],
+) -> Result<()> {
+    for step in steps {
+        let effects = step.effects().into_iter();
+        let writes = effects.flat_map(|effects| effects.triggers.values().chain([&effects.direct]));
+        for (table, rows) in writes.flatten() {
+            let is_emptied = |other: &Step| {
+                let direct = other.effects().and_then(|effects| effects.direct.get(table));
+                direct.is_some_and(|rows| rows.deletes)
+            };
+            let replaces = rows.inserts
+                && (step.sql.has_phrase("replace into") || steps.iter().any(is_emptied));
+            let sources = changes.iter().flat_map(|change| &change.reads).filter(|_| replaces);
+            for column in rows.updates.iter().chain(sources.map(|source| &source.column)) {
+                if let Some(why) =
+                    why_followed(conn, changes, migration.id.as_str(), (table, column))?
+                {
+                    let problem = format!("{why}, or add --drop-anyway to lose its present values");
+                    return Err(refused(migration, &step.statement, Refusal(problem)));
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
 /// The closed derived columns whose publication [`check`] is likely to survey.
 pub(crate) fn list_surveyed(
     conn: &Connection,
@@ -189,6 +248,7 @@ pub(crate) fn check(
     let mut changes = ChangeRow::all_columns(conn)?;
     if !changes.is_empty() && !options.sql.drop_anyway && guards_updates(conn, migration)? {
         check_empties_no_source(conn, migration, &changes, surveys)?;
+        check_rewrites_no_source(conn, migration, &changes, steps)?;
     }
     let stored = changes.clone();
     for step in steps.iter_mut().filter(|step| step.is_effective) {

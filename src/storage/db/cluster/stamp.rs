@@ -1,7 +1,9 @@
 //! The identity and format number of an order, stored at the end of its `by`:
-//! `ada@edge-1 at 2026-12-24T18:20:11Z [format 2, run 1a2b3c4d5e6f, order 0f1e2d3c4b5a, retry]`.
+//! `ada@edge-1 at 2026-12-24T18:20:11Z [format 2, run 1a2b3c4d5e6f, order 0f1e2d3c4b5a, retry, sqlite 3.54.1]`.
+//! A reader ignores the fields that it does not know.
 
 use super::FORMAT;
+use crate::db::SqliteVersion;
 
 const OPENS: &str = " [format ";
 
@@ -17,6 +19,8 @@ pub struct Stamp {
     pub order: String,
     /// Whether the order repeats one that a node has failed to carry out.
     pub is_retry: bool,
+    /// The `SQLite` of the dotfill that has started the migration. Orders up to release 2027-01.5 have none.
+    pub sqlite: Option<SqliteVersion>,
 }
 
 impl Stamp {
@@ -29,6 +33,7 @@ impl Stamp {
                 match field.split_once(' ') {
                     Some(("run", run)) => run.clone_into(&mut stamp.run),
                     Some(("order", order)) => order.clone_into(&mut stamp.order),
+                    Some(("sqlite", version)) => stamp.sqlite = version.parse().ok(),
                     _ => stamp.is_retry |= field == "retry",
                 }
             }
@@ -41,6 +46,7 @@ impl Stamp {
     pub fn append_to(&self, who: &str) -> String {
         let run = if self.run.is_empty() { String::new() } else { format!(", run {}", self.run) };
         let retry = if self.is_retry { ", retry" } else { "" };
-        format!("{who}{OPENS}{FORMAT}{run}, order {}{retry}]", self.order)
+        let sqlite = self.sqlite.map_or_default(|version| format!(", sqlite {version}"));
+        format!("{who}{OPENS}{FORMAT}{run}, order {}{retry}{sqlite}]", self.order)
     }
 }

@@ -2,12 +2,15 @@
 
 use rusqlite::Connection;
 
+use super::super::sources::why_followed;
 use super::condition::{Cell, Emptiness};
 use super::refuse;
 use crate::analyse::Refusal;
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::quote::{ident, text};
+use crate::db::sql_tokens::{as_token, tokens};
 use crate::db::{Affinity, Column, Datum, DbError, Sql, Table, default_value, expr};
+use crate::job::state::ChangeRow;
 use crate::migration::script::directive::KEEP_DEFAULTS;
 use crate::migration::script::{ParsedSql, Statement};
 use crate::migration::translated::{TranslatedChange, are_safe_constraints};
@@ -35,6 +38,8 @@ pub(super) struct Fill<'f> {
     /// The empty cells that the first `UPDATE` asks for.
     emptiness: Option<Emptiness>,
     sources: Vec<String>,
+    /// The column outside the key that an `UPDATE` assigns to it as it is.
+    copied: Option<String>,
 }
 
 impl<'f> Fill<'f> {
@@ -51,6 +56,7 @@ impl<'f> Fill<'f> {
             value: None,
             emptiness: None,
             sources: Vec::new(),
+            copied: None,
         }
     }
 
@@ -88,6 +94,20 @@ impl<'f> Fill<'f> {
 
     pub fn is_replicated(&self, conn: &Connection) -> Result<bool, DbError> {
         CrTable::exists(conn, &self.table)
+    }
+
+    /// Its name and that of its source, if it is a bare copy of that.
+    pub fn copied(&self) -> Option<(&str, &str)> {
+        Some((&self.column.name, self.copied.as_deref()?))
+    }
+
+    /// Refuses to fill a column that the open column of another migration than `id` follows.
+    pub fn check_is_no_source(&self, conn: &Connection, id: &str) -> Result<(), Refusal> {
+        if !self.has_value() {
+            return Ok(());
+        }
+        let changes = ChangeRow::all_columns(conn)?;
+        why_followed(conn, &changes, id, (&self.table, &self.column.name))?.map_or(Ok(()), refuse)
     }
 
     /// Refuses a default of which nothing says whether it stands for a missing value.
@@ -136,6 +156,15 @@ impl<'f> Fill<'f> {
             self.sources.extend(sources);
         }
         self.check_emptiness(emptiness)?;
+        let mut words = tokens(value);
+        words.retain(|(word, _)| word != "(" && word != ")");
+        let is_copied = |column: &&Column| {
+            column.key_position == 0
+                && matches!(&words[..], [(word, _)] if *word == as_token(&column.name))
+        };
+        if let Some(source) = table.columns.iter().find(is_copied) {
+            self.copied = Some(source.name.clone());
+        }
 
         self.value = Some(match self.expression() {
             None => {
