@@ -52,6 +52,7 @@ mod a_write_counts_before_or_after_the_file;
 mod an_index_is_built_online;
 mod an_undo_record_finds_its_row;
 mod an_unknown_sqlite_is_unknown;
+mod any_expression_catches_up;
 mod assigned_ids_keep_their_order;
 mod b_trees_are_placed_and_freed_as_pages;
 mod bad_files_are_refused;

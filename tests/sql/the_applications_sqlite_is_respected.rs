@@ -110,6 +110,17 @@ fn every_row_decides_and_also_one_that_the_file_computes() {
     }
 }
 
+#[test]
+fn an_aggregate_that_chooses_a_value_stands_for_all_of_them() {
+    for (value, code) in [("max(note)", 0), ("min(DISTINCT note)", 0), ("max(n * 1.1)", 2)] {
+        let sql = format!(
+            "CREATE TABLE names (name); INSERT INTO names SELECT {value} FROM t GROUP BY id / 2;
+             CREATE INDEX by_name ON names (upper(trim(name)))"
+        );
+        with("", &sql).ends(code, &format!("plan m.sql {OLD}"));
+    }
+}
+
 fn random_time(dice: &mut Dice) -> String {
     let mut number = |least: u64, bound: u64| least + dice.below(bound - least);
     let date = format!("{}-{:02}-{:02}", number(1000, 10_000), number(1, 13), number(1, 29));

@@ -13,6 +13,11 @@ const OUTSIDE_INDEXES: &str = "avg char count date datetime dense_rank group_con
     unixepoch _dotfill_now _dotfill_random _dotfill_randomblob all as by case distinct exists filter from join like \
     materialized on over select set using values";
 
+/// Whether the function with this lower-case `name` may fail for some arguments, outside an index.
+pub fn function_may_fail(name: &str) -> bool {
+    !NEVER_FAILS.split(' ').chain(OUTSIDE_INDEXES.split(' ')).any(|listed| listed == name)
+}
+
 /// Whether a `CREATE INDEX` has an expression that may fail.
 pub fn index_may_fail(sql: &ParsedSql) -> bool {
     let Some(body) = CreateIndex::parse(sql).map(|index| ParsedSql::new(index.body)) else {

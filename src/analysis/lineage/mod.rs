@@ -44,7 +44,7 @@ pub use self::model::{Anchor, Leading, OrderTerm, Reach, RowAccess, TableShape, 
 pub use self::model::{
     Column, Counter, Key, Kind, Node, Object, Operation, Part, Role, Source, Sources,
 };
-pub use self::model::{numeric_sql, text_sql};
+pub use self::model::{Probe, Scalars, numeric_sql};
 pub use self::risks::{Cause, Risk};
 pub use self::search::Search;
 pub use self::search::why_not_copied;
@@ -78,6 +78,7 @@ pub struct Trace {
     pub other_drivers: Vec<DriverChoice>,
     pub numberings: Vec<Numbering>,
     pub risks: Vec<Risk>,
+    pub probes: Vec<Probe>,
     /// The steps that the file rolls back, each with the objects that it uses if they are known.
     pub trials: Vec<(StepId, Option<BTreeSet<ObjectId>>)>,
     /// An empty database with the schema that the file leaves. Temporary tables are ordinary ones there.

@@ -1,5 +1,6 @@
 //! Small questions about a syntax tree. They need neither the schema nor any lineage.
 
+use sqlite3_parser::ast::fmt::ToTokens;
 use sqlite3_parser::ast::{
     As, CompoundOperator, Expr, FromClause, JoinConstraint, JoinOperator, JoinType, Literal,
     OneSelect, Operator, QualifiedName, ResolveType, ResultColumn, Select, SelectTable, Set,
@@ -7,6 +8,11 @@ use sqlite3_parser::ast::{
 };
 
 pub(crate) use crate::text::lexer::unquoted;
+
+/// The text of a syntax tree.
+pub(crate) fn sql_of(tree: &impl ToTokens) -> String {
+    std::fmt::from_fn(|formatter| tree.to_fmt(formatter)).to_string()
+}
 
 /// The expressions that `expr` is made of, outside of subqueries and windows.
 pub(crate) fn operands<'e, 'a>(expr: &'e Expr<'a>) -> Vec<&'e Expr<'a>> {

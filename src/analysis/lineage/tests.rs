@@ -1,10 +1,13 @@
 //! What the tracing finds for single statements.
 
 use std::path::Path;
+use std::rc::Rc;
 
 use rusqlite::Connection;
 
-use super::{Anchor, Cause, Facts, Object, Reach, Role, RowAccess, Trace, TraceOptions, trace};
+use super::{
+    Anchor, Cause, Facts, Object, Reach, Role, RowAccess, Scalars, Trace, TraceOptions, trace,
+};
 use crate::analyse::rehearse::{Start, copy_schema, rehearse};
 use crate::connection::Equipment;
 use crate::function::AskOptions;
@@ -28,8 +31,17 @@ fn traced(sql: &str) -> Trace {
     let copy = || copy_schema(&conn, &Equipment::default()).expect("a copy");
     let steps = rehearse(&mut copy(), &migration, Start::default(), &options).expect(sql);
     let functions = options.functions.remembering(AskOptions::default());
-    trace(&conn, copy(), &steps, &functions, &mut Facts::default(), TraceOptions::default())
-        .expect(sql)
+    let scalars = Rc::new(Scalars::new(&Equipment::default(), &steps).expect("the functions"));
+    trace(
+        &conn,
+        copy(),
+        scalars,
+        &steps,
+        &functions,
+        &mut Facts::default(),
+        TraceOptions::default(),
+    )
+    .expect(sql)
 }
 
 impl Trace {
@@ -66,6 +78,8 @@ fn a_row_depends_on_the_rows_that_it_can_read() {
         ("UPDATE t SET x = g + 1", &[][..]),
         ("UPDATE t SET x = (SELECT word FROM u WHERE u.id = uid)", &["u: uid -> id"]),
         ("UPDATE t SET x = word FROM u WHERE u.id = lower(uid)", &["u: lower(uid) -> id"]),
+        ("UPDATE t SET x = word FROM u WHERE u.id = unhex(uid)", &["u: unhex(uid) -> id"]),
+        ("UPDATE t SET x = word FROM u WHERE u.id = uid || changes()", &["u: all"]),
         ("UPDATE t SET x = (SELECT count(*) FROM t AS p WHERE p.g = t.g)", &["t: g -> g"]),
         ("UPDATE t SET x = (SELECT s FROM t AS p WHERE p.id = t.id)", &[]),
         ("UPDATE t SET x = (SELECT max(word) FROM u WHERE u.id < uid)", &["u: all"]),
@@ -85,14 +99,15 @@ fn a_foreign_key_needs_only_that_its_parent_exists() {
 }
 
 #[test]
-fn a_value_keeps_its_lineage_unless_its_column_may_convert_it() {
+fn a_value_keeps_its_lineage_as_its_column_converts_it() {
     let trace = traced(
         "CREATE TABLE n (a TEXT, b INT, c, d); INSERT INTO n SELECT upper(s), s, g + 1, random() FROM t WHERE g > 3",
     );
     let part = &trace.table("n").parts[0];
     let lineages =
         part.values[..4].iter().map(|value| value.rooted().map(|one| one.sql.replace('"', "")));
-    let wanted = [Some("upper(s)"), None, Some("(g + 1)"), None];
+    let converted = super::numeric_sql("s");
+    let wanted = [Some("upper(s)"), Some(converted.as_str()), Some("(g + 1)"), None];
     assert_eq!(lineages.collect::<Vec<_>>(), wanted.map(|sql| sql.map(str::to_owned)));
     assert_eq!((&part.filter[..], part.is_exact), (&["(\"g\" > 3)".to_owned()][..], true));
 }

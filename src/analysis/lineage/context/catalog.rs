@@ -1,6 +1,7 @@
 //! The tables that the file has used so far, and the schema at the statement that is being traced.
 
 use std::collections::BTreeSet;
+use std::rc::Rc;
 
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
@@ -10,7 +11,10 @@ use sqlite3_parser::{Bump, FallibleIterator};
 use typed_index_collections::TiVec;
 
 use super::super::error::{Opaque, TraceError};
-use super::super::model::{Class, IdOf, Kind, Object, Part, Source, Sources, TableShape, Value};
+use super::super::model::{
+    Binding, Class, IdOf, Kind, Object, Part, Probe, Scalars, Scope, Source, Sources, TableShape,
+    Value,
+};
 use super::super::seed::Seed;
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Sql};
@@ -28,6 +32,7 @@ pub(crate) struct Catalog<'a> {
     pub live: &'a Connection,
     /// An empty database on which the file's changes of the schema are replayed.
     pub scratch: Connection,
+    pub scalars: Rc<Scalars>,
     /// What has been learnt from `live`. It is stored, so that a later run makes the same plan.
     pub facts: &'a mut Facts,
     pub sources: Sources,
@@ -36,6 +41,7 @@ pub(crate) struct Catalog<'a> {
     pub sought: BTreeSet<SourceId>,
     /// The choices that would give a join another driving table.
     pub other_drivers: Vec<DriverChoice>,
+    pub probes: Vec<Probe>,
     /// Set if all slices are to agree on random values.
     pub seed: Option<Seed>,
     /// Whether a table that becomes an object brings the parents of its foreign keys with it. This decides the ids of the
@@ -139,6 +145,17 @@ impl<'a> Catalog<'a> {
         // A table whose new ids are read comes to depend on all of its rows, without a write.
         let are_apart = one.parts.iter().all(|part| part.root().is_some() || part.nodes.is_empty());
         (is_unique && are_apart).then_some(IdOf::Unique { object, column, class, version })
+    }
+
+    /// The scope of an expression that can name these tables.
+    pub fn scope(&self, bindings: Vec<Binding>) -> Scope<'static> {
+        Scope { bindings, scalars: Some(Rc::clone(&self.scalars)), ..Scope::default() }
+    }
+
+    /// The scope of an index's expressions, for a row with these `values`.
+    pub fn scope_of_row(&self, shape: &TableShape, values: &[Value]) -> Scope<'static> {
+        let names = shape.table.columns.iter().map(|column| column.name.clone()).collect();
+        self.scope(vec![Binding { names, values: values.to_vec(), ..Binding::default() }])
     }
 
     /// The number of rows of the largest source that `parts` use.

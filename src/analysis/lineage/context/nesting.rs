@@ -14,6 +14,8 @@ const EFFORT_MAX: u32 = 2000;
 pub(crate) struct Nesting<'a> {
     /// The common table expressions of each `WITH` in scope, the outermost first.
     pub withs: Vec<&'a [CommonTableExpr<'a>]>,
+    /// Those that `SQLite` computes once, before an `UPDATE` writes its first row.
+    pub computed_first: Vec<&'a CommonTableExpr<'a>>,
     depth: usize,
     effort: u32,
 }

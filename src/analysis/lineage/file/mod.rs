@@ -6,6 +6,7 @@ mod schema;
 mod schema_guard;
 
 use std::collections::BTreeSet;
+use std::rc::Rc;
 
 use rusqlite::Connection;
 use sqlite3_parser::Bump;
@@ -17,7 +18,7 @@ use super::call_rows::CallRows;
 use super::context::{Catalog, Functions, StatementState, list_functions};
 use super::error::{Opaque, TraceError};
 use super::ids::Numberings;
-use super::model::{Operation, Role, RowAccess, Use};
+use super::model::{Operation, Role, RowAccess, Scalars, Use};
 use super::risks::Risks;
 use super::search::{
     Refill, Triggers, adopt_index, adopt_rebuilt_index, find_refills, needed_refills,
@@ -63,13 +64,14 @@ struct FileTracer<'a> {
 pub fn trace(
     live: &Connection,
     scratch: Connection,
+    scalars: Rc<Scalars>,
     steps: &[Step],
     remembered: &Remembered,
     facts: &mut Facts,
     TraceOptions { ids: policy, seed, refills }: TraceOptions,
 ) -> Result<Trace, RunError> {
     let arena = &Bump::new();
-    let (sources, objects, sought, other_drivers) = Default::default();
+    let (sources, objects, sought, other_drivers, probes) = Default::default();
     let mut tracer = FileTracer {
         steps,
         remembered,
@@ -86,11 +88,13 @@ pub fn trace(
             arena,
             live,
             scratch,
+            scalars,
             facts,
             sources,
             objects,
             sought,
             other_drivers,
+            probes,
             seed,
             adds_parents: false,
         },
@@ -129,6 +133,7 @@ pub fn trace(
         other_drivers: catalog.other_drivers,
         numberings: numberings.all,
         risks: risks.all,
+        probes: catalog.probes,
         trials,
         scratch: catalog.scratch,
     })

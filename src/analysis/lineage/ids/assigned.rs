@@ -62,7 +62,7 @@ pub(crate) fn note_inserted_ids(
             continue;
         };
         // A node finds the NULLs of the root row: see `Part::veto_of_id`.
-        let is_vetoed = id.stored_in(&shape.columns[rowid]).rooted().is_some();
+        let is_vetoed = id.stored_in(&shape.columns[rowid]).rooted().is_some_and(|id| id.is_safe);
         let table = (catalog.objects[object].name.clone(), shape.column_sql(rowid));
         let nullable = &mut statement.rows.nullable_ids;
         let may_be_null = !is_vetoed && !part.is_not_null(id) && !part.nodes.is_empty();

@@ -235,10 +235,11 @@ fn identifying_columns(catalog: &Catalog<'_>, shape: &TableShape, parts: &[Part]
         .filter_map(|key| (key.from == key.to).then_some(&key.to))
         .chain(&first.alike)
         .collect();
-    let is_grouping = |at: &usize| sql(first, *at).is_some_and(|sql| grouping.contains(&&sql));
+    let stores =
+        |at: usize, term: &str| first.values[at].rooted().is_some_and(|it| it.stores(term));
+    let is_grouping = |at: &usize| grouping.iter().any(|term| stores(*at, term));
     // A column such as `min(name)` decides a term such as `lower(name)`, so no other group has its value.
-    let is_term =
-        |term: &&&String| candidates.iter().any(|at| sql(first, *at).as_ref() == Some(**term));
+    let is_term = |term: &&&String| candidates.iter().any(|at| stores(*at, term));
     let terms: Vec<&&String> = grouping.iter().filter(|term| !is_term(term)).collect();
     let decides_term = |at: &usize| {
         let Some(sql) = sql(first, *at) else { return false };

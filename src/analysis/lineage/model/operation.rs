@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use super::part::Part;
 use crate::connection::seeded::Seeding;
 use crate::lineage::index_types::{ObjectId, SourceId, StepId};
 use crate::migration::script::ParsedSql;
@@ -116,6 +117,20 @@ pub struct RowAccess {
     pub opaque: Option<&'static str>,
     /// Why it cannot run in a private database, if it cannot.
     pub obstacle: Option<String>,
+}
+
+/// A query of which a statement only takes a summary, as a guard does that counts offending rows.
+///
+/// The summary depends on all rows. But it stays the same while the query has no row, and slices can show that it gets none.
+#[derive(Clone, Debug)]
+pub struct Probe {
+    /// The query runs just before this operation.
+    pub operation: usize,
+    pub sql: ParsedSql,
+    /// Its rows, as far as they have a root.
+    pub parts: Vec<Part>,
+    /// Whether it would find the same rows before the file.
+    pub is_on_sources: bool,
 }
 
 /// A row of `sqlite_sequence` that an `INSERT` raises.

@@ -11,7 +11,7 @@ use super::super::error::{Opaque, TraceError};
 use super::leading::Leading;
 use super::sorting::SortKey;
 use super::table::{Source, Sources};
-use super::value::Value;
+use super::value::{Lineage, Value};
 use crate::lineage::index_types::SourceId;
 
 /// The most nodes of one part. A chain of statements can double them at each step.
@@ -39,6 +39,8 @@ pub struct Key {
     pub is_null_equal: bool,
     /// Whether an index may be built on either expression.
     pub is_safe: bool,
+    /// Whether the affinity of one expression may have to convert the other.
+    pub needs_affinity: bool,
 }
 
 /// Whether a comparison finds two NULLs equal, as `IS` and `GROUP BY` do.
@@ -49,8 +51,9 @@ pub(crate) enum Nulls {
 }
 
 /// What matters of the rows that a node reaches.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Reach {
+    #[default]
     Rows,
     /// Any one of the rows with the same key: see [`super::alike`].
     One,
@@ -76,32 +79,31 @@ pub struct Node {
     pub filter: Vec<String>,
     pub reach: Reach,
     pub leading: Option<Leading>,
+    /// The number of a [`super::Probe`]. While that has no row, this node and those below it do not matter.
+    pub probe: Option<usize>,
 }
 
 impl Node {
     /// All rows of `source`, from `anchor` and without any key.
     pub fn new(source: SourceId, anchor: Anchor) -> Self {
         let (keys, filter) = (Vec::new(), Vec::new());
-        Self { source, anchor, keys, filter, reach: Reach::Rows, leading: None }
+        Self { source, anchor, keys, filter, reach: Reach::Rows, leading: None, probe: None }
     }
 }
 
 /// How the root of one part is reached from another part.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Link {
+    /// Each has the node from which it starts.
     keys: Vec<(usize, Key)>,
+    /// The keys that lead to another node than the root, each with the nodes at its two ends.
+    indirect: Vec<([usize; 2], Key)>,
     /// Whether a key converts values, so that different ones may match the same.
     converts: bool,
     pub filter: Vec<String>,
     pub reach: Reach,
     pub leading: Option<Leading>,
-}
-
-impl Default for Link {
-    fn default() -> Self {
-        let (keys, filter) = (Vec::new(), Vec::new());
-        Self { keys, converts: false, filter, reach: Reach::Rows, leading: None }
-    }
+    pub probe: Option<usize>,
 }
 
 impl Link {
@@ -131,27 +133,50 @@ impl Link {
     /// Narrows the link to rows whose value `to`, of the other part, equals `from`. An equality that cannot be traced is
     /// left out, which only reaches more rows.
     pub fn require(&mut self, from: &Value, to: &Value, collation: &str, nulls: Nulls) {
-        let is_null_equal = nulls == Nulls::Equal;
+        if let (Some(from), Some(to)) = (&from.lineage, &to.lineage)
+            && to.node == Some(0)
+            && from.compares_with(to)
+        {
+            self.add_key(from, to, collation, nulls);
+        }
+    }
+
+    /// As [`Self::require`], for any two values with a lineage. Its key may find more rows than the comparison does.
+    pub fn narrow(&mut self, from: &Value, to: &Value, collation: &str, nulls: Nulls) {
         let (Some(from), Some(to)) = (&from.lineage, &to.lineage) else { return };
-        if to.node != Some(0)
-            || !from.compares_with(to)
-            || is_null_equal && (from.may_be_missing || to.may_be_missing)
+        if from.compares_with(to) {
+            self.add_key(from, to, collation, nulls);
+        } else if let Some([from, to]) = from.node.and_then(|_| from.converted_with(to)) {
+            self.converts = true;
+            self.add_key(&from, &to, collation, nulls);
+        }
+    }
+
+    fn add_key(&mut self, from: &Lineage, to: &Lineage, collation: &str, nulls: Nulls) {
+        let is_null_equal = nulls == Nulls::Equal;
+        if is_null_equal && (from.may_be_missing || to.may_be_missing)
             || !crate::db::COLLATIONS.contains(&collation)
         {
             return;
         }
-        let is_safe = from.is_safe && to.is_safe;
-        let is_null_equal = is_null_equal && !from.is_not_null && !to.is_not_null;
-        match from.node {
-            Some(node) => {
+        let key = Key {
+            from: from.sql.clone(),
+            to: to.sql.clone(),
+            collation: collation.to_owned(),
+            is_null_equal: is_null_equal && !from.is_not_null && !to.is_not_null,
+            is_safe: from.is_safe && to.is_safe,
+            needs_affinity: !from.is_of_same_kind(to),
+        };
+        match (from.node, to.node) {
+            (Some(start), Some(0)) => {
                 self.converts |= from.class != to.class;
-                let (from, to, collation) = (from.sql.clone(), to.sql.clone(), collation.into());
-                self.keys.push((node, Key { from, to, collation, is_null_equal, is_safe }));
+                self.keys.push((start, key));
             }
-            None if is_safe => {
-                self.filter.push(format!("({} COLLATE {collation} IS {})", to.sql, from.sql));
+            (Some(start), Some(end)) => self.indirect.push(([start, end], key)),
+            (None, Some(0)) if key.is_safe => {
+                self.filter.push(format!("({} COLLATE {collation} IS {})", key.to, key.from));
             }
-            None => {}
+            _ => {}
         }
     }
 
@@ -256,9 +281,12 @@ impl Part {
         for mut node in other.nodes.iter().cloned() {
             match node.anchor {
                 Anchor::Root => {
-                    (node.anchor, node.keys) = link.anchored();
+                    let indirect = self.add_way_to_root(sources, other, link)?;
+                    (node.anchor, node.keys) = indirect.unwrap_or_else(|| link.anchored());
+                    node.probe = link.probe;
                     node.filter = [other.filter.as_slice(), &link.filter].concat();
                     let is_one = link.reach == Reach::Rows
+                        && link.has_keys()
                         && !link.converts
                         && other.needs_one_witness(&node.keys);
                     node.reach = if is_one { Reach::One } else { link.reach };
@@ -274,6 +302,53 @@ impl Part {
             places.push(self.add(sources, node)?);
         }
         Ok(places)
+    }
+
+    /// If `link` only leads to a row that `other` looks up, adds the nodes that follow the links of `other` backwards from
+    /// there. Returns the anchor and the keys by which its root is then reached.
+    fn add_way_to_root(
+        &mut self,
+        sources: &Sources,
+        other: &Self,
+        link: &Link,
+    ) -> Result<Option<(Anchor, Vec<Key>)>, TraceError> {
+        let is_needed = !link.has_keys() && sources[other.nodes[0].source].is_large();
+        let Some(&(ends, _)) = link.indirect.first().filter(|_| is_needed) else { return Ok(None) };
+        let (mut way, mut at) = (Vec::new(), ends[1]);
+        while at != 0 {
+            let node = &other.nodes[at];
+            let (Anchor::Node(anchor), Reach::Rows | Reach::One) = (node.anchor, node.reach) else {
+                return Ok(None);
+            };
+            way.push(node);
+            at = anchor;
+        }
+        let first = link.indirect.iter().filter(|(own, _)| *own == ends);
+        let (mut anchor, mut keys) = (ends[0], first.map(|(_, key)| key.clone()).collect());
+        let reversed =
+            |key: &Key| Key { from: key.to.clone(), to: key.from.clone(), ..key.clone() };
+        for node in way {
+            let all = Node::new(node.source, Anchor::Node(anchor));
+            anchor = self.add(sources, Node { keys, filter: node.filter.clone(), ..all })?;
+            keys = node.keys.iter().map(reversed).collect();
+        }
+        Ok(Some((Anchor::Node(anchor), keys)))
+    }
+
+    /// Its dependencies without the nodes of these `probes`, and without the nodes below those. It has no values.
+    #[must_use]
+    pub fn without_probed_nodes(&self, probes: &BTreeSet<usize>) -> Self {
+        let (mut nodes, mut places) = (Vec::new(), Vec::<Option<usize>>::new());
+        for node in &self.nodes {
+            let anchor = match node.anchor {
+                _ if node.probe.is_some_and(|probe| probes.contains(&probe)) => None,
+                Anchor::Node(at) => places[at].map(Anchor::Node),
+                anchor => Some(anchor),
+            };
+            places.push(anchor.map(|_| nodes.len()));
+            nodes.extend(anchor.map(|anchor| Node { anchor, ..node.clone() }));
+        }
+        Self { nodes, filter: self.filter.clone(), ..Self::default() }
     }
 
     /// Adds a node, unless another one reaches its rows. Returns its place.
@@ -323,7 +398,8 @@ pub(crate) fn link_group(
                 let collation = before[0].values[at].collation.name();
                 let nulls =
                     if part.is_not_null(&part.values[at]) { Nulls::Distinct } else { nulls };
-                link.require(&part.values[at], &other.values[at], collation, nulls);
+                let own = other.values[at].moved(|node| (node == 0).then_some(0));
+                link.narrow(&part.values[at], &own, collation, nulls);
             }
             part.depend_on(sources, other, &link)?;
         }

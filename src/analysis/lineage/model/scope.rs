@@ -1,10 +1,13 @@
 //! The rows of a query, and the names by which its expressions refer to them.
 
-use sqlite3_parser::ast::{Expr, LikeOperator, UnaryOperator};
+use std::rc::Rc;
+
+use sqlite3_parser::ast::{Expr, LikeOperator};
 
 use super::super::syntax::{operands, unquoted};
-use super::expression::lineage_of;
+use super::expression::{lineage_of, passes_collation_on};
 use super::part::Part;
+use super::scalars::Scalars;
 use super::value::{Collation, Lineage, Value};
 use crate::db::ROWID;
 use crate::lineage::index_types::ObjectId;
@@ -84,6 +87,9 @@ pub(crate) struct Scope<'s> {
     pub outer: Option<&'s Scope<'s>>,
     /// Whether `LIKE` is known to ignore case, as it does where a lineage is evaluated.
     pub has_usual_like: bool,
+    pub scalars: Option<Rc<Scalars>>,
+    /// Conditions over the root row, without which a row does not matter to the query.
+    pub conditions: Vec<String>,
 }
 
 /// What a name stands for.
@@ -169,20 +175,52 @@ impl Scope<'_> {
             (None, _) => {
                 let operands: Vec<Value> =
                     operands(expr).into_iter().map(|one| self.value(one)).collect();
-                let inherits =
-                    matches!(expr, Expr::Cast { .. } | Expr::Unary(UnaryOperator::Positive, _));
+                let inherits = passes_collation_on(expr);
                 let mut collations = operands.iter().map(|operand| &operand.collation);
                 let collation =
                     collations.find(|one| inherits || matches!(one, Collation::Explicit(_)));
                 let collation = collation.cloned().unwrap_or_default();
                 // The text of a lineage has no COLLATE.
                 let is_pure = !matches!(collation, Collation::Explicit(_));
-                let is_like = matches!(expr, Expr::Like { op: LikeOperator::Like, .. });
-                let lineage =
-                    lineage_of(expr, &operands).filter(|_| !is_like || self.has_usual_like);
-                let lineage = lineage.map(|one| Lineage { is_pure, ..one });
+                let lineage = lineage_of(expr, &operands, self.scalars.as_deref())
+                    .filter(|_| self.is_same_in_lineage(expr))
+                    .map(|one| Lineage { is_pure: is_pure && one.is_pure, ..one });
                 Value { lineage, collation, ..Value::default() }
             }
         }
+    }
+
+    /// `value` for use as a key: it does not fail for a root row that the queries around it leave out.
+    pub fn guard(&self, value: &Value) -> Value {
+        let scopes = std::iter::successors(Some(self), |scope| scope.outer);
+        let conditions: Vec<String> = scopes.flat_map(|scope| scope.conditions.clone()).collect();
+        let guard = |lineage: Lineage| {
+            if lineage.node == Some(0) { lineage.guarded(&conditions, "NULL") } else { lineage }
+        };
+        Value { lineage: value.lineage.clone().map(guard), ..value.clone() }
+    }
+
+    /// Whether the outermost operator or function of `expr` does the same where a lineage is evaluated.
+    fn is_same_in_lineage(&self, expr: &Expr<'_>) -> bool {
+        match expr {
+            Expr::Like { op: LikeOperator::Like, .. } => self.has_usual_like,
+            Expr::FunctionCall { name, .. } => {
+                let name = unquoted(name.0).to_ascii_lowercase();
+                let scalars = self.scalars.as_ref();
+                let function = scalars.and_then(|all| all.find(&name, operands(expr).len()));
+                (name != "like" || self.has_usual_like)
+                    && function.is_some_and(|it| !it.reads_subtypes || !self.names_result(expr))
+            }
+            _ => true,
+        }
+    }
+
+    /// Whether `expr` names a computed column. Its value may have a subtype in a lineage, and none where it was stored.
+    fn names_result(&self, expr: &Expr<'_>) -> bool {
+        if self.resolve(expr).is_none() {
+            return operands(expr).into_iter().any(|operand| self.names_result(operand));
+        }
+        let is_computed = |lineage: &Lineage| lineage.node.is_some() || lineage.sql.contains('(');
+        self.value(expr).lineage.is_some_and(|lineage| !lineage.is_column && is_computed(&lineage))
     }
 }

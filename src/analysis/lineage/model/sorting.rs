@@ -71,7 +71,7 @@ impl Part {
     pub fn list_columns(&self, sources: &Sources) -> Option<Vec<usize>> {
         let key = sources[self.root()?].table.scan.columns();
         let column = |sql: &str| {
-            self.values.iter().position(|value| value.rooted().is_some_and(|one| one.sql == sql))
+            self.values.iter().position(|value| value.rooted().is_some_and(|one| one.stores(sql)))
         };
         let is_stored = |sql: &str| {
             Tokens::new(sql).is_ok_and(|tokens| {

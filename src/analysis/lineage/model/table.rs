@@ -59,6 +59,7 @@ impl Source {
             collation: "BINARY".to_owned(),
             is_null_equal: false,
             is_safe: true,
+            needs_affinity: false,
         };
         self.table.scan.terms.iter().map(key).collect()
     }

@@ -71,7 +71,9 @@ pub(crate) fn trigger_rows(shape: &TableShape, rows: &[Part]) -> Relation {
             let mut value = part.values[first + at].clone();
             let row = &part.values[*first..first + shape.columns.len()];
             value.is_assigned = is_from_assigned(Some(shape), row, *at);
-            value.lineage.iter_mut().for_each(|one| one.is_pure &= shape.rowid() == Some(*at));
+            if shape.rowid() != Some(*at) {
+                value.forget_affinity();
+            }
             value
         };
         Part { values: all().map(value).collect(), ..part.clone() }

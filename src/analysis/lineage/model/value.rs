@@ -4,13 +4,20 @@ use crate::db::Affinity;
 use crate::lineage::index_types::ObjectId;
 use crate::text::tokens::Tokens;
 
+/// The longest text of a lineage that is built upon. Each statement of a file can double it; a value without a lineage only
+/// reaches more rows.
+pub(super) const TEXT_MAX: usize = 2048;
+
 /// What a value is stored as, apart from NULL, blobs, and text that is no number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Class {
     Null,
     Text,
+    /// A whole number is an integer.
     Number,
     Real,
+    /// A whole number may be an integer or a real.
+    AnyNumber,
     Any,
 }
 
@@ -24,11 +31,16 @@ impl Class {
         }
     }
 
+    pub fn is_number(self) -> bool {
+        matches!(self, Self::Number | Self::Real | Self::AnyNumber)
+    }
+
     /// The class of a value that is one of two.
     pub fn or(self, other: Self) -> Self {
         match (self, other) {
             (Self::Null, class) | (class, Self::Null) => class,
             _ if self == other => self,
+            _ if self.is_number() && other.is_number() => Self::AnyNumber,
             _ => Self::Any,
         }
     }
@@ -42,12 +54,16 @@ pub struct Lineage {
     pub node: Option<usize>,
     pub sql: String,
     pub(crate) class: Class,
-    /// Whether `sql` is a bare column.
+    /// Whether `sql` is a bare column that its table stores.
     pub(crate) is_column: bool,
     /// Whether `sql` also has the value's affinity and collation.
     pub(crate) is_pure: bool,
+    /// Whether a comparison with the value converts text to numbers, if that is known.
+    pub(crate) has_numeric_affinity: Option<bool>,
     /// Whether `sql` never fails, and means the same in every version of `SQLite`.
     pub is_safe: bool,
+    /// Whether `sql` may fail for a row that its statement leaves out, until it is [guarded](Self::guarded).
+    pub(crate) may_fail: bool,
     /// Whether the value may be NULL although `sql` is not.
     pub(crate) may_be_missing: bool,
     pub(crate) is_not_null: bool,
@@ -61,7 +77,9 @@ impl Lineage {
             class,
             is_column: false,
             is_pure: true,
+            has_numeric_affinity: Some(false),
             is_safe: true,
+            may_fail: false,
             may_be_missing: false,
             is_not_null: class != Class::Null,
         }
@@ -69,10 +87,65 @@ impl Lineage {
 
     /// Whether comparing the two expressions converts what comparing the two values does.
     pub(crate) fn compares_with(&self, other: &Self) -> bool {
-        let is_number = |class| matches!(class, Class::Number | Class::Real);
-        self.is_pure && other.is_pure
-            || self.class == other.class && (self.class != Class::Any || self.sql == other.sql)
-            || is_number(self.class) && is_number(other.class)
+        self.is_pure && other.is_pure || self.is_of_same_kind(other)
+    }
+
+    /// Whether no affinity changes the result of comparing the two.
+    pub(crate) fn is_of_same_kind(&self, other: &Self) -> bool {
+        self.class == other.class && (self.class != Class::Any || self.sql == other.sql)
+            || self.class.is_number() && other.class.is_number()
+    }
+
+    /// Two expressions that are equal whenever a comparison of the two values is true, whichever of them it converts.
+    pub(crate) fn converted_with(&self, other: &Self) -> Option<[Self; 2]> {
+        let class = match (self.has_numeric_affinity, other.has_numeric_affinity) {
+            (Some(true), _) | (_, Some(true)) => Class::Number,
+            (None, _) | (_, None) => return None,
+            _ if self.class == Class::Text || other.class == Class::Text => Class::Text,
+            _ => Class::Any,
+        };
+        let convert = |side: &Self| {
+            let is_kept = class.is_number() && side.class.is_number();
+            if is_kept { Some(side.clone()) } else { side.converted(class) }
+        };
+        Some([convert(self)?, convert(other)?])
+    }
+
+    /// The expression for what a column of this `class` stores for the value.
+    fn converted(&self, class: Class) -> Option<Self> {
+        if class == Class::Any || self.class == class || self.class == Class::Null {
+            return Some(self.clone());
+        }
+        (self.node.is_some() && self.sql.len() <= TEXT_MAX).then(|| Self {
+            sql: stored_sql(&self.sql, class),
+            class,
+            is_column: false,
+            is_pure: false,
+            is_safe: false,
+            ..self.clone()
+        })
+    }
+
+    /// Whether it is the expression `sql`, or what a typed column stores for that.
+    pub fn stores(&self, sql: &str) -> bool {
+        self.sql == sql || self.sql == stored_sql(sql, self.class)
+    }
+
+    /// Makes it `otherwise` for the rows that fail one of the `conditions`, if it might fail for those. A search evaluates
+    /// it for all rows, while the statement leaves those out.
+    pub(crate) fn guarded(self, conditions: &[String], otherwise: &str) -> Self {
+        // The rows that such a condition leaves out may matter at another time.
+        let lasting = conditions.iter().filter(|sql| !sql.contains("_dotfill_now"));
+        let condition = lasting.map(String::as_str).collect::<Vec<_>>().join(" AND ");
+        if !self.may_fail || self.node.is_none() || condition.is_empty() {
+            return Self { may_fail: false, ..self };
+        }
+        Self {
+            is_pure: self.is_pure && !self.sql.starts_with("CAST("),
+            sql: format!("CASE WHEN {condition} THEN {} ELSE {otherwise} END", self.sql),
+            may_fail: false,
+            ..self
+        }
     }
 }
 
@@ -223,7 +296,8 @@ impl Value {
     pub(crate) fn of_source(column: &Column, sql: String) -> Self {
         let lineage = Lineage {
             node: Some(0),
-            is_column: true,
+            is_column: !column.is_generated || column.is_stored,
+            has_numeric_affinity: Some(Class::of(column.affinity).is_number()),
             is_not_null: column.is_not_null,
             ..Lineage::constant(sql, Class::of(column.affinity))
         };
@@ -274,13 +348,14 @@ impl Value {
     pub(crate) fn stored_in(&self, column: &Column) -> Self {
         let (class, collation) =
             (Class::of(column.affinity), Collation::Column(column.collation.clone()));
-        let is_kept =
-            |one: &Lineage| class == Class::Any || one.class == class || one.class == Class::Null;
-        let lineage = self.lineage.clone().filter(is_kept).map(|one| Lineage {
+        let converted = self.lineage.as_ref().and_then(|lineage| lineage.converted(class));
+        let lineage = converted.map(|one| Lineage {
             is_pure: one.is_pure
                 && one.is_column
                 && one.class == class
                 && self.collation == collation,
+            has_numeric_affinity: Some(class.is_number()),
+            may_fail: false,
             ..one
         });
         let is_converted =
@@ -293,34 +368,11 @@ impl Value {
         }
     }
 
-    /// This value as a numeric `column` converts it, if it is an expression whose lineage that column would lose.
-    pub(crate) fn converted_for(self, column: &Column) -> Self {
-        let convert = |one: Lineage| {
-            let is_converted = Class::of(column.affinity) == Class::Number
-                && matches!(one.class, Class::Text | Class::Any)
-                && one.node.is_some()
-                && !one.is_column;
-            if !is_converted {
-                return one;
-            }
-            Lineage { sql: numeric_sql(&one.sql), class: Class::Number, is_safe: false, ..one }
-        };
-        Self { lineage: self.lineage.map(convert), ..self }
-    }
-
-    /// The same for a `column` of text, as when it gets a value from JSON.
-    pub(crate) fn into_text_for(self, column: &Column) -> Self {
-        let convert = |one: Lineage| {
-            let is_converted = column.affinity == Affinity::Text
-                && !matches!(one.class, Class::Text | Class::Null)
-                && one.node.is_some()
-                && !one.is_column;
-            if !is_converted {
-                return one;
-            }
-            Lineage { sql: text_sql(&one.sql), class: Class::Text, is_safe: false, ..one }
-        };
-        Self { lineage: self.lineage.map(convert), ..self }
+    /// Forgets which affinity it has in a comparison.
+    pub(crate) fn forget_affinity(&mut self) {
+        if let Some(lineage) = &mut self.lineage {
+            (lineage.is_pure, lineage.has_numeric_affinity) = (false, None);
+        }
     }
 
     /// This value with the node of its lineage renumbered. It loses its lineage where `node` gives none.
@@ -343,9 +395,20 @@ pub fn numeric_sql(sql: &str) -> String {
     )
 }
 
-/// The expression for what a column of text stores for `sql`.
-pub fn text_sql(sql: &str) -> String {
-    format!("CASE WHEN typeof({sql}) = 'blob' THEN {sql} ELSE CAST({sql} AS TEXT) END")
+/// The expression for what a column of this `class` stores for `sql`.
+fn stored_sql(sql: &str, class: Class) -> String {
+    match class {
+        Class::Text => {
+            format!("CASE WHEN typeof({sql}) = 'blob' THEN {sql} ELSE CAST({sql} AS TEXT) END")
+        }
+        Class::Number => numeric_sql(sql),
+        Class::Real => {
+            format!(
+                "CASE WHEN CAST({sql} AS NUMERIC) IS NOT {sql} THEN {sql} ELSE CAST({sql} AS REAL) END"
+            )
+        }
+        Class::Null | Class::AnyNumber | Class::Any => sql.to_owned(),
+    }
 }
 
 /// The value of a column that an `INSERT` does not name, or that is added.

@@ -33,7 +33,9 @@ impl<'a> QueryTracer<'_, 'a> {
             let mut value = self.trace_value(expr, scope, part)?;
             if let Some(argument) = min_max_argument(expr).filter(|_| has_one_extreme) {
                 let lineage = scope.value(argument).lineage;
-                value.lineage = lineage.map(|one| Lineage { is_pure: false, ..one });
+                let has_numeric_affinity = Some(false);
+                value.lineage =
+                    lineage.map(|one| Lineage { is_pure: false, has_numeric_affinity, ..one });
             }
             result.names.push(match alias {
                 Some(As::As(name) | As::Elided(name)) => {
@@ -102,8 +104,8 @@ pub(super) fn unite_values(values: &mut [&mut Value]) {
     let is_mixed = classes.iter().any(|one| *one != classes[0]);
     for value in values {
         let is_kept = !is_mixed || !may_convert(&class(value));
-        let lineage = value.lineage.take().filter(|_| is_kept);
-        value.lineage = lineage.map(|one| Lineage { is_pure: false, ..one });
+        value.lineage.take_if(|_| !is_kept);
+        value.forget_affinity();
         value.collation = collation.clone();
         value.id_of.take_if(|id| !id.is_kept());
     }

@@ -6,8 +6,13 @@ use super::super::model::{Binding, Collation, Link, Nulls, Part, Scope, Value};
 use super::super::syntax::{conjuncts, row_value};
 use super::join::{Item, Join};
 
-/// The node of a row while it is being looked for.
+/// The node of a row while it is being looked for. The other nodes of its part count down from here.
 pub(super) const CANDIDATE: usize = usize::MAX;
+
+/// Whether `value` belongs to the part that is being looked for.
+pub(super) fn is_sought(value: &Value) -> bool {
+    value.lineage.as_ref().and_then(|lineage| lineage.node).is_some_and(|node| node > CANDIDATE / 2)
+}
 
 /// One of the ways in which a condition can be true.
 enum Alternative<'a> {
@@ -65,8 +70,8 @@ impl<'a> Join<'a> {
         chosen: Option<&Alternative<'a>>,
     ) -> Link {
         let mut scope = scope.clone();
-        scope.bindings[at] = self.items[at]
-            .bound(Some(part), |node| (node == 0 && part.root().is_some()).then_some(CANDIDATE));
+        scope.bindings[at] =
+            self.items[at].bound(Some(part), |node| part.root().map(|_| CANDIDATE - node));
         let (mut link, mut pairs) = (Link::default(), Vec::new());
         let mut conditions = self.conditions_of(at);
         match chosen {
@@ -74,15 +79,18 @@ impl<'a> Join<'a> {
             Some(Alternative::Member(left, member)) => {
                 // A member has neither an affinity nor a collation.
                 let mut member = Value { collation: Collation::None, ..scope.value(member) };
-                member.lineage.iter_mut().for_each(|one| one.is_pure = false);
+                if let Some(lineage) = &mut member.lineage {
+                    (lineage.is_pure, lineage.has_numeric_affinity) = (false, Some(false));
+                }
                 pairs.push((scope.value(left), member, Nulls::Distinct));
             }
             None => {}
         }
+        let mut guards = part.filter.clone();
         for condition in conditions {
-            let lineage = scope.value(condition).lineage;
-            if let Some(lineage) = lineage.filter(|one| one.node == Some(CANDIDATE) && one.is_safe)
-            {
+            let lineage = scope.value(condition).lineage.filter(|one| one.node == Some(CANDIDATE));
+            guards.extend(lineage.as_ref().map(|lineage| lineage.sql.clone()));
+            if let Some(lineage) = lineage.filter(|lineage| lineage.is_safe) {
                 link.filter.push(lineage.sql);
             } else if let Expr::Binary(left, sign @ (Operator::Equals | Operator::Is), right) =
                 condition
@@ -107,13 +115,19 @@ impl<'a> Join<'a> {
                 );
             }
         }
-        let is_sought =
-            |value: &Value| value.lineage.as_ref().is_some_and(|one| one.node == Some(CANDIDATE));
         for (left, right, nulls) in &pairs {
             let (from, to) = if is_sought(left) { (right, left) } else { (left, right) };
             if is_sought(to) && !is_sought(from) {
                 let collation = Collation::between(&left.collation, &right.collation);
-                link.require(from, &to.moved(|_| Some(0)), collation, *nulls);
+                let (mut from, mut to) = (from.clone(), to.moved(|node| Some(CANDIDATE - node)));
+                let [own, sought] =
+                    [&from, &to].map(|side| side.lineage.as_ref().map(|it| &it.sql));
+                // The two sides of a group must stay the same expression.
+                if *nulls == Nulls::Distinct && own != sought {
+                    from = scope.guard(&from);
+                    to = Scope { conditions: guards.clone(), ..Scope::default() }.guard(&to);
+                }
+                link.narrow(&from, &to, collation, *nulls);
             }
         }
         if let Some(wanted) =

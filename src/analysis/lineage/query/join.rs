@@ -226,12 +226,12 @@ impl<'a> QueryTracer<'_, 'a> {
         let aliases = join.aliases.iter().map(|name| (name.clone(), Value::default())).collect();
         let has_usual_like = self.statement.has_usual_like;
         let (mut scope, mut groups) =
-            (Scope { bindings, aliases, outer, has_usual_like }, Vec::new());
+            (Scope { aliases, outer, has_usual_like, ..self.catalog.scope(bindings) }, Vec::new());
         if let Some(at) = driver {
             let is_inner = self.statement.order.is_setting();
             let relative = if is_inner { Relative::Other } else { Relative::Own };
             scope.bindings[at] = Binding { relative, ..join.items[at].bound(Some(part), Some) };
-            narrow_driver(join, at, &scope, part);
+            scope.conditions = narrow_driver(join, at, &scope, part);
         }
         let mut unbound = Vec::new();
         for (at, item) in join.items.iter().enumerate().filter(|(at, _)| Some(*at) != driver) {
@@ -355,17 +355,23 @@ impl<'a> QueryTracer<'_, 'a> {
     }
 }
 
-/// Adds the conditions on the driving item number `at` to the filter of its `part`.
-fn narrow_driver(join: &Join<'_>, at: usize, scope: &Scope<'_>, part: &mut Part) {
+/// Adds the safe conditions on the driving item number `at` to the filter of its `part`. Returns all known conditions on
+/// its root.
+fn narrow_driver(join: &Join<'_>, at: usize, scope: &Scope<'_>, part: &mut Part) -> Vec<String> {
+    let mut others = Vec::new();
     part.is_exact &= join.items.len() == 1;
     for condition in join.conditions_of(at) {
-        match scope.value(condition).rooted().filter(|lineage| lineage.is_safe) {
-            Some(lineage) if part.root().is_some() => {
+        match scope.value(condition).rooted().filter(|_| part.root().is_some()) {
+            Some(lineage) if lineage.is_safe => {
                 // The row of a group may have the values of another witness, which fails the condition.
                 part.is_exact &= part.nodes.len() == 1;
                 part.filter.push(lineage.sql.clone());
             }
-            _ => part.is_exact = false,
+            lineage => {
+                part.is_exact = false;
+                others.extend(lineage.map(|lineage| lineage.sql.clone()));
+            }
         }
     }
+    [part.filter.clone(), others].concat()
 }

@@ -7,7 +7,7 @@ use sqlite3_parser::ast::{
 use super::super::context::{Functions, min_max_argument};
 use super::super::model::{Collation, Leading, Lineage, Link, Nulls, OrderTerm, Scope, Value};
 use super::super::syntax::{aliases, column_name, order_terms, unquoted};
-use super::equalities::CANDIDATE;
+use super::equalities::{CANDIDATE, is_sought};
 use super::seek::list_aggregates;
 use crate::db::COLLATIONS;
 use crate::db::clock::CLOCKS;
@@ -116,7 +116,7 @@ fn is_own(lineage: &Lineage) -> bool {
 fn is_repeatable(condition: &Lineage) -> bool {
     let reads_clock =
         CLOCKS.iter().any(|(name, ..)| condition.sql.contains(&format!("\"{name}\"(")));
-    !condition.may_fail() && !reads_clock && !condition.sql.contains("_dotfill_now")
+    !condition.may_fail && !reads_clock && !condition.sql.contains("_dotfill_now")
 }
 
 /// Whether it is known which of these collations a comparison uses.
@@ -131,8 +131,6 @@ fn is_exact_key(condition: &Expr<'_>, scope: &Scope<'_>) -> bool {
         return false;
     };
     let (left, right) = (scope.value(left), scope.value(right));
-    let is_sought =
-        |value: &Value| value.lineage.as_ref().is_some_and(|one| one.node == Some(CANDIDATE));
     let (from, to) = if is_sought(&left) { (&right, &left) } else { (&left, &right) };
     let nulls = if *sign == Operator::Is { Nulls::Equal } else { Nulls::Distinct };
     let (mut link, collation) =

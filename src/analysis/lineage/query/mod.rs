@@ -8,6 +8,7 @@ mod distinct;
 mod equalities;
 mod join;
 mod leading;
+mod probe;
 mod recursion;
 mod seek;
 mod select;
@@ -54,7 +55,7 @@ impl<'a> QueryTracer<'_, 'a> {
         if let Some((at, table)) =
             withs.find_map(|(at, all)| Some((at, all.iter().find(is_named)?)))
         {
-            return self.with_only(at + 1, |this| this.trace_common_table(table));
+            return self.with_only(at + 1, |this| this.trace_common_table_in_order(table));
         }
         let Some(sql) = self.catalog.definition("view", &name)? else {
             return self.trace_table(&name);
@@ -70,6 +71,24 @@ impl<'a> QueryTracer<'_, 'a> {
         let names = self.catalog.scratch.all("read a view", sql, [&name], |row| row.get(0))?;
         let names = Some(names).filter(|all: &Vec<String>| all.len() == relation.names.len());
         Ok(Relation { names: names.ok_or(Opaque("a view is not understood"))?, ..relation })
+    }
+
+    /// As [`Self::trace_common_table`]. A table that is computed before the first write sees none of the statement's rows.
+    fn trace_common_table_in_order(
+        &mut self,
+        table: &'a CommonTableExpr<'a>,
+    ) -> Result<Relation, TraceError> {
+        if self.statement.nesting.computed_first.iter().any(|first| std::ptr::eq(*first, table)) {
+            let setting = self.statement.order.setting.take();
+            let unresolved = self.statement.unresolved.len();
+            let relation = self.trace_common_table(table);
+            self.statement.order.setting = setting;
+            // One that reads the row of an outer query is computed again for each.
+            if self.statement.unresolved.split_off(unresolved).is_empty() {
+                return relation;
+            }
+        }
+        self.trace_common_table(table)
     }
 
     fn trace_common_table(

@@ -2,17 +2,18 @@
 
 use sqlite3_parser::ast::{CompoundOperator, Distinctness, Expr, Literal, OneSelect, Select};
 
-use super::super::context::{Catalog, partition_terms};
+use super::super::context::partition_terms;
 use super::super::error::TraceError;
 use super::super::ids::is_insertion_order;
 use super::super::model::{
     Anchor, Nulls, Part, Reach, Relation, ResultColumns, Scope, SortKey, Sources, Value, link_group,
 };
-use super::super::syntax::{arms, order_terms};
+use super::super::syntax::{arms, order_terms, sql_of};
 use super::QueryTracer;
 use super::columns::unite_values;
 use super::distinct::merged_values;
 use super::join::Join;
+use super::probe::aggregated_rows_sql;
 use super::subquery::Usage;
 use crate::job::thresholds::thresholds;
 
@@ -53,7 +54,7 @@ impl<'a> QueryTracer<'_, 'a> {
             }
             if let Some(limit) = select.limit {
                 this.volatility.share_values_of(&relation.parts);
-                let mut all = combine_all_rows(this.catalog, &relation)?;
+                let mut all = this.combine_all_rows(&relation, &|| sql_of(&select.body))?;
                 for term in std::iter::once(&limit.expr).chain(&limit.offset) {
                     this.link_expression(term, &Scope::default(), &mut all, Usage::Value)?;
                 }
@@ -149,7 +150,8 @@ impl<'a> QueryTracer<'_, 'a> {
                 !(keeps_rows
                     && is_insertion_order(self.catalog, term, &scope, &scope.bindings[driver]))
             });
-            let columns = self.trace_columns(arm, &read, &mut scope, &mut part)?;
+            let mut columns = self.trace_columns(arm, &read, &mut scope, &mut part)?;
+            guard_values(&self.catalog.sources, &part, &scope, &mut columns.values);
             part.sort(&self.catalog.sources, order, &scope, &columns);
             let ResultColumns { names, mut values } = columns;
             for (at, term) in groups.iter().flat_map(|terms| terms.iter()).enumerate() {
@@ -158,6 +160,7 @@ impl<'a> QueryTracer<'_, 'a> {
                     numbered_column(term, &values).filter(|_| at < group_by.map_or(0, <[_]>::len));
                 values.push(numbered.unwrap_or_else(|| scope.value(term)));
             }
+            guard_values(&self.catalog.sources, &part, &scope, &mut values);
             let (selected, terms) = values.split_at(names.len());
             let merged = merged_values(selected, terms, *distinctness);
             if let Some(merged) = merged.filter(|_| only_merges) {
@@ -171,21 +174,24 @@ impl<'a> QueryTracer<'_, 'a> {
             self.volatility.share_values_of(&relation.parts);
         }
         if combining.has_aggregate && group_by.is_none() {
-            return Ok(Relation::new(
-                relation.names.clone(),
-                vec![combine_all_rows(self.catalog, &relation)?],
-            ));
+            let all = self.combine_all_rows(&relation, &|| aggregated_rows_sql(arm))?;
+            return Ok(Relation::new(relation.names, vec![all]));
         }
         link_groups(&self.catalog.sources, &mut relation, &groups, *distinctness)?;
         Ok(relation)
     }
 }
 
-/// Rows that depend on all rows of `relation`.
-fn combine_all_rows(catalog: &Catalog<'_>, relation: &Relation) -> Result<Part, TraceError> {
-    let first = relation.parts.first();
-    let value = |at| first.map_or_default(|part| Value::without_lineage(&part.values[at]));
-    Part::of_all(&catalog.sources, &relation.parts, (0..relation.names.len()).map(value).collect())
+/// Keeps the `values` of `part` from failing for the root rows that the query leaves out. Each of those gets its own key as
+/// the value, so that they form no group.
+fn guard_values(sources: &Sources, part: &Part, scope: &Scope<'_>, values: &mut [Value]) {
+    let Some(root) = part.root() else { return };
+    let key = &sources[root].table.scan.terms[0].sql;
+    for value in values {
+        if let Some(lineage) = value.lineage.take_if(|lineage| lineage.node == Some(0)) {
+            value.lineage = Some(lineage.guarded(&scope.conditions, key));
+        }
+    }
 }
 
 /// The result column that `term` names, if it is a number.

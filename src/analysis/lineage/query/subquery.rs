@@ -5,7 +5,7 @@ use sqlite3_parser::ast::{Expr, FunctionCallOrder, OneSelect, Operator, Select, 
 use super::super::context::window_terms;
 use super::super::error::{Opaque, TraceError};
 use super::super::model::{
-    Collation, Found, Lineage, Link, Nulls, Part, Reach, ResultColumns, Scope, Value,
+    Collation, Found, Lineage, Link, Node, Nulls, Part, Reach, ResultColumns, Scope, Value,
 };
 use super::super::syntax::{aliases, arms, operands, order_terms, row_value};
 use super::QueryTracer;
@@ -133,7 +133,8 @@ impl<'a> QueryTracer<'_, 'a> {
         scope: &Scope<'_>,
         part: &mut Part,
     ) -> Result<Vec<Value>, TraceError> {
-        self.discounting_seeks(select, |this| {
+        let earlier = part.nodes.len();
+        let values = self.discounting_seeks(select, |this| {
             let mut values = Vec::new();
             for arm in arms(select) {
                 let wanted = Wanted::of(this.functions, select, taken);
@@ -151,7 +152,21 @@ impl<'a> QueryTracer<'_, 'a> {
                 values.fill(Value::default());
             }
             Ok(values)
-        })
+        })?;
+        let leads_on = |value: &Value| {
+            value.id_of.is_some() || value.lineage.as_ref().is_some_and(|one| one.node.is_some())
+        };
+        let is_summary = taken == Taken::Existence || !values.iter().any(leads_on);
+        let is_large = |node: &Node| self.catalog.sources[node.source].is_large();
+        if is_summary
+            && part.root().is_none()
+            && part.nodes[earlier..].iter().any(is_large)
+            && let Some(probed) = self.trace_probed(select)?
+        {
+            part.nodes.truncate(earlier);
+            part.depend_on(&self.catalog.sources, &probed, &Link::default())?;
+        }
+        Ok(values)
     }
 
     /// Makes `part` depend on the rows that one arm of a subquery can read.
@@ -164,7 +179,8 @@ impl<'a> QueryTracer<'_, 'a> {
     ) -> Result<ResultColumns, TraceError> {
         match arm {
             OneSelect::Values(rows) => {
-                let (scope, mut values) = (Scope { outer, ..Scope::default() }, Vec::new());
+                let (scope, mut values) =
+                    (Scope { outer, ..self.catalog.scope(Vec::new()) }, Vec::new());
                 for row in rows {
                     let before = std::mem::take(&mut values);
                     for (at, one) in row.iter().enumerate() {
@@ -211,7 +227,8 @@ impl<'a> QueryTracer<'_, 'a> {
         if !self.statement.unresolved.split_off(unresolved).is_empty() {
             return self.link_subquery(select, scope, part).map(drop);
         }
-        let left: Vec<Value> = row_value(left).into_iter().map(|one| scope.value(one)).collect();
+        let left: Vec<Value> =
+            row_value(left).into_iter().map(|one| scope.guard(&scope.value(one))).collect();
         let is_condition = usage == Usage::Condition;
         let is_left_known = left.iter().all(|value| part.is_not_null(value));
         let mut links = Vec::new();
@@ -227,7 +244,7 @@ impl<'a> QueryTracer<'_, 'a> {
                 is_traced || part.is_not_null(from) && other.is_not_null(to)
             };
             for (from, to) in left.iter().zip(&other.values).filter(decides) {
-                link.require(
+                link.narrow(
                     from,
                     to,
                     Collation::between(&from.collation, &to.collation),

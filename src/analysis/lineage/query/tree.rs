@@ -73,7 +73,15 @@ impl<'a> QueryTracer<'_, 'a> {
                 && from.class == to.class
                 && self.catalog.sources[source].is_named_by(std::slice::from_ref(&to.sql));
             let (from, to, collation) = (from.sql.clone(), to.sql.clone(), "BINARY".to_owned());
-            is_key.then_some(Key { from, to, collation, is_null_equal: false, is_safe: true })
+            let (is_null_equal, needs_affinity) = (false, false);
+            is_key.then_some(Key {
+                from,
+                to,
+                collation,
+                is_null_equal,
+                is_safe: true,
+                needs_affinity,
+            })
         };
         let key = join.conditions.iter().find_map(|condition| match condition {
             Expr::Binary(left, Operator::Equals, right) => {

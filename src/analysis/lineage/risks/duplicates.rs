@@ -4,9 +4,7 @@ use sqlite3_parser::ast::{Expr, Stmt};
 
 use super::super::context::{Catalog, StatementState};
 use super::super::error::TraceError;
-use super::super::model::{
-    Binding, Collation, Part, Scope, TableShape, Value, link_equal, text_argument,
-};
+use super::super::model::{Collation, Part, TableShape, Value, link_equal, text_argument};
 use super::super::syntax::resolves;
 use super::{Cause, Risk, Risks, new_risk};
 use crate::db::{DbError, Sql};
@@ -29,15 +27,12 @@ enum Term<'a> {
 }
 
 impl UniqueIndex<'_> {
-    fn values(&self, shape: &TableShape, row: &[Value]) -> Vec<Value> {
+    fn values(&self, catalog: &Catalog<'_>, shape: &TableShape, row: &[Value]) -> Vec<Value> {
         let value = |(term, collation): &(Term<'_>, String)| {
             let value = match term {
                 Term::Column(at) => row[*at].clone(),
                 Term::Computed(expr) => {
-                    let names = shape.table.columns.iter().map(|one| one.name.clone()).collect();
-                    let row = Binding { names, values: row.to_vec(), ..Binding::default() };
-                    let scope = Scope { bindings: vec![row], ..Scope::default() };
-                    expr.map_or_default(|expr| scope.value(expr))
+                    expr.map_or_default(|expr| catalog.scope_of_row(shape, row).value(expr))
                 }
             };
             Value { collation: Collation::Explicit(collation.clone()), ..value }
@@ -48,9 +43,14 @@ impl UniqueIndex<'_> {
 
 /// Whether an `UPDATE` can take away a value of `key` that one of its `rows` has, and that another one may get. A value
 /// that is only trimmed, or changes its case, would be a duplicate afterwards too.
-fn may_pass_on(key: &UniqueIndex<'_>, shape: &TableShape, row: &Part) -> bool {
+fn may_pass_on(
+    catalog: &Catalog<'_>,
+    key: &UniqueIndex<'_>,
+    shape: &TableShape,
+    row: &Part,
+) -> bool {
     let (old, new) = row.values.split_at(shape.columns.len());
-    let (old, new) = (key.values(shape, old), key.values(shape, new));
+    let (old, new) = (key.values(catalog, shape, old), key.values(catalog, shape, new));
     let was_null = |value: &Value| {
         value.is_null()
             || value
@@ -123,7 +123,8 @@ pub(crate) fn note_updated_keys(
             parts,
         );
         statement.duplicates.extend(risk);
-        let passing = updated.iter().filter(|row| takes_turns && may_pass_on(&key, shape, row));
+        let passing =
+            updated.iter().filter(|row| takes_turns && may_pass_on(catalog, &key, shape, row));
         let old: Vec<Part> = passing
             .map(|row| Part { values: row.values[..shape.columns.len()].to_vec(), ..row.clone() })
             .collect();
@@ -154,7 +155,7 @@ pub(super) fn duplicate_risk(
     parts: &[Part],
 ) -> Option<Risk> {
     const LINKED_MAX: usize = 16;
-    let values = |part: &Part| key.values(shape, &part.values);
+    let values = |part: &Part| key.values(catalog, shape, &part.values);
     let may_equal = |part: &&Part| !values(part).iter().any(|one| one.is_null() || one.is_assigned);
     let before: Vec<Part> = parts.iter().filter(may_equal).cloned().collect();
     let mut linked = before.clone();

@@ -44,6 +44,7 @@ pub(super) struct Pair<'p> {
     pub shape: &'p TableShape,
     /// How an [`Entry`] names each column of the table; `None` if it must not use that one.
     pub columns: Vec<Option<String>>,
+    pub empty_scope: Scope<'static>,
 }
 
 impl Pair<'_> {
@@ -127,7 +128,7 @@ impl Pair<'_> {
                 sql.map_or_default(|sql| Value::of_source(column, sql))
             };
             let row = |side| (0..self.columns.len()).map(move |at| value(side, at));
-            row_scope(self.shape, row(0).chain(row(1)).collect())
+            row_scope(&self.empty_scope, self.shape, row(0).chain(row(1)).collect())
         })
     }
 

@@ -167,7 +167,8 @@ impl Refill {
         let object = &catalog.objects[table];
         let (source, shape) = object.source.zip(object.shape.as_ref()).ok_or(CHANGED_TRIGGERS)?;
         let columns = (0..shape.columns.len()).map(|at| Some(shape.column_sql(at))).collect();
-        let pair = Pair { index, search: &search, shape, columns };
+        let pair =
+            Pair { index, search: &search, shape, columns, empty_scope: catalog.scope(Vec::new()) };
         let entry = pair.read_entry(catalog, definitions).ok_or(OTHER_TRIGGERS)?;
         if !search.has_content && !pair.is_content(&entry) {
             return Err(OTHER_CONTENT);

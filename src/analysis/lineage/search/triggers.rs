@@ -224,15 +224,19 @@ fn unchanged_row(
         _ => Value::of(Lineage::constant(format!("?{}", at + 1), Class::Any)),
     };
     let width = shape.columns.len();
-    row_scope(shape, (0..width).chain(0..width).map(value).collect())
+    row_scope(&catalog.scope(Vec::new()), shape, (0..width).chain(0..width).map(value).collect())
 }
 
 /// The scope of a trigger whose `old` and then `new` row have these values.
-pub(super) fn row_scope(shape: &TableShape, values: Vec<Value>) -> Scope<'static> {
+pub(super) fn row_scope(
+    empty: &Scope<'static>,
+    shape: &TableShape,
+    values: Vec<Value>,
+) -> Scope<'static> {
     let mut row = trigger_rows(shape, &[Part { values, ..Part::default() }]);
     let row =
         Binding { names: row.names, values: row.parts.remove(0).values, ..Binding::default() };
-    Scope { bindings: vec![row], ..Scope::default() }
+    Scope { bindings: vec![row], ..empty.clone() }
 }
 
 pub(super) fn written_table(command: &TriggerCmd<'_>) -> Option<String> {

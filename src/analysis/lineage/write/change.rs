@@ -110,6 +110,7 @@ impl<'a> WriteTracer<'_, 'a> {
             }
         }
         let columns: Vec<usize> = assigned.iter().map(|one| one.column).collect();
+        self.note_tables_computed_first(target, sets, &columns);
         let join = self.join_target(target, from, condition)?;
         let (mut updated, mut conditions) = (Vec::new(), Vec::new());
         for before in &join.items[0].relation.parts {
@@ -197,11 +198,7 @@ impl<'a> WriteTracer<'_, 'a> {
             };
             for &at in &columns {
                 let (given, old) = (&updated.values[width + at], &before.values[at]);
-                let (column, is_key) = (&shape.columns[at], shape.key().contains(&at));
-                // Any other column is a cheaper partition key than a converted one.
-                let stored = |value: Value| {
-                    if is_key { value } else { value.into_text_for(column) }.stored_in(column)
-                };
+                let stored = |value: Value| value.stored_in(&shape.columns[at]);
                 let new =
                     stored(given.clone()).one_of(given.alternatives().into_iter().map(stored));
                 part.values[at] = match chosen {

@@ -5,8 +5,7 @@ use sqlite3_parser::ast::{Expr, Stmt, Upsert, UpsertDo};
 use super::super::context::{Catalog, StatementState};
 use super::super::error::{Opaque, TraceError};
 use super::super::model::{
-    Binding, Collation, Event, Operation, Part, SAFE_TEXT, Scope, TableShape, Target, Value,
-    link_equal,
+    Collation, Event, Operation, Part, SAFE_TEXT, Scope, TableShape, Target, Value, link_equal,
 };
 use super::super::query::Usage;
 use super::super::syntax::{ignores, unquoted};
@@ -193,9 +192,7 @@ fn link_unique_keys(
         }
         // Rows that a partial index leaves out are linked too, which only reaches more rows.
         linking += usize::from(link_equal(&catalog.sources, parts, &|part| {
-            let names = shape.table.columns.iter().map(|one| one.name.clone()).collect();
-            let row = Binding { names, values: part.values.clone(), ..Binding::default() };
-            let scope = Scope { bindings: vec![row], ..Scope::default() };
+            let scope = catalog.scope_of_row(shape, &part.values);
             let value = |(term, name): &(&Expr<'_>, String)| Value {
                 collation: Collation::Explicit(name.clone()),
                 ..scope.value(term)

@@ -190,7 +190,9 @@ fn finds_own_orphans(
     child: &Reference,
 ) -> bool {
     let object = &catalog.objects[child.object];
-    let is_moved = |part: &Part| child.other.iter().any(|at| part.values[*at].rooted().is_none());
+    let is_moved = |part: &Part| {
+        child.other.iter().any(|at| part.values[*at].rooted().is_none_or(|key| !key.is_safe))
+    };
     let removes_rows = |step: &Step| {
         let is_child = |name: &str| name.eq_ignore_ascii_case(&object.name);
         let all = step.effects().into_iter();

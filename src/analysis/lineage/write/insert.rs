@@ -94,16 +94,11 @@ impl<'a> WriteTracer<'_, 'a> {
         }
         mark_assigned(self.catalog, self.statement, target, columns, &mut added);
         self.link_checks(object, shape, &Event::Insert, &mut added)?;
-        // Without the lineage of all its groups' terms, a roll-up has partitions too large to catch up.
-        let is_roll_up = self.statement.sql.has_phrase("group by");
         for part in &mut added {
             for (at, column) in shape.columns.iter().enumerate() {
                 let value = &part.values[width + at];
                 let is_replaced = resolves && column.takes_default() && !part.is_not_null(value);
                 let given = if is_replaced { Value::default() } else { value.clone() };
-                let given = if is_roll_up { given.converted_for(column) } else { given };
-                let given =
-                    if is_roll_up || resolves { given.into_text_for(column) } else { given };
                 let stored = given.stored_in(column);
                 let is_random = random.contains(&at);
                 part.values[width + at] =

@@ -144,7 +144,7 @@ fn view_trigger_rows(view: &Relation, mut rows: Vec<Part>) -> Relation {
     };
     for (at, value) in rows.iter_mut().flat_map(|row| row.values.iter_mut().enumerate()) {
         value.collation = Collation::Column(collation(at % view.names.len()));
-        value.lineage.iter_mut().for_each(|one| one.is_pure = false);
+        value.forget_affinity();
     }
     let names = |side: &'static str| view.names.iter().map(move |name| format!("{side}.{name}"));
     Relation::new(names("old").chain(names("new")).collect(), rows)

@@ -9,9 +9,9 @@ use super::flow::Flow;
 use super::plan::{CopyPlan, Plan};
 use crate::analyse::fallible::index_may_fail;
 use crate::analyse::rehearse::Step;
-use crate::db::DbError;
+use crate::db::{DbError, Sql};
 use crate::lineage::index_types::SourceId;
-use crate::lineage::{Anchor, Cause, Facts, Node, Part, Reach, Risk, Role, Use};
+use crate::lineage::{Anchor, Cause, Facts, Node, Part, Probe, Reach, Risk, Role, Use};
 
 /// An operation that runs only to see whether it fails.
 #[derive(Debug)]
@@ -21,6 +21,8 @@ pub(crate) struct Check {
     pub sources: BTreeSet<SourceId>,
     /// One for each part of its rows. Its partition key is the key of the root.
     pub flows: Vec<Flow>,
+    /// The flows decide only while none of these has a row.
+    pub probes: Vec<Probe>,
     parts: Vec<Part>,
     /// Whether `--skip-errors` leaves it out. An `INSERT` always runs: it may be there to fail.
     is_skippable: bool,
@@ -54,6 +56,7 @@ impl Plan {
         facts: &mut Facts,
         steps: &[Step],
         risks: Vec<Risk>,
+        all_probes: &[Probe],
     ) -> Result<(), DbError> {
         // A check also runs the earlier operations that it needs.
         for mut risk in risks.into_iter().rev() {
@@ -69,8 +72,19 @@ impl Plan {
             let is_skippable = !inserts || is_needed && risk.cause != Cause::Duplicate;
             risk.uses.insert(Use::Operation(risk.operation));
             let mut flows = Vec::new();
-            for part in &risk.parts {
-                let mut flow = Flow::of_check(live, facts, &self.sources, part)?;
+            let (mut probes, mut numbers) = (Vec::new(), BTreeSet::new());
+            let probed =
+                risk.parts.iter().flat_map(|part| &part.nodes).filter_map(|node| node.probe);
+            for number in probed.collect::<BTreeSet<_>>() {
+                if self.can_follow(live, facts, steps, &all_probes[number])? {
+                    numbers.insert(number);
+                    probes.push(all_probes[number].clone());
+                }
+            }
+            let own = risk.parts.iter().map(|part| part.without_probed_nodes(&numbers));
+            let parts = own.chain(probes.iter().flat_map(|probe| probe.parts.iter().cloned()));
+            for part in parts.filter(|part| !part.nodes.is_empty()) {
+                let mut flow = Flow::of_check(live, facts, &self.sources, &part)?;
                 // Only the slices of copies may give out ids.
                 if risk.uses.iter().any(|used| matches!(used, Use::Numbering(_))) {
                     flow.partition_key.clear();
@@ -78,10 +92,41 @@ impl Plan {
                 flows.push(flow);
             }
             let Risk { operation, uses, sources, parts, .. } = risk;
-            self.all_checks.push(Check { operation, uses, sources, flows, parts, is_skippable });
+            self.all_checks.push(Check {
+                operation,
+                uses,
+                sources,
+                flows,
+                probes,
+                parts,
+                is_skippable,
+            });
         }
         self.all_checks.reverse();
         Ok(())
+    }
+
+    /// Whether slices can show that `probe` gets no row, and it is not known to have one now.
+    fn can_follow(
+        &self,
+        live: &Connection,
+        facts: &mut Facts,
+        steps: &[Step],
+        probe: &Probe,
+    ) -> Result<bool, DbError> {
+        for part in &probe.parts {
+            if Flow::of_check(live, facts, &self.sources, part)?.is_whole() {
+                return Ok(false);
+            }
+        }
+        // The query may need a view of the file, or an extension that `live` lacks. The run then finds out.
+        let search = |sql: &str| match live.has("look for rows", sql, []) {
+            Err(error) if error.is_statement_error() => Ok(false),
+            found => found,
+        };
+        let sql = format!("SELECT 1 FROM ({})", probe.sql);
+        Ok(!(steps[self.operations[probe.operation].step].calls_functions
+            || probe.is_on_sources && facts.finds_row(sql, search)?))
     }
 
     /// Whether a copy, or a check of a later operation, fails if `risk` comes true.

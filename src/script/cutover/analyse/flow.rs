@@ -8,13 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use rusqlite::Connection;
 
 use super::matching::{Direction, KeySearch, filter, matching, reached, transitive};
+use crate::cutover::tables::block_index::ENTRIES_MAX;
 use crate::cutover::tables::rows::RowBuffer;
 use crate::db::quote::{ident, list};
 use crate::db::{COLLATIONS, DbError, KeyKind, Range, Sql};
 use crate::job::thresholds::thresholds;
 use crate::lineage::index_types::SourceId;
 use crate::lineage::{
-    Anchor, Facts, Key, Kind, Node, Object, Part, Reach, Sources, TableShape, numeric_sql, text_sql,
+    Anchor, Facts, Key, Kind, Node, Object, Part, Reach, Sources, TableShape, numeric_sql,
 };
 
 /// The table that holds the values of the partition key in a slice.
@@ -107,7 +108,14 @@ impl Flow {
         };
         let ids = ids(sources, &object.parts, shape).filter(|_| slicing == Slicing::Allowed);
         flow.ids = ids.unwrap_or(IdOrigin::Given);
-        flow.partition_key = ids.map_or_default(|ids| partition_key(sources, object, shape, ids));
+        let mut fits_index = |source: SourceId| {
+            let table = sources[source].table.sql();
+            let sql = format!("SELECT 1 FROM main.{table} LIMIT 1 OFFSET {ENTRIES_MAX}");
+            !sources[source].is_large()
+                || !facts.may_find_row(sql, |sql| live.has("count rows", sql, []))
+        };
+        flow.partition_key =
+            ids.map_or_default(|ids| partition_key(sources, object, shape, ids, &mut fits_index));
         flow.is_one_list = lists(sources, object, shape)
             .any(|columns| !flow.partition_key.iter().all(|at| columns.contains(at)));
         for part in &object.parts {
@@ -148,9 +156,12 @@ impl Flow {
             flow.partition_key = (0..root.keys.len()).collect();
             flow.limit_shared_rows(live, facts, sources)?;
         }
-        let scans =
-            |Lookup { source, terms, .. }: &Lookup| terms.is_empty() && sources[*source].is_large();
-        if flow.lookups().iter().any(scans) {
+        let has_all_rows = |node: &Node| {
+            (node.anchor, node.reach) == (Anchor::Everywhere, Reach::Rows)
+                && node.filter.is_empty()
+                && sources[node.source].is_large()
+        };
+        if flow.nodes.iter().any(has_all_rows) {
             flow.partition_key.clear();
         }
         Ok(flow)
@@ -172,7 +183,7 @@ impl Flow {
                 format!("SELECT 1 FROM main.{} WHERE {}", source.table.sql(), filter(node, ""));
             let sql = format!("{rows} LIMIT 1 OFFSET {}", thresholds().shared_rows);
             let is_many = facts.finds_row(sql, |sql| {
-                if node.filter.is_empty() { Ok(true) } else { live.has("count rows", sql, []) }
+                if node.filter.is_empty() { Ok(true) } else { may_have_row(live, sql) }
             })?;
             if is_many {
                 self.partition_key.clear();
@@ -197,6 +208,7 @@ impl Flow {
                             is_null_equal: !(shape.columns[*at].is_not_null
                                 && part.is_not_null(&part.values[*at])),
                             is_safe: lineage.is_safe,
+                            needs_affinity: true,
                         })
                     };
                     node.keys = self.partition_key.iter().zip(1..).filter_map(key).collect();
@@ -221,11 +233,7 @@ impl Flow {
     pub fn is_vetoed(&self, conn: &Connection, sources: &Sources) -> Result<bool, DbError> {
         for node in self.nodes.iter().filter(|node| node.reach == Reach::Veto) {
             let (table, filter) = (sources[node.source].table.sql(), filter(node, ""));
-            if conn.has(
-                "look for rows",
-                &format!("SELECT 1 FROM main.{table} WHERE {filter}"),
-                [],
-            )? {
+            if may_have_row(conn, &format!("SELECT 1 FROM main.{table} WHERE {filter}"))? {
                 return Ok(true);
             }
         }
@@ -242,6 +250,20 @@ impl Flow {
             }
         }
         flow
+    }
+
+    /// The same without the keys that may fail for a row, which only reaches more rows. `None` if it has no such key.
+    pub fn without_unsafe_keys(&self) -> Option<Self> {
+        let (mut flow, mut has_changed) = (self.clone(), false);
+        for node in flow.nodes.iter_mut().filter(|node| node.keys.iter().any(|key| !key.is_safe)) {
+            has_changed = true;
+            node.keys.retain(|key| key.is_safe);
+            (node.reach, node.leading) = (Reach::Rows, None);
+            if node.keys.is_empty() {
+                node.anchor = Anchor::Everywhere;
+            }
+        }
+        has_changed.then_some(flow)
     }
 
     /// The columns that a slice sets to NULL in the rows of node number `at`: see [`Self::cut_references`].
@@ -478,6 +500,14 @@ pub(crate) enum Dependents {
     All(String),
 }
 
+/// Whether the query `sql` has a row, or cannot tell because an expression fails on `conn`.
+fn may_have_row(conn: &Connection, sql: &str) -> Result<bool, DbError> {
+    match conn.has("look for rows", sql, []) {
+        Err(error) if error.is_statement_error() => Ok(true),
+        found => found,
+    }
+}
+
 /// The keys by which `node` has the rows that share the value `sql` with its anchor.
 fn group_keys<'n>(node: &'n Node, sql: &'n str) -> impl Iterator<Item = &'n Key> {
     node.keys
@@ -485,17 +515,11 @@ fn group_keys<'n>(node: &'n Node, sql: &'n str) -> impl Iterator<Item = &'n Key>
         .filter(move |key| key.from == key.to && (sql == key.to || sql == numeric_sql(&key.to)))
 }
 
-/// Whether the rows of `part` are grouped by their value number `at`, and that cannot fail for a
-/// row which the statement leaves out.
+/// Whether the rows of `part` are grouped by their value number `at`.
 fn is_grouped_by(part: &Part, at: usize) -> bool {
     let Some(value) = part.values[at].rooted() else { return false };
-    let is_as_text = |key: &Key| key.from == key.to && value.sql == text_sql(&key.to);
-    let is_group = |node: &Node| {
-        node.anchor == Anchor::Node(0)
-            && (group_keys(node, &value.sql).next().is_some() || node.keys.iter().any(is_as_text))
-    };
-    let takes_all_rows = part.is_exact && part.filter.is_empty();
-    (takes_all_rows || !value.may_fail()) && part.nodes.iter().any(is_group)
+    let groups = part.nodes.iter().filter(|node| node.anchor == Anchor::Node(0));
+    groups.flat_map(|node| &node.keys).any(|key| key.from == key.to && value.stores(&key.to))
 }
 
 /// Who chooses the rowids; `None` if the rows that keep theirs cannot be told from the others.
@@ -534,12 +558,14 @@ fn lists(
     parts.filter_map(|part| part.list_columns(sources))
 }
 
-/// The columns that cut a result into the smallest partitions; none if it cannot be cut.
+/// The columns that cut a result into the smallest partitions; none if it cannot be cut. `fits_index` tells whether a block
+/// index can hold a value for each row of a source.
 fn partition_key(
     sources: &Sources,
     object: &Object,
     shape: &TableShape,
     ids: IdOrigin,
+    fits_index: &mut dyn FnMut(SourceId) -> bool,
 ) -> Vec<usize> {
     let rooted: Vec<(SourceId, &Part)> =
         object.parts.iter().filter_map(|part| Some((part.root()?, part))).collect();
@@ -588,7 +614,9 @@ fn partition_key(
             .collect()
     };
     let is_required = |key: &Vec<usize>| key.iter().all(|at| shape.columns[*at].is_not_null);
-    let mut choices = vec![shape.key()];
+    let (mut choices, mut keys) = (Vec::new(), vec![shape.key()]);
+    let are_found = |key: &Vec<usize>| key.iter().all(is_found);
+    choices.extend(Some(shape.key()).filter(are_found));
     let has_other_keys = match &object.kind {
         Kind::Search(search) => search.has_content && ids == IdOrigin::Assigned,
         _ => true,
@@ -601,9 +629,8 @@ fn partition_key(
         let common = || candidates.iter().copied().filter(is_common);
         let naming = common().filter(names_root).chain(common().filter(names_displaced));
         choices.extend(naming.map(|at| vec![at]));
-        choices.extend(
-            shape.plain_unique_keys().filter(is_required).chain([some(&is_found), some(&|_| true)]),
-        );
+        keys.extend(shape.plain_unique_keys().filter(is_required));
+        choices.extend(keys.iter().filter(|key| are_found(key)).cloned());
     }
     let cuts = |choice: &Vec<usize>| {
         let cuts_part = |(_, part): &(SourceId, &Part)| {
@@ -613,5 +640,19 @@ fn partition_key(
             && choice.iter().all(|at| candidates.contains(at))
             && rooted.iter().all(cuts_part)
     };
-    choices.into_iter().find(cuts).unwrap_or_default()
+    if let Some(choice) = choices.into_iter().find(cuts) {
+        return choice;
+    }
+    let others =
+        |keep: &dyn Fn(&usize) -> bool| Some(some(keep)).filter(|all| has_other_keys && cuts(all));
+    match (keys.into_iter().find(cuts), others(&is_found)) {
+        (Some(key), Some(found)) => {
+            if rooted.iter().all(|(root, _)| fits_index(*root)) {
+                key
+            } else {
+                found
+            }
+        }
+        (key, found) => key.or(found).or_else(|| others(&|_| true)).unwrap_or_default(),
+    }
 }

@@ -4,7 +4,7 @@ use rusqlite::{Connection, StatementStatus};
 
 use crate::db::explain::{PlanLine, query_plan};
 use crate::db::quote::{all, ident, list};
-use crate::db::{DbError, Doing};
+use crate::db::{DbError, Doing, ROWID};
 use crate::lineage::index_types::SourceId;
 use crate::lineage::{Key, Leading, Node, OrderTerm, Reach, Source};
 
@@ -24,6 +24,14 @@ impl Direction {
             Self::Forward => (&key.to, &key.from),
             Self::Backward => (&key.from, &key.to),
         }
+    }
+
+    /// The expression over the known rows, without an affinity that changes nothing. `SQLite` searches no index on an
+    /// expression for a value that has one.
+    fn known_value(self, key: &Key) -> String {
+        let (own, other) = self.sides(key);
+        let is_column = own.ends_with('"') || ROWID.contains(&own.as_str());
+        if is_column || key.needs_affinity { other.clone() } else { format!("+{other}") }
     }
 }
 
@@ -47,7 +55,7 @@ pub(crate) fn matching(
     if let [key] = keys
         && !key.is_null_equal
     {
-        let (own, other) = direction.sides(key);
+        let (own, other) = (direction.sides(key).0, direction.known_value(key));
         return format!(
             "{table} WHERE {own} COLLATE {} IN (SELECT {other} FROM {rows})",
             key.collation
@@ -118,7 +126,8 @@ pub(crate) fn through_expressions(
 /// The result columns for one side of `keys`, and the condition that the other side equals them.
 pub(crate) fn compared(keys: &[Key], direction: Direction) -> (String, String) {
     let sides = keys.iter().map(|key| (direction.sides(key), key));
-    let values = list(sides.clone().zip(1..).map(|(((_, other), key), n)| {
+    let values = list(sides.clone().zip(1..).map(|((_, key), n)| {
+        let other = direction.known_value(key);
         // DISTINCT would merge 5 and 5.0, which a text column tells apart.
         format!("{other} COLLATE {} AS _dotfill_v{n}, typeof({other})", key.collation)
     }));
@@ -252,6 +261,7 @@ mod tests {
                 collation: "NOCASE".to_owned(),
                 is_null_equal: true,
                 is_safe: false,
+                needs_affinity: false,
             }];
             let search = |rows: u64, has_expression_index: bool| {
                 let table = Table::read(&conn, "t").expect(key);

@@ -2,6 +2,7 @@
 //! [`super::layout`] make its decisions.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use std::time::Duration;
 
 use rusqlite::Connection;
@@ -31,8 +32,8 @@ use crate::job::btree::twin::Index;
 use crate::job::error::Result;
 use crate::lineage::index_types::{CopyId, ObjectId, SourceId, StepId};
 use crate::lineage::{
-    self, Anchor, DriverChoice, Facts, Numbering, Object, Operation, Role, Search, Sources,
-    TableShape, Trace, TraceOptions, Use,
+    self, Anchor, DriverChoice, Facts, Numbering, Object, Operation, Role, Scalars, Search,
+    Sources, TableShape, Trace, TraceOptions, Use,
 };
 use crate::migration::script::{ParsedSql, Temporary};
 use crate::text::tokens::Tokens;
@@ -213,6 +214,7 @@ impl Plan {
             })
             .collect();
         let empty = copy_schema(schema, input.equipment)?;
+        let scalars = Rc::new(Scalars::new(input.equipment, input.steps)?);
         let Trace {
             sources,
             objects,
@@ -223,11 +225,13 @@ impl Plan {
             other_drivers,
             numberings,
             risks,
+            probes,
             trials,
             scratch,
         } = lineage::trace(
             input.live,
             empty,
+            Rc::clone(&scalars),
             input.steps,
             input.functions,
             facts,
@@ -265,13 +269,11 @@ impl Plan {
             obstacle,
         };
         plan.mark_pragma_readers(input.steps);
-        let real = db::open_private(":memory:").doing(what)?;
-        input.equipment.equip(&real)?;
-        plan.mark_effectful_triggers(input.steps, &real)?;
+        plan.mark_effectful_triggers(input.steps, &scalars.conn)?;
         while plan.mark_computed(input) {}
-        db::absent::remove_stand_ins(&scratch, &real).doing(what)?;
+        db::absent::remove_stand_ins(&scratch, &scalars.conn).doing(what)?;
         plan.add_copies(input.live, facts, &scratch, shared, &unread)?;
-        plan.add_checks(input.live, facts, input.steps, risks)?;
+        plan.add_checks(input.live, facts, input.steps, risks, &probes)?;
         for at in plan.copies.keys() {
             plan.copies[at].inheritance =
                 Inheritance::of(&plan, &plan.copies[at], [schema, &scratch])?;
@@ -469,7 +471,9 @@ impl Plan {
             .chain(self.drivers.iter().map(|choice| choice.0.clone()))
             .chain(self.takes_shortcut().then(|| "shortcut".to_owned()))
             .chain(self.settings(steps, equipment))
-            .chain(self.all_checks.iter().map(|check| format!("check {}", check.operation)))
+            .chain(self.all_checks.iter().map(|check| {
+                format!("check {}{}", check.operation, " probed".repeat(check.probes.len()))
+            }))
             .chain(
                 self.copies
                     .iter()

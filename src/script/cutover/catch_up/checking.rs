@@ -18,7 +18,7 @@ use crate::cutover::slice::failure::RowFailure;
 use crate::cutover::slice::input::{SliceInput, SliceLimit};
 use crate::cutover::state::{self, Verification, Work};
 use crate::cutover::tables::rows::RowBuffer;
-use crate::cutover::tables::write_log::{self, Dirty, Images, NoVeto, SourceLog};
+use crate::cutover::tables::write_log::{Dirty, Images, SourceLog};
 use crate::job::diagnosis::{Class, Effect, Kind};
 use crate::job::error::{Result, RunError};
 use crate::job::thresholds::thresholds;
@@ -51,6 +51,8 @@ pub(crate) struct Checker<'c> {
     has_failed: bool,
     /// The checks that the switch must run with all rows.
     left_to_switch: BTreeSet<usize>,
+    /// The operations of the checks for which a probe has had a row. Slices cannot decide those.
+    with_probed_rows: BTreeSet<usize>,
     returns: u32,
     /// How long all checks have last taken with all rows.
     whole_time: Duration,
@@ -70,6 +72,7 @@ impl<'c> Checker<'c> {
             due: BTreeSet::new(),
             has_failed: false,
             left_to_switch: BTreeSet::new(),
+            with_probed_rows: BTreeSet::new(),
             returns: 0,
             whole_time: Duration::ZERO,
             repeats: 0,
@@ -91,11 +94,12 @@ impl<'c> Checker<'c> {
 
     fn run_with_all_rows(&mut self, runner: &mut Runner<'_, '_>) -> Result<()> {
         let slices = self.slices;
-        self.whole_time = pace::read_long(runner.job, |limit| {
+        (self.with_probed_rows, self.whole_time) = pace::read_long(runner.job, |limit| {
             let began = Instant::now();
-            check_whole(slices, limit).map(|()| began.elapsed())
+            check_whole(slices, limit).map(|probed| (probed, began.elapsed()))
         })?;
-        let checks = if self.left_to_switch.is_empty() { Work::Done } else { Work::Due };
+        let is_followed = self.left_to_switch.is_empty() && self.with_probed_rows.is_empty();
+        let checks = if is_followed { Work::Done } else { Work::Due };
         state::update(runner, |state| state.checks = checks)
     }
 
@@ -103,6 +107,15 @@ impl<'c> Checker<'c> {
     fn followed(&self) -> Vec<(usize, &'c Check)> {
         let all = self.slices.plan.checks().enumerate();
         all.filter(|(n, _)| !self.due.contains(n) && !self.left_to_switch.contains(n)).collect()
+    }
+
+    /// As [`judge`], unless the images concern a check that slices cannot decide.
+    fn judge(&self, check: &Check, logs: &[Images<'_>], limit: &SliceLimit) -> Result<Verdict> {
+        let is_read = |images: &Images<'_>| check.sources.contains(&images.log.number);
+        if self.with_probed_rows.contains(&check.operation) && logs.iter().any(is_read) {
+            return Ok(Verdict::Undecided);
+        }
+        judge(self.slices, check, logs, limit)
     }
 
     /// Runs the checks for the images of a round, before those are removed.
@@ -113,7 +126,7 @@ impl<'c> Checker<'c> {
     ) -> Result<()> {
         for (n, check) in self.followed() {
             let limit = SliceLimit::within(ROUND_TIME, Arc::new(SystemClock::new()));
-            let verdict = judge(self.slices, check, images, &limit)?;
+            let verdict = self.judge(check, images, &limit)?;
             if verdict != Verdict::Passed {
                 state::update(runner, |state| state.checks = Work::Due)?;
                 self.due.insert(n);
@@ -139,7 +152,7 @@ impl<'c> Checker<'c> {
         }
         let limit = SliceLimit::within(LAST_TIME, Arc::new(SystemClock::new()));
         for (n, check) in checks.into_iter().filter(|_| !images.is_empty()) {
-            if judge(self.slices, check, &images, &limit)? != Verdict::Passed {
+            if self.judge(check, &images, &limit)? != Verdict::Passed {
                 (self.delays, self.delaying) = (self.delays + 1, n);
                 return Ok(false);
             }
@@ -213,16 +226,17 @@ fn judge(
     limit: &SliceLimit,
 ) -> Result<Verdict> {
     let judge_flow = |flow: &Flow| -> Result<Verdict> {
-        let dirty = slices.read_within(limit, |conn| {
-            Ok(write_log::dirty(conn, &slices.plan.sources, flow, logs, &NoVeto::default())?)
-        })?;
+        let dirty = slices.find_dirty(flow, logs, limit)?;
         let Dirty::Values(values) = dirty else { return Ok(Verdict::Undecided) };
         for values in values.chunks(thresholds().slice_values) {
             if limit.is_over() {
                 return Ok(Verdict::Undecided);
             }
 
-            slices.compute(SliceInput::Check(check, flow, Selection::Values, &values), limit)?;
+            let input = SliceInput::Check(check, flow, Selection::Values, &values);
+            if !slices.compute(input, limit)?.with_probed_rows.is_empty() {
+                return Ok(Verdict::Failed);
+            }
         }
         Ok(Verdict::Passed)
     };
@@ -237,11 +251,11 @@ fn judge(
     Ok(Verdict::Passed)
 }
 
-/// Runs all checks with all rows.
-fn check_whole(slices: &SliceRunner<'_>, limit: &SliceLimit) -> Result<()> {
+/// Runs all checks with all rows. Returns the operations of those for which a probe has a row.
+fn check_whole(slices: &SliceRunner<'_>, limit: &SliceLimit) -> Result<BTreeSet<usize>> {
     let (at, message) = match slices.compute(SliceInput::AllChecks, limit) {
         Err(RunError::Statement { at, problem }) => (at, problem),
-        slice => return slice.map(drop),
+        slice => return slice.map(|slice| slice.with_probed_rows),
     };
     let (mut failure, none) = (RowFailure::without_row(at, message), RowBuffer::default());
     for (check, flow) in

@@ -10,7 +10,7 @@ use crate::cutover::slice::SliceRunner;
 use crate::cutover::slice::input::{SliceInput, SliceLimit};
 use crate::cutover::state::CopyProgress;
 use crate::cutover::tables::rows::RowBuffer;
-use crate::db::{Doing, Range, Splitter};
+use crate::db::{Range, Splitter};
 use crate::job::Job;
 use crate::job::error::Result;
 use crate::job::thresholds::thresholds;
@@ -162,8 +162,10 @@ fn sample(conn: &Connection, plan: &Plan, copy: &CopyPlan, rows: u64) -> Result<
             else {
                 continue;
             };
-            let mut counting =
-                conn.prepare(&format!("SELECT count(*) FROM {rows}")).doing("count rows")?;
+            // The connection of `plan` has no extensions, whose functions a key may call.
+            let Ok(mut counting) = conn.prepare(&format!("SELECT count(*) FROM {rows}")) else {
+                continue;
+            };
             let bounds = params_from_iter(range.parameters().take(counting.parameter_count()));
             loaded = loaded
                 .saturating_add(counting.query_row(bounds, |row| row.get(0)).unwrap_or(u64::MAX));

@@ -10,13 +10,14 @@ use super::{Slice, SliceRunner, WHAT};
 use crate::analyse::lookups::LookupIndexes;
 use crate::analyse::rehearse::run_to_end;
 use crate::analyse::settings;
+use crate::cutover::analyse::checks::Check;
 use crate::cutover::special::{assigned_ids, autoincrement};
 use crate::db::quote::ident;
-use crate::db::{self, DbError, Doing};
+use crate::db::{self, DbError, Doing, Sql};
 use crate::function::FunctionError;
 use crate::job::error::{Result, RunError};
 use crate::lineage::index_types::{ObjectId, StepId};
-use crate::lineage::{Operation, Role, Use};
+use crate::lineage::{Operation, Probe, Role, Use};
 use crate::migration::script::{Ddl, ParsedSql};
 use crate::proof::BulkWrite;
 
@@ -35,6 +36,7 @@ pub(super) fn run_file(
     slices: &SliceRunner<'_>,
     slice: &mut Slice,
     uses: &BTreeSet<&Use>,
+    checks: &[&Check],
 ) -> Result<Option<StepId>> {
     let (conn, operations) = (&slice.conn, &slices.plan.operations);
     let is_used = |at: usize| uses.contains(&Use::Operation(at));
@@ -71,6 +73,13 @@ pub(super) fn run_file(
                 true
             }
         };
+        for check in checks {
+            for probe in check.probes.iter().filter(|probe| probe.operation == at) {
+                slice
+                    .with_probed_rows
+                    .extend(has_row(slices, conn, probe)?.then_some(check.operation));
+            }
+        }
         if runs {
             let written = slice
                 .ids
@@ -84,6 +93,20 @@ pub(super) fn run_file(
         }
     }
     Ok(Some(operations.get(last).map_or(StepId::FIRST, |operation| operation.step)))
+}
+
+/// Whether `probe` has a row, or fails.
+fn has_row(slices: &SliceRunner<'_>, conn: &Connection, probe: &Probe) -> Result<bool> {
+    let statement = &slices.steps[slices.plan.operations[probe.operation].step].statement;
+    settings::set_up(conn, statement)?;
+    let indexes = LookupIndexes::create(conn, &probe.sql)?;
+    let has_row = match conn.has(WHAT, &format!("SELECT 1 FROM ({})", probe.sql), []) {
+        Err(error) if error.is_statement_error() => true,
+        has_row => has_row?,
+    };
+    indexes.remove(conn)?;
+    settings::restore(conn, statement)?;
+    Ok(has_row)
 }
 
 /// Whether a slice has a table for `object` at operation number `at`. A search index that exists has none before its stand-in.

@@ -13,7 +13,7 @@ use super::{Capacity, Slice, SliceRunner, Statements, WHAT};
 use crate::cutover::analyse::checks::Check;
 use crate::cutover::analyse::flow::{Flow, Found, Selection, VALUES};
 use crate::cutover::analyse::groups::Group;
-use crate::cutover::analyse::plan::{Plan, SchemaEntry};
+use crate::cutover::analyse::plan::{CopyPlan, Plan, SchemaEntry};
 use crate::cutover::analyse::unused::{filler, first_column};
 use crate::cutover::special::assigned_ids::SliceIds;
 use crate::cutover::tables::rows::RowBuffer;
@@ -46,7 +46,18 @@ pub(super) fn prepare<'s>(
         }
         slice => slice,
     };
-    Ok((slice?, uses))
+    // A key may fail for a row that the statement passes over. Only the statement itself can tell.
+    let wider = input.part().filter(|_| slice.as_ref().is_err_and(RunError::is_of_statement));
+    match (wider.and_then(|(flow, ..)| flow.without_unsafe_keys()), input) {
+        (Some(flow), SliceInput::Part(copy, selection, values)) => {
+            let copy = CopyPlan { flow, ..copy.clone() };
+            prepare(slices, SliceInput::Part(&copy, selection, values), statements, limit)
+        }
+        (Some(flow), SliceInput::Check(check, _, selection, values)) => {
+            prepare(slices, SliceInput::Check(check, &flow, selection, values), statements, limit)
+        }
+        _ => Ok((slice?, uses)),
+    }
 }
 
 fn open_loaded(
@@ -67,6 +78,7 @@ fn open_loaded(
         indexed_values: Vec::new(),
         searches: input.searches(),
         is_whole: input.part().is_none(),
+        with_probed_rows: BTreeSet::new(),
         checked: input.checks(slices.plan).iter().map(|check| check.operation).collect(),
     };
     let _ = db::absent::has_compared();

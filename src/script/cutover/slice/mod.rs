@@ -25,13 +25,16 @@ use typed_index_collections::TiVec;
 use self::failure::{OnFailure, RowFailure, name_statement, name_unskippable};
 use self::input::{SliceInput, SliceLimit};
 use super::analyse::file::PlannedFile;
+use super::analyse::flow::Flow;
 use super::analyse::groups::Group;
+use super::analyse::matching::KeySearch;
 use super::analyse::plan::{CopyPlan, Plan};
 use super::special::assigned_ids::{KeptIds, SliceIds};
 use super::special::inherited_indexes::SliceCheck;
 use super::special::utf16;
 use super::tables::CutoverTables;
 use super::tables::block_index::BlockIndexes;
+use super::tables::write_log::{self, Dirty, Images, NoVeto};
 use crate::analyse::rehearse::Step;
 use crate::connection::Equipment;
 use crate::db::{self, DbError, Doing, Sql};
@@ -87,6 +90,8 @@ pub(crate) struct Slice {
     is_whole: bool,
     /// The operations that it runs to see whether they fail. It ends with the last of them.
     checked: BTreeSet<usize>,
+    /// The operations of those checks for which a [probe](crate::lineage::Probe) has a row.
+    pub with_probed_rows: BTreeSet<usize>,
     /// It has no table, and runs no operation, of any other group.
     groups: BTreeSet<Group>,
 }
@@ -195,7 +200,7 @@ impl<'w> SliceRunner<'w> {
         limit: &SliceLimit,
     ) -> Result<Slice> {
         let (mut slice, uses) = load::prepare(self, input, statements, limit)?;
-        if let Some(step) = execute::run_file(self, &mut slice, &uses)? {
+        if let Some(step) = execute::run_file(self, &mut slice, &uses, &input.checks(self.plan))? {
             // Deferred foreign keys are checked now.
             let committed = db::commit_private(&slice.conn).doing(WHAT);
             committed.map_err(|error| name_statement(self.file(), step, error.into()))?;
@@ -205,6 +210,23 @@ impl<'w> SliceRunner<'w> {
         }
         self.index_check.compare(&slice.conn, input.copies(), &slice.indexed_values)?;
         Ok(slice)
+    }
+
+    /// The rows of `flow` that the images in `logs` affect.
+    pub fn find_dirty(
+        &self,
+        flow: &Flow,
+        logs: &[Images<'_>],
+        limit: &SliceLimit,
+    ) -> Result<Dirty> {
+        let sources = &self.plan.sources;
+        self.read_within(limit, |conn| {
+            let find = |search: KeySearch<'_>, rows: &str| {
+                self.block_indexes
+                    .map_or(Ok(None), |all| all.find((conn, "main"), sources, search, rows))
+            };
+            Ok(write_log::dirty_by(conn, sources, flow, logs, (&NoVeto::default(), &find))?)
+        })
     }
 
     /// Reads the application's database in one snapshot, until `limit`.

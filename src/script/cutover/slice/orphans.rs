@@ -33,7 +33,7 @@ pub(crate) fn blame_orphan(
     let (mut slice, uses) =
         load::prepare(&slices, SliceInput::All(copies), Statements::All, limit)?;
     note_former(&slice.conn)?;
-    match execute::run_file(&slices, &mut slice, &uses) {
+    match execute::run_file(&slices, &mut slice, &uses, &[]) {
         Ok(Some(_)) => {}
         Ok(None) => return Ok(None),
         Err(error) if error.is_of_statement() => return Ok(None),

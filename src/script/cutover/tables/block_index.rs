@@ -1,4 +1,4 @@
-//! Finds the rows of a source by a key that is an expression, such as `date(at)` or a cleaned value.
+//! Finds the rows of a source by a key that is any deterministic expression, such as `date(at)` or `unhex(id)`.
 //!
 //! No index on the application's table may have such an expression: it can fail for a row, or
 //! differ between versions of `SQLite`. So the run remembers in which blocks of rows each value occurs,
@@ -8,7 +8,7 @@
 //! A row with a value is in one of that value's blocks, is one of its written rows, or has an image
 //! in the log. The rows that are found are only candidates, which the search compares with its values.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use parking_lot::RwLock;
@@ -32,9 +32,11 @@ use crate::lineage::{Key, Sources};
 const WHAT: &str = "find the rows of a partition";
 
 const BLOCK_ROWS: u64 = 256;
+/// Rows of one value share an entry if at most so many others lie between them.
+const GAP_ROWS_MAX: usize = 8;
 const BLOCKS_IN_SNAPSHOT: usize = 32;
 /// An index is given up if it would need more entries, of 12 bytes each, or more written rows. Searches then scan the table.
-const ENTRIES_MAX: usize = 4_000_000;
+pub(crate) const ENTRIES_MAX: usize = 4_000_000;
 const WRITTEN_MAX: usize = 1 << 19;
 
 /// The indexes of a cut-over.
@@ -196,7 +198,11 @@ impl BlockIndexes {
         let mut values = RowBuffer::default();
         let columns = list(unindexed_keys(search).map(|key| direction.sides(key).1.clone()));
         values.read(conn, &format!("SELECT DISTINCT {columns} FROM {known}"), [])?;
-        let hashes: BTreeSet<u32> = values.iter().map(hash).collect();
+        let can_match = |row: &&[u8]| {
+            let mut cells = rows::cells(row).zip(unindexed_keys(search));
+            cells.all(|((value, _), key)| key.is_null_equal || value != ValueRef::Null)
+        };
+        let hashes: BTreeSet<u32> = values.iter().filter(can_match).map(hash).collect();
         let blocks = index.list_blocks(&hashes);
         let rows: u64 = blocks.iter().map(|(block, steps)| block.count_rows(*steps)).sum();
 
@@ -215,10 +221,13 @@ impl BlockIndexes {
     }
 }
 
-/// The searches by which the copies catch up with writes to these sources.
+/// The searches by which the copies and the checks catch up with writes to these sources.
 fn list_searches<'p>(plan: &'p Plan, written: &BTreeSet<SourceId>) -> Vec<KeySearch<'p>> {
     let mut all = Vec::new();
-    for flow in plan.copies.iter().map(|copy| &copy.flow).filter(|flow| !flow.is_whole()) {
+    let checked = plan.checks().flat_map(|check| &check.flows);
+    for flow in
+        plan.copies.iter().map(|copy| &copy.flow).chain(checked).filter(|flow| !flow.is_whole())
+    {
         let written = (0..flow.nodes.len()).filter(|at| written.contains(&flow.nodes[*at].source));
         let backward = written.flat_map(|at| flow.backward_searches(at));
         all.extend(flow.forward_searches().chain(backward).map(|(_, search)| search));
@@ -277,25 +286,27 @@ impl BlockIndex {
     fn add_block(&mut self, conn: &Connection, range: Range) -> Result<(), DbError> {
         let (scan, table, width) = (&self.table.scan, self.table.sql(), self.expressions.len());
         let rowid = if self.has_rowids() { scan.columns() } else { "0".to_owned() };
-        let sql = format!(
-            "SELECT {}, min({rowid}), max({rowid}) FROM main.{table} WHERE {} GROUP BY {}",
-            self.values_sql(),
-            scan.within(&range),
-            list((1..=width).map(|n| n.to_string()))
-        );
-        let (mut found, mut values) = (Vec::<(u32, [i64; 2])>::new(), Vec::new());
+        let (values, within) = (self.values_sql(), scan.within(&range));
+        let sql = format!("SELECT {values}, {rowid} FROM main.{table} WHERE {within}");
+        // Each row has its hash, its position in the block, and its rowid.
+        let (mut found, mut values) = (Vec::<(u32, usize, i64)>::new(), Vec::new());
         db::each_row(conn, (WHAT, &sql), params_from_iter(range.parameters()), &mut |row| {
             values.clear();
             db::encode_row(row, width, &mut values)?;
-            found.push((hash(&values), [row.get(width)?, row.get(width + 1)?]));
+            found.push((hash(&values), found.len(), row.get(width)?));
             Ok(true)
         })?;
 
-        let Some(all) = found.iter().map(|(_, rowids)| *rowids).reduce(hull) else { return Ok(()) };
+        let rowids = |rows: &[(u32, usize, i64)]| rows.iter().map(|row| [row.2; 2]).reduce(hull);
+        let Some(all) = rowids(&found) else { return Ok(()) };
         let number = u32::try_from(self.blocks.len()).expect("fewer blocks than entries");
         let block = Block::new(range, all);
-        let steps = |rowids: [i64; 2]| rowids.map(|rowid| block.step_of(rowid));
-        self.entries.extend(found.into_iter().map(|(hash, rowids)| (hash, number, steps(rowids))));
+        let gap_max = if self.has_rowids() { GAP_ROWS_MAX } else { usize::MAX };
+        found.sort_unstable();
+        for run in found.chunk_by(|row, next| row.0 == next.0 && next.1 - row.1 - 1 <= gap_max) {
+            let steps = rowids(run).map(|ends| ends.map(|rowid| block.step_of(rowid)));
+            self.entries.extend(steps.map(|steps| (run[0].0, number, steps)));
+        }
         self.rows += block.range.rows;
         self.blocks.push(block);
         Ok(())
@@ -324,10 +335,16 @@ impl BlockIndex {
             let first = self.entries.partition_point(|(other, ..)| *other < hash);
             self.entries[first..].iter().take_while(move |(other, ..)| *other == hash)
         };
-        let mut found = BTreeMap::new();
-        for &(_, at, steps) in hashes.iter().flat_map(of_hash) {
-            found.entry(at).and_modify(|known| *known = hull(*known, steps)).or_insert(steps);
-        }
+        let mut found: Vec<(u32, Steps)> =
+            hashes.iter().flat_map(of_hash).map(|&(_, at, steps)| (at, steps)).collect();
+        found.sort_unstable();
+        found.dedup_by(|(at, steps), (earlier, known)| {
+            let overlaps = at == earlier && steps[0] <= known[1];
+            if overlaps {
+                *known = hull(*known, *steps);
+            }
+            overlaps
+        });
         found.into_iter().map(|(at, steps)| (&self.blocks[at as usize], steps)).collect()
     }
 

@@ -11,7 +11,7 @@ use super::definition::{is_in, word};
 use super::origins::{Names, list_names, take_after};
 use super::values::Values;
 use crate::db::expr::plain;
-use crate::db::sql_tokens::{Token, as_token, spelling, tokens};
+use crate::db::sql_tokens::{Token, as_token, items, spelling, tokens};
 use crate::db::{self, DbError};
 
 const WHAT: &str = "look for values that the application's SQLite indexes differently";
@@ -155,12 +155,30 @@ fn replace_column(sql: &[Token], name: &str, value: &[Token]) -> String {
     let is_subquery =
         word(value, 1) == "select" && take_after(value, 0, "").len() + 2 == value.len();
     let value = if is_subquery { take_after(value, 1, "from as") } else { value };
+    let value = chosen_from(value);
     let is_kept = |at: &usize| word(value, *at) != "." && word(value, at + 1) != ".";
     let value: Vec<_> = (0..value.len()).filter(is_kept).map(|at| word(value, at)).collect();
     let value = format!("({})", value.join(" "));
     let token =
         |at| if word(sql, at) == name && is_column(sql, at) { &value } else { word(sql, at) };
     (0..sql.len()).map(token).collect::<Vec<_>>().join(" ")
+}
+
+/// The argument of `value`, if that is an aggregate or a window which returns the argument of one row; else `value`.
+fn chosen_from(value: &[Token]) -> &[Token] {
+    let (arguments, rest) = items(value);
+    // What follows a window's name or definition would be an operator.
+    let is_whole = match word(rest, 0) {
+        "over" | "filter" => rest.len() == 2 || items(rest).1.is_empty(),
+        _ => rest.is_empty(),
+    };
+    let chooses = is_in("min max first_value last_value lag lead", word(value, 0));
+    match arguments[..] {
+        [argument] if chooses && word(value, 1) == "(" && is_whole => {
+            &argument[usize::from(word(argument, 0) == "distinct")..]
+        }
+        _ => value,
+    }
 }
 
 /// `sql` with NULL for malformed JSON, also in a literal such as a default. A statement that does not fail keeps such a
