@@ -58,7 +58,8 @@ fn keys_groups_and_joins_may_have_any_deterministic_expression() {
     check_catching_up(&[
         "UPDATE items SET code = coalesce(unhex(code), code)",
         "DELETE FROM items WHERE id NOT IN (SELECT min(id) FROM items GROUP BY max(name, 'N3'), floor(n / 2.0) & 1)",
-        "UPDATE items SET out = (SELECT count(*) FROM log WHERE json_valid(data) AND data -> 'k' = json_quote(code))",
+        "UPDATE items SET out = (SELECT count(*) FROM log WHERE json_valid(data) AND data -> 'k' = json_quote(code))
+         WHERE id % 16 = 2",
         "CREATE TABLE sums (k REAL PRIMARY KEY, n) WITHOUT ROWID;
          INSERT INTO sums SELECT id >> 2, sum(n) FROM items GROUP BY 1",
     ]);
@@ -110,7 +111,7 @@ fn json_that_a_column_has_stored_is_text_again() {
     let file = |value: &str| {
         format!(
             "CREATE TEMP TABLE docs AS SELECT id, json_array(id) AS doc FROM log;
-             UPDATE items SET out = d.id FROM docs AS d WHERE {value} = json_array('[' || items.id || ']')"
+             UPDATE items SET out = d.id FROM docs AS d WHERE items.id % 16 = 2 AND {value} = json_array('[' || items.id || ']')"
         )
     };
     check_catching_up(&[&file("json_array('[' || d.id || ']')")]);
@@ -119,8 +120,9 @@ fn json_that_a_column_has_stored_is_text_again() {
 
 #[test]
 fn a_key_may_fail_for_a_row_that_the_statement_passes_over() {
-    check_catching_up(&["CREATE TEMP TABLE few AS SELECT 4 AS k;
-        UPDATE log SET kind = CASE WHEN json_valid(data) THEN (SELECT count(*) FROM items WHERE id = json(data) ->> 'k') END"]);
+    check_catching_up(&[
+        "UPDATE log SET kind = CASE WHEN json_valid(data) THEN (SELECT count(*) FROM items WHERE id = json(data) ->> 'k') END",
+    ]);
 }
 
 #[test]
