@@ -67,7 +67,9 @@ fn the_result_may_take_nothing_from_the_largest_table() {
         let program = shop(tokens, query);
         assert!(catches_up(&program), "{tokens}: {query}");
         prepare(&program);
-        assert_eq!(prefers_tokens(&program), tokens <= 5000, "{tokens}: {query}");
+        // A lookup finds the rows of the join by any of its tables, so it needs no other driver.
+        let needs_tokens = tokens <= 5000 && !query.contains(" IN ");
+        assert_eq!(prefers_tokens(&program), needs_tokens, "{tokens}: {query}");
         assert_eq!(finish(&program, WRITES), 0, "{tokens}: {query}");
     }
 }

@@ -236,7 +236,7 @@ fn identifying_columns(catalog: &Catalog<'_>, shape: &TableShape, parts: &[Part]
         .chain(&first.alike)
         .collect();
     let stores =
-        |at: usize, term: &str| first.values[at].rooted().is_some_and(|it| it.stores(term));
+        |at: usize, term: &str| first.values[at].rooted().is_some_and(|own| own.stores(term));
     let is_grouping = |at: &usize| grouping.iter().any(|term| stores(*at, term));
     // A column such as `min(name)` decides a term such as `lower(name)`, so no other group has its value.
     let is_term = |term: &&&String| candidates.iter().any(|at| stores(*at, term));

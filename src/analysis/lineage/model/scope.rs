@@ -209,7 +209,7 @@ impl Scope<'_> {
                 let scalars = self.scalars.as_ref();
                 let function = scalars.and_then(|all| all.find(&name, operands(expr).len()));
                 (name != "like" || self.has_usual_like)
-                    && function.is_some_and(|it| !it.reads_subtypes || !self.names_result(expr))
+                    && function.is_some_and(|call| !call.reads_subtypes || !self.names_result(expr))
             }
             _ => true,
         }

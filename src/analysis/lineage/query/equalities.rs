@@ -121,7 +121,7 @@ impl<'a> Join<'a> {
                 let collation = Collation::between(&left.collation, &right.collation);
                 let (mut from, mut to) = (from.clone(), to.moved(|node| Some(CANDIDATE - node)));
                 let [own, sought] =
-                    [&from, &to].map(|side| side.lineage.as_ref().map(|it| &it.sql));
+                    [&from, &to].map(|side| side.lineage.as_ref().map(|lineage| &lineage.sql));
                 // The two sides of a group must stay the same expression.
                 if *nulls == Nulls::Distinct && own != sought {
                     from = scope.guard(&from);

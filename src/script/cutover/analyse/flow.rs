@@ -182,8 +182,11 @@ impl Flow {
             let rows =
                 format!("SELECT 1 FROM main.{} WHERE {}", source.table.sql(), filter(node, ""));
             let sql = format!("{rows} LIMIT 1 OFFSET {}", thresholds().shared_rows);
-            let is_many = facts.finds_row(sql, |sql| {
-                if node.filter.is_empty() { Ok(true) } else { may_have_row(live, sql) }
+            let is_many = facts.finds_row(sql, |sql| match node.reach {
+                _ if node.filter.is_empty() => Ok(true),
+                // Only the filter of a veto can be an unsafe expression.
+                Reach::Veto => may_have_row(live, sql),
+                _ => live.has("count rows", sql, []),
             })?;
             if is_many {
                 self.partition_key.clear();
