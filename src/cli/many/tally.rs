@@ -468,9 +468,15 @@ impl Tally {
     pub fn estimate(&self, at_once: usize) -> (Value, Lines) {
         let (all, some) = (self.sample.all, self.ended(&[Outcome::Done]));
         let Totals { rows, file_bytes, seconds } = self.sample.totals(at_once);
+        let warnings = self.warnings.iter().map(|((id, ..), (warning, dbs))| {
+            let mut warning = warning.clone();
+            (warning["id"], warning["files"]) = (json!(id), json!(dbs));
+            warning
+        });
         let about = json!({
             "files": all,
             "files_sampled": some,
+            "warnings": warnings.collect::<Vec<_>>(),
             "rows": rows.round(),
             "file_bytes": file_bytes.round(),
             "seconds": seconds,

@@ -145,6 +145,17 @@ fn an_estimate_for_all_looks_at_some() {
 }
 
 #[test]
+fn the_summary_of_a_plan_has_the_warnings() {
+    let tenants = Tenants::new(3, 5);
+    fs::write(tenants.0.path("drop.sql"), "ALTER TABLE t DROP COLUMN a;").unwrap();
+    let said = tenants.call("plan drop.sql --db 'tenants/**/*.db' --json").expect(0);
+    let summary = summary(&said);
+    let mut warnings = summary["warnings"].as_array().unwrap().iter();
+    let dropped = warnings.find(|warning| warning["name"] == "dropped-column").unwrap();
+    assert_eq!((&dropped["id"], &dropped["files"]), (&"drop".into(), &3.into()));
+}
+
+#[test]
 fn failures_are_grouped_by_cause_and_stop_nobody_else() {
     let tenants = Tenants::new(10, 20);
     for i in [0, 2, 4] {
