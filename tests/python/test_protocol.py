@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import os
 import re
 import sqlite3
 import subprocess
@@ -55,6 +56,14 @@ class Protocol(Scene):
         self.db.execute("ROLLBACK")
         self.process.communicate()
         return answer
+
+    def test_doctor_finds_what_run_would_refuse(self) -> None:
+        self.db.executescript("PRAGMA journal_mode = DELETE; CREATE TABLE ballast AS SELECT zeroblob(9000000)")
+        (self.folder / "link.db").hardlink_to(self.folder / "online.db")
+        doctor = subprocess.run(["dotfill", "doctor", "--db=online.db"], cwd=self.folder, stdout=-1, text=True)
+        self.assertEqual(doctor.returncode, 1)
+        for problem in (f"process {os.getpid()} has the database open", "journal_mode = WAL", "2 hard links"):
+            self.assertIn(problem, " ".join(doctor.stdout.split()))
 
     def test_another_protocol_is_refused(self):
         self.hello(2)

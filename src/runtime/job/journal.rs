@@ -122,7 +122,7 @@ impl Journal {
         if is_asked {
             remove_note(db)?;
         } else if !is_wal()? {
-            check_can_return(db, cancel)?;
+            check_can_return(db, CLOSING, cancel)?;
         }
         // Another process may have switched meanwhile.
         if is_wal()? {
@@ -169,7 +169,8 @@ fn sets_wal_mode(migration: &Migration) -> bool {
 }
 
 /// Refuses the switch while another program keeps `db` open, unless that is small and unused.
-fn check_can_return(db: &Path, cancel: &AtomicBool) -> Result<(), DbError> {
+/// It waits for that program with so much `patience`.
+pub fn check_can_return(db: &Path, patience: Duration, cancel: &AtomicBool) -> Result<(), DbError> {
     let is_small = db::file_bytes(db) <= SMALL_BYTES_MAX;
     let without_frameworks = |mut holders: Vec<u32>| {
         if !holders.is_empty() && SERVES_FRAMEWORK.load(Ordering::Relaxed) {
@@ -189,7 +190,7 @@ fn check_can_return(db: &Path, cancel: &AtomicBool) -> Result<(), DbError> {
                 doing: "change the journal mode to WAL".to_owned(),
             });
         }
-        if began.elapsed() > CLOSING {
+        if began.elapsed() > patience {
             let problem = format!(
                 "dotfill needs WAL mode, and could not restore the rollback journal while process {pid} has the database open"
             );

@@ -84,12 +84,12 @@ pub use litestream::{checkpoint_automatically, has_litestream};
 pub use memory::{JOURNAL_BYTES_MAX, PagesWritten, release_free_memory};
 pub use memory::{with_large_statement_journals, with_reused_memory, without_memory_statistics};
 pub use names::{NamedFile, PinnedFile, check_single};
-pub use open::open_with_our_vfs;
 pub use open::{Access, open};
 pub use open::{
     attach_to_read, begins_as_database, commit_private, fire_triggers, is_database, is_in_wal_mode,
     open_private, set_syncs,
 };
+pub use open::{check_file, open_with_our_vfs};
 pub use raw_pages::{open_in_memory, without_raw_pages};
 pub use reserved::ignore_reserved_bytes;
 pub use scan::{

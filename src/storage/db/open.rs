@@ -226,7 +226,8 @@ pub fn is_in_wal_mode(path: &Path) -> bool {
     head(path).is_ok_and(|head| head.get(18) == Some(&2))
 }
 
-fn check_file(path: &Path, access: Access) -> Result<(), DbError> {
+/// Refuses a file that [`open`] would refuse by its header, its names or its permissions.
+pub fn check_file(path: &Path, access: Access) -> Result<(), DbError> {
     let unusable = |problem: &str, remedy| Err(DbError::unusable(path, problem, remedy));
     if let Some((problem, remedy)) = crate::compat::refusal_of_variable() {
         return unusable(problem, remedy);

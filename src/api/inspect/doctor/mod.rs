@@ -8,6 +8,7 @@ mod file;
 mod leftover;
 mod migration;
 mod muted;
+mod obstacle;
 mod publication;
 mod replication;
 pub(crate) mod shell;
@@ -94,6 +95,8 @@ pub(crate) fn examine_with(
 
 fn examine_once(db: &Path, by_framework: ByFramework<'_>) -> Result<Vec<Finding>, DbError> {
     let conn = db::open(db, Access::Read)?;
+    // Without a WAL, the snapshot would keep writers waiting meanwhile.
+    let obstacles = obstacle::find(db)?;
     crsqlite::register(&conn)?;
     let locks = LockWatch::new(db).naming();
     conn.execute_batch("BEGIN").doing("begin a snapshot")?;
@@ -114,6 +117,7 @@ fn examine_once(db: &Path, by_framework: ByFramework<'_>) -> Result<Vec<Finding>
     let changes = rows.iter().map(|row| ChangeRow::of(&doctor.conn, &row.id));
     let changes: Vec<Vec<ChangeRow>> = changes.collect::<Result<_, _>>()?;
     doctor.file(&locks)?;
+    doctor.findings.extend(obstacles);
     doctor.findings.push(cr_sqlite(&doctor.environment, misfit));
     doctor.replication()?;
     doctor.corrosion()?;
