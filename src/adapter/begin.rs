@@ -9,6 +9,7 @@ use super::protocol::{Answer, Begin, Fallback, Hello, VERSION};
 use super::rehearsal::Rehearsal;
 use super::scratch::{self, Scratch};
 use super::session::{Current, Flow, Interruption, Reads, Session, State};
+use super::turn::Turn;
 use crate::db::schema::Objects;
 use crate::ending::Failure;
 use crate::ending::outcome::Outcome;
@@ -21,6 +22,10 @@ impl Session<'_> {
             return Err(Failure::refused(format!(
                 "the adapter speaks protocol {protocol}, and this dotfill speaks {VERSION}; install both from one release"
             )));
+        }
+
+        if hello.known_migrations.is_none() && self.turn.lock().is_none() {
+            *self.turn.lock() = Turn::join(&self.context.db);
         }
 
         // SQLite creates the file with the first table.
@@ -60,8 +65,7 @@ impl Session<'_> {
     }
 
     pub(super) fn begin(&mut self, request: Begin) -> Flow<Answer> {
-        let Begin { migration, position, connection, offline, locked, recorded_if, runs_once } =
-            request;
+        let Begin { migration, position, connection, offline, locked, recorded_if, .. } = request;
         self.end_direct();
         let previous = self.current.take().filter(|_| !self.held.is_empty());
         if previous.is_none() {
@@ -69,6 +73,7 @@ impl Session<'_> {
             self.held.clear();
             self.open = None;
         }
+        self.note_begin(&migration, position, locked, offline);
         self.check_no_other_loop(&migration, position)?;
 
         let is_locked = locked && self.is_tidy;
@@ -96,12 +101,14 @@ impl Session<'_> {
         let cause = self.forced.get(&migration).cloned().or(obstacle);
         let online = !is_recorded && (first_part.is_some() || !offline && cause.is_none());
         if offline {
-            self.check_may_run_apart(&migration, "because the framework runs it itself")?;
+            self.check_may_lock(&migration, "because it opts out of running online")?;
         }
 
+        let finished = self.finished.get(&migration).cloned();
         let mut rehearsal =
             Rehearsal::new(migration, scratch, profile, &self.tracker, &self.context.db)?;
         rehearsal.unchanged_by_earlier = unchanged;
+        rehearsal.removals.extend(finished.iter().flat_map(|code| code.removals.clone()));
         self.current = Some(Current {
             rehearsal,
             position,
@@ -115,6 +122,7 @@ impl Session<'_> {
             has_step_after_loop: false,
             has_fallen_back: false,
             after_loop: None,
+            autocommits: request.autocommits,
         });
         self.note_next_migration();
         let cause = cause.filter(|_| !offline && !is_recorded);
@@ -122,9 +130,26 @@ impl Session<'_> {
             Err(Interruption::Replay(cause)) => self.replay_held(&cause),
             fallback => fallback,
         }?;
-        // Its code begins now. A loop of an earlier migration may have it repeated.
-        self.current()?.rehearsal.runs_once = runs_once && self.open.is_none();
-        Ok(Answer::Begun { online, fallback, earlier: stored })
+        // Its code begins now.
+        self.current()?.rehearsal.runs_once = request.runs_once && finished.is_none();
+        let statements = finished.map(|code| code.statements);
+        Ok(Answer::Begun { online, fallback, earlier: stored, statements })
+    }
+
+    fn note_begin(&mut self, migration: &str, position: usize, locked: bool, offline: bool) {
+        self.summary.begin(position, migration);
+        if !(locked && self.hello.one_transaction) {
+            self.summary.note_applied(self.held.first().map_or(position, |first| first.position));
+        }
+        if locked {
+            self.summary.lock(position);
+        }
+        if offline {
+            self.summary.explain(position, "it opts out of running online");
+        }
+        if self.stored_loops.iter().any(|stored| stored.migration == migration) {
+            self.looping.insert(migration.to_owned());
+        }
     }
 
     /// The schema as the held migrations leave it, and the tables that none of them changes.

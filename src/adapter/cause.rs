@@ -1,5 +1,8 @@
 //! Why the framework has to run a migration itself, and what the user can do about it.
 
+/// Precedes a remedy that needs an edit of the migration, which the operator of another's application cannot make.
+pub(super) const FOR_AUTHOR: &str = "advice for the migration's author";
+
 #[derive(Clone)]
 pub(super) struct Cause {
     /// A clause that follows "because".
@@ -48,8 +51,8 @@ impl Cause {
         let remedy = match (self.remedy, each_example) {
             (Remedy::Loop, Some(example)) => {
                 return format!(
-                    "because {why}; to run a loop in batches, write `{example}`, and declare it \
-                     repeatable if later migrations change its table"
+                    "because {why}; {FOR_AUTHOR}: to run a loop in batches, write `{example}`, and \
+                     declare it repeatable if later migrations change its table"
                 );
             }
             (Remedy::Loop, None) => "write the loop as one UPDATE",
@@ -61,30 +64,25 @@ impl Cause {
                 "make the query a subquery of the write, or remove it"
             }
             (Remedy::SharedTable, _) => {
-                "to stay online, write their loops as UPDATE statements or as one repeatable `each`, or \
-                 apply the later step in another deploy"
+                "to stay online, write their loops as UPDATE statements or as one repeatable `each`"
             }
             (Remedy::Repeatable, _) => {
                 "to stay online, pass repeatable=True (repeatable: true) if a second call of the function \
-                 does no harm, or apply the later step in another deploy"
+                 does no harm"
             }
             (Remedy::RepeatableCode, _) => {
                 "to stay online, declare the migration repeatable if a second run of its code does no harm"
             }
-            (Remedy::Restart, _) => {
-                "to stay online, write the loop as one statement, or set max_lock to stop instead"
-            }
+            (Remedy::Restart, _) => "to stay online, write the loop as one statement",
             (Remedy::OneStatement, _) => "execute one statement at a time",
             (Remedy::TransactionControl, _) => {
                 "leave the transaction to the framework, and end the migration where it commits"
             }
-            (Remedy::Function, _) => {
-                "use a built-in one, or give it to dotfill with the option functions or load_extension"
+            (Remedy::Function, _) => "use a built-in one",
+            (Remedy::Connection, _) => {
+                return format!("because {why}; migrate on a connection without that difference");
             }
-            (Remedy::Connection, _) => "migrate on a connection without that difference",
-            (Remedy::ForeignKeys, _) => {
-                "correct what `PRAGMA foreign_key_check` reports, and write child rows explicitly"
-            }
+            (Remedy::ForeignKeys, _) => "write child rows explicitly",
             (Remedy::Plan, _) => {
                 "`dotfill plan` on a file with its SQL shows what would run online"
             }
@@ -96,6 +94,13 @@ impl Cause {
                 "to keep its other operations online, move that part into a migration of its own"
             }
         };
-        format!("because {why}; {remedy}")
+        let for_anyone = match self.remedy {
+            Remedy::SharedTable | Remedy::Repeatable => "apply the later step in another deploy; ",
+            Remedy::Restart => "set max_lock to stop instead; ",
+            Remedy::Function => "give it to dotfill with the option functions or load_extension; ",
+            Remedy::ForeignKeys => "correct what `PRAGMA foreign_key_check` reports; ",
+            _ => "",
+        };
+        format!("because {why}; {for_anyone}{FOR_AUTHOR}: {remedy}")
     }
 }

@@ -1,5 +1,7 @@
 //! Makes a group of migrations and their history rows take effect at one moment, or not at all.
 
+use std::time::Duration;
+
 use rusqlite::Connection;
 
 use super::attempts::{Attempts, check_ended};
@@ -7,6 +9,7 @@ use super::cause::{Cause, Remedy};
 use super::context::Context;
 use super::group::Group;
 use super::member::Member;
+use super::summary::EngineLock;
 use crate::api::engine::{RunError, RunOptions, RunReport};
 use crate::db::violation::Violation;
 use crate::db::{self, Access, DbError, Doing, Sql};
@@ -20,9 +23,12 @@ use crate::migration::HistoryRow;
 use crate::script::group::Sources;
 use crate::text::message::first_clause;
 
+/// The closing table calls a migration online if none of its locks is longer.
+const BRIEF_LOCK: Duration = Duration::from_millis(100);
+
 /// How a commit has ended. Nothing has changed unless it is done.
 pub(super) enum Committed {
-    Done,
+    Done(Option<EngineLock>),
     /// The framework has to run the migrations.
     Direct(Cause),
     /// `member` is the index of the migration that has failed, or 0 if that is not known.
@@ -45,7 +51,7 @@ pub(super) fn commit(
     let Some(group) = Group::new(members)? else {
         let sql = format!("BEGIN IMMEDIATE; {}; COMMIT", history_sql(members));
         db::open(&context.db, Access::Write)?.execute_batch(&sql).doing("write the history row")?;
-        return Ok(Committed::Done);
+        return Ok(Committed::Done(None));
     };
 
     let mut options = options(context, members)?;
@@ -59,8 +65,9 @@ pub(super) fn commit(
 
     let ran = group.run(context, &options, is_followed.then_some(&mut *sources))?;
     if attempts.list()?.iter().any(|attempt| attempt.id == group.id() && attempt.has_taken_effect) {
+        let lock = ran.as_ref().ok().and_then(|report| engine_lock(&group, report));
         clean_up(&attempts, &group, ran);
-        return Ok(Committed::Done);
+        return Ok(Committed::Done(lock));
     }
     match ran {
         Ok(report)
@@ -72,10 +79,23 @@ pub(super) fn commit(
         }
         Ok(report) => {
             let ended = check_ended(report.outcome, report.reason);
-            ended.map(|()| Committed::Done).map_err(|failure| group.named(failure))
+            ended.map(|()| Committed::Done(None)).map_err(|failure| group.named(failure))
         }
         Err(error) => recover(&attempts, &group, sources, &options, error),
     }
+}
+
+/// The lock that the engine has held for a step without an online way, unless a switch may take as long.
+fn engine_lock(group: &Group<'_>, report: &RunReport) -> Option<EngineLock> {
+    let script = report.script.as_ref()?;
+    let took =
+        Duration::try_from_secs_f64(script.lock_seconds?).ok().filter(|took| *took > BRIEF_LOCK)?;
+    let why = script.way_reason.as_deref().filter(|_| script.way.as_deref() == Some("locked"));
+    Some(EngineLock {
+        took,
+        why: group
+            .translate(why.unwrap_or("dotfill has run one of its steps in a single transaction")),
+    })
 }
 
 /// Adds what the switch has to compare, or returns why the framework has to run the migrations.

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use super::summary::Table;
 use crate::api::engine::{RunError, RunOptions, SqlOptions};
 use crate::ending::Failure;
 use crate::function::Functions;
@@ -18,6 +19,8 @@ pub(crate) trait Host {
     fn options(&self) -> Result<RunOptions, RunError>;
     /// Shows the progress of `work`. Without a `job`, it only removes what another has left.
     fn show(&self, job: Option<JobName<'_>>, work: Work<'_>) -> Result<(), Failure>;
+    /// Shows how the command's migrations have run.
+    fn summarize(&self, table: &Table) -> Result<(), Failure>;
 }
 
 pub(crate) struct Context<'h> {

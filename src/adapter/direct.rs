@@ -10,10 +10,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::cause::{Cause, Remedy};
+use super::each::visits::Loop;
 use super::footprint::Footprint;
+use super::member::Member;
 use super::protocol::{Answer, Fallback, Leave, LockLimit};
 use super::queries::observe;
-use super::session::{Flow, Interruption, Session, State, not_begun};
+use super::session::{Current, Flow, Interruption, Session, State, not_begun};
 use crate::db::quote::ident;
 use crate::db::{self, Sql};
 use crate::ending::Failure;
@@ -48,6 +50,9 @@ impl Session<'_> {
             return Err(self.refuse_repeat(&cause).into());
         }
         self.forced.insert(name, cause);
+        if self.open.is_some() && !self.held.is_empty() {
+            return Err(self.repeat_loop());
+        }
         self.settle_held()?;
         Err(Interruption::Again)
     }
@@ -63,7 +68,7 @@ impl Session<'_> {
         }
         if !self.held.is_empty() {
             self.settle_held()?;
-            self.check_may_run_apart(&name, "because the framework runs it itself")?;
+            self.check_may_lock(&name, "because the framework runs it itself")?;
         }
         self.tidy(|_| false)?;
         self.check_reads_are_current()?;
@@ -71,6 +76,9 @@ impl Session<'_> {
         self.forced.remove(&name);
         self.current()?.state = State::Direct;
         self.current()?.has_fallen_back = cause.is_some();
+        let position = self.current()?.position;
+        self.summary.lock(position);
+        cause.iter().for_each(|cause| self.summary.explain(position, &cause.why));
         let guards_rows = self.guards_replicated_rows();
         self.note_unreported()?;
         if let Some(open) = self.open.take() {
@@ -122,8 +130,9 @@ impl Session<'_> {
         }
         let current = self.current.as_ref().ok_or_else(not_begun)?;
         let name = &current.rehearsal.migration;
-        self.check_may_run_apart(name, "because it needs the result of the migrations before it")?;
-        if self.open.is_some() {
+        self.check_may_settle(current)?;
+        let keeps_code = self.find_unrepeatable().is_some();
+        if self.open.as_ref().is_some_and(|open| !keeps_code || open.has_migration(name)) {
             return Err(self.repeat_loop());
         }
 
@@ -136,22 +145,33 @@ impl Session<'_> {
                 .then(|| source.table.clone())
         };
         let locked = self.sources.locked().find_map(needed_table).map(|table| (0, table));
+        let loops = || self.open.iter().flat_map(|open| &open.loops);
+        let looped = loops().find_map(|open| {
+            let is_needed = self.held.iter().any(|member| open.is_at_risk_from(member.usage()));
+            let sources = self.sources.left_by(open.migration(), open.usage());
+            let awaited = sources.first().filter(|_| is_needed).map(|source| source.table.clone());
+            Some((0, sources.iter().find_map(needed_table).or(awaited)?))
+        });
         let held = self.held.iter().enumerate().find_map(|(at, member)| {
             let sources = self.sources.left_by(&member.name, member.usage());
             Some((at, sources.iter().find_map(needed_table)?))
         });
-        let Some((first, table)) = locked.or(held) else { return self.apply_earlier() };
+        let Some((first, table)) = locked.or(looped).or(held) else { return self.apply_earlier() };
 
         let cause = Remedy::SharedTable.because(format!(
             "several migrations of this command use {table}, and {name} cannot share a cut-over with \
              those before it"
         ));
-        let risks = self.held.iter().map(|member| usage.risk_after(member.usage()));
+        let earlier = self.held.iter().map(Member::usage).chain(loops().map(Loop::usage));
+        let risks = earlier.map(|earlier| usage.risk_after(earlier));
         let risk = risks.fold(self.sources.risk_of(usage), Risk::max);
         if self.first_group_size() <= first {
             self.apply_all_but(self.held.len() - first)?;
         }
-        if self.runs_apart(Obstacle::LongLock, risk) && !self.can_lock_all(&self.held, &cause) {
+        // Where a loop cannot end under the current migration's lock, `Sources` stops before a loss.
+        if self.runs_apart(Obstacle::LongLock, risk) && !self.can_lock_all(&self.held, &cause)
+            || self.open.is_some() && !self.can_replay_after_loop()
+        {
             return self.apply_earlier();
         }
         Err(self.start_again(self.held.len(), &cause))
@@ -195,6 +215,29 @@ impl Session<'_> {
         })
     }
 
+    /// Refuses to apply the held migrations before the `current` one, if the options exclude that.
+    fn check_may_settle(&self, current: &Current) -> Result<(), Failure> {
+        let name = &current.rehearsal.migration;
+        let because = "because it needs the result of the migrations before it";
+        let lock = if current.rehearsal.runs_once {
+            "runs under the write lock, as all code does that reads rows and is not declared repeatable"
+        } else {
+            "holds the write lock at least while its code runs"
+        };
+        self.check_may_run_apart(name, because).map_err(|refusal| {
+            refusal.map_message(|text| {
+                format!("{text}. {name} then {lock}, and so may earlier migrations of its tables")
+            })
+        })
+    }
+
+    /// As [`Self::check_may_run_apart`], for a migration that the framework has to run.
+    pub(super) fn check_may_lock(&self, name: &str, because: &str) -> Result<(), Failure> {
+        self.check_may_run_apart(name, because).map_err(|refusal| {
+            refusal.map_message(|text| format!("{text}. {name} then runs under the write lock"))
+        })
+    }
+
     /// Refuses a migration that takes effect by itself and at once, if the options exclude that.
     pub(super) fn check_may_run_apart(&self, name: &str, because: &str) -> Result<(), Failure> {
         let (option, what) = match () {
@@ -218,7 +261,7 @@ impl Session<'_> {
         cause: &Cause,
         footprint: &Footprint,
     ) -> Result<(), Failure> {
-        self.check_may_run_apart(name, &self.explain(cause))?;
+        self.check_may_lock(name, &self.explain(cause))?;
         if let Some(limit) = self.lock_limit(name, cause).filter(|limit| limit.ms == 0) {
             return Err(blocked(limit.reason));
         }

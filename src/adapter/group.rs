@@ -149,10 +149,16 @@ impl Monitor for Observer<'_> {
     }
 
     fn warn_about(&self, concern: &str, message: &str) {
-        // A framework that only checks the keys at its end has them off, and keeps those rows too.
-        if concern != Concern::DropWouldCascade.as_str() {
+        let losses = [Concern::LostIndex, Concern::LostForeignKey, Concern::LostTrigger];
+        if losses.iter().any(|loss| concern == loss.as_str()) {
+            let mut removals = self.group.members.iter().flat_map(|member| &member.removals);
+            if !removals.any(|removal| removal.is_subject_of(message)) {
+                self.warn(&format!("{message} (only the migration's author can do that)"));
+            }
+        } else if concern != Concern::DropWouldCascade.as_str() {
             self.warn(message);
         } else if !self.group.members.iter().any(|member| member.request.checks_foreign_keys) {
+            // A framework that only checks the keys at its end has them off, and keeps those rows too.
             self.promises.lock().push(self.group.translate(message));
         }
     }

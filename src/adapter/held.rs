@@ -16,6 +16,7 @@ use super::member::Member;
 use super::once;
 use super::protocol::{Answer, Commit};
 use super::session::{Flow, Interruption, Reads, Session, State, edited, not_begun};
+use super::summary::EngineLock;
 use crate::script::group::{Obstacle, Risk, Source, find_groups, worst_risk};
 
 /// Statements are taken to fit `max_lock` up to so many rows for each millisecond.
@@ -139,7 +140,7 @@ impl Session<'_> {
                 ended = self.apply_first(size, has_successors)?;
             }
             match ended {
-                Committed::Done => {}
+                Committed::Done(_) => {}
                 Committed::Direct(cause) => return Ok(Some((size, cause))),
                 Committed::Failed { failure, member } => {
                     if member > 0 && !has_loop && self.keeps_earlier_after_failure() {
@@ -173,12 +174,33 @@ impl Session<'_> {
         } else {
             commit::commit(self.context, &self.held[..size], &mut self.sources, is_followed, None)?
         };
-        if matches!(ended, Committed::Done) {
+        if let Committed::Done(lock) = &ended {
+            self.note_applied(size, lock.as_ref());
             self.held.drain(..size);
             self.note_next_migration();
             self.handover.is_stored |= is_followed && !self.sources.saved().is_empty();
         }
         Ok(ended)
+    }
+
+    /// Notes in the summary that the first `size` held migrations have taken effect.
+    fn note_applied(&mut self, size: usize, lock: Option<&EngineLock>) {
+        let Some(last) = self.held[..size].last().map(|member| member.position) else { return };
+        let is_finished = !self.is_prefix(&self.held[size - 1]);
+        self.summary.note_applied(last + usize::from(is_finished));
+        if let Some(EngineLock { took, why }) = lock {
+            for member in self.held[..size - 1].iter().filter(|member| member.has_work) {
+                self.summary.share_lock(member.position, last, why);
+            }
+            self.summary.explain(last, why);
+            self.summary.add_time(last, *took);
+        }
+    }
+
+    /// Whether `member` only has the statements before the current migration's loop.
+    pub(super) fn is_prefix(&self, member: &Member) -> bool {
+        let current = self.current.as_ref();
+        current.is_some_and(|now| now.position == member.position && now.state != State::Ended)
     }
 
     pub(super) fn keeps_earlier_after_failure(&self) -> bool {
@@ -239,9 +261,10 @@ impl Session<'_> {
             self.forced.insert(member.name.clone(), cause.clone());
         }
         match self.find_unrepeatable() {
-            _ if self.open.is_some() => self.repeat_loop(),
-            Some(_) => Interruption::Replay(cause.clone()),
-            None => Interruption::Again,
+            Some(_) if self.open.is_none() || self.can_replay_after_loop() => {
+                Interruption::Replay(cause.clone())
+            }
+            _ => self.repeat_loop(),
         }
     }
 

@@ -9,12 +9,24 @@ use super::file::{File, ForeignKeys};
 use super::footprint::Footprint;
 use super::protocol::Commit;
 use super::rehearsal::{Held, Kind, Rehearsal};
+use super::removal::Removal;
 use crate::db::{DbError, SqliteVersion};
 use crate::ending::Failure;
 use crate::job::precondition::Precondition;
 use crate::migration::Migration;
 use crate::script::group::{Risk, Tracker, Usage};
 use crate::text::tokens::Tokens;
+
+/// Surrounds the query `recorded_if`, so that a row of it is an error.
+const GUARD: (&str, &str) = (
+    "SELECT json(found) FROM (SELECT 'rows ' || count(*) AS found FROM (",
+    ")) WHERE found <> 'rows 0'",
+);
+
+/// The query `recorded_if` of the first migration that these statements record.
+pub(super) fn guarded_query(history: &str) -> Option<&str> {
+    Some(history.strip_prefix(GUARD.0)?.split_once(GUARD.1)?.0)
+}
 
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct Member {
@@ -31,6 +43,7 @@ pub(super) struct Member {
     pub has_work: bool,
     /// Its held statements, with their parameters written as SQL.
     pub statements: Vec<String>,
+    pub removals: Vec<Removal>,
     /// See [`super::once`].
     pub runs_once: bool,
     /// Whether it changes a setting that outlasts its transaction.
@@ -82,6 +95,7 @@ impl Member {
             first_settings: rehearsal.first_settings.clone(),
             has_work: rehearsal.has_work(),
             statements: rehearsal.held.iter().map(|held| held.sql.clone()).collect(),
+            removals: rehearsal.removals.clone(),
             runs_once: rehearsal.runs_once,
             changes_settings: rehearsal.held.iter().any(|held| {
                 matches!(held.kind, Kind::Setting(name, is_on)
@@ -111,10 +125,7 @@ impl Member {
 
     /// Records the migration, and fails if another process has done so meanwhile.
     pub fn history(&self) -> Vec<String> {
-        let guard = format!(
-            "SELECT json(found) FROM (SELECT 'rows ' || count(*) AS found FROM ({})) WHERE found <> 'rows 0'",
-            self.request.recorded_if
-        );
+        let guard = [GUARD.0, &self.request.recorded_if, GUARD.1].concat();
         [&[guard], &self.request.history[..]].concat()
     }
 }

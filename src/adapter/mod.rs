@@ -27,32 +27,42 @@ mod parameters;
 mod protocol;
 mod queries;
 mod rehearsal;
+mod removal;
 mod replicated;
 mod scratch;
 mod session;
+pub(crate) mod summary;
+mod turn;
 
 use std::os::unix::process::parent_id;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use parking_lot::Mutex;
+
 use self::cause::Remedy;
 use self::channel::Line;
 use self::connection::SETTINGS;
 use self::context::Context;
 pub(crate) use self::each::stored::before_forget;
-pub(crate) use self::outside::{group_members, why_only_framework};
+pub(crate) use self::outside::{group_members, next_step, why_only_framework};
 use self::protocol::{Answer, LINE_BYTES_MAX, Offer, Request};
 use self::rehearsal::{Kind, Verdict};
 use self::session::{Current, Flow, Interruption, Reads, Session, edited, not_begun};
+pub(crate) use self::turn::TURN_SUFFIX;
+use self::turn::Turn;
 use crate::ending::Failure;
 use crate::ending::outcome::Outcome;
 
-/// Answers requests until standard input ends.
-pub(crate) fn run(context: &Context<'_>) -> Result<Outcome, Failure> {
-    cancel_with_parent(context);
+/// How long the turn of a killed framework may outlast it. After that, the job's lease keeps the next command waiting.
+const TURN_AFTER_KILL: Duration = Duration::from_secs(5);
 
+/// Answers requests until `finish`, or until standard input ends.
+pub(crate) fn run(context: &Context<'_>) -> Result<Outcome, Failure> {
     let mut session = Session::new(context);
+    cancel_with_parent(context, Arc::clone(&session.turn));
+
     let served = session.serve();
     if let Err(failure) = session.save_for_next_command(false) {
         log::warn!(
@@ -60,7 +70,11 @@ pub(crate) fn run(context: &Context<'_>) -> Result<Outcome, Failure> {
             failure.message
         );
     }
-    if context.is_cancelled() {
+    session.turn.lock().take();
+    if let Some(table) = &session.table {
+        context.host.summarize(table)?;
+    }
+    if context.is_cancelled() && session.hello.protocol != 0 {
         log::warn!("interrupted; the work so far is kept: repeat the same command to continue");
         // The framework may have ended before its answer.
         return Ok(if served.is_ok() { Outcome::Done } else { Outcome::Stopped });
@@ -69,7 +83,7 @@ pub(crate) fn run(context: &Context<'_>) -> Result<Outcome, Failure> {
 }
 
 /// Stops the work if the framework is killed, so that no migration takes effect after its command has ended.
-fn cancel_with_parent(context: &Context<'_>) {
+fn cancel_with_parent(context: &Context<'_>, turn: Arc<Mutex<Option<Turn>>>) {
     let (parent, cancel) = (parent_id(), Arc::clone(&context.cancel));
     // Without this thread the migration still takes effect as a whole or not at all.
     let _ = std::thread::Builder::new().spawn(move || {
@@ -77,6 +91,9 @@ fn cancel_with_parent(context: &Context<'_>) {
             std::thread::sleep(Duration::from_millis(20));
         }
         cancel.store(true, Ordering::Relaxed);
+        // A process that the framework has forked may keep standard input open.
+        std::thread::sleep(TURN_AFTER_KILL);
+        turn.lock().take();
     });
 }
 
@@ -87,8 +104,14 @@ impl Session<'_> {
                 Line::End => return Ok(()),
                 Line::Invalid(failure) => Ok(failure.into()),
                 Line::TooLong => self.too_long().or_else(|why| self.continue_directly(why)),
+                Line::Request(Request::Finish { has_failed }) => {
+                    let summary = std::mem::take(&mut self.summary);
+                    self.table = summary.finish(self.hello.migrations.len(), has_failed);
+                    return Ok(());
+                }
                 Line::Request(request) => self.answer_without_repeat(request),
             };
+            let answer = answer.map_err(|interruption| self.keep_code_from_repeat(interruption));
             match answer {
                 Ok(answer) => self.send(answer)?,
                 Err(interruption) => {
@@ -113,9 +136,10 @@ impl Session<'_> {
     }
 
     fn answer_without_repeat(&mut self, request: Request) -> Flow<Answer> {
-        match request {
-            Request::Each(_) => self.answer(request),
-            _ => self.answer(request).or_else(|why| self.continue_directly(why)),
+        let is_loop = matches!(request, Request::Each(_));
+        match self.answer(request) {
+            Err(why) if !is_loop || self.may_loop_plainly() => self.continue_directly(why),
+            answer => answer,
         }
     }
 
@@ -133,7 +157,12 @@ impl Session<'_> {
         }
         match request {
             Request::Hello(hello) => Ok(self.greet(hello)?),
+            Request::Turn { waits } => Ok(self.take_turn(waits)?),
             _ if self.hello.protocol == 0 => refused("the first request must be `hello`"),
+            Request::Remove(removal) => {
+                self.current()?.rehearsal.removals.push(removal);
+                Ok(Answer::Done { settings: Vec::new() })
+            }
             Request::Begin(request) => self.begin(request),
             Request::Offer(offer) => self.offer(offer),
             Request::Commit(request) => self.end(request, false),
@@ -159,7 +188,7 @@ impl Session<'_> {
                 self.check_may_write(&request.table)?;
                 self.each(request)
             }
-            Request::Released | Request::Next(_) => {
+            Request::Released | Request::Next(_) | Request::Finish { .. } => {
                 refused("dotfill has not asked for this request")
             }
         }
@@ -202,6 +231,9 @@ impl Session<'_> {
                     self.tidy(|_| false)?;
                 }
                 self.current()?.reads = Reads::InTransaction;
+                let position = self.current()?.position;
+                self.summary.lock(position);
+                self.summary.explain_by_default(position, "its code reads rows");
                 Ok(answer)
             }
             Verdict::Answer(answer) => Ok(answer),
@@ -227,6 +259,7 @@ impl Session<'_> {
 
     /// Ends a command. Migrations are only held here if the code of a later one has failed.
     fn abandon(&mut self) -> Flow<Answer> {
+        self.summary.unlock();
         self.end_direct();
         self.current = None;
         // A loop's migration is only recorded together with those that depend on it.

@@ -2,20 +2,75 @@
 //!
 //! Such code keeps the write lock once it has read rows, so that no result can become outdated. If held migrations have to run
 //! on the framework's connection after all, the adapter runs their statements there, in the current migration's transaction.
-//! The code around a loop with `each` can still be repeated.
+//! An open loop of theirs ends in that transaction too.
+//!
+//! A loop that is undone needs the code of its own migration again. Of the other migrations that the framework then repeats,
+//! the adapter runs the statements that their code has offered. If that code has not returned yet, the command stops.
 
-use super::cause::{Cause, Remedy};
+use super::cause::{Cause, FOR_AUTHOR, Remedy};
 use super::direct::{blocked, guard_sources};
 use super::member::Member;
 use super::protocol::{Fallback, Replay};
-use super::session::{Flow, Reads, Session, State, not_begun};
+use super::removal::Removal;
+use super::session::{Flow, Interruption, Reads, Session, State, not_begun};
 use crate::ending::Failure;
 
 /// Fails if a row violates a foreign key. An invalid path is the only error that repeats a text.
 const CHECK_KEYS: &str = "SELECT json_extract('{}', 'FOREIGN KEY constraint failed in ' || \"table\") \
                           FROM pragma_foreign_key_check";
 
+/// What the code of a migration has done, which dotfill has not applied.
+#[derive(Clone)]
+pub(super) struct FinishedCode {
+    pub statements: Vec<String>,
+    pub removals: Vec<Removal>,
+}
+
 impl Session<'_> {
+    /// Precedes the answer `again`. Keeps the statements of code that must not run again, or fails if they are incomplete.
+    pub(super) fn keep_code_from_repeat(&mut self, interruption: Interruption) -> Interruption {
+        if matches!(interruption, Interruption::Failed(_)) {
+            return interruption;
+        }
+        let is_kept = |name: &String, runs_once| runs_once && !self.looping.contains(name);
+        let running = self.current.as_ref().filter(|current| current.state != State::Ended);
+        if let Some(own) = running.map(|current| &current.rehearsal)
+            && is_kept(&own.migration, own.runs_once)
+        {
+            let why = "the loop of an earlier migration has to be repeated first";
+            return describe_repeat(&own.migration, why).into();
+        }
+        for member in self.held.iter().filter(|member| is_kept(&member.name, member.runs_once)) {
+            let (statements, removals) = (member.statements.clone(), member.removals.clone());
+            self.finished.insert(member.name.clone(), FinishedCode { statements, removals });
+        }
+        interruption
+    }
+
+    /// Whether the open loop can end, and the held migrations can run, in the current migration's transaction.
+    pub(super) fn can_replay_after_loop(&self) -> bool {
+        let has_transaction = self.current.as_ref().is_some_and(|current| !current.autocommits);
+        has_transaction
+            && self.open.as_ref().is_some_and(|open| !open.has_several())
+            && self.can_replay()
+    }
+
+    /// How many held migrations precede the current one.
+    fn count_earlier(&self) -> usize {
+        let is_held = self.current.as_ref().is_some_and(|current| current.state == State::Ended);
+        self.held.len() - usize::from(is_held)
+    }
+
+    fn can_replay(&self) -> bool {
+        self.current.as_ref().is_some_and(|current| {
+            let settings = &current.rehearsal.first_settings;
+            let mut earlier = self.held[..self.count_earlier()].iter();
+            current.reads != Reads::Released
+                && earlier
+                    .all(|member| member.results.is_empty() && member.keeps_settings(settings))
+        })
+    }
+
     /// The first migration, among the held ones and the current one, whose code has begun and must not run again.
     pub(super) fn find_unrepeatable(&self) -> Option<&str> {
         let held = self.held.iter().filter(|one| one.runs_once).map(|one| &one.name);
@@ -25,19 +80,16 @@ impl Session<'_> {
 
     /// Leaves the held migrations and the current one to the framework, without repeating any of their code.
     pub(super) fn replay_held(&mut self, cause: &Cause) -> Flow<Fallback> {
-        let current = self.current.as_ref().ok_or_else(not_begun)?;
-        let name = current.rehearsal.migration.clone();
-        let can_replay = |one: &Member| {
-            one.results.is_empty() && one.keeps_settings(&current.rehearsal.first_settings)
-        };
-        let earlier = self.held.len() - usize::from(current.state == State::Ended);
-        if current.reads == Reads::Released || !self.held[..earlier].iter().all(can_replay) {
+        let name = self.current.as_ref().ok_or_else(not_begun)?.rehearsal.migration.clone();
+        if !self.can_replay() {
             return Err(self.refuse_repeat(cause).into());
         }
-        self.held.truncate(earlier);
-        for member in &self.held {
+        let earlier = self.count_earlier();
+        for member in &self.held[..earlier] {
             self.check_fallback(&member.name, cause, &member.footprint)?;
         }
+        self.end_loop_before_replay()?;
+        self.held.truncate(earlier);
 
         let position = self.held.first().map(|first| first.position);
         let mut statements = vec!["SAVEPOINT dotfill_replay".to_owned()];
@@ -64,6 +116,10 @@ impl Session<'_> {
         if !self.brief.contains(name) {
             log::warn!("{}", self.warning(name, cause));
         }
+        if member.has_work {
+            let later = self.current()?.position;
+            self.summary.share_lock(member.position, later, &cause.why);
+        }
         self.sources.warning(name, member.usage()).inspect(|warning| log::warn!("{warning}"));
         self.sources.add(name, member.usage());
         self.forced.remove(name);
@@ -76,13 +132,15 @@ impl Session<'_> {
 
     /// The failure of a command that could only continue by repeating code, for this `cause`.
     pub(super) fn refuse_repeat(&self, cause: &Cause) -> Failure {
-        let name = self.find_unrepeatable().unwrap_or_default();
-        blocked(format!(
-            "{name} is not applied: its code would have to run again, because {}; declare the migration \
-             repeatable if that does no harm, or have it opt out of running online",
-            cause.why
-        ))
+        describe_repeat(self.find_unrepeatable().unwrap_or_default(), &cause.why)
     }
+}
+
+fn describe_repeat(name: &str, why: &str) -> Failure {
+    blocked(format!(
+        "{name} is not applied: its code would have to run again, because {why}; {FOR_AUTHOR}: declare \
+         the migration repeatable if that does no harm, or have it opt out of running online"
+    ))
 }
 
 /// Why a migration whose code has read rows stays on the framework's connection.

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::cause::Remedy;
+use super::removal::Removal;
 use crate::db::Datum;
 use crate::ending::Failure;
 use crate::ending::outcome::Outcome;
@@ -21,6 +22,10 @@ pub(super) type Description = Option<Vec<(String, String)>>;
 #[derive(Deserialize)]
 #[serde(tag = "request", rename_all = "snake_case")]
 pub(super) enum Request {
+    /// The framework is about to read its history.
+    Turn {
+        waits: bool,
+    },
     Hello(Hello),
     Begin(Begin),
     Offer(Offer),
@@ -39,6 +44,13 @@ pub(super) enum Request {
     Released,
     Each(Each),
     Next(Visited),
+    /// The rebuild that follows leaves out an index or a key on purpose.
+    Remove(Removal),
+    /// The command is over. This request has no answer.
+    Finish {
+        #[serde(default)]
+        has_failed: bool,
+    },
 }
 
 #[derive(Default, Deserialize)]
@@ -60,6 +72,7 @@ pub(super) struct Hello {
 }
 
 #[derive(Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "independent members of a request")]
 pub(super) struct Begin {
     pub migration: String,
     /// Its index in [`Hello::migrations`].
@@ -77,6 +90,9 @@ pub(super) struct Begin {
     /// Whether it has code that must not run twice. The adapter then follows [`Fallback::replay`].
     #[serde(default)]
     pub runs_once: bool,
+    /// Whether the framework would commit each of its statements by itself.
+    #[serde(default)]
+    pub autocommits: bool,
 }
 
 /// The adapter has a reason of its own to run the migration on the framework's connection.
@@ -225,6 +241,9 @@ pub(super) struct Commit {
 #[derive(Debug, Serialize)]
 #[serde(tag = "answer", rename_all = "snake_case")]
 pub(super) enum Answer {
+    Turn {
+        is_taken: bool,
+    },
     Ready {
         protocol: u64,
         describe: String,
@@ -240,6 +259,9 @@ pub(super) enum Answer {
         #[serde(flatten)]
         fallback: Fallback,
         earlier: Option<super::earlier::Earlier>,
+        /// What its code has offered earlier in this command. The adapter runs these in place of that code.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        statements: Option<Vec<String>>,
     },
     /// dotfill keeps the statement for `commit`.
     Held,

@@ -10,6 +10,7 @@ use super::connection::{Needs, Profile, SETTINGS};
 use super::footprint::Footprint;
 use super::protocol::Answer;
 use super::queries::Queries;
+use super::removal::Removal;
 use super::scratch::Scratch;
 use crate::db::{DbError, Doing};
 use crate::script::group::Tracker;
@@ -66,6 +67,7 @@ pub(super) struct Rehearsal {
     pub db: PathBuf,
     pub queries: Option<Queries>,
     pub bytes: usize,
+    pub removals: Vec<Removal>,
 }
 
 impl Rehearsal {
@@ -97,6 +99,7 @@ impl Rehearsal {
             open_savepoints: 0,
             queries: None,
             bytes: 0,
+            removals: Vec::new(),
         })
     }
 

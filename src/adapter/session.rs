@@ -1,6 +1,9 @@
 //! What the adapter knows during one command of a framework. Other files handle the requests.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::attempts::{Attempt, Attempts};
 use super::cause::Cause;
@@ -11,8 +14,11 @@ use super::each::handover::Handover;
 use super::each::stored::Stored;
 use super::earlier::{self, FirstPart};
 use super::member::Member;
+use super::once::FinishedCode;
 use super::protocol::{Answer, Envelope, Hello, LockLimit, Request};
 use super::rehearsal::Rehearsal;
+use super::summary::{Summary, Table};
+use super::turn::Turn;
 use crate::ending::Failure;
 use crate::ending::outcome::Outcome;
 use crate::job::journal::note_path;
@@ -38,6 +44,8 @@ pub(super) struct Current {
     pub has_fallen_back: bool,
     /// The warning for the first change after a loop that has ended under the lock.
     pub after_loop: Option<Cause>,
+    /// Whether the framework would commit each of its statements by itself.
+    pub autocommits: bool,
 }
 
 impl Current {
@@ -123,6 +131,15 @@ pub(super) struct Session<'c> {
     pub stored_loops: Vec<Stored>,
     /// Whether the database is known to have no unfinished attempt.
     pub is_tidy: bool,
+    /// The migrations whose code has a loop.
+    pub looping: HashSet<String>,
+    /// The repeated migrations whose code must not run again.
+    pub finished: HashMap<String, FinishedCode>,
+    /// Another thread gives it up if the framework is killed.
+    pub turn: Arc<Mutex<Option<Turn>>>,
+    pub summary: Summary,
+    /// What `finish` has made of the summary.
+    pub table: Option<Table>,
 }
 
 impl<'c> Session<'c> {
@@ -146,6 +163,11 @@ impl<'c> Session<'c> {
             brief: HashSet::new(),
             stored_loops: Vec::new(),
             is_tidy: false,
+            looping: HashSet::new(),
+            finished: HashMap::new(),
+            turn: Arc::default(),
+            summary: Summary::default(),
+            table: None,
         }
     }
 
@@ -181,7 +203,9 @@ impl<'c> Session<'c> {
             current.reads = Reads::Released;
         }
         self.send(Answer::Release)?;
-        match channel::receive()? {
+        let line = channel::receive()?;
+        self.summary.unlock();
+        match line {
             Line::Request(Request::Released) => Ok(()),
             _ => Err(Failure::refused("the request after the answer `release` must be `released`")),
         }

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use super::outcome::Outcome;
-use super::{Context, Failure, units, watch};
+use super::{Context, Failure, output, units, watch};
 use crate::adapter::context::{self, Host, JobName, Work};
+use crate::adapter::summary::{Row, Table};
 use crate::api::engine::{RunError, RunOptions};
 
 pub(super) fn run(context: &Context) -> Result<Outcome, Failure> {
@@ -48,4 +49,38 @@ impl Host for Context {
         context.part.name = Some(name.to_owned());
         watch::beside(Some(id), &context, work)
     }
+
+    fn summarize(&self, table: &Table) -> Result<(), Failure> {
+        if self.args.output.quiet { Ok(()) } else { output::explain(&describe(table)) }
+    }
+}
+
+fn describe(Table { rows, unreached, took }: &Table) -> String {
+    let locked = rows.iter().filter(|row| row.why_locked.is_some());
+    let locks = match locked.clone().count() {
+        0 => "none locked".to_owned(),
+        count => {
+            let time = locked.filter_map(|row| row.locked).sum();
+            format!("{count} locked, for {} in all", units::duration(time))
+        }
+    };
+    let count = units::several(rows.len() as u64, "migration");
+    let more =
+        if *unreached > 0 { format!("; {unreached} more not reached") } else { String::new() };
+    let cells: Vec<_> = rows.iter().map(cells).collect();
+    let table = output::table("  ", &cells, 0..0);
+    format!("dotfill: {count} in {}; {locks}{more}\n{table}", units::duration(*took))
+}
+
+fn cells(Row { name, is_applied, why_locked, locked }: &Row) -> [String; 3] {
+    let lock = why_locked.as_ref().map(|_| match locked {
+        Some(time) => format!("locked for {}", units::duration(*time)),
+        None => "locked with a later one".to_owned(),
+    });
+    let way = match (is_applied, lock) {
+        (true, lock) => lock.unwrap_or_else(|| "online".to_owned()),
+        (false, None) => "not applied".to_owned(),
+        (false, Some(lock)) => format!("not applied, {lock}"),
+    };
+    [name.clone(), way, why_locked.as_ref().map_or_default(|why| format!("because {why}"))]
 }

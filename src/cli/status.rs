@@ -341,7 +341,7 @@ fn running(one: &MigrationStatus, way: Option<&WayStatus>) -> String {
 
 /// Runs `doctor`: [`Outcome::Done`] when nothing is wrong or to do, else [`Outcome::Failed`].
 pub fn doctor(context: &Context) -> Result<Outcome, Failure> {
-    let by_framework = |id: &str| crate::adapter::why_only_framework(&context.db, id, "run");
+    let by_framework = |id: &str| crate::adapter::next_step(&context.db, id);
     let findings = doctor::examine_with(&context.db, &by_framework)?;
     let mut bad = findings.iter().filter(|finding| finding.severity != Severity::Ok);
     let worst = bad.next().map(|first| {

@@ -71,6 +71,14 @@ fn a_write_between_the_batches_of_two_loops() {
     );
 }
 
+/// The suite of each framework includes this test.
+#[test]
+fn several_instances_with_kills() {
+    unittest(
+        "test_alembic.Alembic.test_instances_with_random_starts_and_kills_run_each_migration_once",
+    );
+}
+
 #[test]
 #[ignore = "slow"]
 fn random_deploys() {

@@ -6,6 +6,7 @@ import sqlite3
 import threading
 from collections.abc import Iterator
 
+from instances import Instances
 from loops import UNDONE, Loops
 from promise import LONG, WARNING
 
@@ -17,7 +18,7 @@ def options(**flags):
     return {"OPTIONS": json.dumps(flags)}
 
 
-class Deploys(Loops):
+class Deploys(Instances, Loops):
     """Mixed into a scene of `Promise`, which also defines:
 
     - `numbered(number, *operations)`, which writes a migration, and `sql(text)`, an operation;
@@ -40,7 +41,7 @@ class Deploys(Loops):
             cls.test_an_undo_leaves_what_triggers_have_written_as_after_one_visit = None
             cls.test_a_stop_for_a_write_behind_an_earlier_loop_has_its_keys = None
             cls.test_two_loops_part_if_the_first_would_see_what_the_second_writes = None
-            cls.test_two_loops_part_before_a_plain_loop = None
+            cls.test_two_loops_end_before_a_plain_loop = None
             cls.test_two_loops_stop_a_drop_if_the_second_cannot_be_undone = None
             cls.QUICK_LOOPS = (("creates once", "twice"),)
 
@@ -93,6 +94,28 @@ class Deploys(Loops):
         self.numbered(4, self.REMOVE)
         self.assertIn(WARNING, self.both(*self.UP))
         self.assertEqual((self.folder / "online.db.mail").read_text(), "mm")
+
+    def test_code_runs_once_if_the_framework_has_to_run_it_after_a_loop(self) -> None:
+        self.shrink()
+        self.numbered(2, self.REPEATABLE, self.MAIL)
+        self.numbered(3, self.MAIL, self.sql("UPDATE item SET price = price + 1"))
+        self.numbered(4, self.MAIL, self.LOOP)
+        self.numbered(5, self.REMOVE)
+        self.assertIn(WARNING, self.both(*self.UP))
+        self.assertEqual(self.count_mails(), 3)
+
+    def test_a_command_ends_with_a_table_of_its_locks(self) -> None:
+        self.deploy(self.RAISE, self.COUNTED)
+        table = "dotfill: 1 migration in .*; none locked; 1 more not reached\n.*2.* not applied\n"
+        self.assertRegex(self.python(*self.UP, code=1, FAIL="1"), table)
+        locked = r"locked for [\d.]+ m?s +because .* the (result of|number of rows that) a write"
+        table = f"dotfill: 2 migrations in .*; 1 locked, for .* in all\n.*2.* online\n.*3.* {locked}"
+        self.assertRegex(self.python(*self.UP), table)
+
+    def test_a_refusal_names_the_migration_that_would_lock(self) -> None:
+        self.deploy(self.sql(FILL), self.CLEAN)
+        output = self.python(*self.UP, code=self.BLOCKED, **options(together=True, prepare=True))
+        self.assertRegex(output, f"leave out the option together\\. \\S*3.* then runs {WARNING}")
 
     def test_a_command_removes_the_sources_that_it_has_stored(self) -> None:
         self.write_both("CREATE TABLE other AS SELECT 1 AS n")

@@ -23,6 +23,7 @@ TABLES = [
     "CREATE TABLE copy (id INTEGER PRIMARY KEY, value TEXT)",
 ]
 HAS_BEGUN = "SELECT n FROM _dotfill_changes WHERE rows_passed BETWEEN 3 AND 27 AND NOT filled"
+NO_RUNNER = "SELECT 1 WHERE NOT EXISTS (SELECT 1 FROM _dotfill_lease WHERE pid IS NOT NULL)"
 SLOW = {"batch_rows_max": 3, "rows_per_second": 60}
 UNDONE = "the loop is undone"
 
@@ -132,6 +133,22 @@ class Loops:
             with self.subTest(kind=name, way=way):
                 self.play(name, way)
 
+    def test_an_undone_loop_does_not_repeat_the_code_of_a_later_migration(self: Any) -> None:
+        self.write_both(*TABLES)
+        self.numbered(2, self.each(Loop([COPY])))
+        self.numbered(3, self.MAIL, self.CHANGE, self.REMOVE)
+        # The later code waits at its mail until this pipe has a reader.
+        os.mkfifo(self.folder / "online.db.mail")
+        process = self.start(*self.UP)
+        self.wait_until(f"SELECT 1 FROM copy WHERE id = {ROWS}", process)
+        self.wait_until(NO_RUNNER, process)
+        self.write_both("UPDATE item SET old = 'edited' WHERE id = 1")
+        with open(os.open(self.folder / "online.db.mail", os.O_RDONLY | os.O_NONBLOCK), "rb") as mails:
+            self.assertIn(UNDONE, self.finish(process))
+            self.assertEqual(mails.read(), b"m")
+        self.python(*self.UP, DB="alone.db")
+        self.assert_same_as_alone()
+
     def test_a_last_loop_warns_of_writes_that_decide_its_conflicts(self: Any) -> None:
         self.write_both(*TABLES)
         self.numbered(2, self.each(Loop(["INSERT OR REPLACE INTO copy VALUES ($id % 2, '$old')"])))
@@ -203,8 +220,9 @@ class Loops:
         self.python(*self.UP, OPTIONS=FAST)
         self.assertEqual(self.rows("SELECT name FROM item WHERE id = 1"), [("baedited",)])
 
-    def test_two_loops_part_before_a_plain_loop(self: Any) -> None:
-        self.assertIn(UNDONE, self.open_gate(self.pause_in_second_loop(SECOND, self.LOOP)))
+    def test_two_loops_end_before_a_plain_loop(self: Any) -> None:
+        self.open_gate(self.pause_in_second_loop(SECOND, self.LOOP))
+        self.assertEqual(self.rows("SELECT count(*) FROM item WHERE name = 'EDITED'"), [(1,)])
 
     def test_two_loops_stop_a_drop_if_the_second_cannot_be_undone(self: Any) -> None:
         second = Loop([*SECOND.statements, "REPLACE INTO part VALUES ($id, $id, '$old')"], SECOND.where)

@@ -38,7 +38,7 @@ class Scene(unittest.TestCase):
         signal.signal(signal.SIGINT, signal.default_int_handler)
         os.chdir(self.folder)
         os.environ.update({"DB": "online.db", **variables})
-        log = os.open("log", os.O_WRONLY | os.O_CREAT | os.O_TRUNC)
+        log = os.open(variables.get("LOG", "log"), os.O_WRONLY | os.O_CREAT | os.O_TRUNC)
         for descriptor in (1, 2):
             os.dup2(log, descriptor)
         if words[0] in ("node", "ruby", "unshare"):
@@ -53,10 +53,10 @@ class Scene(unittest.TestCase):
     def python(self, *words, code=0, **variables):
         return self.finish(self.start(*words, **variables), code)
 
-    def finish(self, process, code=0):
+    def finish(self, process, code=0, log="log"):
         process.join(200)
         process.kill()
-        output = (self.folder / "log").read_text()
+        output = (self.folder / log).read_text()
         self.assertEqual(process.exitcode, code, output)
         return output
 

@@ -1,6 +1,7 @@
 """`alembic upgrade` with dotfill ends as it does without."""
 
 import json
+import re
 import textwrap
 
 import alembic.config  # noqa: F401 (for the forks)
@@ -217,6 +218,67 @@ class Alembic(Deploys, Promise, Scene):
         self.change(self.INDEX, (update, ""), (read, ""), self.DOUBLE)
         self.both(*self.UP)
 
+    def test_a_script_installs_dotfill_before_the_command_of_a_vendor(self) -> None:
+        self.write("env.py", ENV.replace('os.environ["DB"] != "alone.db"', "False"))
+        self.write("upgrade.py", """
+            import alembic.config, dotfill.alembic
+            dotfill.alembic.install(max_lock="0s")
+            alembic.config.main(["upgrade", "head"])
+        """)
+        self.change(self.DOUBLE, self.CHANGE)
+        self.assertRegex(self.python("upgrade.py"), "r2 upgrade +online")
+        self.python(*self.UP, DB="alone.db")
+        self.assert_same_as_alone()
+
+        self.write("env.py", ENV)
+        self.revision(3, self.COUNTED[0])
+        self.assertIn("longer than max_lock (0 s)", self.python("upgrade.py", code=1, **options(max_lock="1h")))
+
+    def test_the_turn_lasts_until_the_callers_commit(self) -> None:
+        late = "context.run_migrations()\n            __import__('time').sleep(0.5)"
+        env = ENV.replace("engine.connect()", "engine.begin()")
+        self.write("env.py", env.replace("context.run_migrations()", late))
+        self.write("driver-begins", "")
+        self.rows("PRAGMA journal_mode = WAL")
+        self.change(self.COUNTED, self.MAIL)
+        for number, process in enumerate([self.start_instance(number) for number in range(2)]):
+            self.finish(process, log=f"log{number}")
+        self.assertEqual((self.count_mails(), self.rows("SELECT price FROM item WHERE id = 1")), (1, [(2,)]))
+
+    def test_no_warning_names_an_index_that_the_revision_drops(self) -> None:
+        self.write_both("""CREATE TABLE part (id INT, a INT, b INT, CONSTRAINT pk PRIMARY KEY (id, b),
+            CONSTRAINT one UNIQUE (b, a), CONSTRAINT parent FOREIGN KEY (a) REFERENCES item (id))""")
+        self.write_both("CREATE INDEX by_b ON part (b)", "CREATE INDEX by_sum ON part (a + b)")
+        self.revision(2, """
+            with op.batch_alter_table("part") as batch:
+                batch.drop_index("by_b")
+                for name in ("pk", "one", "parent"): batch.drop_constraint(name)
+        """)
+        output = self.both(*self.UP)
+        self.assertEqual(re.findall(r"lacks (.*?);.*only the migration's author", output), ['index "by_sum"'])
+        self.assertEqual(output.count("lacks"), 1)
+
+    def test_doctor_removes_an_attempt_that_alembic_has_overtaken(self) -> None:
+        self.rows("PRAGMA journal_mode = WAL")
+        self.copy("online.db", "first.db")
+        for operation, verb in ((self.DOUBLE, "rollback"), (self.EACH, "forget")):
+            self.copy("first.db", "online.db")
+            self.write("env.py", ENV)
+            self.change(operation)
+            self.python(*self.UP, code=1, **options(stage=2, batch_rows_max=50))
+            self.revision(2, self.DOUBLE[0])
+            self.write("env.py", ENV.replace('os.environ["DB"] != "alone.db"', "False"))
+            self.python(*self.UP)
+            prices = self.rows("SELECT price FROM item")
+
+            advice = self.python("-m", "dotfill", "doctor", "--db=online.db", code=1)
+            [(stored, flags)] = re.findall(rf"next: dotfill {verb} (\S+) (.*)", advice)
+            self.assertIn("obsolete", self.python("-m", "dotfill", "run", stored, "--db=online.db", code=2))
+            self.python("-m", "dotfill", verb, stored, *flags.split())
+            self.python("-m", "dotfill", "doctor", "--db=online.db")
+            self.assertEqual(self.rows("SELECT name FROM sqlite_master WHERE type = 'trigger'"), [])
+            self.assertEqual(self.rows("SELECT price FROM item"), prices)
+
     def test_autogenerate_ignores_our_tables(self):
         self.write("m.sql", "UPDATE item SET price = 1 WHERE id = 1;")
         self.python("-m", "dotfill", "run", "m.sql", "--db", "online.db")
@@ -224,6 +286,10 @@ class Alembic(Deploys, Promise, Scene):
         proposed = self.python(*ALEMBIC, "check", code=255)
         self.assertIn("remove_table", proposed)
         self.assertNotIn("_dotfill", proposed)
+
+    def test_code_runs_once_after_a_loop_if_the_driver_begins_transactions(self) -> None:
+        self.write("driver-begins", "")
+        self.test_code_runs_once_if_the_framework_has_to_run_it_after_a_loop()
 
     def test_the_lock_is_passed_on_if_the_driver_begins_transactions(self):
         self.write("driver-begins", "")

@@ -157,6 +157,29 @@ class Django(Deploys, Promise, Scene):
         self.assertIn("has changed rows since", self.finish(process))
         self.assertEqual(self.rows("SELECT min(id), max(id) FROM item"), [(2, ROWS + 1)])
 
+    def test_no_warning_names_an_index_that_the_migration_drops(self) -> None:
+        alter, key = 'AlterField("item", "{}", {})'.format, 'ForeignKey("shop.Shelf", CASCADE, null=True{})'.format
+        unique = 'AddConstraint("item", UniqueConstraint(fields=["price", "name"], name="one"))'
+        fields = alter("name", "TextField(unique=True)"), alter("price", "IntegerField(db_index=True)")
+        self.numbered(2, *fields, unique, f'AddField("item", "shelf", {key("")})')
+        self.both(*self.UP)
+        self.write_both("CREATE INDEX by_hand ON item (old)")
+        fields = alter("name", "TextField()"), alter("price", "IntegerField()")
+        self.numbered(3, *fields, 'RemoveConstraint("item", "one")', alter("shelf", key(", db_constraint=False")))
+        self.assertEqual(re.findall(r"lacks (.*?);", self.both(*self.UP)), ['index "by_hand"'])
+
+    def test_a_migration_may_start_a_command_that_migrates(self) -> None:
+        command = ["python", *MIGRATE, "contenttypes"]
+        self.migration(2, f"RunPython(lambda *_: __import__('subprocess').check_call({command}))", "atomic = False")
+        self.assertNotIn("waiting for", self.both(*self.UP))
+
+    def test_a_migration_without_a_transaction_runs_once_after_a_loop(self) -> None:
+        self.shrink()
+        self.numbered(2, self.REPEATABLE)
+        self.migration(3, f"{self.MAIL}, {self.LOOP}, {self.REMOVE}", "atomic = False")
+        self.both(*self.UP)
+        self.assertEqual(self.count_mails(), 1)
+
     def test_foreign_keys_are_checked_before_the_migration_takes_effect(self):
         key = 'AddField("item", "shelf", ForeignKey("shop.Shelf", CASCADE, {}))'
         orphans = 'RunSQL("UPDATE item SET shelf_id = 9")'

@@ -130,20 +130,20 @@ class Knex(Deploys, Promise, Scene):
         self.write("knexfile.js", KNEXFILE.replace("online(config", "online({}"))
         self.assertIn("found no `client`", self.python(*self.UP, code=1))
 
-    def test_processes_that_start_together_wait_for_the_first(self):
-        # Each process stays in the migration's code until all three are there.
-        meet = """
-            const fs = require("node:fs");
-            fs.appendFileSync("arrived", "x");
-            while (fs.statSync("arrived").size < 3) await require("node:timers/promises").setTimeout(10);
-        """
-        self.change((meet, ""), self.DOUBLE, self.REMOVE)
-        self.change(self.COUNTED, file="steps/3.js")
-        for process in [self.start(*self.UP) for _ in range(3)]:
-            self.finish(process)
-        self.assertEqual(self.rows("SELECT price FROM item WHERE id = 1"), [(4,)])
-        self.python(*self.UP, DB="alone.db")
-        self.assert_same_as_alone()
+    def test_the_previous_version_starts_during_a_deploy(self):
+        self.write_both("PRAGMA journal_mode = WAL", "CREATE TABLE gate AS SELECT 1 AS is_closed")
+        self.change(self.CHANGE, self.DOUBLE)
+        process = self.start(*self.UP, OPTIONS=json.dumps({"pause_when": "SELECT count(*) FROM gate"}))
+        self.wait_until("SELECT 1 FROM sqlite_master WHERE name = '_dotfill_lease'", process)
+        (self.folder / self.FILE).rename(self.folder / "2.js")
+        self.assertIn("Already up to date", self.finish(self.start(*self.UP, LOG="old"), log="old"))
+        (self.folder / "2.js").rename(self.folder / self.FILE)
+        self.open_gate(process)
+
+    def test_no_warning_names_a_key_that_the_migration_drops(self):
+        self.write_both("CREATE TABLE part (id integer, item integer, foreign key(item) references item(id))")
+        self.change((alter('dropForeign("item")').replace('"item"', '"part"', 1), ""))
+        self.assertNotIn("lost-", self.both(*self.UP))
 
     def test_a_rollback_at_startup_survives_a_write_after_its_first_query(self):
         self.change(self.DOUBLE)

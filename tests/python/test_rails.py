@@ -98,6 +98,12 @@ class Rails(Deploys, Promise, Scene):
         self.assertIn("index_item_on_price", schema)
         self.assertNotIn("dotfill", schema)
 
+    def test_no_warning_names_a_key_that_the_migration_drops(self):
+        self.numbered(2, "create_table(:part) { |t| t.integer :item_id; t.foreign_key :item, column: :item_id }")
+        self.both(*self.UP)
+        self.numbered(3, "remove_foreign_key :part, :item")
+        self.assertNotIn("lost-", self.both(*self.UP))
+
     def test_query_log_tags_keep_a_migration_online(self):
         self.write("config/initializers/tags.rb", TAGS)
         self.change(self.CHANGE)

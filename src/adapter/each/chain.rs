@@ -37,7 +37,7 @@ impl Chain {
     }
 
     /// Whether the database has several open loops, which this command may not have reached yet.
-    pub(super) fn has_several(&self) -> bool {
+    pub fn has_several(&self) -> bool {
         self.loops.len() > 1 || self.first().has_successor
     }
 

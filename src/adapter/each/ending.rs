@@ -12,10 +12,10 @@ use crate::adapter::cause::Remedy;
 use crate::adapter::commit::{self, Committed};
 use crate::adapter::member::Member;
 use crate::adapter::protocol::{Answer, Batch};
-use crate::adapter::session::{Flow, Interruption, Session};
+use crate::adapter::session::{Flow, Interruption, Session, not_begun};
 use crate::db::quote::text;
 use crate::ending::Failure;
-use crate::script::group::{ColumnName, Keys, Risk};
+use crate::script::group::{ColumnName, Keys};
 
 impl Session<'_> {
     /// Has the last batch run in a transaction that stays open for the rest of the migration.
@@ -30,6 +30,12 @@ impl Session<'_> {
         }
         let is_strict =
             *is_followed && !has_successor && !self.locked_loops.contains_key(&stored.migration);
+        let position = self.current()?.position;
+        self.summary.lock(position);
+        self.summary.explain_by_default(
+            position,
+            "it shares its transaction with the last batch of a loop",
+        );
         let mut batch = open.batch(0, Pass::Last, 0, is_strict);
         // These visits may see what a later loop has written.
         batch.before.splice(..0, has_successor.then(|| cursor.miss_pending_sql()));
@@ -40,6 +46,22 @@ impl Session<'_> {
         self.note_ended(open.first(), &report);
         self.current()?.after_loop =
             Some(Remedy::EachLast.because("it changes the database after `each`"));
+        Ok(())
+    }
+
+    /// Ends the open loop, if there is one, in the transaction that will run the held migrations.
+    pub(in crate::adapter) fn end_loop_before_replay(&mut self) -> Flow<()> {
+        let Some(mut open) = self.open.take() else { return Ok(()) };
+        let own = &self.current.as_ref().ok_or_else(not_begun)?.rehearsal.footprint.usage;
+        let first = &mut open.loops[0];
+        first.is_followed = first.is_followed
+            || first.is_at_risk_from(own)
+            || self.held.iter().any(|member| first.is_at_risk_from(member.usage()));
+        let only_loops = |member: &&Member| !member.has_work && open.has_migration(&member.name);
+        self.brief.extend(self.held.iter().filter(only_loops).map(|member| member.name.clone()));
+
+        self.end_loop_locked(open, Answer::Revisit)?;
+        self.current()?.after_loop = None;
         Ok(())
     }
 
@@ -60,8 +82,7 @@ impl Session<'_> {
         let is_needed = members.iter().any(|member| open.is_needed_by(member.usage()));
         let has_work = members.iter().any(|member| member.has_work);
         for one in &mut open.loops {
-            one.is_followed =
-                members.iter().any(|member| member.usage().risk_after(one.usage()) > Risk::Stale);
+            one.is_followed = members.iter().any(|member| one.is_at_risk_from(member.usage()));
         }
         let is_strict = open.has_several() || open.first().is_followed;
         if open.last().has_successor
@@ -88,7 +109,7 @@ impl Session<'_> {
             self.sources.watch(&self.attempts().reader()?);
         }
         if !has_work {
-            return Ok(Committed::Done);
+            return Ok(Committed::Done(None));
         }
         Ok(commit::commit(self.context, &self.held[..size], &mut self.sources, is_followed, None)?)
     }

@@ -33,7 +33,7 @@ mod recovery;
 mod stop;
 pub(super) mod stored;
 mod undo;
-mod visits;
+pub(super) mod visits;
 mod watcher;
 
 use self::recovery::ROWS_PER_MS;
@@ -49,6 +49,8 @@ use crate::script::group::{Code, Obstacle, Tables};
 
 impl Session<'_> {
     pub(super) fn each(&mut self, mut request: Each) -> Flow<Answer> {
+        let name = self.current()?.rehearsal.migration.clone();
+        self.looping.insert(name);
         let joins = self.joins_open_loops(&request)?;
         let Some(earlier) = self.open.take_if(|_| joins) else { return self.begin_alone(&request) };
         // Their migrations are recorded together, and Alembic's query is only right for the first.
@@ -87,7 +89,10 @@ impl Session<'_> {
 
     fn begin_alone(&mut self, request: &Each) -> Flow<Answer> {
         if self.open.is_some() && !self.held.is_empty() {
-            return Err(self.repeat_loop());
+            if !self.may_loop_plainly() || self.context.sql.max_lock.is_some() {
+                return Err(self.repeat_loop());
+            }
+            self.settle_held()?;
         }
         if self.open.is_some() && self.current()?.rehearsal.has_only_read() {
             self.fall_back(None)?;
@@ -110,7 +115,11 @@ impl Session<'_> {
         let locked = self.locked_loops.get(&name).cloned();
         match locked.clone() {
             Some(cause) if stored.prefix.is_none() => return self.loop_plainly(&stored, cause),
-            Some(cause) => log::warn!("{}", self.warning(&name, &cause)),
+            Some(cause) => {
+                log::warn!("{}", self.warning(&name, &cause));
+                let position = self.current()?.position;
+                self.summary.explain(position, &cause.why);
+            }
             None => {}
         }
         // What the code has read so far may be outdated, which the loop then notes as a missed write.
@@ -155,6 +164,19 @@ impl Session<'_> {
             log::warn!("the rest of {}", self.warning(&name, &cause));
         }
         Ok(())
+    }
+
+    /// Whether the current migration has read no rows, and nothing of it is stored or waits, so that a plain loop can take the
+    /// place of `each`.
+    pub(super) fn may_loop_plainly(&self) -> bool {
+        self.current.as_ref().is_some_and(|current| {
+            current.rehearsal.queries.is_none()
+                && self
+                    .stored_loops
+                    .iter()
+                    .all(|begun| begun.migration != current.rehearsal.migration)
+                && !self.held.iter().any(|member| self.is_prefix(member))
+        })
     }
 
     fn has_begun(&self, stored: &Stored) -> bool {
@@ -263,6 +285,8 @@ impl Session<'_> {
         if self.current()?.state == State::Rehearsing {
             return self.direct(Some(cause));
         }
+        let position = self.current()?.position;
+        self.summary.explain(position, &cause.why);
         log::warn!("{} runs its loop without batches, {}", stored.migration, cause.explain(None));
         Ok(Answer::Direct(Fallback::default()))
     }

@@ -52,6 +52,7 @@ impl Session<'_> {
         stored: &Stored,
         earlier: Vec<Loop>,
     ) -> Flow<Chain> {
+        self.summary.unlock();
         let table = Cursor::check_table(&self.attempts().reader()?, &request.table)?;
         let ran = self.in_job(stored, |session, job| -> Flow<_> {
             let own = session.open_loop(job, table, request, stored.clone(), &earlier)?;

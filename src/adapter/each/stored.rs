@@ -243,6 +243,14 @@ pub(crate) fn describe_loop(path: &Path, id: &str) -> Option<String> {
     all.iter().find(|stored| stored.id() == id).map(|stored| stored.describe(path))
 }
 
+/// Whether `id` is that of a loop whose migration the framework has recorded since.
+pub(in crate::adapter) fn is_obsolete_loop(conn: &Connection, id: &str) -> bool {
+    let mut all = Stored::all(conn).into_iter().flatten();
+    all.any(|stored| {
+        stored.id() == id && stored.is_loop() && stored.is_recorded(conn).unwrap_or(false)
+    })
+}
+
 /// The table with the keys of a stop, which may not be stored yet.
 fn table_of_keys(db: &Path, id: &str) -> String {
     let number = |conn: Connection| match ChangeRow::at(&conn, id, 0)? {

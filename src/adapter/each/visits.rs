@@ -13,7 +13,7 @@ use crate::adapter::scratch::Scratch;
 use crate::db::quote::{chain, ident};
 use crate::db::{DbError, Doing};
 use crate::ending::Failure;
-use crate::script::group::{Code, Usage};
+use crate::script::group::{Code, Risk, Usage};
 use crate::text::tokens::Tokens;
 
 /// Refuses a statement of the function, given all that the function has used so far.
@@ -41,6 +41,15 @@ pub(in crate::adapter) struct Loop {
 impl Loop {
     pub fn is_repeatable(&self) -> bool {
         self.cursor.is_repeatable
+    }
+
+    pub fn migration(&self) -> &str {
+        &self.stored.migration
+    }
+
+    /// Whether a `later` step would lose a write that this loop has missed.
+    pub fn is_at_risk_from(&self, later: &Usage) -> bool {
+        later.risk_after(self.usage()) > Risk::Stale
     }
 
     pub fn usage(&self) -> &Usage {

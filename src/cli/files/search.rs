@@ -265,11 +265,15 @@ fn may_be_database(path: &Path) -> bool {
 /// Whether `SQLite` keeps this file beside a database. A database may itself be called `a-journal`.
 fn is_sidecar(path: &Path) -> bool {
     let name = path.as_os_str().as_bytes();
-    let suffixes = [crate::job::journal::NOTE_SUFFIX.as_bytes(), b"-wal", b"-shm", b"-journal"];
-    suffixes.iter().find_map(|suffix| name.strip_suffix(*suffix)).is_some_and(|database| {
-        // The header is read last: closing a `-shm` file releases this process's locks on it.
-        Path::new(OsStr::from_bytes(database)).exists() || path.exists() && !may_be_database(path)
-    })
+    let (note, turn) = (crate::job::journal::NOTE_SUFFIX, crate::adapter::TURN_SUFFIX);
+    let suffixes = [note, turn, "-wal", "-shm", "-journal"];
+    suffixes.iter().find_map(|suffix| name.strip_suffix(suffix.as_bytes())).is_some_and(
+        |database| {
+            // The header is read last: closing a `-shm` file releases this process's locks on it.
+            Path::new(OsStr::from_bytes(database)).exists()
+                || path.exists() && !may_be_database(path)
+        },
+    )
 }
 
 fn is_absent(path: &Path) -> bool {

@@ -12,6 +12,8 @@ const { ignoresResults, mayCatch } = require("./results.cjs");
 const REBUILD = /^INSERT INTO ["`]?_knex_temp_alter/;
 const CHANGES_SCHEMA = /^\s*(create|alter|drop|pragma)/i;
 const VALUES = /\b[xX]'\w*'|(?:'[^']*')+|\b\d+\b|(?<=SAVEPOINT ).*/g;
+/** The methods for which Knex rebuilds a table without one of its keys. */
+const REMOVALS = Object.entries({ foreign_key: /\.dropForeign/, unique_key: /\.dropPrimary/ });
 const SHAPES_MAX = 10_000;
 const REPORT_LENGTH_MAX = 1_000_000;
 /** dotfill's exit codes. */
@@ -99,13 +101,34 @@ class Attempt {
     return this.session.ask(request, members).catch((error) => this.fail(error));
   }
 
-  /** @param {{ online?: boolean, repeatable?: boolean }} config That of the migration. */
+  /**
+   * @param {{ online?: boolean, repeatable?: boolean }} config That of the migration.
+   * @returns {Promise<string[] | undefined>} What its code has offered, if that has run earlier in this command.
+   */
   async start({ online, repeatable }) {
     const { name: migration, position } = this.step;
     const facts = { position, locked: this.transaction.isOpen, recorded_if: this.step.recordedIf };
-    const declared = { offline: online === false, runs_once: repeatable !== true };
+    const declared = { offline: online === false, runs_once: repeatable !== true, autocommits: !this.transaction.exists };
     const begun = await this.ask("begin", { migration, connection: await this.describe(), ...facts, ...declared });
     if (!begun.online) await this.continueDirectly(begun);
+    for (const [kind, method] of REMOVALS) {
+      if (this.isOnline && method.test(String(this.step.code))) await this.ask("remove", { kind });
+    }
+    return begun.statements;
+  }
+
+  /**
+   * Runs the statements that the migration's code has offered, in place of that code.
+   * @param {string[]} statements
+   * @param {boolean} [checksForeignKeys] Whether Knex has checked the keys among them.
+   */
+  async repeat(statements, checksForeignKeys) {
+    Object.assign(this, { ignoresResults: true, mayCatch: false });
+    const run = (/** @type {string} */ sql) => this.run({ sql }, (query) => this.transaction.execute(query));
+    for (const sql of statements) await run(sql);
+    if (checksForeignKeys && (await run("PRAGMA foreign_key_check")).response.length > 0) {
+      throw new Error("FOREIGN KEY constraint failed");
+    }
   }
 
   describe() {

@@ -7,7 +7,7 @@ const { isImmediate } = require("./knex-immediate.cjs");
 const { DotfillError } = require("./program.cjs");
 const { Again, Session } = require("./session.cjs");
 
-/** @typedef {import("./knex-attempt.cjs").Step & { migration: unknown, content: any }} Step */
+/** @typedef {import("./knex-attempt.cjs").Step & { migration: unknown, content: any, checksForeignKeys?: boolean }} Step */
 
 const ROUNDS_MAX = 10;
 const SOURCE_LENGTH_MAX = 10_000;
@@ -54,6 +54,7 @@ class Batch {
   async run(migrations, runPlainly) {
     for (const migration of migrations) this.steps.push(await this.toStep(migration, migrations.length));
     batches.set(this.outer.client.config, this);
+    let hasFailed = false;
     try {
       if (await this.connect()) return await runPlainly(this.migrator, migrations);
       if (!isImmediate(this.outer.connection)) this.outer.client.logger.warn(DEFERRED);
@@ -69,12 +70,13 @@ class Batch {
       if (this.session?.needsAbandon) await this.removeRecords();
       return [this.number, migrations.map((migration) => this.migrator.config.migrationSource.getMigrationName(migration))];
     } catch (error) {
+      hasFailed = true;
       // dotfill needs the write lock to record its stop.
       if (error instanceof DotfillError && error.exitCode === BLOCKED) await this.outer.rollBack().catch(() => {});
       throw error;
     } finally {
       batches.delete(this.outer.client.config);
-      await this.session?.end(this.outer).finally(() => this.outer.resume());
+      await this.session?.end(this.outer, hasFailed).finally(() => this.outer.resume());
     }
   }
 
@@ -120,8 +122,8 @@ class Batch {
   }
 
   /**
-   * Returns where to continue if `error` is due to another process that runs the same migrations, as at the start of a
-   * cluster. Without dotfill, Knex's transaction makes them wait for the first.
+   * Returns where to continue if `error` is due to another process that runs the same migrations and takes no turn, as
+   * Knex without dotfill does. Its transaction would otherwise have made this one wait.
    * @param {unknown} error
    * @param {number} position
    * @param {number} round
@@ -185,15 +187,17 @@ class Batch {
    * @param {Attempt} attempt
    * @param {Step} step
    */
-  async rehearse(knex, attempt, { content }) {
-    await attempt.start(content.config ?? {});
+  async rehearse(knex, attempt, step) {
+    const { content } = step;
+    const statements = await attempt.start(content.config ?? {});
     if (!knex.isTransaction) await attempt.leave("it has turned its transaction off", { remedy: "transaction_control" });
 
     this.attempt = attempt;
     const unguard = guard(knex.client, attempt);
     try {
-      await content[this.way](knex);
+      await (statements ? attempt.repeat(statements, step.checksForeignKeys) : content[this.way](knex));
       await attempt.last;
+      step.checksForeignKeys = attempt.checksForeignKeys;
     } catch (error) {
       const hasEarlierChanges = this.outer.isOpen && attempt.session.keepsLock;
       if (attempt.isOnline && !hasEarlierChanges) await attempt.inTurn(() => attempt.ask("abandon"));

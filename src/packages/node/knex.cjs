@@ -7,13 +7,16 @@ const { createRequire } = require("node:module");
 const { resolve } = require("node:path");
 
 const { Batch } = require("./knex-batch.cjs");
-const { Transaction } = require("./knex-connection.cjs");
+const { Transaction, identifier } = require("./knex-connection.cjs");
 const { each } = require("./knex-each.cjs");
 const { withImmediate } = require("./knex-immediate.cjs");
 const { folders } = require("./knex-source.cjs");
+const { inTurn } = require("./knex-turn.cjs");
 const { Session } = require("./session.cjs");
 
 const MIGRATOR_FILE = /[\\/]lib[\\/]migrations[\\/]migrate[\\/]Migrator\.js$/;
+/** The migrator's methods that apply or undo migrations. */
+const COMMANDS = ["latest", "up", "to", "before", "down", "rollback"];
 
 /** The prototypes that have the hooks. @type {Set<object>} */
 const hooked = new Set();
@@ -116,6 +119,18 @@ function hook(prototype) {
     },
   });
 
+  for (const name of COMMANDS.filter((command) => prototype[command])) {
+    const command = prototype[name];
+    /** @type {(this: any, ...values: any[]) => Promise<unknown>} */
+    prototype[name] = async function (...values) {
+      const run = () => command.apply(this, values);
+      this.config.dotfill ??= values[0]?.migrationSource?.dotfill ?? this.config.migrationSource?.dotfill;
+      const db = !this.knex.isTransaction && (await databaseOf(this));
+      if (!db) return run();
+      return inTurn(this.config.dotfill, db, run, async () => name === "latest" && findIdleResult(this, values[0]));
+    };
+  }
+
   /** @type {(this: any, migrations: unknown[], way: string, trx: any) => Promise<unknown>} */
   prototype._runBatch = async function (migrations, way, trx) {
     this.config.dotfill ??= this.config.migrationSource.dotfill;
@@ -136,6 +151,20 @@ function hook(prototype) {
   };
 }
 
+/**
+ * The result of `latest` if nothing is pending. An instance of the previous version can then start during a deploy.
+ * @param {any} migrator
+ * @param {any} config That of the call.
+ */
+async function findIdleResult(migrator, config) {
+  const { tableName } = { ...migrator.config, ...config };
+  // Listing would create Knex's tables, which the other command may be doing.
+  const history = new Transaction(migrator.knex, tableName).rows(`SELECT 1 FROM ${identifier(tableName)} LIMIT 1`);
+  if ((await history.catch(() => [])).length === 0) return undefined;
+  const [, pending] = await migrator.list(config);
+  return pending.length === 0 ? [await migrator._latestBatchNumber(), []] : undefined;
+}
+
 /** @param {any} migrator */
 function leaveToCaller({ config, knex }) {
   const cause = "because the caller has begun their transaction; call knex.migrate outside of it";
@@ -147,7 +176,7 @@ function leaveToCaller({ config, knex }) {
 /**
  * The path of the database, if the migrator is to run online and another process can open it.
  * @param {any} migrator
- * @param {any} trx
+ * @param {any} [trx]
  * @returns {Promise<string>}
  */
 async function databaseOf({ config, knex }, trx) {
@@ -173,7 +202,7 @@ async function rollBackWithdrawn({ config, knex }, db, trx) {
   try {
     await session.greet({ known_migrations: names });
   } finally {
-    await session.end(transaction).finally(() => trx && transaction.rows("BEGIN"));
+    await session.end(transaction, false).finally(() => trx && transaction.rows("BEGIN"));
   }
 }
 

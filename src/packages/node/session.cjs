@@ -56,17 +56,19 @@ class Session {
     return ready.is_new;
   }
 
-  async close() {
-    this.program.child.stdin.end();
+  /** @param {{ hasFailed: boolean }} [outcome] That of the command, if it is over. dotfill then says how its migrations have run. */
+  async close(outcome) {
+    this.program.child.stdin.end(outcome ? `${JSON.stringify({ request: "finish", has_failed: outcome.hasFailed })}\n` : "");
     await this.program.exitCode;
   }
 
   /**
    * Closes the session, and ends WAL mode if dotfill has begun it. Only the last open connection can do that.
    * @param {import("./knex-connection.cjs").Transaction} transaction
+   * @param {boolean} hasFailed
    */
-  async end(transaction) {
-    await this.close();
+  async end(transaction, hasFailed) {
+    await this.close({ hasFailed });
     if (!existsSync(this.journalNote)) return;
     for (const began = performance.now(); !transaction.isOpen && performance.now() - began < CLOSING_MS; ) {
       const rows = await transaction.rows("PRAGMA main.journal_mode = DELETE").catch(() => undefined);

@@ -171,6 +171,11 @@ pub fn written_row(conn: &Connection, id: &str) -> Result<Option<HistoryRow>, Db
     Ok(read(conn, id)?.and_then(|(row, is_written)| is_written.then_some(row)))
 }
 
+/// The row that the unfinished file `id` is still to write.
+pub fn unwritten_row(conn: &Connection, id: &str) -> Result<Option<HistoryRow>, DbError> {
+    Ok(read(conn, id)?.and_then(|(row, is_written)| (!is_written).then_some(row)))
+}
+
 /// Statements that record the finished file `id` as rolled back, and delete its `row`.
 pub fn sql_to_revert(
     conn: &Connection,

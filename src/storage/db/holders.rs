@@ -38,6 +38,14 @@ pub fn list_callers(db: &Path) -> Vec<u32> {
     list_processes().filter(|pid| is_this_program(*pid)).filter_map(find_caller).collect()
 }
 
+/// Whether process `ancestor` has started this one's caller, and also a process of this program that has `path` open.
+pub fn is_held_for_ancestor(path: &Path, ancestor: u32) -> bool {
+    let caller = find_parent(std::process::id());
+    let is_its_child = |pid: &u32| is_this_program(*pid) && find_parent(*pid) == Some(ancestor);
+    std::iter::successors(caller, |pid| find_parent(*pid)).skip(1).any(|pid| pid == ancestor)
+        && list_processes().filter(is_its_child).any(|pid| is_holder(pid, path))
+}
+
 /// Whether process `pid` has `db` open.
 pub fn is_holder(pid: u32, db: &Path) -> bool {
     let Ok(real) = db.canonicalize() else { return false };

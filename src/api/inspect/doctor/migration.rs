@@ -29,7 +29,7 @@ impl Doctor<'_> {
         let owner = holder.as_ref().and_then(Holder::owner);
         let runner = holder.filter(|holder| !holder.is_free()).map(|holder| at_work(&holder));
         let mut found = self.phase(row, changes)?;
-        if row.phase == Phase::Filling {
+        if matches!(row.phase, Phase::Filling | Phase::Failed) {
             found.next = (self.by_framework)(&row.id).or(found.next);
         }
         let is_over = matches!(row.phase, Phase::Closed | Phase::RolledBack);

@@ -72,10 +72,48 @@ class Again(Exception):
         return self.position
 
 
-class Session:
-    """A running `dotfill adapter`. `release` commits the framework's transaction, if one is open."""
+class Process:
+    """A running `dotfill adapter`, which ends with its `with` block."""
 
-    def __init__(self, process: subprocess.Popen[bytes], hello: Mapping[str, Any], release: Callable[[], None]) -> None:
+    def __init__(self, words: list[str], environment: Mapping[str, str] | None) -> None:
+        self.child = subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment)
+        self.last_answer: dict[str, Any] = {}
+
+    def __enter__(self) -> Process:
+        return self
+
+    def __exit__(self, error_type: object, *_: object) -> None:
+        finish = json.dumps({"request": "finish", "has_failed": error_type is not None})
+        try:
+            self.child.communicate(f"{finish}\n".encode(), timeout=EXIT_SECONDS)
+        except subprocess.TimeoutExpired:
+            # A process that the migration has forked keeps the pipe open.
+            self.child.kill()
+            self.child.wait()
+
+    def exchange(self, request: str, members: Mapping[str, object]) -> dict[str, Any]:
+        assert self.child.stdin and self.child.stdout
+        try:
+            with contextlib.suppress(BrokenPipeError):
+                self.child.stdin.write(json.dumps({"request": request, **members}).encode() + b"\n")
+                self.child.stdin.flush()
+            line = self.child.stdout.readline()
+        except BaseException:
+            # dotfill saves its progress, and the next command continues from there.
+            self.child.send_signal(signal.SIGTERM)
+            raise
+        answer = self.last_answer = json.loads(line or "{}")
+        if answer.get("answer", "failed") != "failed":
+            return self.last_answer
+        code = answer.get("exit_code") or self.child.wait()
+        reason = answer.get("reason") or f"dotfill ended with exit code {code} and no answer; repeat the command"
+        raise ERRORS.get(code, Failed)(reason, Result(id=None, outcome=answer.get("outcome", "failed"), reason=reason))
+
+
+class Session:
+    """The migrations of one command. `release` commits the framework's transaction, if one is open."""
+
+    def __init__(self, process: Process, hello: Mapping[str, Any], release: Callable[[], None]) -> None:
         self.process, self.release = process, release
         #: The position of the first migration that is rehearsed and has not taken effect.
         self.first_held: int | None = None
@@ -112,24 +150,12 @@ class Session:
         return min(one for one in (self.first_held, self.first_replayed, ended) if one is not None)
 
     def _exchange(self, request: str, members: Mapping[str, object]) -> dict[str, Any]:
-        assert self.process.stdin and self.process.stdout
         try:
-            with contextlib.suppress(BrokenPipeError):
-                self.process.stdin.write(json.dumps({"request": request, **members}).encode() + b"\n")
-                self.process.stdin.flush()
-            line = self.process.stdout.readline()
-        except BaseException:
-            # dotfill saves its progress, and the next command continues from there.
-            self.process.send_signal(signal.SIGTERM)
-            raise
-        answer: dict[str, Any] = json.loads(line or "{}")
-        self.first_held, self.keeps_lock = answer.get("first_held", 0), answer.get("keeps_lock", False)
-        self.needs_abandon |= "needs_abandon" in answer
-        if answer.get("answer", "failed") != "failed":
-            return answer
-        code = answer.get("exit_code") or self.process.wait()
-        reason = answer.get("reason") or f"dotfill ended with exit code {code} and no answer; repeat the command"
-        raise ERRORS.get(code, Failed)(reason, Result(id=None, outcome=answer.get("outcome", "failed"), reason=reason))
+            return self.process.exchange(request, members)
+        finally:
+            answer = self.process.last_answer
+            self.first_held, self.keeps_lock = answer.get("first_held", 0), answer.get("keeps_lock", False)
+            self.needs_abandon |= "needs_abandon" in answer
 
     def abandon(self) -> None:
         """Applies the migrations before a failed one, and rolls back unfinished attempts."""
@@ -147,16 +173,10 @@ def session(
     """`driver` returns the framework's connection, or None while that is closed."""
     path, started = path_of(driver()), None
     with command_line("adapter", functions, {**options, "db": path}) as (words, environment):
-        process = subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment)
         try:
-            yield (started := Session(process, hello, release))
+            with Process(words, environment) as process:
+                yield (started := Session(process, hello, release))
         finally:
-            try:
-                process.communicate(timeout=EXIT_SECONDS)
-            except subprocess.TimeoutExpired:
-                # A process that the migration has forked keeps the pipe open.
-                process.kill()
-                process.wait()
             if started and os.path.exists(started.journal_note):
                 restore_journal(driver(), started.journal_note)
 

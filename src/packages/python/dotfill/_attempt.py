@@ -35,6 +35,10 @@ class Attempt:
         self.recorded_if = ""
         #: What an earlier release has applied of this migration.
         self.earlier: dict[str, Any] = {}
+        #: What the code has offered earlier in this command. These statements run in place of that code.
+        self.statements: list[str] | None = None
+        #: Whether the framework would commit each statement by itself.
+        self.autocommits = False
         #: An error that the migration must not catch. Each later statement raises it again.
         self.failure: BaseException | None = None
         self._held: list[tuple[str, Any]] = []
@@ -65,10 +69,11 @@ class Attempt:
         if self.session.keeps_lock:
             self._begin(is_needed=True)
         facts = {"position": self.position, "offline": is_offline, "locked": self.driver.in_transaction}
-        facts["runs_once"] = runs_once
+        facts.update(runs_once=runs_once, autocommits=self.autocommits)
         recorded_if = self.recorded_if or None
         answer = self.ask("begin", migration=self.name, connection=self.describe(), recorded_if=recorded_if, **facts)
         self.is_online, self.earlier = answer["online"], answer["earlier"] or {}
+        self.statements = answer.get("statements")
         if not self.is_online:
             self.continue_directly(answer)
             return
@@ -157,6 +162,13 @@ class Attempt:
                 self._holds_committed |= not facts["in_transaction"]
             instead = answer.get("sql", NOTHING)
         return instead
+
+    def note_removal(self, kind: str, table: str, names: Sequence[str]) -> None:
+        """Says that the next rebuild of `table` leaves out an index, or the key over some columns, on purpose."""
+        if self.is_online:
+            has_placeholder = self._has_placeholder
+            self.ask("remove", kind=kind, table=table, names=names)
+            self._begin_placeholder(has_placeholder)
 
     def watch(self, sql: str) -> None:
         """Precedes a statement that runs directly."""

@@ -38,6 +38,8 @@ class Direct:
         self.may_begin_early = False
         #: Whether that transaction is open although the migration has not written yet.
         self.has_begun_early = False
+        #: Whether the framework had a transaction open before the migration.
+        self.has_outer_transaction = False
         self._shapes: set[str] = set()
         self._limit: Mapping[str, Any] | None = None
         self._began = 0.0
@@ -70,6 +72,8 @@ class Direct:
 
     def replay(self, statements: Sequence[str]) -> None:
         """Runs the statements of earlier migrations. They do not count as a write of this one."""
+        # The last batch of a loop may have begun the transaction.
+        self.has_begun_early |= self.may_begin_early and not self.has_outer_transaction
         try:
             for sql in statements:
                 query(self.connection, sql)

@@ -1,4 +1,4 @@
-"""Runs Alembic's revisions online: call `dotfill.alembic.install()` in `env.py`. See `dotfill guide tools`.
+"""Runs Alembic's revisions online: call `dotfill.alembic.install()` in or before `env.py`. See `dotfill guide tools`.
 
 Each statement of a revision is offered to dotfill, which runs all of them together with the change of
 `alembic_version`. Meanwhile the driver's transaction is closed. It is opened again, in the caller's own way, before
@@ -12,6 +12,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import itertools
+import sqlite3
 import sys
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -22,7 +23,8 @@ from typing import Any
 
 from alembic import context as environment
 from alembic import op, util
-from sqlalchemy import event, exc, text
+from alembic.runtime.migration import MigrationContext
+from sqlalchemy import ForeignKeyConstraint, PrimaryKeyConstraint, UniqueConstraint, event, exc, text
 from sqlalchemy.engine import Engine
 from sqlalchemy.sql.expression import Grouping
 
@@ -33,6 +35,7 @@ from ._commands import Option
 from ._direct import IMPLICIT_BEGIN
 from ._each import Loop, describe_value
 from ._results import Refused
+from ._turn import turn
 
 __all__ = ["each", "install"]
 
@@ -40,22 +43,38 @@ WRITERS = ("sqlalchemy.engine.base.execute", "sqlalchemy.engine.base.exec_driver
 CONTROL = "transaction_control"
 USES_DRIVER = r"\.(connection|raw_connection)\b"
 EACH_EXAMPLE = "dotfill.alembic.each(sa.select(table), function)"
+KEYS = (((UniqueConstraint, PrimaryKeyConstraint), "unique_key"), ((ForeignKeyConstraint,), "foreign_key"))
 
 current_attempt: ContextVar[Attempt | None] = ContextVar("current_attempt", default=None)
 
 
 def install(**options: Option) -> None:
-    """Makes `context.run_migrations()` run online. `options` are flags of `dotfill run`, such as `max_lock="1s"`."""
-    current: Any = getattr(environment, "_proxy", None)
-    if current is None:
-        raise RuntimeError("call dotfill.alembic.install() in env.py, while Alembic runs it")
+    """Makes `context.run_migrations()` run online. `options` are flags of `dotfill run`, such as `max_lock="1s"`.
 
-    def run_migrations(**arguments: Any) -> None:
-        context = current.get_context()
-        hide_our_tables(context.opts)
-        run_online(context, options, functools.partial(type(current).run_migrations, current, **arguments))
+    A call in `env.py` concerns the running command. A call before it concerns all later commands of this process, and
+    its options take precedence.
+    """
+    hook_alembic()
+    owner: Any = getattr(environment, "_proxy", None) or MigrationContext
+    owner.dotfill_options = options
 
-    current.run_migrations = run_migrations
+
+@functools.lru_cache(maxsize=None)
+def hook_alembic() -> None:
+    hooked: Any = MigrationContext
+    original = hooked.run_migrations
+
+    @functools.wraps(original)
+    def run_migrations(context: Any, **arguments: Any) -> None:
+        run = functools.partial(original, context, **arguments)
+        own, general = (getattr(owner, "dotfill_options", None) for owner in (context.environment_context, context))
+        if own is None and general is None:
+            run()
+        else:
+            hide_our_tables(context.opts)
+            run_online(context, {**(own or {}), **(general or {})}, run)
+
+    hooked.run_migrations = run_migrations
 
 
 def each(query: Any, function: Callable[[Any], object], *, repeatable: bool = False) -> None:
@@ -147,7 +166,15 @@ def run_online(context: Any, options: Mapping[str, Option], run: Callable[[], No
                 "connect with `engine.connect()`, and let `context.begin_transaction()` begin it"
             )
         return run()
-    return Revisions(context, transaction, options).run_all(run)
+
+    revisions = Revisions(context, transaction, options)
+    with contextlib.ExitStack() as stack:
+        with transaction.suspended():
+            stack.enter_context(turn(path, options))
+        revisions.run_all(run)
+        if revisions.steps and driver.in_transaction and context.connection.in_transaction():
+            transaction.call_at_end(stack.pop_all().close)
+    return None
 
 
 class Transaction:
@@ -181,6 +208,24 @@ class Transaction:
             yield
         finally:
             self.resume("BEGIN")
+
+    def call_at_end(self, callback: Callable[[], None]) -> None:
+        """Calls `callback` once the caller of Alembic has committed, or is about to roll back."""
+        has_ended = False
+
+        def end(commits: bool, _: object) -> None:
+            nonlocal has_ended
+            if has_ended:
+                return
+            has_ended = True
+            # The event precedes SQLAlchemy's own commit, which raises an error again.
+            with contextlib.suppress(sqlite3.Error):
+                if commits:
+                    self.dbapi.commit()
+            callback()
+
+        for name in ("commit", "rollback"):
+            event.listen(self.connection, name, functools.partial(end, name == "commit"))
 
     def begins_before(self, sql: str) -> bool:
         """Whether the driver would begin a transaction for this statement."""
@@ -275,6 +320,8 @@ class Revisions:
         context._migrations_fn = wrapped_steps
         context.on_version_apply_callbacks = (self.end,)
         context.impl._exec = functools.partial(self.operate, context.impl._exec)
+        stack.callback(delattr, context.impl, "prep_table_for_batch")
+        context.impl.prep_table_for_batch = functools.partial(self.before_rebuild, context.impl.prep_table_for_batch)
 
         # An event of the caller that sends BEGIN would fail inside a transaction.
         if self.transaction.begins_before("UPDATE") and not context.connection.dispatch.begin:
@@ -282,6 +329,20 @@ class Revisions:
             for name, verb in (("do_commit", "COMMIT"), ("do_rollback", "ROLLBACK")):
                 setattr(dialect, name, functools.partial(self.end_transaction, verb, getattr(dialect, name)))
                 stack.callback(delattr, dialect, name)
+
+    def before_rebuild(self, prepare: Callable[[Any, Any], None], batch: Any, table: Any) -> None:
+        """Reports what `batch_alter_table` drops by name. Alembic only leaves that out of the new table."""
+        prepare(batch, table)
+        if not self.attempt:
+            return
+        for index in table.indexes:
+            if index.name not in batch.indexes:
+                self.attempt.note_removal("index", table.name, [index.name])
+        kept = [*batch.named_constraints.values(), *batch.unnamed_constraints]
+        for key in table.constraints:
+            kind = next((kind for types, kind in KEYS if isinstance(key, types)), None)
+            if kind and len(key.columns) > 0 and not any(key is other for other in kept):
+                self.attempt.note_removal(kind, table.name, [column.name for column in key.columns])
 
     def end_transaction(self, verb: str, original: Callable[[Any], None], pooled: Any) -> None:
         is_ours = getattr(pooled, "dbapi_connection", None) is self.transaction.dbapi
@@ -300,8 +361,10 @@ class Revisions:
 
         @functools.wraps(function)
         def run(**arguments: Any) -> None:
-            current = load_again(function) if next(calls) else function
-            self.run(name, functools.partial(current, **arguments), is_offline, names.get("repeatable") is not True)
+            def call() -> None:
+                (load_again(function) if next(calls) else function)(**arguments)
+
+            self.run(name, call, is_offline, names.get("repeatable") is not True)
 
         step.migration_fn = run
         return step
@@ -318,12 +381,17 @@ class Revisions:
         self.attempt = attempt = Attempt(self.session, name, self.position, connections, self.resume)
         attempt.recorded_if, attempt.direct.may_begin_early = self.recorded_if(), transaction.begins_before("UPDATE")
         self.ending, attempt.direct.has_begun_early = attempt, is_early
+        attempt.direct.has_outer_transaction = self.in_transaction
+        attempt.autocommits = not (self.in_transaction or attempt.direct.may_begin_early)
         token = current_attempt.set(attempt)
         try:
             attempt.start(is_offline, runs_once, USES_DRIVER)
             if not attempt.earlier.get("is_recorded"):
                 with attempt.guarding(self.in_transaction):
-                    call()
+                    if attempt.statements is None:
+                        call()
+                    else:
+                        self.repeat(attempt.statements)
         except BaseException:
             self.attempt = None
             attempt.stop()
@@ -334,6 +402,15 @@ class Revisions:
         finally:
             current_attempt.reset(token)
         self.history = []
+
+    def repeat(self, statements: list[str]) -> None:
+        """Runs the statements that a revision's function has offered, in place of that function."""
+        self.is_operation = True
+        try:
+            for sql in statements:
+                self.context.connection.exec_driver_sql(sql)
+        finally:
+            self.is_operation = False
 
     def recorded_if(self) -> str:
         table = self.context.impl.dialect.identifier_preparer.format_table(self.context._version)

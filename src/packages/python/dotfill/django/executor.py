@@ -6,15 +6,18 @@ from __future__ import annotations
 
 import contextlib
 import functools
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from django.conf import settings
 from django.core.management import CommandError
+from django.core.management.commands.migrate import Command as MigrateCommand
+from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.migrations.executor import MigrationExecutor
 
 from .._adapter import Again, Session, path_of, session
 from .._results import Error
+from .._turn import turn
 from .migration import OnlineMigration
 from .plan import code_of, custom_tables, functions_of
 
@@ -27,6 +30,33 @@ def install() -> None:
     MigrationExecutor.dotfill_command = None
     for name, wrapper in (("migrate", migrate), ("apply_migration", apply), ("unapply_migration", unapply)):
         setattr(MigrationExecutor, name, functools.partialmethod(wrapper, getattr(MigrationExecutor, name)))
+    MigrateCommand.execute = functools.partialmethod(execute, MigrateCommand.execute)
+
+
+def execute(command: Any, original: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
+    """The command makes its plan, and handlers of `post_migrate` add their rows, within its turn."""
+    alias = options.get("database", DEFAULT_DB_ALIAS)
+    only_reads = options.get("plan") or options.get("check_unapplied")
+    path = "" if only_reads or alias not in connections else find_database(connections[alias])
+    with taking_turn(path) if path else contextlib.nullcontext():
+        return original(command, *arguments, **options)
+
+
+def find_database(connection: Any) -> str:
+    """The path of the database, if another process can write it."""
+    is_free = connection.vendor == "sqlite" and not connection.in_atomic_block and connection.get_autocommit()
+    return path_of(connection.connection) if is_free else ""
+
+
+@contextlib.contextmanager
+def taking_turn(path: str) -> Iterator[None]:
+    options = getattr(settings, "DOTFILL", {})
+    try:
+        # A system check reports a setting that is no dictionary.
+        with turn(path, options if isinstance(options, dict) else {}):
+            yield
+    except Error as error:
+        raise CommandError(f"dotfill: {error}", returncode=error.exit_code) from None
 
 
 def migrate(
@@ -40,13 +70,12 @@ def migrate(
 ) -> Any:
     run = functools.partial(original, executor, targets, plan, state, fake, fake_initial)
     connection = executor.connection
-    is_free = connection.vendor == "sqlite" and not connection.in_atomic_block and connection.get_autocommit()
-    if not is_free or not path_of(connection.connection):
+    if not (path := find_database(connection)):
         return run()
 
     steps = [] if fake else in_order(executor, executor.migration_plan(targets) if plan is None else plan)
     try:
-        with functions_of([migration for migration, _ in steps]) as functions:
+        with taking_turn(path), functions_of([migration for migration, _ in steps]) as functions:
             with start(executor, steps, functions) as started:
                 if started.is_new:
                     return run()
@@ -55,8 +84,6 @@ def migrate(
                 # What is still unfinished belongs to a migration that has been withdrawn.
                 started.abandon()
                 return state
-    except Error as error:
-        raise CommandError(f"dotfill: {error}", returncode=error.exit_code) from None
     finally:
         executor.dotfill_command = None
         # The lock may have been passed on to a migration that has not run.

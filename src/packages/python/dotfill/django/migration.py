@@ -24,13 +24,13 @@ from .._attempt import Attempt
 from .._caller import ignores_result, may_catch_error
 from .._results import Blocked
 from .plan import code_of, custom_tables, runs_once
+from .removals import report_removals
 
 UPDATE = ["django.db.models.query.update"]
 USES_DRIVER = r"\bconn\w*\.connection\b|\.executescript\b"
 
 
 @functools.lru_cache(maxsize=64)
-@functools.lru_cache(maxsize=32)
 def with_question_marks(sql: str) -> str:
     return re.sub(r"%%|%(\(\w+\))?s", lambda found: "%" if found[0] == "%%" else "?", sql)
 
@@ -100,6 +100,7 @@ class OnlineMigration:
         if options["fake"] or options.get("fake_initial") or not self.migration.atomic:
             driver.commit()
         self.attempt = Attempt(session, self.name, position, (driver, driver), self.begin)
+        self.attempt.autocommits = not self.migration.atomic
         self.begin_sql, self.is_rehearsing, self.is_recorded, self.checks_keys = None, False, False, True
         self.remaining = list(self.migration.operations)[:: 1 if self.action == "apply" else -1]
         self.runner = copy.copy(self.executor)
@@ -166,7 +167,10 @@ class OnlineMigration:
         self.is_recorded = bool(query(self.connection.connection, self.attempt.recorded_if))
 
         editor.execute = functools.partial(self.execute_in_editor, editor.execute)
+        report_removals(editor, self.attempt)
         with self.attempt.guarding(in_transaction=self.begin_sql is not None):
+            for sql in self.attempt.statements or []:
+                editor.execute(sql, None)
             state = act(state, editor)
             self.refuse_if_changed()
             while editor.deferred_sql:
@@ -208,7 +212,7 @@ class OnlineMigration:
         del self.remaining[:1]
         if self.finished[:1] == [self.operation]:
             self.finished.pop(0)
-        elif not self.is_recorded:
+        elif not self.is_recorded and self.attempt.statements is None:
             self.refuse_if_changed()
             if isinstance(operation, migrations.RunPython):
                 self.operation = f"RunPython({getattr(operation.code, '__name__', '..')})"

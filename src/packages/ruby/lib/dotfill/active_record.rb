@@ -15,20 +15,57 @@ module Dotfill
 
   def self.ours?(name) = name.start_with?("_dotfill", "__dotfill")
 
+  # The database that a migrator or its context works on.
+  module Database
+    private
+
+    def dotfill_connection
+      respond_to?(:connection, true) ? connection : ActiveRecord::Base.connection
+    end
+
+    # The database, if another process can write it.
+    def dotfill_path
+      return unless dotfill_connection.adapter_name == "SQLite" && !dotfill_connection.transaction_open?
+      return if dotfill_connection.select_value("PRAGMA main.locking_mode") == "exclusive"
+
+      dotfill_connection.select_rows("PRAGMA database_list").first[2].presence
+    end
+  end
+
+  # A migrator creates Active Record's own tables, so the turn begins before it exists.
+  module Turns
+    include Database
+
+    %i[up down run].each do |name|
+      define_method(name) { |*arguments, &filter| Session.in_turn(dotfill_path) { super(*arguments, &filter) } }
+    end
+  end
+
   # Hands each migration of ActiveRecord::Migrator to an Attempt, where that is possible and useful.
   module Migrator
-    def migrate = with_dotfill(runnable) { super }
+    include Database
 
-    def run = with_dotfill([target].compact) { super }
+    def migrate = with_dotfill(-> { runnable }) { super }
 
-    def dotfill_abandon = with_dotfill([]) { nil }
+    def run = with_dotfill(-> { [target].compact.select { |migration| ran?(migration) == down? } }) { super }
+
+    def dotfill_abandon = with_dotfill(-> { [] }) { nil }
 
     private
 
-    def with_dotfill(planned)
+    # `plan` returns the pending migrations, which are only known in this command's turn.
+    def with_dotfill(plan, &block)
       path = dotfill_path
       return yield unless path
 
+      Session.in_turn(path) do
+        dotfill_connection.schema_cache.clear!
+        load_migrated
+        in_dotfill_session(path, plan.call, &block)
+      end
+    end
+
+    def in_dotfill_session(path, planned)
       unless planned.empty? || Dotfill.supported?
         warn "dotfill supports Active Record #{ACTIVE_RECORD_VERSIONS}; try #{ActiveRecord.version} on a copy first"
       end
@@ -41,7 +78,6 @@ module Dotfill
         next yield if session.new_database?
 
         @dotfill_session = session
-        load_migrated
         # What is still unfinished afterwards belongs to a migration that has been withdrawn.
         yield.tap { session.ask(:abandon) { dotfill_release } }
       ensure
@@ -90,18 +126,6 @@ module Dotfill
       again.position
     end
 
-    def dotfill_connection
-      respond_to?(:connection, true) ? connection : ActiveRecord::Base.connection
-    end
-
-    # The database, if another process can write it.
-    def dotfill_path
-      return unless dotfill_connection.adapter_name == "SQLite" && !dotfill_connection.transaction_open?
-      return if dotfill_connection.select_value("PRAGMA main.locking_mode") == "exclusive"
-
-      dotfill_connection.select_rows("PRAGMA database_list").first[2].presence
-    end
-
     def dotfill_history_tables
       [@schema_migration.table_name, (@internal_metadata || ActiveRecord::InternalMetadata).table_name]
     end
@@ -113,12 +137,22 @@ module Dotfill
       dotfill_attempt_at(step) do |attempt|
         super(migration) do
           dotfill_connection.materialize_transactions
-          attempt.rehearse(offline: step.offline?) do
+          attempt.rehearse(offline: step.offline?, autocommits: !use_transaction?(migration)) do |statements|
             attempt.leave("it calls disable_ddl_transaction!", :transaction_control) unless use_transaction?(migration)
-            yield
+            statements ? dotfill_repeat(migration, statements) : yield
           end
         end
       end
+    end
+
+    # Runs the statements that a migration's code has offered, in place of that code.
+    def dotfill_repeat(migration, statements)
+      Dotfill.attempt.needs_results = false
+      statements.each { |sql| dotfill_connection.execute(sql) }
+      # Migration#announce adds the time once the migration has taken effect.
+      migration.announce(down? ? "reverted (" : "migrated (")
+      migration.write
+      record_version_state_after_migrating(migration.version)
     end
 
     # Dotfill.each makes its own transactions, so disable_ddl_transaction! has no purpose beside it.
@@ -225,6 +259,12 @@ module Dotfill
       found.is_a?(Hash) ? found.transform_values(&hide) : hide.call(found)
     end
 
+    # The rebuild only leaves the key out, and keeps all others.
+    def remove_foreign_key(table, *arguments, **options)
+      Dotfill.attempt.ask(:remove, kind: :foreign_key, table: table) if Dotfill.attempt&.online?
+      super
+    end
+
     %i[update delete exec_update exec_delete].each do |name|
       define_method(name) do |*arguments, **options|
         attempt = Dotfill.attempt
@@ -243,6 +283,7 @@ end
 
 ActiveRecord::Migration.prepend(Dotfill::Migration)
 ActiveRecord::Migrator.prepend(Dotfill::Migrator)
+ActiveRecord::MigrationContext.prepend(Dotfill::Turns)
 if ActiveRecord::VERSION::MAJOR >= 7
   ActiveRecord::MigrationContext.prepend(Dotfill::MigrationContext)
   ActiveRecord::Tasks::DatabaseTasks.singleton_class.prepend(Dotfill::DatabaseTasks)

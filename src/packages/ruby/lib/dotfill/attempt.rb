@@ -47,16 +47,17 @@ module Dotfill
       @driver.dotfill_attempt = @state = nil
     end
 
-    # Runs the migration's code, with the connection's statements going to dotfill.
-    def rehearse(offline:)
+    # Runs the migration's code, with the connection's statements going to dotfill. If that code has run earlier in
+    # this command, the block gets its statements, and runs them instead.
+    def rehearse(offline:, autocommits:)
       run("COMMIT") if @driver.transaction_active? && !@is_put_off
       begin_transaction if @session.keeps_lock
       facts = { position: step.position, offline: offline, locked: @driver.transaction_active? }
-      facts[:runs_once] = step.runs_once?
+      facts.update(runs_once: step.runs_once?, autocommits: autocommits)
       answer = ask(:begin, migration: step.name, connection: description, recorded_if: step.recorded_if, **facts)
       @state = :online
       continue_directly(answer) unless answer["online"]
-      yield
+      yield answer["statements"]
     rescue StandardError
       raise @failure if @failure
 

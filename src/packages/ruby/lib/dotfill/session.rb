@@ -30,17 +30,55 @@ module Dotfill
     attr_reader :loops
 
     def self.open(path, hello, connection)
-      words = [Dotfill.binary, "adapter", "--json", "--db=#{path}", *Dotfill.flags]
-      session = nil
-      IO.popen(words, "r+", external_encoding: "UTF-8") { |pipe| yield session = new(pipe, hello) }
+      greeted = nil
+      start(path, Dotfill.flags) { |session| yield greeted = session.greet(hello) }
     ensure
-      session&.restore_journal(connection)
+      greeted&.restore_journal(connection)
     end
 
-    def initialize(pipe, hello)
+    # No other command migrates the database during the block. The same thread may enter it again.
+    def self.in_turn(path)
+      taken = Thread.current.thread_variable_get(:dotfill_turns) || []
+      return yield if !path || taken.include?([Process.pid, path])
+
+      # This process runs no migration, so it needs no workers.
+      start(path, Dotfill.flags.grep_v(/\A--functions=/)) do |session|
+        session.ask(:turn, waits: true)
+        Thread.current.thread_variable_set(:dotfill_turns, [*taken, [Process.pid, path]])
+        yield
+      ensure
+        Thread.current.thread_variable_set(:dotfill_turns, taken)
+      end
+    end
+
+    def self.start(path, flags)
+      words = [Dotfill.binary, "adapter", "--json", "--db=#{path}", *flags]
+      IO.popen(words, "r+", external_encoding: "UTF-8") do |pipe|
+        session = new(pipe)
+        has_failed = true
+        yield(session).tap { has_failed = false }
+      ensure
+        session&.finish(has_failed)
+      end
+    end
+    private_class_method :start
+
+    def initialize(pipe)
       @pipe = pipe
       @loops = []
+    end
+
+    def greet(hello)
       @ready = ask(:hello, protocol: PROTOCOL, **hello)
+      self
+    end
+
+    # Ends the program, which then says how the migrations have run.
+    def finish(has_failed)
+      $stdout.flush
+      @pipe.puts(JSON.generate({ request: :finish, has_failed: has_failed }))
+    rescue IOError, Errno::EPIPE
+      # The program has ended already.
     end
 
     # The query by which a connection describes itself.
