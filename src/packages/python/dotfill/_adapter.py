@@ -102,9 +102,10 @@ class Process:
             # dotfill saves its progress, and the next command continues from there.
             self.child.send_signal(signal.SIGTERM)
             raise
-        answer = self.last_answer = json.loads(line or "{}")
+        answer: dict[str, Any] = json.loads(line or "{}")
+        self.last_answer = answer
         if answer.get("answer", "failed") != "failed":
-            return self.last_answer
+            return answer
         code = answer.get("exit_code") or self.child.wait()
         reason = answer.get("reason") or f"dotfill ended with exit code {code} and no answer; repeat the command"
         raise ERRORS.get(code, Failed)(reason, Result(id=None, outcome=answer.get("outcome", "failed"), reason=reason))
