@@ -25,6 +25,7 @@ use crate::job::error::Result;
 use crate::job::state::Phase;
 use crate::job::state::proof::Proof;
 use crate::runner::Runner;
+use crate::statement::ledger::way::Cause;
 use crate::statement::ledger::{Ledger, Stage};
 
 const WHAT: &str = "read the former rows of a cut-over";
@@ -36,8 +37,12 @@ fn passes_of(ledger: &Ledger) -> &[Pass] {
 /// Makes a cut-over reversible if an earlier release has begun it for a file that stays open, and so has promised a
 /// rollback after the switch. Returns whether it has.
 pub(crate) fn keep_way_back(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<bool> {
-    let ledger = &runner.ledger;
+    let (ledger, sql) = (&runner.ledger, &runner.job.options.sql);
+    // Batches take over from the copy of a purge. They spare the rows that it has promised to spare, and have an undo log.
+    let continues_in_place =
+        ledger.cause() == Some(Cause::Writes) && !sql.is_atomic() && !sql.prepare;
     let is_promised = matches!(ledger.stage(), Stage::CuttingOver(state) if state.has_fingerprints)
+        && !continues_in_place
         && ledger.can_roll_back()
         && !ledger.will_close(runner.job.options)
         && !ledger.settings.is_reversible;
@@ -48,7 +53,7 @@ pub(crate) fn keep_way_back(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Resu
     reversible.settings.is_reversible = true;
     let (conn, migration) = (runner.job.conn(), runner.job.migration);
     match crate::reversible::check_reversible(conn, migration, &reversible, steps) {
-        Err(error) if error.class() == Some(Class::Refused) => return Ok(false),
+        Err(error) if error.class() == Some(Class::Migration) => return Ok(false),
         checked => checked?,
     }
     runner.transact(|_, ledger| {
