@@ -28,7 +28,7 @@ pub fn run(args: &control::Status, context: &Context) -> Result<Outcome, Failure
     let reader = StatusReader::open(&context.db)?;
     loop {
         let mut all = reader.read(id.as_deref())?;
-        let not_started = select(&mut all, &reader, context)?;
+        let (not_started, history_problem) = select(&mut all, &reader, context)?;
         let muted = Muted::list(reader.conn(), id.as_deref())?;
         if let (Some(id), true) = (&id, all.is_empty()) {
             for one in &muted {
@@ -36,7 +36,7 @@ pub fn run(args: &control::Status, context: &Context) -> Result<Outcome, Failure
             }
             return Err(context.unknown(id));
         }
-        let (outcome, reason) = summary(&all, &not_started);
+        let (outcome, reason) = summary(&all, &not_started, history_problem.as_deref());
         let ending = Ending { id: id.as_deref(), outcome, reason: reason.as_deref() };
         if watch && !context.args.output.json {
             output::redraw()?;
@@ -68,7 +68,8 @@ pub fn run(args: &control::Status, context: &Context) -> Result<Outcome, Failure
         let ended = context.tell(&ending, &about, || {
             let text = render(&all, context)
                 + &about.muted.iter().map(Muted::line).collect::<String>()
-                + &about.shrink.as_ref().map_or_default(Standing::line);
+                + &about.shrink.as_ref().map_or_default(Standing::line)
+                + &history_problem.as_ref().map_or_default(|problem| format!("{problem}\n"));
             match not_started[..] {
                 [] => text,
                 _ => format!("{text}not started: {}\n", not_started.join(", ")),
@@ -124,22 +125,26 @@ struct Statuses<'s> {
 }
 
 /// For a folder or several files, keeps only their migrations, in their order. Returns the ids that
-/// the database does not know.
+/// the database does not know, and what is wrong with their tool's history.
 fn select<'c>(
     all: &mut Vec<MigrationStatus>,
     reader: &StatusReader,
     context: &'c Context,
-) -> Result<Vec<&'c str>, Failure> {
-    let Some(sequence) = &context.part.sequence else { return Ok(Vec::new()) };
-    let applied = super::survey::foreign_ids(sequence, reader.conn())?;
+) -> Result<(Vec<&'c str>, Option<String>), Failure> {
+    let Some(sequence) = &context.part.sequence else { return Ok((Vec::new(), None)) };
+    let (applied, history_problem) = super::survey::read_tool_history(sequence, reader.conn())?;
     all.retain(|one| sequence.ids.contains(&one.id));
     all.sort_by_key(|one| sequence.ids.iter().position(|id| *id == one.id));
     let is_new = |id: &&str| all.iter().all(|one| one.id != *id) && !applied.contains(id);
-    Ok(sequence.ids.iter().map(String::as_str).filter(is_new).collect())
+    Ok((sequence.ids.iter().map(String::as_str).filter(is_new).collect(), history_problem))
 }
 
 /// The outcome for all migrations together: running comes first, then failed, then unfinished.
-fn summary(all: &[MigrationStatus], not_started: &[&str]) -> (Outcome, Option<String>) {
+fn summary(
+    all: &[MigrationStatus],
+    not_started: &[&str],
+    history_problem: Option<&str>,
+) -> (Outcome, Option<String>) {
     if let Some(one) = all.iter().find(|one| one.running) {
         let owner = one.owner.as_deref().unwrap_or("another process");
         return (Outcome::InProgress, Some(format!("{owner} runs {}", one.id)));
@@ -147,6 +152,9 @@ fn summary(all: &[MigrationStatus], not_started: &[&str]) -> (Outcome, Option<St
     if let Some(one) = all.iter().find(|one| one.phase == Phase::Failed) {
         let why = one.failure.as_deref().map_or_default(|why| format!(": {why}"));
         return (Outcome::Failed, Some(format!("migration {} has failed{why}", one.id)));
+    }
+    if let Some(problem) = history_problem {
+        return (Outcome::Failed, Some(problem.to_owned()));
     }
     let reason = match (all.iter().find(|one| one.is_resumable()), not_started.first()) {
         (Some(one), _) => format!("{} is unfinished and not running", one.id),

@@ -330,15 +330,17 @@ pub(super) fn awaits_history_table(
     Ok(names_table && !context.read(|conn| tool.has_table(conn))?)
 }
 
-/// The ids of the migrations that the application's own tool has dealt with without dotfill.
-pub(super) fn foreign_ids<'s>(
+/// The ids of the migrations that the application's own tool has dealt with without dotfill, and why that tool's history
+/// allows no run, if it is dirty or unreadable.
+pub(super) fn read_tool_history<'s>(
     sequence: &'s Sequence,
     conn: &Connection,
-) -> Result<Vec<&'s str>, Failure> {
+) -> Result<(Vec<&'s str>, Option<String>), Failure> {
     if sequence.tool.is_none() {
-        return Ok(Vec::new());
+        return Ok((Vec::new(), None));
     }
     let survey = Survey::read_on(conn, sequence)?;
     let foreign = (0..sequence.ids.len()).filter(|at| survey.is_foreign(*at));
-    Ok(foreign.map(|at| sequence.ids[at].as_str()).collect())
+    let ids = foreign.map(|at| sequence.ids[at].as_str()).collect();
+    Ok((ids, survey.history_problem))
 }
