@@ -231,6 +231,11 @@ impl Pending<'_> {
         if let Some(step) = steps.iter().find(|step| step.attaches()) {
             return lock(step, "it attaches another database file");
         }
+        // The plan has one schema for both kinds of objects, so it could not create the temporary one.
+        let hiding = |step| Some((step, crate::cutover::describe_hidden_name(step)?));
+        if let Some((step, why)) = steps.iter().find_map(hiding) {
+            return lock(step, &why);
+        }
 
         let shortcuts = if crate::reversible::is_way_back(&self.migration.text) {
             Shortcuts::Forbidden

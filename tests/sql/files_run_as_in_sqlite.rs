@@ -23,10 +23,6 @@ fn the_result_is_sqlites_and_can_be_rolled_back() {
         "CREATE TABLE temp.x (a); CREATE TEMP VIEW v AS SELECT a + 1 AS b FROM x; INSERT INTO x VALUES (1), (5);
          ALTER TABLE x ADD z; DELETE FROM t WHERE n IN (SELECT b FROM v); DROP VIEW v; DROP TABLE x",
         "CREATE TEMP TRIGGER g BEFORE DELETE ON t WHEN old.n % 2 BEGIN SELECT RAISE(IGNORE); END; DELETE FROM t",
-        "CREATE TEMP TABLE p (a); INSERT INTO p VALUES (7); INSERT INTO main.t (n) SELECT a FROM p; DROP TABLE p;
-         UPDATE p SET more = 1",
-        "INSERT INTO p (name) VALUES ('a'); UPDATE t SET n = 0 WHERE n < 9; CREATE TABLE k (a);
-         INSERT INTO c VALUES (last_insert_rowid(), changes()); INSERT INTO k VALUES (last_insert_rowid())",
         "UPDATE t SET n = (SELECT sum(n) FROM t AS o WHERE o.id <= t.id) WHERE n < 20",
         "BEGIN; UPDATE c SET p = p + 10; UPDATE p SET id = id + 10; COMMIT",
         "PRAGMA case_sensitive_like = ON; UPDATE p SET more = name LIKE 'b%'",
@@ -45,14 +41,35 @@ fn the_result_is_sqlites_and_can_be_rolled_back() {
 
         let mut open = scene(sql);
         open.options.sql.reversible = true;
-        match open.try_run() {
-            Ok(_) => {
-                assert_eq!(contents_without_way_back(&open.db), expected, "{sql}");
-                open.rollback();
-            }
-            Err(error) => assert!(error.to_string().contains("cannot be reversible"), "{error}: {sql}"),
-        }
+        open.run();
+        assert_eq!(contents_without_way_back(&open.db), expected, "{sql}");
+        open.rollback();
         assert_eq!(contents(&open.db), before, "{sql}");
+    }
+}
+
+#[test]
+fn a_file_without_an_online_way_has_sqlites_result_and_cannot_be_reversible() {
+    for (sql, reason) in [
+        (
+            "CREATE TEMP TABLE p (a); INSERT INTO p VALUES (7); INSERT INTO main.t (n) SELECT a FROM p; DROP TABLE p;
+             UPDATE p SET more = 1",
+            "a temporary object has the same name as the ordinary \"p\"",
+        ),
+        (
+            "INSERT INTO p (name) VALUES ('a'); UPDATE t SET n = 0 WHERE n < 9; CREATE TABLE k (a);
+             INSERT INTO c VALUES (last_insert_rowid(), changes()); INSERT INTO k VALUES (last_insert_rowid())",
+            "it depends on the order of all writes",
+        ),
+    ] {
+        let mut scene = scene(sql);
+        let (before, expected) = (contents(&scene.db), scene.in_one_go().expect(sql));
+        scene.options.sql.reversible = true;
+        scene.fails(&["cannot be reversible", reason]);
+        assert_eq!(contents(&scene.db), before, "{sql}");
+        scene.options.sql.reversible = false;
+        scene.run();
+        assert_eq!(contents(&scene.db), expected, "{sql}");
     }
 }
 

@@ -45,6 +45,7 @@ mod verify;
 
 pub(crate) use self::state::prefix;
 pub use analyse::disk::LACK_OF_DISK;
+pub(crate) use analyse::guards::describe_hidden_name;
 pub(crate) use analyse::survey::Survey;
 pub(crate) use analyse::survey::with_wal;
 pub(crate) use clean_up::abandon;

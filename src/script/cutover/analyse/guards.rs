@@ -104,9 +104,7 @@ impl Plan {
     /// The first step that would have another meaning in the switch.
     pub(crate) fn misread_step(&self, steps: &[Step]) -> Option<Obstacle> {
         StepId::enumerate(steps).find_map(|(at, step)| {
-            let hides = step.hides.first().map(|name| {
-                format!("a temporary object has the same name as the ordinary {}", ident(name))
-            });
+            let hides = describe_hidden_name(step);
             let check = pragma_tables(step.as_run()).find(|name| CHECKS.contains(&name.as_str()));
             let checks = check.filter(|_| !self.is_trivial()).map(|name| {
                 format!(
@@ -116,4 +114,10 @@ impl Plan {
             Some((at, hides.or(checks)?))
         })
     }
+}
+
+/// Why `step` has no online way, if a temporary object hides an ordinary one from it.
+pub(crate) fn describe_hidden_name(step: &Step) -> Option<String> {
+    let name = ident(step.hides.first()?);
+    Some(format!("a temporary object has the same name as the ordinary {name}"))
 }

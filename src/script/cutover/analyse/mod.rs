@@ -26,7 +26,7 @@ pub(super) mod file;
 pub(super) mod flow;
 mod fragile;
 pub(super) mod groups;
-mod guards;
+pub(super) mod guards;
 pub(super) mod layout;
 pub(super) mod matching;
 pub(super) mod plan;
