@@ -88,11 +88,10 @@ fn what_the_application_has_not_written_takes_few_commits() {
         let before = contents(&scene.db);
         scene.run();
         let (report, commits) = roll_back(&scene, 20, |_| {});
-        // A cut-over has closed, so it has no undo log whose replay could be saved.
-        if !is_atomic {
-            assert!(commits < FEW_COMMITS, "{commits} commits: {sql}");
-            assert!(report.rows_cleared > 2000, "{report:?}: {sql}");
-        }
+        // A cut-over has closed, so an ordinary migration drops its columns. That copies the table once, in batches.
+        let copying = if is_atomic && sql.contains("ALTER TABLE t ADD") { 3000 / 20 } else { 0 };
+        assert!(commits < FEW_COMMITS + copying, "{commits} commits, {is_atomic}: {sql}");
+        assert!(is_atomic || report.rows_cleared > 2000, "{report:?}: {sql}");
         assert!(report.kept.is_empty(), "{report:?}: {sql}");
         assert_same(&contents(&scene.db), &before, sql);
     }

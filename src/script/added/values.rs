@@ -27,6 +27,10 @@ use crate::statement::ledger::Ledger;
 
 pub(super) const WHAT: &str = "compute the values of the file again";
 
+/// Nothing in a row tells these two causes apart, but the operator may know which one it is.
+const ONLY_DEFAULTS: &str = " (each is NULL or the default: either the row was inserted without the column, \
+                             or somebody has reset its value)";
+
 /// A new column that stores values, and its default as a literal.
 pub(super) struct NewColumn {
     pub table: Table,
@@ -157,9 +161,10 @@ impl Additions<'_> {
             )
         };
         for column in filled {
-            if let count @ 1.. = count_other_cells(conn, column)? {
+            if let (count @ 1.., with_value) = count_other_cells(conn, column)? {
                 let place = format!("column {}.{}", ident(&column.table.name), ident(&column.name));
-                return Ok(Some(describe(count, place, "value")));
+                let hint = if with_value == 0 { ONLY_DEFAULTS } else { "" };
+                return Ok(Some(describe(count, place, "value") + hint));
             }
         }
         for table in with_rows {
@@ -198,7 +203,8 @@ fn is_of_sql(error: &rusqlite::Error) -> bool {
         || error.sqlite_error_code() == Some(rusqlite::ErrorCode::Unknown)
 }
 
-fn count_other_cells(conn: &Connection, column: &NewColumn) -> Result<u64, DbError> {
+/// Counts the cells that differ from the computed ones, and those among them that are neither NULL nor the default.
+fn count_other_cells(conn: &Connection, column: &NewColumn) -> Result<(u64, u64), DbError> {
     let (table, cell) = (ident(&column.table.name), ident(&column.name));
     let same_row = all(column
         .table
@@ -207,10 +213,11 @@ fn count_other_cells(conn: &Connection, column: &NewColumn) -> Result<u64, DbErr
         .iter()
         .map(|term| format!("b.{0} = a.{0}{1}", term.sql, term.collate)));
     let sql = format!(
-        "SELECT count(*) FROM live.{table} AS a LEFT JOIN main.{table} AS b ON {same_row} \
-         WHERE a.{cell} IS NOT b.{cell} COLLATE BINARY"
+        "SELECT count(*), count(*) FILTER (WHERE {}) FROM live.{table} AS a \
+         LEFT JOIN main.{table} AS b ON {same_row} WHERE a.{cell} IS NOT b.{cell} COLLATE BINARY",
+        column.has_value("a")
     );
-    conn.value(WHAT, &sql, [])
+    Ok(conn.first(WHAT, &sql, [], |row| row.try_into())?.unwrap_or_default())
 }
 
 /// A row counts if the application's table has it more or less often than the computed one. A changed row counts once.
