@@ -75,6 +75,33 @@ fn a_purge_keeps_each_row_that_was_saved() {
 }
 
 #[test]
+fn a_purge_by_chance_or_by_order_keeps_each_row_that_was_saved() {
+    let schema = format!(
+        "CREATE TABLE files (id INTEGER PRIMARY KEY, used INT); {} INSERT INTO files SELECT x, x FROM c",
+        rows(300)
+    );
+    for selection in [
+        "WHERE used <= 200 AND random() IS NOT NULL",
+        "WHERE used <= 200 AND length(randomblob(2)) = 2",
+        "ORDER BY used LIMIT 200",
+        "WHERE id IN (SELECT id FROM files ORDER BY used LIMIT 200)",
+    ] {
+        let scene = SqlFile::new(&schema, &format!("DELETE FROM files {selection}"));
+        let mut saved = 0;
+        let report = run_beside(&scene, |conn| {
+            let save = "UPDATE files SET used = 1000 WHERE id = (SELECT max(id) FROM files WHERE used <= 200)";
+            if has(conn, "SELECT 1 WHERE (SELECT count(*) FROM files) < 300") {
+                saved += conn.execute(save, []).unwrap();
+            }
+        });
+        assert_eq!(report.unwrap().script.unwrap().way.unwrap(), "in place", "{selection}");
+        assert!(saved > 0, "{selection}");
+        let left = "SELECT count(*) || ' ' || sum(used = 1000) FROM files";
+        assert_eq!(scene.read(left), format!("{} {saved}", 100 + saved), "{selection}");
+    }
+}
+
+#[test]
 fn an_online_index_has_the_entries_of_its_table() {
     let tables = [
         "(id INTEGER PRIMARY KEY, a, b)",
@@ -164,4 +191,54 @@ fn a_direct_write_to_a_search_index_after_the_proof_is_kept() {
         assert!(has_written, "{ended:?}");
         assert_eq!(scene.read("SELECT rowid FROM f ('direct')"), "9000", "{options}");
     }
+}
+
+#[test]
+fn a_direct_write_is_noticed_where_no_entry_shows_it() {
+    let proven =
+        "SELECT 1 FROM _dotfill_scripts WHERE state ->> '$.cutover.proof.outcome' = 'passed'";
+    let remove = "INSERT INTO f (f, rowid, note) VALUES ('delete', old.id, old.note)";
+    let insert = "INSERT INTO f (rowid, note) VALUES (new.id, new.note)";
+    for options in ["", ", columnsize = 0"] {
+        let schema = format!(
+            "CREATE TABLE t (id INTEGER PRIMARY KEY, note TEXT); {} INSERT INTO t SELECT x, 'w' || x FROM c;
+             CREATE VIRTUAL TABLE f USING fts5(note, content = t, content_rowid = id{options});
+             INSERT INTO f (rowid, note) SELECT * FROM t;
+             CREATE TRIGGER changed AFTER UPDATE ON t BEGIN {remove}; {insert}; END;
+             CREATE TRIGGER added AFTER INSERT ON t BEGIN {insert}; END;
+             CREATE TRIGGER gone AFTER DELETE ON t BEGIN {remove}; END",
+            rows(5000)
+        );
+        let mut scene = SqlFile::new(&schema, "UPDATE t SET note = 'new ' || note WHERE id > 1");
+        scene.options.tuning.batch_rows_max = 2000;
+        scene.options.sql.max_lock = Some(std::time::Duration::ZERO);
+        let mut has_written = false;
+        let ended = run_beside(&scene, |conn| {
+            if !has_written && has(conn, proven) {
+                let same_size = "INSERT INTO f (f, rowid, note) VALUES ('delete', 1, 'w1');
+                                 INSERT INTO f (rowid, note) VALUES (1, 'direct')";
+                conn.execute_batch(same_size).unwrap();
+                has_written = true;
+            }
+        });
+        assert!(has_written && ended.is_err(), "{options}: {ended:?}");
+        assert_eq!(scene.read("SELECT rowid FROM f ('direct')"), "1", "{options}");
+    }
+}
+
+#[test]
+fn an_index_of_a_table_that_is_always_written_without_triggers_is_blocked() {
+    let schema = format!(
+        "CREATE TABLE t (id INTEGER PRIMARY KEY, a, b); {} INSERT INTO t SELECT x, x, zeroblob(200) FROM c",
+        rows(1000)
+    );
+    let mut scene = SqlFile::new(&schema, "CREATE INDEX i ON t (a)");
+    (scene.options.sql.online_indexes, scene.options.tuning.batch_rows_max) = (true, 1000);
+    let write = "UPDATE t SET a = a + 1 WHERE id = 7";
+    let error = run_beside(&scene, |conn| conn.execute_batch(write).unwrap()).unwrap_err();
+    assert!(error.is_blocked() && error.to_string().contains("without triggers"), "{error}");
+    assert_eq!(
+        scene.read("SELECT name FROM sqlite_schema WHERE type = 'index' AND tbl_name = 't'"),
+        ""
+    );
 }

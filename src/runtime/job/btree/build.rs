@@ -90,9 +90,7 @@ pub fn build_recorded(
     let built = job.pace.wal.checkpointer().beside(|| {
         let built = build_until_equal(job, indexes, writers, record);
         if let Err(RunError::Index { .. }) = built {
-            for index in indexes {
-                remove::discard(job, &|holder| holder.name.eq_ignore_ascii_case(&index.name))?;
-            }
+            discard_unfinished(job, indexes)?;
         }
         built
     });
@@ -102,6 +100,13 @@ pub fn build_recorded(
         Err(RunError::Db(_)) if job.session.schema_changed()? => Err(RunError::SchemaChanged),
         built => built,
     }
+}
+
+fn discard_unfinished(job: &mut Job<'_>, indexes: &[NewIndex]) -> Result<()> {
+    for index in indexes {
+        remove::discard(job, &|holder| holder.name.eq_ignore_ascii_case(&index.name))?;
+    }
+    Ok(())
 }
 
 fn build_until_equal(
@@ -154,10 +159,14 @@ fn build_until_equal(
                 } else {
                     ""
                 };
-                return Err(index.problem(format!(
-                    "{reindex}the table is written without triggers, for example through BLOB handles; nothing was built: \
-                     pause those writes, then repeat the command"
-                )));
+                discard_unfinished(job, indexes)?;
+                return Err(RunError::Blocked {
+                    at: format!("index {} of table {}", index.name, index.table.name),
+                    problem: format!(
+                        "{reindex}the table is written without triggers, for example through BLOB handles; nothing was \
+                         built: pause those writes, then repeat the command"
+                    ),
+                });
             }
         }
         job.monitor.note(&format!(

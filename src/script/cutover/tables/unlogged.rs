@@ -9,7 +9,7 @@ use super::write_log::{Images, SourceLog};
 use crate::cutover::analyse::plan::Plan;
 use crate::cutover::pace;
 use crate::cutover::setback::Setback;
-use crate::cutover::special::search_index::WatchedIndex;
+use crate::cutover::special::search_index::{Structures, WatchedIndex};
 use crate::db::{Datum, DbError, Sql, keys};
 use crate::job::Job;
 use crate::job::error::Result;
@@ -22,6 +22,7 @@ const BATCH_IMAGES: usize = 1024;
 pub(crate) struct Unlogged {
     watch: RwLock<Option<Watch>>,
     indexes: Vec<WatchedIndex>,
+    pub structures: Structures,
 }
 
 struct Watch {
@@ -42,7 +43,8 @@ pub(crate) enum Found {
 
 impl Unlogged {
     pub fn new(plan: &Plan, logs: &[SourceLog<'_>]) -> Self {
-        Self { watch: RwLock::default(), indexes: WatchedIndex::all(plan, logs) }
+        let (indexes, structures) = (WatchedIndex::all(plan, logs), Structures::new(plan, logs));
+        Self { watch: RwLock::default(), indexes, structures }
     }
 
     /// Begins to watch the sources of `logs` and the refilled search indexes, unless it does. `conn` is the job's connection.
@@ -71,6 +73,7 @@ impl Unlogged {
     /// Announces that these `images` are dealt with next.
     pub fn note(&self, conn: &Connection, images: Images<'_>) -> Result<(), DbError> {
         let Some(Watch { writes, inner_tables }) = &*self.watch.read() else { return Ok(()) };
+        self.structures.remember(conn)?;
         for (at, index) in inner_tables.iter().map(|(at, number)| (*at, &self.indexes[*number])) {
             if index.log == images.log.name {
                 writes.note(conn, at, &images.select(&index.rowid))?;
@@ -127,6 +130,9 @@ impl Unlogged {
         missing: Option<Missing>,
     ) -> Result<Option<Missing>, DbError> {
         let Some(mut missing) = missing else { return Ok(None) };
+        if self.structures.have_changed_alone(conn)? {
+            return Ok(None);
+        }
         for (at, number) in &watch.inner_tables {
             let changed = missing.get_mut(*at).map_or_default(std::mem::take);
             if !self.indexes[*number].is_explained(conn, &changed)? {

@@ -183,7 +183,12 @@ impl Batch<'_, '_> {
         let (table, mut keys, mut changed) =
             (&self.work.sweep.selection.table, Vec::new(), Vec::new());
         let marks = self.marked.iter().copied().find(|one| one.table.name == table.name);
-        for key in rows.iter().map(|row| &row.key).chain(&joining.all) {
+        let mut placed = Vec::new();
+        for row in rows {
+            placed
+                .extend((!row.has_left_its_place(self.conn, self.work.sweep)?).then_some(&row.key));
+        }
+        for key in placed.into_iter().chain(&joining.all) {
             let mut is_changed = joining.written.contains(key);
             if let Some(marks) = marks
                 && let Some(mut mark) = marks.get(self.conn, key)?

@@ -104,12 +104,12 @@ pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<Option<
 }
 
 /// Ranges spare the rows that the application writes. An exact purge takes them only if that spares none but new rows, or
-/// to call the user's functions once.
+/// to call the user's functions once. Ranges cannot check a random condition again, as a write without triggers requires.
 fn allows_ranges(runner: &Runner<'_, '_>, purge: &Purge<'_>) -> bool {
     let write_log = runner.ledger.write_log(&purge.statements[0].clauses.table);
+    let spares_no_row = || purge.is_plain() && write_log.is_none_or(|log| log.read.is_none());
     !runner.ledger.is_exact_purge
-        || purge.steps[0].calls_functions
-        || purge.is_plain() && write_log.is_none_or(|log| log.read.is_none())
+        || purge.statements[0].is_repeatable && (purge.steps[0].calls_functions || spares_no_row())
 }
 
 /// The purge that begins or continues.

@@ -101,6 +101,8 @@ impl Sorter {
         self.part.push(row.continues_group.into());
         let name = row.ended_group.as_deref().map_or(ValueRef::Null, ValueRef::Blob);
         db::encode(name, &mut self.part);
+        let cells = row.place.as_ref().map_or(ValueRef::Null, |cells| ValueRef::Blob(cells));
+        db::encode(cells, &mut self.part);
         if row.ended_group.is_some() {
             self.end_part()?;
             self.places = None;
@@ -146,5 +148,6 @@ fn read_key(previous_key: &mut i64, bytes: &mut &[u8]) -> Option<Picked> {
     let key = Key::read(previous_key, bytes)?;
     let continues_group = *bytes.split_off_first()? == 1;
     let ended_group = take(bytes)?.as_blob().ok().map(<[u8]>::to_vec);
-    Some(Picked { key, continues_group, ended_group })
+    let place = take(bytes)?.as_blob().ok().and_then(|cells| cells.try_into().ok());
+    Some(Picked { key, continues_group, ended_group, place })
 }

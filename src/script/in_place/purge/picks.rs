@@ -5,7 +5,8 @@
 //! [name](super::groups::Groups::name_sql) of that group in the place of its old values.
 //!
 //! The snapshot applies `LIMIT`, and draws `random()` once for each row. A row stays if its cells
-//! in the `ORDER BY` of that `LIMIT` have changed since.
+//! in the `ORDER BY` of that `LIMIT` have changed since. A write without triggers leaves no mark, so since version 13 each
+//! key has the fingerprint of those cells in the place of its guards.
 
 use std::path::Path;
 
@@ -20,8 +21,11 @@ use crate::in_place::proposal::{Proposal, Proposals};
 use crate::in_place::staged::{self, FRAME_ROWS, Spill};
 use crate::job::error::Result;
 use crate::runner::Runner;
+use crate::runner::log::block::{Fingerprint, fingerprint};
 use crate::statement::key::Key;
 use crate::text::select::join_terms;
+
+const WHAT: &str = "pick the rows to delete";
 
 /// The rows after which a group is divided, if it may be.
 const PART_ROWS: u64 = 32;
@@ -33,20 +37,39 @@ pub(super) struct Picked {
     pub continues_group: bool,
     /// The name of the group whose last key it is.
     pub ended_group: Option<Vec<u8>>,
+    /// The fingerprint of the cells of [`Sweep::place`] in the snapshot.
+    pub place: Option<Fingerprint>,
 }
 
 impl Picked {
     pub fn alone(key: Key) -> Self {
-        Self { key, continues_group: false, ended_group: None }
+        Self { key, continues_group: false, ended_group: None, place: None }
+    }
+
+    /// Whether its row is gone, or has other cells than those that have given it its place under a `LIMIT`.
+    pub fn has_left_its_place(&self, conn: &Connection, sweep: &Sweep) -> Result<bool, DbError> {
+        Ok(self.place.is_some() && read_place(conn, sweep, &self.key).doing(WHAT)? != self.place)
     }
 
     fn append_to(self, frame: &mut Proposals) {
         let start = frame.bytes.len();
         frame.bytes.extend(self.ended_group.into_iter().flatten());
         let end = frame.bytes.len();
+        frame.bytes.extend(self.place.into_iter().flatten());
+        let end_of_place = frame.bytes.len();
         frame.bytes.extend(self.continues_group.then_some(1));
-        frame.rows.push(Proposal { key: self.key, bounds: [start, end, end, frame.bytes.len()] });
+        let bounds = [start, end, end_of_place, frame.bytes.len()];
+        frame.rows.push(Proposal { key: self.key, bounds });
     }
+}
+
+fn read_place(
+    conn: &Connection,
+    sweep: &Sweep,
+    key: &Key,
+) -> rusqlite::Result<Option<Fingerprint>> {
+    let Some(query) = &sweep.place else { return Ok(None) };
+    Ok(query.read(conn, key)?.as_deref().map(fingerprint))
 }
 
 /// The query for the keys. With groups, they follow the number of the group, whether a part may begin there, and
@@ -109,9 +132,8 @@ pub(super) fn pick(
     // Only the next row shows whether this one ends its group.
     let mut last: Option<Picked> = None;
     let width = sweep.selection.table.scan.terms.len();
-    let what = "pick the rows to delete";
-    function::begin_query(conn, &sql).doing(what)?;
-    db::scan(conn, (what, &sql), [], &mut |row| {
+    function::begin_query(conn, &sql).doing(WHAT)?;
+    db::scan(conn, (WHAT, &sql), [], &mut |row| {
         let (mut continues_group, mut ended_group) = (false, None);
         if sweep.groups.is_some() {
             let (number, may_begin) =
@@ -130,7 +152,8 @@ pub(super) fn pick(
             group = number;
         }
         let key = Key::of((row.len() - width..row.len()).map(|at| row.value(at)));
-        if let Some(row) = last.replace(Picked { key, continues_group, ended_group }) {
+        let place = read_place(conn, sweep, &key)?;
+        if let Some(row) = last.replace(Picked { key, continues_group, ended_group, place }) {
             stored = pass_on(row);
         }
         Ok(stored.is_ok())
@@ -171,6 +194,7 @@ impl Queue {
                 key: row.key.clone(),
                 continues_group: !frame.new_values(row).is_empty(),
                 ended_group: Some(frame.old(row).to_vec()).filter(|name| !name.is_empty()),
+                place: frame.bytes[row.bounds[1]..row.bounds[2]].try_into().ok(),
             }));
         }
     }

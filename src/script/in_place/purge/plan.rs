@@ -18,6 +18,7 @@ use crate::analyse::{Batched, Reads, Verb};
 use crate::db::Sql;
 use crate::db::foreign_keys::{Action, ForeignKey};
 use crate::migration::script::ParsedSql;
+use crate::runner::log::row_query::RowQuery;
 use crate::text::clauses::Body;
 use crate::text::select::{Membership, Select, join_terms, normalize, parse_exists};
 
@@ -51,6 +52,8 @@ pub(super) struct Sweep {
     pub siblings: Option<Groups>,
     /// Whether it has a `LIMIT` without an `OFFSET`, which only the snapshot can apply.
     pub has_limit: bool,
+    /// Reads the cells that decide the place of a row under that `LIMIT`.
+    pub place: Option<RowQuery>,
     /// Whether its own deletes can keep other rows from matching, whatever the batches are.
     pub is_entangled: bool,
     /// Whether it only deletes what lies beyond some first rows, from the far end. That never brings a row back among those.
@@ -225,6 +228,7 @@ impl<'p> Purge<'p> {
         let mut sweep = Sweep {
             siblings: siblings.flatten(),
             has_limit,
+            place: has_limit.then(|| self.place_query(&own)).flatten(),
             is_cap,
             deleting,
             selecting,
@@ -249,6 +253,22 @@ impl<'p> Purge<'p> {
             _ => return None,
         }
         (sweep.tied.is_empty() || self.keeps_batches_apart(conn, &sweep)).then_some(sweep)
+    }
+
+    /// The query for the cells that the `ORDER BY` of `limited` names, unless the purge itself may change them.
+    fn place_query(&self, limited: &Selection) -> Option<RowQuery> {
+        let (table, order) = (&limited.table, ParsedSql::new(&limited.limit));
+        let names = table.columns.iter().map(|column| column.name.clone());
+        let named: Vec<String> = names.filter(|name| order.mentions(&[name])).collect();
+        let used = table.with_bases(&named);
+        let is_updated = |column: &String| {
+            let mut writes = self.statements.iter().flat_map(|statement| statement.writes());
+            writes.any(|(name, writes)| *name == table.name && writes.updates.contains(column))
+        };
+        let stored = table.stored_columns().map(|column| column.name.clone());
+        let columns: Vec<String> =
+            stored.filter(|column| used.contains(column) && !is_updated(column)).collect();
+        (!columns.is_empty()).then(|| RowQuery::new(table, &columns))
     }
 
     /// The query of copy number `at`, if it has exactly one row for each of `root`.

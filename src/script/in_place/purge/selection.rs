@@ -81,7 +81,7 @@ impl Selection {
         }
     }
 
-    /// The same with a hash of the row's key and the file's instant for each `random()`, so that a batch confirms the draw
+    /// The same with a hash of the row's key and the file's instant for each random value, so that a batch confirms the draw
     /// of the snapshot. Where no key names the row of a call, the batch draws again, which can only spare rows.
     pub fn seeded(self, catalog: Catalog<'_>, position: usize) -> Self {
         let key_at = |tokens: &Tokens<'_>, at: usize| {
@@ -97,15 +97,21 @@ impl Selection {
         let seed = |(term, sql): (usize, &String)| {
             let sql = ParsedSql::new(sql);
             let tokens = sql.tokens();
-            let calls = sql.calls().iter().filter(|call| call.name == "random");
-            let edits = calls.filter_map(|&Call { at, .. }| {
-                let key = key_at(&tokens, at)?;
-                let hash = format!(
-                    " _dotfill_random(_dotfill_now('now'), {position}, {term}, {at}, {key})"
-                );
-                Some((tokens.bytes(&(at..at + 3)), hash))
-            });
-            tokens.replaced(edits.collect())
+            let mut edits = Vec::new();
+            for &Call { at, ref name, .. } in sql.calls() {
+                let (head, after_length) = match name.as_str() {
+                    "random" => (" _dotfill_random(", ""),
+                    "randomblob" => (" _dotfill_randomblob(CAST((", ") AS INTEGER), "),
+                    _ => continue,
+                };
+                let Some(key) = key_at(&tokens, at) else { continue };
+                let end = tokens.close(at + 1);
+                let tail =
+                    format!("{after_length}_dotfill_now('now'), {position}, {term}, {at}, {key})");
+                edits.push((tokens.bytes(&(at..at + 2)), head.to_owned()));
+                edits.push((tokens.bytes(&(end..end + 1)), tail));
+            }
+            tokens.replaced(edits)
         };
         let mut seeded = self.clone();
         seeded.conditions = self.conditions.iter().enumerate().map(seed).collect();

@@ -1,15 +1,19 @@
 //! Notices a direct write to a refilled search index after the proof. The switch would lose it.
 //!
 //! FTS5 has one row for each entry in an inner table. The triggers only write the entries of rows that are in the log of
-//! their table, so any other change there is a direct write.
+//! their table, so any other change there is a direct write. That needs entries with the rowids of their rows, and it
+//! misses a new text of the same size in an index without content. [`Structures`] covers every index and every write, but
+//! only at times when the application writes no logged row.
 
 use std::collections::HashSet;
 
+use parking_lot::Mutex;
 use rusqlite::Connection;
 
 use super::{Finder, WHAT};
 use crate::cutover::analyse::plan::Plan;
 use crate::cutover::tables::write_log::SourceLog;
+use crate::db::quote::{ident, list};
 use crate::db::{self, Datum, DbError, Doing, KeyKind, Sql, Table};
 use crate::runner::unlogged::LoggedTable;
 
@@ -61,5 +65,44 @@ impl WatchedIndex {
         Ok(changed
             .iter()
             .all(|key| matches!(key[..], [Datum::Integer(id)] if logged.contains(&id))))
+    }
+}
+
+/// Follows the records in which FTS5 keeps its totals and lists its segments. Each write to an index changes one of them.
+pub(crate) struct Structures {
+    /// The query for those records of all refilled indexes, and for whether any log has an image.
+    sql: Option<String>,
+    remembered: Mutex<Option<String>>,
+}
+
+impl Structures {
+    pub fn new(plan: &Plan, logs: &[SourceLog<'_>]) -> Self {
+        let records = list(plan.copies.iter().filter(|copy| copy.is_refilled()).map(|copy| {
+            let data = ident(&format!("{}_data", copy.name));
+            format!("(SELECT group_concat(hex(block)) FROM main.{data} WHERE id IN (1, 10))")
+        }));
+        let images = logs.iter().map(|log| format!("EXISTS (SELECT 1 FROM main.{})", log.name));
+        let sql = (!records.is_empty())
+            .then(|| format!("SELECT concat({records}), 1 IN ({})", list(images)));
+        Self { sql, remembered: Mutex::default() }
+    }
+
+    /// Accepts the indexes as `conn` sees them, because the proof or the present images of the logs account for that.
+    pub fn remember(&self, conn: &Connection) -> Result<(), DbError> {
+        *self.remembered.lock() = self.read(conn)?.map(|(records, _)| records);
+        Ok(())
+    }
+
+    /// Whether an index has changed since, although no log has an image that could explain it.
+    pub fn have_changed_alone(&self, conn: &Connection) -> Result<bool, DbError> {
+        let Some(remembered) = self.remembered.lock().clone() else { return Ok(false) };
+        Ok(self
+            .read(conn)?
+            .is_some_and(|(records, has_images)| !has_images && records != remembered))
+    }
+
+    fn read(&self, conn: &Connection) -> Result<Option<(String, bool)>, DbError> {
+        let Some(sql) = &self.sql else { return Ok(None) };
+        conn.first(WHAT, sql, [], |row| row.try_into())
     }
 }
