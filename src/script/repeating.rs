@@ -22,6 +22,7 @@ use crate::job::report::RowsMatching;
 use crate::job::sharing::{self, Need};
 use crate::job::state::{ChangeRow, Counters, lease};
 use crate::locked::deadline;
+use crate::rollback::relatives::Relatives;
 use crate::rollback::rowids;
 use crate::runner::Runner;
 use crate::runner::conflicts::needs::is_unfinished_purge;
@@ -38,8 +39,11 @@ const COUNT_TIME_MAX: Duration = Duration::from_secs(3);
 const LOCK_ATTEMPTS: u32 = 20;
 
 /// Ends the run of purge `id` in the caller's transaction. Its next run frees any copies.
-fn end_run(conn: &Connection, id: &str) -> Result<()> {
+fn end_run(conn: &Connection, id: &str, relatives: &Relatives) -> Result<()> {
     let Some(mut ledger) = Ledger::read(conn, id)? else { return Ok(()) };
+    if Relatives::are_due(&ledger) {
+        relatives.store(conn, &mut ledger)?;
+    }
     if matches!(ledger.stage(), Stage::CuttingOver(_)) {
         cutover::abandon(conn, id, &mut ledger)?;
         for change in ChangeRow::of(conn, id)? {
@@ -94,8 +98,10 @@ pub(crate) fn end_own_run(job: &mut Job<'_>) -> Result<bool> {
         return Ok(false);
     }
     let mut attempts = 1..LOCK_ATTEMPTS;
+    let ledger = Ledger::read(job.conn(), id)?.filter(Relatives::are_due);
+    let relatives = ledger.map_or_default(|ledger| Relatives::read_at_end(job.conn(), &ledger));
     while Ledger::read(job.conn(), id)?.is_some_and(|ledger| ledger.holds_tables()) {
-        match job.session.transact_again(|conn| end_run(conn, id)) {
+        match job.session.transact_again(|conn| end_run(conn, id, &relatives)) {
             Err(RunError::Db(DbError::Interrupted { .. })) if attempts.next().is_some() => {}
             ended => return ended.map(|_| true),
         }
@@ -194,7 +200,7 @@ pub fn make_way(job: &mut Job<'_>, needs: &[(Need, String)]) -> Result<bool> {
         }
         job.session.transact_again(|conn| {
             let is_over = held_by(conn, &other)?.is_none() && is_unfinished_purge(conn, &other)?;
-            if is_over { end_run(conn, &other) } else { Ok(()) }
+            if is_over { end_run(conn, &other, &Relatives::default()) } else { Ok(()) }
         })?;
         has_ended = true;
     }

@@ -11,6 +11,7 @@ use super::check::{Checked, check, continued, starts_afresh};
 use super::in_place::{batches, follow, rebuild, stale};
 use super::in_place::{own_fill, plain, postponed, purge, virtual_rows};
 use super::plan::cheaper::{Choice, Chooser};
+use super::rollback::relatives::Relatives;
 use super::rollback::{reserved, rowids};
 use super::runner::Runner;
 use super::way::{self, Decision, Fallback, Occasion, Pending, Way};
@@ -104,6 +105,7 @@ impl Runner<'_, '_> {
         self.note_way(&steps, &decision);
         self.note_related_rows(&steps, &decision)?;
         if steps.is_empty() || self.ledger.cutover().is_some_and(cutover::State::is_open) {
+            crate::reversible::record_sums(self)?;
             cutover::tidy(self)?;
         } else {
             // The undo records of these statements come after those of an earlier switch.
@@ -339,8 +341,10 @@ impl Runner<'_, '_> {
             changes.extend(step.counters(conn, id)?);
         }
         let mut wanted = write_log::wanted(steps);
-        // The triggers of a file that repeats end with each run.
-        if self.ledger.can_roll_back() && !self.ledger.settings.repeats {
+        // The triggers of a file that repeats end with each run. Only an exact purge keeps what they have seen.
+        if self.ledger.can_roll_back()
+            && (!self.ledger.settings.repeats || self.ledger.is_exact_purge)
+        {
             let parents = write_log::list_parents(conn, steps)?.into_iter();
             wanted.extend(parents.map(|table| (table, Role::LookedUp)));
         }
@@ -404,9 +408,13 @@ impl Runner<'_, '_> {
         let keyless = rowids::list_named_by_rowid(self.job.conn(), &self.ledger)?;
         // A request that has come during the last batch must still find the undo log.
         let is_stopping = end::request_to_stop(self).is_some();
+        let stays_open = is_stopping || !self.ledger.will_close(options);
+        let relatives = (stays_open && Relatives::are_due(&self.ledger))
+            .then(|| Relatives::read_at_end(self.job.conn(), &self.ledger));
         self.transact(|conn, ledger| {
             ledger.settings.keeps_undo &= !ledger.settings.closes || is_stopping;
             crate::statement::history::complete(conn, migration, options)?;
+            relatives.iter().try_for_each(|relatives| relatives.store(conn, ledger))?;
             let is_followed =
                 |table: &str| followed.iter().any(|other| other.eq_ignore_ascii_case(table));
             let (kept, ended): (Vec<_>, Vec<_>) =

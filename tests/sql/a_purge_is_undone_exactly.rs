@@ -1,6 +1,9 @@
 //! A purge that has failed or stopped is never built on, and its rollback gives the former state or says that it cannot.
 
-use crate::sql_file::{SqlFile, assert_same, contents};
+use dotfill::internal::engine;
+use parking_lot::Mutex;
+
+use crate::sql_file::{AfterCommit, SqlFile, assert_same, contents};
 
 const USERS: &str = "CREATE TABLE users (id INTEGER PRIMARY KEY, seen INT, doc TEXT);
     WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 100)
@@ -98,6 +101,70 @@ fn a_deleted_row_does_not_return_to_a_new_parent() {
     scene.try_rollback().unwrap();
     assert_eq!(scene.read("SELECT count(*) || ' ' || sum(user = 3) FROM messages"), "99 0");
     assert_eq!(scene.read("SELECT count(*) FROM sqlite_schema WHERE type = 'trigger'"), "0");
+}
+
+const NIGHTLY: &str = "-- dotfill: repeat\nDELETE FROM messages WHERE id <= 80";
+const STRANGER: &str = "DELETE FROM users WHERE id = 3; INSERT INTO users (id) VALUES (3)";
+
+#[test]
+fn the_stopped_run_of_a_repeating_purge_goes_back_exactly_or_not_at_all() {
+    let counted = USERS.replacen("PRIMARY KEY", "PRIMARY KEY AUTOINCREMENT", 1);
+    let rolled_up = "-- dotfill: repeat
+        INSERT INTO totals SELECT user % 2, count(*) FROM messages WHERE id <= 80 GROUP BY 1
+            ON CONFLICT DO UPDATE SET n = n + excluded.n;
+        DELETE FROM messages WHERE id <= 80";
+    let totals = format!(
+        "{USERS} CREATE TABLE totals (kind INTEGER PRIMARY KEY, n INT); INSERT INTO totals VALUES (0, 0), (1, 0)"
+    );
+    for (schema, sql, write, is_exact) in [
+        (USERS, NIGHTLY, "UPDATE users SET seen = 0 WHERE id = 90", true),
+        (USERS, NIGHTLY, STRANGER, false),
+        (&counted, NIGHTLY, "UPDATE users SET seen = 0 WHERE id = 3", true),
+        (&counted, NIGHTLY, "DELETE FROM users WHERE id = 3", false),
+        (&totals, rolled_up, "INSERT INTO outbox VALUES (1)", true),
+        (&totals, rolled_up, "UPDATE totals SET n = n + 1", false),
+    ] {
+        let (scene, mirror) = (SqlFile::new(schema, sql), SqlFile::new(schema, sql));
+        scene.run_part(50.0);
+        scene.write(write);
+        mirror.write(write);
+        let wanted = contents(if is_exact { &mirror.db } else { &scene.db });
+        let rollback = scene.try_rollback();
+        assert_same(&contents(&scene.db), &wanted, &write);
+        assert_eq!(rollback.is_ok(), is_exact, "{write}");
+        if let Err(error) = rollback {
+            assert!(error.to_string().contains("--anyway"), "{error}");
+            scene.rollback();
+            assert_eq!(scene.read("SELECT count(*) FROM messages WHERE id = 4"), "1");
+        }
+    }
+}
+
+#[test]
+fn a_parent_that_is_replaced_during_a_repeating_purge_or_its_rollback_gets_no_children() {
+    for is_during_run in [true, false] {
+        let scene = SqlFile::new(USERS, NIGHTLY);
+        let mut has_written = false;
+        let monitor = AfterCommit(Mutex::new(|| {
+            let count: u32 = scene.read("SELECT count(*) FROM messages").parse().unwrap();
+            let is_due = if is_during_run { count < 90 } else { count > 60 };
+            if is_due && !std::mem::replace(&mut has_written, true) {
+                scene.write(STRANGER);
+            }
+        }));
+        let ended = if is_during_run {
+            let mut options = scene.options.clone();
+            options.tuning.stage_percent = Some(50.0);
+            engine::run(&scene.db, &scene.migration(), &options, &monitor).unwrap();
+            scene.try_rollback()
+        } else {
+            scene.run_part(50.0);
+            engine::rollback(&scene.db, &scene.migration(), &scene.options, &monitor)
+        };
+        let error = ended.expect_err("a row cannot return");
+        assert!(error.to_string().contains("new row"), "{error}");
+        assert_eq!(scene.read("SELECT count(*) FROM messages WHERE user = 3"), "0");
+    }
 }
 
 #[test]

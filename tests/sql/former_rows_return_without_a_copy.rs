@@ -134,17 +134,17 @@ fn rows_whose_key_is_null_are_told_apart() {
 #[test]
 #[ignore = "slow"]
 fn a_write_without_triggers_stops_a_prepared_rollback() {
-    for (write, key) in [
-        ("UPDATE t SET b = 'x' WHERE k = 3", 3),
-        ("INSERT INTO t (k) VALUES (9)", 9),
-        ("DELETE FROM t WHERE k = 4", 4),
+    for (write, words) in [
+        ("UPDATE t SET b = 'x' WHERE k = 3", "column \"b\" of table \"t\" was written"),
+        ("INSERT INTO t (k) VALUES (9)", "rows of table \"t\" were inserted"),
+        ("DELETE FROM t WHERE k = 4", "rows of table \"t\" were inserted, deleted"),
     ] {
         let trip = trip("(k INTEGER PRIMARY KEY, a, b UNIQUE, c)", DROP).prepared();
         for conn in [&trip.scene.db, &trip.mirror].map(|db| connect(db)) {
             conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false).unwrap();
             conn.execute_batch(write).unwrap();
         }
-        let trip = trip.stops(&format!("row ({key}) was written with triggers off"));
+        let trip = trip.stops(words);
         // The next attempt keeps a cell that the file has left alone. It cannot keep a new or a deleted row.
         if write.starts_with("UPDATE") {
             trip.goes_back();

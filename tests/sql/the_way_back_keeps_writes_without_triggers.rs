@@ -1,9 +1,11 @@
 //! The rollback of a reversible file keeps a write that no trigger has logged, or stops for it.
 
+use dotfill::internal::engine;
+use parking_lot::Mutex;
 use rusqlite::config::DbConfig;
 
 use crate::a_reversible_file_goes_back::{POINTS, POINTS_DOWN, Trip};
-use crate::sql_file::connect;
+use crate::sql_file::{AfterCommit, connect};
 
 const DOCS: &str = "CREATE TABLE docs (id INTEGER PRIMARY KEY, size INT, body BLOB);
     INSERT INTO docs SELECT id, id, CAST('old' AS BLOB) FROM users";
@@ -38,7 +40,7 @@ fn an_inserted_or_deleted_row_stops_the_rollback() {
 #[test]
 fn a_converted_cell_stops_the_rollback() {
     let trip = Trip::new(DOCS, "UPDATE docs SET size = size * 2");
-    write_unseen(trip, "UPDATE docs SET size = 0 WHERE id = 7").stops("row (7): column \"size\"");
+    write_unseen(trip, "UPDATE docs SET size = 0 WHERE id = 7").stops("column \"size\" of");
 
     let trip = Trip::new("", POINTS).down(POINTS_DOWN).write(
         "UPDATE users SET points = 50 WHERE id = 3",
@@ -47,7 +49,7 @@ fn a_converted_cell_stops_the_rollback() {
     let conn = connect(&trip.scene.db);
     conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false).unwrap();
     conn.execute_batch("UPDATE users SET points = 0 WHERE id = 6").unwrap();
-    let trip = trip.stops("row (6): column \"points\"");
+    let trip = trip.stops("column \"points\" of");
     conn.execute_batch("UPDATE users SET points = 20 WHERE id = 6").unwrap();
     trip.goes_back();
 }
@@ -59,4 +61,56 @@ fn a_value_that_has_met_another_affinity_is_no_such_write() {
     let up = "CREATE TEMP TABLE x (id INT, code INT); INSERT INTO x SELECT * FROM codes;
         DELETE FROM codes; INSERT INTO codes SELECT * FROM x";
     Trip::new(codes, up).goes_back();
+}
+
+#[test]
+fn a_write_is_found_whatever_the_file_has_done_to_its_table() {
+    let exchange = "UPDATE docs SET size = (SELECT sum(size) FROM docs WHERE id IN (7, 9)) - size WHERE id IN (7, 9)";
+    for (up, write) in [
+        ("DELETE FROM docs WHERE id > 100", "UPDATE docs SET body = x'01' WHERE id = 7"),
+        ("UPDATE docs SET id = id + 1000", "DELETE FROM docs WHERE id = 1007"),
+        ("UPDATE docs SET size = random() % 1000000", "UPDATE docs SET size = NULL WHERE id = 7"),
+        ("UPDATE docs SET size = (SELECT score FROM users WHERE id = docs.id)", exchange),
+        ("ALTER TABLE docs ADD seen INT", "UPDATE docs SET seen = 1 WHERE id = 7"),
+    ] {
+        let trip = Trip::new(DOCS, up).both("UPDATE docs SET body = x'00' WHERE id = 8");
+        let conn = connect(&trip.scene.db);
+        conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false).unwrap();
+        conn.execute_batch(write).unwrap();
+        trip.stops("triggers off");
+    }
+}
+
+#[test]
+fn a_write_during_the_rollback_stays_or_stops_it() {
+    for up in ["UPDATE docs SET size = size * 2", "DELETE FROM docs WHERE id > 100"] {
+        // Each earlier commit is followed by a logged write to another row.
+        for moment in (2..).step_by(9) {
+            let trip = Trip::new(DOCS, up);
+            let (logged, unseen) = (connect(&trip.scene.db), connect(&trip.scene.db));
+            unseen.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false).unwrap();
+            let mut commits = 0;
+            let counter = &mut commits;
+            let monitor = AfterCommit(Mutex::new(move || {
+                *counter += 1;
+                if *counter == moment {
+                    unseen.execute_batch("UPDATE docs SET size = -1 WHERE id = 7").unwrap();
+                } else if *counter < moment {
+                    logged.execute("UPDATE docs SET body = ?1 WHERE id = 8", [*counter]).unwrap();
+                }
+            }));
+            let scene = &trip.scene;
+            let ended = engine::rollback(&scene.db, &scene.migration(), &scene.options, &monitor);
+            drop(monitor);
+            if commits < moment {
+                ended.expect("all writes are logged");
+                assert!(moment > 5, "the rollback has had too few commits");
+                break;
+            }
+            assert_eq!(scene.read("SELECT size FROM docs WHERE id = 7"), "-1", "{moment}: {up}");
+            if let Err(error) = ended {
+                assert!(error.to_string().contains("triggers off"), "{moment}: {error}");
+            }
+        }
+    }
 }

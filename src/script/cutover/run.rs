@@ -125,7 +125,10 @@ pub(crate) fn run_with(
 fn end(runner: &mut Runner<'_, '_>, outcome: Outcome) -> Result<Outcome> {
     runner.job.pace.allowance = None;
     match outcome {
-        Outcome::Switched => clean_up::tidy(runner)?,
+        Outcome::Switched => {
+            crate::reversible::record_sums(runner)?;
+            clean_up::tidy(runner)?;
+        }
         Outcome::Overtaken(..) | Outcome::Impossible(_) => clean_up::discard(runner)?,
     }
     Ok(outcome)

@@ -94,6 +94,7 @@ impl Keeper {
             counters_before: counters(conn)?,
             counters_after: BTreeMap::new(),
             header,
+            sums: None,
             rollback: None,
         };
         Ok(Self { names, schema, kept })

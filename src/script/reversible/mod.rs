@@ -15,7 +15,7 @@
 //! | [`schema`], [`down`] | the former schema, and what the down file does to each table |
 //! | [`flow`], [`meaning`] | which columns the statements of both files copy, and which they set |
 //! | [`untouched`] | which cells and rows neither file can have changed, so that a difference is a write without triggers |
-//! | [`recompute`] | finds such writes in the columns that the file sets |
+//! | [`sums`] | finds such writes in all other cells and rows |
 //! | [`intact`] | compares the tables whose cells are only carried, without copying them |
 //! | [`patch`] | applies the writes to the former rows of such a table, so that no loss is stored and nothing is copied |
 //! | [`scratch`], [`rewind`] | compute down(B) in a private database; B is C without the recorded writes |
@@ -46,7 +46,6 @@ mod meaning;
 mod patch;
 mod prepare;
 mod probe;
-mod recompute;
 mod redefine;
 mod references;
 pub(crate) mod related;
@@ -56,6 +55,7 @@ mod schema;
 mod scratch;
 mod script;
 mod statistics;
+mod sums;
 mod switch;
 mod taken;
 mod unexplained;
@@ -74,6 +74,7 @@ pub(crate) use self::prepare::runner;
 pub use self::prepare::{prepare, prepared};
 pub use self::script::{file_undone_by, is_way_back, migration, path};
 pub(crate) use self::statistics::keeping_statistics;
+pub(crate) use self::sums::record_sums;
 pub(crate) use self::switch::SwitchBack;
 pub use self::taken::blame_taken_keys;
 use crate::db::DbError;

@@ -14,7 +14,7 @@ use super::scratch::Scratch;
 use super::script::Script;
 use super::switch::check_stops;
 use super::{
-    Names, Rollback, blocked, intact, kept_of, patch, probe, recompute, rowids, schema, untouched,
+    Names, Rollback, blocked, intact, kept_of, patch, probe, rowids, schema, sums, untouched,
 };
 use crate::db::keys::parameters;
 use crate::db::quote::{ident, list, shown};
@@ -58,12 +58,14 @@ pub fn prepared(job: &mut Job<'_>) -> Result<Option<Rollback>> {
     let (down, schema) = (down_digest(runner.job), schema::digest(runner.job.conn(), names)?);
     let rules = (RULES, runner.job.options.sql.assume_foreign_keys);
     let is_current = |one: &Rollback| {
-        one.down == down && one.schema == schema && (one.rules, one.foreign_keys) == rules
+        (&one.down, &one.schema) == (&down, &schema)
+            && (one.rules, one.foreign_keys) == rules
+            && one.sums.is_some()
     };
     let Some(rollback) = rollback.filter(is_current) else {
         return Ok(None);
     };
-    if !patch::is_current(runner.job, names, kept_of(&runner.ledger))? {
+    if patch::has_mismatch(runner.job.conn(), names, kept_of(&runner.ledger))? {
         return Ok(None);
     }
     let accepts_loss = runner.job.options.sql.drop_anyway;
@@ -126,9 +128,7 @@ fn build(runner: &mut Runner<'_, '_>, copied: &[usize]) -> Result<Built> {
     let (ledger, id, options) = (runner.ledger.clone(), runner.job.id(), runner.job.options);
     let schema = schema::digest(runner.job.conn(), Names(ledger.n))?;
     let mut down = Down::new(runner.job.conn(), id, &ledger, options)?;
-    if copied.is_empty() && !options.sql.drop_anyway {
-        recompute::check(runner.job, &ledger, &down)?;
-    }
+    let sums = sums::check(runner, &down, options.sql.drop_anyway)?;
     let references = Reference::all(runner.job.conn(), &down)?;
     let patches = intact::compare(runner.job, &mut down, &references, copied)?;
     let (scratch, filled) = Scratch::after_down(runner.job, &down)?;
@@ -163,6 +163,7 @@ fn build(runner: &mut Runner<'_, '_>, copied: &[usize]) -> Result<Built> {
         notes: notes(&down),
         accepts_loss: options.sql.drop_anyway,
         has_switched: false,
+        sums: Some(sums),
     };
     for patch in &patches {
         // A rollback that stops leaves the former rows alone.

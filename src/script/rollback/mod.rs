@@ -6,6 +6,7 @@ mod guard;
 mod indexes;
 mod long_drop;
 mod records;
+pub(super) mod relatives;
 mod replaced;
 mod replay;
 pub(super) mod reserved;
@@ -163,6 +164,9 @@ pub fn rollback(job: &mut Job<'_>, make_way: MakeWay, cleared: &mut Cleared) -> 
         }
         earlier::check_rows_are_known(job.conn(), id, &ledger)?;
         let mut runner = Runner::new(job, ledger)?;
+        if is_strict {
+            relatives::check(&mut runner)?;
+        }
         runner.retry_on_schema_change(crate::runner::aside::discard)?;
         if runner.ledger.has_reserved_columns() {
             let needs = reserved::list_needs(runner.job.conn(), &runner.ledger)?;
@@ -292,7 +296,7 @@ pub(crate) fn purge_log(runner: &mut Runner<'_, '_>) -> Result<()> {
     runner.delete_in_batches(&runner.ledger.table("undo"), &condition)?;
     runner.transact(|conn, ledger| {
         ledger.verified = if inherited_rows > 0 { ledger.last_record(conn)? } else { 0 };
-        ledger.undo.inherited_rows = inherited_rows;
+        (ledger.undo.inherited_rows, ledger.undo.relatives) = (inherited_rows, None);
         forget_missing_parents(conn, ledger)?;
         Ok(ledger.drop_index_date(conn)?)
     })?;

@@ -22,7 +22,7 @@ use self::outline::Outline;
 use self::statement::Meter;
 use super::replaced::replacements;
 use super::restore::{Cycles, Restorer};
-use super::unique;
+use super::{relatives, unique};
 use crate::alter;
 use crate::analyse::rehearse::statements;
 use crate::connection::set_foreign_keys;
@@ -181,6 +181,7 @@ pub(super) fn undo_all(
             // The writes of an agent would pass for the application's.
             let keeps_logs = matches!(runner.route, Route::Local);
             runner.transact(|conn, ledger| begin(conn, ledger, id, keeps_logs))?;
+            relatives::hand_over(runner, leeway == Leeway::None)?;
             write_logs::drain(runner)?;
         }
         runner.empty_in_batches(&runner.ledger.table("staged"))?;
@@ -218,7 +219,12 @@ pub(super) fn undo_all(
 
 /// Ends the run, and forgets what an earlier pass has listed: the kept records will be tried again.
 fn begin(conn: &Connection, ledger: &mut Ledger, id: &str, keeps_logs: bool) -> Result<()> {
-    if keeps_logs { write_logs::keep_usable(conn, ledger) } else { ledger.stop_tracking(conn) }?;
+    if keeps_logs {
+        relatives::track(conn, ledger)?;
+        write_logs::keep_usable(conn, ledger)?;
+    } else {
+        ledger.stop_tracking(conn)?;
+    }
     (ledger.settings.follows, ledger.undo.is_blocked, ledger.undo.inherited_rows) =
         (false, false, 0);
     ledger.drop_pins(conn)?;

@@ -158,6 +158,8 @@ pub(crate) struct UndoFacts {
     pub purged: Vec<usize>,
     /// The positions of the finished statements that have shared their batches with the next one.
     pub joined: Vec<usize>,
+    /// Once an exact purge has no write logs, the digests of its [relatives](crate::rollback::relatives) by table.
+    pub relatives: Option<BTreeMap<String, u64>>,
     /// What its statements have done beyond their text; `None` if that was not recorded.
     pub footprint: Option<bare::Footprint>,
     /// What the switch of a reversible file has kept.

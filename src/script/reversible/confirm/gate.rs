@@ -15,6 +15,7 @@ use super::limit::Limit;
 use super::marks::Marks;
 use super::search::IndexCheck;
 use super::trial::Trial;
+use super::unlogged::Watch;
 use super::{Checks, Subject, WHAT};
 use crate::db::quote::text;
 use crate::db::{self, Datum, Sql};
@@ -45,7 +46,7 @@ const WAL_IS_FULL: &str =
 pub(super) type Note = Vec<Datum>;
 
 /// Does nothing for a migration that is no way back.
-pub(crate) struct Gate<'g>(Option<Checker<'g>>);
+pub(crate) struct Gate<'g>(Option<(Checker<'g>, Watch<'g>)>);
 
 impl Gate<'_> {
     /// Runs the full check, and then `switch`. That must call the other methods in their order.
@@ -66,12 +67,13 @@ impl Gate<'_> {
             Subject { related, ..Subject::new(runner.job, &id, &ledger, &rollback, &options)? };
         check_schema(runner.job.conn(), &id, subject.down.names, &rollback)?;
 
+        let watch = interruptible(&options, Watch::begin(runner, &subject))?;
         let mut checker = Checker::new(&subject)?;
         interruptible(&options, checker.check_all(runner))?;
-        let mut gate = Gate(Some(checker));
+        let mut gate = Gate(Some((checker, watch)));
         let done = switch(runner, &mut gate);
         if done.as_ref().is_err_and(RunError::is_blocked)
-            && let Some(checker) = &mut gate.0
+            && let Some((checker, _)) = &mut gate.0
         {
             checker.store_notes(runner)?;
         }
@@ -80,17 +82,22 @@ impl Gate<'_> {
 
     /// Before each attempt to switch: leaves few writes unchecked.
     pub fn catch_up(&mut self, runner: &mut Runner<'_, '_>) -> Result<()> {
-        self.0.as_mut().map_or(Ok(()), |checker| checker.catch_up(runner))
+        let Some((checker, watch)) = &mut self.0 else { return Ok(()) };
+        // Either may take long, and the switch needs both to be current.
+        watch.catch_up(runner)?;
+        checker.catch_up(runner)?;
+        watch.catch_up(runner)
     }
 
     /// Under the write lock: checks the last writes. Returns false if it must catch up first.
     pub fn admits(&mut self, conn: &Connection) -> Result<bool> {
-        self.0.as_mut().map_or(Ok(true), |checker| checker.admits(conn))
+        let Some((checker, watch)) = &mut self.0 else { return Ok(true) };
+        Ok(watch.admits(conn)? && checker.admits(conn)?)
     }
 
     /// In the same transaction, once the former tables are back: fails if a row must stop that.
     pub fn check_result(&mut self, conn: &Connection) -> Result<()> {
-        let Some(checker) = &mut self.0 else { return Ok(()) };
+        let Some((checker, _)) = &mut self.0 else { return Ok(()) };
         for key in &checker.checks.keys {
             checker.notes.extend(key.find_late_orphans(conn, checker.subject)?);
         }

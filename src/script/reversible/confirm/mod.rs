@@ -7,6 +7,7 @@
 //! | file | what it does |
 //! |---|---|
 //! | [`gate`] | repeats the check for later writes, the last time in the transaction that switches |
+//! | [`unlogged`] | refuses that transaction after a write that has fired no trigger |
 //! | [`marks`], [`recent`] | find the writes and the few rows that such a repetition needs |
 //! | [`limit`] | ends a check that holds the write lock or its snapshot for too long |
 //! | [`trial`] | runs the migration that goes back, and the file again, in a private database |
@@ -23,6 +24,7 @@ mod recent;
 mod round_trip;
 mod search;
 mod trial;
+mod unlogged;
 mod written;
 
 use rusqlite::Connection;

@@ -5,7 +5,6 @@
 //! |---|---|
 //! | this one | decides for which tables that is known to be right |
 //! | [`apply`] | applies each write to the former rows, and reverts that if the rollback is given up |
-//! | [`unlogged`] | before a prepared rollback continues, looks for writes that have fired no trigger |
 //! | [`exchange`] | in the switch, gives the former rows and their indexes to the table |
 //!
 //! `SQLite` checks no constraint on the way, so all of this must hold:
@@ -17,13 +16,11 @@
 
 mod apply;
 mod exchange;
-mod unlogged;
 
 use rusqlite::Connection;
 
 pub(super) use self::apply::{has_mismatch, revert};
 pub(super) use self::exchange::{hand_over, set_indexes_aside};
-pub(super) use self::unlogged::is_current;
 use super::down::{Down, Pairing};
 use super::intact::CarriedTable;
 use super::is_same;
@@ -164,12 +161,8 @@ impl Candidate<'_> {
         let (Pairing { table, .. }, rows) = (self.pair.pairing, self.pair.former_rows);
         let (mut present, mut kept) =
             (Index::of_table(live, &self.new.table.name)?, Index::of_table(live, rows)?);
-        let mut stored = Patched {
-            table: table.name.clone(),
-            rows: rows.to_owned(),
-            differences: Some(unlogged::query(self.pair, &loss)),
-            ..Patched::default()
-        };
+        let mut stored =
+            Patched { table: table.name.clone(), rows: rows.to_owned(), ..Patched::default() };
         let mut unique = Vec::new();
         for index in Index::of_table(&self.down.former_schema, &table.name)? {
             let is_alike =

@@ -18,7 +18,7 @@
 //! | 13 | `own_fill.digest` and `own_fill.reads_clock`: the [reserved](super::reserved) columns of a fill, and the hashes of its inputs |
 //!
 //! The other optional keys need no version: without one, a ledger is treated as the releases before it did.
-//! `table_ends` and `fill_attempts` are no longer read.
+//! `table_ends`, `fill_attempts` and the `differences` of a patched table are no longer read.
 //!
 //! The crates below this one cannot call it, and query a few keys in SQL: see `job/sharing.rs` and `job/state/tidy.rs`.
 //! `db/application` borrows the key `application` between two jobs; it is no part of a ledger.
@@ -105,6 +105,8 @@ struct Stored {
     purged: Vec<usize>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     joined: Vec<usize>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    relatives: Option<BTreeMap<String, u64>>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_exact_purge: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -250,6 +252,7 @@ impl Stored {
                 unrecorded: self.unrecorded,
                 purged: self.purged,
                 joined: self.joined,
+                relatives: self.relatives,
                 footprint: self.footprint,
                 way_back: self.way_back,
                 is_blocked: self.is_blocked,
@@ -323,6 +326,7 @@ impl From<Ledger> for Stored {
             unrecorded: undo.unrecorded,
             purged: undo.purged,
             joined: undo.joined,
+            relatives: undo.relatives,
             footprint: undo.footprint,
             way_back: undo.way_back,
             is_blocked: undo.is_blocked,

@@ -62,7 +62,21 @@ pub(crate) struct Kept {
     pub statistics: Vec<(String, Option<String>, String)>,
     /// The former value of each field of the database's header that the file has set.
     pub header: BTreeMap<String, i64>,
+    /// What the switch has left in the tables that the file has changed; `None` until the run has read that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sums: Option<Sums>,
     pub rollback: Option<Rollback>,
+}
+
+/// The sums of each table, by its name after the file: see `reversible/sums.rs`.
+pub(crate) type Sums = BTreeMap<String, ColumnSums>;
+
+/// For each stored column of a table, the sum of the hashes of its cells.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct ColumnSums {
+    pub cells: Vec<u64>,
+    /// The same with each hash tied to the key of its row; empty once the application has changed a key.
+    pub keyed: Vec<u64>,
 }
 
 /// A table before the file.
@@ -118,6 +132,9 @@ pub struct Rollback {
     /// Whether writes that have no old form may be lost.
     pub(crate) accepts_loss: bool,
     pub has_switched: bool,
+    /// The sums of the snapshot before it was prepared. Without them, it is prepared again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) sums: Option<Sums>,
 }
 
 /// A former table with hidden rowids, of which earlier files must be told: see `way_back/rowids.rs`.
@@ -139,8 +156,6 @@ pub(crate) struct Patched {
     /// For each former index, the one whose b-tree it gets: of the present table, or of `rows`.
     pub present_indexes: BTreeMap<String, String>,
     pub kept_indexes: BTreeMap<String, String>,
-    /// The query for the keys at which `rows` and the present table differ.
-    pub differences: Option<String>,
 }
 
 impl Kept {

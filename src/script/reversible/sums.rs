@@ -1,0 +1,192 @@
+//! Finds the writes that have fired no trigger since the switch, whatever the file has done to their table.
+//!
+//! Each column has the sum of a hash of its cells. A logged write changes that sum by an amount that its entry tells, in
+//! whichever order the entries are. So any snapshot, less its logs, gives the sums that the switch has left, unless a write
+//! is missing from the logs. The run stores these sums just after its switch, and a rollback computes them again.
+
+use rusqlite::Connection;
+use rusqlite::types::ValueRef;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::down::Down;
+use super::log::{DELETE, INSERT, Log, Side, UPDATE};
+use super::schema::was_renumbered;
+use super::untouched::refuse_unlogged;
+use super::{Kept, Names, is_same};
+use crate::db::quote::{ident, list};
+use crate::db::{self, DbError};
+use crate::job::error::Result;
+use crate::runner::Runner;
+use crate::runner::reading::Reading;
+use crate::statement::ledger::way_back::{ColumnSums, Sums};
+
+const WHAT: &str = "look for writes without triggers";
+
+/// Stores the sums of a reversible file that has switched, unless it has them or is going back.
+pub(crate) fn record_sums(runner: &mut Runner<'_, '_>) -> Result<()> {
+    let is_due = |kept: &Kept| kept.sums.is_none() && kept.rollback.is_none();
+    let Some(kept) = runner.ledger.undo.way_back.clone().filter(is_due) else { return Ok(()) };
+    // A file whose tables the application has altered cannot go back anyway.
+    let logs = match super::down::intact_logs(runner.job.conn(), runner.job.id(), &runner.ledger) {
+        Err(error) if error.is_blocked() => return Ok(()),
+        logs => logs?,
+    };
+    let names = Names(runner.ledger.n);
+    let sums = read(runner, names, &list_changed(&kept, logs.iter()))?;
+    runner.transact(|_, ledger| {
+        ledger.undo.way_back.iter_mut().for_each(|kept| kept.sums = Some(sums.clone()));
+        Ok(())
+    })?;
+    Ok(())
+}
+
+/// Those of `logs` whose tables the file has created, written or extended. The others keep their present rows anyway.
+pub(super) fn list_changed<'l>(kept: &Kept, logs: impl Iterator<Item = &'l Log>) -> Vec<&'l Log> {
+    let unwritten = kept.tables.iter().filter(|old| old.rows.is_none());
+    let is_unchanged = |log: &Log| {
+        unwritten.clone().flat_map(|old| &old.successor).any(|successor| {
+            let is_old = |name: &str| successor.columns.values().any(|old| is_same(old, name));
+            is_same(&successor.table, &log.table.name)
+                && log.table.stored_columns().all(|column| is_old(&column.name))
+        })
+    };
+    logs.filter(|log| !is_unchanged(log)).collect()
+}
+
+/// Computes the sums that the switch has left in the tables of `logs`, from a present snapshot.
+pub(super) fn read(runner: &mut Runner<'_, '_>, names: Names, logs: &[&Log]) -> Result<Sums> {
+    Reading::new(runner).long_snapshot(runner, |conn| {
+        let has_rowids = !was_renumbered(conn, names)?;
+        let read = |log: &&Log| Ok((log.table.name.clone(), read_table(conn, log, has_rowids)?));
+        logs.iter().map(read).collect()
+    })
+}
+
+fn read_table(conn: &Connection, log: &Log, has_rowids: bool) -> Result<ColumnSums, DbError> {
+    let (width, declared) = (log.columns.len(), log.table.stored_columns().count());
+    let mut sums = ColumnSums { cells: vec![0; declared], keyed: vec![0; declared] };
+    let mut hashes = vec![0; width];
+    let columns = list(log.columns.iter().map(|name| ident(name)));
+    let present = format!("SELECT {columns} FROM main.{} NOT INDEXED", log.table.sql());
+    db::scan_values(conn, (WHAT, &present), [], &mut |row| {
+        for (at, hash) in hashes.iter_mut().enumerate() {
+            *hash = hash_cell(row.get(at)?);
+        }
+        sums.count(&hashes, &log.key, u64::wrapping_add);
+        Ok(true)
+    })?;
+
+    // An update has NULL on both sides of an unchanged cell, so the sums by key cannot follow a row to another key.
+    let mut keeps_keys = has_rowids || !log.table.is_keyless();
+    let side = |side: Side| list((0..width).map(|at| side.column(at)));
+    let entries =
+        format!("SELECT {}, {}, op FROM main.{}", side(Side::Old), side(Side::New), log.name);
+    let mut hashes = vec![0; 2 * width];
+    db::scan_values(conn, (WHAT, &entries), [], &mut |row| {
+        for (at, hash) in hashes.iter_mut().enumerate() {
+            *hash = hash_cell(row.get(at)?);
+        }
+        let ((old, new), operation) = (hashes.split_at(width), row.get(2 * width)?);
+        let is = |wanted: u8| operation == ValueRef::Integer(wanted.into());
+        if !is(INSERT) {
+            sums.count(old, &log.key, u64::wrapping_add);
+        }
+        if !is(DELETE) {
+            sums.count(new, &log.key, u64::wrapping_sub);
+        }
+        keeps_keys &= !is(UPDATE) || log.key.iter().all(|at| old[*at] == new[*at]);
+        Ok(true)
+    })?;
+    if !keeps_keys {
+        sums.keyed.clear();
+    }
+    Ok(sums)
+}
+
+/// Equal numbers have one hash, because a log need not record a change of the type alone.
+fn hash_cell(value: ValueRef<'_>) -> u64 {
+    match value {
+        ValueRef::Null => xxh3_64_with_seed(&[], 0),
+        ValueRef::Integer(number) => xxh3_64_with_seed(&number.to_le_bytes(), 1),
+        ValueRef::Real(number) => match as_integer(number) {
+            Some(integer) => hash_cell(ValueRef::Integer(integer)),
+            None => xxh3_64_with_seed(&number.to_le_bytes(), 2),
+        },
+        ValueRef::Text(bytes) => xxh3_64_with_seed(bytes, 3),
+        ValueRef::Blob(bytes) => xxh3_64_with_seed(bytes, 4),
+    }
+}
+
+#[expect(clippy::cast_possible_truncation, reason = "the number is whole, and within the range")]
+fn as_integer(number: f64) -> Option<i64> {
+    let limit = 2_f64.powi(63);
+    (number.fract() == 0.0 && (-limit..limit).contains(&number)).then_some(number as i64)
+}
+
+impl ColumnSums {
+    /// Adds or subtracts a row whose cells have these `hashes`. `key` has the numbers of its key's columns.
+    fn count(&mut self, hashes: &[u64], key: &[usize], apply: impl Fn(u64, u64) -> u64) {
+        let row = key.iter().fold(0_u64, |row, at| row.rotate_left(21) ^ hashes[*at]);
+        for ((cells, keyed), hash) in self.cells.iter_mut().zip(&mut self.keyed).zip(hashes) {
+            *cells = apply(*cells, *hash);
+            *keyed = apply(*keyed, hash.wrapping_mul(row | 1));
+        }
+    }
+
+    fn differs_in(&self, other: &Self, at: usize) -> bool {
+        let keyed = self.keyed.get(at).zip(other.keyed.get(at));
+        self.cells.get(at) != other.cells.get(at) || keyed.is_some_and(|(own, other)| own != other)
+    }
+}
+
+/// The numbers of the columns of `log` in which the rollback could lose a write that the log lacks, or leave it unconverted.
+/// It keeps such a write in a cell that the file has left alone, and from which the down file computes nothing.
+pub(super) fn list_exposed(down: &Down<'_>, log: &Log) -> Vec<usize> {
+    let number = down.logged(&log.table.name);
+    let read = number.and_then(|number| down.new[number].read.as_ref());
+    let is_kept = |at: usize| {
+        let mut former = down.old.iter().filter(|pairing| pairing.heir == number);
+        former.any(|pairing| {
+            pairing.untouched.columns.iter().any(|old| pairing.heir_columns[*old] == Some(at))
+        })
+    };
+    let is_exposed = |at: &usize| {
+        log.key.contains(at) || read.is_some_and(|read| read.contains(at)) || !is_kept(*at)
+    };
+    (0..log.table.stored_columns().count()).filter(is_exposed).collect()
+}
+
+/// A clause that says what was written in these `columns` of `log` between two computations of the sums, if anything was.
+pub(super) fn describe_write(
+    log: &Log,
+    columns: &[usize],
+    [earlier, later]: [&Sums; 2],
+) -> Option<String> {
+    let (earlier, later) = earlier.get(&log.table.name).zip(later.get(&log.table.name))?;
+    let written: Vec<usize> =
+        columns.iter().copied().filter(|at| earlier.differs_in(later, *at)).collect();
+    let (first, table) = (*written.first()?, log.table.sql());
+    Some(if written.iter().any(|at| log.key.contains(at)) {
+        format!("rows of table {table} were inserted, deleted or given other keys")
+    } else {
+        format!("column {} of table {table} was written", ident(&log.columns[first]))
+    })
+}
+
+/// Returns the sums of the present snapshot. Unless the rollback `accepts_loss`, it stops that for a write which it would lose.
+pub(super) fn check(
+    runner: &mut Runner<'_, '_>,
+    down: &Down<'_>,
+    accepts_loss: bool,
+) -> Result<Sums> {
+    let logs = list_changed(down.kept, down.new.iter().map(|new| &new.log));
+    let present = read(runner, down.names, &logs)?;
+    let Some(switched) = down.kept.sums.as_ref().filter(|_| !accepts_loss) else {
+        return Ok(present);
+    };
+    let describe = |log: &&Log| describe_write(log, &list_exposed(down, log), [switched, &present]);
+    match logs.iter().find_map(describe) {
+        Some(write) => Err(refuse_unlogged(down.id, &write)),
+        None => Ok(present),
+    }
+}
