@@ -1,8 +1,11 @@
 //! What may change between `--prepare` and the switch: the file, the options, the schema, and rows that were skipped.
 
+use dotfill::internal::engine;
+use parking_lot::Mutex;
+
 use crate::a_file_cuts_over::prepare;
 use crate::program::Program;
-use crate::sql_file::{HUNDRED, SqlFile, assert_same, connect, contents};
+use crate::sql_file::{AfterCommit, HUNDRED, SqlFile, assert_same, connect, contents};
 
 #[test]
 fn other_settings_give_other_copies() {
@@ -160,4 +163,21 @@ fn the_copy_begins_again_only_after_writes_to_many_different_rows() {
         assert_eq!(ended.text.contains("the copy begins again"), begins_again, "{ended:?}");
         assert_eq!(program.ask("SELECT sum(n) FROM t"), "4200000");
     }
+}
+
+#[test]
+fn an_index_may_appear_while_former_copies_are_removed() {
+    let mut scene = SqlFile::new(HUNDRED, "UPDATE t SET n = n + 1");
+    prepare(&mut scene);
+    scene.edit("UPDATE t SET n = -n");
+    let wanted = scene.read("SELECT -sum(n) FROM t");
+    let stage = "SELECT coalesce(state ->> '$.cutover.stage', '') FROM _dotfill_scripts";
+    let monitor = AfterCommit(Mutex::new(|| {
+        if scene.read(stage) == "discarding" {
+            scene.write("CREATE INDEX IF NOT EXISTS late ON t (n)");
+        }
+    }));
+    engine::run(&scene.db, &scene.migration(), &scene.options, &monitor).unwrap();
+    assert_eq!(scene.read("SELECT sum(n) FROM t INDEXED BY late WHERE n < 1"), wanted);
+    assert_eq!(scene.read("PRAGMA integrity_check"), "ok");
 }

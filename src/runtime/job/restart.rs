@@ -2,7 +2,8 @@
 //!
 //! Every transaction of a [`Session`](super::session::Session) fails if the schema is not the one that the job has
 //! accepted. A reader can meet the new schema first, and then fails in any way. So the schema's version decides
-//! whether the work is repeated, and not the kind of the error.
+//! whether the work is repeated, and not the kind of the error. A part of the work may have accepted the change for itself,
+//! as the removal of a table does. The rest has then continued with its former plan, so its failure counts too.
 
 use super::Job;
 use super::error::{Result, RunError};
@@ -18,17 +19,19 @@ pub fn retry<'a, E: AsMut<Job<'a>>, T>(
     mut work: impl FnMut(&mut E, bool) -> Result<T>,
 ) -> Result<T> {
     for attempt in 0..ATTEMPTS_MAX {
+        let restarts = engine.as_mut().session.restarts;
         let error = match work(engine, attempt > 0) {
             Ok(value) => return Ok(value),
             Err(error) => error,
         };
         let job = engine.as_mut();
         let is_final = matches!(error, RunError::Stopped(_) | RunError::Replaced);
-        if is_final || !job.session.schema_changed()? {
+        if is_final || job.session.restarts == restarts && !job.session.schema_changed()? {
             return Err(error);
         }
         job.monitor.note("the schema changed: reading it again");
         job.session.accept_schema()?;
+        job.session.restarts += 1;
     }
     Err(RunError::SchemaChanged)
 }

@@ -59,6 +59,8 @@ pub struct Session<'a> {
     lease: Option<Lease>,
     monitor: &'a dyn Monitor,
     schema_version: i64,
+    /// How often [`super::restart`] has accepted a change of the schema.
+    pub(super) restarts: u64,
     data_version: i64,
     /// The pace leaves a gap after a batch. This one also follows bookkeeping.
     gap: Gap,
@@ -205,6 +207,7 @@ impl<'a> Session<'a> {
             lease: None,
             monitor,
             schema_version: 0,
+            restarts: 0,
             data_version: 0,
             gap: Gap::new(SystemClock::real()),
             paced_gap: None,
