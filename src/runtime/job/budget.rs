@@ -2,29 +2,29 @@
 
 use std::time::{Duration, Instant};
 
-/// A smaller piece of work costs more than it saves.
+/// A transaction with fewer rows is not worth its fixed cost, so it gets extra time to reach this many.
 const FEW: u64 = 16;
 
-/// What one transaction may do.
+/// The limits of one transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TransactionBudget {
-    /// Rows at most.
+    /// The most rows that the transaction may process.
     pub rows: u64,
-    /// How long it may take; for a few rows, four times as long.
+    /// How long the transaction may take. Until it has processed a few rows, it may take four times as long.
     pub time: Duration,
-    /// Pages that it may write beyond what fits into the connection's cache.
+    /// The most pages that the transaction may write beyond those that fit into the connection's cache.
     pub pages: u64,
 }
 
 impl TransactionBudget {
-    /// The same with at most `rows` rows.
+    /// Returns this budget, limited to `rows` rows.
     pub fn at_most(self, rows: u64) -> Self {
         Self { rows: self.rows.min(rows), ..self }
     }
 
-    /// Has `step` do one row, and more at a time as it continues, until the budget is used up or `step`
-    /// did fewer than it was asked for. A step is half of what was done before, so that what it takes
-    /// is known from that.
+    /// Calls `step` with a growing number of rows, until the budget is used up or `step` processes fewer rows than it
+    /// was asked for. Each call asks for half as many rows as were processed so far, so no single call can overrun the
+    /// time by much.
     pub fn spend<E>(&self, mut step: impl FnMut(u64) -> Result<u64, E>) -> Result<(), E> {
         let began = Instant::now();
         let mut done = 0;
@@ -44,8 +44,8 @@ impl TransactionBudget {
     }
 }
 
-/// How many of the first rows, which have these sizes, one transaction of `bytes_max` takes. The
-/// last of them may exceed it.
+/// Counts how many rows with these `sizes` fit into a transaction of `bytes_max`, from the first on. The last counted
+/// row may exceed the limit.
 pub fn rows_within(bytes_max: u64, sizes: impl Iterator<Item = usize>) -> usize {
     let mut bytes = 0;
     sizes

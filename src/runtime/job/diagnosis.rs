@@ -1,8 +1,8 @@
-//! Errors that other code recognises, or whose remedy it changes. They stay in parts until they are
-//! shown.
+//! Errors that other code must recognise, or whose remedy it may change. Such an error keeps its cause, effect and
+//! remedy as separate fields until it is shown.
 //!
-//! The released variants of [`RunError`] can gain no field, so a [`Diagnosis`] travels in a hidden
-//! one. Two rules follow:
+//! The public variants of [`RunError`] cannot gain a field, so a hidden variant carries the [`Diagnosis`]. Two rules
+//! follow:
 //!
 //! - Code that handles the errors of a SQL file asks for [`RunError::class`], not for the variant.
 //! - A public function that can meet one returns [`RunError::released`].
@@ -39,7 +39,7 @@ pub enum Kind {
 pub enum Effect {
     Unstated,
     Unchanged,
-    /// As `Unchanged`, for a rollback. The message begins with it.
+    /// A rollback has changed nothing. The message says that first, before the cause.
     NotRolledBack,
     Other(&'static str),
 }
@@ -47,12 +47,13 @@ pub enum Effect {
 /// What the user can do.
 #[derive(Clone, Debug)]
 pub enum Remedy {
-    /// Empty if the cause says enough.
+    /// A remedy in words; empty if the cause already makes it obvious.
     Text(String),
-    /// For a row of a cut-over. The same command continues if it `keeps_copies`. If a user's function has failed, its
-    /// `traceback` follows on lines of its own.
+    /// Correct the row for which a cut-over has failed. With `keeps_copies`, the same command then continues where it
+    /// stopped. If a user's function has failed, its `traceback` follows on separate lines.
     CorrectRow { may_be_random: bool, keeps_copies: bool, traceback: Option<String> },
-    /// For writes that have no former form. `offer` recommends a file that the caller has found.
+    /// Pass a down migration, because the application has written values that a rollback cannot convert back. `offer`
+    /// recommends a down migration that the caller has found.
     DownFile { offer: Option<String> },
 }
 
@@ -97,7 +98,7 @@ pub const OR_LOSE_WRITES: &str = "or add --drop-anyway to roll back and lose tho
 #[derive(Clone, Debug)]
 pub struct Diagnosis {
     pub class: Class,
-    /// The place; for [`Class::Refused`], the id of the migration.
+    /// Where the error is, such as `FILE:LINE`. For [`Class::Refused`], it is the migration's id.
     pub at: String,
     pub kind: Kind,
     pub cause: String,
@@ -128,7 +129,7 @@ impl Class {
         }
     }
 
-    /// The error of a rollback of migration `id` that is impossible.
+    /// Builds the error that says why migration `id` cannot be rolled back.
     pub fn no_rollback(self, id: &str, why: &str, remedy: String) -> RunError {
         let at = if self == Self::Refused { id.to_owned() } else { format!("migration {id}") };
         let cause = format!("it cannot be rolled back: {why}");
@@ -145,8 +146,8 @@ impl Diagnosis {
         Self { effect, ..self }
     }
 
-    /// Says why a foreign key matters here, if `SQLite`'s `message` is about one: the `sqlite3`
-    /// shell ignores them by default.
+    /// If `SQLite`'s `message` is about a foreign key, adds the hint that dotfill enforces those. Users may not expect
+    /// that, because the `sqlite3` shell does not.
     pub fn with_hint_for(self, message: &str) -> Self {
         let is_of_key = Violation::named_in(message) == Some(Violation::ForeignKey)
             || message.contains("REFERENCES column");
@@ -164,13 +165,13 @@ impl Diagnosis {
         )
     }
 
-    /// If the message says that nothing has changed: the number of bytes that follow that clause.
+    /// Returns how many bytes of the message follow its clause "nothing has changed"; `None` without that clause.
     pub fn bytes_after_unchanged(&self) -> Option<usize> {
         matches!(self.effect, Effect::Unchanged | Effect::NotRolledBack)
             .then(|| self.render().1.len())
     }
 
-    /// The text after the place, in two halves: through the effect, and the rest.
+    /// Renders the message without its place, in two parts. The first ends with the effect.
     fn render(&self) -> (String, String) {
         let (cause, remedy) = (self.explained_cause(), self.remedy_and_facts());
         let then = if remedy.is_empty() { String::new() } else { format!("; {remedy}") };
@@ -215,7 +216,7 @@ impl From<Diagnosis> for RunError {
 }
 
 impl RunError {
-    /// The error as applications know it, with its text rendered.
+    /// Converts a diagnosed error into the public variant that applications see.
     #[doc(hidden, alias = "internal")]
     pub fn released(self) -> Self {
         if let Self::Diagnosed(diagnosis) = self { diagnosis.released() } else { self }

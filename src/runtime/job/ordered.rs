@@ -1,4 +1,4 @@
-//! Work in parallel, results in order.
+//! Processes items on several threads, and returns the results in the order of the items.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,11 +15,12 @@ use crate::job::panics::caught;
 
 type Numbered<T> = (usize, Result<T>);
 
-/// Calls `work` for each item that `cut` hands out, which ends when it is told that nobody wants more.
+/// Calls `work` for each item that `cut` produces, and returns the results in order. `cut` must end when its callback
+/// returns false.
 ///
-/// Up to `threads` workers are started as items come; if that is 0, or the
-/// system allows none, the thread that cuts also works. At most `ahead` items are worked on or wait for
-/// earlier ones, however slow one of them is.
+/// Up to `threads` workers start as the items arrive. If that is 0, or the system allows no thread, the thread that
+/// runs `cut` does the work too. At most `ahead` items are in progress or waiting for an earlier one, however slow that
+/// one is.
 pub fn ordered<'scope, I: Send + 'scope, T: Send + 'scope>(
     scope: &'scope Scope<'scope, '_>,
     (threads, ahead): (usize, usize),
@@ -59,12 +60,12 @@ pub fn ordered<'scope, I: Send + 'scope, T: Send + 'scope>(
     Ok(Ordered { results, tickets: give, threads_max, next: 0, early: HashMap::new() })
 }
 
-/// Takes items; false if nobody wants more.
+/// The callback that receives each item. It returns false if no more items are wanted.
 pub type HandOut<'h, I> = &'h mut dyn FnMut(I) -> bool;
-/// Hands out items, in order.
+/// The producer, which passes each item to the callback in order.
 pub type Cut<'c, I> = &'c (dyn Fn(HandOut<'_, I>) -> Result<()> + Sync);
 
-/// The results. Dropping it ends every thread.
+/// An iterator over the results, in the order of their items. Dropping it ends every thread.
 pub struct Ordered<T> {
     results: Receiver<Numbered<T>>,
     tickets: Sender<()>,
@@ -74,12 +75,12 @@ pub struct Ordered<T> {
 }
 
 impl<T> Ordered<T> {
-    /// Has further workers start with the next items, until there are so many `threads`.
+    /// Raises the number of workers to `threads`. The new ones start with the next items.
     pub fn allow_threads(&self, threads: usize) {
         self.threads_max.store(threads, Relaxed);
     }
 
-    /// Waits at most `time`; true if [`Iterator::next`] will return at once.
+    /// Waits up to `time` for the next result. Returns true if [`Iterator::next`] will not block.
     pub fn is_ready_within(&mut self, time: Duration) -> bool {
         let deadline = Instant::now() + time;
         while !self.early.contains_key(&self.next) {
@@ -99,7 +100,7 @@ impl<T> Iterator for Ordered<T> {
         loop {
             if let Some(result) = self.early.remove(&self.next) {
                 self.next += 1;
-                // Whoever cuts may have ended already.
+                // The send can fail, because the producer may have ended already.
                 let _ = self.tickets.try_send(());
                 return Some(result);
             }

@@ -10,8 +10,8 @@ use super::error::RunError;
 use super::panics::caught_or;
 use crate::db::threads;
 
-/// Calls `work` for each task, on one thread for each of `states`. Tasks begin in their order, and none after an error.
-/// Where the system allows no more threads, the caller does the work.
+/// Calls `work` for each task, using one thread for each of the `states`. Tasks begin in their order, and no task
+/// begins after an error. If the system allows no more threads, the caller's thread does the work.
 pub fn share<State: Send, Task: Sync, E: From<RunError> + Send>(
     states: Vec<State>,
     tasks: &[Task],

@@ -37,13 +37,13 @@ thread_local! {
     static WAL_PAGES: Cell<u64> = const { Cell::new(0) };
 }
 
-/// How often it is written down at most how far the job is.
+/// The shortest interval between two stored samples of the job's progress.
 const SAMPLE_EVERY: Duration = Duration::from_millis(200);
-/// The same of a job that takes longer, as a share of the time that it has taken.
+/// In a long job, that interval grows to the job's running time divided by this number.
 const SAMPLE_SHARE: u32 = 100;
 
-/// Beside a writer, at most one transaction in this time counts a heartbeat. That page would be a
-/// noticeable part of each short one.
+/// While others write, the job stores at most one heartbeat in this time. A heartbeat dirties an extra page, which is a
+/// noticeable part of a short transaction.
 const BEAT_EVERY: Duration = Duration::from_millis(20);
 
 /// Pages in the WAL after the last commit that this thread made.
@@ -53,7 +53,7 @@ pub(crate) fn wal_pages() -> u64 {
 
 type Body<'b> = Box<dyn FnOnce(&Connection) -> Result<()> + 'b>;
 
-/// A write connection of ours. That of a migration holds its lease.
+/// The connection through which a job writes. A migration's session also holds its lease.
 pub struct Session<'a> {
     conn: Connection,
     lease: Option<Lease>,
@@ -62,11 +62,12 @@ pub struct Session<'a> {
     /// How often [`super::restart`] has accepted a change of the schema.
     pub(super) restarts: u64,
     data_version: i64,
-    /// The pace leaves a gap after a batch. This one also follows bookkeeping.
+    /// The gap after the last transaction of any kind. The pace only leaves gaps after batches, so this one covers
+    /// bookkeeping.
     gap: Gap,
-    /// The gap of the job's pace, so that no transaction can cut it short.
+    /// The gap that the pace has begun. Every transaction waits for its end.
     pub(super) paced_gap: Option<Gap>,
-    /// Whether writers that wait for the lock with this session go first. The pace decides that.
+    /// Whether this session lets other writers go first when both are waiting for the lock. The pace decides that.
     pub(super) stands_back: bool,
     /// When a transaction has last found that somebody else had written.
     writer_seen: Option<Instant>,
@@ -80,10 +81,10 @@ pub struct Session<'a> {
     throttle: Option<String>,
     /// When a transaction last stored a heartbeat and that `throttle`.
     beaten: Option<Instant>,
-    /// Whether the connection had cr-sqlite's timestamps then.
+    /// Whether the connection had cr-sqlite's timestamps at the last heartbeat.
     has_timestamps: bool,
     began: Instant,
-    /// When it was written down how far the job is, and whether it paused.
+    /// When the job's progress was last sampled, and whether the job was paused then.
     sampled: Option<(Instant, bool)>,
     within: Option<TransactionBudget>,
     pub(super) editing: Editing,
@@ -93,20 +94,21 @@ pub struct Session<'a> {
     enclosure: Option<Enclosure>,
 }
 
-/// What a committed transaction says besides its own result.
+/// The result of a committed transaction, with its measurements.
 #[derive(Clone, Copy, Debug)]
 pub struct Committed<T> {
     /// What the body returned.
     pub value: T,
     /// How long the write lock was held.
     pub hold: Duration,
-    /// How long it has waited for somebody's lock.
+    /// How long the transaction has waited for another connection's lock.
     pub waited: Duration,
-    /// How often others have committed since our last transaction; 1 if only the fact is known.
+    /// How often others have committed since the session's last transaction. It is 1 if they have, but the count is
+    /// unknown.
     pub foreign_commits: u32,
-    /// Pages that it has written.
+    /// The number of pages that the transaction has written.
     pub pages: u64,
-    /// Whether `dotfill stop` asked us to stop.
+    /// Whether `dotfill stop` has asked the job to stop.
     pub stop: bool,
 }
 
@@ -115,21 +117,22 @@ pub fn connect(path: &Path) -> Result<Connection, DbError> {
     equip(open(path)?, None)
 }
 
-/// The first half of [`connect`]. It writes only to repair state tables that a schema tool has dropped. No
-/// trigger fires on it.
+/// Opens a write connection on which no trigger fires; [`equip`] completes it. It writes only to repair state tables
+/// that a schema tool has dropped.
 pub fn open(path: &Path) -> Result<Connection, DbError> {
     adopt(db::open(path, Access::Write)?)
 }
 
-/// As [`open`], with a connection that may write.
+/// Sets up an existing write connection as [`open`] would.
 pub fn adopt(conn: Connection) -> Result<Connection, DbError> {
-    // Before any statement is compiled: each would be compiled again.
+    // Triggers are turned off first, because that setting makes `SQLite` compile every statement again.
     db::fire_triggers(&conn, false)?;
     crate::job::state::repair(&conn)?;
     Ok(conn)
 }
 
-/// The second half: the functions of cr-sqlite, from its extension or as stand-ins.
+/// Completes a connection from [`open`]. It gets the functions of cr-sqlite, from the `extension` or as stand-ins, and
+/// reports the size of the WAL.
 pub fn equip(mut conn: Connection, extension: Option<&Path>) -> Result<Connection, DbError> {
     match extension {
         Some(library) => crsqlite::load_extension(&conn, library)?,
@@ -147,13 +150,13 @@ fn count_pages(_: &mut Wal, pages: std::ffi::c_int) -> rusqlite::Result<()> {
 }
 
 impl<T> Committed<T> {
-    /// The same with another value.
+    /// Converts the value, and keeps the measurements.
     pub fn map<U>(self, value: impl FnOnce(T) -> U) -> Committed<U> {
         let Self { value: before, hold, waited, foreign_commits, pages, stop } = self;
         Committed { value: value(before), hold, waited, foreign_commits, pages, stop }
     }
 
-    /// The same as the last of two transactions.
+    /// Adds the measurements of an earlier transaction, `first`, to those of this one.
     pub fn after<U>(mut self, first: &Committed<U>) -> Self {
         self.hold += first.hold;
         self.waited += first.waited;
@@ -164,12 +167,13 @@ impl<T> Committed<T> {
     }
 }
 
-/// The failure of a transaction that is no longer open; one that names its row stays as it is.
+/// Explains why `SQLite` has rolled a transaction back by itself. An error that already names its row is returned
+/// unchanged.
 fn taken_back(error: Option<RunError>) -> RunError {
     match error {
         // No row is to blame for a full disk.
         Some(RunError::Db(error)) if error.is_of_file() => error.into(),
-        // Whoever interrupted it knows why.
+        // An interrupt is passed on unchanged, because the code that caused it knows the reason.
         Some(RunError::Db(DbError::Sql { source, .. }))
             if source.sqlite_error_code() != Some(rusqlite::ErrorCode::OperationInterrupted) =>
         {
@@ -181,8 +185,8 @@ fn taken_back(error: Option<RunError>) -> RunError {
 }
 
 impl<'a> Session<'a> {
-    /// A session over `conn`, which [`connect`] made, for the holder of `lease`. It waits for no lock once
-    /// `cancel` is set.
+    /// Creates a session for the holder of `lease`, on a connection from [`connect`]. Once `cancel` is set, it no
+    /// longer waits for locks.
     pub(crate) fn new(
         conn: Connection,
         lease: Lease,
@@ -249,7 +253,7 @@ impl<'a> Session<'a> {
         self.agent_start = agent_start;
     }
 
-    /// The fencing token of our lease.
+    /// The fencing token of the session's lease; 0 without a lease.
     pub fn token(&self) -> i64 {
         self.lease.as_ref().map_or(0, Lease::token)
     }
@@ -258,12 +262,14 @@ impl<'a> Session<'a> {
         self.lease.is_some()
     }
 
-    /// Has triggers fire for our writes if they are `needed`; the application's unless they are `skipped`.
+    /// Chooses which triggers fire for the job's writes: dotfill's own if they are `needed`, and the application's
+    /// unless they are `skipped`.
     pub fn set_fire_triggers(&mut self, needed: bool, skipped: bool) -> Result<(), DbError> {
         self.firing.set(&self.conn, needed, skipped)
     }
 
-    /// On a connection that skips triggers, fires those of all migrations but SQL file number `file`.
+    /// Lets a connection that skips triggers fire those of other migrations. The triggers of SQL file number `file`
+    /// stay off.
     pub fn fire_only_other_migrations(&mut self, file: i64) {
         self.firing.fire_only_other_migrations(file);
     }
@@ -284,7 +290,7 @@ impl<'a> Session<'a> {
         &mut self.conn
     }
 
-    /// What `status` shows as the reason of a pause, from the next transaction on.
+    /// Sets the reason of a pause, which the next transaction stores for `status`.
     pub(crate) fn set_throttle(&mut self, reason: Option<String>) {
         (self.throttle, self.beaten) = (reason, None);
     }
@@ -299,7 +305,8 @@ impl<'a> Session<'a> {
         self.schema_version
     }
 
-    /// Accepts the present schema, after the caller has looked at it. What our own transactions change is accepted.
+    /// Accepts the present schema, after the caller has checked it. Changes by the session's own transactions are
+    /// accepted automatically.
     pub fn accept_schema(&mut self) -> Result<(), DbError> {
         self.schema_version = self.conn.setting("schema_version")?;
         Ok(())
@@ -316,8 +323,8 @@ impl<'a> Session<'a> {
         Ok(self.conn.setting::<i64>("schema_version")? != self.schema_version)
     }
 
-    /// As [`Self::transact`], for a `body` that holds for any schema: it runs again if the
-    /// schema was changed.
+    /// Like [`Self::transact`], but accepts a changed schema and tries again. `body` must therefore be correct for any
+    /// schema.
     pub fn transact_again<T>(
         &mut self,
         mut body: impl FnMut(&Connection) -> Result<T>,
@@ -349,18 +356,18 @@ impl<'a> Session<'a> {
         Ok(done)
     }
 
-    /// A number that is another one once another connection has committed anything.
+    /// A number that changes whenever another connection commits.
     pub fn data_version(&self) -> Result<i64, DbError> {
         self.conn.setting("data_version")
     }
 
-    /// Has the triggers in place that fire in the next transaction.
+    /// Sets up the triggers that are to fire in the next transaction.
     pub(super) fn prepare_triggers(&mut self) -> Result<()> {
         let migration = self.lease.as_ref().map_or("", Lease::migration);
         self.firing.prepare(&self.conn, self.schema_version, migration)
     }
 
-    /// Whether its transactions have found within the last second that somebody else writes.
+    /// Whether the session has noticed another connection's commit within the last second.
     pub(crate) fn has_seen_writer(&self) -> bool {
         self.writer_seen.is_some_and(|at| at.elapsed().as_secs() < 1)
     }
@@ -375,7 +382,8 @@ impl<'a> Session<'a> {
         &mut self,
         body: impl FnOnce(&Connection) -> Result<T>,
     ) -> Result<Committed<T>> {
-        // The transaction itself is compiled once, and not for each of some sixty bodies.
+        // The body is boxed so that the compiler generates the transaction's code once, and not for each of some sixty
+        // callers.
         let mut value = None;
         let done =
             self.transact_within_budget(Box::new(|conn| body(conn).map(|made| value = Some(made))));
@@ -490,8 +498,8 @@ impl<'a> Session<'a> {
         })
     }
 
-    /// As [`Self::transact`], for a `body` of one long statement: a signal ends it at once, with
-    /// nothing written, instead of after the transaction.
+    /// Like [`Self::transact`], for a `body` with one long statement. A signal interrupts that statement at once, and
+    /// nothing is written.
     pub fn transact_interruptible<T>(
         &mut self,
         body: impl FnOnce(&Connection) -> Result<T>,
@@ -502,7 +510,7 @@ impl<'a> Session<'a> {
         result
     }
 
-    /// Whether the lease is ours still and whether somebody asked us to stop. Writes nothing.
+    /// Reads whether the session still holds its lease, and whether somebody has asked the job to stop.
     pub fn fence(&self) -> Result<Fence, DbError> {
         let Some(lease) = &self.lease else { return Ok(Fence::Ours) };
         Ok(Fence::of(lease.read(&self.conn)?.map(|holder| holder.stop)))

@@ -47,7 +47,7 @@ impl Default for Start {
 }
 
 impl<'a> Unclaimed<'a> {
-    /// Opens the database for a migration that it has run before, and refuses any other.
+    /// Opens the database for a migration that has run on it before, and refuses any other migration.
     pub fn open_known(
         db: &'a Path,
         migration: &'a Migration,
@@ -75,9 +75,8 @@ impl<'a> Unclaimed<'a> {
         Ok(Self { conn, db, migration, options, started })
     }
 
-    /// Does `work` as a job without a lease, whose transactions are all parts of one, and closes the
-    /// database. After an error nothing is written. Other connections see none of those parts, so the
-    /// job has no readers.
+    /// Runs `work` as a job without a lease, inside a single transaction, and closes the database. After an error,
+    /// nothing is written. Other connections cannot see that transaction's writes, so the job has no reader threads.
     pub fn in_one_transaction<T>(
         self,
         monitor: &'a dyn Monitor,
@@ -141,7 +140,7 @@ impl<'a> Unclaimed<'a> {
             options,
             &SystemClock::new(),
         )?;
-        // In WAL mode for sure by now: there are locks to be seen.
+        // The database is in WAL mode by now, so its locks can be watched.
         pace.locks = LockWatch::new(db);
         pace.begin(settings::begin(&mut conn, db, migration, options, monitor)?);
         let for_pulse = agent_start.clone();

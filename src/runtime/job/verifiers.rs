@@ -1,4 +1,5 @@
-//! The threads that verify behind the writer. The engine says what a task is, and how it is verified.
+//! The threads that verify each batch after the writer has committed it. The engine defines the tasks, and how to
+//! verify one.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -11,15 +12,16 @@ use crate::db::threads;
 /// A pool of verifiers.
 pub struct Verifiers<'v> {
     pub threads: usize,
-    /// The tasks that may wait before the writer has to; `None` for any number.
+    /// How many tasks may queue before the writer has to wait; `None` for no limit.
     pub queue: Option<usize>,
-    /// Is set when the run has failed: the remaining tasks are then skipped.
+    /// A flag that is set when the run has failed. The verifiers then skip the remaining tasks.
     pub leave: &'v AtomicBool,
 }
 
 impl Verifiers<'_> {
-    /// Runs `write`, which sends a task for everything that it commits and drops the sender before it returns or panics. Other
-    /// threads call `verify` for the tasks meanwhile, in any order, and the caller's thread helps with what is left.
+    /// Runs `write`, which must send a task for everything that it commits, and drop the sender before it returns or
+    /// panics. Meanwhile other threads call `verify` for the tasks, in any order. When `write` has returned, the
+    /// caller's thread helps with the remaining tasks.
     ///
     /// Each thread has a `State` of its own, for caches and findings. All of them are returned.
     pub fn run<Task: Send, State: Default + Send, T>(

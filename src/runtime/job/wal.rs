@@ -1,8 +1,8 @@
-//! Keeps the WAL small: sizes the writer's batches, and has it wait a moment now and then so that the WAL can start again
-//! from its beginning. The [`Checkpointer`] does the copying.
+//! Keeps the WAL small. It limits the size of the writer's batches, and occasionally makes the writer wait so that the
+//! WAL can restart from its beginning. The [`Checkpointer`] copies the WAL's pages into the database.
 //!
-//! A long read keeps the WAL from restarting. A fixed limit then pauses the job. The default one
-//! grows with the disk: see [`limit_bytes`].
+//! A long read keeps the WAL from restarting, and the job pauses when the WAL reaches its limit. Unless the user has
+//! set that limit, it depends on the free disk space: see [`limit_bytes`].
 
 mod ending;
 mod litestream;
@@ -31,52 +31,56 @@ use crate::job::error::{Result, RunError};
 use crate::job::readers::Readers;
 use crate::job::throttle::{Pause, Signal};
 
-/// Pages of WAL below which a job does not wait for a reader. Litestream keeps a read transaction
-/// open until the WAL has this many pages, so each would wait for the other.
+/// A job does not wait for a reader while the WAL has fewer pages than this. Litestream keeps a read transaction open
+/// until the WAL has this many, so each would wait for the other.
 const LITESTREAM_PAGES: u64 = 1000;
 /// Bytes of the header of each page in the WAL.
 const FRAME_HEADER_BYTES: u64 = 24;
-/// How much may be written before the checkpointer is woken, in bytes. It is a fifth of 700 usual pages,
-/// so that little is left to copy while the writer waits for a restart.
+/// The job wakes the checkpointer each time it has written this many bytes. That is about a fifth of 700 pages of 4
+/// KiB, so little is left to copy when the writer waits for a restart.
 const CHECKPOINT_BYTES: u64 = 600 << 10;
-/// How long a job without room waits for a reader that holds the WAL back.
+/// How long a job that is short of disk space waits for a reader that keeps the WAL from restarting.
 const READER_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The size to which transactions shrink before a restart.
 const LAST_BATCH_BYTES: u64 = 1 << 20;
-/// See [`Wal::fills_quickly`].
+/// The size from which a transaction counts as filling the WAL quickly; see [`Wal::fills_quickly`].
 const QUICK_BYTES: u64 = 256 << 10;
 
-/// The pages that a WAL may have before the checkpointer must hold its lock.
+/// The most pages that the WAL may have before the checkpointer must take the checkpoint lock. From 1000 pages on, the
+/// application would start a checkpoint of its own.
 const UNGUARDED_PAGES_MAX: u64 = 970;
 
-/// Behind a reader, the WAL takes at most one part in so many of the free disk, and at most so many
-/// bytes: each read of the application searches the whole index of the WAL.
+/// During a long read, the WAL may grow to the free disk space divided by this number, up to [`HELD_BYTES_MAX`]. That
+/// cap exists because each read of the application searches the WAL's whole index.
 const DISK_SHARE: u64 = 4;
 const HELD_BYTES_MAX: u64 = 4 << 30;
 
-/// Random writes meet the same pages again within one WAL only if the database is at most so many times as large.
+/// Random writes are likely to hit a page twice within one WAL only if the database is at most this many times as large
+/// as the WAL.
 const REPEATING_FACTOR: u64 = 8;
 
-/// The writer's side.
+/// The writer's view of the WAL: its size, its limits, and the checkpointer.
 pub struct Wal {
     path: PathBuf,
     page_bytes: u64,
     max_bytes: u64,
-    /// Whether that limit also holds behind a reader.
+    /// Whether `max_bytes` also applies during a long read.
     is_fixed: bool,
     /// The lowest limit at which a job can work beside Litestream; 0 without Litestream.
     floor_bytes: u64,
-    /// `None` without its tables.
+    /// What is known about Litestream; `None` if the database does not have its tables.
     litestream: Option<Litestream>,
-    /// Whether a reader kept the last checkpoint from completing or, near the limit, the WAL from restarting.
+    /// Whether a reader has kept the last checkpoint from completing. Near the limit, it also counts if a reader has
+    /// prevented a restart.
     is_held: bool,
-    /// The space on a disk that does not have plenty.
+    /// The free disk space, if it is scarce.
     space: Option<FreeSpace>,
     peak_bytes: u64,
-    /// The pages that the job has written: in all, and since the WAL has restarted.
+    /// All pages that the job has written. `added_pages` counts only those since the WAL's last restart.
     written_pages: u64,
     added_pages: u64,
-    /// Whether transactions like the last one fill the WAL within moments, so that an earlier restart would only delay them.
+    /// Whether transactions like the last one will fill the WAL within moments. Restarting the WAL before it is full
+    /// would then only slow the job down.
     fills_quickly: bool,
     first_file_bytes: u64,
     checkpointer: Arc<Checkpointer>,
@@ -91,7 +95,8 @@ impl Wal {
         let page_bytes: i64 =
             conn.query_row("PRAGMA page_size", [], |row| row.get(0)).doing("read the page size")?;
         let page_bytes = page_bytes.unsigned_abs();
-        // As many pages as the smallest limit holds of 4 KiB ones.
+        // Beside Litestream the WAL needs room for 1024 pages, which the smallest limit provides only for pages of 4
+        // KiB.
         let floor_bytes = if db::has_litestream(conn)? { 1024 * page_bytes } else { 0 };
         Ok(Self {
             path: beside(db, "-wal"),
@@ -132,7 +137,8 @@ impl Wal {
     /// The size that the WAL may reach while a snapshot is open.
     pub fn limit_bytes(&self) -> u64 {
         // Litestream ends its read by itself, and blocks writers if the WAL has become very large.
-        let is_replicated = self.litestream.as_ref().is_some_and(|it| !it.seems_absent());
+        let is_replicated =
+            self.litestream.as_ref().is_some_and(|litestream| !litestream.seems_absent());
         let space = if self.is_fixed || is_replicated { None } else { FreeSpace::at(&self.path) };
         limit_bytes(self.max_bytes, space, db::file_bytes(&self.path))
     }
@@ -153,23 +159,23 @@ impl Wal {
         })
     }
 
-    /// The most of the WAL that was in use after a commit of ours, in bytes. The file is as large,
-    /// unless others had made it larger before.
+    /// The largest size of the WAL after any commit of this job, in bytes. The WAL's file has that size too, unless
+    /// others had already made it larger.
     pub fn peak_bytes(&self) -> u64 {
         self.peak_bytes
     }
 
-    /// Bytes of the WAL in use after the last commit of ours.
+    /// The bytes of the WAL that were in use after this job's last commit.
     pub(crate) fn used_bytes(&self) -> u64 {
         wal_pages() * (self.page_bytes + FRAME_HEADER_BYTES)
     }
 
-    /// What `pages` pages weigh.
+    /// Converts a number of `pages` into bytes.
     pub fn bytes(&self, pages: u64) -> u64 {
         pages * self.page_bytes
     }
 
-    /// What one transaction may write, so that the limit holds between two copies of the WAL.
+    /// The most bytes that one transaction may write, so that the WAL stays within its limit between two checkpoints.
     pub(crate) fn batch_bytes(&self) -> u64 {
         let room = if self.is_held {
             self.limit_bytes().saturating_sub(self.used_bytes())
@@ -186,8 +192,9 @@ impl Wal {
         restart_bytes(self.max_bytes, self.space)
     }
 
-    /// What the next transaction should write. The last ones before a restart are small, because the writer waits
-    /// while they are copied. Beside a neighbour it ends before the size at which that would copy the WAL itself.
+    /// The bytes that the next transaction should write. The last transactions before a restart are small, because the
+    /// writer waits while their pages are copied. Beside another process, a transaction also stops short of the size at
+    /// which that process would checkpoint the WAL itself.
     pub(crate) fn next_batch_bytes(&self, has_neighbour: bool) -> u64 {
         let before_restart = self.restart_bytes().saturating_sub(self.used_bytes());
         let bytes = self.batch_bytes().min((before_restart / 2).max(LAST_BATCH_BYTES));
@@ -203,9 +210,9 @@ impl Wal {
         self.bytes(pages.saturating_sub(copied)) > (self.max_bytes / 8).max(LAST_BATCH_BYTES)
     }
 
-    /// As [`Self::batch_bytes`], in pages.
+    /// The limit of [`Self::batch_bytes`], in pages.
     pub(crate) fn batch_pages(&self) -> u64 {
-        // A transaction also writes some pages of our own tables.
+        // The minimum leaves room for the pages of dotfill's own tables, which every transaction writes.
         (self.batch_bytes() / self.page_bytes.max(1)).max(16)
     }
 
@@ -213,22 +220,24 @@ impl Wal {
         Arc::clone(&self.checkpointer)
     }
 
-    /// Announces that the job pauses for `time`. A pause for a full WAL is no rest: the application's first commit after
-    /// the read would copy all of it. Only Litestream then needs the checkpoint lock.
+    /// Tells the checkpointer that the job pauses for `time`, so that it can rest too. It does not rest during a pause
+    /// for a full WAL, because the application's first commit after the long read would then copy the whole WAL. The
+    /// exception is beside Litestream, which needs the checkpoint lock itself.
     pub(super) fn expect_pause(&self, signal: Signal, time: Duration) {
         if signal != Signal::WalBytesMax || self.has_litestream() {
             self.checkpointer.expect_wait(time);
         }
     }
 
-    /// Announces a transaction that writes random pages of a database with so many `pages`. A job that `is_alone` then copies
-    /// a page once for each WAL, and not after each transaction that has written it.
+    /// Announces a transaction that writes random pages of a database with this many `pages`. If the job `is_alone` and
+    /// pages are likely to repeat, the checkpointer waits until the WAL is full. It then copies each page once, instead
+    /// of after each transaction that wrote it.
     pub fn expect_random_pages(&self, pages: u64, is_alone: bool) {
         let repeats = self.bytes(pages) / REPEATING_FACTOR <= self.restart_bytes();
         self.checkpointer.defer_copies(is_alone && repeats);
     }
 
-    /// After a commit: measures, and wakes the checkpointer when the job has written enough to copy.
+    /// Records the pages that a commit has written, and wakes the checkpointer if enough have accumulated.
     pub(crate) fn after_commit(&mut self, written_pages: u64) {
         let before = self.bytes(self.written_pages) / CHECKPOINT_BYTES;
         self.written_pages += written_pages;
@@ -243,15 +252,16 @@ impl Wal {
         }
     }
 
-    /// Has the checkpointer copy what there is, while others still work, if that is worth its syncs.
+    /// Starts a checkpoint while the job's other threads are still working, unless the WAL is too small to be worth the
+    /// syncs.
     pub fn copy_now(&self) {
         if self.used_bytes() >= LAST_BATCH_BYTES {
             self.checkpointer.wake();
         }
     }
 
-    /// Before a batch: prepares a restart of the WAL if one is due. A pause says who prevents it. `max_lock` is the
-    /// user's limit, if there is one.
+    /// Prepares a restart of the WAL before a batch, if one is due. Returns a pause if a reader prevents the restart
+    /// and the WAL is near its limit. `max_lock` is the user's `--max-lock`.
     pub(super) fn relieve(
         &mut self,
         conn: &Connection,
@@ -267,7 +277,8 @@ impl Wal {
             litestream.look(conn, (self.written_pages, pages), Instant::now());
         }
         let is_full = used >= self.restart_bytes();
-        // A checkpoint of the application would not truncate the WAL, so even a slow job comes first.
+        // The job must checkpoint before the application does, even if the job is slow, because the application's
+        // checkpoint would not truncate the WAL.
         let is_crowded = pages >= CROWDED_PAGES
             && (self.checkpointer.serves_neighbour(locks)
                 || self.has_litestream() && locks.neighbour().is_some());
@@ -326,8 +337,9 @@ impl Wal {
         }))
     }
 
-    /// Returns whether the next transaction restarts the WAL. A copy alone is not enough: beside overlapping reads, each
-    /// further batch would give them new pages to hold. Without commits, they soon stop using the WAL.
+    /// Tries to prepare a restart, and returns whether the next transaction will restart the WAL. A checkpoint alone is
+    /// not enough: if reads overlap, each further batch would add pages that those reads keep in the WAL. Once the job
+    /// stops committing, new reads no longer use the WAL.
     fn restart_at_limit(
         &mut self,
         conn: &Connection,
@@ -335,7 +347,7 @@ impl Wal {
         max_lock: Option<Duration>,
     ) -> Result<bool, DbError> {
         let began = Instant::now();
-        let long_wait = self.litestream.as_ref().and_then(|it| it.long_wait(began));
+        let long_wait = self.litestream.as_ref().and_then(|litestream| litestream.long_wait(began));
         let long_wait = long_wait.map(|time| time.min(max_lock.unwrap_or(time)));
         let readiness =
             self.checkpointer.try_restart(conn, locks, Urgency::AtLimit { long_wait })?;
@@ -387,20 +399,21 @@ impl Wal {
 
 impl Drop for Wal {
     fn drop(&mut self) {
-        // A job that has not reached `end` has a better reason to report.
+        // The error is ignored, because a job that has not called `end` has already failed for another reason.
         let _ = self.checkpointer.stop();
     }
 }
 
-/// The size at which a job pauses behind a reader: `max_bytes`, or a share of `space` and of the WAL's own `file_bytes`.
-/// It does not depend on who has written the WAL, so another run gets no further allowance.
+/// The size at which a job pauses during a long read. It is a share of the free `space` plus the WAL's own
+/// `file_bytes`, and at least `max_bytes`. It does not depend on who has written the WAL, so restarting the job gains
+/// no extra room.
 fn limit_bytes(max_bytes: u64, space: Option<FreeSpace>, file_bytes: u64) -> u64 {
     let share = space.map_or(0, |space| space.room().saturating_add(file_bytes) / DISK_SHARE);
     share.min(HELD_BYTES_MAX).max(max_bytes)
 }
 
-/// The size that the disk allows. Most of the room is left for the database itself. Work below the
-/// reserve gets a small part of that.
+/// The largest WAL that the free disk space allows. Most of that space is left for the database itself. If the job is
+/// already working within the disk reserve, the WAL gets a small part of the reserve.
 pub(crate) fn affordable_bytes(space: Option<FreeSpace>) -> u64 {
     space.map_or(u64::MAX, |space| {
         let share = if space.room() > 0 { space.room() / 8 } else { space.free / 16 };
@@ -417,8 +430,8 @@ pub fn expected_restart_bytes(conn: &Connection, max_bytes: u64) -> u64 {
     restart_bytes(max_bytes, FreeSpace::at(Path::new(conn.path().unwrap_or_default())))
 }
 
-/// Does `work`, one large transaction, while another thread syncs what it adds to the WAL. The checkpoint after it then
-/// waits for little.
+/// Runs `work`, which is one large transaction, while another thread keeps syncing the WAL. The checkpoint afterwards
+/// then has little left to sync.
 pub fn syncing<T>(db: &Path, work: impl FnOnce() -> Result<T>) -> Result<T> {
     const EVERY: Duration = Duration::from_millis(20);
     let (end, ended) = bounded::<()>(0);

@@ -1,6 +1,6 @@
-//! The notation of messages that exist only as text: those that a database has stored, those that
-//! pass through `SQLite`, and those in a `String` of a released type. This file reads it, and writes
-//! the last three forms; the words around it are free to change.
+//! Parses messages that exist only as text: those that a database has stored, those that pass through `SQLite`, and
+//! those in a `String` of a public type. They follow the notation below, and the words around it are free to change.
+//! This file also writes the last three forms.
 //!
 //! | notation | meaning |
 //! |---|---|
@@ -25,11 +25,11 @@ pub struct Command<'m> {
     pub verb: &'m str,
     /// An id, or [`MIGRATION`].
     pub name: &'m str,
-    /// What follows the database.
+    /// The flags that follow `--db FILE`.
     pub flags: &'m str,
 }
 
-/// The failure that migration `id` has stored.
+/// Formats the stored failure of migration `id`.
 pub fn stored_failure(id: &str, message: &str) -> String {
     format!("migration {id}{FAILED}{message}")
 }
@@ -55,17 +55,18 @@ pub fn first_clause(message: &str) -> &str {
     message.split("; ").next().unwrap_or_default()
 }
 
-/// Fills in the database, which must be quoted for the shell.
+/// Replaces each placeholder `--db FILE` in `message`. `db` must already be quoted for the shell.
 pub fn with_database(message: &str, db: &str) -> String {
     with_commands(message, db, |_| None)
 }
 
-/// Fills in the migration, which must be quoted for the shell.
+/// Replaces each placeholder [`MIGRATION`] in `message`. `name` must already be quoted for the shell.
 pub fn with_migration(message: &str, name: &str) -> String {
     message.replace(&format!("{MIGRATION} --"), &format!("{name} --"))
 }
 
-/// Replaces each command by what `complete` returns for it. The others only get the database.
+/// Replaces each command in `message` by what `complete` returns for it. If that returns `None`, only the database is
+/// filled in.
 pub fn with_commands(
     message: &str,
     db: &str,
@@ -94,7 +95,8 @@ fn is_plain_name(name: &str) -> bool {
     !name.starts_with("--") && !name.contains(['\'', '"', '`'])
 }
 
-/// Splits a message into the cause that databases can share, and the row if it names one.
+/// Splits a failure into its cause, without what is specific to one database, and the row that it names. Equal causes
+/// of many databases can then be counted together.
 pub fn shared_cause(message: &str, path: &Path) -> (String, Option<String>) {
     let path = format!("{}: ", path.display());
     let says = message.rsplit_once(&path).map_or(message, |(_, says)| says);

@@ -1,5 +1,5 @@
-//! SQL text as tokens with their places, so that a statement can be cut into clauses that keep the author's own
-//! text. `SQLite` itself judges the grammar.
+//! Splits SQL text into tokens with their positions, so that a statement can be cut into clauses in the author's own
+//! spelling. It does not check the grammar; `SQLite` does that.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -10,11 +10,11 @@ use crate::text::lexer::{self, Malformed};
 /// Consecutive tokens, by their numbers.
 pub type Span = Range<usize>;
 
-/// The signs and reserved words that an operand or a name follows.
+/// The operators and reserved words after which an operand or a name must follow.
 const BEFORE_OPERAND: &str = "( , . = == != <> < <= > >= + - * / % || -> ->> & | ~ << >> all and as between case \
     collate distinct else escape from having in is join limit not on or select set then when where";
 
-/// Further such words, which can be names themselves.
+/// More words after which an operand follows, except that these words can also be names themselves.
 const BEFORE_OPERAND_OR_NAME: &str = "by glob like match over regexp";
 
 /// The keywords after which a string is a name.
@@ -70,12 +70,12 @@ impl<'t> Tokens<'t> {
         Self { sql, places: places.into() }
     }
 
-    /// All tokens.
+    /// The span of all tokens.
     pub fn all(&self) -> Span {
         0..self.places.len()
     }
 
-    /// The text of one token; empty after the last.
+    /// The text of the token at `at`; empty if `at` is past the last token.
     pub fn word(&self, at: usize) -> &'t str {
         self.places.get(at).map_or("", |place| &self.sql[place.bytes.clone()])
     }
@@ -90,8 +90,8 @@ impl<'t> Tokens<'t> {
         words.split(' ').any(|word| self.is(at, word))
     }
 
-    /// Whether a token is a text or a number. A string is a name beside a dot, and after a keyword such as `INTO`.
-    /// In a list of names, it passes for a text.
+    /// Whether the token at `at` is a string or number literal. A string beside a dot, or after a keyword such as
+    /// `INTO`, is a name instead. A string in a list of names is wrongly taken for a literal.
     pub fn is_literal(&self, at: usize) -> bool {
         let is_name = || {
             let before = at.wrapping_sub(1);
@@ -112,15 +112,15 @@ impl<'t> Tokens<'t> {
     pub(super) fn expects_operand(&self, at: usize) -> bool {
         let Some(before) = at.checked_sub(1) else { return true };
         let is_name = || {
-            before
-                .checked_sub(1)
-                .is_none_or(|it| self.is_any(it, BEFORE_OPERAND) && !self.is(it, "not"))
+            before.checked_sub(1).is_none_or(|earlier| {
+                self.is_any(earlier, BEFORE_OPERAND) && !self.is(earlier, "not")
+            })
         };
         self.is_any(before, BEFORE_OPERAND)
             || self.is_any(before, BEFORE_OPERAND_OR_NAME) && !is_name()
     }
 
-    /// The number of the token after these `words`, if they stand at `at`; else `at`.
+    /// Skips these `words` if they stand at `at`, and returns the number of the next token. Otherwise it returns `at`.
     pub fn skip(&self, at: usize, words: &str) -> usize {
         let matches = words.split(' ').zip(at..).all(|(word, at)| self.is(at, word));
         if matches { at + words.split(' ').count() } else { at }
@@ -131,7 +131,7 @@ impl<'t> Tokens<'t> {
         lexer::unquoted(self.word(at))
     }
 
-    /// The name at `at`, which a schema's name may precede, and the number of the token after it.
+    /// Returns the name at `at` without any schema prefix, and the number of the token after it.
     pub fn qualified_name(&self, at: usize) -> (String, usize) {
         let at = if self.is(at + 1, ".") { at + 2 } else { at };
         (self.name(at), at + 1)
@@ -151,11 +151,12 @@ impl<'t> Tokens<'t> {
         is_name.then(|| self.name(last))
     }
 
-    /// Whether a token is a name where an operand begins.
+    /// Whether the token at `at` is an identifier, given that an operand begins there.
     pub(super) fn is_identifier(&self, at: usize) -> bool {
         let word = self.word(at);
-        word.starts_with(|c: char| c.is_alphabetic() || !c.is_ascii() || "_\"`[".contains(c))
-            && !self.is_any(at, "null current_time current_date current_timestamp")
+        word.starts_with(|first: char| {
+            first.is_alphabetic() || !first.is_ascii() || "_\"`[".contains(first)
+        }) && !self.is_any(at, "null current_time current_date current_timestamp")
             && !word.ends_with('\'')
     }
 
@@ -177,12 +178,12 @@ impl<'t> Tokens<'t> {
         term.start..term.end - usize::from(has_direction)
     }
 
-    /// The number of the token after a statement, which semicolons may follow.
+    /// The number of the token after the statement, not counting trailing semicolons.
     pub(super) fn statement_end(&self) -> usize {
         self.all().rfind(|at| !self.is(*at, ";")).map_or(0, |last| last + 1)
     }
 
-    /// The bytes that some tokens take, with the comments between them.
+    /// The range of bytes that `span` covers, including the comments within it.
     pub fn bytes(&self, span: &Span) -> Range<usize> {
         let last =
             span.end.min(self.places.len()).checked_sub(1).filter(|last| *last >= span.start);
@@ -204,13 +205,14 @@ impl<'t> Tokens<'t> {
         open + 1..self.close(open).max(open + 1)
     }
 
-    /// The tokens of a span that are not inside parentheses; an opening one stands for all that it holds.
+    /// Iterates over the tokens of `span` that are outside parentheses. Of a parenthesised part, it yields only the
+    /// opening parenthesis.
     pub fn outer(&self, span: Span) -> impl Iterator<Item = usize> {
         std::iter::successors(Some(span.start), |at| Some(self.close(*at) + 1))
             .take_while(move |at| *at < span.end)
     }
 
-    /// The first of these keywords that begins a clause in `span`.
+    /// Finds the first token in `span` that is one of these keywords and begins a clause.
     pub fn find(&self, span: Span, words: &str) -> Option<usize> {
         self.outer(span).find(|&at| {
             let is_operator = || self.is(at, "from") && self.is(at.wrapping_sub(1), "distinct");
@@ -220,7 +222,7 @@ impl<'t> Tokens<'t> {
         })
     }
 
-    /// The items of a list that commas separate.
+    /// Splits a comma-separated list into its items.
     pub fn items(&self, span: Span) -> Vec<Span> {
         self.separated(span, ",")
     }
@@ -230,14 +232,15 @@ impl<'t> Tokens<'t> {
         self.items(span).iter().map(|item| self.name(item.start)).collect()
     }
 
-    /// Where the name begins, if the text is a `CREATE` of this `kind`, such as `unique index`.
+    /// If the text is a `CREATE` of this `kind`, such as `unique index`, returns the number of the token at which the
+    /// object's name begins.
     pub(super) fn created_name(&self, kind: &str) -> Option<usize> {
         let start = self.skip(self.skip(1, "temp"), "temporary");
         let end = self.skip(start, kind);
         (self.is(0, "create") && end > start).then(|| self.skip(end, "if not exists"))
     }
 
-    /// The statements of a text that has no triggers.
+    /// Splits the text into statements. It must not create a trigger, whose body has semicolons of its own.
     pub(crate) fn statements(&self) -> Vec<Span> {
         self.separated(self.all(), ";")
     }
@@ -272,7 +275,8 @@ impl<'t> Tokens<'t> {
         let is_indexed = self.is(before, "on")
             && self.is(0, "create")
             && self.is(self.skip(1, "unique"), "index");
-        // After the columns of a common table expression, `AS` is followed by no alias.
+        // The column list of a common table expression is followed by `AS (`, whereas a call is followed by `AS` and an
+        // alias.
         let after = self.close(at + 1) + 1;
         let is_defined = self.is(after, "as")
             && self.is(self.skip(self.skip(after + 1, "not"), "materialized"), "(");
@@ -282,7 +286,7 @@ impl<'t> Tokens<'t> {
             || is_defined
     }
 
-    /// The text with each of these ranges of bytes, which do not overlap, replaced.
+    /// Returns the text with each range of bytes in `edits` replaced. The ranges must not overlap.
     pub fn replaced(&self, edits: Vec<(Range<usize>, String)>) -> String {
         replace_ranges(self.sql, edits)
     }

@@ -1,5 +1,5 @@
-//! Fills one change, or several columns in one pass, from the checkpoint to the last row: the threads, and the
-//! channels between them.
+//! Fills one change, or several columns in one pass, from the checkpoint to the last row. This file starts the threads,
+//! and connects them by channels.
 //!
 //! ```text
 //! splitter -> [readers ->] writer -> verifiers
@@ -35,15 +35,15 @@ use crate::job::restart;
 use crate::job::state::{ChangeRow, Strategy};
 use crate::job::verifiers::Verifiers;
 
-/// Rows of a range that the writer derives; it joins ranges to batches.
+/// The rows in one range if the writer derives the values itself. It joins several ranges into a batch.
 const GRAIN_ROWS: u64 = 250;
-/// Such ranges that the splitter may be ahead of the writer.
+/// How many such ranges the splitter may be ahead of the writer.
 const GRAINS_AHEAD: usize = 256;
 
-/// From this cost of the expression for a row, readers evaluate it. A cheaper one costs less in the writer's own
-/// statement, and again in the verifier, than passing its values between threads does.
+/// If the expression costs at least this much per row, the readers evaluate it. A cheaper one is evaluated by the
+/// writer and again by a verifier, which costs less than passing its values between threads.
 const READERS_FROM: Duration = Duration::from_nanos(500);
-/// The most verifiers. One verifies faster than the writer writes, unless it evaluates.
+/// The most verifier threads. A single one keeps up with the writer, unless it has to evaluate the expression.
 const VERIFIERS_MAX: usize = 16;
 
 /// Fills a change from its checkpoint, and records how far it came. Returns the findings if the whole table was
@@ -57,8 +57,8 @@ pub(crate) fn fill(
     let cost = column.map(|column| column.cost(job.conn())).transpose()?;
     let tree = column.filter(|_| job.threads() > 1).map(|column| column.find_tree(job, false));
     let tree = tree.transpose()?.flatten();
-    let by_readers =
-        tree.is_some() || column.zip(cost).is_none_or(|(it, cost)| is_for_readers(job, it, cost));
+    let by_readers = tree.is_some()
+        || column.zip(cost).is_none_or(|(target, cost)| is_for_readers(job, target, cost));
     record_evaluation(report, by_readers, cost);
     let ahead = by_readers.then(|| ReadAhead::new(job.threads(), cost, tree));
     Ok(fill_all(job, std::slice::from_mut(ready), ahead.as_ref())?.pop())
@@ -76,8 +76,8 @@ pub(super) fn is_for_readers(job: &Job<'_>, column: &Target, cost: Cost) -> bool
     cost.time >= READERS_FROM && column.strategy != Strategy::Replicate && job.threads() > 1
 }
 
-/// Fills changes of one table that have the same checkpoint. With `ahead`, readers derive the values of the one
-/// change. Returns the findings of each, or none if the table has to be verified again.
+/// Fills a `group` of changes of one table that have the same checkpoint. With `ahead`, the group has a single change,
+/// whose values the readers derive. Returns the findings of each change, or none if the table must be verified again.
 pub(super) fn fill_all(
     job: &mut DerivedJob<'_>,
     group: &mut [Prepared],
@@ -132,7 +132,8 @@ fn fill_with_restarts(
         if is_retry {
             for (subject, change) in subjects.iter().zip(&mut *changes) {
                 if job.reload_schema(subject)? {
-                    // The fill returns to empty cells, whose clock rows it has removed.
+                    // The fill starts again from the first row, because it has removed the clock rows of cells that are
+                    // still empty.
                     (change.checkpoint, after_pass) = (None, None);
                 }
             }
@@ -150,7 +151,8 @@ fn fill_with_restarts(
     })
 }
 
-/// Where to begin: the checkpoint, unless rows may have been renumbered since it was written.
+/// Returns the position at which to continue. That is the checkpoint, unless rows may have been renumbered since it was
+/// written.
 fn start(job: &Job<'_>, subject: &Subject, change: &ChangeRow) -> Option<Position> {
     let (scan, schema) = (&subject.table().scan, job.session.schema_version());
     let position = change.checkpoint_position()?;
@@ -175,7 +177,8 @@ fn run(
     let count = || count_rows(readers, subject.table(), &shared.rows_total);
     let grain = GRAIN_ROWS.min(records_max(job, subject));
     let rows = || ahead.map_or(grain, ReadAhead::rows);
-    let cut: Cut<'_, Range> = &|to| split(readers, subject, (start, &shared.rows_total), &rows, to);
+    let cut: Cut<'_, Range> =
+        &|hand_out| split(readers, subject, (start, &shared.rows_total), &rows, hand_out);
     let slots = Slots::new(workers_max(job, subject));
     let read = |range| match ahead {
         Some(ahead) => {
@@ -196,7 +199,7 @@ fn run(
     };
     job.start_yielding_readers();
     let found = std::thread::scope(|scope| {
-        // If threads are few, the indispensable one is started first.
+        // The splitter starts first, because the job cannot do without it if the system allows only a few threads.
         let deriving = ahead.map(|ahead| (job.threads().min(ahead.ranges), ahead.ranges));
         let inputs = ordered(scope, deriving.unwrap_or((0, GRAINS_AHEAD)), cut, &read)?;
         let counter = threads::spawn(scope, count);
@@ -224,8 +227,8 @@ fn run(
     found
 }
 
-/// How many readers and verifiers may work at once. Those of a set would fill every core while the writer is busy too.
-/// Even at a low priority they then delay the writer under the lock, and the application.
+/// How many readers and verifiers may work at once. Beside an application, the workers of a set leave one core to the
+/// writer. Even at a low priority they would otherwise delay it under the lock, and so delay the application.
 fn workers_max(job: &Job<'_>, subject: &Subject) -> usize {
     let leaves_core = subject.store().is_some() && job.pace.has_neighbour();
     if leaves_core { job.threads_while_writing() } else { usize::MAX }
@@ -239,10 +242,12 @@ fn split(
     rows: &dyn Fn() -> u64,
     hand_out: HandOut<'_, Range>,
 ) -> Result<()> {
-    // A row may have any number of values in a store. A range with too many would be left to the writer.
+    // In a set, one row may have any number of values. So the splitter weighs the rows, because readers leave an
+    // oversized range to the writer.
     let every = subject.store().map_or(0, |_| 16);
     let mut splitter = Splitter::new(subject.table(), rows(), start.cloned()).weighing(every);
-    // The rows are counted meanwhile. If they have every rowid, cutting needs no further scan.
+    // Another thread counts the rows meanwhile. If the count shows that the rowids have no gaps, the splitter no longer
+    // needs to scan.
     let mut awaits_count = !subject.table().scan.stable;
     while let Some(range) = readers.read(|conn| Ok(splitter.next_range(conn)?))?
         && hand_out(range)
@@ -287,7 +292,7 @@ fn derive(
     Ok(Input::Derived(ChangeBatch { edits, ..derived.into_batch(range, epoch) }))
 }
 
-/// Counts the rows of a table, unless that was done.
+/// Counts the rows of `table` into `total`, unless they have been counted already.
 pub(super) fn count_rows(readers: &Readers, table: &Table, total: &AtomicU64) -> Result<()> {
     if total.load(Ordering::Relaxed) == 0 {
         total.store(readers.read_long(|conn| Ok(table.count_rows(conn)?))?, Ordering::Relaxed);

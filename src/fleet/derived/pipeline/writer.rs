@@ -1,5 +1,6 @@
-//! The single writer's loop: takes what the splitter or the readers send, in order, writes it at
-//! the job's pace, hands it to the verifiers, and drains what others note meanwhile.
+//! The loop of the single writer. It takes ranges from the splitter or the readers in order, writes them at the job's
+//! pace, and hands them to the verifiers. Between batches it *drains*: it derives the rows that the application has
+//! made dirty meanwhile.
 
 mod pages;
 
@@ -26,13 +27,13 @@ use crate::job::session::{Committed, Session};
 use crate::job::state::{ChangeRow, Counters, Strategy, any_dirty};
 use crate::pages::Edited;
 
-/// Batches of fewer rows are as large as they are because each of these weighs much.
+/// If the pace allows fewer rows than this, the rows must be large, so a batch gets no extra rows.
 const FEW: u64 = 16;
 
-/// A batch that would leave more than this part of its rows unused takes a part of the next range.
+/// If a batch would fall short of its size by more than one part in this many, it takes a part of the next range.
 const UNUSED_SHARE: u64 = 20;
 
-/// Beside others, a batch of derived rows may exceed its size by this part.
+/// While others use the database, a batch of derived rows may exceed its size by one part in this many.
 const EXCESS_SHARE: u64 = 10;
 
 /// What the writer shares with the threads beside it.
@@ -49,20 +50,20 @@ pub(crate) struct Shared {
 pub(crate) struct Writer<'w> {
     /// The changes that are filled: one, or several columns of one table.
     subjects: &'w [Subject],
-    /// The first of them.
+    /// The first of the `subjects`.
     subject: &'w Subject,
     shared: &'w Shared,
-    /// Their states as they were last committed.
+    /// The state of each subject, as it was last committed.
     changes: &'w mut [ChangeRow],
     inputs: Ordered<Input>,
-    /// What was taken and not written yet: the last is the next.
+    /// A stack of the inputs that were received but not written yet.
     waiting: Vec<Input>,
     trailing: Trailing,
     drained: DrainedKeys,
-    /// Drains, with the number of the batch after which they were made.
+    /// The epoch of each recent drain, with the number of the batch that it followed.
     drains: VecDeque<(u64, u64)>,
     batches: u64,
-    /// Whether nobody else had committed when it last looked.
+    /// Whether no other connection had committed since the first range was read, as of the last check.
     is_alone: bool,
 }
 
@@ -95,12 +96,14 @@ impl<'w> Writer<'w> {
         let mut wire = WireMeter::default();
         loop {
             let rows = job.turn_without_gap()?.min(records_max(job, self.subject));
-            // A share of the rows needs their number. A stage from a limits file is known only after the first turn.
+            // `--stage` is a percentage, so it needs the number of rows. If it comes from the stored limits, it is
+            // known only after the first turn.
             if job.pace.tuning().stage_percent.is_some() {
                 count_rows(&job.pace.readers, self.subject.table(), &self.shared.rows_total)?;
             }
             let Some(input) = self.gather(job.conn(), rows)? else { break };
-            // Counted meanwhile: `status` reads it beside the checkpoint.
+            // Another thread counts the rows meanwhile. The total is saved with the checkpoint, where `status` reads
+            // it.
             let total = self.shared.rows_total.load(Ordering::Relaxed);
             self.changes.iter_mut().for_each(|change| change.rows_total = total);
             match (input, self.subject.as_column()) {
@@ -118,7 +121,7 @@ impl<'w> Writer<'w> {
         }
         job.pace.wal.copy_now();
         job.pace.gap.finish();
-        // Values in another table may lie behind the last row.
+        // A set's table may hold values for keys beyond the last row, so that range is verified too.
         let end = self.changes[0].checkpoint_position();
         self.trailing.finish(self.subject.store().map(|_| Range::beyond(end)))
     }
@@ -127,7 +130,7 @@ impl<'w> Writer<'w> {
         self.waiting.pop().map(Ok).or_else(|| self.inputs.next()).transpose()
     }
 
-    /// The next batch: ranges are joined until they have about `rows` rows.
+    /// Returns the next batch, by joining ranges until they have about `rows` rows.
     fn gather(&mut self, conn: &Connection, rows: u64) -> Result<Option<Input>> {
         let mut joined = match self.next()? {
             Some(Input::Range(range)) => range,
@@ -151,7 +154,7 @@ impl<'w> Writer<'w> {
         Ok(Some(Input::Range(joined)))
     }
 
-    /// Writes the batch, or as much of it as one transaction may have: the rest waits.
+    /// Writes as much of `input` as one transaction may have, and puts the rest back for the next.
     fn write(&mut self, job: &mut DerivedJob<'_>, input: Input, rows: u64) -> Result<()> {
         let limit = if self.subject.strategy() == Strategy::Replicate {
             rows
@@ -160,12 +163,12 @@ impl<'w> Writer<'w> {
         };
         let (rows, passing) = match input {
             _ if rows < FEW => (rows, rows),
-            // Even parts leave neither a small rest nor one that holds the lock for twice as long.
+            // The input is cut into equal parts, so that the last part is neither tiny nor twice the usual size.
             Input::Derived(_) if job.pace.has_company() => {
                 let passing = limit.min(rows + rows / EXCESS_SHARE);
                 (input.writes().div_ceil(input.writes().div_ceil(passing).max(1)), passing)
             }
-            // A little more than is polite may pass.
+            // An input of up to twice the allowed rows is written whole.
             Input::Derived(_) | Input::Range(_) => (rows, rows.saturating_mul(2)),
         };
         let (mut input, rest) = if input.writes() > limit.min(passing) {
@@ -204,8 +207,8 @@ impl<'w> Writer<'w> {
         Ok(())
     }
 
-    /// Tells the pace of a transaction that has `passed` rows, and was sized for so many `writes`.
-    /// Its value is the number of written rows, and the edits among them.
+    /// Reports a transaction to the pace. It has `passed` this many rows, and was sized for this many `writes`. The
+    /// value of `done` is the number of written rows, and the edits among them.
     fn report_batch(
         &self,
         job: &mut Job<'_>,
@@ -224,7 +227,7 @@ impl<'w> Writer<'w> {
             .after_commit(done, Batch { rows_written: written.min(rows), passed, bytes, ..batch });
     }
 
-    /// Has the whole range verified of which `batch` is the last part.
+    /// Sends the range that ends with `batch` to the verifiers.
     fn verify_as_read(&mut self, job: &Job<'_>, batch: ChangeBatch) -> Result<()> {
         let (range, mut checked) = *batch.whole;
         job.pace.readers.drop_later(batch.edits);
@@ -235,8 +238,8 @@ impl<'w> Writer<'w> {
         self.done(range, Some(checked))
     }
 
-    /// Writes it, with the checkpoint, in one transaction; in several if the database takes that back because of a row
-    /// that it does not name.
+    /// Writes `input` and the checkpoint in one transaction. If `SQLite` rolls that back without naming the failing
+    /// row, the range is written in halves to find it.
     fn commit(&mut self, session: &mut Session<'_>, input: &Input) -> Result<Committed<Counters>> {
         if self.subjects.len() > 1 {
             return self.commit_together(session, input.range());
@@ -261,7 +264,8 @@ impl<'w> Writer<'w> {
         session: &mut Session<'_>,
         range: &Range,
     ) -> Result<Committed<Counters>> {
-        let targets: Vec<_> = self.subjects.iter().filter_map(|one| one.as_column()).collect();
+        let targets: Vec<_> =
+            self.subjects.iter().filter_map(|subject| subject.as_column()).collect();
         let (mut changes, schema) = (self.changes.to_vec(), session.schema_version());
         let done = session.transact(|conn| {
             let counts = match together::fill(conn, &targets, &changes, range) {
@@ -280,7 +284,7 @@ impl<'w> Writer<'w> {
         Ok(done)
     }
 
-    /// Fills a range whose transaction was rolled back, until the row that is the cause is alone.
+    /// Fills a range whose transaction was rolled back, by halving it until the failing row is isolated.
     fn commit_halves(
         &mut self,
         session: &mut Session<'_>,
@@ -335,8 +339,8 @@ impl<'w> Writer<'w> {
             self.drains.push_back((epoch, self.batches));
         }
         self.shared.epoch.store(epoch, Ordering::Release);
-        // No batch that was read before a drain can still be on its way after all queues have
-        // been emptied once.
+        // Drained keys are kept to recognise batches that were read before the drain. Once the queues have been
+        // emptied, no such batch remains, and the keys are dropped.
         let queued = (RANGES_MAX * 2) as u64;
         while let Some((epoch, _)) =
             self.drains.pop_front_if(|(_, batch)| *batch + queued < self.batches)
@@ -347,13 +351,13 @@ impl<'w> Writer<'w> {
     }
 }
 
-/// How many rows a transaction may have, if each is a change record.
+/// The most rows for one transaction if each row makes a change record; otherwise there is no limit.
 pub(crate) fn records_max(job: &Job<'_>, subject: &Subject) -> u64 {
     let most = job.pace.tuning().records_per_transaction.max(1);
     if subject.strategy() == Strategy::Replicate { most } else { u64::MAX }
 }
 
-/// Moves the checkpoint behind a range, with what was done there.
+/// Moves the checkpoint to the end of `range`, and adds `count` to the change's counters.
 fn advance(change: &mut ChangeRow, range: &Range, count: Counters, schema: i64) -> Counters {
     change.checkpoint = Some(range.through.to_text());
     change.checkpoint_schema = Some(schema);
@@ -362,7 +366,7 @@ fn advance(change: &mut ChangeRow, range: &Range, count: Counters, schema: i64) 
     count
 }
 
-/// Why the budget of the migration is passed, if it is.
+/// Describes which limit of the migration's budget has been exceeded, if any.
 pub(crate) fn over_budget(job: &Job<'_>, counters: &Counters, wire: &WireMeter) -> Option<String> {
     let budget = &job.migration.budget;
     #[expect(clippy::cast_precision_loss, reason = "a ratio")]

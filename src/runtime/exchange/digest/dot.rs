@@ -1,4 +1,5 @@
-//! Migration dots: the identity of a fact, derived from the fact itself.
+//! Derives the dots of migrated elements. A *fact* is that one row's set holds one element, and its *dot* is a hash of
+//! that fact, so every replica derives the same.
 //!
 //! # Definitions
 //! `K = BLAKE3.derive_key("dotfill 2026-11 migration dot v1", field(migration id), field(table),
@@ -7,10 +8,12 @@
 //! (0 NULL, 1 INTEGER, 2 REAL, 3 TEXT, 4 BLOB), then i64 LE, f64 bits LE, or u64 LE length and
 //! bytes ([`crate::db::encode`]). Key bytes are those stored in the row.
 //!
-//! A fact that is stated anew after its migration dot was given up has a fresh dot: the same with one
-//! more value behind the element, which names the cause (the TEXT `op_id` of a replayed operation).
+//! If an element is added again after its migration dot was removed, it gets a *fresh dot*. That is computed in the
+//! same way, with one more value after the element. This value names the cause: the TEXT `op_id` of a replayed
+//! operation.
 //!
-//! That is the dot in an object's first life. In a later one, its last six bytes are `D0 7F` and the life, as u32 BE.
+//! These are the dots in an object's first life. In a later life, the last six bytes are replaced by `D0 7F` and the
+//! life, as u32 BE.
 //!
 //! # Invariants
 //! Deriving a dot twice, on any machine, gives the same dot. Two facts that differ in migration,
@@ -35,7 +38,7 @@ impl Life {
 }
 
 impl Dot {
-    /// Returns the dot that the fact of this first-life dot has in `life`.
+    /// Converts this dot of the first life into the dot of the same fact in `life`.
     #[doc(hidden, alias = "internal")]
     pub fn in_life(mut self, life: Life) -> Self {
         if life != Life::FIRST {
@@ -45,33 +48,34 @@ impl Dot {
         self
     }
 
-    /// Returns the dot of the removed add that supersedes the derived add with this dot: its first byte is inverted.
-    /// Unlike a remove of this dot, it does not hide an add that has a change record.
+    /// Returns this dot with its first byte inverted. A removed add with that dot supersedes the derived add with this
+    /// one. Unlike a remove of this dot itself, it does not hide an add that has a change record.
     #[doc(hidden, alias = "internal")]
     pub fn blocker(mut self) -> Self {
         self.0[0] = !self.0[0];
         self
     }
 
-    /// Returns the life in which the fact of this first-life dot has the dot `stored`, if there is one.
+    /// Returns the life in which this dot of the first life becomes `stored`, if there is such a life.
     #[doc(hidden, alias = "internal")]
     pub fn life_of(self, stored: Self) -> Option<Life> {
         let named = Life(u32::from_be_bytes(*stored.0.last_chunk()?));
         [Life::FIRST, named].into_iter().find(|life| self.in_life(*life) == stored)
     }
 
-    /// Returns the SQL condition that a dot ends as those of a later life do.
+    /// Returns an SQL condition that is true if `dot` ends in the marker of the later life `life`.
     #[doc(hidden, alias = "internal")]
     pub fn names_life_sql(dot: &str, life: &str) -> String {
         format!("substr(hex({dot}), 21) = printf('D07F%08X', {life})")
     }
 
-    /// Reads what `Display` writes, in either case; `None` where it is something else.
+    /// Parses the 32 hexadecimal digits that `Display` writes, in upper or lower case. Returns `None` for any other
+    /// text.
     pub fn from_hex(digits: &str) -> Option<Self> {
         crate::db::unhex(digits)?.try_into().ok().map(Self)
     }
 
-    /// The dot that a stored value is; `None` unless it is a BLOB of 16 bytes.
+    /// Reads a stored value as a dot; `None` unless it is a BLOB of 16 bytes.
     pub fn stored(value: ValueRef<'_>) -> Option<Self> {
         let ValueRef::Blob(bytes) = value else { return None };
         bytes.try_into().ok().map(Self)
@@ -100,7 +104,7 @@ impl std::fmt::Display for Dot {
 pub struct DotDeriver {
     key: [u8; 32],
     input: Vec<u8>,
-    /// Bytes of the input that say which row it is.
+    /// The length of the prefix of `input` that encodes the row's key.
     object: usize,
 }
 
@@ -124,8 +128,8 @@ impl DotDeriver {
         self.element(element)
     }
 
-    /// The dot of a fact that is stated anew, by what `cause` names, after its migration dot was
-    /// given up: the value of `cause` follows that of the element.
+    /// The fresh dot of an element that is added again after its migration dot was removed. `cause` identifies the
+    /// operation that adds it.
     pub fn fresh_dot(
         &mut self,
         key: &[ValueRef<'_>],
@@ -136,14 +140,14 @@ impl DotDeriver {
         self.hash(&[element, cause])
     }
 
-    /// Turns to the row with this key: [`Self::element`] gives the dots of its elements.
+    /// Selects the row with this key, so that [`Self::element`] gives the dots of its elements.
     pub fn object<'v>(&mut self, key: impl ExactSizeIterator<Item = ValueRef<'v>>) {
         self.encoded_object(key.len(), &[]);
         key.for_each(|value| encode(value, &mut self.input));
         self.object = self.input.len();
     }
 
-    /// As [`Self::object`], for the encoded values of so many key `columns`.
+    /// Like [`Self::object`], for a `key` of this many `columns` whose values are already encoded.
     #[doc(hidden, alias = "internal")]
     pub fn encoded_object(&mut self, columns: usize, key: &[u8]) {
         self.input.clear();

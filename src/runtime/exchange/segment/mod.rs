@@ -1,17 +1,17 @@
-//! Delta segments: the values of a migration as files, for replicas that cannot derive them. Owns
-//! the format, writing it durably and reading it without trust; does not touch a database.
+//! Delta segments hold the values of a migration as files, for replicas that cannot derive them. This module defines
+//! the format, writes it durably, and reads it as untrusted input. It does not touch a database.
 //!
 //! # Definitions
-//! A *chain* is a sequence of files with consecutive ordinals, each of which holds
-//! the digest of the one before: a *header* (what the chain is of), then *segments* (rows of one
-//! change each), and a *manifest* (what the chain holds up to there). A chain is *whole* where its
-//! last file is a manifest. A *block* is one batch of rows in columns; a segment has any number of
-//! them. A chain lives in a folder, or is a stream: the same files one after the other.
-//! `file.rs` specifies files, `block.rs` blocks and columns, `set.rs` the value of an object that is a set.
+//! A *chain* is a sequence of consecutively numbered files, each of which holds the digest of the one before. It begins
+//! with a *header*, which describes the migration. Then come *segments*, each with rows of one change, and a
+//! *manifest*, which summarises the files before it. A chain is *whole* if its last file is a manifest. A segment has
+//! any number of *blocks*, each of which stores a batch of rows column by column. A chain is either a folder, or a
+//! stream of the same files in sequence. `file.rs` specifies files, `block.rs` blocks and columns, and `set.rs` the
+//! value of a set.
 //!
-//! A checkpoint of a segment begins with a word and a colon, which say how its rows come. `keys` and `fill`:
-//! a part of the only walk over all rows. `again`: rows that may have come before; these are their present
-//! values, a NULL for a cell that has become NULL. The rest is its writer's own affair.
+//! Each segment has a checkpoint, which begins with a word and a colon. With `keys` or `fill`, the segment is a part of
+//! the single pass over all rows. With `again`, it has the present values of rows that may have appeared before,
+//! including NULL for a cell that has become NULL. Only the writer interprets the rest of the checkpoint.
 //!
 //! # Invariants
 //! - Dots are never shipped: a receiver derives them, from the migration's id (in the header), the
@@ -57,23 +57,22 @@ pub use set::{set_elements, set_value};
 #[doc(hidden)]
 pub use survey::{ChangeSurvey, ColumnSurvey, Example, Survey, survey};
 
-/// Bytes that the rows of one block take, at most: [`Rows::byte_size`] of what is encoded, and of
-/// what decoding produces.
+/// The most bytes that the rows of one block may take by [`Rows::byte_size`], both before encoding and after decoding.
 pub const ROWS_BYTES_MAX: usize = 16 << 20;
 
-/// Rows of one block, at most.
+/// The most rows in one block.
 pub const ROWS_MAX: usize = 1 << 18;
 
-/// Bytes of one file of a chain, at most.
+/// The largest size of one file of a chain.
 pub const FILE_BYTES_MAX: usize = 32 << 20;
 
-/// Blocks of one segment, at most.
+/// The most blocks in one segment.
 pub const SEGMENT_BLOCKS_MAX: usize = 1 << 16;
 
-/// Rows of one segment, at most.
+/// The most rows in one segment.
 pub const SEGMENT_ROWS_MAX: usize = 1 << 22;
 
-/// Bytes that decoding all blocks of one segment produces, at most.
+/// The most bytes that all blocks of one segment may produce when they are decoded.
 pub const SEGMENT_EXPANDED_MAX: usize = 1 << 30;
 
 /// How large blocks and segments are.

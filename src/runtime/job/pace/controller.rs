@@ -1,6 +1,8 @@
 //! Decides how long a job holds the write lock, and how long it then leaves it free.
 //!
-//! It is a pure function of its observations: it reads no clock and no database.
+//! The controller is a pure function of its observations: it reads no clock and no database. A *hold* is the time for
+//! which one transaction keeps the write lock, and a *gap* is the time for which the job then leaves it free. The
+//! *pressure* rises while the job fails to catch up with the application.
 //!
 //! # Rules
 //! - `SQLite`'s busy handler tries again 1, 3, 8 and 18 ms after it has met a lock. A hold ends
@@ -28,69 +30,73 @@ use self::load::Load;
 use crate::job::gap::{Margin, until_next_try};
 use crate::job::options::MAX_LOCK;
 
-/// The moments at which a writer tries again, counted from its first try.
+/// The moments at which a blocked writer of the application tries again, counted from its first try.
 const HOLDS_MS: [u64; 4] = [1, 3, 8, 18];
-/// For each level of pressure, the time from one hold to the next beside a busy application, as a
-/// multiple of the hold's limit. No cycle divides the handler's sleeps of 25, 50 and 100 ms: a
-/// waiter would then wake up in a hold again and again.
+/// For each level of pressure, the time from the start of one hold to the next beside a busy application, as a multiple
+/// of the hold. The busy handler sleeps for 25, 50 or 100 ms. No cycle divides those evenly, because a waiting writer
+/// would then wake up during a hold again and again.
 const CYCLES: [f64; 4] = [3.75, 2.35, 1.8, 1.6];
 const FULL_SHARE: usize = CYCLES.len() - 1;
 /// Each level of pressure above [`FULL_SHARE`] doubles the hold.
 const PRESSURE_MAX: usize = FULL_SHARE + 5;
-/// Without `--max-lock`, catching up may lock for this multiple of a wait for the application, but
-/// for no more than a fifth of the usual busy timeout.
+/// Without `--max-lock`, a transaction that catches up may take this many times as long as the job waits for the
+/// application's lock. [`LOCK_MAX`] caps that at a fifth of the usual busy timeout.
 const LOCK_FACTOR: u32 = 10;
 const LOCK_MAX: Duration = Duration::from_secs(1);
-/// The longest cycle for a hold that the user has set.
+/// The upper limit for an entry of [`CYCLES`] if the user has set `--hold-ms`.
 const FIXED_CYCLE_MAX: f64 = 2.7;
 /// A gap and the wait for the lock together take at most this multiple of the hold.
 const GAP_FACTOR_MAX: u32 = 4;
-/// The same for the wait alone: a lock that takes long to get must be worth that.
+/// The wait for the lock should take at most this multiple of the hold. If the lock is slow to get, the job keeps it
+/// longer.
 const WAIT_FACTOR: u32 = 3;
 
-/// The limit for even batches on spare cores. It leaves room for a batch that is a little larger.
+/// The hold for batches of a predictable cost, on a machine with spare cores. It stays a little below the writer's
+/// retry at 3 ms, in case a batch takes longer.
 const HOLD_ON_SPARE_CORES: Duration = Duration::from_micros(2700);
-/// Longer holds gain nothing, and a process that connects waits for one of them.
+/// The hold while no other process has the database open. A longer one would gain no speed, and would delay a process
+/// that connects.
 const HOLD_ALONE: Duration = Duration::from_millis(25);
 const HOLD_BESIDE_READERS: Duration = Duration::from_millis(8);
 /// How long a process counts as writing after it has connected or written.
 const WRITING_FOR: Duration = Duration::from_secs(1);
-/// How long another write is to be expected after the last one.
+/// For how long after the application's last write the controller expects another.
 const RESTING_FOR: Duration = Duration::from_mins(1);
-/// How long writers are expected to meet each other again.
+/// For how long after writers have queued for the lock the controller expects them to queue again.
 const QUEUING_FOR: Duration = Duration::from_secs(5);
 
-/// A backlog of this size needs no pressure.
+/// A backlog of up to this many entries does not raise the pressure.
 const BACKLOG_SMALL: u64 = 256;
-/// The shortest time over which a backlog is judged, and how long the judgement lasts.
+/// The shortest period over which the controller judges whether the backlog shrinks. The resulting pressure expires
+/// after [`PRESSURE_LASTS`].
 const BACKLOG_PERIOD: Duration = Duration::from_millis(50);
 const PRESSURE_LASTS: Duration = Duration::from_secs(30);
 
 /// Who else uses the database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Company {
-    /// No other process has it open.
+    /// No other process has the database open.
     Alone,
-    /// Others have it open, and do not write.
+    /// Other processes have the database open, but do not write.
     Reading,
-    /// They write now and then.
+    /// Other processes have written within the last minute, but not within the last second.
     Resting,
     Writing,
 }
 
-/// One round of following the application's writes, in entries of a log.
+/// The size of the log of the application's writes around one round of catching up, in entries.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Backlog {
-    /// Those that waited before the round.
+    /// The entries that were waiting before the round.
     pub before: u64,
-    /// Those that it has processed.
+    /// The entries that the round has processed.
     pub taken: u64,
-    /// Those that wait now.
+    /// The entries that are waiting after the round.
     pub left: u64,
 }
 
 impl Backlog {
-    /// The same round of a log that one transaction must empty, so that no remainder is negligible.
+    /// Adjusts the round for a log that must become empty: any remainder then counts as more than [`BACKLOG_SMALL`].
     pub(crate) fn until_empty(self) -> Self {
         let raised = |entries| if self.left == 0 { entries } else { entries + BACKLOG_SMALL };
         Self { before: raised(self.before), left: raised(self.left), ..self }
@@ -105,7 +111,7 @@ pub(super) struct Controller {
     pub fixed_hold: Option<Duration>,
     /// Whether more than two threads work beside the writer.
     pub has_spare_cores: bool,
-    /// `None` until the first observation.
+    /// The time of the last observation; `None` before the first.
     now: Option<Duration>,
     has_neighbour: bool,
     connected_at: Option<Duration>,
@@ -113,7 +119,7 @@ pub(super) struct Controller {
     /// When the job has last waited behind several commits, which suggests several writers.
     queued_at: Option<Duration>,
     load: Load,
-    /// Up to [`FULL_SHARE`], an index into [`HOLDS_MS`] and [`CYCLES`].
+    /// How hard the job competes for the lock. Up to [`FULL_SHARE`], it is an index into [`HOLDS_MS`] and [`CYCLES`].
     pressure: usize,
     /// The sums of the rounds since the backlog was last judged, and when that was.
     rounds: Backlog,
@@ -125,7 +131,7 @@ impl Controller {
         Self { max_lock: max_lock.filter(|limit| !limit.is_zero()), ..Self::default() }
     }
 
-    /// Takes the time, and whether another process has the database open.
+    /// Records the present time, and whether another process has the database open.
     pub fn observe(&mut self, now: Duration, has_neighbour: bool) {
         self.load.age(now.saturating_sub(self.now.unwrap_or(now)));
         self.now = Some(now);
@@ -138,8 +144,8 @@ impl Controller {
         }
     }
 
-    /// Takes how long a transaction has waited for the lock, and how often others have committed
-    /// since the one before.
+    /// Records how long a transaction has waited for the lock, and how often others have committed since the job's
+    /// previous transaction.
     pub fn observe_lock(&mut self, waited: Duration, foreign_commits: u32) {
         self.load.add(waited, foreign_commits);
         if foreign_commits > 0 || !waited.is_zero() {
@@ -150,14 +156,14 @@ impl Controller {
         }
     }
 
-    /// Raises the pressure if new entries replace two thirds of the processed ones, and lowers it
-    /// below one third.
+    /// Adjusts the pressure after a round. It rises if the application adds at least two entries for every three that
+    /// the job processes, and falls if it adds less than one.
     pub fn observe_backlog(&mut self, round: Backlog) {
         self.rounds.before += round.before;
         self.rounds.taken += round.taken;
         self.rounds.left += round.left;
         let is_small = round.left <= BACKLOG_SMALL;
-        // Between two long transactions of the application, any backlog shrinks.
+        // The period spans several transactions of the application, because any backlog shrinks between two of them.
         let period = BACKLOG_PERIOD.max(self.load.blocked_wait() * 4);
         if !is_small && self.is_recent(Some(self.judged_at), period) {
             return;
@@ -180,7 +186,7 @@ impl Controller {
         self.rounds = Backlog::default();
     }
 
-    /// Whether the backlog needs the largest share that the job takes.
+    /// Whether the backlog has driven the job to its largest share of the lock.
     pub fn is_behind(&self) -> bool {
         self.pressure >= FULL_SHARE
     }
@@ -199,7 +205,7 @@ impl Controller {
         self.is_recent(self.written_at, RESTING_FOR)
     }
 
-    /// Before the first observation, others are assumed to write.
+    /// Says who else uses the database. Before the first observation, it assumes that others write.
     pub fn company(&self) -> Company {
         let disturbed_at = self.connected_at.max(self.written_at);
         if self.now.is_none() || self.is_recent(disturbed_at, WRITING_FOR) {
@@ -213,7 +219,7 @@ impl Controller {
         }
     }
 
-    /// Whether the job lets writers go first that wait for the lock with it.
+    /// Whether the job lets the application's writers go first when both are waiting for the lock.
     pub fn stands_back(&self) -> bool {
         self.is_recent(self.queued_at, QUEUING_FOR) && self.pressure == 0 && !self.load.is_busy()
     }
@@ -233,7 +239,7 @@ impl Controller {
         }
     }
 
-    /// The time that the job owes the others after it has `held` the lock.
+    /// How long the job must leave the lock free after it has `held` it.
     pub fn gap(&self, held: Duration, margin: Margin) -> Duration {
         match self.company() {
             Company::Alone => Duration::ZERO,
@@ -242,7 +248,7 @@ impl Controller {
             Company::Writing => {
                 let needed = until_next_try(held, margin).max(self.gap_for_load(held));
                 let was_brief = held <= Duration::from_millis(HOLDS_MS[1]);
-                // Otherwise the application gets at least half of the time.
+                // Unless the lock is what limits the job, the application gets at least half of the time.
                 if was_brief && self.is_limited_by_lock(margin) { needed } else { needed.max(held) }
             }
         }

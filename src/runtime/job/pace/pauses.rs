@@ -15,25 +15,25 @@ use crate::job::state;
 use crate::job::state::lease::Fence;
 use crate::job::throttle::{Clock, Pause, Signal, Verdict};
 
-/// The longest sleep between two looks at the cancel flag.
+/// The longest sleep between two checks of the cancel flag.
 const SLICE: Duration = Duration::from_millis(50);
-/// When a reason that changes while the job pauses is written down again; later each time four times
-/// as long after the last one, so that a long pause writes nearly nothing.
+/// If the reason of a pause changes, the job stores the new one after this delay. Each further delay is four times as
+/// long, so that a long pause writes almost nothing.
 const NEWS: Duration = Duration::from_secs(1);
-/// The longest that a job waits at its end for a reader.
+/// The longest time for which a finished job waits for a reader that blocks the last checkpoint.
 const SETTLE_MAX: Duration = Duration::from_mins(1);
 
-/// What a waiting job has read from its lease, and has yet to store.
+/// The state of a waiting job's contact with the database: when it reads its lease, and what it has yet to store.
 #[derive(Default)]
 pub(super) struct Contact {
-    /// How often the lease's row is looked at while nothing is written, and when it was last.
+    /// The interval at which a job that writes nothing reads its lease. `listened` is the time of the last such read.
     listens: Duration,
     pub listened: Duration,
-    /// When the reason of a pause was written down, and when it may be again.
+    /// When the reason of the pause was last stored, and the delay until it may be stored again.
     told: (Duration, Duration),
     /// The reason of the pause has changed, and `status` does not show it yet.
     unseen: bool,
-    /// Warnings that are no events yet.
+    /// Warnings that have not been stored as events yet.
     warnings: Vec<String>,
 }
 
@@ -69,7 +69,7 @@ impl Pace<'_> {
         Ok(())
     }
 
-    /// Whether [`Self::wait_while_paused`] would hold back work that only reads, for another reason than a rate.
+    /// Whether work that only reads must pause or stop now. A rate limit does not count.
     pub fn must_pause(&mut self, session: &mut Session<'_>) -> Result<bool> {
         Ok(match self.verdict(session, Next::Reading)? {
             Verdict::Go => false,
@@ -100,8 +100,8 @@ impl Pace<'_> {
         Ok(pause.map_or(Verdict::Go, Verdict::Pause))
     }
 
-    /// Records warnings as events, for whoever asks for the status later. What cannot be recorded
-    /// now, because others hold the lock or have changed the schema, is recorded the next time.
+    /// Stores the pending warnings as events, which `status` shows. If others hold the lock or have changed the schema,
+    /// the warnings wait for the next call.
     fn record_warnings(&mut self, session: &mut Session<'_>) -> Result<()> {
         let id = self.migration.as_str();
         while let Some(warning) = self.contact.warnings.last().cloned() {
@@ -130,7 +130,8 @@ impl Pace<'_> {
         let (told, patience) = self.contact.told;
         if began || (self.contact.unseen && self.clock.elapsed() >= told + patience) {
             self.contact.told = (self.clock.elapsed(), if began { NEWS } else { patience * 4 });
-            // An agent that applies a large version may keep the lock for a minute, and a wait would miss a signal.
+            // The job does not wait for the lock here. A Corrosion agent may keep it for a minute, and the job would
+            // miss a signal meanwhile.
             if self.locks.writer().is_none() {
                 self.contact.unseen = false;
                 self.record(session, |_| Ok(()))?;
@@ -145,8 +146,8 @@ impl Pace<'_> {
         self.listen(session)
     }
 
-    /// Hears whether the job is to stop, or was replaced. Writes nothing: that we live is told by the
-    /// pulse.
+    /// Reads the lease, to learn whether the job was asked to stop or was replaced. It writes no heartbeat, because the
+    /// pulse thread does that.
     fn listen(&mut self, session: &Session<'_>) -> Result<()> {
         if self.clock.elapsed() < self.contact.listened + self.contact.listens {
             return Ok(());
@@ -180,8 +181,8 @@ impl Pace<'_> {
         Ok(true)
     }
 
-    /// At the end of a job, copies what a reader has kept in the WAL. A commit of the application
-    /// would otherwise do that. It waits for the reader for up to three quarters of the job's time.
+    /// At the end of a job, checkpoints the pages that a long read has kept in the WAL. Otherwise the application's
+    /// next commit would have to. It waits for that read for up to three quarters of the time that the job has worked.
     pub(crate) fn settle_wal(&mut self, session: &Session<'_>) -> Result<()> {
         let conn = session.conn();
         let is_pending = self.wal.uncopied_bytes(conn) > 0 || self.wal.is_oversized();
@@ -218,7 +219,7 @@ impl Pace<'_> {
         Ok(())
     }
 
-    /// Waits while nothing is to be done, hearing the operator.
+    /// Sleeps for `time` while the job has no work, and checks meanwhile whether it was asked to stop.
     ///
     /// # Errors
     /// [`RunError::Stopped`] if the job is to end.

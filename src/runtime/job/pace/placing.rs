@@ -1,5 +1,5 @@
-//! Sizes the transactions that write finished pages: those of copies and indexes, and edited ones.
-//! All pages cost about the same, whatever their rows.
+//! Sizes the transactions that write whole pages: the pages of copies and indexes, and edited leaves. These are sized
+//! in bytes, because all pages cost about the same, however many rows they hold.
 
 use std::time::Duration;
 
@@ -7,19 +7,22 @@ use super::Pace;
 use crate::job::gap::Margin;
 use crate::pages::Edits;
 
-/// The pages that the first transaction writes, before anything is measured.
+/// The bytes of the first transaction, whose speed is not known yet.
 const BYTES_FIRST: u64 = 96 << 10;
-/// Fewer would be mostly the fixed cost of a transaction, so a slow machine exceeds `--hold-ms` instead.
+/// The smallest transaction. A smaller one would consist mostly of its fixed cost, so a slow machine exceeds
+/// `--hold-ms` instead.
 const BYTES_MIN: u64 = 256 << 10;
 /// Up to this size, transactions grow quickly.
 const BYTES_SMALL: u64 = 512 << 10;
-/// More would leave the checkpointer idle for long, unless gaps give it time.
+/// The largest transaction on an otherwise idle database. A larger one would keep the checkpointer waiting, since there
+/// are no gaps in which it could catch up.
 const BYTES_MAX_ALONE: u64 = 2 << 20;
 const BYTES_MAX: u64 = 6 << 20;
-/// Growing rows could not share their new pages among fewer leaves.
+/// The fewest leaves that one transaction edits. Rows that grow need new pages, which are filled well only if enough
+/// leaves share them.
 const EDITED_LEAVES_MIN: u64 = 8;
 
-/// The pages of one transaction.
+/// The size of a transaction that writes whole pages.
 #[derive(Clone, Copy, Default)]
 pub struct Placed {
     pub bytes: u64,
@@ -27,13 +30,13 @@ pub struct Placed {
     pub rows: u64,
 }
 
-/// What the last transactions have taught.
+/// Estimates the size of the next transaction from the last ones.
 pub(super) struct PageSizer {
-    /// The pages that fit into the time of a transaction.
+    /// The bytes that are expected to fit into one hold.
     bytes: u64,
-    /// The leaves that they have edited. Earlier transactions count less.
+    /// A decaying sum of the leaves that the last transactions have edited.
     edited_leaves: u64,
-    /// All the pages that those have written.
+    /// A decaying sum of all pages that those transactions have written.
     written_pages: u64,
 }
 
@@ -42,14 +45,15 @@ impl PageSizer {
         Self { bytes: BYTES_FIRST, edited_leaves: 1, written_pages: 1 }
     }
 
-    /// Takes the pages of a transaction. Pointer maps and interior pages vary between transactions. If the next one
-    /// followed that, it would often have to cut a range, and to record both parts again.
+    /// Records how many `leaves` a transaction has edited, and how many `pages` it has written in all. The ratio is
+    /// smoothed, because the number of pointer maps and interior pages varies. If each transaction followed that noise,
+    /// it would often have to split a range, and record both parts again.
     pub fn edited(&mut self, leaves: u64, pages: u64) {
         self.edited_leaves = self.edited_leaves - self.edited_leaves / 4 + leaves;
         self.written_pages = self.written_pages - self.written_pages / 4 + pages.max(leaves);
     }
 
-    /// Takes how long the lock was held for so many `bytes`.
+    /// Records how long the lock was held to write `bytes`, and sizes the next transaction.
     fn held(&mut self, bytes: u64, hold: Duration, aim: Duration, bytes_max: u64) {
         let fitting = u128::from(bytes) * aim.as_nanos() / hold.as_nanos().max(1);
         let fitting = u64::try_from(fitting).unwrap_or(u64::MAX).max(BYTES_MIN);
@@ -59,7 +63,7 @@ impl PageSizer {
         } else if hold > aim * 2 {
             self.bytes.midpoint(fitting)
         } else {
-            // Holds also vary by other causes than their pages.
+            // The size moves only a third of the way, because holds also vary for reasons other than their pages.
             (2 * self.bytes + fitting.min(2 * self.bytes)) / 3
         };
         self.bytes = next.min(bytes_max);
@@ -67,13 +71,13 @@ impl PageSizer {
 }
 
 impl Pace<'_> {
-    /// About the most that the next transaction may place.
+    /// The approximate limit for the next transaction that writes whole pages.
     pub fn placing_room(&self) -> Placed {
         let bytes = self.pages.bytes.min(self.next_batch_bytes()).min(self.budget_batch_bytes());
         Placed { bytes, rows: self.batch_rows_max().max(1) }
     }
 
-    /// How many edits like these the next transaction should store.
+    /// How many of these `edits` the next transaction should store.
     pub fn edit_rows(&self, edits: &Edits) -> u64 {
         let (room, last) = (self.placing_room(), &self.pages);
         let leaves = room.bytes * last.edited_leaves / self.wal.bytes(last.written_pages);
@@ -81,7 +85,7 @@ impl Pace<'_> {
     }
 
     pub(super) fn learn_from_pages(&mut self, bytes: u64, hold: Duration) {
-        // A core that the writer shares with its workers makes its holds uneven.
+        // If the writer shares its core with the workers, its holds vary more, and need a wider margin.
         let margin = if self.controller.has_spare_cores { Margin::Tight } else { Margin::Wide };
         let bytes_max =
             if self.controller.has_seen_neighbour() { BYTES_MAX } else { BYTES_MAX_ALONE };

@@ -4,31 +4,31 @@ use std::time::Duration;
 
 /// The smallest batch, unless `--batch-rows-max` is smaller: fewer rows cost more than they save.
 const ROWS_MIN: u64 = 16;
-/// What the rows of the smallest batch may weigh; of larger ones it has fewer.
+/// The most bytes in a batch of the minimum size. With large rows, that batch has fewer than [`ROWS_MIN`] rows.
 const BYTES_MIN: u64 = 1 << 20;
-/// The first batch, before anything was measured.
+/// The rows of the first batch, whose speed is not known yet.
 const ROWS_FIRST: u64 = 128;
-/// What a row is taken to weigh until some were written, in bytes.
+/// The assumed bytes per row, until a batch has been measured.
 pub(super) const ROW_BYTES_FIRST: u64 = 64 << 10;
-/// A hold has overrun from this multiple of its aim on. Even batches vary by less.
+/// A hold counts as an overrun if it exceeds its aim by this factor. Ordinary batches vary by less.
 const OVERRUN: f64 = 1.4;
-/// If the batch after an overrun needs less than this share of its time, the rows were not the
-/// cause.
+/// If the batch after an overrun takes less than this share of its expected time, the overrun was an accident and not
+/// caused by slow rows.
 const ACCIDENT_SHARE: f64 = 0.85;
-/// How much of a new measurement enters the estimate when a hold did not overrun.
+/// The weight of a new measurement in the moving average of the speed, unless the hold overran.
 const WEIGHT: f64 = 0.3;
 
-/// The rows of the smallest batch of a `DELETE` on large pages, and the bytes that they may weigh.
-/// However few rows it has, it writes a dozen pages of indexes and of dotfill's own tables.
+/// Returns the minimum batch of a `DELETE` on large pages, in rows and in bytes. Smaller batches would be wasteful,
+/// because each writes a dozen pages of indexes and of dotfill's own tables, however few rows it has.
 pub fn least_deletion(page_bytes: u64) -> Option<(u64, u64)> {
     (page_bytes > 8192).then(|| (page_bytes / 128, (128 * page_bytes).min(4 * BYTES_MIN)))
 }
 
-/// The time that such a batch gets for its rows.
+/// The time that a batch of [`least_deletion`] may spend on its rows.
 pub(super) const LEAST_DELETION_TIME: Duration = Duration::from_millis(6);
 
-/// The part of a `hold` from which the speed of its rows is learned. Its `overhead` displaces rows, but from no more
-/// than half of the `aim`.
+/// Returns the part of a `hold` that counts towards the speed of its rows. A fixed `overhead` counts only up to half of
+/// the `aim`, so that rows always get the other half.
 pub(super) fn without_excess(hold: Duration, overhead: Duration, aim: Duration) -> Duration {
     hold.saturating_sub(overhead.saturating_sub(aim / 2))
 }
@@ -37,13 +37,13 @@ pub(super) fn without_excess(hold: Duration, overhead: Duration, aim: Duration) 
 pub(super) struct BatchSizer {
     /// `--batch-rows-max`.
     pub rows_max: u64,
-    /// Replaces [`ROWS_MIN`] and [`BYTES_MIN`].
+    /// The minimum batch in rows and in bytes, if it differs from [`ROWS_MIN`] and [`BYTES_MIN`].
     pub floor: Option<(u64, u64)>,
-    /// Rows per second of holds; `None` until one was measured.
+    /// The rows written per second under the lock; `None` until a batch has been measured.
     rate: Option<f64>,
     /// The rate and the ceiling before the last batch, if that has overrun.
     before_overrun: Option<(f64, u64)>,
-    /// What the next batch may have at most, so that a batch grows by at most half.
+    /// The most rows for the next batch. It keeps a batch from growing by more than half at a time.
     ceiling: u64,
     /// The rows of the smallest batch.
     least: u64,
@@ -74,7 +74,7 @@ impl BatchSizer {
         fitting.min(self.ceiling).max(self.least).min(self.rows_max).max(1)
     }
 
-    /// The rows that write about so many `bytes`.
+    /// Estimates how many rows a batch can have if it is to write this many `bytes`.
     pub fn rows_within(&self, bytes: u64) -> u64 {
         bytes / self.row_bytes.max(1)
     }
@@ -83,28 +83,28 @@ impl BatchSizer {
         *self = Self { least: self.least, floor: self.floor, ..Self::new(self.rows_max) };
     }
 
-    /// Takes the `bytes` that a batch has written.
+    /// Records how many `bytes` a batch has written, to learn the size of a row.
     pub fn weighed(&mut self, rows: u64, bytes: u64) {
         let Some(row_bytes) = bytes.checked_div(rows) else { return };
-        // A light batch between heavy ones is forgotten slowly.
+        // The estimate falls by half at most, so that one light batch among heavy ones does not mislead it.
         self.row_bytes = row_bytes.max(self.row_bytes / 2);
         let (rows_min, bytes_min) = self.floor.unwrap_or((ROWS_MIN, BYTES_MIN));
         self.least = self.rows_within(bytes_min).clamp(1, rows_min).min(self.least * 2);
     }
 
-    /// A batch of `rows` rows was more than one transaction may have, and was not written.
+    /// Shrinks the next batch, after a batch of `rows` rows has exceeded its transaction's budget and was rolled back.
     pub fn was_too_much(&mut self, rows: u64) {
         self.before_overrun = None;
         self.ceiling = (rows / 4).max(1);
         self.least = self.least.min(self.ceiling);
     }
 
-    /// Takes how long the lock was held for a batch that was sized for `aim`.
+    /// Records how long the lock was held for a batch that was meant to take `aim`.
     ///
-    /// A hold that overran lowers the estimate at once. If the next batch shows that the rows were
-    /// not the cause, the former estimate returns: a sync or a wait for a core is no reason for
-    /// small batches. A batch with less than half of the rows granted (the end of a range) teaches
-    /// nothing else: its fixed cost would pass for slowness.
+    /// An overrun lowers the estimated speed at once. If the next batch shows that the rows were not the cause, the
+    /// former estimate returns, because a sync or a wait for a core is no reason for small batches. A batch with less
+    /// than half of the allowed rows, as at the end of a range, is ignored unless it overran. Its fixed cost would make
+    /// the rows seem slow.
     #[expect(clippy::cast_precision_loss, reason = "an estimate of a speed")]
     pub fn held(&mut self, rows: u64, hold: Duration, aim: Duration) {
         let granted = self.rows(aim);

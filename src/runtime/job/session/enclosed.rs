@@ -1,5 +1,5 @@
-//! A session whose transactions are all parts of one. The write lock replaces the lease, and no
-//! part can be rolled back alone: after a failure, all further parts and the commit fail.
+//! Runs all transactions of a session inside one enclosing transaction. Its write lock takes the place of the lease. An
+//! inner transaction cannot be rolled back alone, so after one has failed, all later ones and the commit fail too.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ pub(super) enum Enclosure {
     Broken,
 }
 
-/// Callers try nothing again after this error.
+/// The error after a failed inner transaction. It is a stop, because callers never retry after one.
 const GIVEN_UP: RunError = RunError::Stopped(Stop::Interrupted);
 
 impl Session<'_> {

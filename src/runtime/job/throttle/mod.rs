@@ -1,10 +1,10 @@
-//! How fast a job may go: limits, and signals to pause.
+//! Decides how fast a job may go, from its rate limits and the signals that ask it to pause.
 //!
-//! Touches no database: a query is answered by the caller, and time is passed in.
+//! This module reads no database and no clock. The caller answers its queries, and passes in the time.
 //!
 //! # Invariants
-//! A pause always carries its reason, and a signal that cannot be read pauses. Nothing here ends a
-//! job but `Verdict::Stop`, which leaves it resumable.
+//! Every pause has a reason. If a signal cannot be read, the job pauses. Only `Verdict::Stop` ends a job, and that job
+//! can be continued later.
 
 use std::fmt;
 use std::time::Duration;
@@ -25,11 +25,12 @@ use corrosion::Corrosion;
 pub use tuning::{Limits, Tuning, TuningError};
 pub use window::Window;
 
-/// The database is asked at most this often: an answer may cost more than a batch.
+/// The shortest interval between two queries for a signal, since such a query may cost more than a batch.
 pub const ASK_EVERY: Duration = Duration::from_millis(250);
-/// How much time's worth of unused rows or bytes is kept, so that a pause is followed by no burst.
+/// A rate limit saves up unused rows or bytes for at most this time, so that no burst follows a pause.
 const BURST: Duration = Duration::from_millis(50);
-/// What a batch may write under any limit on bytes. Smaller ones would spend the limit on the pages that every transaction writes.
+/// The bytes that a batch may always write, whatever the limit on bytes. Smaller batches would spend most of the limit
+/// on the pages that every transaction writes.
 const BATCH_BYTES_MIN: u64 = 512 << 10;
 
 /// The change records that a job sends in a second, unless `--rows-per-second` is given. Every
@@ -56,7 +57,7 @@ pub(crate) enum Verdict {
 }
 
 words! {
-    /// What asks for a pause. The word of a flag is its name.
+    /// What asks for a pause. A signal that comes from a flag has that flag's name.
     pub enum Signal {
         /// `dotfill pause`.
         Requested = "paused",
@@ -85,7 +86,7 @@ impl Signal {
 pub(crate) struct Pause {
     pub signal: Signal,
     pub seen: String,
-    /// When to ask again at the latest; asking earlier is always right.
+    /// The longest time to wait before checking again. Checking earlier is harmless.
     pub wait: Duration,
 }
 
@@ -96,7 +97,7 @@ impl fmt::Display for Pause {
     }
 }
 
-/// Reads a [`Pause`] as leases and samples store it. Returns `by ada` if somebody has asked for it.
+/// Parses a stored [`Pause`]. For one that an operator has requested, it returns who did, as in `by ada`.
 pub fn read_requested_pause(stored: &str) -> Option<&str> {
     stored.strip_prefix(Signal::Requested.as_str())?.strip_prefix(' ')
 }
@@ -107,32 +108,31 @@ pub fn describe_pause(reason: &str) -> String {
         .map_or_else(|| format!("paused: {reason}"), |by| format!("paused {by}"))
 }
 
-/// Answers what signals ask of the database, on a connection that cannot write. An error is what
-/// `SQLite` says, and pauses.
+/// Runs the queries of the signals, on a read-only connection. An error holds `SQLite`'s message, and makes the job
+/// pause.
 pub(crate) trait Ask {
     /// The first value of a query, if `SQLite` takes it as true: a number that is not zero.
     fn truth(&mut self, sql: &str) -> Result<Option<String>, String>;
 
-    /// What the Corrosion agent of the database is behind with.
+    /// Reads the backlog of the database's Corrosion agent.
     fn backlog(&mut self) -> Result<Backlog, String>;
 }
 
-/// The signals that a [`Tuning`] asks for. Kept by the writer's thread, and asked before each
-/// batch.
+/// The state of the limits and signals of a [`Tuning`]. The writer's thread checks it before each batch.
 #[derive(Clone, Debug)]
 pub(crate) struct Throttles {
     tuning: Tuning,
     corrosion: Option<Corrosion>,
-    /// When the database was last asked, and why that pauses the job.
+    /// When the signals' queries were last run, and the pause that they asked for.
     asked: Option<(Duration, Option<Pause>)>,
-    /// Of rows and of bytes.
+    /// The state of the limit on rows, and of the limit on bytes.
     rates: [Rate; 2],
     /// The change records that were sent, and their rate.
     records: (u64, Rate),
 }
 
 impl Throttles {
-    /// The signals that `tuning` sets. Rates count from the first check.
+    /// Sets up the limits and signals of `tuning`. Rates are counted from the first check.
     pub fn new(tuning: &Tuning) -> Self {
         let (rates, records) =
             (Default::default(), (0, Rate { total: Some(0), ..Rate::default() }));
@@ -146,17 +146,18 @@ impl Throttles {
         }
     }
 
-    /// Also pauses while the Corrosion agent of the database is behind; for every job on one.
+    /// Makes the job also pause while the database's Corrosion agent is behind. Every job on a Corrosion node calls
+    /// this.
     pub fn watch_corrosion(&mut self) {
         self.corrosion.get_or_insert_default();
     }
 
-    /// What signals want the operator to hear, once for each job; empty most of the time.
+    /// Removes and returns the pending warnings for the operator. A job gives each warning only once.
     pub fn take_warnings(&mut self) -> Vec<String> {
-        self.corrosion.as_mut().map_or_default(|c| std::mem::take(&mut c.warnings))
+        self.corrosion.as_mut().map_or_default(|corrosion| std::mem::take(&mut corrosion.warnings))
     }
 
-    /// Takes another tuning. A query that stays the same is not asked any sooner.
+    /// Switches to another tuning. If the query of `--pause-when` is unchanged, its last answer stays valid.
     pub fn retune(&mut self, tuning: &Tuning) {
         if self.tuning.pause_when != tuning.pause_when {
             self.asked = None;
@@ -170,8 +171,8 @@ impl Throttles {
 
     /// Whether the job may go on.
     ///
-    /// The window comes first, because what it says ends the job; rates come last, because they
-    /// pass by themselves.
+    /// The window is checked first, because it ends the job. The rates are checked last, because their pauses end by
+    /// themselves.
     pub fn check(&mut self, now: Moment, work: &Work, ask: &mut dyn Ask) -> Verdict {
         if let Some(window) = &self.tuning.window {
             let verdict = window.check(now.unix_seconds);
@@ -192,7 +193,7 @@ impl Throttles {
             .map_or(Verdict::Go, Verdict::Pause)
     }
 
-    /// What the database says now, or said within [`ASK_EVERY`].
+    /// Returns the pause that `--pause-when` or Corrosion's backlog asks for. An answer is reused for [`ASK_EVERY`].
     fn ask(&mut self, now: Duration, ask: &mut dyn Ask) -> Option<Pause> {
         if let Some((at, pause)) = &self.asked {
             let wait = ASK_EVERY.saturating_sub(now.saturating_sub(*at));
@@ -250,8 +251,8 @@ impl Throttles {
         burst(self.tuning.bytes_per_second).max(BATCH_BYTES_MIN)
     }
 
-    /// The rows that the next batch may have so that both rates stay even, if they weigh as much as those of
-    /// `sample`; at least 1.
+    /// The most rows for the next batch that keep both rates even, assuming rows as large as those of `sample`. It is
+    /// at least 1.
     pub fn batch_rows_max(&self, sample: &Work) -> u64 {
         let row_bytes = sample.bytes.checked_div(sample.rows).unwrap_or(0).max(1);
         burst(self.tuning.rows_per_second).min(self.batch_bytes_max() / row_bytes).max(1)
@@ -263,13 +264,13 @@ fn burst(per_second: Option<u64>) -> u64 {
     per_second.map_or(u64::MAX, |limit| limit / 20)
 }
 
-/// A limit on how fast a total grows. A batch larger than the limit allows is waited for in full:
-/// over any time span, what was written is at most limit x (span + [`BURST`]) and one batch.
+/// A limit on how fast a total grows. After an oversized batch, the job waits correspondingly longer. So within any
+/// time span, it writes at most limit x (span + [`BURST`]), plus one batch.
 #[derive(Clone, Copy, Debug, Default)]
 struct Rate {
     /// The total at the last check.
     total: Option<u64>,
-    /// When all that was written is paid for.
+    /// The time at which the limit will have covered everything written so far.
     paid_at: Duration,
 }
 

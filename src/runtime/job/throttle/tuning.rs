@@ -11,40 +11,40 @@ use super::Window;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Tuning {
-    /// `--threads`: readers that scan and derive. Default 0: one per core; the writer is the
-    /// limit, and expensive expressions are what readers pay off for. Read when the job starts.
+    /// `--threads`: the number of threads that read and derive. The default, 0, means one per core. More threads mainly
+    /// help with costly expressions, because there is only one writer. The job reads this setting only when it starts.
     pub threads: usize,
-    /// `--hold-ms`: the longest time, in milliseconds, that one transaction holds the write lock
-    /// while others write. 1 to 1000, default 1: whoever meets it tries again 1 ms later, when
-    /// the lock is free. With the default, holds grow up to 18 ms beside a busy application.
+    /// `--hold-ms`: how long one transaction holds the write lock while others write, from 1 to 1000 ms. The default is
+    /// 1, because a blocked writer tries again after 1 ms. With the default, holds grow up to 18 ms beside a busy
+    /// application.
     pub hold_ms: u64,
-    /// `--batch-rows-max`: rows in one transaction at most, also when nobody else writes. 1 to
-    /// 1 000 000, default 20 000: beyond it batches gain no speed and cost memory and log.
+    /// `--batch-rows-max`: the most rows in one transaction, even if nobody else writes, from 1 to 1 000 000. The
+    /// default is 20 000, because larger batches are no faster, and need more memory and WAL.
     pub batch_rows_max: u64,
-    /// `--records-per-transaction`: change records in one transaction at most, for the `replicate`
-    /// strategy. 1 to 1000, which Corrosion applies in 30 ms (10 000 take 2.3 s); default 200: what
-    /// it applies directly.
+    /// `--records-per-transaction`: the most change records in one transaction of the `replicate` strategy. It may be
+    /// from 1 to 1000: Corrosion applies that many in 30 ms, but needs 2.3 s for 10 000. The default is 200, which it
+    /// applies without buffering.
     pub records_per_transaction: u64,
-    /// `--rows-per-second`: rows written per second at most. Default `None`: no limit, except 5000
-    /// change records.
+    /// `--rows-per-second`: the most rows written per second. The default, `None`, only limits change records, to 5000
+    /// per second.
     pub rows_per_second: Option<u64>,
     /// `--bytes-per-second`: bytes written per second at most, to the database, its WAL and temporary files.
     /// Default `None`: no limit.
     pub bytes_per_second: Option<u64>,
-    /// `--wal-bytes-max`: the size, in bytes, that the write-ahead log may have. At least
-    /// 4 MiB, where `SQLite` checkpoints by itself; default 64 MiB: small enough for any disk, large
-    /// enough that checkpoints are rare. With the default, a job may add more behind a long read.
+    /// `--wal-bytes-max`: the largest size of the write-ahead log, in bytes. It must be at least 4 MiB, the size at
+    /// which `SQLite` checkpoints by itself. The default of 64 MiB fits any disk, and keeps checkpoints rare. With the
+    /// default, the log may grow further during a long read.
     pub wal_bytes_max: u64,
     /// Who has paused the job by `dotfill pause`, and when. Default `None`.
     pub paused: Option<String>,
     /// `--pause-when`: a query that gives one value; the job pauses while it is true. Default
     /// `None`. Asked at most every 250 ms, on a connection that cannot write.
     pub pause_when: Option<String>,
-    /// `--window`: the times of day at which the job may write; outside it ends, resumable.
-    /// Default `None`: always.
+    /// `--window`: the times of day at which the job may write. At other times it stops, and can be continued later.
+    /// The default, `None`, allows any time.
     pub window: Option<Window>,
-    /// `--stage`: the job ends, resumable, when this many percent of its rows are done. Above 0,
-    /// at most 100, default `None`: all of them, and the proof.
+    /// `--stage`: the percentage of its rows after which the job stops, above 0 and at most 100. It can be continued
+    /// later. With the default, `None`, the job runs to its end.
     #[serde(rename = "stage")]
     pub stage_percent: Option<f64>,
 }
@@ -76,7 +76,7 @@ impl Tuning {
             ("threads", self.threads as u64, 0..=1024, "0 to 1024"),
             // Applications commonly wait a few seconds for the lock, not more.
             ("hold-ms", self.hold_ms, 1..=1000, "1 to 1000"),
-            // Memory and the write-ahead log are bounded by it.
+            // The size of a batch bounds the memory and the write-ahead log.
             ("batch-rows-max", self.batch_rows_max, 1..=1_000_000, "1 to 1000000"),
             ("records-per-transaction", self.records_per_transaction, 1..=1000, "1 to 1000"),
             ("rows-per-second", least(self.rows_per_second), 1..=u64::MAX, PAUSE),
@@ -101,8 +101,8 @@ impl Tuning {
 
 const PAUSE: &str = "1 or more, or pause the job with `dotfill pause`";
 
-/// Why a tuning was refused. At the start of a job nothing was written (exit code 2); while a job runs,
-/// it pauses.
+/// Why a tuning was refused. A job that is starting then exits with code 2, and has written nothing. A running job
+/// pauses.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "the fields are what the message of their variant shows")]
@@ -115,21 +115,21 @@ pub enum TuningError {
     Unknown(#[from] serde_json::Error),
 }
 
-/// Some settings of a [`Tuning`], by the names of their flags: what operators have asked for.
+/// The settings of a [`Tuning`] that an operator has changed, by the names of their flags.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Limits(pub Map<String, Value>);
 
 impl Limits {
-    /// The settings in which a tuning differs from the default. That it ends early is not one.
+    /// Returns the settings in which `tuning` differs from the default, except for `--stage`.
     pub fn of(tuning: &Tuning) -> Self {
-        let [all, default] = [tuning, &Tuning::default()].map(|one| json!(one));
+        let [all, default] = [tuning, &Tuning::default()].map(|tuning| json!(tuning));
         let mut all = all.as_object().cloned().unwrap_or_default();
         all.retain(|name, value| name != "stage" && default.get(name) != Some(value));
         Self(all)
     }
 
-    /// The tuning with these settings instead of its own; checked.
+    /// Returns `tuning` with these settings applied, after checking their bounds.
     pub fn over(&self, tuning: &Tuning) -> Result<Tuning, TuningError> {
         let mut all = json!(tuning);
         for (name, value) in &self.0 {
@@ -142,12 +142,12 @@ impl Limits {
 
 impl fmt::Display for Limits {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let one = |(name, value): (&String, &Value)| match value {
+        let describe = |(name, value): (&String, &Value)| match value {
             Value::Null => format!("no {name}"),
-            // By whom is told beside it.
+            // The caller shows who has paused the job.
             _ if name == "paused" => name.clone(),
             value => format!("{name} {value}"),
         };
-        f.write_str(&self.0.iter().map(one).collect::<Vec<_>>().join(", "))
+        f.write_str(&self.0.iter().map(describe).collect::<Vec<_>>().join(", "))
     }
 }

@@ -1,8 +1,8 @@
 //! Watches some columns for a job that writes the tables itself, or whose triggers ignore the other columns.
 //!
 //! # Invariant
-//! The caller's results have the watched cells of every row as they were in the baseline, or as they were when the row
-//! was last noted. A row that may have other cells is *changed*, whoever has written it, and stays so until it is noted.
+//! The caller's results reflect the watched cells of each row as they were in the baseline, or when the row was last
+//! noted. If those cells may differ now, the row counts as *changed*, whoever has written it, until it is noted again.
 //!
 //! # How a route uses it
 //! 1. It calls [`CellWatch::begin`] before it reads the rows from which it computes its results. What an earlier process
@@ -41,7 +41,8 @@ pub type Changed = Vec<Vec<Position>>;
 pub struct CellWatch(UnloggedWrites);
 
 impl LoggedTable {
-    /// Watches the key of `table`, and the stored columns that these `columns` are or come from.
+    /// Describes a watch of the key of `table`, and of these `columns`. For a virtual column, it watches the stored
+    /// columns that it is computed from.
     #[must_use]
     pub fn of_cells(table: &Table, columns: &[String]) -> Self {
         let wanted = table.with_bases(columns);
@@ -77,8 +78,8 @@ impl CellWatch {
         self.0.tables()
     }
 
-    /// Records that the caller's results have the rows at `keys` of table number `at` as `conn` sees them now, also if
-    /// they do not exist.
+    /// Records that the caller's results are up to date for the rows at `keys` of table number `at`, as `conn` sees
+    /// them now. That includes rows which no longer exist.
     pub fn note(
         &self,
         conn: &Connection,
@@ -138,7 +139,7 @@ fn into_keys(missing: Missing) -> Changed {
     missing.into_iter().map(|keys| keys.into_iter().map(Position).collect()).collect()
 }
 
-/// See [`CellWatch::note`].
+/// Records the present hashes of the rows at `keys` in `notes`; see [`CellWatch::note`].
 pub(super) fn note(
     notes: &Notes,
     conn: &Connection,

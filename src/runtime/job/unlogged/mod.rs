@@ -1,8 +1,9 @@
 //! Finds the writes that no trigger has logged: those through a BLOB handle, and on a connection without triggers.
 //!
 //! # Invariant
-//! The caller's results have every row as it was in the *baseline*, or as it was *noted* since, unless the log has an image
-//! of that row. So a row that differs from both and has no image was written without triggers.
+//! The *baseline* is a snapshot of the watched tables. The caller's results reflect each row as it was in the baseline,
+//! or as the caller has *noted* it since, unless the triggers' log has an image of that row. So if a row differs from
+//! both and has no image in the log, it was written without triggers.
 //!
 //! # Operations
 //! 1. [`UnloggedWrites::begin`] takes the baseline. The caller must then confirm its results by other means.
@@ -13,7 +14,7 @@
 //! The work is proportional to the written pages, apart from one scan of each table. Nothing is read unless another
 //! connection commits, or the [`baseline`] has to give up its snapshot.
 //!
-//! These operations serve a cut-over, which does not write its sources. The routes in place and the online index use
+//! These operations serve a cut-over, which never writes the watched tables. Migrations in place and online indexes use
 //! the same baseline through a [`CellWatch`]; [`cells`] says how.
 
 mod baseline;
@@ -43,9 +44,10 @@ use crate::job::Job;
 use crate::job::error::Result;
 
 const WHAT: &str = "look for writes without triggers";
-/// How often a thread asks whether the baseline must give up its snapshot.
+/// How often the background thread checks whether the baseline must release its snapshot.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// A check waits so long for that thread. If it takes longer, it is reading the tables.
+/// How long a check waits for the background thread to unlock the baseline. If that takes longer, the thread is reading
+/// the tables.
 const LOOK_TIME: Duration = Duration::from_millis(2);
 
 /// A watched table. An *image* is a row's position in the table, followed by the `linking` columns.
@@ -56,19 +58,20 @@ pub struct LoggedTable {
     pub log: Log,
 }
 
-/// What explains a changed row.
+/// The evidence that a change to a row is already known to the caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Log {
-    /// An image in the table of this name, which has the columns of an image under the same names.
+    /// The row has an image in the log table of this name. That table's columns are named like those of an image.
     Images(String),
-    /// Only a note. Of the row's cells, only those of its image count.
+    /// There is no log, so the row must have been noted. Only the cells of its image are compared.
     None,
-    /// The same, if the caller has also removed the results of each former image of the row, as an index must.
+    /// As with `None`, the row must have been noted. The caller must also have removed the results of each former image
+    /// of the row, as an index must remove its old entries.
     OldCells,
 }
 
 impl LoggedTable {
-    /// The name of its log of images.
+    /// The name of the table that logs this table's images, if there is one.
     pub fn log_name(&self) -> Option<&str> {
         if let Log::Images(name) = &self.log { Some(name) } else { None }
     }
@@ -87,7 +90,7 @@ pub struct UnloggedWrites {
     notes: Mutex<Notes>,
     /// The `data_version` of the job's connection before the baseline.
     data_version: AtomicI64,
-    /// Whether the sweep that has taken the baseline has found no row.
+    /// Whether the last sweep has found no missing image.
     was_complete: AtomicBool,
     /// Dropping the sender ends the thread.
     thread: Option<(mpsc::Sender<()>, JoinHandle<()>)>,
@@ -107,12 +110,12 @@ pub struct Start {
     table_bytes: u64,
     /// Whether a job that writes the tables itself has written most of their rows.
     has_written: bool,
-    /// Reading a large schema would make that transaction long.
+    /// A connection that is opened in advance, because reading a large schema would make that transaction long.
     reader: Cell<Option<Connection>>,
 }
 
 impl Start {
-    /// `table_bytes` is about the size of the tables, or 0.
+    /// Prepares a watch. `table_bytes` is the approximate size of the watched tables, or 0 if that is unknown.
     pub fn new(job: &Job<'_>, equipment: &Equipment, table_bytes: u64) -> Result<Self, DbError> {
         let wal_bytes_max = job.pace.tuning().wal_bytes_max;
         let reader = Cell::new(Some(baseline::open_reader(&job.db, equipment)?));
@@ -128,7 +131,8 @@ impl Start {
 }
 
 impl UnloggedWrites {
-    /// `conn` is the job's connection. Returns `None` without a WAL, or if this build cannot read pages.
+    /// Takes the baseline of `tables`; `conn` is the job's connection. Returns `None` without a WAL, or if this build
+    /// cannot read pages.
     pub fn begin(
         conn: &Connection,
         start: &Start,
@@ -171,8 +175,8 @@ impl UnloggedWrites {
         self.was_complete.load(Relaxed)
     }
 
-    /// Notes the present state of the rows of table number `at` whose images the query `images` returns. For a table
-    /// without a log, it returns only their keys.
+    /// Notes the present state of some rows of table number `at`. The query `images` returns their images, or only
+    /// their keys if the table has no log.
     pub fn note(&self, conn: &Connection, at: usize, images: &str) -> Result<(), DbError> {
         let (notes, logged) = (self.notes.lock(), &self.shared.tables[at]);
         if logged.log_name().is_some() {
@@ -182,8 +186,9 @@ impl UnloggedWrites {
         cells::note(&notes, conn, (at, logged), keys)
     }
 
-    /// Returns `None` if such writes cannot be told or repeated, so that the caller must confirm its results again.
-    /// `data_version` is that of the job's connection before the call. It fails soon after `leave` is set.
+    /// Returns the images that the logs lack, and takes a new baseline. Returns `None` if the unlogged writes cannot be
+    /// identified or replayed; the caller must then confirm its results again. `data_version` is that of the job's
+    /// connection before the call. The sweep fails soon after `leave` is set.
     pub fn sweep(&self, data_version: i64, leave: &AtomicBool) -> Result<Option<Missing>> {
         let (mut baseline, notes) = (self.shared.baseline.lock(), self.notes.lock());
         let missing = baseline.advance(&self.shared.tables, &notes, leave)?;
@@ -196,8 +201,8 @@ impl UnloggedWrites {
         Ok(missing)
     }
 
-    /// `conn` is the job's connection, which holds the write lock and has not written the tables. Returns `None` if a sweep
-    /// must come first.
+    /// Returns the images that the logs have missed since the last sweep, or `None` if another sweep must come first.
+    /// `conn` is the job's connection, which holds the write lock and has not written the tables.
     pub fn check(&self, conn: &Connection) -> Result<Option<Missing>> {
         if self.is_quiet(conn)? {
             return Ok(Some(Missing::new()));
