@@ -224,7 +224,7 @@ fn a_time_that_arrives_during_a_build_gets_no_entry() {
     store_late_time("", index, |options| options.sql.online_indexes = true);
     store_late_time("WITHOUT ROWID", index, |options| options.sql.online_indexes = true);
     store_late_time("", &format!("UPDATE t SET old = 2; {index}"), |options| {
-        options.sql.in_place = true
+        options.sql.in_place = true;
     });
     store_late_time("", &format!("UPDATE t SET old = 2; {index}"), |_| {});
 }

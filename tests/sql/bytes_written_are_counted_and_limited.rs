@@ -101,7 +101,6 @@ fn a_budget_stops_the_run_and_the_next_one_continues() {
 
 #[test]
 #[ignore = "slow"]
-#[ignore = "slow"]
 fn a_budget_that_no_sort_fits_is_refused_with_one_that_suffices() {
     let schema = "CREATE TABLE t (id INTEGER PRIMARY KEY, body TEXT);
         WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 24000)

@@ -77,6 +77,7 @@ pub struct Mismatch {
 }
 
 /// The application of one database, as a migration with these options has to treat it.
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct Application<'c> {
     conn: &'c Connection,
     version: Option<SqliteVersion>,

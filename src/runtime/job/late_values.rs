@@ -200,7 +200,9 @@ impl WriteGuard {
             if action != Action::SQLITE_DELETE && database == "main" {
                 let mut rows = rows.lock();
                 let found = rows.iter_mut().find(|rows| rows.table.eq_ignore_ascii_case(table));
-                found.into_iter().for_each(|rows| rows.add(rowid));
+                if let Some(rows) = found {
+                    rows.add(rowid);
+                }
             }
         };
         conn.update_hook((!self.indexes.is_empty()).then_some(note)).doing("watch the written rows")

@@ -39,7 +39,8 @@ impl Holder {
     /// A holder announces itself before it asks, so that a suspension cannot miss it.
     fn unless_suspending() -> Option<Self> {
         HOLDERS.fetch_add(1, Ordering::SeqCst);
-        Some(Self).filter(|_| !is_suspending())
+        let holder = Self;
+        (!is_suspending()).then_some(holder)
     }
 }
 

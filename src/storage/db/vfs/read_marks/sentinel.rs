@@ -145,7 +145,9 @@ mod process {
             return false;
         }
         *sentinel = None;
-        ENTRIES.iter().for_each(|entry| _ = entry.marks.fetch_and(!IN_USE, SeqCst));
+        for entry in &ENTRIES {
+            entry.marks.fetch_and(!IN_USE, SeqCst);
+        }
         true
     }
 
