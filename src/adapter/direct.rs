@@ -78,7 +78,9 @@ impl Session<'_> {
         self.current()?.has_fallen_back = cause.is_some();
         let position = self.current()?.position;
         self.summary.lock(position);
-        cause.iter().for_each(|cause| self.summary.explain(position, &cause.why));
+        if let Some(cause) = &cause {
+            self.summary.explain(position, &cause.why);
+        }
         let guards_rows = self.guards_replicated_rows();
         self.note_unreported()?;
         if let Some(open) = self.open.take() {
