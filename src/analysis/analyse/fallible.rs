@@ -14,7 +14,7 @@ const OUTSIDE_INDEXES: &str = "avg char count date datetime dense_rank group_con
     materialized on over select set using values";
 
 /// Whether the function with this lower-case `name` may fail for some arguments, outside an index.
-pub fn function_may_fail(name: &str) -> bool {
+pub(crate) fn function_may_fail(name: &str) -> bool {
     !NEVER_FAILS.split(' ').chain(OUTSIDE_INDEXES.split(' ')).any(|listed| listed == name)
 }
 
