@@ -28,7 +28,8 @@ pub(crate) fn sufficient(runner: &mut Runner<'_, '_>, steps: &[Step], known: Dur
     match can_run.then(|| time(runner, steps, bound)) {
         // The real transaction also writes the WAL, and perhaps an undo log.
         Some(Ok(Some(took))) => super::sufficient(known.max(took * 2)),
-        // The trial only improves the advice, so its failure must not replace the refusal.
+        // The trial only improves the advice, so its failure must not replace the refusal. It cannot attach a database.
+        Some(Err(_)) => super::sufficient(known),
         _ if bound < UNMEASURED => "1h".to_owned(),
         _ => super::sufficient(bound * 2),
     }
