@@ -152,7 +152,7 @@ fn a_dirty_history_is_refused_for_every_argument() {
     for argument in ["m", "", "m/2_t.up.sql", "m/1_t.up.sql --down"] {
         is_refused(&project, &format!("rollback {argument}"), &["dirty"]);
     }
-    project.call("status m").expect(1).says(&["dirty", "migrate force"]);
+    project.call("status m").expect(1).prints("(dirty)").prints("migrate force");
 }
 
 #[test]

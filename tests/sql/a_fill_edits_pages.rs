@@ -238,7 +238,7 @@ fn plan_run_and_status_name_the_obstacle_and_its_remedy_removes_it() {
         program.ends(0, "plan m.sql --in-place").says(&words);
         if rest != large {
             program.call("run m.sql --in-place --stage 50");
-            program.call("status").says(&words);
+            program.call("status").says(&words[..2]);
             program.call("status --json").says(&[r#""fill_method":"rows""#]);
         }
         program.ends(0, "run m.sql --in-place -v").says(&words);

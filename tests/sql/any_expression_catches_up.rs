@@ -57,7 +57,7 @@ fn check_catching_up(files: &[&str]) {
 fn keys_groups_and_joins_may_have_any_deterministic_expression() {
     check_catching_up(&[
         "UPDATE items SET code = coalesce(unhex(code), code)",
-        "DELETE FROM items WHERE id NOT IN (SELECT min(id) FROM items GROUP BY max(name, 'N3'), floor(n / 2.0) & 1)",
+        "DELETE FROM items WHERE id NOT IN (SELECT min(id) FROM items GROUP BY max(name, 'N3'), round(n / 2.0) & 1)",
         "UPDATE items SET out = (SELECT count(*) FROM log WHERE json_valid(data) AND data -> 'k' = json_quote(code))
          WHERE id % 16 = 2",
         "CREATE TABLE sums (k REAL PRIMARY KEY, n) WITHOUT ROWID;

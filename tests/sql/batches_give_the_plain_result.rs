@@ -329,7 +329,7 @@ fn in_place_is_advised_unless_it_would_make_the_same_copy_or_lose_writes() {
         WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 8000)
         INSERT INTO e SELECT x, x / 2 FROM c";
     let fill = "CREATE TABLE f (id TEXT PRIMARY KEY, body TEXT);
-        INSERT OR IGNORE INTO f SELECT body -> '$', body FROM e";
+        INSERT OR IGNORE INTO f SELECT body || (SELECT max(n) * 0 FROM e), body FROM e";
     for (end, is_advised) in [
         ("; DROP TABLE e; ALTER TABLE f RENAME TO e", false),
         ("; DROP TABLE e", false),

@@ -141,6 +141,9 @@ fn run_beside_impatient_application(schema: &str, sql: &str, flags: &str) -> (Pr
         }
         run.join().unwrap()
     });
+    // The run may have been refused before it took the lock.
+    conn.busy_timeout(Duration::from_secs(10)).unwrap();
+    conn.execute_batch("UPDATE k SET bound = 3; DELETE FROM k WHERE rowid > 1").unwrap();
     (program, ended)
 }
 

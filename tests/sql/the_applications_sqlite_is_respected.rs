@@ -228,10 +228,13 @@ fn every_way_to_write_such_an_index_is_refused() {
 #[test]
 fn a_copy_of_a_table_writes_all_of_its_indexes() {
     // Without the function the locked way is left, which `--max-lock` rules out.
-    for (term, code, cause) in [("round(price, 2)", 2, "round()"), ("sha3(note)", 6, "sha3")] {
+    for (term, code, cause, remedy) in [
+        ("round(price, 2)", 2, "round()", "--in-place"),
+        ("sha3(note)", 6, "sha3", "with --max-lock"),
+    ] {
         let program = with(&format!("CREATE INDEX i ON t ({term})"), "UPDATE t SET n = 0");
         program.ends(code, &format!("plan m.sql --atomic --max-lock 0s {OLD}")).says(&[cause]);
-        program.ends(code, "run m.sql --max-lock 0s").says(&[cause, "--in-place"]);
+        program.ends(code, "run m.sql --max-lock 0s").says(&[cause, remedy]);
         program.ends(0, "run m.sql --in-place");
         assert_eq!(program.ask("SELECT sum(n) FROM t; PRAGMA integrity_check"), "0\nok");
     }

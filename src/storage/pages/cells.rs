@@ -137,7 +137,7 @@ mod tests {
                  ALTER TABLE t ADD e; ALTER TABLE t ADD d DEFAULT 7; {later}"
             ))
             .expect("a table");
-            let table = Table::read(&conn, "t").expect("a table");
+            let table = Table::read_to_index(&conn, "t").expect("a table");
             let at = |rowid| Position(vec![Datum::Integer(rowid)]);
             let ranges = [
                 Range::beyond(None),
