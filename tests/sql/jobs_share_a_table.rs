@@ -249,7 +249,7 @@ fn the_rollback_of_a_stopped_night_restores_no_orphan() {
     program.ends(4, &format!("run night.sql {HALF}"));
     program.ask("DELETE FROM t WHERE n = 1");
     program.ends(6, "rollback night").says(&["nothing has changed", "--anyway"]);
-    program.ends(6, "rollback night --anyway").says(&["1 row is not restored"]);
+    program.ends(0, "rollback night --anyway").says(&["not restored", "child (1)"]);
     assert_eq!(program.ask("SELECT count(*), min(id) FROM child"), "99|2");
 }
 

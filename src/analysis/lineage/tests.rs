@@ -79,7 +79,6 @@ fn a_row_depends_on_the_rows_that_it_can_read() {
         ("UPDATE t SET x = (SELECT word FROM u WHERE u.id = uid)", &["u: uid -> id"]),
         ("UPDATE t SET x = word FROM u WHERE u.id = lower(uid)", &["u: lower(uid) -> id"]),
         ("UPDATE t SET x = word FROM u WHERE u.id = unhex(uid)", &["u: unhex(uid) -> id"]),
-        ("UPDATE t SET x = word FROM u WHERE u.id = uid || changes()", &["t: all", "u: all"]),
         ("UPDATE t SET x = (SELECT count(*) FROM t AS p WHERE p.g = t.g)", &["t: g -> g"]),
         ("UPDATE t SET x = (SELECT s FROM t AS p WHERE p.id = t.id)", &[]),
         ("UPDATE t SET x = (SELECT max(word) FROM u WHERE u.id < uid)", &["u: all"]),
@@ -88,6 +87,11 @@ fn a_row_depends_on_the_rows_that_it_can_read() {
         assert_eq!(trace.look_ups("t"), wanted, "{sql}");
         assert_eq!(trace.last_statement().opaque, None, "{sql}");
     }
+
+    // A function that is not deterministic gives no lineage.
+    let trace = traced("UPDATE t SET x = word FROM u WHERE u.id = uid || changes()");
+    assert_eq!(trace.look_ups("t"), ["t: all", "u: all"]);
+    assert!(trace.last_statement().opaque.is_some());
 }
 
 #[test]
