@@ -134,6 +134,10 @@ impl Locks {
         let others = mark.holders - u32::from(from != Level::Free);
         mark.holders = others + u32::from(to != Level::Free);
         if others == 0 {
+            // The connection may raise the mark's value, and new readers of other processes would then join that mark.
+            if to == Level::Exclusive && mark.paused == Level::Shared {
+                mark.paused = Level::Exclusive;
+            }
             return self.store(at, Mark { held: to, ..mark });
         }
         let is_allowed = to == Level::Free || to.max(mark.held) == Level::Shared;
@@ -520,6 +524,19 @@ mod tests {
     }
 
     #[test]
+    fn no_transaction_joins_a_mark_that_our_reader_has_taken_over_during_a_pause() {
+        let (other, mut locks) = create(9, &[(4, 6)]);
+        locks.pause(true);
+        assert!(lock_as_other(other.as_file(), 4, Level::Free));
+        assert!(locks.change_holder(4, Level::Free, Level::Exclusive));
+        locks.write(MARK_VALUES + 4 * 4, 9);
+        assert!(locks.change_holder(4, Level::Exclusive, Level::Free));
+        assert!(!lock_as_other(other.as_file(), 4, Level::Shared));
+        locks.resume();
+        assert!(lock_as_other(other.as_file(), 4, Level::Shared));
+    }
+
+    #[test]
     fn a_pause_leaves_a_mark_that_can_be_shared() {
         let (_other, mut locks) = create(0, &[]);
         (1..MARKS).for_each(|at| locks.write(MARK_VALUES + 4 * at, UNUSED));
@@ -598,6 +615,9 @@ mod tests {
                     prop_assert_eq!(is_granted, is_free && (who != 3 || fits(paused[at])));
                     if is_granted {
                         model[at][who] = level;
+                        if level == Level::Exclusive && paused[at] == Level::Shared {
+                            paused[at] = level;
+                        }
                     }
                 }
             }
