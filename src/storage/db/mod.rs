@@ -104,12 +104,12 @@ pub use table::{
     COLLATIONS, COLUMNS_MAX, Column, KeyColumn, KeyKind, ROWID, ScanKey, ScanTerm, count_rows,
     definition, has_table, relation, rows_of, spelled_column,
 };
+pub(crate) use vfs::{FilePages, overwrite_pages, rewrite_pages};
 pub use vfs::{
     Overlay, Piece, ReadShared, ShiftedClock, Snapshot, WalMark, holds_write_lock,
     keep_checkpoint_lock, truncate_wal,
 };
 pub use vfs::{are_restarts_guarded, lacks_read_mark, pause_readers, pause_readers_briefly};
 pub use vfs::{has_own_process, with_own_process, without_foreign_checkpoints};
-pub(crate) use vfs::{overwrite_pages, rewrite_pages};
 pub use vfs::{pause_readers_as_guest, without_pausing_readers};
 pub use vfs::{sparing_transactions, take_wait_for_readers};

@@ -54,7 +54,7 @@ pub use self::pack::{Leaves, Packer};
 pub use self::place::Placing;
 pub use self::place::place;
 pub use self::prune::Pruning;
-pub use self::reader::{PageReader, pages_of, temporary_pages_of};
+pub use self::reader::{PageReader, find_plain, pages_of, temporary_pages_of};
 pub use self::tree_map::{TreeChange, TreeMap};
 pub use self::walk::{walk, walk_around, walk_some, walk_stripe};
 use crate::db::raw_pages::RawPages;

@@ -63,7 +63,7 @@ impl Pruning {
     }
 
     /// As [`Self::plan`], but other threads read the leaves. `find_plain` gets page numbers in ascending order, and
-    /// returns the result of [`Self::find_plain`] for them. The caller must treat every write since the earliest of
+    /// returns the result of [`find_plain`](super::find_plain) for them. The caller must treat every write since the earliest of
     /// those threads' snapshots as a write since the plan.
     pub fn plan_with_helpers<E: From<DbError>>(
         conn: &Connection,
@@ -85,21 +85,6 @@ impl Pruning {
         Ok(Self::plan_without(conn, tree, pages_max, &mut |leaf| {
             plain.binary_search(&leaf).is_ok()
         })?)
-    }
-
-    /// Returns the pages among `numbers` that are leaves without overflow pages.
-    pub fn find_plain(conn: &Connection, numbers: &[u32]) -> Result<Vec<u32>, DbError> {
-        let _snapshot = crate::db::ensure_snapshot(conn)?;
-        let pages = Pages::open(conn, Purpose::Migrating)?;
-        let mut plain = Vec::with_capacity(numbers.len());
-        for number in numbers.iter().copied().filter(|number| pages.exists(*number)) {
-            let is_plain = pages.inspect(number, |bytes| {
-                Shape::of(bytes[0]).is_some_and(|shape| shape.is_leaf)
-                    && chain_offsets(number, bytes).is_some_and(|offsets| offsets.is_empty())
-            })?;
-            plain.extend(is_plain.then_some(number));
-        }
-        Ok(plain)
     }
 
     /// Plans the step. It does not read a leaf if `is_plain` says that the leaf has no overflow pages.

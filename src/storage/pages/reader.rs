@@ -4,10 +4,13 @@ use std::path::Path;
 
 use rusqlite::{CachedStatement, Connection, OptionalExtension};
 
+use super::access::{Pages, Purpose};
+use super::custody::chain_offsets;
+use super::format::Shape;
 use super::{Format, PageSource, damaged};
 use crate::db::quote::text;
 use crate::db::raw_pages::RawPages;
-use crate::db::{self, DbError, Doing, Sql, reserved};
+use crate::db::{self, DbError, Doing, FilePages, Sql, reserved};
 
 const WHAT: &str = "read a page";
 
@@ -58,14 +61,49 @@ impl PageSource for PageReader {
 
 /// The pages of the main database of any connection, as its open transaction sees them.
 pub fn pages_of(conn: &Connection) -> Result<impl PageSource + '_, DbError> {
-    conn.prepare_cached(&RawPages::grant(conn)?.read).map(Select).doing(WHAT)
+    let select = conn.prepare_cached(&RawPages::grant(conn)?.read).map(Select).doing(WHAT)?;
+    Ok(MainPages { select, file: FilePages::of(conn), page_bytes: None })
 }
 
-/// The same for its temporary tables, whose pages have a format of their own.
+/// Returns the pages among `numbers` that are leaves without overflow pages.
+pub fn find_plain(conn: &Connection, numbers: &[u32]) -> Result<Vec<u32>, DbError> {
+    let _snapshot = db::ensure_snapshot(conn)?;
+    let (pages, mut source) = (Pages::open(conn, Purpose::Migrating)?, pages_of(conn)?);
+    let Format { page_bytes, usable_bytes } = pages.header.format();
+    let (mut page, mut plain) = (vec![0; page_bytes], Vec::with_capacity(numbers.len()));
+    for number in numbers.iter().copied().filter(|number| pages.exists(*number)) {
+        source.read(number, &mut page)?;
+        let is_plain = Shape::of(page[0]).is_some_and(|shape| shape.is_leaf)
+            && chain_offsets(number, &page[..usable_bytes]).is_some_and(|all| all.is_empty());
+        plain.extend(is_plain.then_some(number));
+    }
+    Ok(plain)
+}
+
+/// The pages of the temporary tables of `conn`. These have a format of their own.
 pub fn temporary_pages_of(conn: &Connection) -> Result<(impl PageSource + '_, Format), DbError> {
     let page_bytes = conn.setting("temp.page_size")?;
     let select = conn.prepare_cached(&RawPages::grant(conn)?.read_temporary).doing(WHAT)?;
     Ok((Select(select), Format { page_bytes, usable_bytes: page_bytes }))
+}
+
+/// Takes each page from the database file if it can, and otherwise from `SQLite`.
+struct MainPages<'c> {
+    select: Select<'c>,
+    file: Option<FilePages<'c>>,
+    /// The size of a page, once `SQLite` has read one.
+    page_bytes: Option<usize>,
+}
+
+impl PageSource for MainPages<'_> {
+    fn read(&mut self, page: u32, to: &mut [u8]) -> Result<(), DbError> {
+        let file = self.file.as_ref().filter(|_| self.page_bytes == Some(to.len()));
+        if !file.is_some_and(|file| file.read(page, to)) {
+            self.select.read(page, to)?;
+            self.page_bytes = Some(to.len());
+        }
+        Ok(())
+    }
 }
 
 struct Select<'c>(CachedStatement<'c>);

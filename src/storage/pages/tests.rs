@@ -323,7 +323,7 @@ fn plan_pruning(
     if pages % 3 == 0 {
         return Pruning::plan(conn, TREE, pages);
     }
-    Pruning::plan_with_helpers(conn, TREE, pages, |leaves| Pruning::find_plain(conn, leaves))
+    Pruning::plan_with_helpers(conn, TREE, pages, |leaves| super::find_plain(conn, leaves))
 }
 
 /// A table in WAL mode with pages of 512 bytes. Row `i` has a BLOB of that `size`.
@@ -346,7 +346,7 @@ fn helpers_read_the_leaves_of_a_plan_and_no_overflow_page_is_lost() {
         conn.execute_batch("BEGIN IMMEDIATE").expect("a transaction");
         let plan = Pruning::plan_with_helpers(&conn, TREE, usize::MAX, |leaves| {
             assert_eq!(leaves.len(), 999);
-            Pruning::find_plain(&conn, leaves)
+            super::find_plain(&conn, leaves)
         });
         assert!(plan.expect("a plan").expect("pages").apply(&conn, &[]).expect("freed"));
         conn.execute_batch("COMMIT").expect("a commit");

@@ -18,7 +18,7 @@ use crate::job::error::{Result, RunError, Stop};
 use crate::job::pace::{Batch, BatchKind};
 use crate::job::pool::share;
 use crate::job::readers::Readers;
-use crate::pages::Pruning;
+use crate::pages::{Pruning, find_plain};
 
 /// A planned step reads only interior pages under the lock. So it may free this many times the pages
 /// that a `DROP` may: of a table, and of all its indexes, which then need no [holder](super::holder).
@@ -62,7 +62,7 @@ impl Helpers {
                 if self.leave.load(Ordering::Relaxed) {
                     return Err(RunError::Stopped(Stop::Interrupted));
                 }
-                let found = self.readers.read(|conn| Ok(Pruning::find_plain(conn, leaves)?))?;
+                let found = self.readers.read(|conn| Ok(find_plain(conn, leaves)?))?;
                 plain.lock().extend(found);
                 Ok(())
             })?;

@@ -3,7 +3,7 @@
 use std::ffi::{c_int, c_void};
 use std::ops::Range;
 use std::ptr::null_mut;
-use std::sync::atomic::{AtomicU32, Ordering, fence};
+use std::sync::atomic::{AtomicU16, AtomicU32, Ordering, fence};
 
 use rusqlite::ffi::{self, sqlite3_file};
 use rusqlite::{Connection, TransactionState};
@@ -18,6 +18,9 @@ const INDEX_REGION_BYTES: c_int = 32 << 10;
 /// Each region begins with the page numbers of so many frames. In the first, other words take the place of some.
 const REGION_FRAMES: u32 = 4096;
 const WORDS_BEFORE_FRAMES: u32 = 34;
+/// A hash table follows those page numbers. It has this many slots, and multiplies a page's number by that factor.
+const HASH_SLOTS: usize = 8192;
+const HASH_FACTOR: u32 = 383;
 const HEADER_WORDS: usize = 12;
 /// The words that count the transactions, the committed frames and the copied ones.
 const TRANSACTIONS_WORD: usize = 2;
@@ -192,7 +195,7 @@ impl Copyable {
     pub unsafe fn read(db: *mut sqlite3_file) -> Option<Self> {
         // SAFETY: see above.
         let map = &|region| unsafe { map_file_region(db, region) };
-        let words = map(0).ok()?;
+        let words = &map(0).ok()?.pages;
         let word = |at: usize| words[at].load(Ordering::Relaxed);
         let frames = word(COPIED_WORD)..word(ATTEMPTED_WORD);
         let (known, page_count) = (frames.start..word(COMMITTED_WORD), word(PAGE_COUNT_WORD));
@@ -210,13 +213,34 @@ pub(super) fn uncopied_frames(conn: &Connection) -> Result<Range<u32>, c_int> {
     read_index(conn).map(|words| words[COPIED_WORD]..words[COMMITTED_WORD])
 }
 
+/// Returns false only if no committed frame has `page`. It searches the index as a reader of `SQLite` does.
+pub(super) fn may_have_frame(conn: &Connection, page: u32) -> Result<bool, c_int> {
+    let committed = map_region(conn, 0)?.pages[COMMITTED_WORD].load(Ordering::Relaxed);
+    fence(Ordering::Acquire);
+    let places = committed.checked_add(WORDS_BEFORE_FRAMES).ok_or(ffi::SQLITE_CORRUPT)?;
+    for number in 0..places.div_ceil(REGION_FRAMES) {
+        let Region { pages, slots } = map_region(conn, number)?;
+        let pages = &pages[if number == 0 { WORDS_BEFORE_FRAMES as usize } else { 0 }..];
+        let first = page.wrapping_mul(HASH_FACTOR) as usize;
+        // A slot has the place of a frame, counted from 1. An empty slot ends the search.
+        let mut places = (0..HASH_SLOTS).map_while(|step| {
+            let slot = &slots[first.wrapping_add(step) % HASH_SLOTS];
+            usize::from(slot.load(Ordering::Relaxed)).checked_sub(1)
+        });
+        if places.any(|at| pages.get(at).is_none_or(|own| own.load(Ordering::Relaxed) == page)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// If all frames count as copied, lowers that count by `frames`, at most to 0.
 ///
 /// # Safety
 /// `db` is an open database file with a writable WAL index, and its connection holds the checkpoint lock.
 pub(super) unsafe fn uncopy_frames(db: *mut sqlite3_file, frames: u32) {
     // SAFETY: see above. A checkpoint has mapped the first region already.
-    let Ok(words) = (unsafe { map_file_region(db, 0) }) else { return };
+    let Ok(Region { pages: words, .. }) = (unsafe { map_file_region(db, 0) }) else { return };
     let copied = words[COPIED_WORD].load(Ordering::Acquire);
     if copied == words[COMMITTED_WORD].load(Ordering::Acquire) {
         words[COPIED_WORD].fetch_min(copied.saturating_sub(frames), Ordering::SeqCst);
@@ -225,7 +249,7 @@ pub(super) unsafe fn uncopy_frames(db: *mut sqlite3_file, frames: u32) {
 
 /// Reads the first words of the WAL index, in ascending order.
 fn read_index(conn: &Connection) -> Result<[u32; COPIED_WORD + 1], c_int> {
-    let words = map_region(conn, 0)?;
+    let words = &map_region(conn, 0)?.pages;
     Ok(std::array::from_fn(|at| {
         fence(Ordering::Acquire);
         words[at].load(Ordering::Relaxed)
@@ -238,24 +262,27 @@ fn read_page_numbers(conn: &Connection, frames: Range<u32>) -> Result<Vec<u32>, 
 }
 
 fn collect_page_numbers<'f>(
-    map: &dyn Fn(u32) -> Result<&'f [AtomicU32; REGION_FRAMES as usize], c_int>,
+    map: &dyn Fn(u32) -> Result<&'f Region, c_int>,
     mut frames: Range<u32>,
 ) -> Result<Vec<u32>, c_int> {
     let mut pages = Vec::with_capacity(frames.len());
     while !frames.is_empty() {
         let place = frames.start.checked_add(WORDS_BEFORE_FRAMES).ok_or(ffi::SQLITE_CORRUPT)?;
         let first = place % REGION_FRAMES;
-        let words = &map(place / REGION_FRAMES)?[first as usize..];
+        let words = &map(place / REGION_FRAMES)?.pages[first as usize..];
         pages.extend(words.iter().zip(&mut frames).map(|(word, _)| word.load(Ordering::Relaxed)));
     }
     Ok(pages)
 }
 
-/// The words of a region of the WAL index, without its hash table. The mapping may be read-only, which allows only relaxed loads.
-fn map_region(
-    conn: &Connection,
-    number: u32,
-) -> Result<&[AtomicU32; REGION_FRAMES as usize], c_int> {
+/// One region of the WAL index. The mapping may be read-only, which allows only relaxed loads.
+#[repr(C)]
+struct Region {
+    pages: [AtomicU32; REGION_FRAMES as usize],
+    slots: [AtomicU16; HASH_SLOTS],
+}
+
+fn map_region(conn: &Connection, number: u32) -> Result<&Region, c_int> {
     let (file, _) = find_file(conn, ffi::SQLITE_FCNTL_FILE_POINTER)?;
     // SAFETY: the file stays open as long as the connection.
     unsafe { map_file_region(file, number) }
@@ -263,17 +290,14 @@ fn map_region(
 
 /// # Safety
 /// `file` is a database file with methods, and stays open while the result is used.
-unsafe fn map_file_region<'f>(
-    file: *mut sqlite3_file,
-    number: u32,
-) -> Result<&'f [AtomicU32; REGION_FRAMES as usize], c_int> {
+unsafe fn map_file_region<'f>(file: *mut sqlite3_file, number: u32) -> Result<&'f Region, c_int> {
     let mut region = null_mut::<c_void>();
     // SAFETY: a file in WAL mode has these methods. A region is aligned, and stays mapped while the connection is in
     // that mode. Other processes write these words atomically.
     unsafe {
         let map = (*(*file).pMethods).xShmMap.ok_or(ffi::SQLITE_IOERR_SHMMAP)?;
         check(map(file, number.cast_signed(), INDEX_REGION_BYTES, 0, &raw mut region))?;
-        region.cast::<[AtomicU32; _]>().as_ref().ok_or(ffi::SQLITE_IOERR_SHMMAP)
+        region.cast::<Region>().as_ref().ok_or(ffi::SQLITE_IOERR_SHMMAP)
     }
 }
 
