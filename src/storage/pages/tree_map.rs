@@ -19,6 +19,7 @@ const ABOVE_ROOT: u32 = 1;
 const INVALID: &str = "does not fit its b-tree";
 
 /// The pages of one b-tree in one snapshot.
+#[derive(PartialEq, Eq)]
 pub struct TreeMap {
     format: Format,
     root: u32,
@@ -41,7 +42,7 @@ pub struct TreeChange {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Role {
-    Node,
+    Node { depth: usize },
     Overflow,
 }
 
@@ -49,17 +50,41 @@ enum Role {
 type Enter<'e> = &'e mut dyn FnMut(u32, u32, Role) -> Result<bool, DbError>;
 
 impl TreeMap {
-    /// Reads the whole b-tree at `root`.
-    pub fn read(source: &mut dyn PageSource, format: Format, root: u32) -> Result<Self, DbError> {
+    /// Maps the whole b-tree at `root`. It does not read the leaves that `find_plain` returns, which must have no overflow
+    /// pages in this snapshot. So other threads can do most of the reading.
+    pub fn read(
+        source: &mut dyn PageSource,
+        format: Format,
+        root: u32,
+        find_plain: &dyn Fn(&[u32]) -> Vec<u32>,
+    ) -> Result<Self, DbError> {
         let mut map = Self { format, root, parents: HashMap::new() };
-        descend(source, format, (root, ABOVE_ROOT), 0, &mut |page, parent, _| {
-            if map.parent(page).is_some() {
-                return Err(damaged(page, INVALID));
-            }
-            map.set_parent(page, parent);
-            Ok(true)
+        let (leaf_depth, mut leaves) =
+            (find_depth_of_plain_leaf(source, format, root)?, Vec::new());
+        descend(source, format, (root, ABOVE_ROOT), 0, &mut |page, parent, role| {
+            map.add(page, parent)?;
+            let is_leaf = leaf_depth.is_some_and(|depth| role == Role::Node { depth });
+            leaves.extend(is_leaf.then_some(page));
+            Ok(!is_leaf)
         })?;
+
+        leaves.sort_unstable();
+        let mut plain = find_plain(&leaves);
+        plain.sort_unstable();
+        for leaf in leaves.into_iter().filter(|leaf| plain.binary_search(leaf).is_err()) {
+            descend(source, format, (leaf, ABOVE_ROOT), 0, &mut |page, parent, _| {
+                if parent == ABOVE_ROOT { Ok(true) } else { map.add(page, parent).map(|()| true) }
+            })?;
+        }
         Ok(map)
+    }
+
+    fn add(&mut self, page: u32, parent: u32) -> Result<(), DbError> {
+        if self.parent(page).is_some() {
+            return Err(damaged(page, INVALID));
+        }
+        self.set_parent(page, parent);
+        Ok(())
     }
 
     fn parent(&self, page: u32) -> Option<u32> {
@@ -94,7 +119,7 @@ impl TreeMap {
                 kept.insert(page);
                 return Ok(false);
             }
-            if role == Role::Node && !nodes[1].insert(page) {
+            if role != Role::Overflow && !nodes[1].insert(page) {
                 return Err(damaged(page, INVALID));
             }
             Ok(true)
@@ -102,7 +127,7 @@ impl TreeMap {
         descend(old, self.format, (self.root, ABOVE_ROOT), 0, &mut |page, _, role| {
             let is_gone = !kept.contains(&page);
             change.removed.extend(is_gone.then_some(page));
-            nodes[0].extend((is_gone && role == Role::Node).then_some(page));
+            nodes[0].extend((is_gone && role != Role::Overflow).then_some(page));
             Ok(is_gone)
         })?;
         change.rows = find_unmatched_rows([old, new], self.format, &nodes, &kept)?;
@@ -117,6 +142,25 @@ impl TreeMap {
     }
 }
 
+/// The depth of the first leaf, unless that has overflow pages. Most others then have some too, and would be read twice.
+fn find_depth_of_plain_leaf(
+    source: &mut dyn PageSource,
+    format: Format,
+    mut number: u32,
+) -> Result<Option<usize>, DbError> {
+    let mut page = vec![0; format.page_bytes];
+    for depth in 0..DEPTH_MAX {
+        source.read(number, &mut page)?;
+        let Some(node) = Node::parse(number, &page[..format.usable_bytes]) else { break };
+        match node.pointers.first() {
+            None => return Ok(Some(depth)),
+            Some(child) if !node.is_leaf => number = child.page,
+            Some(_) => break,
+        }
+    }
+    Ok(None)
+}
+
 fn descend(
     source: &mut dyn PageSource,
     format: Format,
@@ -124,7 +168,7 @@ fn descend(
     depth: usize,
     enter: Enter<'_>,
 ) -> Result<(), DbError> {
-    if !enter(number, parent, Role::Node)? {
+    if !enter(number, parent, Role::Node { depth })? {
         return Ok(());
     }
     let mut page = vec![0; format.page_bytes];

@@ -3,13 +3,14 @@
 //! That is an open snapshot: it keeps every later frame in the WAL, and has the former version of each page. A snapshot that
 //! would make the WAL grow too much, or hold up the application's checkpoints, is replaced by [`Digests`] of its rows.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
 use super::digests::Digests;
+use super::mapper::Mapper;
 use super::notes::{ChangedRows, Notes};
 use super::{LoggedTable, Missing, Start, WHAT};
 use crate::connection::Equipment;
@@ -32,9 +33,8 @@ const TRIES_MAX: usize = 1000;
 const TRY_EVERY: Duration = Duration::from_micros(200);
 
 pub(super) struct Baseline {
-    db: PathBuf,
     equipment: Equipment,
-    format: Format,
+    mapper: Mapper,
     /// From this size on, the job may wait for the WAL to restart.
     large_wal_pages: u64,
     patience: Duration,
@@ -64,9 +64,8 @@ impl Baseline {
     pub fn take(conn: &Connection, start: &Start) -> Result<Self> {
         let format = Format::of(conn)?;
         let mut baseline = Self {
-            db: start.db.clone(),
             equipment: start.equipment.clone(),
-            format,
+            mapper: Mapper { db: start.db.clone(), format, threads: start.threads },
             large_wal_pages: start.wal_bytes_max / 2 / format.page_bytes as u64,
             patience: SNAPSHOT_TIME
                 + Duration::from_millis(start.table_bytes / SCANNED_BYTES_PER_MS),
@@ -78,7 +77,8 @@ impl Baseline {
     }
 
     fn begin_snapshot(&mut self) -> Result<Snapshot, DbError> {
-        let conn = self.spare.take().map_or_else(|| open_reader(&self.db, &self.equipment), Ok)?;
+        let conn =
+            self.spare.take().map_or_else(|| open_reader(&self.mapper.db, &self.equipment), Ok)?;
         let mark = retry(|| Some(WalMark::take(&conn)).filter(|mark| mark.pages().is_some()));
         db::begin_snapshot(&conn)?;
         let ends = Instant::now() + self.patience;
@@ -90,10 +90,7 @@ impl Baseline {
     /// `leave` is set. The sweep meets any error again, and reports it.
     pub fn read_maps_early(&mut self, tables: &[LoggedTable], leave: &AtomicBool) {
         let Kept::Snapshot(snapshot) = &mut self.kept else { return };
-        let read = |logged| {
-            let (mut pages, root) = open_tree(&snapshot.conn, logged, leave).ok()?;
-            TreeMap::read(&mut pages, self.format, root).ok()
-        };
+        let read = |logged| self.mapper.map((&snapshot.conn, snapshot.mark), logged, leave).ok();
         if snapshot.maps.is_empty() && thresholds().shares_snapshot {
             snapshot.early_maps = tables.iter().map_while(read).collect();
         }
@@ -114,7 +111,7 @@ impl Baseline {
             || Instant::now() > snapshot.ends
                 && (pages > self.large_wal_pages || locks.neighbour().is_some())
         {
-            let digests = Digests::write(&snapshot.conn, self.format, tables, leave);
+            let digests = Digests::write(&snapshot.conn, self.mapper.format, tables, leave);
             self.kept = digests.map_or(Kept::Nothing, Kept::Digests);
         }
     }
@@ -126,7 +123,7 @@ impl Baseline {
         notes: &Notes,
         leave: &AtomicBool,
     ) -> Result<Option<Missing>> {
-        let (began, mut new, format) = (Instant::now(), self.begin_snapshot()?, self.format);
+        let (began, mut new, format) = (Instant::now(), self.begin_snapshot()?, self.mapper.format);
         let mut kept = std::mem::replace(&mut self.kept, Kept::Nothing);
         let written = match &kept {
             Kept::Snapshot(old) => retry(|| old.mark.pages_after_snapshot(&new.conn)),
@@ -142,9 +139,9 @@ impl Baseline {
             let mut changed = ChangedRows::begin(notes, &new.conn, (at, logged))?;
             let old = match (&mut kept, &written) {
                 (Kept::Snapshot(old), Some(written)) => {
-                    let (mut former, former_root) = open_tree(&old.conn, logged, leave)?;
+                    let (mut former, _) = open_tree(&old.conn, logged, leave)?;
                     if new.maps.len() == at {
-                        new.maps.push(TreeMap::read(&mut former, format, former_root)?);
+                        new.maps.push(self.mapper.map((&old.conn, old.mark), logged, leave)?);
                     }
                     let change = new.maps[at].compare([&mut former, &mut pages], root, written)?;
                     new.maps[at].apply(&change);
@@ -153,7 +150,7 @@ impl Baseline {
                 }
                 (Kept::Digests(digests), _) => {
                     digests.compare_next((&new.conn, format), logged, leave, &mut changed)?;
-                    new.maps.push(TreeMap::read(&mut pages, format, root)?);
+                    new.maps.push(self.mapper.map((&new.conn, new.mark), logged, leave)?);
                     None
                 }
                 _ => return Ok(None),
@@ -206,7 +203,7 @@ pub(super) fn open_reader(db: &Path, equipment: &Equipment) -> Result<Connection
     Ok(conn)
 }
 
-fn retry<T>(read: impl Fn() -> Option<T>) -> Option<T> {
+pub(super) fn retry<T>(read: impl Fn() -> Option<T>) -> Option<T> {
     (0..TRIES_MAX).find_map(|_| {
         read().or_else(|| {
             std::thread::sleep(TRY_EVERY);

@@ -20,6 +20,7 @@
 mod baseline;
 mod cells;
 mod digests;
+mod mapper;
 mod notes;
 
 use std::cell::Cell;
@@ -108,6 +109,7 @@ pub struct Start {
     equipment: Equipment,
     wal_bytes_max: u64,
     table_bytes: u64,
+    threads: usize,
     /// Whether a job that writes the tables itself has written most of their rows.
     has_written: bool,
     /// A connection that is opened in advance, because reading a large schema would make that transaction long.
@@ -124,6 +126,7 @@ impl Start {
             equipment: equipment.clone(),
             wal_bytes_max,
             table_bytes,
+            threads: job.threads_in_snapshot(),
             has_written: false,
             reader,
         })
