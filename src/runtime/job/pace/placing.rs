@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::Pace;
 use crate::job::gap::Margin;
+use crate::job::throttle::Tuning;
 use crate::pages::Edits;
 
 /// The bytes of the first transaction, whose speed is not known yet.
@@ -74,14 +75,17 @@ impl Pace<'_> {
     /// The approximate limit for the next transaction that writes whole pages.
     pub fn placing_room(&self) -> Placed {
         let bytes = self.pages.bytes.min(self.next_batch_bytes()).min(self.budget_batch_bytes());
-        Placed { bytes, rows: self.batch_rows_max().max(1) }
+        // The default limit bounds the memory of rows. Finished pages need far less, and so many would fill half a hold.
+        let has_own_limit = self.tuning().batch_rows_max != Tuning::default().batch_rows_max;
+        let of_rates = self.throttles.batch_rows_max(&self.last_batch);
+        Placed { bytes, rows: if has_own_limit { self.batch_rows_max().max(1) } else { of_rates } }
     }
 
     /// How many of these `edits` the next transaction should store.
     pub fn edit_rows(&self, edits: &Edits) -> u64 {
         let (room, last) = (self.placing_room(), &self.pages);
         let leaves = room.bytes * last.edited_leaves / self.wal.bytes(last.written_pages);
-        edits.count_in(leaves.max(EDITED_LEAVES_MIN)).clamp(1, room.rows)
+        edits.count_in(leaves.max(EDITED_LEAVES_MIN)).clamp(1, self.batch_rows_max().max(1))
     }
 
     pub(super) fn learn_from_pages(&mut self, bytes: u64, hold: Duration) {

@@ -19,7 +19,8 @@ pub struct Tuning {
     /// application.
     pub hold_ms: u64,
     /// `--batch-rows-max`: the most rows in one transaction, even if nobody else writes, from 1 to 1 000 000. The
-    /// default is 20 000, because larger batches are no faster, and need more memory and WAL.
+    /// default is 20 000, because larger batches are no faster, and need more memory and WAL. That default does not
+    /// limit the finished pages of a copy or an index.
     pub batch_rows_max: u64,
     /// `--records-per-transaction`: the most change records in one transaction of the `replicate` strategy. It may be
     /// from 1 to 1000: Corrosion applies that many in 30 ms, but needs 2.3 s for 10 000. The default is 200, which it
