@@ -292,8 +292,13 @@ pub(crate) fn purge_log(runner: &mut Runner<'_, '_>) -> Result<()> {
     let inherited_rows =
         if runner.job.options.sql.anyway { 0 } else { runner.ledger.undo.inherited_rows };
     let condition = if inherited_rows > 0 { format!("position <> {KEPT}") } else { "1".to_owned() };
-    runner.empty_in_batches(&runner.ledger.table("staged"))?;
-    runner.delete_in_batches(&runner.ledger.table("undo"), &condition)?;
+    let [staged, undo] = ["staged", "undo"].map(|name| runner.ledger.table(name));
+    crate::job::btree::free_most_rows(runner.job, &staged)?;
+    runner.empty_in_batches(&staged)?;
+    if inherited_rows == 0 {
+        crate::job::btree::free_most_rows(runner.job, &undo)?;
+    }
+    runner.delete_in_batches(&undo, &condition)?;
     runner.transact(|conn, ledger| {
         ledger.verified = if inherited_rows > 0 { ledger.last_record(conn)? } else { 0 };
         (ledger.undo.inherited_rows, ledger.undo.relatives) = (inherited_rows, None);

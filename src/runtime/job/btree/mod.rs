@@ -51,6 +51,7 @@ pub use existing::{ExistingIndex, Judgement, are_sound, judge_existing};
 pub use holder::{forget, is_building, is_recording_writes};
 pub use remove::{
     LargeIndexes, abandon, drop_index, drop_table, drop_table_after, drop_tables, finish_drops,
+    free_most_rows,
 };
 pub use value_guard::ValueGuard;
 

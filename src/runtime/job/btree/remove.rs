@@ -40,6 +40,8 @@ const LARGE_DATABASE_BYTES: u64 = 256 << 20;
 const WATCH: Duration = Duration::from_secs(1);
 /// After so many outdated plans to free whole b-trees, holders take them.
 const WHOLE_PLANS_MAX: u32 = 3;
+/// A smaller table is emptied as quickly by deleting its rows.
+const FREED_BYTES_MIN: u64 = 1 << 20;
 /// Tables with fewer pages may be dropped together.
 const TINY_PAGES: u64 = 8;
 
@@ -47,6 +49,21 @@ const TINY_PAGES: u64 = 8;
 pub fn drop_table(job: &mut Job<'_>, name: &str) -> Result<()> {
     job.retry_after_schema_change(|job| drop_table_after(job, name, &mut |_| Ok(())))?;
     job.retry_after_schema_change(finish_drops)
+}
+
+/// Removes most rows of a table that only we use, by freeing its pages. Beside an application, deleting them takes far longer. It leaves a
+/// small table alone, and one with an index.
+pub fn free_most_rows(job: &mut Job<'_>, name: &str) -> Result<()> {
+    // Within an enclosing transaction, no other thread could read the pages.
+    if !job.conn().is_autocommit() || Object::of_table(job.conn(), name)?.len() != 1 {
+        return Ok(());
+    }
+    match drop_pages_max(job)? {
+        Some(pages) if db::size::guessed(job.conn(), name)? >= FREED_BYTES_MIN => {
+            free_in_steps(job, name, usize::try_from(pages).unwrap_or(usize::MAX))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Runs in the transaction that drops a table, before the statement. It must not read that table.
