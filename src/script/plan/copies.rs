@@ -58,10 +58,15 @@ pub(super) fn charge_copies(
             }
             _ => written.extend(step.indexed_table().filter(|table| is_copied(&copies, table))),
         }
+        // SQLite rewrites each record to drop a column, and the trial has measured that on one thread.
+        let computing = match step.ddl() {
+            Some(Ddl::DropColumn { .. }) => planned[at].seconds / ratio(threads as u64, 1),
+            _ => computing[at],
+        };
         for table in written {
             (planned[at].bytes_written, planned[at].bytes_written_beside_writers) = (0, 0);
             // The verification computes the rows again.
-            planned[at].seconds = 2.0 * computing[at];
+            planned[at].seconds = 2.0 * computing;
             if !is_copied(&copies, &table) {
                 copies.push((table, at));
             }
