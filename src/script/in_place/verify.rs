@@ -79,23 +79,34 @@ pub(super) fn read_block(
     Ok(block_of(ledger.record(conn, record)?).unwrap_or_default())
 }
 
-/// The same block, with only the entries whose rows exist and hold something else.
+/// The same block, with only the entries whose rows exist and hold something else. Returns `None` if it is damaged.
 pub(super) fn list_changed_rows(
     conn: &Connection,
     ledger: &Ledger,
     record: i64,
-) -> Result<Block, DbError> {
+) -> Result<Option<Block>, DbError> {
     let (stored, tables) = (ledger.record(conn, record)?, &mut Tables::default());
-    if let Some(uniform) = uniform_block_of(stored.as_ref())
-        && uniform.is_confirmed(conn, tables)?
-    {
-        return Ok(Block::default());
+    let is_confirmed = match uniform_block_of(stored.as_ref()) {
+        Some(uniform) => uniform.is_confirmed(conn, tables)?,
+        None => false,
+    };
+    if is_confirmed || stored.is_none() {
+        return Ok(Some(Block::default()));
     }
-    let block = block_of(stored).unwrap_or_default();
+    let Some(block) = block_of(stored) else { return Ok(None) };
     let changed =
         differing(conn, &block, tables)?.into_iter().filter(|(_, is_missing)| !is_missing);
     let entries = changed.map(|(entry, _)| entry.clone()).collect();
-    Ok(Block { entries, ..block })
+    Ok(Some(Block { entries, ..block }))
+}
+
+/// The error of migration `id` for the damaged block with the number `record`.
+pub(super) fn damaged_block(id: &str, record: i64) -> RunError {
+    unverified(id, None, format!("block {record} of the undo log is damaged: restore a backup"))
+}
+
+fn unverified(id: &str, example: Option<String>, remedy: String) -> RunError {
+    RunError::Unverified { migration: id.to_owned(), rows: 1, example, diverged: true, remedy }
 }
 
 fn uniform_block_of(record: Option<&Record>) -> Option<UniformReader> {
@@ -142,16 +153,6 @@ struct Verifier<'v> {
 }
 
 impl Verifier<'_> {
-    fn unverified(&self, example: Option<String>, remedy: String) -> RunError {
-        RunError::Unverified {
-            migration: self.id.to_owned(),
-            rows: 1,
-            example,
-            diverged: true,
-            remedy,
-        }
-    }
-
     /// Whether a record is that of a plain `UPDATE` of no foreign key, and all of its rows hold what it says.
     fn is_confirmed_by_scan(
         &self,
@@ -166,12 +167,7 @@ impl Verifier<'_> {
     }
 
     fn block(&self, record: i64, stored: Option<Record>) -> Result<Block> {
-        block_of(stored).ok_or_else(|| {
-            self.unverified(
-                None,
-                format!("block {record} of the undo log is damaged: restore a backup"),
-            )
-        })
+        block_of(stored).ok_or_else(|| damaged_block(self.id, record))
     }
 
     /// Adds the rows of a record that differ from it to `suspects`.
@@ -244,11 +240,12 @@ impl Verifier<'_> {
         let earliest = suspects.iter().min_by_key(|(_, suspect)| suspect.record);
         let Some(((name, _), suspect)) = earliest else { return Ok(()) };
         let table = RowStates::of(&self.marks, name).map(|marks| &marks.table);
-        Err(self.unverified(
+        Err(unverified(
+            self.id,
             Some(format!("{name}: {}", shown(conn, table, &suspect.key)?)),
             format!(
                 "a program has written it without firing triggers: stop that program, then {} and run the file again",
- self.ledger.advise_undo(self.id)
+                self.ledger.advise_undo(self.id)
             ),
         ))
     }

@@ -8,7 +8,7 @@ use rusqlite::Connection;
 
 use super::inputs::Source;
 use crate::db::DbError;
-use crate::in_place::verify::{list_changed_rows, read_block};
+use crate::in_place::verify::{damaged_block, list_changed_rows, read_block};
 use crate::job::error::Result;
 use crate::job::ordered::{Cut, ordered};
 use crate::runner::Runner;
@@ -38,6 +38,7 @@ pub(super) fn mark_emptied_rows(runner: &mut Runner<'_, '_>, source: &Source) ->
         let mut suspects = Suspects::new();
         for compared in ordered(scope, (threads, 4 * threads), cut, &compare)? {
             let (record, emptied) = compared?;
+            let emptied = emptied.ok_or_else(|| damaged_block(runner.job.id(), record))?;
             runner.job.wait_while_paused()?;
             if !suspects.is_empty() {
                 excuse(runner.job.conn(), &ledger, record, source, &mut suspects)?;
@@ -54,14 +55,16 @@ pub(super) fn mark_emptied_rows(runner: &mut Runner<'_, '_>, source: &Source) ->
     })
 }
 
-/// The empty rows that differ from the block with the number `record`, and that would not catch up anyway.
+/// The empty rows that differ from the block with the number `record`, and that would not catch up anyway. Returns `None` if that
+/// block is damaged.
 fn find_emptied(
     conn: &Connection,
     ledger: &Ledger,
     record: i64,
     source: &Source,
-) -> Result<Suspects, DbError> {
-    let (changed, mut emptied) = (list_changed_rows(conn, ledger, record)?, Suspects::new());
+) -> Result<Option<Suspects>, DbError> {
+    let Some(changed) = list_changed_rows(conn, ledger, record)? else { return Ok(None) };
+    let mut emptied = Suspects::new();
     for entry in &changed.entries {
         let shape = &changed.shapes[entry.shape];
         if source.is_of(&shape.table)
@@ -71,7 +74,7 @@ fn find_emptied(
             emptied.insert(entry.key.clone(), shape.columns.clone());
         }
     }
-    Ok(emptied)
+    Ok(Some(emptied))
 }
 
 /// Forgets the columns of `suspects` that the block with the number `record` has written again.
