@@ -158,7 +158,12 @@ impl Gain {
     pub fn worthwhile(conn: &Connection) -> Result<Option<Self>, DbError> {
         let (all, free_bytes) = measure(conn)?;
         let used = all.saturating_sub(free_bytes);
-        let packable_bytes = (used > SUGGESTED_BYTES_MIN)
+        // Most files are far from worth packing, and a small sample shows that.
+        let may_be_much = || {
+            let sample = tables(conn, HURRIED_LEAVES);
+            sample.is_ok_and(|tables| is_much(packable_bytes(&tables).saturating_mul(4), used))
+        };
+        let packable_bytes = (used > SUGGESTED_BYTES_MIN && may_be_much())
             .then(|| estimate(conn))
             .flatten()
             .filter(|bytes| *bytes >= SUGGESTED_BYTES_MIN && is_much(*bytes, used));

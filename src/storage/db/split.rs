@@ -12,7 +12,7 @@ use rusqlite::types::ToSql;
 use rusqlite::{Connection, Row, params_from_iter};
 
 use super::quote::{chain, ident, list};
-use super::{Datum, DbError, KeyKind, Sql, Table, encoded, hex};
+use super::{Affinity, Column, Datum, DbError, KeyKind, Sql, Table, encoded, hex};
 
 /// A place in the order of a table: the values of its scan key.
 #[derive(Clone, Debug, PartialEq)]
@@ -201,11 +201,20 @@ impl Range {
         conn.value("count rows", &count_sql(table, self), params_from_iter(self.parameters()))
     }
 
-    /// The total size of the values in the range. `SQLite` finds it without reading texts and BLOBs.
+    /// About the total size of the values in the range. `SQLite` finds it without reading texts and BLOBs.
     #[doc(hidden, alias = "internal")]
     pub fn bytes(&self, conn: &Connection, table: &Table) -> Result<u64, DbError> {
-        let stored = table.stored_columns();
-        let sum = chain(stored.map(|c| format!("total(octet_length({}))", ident(&c.name))), " + ");
+        let weigh = |column: &Column| {
+            let name = ident(&column.name);
+            match Affinity::of(&column.type_name, table.strict) {
+                // `octet_length` would print each number. Numbers sort before all texts.
+                Affinity::Integer | Affinity::Real => format!(
+                    "total(CASE WHEN +{name} < '' COLLATE BINARY THEN 8 ELSE octet_length({name}) END)"
+                ),
+                _ => format!("total(octet_length({name}))"),
+            }
+        };
+        let sum = chain(table.stored_columns().map(weigh), " + ");
         let sql = format!("SELECT CAST({sum} AS INTEGER) FROM {}", table.rows(self));
         conn.value("weigh a range of rows", &sql, params_from_iter(self.parameters()))
     }

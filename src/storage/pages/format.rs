@@ -40,6 +40,9 @@ pub struct Cell {
 }
 
 impl Shape {
+    /// The leaf of a table with rowids. Nearly all cells are in such pages, so some loops are compiled for this one shape.
+    pub(crate) const OF_ROWS: Self = Self { is_leaf: true, has_rowids: true };
+
     /// Decodes the first byte of a page's header.
     pub fn of(byte: u8) -> Option<Self> {
         let is_known = [INDEX_INTERIOR, TABLE_INTERIOR, INDEX_LEAF, TABLE_LEAF].contains(&byte);
@@ -65,12 +68,7 @@ impl Shape {
     #[inline]
     pub(crate) fn local_bytes(self, payload: usize, usable: usize) -> usize {
         let local_max = if self.has_rowids { usable - 35 } else { (usable - 12) * 64 / 255 - 23 };
-        if payload <= local_max {
-            return payload;
-        }
-        let local_min = (usable - 12) * 32 / 255 - 23;
-        let remainder = local_min + (payload - local_min) % (usable - 4);
-        if remainder <= local_max { remainder } else { local_min }
+        if payload <= local_max { payload } else { bytes_before_chain(payload, usable, local_max) }
     }
 
     /// Decodes the cell at `at`. Returns `None` unless all of it lies within `bytes`.
@@ -95,6 +93,14 @@ impl Shape {
         let end = local.end + if spilled_bytes > 0 { 4 } else { 0 };
         (end <= bytes.len()).then_some(Cell { child, rowid, local, spilled_bytes, end })
     }
+}
+
+/// How many bytes stay in the cell of a record that has more than `local_max`.
+#[inline(never)]
+fn bytes_before_chain(payload: usize, usable: usize, local_max: usize) -> usize {
+    let local_min = (usable - 12) * 32 / 255 - 23;
+    let remainder = local_min + (payload - local_min) % (usable - 4);
+    if remainder <= local_max { remainder } else { local_min }
 }
 
 impl Cell {
@@ -130,7 +136,16 @@ impl Node {
     /// free space add up to the whole page.
     pub(crate) fn parse(number: u32, page: &[u8]) -> Option<Self> {
         let start = if number == 1 { FILE_HEADER_BYTES } else { 0 };
-        let shape = Shape::of(page.get(..USABLE_BYTES_MIN)?[start])?;
+        match Shape::of(page.get(..USABLE_BYTES_MIN)?[start])? {
+            Shape::OF_ROWS => Self::parse_as(Shape::OF_ROWS, page, start),
+            shape => Self::parse_as(shape, page, start),
+        }
+    }
+
+    /// Parses a page of that `shape`, whose header begins at `start`.
+    #[expect(clippy::inline_always, reason = "a caller with a constant shape loses most branches")]
+    #[inline(always)]
+    fn parse_as(shape: Shape, page: &[u8], start: usize) -> Option<Self> {
         let Shape { is_leaf, has_rowids } = shape;
         let mut node = Self { is_leaf, has_rowids, pointers: Vec::new() };
 

@@ -9,7 +9,6 @@ use super::format::{Cell, FILE_HEADER_BYTES, Shape, parse_overflow, read_u16, re
 use super::{Format, PageSource, damaged};
 use crate::db::DbError;
 
-const TABLE_LEAF: Shape = Shape { is_leaf: true, has_rowids: true };
 const INVALID: &str = "is not a valid b-tree page";
 
 type Visit<'v> = &'v mut dyn FnMut(i64, &[u8]) -> Result<(), DbError>;
@@ -166,7 +165,7 @@ impl<'w> Walk<'w> {
         }
 
         let offsets = offsets.ok_or_else(invalid)?;
-        if shape == TABLE_LEAF {
+        if shape == Shape::OF_ROWS {
             return self.visit_rows(number, page, offsets, bounds);
         }
         for offset in offsets {
@@ -199,7 +198,6 @@ impl<'w> Walk<'w> {
         }
     }
 
-    /// Nearly all cells are in such pages, so their loop is compiled for that one shape.
     fn visit_rows(
         &mut self,
         number: u32,
@@ -209,7 +207,7 @@ impl<'w> Walk<'w> {
     ) -> Result<(), DbError> {
         let (first, last) = self.rowids.clone().into_inner();
         for offset in offsets {
-            let cell = TABLE_LEAF.cell(page, u16::from_be_bytes(*offset).into(), page.len());
+            let cell = Shape::OF_ROWS.cell(page, u16::from_be_bytes(*offset).into(), page.len());
             let cell = cell.ok_or_else(|| damaged(number, INVALID))?;
             bounds.pass(number, cell.rowid)?;
             if (first..=last).contains(&cell.rowid) {

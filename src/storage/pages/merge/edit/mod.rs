@@ -256,7 +256,13 @@ impl Edits {
 }
 
 /// The order of two encoded keys of one tree.
+#[inline]
 fn compare_keys(left: &[u8], right: &[u8]) -> Ordering {
+    if let (Some((ValueRef::Integer(left), [])), Some((ValueRef::Integer(right), []))) =
+        (db::decode(left), db::decode(right))
+    {
+        return left.cmp(&right);
+    }
     let pairs = db::decode_all(left).zip(db::decode_all(right));
     pairs.map(|(a, b)| db::order(a, b)).find(|order| order.is_ne()).unwrap_or(Ordering::Equal)
 }
