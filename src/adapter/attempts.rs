@@ -161,7 +161,7 @@ impl Attempts<'_> {
     fn plain_options(&self) -> Result<RunOptions, RunError> {
         let mut options = self.0.host.options()?;
         (options.sql.atomic, options.sql.prepare, options.sql.in_place) = (false, false, false);
-        (options.tuning.stage_percent, options.sql.is_transient) = (None, true);
+        (options.tuning.stage_percent, options.sql.engine.is_transient) = (None, true);
         Ok(options)
     }
 }

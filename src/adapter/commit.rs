@@ -55,11 +55,11 @@ pub(super) fn commit(
     };
 
     let mut options = options(context, members)?;
-    options.sql.awaited = awaited;
+    options.sql.engine.awaited = awaited;
     if let Some(cause) = add_preconditions(&attempts.reader()?, members, sources, &mut options)? {
         return Ok(Committed::Direct(cause));
     }
-    options.sql.preconditions.retain(|condition| condition.is_binding || is_followed);
+    options.sql.engine.preconditions.retain(|condition| condition.is_binding || is_followed);
     attempts.abandon(|attempt| attempt.id == group.id())?;
     check_not_recorded(&attempts, members)?;
 
@@ -107,7 +107,11 @@ fn add_preconditions(
 ) -> Result<Option<Cause>, Failure> {
     for (at, member) in members.iter().enumerate() {
         let watched = sources.preconditions(member.usage());
-        options.sql.preconditions.extend(watched.into_iter().filter(|digest| digest.holds(conn)));
+        options
+            .sql
+            .engine
+            .preconditions
+            .extend(watched.into_iter().filter(|digest| digest.holds(conn)));
         sources.check(&member.name, member.usage())?;
 
         for result in member.relies_on(&members[at + 1..]) {
@@ -115,7 +119,7 @@ fn add_preconditions(
                 let why = format!("no switch can repeat the queries of {}", member.name);
                 return Ok(Some(Remedy::Subquery.because(why)));
             };
-            options.sql.preconditions.push(result);
+            options.sql.engine.preconditions.push(result);
         }
     }
     let checks_keys = members.iter().any(|member| member.request.checks_foreign_keys);
@@ -209,11 +213,11 @@ fn options(context: &Context<'_>, members: &[Member]) -> Result<RunOptions, RunE
     let sql = &mut options.sql;
     // Only a file that keeps its undo log can be abandoned. A cut-over frees it when it is closed.
     sql.no_undo &= !sql.atomic;
-    sql.is_sqlite_version_found = sql.sqlite_version.is_none();
+    sql.engine.is_sqlite_version_found = sql.sqlite_version.is_none();
     sql.sqlite_version = sql.sqlite_version.or(members[0].sqlite);
     sql.history =
         Some(literal!(HistoryRow { insert: history_sql(members), delete: None, exists: None }));
-    (options.close, options.sql.is_transient) = (true, true);
+    (options.close, options.sql.engine.is_transient) = (true, true);
     Ok(options)
 }
 

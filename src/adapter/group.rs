@@ -56,7 +56,7 @@ impl<'m> Group<'m> {
         sources: Option<&mut Sources>,
     ) -> Result<Result<RunReport, RunError>, Failure> {
         let sources = sources.filter(|sources| {
-            !options.sql.preconditions.is_empty()
+            !options.sql.engine.preconditions.is_empty()
                 || self
                     .members
                     .iter()

@@ -71,7 +71,7 @@ pub fn rollback(args: &Rollback, context: &Context) -> Result<Outcome, Failure> 
     options.sql.down = down_file(&migration, context)?;
     let mut cleared = Cleared::default();
     if let Some(down) = &options.sql.down {
-        options.sql.down_rules.obstacle.clone().map_or(Ok(()), Err)?;
+        options.sql.engine.down_rules.obstacle.clone().map_or(Ok(()), Err)?;
         cleared.note_down(down);
     }
     let report = context.with_progress(|show| {

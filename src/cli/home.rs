@@ -53,7 +53,7 @@ pub(super) fn follow_tool(
 ) -> Result<(), Failure> {
     let named = context.part.in_folder.as_ref().and_then(|folder| folder.sequence.as_deref());
     if let Some(sequence) = named.filter(|sequence| sequence.tool.is_some()) {
-        sql.down_rules = down_rules(migration, sequence, context);
+        sql.engine.down_rules = down_rules(migration, sequence, context);
         return Ok(());
     }
     if migration.script().is_none() || context.flags().tool.is_some() {
@@ -72,7 +72,7 @@ pub(super) fn follow_tool(
     }
     survey.check_can_undo(&sequence, &applied, context)?;
 
-    sql.down_rules = down_rules(migration, &sequence, context);
+    sql.engine.down_rules = down_rules(migration, &sequence, context);
     sql.double_quoted_text |= sequence.tool.is_some_and(|tool| tool.double_quoted_text);
     // dotfill has stored the rows that it has written itself.
     let lacks_row = |at: usize| {
@@ -82,7 +82,7 @@ pub(super) fn follow_tool(
         && lacks_row(at)
     {
         sql.history = sequence.entry(at).map(|entry| entry.row.clone());
-        sql.folder = Some(Arc::clone(&sequence.ids));
+        sql.engine.folder = Some(Arc::clone(&sequence.ids));
     }
     Ok(())
 }

@@ -91,9 +91,7 @@ impl Context {
     /// The choices for SQL files that the flags make.
     pub(super) fn sql_options(&self) -> SqlOptions {
         let flags = self.flags();
-        let options = literal!(SqlOptions {
-            rollback: None,
-            preconditions: Vec::new(),
+        let mut options = literal!(SqlOptions {
             anyway: match &self.args.command {
                 Command::Close(close) => close.anyway,
                 Command::Publish(publish) => publish.anyway,
@@ -101,7 +99,6 @@ impl Context {
                 _ => false,
             },
             publish_again: matches!(&self.args.command, Command::Publish(args) if args.again),
-            awaited: None,
             fixed: crate::job::options::FixedLimits {
                 hold: self.limits().contains_key("hold-ms"),
                 wal: self.limits().contains_key("wal-bytes-max")
@@ -114,10 +111,7 @@ impl Context {
             drop_anyway: flags.waivers.drop_anyway,
             online_indexes: flags.online_indexes,
             history: None,
-            folder: None,
-            deploy: None,
             together: flags.ways.together,
-            member_history: std::collections::BTreeMap::new(),
             atomic: flags.ways.atomic || flags.ways.together,
             prepare: flags.ways.prepare,
             no_proof: flags.ways.no_proof,
@@ -125,30 +119,23 @@ impl Context {
             prove: flags.ways.prove,
             reversible: flags.ways.reversible,
             down: None,
-            down_rules: crate::migration::tools::DownRules::default(),
             assume_foreign_keys: self
                 .args
                 .rollback()
                 .and_then(|rollback| rollback.way_back.assume_foreign_keys.as_ref())
                 .map(|setting| setting == "on"),
-            now: None,
             in_place: flags.ways.in_place,
             max_lock: flags.ways.max_lock,
             foreign_keys: flags.ways.foreign_keys.as_ref().map(|setting| setting == "on"),
-            foreign_keys_doubt: None,
-            ignored_key_pragmas: std::sync::Arc::default(),
             double_quoted_text: flags.ways.double_quoted_text,
             allow_attach: true,
             bytes_written_max: flags.job.bytes_written_max,
             sqlite_version: flags.application.sqlite_version,
             ignore_sqlite_version: flags.application.ignore_sqlite_version,
-            // Over many databases `--follow` is a series of short runs.
-            tracks_writes: flags.follow,
-            writes_acks: false,
-            request: super::advice::to_remember(&self.args),
-            expected: None,
-            is_transient: false,
         });
+        // Over many databases, `--follow` is a series of short runs.
+        options.engine.tracks_writes = flags.follow;
+        options.engine.request = super::advice::to_remember(&self.args);
         self.with_history(options)
     }
 
@@ -164,15 +151,15 @@ impl Context {
         if let Some(folder) = self.part.in_folder.clone() {
             options.history = folder.history;
             let is_assumed = options.foreign_keys.is_none() && folder.foreign_keys.is_some();
-            options.foreign_keys_doubt = folder.foreign_keys_doubt.filter(|_| is_assumed);
+            options.engine.foreign_keys_doubt = folder.foreign_keys_doubt.filter(|_| is_assumed);
             if is_assumed {
-                options.ignored_key_pragmas = folder.ignored_key_pragmas;
+                options.engine.ignored_key_pragmas = folder.ignored_key_pragmas;
             }
             options.foreign_keys = options.foreign_keys.or(folder.foreign_keys);
             options.double_quoted_text |= folder.double_quoted_text;
-            options.folder = Some(folder.ids);
-            options.deploy = Some(folder.digest);
-            options.member_history = folder.member_history;
+            options.engine.folder = Some(folder.ids);
+            options.engine.deploy = Some(folder.digest);
+            options.engine.member_history = folder.member_history;
             options.reversible |= folder.is_reversible;
         }
         if self.part.precedes_failed_file {

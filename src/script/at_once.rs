@@ -221,7 +221,7 @@ fn needs_job(options: &RunOptions) -> bool {
         || options.follow
         || options.user_triggers_skipped
         || options.crsqlite.is_some()
-        || sql.tracks_writes
+        || sql.engine.tracks_writes
         || sql.prepare
         || sql.reversible
         || sql.in_place
@@ -321,7 +321,7 @@ impl<'s> Shared<'s> {
         let findings = match self.judgements.zip(basis) {
             Some((known, basis)) => known.judge((conn, &basis), &mut self.scratch, files)?,
             // Only the files of a folder on an idle database take this way beside other migrations and replication.
-            None if options.sql.folder.is_none() || joins_all || self.is_live => None,
+            None if options.sql.engine.folder.is_none() || joins_all || self.is_live => None,
             None => {
                 let judge = |(at, file)| {
                     Ok(judge_new(conn, &mut self.scratch, (at, file))?.map(|(judged, _)| judged))
@@ -414,7 +414,7 @@ fn weighs_losses(conn: &Connection, migration: &Migration, options: &RunOptions)
         let sql = format!("SELECT 1 FROM main.{}", db::quote::ident(table));
         conn.has("look for a row", &sql, []).unwrap_or(false)
     };
-    options.sql.folder.is_none() || review::replaced_tables(migration).any(has_rows)
+    options.sql.engine.folder.is_none() || review::replaced_tables(migration).any(has_rows)
 }
 
 /// Judges a new file, which has this `position` in its transaction; `None` if it does not fit this way.
@@ -450,12 +450,12 @@ fn apply_all(
         let Some((mut ledger, steps)) = findings.take(conn, at, file)? else { return Ok(None) };
 
         let id = migration.id.as_str();
-        precondition::check(conn, id, &options.sql.preconditions)?;
+        precondition::check(conn, id, &options.sql.engine.preconditions)?;
         MigrationRow::insert(conn, id, &migration.digest, &migration.text, Phase::Filling)?;
         let Some(rows_written) = apply(conn, (migration, options), &mut ledger, &steps)? else {
             return Ok(None);
         };
-        let report = if options.sql.is_transient {
+        let report = if options.sql.engine.is_transient {
             leave_no_record(conn, id, options)?
         } else {
             complete(conn, (migration, options), &mut ledger)?
@@ -544,7 +544,7 @@ fn complete(
     conn.run("move the undo log", &clear, [])?;
     ledger.finish(if closes { Records::Bare(Vec::new()) } else { Records::Packed })?;
     rowids::date_indexes(conn, ledger, &keyless)?;
-    if options.sql.folder.is_some() {
+    if options.sql.engine.folder.is_some() {
         let reason = "the database is small";
         ledger.way = Some(Recorded::of_file(Way::Locked, reason));
     }

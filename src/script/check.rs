@@ -109,7 +109,7 @@ pub fn ways_back_in_the_way(
     let is_other = |(id, ledger): &(String, Ledger)| {
         id != migration.id.as_str() && ledger.undo.way_back.is_some()
     };
-    if options.sql.folder.is_none() || !Ledger::unpacked(&conn)?.iter().any(is_other) {
+    if options.sql.engine.folder.is_none() || !Ledger::unpacked(&conn)?.iter().any(is_other) {
         return Ok(Vec::new());
     }
     let id = migration.id.as_str();
@@ -289,7 +289,7 @@ fn list_carried(pending: &Pending<'_>) -> Option<Vec<i64>> {
 
 /// The ids of the files in the folder of this run, and of their groups.
 fn ids_of_folder<'o>(conn: &Connection, options: &'o RunOptions) -> Result<Cow<'o, [String]>> {
-    let mut ids = Cow::from(options.sql.folder.as_deref().unwrap_or_default());
+    let mut ids = Cow::from(options.sql.engine.folder.as_deref().unwrap_or_default());
     for group in StoredGroup::all(conn)? {
         if group.roster.members.iter().all(|member| ids.contains(&member.id)) {
             ids.to_mut().push(group.id);
@@ -345,7 +345,7 @@ pub(super) fn check_assumed_keys(
     steps: &mut [Step],
     options: &RunOptions,
 ) -> Result<()> {
-    let assumed = options.sql.foreign_keys_doubt;
+    let assumed = options.sql.engine.foreign_keys_doubt;
     if assumed.is_none() && !stated_keys::is_due(steps, options) {
         return Ok(());
     }
@@ -471,13 +471,13 @@ fn check_is_new(conn: &Connection, migration: &Migration, options: &RunOptions) 
         return members.iter().try_for_each(|member| check_is_new(conn, &member.file, options));
     }
     // For a single file with a history row, the caller's history says what is new.
-    let is_recorded = options.sql.history.is_some() && options.sql.folder.is_none();
+    let is_recorded = options.sql.history.is_some() && options.sql.engine.folder.is_none();
     if options.sql.run_again || is_recorded || statements(migration).is_empty() {
         return Ok(());
     }
     // A file that is still in the folder was not renamed.
     let is_gone = |other: &String| {
-        other != id && options.sql.folder.as_ref().is_none_or(|ids| !ids.contains(other))
+        other != id && options.sql.engine.folder.as_ref().is_none_or(|ids| !ids.contains(other))
     };
     for other in MigrationRow::ids_with_digest(conn, &migration.digest)?.into_iter().filter(is_gone)
     {

@@ -108,10 +108,10 @@ fn transact(
             crate::job::precondition::check(
                 conn,
                 migration.id.as_str(),
-                &options.sql.preconditions,
+                &options.sql.engine.preconditions,
             )?;
         }
-        let awaited = options.sql.awaited.as_ref().filter(|_| ledger.done.is_empty());
+        let awaited = options.sql.engine.awaited.as_ref().filter(|_| ledger.done.is_empty());
         if !gate.admits(conn)? || !awaited.map_or(Ok(true), |rows| rows.admits(conn))? {
             return Ok(None);
         }

@@ -96,7 +96,7 @@ impl<'r, 'a> Runner<'r, 'a> {
     /// Before the file takes effect: waits until a framework's loop has no row left to visit.
     pub fn await_rows(&self) -> Result<()> {
         let options = self.job.options;
-        let awaited = options.sql.awaited.as_ref().filter(|_| self.ledger.done.is_empty());
+        let awaited = options.sql.engine.awaited.as_ref().filter(|_| self.ledger.done.is_empty());
         awaited.map_or(Ok(()), |rows| rows.wait(&self.job.db, &options.cancel))
     }
 

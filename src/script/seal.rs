@@ -25,7 +25,7 @@ pub(crate) fn seal(
 ) -> Result<(), DbError> {
     tidy::clearing(conn, || {
         ledger.make_bare(conn)?;
-        if options.sql.is_transient {
+        if options.sql.engine.is_transient {
             return Ok(());
         }
         let id = migration.id.as_str();
@@ -67,7 +67,7 @@ pub(crate) fn seal_rolled_back(
     (migration, options): (&Migration, &RunOptions),
 ) -> Result<(), DbError> {
     let (id, ledger) = (migration.id.as_str(), Ledger::read(conn, migration.id.as_str())?);
-    if options.sql.is_transient
+    if options.sql.engine.is_transient
         || ledger.as_ref().map_or(Ok(false), |ledger| ledger.has_kept(conn))?
     {
         return Ok(());
@@ -156,7 +156,7 @@ fn find_origin(
     id: &str,
     options: &RunOptions,
 ) -> Result<Option<PathBuf>, DbError> {
-    let own = options.sql.request.as_deref().cloned();
+    let own = options.sql.engine.request.as_deref().cloned();
     Ok(Request::read(conn, id, "run")?.or(own).and_then(|request| {
         let [operand] = &request.operands[..] else { return None };
         Some(Path::new(&request.directory).join(operand)).filter(|path| path.exists())

@@ -84,7 +84,7 @@ impl Engine for DerivedEngine {
     }
 
     fn reconcile(&self, call: Call<'_>) -> Result<()> {
-        if call.options.sql.folder.is_some() {
+        if call.options.sql.engine.folder.is_some() {
             super::way_back::close_earlier(&call)
         } else {
             Ok(())

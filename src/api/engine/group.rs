@@ -34,7 +34,8 @@ pub(super) fn make_room(call: &Call<'_>) -> Result<()> {
 
     for member in joined {
         let mut options = call.options.clone();
-        options.sql.history = options.sql.member_history.get(member.file.id.as_str()).cloned();
+        options.sql.history =
+            options.sql.engine.member_history.get(member.file.id.as_str()).cloned();
         super::history::reconcile(call.db, &member.file, &options)?;
     }
 
@@ -69,7 +70,7 @@ fn is_outdated(
 ) -> Result<bool> {
     let is_other = group != call.migration.id.as_str();
     let is_deploy =
-        call.options.sql.folder.is_some() || !call.migration.recorded_members().is_empty();
+        call.options.sql.engine.folder.is_some() || !call.migration.recorded_members().is_empty();
     Ok(match phase {
         Phase::Following | Phase::Closed => Phase::of(conn, shared)? != Some(Phase::Closed),
         Phase::RolledBack => is_other,
@@ -101,7 +102,7 @@ fn remove_if(
         let sql = call.options.sql.for_toml_files();
         let mut options = RunOptions { sql, close: false, ..call.options.clone() };
         options.tuning.stage_percent = None;
-        options.sql.expected = Some(seen.clone());
+        options.sql.engine.expected = Some(seen.clone());
         let done = if has_ended {
             forget_unless_kept(conn, id, &Call { options: &options, ..*call })
         } else {

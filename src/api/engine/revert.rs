@@ -50,7 +50,7 @@ pub(crate) fn file_reverted_by<'i>(
 
 /// Refuses to `run` a way down that drops additions. Only `rollback` looks for the values that it would lose.
 pub(super) fn check_is_guarded(db: &Path, id: &str, options: &RunOptions) -> Result<()> {
-    match id.strip_suffix(SUFFIX).filter(|_| !options.sql.is_transient) {
+    match id.strip_suffix(SUFFIX).filter(|_| !options.sql.engine.is_transient) {
         Some(file) if Guard::of(file).exists(&db::open(db, Access::Read)?)? => {
             let remedy = format!("`dotfill rollback {file} --db FILE` continues it");
             Err(RunError::refused(id, format!("it is part of the rollback of {file}"), remedy))
@@ -78,7 +78,7 @@ fn history_row(
     file: &Migration,
 ) -> Result<Option<HistoryRow>, DbError> {
     let sql = &call.options.sql;
-    let given = sql.member_history.get(file.id.as_str()).or(sql.history.as_ref());
+    let given = sql.engine.member_history.get(file.id.as_str()).or(sql.history.as_ref());
     given.map_or_else(|| history::written_row(conn, file.id.as_str()), |row| Ok(Some(row.clone())))
 }
 
@@ -93,7 +93,7 @@ fn needs_way_down(conn: &Connection, call: &Call<'_>) -> Result<bool> {
     let id = StoredGroup::of_member(conn, &id)?.map_or(id, |group| group.id);
     Ok(match Phase::of(conn, &id)? {
         // The application's own tool may have applied it.
-        None | Some(Phase::RolledBack) if call.options.sql.folder.is_some() => {
+        None | Some(Phase::RolledBack) if call.options.sql.engine.folder.is_some() => {
             let row = history_row(conn, call, last)?;
             row.map(|row| row.is_present(conn)).transpose()?.flatten() == Some(true)
         }
@@ -112,7 +112,8 @@ fn needs_way_down(conn: &Connection, call: &Call<'_>) -> Result<bool> {
 /// Undoes the call's migration. Returns `None` if it is unfinished, or has undo data for that.
 pub(super) fn revert(call: &Call<'_>, cleared: &mut Cleared) -> Result<Option<RollbackReport>> {
     let (id, sql) = (call.migration.id.as_str(), &call.options.sql);
-    if call.migration.script().is_none() || sql.is_transient || sql.expected.is_some() {
+    if call.migration.script().is_none() || sql.engine.is_transient || sql.engine.expected.is_some()
+    {
         return Ok(None);
     }
     let conn = db::crdt::reader(call.db)?;
@@ -154,7 +155,7 @@ pub(super) fn revert(call: &Call<'_>, cleared: &mut Cleared) -> Result<Option<Ro
         call.monitor
             .warn(&format!("what the rollback has begun stays until the next one: {error}"));
     }
-    let has_failed = options.sql.preconditions.iter().any(Precondition::has_failed);
+    let has_failed = options.sql.engine.preconditions.iter().any(Precondition::has_failed);
     match done {
         // Another process has rolled it back meanwhile.
         Err(_) if !has_begun(&conn, id)? && !needs_way_down(&conn, call)? => {
@@ -188,7 +189,7 @@ pub(super) fn revert_at_once(
         }
         let mut options = own_options(conn, call)?;
         let commits = Precondition::read(conn, "PRAGMA data_version".to_owned())?;
-        options.sql.preconditions.push(commits);
+        options.sql.engine.preconditions.push(commits);
         let call = &Call { migration, ..*call };
         let mut down = prepare(conn, call, Watch::Commits, &mut options, cleared)?;
         down.id = own.clone();
@@ -217,26 +218,27 @@ fn stored(conn: &Connection, call: &Call<'_>, id: &str) -> Result<Migration> {
 /// The options of the way down. It takes effect at one moment, unless replication rules that out.
 fn own_options(conn: &Connection, call: &Call<'_>) -> Result<RunOptions> {
     let (given, is_replicated) = (&call.options.sql, environment(conn)?.crsqlite);
-    let sql = literal!(SqlOptions {
+    let mut sql = literal!(SqlOptions {
         atomic: !is_replicated,
         drop_anyway: given.drop_anyway && is_replicated,
-        is_transient: true,
         run_again: true,
         prepare: given.prepare,
         replicate: given.replicate,
         foreign_keys: given.foreign_keys,
-        foreign_keys_doubt: given.foreign_keys_doubt,
         double_quoted_text: given.double_quoted_text,
         allow_attach: given.allow_attach,
         ..given.for_toml_files()
     });
+    sql.engine.is_transient = true;
+    sql.engine.foreign_keys_doubt = given.engine.foreign_keys_doubt;
     let mut options = RunOptions { sql, close: true, follow: false, ..call.options.clone() };
     adopt_settings(conn, call.migration.files()[0].id.as_str(), &mut options)?;
     // A setting that the user has chosen for the file also holds for its way down.
-    if let Some(keys) = given.down_rules.foreign_keys {
+    if let Some(keys) = given.engine.down_rules.foreign_keys {
         let is_on = keys == ForeignKeys::On;
         let is_of_tool = *options.sql.foreign_keys.get_or_insert(is_on) == is_on;
-        options.sql.foreign_keys_doubt = (is_of_tool && keys.doubt().is_some()).then_some(keys);
+        options.sql.engine.foreign_keys_doubt =
+            (is_of_tool && keys.doubt().is_some()).then_some(keys);
     }
     Ok(options)
 }
@@ -277,7 +279,7 @@ fn prepare(
                 text(Phase::RolledBack.as_str())
             ),
         };
-        options.sql.preconditions.push(Precondition::read(conn, is_applied)?);
+        options.sql.engine.preconditions.push(Precondition::read(conn, is_applied)?);
         record.push(history::sql_to_revert(conn, id, row.as_ref())?);
         rows.extend(row.map(|row| (id, row)));
     }
@@ -309,14 +311,14 @@ fn prepare(
 
 /// Refuses a `down` migration that only its tool can run, and has the run check a pragma that the tool ignores.
 fn follow_tool(call: &Call<'_>, down: &Migration, options: &mut RunOptions) -> Result<()> {
-    let rules = &call.options.sql.down_rules;
+    let rules = &call.options.sql.engine.down_rules;
     if let Some(obstacle) = &rules.obstacle {
         return Err(obstacle.clone().into());
     }
     if rules.ignores_key_pragma && rules.foreign_keys.is_some() {
         let members = down.members().iter().map(|member| member.file.id.clone());
         let ids = members.chain(own_id(call.migration.id.as_str()));
-        options.sql.ignored_key_pragmas = ids.map(|id| id.to_string()).collect();
+        options.sql.engine.ignored_key_pragmas = ids.map(|id| id.to_string()).collect();
     }
     Ok(())
 }
@@ -444,6 +446,7 @@ fn write_drops(
                 let conditions = guard.install(conn, additions);
                 options
                     .sql
+                    .engine
                     .preconditions
                     .extend(conditions.map_err(|error| name_extension(id, error))?);
                 Ok(())
@@ -462,7 +465,7 @@ fn write_drops(
     let sql =
         [Vec::from_iter(pragma), guard.drop_statements(conn)?, additions.drop_statements(conn)?]
             .concat();
-    (options.sql.foreign_keys, options.sql.foreign_keys_doubt) = (Some(false), None);
+    (options.sql.foreign_keys, options.sql.engine.foreign_keys_doubt) = (Some(false), None);
     Ok(Migration::parse(
         &format!("{MARKER}{}", sql.join(";\n")),
         Path::new(&format!("{id}{SUFFIX}.sql")),
@@ -515,7 +518,8 @@ fn give_up(conn: &Connection, call: &Call<'_>, own: &str, guard: &Guard) -> Resu
     if has_taken_effect(conn, own)? || held_by(conn, own)?.is_some() {
         return Ok(());
     }
-    let sql = literal!(SqlOptions { is_transient: true, ..call.options.sql.for_toml_files() });
+    let mut sql = call.options.sql.for_toml_files();
+    sql.engine.is_transient = true;
     let options = RunOptions { sql, cancel: std::sync::Arc::default(), ..call.options.clone() };
     let has_record = Phase::of(conn, own)?.is_some();
     if has_record {

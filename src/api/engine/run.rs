@@ -133,7 +133,7 @@ fn check_and_claim(
         return Ok(report.timed(began).into());
     }
     let is_new_file = migration.script().is_some()
-        && options.sql.rollback.is_none()
+        && options.sql.engine.rollback.is_none()
         && conn
             .as_ref()
             .is_some_and(|conn| matches!(Phase::of(conn, migration.id.as_str()), Ok(None)));
@@ -259,7 +259,7 @@ pub(super) fn begin_again_after_rollback(
     let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
     if is_rolled_back()? {
         options.user_triggers_skipped = triggers::are_skipped(&conn, id, &options)?;
-        options.sql.is_sqlite_version_found |= options.sql.sqlite_version.is_none();
+        options.sql.engine.is_sqlite_version_found |= options.sql.sqlite_version.is_none();
         options.sql.sqlite_version = crate::job::application::sqlite_version(&conn, &options)?;
         forgets = !engine_of(migration).keeps_values_after_rollback(&conn, id)?;
     }

@@ -155,7 +155,7 @@ impl Engine for ScriptEngine {
 
     fn roll_back(&self, call: Call<'_>, cleared: &mut Cleared) -> Result<RollbackReport> {
         // A record that is being removed has had no effect, so any group that it has joined since stays.
-        if call.options.sql.expected.is_none() {
+        if call.options.sql.engine.expected.is_none() {
             super::group::to_roll_back(call.db, call.migration.id.as_str())?;
         }
         let mut job = claim_known(&call)?;

@@ -62,9 +62,9 @@ fn switch_back(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
         return Ok(());
     }
     let mut options = own_options(job.options);
-    (options.sql.now, options.sql.double_quoted_text) =
+    (options.sql.engine.now, options.sql.double_quoted_text) =
         (Some(rollback.now.clone()), rollback.double_quoted_text);
-    options.sql.rollback = Some(job.options.clone().into());
+    options.sql.engine.rollback = Some(job.options.clone().into());
     options.sql.prepare = job.options.sql.prepare && !rollback.has_switched;
     run_back(job, &migration, &options)?;
     if !options.sql.prepare {
@@ -90,12 +90,9 @@ fn run_back(job: &Job<'_>, migration: &Migration, options: &RunOptions) -> Resul
 
 /// The options of the migration that goes back.
 fn own_options(options: &RunOptions) -> RunOptions {
-    let sql = literal!(SqlOptions {
-        atomic: true,
-        run_again: true,
-        is_transient: true,
-        ..options.sql.for_toml_files()
-    });
+    let mut sql =
+        literal!(SqlOptions { atomic: true, run_again: true, ..options.sql.for_toml_files() });
+    sql.engine.is_transient = true;
     RunOptions { sql, close: false, follow: false, user_triggers_skipped: false, ..options.clone() }
 }
 

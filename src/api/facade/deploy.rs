@@ -46,8 +46,8 @@ pub fn run_all(
     }
 
     let mut options = options.clone();
-    options.run.sql.folder = Some(ids.into());
-    options.run.sql.deploy = Some(group::digest(migrations.iter()));
+    options.run.sql.engine.folder = Some(ids.into());
+    options.run.sql.engine.deploy = Some(group::digest(migrations.iter()));
     options.run.sql.atomic |= options.run.sql.together;
     caught("running migrations", || run_pending(db.as_ref(), migrations.iter().collect(), &options))
         .map_err(RunError::released)

@@ -49,7 +49,8 @@ pub fn plan(db: impl AsRef<Path>, migration: &Migration, options: &Options) -> R
 /// [`Error::is_resumable`](crate::Error::is_resumable) is true, the same call continues from the last checkpoint.
 pub fn run(db: impl AsRef<Path>, migration: &Migration, options: &Options) -> Result<RunReport> {
     pause_readers_as_guest();
-    let usage = if options.run.sql.folder.is_some() { Use::StartAmongOthers } else { Use::Start };
+    let usage =
+        if options.run.sql.engine.folder.is_some() { Use::StartAmongOthers } else { Use::Start };
     let (migration, run) = in_form(db.as_ref(), migration, options, usage)?;
     let report = engine::run(db.as_ref(), &migration, &run, options.monitor.as_ref())?;
     require_complete(&report.migration, report.outcome, report.reason.as_deref()).map_err(
@@ -74,9 +75,9 @@ fn in_form<'a>(
     let migration =
         translation.map_err(RunError::released)?.map_or(Cow::Borrowed(migration), Cow::Owned);
     if migration.script().is_none() && usage == Use::StartAmongOthers {
-        let folder = run.sql.folder.take();
+        let folder = run.sql.engine.folder.take();
         run.sql = run.sql.for_toml_files();
-        run.sql.folder = folder;
+        run.sql.engine.folder = folder;
     }
     run.sql.narrow_for(&migration);
     Ok((migration, run))

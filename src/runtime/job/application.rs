@@ -99,7 +99,7 @@ impl<'c> Application<'c> {
             options.sql.sqlite_version.is_none() && application::is_remembered(conn);
         let letter_case = OnceCell::new();
         let is_stated =
-            options.sql.sqlite_version.is_some() && !options.sql.is_sqlite_version_found;
+            options.sql.sqlite_version.is_some() && !options.sql.engine.is_sqlite_version_found;
         let is_unexamined = !is_stated && version.is_some_and(|version| !version.is_examined());
         Ok(Self {
             conn,

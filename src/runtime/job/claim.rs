@@ -45,7 +45,7 @@ pub(crate) fn lease(
         let sets = migration.has_sets().then_some(Part::Sets);
         state::create_parts(conn, &[&[Part::Job, Part::Deltas], sets.as_slice()].concat())?;
         application::record(conn, sqlite)?;
-        options.sql.request.iter().try_for_each(|request| request.save(conn, id))?;
+        options.sql.engine.request.iter().try_for_each(|request| request.save(conn, id))?;
         match MigrationRow::read(conn, id)? {
             Some(known) => check_same(&known, migration),
             None => Ok(MigrationRow::insert(conn, id, &migration.digest, &migration.text, begins)?),
@@ -78,7 +78,7 @@ pub(crate) fn lease(
 
 /// Fails if another process has changed the migration since the caller decided what to do with it.
 pub fn check_expected(conn: &Connection, id: &str, options: &RunOptions) -> Result<()> {
-    match &options.sql.expected {
+    match &options.sql.engine.expected {
         Some(seen) if seen.is_outdated(conn, id)? => Err(RunError::Replaced),
         _ => Ok(()),
     }

@@ -109,24 +109,9 @@ pub struct SqlOptions {
     /// The down migration for a rollback. For a reversible file, it translates later writes to the former schema. See
     /// [`Migration::load_down`](crate::migration::Migration::load_down).
     pub down: Option<crate::migration::Migration>,
-    /// For a rollback: how the file's own tool runs its down migration.
-    #[doc(hidden, alias = "internal")]
-    pub down_rules: crate::migration::tools::DownRules,
     /// For the rollback of a reversible file: whether the application enforces foreign keys, so that
     /// their actions apply to restored rows. Without it, the rollback stops where that is in doubt.
     pub assume_foreign_keys: Option<bool>,
-    /// For the migration that takes a reversible file back: the options of that rollback.
-    #[doc(hidden, alias = "internal")]
-    pub rollback: Option<Arc<RunOptions>>,
-    /// Query results that the switch compares.
-    #[doc(hidden, alias = "internal")]
-    pub preconditions: Vec<super::precondition::Precondition>,
-    /// The loop whose noted rows the switch waits for.
-    #[doc(hidden, alias = "internal")]
-    pub awaited: Option<super::awaited::Awaited>,
-    /// The one instant of a file that begins, in place of the present time.
-    #[doc(hidden, alias = "internal")]
-    pub now: Option<String>,
     /// Runs the statements one after another on the application's tables, so the application sees each batch.
     /// Excludes `atomic` and `prepare`.
     pub in_place: bool,
@@ -135,12 +120,6 @@ pub struct SqlOptions {
     pub max_lock: Option<Duration>,
     /// Whether foreign keys are enforced until the file says otherwise. `None` is what the file began with, or on.
     pub foreign_keys: Option<bool>,
-    /// What is known of the foreign keys of the file's own tool, if it is only assumed that they are off.
-    #[doc(hidden, alias = "internal")]
-    pub foreign_keys_doubt: Option<ForeignKeys>,
-    /// The ids of the files whose `PRAGMA foreign_keys` has no effect in their tool.
-    #[doc(hidden, alias = "internal")]
-    pub ignored_key_pragmas: Arc<[String]>,
     /// Reads a word in double quotes as a text if no column has that name, as most of `SQLite`'s drivers do.
     pub double_quoted_text: bool,
     /// Lets the file `ATTACH` and read any database that this process can read. The command line always allows that.
@@ -154,9 +133,6 @@ pub struct SqlOptions {
     /// The version of the application's `SQLite`; by default the one that last wrote the database's
     /// header. Also for TOML files.
     pub sqlite_version: Option<SqliteVersion>,
-    /// Whether dotfill has found that version itself, so that nobody vouches for one that it does not know.
-    #[doc(hidden, alias = "internal")]
-    pub is_sqlite_version_found: bool,
     /// Only warns of a definition or an index that this version cannot use. Also for TOML files.
     pub ignore_sqlite_version: bool,
     /// Closes or publishes derived columns although this or another replica is known to be behind,
@@ -166,33 +142,55 @@ pub struct SqlOptions {
     pub anyway: bool,
     /// Has `publish` also send the values again whose records can lose to the column's default.
     pub publish_again: bool,
-    /// The ids of all files of the folder that it belongs to.
-    #[doc(hidden, alias = "internal")]
-    pub folder: Option<Arc<[String]>>,
-    /// A digest of all files of the command, which has joined those that depend on each other.
-    #[doc(hidden, alias = "internal")]
-    pub deploy: Option<String>,
     /// Makes one group of all pending files.
     #[doc(hidden, alias = "internal")]
     pub together: bool,
-    /// For a group: the history row of each member, by its id.
+    /// What dotfill has found out or decided for this run. The user sets none of it.
     #[doc(hidden, alias = "internal")]
-    pub member_history: std::collections::BTreeMap<String, crate::migration::HistoryRow>,
-    /// Keeps tracking writes as `follow` does, but returns once it has caught up with them.
-    #[doc(hidden, alias = "internal")]
-    pub tracks_writes: bool,
-    /// The command line that the job remembers. Also for TOML files.
-    #[doc(hidden, alias = "internal")]
+    pub engine: EngineState,
+}
+
+/// What one part of dotfill tells another about a run. The user's choices are the other fields of [`SqlOptions`].
+#[derive(Clone, Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
+pub struct EngineState {
+    /// The command line that the job stores. Also for TOML files.
     pub request: Option<Arc<super::request::Request>>,
-    /// For sets: the caller writes acknowledgements itself, so no remedy asks for one.
-    #[doc(hidden, alias = "internal")]
-    pub writes_acks: bool,
-    /// The state in which the caller has decided to end a migration. Its lease is taken only in that state.
-    #[doc(hidden, alias = "internal")]
+    /// Whether dotfill has detected [`SqlOptions::sqlite_version`] itself. If so, the user has not vouched for a
+    /// version that dotfill does not know. Also for TOML files.
+    pub is_sqlite_version_found: bool,
+
+    /// The ids of all files in the migration's folder.
+    pub folder: Option<Arc<[String]>>,
+    /// A digest of all files of the command. The command has already grouped those that depend on each other.
+    pub deploy: Option<String>,
+    /// For a group: the history row of each member, by the member's id.
+    pub member_history: std::collections::BTreeMap<String, crate::migration::HistoryRow>,
+    /// What is known about foreign keys in the file's own tool, if dotfill only assumes that they are off.
+    pub foreign_keys_doubt: Option<ForeignKeys>,
+    /// The ids of the files whose `PRAGMA foreign_keys` has no effect in their tool.
+    pub ignored_key_pragmas: Arc<[String]>,
+
+    /// For a rollback: how the file's own tool runs its down migration.
+    pub down_rules: crate::migration::tools::DownRules,
+    /// For the migration that rolls back a reversible file: the options of that rollback.
+    pub rollback: Option<Arc<RunOptions>>,
+    /// The time that a new run of a file uses as "now", instead of the clock's.
+    pub now: Option<String>,
+
+    /// Query results that must still hold at the switch.
+    pub preconditions: Vec<super::precondition::Precondition>,
+    /// A framework's loop. The switch waits until the loop has handled the rows that were noted for it.
+    pub awaited: Option<super::awaited::Awaited>,
+    /// The state in which the caller saw the migration when it decided to end it. The job takes the lease only if the
+    /// migration is still in that state.
     pub expected: Option<super::state::lease::Sighting>,
-    /// The caller forgets the file once it is closed, and reads its stored text until then.
-    #[doc(hidden, alias = "internal")]
+    /// Whether the caller will forget the file once it is closed. Until then, the caller needs its stored text.
     pub is_transient: bool,
+    /// Whether the run keeps tracking writes as with [`RunOptions::follow`], but returns once it has caught up.
+    pub tracks_writes: bool,
+    /// For sets: whether the caller writes the acknowledgements itself, so that no message asks the user for one.
+    pub writes_acks: bool,
 }
 
 impl SqlOptions {
@@ -200,7 +198,7 @@ impl SqlOptions {
     /// taken effect, the next command can join it with the failed one again.
     #[doc(hidden, alias = "internal")]
     pub fn precede_failed_file(&mut self) {
-        (self.deploy, self.atomic) = (None, !self.in_place);
+        (self.engine.deploy, self.atomic) = (None, !self.in_place);
     }
 
     /// Whether each run of `file` does the work afresh, by these options or by the file's comment.
@@ -212,7 +210,7 @@ impl SqlOptions {
     /// Whether the file is one of many that a database will run.
     #[doc(hidden, alias = "internal")]
     pub fn is_part_of_history(&self) -> bool {
-        self.folder.is_some() || self.history.is_some()
+        self.engine.folder.is_some() || self.history.is_some()
     }
 
     /// [`Self::max_lock`], or its default.
@@ -245,9 +243,12 @@ impl SqlOptions {
             bytes_written_max: self.bytes_written_max,
             fixed: self.fixed,
             sqlite_version: self.sqlite_version,
-            is_sqlite_version_found: self.is_sqlite_version_found,
             ignore_sqlite_version: self.ignore_sqlite_version,
-            request: self.request.clone(),
+            engine: EngineState {
+                request: self.engine.request.clone(),
+                is_sqlite_version_found: self.engine.is_sqlite_version_found,
+                ..EngineState::default()
+            },
             ..Self::default()
         }
     }
@@ -297,7 +298,7 @@ impl RunOptions {
     /// means that the copies keep catching up.
     #[doc(hidden, alias = "internal")]
     pub fn follows_rows(&self) -> bool {
-        (self.follow || self.sql.tracks_writes) && !self.sql.prepare
+        (self.follow || self.sql.engine.tracks_writes) && !self.sql.prepare
     }
 
     /// Whether they ask that a finished SQL file keeps what its rollback needs, or keeps following.
@@ -306,7 +307,7 @@ impl RunOptions {
         let sql = &self.sql;
         let is_in_place = sql.in_place || sql.drop_anyway && !sql.is_atomic();
         // The way back of a reversible file is closed by that file's rollback.
-        let is_way_back = sql.rollback.is_some();
+        let is_way_back = sql.engine.rollback.is_some();
         sql.reversible || is_in_place || self.follows_rows() || is_way_back
     }
 

@@ -181,8 +181,12 @@ impl Judgements {
 /// Adds a file to a key, with those of its options that differ between the databases of a command.
 fn add_file(key: &mut blake3::Hasher, file: &Migration, options: &RunOptions) {
     let sql = &options.sql;
-    let choices =
-        (sql.foreign_keys, sql.foreign_keys_doubt.is_some(), sql.atomic, sql.deploy.is_some());
+    let choices = (
+        sql.foreign_keys,
+        sql.engine.foreign_keys_doubt.is_some(),
+        sql.atomic,
+        sql.engine.deploy.is_some(),
+    );
     key.update(&[sql.double_quoted_text.into()]);
     key.update(format!("{} {choices:?}\n", file.id).as_bytes()).update(&file.digest);
 }
@@ -218,7 +222,7 @@ impl Verdict {
             return Ok(Some((judged, None)));
         };
 
-        let shows_way = options.sql.folder.is_none() && decision.way() != Way::InPlace;
+        let shows_way = options.sql.engine.folder.is_none() && decision.way() != Way::InPlace;
         let mut verdict = Self {
             schemas: Schemas::new(
                 conn,

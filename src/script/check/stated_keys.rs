@@ -15,8 +15,10 @@ use crate::migration::Migration;
 /// Whether [`check`] may refuse one of `steps`.
 pub(super) fn is_due(steps: &[Step], options: &RunOptions) -> bool {
     let sql = &options.sql;
-    !sql.ignored_key_pragmas.is_empty()
-        || sql.foreign_keys.is_none() && sql.rollback.is_none() && stored_again::may_occur(steps)
+    !sql.engine.ignored_key_pragmas.is_empty()
+        || sql.foreign_keys.is_none()
+            && sql.engine.rollback.is_none()
+            && stored_again::may_occur(steps)
 }
 
 /// `keys` are those of the tables that may have rows.
@@ -69,8 +71,8 @@ fn is_ignored(migration: &Migration, step: &Step, of_tool: bool, options: &RunOp
     let (sql, statement) = (&options.sql, &step.statement);
     let id = migration.locate(statement.line).0.id.as_str();
     statement.settings.sets_foreign_keys
-        && (statement.foreign_keys != of_tool || sql.foreign_keys_doubt.is_some())
-        && sql.ignored_key_pragmas.iter().any(|other| other == id)
+        && (statement.foreign_keys != of_tool || sql.engine.foreign_keys_doubt.is_some())
+        && sql.engine.ignored_key_pragmas.iter().any(|other| other == id)
 }
 
 fn describe_ignored(step: &Step, key: &ForeignKey) -> String {

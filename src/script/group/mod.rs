@@ -71,7 +71,7 @@ pub fn failed_member(group: &Migration, error: &RunError) -> Option<usize> {
     group.roster()?.member_at(error.place().filter(|_| error.is_of_statement())?)
 }
 
-/// The value of `SqlOptions::deploy` for these files.
+/// The value of `EngineState::deploy` for these files.
 pub fn digest<'m>(files: impl Iterator<Item = &'m Migration>) -> String {
     let digests: Vec<u8> = files.flat_map(|file| file.digest).collect();
     blake3::hash(&digests).to_hex()[..16].to_owned()
@@ -125,7 +125,7 @@ fn must_continue(conn: &Connection, id: &str, options: &RunOptions) -> Result<bo
 
 /// Whether the command that began a file had the same files, and so knew that none depends on it.
 fn is_judged(ledger: &Ledger, options: &RunOptions) -> bool {
-    ledger.settings.deploy.is_some() && ledger.settings.deploy == options.sql.deploy
+    ledger.settings.deploy.is_some() && ledger.settings.deploy == options.sql.engine.deploy
 }
 
 /// Whether dependent files are joined without being asked for.

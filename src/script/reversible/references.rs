@@ -35,7 +35,9 @@ impl Enforcement {
             Some(true) => Self::On,
             Some(false) => Self::Off,
             // The setting of a folder's tool says nothing about the application.
-            None if ledger.settings.foreign_keys == Some(false) && options.sql.folder.is_none() => {
+            None if ledger.settings.foreign_keys == Some(false)
+                && options.sql.engine.folder.is_none() =>
+            {
                 Self::Doubtful
             }
             None => Self::Likely,

@@ -43,7 +43,12 @@ const NOT_NEWEST: (&str, &str) = (
 
 /// Stores the statements that `options` has for the row. The caller holds a write transaction.
 pub(crate) fn begin(conn: &Connection, id: &str, options: &RunOptions) -> Result<(), DbError> {
-    options.sql.member_history.iter().try_for_each(|(member, row)| store(conn, member, row))?;
+    options
+        .sql
+        .engine
+        .member_history
+        .iter()
+        .try_for_each(|(member, row)| store(conn, member, row))?;
     options.sql.history.iter().try_for_each(|row| store(conn, id, row))
 }
 

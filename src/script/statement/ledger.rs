@@ -477,9 +477,10 @@ impl Ledger {
             let version = db::application::imitated(sqlite_version(conn, options)?);
             self.settings.sqlite = Some(version).filter(|version| *version != SqliteVersion::own());
             self.settings.skips_triggers = triggers::are_skipped(conn, id, options)?;
-            self.settings.deploy = options.sql.deploy.clone().filter(|_| !options.sql.drop_anyway);
+            self.settings.deploy =
+                options.sql.engine.deploy.clone().filter(|_| !options.sql.drop_anyway);
             self.settings.now =
-                options.sql.now.clone().unwrap_or(std::mem::take(&mut self.settings.now));
+                options.sql.engine.now.clone().unwrap_or(std::mem::take(&mut self.settings.now));
             self.settings.closes = true;
             self.undo.footprint.get_or_insert_default();
         }

@@ -248,7 +248,7 @@ impl Node<'_> {
         let _stepping = job.stepping.lock();
         let objects = if to == Mode::ReadNewWriteNew { &wanted.objects[..] } else { &[] };
         let mut options = self.run_options(job);
-        options.sql.writes_acks = true;
+        options.sql.engine.writes_acks = true;
         let report =
             engine::advance_objects(self.db, migration, &asked, objects, &options, self.monitor)?;
         if report.compaction.is_some_and(|compaction| compaction.done) {

@@ -121,7 +121,7 @@ fn list_needs(
     });
     let mut needs: Needs = made.map(|object| (Need::Make, object)).collect();
     // The run of a folder asks for these itself, because it may close a file to get them.
-    if options.sql.folder.is_none() {
+    if options.sql.engine.folder.is_none() {
         needs.extend(sharing::needs_of_new_columns(conn, migration)?);
     }
     Ok(needs)

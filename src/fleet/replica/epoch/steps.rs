@@ -236,7 +236,7 @@ fn walk(
             is_closing: walk.row.is_closing,
             outcome: if stop.is_some() { Outcome::Interrupted } else { Outcome::Complete },
             reason: stop.map(|stop| stop.reason()),
-            conditions: if options.sql.writes_acks {
+            conditions: if options.sql.engine.writes_acks {
                 walk.gate.without_ack_remedies()
             } else {
                 walk.gate.0

@@ -223,6 +223,7 @@ impl Survey {
             rewritten_columns: super::disk::list_rewritten_columns(steps),
             loop_prefixes: options
                 .sql
+                .engine
                 .awaited
                 .iter()
                 .flat_map(|rows| rows.trigger_prefixes.clone())

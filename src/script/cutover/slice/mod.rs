@@ -132,7 +132,7 @@ impl<'w> SliceRunner<'w> {
             readers: Arc::clone(&job.pace.readers),
             cancel: Arc::clone(&job.options.cancel),
             on_failure: if job.options.sql.skip_errors { OnFailure::Skip } else { OnFailure::Stop },
-            awaited: job.options.sql.awaited.clone(),
+            awaited: job.options.sql.engine.awaited.clone(),
             adds_values: "",
             loads_all: false,
             loaded: Arc::default(),

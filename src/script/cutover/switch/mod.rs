@@ -145,9 +145,9 @@ fn try_switch(
         crate::job::precondition::check(
             conn,
             file.migration.id.as_str(),
-            &options.sql.preconditions,
+            &options.sql.engine.preconditions,
         )?;
-        options.sql.awaited.iter().try_for_each(|rows| rows.end(conn))?;
+        options.sql.engine.awaited.iter().try_for_each(|rows| rows.end(conn))?;
         let mut switch = |ledger: &mut Ledger| {
             let mut switch = Switch::new(conn, tables, file, catch_up.substitute, &mut running);
             switch.now = instant::is_compared(file.steps).then(|| read_clock(0));
@@ -190,7 +190,7 @@ fn try_rehearsal(
         }
         tables.unlogged.structures.remember(conn)?;
         conn.execute_batch("SAVEPOINT rehearsal").doing(WHAT)?;
-        options.sql.awaited.iter().try_for_each(|rows| rows.end(conn))?;
+        options.sql.engine.awaited.iter().try_for_each(|rows| rows.end(conn))?;
         let mut switch = Switch::new(conn, tables, file, catch_up.substitute, &mut running);
         timer.run(conn, &UNCANCELLED, || switch.run(&mut ledger))?;
         let looking = Instant::now();

@@ -59,7 +59,7 @@ impl Gate<'_> {
         else {
             return switch(runner, &mut Gate(None));
         };
-        let Some(options) = runner.job.options.sql.rollback.clone() else {
+        let Some(options) = runner.job.options.sql.engine.rollback.clone() else {
             let remedy = format!("repeat `dotfill rollback {id} --db FILE`");
             return Err(RunError::refused(runner.job.id(), "it is a part of a rollback", remedy));
         };

@@ -62,7 +62,7 @@ pub(super) fn refusal(
     table: &str,
     records: &str,
 ) -> Refusal {
-    let is_in_folder = options.sql.folder.is_some();
+    let is_in_folder = options.sql.engine.folder.is_some();
     let derived = match derive::why_not_derivable(conn, file) {
         Some((statement, why)) => {
             let (line, is_write) = (statement.line, statement.action == Action::Rows);
