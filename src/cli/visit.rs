@@ -1,7 +1,7 @@
-//! The one connection that serves a command on a small database among many, for as long as no job is needed.
+//! The single connection that a command uses for a small database among many, until that database needs a job.
 //!
-//! Opening a database parses its whole schema, and closing it deletes its WAL. For a small one, that costs as
-//! much as the migration.
+//! Opening a database parses its whole schema, and closing it deletes its WAL. For a small database, that costs as much
+//! as the migration.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,11 +19,12 @@ pub(super) struct Visit {
     state: Mutex<State>,
 }
 
-/// With a connection comes its `data_version` at the start, which any commit of another changes.
+/// The state of the connection. The number is its `data_version` when it was opened, which changes if another
+/// connection commits.
 enum State {
     NotOpened,
     Open(Connection, i64),
-    /// The short way has set the connection up for its files, and cannot use it a second time.
+    /// The connection was set up to run the files in one transaction, and cannot serve that purpose a second time.
     Written(Connection, i64),
     Over,
 }
@@ -33,7 +34,8 @@ impl Visit {
         Self { judgements: Arc::clone(judgements), state: Mutex::new(State::NotOpened) }
     }
 
-    /// Takes the state, and opens the database if that is due. Whoever cannot use it reports why.
+    /// Takes the state out of the visit, and opens the database on the first call. An error is dropped here, because
+    /// the caller then opens the database itself and reports it.
     fn take(&self, db: &Path) -> State {
         match std::mem::replace(&mut *self.state.lock(), State::Over) {
             State::NotOpened => {
@@ -47,7 +49,8 @@ impl Visit {
         }
     }
 
-    /// Lends the connection to the short way, which leaves it in place after a success.
+    /// Lends the connection to `write`, which runs the files in one transaction. If that succeeds, `write` leaves the
+    /// connection in its argument, and the visit keeps it.
     pub fn write<T>(&self, db: &Path, write: impl FnOnce(&mut Option<Connection>) -> T) -> T {
         let State::Open(conn, version) = self.take(db) else { return write(&mut None) };
         let mut lent = Some(conn);
@@ -56,12 +59,13 @@ impl Visit {
         done
     }
 
-    /// Closes the connection. A job must have the last one, to remove the WAL and restore the journal mode.
+    /// Closes the connection. A job's own connection must be the last one open, so that it can remove the WAL and
+    /// restore the journal mode.
     pub fn end(&self) {
         *self.state.lock() = State::Over;
     }
 
-    /// Ends the visit. Returns the file, if only this connection has written it since the visit began.
+    /// Ends the visit. Returns the database's file if no other connection has written it since the visit began.
     pub fn end_undisturbed(&self, db: &Path) -> Option<File> {
         let state = std::mem::replace(&mut *self.state.lock(), State::Over);
         let (State::Open(conn, version) | State::Written(conn, version)) = state else {
@@ -70,7 +74,7 @@ impl Visit {
         File::at(db).filter(|_| conn.setting("data_version").is_ok_and(|now: i64| now == version))
     }
 
-    /// Has `read` read the database on this connection, or on a new one if the visit is over.
+    /// Calls `read` with the visit's connection, or with a new one if the visit is over.
     pub fn read<T>(
         &self,
         db: &Path,

@@ -1,18 +1,19 @@
-//! The short way for SQL files on a small database, such as a new one: one
-//! connection and one copy of the schema for all files, and one transaction for each. It takes no lease, and leaves the
-//! same records as the locked way does for a packed file.
+//! The *short way* for SQL files on a small database, such as a new one. All files share one connection and one copy of
+//! the schema, and each file runs in one transaction. This takes no lease, and leaves the same records as the locked
+//! way leaves for a packed file.
 //!
-//! The files of a folder always try it. A single file does so only among many databases, and keeps the name of the
-//! way that it would have taken alone; so does its [`rollback`], or its way down. Many databases also share their [`judgements`].
+//! The files of a folder always try the short way. A single file tries it only in a command over many databases, and
+//! still reports the way that it would have taken alone. The same holds for its [`rollback`] and its down migration.
+//! The databases of one command also share their [`judgements`].
 //!
 //! Files that depend on each other share one transaction, and still get a record each.
 //!
-//! A file that does not fit, fails or takes too long is rolled back and left to the usual way, which says why.
+//! If a file does not qualify, fails or takes too long, its transaction is rolled back. The file then runs in the usual
+//! way, which reports any error.
 //!
-//! Only among many databases may another process have it open. Then, and
-//! outside WAL mode, the files of a database with tables get half of `--max-lock` at a time, and
-//! then leave a gap. A commit cannot be interrupted, so a slow disk can still make a writer wait
-//! longer.
+//! Another process may have the database open only in a command over many databases. In that case, and outside WAL
+//! mode, the files hold the lock of a database that has tables for half of `--max-lock` at a time, and then leave a
+//! gap. A commit cannot be interrupted, so a slow disk can still make a writer wait longer.
 
 mod basis;
 mod cores;
@@ -62,7 +63,8 @@ use crate::statement::history;
 use crate::statement::ledger::{Ledger, Records};
 use crate::warning::{self, RunWarning};
 
-/// For how long a worker waits for the application's transaction. The usual way waits longer, and can be stopped.
+/// How long a worker waits for the application's transaction. The usual way waits longer, but its wait can be
+/// interrupted.
 const WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// A file with its options.
@@ -74,14 +76,16 @@ type Judged = (Ledger, Vec<Step>);
 /// What a command over many databases lends to the short way.
 pub struct Among<'a> {
     pub judgements: &'a Judgements,
-    /// A connection that may write. It is replaced by the one that has written, unless a file needs the usual way.
+    /// A write connection. Afterwards this holds the connection that has run the files, or `None` if a file needs the
+    /// usual way.
     pub conn: &'a mut Option<Connection>,
-    /// Whether files share a transaction only to save work. They then need a judgement that all databases share.
+    /// Whether the files share a transaction only to save work. That is allowed only with a judgement that all
+    /// databases share.
     pub joins_all: bool,
 }
 
-/// Runs a single file; `None` if it needs the usual way. If `trusts_record`, one that this way has finished
-/// earlier is only reported.
+/// Runs a single file. Returns `None` if it needs the usual way. With `trusts_record`, a file that the short way has
+/// already finished is only reported.
 pub fn run_single(
     db: &Path,
     (migration, options): File<'_>,
@@ -103,7 +107,8 @@ pub fn run_single(
     Ok(run(db, &mut files, Some(among), monitor)?.pop())
 }
 
-/// The report of a file that is finished and packed, if the options ask for nothing more.
+/// The report of a file that is already finished and packed. Returns `None` if it is not, or if the options ask for
+/// further work.
 fn report_earlier_run(
     (conn, db): (&Connection, &Path),
     migration: &Migration,
@@ -116,7 +121,8 @@ fn report_earlier_run(
             && (row.phase == Phase::Closed || row.phase == Phase::Following && !options.close)
     };
     let is_over = MigrationRow::read(conn, id)?.is_some_and(is_finished)
-        && Ledger::read(conn, id)?.is_some_and(|it| it.is_packed() && it.settings.group.is_none())
+        && Ledger::read(conn, id)?
+            .is_some_and(|ledger| ledger.is_packed() && ledger.settings.group.is_none())
         && options.sql.history.is_none()
         && !options.sql.repeats(migration)
         && !needs_job(options)
@@ -131,8 +137,8 @@ fn report_earlier_run(
     Ok(Some(report))
 }
 
-/// Runs the first of `files`, as many as fit this way, and returns their reports once all of them are durable.
-/// Each item is a single file or a group.
+/// Runs `files` in order until one needs the usual way, and returns their reports once all of them are durable. Each
+/// item is a single file or a group.
 pub fn run(
     db: &Path,
     files: &mut dyn Iterator<Item = Vec<File<'_>>>,
@@ -168,7 +174,7 @@ pub fn run(
         done.last_mut().into_iter().for_each(&mut count_bytes);
         reports.extend(done);
     }
-    // An interrupted statement leaves its rows there.
+    // An interrupted statement leaves its captured rows behind, so they are discarded here.
     capture::take_events();
     let kept = among.zip(shared.map(|shared| shared.conn));
     if let Some(last) = reports.last_mut() {
@@ -176,15 +182,15 @@ pub fn run(
             Some((among, conn)) => make_durable(among.conn.insert(conn), db)?,
             None => db::make_durable(db)?,
         }
-        // The checkpoint that all files share counts for the last one.
+        // The bytes of the WAL checkpoint, which serves all files, are counted for the last file.
         count_bytes(last);
     }
     Ok(reports)
 }
 
-/// As [`db::make_durable`], while `conn` is open. Closing it then leaves the file as it is.
+/// Like [`db::make_durable`], but while `conn` stays open. Closing `conn` afterwards does not change the database file.
 fn make_durable(conn: &Connection, db: &Path) -> Result<(), DbError> {
-    // A checkpoint syncs the WAL before it copies, and the database once it has copied all.
+    // A checkpoint syncs the WAL before it copies pages, and syncs the database once it has copied all of them.
     let is_copied = |row: &rusqlite::Row<'_>| {
         let (is_busy, pages, copied): (bool, i64, i64) = row.try_into()?;
         Ok(!is_busy && pages > 0 && copied == pages)
@@ -194,13 +200,14 @@ fn make_durable(conn: &Connection, db: &Path) -> Result<(), DbError> {
     if matches!(copied, Some(Ok(Some(true)))) { Ok(()) } else { db::make_durable(db) }
 }
 
-/// Whether nobody has paused or limited the migration, which only a job obeys.
+/// Whether nobody has paused the migration or set limits for it. Only a job obeys such requests.
 fn has_no_requests(conn: &Connection, id: &str) -> Result<bool, DbError> {
     Ok(Settings::read(conn, id)?.in_force().0.is_empty())
 }
 
-/// The limit for a transaction among many databases, whose workers also wait for a core. As in the locked way,
-/// time counts only beside another process, if one can be seen and the user has set no limit.
+/// The time limit for a transaction in a command over many databases, whose workers may also wait for a core. As in the
+/// locked way, it applies only beside another process. It always applies if the user has set it, or outside WAL mode,
+/// where other processes cannot be seen.
 fn lock_limit(conn: &Connection, options: &RunOptions, limit: Duration) -> Result<Limit, DbError> {
     let sees_others = conn.setting::<String>("journal_mode")? == "wal";
     Ok(if sees_others && options.sql.max_lock.is_none() {
@@ -244,17 +251,18 @@ fn fits_among_many(db: &Path) -> bool {
     is_small(db) && (!locks.is_in_use() || locks.neighbour().is_some())
 }
 
-/// What all files use.
+/// The connection and the state that all files on one database share.
 struct Shared<'s> {
     db: &'s Path,
     conn: Connection,
     judgements: Option<&'s Judgements>,
-    /// The schema without rows, and the version of the database's schema that it equals.
+    /// A copy of the schema without rows, and the `schema_version` of the database that it matches.
     scratch: Option<Connection>,
     schema_version: Option<i64>,
-    /// If an application has the database open, or may do so unseen: it has tables, and is not in WAL mode.
+    /// Paces the transactions if an application has the database open. It is also set if one could have it open
+    /// unnoticed, which is the case for a database with tables outside WAL mode.
     gaps: Option<Stretch>,
-    /// Whether another process was seen to have it open.
+    /// Whether another process was seen to have the database open.
     is_live: bool,
 }
 
@@ -268,7 +276,7 @@ impl<'s> Shared<'s> {
             session::equip(lent.map_or_else(|| session::open(db), session::adopt)?, None)?;
         db::checkpoint_automatically(&mut conn)?;
         conn.busy_timeout(Duration::ZERO).doing("configure the connection")?;
-        // A ledger that has no row yet has the number 0. Temporary tables serve all files in turn.
+        // A ledger that has no row yet has the number 0. Its tables are temporary ones, which each file uses in turn.
         Ledger::default().create_tables_in(&conn, "temp")?;
         let may_be_open =
             conn.setting::<String>("journal_mode")? != "wal" && Objects::of(&conn).exists()?;
@@ -283,7 +291,8 @@ impl<'s> Shared<'s> {
         })
     }
 
-    /// Looks for an application that has the database open. Its transactions are then waited for, up to `max_lock`.
+    /// Checks whether an application has the database open. If so, the connection waits for that application's
+    /// transactions from now on, for at most `max_lock`.
     fn notice_application(&mut self, max_lock: Duration) -> Result<(), DbError> {
         if !self.is_live && LockWatch::new(self.db).neighbour().is_some() {
             self.is_live = true;
@@ -293,7 +302,8 @@ impl<'s> Shared<'s> {
         Ok(())
     }
 
-    /// Runs `files` in one transaction. After `None` or an error nothing is written, and `self` is of no further use.
+    /// Runs `files` in one transaction. If this returns `None` or an error, nothing was written, and `self` must not be
+    /// used again.
     fn run(
         &mut self,
         files: &[File<'_>],
@@ -308,11 +318,14 @@ impl<'s> Shared<'s> {
             Transaction::new_unchecked(conn, TransactionBehavior::Immediate)
                 .doing("begin a migration")
         };
-        // Where nobody can wait for the lock, the checks are faster under it.
+        // If no other program can be waiting for the lock, it is taken now, because the checks are faster inside a
+        // transaction.
         let early = self.gaps.is_none().then(lock).transpose()?;
         let data_version: i64 = conn.setting("data_version")?;
         let version: i64 = conn.setting("schema_version")?;
-        if self.schema_version.is_some_and(|known| known != version) || !can_begin(conn, files)? {
+        if self.schema_version.is_some_and(|last_version| last_version != version)
+            || !can_begin(conn, files)?
+        {
             return Ok(None);
         }
         let is_first = self.schema_version.is_none();
@@ -320,11 +333,13 @@ impl<'s> Shared<'s> {
         let basis = if needs_basis { basis::digest(conn, options)? } else { None };
         let findings = match self.judgements.zip(basis) {
             Some((known, basis)) => known.judge((conn, &basis), &mut self.scratch, files)?,
-            // Only the files of a folder on an idle database take this way beside other migrations and replication.
+            // This database is replicated, or has other open migrations. Only the files of a folder take the short way
+            // there, and only if the database is idle.
             None if options.sql.engine.folder.is_none() || joins_all || self.is_live => None,
             None => {
-                let judge = |(at, file)| {
-                    Ok(judge_new(conn, &mut self.scratch, (at, file))?.map(|(judged, _)| judged))
+                let judge = |(position, file)| {
+                    Ok(judge_new(conn, &mut self.scratch, (position, file))?
+                        .map(|(judged, _)| judged))
                 };
                 files
                     .iter()
@@ -334,14 +349,16 @@ impl<'s> Shared<'s> {
                     .map(Findings::Whole)
             }
         };
-        let is_usable =
-            |it: &Findings| !joins_all || files.len() == 1 || matches!(it, Findings::OfSchema(_));
+        let is_usable = |findings: &Findings| {
+            !joins_all || files.len() == 1 || matches!(findings, Findings::OfSchema(_))
+        };
         let Some(findings) = findings.filter(is_usable) else { return Ok(None) };
 
         let core = (self.judgements.is_some() && early.is_none()).then(Core::take);
         let limit = self.gaps.as_mut().map_or(max_lock, |gaps| gaps.before_lock(max_lock));
         let tx = early.map_or_else(|| db::sparing_transactions(lock), Ok)?;
-        // A judgement of the schema outlasts the application's writes, because the rows are checked under the lock.
+        // A judgement that depends only on the schema stays valid after the application's writes, because the rows are
+        // checked under the lock.
         let still_holds = || -> Result<bool> {
             Ok(matches!(findings, Findings::OfSchema(_))
                 && conn.setting::<i64>("schema_version")? == version
@@ -381,11 +398,13 @@ impl<'s> Shared<'s> {
     }
 }
 
-/// Whether all `files` are new, and no other is in their way. The usual way closes a reversible file, and ends a purge.
+/// Whether all `files` are new, and no other migration blocks them. If a reversible file or a repeating purge is open,
+/// the usual way must end it first.
 fn can_begin(conn: &Connection, files: &[File<'_>]) -> Result<bool> {
-    let is_in_the_way =
-        |one: &Ledger| one.undo.way_back.is_some() || one.settings.repeats && one.holds_tables();
-    if Ledger::unpacked(conn)?.iter().any(|(_, other)| is_in_the_way(other)) {
+    let is_in_the_way = |ledger: &Ledger| {
+        ledger.undo.way_back.is_some() || ledger.settings.repeats && ledger.holds_tables()
+    };
+    if Ledger::unpacked(conn)?.iter().any(|(_, ledger)| is_in_the_way(ledger)) {
         return Ok(false);
     }
     for file in files {
@@ -396,7 +415,7 @@ fn can_begin(conn: &Connection, files: &[File<'_>]) -> Result<bool> {
     Ok(true)
 }
 
-/// Whether nobody has begun the file, or asked for anything about it.
+/// Whether the file has not begun here, is not in its tool's history, and has no pause or limit set for it.
 fn is_new(conn: &Connection, (migration, options): &File<'_>) -> Result<bool> {
     let id = migration.id.as_str();
     let is_recorded = options.sql.history.as_ref().map(|row| row.is_present(conn)).transpose()?;
@@ -407,8 +426,8 @@ fn is_new(conn: &Connection, (migration, options): &File<'_>) -> Result<bool> {
     Ok(has_no_requests(conn, id)?)
 }
 
-/// Whether the judgement of a file looks for what a rebuild loses. In a folder, a new database has
-/// nothing to lose, and its history may rebuild hundreds of tables.
+/// Whether judging the file includes looking for what a rebuild loses. The files of a folder skip that for empty
+/// tables: a new database has nothing to lose, and its history may rebuild hundreds of tables.
 fn weighs_losses(conn: &Connection, migration: &Migration, options: &RunOptions) -> bool {
     let has_rows = |table: &String| {
         let sql = format!("SELECT 1 FROM main.{}", db::quote::ident(table));
@@ -417,7 +436,7 @@ fn weighs_losses(conn: &Connection, migration: &Migration, options: &RunOptions)
     options.sql.engine.folder.is_none() || review::replaced_tables(migration).any(has_rows)
 }
 
-/// Judges a new file, which has this `position` in its transaction; `None` if it does not fit this way.
+/// Judges a new file, which has this `position` in its transaction. Returns `None` if the file needs the usual way.
 fn judge_new(
     conn: &Connection,
     scratch: &mut Option<Connection>,
@@ -465,12 +484,14 @@ fn apply_all(
         let unclosed =
             warning::unclosed_comment(migration).filter(warning::is_not_allowed(migration));
         let path = migration.path.display();
-        warnings.extend(unclosed.map(|it| RunWarning::at(&format!("{path}:{}", it.line), &it)));
+        warnings.extend(
+            unclosed.map(|warning| RunWarning::at(&format!("{path}:{}", warning.line), &warning)),
+        );
     }
     Ok(Some((reports, warnings)))
 }
 
-/// Runs the statements, and counts the rows that they write; `None` if the usual way has to.
+/// Runs the statements, and returns the number of rows that they write. Returns `None` if the file needs the usual way.
 fn apply(
     conn: &Connection,
     (migration, options): (&Migration, &RunOptions),
@@ -494,7 +515,7 @@ fn apply(
             .undo
             .missing_parents
             .values()
-            .any(|all| all.len() > orphans::MISSING_IN_LEDGER_MAX)
+            .any(|parents| parents.len() > orphans::MISSING_IN_LEDGER_MAX)
         {
             return Ok(None);
         }
@@ -510,7 +531,8 @@ fn apply(
     Ok(Some(locked::record(conn, (id, steps), &mut changes, &written?)?))
 }
 
-/// Ends a file that only undoes another: runs the statements that record that, and deletes its own rows.
+/// Ends a file that only undoes another one. Runs the statement that records this in the tool's history, and deletes
+/// dotfill's records of the file itself.
 fn leave_no_record(conn: &Connection, id: &str, options: &RunOptions) -> Result<RunReport> {
     const WHAT: &str = "record the rollback";
     state::tidy::clearing(conn, || {

@@ -1,4 +1,4 @@
-//! What is refused of a SQL file before anything is written, and how a file begins or continues.
+//! Checks a SQL file before anything is written: whether it must be refused, and whether it begins or continues.
 
 mod offer;
 mod purge_edits;
@@ -47,16 +47,16 @@ use crate::warning::{Concern, RunWarning};
 #[derive(Default)]
 pub struct Checked {
     pub warnings: Vec<RunWarning>,
-    /// The way, whose slow parts the run need not find out again.
+    /// The file's way. The run reuses it, and so need not repeat the slow parts of that decision.
     pub(super) decision: Option<Decision>,
 }
 
-/// Whether the database itself has the schema that a file finds.
+/// Whether the database already has the schema that a file will find when it runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Turn {
-    /// All earlier files have run, so the judgement needs no further copy of the schema.
+    /// All earlier files have run, so judging this file needs no further copy of the schema.
     Next,
-    /// Earlier files may only have been rehearsed.
+    /// Some earlier files may have been rehearsed without having run.
     Later,
 }
 
@@ -68,7 +68,7 @@ pub fn check(
     monitor: &dyn Monitor,
 ) -> Result<Checked> {
     let conn = reader(db)?;
-    // Inside the snapshot, the WAL would grow for as long as these tables are read.
+    // These tables are read before the snapshot begins, because the WAL would grow for as long as that is open.
     let surveyed = list_surveyed(&conn, migration)?;
     let surveys = Surveys::read_ahead(db, migration.id.as_str(), &surveyed, options, monitor)?;
     until_cancelled(&conn, &options.cancel, "checking the file", || {
@@ -99,7 +99,8 @@ pub fn check(
     })
 }
 
-/// The reversible files of its folder that must be closed before a file can run. Fails as [`check`] does.
+/// The ids of the reversible files in the same folder that must be closed before this file can run. Fails as [`check`]
+/// does.
 pub fn ways_back_in_the_way(
     db: &Path,
     migration: &Migration,
@@ -129,7 +130,7 @@ pub fn ways_back_in_the_way(
     Ok(ids)
 }
 
-/// The statements because of which the application sees a state that the file's author has not meant, if it runs in place.
+/// Warns of each statement that, in place, shows the application a state that the file's author did not intend.
 pub(super) fn intermediate_states(steps: &[Step]) -> Vec<Warning> {
     if steps.iter().filter(|step| step.upkeep().is_none()).count() < 2 {
         return Vec::new();
@@ -137,8 +138,8 @@ pub(super) fn intermediate_states(steps: &[Step]) -> Vec<Warning> {
     // The steps of a rebuild take effect together in any case.
     let single =
         steps.iter().enumerate().filter(|(_, step)| step.rebuild.is_none() && step.trial.is_none());
-    let warning = |(at, step): (usize, &Step)| {
-        let why = super::way::why_not_in_place(step, &steps[..at])?;
+    let warning = |(position, step): (usize, &Step)| {
+        let why = super::way::why_not_in_place(step, &steps[..position])?;
         let message = format!(
             "this {why} at another moment than the file's other statements take effect, so the application sees and writes a state in between"
         );
@@ -148,7 +149,7 @@ pub(super) fn intermediate_states(steps: &[Step]) -> Vec<Warning> {
     single.filter_map(warning).collect()
 }
 
-/// As [`judge`], and adds the warnings of `plan` about what the file may lose to its steps.
+/// Like [`judge`], but also adds to the steps the warnings that `plan` gives about what a rebuild may lose.
 pub(super) fn judge_with_losses(
     conn: &Connection,
     (schema, turn): (&mut Option<Connection>, Turn),
@@ -175,8 +176,8 @@ pub(super) fn judge_with_losses(
     Ok((ledger, steps, decision))
 }
 
-/// Where a file stands, the statements that are left, and their way. `schema` is an empty database with the schema that earlier files
-/// will leave, if there are any; afterwards it has the schema that this file leaves.
+/// Returns the file's ledger, its remaining statements, and their way. If earlier files are still to run, `schema` is
+/// an empty database with the schema that they will leave. Afterwards it has the schema that this file leaves.
 pub(super) fn judge(
     conn: &Connection,
     schema: &mut Option<Connection>,
@@ -193,11 +194,13 @@ pub(super) fn judge_knowing(
     options: &RunOptions,
     surveys: Surveys,
 ) -> Result<(Ledger, Vec<Step>, Decision)> {
-    // The judgement uses up the schema of earlier files, so only that of the database can be judged again.
+    // Judging a file changes `schema`. So the file can be judged a second time only if it starts from the database's
+    // own schema.
     let can_repeat = schema.is_none();
     judge_once(conn, (schema, turn), migration, options, surveys).map_err(|refusal| {
-        let again = |other: &RunOptions| {
-            let judged = judge_once(conn, (&mut None, turn), migration, other, Surveys::default());
+        let again = |changed_options: &RunOptions| {
+            let judged =
+                judge_once(conn, (&mut None, turn), migration, changed_options, Surveys::default());
             judged.is_ok_and(|(_, steps, _)| !super::way::adds_trigger_after_rows(&steps))
         };
         if can_repeat { offer::offer_in_place(refusal, options, again) } else { refusal }
@@ -223,7 +226,7 @@ fn judge_once(
     let equipment = ledger.equipment(options);
     let is_current = turn == Turn::Next && !own_fill::is_outdated(&ledger, migration);
     if own_fill::is_outdated(&ledger, migration) {
-        // The run drops the reserved columns first.
+        // The run will drop the reserved columns first, so they are dropped from the copy too.
         let copy = match schema.take() {
             Some(schema) => schema,
             None => copy_schema_exactly(conn, &equipment)?,
@@ -243,7 +246,7 @@ fn judge_once(
     let mut steps = rehearse(schema, migration, ledger.start(), options)?;
     crate::reversible::check_reversible(conn, migration, &ledger, &steps)?;
     let closable = ids_of_folder(conn, options)?;
-    let may_end = |other: &String| closable.contains(other) || is_way_back(&migration.text);
+    let may_end = |id: &String| closable.contains(id) || is_way_back(&migration.text);
     check_is_free(conn, migration.id.as_str(), (&ledger, &steps), &may_end)?;
     check_statements(conn, migration, &steps, options)?;
     check_assumed_keys(conn, &|| Ok(ForeignKey::all(schema)?), migration, &mut steps, options)?;
@@ -298,12 +301,13 @@ fn ids_of_folder<'o>(conn: &Connection, options: &'o RunOptions) -> Result<Cow<'
     Ok(ids)
 }
 
-/// A copy of the schema on which a statement that needs a function or collation of the application
+/// Copies the schema without stand-ins for the application's functions and collations. A statement that needs one then
 /// fails to compile, as it would in the run.
 fn copy_schema_exactly(conn: &Connection, equipment: &Equipment) -> Result<Connection> {
     let copy = copy_schema(conn, equipment)?;
     equipment.functions.load_collations(conn)?;
-    // `conn` is read-only, and an extension may write as it loads. Only virtual tables need one there.
+    // `conn` is read-only, and an extension may write as it loads. So extensions are loaded there only if virtual
+    // tables need them.
     if Objects::virtual_tables(conn).exists()? {
         equipment.equip(conn)?;
     } else {
@@ -315,7 +319,8 @@ fn copy_schema_exactly(conn: &Connection, equipment: &Equipment) -> Result<Conne
     Ok(copy)
 }
 
-/// Refuses statements for what the database holds, or for the way that was asked for.
+/// Refuses a statement that cannot run on the rows and objects of this database, or in the way that the options ask
+/// for.
 pub(super) fn check_statements(
     conn: &Connection,
     migration: &Migration,
@@ -324,7 +329,8 @@ pub(super) fn check_statements(
 ) -> Result<()> {
     for (at, step) in steps.iter().enumerate() {
         let is_untouched = |table: &str| !steps[..at].iter().any(|earlier| earlier.changes(table));
-        // A child that the file renames is checked at the drop: scripts expect exit code 6 for it.
+        // If the file renames a child table, that table is only checked when the drop runs, because scripts expect exit
+        // code 6 in that case.
         let keeps_name = |table: &str| step.dangling.iter().any(|key| key.child == table);
         let refusal = check_dangling(conn, step, |table| is_untouched(table) && keeps_name(table))?;
         let refusal = refusal.or_else(|| check_is_other(conn, &step.statement));
@@ -336,8 +342,9 @@ pub(super) fn check_statements(
     super::locked::afterwards::check(conn, migration, steps, options)
 }
 
-/// Refuses a file whose result depends on foreign keys, if its tool may well have them on, and warns
-/// if they are only assumed to be off. `later_keys` gives those of the schema that the file leaves.
+/// Checks a file whose result depends on whether foreign keys are on. Refuses it if its own tool may well have them on,
+/// and warns if dotfill assumes that they are off. `later_keys` returns the foreign keys of the schema that the file
+/// leaves.
 pub(super) fn check_assumed_keys(
     conn: &Connection,
     later_keys: &dyn Fn() -> Result<Vec<ForeignKey>>,
@@ -405,7 +412,7 @@ pub(super) fn check_may_repeat(migration: &Migration, options: &RunOptions) -> R
     Err(RunError::refused(migration.id.as_str(), problem, remedy))
 }
 
-/// Whether the file repeats, and has no interrupted run to finish first.
+/// Whether the file repeats, and has no interrupted run that must be finished first.
 pub(super) fn starts_afresh(
     conn: &Connection,
     migration: &Migration,
@@ -421,7 +428,8 @@ pub(super) fn starts_afresh(
         })
 }
 
-/// The ledger from which the file continues; `None` if it begins, also after a rollback or because it repeats.
+/// The ledger from which the file continues. Returns `None` if the file starts from the beginning: it is new, was
+/// rolled back, or repeats.
 pub(super) fn continued(
     conn: &Connection,
     migration: &Migration,
@@ -442,8 +450,8 @@ pub(super) fn continued(
         return Err(RunError::not_verified(id, Phase::RollingBack));
     }
     if starts_afresh(conn, migration, options)? {
-        known.map_or(Ok(()), |known| {
-            purge_edits::check_failed_night(conn, migration, &known, options)
+        known.map_or(Ok(()), |row| {
+            purge_edits::check_failed_night(conn, migration, &row, options)
         })?;
         return Ok(None);
     }
@@ -464,20 +472,21 @@ pub(super) fn continued(
     Ok(Some(ledger))
 }
 
-/// Refuses the text of a file that has run under another name.
+/// Refuses a file whose text has already run under another name.
 fn check_is_new(conn: &Connection, migration: &Migration, options: &RunOptions) -> Result<()> {
     let id = migration.id.as_str();
     if let members @ [_, ..] = migration.recorded_members() {
         return members.iter().try_for_each(|member| check_is_new(conn, &member.file, options));
     }
-    // For a single file with a history row, the caller's history says what is new.
+    // If a single file has a history row, the caller's history decides whether it is new.
     let is_recorded = options.sql.history.is_some() && options.sql.engine.folder.is_none();
     if options.sql.run_again || is_recorded || statements(migration).is_empty() {
         return Ok(());
     }
     // A file that is still in the folder was not renamed.
-    let is_gone = |other: &String| {
-        other != id && options.sql.engine.folder.as_ref().is_none_or(|ids| !ids.contains(other))
+    let is_gone = |other_id: &String| {
+        other_id != id
+            && options.sql.engine.folder.as_ref().is_none_or(|ids| !ids.contains(other_id))
     };
     for other in MigrationRow::ids_with_digest(conn, &migration.digest)?.into_iter().filter(is_gone)
     {
@@ -494,7 +503,8 @@ fn check_is_new(conn: &Connection, migration: &Migration, options: &RunOptions) 
     Ok(())
 }
 
-/// Refuses edits of statements that have written rows. One that has failed may be corrected, unless it has deleted rows.
+/// Refuses a file in which a statement was edited after it had written rows. A failed statement may be corrected,
+/// unless it has deleted rows.
 fn check_edits(
     conn: &Connection,
     migration: &Migration,
@@ -504,22 +514,22 @@ fn check_edits(
 ) -> Result<()> {
     let (id, statements) = (migration.id.as_str(), statements(migration));
     let is_edited = |position: usize, digest: &String| {
-        statements.get(position).is_none_or(|one| one.digest != *digest)
+        statements.get(position).is_none_or(|statement| statement.digest != *digest)
     };
     let mut edited = ledger
         .done
         .to_vec()
         .iter()
         .enumerate()
-        .find(|(at, digest)| is_edited(*at, digest))
-        .map(|(at, _)| at);
+        .find(|(index, digest)| is_edited(*index, digest))
+        .map(|(index, _)| index);
     let position = ledger.done.len();
     if phase == Some(Phase::Closed) && statements.len() > position {
         edited = edited.or(Some(position));
     }
     let running = position..position + ledger.running().len();
     let first_edited =
-        running.clone().zip(ledger.running()).find(|(at, digest)| is_edited(*at, digest));
+        running.clone().zip(ledger.running()).find(|(index, digest)| is_edited(*index, digest));
     if let Some((current, (position, _))) = ledger.current().zip(first_edited) {
         let changes = ChangeRow::of(conn, id)?;
         let has_written = current.virtual_rowids.is_some()
@@ -546,7 +556,7 @@ fn check_edits(
     if (ledger.settings.repeats || is_deleting)
         && matches!(phase, Some(Phase::Filling | Phase::Failed))
     {
-        // The old text may delete what the new one keeps.
+        // Do not advise finishing with the old text, which may delete rows that the new text keeps.
         let end = if ledger.can_roll_back() {
             format!("undo it with `dotfill rollback {id} --db FILE`")
         } else {

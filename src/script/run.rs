@@ -1,4 +1,4 @@
-//! Runs the statements of a file in order, each verified before the next, and records the result.
+//! Runs the statements of a file in order, verifies each before the next begins, and records the result.
 
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -69,7 +69,8 @@ impl Runner<'_, '_> {
         }
         let (conn, ledger, options) = (self.job.conn(), &self.ledger, self.job.options);
         let pending = Pending { conn, schema: None, migration, ledger, steps: &steps, options };
-        // The application may have added a view or a trigger that rules the fill out, and `--follow` needs plain batches.
+        // The fill cannot continue if the application has added a view or a trigger that rules it out, or if the file
+        // is followed, which needs plain batches.
         if ledger.has_reserved_columns() && (ledger.settings.follows || !pending.is_own_fill()) {
             return self.start_again();
         }
@@ -87,12 +88,12 @@ impl Runner<'_, '_> {
                 self.job.monitor.warn(&warning);
             }
         }
-        // A finished purge keeps its rules, by which it lists no row.
+        // A purge that has finished stays exact, so that it still lists no row as left alone.
         if steps.iter().any(|step| step.batched().is_some()) {
             self.ledger.is_exact_purge = is_exact_purge;
         }
         if must_match_nothing {
-            // If a row matches by now, the file gets another way.
+            // If a row matches by now, the next pass chooses another way for the file.
             self.note_way(&steps, &decision);
             super::in_place::no_match::skip_statements(self, &steps)?;
             return self.run_statements(None);
@@ -134,7 +135,7 @@ impl Runner<'_, '_> {
         self.run_statements(None)
     }
 
-    /// Replaces the `decision` to run in place by a copy that writes far less, if one may be taken.
+    /// Replaces a `decision` to run in place with a cut-over, if that writes far less and is allowed.
     fn prefer_fewer_writes(&mut self, steps: &[Step], decision: Decision) -> Result<Decision> {
         let pending = &Pending {
             conn: self.job.conn(),
@@ -165,7 +166,8 @@ impl Runner<'_, '_> {
         if matches!(self.ledger.choice(), Some((Way::CutOver, Cause::Writes)))
             && self.ledger.done.is_empty()
         {
-            // A signal ends the estimate too, and must not cost the copies of an earlier run.
+            // A signal also ends the estimate. Stop here in that case, so that the copies of an earlier run are not
+            // discarded.
             self.job.wait_while_paused()?;
             if decision.way() != Way::CutOver {
                 cutover::discard(self)?;
@@ -181,7 +183,7 @@ impl Runner<'_, '_> {
         Ok(decision)
     }
 
-    /// See [`repeating::make_way`].
+    /// Calls [`repeating::make_way`] for the tables that `steps` use or replace.
     fn make_way(&mut self, steps: &[Step], decision: &Decision) -> Result<bool> {
         let mut needs = needs::of_steps(steps);
         let replaced = decision.survey().into_iter().flat_map(cutover::Survey::replaced_tables);
@@ -189,15 +191,16 @@ impl Runner<'_, '_> {
         repeating::make_way(self.job, &needs)
     }
 
-    /// Before `steps` take effect: puts the derived columns that a switch carries into the ledger,
-    /// and the parents that are missing already.
+    /// Before `steps` take effect, stores in the ledger which derived columns their switch carries over, and which
+    /// parent rows are already missing.
     fn note_related_rows(&mut self, steps: &[Step], decision: &Decision) -> Result<()> {
         let is_in_place =
             matches!(decision, Decision::InPlace { .. } | Decision::Maintenance { .. });
         if !is_in_place {
             let conn = self.job.conn();
-            let carried =
-                decision.survey().map(|it| it.carried_columns(conn, self.job.migration, steps));
+            let carried = decision
+                .survey()
+                .map(|survey| survey.carried_columns(conn, self.job.migration, steps));
             self.ledger.owed.carried = carried.transpose()?.unwrap_or_default();
         }
         let keeps_nothing = !is_in_place && self.ledger.closes_in_one_step();
@@ -207,16 +210,17 @@ impl Runner<'_, '_> {
         Ok(())
     }
 
-    /// Puts the way of `steps` into the ledger, which keeps the first reason for that way.
+    /// Stores the way of `steps` in the ledger. If the ledger already has that way, it keeps its earlier reason.
     fn note_way(&mut self, steps: &[Step], decision: &Decision) {
         // Maintenance at the end of a file says nothing about the way that the file has taken.
         let is_only_rest =
             !self.ledger.done.is_empty() && steps.iter().all(|step| step.upkeep().is_some());
-        // A lock may be refused. It replaces a requested cut-over in the ledger only when it commits.
+        // The lock may still be refused. So the locked way replaces a requested cut-over in the ledger only when its
+        // transaction commits.
         let keeps_request = self.ledger.awaits_requested_cut_over()
             && matches!(decision, Decision::Locked { .. } | Decision::Unplanned { .. });
         if !steps.is_empty() && !is_only_rest && !keeps_request {
-            let same = self.ledger.way.take().filter(|old| old.way == decision.way());
+            let same = self.ledger.way.take().filter(|recorded| recorded.way == decision.way());
             self.ledger.way = same.or(Some(decision.recorded()));
         }
     }
@@ -298,7 +302,7 @@ impl Runner<'_, '_> {
         Ok(())
     }
 
-    /// Stores the digests of the virtual tables that the next of `steps` copy.
+    /// Stores the digests of the virtual tables that the next statements of `steps` copy.
     fn guard_virtual_tables(&mut self, steps: &[Step]) -> Result<()> {
         let next = &steps[..plain::neighbours(steps).max(1)];
         let digests = virtual_tables::missing_digests(
@@ -315,7 +319,7 @@ impl Runner<'_, '_> {
         Ok(())
     }
 
-    /// Tracks the tables that `steps` need, and gives each statement that runs in batches its row of counters.
+    /// Creates the write logs that `steps` need, and a row of counters for each statement that runs in batches.
     fn track_and_count(&mut self, steps: &[Step]) -> Result<()> {
         let (id, conn) = (self.job.id(), self.job.conn());
         let begun = self.ledger.done.len() + self.ledger.running().len();
@@ -330,7 +334,7 @@ impl Runner<'_, '_> {
             steps
                 .iter()
                 .take_while(|step| {
-                    step.rebuild.as_ref().is_some_and(|other| other.first == part.first)
+                    step.rebuild.as_ref().is_some_and(|other_part| other_part.first == part.first)
                 })
                 .count()
         });
@@ -341,7 +345,7 @@ impl Runner<'_, '_> {
             changes.extend(step.counters(conn, id)?);
         }
         let mut wanted = write_log::wanted(steps);
-        // The triggers of a file that repeats end with each run. Only an exact purge keeps what they have seen.
+        // A file that repeats drops its triggers after each run. Only an exact purge keeps what they have recorded.
         if self.ledger.can_roll_back()
             && (!self.ledger.settings.repeats || self.ledger.is_exact_purge)
         {
@@ -354,7 +358,8 @@ impl Runner<'_, '_> {
         }
         self.job.turn()?;
         let broken = self.transact(|conn, ledger| {
-            // Of two files that have both passed their first check, the one without triggers gives way.
+            // Two conflicting files may both have passed their first check. The one that has no triggers yet is refused
+            // here.
             if ledger.write_logs.is_empty() {
                 check_is_free(conn, id, (ledger, steps), &|_| false)?;
             }
@@ -385,15 +390,15 @@ impl Runner<'_, '_> {
         Ok(())
     }
 
-    /// Records that every statement is done and verified, and takes the triggers out of the application's way.
+    /// Records that every statement is done and verified, and drops the triggers that are no longer needed.
     fn record_proof(&mut self) -> Result<()> {
         let (id, token) = (self.job.id(), self.job.session.token());
         let (digest, _) = self.ledger.summarise_log(self.job.conn())?;
         let report = summarise(self.job.conn(), self.job.migration, &self.ledger)?;
         let sum = |count: fn(&StatementReport) -> u64| report.statements.iter().map(count).sum();
         let mut proof = Proof {
-            rows: sum(|one| one.rows_visited),
-            rows_skipped: sum(|one| one.rows_skipped),
+            rows: sum(|statement| statement.rows_visited),
+            rows_skipped: sum(|statement| statement.rows_skipped),
             rows_user_owned: report.rows_left,
             digest,
             token,
@@ -406,7 +411,7 @@ impl Runner<'_, '_> {
         };
         let (migration, options) = (self.job.migration, self.job.options);
         let keyless = rowids::list_named_by_rowid(self.job.conn(), &self.ledger)?;
-        // A request that has come during the last batch must still find the undo log.
+        // If a request to stop has come during the last batch, the undo log must stay, since a rollback may follow.
         let is_stopping = end::request_to_stop(self).is_some();
         let stays_open = is_stopping || !self.ledger.will_close(options);
         let relatives = (stays_open && Relatives::are_due(&self.ledger))
@@ -416,7 +421,7 @@ impl Runner<'_, '_> {
             crate::statement::history::complete(conn, migration, options)?;
             relatives.iter().try_for_each(|relatives| relatives.store(conn, ledger))?;
             let is_followed =
-                |table: &str| followed.iter().any(|other| other.eq_ignore_ascii_case(table));
+                |table: &str| followed.iter().any(|name| name.eq_ignore_ascii_case(table));
             let (kept, ended): (Vec<_>, Vec<_>) =
                 ledger.write_logs.drain(..).partition(|write_log| is_followed(&write_log.table));
             ended.iter().try_for_each(|write_log| write_log.remove(conn))?;
@@ -442,7 +447,7 @@ pub struct Tally {
     pub still_matching: Option<RowsMatching>,
 }
 
-/// Runs a SQL file under its lease: then follows or closes it, where the options ask for that.
+/// Runs a SQL file under its lease. Then follows or closes the file, if the options ask for that.
 pub fn run(job: &mut Job<'_>, mut checked: Checked, tally: &mut Tally) -> Result<()> {
     if statements(job.migration).is_empty() {
         job.monitor.warn(&format!("{} has no statement to run", job.migration.path.display()));
@@ -460,11 +465,12 @@ pub fn run(job: &mut Job<'_>, mut checked: Checked, tally: &mut Tally) -> Result
         if repeating::end_own_run(job)?
             || matches!(job.phase()?, Some(Phase::Following | Phase::Closed))
         {
-            // Outside of its window, or while it is paused, a run leaves the last one as it is.
+            // Outside its window, or while it is paused, this run must not close the previous one.
             job.wait_while_paused()
                 .inspect_err(|_| tally.still_matching = repeating::count_before_run(job))?;
             end::close_last_run(job)?;
-            // A connection keeps the `'now'` and the settings of the first run that has used it.
+            // The new run needs a new connection, because a connection keeps the `'now'` and the settings of the first
+            // run that has used it.
             job.reconnect()?;
         }
     }
@@ -473,7 +479,7 @@ pub fn run(job: &mut Job<'_>, mut checked: Checked, tally: &mut Tally) -> Result
 
 /// Begins or continues one run of the file, and adds its rows to `tally`.
 fn run_once(job: &mut Job<'_>, mut checked: Checked, tally: &mut Tally) -> Result<()> {
-    // A command that was closing the file may have been killed.
+    // The file is already closed, but the command that closed it may have been killed before it had cleaned up.
     let Some(ledger) = start(job)? else { return end::close(job).map(drop) };
     let mut runner = Runner::new(job, ledger)?;
     runner.cascade_lock = checked.decision.as_ref().map_or_default(Decision::cascade_lock);
@@ -504,7 +510,7 @@ fn run_once(job: &mut Job<'_>, mut checked: Checked, tally: &mut Tally) -> Resul
     done
 }
 
-/// Asks a run that only prepares this file to stop, and waits until it has given its lease back.
+/// If another run is only preparing this file, asks it to stop, and waits until it has released its lease.
 pub fn take_over(db: &Path, migration: &Migration, options: &RunOptions) -> Result<()> {
     let (id, conn, began) =
         (migration.id.as_str(), db::open(db, db::Access::Read)?, Instant::now());
@@ -520,7 +526,7 @@ pub fn take_over(db: &Path, migration: &Migration, options: &RunOptions) -> Resu
     if preparing.is_some() && is_held()? {
         let sql = "UPDATE _dotfill_lease SET stop = 1 WHERE migration = ?1 AND token = ?2";
         db::open(db, db::Access::Write)?.run("take over from --prepare", sql, (id, preparing))?;
-        // One that does not answer is dealt with as any silent holder is.
+        // If that run does not answer, its lease expires like that of any other silent holder.
         while is_held()?
             && began.elapsed() < options.lease
             && !options.cancel.load(Ordering::Relaxed)
@@ -545,10 +551,10 @@ fn summarise(
         repeats: ledger.settings.repeats,
         only_maintains: statements(migration)
             .iter()
-            .any(|one| matches!(one.action, Action::Afterwards(_)))
+            .any(|statement| matches!(statement.action, Action::Afterwards(_)))
             && statements(migration)
                 .iter()
-                .all(|one| matches!(one.action, Action::Afterwards(_) | Action::Other)),
+                .all(|statement| matches!(statement.action, Action::Afterwards(_) | Action::Other)),
         way: ledger.way.as_ref().map(|recorded| recorded.way.to_string()),
         way_reason: ledger.way.as_ref().map(|recorded| recorded.reason.clone()),
         prepared: ledger.cutover().is_some_and(|state| state.stage == cutover::Stage::Prepared),
@@ -608,8 +614,8 @@ pub fn report(
         let why = "its switch has kept no old values, so it needs a down migration";
         script.no_rollback_reason = Some(why.to_owned());
     }
-    report.rows_total = script.statements.iter().map(|one| one.rows_total).sum();
-    report.rows_skipped = script.statements.iter().map(|one| one.rows_skipped).sum();
+    report.rows_total = script.statements.iter().map(|statement| statement.rows_total).sum();
+    report.rows_skipped = script.statements.iter().map(|statement| statement.rows_skipped).sum();
     report.rows_user_owned = script.rows_left;
     report.change_records_written =
         ChangeRow::of(conn, id)?.iter().map(|change| change.counters.change_records_written).sum();
@@ -618,7 +624,7 @@ pub fn report(
     Ok(())
 }
 
-/// Records that the file begins or continues, with its present text. `None` if it is closed.
+/// Records that the file begins or continues, and stores its present text. Returns `None` if the file is closed.
 fn start(job: &mut Job<'_>) -> Result<Option<Ledger>> {
     let (migration, options, id) = (job.migration, job.options, job.id());
     let repeats = options.sql.repeats(migration);

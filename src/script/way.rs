@@ -1,7 +1,8 @@
 //! Decides how a file runs: in place, by a cut-over, or locked. A new way to run a file is chosen here.
 //!
-//! A file must end as the plain SQL does in one transaction. So it cuts over, unless it only adds to the schema, fills
-//! its own columns ([`own_fill`]) or purges rows ([`purge`]). Nothing falls back to batches: only an option asks for them.
+//! A file must give the same result as the plain SQL in one transaction. So it cuts over, unless it only adds to the
+//! schema, fills its own columns ([`own_fill`]) or purges rows ([`purge`]). Any other file runs in batches only if an
+//! option asks for that, and never as a fallback.
 
 mod advice;
 mod at_one_moment;
@@ -45,10 +46,10 @@ use crate::statement::ledger::way::Cause;
 pub(crate) use crate::statement::ledger::way::Recorded;
 pub(crate) use crate::statement::ledger::way::Way;
 
-/// The reason of a file that runs in place because nothing needs another way.
+/// The reason that is given for a file that runs in place because nothing in it needs another way.
 const ORDINARY_REASON: &str = "it only adds to the schema and writes rows";
 
-/// A way for people: with its reason, unless that is the ordinary one.
+/// Describes a way for the user. The reason is left out if it is [`ORDINARY_REASON`].
 pub fn describe_way(way: &str, reason: &str) -> String {
     if reason == ORDINARY_REASON {
         return way.to_owned();
@@ -56,10 +57,10 @@ pub fn describe_way(way: &str, reason: &str) -> String {
     format!("{way}, because {}", crate::db::quote::shown(reason))
 }
 
-/// The statements of a file that are left to run, with all that their way depends on.
+/// The statements of a file that are left to run, with everything that the choice of their way depends on.
 pub(crate) struct Pending<'p> {
     pub conn: &'p Connection,
-    /// An empty database with the schema that the statements find, if that is not the one of `conn`.
+    /// An empty database with the schema that the statements will find, if that differs from the schema of `conn`.
     pub schema: Option<&'p Connection>,
     pub migration: &'p Migration,
     pub ledger: &'p Ledger,
@@ -67,19 +68,20 @@ pub(crate) struct Pending<'p> {
     pub options: &'p RunOptions,
 }
 
-/// When a way is decided. A run decides again under its lease, because the schema and the ledger may
-/// have changed since its check, but repeats none of the check's slow work.
+/// The point at which a way is decided. A run decides again under its lease, because the schema and the ledger may have
+/// changed since its check. It does not repeat the check's slow work.
 pub(crate) enum Occasion {
     /// `plan`, or the check before a run.
     Check,
-    /// A run, with the decision of its check unless the schema has changed during the run.
+    /// A run. It carries the decision of its check, unless the schema has changed since the run began.
     Run(Option<Decision>),
 }
 
 impl Pending<'_> {
-    /// Decides the way. Refuses one that cannot be taken now.
+    /// Decides the way of the file. Refuses the file if that way cannot be taken now.
     pub fn decide(&self, occasion: Occasion) -> Result<Decision> {
-        // Counting takes time, so a run repeats it only if that may have decided the check's way.
+        // Counting the rows of cascades takes time. So a run repeats it only if its check has chosen a cut-over, which
+        // the count may have caused.
         let (counts_cascades, checked) = match occasion {
             Occasion::Check => (self.schema.is_none(), None),
             Occasion::Run(checked) => (matches!(checked, Some(Decision::CutOver { .. })), checked),
@@ -95,14 +97,14 @@ impl Pending<'_> {
         }
     }
 
-    /// `checked` is the decision that this run has already made.
+    /// Decides the way without counting cascades. `checked` is the decision of this run's check.
     fn decide_by_statements(&self, checked: Option<Decision>) -> Result<Decision> {
         let Self { ledger, steps, options, .. } = *self;
         if steps.is_empty() {
             return Ok(Decision::in_place(Reason::of_file("nothing is left to run")));
         }
         self.check_own_fill_continues()?;
-        // Each run decides for itself whether a copy saves writes.
+        // A copy that was only chosen to save writes does not bind this run, which makes that choice again.
         let has_begun = matches!(ledger.stage(), Stage::CuttingOver(_))
             && ledger.cause() != Some(Cause::Writes);
         if !has_begun {
@@ -133,7 +135,8 @@ impl Pending<'_> {
         self.cut_over_if_possible(reason, Fallback::Locked, checked.and_then(Decision::into_survey))
     }
 
-    /// This may read whole tables, so a run trusts its check if that has `checked` the same.
+    /// Why the rows that the file writes need a cut-over. Finding out may read whole tables, so a run trusts its check
+    /// if that has found no reason; `checked` is the check's decision.
     fn why_rows_need_switch(&self, checked: Option<&Decision>) -> Option<Reason> {
         if checked.is_some_and(Decision::is_ordinary) {
             return None;
@@ -141,15 +144,15 @@ impl Pending<'_> {
         self.first_needing_switch().or_else(|| self.first_with_related_rows())
     }
 
-    /// Whether neither a flag nor an earlier run keeps a purge from a cut-over that nobody has asked for. `--stage` is
-    /// meant to change some rows.
+    /// Whether a purge may choose a cut-over that nobody has asked for. A flag or an earlier run can rule that out. So
+    /// does `--stage`, which is meant to change some of the rows.
     pub(crate) fn may_prefer_cut_over(&self) -> Result<bool> {
         Ok(self.options.tuning.stage_percent.is_none()
             && self.ledger.done.is_empty()
             && self.why_forced_in_place()?.is_none())
     }
 
-    /// Why the file takes effect at one moment whatever its statements are, if it does.
+    /// Why the file must cut over regardless of its statements. Returns `None` if no option or group requires that.
     fn request_for_cut_over(&self) -> Option<&'static str> {
         let sql = &self.options.sql;
         match () {
@@ -161,14 +164,15 @@ impl Pending<'_> {
         }
     }
 
-    /// Why the file runs in place whatever its statements are, if it does.
+    /// Why the file must run in place even if its statements would cut over. Returns `None` if nothing requires that.
     fn why_forced_in_place(&self) -> Result<Option<Reason>> {
         let Self { conn, ledger, steps, options, .. } = *self;
         if let Some(reason) = why_replicated(conn, steps)? {
             return Ok(Some(reason));
         }
-        // Up to release 2027-01.4, the copy of a purge had write logs, to spare the application's rows. Only batches
-        // still do that, so they take over unless an option asks for the cut-over.
+        // Up to release 2027-01.4, the copy of a purge had write logs, to spare the rows that the application wrote.
+        // Today only batches spare those rows, so such a purge continues in batches unless an option asks for the
+        // cut-over.
         let keeps_copy = matches!(ledger.choice(), Some((Way::CutOver, Cause::Writes)))
             && self.request_for_cut_over().is_some();
         let has_begun = match ledger.stage() {
@@ -192,7 +196,7 @@ impl Pending<'_> {
         })))
     }
 
-    /// Refuses a file that must run in place for `reason`, and cannot.
+    /// Refuses a file that must run in place for `reason`, if an option or one of its statements does not allow that.
     fn check_in_place(&self, reason: &Reason) -> Result<()> {
         if self.options.sql.is_atomic() || self.ledger.needs_way_back() {
             let remedy = match reason.line {
@@ -212,8 +216,8 @@ impl Pending<'_> {
         }
     }
 
-    /// A cut-over for `reason`; or the locked way, if the statements have no online way. `earlier` is
-    /// a survey that this run has already made.
+    /// Decides on a cut-over for `reason`, or on the locked way if the statements have no online way. `earlier` is a
+    /// survey that this run has already made.
     pub(crate) fn cut_over_if_possible(
         &self,
         reason: Reason,
@@ -231,7 +235,8 @@ impl Pending<'_> {
         if let Some(step) = steps.iter().find(|step| step.attaches()) {
             return lock(step, "it attaches another database file");
         }
-        // The plan has one schema for both kinds of objects, so it could not create the temporary one.
+        // A cut-over's plan keeps temporary and ordinary objects in one schema, so it cannot create a temporary object
+        // with the name of an ordinary one.
         let hiding = |step| Some((step, crate::cutover::describe_hidden_name(step)?));
         if let Some((step, why)) = steps.iter().find_map(hiding) {
             return lock(step, &why);
@@ -263,7 +268,7 @@ impl Pending<'_> {
                 || ledger.settings.repeats
                     && !matches!(ledger.stage(), Stage::CuttingOver(_))
                     && steps.iter().all(|step| step.dropped_table().is_none());
-            // The locked way needs as much disk, for its WAL.
+            // A lack of disk space is no reason to lock, because the locked way needs as much for its WAL.
             if may_lock && survey.why_disk_is_too_small(conn, ledger)?.is_none() {
                 return lock(first, &why);
             }
@@ -274,7 +279,8 @@ impl Pending<'_> {
         let is_one_transaction = survey.plan.is_trivial()
             && !options.sql.prepare
             && !matches!(ledger.stage(), Stage::CuttingOver(_));
-        let is_inside = |at: usize| is_one_transaction && is_in_switch(&survey, steps, at);
+        let is_inside =
+            |position: usize| is_one_transaction && is_in_switch(&survey, steps, position);
         Ok(match LongLock::find(conn, steps, options, &is_inside)? {
             Some(long) => {
                 let why = "it goes through all rows of a virtual table";
@@ -284,7 +290,7 @@ impl Pending<'_> {
         })
     }
 
-    /// The statement because of which the copies of `survey` cannot be made, and why.
+    /// The statement that prevents the copies of `survey` from being made, and the reason.
     fn obstacle(&self, survey: &Survey) -> Result<Option<(&Step, String)>> {
         if let Some(table) = survey.plan.too_wide() {
             let why = format!(
@@ -315,8 +321,8 @@ impl Pending<'_> {
         Ok(None)
     }
 
-    /// The reason for the locked way, which `step` needs because of `why`. Refuses the file if that
-    /// way cannot do what was asked for.
+    /// Returns the reason for running locked, which `step` needs because of `why`. Refuses the file if the locked way
+    /// cannot do what the options ask for.
     fn allow_lock(&self, step: &Step, why: &str) -> Result<Reason> {
         let reason = Reason::not_online(step, why);
         let text = &reason.text;
@@ -343,7 +349,7 @@ impl Pending<'_> {
         Err(Class::Migration.diagnose(at, cause, remedy).of_kind(Kind::Lock).into())
     }
 
-    /// The reason for the way of a file that has nothing but maintenance, of which some blocks writers.
+    /// If the file has nothing but maintenance, and some of it blocks writers, returns that as the reason for its way.
     fn only_maintains(&self) -> Option<Reason> {
         let (step, name) = self.steps.iter().find_map(|step| Some((step, blocking_name(step)?)))?;
         let changes_nothing = |step: &Step| {
@@ -359,13 +365,13 @@ impl Pending<'_> {
     }
 }
 
-/// Whether step number `at` writes rows in the switch, as it is written.
+/// Whether step number `at` writes rows, and runs unchanged inside the switch instead of being computed in a copy.
 fn is_in_switch(survey: &Survey, steps: &[Step], at: usize) -> bool {
     steps[at].statement.action == Action::Rows && !survey.plan.computes_step(at.into())
 }
 
-/// Refuses a statement without an online way that cannot keep to the user's `--max-lock`. Adds a warning to one that
-/// lengthens the switch; the others are announced just before their lock.
+/// Refuses a statement that has no online way and would exceed the user's `--max-lock`. Adds a warning to a statement
+/// that lengthens the switch. Other long statements are announced just before they take the lock.
 pub(super) fn check_long_locks(
     conn: &Connection,
     migration: &Migration,
@@ -375,7 +381,7 @@ pub(super) fn check_long_locks(
 ) -> Result<()> {
     let runs_as_written =
         decision.way() == Way::InPlace || decision.way() == Way::Locked && has_run_locked(steps);
-    let has_own_lock = |at: usize| runs_as_written || steps[at].upkeep().is_some();
+    let has_own_lock = |position: usize| runs_as_written || steps[position].upkeep().is_some();
     if let Some(long) = LongLock::find(conn, steps, options, &has_own_lock)? {
         long.check(migration, steps, options)?;
     }
@@ -390,9 +396,10 @@ pub(super) fn check_long_locks(
     Ok(())
 }
 
-/// Whether these statements run under the lock however long that takes, because `--in-place` could not divide any either.
+/// Whether these statements run under the lock however long that takes, because not even `--in-place` could split any
+/// of them into batches.
 fn has_run_locked(steps: &[Step]) -> bool {
-    let is_safe = |(at, step)| why_not_in_place(step, &steps[..at]).is_none();
+    let is_safe = |(position, step)| why_not_in_place(step, &steps[..position]).is_none();
     let may_be_divided =
         steps.iter().any(virtual_rows::has_simple_form) && steps.iter().enumerate().all(is_safe);
     !may_be_divided
@@ -401,7 +408,7 @@ fn has_run_locked(steps: &[Step]) -> bool {
             .all(|step| step.batched().is_none() && step.trial.is_none() && !step.attaches())
 }
 
-/// Why cr-sqlite keeps `steps` from taking effect at one moment, if it does.
+/// Why cr-sqlite prevents a cut-over of `steps`. Returns `None` if it does not.
 pub(crate) fn why_replicated(conn: &Connection, steps: &[Step]) -> Result<Option<Reason>> {
     for step in steps {
         if replicated::written(conn, step)?.is_some() {

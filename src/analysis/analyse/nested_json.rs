@@ -1,14 +1,14 @@
-//! JSON that a scalar subquery passes to a JSON function. Before 3.54, `SQLite` nests it; since then the value loses its
-//! subtype at the end of the subquery, and is stored as a quoted string.
+//! Handles JSON that a scalar subquery passes to a JSON function. Before 3.54, `SQLite` nests that JSON in the result.
+//! Since 3.54, the value loses its subtype at the end of the subquery, and is stored as a quoted string.
 //!
-//! A subquery's JSON is nested if its column is one call such as `json_group_array(..)`; or if the
-//! subquery is the whole argument, and its column has no alias and ends with a call, a `CASE` or
-//! `->`. That holds also with an `ORDER BY` that no index serves, where your `SQLite` would quote
-//! the value. It holds for each arm of a `UNION ALL` without `ORDER BY` too, where other arms may
-//! also be a column or a constant without an alias. Any other compound subquery, `VALUES` with
-//! several rows, and a subquery with `BY 1` are left as written, because their result before 3.54
-//! depends on the version and the query plan. They give a string, and a warning if a column is one
-//! such call. `json((SELECT ..))` means the same in every version.
+//! For an application with an earlier version, this module nests a subquery's JSON in two cases. In the first, the
+//! subquery's column is one call such as `json_group_array(..)`. In the second, the subquery is the whole argument, and
+//! its column has no alias and ends with a call, a `CASE` or `->`. The JSON is nested even with an `ORDER BY` that no
+//! index serves, where the earlier `SQLite` would quote the value. It is also nested for each arm of a `UNION ALL`
+//! without `ORDER BY`, whose other arms may be a column or a constant without an alias. Any other compound subquery,
+//! `VALUES` with several rows, and a subquery with `BY 1` are left as written, because their result before 3.54 depends
+//! on the version and the query plan. They give a string, and a warning if a column is one such call. `json((SELECT
+//! ..))` means the same in every version.
 
 use std::ops::Range;
 
@@ -21,20 +21,21 @@ const RETURN_JSON: &str = "json json_array json_array_insert json_group_array js
     json_object json_patch json_quote json_remove json_replace json_set";
 /// Functions that return one of their arguments, with its subtype.
 const PASS_ON: &str = "coalesce ifnull if iif nullif";
-/// Words before a parenthesis that only groups.
+/// The tokens after which a parenthesis only groups an expression.
 const BEFORE_GROUP: &str = "( , then else distinct";
 /// Words that end the result columns of a `SELECT`, or the rows of `VALUES`.
 const AFTER_RESULTS: &str = "from where group having window order limit union except intersect";
 
 type Edits = Vec<(Range<usize>, String)>;
 
-/// Whether `version` nests such JSON, and ours does not.
+/// Whether `version` nests such JSON, while dotfill's own `SQLite` does not.
 pub fn differs_in(version: SqliteVersion) -> bool {
     let first = SqliteVersion::minor(54);
     version < first && SqliteVersion::own() >= first
 }
 
-/// `sql` with `json()` around each such subquery, so that every version nests its value. `None` if it has none.
+/// Returns `sql` with `json()` around each such subquery, so that every version nests its value. Returns `None` if
+/// there is no such subquery.
 pub fn with_json_calls(sql: &ParsedSql) -> Option<ParsedSql> {
     let (edits, _) = nest(&sql.tokens());
     (!edits.is_empty()).then(|| sql.edited(edits))
@@ -45,20 +46,21 @@ pub fn has_unnested(sql: &ParsedSql) -> bool {
     nest(&sql.tokens()).1
 }
 
-/// The edits that nest the JSON of subqueries, and whether they leave any out.
+/// The edits that nest the JSON of subqueries, and whether any subquery with JSON had to be left as it is.
 fn nest(tokens: &Tokens<'_>) -> (Edits, bool) {
     let (mut edits, mut leaves_out) = (Edits::new(), false);
-    for value in tokens.all().flat_map(|at| values_of(tokens, at)) {
+    for value in tokens.all().flat_map(|position| values_of(tokens, position)) {
         for open in subqueries(tokens, value.clone()) {
             let (subquery, results) = (open..tokens.close(open) + 1, results_of(tokens, open));
-            let others: Vec<&Span> = results.iter().filter(|one| !is_json(tokens, one)).collect();
+            let others: Vec<&Span> =
+                results.iter().filter(|result| !is_json(tokens, result)).collect();
             let can_quote = subquery == tokens.unwrapped(value.clone())
-                && others.iter().all(|one| is_unnamed(tokens, one))
-                && results.iter().any(|one| may_be_json(tokens, one));
+                && others.iter().all(|result| is_unnamed(tokens, result))
+                && results.iter().any(|result| may_be_json(tokens, result));
             let has_json = others.len() < results.len();
             if (has_json && others.is_empty() || can_quote) && !depends_on_plan(tokens, open) {
                 for result in others {
-                    // This does inside of the subquery what the function would do to its value.
+                    // `json_quote` does inside the subquery what the outer function would do to this value.
                     wrap(tokens, result, "json_quote", &mut edits);
                 }
                 wrap(tokens, &subquery, "json", &mut edits);
@@ -93,7 +95,7 @@ fn values_of(tokens: &Tokens<'_>, at: usize) -> Vec<Span> {
 fn subqueries(tokens: &Tokens<'_>, value: Span) -> Vec<usize> {
     let (mut found, mut waiting) = (Vec::new(), vec![value]);
     while let Some(span) = waiting.pop() {
-        for at in tokens.outer(span).filter(|at| tokens.is(*at, "(")) {
+        for at in tokens.outer(span).filter(|position| tokens.is(*position, "(")) {
             let is_group = tokens.is_any(at - 1, BEFORE_GROUP);
             if tokens.is_subquery(at) {
                 found.extend(is_group.then_some(at));
@@ -122,22 +124,22 @@ fn results_of(tokens: &Tokens<'_>, open: usize) -> Vec<Span> {
     results
 }
 
-/// Whether the subquery at `open` compares or collects its results. They then keep their subtype only with some versions and
-/// query plans.
+/// Whether the subquery at `open` compares or collects its results. The results then keep their subtype only with some
+/// versions and query plans.
 fn depends_on_plan(tokens: &Tokens<'_>, open: usize) -> bool {
     let inside = tokens.inside(open);
     let has = |word| tokens.find(inside.clone(), word).is_some();
-    let collects = |at| {
-        tokens.is_any(at, "union except intersect") && !tokens.is(at + 1, "all")
-            || tokens.is(at, "by") && tokens.is(at + 1, "1")
-            || tokens.is(at, "values") && tokens.is(tokens.close(at + 1) + 1, ",")
+    let collects = |position| {
+        tokens.is_any(position, "union except intersect") && !tokens.is(position + 1, "all")
+            || tokens.is(position, "by") && tokens.is(position + 1, "1")
+            || tokens.is(position, "values") && tokens.is(tokens.close(position + 1) + 1, ",")
     };
     tokens.outer(inside.clone()).any(collects) || has("union") && has("order")
 }
 
 /// Whether `result` is one call that returns JSON, with or without an alias.
 fn is_json(tokens: &Tokens<'_>, result: &Span) -> bool {
-    let start = result.clone().find(|at| !tokens.is(*at, "(")).unwrap_or(result.start);
+    let start = result.clone().find(|position| !tokens.is(*position, "(")).unwrap_or(result.start);
     let mut end = tokens.close(start + 1) + 1;
     for clause in ["filter", "over"] {
         if tokens.is(end, clause) {
@@ -146,7 +148,7 @@ fn is_json(tokens: &Tokens<'_>, result: &Span) -> bool {
     }
     let after = end + start - result.start;
     tokens.calls_any(start, RETURN_JSON)
-        && (end..after).all(|at| tokens.is(at, ")"))
+        && (end..after).all(|position| tokens.is(position, ")"))
         && tokens.skip(after, "as") + 1 >= result.end
 }
 
@@ -159,9 +161,11 @@ fn is_unnamed(tokens: &Tokens<'_>, result: &Span) -> bool {
 
 /// Whether `result` may be JSON for some rows.
 fn may_be_json(tokens: &Tokens<'_>, result: &Span) -> bool {
-    let is_call = |at| tokens.calls_any(at, RETURN_JSON) || tokens.calls_any(at, "json_extract");
+    let is_call = |position| {
+        tokens.calls_any(position, RETURN_JSON) || tokens.calls_any(position, "json_extract")
+    };
     let last = result.end - 1;
     is_json(tokens, result)
         || (tokens.is_any(last, ") end") || tokens.is(last - 1, "->"))
-            && result.clone().any(|at| tokens.is(at, "->") || is_call(at))
+            && result.clone().any(|position| tokens.is(position, "->") || is_call(position))
 }

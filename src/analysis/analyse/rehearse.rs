@@ -1,5 +1,5 @@
-//! Runs the statements of a file on an empty copy of the schema: `SQLite` judges each of them before the first
-//! write, with the tables as the statements before it leave them.
+//! Runs the statements of a file on an empty copy of the schema. So `SQLite` checks each statement before anything is
+//! written, against the tables as the earlier statements leave them.
 
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
@@ -29,7 +29,7 @@ use crate::migration::script::{Action, ParsedSql, Statement, Temporary, Upkeep};
 use crate::migration::{Migration, MigrationError};
 use crate::text::clauses::Body;
 
-/// The statements of a SQL file; none of another migration.
+/// The statements of a SQL file. Any other migration has none.
 pub fn statements(migration: &Migration) -> &[Statement] {
     migration.script().map_or(&[], |script| &script.statements)
 }
@@ -55,7 +55,7 @@ pub fn copy_schema(conn: &Connection, equipment: &Equipment) -> Result<Connectio
     copy_schema_to(conn, &scratch, equipment).map(|()| scratch)
 }
 
-/// Gives the new database `scratch` the application's schema.
+/// Creates the application's schema in the new database `scratch`.
 pub fn copy_schema_to(
     conn: &Connection,
     scratch: &Connection,
@@ -70,12 +70,13 @@ pub fn copy_schema_to(
         scratch.execute_batch(counted).doing(what)?;
     }
     copy_statistics(conn, scratch)?;
-    // A misspelt name in double quotes must not pass for a text.
+    // A misspelt name in double quotes must be an error, and not be read as a string.
     scratch.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, false).doing(what)?;
     quoted_text::accept_for_views(scratch)
 }
 
-/// Creates the tables, indexes, views and triggers. A statement that uses one which cannot be created is refused later.
+/// Creates the tables, indexes, views and triggers. If one cannot be created, a statement that uses it is refused
+/// later.
 fn copy_objects(
     conn: &Connection,
     scratch: &Connection,
@@ -88,7 +89,7 @@ fn copy_objects(
     });
     let mut objects: Vec<_> =
         all.into_iter().filter_map(|object| Some((object.name, object.sql?))).collect();
-    // The view of a set reads side tables, and ALTER TABLE checks every view.
+    // The side tables that the view of a set reads must be copied too, because `ALTER TABLE` checks every view.
     let views = set_views(conn).definitions()?.concat();
     objects.retain(|(name, sql)| {
         let is_of_clocks = name.contains("__crsql_") && !sql.starts_with("CREATE TRIGGER");
@@ -103,7 +104,8 @@ fn copy_objects(
         }
         Ok::<_, DbError>(())
     };
-    // A virtual table makes its own inner tables, or needs a module that only the application has.
+    // Virtual tables come first. Each creates its own inner tables, unless it needs a module that only the application
+    // has.
     let virtual_tables =
         objects.iter().take_while(|(_, sql)| sql.starts_with("CREATE VIRTUAL")).count();
     let mut others = objects.split_off(virtual_tables);
@@ -113,8 +115,8 @@ fn copy_objects(
     if !others.is_empty() {
         db::absent::imitate_collations(scratch).doing(what)?;
     }
-    db::bulk_create::create_all(scratch, others.iter().map(|(_, sql)| sql.as_str()), |at| {
-        imitate(&others[at])
+    db::bulk_create::create_all(scratch, others.iter().map(|(_, sql)| sql.as_str()), |position| {
+        imitate(&others[position])
     })
 }
 
@@ -139,7 +141,7 @@ fn copy_statistics(conn: &Connection, scratch: &Connection) -> Result<(), DbErro
 /// Where a rehearsal begins, and what earlier runs of the file have chosen.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Start {
-    /// The first statement that is not done.
+    /// The position of the first statement that is not done.
     pub position: usize,
     pub has_begun: bool,
     pub foreign_keys: Option<bool>,
@@ -147,7 +149,7 @@ pub struct Start {
     pub sqlite: Option<db::SqliteVersion>,
 }
 
-/// Rehearses the statements that are not done on `scratch`, which then has the schema that they leave.
+/// Rehearses the remaining statements on `scratch`. Afterwards, `scratch` has the schema that they leave.
 pub fn rehearse(
     scratch: &mut Connection,
     migration: &Migration,
@@ -224,7 +226,7 @@ pub fn rehearse(
     Ok(steps)
 }
 
-/// The statement at `position` of `all` with the settings of this run, which `scratch` gets too.
+/// Returns the statement at `position` of `all` with the settings of this run, and applies those settings to `scratch`.
 pub fn prepared(
     scratch: &Connection,
     (all, position): (&[Statement], usize),
@@ -240,7 +242,8 @@ pub fn prepared(
     {
         let compiled = |sql: &ParsedSql| {
             let strict = quoted_text::with_strict_names(scratch, sql);
-            calls::find(scratch, &options.functions, &strict).map_or(strict, |found| found.0)
+            calls::find(scratch, &options.functions, &strict)
+                .map_or(strict, |with_calls| with_calls.0)
         };
         statement.text = quotes::with_single_quotes(scratch, &statement.text, compiled);
     }
@@ -250,7 +253,8 @@ pub fn prepared(
     Ok(statement)
 }
 
-/// Turns the `'optimize'` of an FTS5 table into maintenance, unless a `later` statement would notice.
+/// Turns the `'optimize'` command of an FTS5 table into maintenance, unless a `later` statement would notice the
+/// difference.
 fn mark_search_merge(
     scratch: &Connection,
     statement: &mut Statement,
@@ -258,9 +262,11 @@ fn mark_search_merge(
 ) -> Result<(), DbError> {
     let is_plain = statement.action == Action::Rows && statement.temporary == Temporary::No;
     let Some(table) = statement.text.optimized_table().filter(|_| is_plain) else { return Ok(()) };
-    let notices = |other: &Statement| match &other.action {
-        Action::Schema(ddl) => ddl.removes_from().is_some_and(|it| it.eq_ignore_ascii_case(&table)),
-        _ => counts::first_call(&other.text).is_some(),
+    let notices = |later_statement: &Statement| match &later_statement.action {
+        Action::Schema(ddl) => {
+            ddl.removes_from().is_some_and(|name| name.eq_ignore_ascii_case(&table))
+        }
+        _ => counts::first_call(&later_statement.text).is_some(),
     };
     if !later.iter().any(notices) && !db::full_text::fts5_tables(scratch, &table)?.is_empty() {
         statement.action = Action::Afterwards(Upkeep::MergeSearchIndex(table));
@@ -281,13 +287,13 @@ fn rehearse_one(
     let before: i64 = scratch.setting(version)?;
     match &statement.action {
         Action::Afterwards(upkeep) => {
-            // SQLite acts on some pragmas while it compiles them.
+            // These pragmas are not compiled, because `SQLite` acts on them while it compiles them.
             if !matches!(upkeep, Upkeep::Keeps(..) | Upkeep::AutoVacuum(_)) {
                 scratch.prepare(&step.sql)?;
             }
             step.how = How::Afterwards;
         }
-        // It creates the tables of statistics.
+        // `ANALYZE` must really run, because it creates the tables of statistics.
         Action::Other if step.begins_with("analyze") => run_to_end(scratch, &step.sql)?,
         Action::Header(_) | Action::Other => drop(scratch.prepare(&step.sql)?),
         Action::RolledBack(_) | Action::Attach(_) | Action::Detach(_) => {}
@@ -320,7 +326,7 @@ fn check_has_modules(step: Step, missing: &[String]) -> Result<Step, Refusal> {
     }
 }
 
-/// Why `step`, which is one of `all`, needs the whole file to be one transaction.
+/// Why `step`, which is one of `all`, needs the whole file to be one transaction. Returns `None` if it does not.
 fn why_not_in_place(step: &Step, all: &[Statement]) -> Option<Refusal> {
     let statement = &step.statement;
     let is_upkeep = |later: &Statement| matches!(later.action, Action::Afterwards(_));
@@ -396,7 +402,7 @@ fn rehearse_rows(
     }
     let (sql, _) = calls::find(scratch, functions, &step.sql)?;
     let sql = Creation::of(&sql).map_or(sql, |creation| creation.fill);
-    // What SQLite cannot compile as it is written runs in no way.
+    // A statement that `SQLite` cannot compile as it is written cannot run in any way.
     let effects = Effects::of(scratch, &sql);
     let effects =
         effects.map_err(|error| step.not_in_place.clone().unwrap_or_else(|| error.into()))?;
@@ -407,15 +413,15 @@ fn rehearse_rows(
     Ok(())
 }
 
-/// Creates a table of `CREATE TABLE .. AS` again, with columns that are named after the calls as they were written.
-/// Returns the statement, which calls nothing.
+/// Creates the table of a `CREATE TABLE .. AS` again, so that its columns are named after the calls as the author wrote
+/// them. Returns the new `CREATE TABLE` statement, which calls no function.
 fn without_calls(scratch: &Connection, table: &str) -> Result<String, Refusal> {
     let create = restore_names(Objects::tables(scratch).named(table).one()?.definition());
     scratch.execute_batch(&format!("DROP TABLE {}; {create}", ident(table)))?;
     Ok(create)
 }
 
-/// Has `SQLite` judge the statement as it is written.
+/// Checks that `SQLite` compiles the statement as it is written.
 fn check_compiles(scratch: &mut Connection, written: &ParsedSql) -> Result<(), Refusal> {
     let Err(error) = scratch.prepare(written).map(drop) else { return Ok(()) };
     let message = db::expr::plain(&error);
@@ -423,7 +429,8 @@ fn check_compiles(scratch: &mut Connection, written: &ParsedSql) -> Result<(), R
     if message.ends_with("because it is a view") {
         return Ok(Effects::of(scratch, written).map(drop)?);
     }
-    // This build of SQLite has no ORDER BY and LIMIT on UPDATE and DELETE; the query that stands for them has.
+    // This build of `SQLite` has no `ORDER BY` and `LIMIT` on `UPDATE` and `DELETE`. The query that replaces such a
+    // statement has them, so only the rest is compiled here.
     let order = match &written.clauses().body {
         Body::Update { filter, .. } | Body::Delete(filter) => filter.order.as_str(),
         Body::Insert { .. } | Body::Values => "",
@@ -434,10 +441,10 @@ fn check_compiles(scratch: &mut Connection, written: &ParsedSql) -> Result<(), R
     }
 }
 
-/// Refuses dotfill's own names.
+/// Refuses a statement that uses a name which is reserved for dotfill.
 fn check_names(statement: &Statement) -> Result<(), Refusal> {
     let tokens = statement.text.tokens();
-    for at in tokens.all().filter(|at| !tokens.is_literal(*at)) {
+    for at in tokens.all().filter(|position| !tokens.is_literal(*position)) {
         let name = tokens.name(at).to_ascii_lowercase();
         if name.starts_with("_dotfill") {
             return Err(Refusal(format!(

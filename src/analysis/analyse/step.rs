@@ -1,4 +1,4 @@
-//! A statement that `SQLite` has judged, with what it reads and writes and the ways in which it can run.
+//! A statement that `SQLite` has checked, with what it reads and writes, and the ways in which it can run.
 
 use std::time::Duration;
 
@@ -22,49 +22,50 @@ use crate::text::clauses::Body;
 #[derive(Clone, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct Step {
-    /// Its position in the file, from 0.
+    /// The statement's position in the file, from 0.
     pub position: usize,
-    /// With the settings of this run.
+    /// The statement, with the settings of this run.
     pub statement: Statement,
-    /// Its text, with one instant in place of the clock.
+    /// The statement's text, rewritten to read the file's fixed instant instead of the clock.
     pub sql: ParsedSql,
     pub how: How,
-    /// False for a change of the schema that `IF EXISTS` or `IF NOT EXISTS` makes void.
+    /// False for a change of the schema that does nothing because of `IF EXISTS` or `IF NOT EXISTS`.
     pub is_effective: bool,
-    /// Why it runs only if the file is one transaction.
+    /// Why the statement can run only if the whole file is one transaction.
     pub not_in_place: Option<Refusal>,
-    /// It may repair a deferred foreign key that an earlier statement violates; in place, that one would fail.
+    /// Whether the statement may repair a deferred foreign key that an earlier one violates. In place, that earlier
+    /// statement would fail.
     pub prefers_one_transaction: bool,
-    /// Why its batches may not give the result of the whole statement.
+    /// The reasons why batches may not give the result of the whole statement.
     pub doubts: Vec<Doubt>,
-    /// Whether it calls the user's functions.
+    /// Whether the statement calls the user's functions.
     pub calls_functions: bool,
-    /// Whether it compares values with the present time: see [`super::present`].
+    /// Whether the statement compares values with the present time: see [`super::present`].
     pub compares_now: bool,
-    /// Whether it reads an attached database. [`Self::reads`] has only the names of those tables.
+    /// Whether the statement reads an attached database. For its tables, [`Self::reads`] has only the names.
     pub reads_attached: bool,
-    /// Whether [`crate::in_place::virtual_rows`] divides it, although it is plain.
+    /// Whether [`crate::in_place::virtual_rows`] splits the statement into batches, although it is [`How::Plain`].
     pub walks_virtual_table: bool,
-    /// If the file rolls it back, what it does until then.
+    /// If the file's own `ROLLBACK` undoes the statement: what it does until then.
     pub trial: Option<Box<Trial>>,
-    /// The foreign keys that still refer to the table that it drops when the file ends.
+    /// If the statement drops a table: the foreign keys that still refer to that table when the file ends.
     pub dangling: Vec<Dangling>,
-    /// The names that both a temporary and an ordinary object have after it.
+    /// The names that belong to both a temporary and an ordinary object after the statement.
     pub hides: Vec<String>,
-    /// Its part in a rebuild, if the file runs in place.
+    /// The statement's part in the rebuild of a table, if the file runs in place.
     pub rebuild: Option<Part>,
-    /// Set if it is part of an online alter. The first step of that has all of its cost.
+    /// Set if the statement is part of an online alter. The first step of that alter carries all of its cost.
     pub online_alter: Option<AlterCost>,
-    /// If it begins an alter that needs the lock, for how long.
+    /// If the statement begins an alter that needs the write lock: how long it holds that lock.
     pub alter_lock: Duration,
-    /// What the user should know before it runs.
+    /// The warnings that the user should see before the statement runs.
     pub warnings: Vec<crate::job::report::planned::Warning>,
 }
 
-/// What an online alter needs, about.
+/// The estimated cost of an online alter.
 #[derive(Clone, Debug, Default)]
 pub struct AlterCost {
-    /// The tables that it copies, including cr-sqlite's.
+    /// The tables that the alter copies, including cr-sqlite's.
     pub copies: Vec<String>,
     pub time: Duration,
     pub copy_bytes: u64,
@@ -74,11 +75,11 @@ pub struct AlterCost {
 /// How a statement runs in place.
 #[derive(Clone, Debug)]
 pub enum How {
-    /// In batches, after `create` has made its table.
+    /// The statement runs in batches. If it makes a new table, `create` does that first.
     Batched { batched: Box<Batched>, create: Option<String> },
-    /// As written, in one transaction.
+    /// The statement runs as written, in one transaction.
     Plain { effects: Effects, reads: Reads },
-    /// By [`crate::locked::afterwards`].
+    /// The statement is a check or maintenance, which [`crate::locked::afterwards`] runs.
     Afterwards,
 }
 
@@ -117,7 +118,7 @@ impl Step {
         if let How::Batched { batched, .. } = &self.how { Some(batched) } else { None }
     }
 
-    /// The table that it fills, if the application must not see that table half filled.
+    /// The table that the statement fills, if the application must not see that table half filled.
     pub fn refilled_table(&self) -> Option<&str> {
         self.doubts.iter().find_map(|doubt| match doubt {
             Doubt::Refills(table) => Some(table.as_str()),
@@ -125,7 +126,7 @@ impl Step {
         })
     }
 
-    /// The step that runs for it: itself, unless the file rolls it back.
+    /// The step that actually runs. That is this one, or its trial if the file rolls the statement back.
     pub fn as_run(&self) -> &Self {
         self.trial.as_ref().map_or(self, |trial| &trial.step)
     }
@@ -134,7 +135,8 @@ impl Step {
         matches!(self.statement.action, Action::Attach(_))
     }
 
-    /// Its change of the database's schema; `None` for a temporary object, and for `CREATE TABLE .. AS`.
+    /// The statement's change of the database's schema. It is `None` for a temporary object, and for `CREATE TABLE ..
+    /// AS`.
     pub fn ddl(&self) -> Option<&Ddl> {
         match &self.statement.action {
             Action::Schema(ddl) if self.statement.temporary != Temporary::Target => Some(ddl),
@@ -142,7 +144,7 @@ impl Step {
         }
     }
 
-    /// As [`Self::ddl`], including `CREATE TABLE .. AS`.
+    /// Like [`Self::ddl`], but includes `CREATE TABLE .. AS`.
     pub fn schema_change(&self) -> Option<Ddl> {
         if self.statement.action != Action::Rows || self.statement.temporary == Temporary::Target {
             return self.ddl().cloned();
@@ -151,7 +153,7 @@ impl Step {
         Some(Ddl::Create { kind: "table".to_owned(), name })
     }
 
-    /// The name that it gives to a table, an index, a view or a trigger, also a temporary one.
+    /// The name that the statement gives to a table, an index, a view or a trigger, even a temporary one.
     pub fn given_name(&self) -> Option<String> {
         match &self.statement.action {
             Action::Schema(Ddl::Create { name, .. } | Ddl::RenameTable { to: name, .. }) => {
@@ -166,12 +168,12 @@ impl Step {
         if let Action::Afterwards(upkeep) = &self.statement.action { Some(upkeep) } else { None }
     }
 
-    /// The FTS5 table that it optimizes in steps.
+    /// The FTS5 table that the statement optimizes in steps.
     pub fn merged_search_index(&self) -> Option<&str> {
         if let Upkeep::MergeSearchIndex(table) = self.upkeep()? { Some(table) } else { None }
     }
 
-    /// `SQLite`'s `message` about a row, with what it omits if a new constraint has failed.
+    /// Completes `SQLite`'s `message` about a row. If a newly added constraint fails, `SQLite` does not say which one.
     pub fn explain_failure(&self, message: String) -> String {
         if message != "constraint failed" || !matches!(self.ddl(), Some(Ddl::Alter { .. })) {
             return message;
@@ -188,7 +190,7 @@ impl Step {
         self.sql.get(..keyword.len()).is_some_and(|word| word.eq_ignore_ascii_case(keyword))
     }
 
-    /// The table that it drops.
+    /// The table that the statement drops.
     pub fn dropped_table(&self) -> Option<&str> {
         match self.ddl()? {
             Ddl::Drop { kind, name } if kind == "table" => Some(name),
@@ -202,7 +204,8 @@ impl Step {
         is_index.then(|| self.sql.owning_table())?
     }
 
-    /// The row of counters of a statement that runs in batches, with the rows that its table has now.
+    /// The row of counters for a statement that runs in batches. Its total is the number of rows that the table has
+    /// now.
     pub fn counters(&self, conn: &Connection, id: &str) -> Result<Option<ChangeRow>, DbError> {
         let Some(batched) = self.batched() else { return Ok(None) };
         let (table, verb, driver) = match &self.rebuild {
@@ -221,7 +224,7 @@ impl Step {
         }))
     }
 
-    /// What it writes.
+    /// What the statement writes.
     pub fn effects(&self) -> Option<&Effects> {
         match &self.how {
             How::Batched { batched, .. } => Some(&batched.effects),
@@ -230,7 +233,7 @@ impl Step {
         }
     }
 
-    /// What it reads to compute rows.
+    /// What the statement reads to compute its rows.
     pub fn reads(&self) -> Reads {
         match &self.how {
             How::Batched { batched, .. } => batched.reads(),
@@ -239,17 +242,17 @@ impl Step {
         }
     }
 
-    /// What it may write to each table, also through triggers.
+    /// What the statement may write to each table, also through triggers.
     pub fn writes(&self) -> impl Iterator<Item = (&String, &TableWrites)> {
         let effects = self.effects().into_iter();
-        effects.flat_map(|all| all.direct.iter().chain(all.triggers.values().flatten()))
+        effects.flat_map(|effects| effects.direct.iter().chain(effects.triggers.values().flatten()))
     }
 
     pub fn written_tables(&self) -> impl Iterator<Item = &str> {
         self.writes().map(|(name, _)| name.as_str())
     }
 
-    /// Whether it may change the rows or the definition of `table`.
+    /// Whether the statement may change the rows or the definition of `table`.
     pub fn changes(&self, table: &str) -> bool {
         self.written_tables().any(|name| name.eq_ignore_ascii_case(table))
             || self
@@ -258,7 +261,7 @@ impl Step {
                 .is_some_and(|name| name.eq_ignore_ascii_case(table))
     }
 
-    /// Whether it writes `sqlite_schema`, which only the locked way does.
+    /// Whether the statement writes `sqlite_schema`, which is only possible in the locked way.
     pub fn is_locked_only(&self) -> bool {
         self.statement.settings.writable_schema
             && self.statement.action == Action::Rows
@@ -266,7 +269,8 @@ impl Step {
                 .contains(&self.sql.clauses().table.to_ascii_lowercase().as_str())
     }
 
-    /// Its text as one statement for this build of `SQLite`, which has no `ORDER BY` and `LIMIT` on `UPDATE` and `DELETE`.
+    /// The statement's text in a form that this build of `SQLite` can run in one go. That build has no `ORDER BY` and
+    /// `LIMIT` on `UPDATE` and `DELETE`.
     pub fn whole_sql(&self) -> ParsedSql {
         self.without_limit().map_or_else(|| self.sql.clone(), ParsedSql::new)
     }
@@ -281,7 +285,7 @@ impl Step {
         let key =
             table.scan.qualified(&ident(batched.clauses.alias.as_ref().unwrap_or(&table.name)));
         let chosen = batched.query.keys_only().sql(Rows::All, false);
-        // With a FROM clause, the condition also pairs the rows.
+        // With a `FROM` clause, the condition must stay, because it also joins the rows.
         let is_join = matches!(batched.clauses.body, Body::Update { from: Some(_), .. });
         let pairs = filter.condition.as_deref().filter(|_| is_join).unwrap_or("1");
         let sql = format!(

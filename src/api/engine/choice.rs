@@ -1,4 +1,4 @@
-//! Chooses the engine of a migration. The rest of the library calls it through [`Engine`].
+//! Chooses the engine of a migration. The rest of the library calls that engine through [`Engine`].
 
 use std::borrow::Cow;
 use std::path::Path;
@@ -28,35 +28,36 @@ pub(super) struct Call<'a, Options = RunOptions> {
     pub monitor: &'a dyn Monitor,
 }
 
-/// What the first step of a run has found out, so that the second need not repeat it.
+/// What [`Engine::run_without_lease`] has found out, so that [`Engine::run`] need not repeat that work.
 #[derive(Default)]
 pub(super) struct Findings(pub crate::script::Checked);
 
-/// What the commands need of an engine.
+/// The operations that an engine provides for the commands.
 pub(super) trait Engine {
     /// Refuses an option that this engine lacks.
     fn check_options(&self, _: &Migration, _: &RunOptions) -> Result<()> {
         Ok(())
     }
 
-    /// Returns the refusal that a run would give, or else its warnings. Writes nothing.
+    /// Returns the error with which a run would refuse the migration, or else the run's warnings. Writes nothing.
     fn check(&self, db: &Path, migration: &Migration, options: &RunOptions) -> Result<Vec<String>>;
 
-    /// Estimates the cost. Writes nothing.
+    /// Estimates the cost of a run. Writes nothing.
     fn plan(&self, call: Call<'_>, options: &PlanOptions) -> Result<Plan>;
 
-    /// Before a run: corrects the record of a migration that the application's own tool knows too.
+    /// Before a run, brings dotfill's record of the migration in line with that of the application's own migration
+    /// tool.
     fn reconcile(&self, _: Call<'_>) -> Result<()> {
         Ok(())
     }
 
-    /// The part of a migration that is left to this replica.
+    /// Returns the part of the migration that this replica has to run itself.
     fn local_share<'a>(&self, call: Call<'a>) -> Result<Cow<'a, Migration>> {
         Ok(Cow::Borrowed(call.migration))
     }
 
-    /// The first step of a run: refuses it, or completes it where that needs no lease. `None` leads to [`Self::run`],
-    /// which gets `findings`.
+    /// The first step of a run. It refuses the migration, or completes it if that needs no lease. If it returns `None`,
+    /// the caller continues with [`Self::run`], and passes `findings` on.
     fn run_without_lease(
         &self,
         call: Call<'_>,
@@ -82,7 +83,7 @@ pub(super) trait Engine {
         Ok(())
     }
 
-    /// What a run was doing when it panicked, with what that means for the application's tables.
+    /// Describes what a run was doing when it panicked, and what that means for the application's tables.
     fn stage_after_panic(&self, _: &Path, _: &Migration) -> Result<Option<&'static str>> {
         Ok(None)
     }
@@ -92,7 +93,7 @@ pub(super) trait Engine {
         Ok(false)
     }
 
-    /// The refusal of a command that needs a finished migration.
+    /// The error for a command that needs a finished migration, and has found an unfinished one.
     fn not_finished(&self, _: &Connection, id: &str, phase: Phase) -> Result<RunError> {
         Ok(RunError::not_verified(id, phase))
     }
@@ -103,10 +104,10 @@ pub(super) trait Engine {
     /// Undoes a migration that is not closed.
     fn roll_back(&self, call: Call<'_>, cleared: &mut Cleared) -> Result<RollbackReport>;
 
-    /// Makes a migration permanent, and removes what was kept for it.
+    /// Makes a migration permanent, and removes its undo data and its triggers.
     fn close(&self, call: Call<'_>) -> Result<CloseReport>;
 
-    /// Returns the recorded failure of a failed migration if only `--retry` continues it.
+    /// Fails with the recorded error of a failed migration, unless that migration may continue without `--retry`.
     fn check_may_resume(&self, _: &Connection, _: &MigrationRow, _: &Migration) -> Result<()> {
         Ok(())
     }
@@ -119,7 +120,8 @@ pub(super) trait Engine {
         migration: &Migration,
     ) -> Result<bool>;
 
-    /// Why an open migration can be neither closed nor rolled back, if that is so.
+    /// The reason why an open migration can be neither closed nor rolled back. Returns `None` if there is no such
+    /// reason.
     fn why_only_forget(
         &self,
         conn: &mut Connection,
@@ -136,7 +138,8 @@ pub(crate) fn check_options(migration: &Migration, options: &RunOptions) -> Resu
     engine_of(migration).check_options(migration, options)
 }
 
-/// Returns the refusal that `run` would give with these options, or else its warnings. Writes nothing.
+/// Returns the error with which `run` would refuse these options and this migration, or else its warnings. Writes
+/// nothing.
 pub(crate) fn check_runnable(
     db: &Path,
     migration: &Migration,
@@ -145,7 +148,7 @@ pub(crate) fn check_runnable(
     engine_of(migration).check(db, migration, options)
 }
 
-/// Runs a migration in one transaction; `None` if it needs a job, with nothing written.
+/// Runs a migration in one transaction. Returns `None`, and has written nothing, if the migration needs a job.
 pub(crate) fn run_at_once(
     db: &Path,
     migration: &Migration,
@@ -171,7 +174,8 @@ pub(crate) fn plan(
 
 /// Compares every row with what it should hold. Writes nothing; a run may continue at the same time.
 ///
-/// Of a SQL file, checks the record of its verification, and counts the rows that have changed since.
+/// For a SQL file, it checks the stored record of the verification instead, and counts the rows that have changed
+/// since.
 ///
 /// # Errors
 /// [`RunError::Refused`] if the migration is not finished; [`RunError::Interrupted`]; otherwise if rows

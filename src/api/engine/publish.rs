@@ -1,8 +1,8 @@
 //! `publish`: turns the values of closed derived columns and sets into ordinary replicated data.
 //!
-//! [`crate::db::crdt::crsqlite::publication`] has the statement. This job reads the rows once, and
-//! then sends it in batches, in the order of the clock table. It stores no checkpoint: the clock
-//! table shows what is left, on every replica.
+//! [`crate::db::crdt::crsqlite::publication`] has the statement that writes the change records. This job reads the rows
+//! once, and then runs that statement in batches, in the order of the clock table. It stores no checkpoint, because the
+//! clock table of any replica shows what is left.
 
 mod adds;
 mod check;
@@ -31,37 +31,37 @@ use crate::job::{Job, Start, Unclaimed, publication};
 use crate::migration::Migration;
 use dotfill_fleet::commands::others;
 
-/// Passes over the tables before the job gives up. The second one normally finds nothing.
+/// How many passes over the tables the job makes before it gives up. The second pass normally finds nothing.
 const PASSES_MAX: u32 = 10;
 
-/// What publishing did.
+/// The result of [`publish`].
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct PublishReport {
-    /// The migration.
+    /// The migration's id.
     #[serde(skip)]
     pub migration: String,
-    /// How it ended.
+    /// How the job has ended.
     #[serde(skip)]
     pub outcome: Outcome,
-    /// Why it ended early, if it did.
+    /// Why the job has ended early, if it has.
     #[serde(skip)]
     pub reason: Option<String>,
     #[serde(skip)]
     pub(crate) stop: Option<Stop>,
-    /// The change records that this call has written.
+    /// The number of change records that this call has written.
     pub change_records_written: u64,
     /// The size of those records, which every other replica receives.
     pub wire_bytes: u64,
-    /// The values that still lack a record.
+    /// The number of values that still lack a change record.
     pub rows_left: u64,
-    /// The rows that came after `close` and lack their derived value. They are not published.
+    /// The number of rows that arrived after `close` and lack their derived value. They are not published.
     pub rows_late: u64,
-    /// Whether this replica's triggers are gone, because users' writes now win without them.
+    /// Whether dotfill's triggers on this replica are gone, because users' writes now win without them.
     pub triggers_removed: bool,
-    /// The transactions that wrote the records.
+    /// The number of transactions that wrote the records.
     pub batches: u64,
-    /// Seconds in all.
+    /// The total time of the job, in seconds.
     pub seconds: f64,
 }
 
@@ -79,7 +79,7 @@ pub fn publish(
     run_job(db, migration, options, monitor, false)
 }
 
-/// As [`publish`], once the nodes of a fleet have agreed that this one has all their writes.
+/// Like [`publish`], for a node whose fleet has agreed that it has received all of their writes.
 pub(crate) fn publish_as_agreed(
     db: &Path,
     migration: &Migration,
@@ -137,13 +137,13 @@ fn run_job(
     })
 }
 
-/// One publication, as it goes.
+/// The state of a running publication.
 struct Publisher<'p, 'a> {
     job: &'p mut Job<'a>,
     route: Route,
     is_agreed: bool,
     sent: Records,
-    /// The records that were sent before the last scan, and those that it found pending.
+    /// The number of records that were sent before the last scan, plus those that this scan found pending.
     total: u64,
     /// What the last scan found in all columns.
     survey: Survey,
@@ -172,7 +172,8 @@ impl Publisher<'_, '_> {
                 }
                 Ok(())
             })?;
-            // Unless somebody else has written meanwhile, the scan still describes the other cells.
+            // Unless another connection has written meanwhile, the last scan still holds for the cells that were not
+            // sent.
             let is_unchanged = Versions::now(self.job.conn())? == surveyed;
             if is_unchanged && self.sent.count == self.total && self.survey.weak == 0 {
                 self.survey.pending = Records::default();
@@ -188,7 +189,8 @@ impl Publisher<'_, '_> {
     }
 
     fn scan(&mut self, columns: &[Publication], sent: &[CellSet]) -> Result<Vec<Pending>> {
-        let pending = columns.iter().zip(sent).map(|(it, sent)| find_pending(self.job, it, sent));
+        let pending =
+            columns.iter().zip(sent).map(|(column, sent)| find_pending(self.job, column, sent));
         let pending = pending.collect::<Result<Vec<_>>>()?;
         self.survey = Survey::default();
         for column in &pending {
@@ -227,7 +229,8 @@ impl Publisher<'_, '_> {
     fn finish(&mut self) -> Result<()> {
         self.check_rows()?;
         let (id, survey) = (self.job.id(), &self.survey);
-        // A replica that has neither sent nor received a value may have the publication ahead of it.
+        // If this replica has neither sent nor received a value, the publication may still be to come. So its end is
+        // not recorded.
         if survey.published > 0 || publication::has_begun(self.job.conn(), id)? {
             self.job
                 .session
@@ -247,8 +250,8 @@ impl Publisher<'_, '_> {
         Ok(())
     }
 
-    /// Publishes the pending cells of one column. Rows that get their key number now are left to
-    /// the next pass.
+    /// Publishes the pending cells of one column. A row that cr-sqlite has not numbered yet gets its number here, and
+    /// is published by the next pass.
     fn send(&mut self, column: &Publication, pending: Pending, surveyed: Versions) -> Result<()> {
         for range in &pending.unnumbered {
             let sql = column.cr.create_keys(&column.table, range);

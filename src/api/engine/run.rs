@@ -30,18 +30,18 @@ use crate::migration::Migration;
 use crate::migration::script::sealed::is_sealed;
 use crate::script::list_unmarked;
 
-/// How often a run begins again because others altered a table of it.
+/// How often a run may start again because another program has altered one of its tables.
 const ALTERED_MAX: u32 = 1000;
 
-/// How often a table that was there is looked for again, 0.1 s apart.
+/// How often a run looks again for a table that has disappeared. The attempts are 0.1 s apart.
 const MISSED_MAX: u32 = 5;
 
-/// Runs a migration on one replica: fills, verifies, and leaves it open or closed. Where another
-/// process does that already, waits for its proof, and takes over when it dies.
+/// Runs a migration on one replica: fills its rows, verifies them, and leaves the migration open or closed. If another
+/// process is already running it, this call waits for that process's result, and takes over if it dies.
 ///
 /// # Errors
-/// [`RunError`]. What was committed stays, and the same call continues from there. An early end
-/// that was asked for is no error: see [`RunReport::outcome`].
+/// [`RunError`]. What was committed stays, and the same call continues from there. A requested stop is not an error:
+/// see [`RunReport::outcome`].
 pub fn run(
     db: &Path,
     migration: &Migration,
@@ -52,7 +52,7 @@ pub fn run(
     ran.map(|full| full.report).map_err(|failed| failed.error.released())
 }
 
-/// As [`run`], with the full report, and an error that keeps its [diagnosis](crate::job::diagnosis).
+/// Like [`run`], but returns the full report, and an error that keeps its [diagnosis](crate::job::diagnosis).
 pub(crate) fn run_diagnosed(
     db: &Path,
     migration: &Migration,
@@ -97,7 +97,7 @@ fn run_or_wait(
         if let Some(report) = report {
             return Ok(report.timed(began).into());
         }
-        // This refuses it, before a record is forgotten.
+        // A refusal must come now, before the steps below forget the migration's record.
         engine.check(db, migration, options)?;
     }
     let claiming = first_claim(db, migration, options)?;
@@ -107,7 +107,7 @@ fn run_or_wait(
     })
 }
 
-/// Returns a result that needs no lease, or else runs the migration.
+/// Returns the migration's result if that needs no lease. Otherwise takes the lease, and runs the migration.
 fn check_and_claim(
     Call { db, migration, options, monitor }: Call<'_>,
     claiming: Claiming,
@@ -121,7 +121,7 @@ fn check_and_claim(
     {
         return Ok(report.into());
     }
-    // What is settled is told also of a file that cannot be written.
+    // A result that is already known is reported even if the database cannot be written.
     let conn = match session::open(db) {
         Err(DbError::Unusable { .. }) => None,
         conn => Some(conn?),
@@ -152,7 +152,7 @@ fn check_and_claim(
         super::forget::forget_refused(&call());
     }
     if options.close && migration.script().is_none() && result.as_ref().is_err_and(is_refusal) {
-        // Another process may have closed it since the look above, which is what this one was asked to do.
+        // Another process may have closed the migration since the check above. Then this run's goal is reached.
         let conn = db::open(db, Access::Read)?;
         let row = MigrationRow::read(&conn, migration.id.as_str())?;
         if row.is_some_and(|row| row.phase == Phase::Closed && row.digest == migration.digest) {
@@ -162,8 +162,9 @@ fn check_and_claim(
     result
 }
 
-/// Runs the derived migration `id` once, unless a process follows it. While the call's file was interrupted after its
-/// switch, a run of that migration could not see the outdated cells, and so may have passed for up to date.
+/// Runs the derived migration `id` once, unless another process is following it. The SQL file of `call` was
+/// interrupted after its switch. A run of `id` in that time could not see the outdated cells, so it may have reported
+/// them as up to date.
 fn derive_again(call: &Call<'_>, id: &str) -> Result<()> {
     let conn = db::open(call.db, Access::Read)?;
     let row = MigrationRow::read(&conn, id)?.filter(|row| row.phase == Phase::Following);
@@ -180,8 +181,8 @@ fn is_refusal(error: &RunError) -> bool {
     matches!(error.class(), Some(Class::Blocked | Class::Refused | Class::Migration))
 }
 
-/// A file that repeats takes its lease only if nobody has held that since this call began.
-/// Otherwise it gets the other process's result, so that two at once do the work once.
+/// How the run first tries to take the lease. A file that repeats takes it only if nobody has held it since this call
+/// began. Otherwise it gets the other process's result, so that two simultaneous runs do the work once.
 fn first_claim(db: &Path, migration: &Migration, options: &RunOptions) -> Result<Claiming> {
     /// No lease has this token.
     const NO_HOLDER: (i64, i64) = (0, 0);
@@ -193,8 +194,8 @@ fn first_claim(db: &Path, migration: &Migration, options: &RunOptions) -> Result
     Ok(Claiming::Now(Some(free.unwrap_or(NO_HOLDER))))
 }
 
-/// Runs the migration under its lease. Waits while another process holds that, and begins again
-/// after a table was altered.
+/// Runs the migration under its lease. Waits while another process holds the lease, and starts again if one of the
+/// migration's tables is altered.
 fn claim_or_wait(
     Call { db, migration, options, monitor }: Call<'_>,
     mut conn: Option<Connection>,
@@ -210,14 +211,15 @@ fn claim_or_wait(
         // After a wait or a change of the schema, the findings are out of date.
         let findings = std::mem::take(&mut findings);
         match job.and_then(|job| engine.run(job, claiming, findings, monitor)) {
-            // The table is looked at again, and triggers that went with an old one are put back.
+            // The next attempt reads the table's definition again, and restores any triggers that were dropped with a
+            // former table.
             Err(RunError::Altered { table, .. }) if altered < ALTERED_MAX => {
                 monitor.warn(&format!("table {table} was altered: reading its definition again"));
                 (altered, missed) = (altered + 1, 0);
                 claiming = Claiming::Now(None);
                 continue;
             }
-            // Who rebuilds a table without a transaction has none of that name for a moment.
+            // If a program rebuilds a table outside a transaction, no table has that name for a moment.
             Err(RunError::Unfit { .. }) if altered > 0 && missed < MISSED_MAX => {
                 missed += 1;
                 clock.sleep(Duration::from_millis(100));
@@ -241,8 +243,8 @@ fn claim_or_wait(
     }
 }
 
-/// Forgets the migration if it was rolled back completely, so that it can `run` again, also from an edited
-/// file. That run keeps the earlier choice about triggers, and the application's version of `SQLite`.
+/// Calls `run`, after forgetting the migration if it was rolled back completely. So a migration can run again, also
+/// from an edited file. The new run keeps the earlier choice about triggers, and the application's version of `SQLite`.
 pub(super) fn begin_again_after_rollback(
     Call { db, migration, options, monitor }: Call<'_>,
     run: impl FnOnce(&RunOptions) -> Result<FullReport>,
@@ -250,7 +252,7 @@ pub(super) fn begin_again_after_rollback(
     options.check()?;
     let (id, mut options) = (migration.id.as_str(), options.clone());
     let conn = match session::open(db) {
-        // The run reports that, unless its result is already known.
+        // The run itself reports an unusable database, unless its result is already known.
         Err(DbError::Unusable { .. }) => return run(&options),
         conn => conn?,
     };
@@ -267,7 +269,7 @@ pub(super) fn begin_again_after_rollback(
     let may_wait = || !options.no_wait && !options.cancel.load(Ordering::Relaxed);
     while forgets && is_rolled_back()? {
         match forget_for(Purpose::Restart, db, id, &options) {
-            // Another process is forgetting it.
+            // Another process is forgetting the migration.
             Err(RunError::Held { .. } | RunError::Replaced) if may_wait() => {
                 SystemClock::new().sleep(Duration::from_millis(20));
             }
@@ -288,8 +290,8 @@ pub(super) fn begin_again_after_rollback(
     result
 }
 
-/// What is known without a lease: that the migration has failed permanently, or is closed already where
-/// that was asked for. Writes nothing.
+/// Returns the result of a migration that needs no more work, and thus no lease. It has either failed permanently, or
+/// is already closed as the caller wants it to be.
 fn settled(
     conn: &Connection,
     db: &Path,

@@ -1,5 +1,5 @@
-//! The forms of [`Report::says`] that other nodes recognise. Nodes of different releases exchange
-//! this text without a kind, so the forms are a stored format. Only this file writes and reads them.
+//! The texts in [`Report::says`] that other nodes recognise. Nodes of different releases exchange only the text, with
+//! no field for its kind, so the wording is a stored format. Only this file writes and parses it.
 
 use crate::api::inspect::status::MigrationStatus;
 use crate::db::cluster::Report;
@@ -30,18 +30,18 @@ impl Topic {
     }
 }
 
-/// The rows that a node has filled, and its rate.
+/// The text of a node that is filling: its rows so far, and its rate.
 pub(super) fn progress(status: &MigrationStatus) -> String {
     let rate = status.rows_per_second.map(|rate| format!(", {rate:.0} rows/s"));
     format!("{} of {} rows{}", status.rows_passed, status.rows_total, rate.unwrap_or_default())
 }
 
-/// A node has reached a share.
+/// The text of a node on which `share` percent of the objects refuse old writes.
 pub(super) fn refusing(share: u8) -> String {
     format!("{share} % refuse old writes")
 }
 
-/// A node lacks `writes`, which its `peer` has.
+/// The text of a node that lacks `writes`, which its `peer` has.
 pub(super) fn waiting_for_writes(peer: &str, writes: &str) -> String {
     waiting(&format!("{FOR_WRITES} {peer} has ({writes})"))
 }
@@ -52,7 +52,7 @@ pub fn lacks_writes(report: &Report) -> bool {
         || [FOR_WRITES, UNTIL_ARRIVED].iter().any(|what| report.says.starts_with(&waiting(what)))
 }
 
-/// The Corrosion agent of a node has yet to take over an index.
+/// The text of a node whose Corrosion agent has yet to take over an index.
 pub(super) fn index_step(Pending { action, repair, .. }: &Pending) -> String {
     format!(
         "{INDEX}{}",
@@ -60,12 +60,12 @@ pub(super) fn index_step(Pending { action, repair, .. }: &Pending) -> String {
     )
 }
 
-/// The action of [`index_step`], if a node says that.
+/// Returns the action from a text of [`index_step`], or `None` if the node says something else.
 pub fn read_index_step(report: &Report) -> Option<&str> {
     report.says.strip_prefix(INDEX)
 }
 
-/// A node waits for others. The `condition` begins with "for" or "until".
+/// The text of a node that waits for others. The `condition` begins with "for" or "until".
 pub(super) fn waiting(condition: &str) -> String {
     format!("{WAITING} {condition}")
 }

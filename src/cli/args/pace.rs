@@ -9,7 +9,7 @@ use super::{text, values};
 use crate::job::throttle::Window;
 use crate::migration::parse_bytes;
 
-/// What may change while a job runs. Its JSON is that of [`crate::job::throttle::Limits`].
+/// The limits that may change while a job runs. They serialise to the same JSON as [`crate::job::throttle::Limits`].
 #[derive(Args, Clone, Default, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Limits {

@@ -1,7 +1,7 @@
-//! The one queue of a command's databases, and the threads that work it off.
+//! The queue of a command's databases, and the threads that process them.
 //!
-//! Workers take the databases in the given order, which is largest first. One that another program
-//! has locked goes to the end of the queue, so no worker waits while there is other work.
+//! Workers take the databases in the given order, which is largest first. A database that another program has locked
+//! goes to the end of the queue, so no worker waits while there is other work.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -11,31 +11,32 @@ use parking_lot::{Condvar, Mutex};
 use crate::cli::files::File;
 use crate::db::{DbError, threads};
 
-/// How long a run watches locked databases for one that is free, before its workers wait for one each.
+/// How long the workers keep polling locked databases to find a free one. After that, each worker waits for the lock of
+/// a single database.
 const LOCKED_PATIENCE: Duration = Duration::from_secs(10);
 const LOCKED_POLL: Duration = Duration::from_millis(20);
 
-/// How a database is processed.
+/// How a worker processes a database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Turn {
-    /// It is postponed if another program has locked it.
+    /// The worker postpones the database if another program has locked it.
     Impatient,
-    /// Locks are waited for.
+    /// The worker waits for the database's locks.
     Patient,
     /// The job keeps following the database until the run ends.
     Following,
 }
 
-/// What a worker gets with a database.
+/// The instructions that a worker gets with a database.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Ticket {
     pub turn: Turn,
-    /// How many workers the database is worth, by its share of the unfinished bytes.
+    /// How many workers' worth of resources the database gets, by its share of the bytes in unfinished databases.
     pub share: usize,
 }
 
 impl Ticket {
-    /// That of a database which is in no queue.
+    /// The ticket of a database that is processed outside any queue.
     pub fn single(turn: Turn) -> Self {
         Self { turn, share: 1 }
     }
@@ -49,16 +50,17 @@ pub(super) struct Queue<'f> {
 }
 
 struct State<'f> {
-    /// Each with the time at which it was last postponed.
+    /// The waiting databases, each with the time at which it was last postponed.
     waiting: VecDeque<(&'f File, Option<Instant>)>,
-    /// The databases that are waiting or in progress, and their size.
+    /// The number and the total size of the databases that are waiting or in progress.
     unfinished: usize,
     unfinished_bytes: u64,
-    /// When the first postponed database had its turn again.
+    /// When a postponed database was first tried again.
     retrying_since: Option<Instant>,
 }
 
-/// A database in progress. Dropping it counts it as finished, so that a panic leaves no worker waiting.
+/// A database in progress. Dropping this guard counts the database as finished unless it was postponed, so that a panic
+/// leaves no other worker waiting.
 struct Taken<'q, 'f> {
     queue: &'q Queue<'f>,
     file: &'f File,
@@ -81,8 +83,8 @@ impl<'f> Queue<'f> {
         }
     }
 
-    /// Has it watch locked databases while they outnumber the workers. Those that stay locked could
-    /// otherwise occupy all workers, in front of one that is soon free.
+    /// Makes the workers poll locked databases for as long as those outnumber them. Otherwise databases that stay
+    /// locked could occupy all workers, while another one has become free.
     pub fn watching_locks(self) -> Self {
         Self { patience: LOCKED_PATIENCE, ..self }
     }
@@ -110,7 +112,7 @@ impl<'f> Queue<'f> {
         })
     }
 
-    /// Waits for the next database; `None` once all are finished.
+    /// Waits for the next database. Returns `None` once all are finished.
     fn take(&self) -> Option<(Taken<'_, 'f>, Ticket)> {
         let mut state = self.state.lock();
         while state.waiting.is_empty() && state.unfinished > 0 {

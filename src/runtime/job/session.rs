@@ -369,7 +369,7 @@ impl<'a> Session<'a> {
 
     /// Whether the session has noticed another connection's commit within the last second.
     pub(crate) fn has_seen_writer(&self) -> bool {
-        self.writer_seen.is_some_and(|at| at.elapsed().as_secs() < 1)
+        self.writer_seen.is_some_and(|moment| moment.elapsed().as_secs() < 1)
     }
 
     /// Ends the next transaction with [`RunError::TooMuch`] once it writes more than `budget` allows.
@@ -415,8 +415,8 @@ impl<'a> Session<'a> {
         self.prepare_guards()?;
         let lease = self.lease.as_ref();
         let migration = lease.map_or("", Lease::migration);
-        let beats =
-            !self.has_seen_writer() || self.beaten.is_none_or(|at| at.elapsed() >= BEAT_EVERY);
+        let beats = !self.has_seen_writer()
+            || self.beaten.is_none_or(|moment| moment.elapsed() >= BEAT_EVERY);
         if beats {
             self.has_timestamps = crsqlite::has_timestamps(&self.conn);
         }
@@ -447,7 +447,9 @@ impl<'a> Session<'a> {
         let pauses = self.throttle.is_some();
         let every = SAMPLE_EVERY.max(self.began.elapsed() / SAMPLE_SHARE);
         if lease.is_some()
-            && self.sampled.is_none_or(|(at, paused)| paused != pauses || at.elapsed() >= every)
+            && self
+                .sampled
+                .is_none_or(|(moment, paused)| paused != pauses || moment.elapsed() >= every)
         {
             Sample::take(conn, migration, self.throttle.as_deref())?;
             self.sampled = Some((began, pauses));

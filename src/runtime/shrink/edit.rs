@@ -1,7 +1,7 @@
-//! The changes of one transaction. They stay in memory until [`Edit::finish`] writes and audits them.
+//! The page changes of one transaction of `shrink`. They stay in memory until [`Edit::finish`] writes and audits them.
 //!
-//! A page is *low* if it lies at or before the target, and *high* otherwise. Free low pages return
-//! to the top of the freelist, where the application takes them, and high ones to its bottom.
+//! A page is *low* if it lies at or before the target size of the file, and *high* otherwise. Free low pages go to the
+//! top of the freelist, from which the application takes pages. Free high pages go to its bottom.
 
 use crate::db::schema::Objects;
 use crate::db::{DbError, Sql};
@@ -10,27 +10,27 @@ use crate::pages::access::{FIRST_TRUNK, FREE_COUNT, PAGE_COUNT, Pages, write_u32
 use crate::pages::audit::{Audit, Claims, Kind, Move};
 use crate::pages::freelist::{Freelist, MEMBERS_MAX, Trunk};
 
-/// The trunks that one transaction rearranges.
+/// The most trunk pages of the freelist that one transaction rearranges.
 pub(super) const TRUNKS_MAX: usize = 8;
 
 pub(super) struct Edit<'e> {
     pub pages: &'e Pages<'e>,
     pub target: u32,
     freelist: &'e mut Freelist,
-    /// Free pages that are in no trunk now. The lowest of `low` comes last.
+    /// The free pages that are in no trunk at present. In `low`, the lowest page comes last.
     low: Vec<u32>,
     high: Vec<u32>,
-    /// No new trunk gets pages from both sides of this one.
+    /// A page number that divides the high pages. No new trunk lists pages from both sides of it.
     boundary: u32,
     last_page: u32,
     writes: Vec<(u32, Vec<u8>)>,
-    /// The rowid in `sqlite_schema` and the new page of each root that moves.
+    /// For each root page that moves: the rowid of its object in `sqlite_schema`, and its new page number.
     new_roots: Vec<(i64, u32)>,
     claims: Claims,
 }
 
 impl<'e> Edit<'e> {
-    /// `freelist` must be up to date. It is invalid if the transaction does not commit.
+    /// Begins an edit. `freelist` must be up to date, and becomes invalid if the transaction does not commit.
     pub fn new(pages: &'e Pages<'e>, freelist: &'e mut Freelist, target: u32) -> Self {
         assert!(!pages.header.has_auto_vacuum, "pointer maps are not maintained");
         Self {
@@ -51,20 +51,20 @@ impl<'e> Edit<'e> {
         self.freelist
     }
 
-    /// Takes a trunk out of the list, which makes its pages available.
+    /// Takes a trunk out of the freelist, so that this edit can use its pages.
     fn dissolve(&mut self, position: usize) -> Result<(), DbError> {
         let trunk = self.freelist.trunks.remove(position);
         trunk.confirm(self.pages)?;
         self.claims.old_trunks.push(trunk.page);
 
         let (low, high) =
-            trunk.members.split_at(trunk.members.partition_point(|at| *at <= self.target));
+            trunk.members.split_at(trunk.members.partition_point(|page| *page <= self.target));
         self.high.extend(high);
         self.low.extend(low.iter().rev());
         Ok(())
     }
 
-    /// Dissolves the trunks that `find` names, as many as one transaction should.
+    /// Dissolves the trunks that `find` names, up to the limits for one transaction.
     fn dissolve_some(&mut self, find: impl Fn(&Freelist) -> Option<usize>) -> Result<(), DbError> {
         while self.claims.old_trunks.len() < TRUNKS_MAX
             && self.low.len() + self.high.len() < TRUNKS_MAX * MEMBERS_MAX
@@ -75,7 +75,7 @@ impl<'e> Edit<'e> {
         Ok(())
     }
 
-    /// Takes some high pages out of the application's reach.
+    /// Moves some free high pages to the bottom of the freelist, where the application does not take them.
     pub fn sink_high_pages(&mut self) -> Result<(), DbError> {
         let target = self.target;
         self.dissolve_some(|freelist| freelist.first_misplaced(target))
@@ -87,7 +87,7 @@ impl<'e> Edit<'e> {
         self.dissolve_some(|freelist| freelist.first_straddling(boundary))
     }
 
-    /// Frees the high page `page`, and returns the low page where the caller must store it.
+    /// Frees the high page `page`, and returns the low page in which the caller must store its content.
     pub fn relocate(&mut self, page: u32) -> Result<u32, DbError> {
         if self.low.is_empty()
             && let Some(at) =
@@ -96,7 +96,7 @@ impl<'e> Edit<'e> {
             self.dissolve(at)?;
         }
         self.high.push(page);
-        // The target leaves room for every page that is in use.
+        // The target leaves room for every page that is in use, so a lack of low pages means that the file is damaged.
         self.low.pop().ok_or_else(|| self.pages.damaged(page, "is both in use and free"))
     }
 
@@ -106,7 +106,7 @@ impl<'e> Edit<'e> {
         self.claims.moves.push(moved);
     }
 
-    /// Fills `page` with zeros, if it is still free. Nothing refers to its content.
+    /// Fills `page` with zeros, if it is still free. Nothing refers to a free page's content.
     pub fn clear(&self, page: u32) -> Result<(), DbError> {
         let Some(trunk) = self.freelist.listing(page) else { return Ok(()) };
         trunk.confirm(self.pages)?;
@@ -114,8 +114,8 @@ impl<'e> Edit<'e> {
         Ok(())
     }
 
-    /// Moves up to `limit` high roots, and returns how many. The transaction must move no other
-    /// page, because `SQLite` has yet to write the schema.
+    /// Moves up to `limit` high root pages, and returns how many it has moved. The transaction must move no other page,
+    /// because `SQLite` has yet to write the schema.
     pub fn move_roots(&mut self, limit: u32) -> Result<usize, DbError> {
         for (rowid, from) in self.pages.roots_after(self.target, i64::MIN, limit)? {
             let (to, (_, bytes)) = (self.relocate(from)?, self.pages.read_node(from)?);
@@ -144,8 +144,7 @@ impl<'e> Edit<'e> {
         Ok(())
     }
 
-    /// Writes everything, and returns how many pages have moved. After an error, the caller must
-    /// roll back.
+    /// Writes and audits all changes, and returns how many pages have moved. After an error, the caller must roll back.
     pub fn finish(mut self) -> Result<u64, DbError> {
         if self.claims.old_trunks.is_empty() && self.writes.is_empty() {
             return self.pages.flush().map(|()| 0);
@@ -173,7 +172,7 @@ impl<'e> Edit<'e> {
         Ok(self.claims.moves.iter().filter(|moved| moved.from != moved.to).count() as u64)
     }
 
-    /// Puts the loose free pages into new trunks.
+    /// Puts the free pages in `low` and `high` into new trunks.
     fn form_trunks(&mut self) -> Result<(), DbError> {
         let capacity = Trunk::capacity(&self.pages.header);
         let is_short = |trunk: &Trunk| trunk.members.len() < capacity / 2;
@@ -186,7 +185,8 @@ impl<'e> Edit<'e> {
 
         self.low.sort_unstable();
         self.high.sort_unstable();
-        let (near, far) = self.high.split_at(self.high.partition_point(|at| *at <= self.boundary));
+        let (near, far) =
+            self.high.split_at(self.high.partition_point(|page| *page <= self.boundary));
         let trunks = &mut self.freelist.trunks;
         trunks.splice(..0, self.low.rchunks(capacity).rev().map(Trunk::new));
         trunks.extend(near.chunks(capacity).chain(far.chunks(capacity)).map(Trunk::new));
@@ -225,7 +225,8 @@ impl<'e> Edit<'e> {
     }
 }
 
-/// This is ordinary SQL, which may allocate pages. So the freelist must be written already.
+/// Stores the new root pages in `sqlite_schema`. That is ordinary SQL, which may allocate pages, so the freelist must
+/// already be written.
 fn update_roots(pages: &Pages<'_>, roots: &[(i64, u32)]) -> Result<(), DbError> {
     if roots.is_empty() {
         return Ok(());

@@ -1,4 +1,4 @@
-//! All that the judgement of a new file reads of a database, apart from its rows.
+//! Everything that the judgement of a new file reads from a database, apart from its rows.
 
 use rusqlite::Connection;
 
@@ -13,8 +13,8 @@ const WHAT: &str = "compare the schema with those of other databases";
 
 /// A digest of the application's definitions, its statistics, its encoding and its version of `SQLite`.
 ///
-/// `None` unless the database is *plain*: nothing replicates it, and all that dotfill has there are
-/// records of SQL files that are over. Such records have no part in a judgement.
+/// Returns `None` unless the database is *plain*: nothing replicates it, and dotfill keeps nothing in it but the
+/// records of SQL files that have ended. Such records do not affect a judgement.
 pub(super) fn digest(conn: &Connection, options: &RunOptions) -> Result<Option<[u8; 32]>, DbError> {
     let mut text = Vec::new();
     let (mut is_plain, mut has_records, mut has_statistics) = (true, false, false);
@@ -50,7 +50,7 @@ pub(super) fn is_plain(conn: &Connection, options: &RunOptions) -> Result<bool, 
     Ok(digest(conn, options)?.is_some())
 }
 
-/// Whether an object is dotfill's, or that of cr-sqlite, Corrosion or Litestream.
+/// Whether an object belongs to dotfill, cr-sqlite, Corrosion or Litestream.
 fn is_of_a_tool(name: &[u8]) -> bool {
     ["_dotfill", "crsql_", "__corro_", "_litestream_"]
         .iter()
@@ -58,7 +58,8 @@ fn is_of_a_tool(name: &[u8]) -> bool {
         || name.ends_with(b"__crsql_clock")
 }
 
-/// Records that this release cannot query count as open.
+/// Whether the database has an unfinished migration or a derived change. Records that this release cannot query count
+/// as such.
 fn has_open_migration(conn: &Connection) -> bool {
     let sql = "SELECT 1 FROM _dotfill_changes WHERE kind <> 'statement' \
                UNION ALL SELECT 1 FROM _dotfill_migrations WHERE phase NOT IN (?1, ?2, ?3)";

@@ -1,8 +1,9 @@
 //! Judges each schema once for a command over many databases.
 //!
-//! The first database with a [`basis`](super::basis) gets the whole judgement, and what follows from the files, the options
-//! and the schema is remembered. Every database, also that first one, then gets the checks that read rows.
-//! Estimates of how long an online way would hold the lock are dropped: the short way measures its own.
+//! The first database with a given [`basis`](super::basis) is judged in full. Whatever follows from the files, the
+//! options and the schema alone is remembered. Every database, including that first one, then gets the checks that read
+//! rows. Estimates of how long an online way would hold the lock are discarded, because the short way measures its own
+//! lock.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -30,14 +31,14 @@ use crate::statement::ledger::Ledger;
 use crate::warning::Concern;
 use crate::way::{Decision, Fallback, Pending, Recorded, Way};
 
-/// About the most memory that is kept. Beyond that, everything is forgotten.
+/// The approximate limit for the memory of all judgements. Once they exceed it, all of them are forgotten.
 const BYTES_MAX: usize = 24 << 20;
-/// About the memory of a slot, and that for each byte of a definition and of a migration.
+/// Estimates of memory: for one slot, for each byte of a definition, and for each byte of a migration.
 const SLOT_BYTES: usize = 512;
 const BYTES_PER_DEFINITION_BYTE: usize = 10;
 const BYTES_PER_FILE_BYTE: usize = 64;
 
-/// The warnings that are given afresh for each database, or not at all.
+/// The warnings that are never remembered. Each database gets them afresh, or not at all.
 const OF_ROWS: [Concern; 4] = [
     Concern::AssumedForeignKeys,
     Concern::ApplicationSqlite,
@@ -45,46 +46,48 @@ const OF_ROWS: [Concern; 4] = [
     Concern::BlocksWriters,
 ];
 
-/// What the databases of one command share. Its files and flags must be the same for all.
+/// The judgements that the databases of one command share. The command's files and flags must be the same for all of
+/// them.
 #[derive(Default)]
 pub struct Judgements {
     slots: Mutex<HashMap<blake3::Hash, Arc<Slot>>>,
     bytes: AtomicUsize,
 }
 
-/// What is known for one schema and the files of one transaction.
+/// The judgements for one schema and the files of one transaction.
 #[derive(Default)]
 struct Slot {
-    /// Several, if rows decide between ways.
+    /// The verdicts for those files. There are several sets if the rows decide which way a file takes.
     known: Mutex<Vec<Arc<[Verdict]>>>,
-    /// Held by the worker that judges, so that the others wait for its result. True once that was of no use to them.
+    /// The worker that is judging holds this lock, so that the others wait for its result. The value becomes true once
+    /// a result could not be shared, and nobody waits after that.
     turn: Mutex<bool>,
 }
 
-/// What follows for one file from the schema.
+/// The part of a file's judgement that follows from the schema alone.
 pub(super) struct Verdict {
     steps: Vec<Step>,
     way: Recorded,
     schemas: Schemas,
-    /// Those of the schema that it leaves, if its tool's setting is in doubt.
+    /// The foreign keys of the schema that the file leaves. They are needed if the setting of its tool is in doubt.
     keys: Vec<ForeignKey>,
-    /// The way holds for databases that give the same answers.
+    /// Queries about the rows. The way holds for any database that gives the same `answers`.
     questions: Vec<String>,
     answers: Answers,
 }
 
-/// The line whose related rows call for a cut-over, and whether each question finds a row.
+/// The line of the statement whose related rows call for a cut-over, and whether each question finds a row.
 type Answers = (Option<usize>, Vec<bool>);
 
 /// The judgement of the files of one transaction.
 pub(super) enum Findings {
     Whole(Vec<Judged>),
-    /// The rows are still to be checked, each time just before the file runs.
+    /// Only the schema was judged. The rows are checked just before each file runs.
     OfSchema(Arc<[Verdict]>),
 }
 
 impl Findings {
-    /// The judgement of the next `file`, which has this position; `None` if it needs the usual way.
+    /// The judgement of the next `file`, whose position is `at`. Returns `None` if the file needs the usual way.
     pub fn take(
         &mut self,
         conn: &Connection,
@@ -99,7 +102,8 @@ impl Findings {
 }
 
 impl Judgements {
-    /// As [`judge_new`] for each of the `files` of one transaction, on a plain database with this `basis`.
+    /// Does what [`judge_new`] does for each of the `files` of one transaction, on a plain database with this `basis`.
+    /// It reuses an earlier result if it can.
     pub(super) fn judge(
         &self,
         (conn, basis): (&Connection, &[u8; 32]),
@@ -121,14 +125,14 @@ impl Judgements {
             found = find();
         }
         if let Some(verdicts) = found {
-            // Only a judgement keeps the copy of the schema current.
+            // The copy of the schema is dropped, because only a fresh judgement would keep it current.
             *scratch = None;
             return Ok(Some(Findings::OfSchema(verdicts)));
         }
 
         let findings = Self::judge_afresh((conn, is_idle), scratch, files);
         if let Ok(Some(Findings::OfSchema(verdicts))) = &findings {
-            let bytes = verdicts.iter().zip(files).map(|(one, (file, _))| one.bytes(file));
+            let bytes = verdicts.iter().zip(files).map(|(verdict, (file, _))| verdict.bytes(file));
             self.bytes.fetch_add(bytes.sum(), Ordering::Relaxed);
             slot.known.lock().push(Arc::clone(verdicts));
         } else if let Some(was_useless) = &mut turn {
@@ -178,7 +182,7 @@ impl Judgements {
     }
 }
 
-/// Adds a file to a key, with those of its options that differ between the databases of a command.
+/// Adds a file to the hash `key`, with those of its options that can differ between the databases of a command.
 fn add_file(key: &mut blake3::Hasher, file: &Migration, options: &RunOptions) {
     let sql = &options.sql;
     let choices = (
@@ -192,7 +196,7 @@ fn add_file(key: &mut blake3::Hasher, file: &Migration, options: &RunOptions) {
 }
 
 impl Verdict {
-    /// The whole judgement of a file, and its verdict if that is known to hold for other rows too.
+    /// Judges a file in full. Also returns its verdict, if that is known to hold for databases with other rows too.
     fn reach(
         conn: &Connection,
         scratch: &mut Option<Connection>,
@@ -204,20 +208,22 @@ impl Verdict {
         };
         let Some((judged, decision)) = judge_new(conn, scratch, placed)? else { return Ok(None) };
         let mut steps = judged.1.clone();
-        let is_among =
-            |concerns: &[Concern], name: &str| concerns.iter().any(|it| it.as_str() == name);
+        let is_among = |concerns: &[Concern], name: &str| {
+            concerns.iter().any(|concern| concern.as_str() == name)
+        };
         for step in &mut steps {
             step.warnings.retain(|warning| !is_among(&OF_ROWS, &warning.name));
         }
         let is_of_schema =
             |name: &str| is_among(&LOSSES, name) || name == Concern::DropWouldCascade.as_str();
-        let holds = steps.iter().flat_map(|step| &step.warnings).all(|it| is_of_schema(&it.name))
-            && matches!(
-                decision,
-                Decision::InPlace { .. }
-                    | Decision::Locked { .. }
-                    | Decision::CutOver { fallback: Fallback::Locked, .. }
-            );
+        let holds =
+            steps.iter().flat_map(|step| &step.warnings).all(|warning| is_of_schema(&warning.name))
+                && matches!(
+                    decision,
+                    Decision::InPlace { .. }
+                        | Decision::Locked { .. }
+                        | Decision::CutOver { fallback: Fallback::Locked, .. }
+                );
         let Some(schema) = scratch.as_ref().filter(|_| holds) else {
             return Ok(Some((judged, None)));
         };
@@ -244,7 +250,7 @@ impl Verdict {
     fn ask(&self, conn: &Connection, (migration, options): &File<'_>) -> Answers {
         let (ledger, steps) = (&Ledger::default(), &self.steps[..]);
         let pending = Pending { conn, schema: None, migration, ledger, steps, options };
-        // The file itself may create the table.
+        // A query that fails counts as finding no row, because the file itself may be about to create the table.
         let has_row = |sql: &String| conn.has("look for a row", sql, []).unwrap_or(false);
         let related = pending.first_with_related_rows().and_then(|reason| reason.line);
         (related, self.questions.iter().map(has_row).collect())

@@ -1,7 +1,7 @@
 //! Creates the tables and triggers of a cut-over, or continues with those of an earlier run.
 //!
-//! After a long backlog that covers over a third of the source rows, a run begins the copies again
-//! instead of catching up. A file that calls the user's functions always catches up.
+//! If the backlog of writes is long and covers over a third of the source rows, a run begins the copies again instead
+//! of catching up. A file that calls the user's functions always catches up.
 
 use std::collections::BTreeSet;
 
@@ -26,7 +26,7 @@ use crate::proof::Measured;
 use crate::runner::Runner;
 use crate::runner::conflicts::needs::check_is_free;
 
-/// A run catches up with fewer images than these, however small the tables are.
+/// A run always catches up with a backlog of fewer logged row images than this, however small the tables are.
 const SHORT_BACKLOG: u64 = 20_000;
 
 /// A cut-over whose tables exist, and whose triggers record the application's writes.
@@ -36,7 +36,7 @@ pub(super) struct Begun<'c> {
     pub measured: Measured,
 }
 
-/// The run that has begun the copies.
+/// Which run has begun the copies.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Origin {
     ThisRun,
@@ -68,7 +68,8 @@ pub(super) fn initial_state(
     }
 }
 
-/// Continues the stored cut-over if it has the same plan and its copies are usable. Otherwise begins with `initial`.
+/// Continues the stored cut-over if it has the same plan and its copies are usable. Otherwise begins a new one, with
+/// the state `initial`.
 pub(super) fn begin_or_continue<'c>(
     runner: &mut Runner<'_, '_>,
     file: PlannedFile<'c>,
@@ -84,7 +85,8 @@ pub(super) fn begin_or_continue<'c>(
             && !drift::has_drifted(tables, conn, &stored.filled)?;
         if is_usable && !is_new_copy_cheaper(conn, file, tables)? {
             let counters = Counters::read(conn, file, stored)?;
-            // A run that repeats its stages has the same survey, which remembers the answers of the user's functions.
+            // If this run is repeating its stages, it still has the same survey, which remembers the answers of the
+            // user's functions.
             let origin = if survey.has_begun.get() { Origin::ThisRun } else { Origin::EarlierRun };
             continue_stored(runner, tables, &initial)?;
             return Ok(Begun { counters, origin, measured: Measured::default() });
@@ -111,7 +113,8 @@ fn is_new_copy_cheaper(
     file: PlannedFile<'_>,
     tables: &CutoverTables<'_>,
 ) -> Result<bool> {
-    // A call of the user's functions may cost more than either.
+    // A call of the user's functions may cost more than copying a row or catching up with it, so such a file keeps its
+    // copies.
     if tables.backlog(conn)? < SHORT_BACKLOG || file.steps.iter().any(|step| step.calls_functions) {
         return Ok(false);
     }
@@ -123,7 +126,7 @@ fn is_new_copy_cheaper(
     Ok(3 * written > rows)
 }
 
-/// Gives the stored state the options of this run, and upgrades what an earlier release has stored.
+/// Updates the stored state for the options of this run, and upgrades what an earlier release has stored.
 fn continue_stored(
     runner: &mut Runner<'_, '_>,
     tables: &CutoverTables<'_>,
@@ -148,7 +151,8 @@ fn continue_stored(
         tables.logs.iter().try_for_each(|log| log.triggers(conn)?.create(conn))?;
         Ok(tables.logs.iter().try_for_each(|log| log.create_rowid_trigger(conn))?)
     })?;
-    // This stores the schema's new version, so that the next run does not blame that change on the application.
+    // This update also stores the schema's new version, so that the next run does not take the change above for one of
+    // the application.
     state::update(runner, |stored| stored.version = initial.version)
 }
 

@@ -1,4 +1,5 @@
-//! The last stage: removes what a cut-over has in the database, without a long lock.
+//! The last stage of a cut-over. It removes the cut-over's tables, indexes and triggers from the database, without a
+//! long lock.
 
 use rusqlite::Connection;
 
@@ -22,7 +23,8 @@ fn helper_indexes(conn: &Connection, prefix: &str) -> Result<Vec<String>, DbErro
         .collect())
 }
 
-/// Removes everything: a cut-over that has not switched leaves no trace, and one that has can no longer be rolled back.
+/// Removes all that a cut-over has in the database. If it has not switched, it leaves no trace. If it has, it can no
+/// longer be rolled back.
 pub(crate) fn discard(runner: &mut Runner<'_, '_>) -> Result<()> {
     let Some(state) = runner.ledger.cutover() else { return Ok(()) };
     if state.is_open() || state.undo.is_some() {
@@ -41,8 +43,8 @@ fn begin_to_discard(conn: &Connection, ledger: &mut Ledger) -> Result<(), DbErro
     track::drop_all(conn, &prefix(ledger.n))
 }
 
-/// Takes the cut-over of file `id` off the application's tables, inside the caller's transaction.
-/// Its copies stay for [`tidy`].
+/// Removes the triggers and indexes that the cut-over of file `id` has on the application's tables, inside the caller's
+/// transaction. The copies stay until [`tidy`] removes them.
 pub(crate) fn abandon(conn: &Connection, id: &str, ledger: &mut Ledger) -> Result<(), DbError> {
     begin_to_discard(conn, ledger)?;
     btree::forget(conn, id)?;
@@ -53,7 +55,7 @@ pub(crate) fn abandon(conn: &Connection, id: &str, ledger: &mut Ledger) -> Resul
         .doing(WHAT)
 }
 
-/// Removes what a cut-over that has switched, or is given up, no longer needs.
+/// Removes the tables and indexes that a cut-over no longer needs, once it has switched or was abandoned.
 pub(crate) fn tidy(runner: &mut Runner<'_, '_>) -> Result<()> {
     let Some(state) = runner.ledger.cutover().cloned().filter(|state| !state.is_open()) else {
         return Ok(());
@@ -71,7 +73,8 @@ pub(crate) fn tidy(runner: &mut Runner<'_, '_>) -> Result<()> {
         btree::drop_index(runner.job, name)?;
     }
     let mut tables = Objects::tables(runner.job.conn()).prefixed(&prefix).names()?;
-    // A rollback has triggers of this prefix while it drops a column. Without their table, every write would fail.
+    // While a rollback drops a column, it has triggers with this prefix. The table that they write must stay, or every
+    // write of the application would fail.
     let triggers = Objects::triggers(runner.job.conn()).prefixed(&prefix).definitions()?;
     tables.retain(|name| {
         !kept.contains(&name.as_str())
@@ -88,7 +91,7 @@ pub(crate) fn tidy(runner: &mut Runner<'_, '_>) -> Result<()> {
     Ok(())
 }
 
-/// Drops everything at once, inside the caller's transaction.
+/// Drops all of a cut-over's triggers, indexes and tables at once, inside the caller's transaction.
 pub(crate) fn forget(conn: &Connection, ledger: &Ledger) -> Result<(), DbError> {
     let prefix = prefix(ledger.n);
     track::drop_all(conn, &prefix)?;

@@ -34,17 +34,18 @@ use crate::runner::Runner;
 use crate::runner::unlogged::Start;
 use crate::statement::ledger::proof::{self, Record};
 
-/// How often the stages run for a later instant, after a failure that has vanished, and after writes without triggers.
+/// How often the stages may run for each of three reasons: to take a later `'now'`, after a failure that a snapshot
+/// does not confirm, and after writes without triggers.
 const ATTEMPTS_MAX: usize = 3;
 
 /// How a cut-over has ended.
 #[must_use]
 pub(crate) enum Outcome {
     Switched,
-    /// The application kept writing what the copies depend on. They are discarded. The time is what filling them
-    /// has taken in this run.
+    /// The application kept writing the rows that the copies depend on, so the copies were discarded. The duration is
+    /// the time that this run has spent filling them.
     Overtaken(Obstacle, Duration),
-    /// The rows have shown that the file has no online way. The copies are discarded.
+    /// The rows have shown that the file has no online way. The copies were discarded.
     Impossible(Obstacle),
 }
 
@@ -52,7 +53,7 @@ pub(crate) enum Outcome {
 enum Attempt {
     Ended(Outcome),
     SetBack(Setback),
-    /// Slices have failed, but the file succeeds on a snapshot.
+    /// A slice has failed with this error, but the whole file succeeds on a snapshot.
     Unconfirmed(RunError),
 }
 
@@ -69,7 +70,7 @@ pub(crate) fn run(
     run_with(runner, steps, survey, around, None)
 }
 
-/// As [`run`]. With a `substitute`, `steps` only compute the copies, and are not those of the file.
+/// Like [`run`]. With a `substitute`, `steps` are not the file's own statements, and only compute the copies.
 pub(crate) fn run_with(
     runner: &mut Runner<'_, '_>,
     steps: &[Step],
@@ -91,7 +92,8 @@ pub(crate) fn run_with(
                     instants += 1;
                     discard_outdated(runner, &steps[step])?;
                 }
-                // The application may have corrected the row. If not, the same slice fails again.
+                // The application may have corrected the row since the slice failed. If the same error comes again, it
+                // has not.
                 Attempt::Unconfirmed(error) if failures.contains(&error.to_string()) => {
                     let obstacle = confirm::describe_obstacle(runner.job.migration, steps, &error);
                     return end(runner, Outcome::Impossible(obstacle));
@@ -143,7 +145,7 @@ fn discard_outdated(runner: &mut Runner<'_, '_>, step: &Step) -> Result<()> {
     clean_up::discard(runner)
 }
 
-/// Discards a shortcut that does not apply, and plans `steps` without one.
+/// Discards a shortcut that has turned out not to apply, and plans `steps` without one.
 fn plan_copies(runner: &mut Runner<'_, '_>, steps: &[Step], why: &str) -> Result<Survey> {
     let needed = format!("a table must be copied after all, because {why}");
     clean_up::discard(runner)?;
@@ -177,7 +179,7 @@ fn attempt(
     let tables = CutoverTables::new(file.plan, &runner.ledger, &initial);
     let outcome =
         begin::begin_or_continue(runner, file, survey, &tables, initial).and_then(|begun| {
-            // New copies may have a new instant.
+            // If the copies have begun again, they may have a new `'now'`, so the equipment is read again.
             let equipment = runner.ledger.equipment(runner.job.options);
             let slices =
                 SliceRunner::new(runner.job, file, &equipment, &survey.functions, &tables)?;
@@ -202,7 +204,7 @@ fn attempt(
     }
 }
 
-/// How the plan must change after `error`, if another pass can succeed.
+/// How the plan must change after `error`. Returns `None` if another pass would not help.
 fn setback_of(file: PlannedFile<'_>, error: &RunError) -> Option<Setback> {
     match Setback::carried_by(error) {
         Some(Setback::NeedsIndexes) if file.plan.keeps_records() => {
@@ -266,7 +268,7 @@ fn run_stages<'c>(
     finish(runner, catch_up, answers, memory, around)
 }
 
-/// Catches up and proves the copies. Then it switches; or, for `--prepare`, stops where only the switch is left.
+/// Catches up, proves the copies, and switches. With `--prepare`, it stops just before the switch.
 fn finish(
     runner: &mut Runner<'_, '_>,
     mut catch_up: CatchUp<'_>,
@@ -302,7 +304,7 @@ fn finish(
         state::enter(runner, Stage::CatchingUp)?;
     }
     if prepares {
-        // The run that switches compares all rows again.
+        // The watch can end, because the run that switches compares all rows again.
         catch_up.tables.unlogged.end();
         answers.save(runner)?;
         stay_prepared(runner, &mut catch_up)?;
@@ -315,9 +317,10 @@ fn finish(
     Ok(Outcome::Overtaken(catch_up.why_overtaken(), catch_up.filling_time))
 }
 
-/// Records that only the switch is left, and keeps catching up for `--follow`.
+/// Records that only the switch is left. With `--follow`, keeps catching up afterwards.
 fn stay_prepared(runner: &mut Runner<'_, '_>, catch_up: &mut CatchUp<'_>) -> Result<()> {
-    // A file that cannot catch up is prepared all the same: the operator may stop the application first.
+    // A file that cannot catch up still counts as prepared, because the operator may stop the application before the
+    // switch.
     let seconds = switch::rehearse(runner, catch_up, &mut |_| Ok(()))?;
     let filled = drift::find_filled_columns(&catch_up.tables.logs, runner.job.conn())?;
     state::update(runner, |state| {

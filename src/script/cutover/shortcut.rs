@@ -1,6 +1,7 @@
 //! What the shortcuts share. A *shortcut* lets a cut-over read a table where it would otherwise copy it.
 //!
-//! The plan proposes one, but only the rows show whether it applies. If it does not, the cut-over begins again with copies.
+//! The plan proposes a shortcut, but only the rows show whether it applies. If it does not, the cut-over begins again
+//! with copies.
 
 use crate::job::options::RunOptions;
 use crate::job::thresholds::thresholds;
@@ -10,13 +11,14 @@ use crate::statement::ledger::Ledger;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Shortcuts {
     ForLargeTables,
-    /// An earlier run has taken one.
+    /// An earlier run has already begun a shortcut.
     Begun,
     Forbidden,
 }
 
 impl Shortcuts {
-    /// The way back and skipped rows need copies, and a cut-over that has begun with copies keeps them.
+    /// Whether this file may take a shortcut. `--reversible` and `--skip-errors` need copies, and a cut-over that has
+    /// begun with copies keeps them.
     pub fn of_file(ledger: &Ledger, options: &RunOptions) -> Self {
         let begun = ledger.cutover().filter(|state| state.is_open());
         match begun {
@@ -32,7 +34,7 @@ impl Shortcuts {
         }
     }
 
-    /// Whether a table of `rows` rows may take one.
+    /// Whether a table with this many `rows` may take a shortcut.
     pub fn allow(self, rows: u64) -> bool {
         match self {
             Self::ForLargeTables => rows > thresholds().copied_rows,
@@ -42,14 +44,14 @@ impl Shortcuts {
     }
 }
 
-/// The most rows of large tables that the options let the switch change. After `--prepare`, they could become too many
-/// just before the deploy.
+/// The most rows of large tables that the options allow the switch to change. `--prepare` allows none, because the rows
+/// could become too many just before the deploy.
 pub(crate) fn switch_rows_max(options: &RunOptions) -> u64 {
     if options.sql.prepare { 0 } else { transaction_rows_max(options) }
 }
 
-/// The same for a file whose copies would have to be computed again at the deploy anyway. One transaction can be neither
-/// staged nor slowed down.
+/// Like [`switch_rows_max`], for a file whose copies would have to be computed again at the deploy anyway. `--stage`
+/// and rate limits allow no rows, because a single transaction cannot obey them.
 pub(crate) fn transaction_rows_max(options: &RunOptions) -> u64 {
     let tuning = &options.tuning;
     let is_gradual = tuning.stage_percent.is_some()

@@ -1,8 +1,8 @@
-//! Stores a plain `UPDATE` as [edits of pages](crate::pages::Edits): readers draft the leaves of
-//! their ranges or stored proposals, and the writer confirms them during its gap.
+//! Stores a plain `UPDATE` as [edits of pages](crate::pages::Edits). The readers draft the new leaves for their ranges
+//! or for stored proposals. The writer confirms those drafts in the gap between two transactions.
 //!
-//! The undo log, the marks and the verification are those of the [feed](super::feed), which also
-//! stores the rows that an edit declines.
+//! The undo log, the marks and the verification work as they do for the [feed](super::feed). The feed also stores the
+//! rows that cannot be edited.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,8 +25,8 @@ use crate::runner::Runner;
 use crate::runner::conflicts::rules::{RowState, RowStates};
 use crate::statement::key::Key;
 
-/// A transaction takes a whole piece that exceeds its rows by at most one part in so many, and it
-/// cuts no piece once it is half full. A whole piece keeps the block that its reader has made.
+/// A transaction may exceed its rows by the fraction `1 / TOLERANCE_SHARE` to take a whole piece, and it splits no
+/// piece once it is half full. That saves work, because a whole piece can use the undo block that its reader has made.
 const TOLERANCE_SHARE: usize = 4;
 
 /// What keeps an `UPDATE` from editing pages, apart from its table's schema and its rows.
@@ -51,8 +51,8 @@ pub(super) fn find_obstacle(batched: &Batched, is_replicated: bool) -> Option<Ob
     Some(Obstacle::Other(clause))
 }
 
-/// The statement's table, if storing a proposal does nothing but change its record. Prepares the writer for edits, or
-/// tells it why there are none.
+/// Returns the b-tree of the statement's table, if storing a proposal does nothing but change the row's record.
+/// Prepares the writer for edits, or records why the statement cannot use them.
 pub(super) fn find_tree(
     runner: &mut Runner<'_, '_>,
     writer: &mut Writer<'_>,
@@ -67,12 +67,13 @@ pub(super) fn find_tree(
         if let Some(obstacle) = &obstacle {
             return Ok(Err(obstacle.clone()));
         }
-        // The statement fires none of the application's triggers, and those of this file ignore it.
+        // The statement fires none of the application's triggers, and this file's own triggers ignore its writes. Only
+        // those of other migrations matter.
         let others = Objects::triggers(conn).on_table(&table.name).not_prefixed(&own);
         if !others.names()?.iter().all(|name| is_application_trigger(name)) {
             return Ok(Err(Obstacle::Other("another migration tracks the writes to its table")));
         }
-        // The writer has triggers fire again before each transaction that needs them.
+        // The writer turns triggers on again before each transaction that needs them.
         db::fire_triggers(conn, false)?;
         Tree::try_for_update(conn, &table.name, &batched.query.sets, &[])
     })?;
@@ -88,7 +89,8 @@ pub(super) fn find_tree(
     Ok(tree.ok())
 }
 
-/// Drafts the leaves of a piece in the open snapshot of `conn`, or notes why a statement must store it.
+/// Drafts the leaves of a piece in the open snapshot of `conn`. If that is not possible, records why SQL must store the
+/// piece.
 pub(super) fn draft(
     (conn, read_at): (&Connection, WalMark),
     (tree, feed, source): (&Arc<Tree>, &Feed, Source),
@@ -123,7 +125,8 @@ pub(crate) fn collect_edits(tree: &Arc<Tree>, proposals: &Proposals) -> Edits {
     edits
 }
 
-/// The waiting proposals before `end` whose rows have a mark, by their numbers. Drafted ones ascend, so one search finds all.
+/// The waiting proposals before `end` whose rows have a mark, each with its number. Drafted proposals are in key order,
+/// so one search finds all of their marks.
 pub(super) fn find_marked(
     conn: &Connection,
     marks: &RowStates,
@@ -135,7 +138,7 @@ pub(super) fn find_marked(
         let range =
             Range { after: Some(first.key.position()), through: last.key.position(), rows: 0 };
         for (key, mark) in marks.within(conn, &range, usize::MAX)? {
-            marked.extend(edits.find(encoded(&key, &mut Vec::new())).map(|at| (at, mark)));
+            marked.extend(edits.find(encoded(&key, &mut Vec::new())).map(|number| (number, mark)));
         }
         end_of_searches = piece.next + 1;
     }
@@ -156,15 +159,16 @@ fn encoded<'k>(key: &'k Key, buffer: &'k mut Vec<u8>) -> &'k [u8] {
     }
 }
 
-/// The pages of the next transaction, as far as they are known before it.
+/// The pages of the next transaction, as far as they can be known before it begins.
 pub(crate) struct Planned {
-    /// For each piece from the first on, the end of the proposals that it stores.
+    /// For each piece in the queue, from the first on: the end of the proposals that the transaction stores.
     pub ends: Vec<usize>,
     pub edits: PlannedEdits,
 }
 
 impl Planned {
-    /// Plans about `rows` proposals, and ends the gap. Returns `None` if a statement must store them.
+    /// Plans the edits for about `rows` proposals, and waits for the end of the gap. Returns `None` if SQL must store
+    /// them instead.
     pub fn in_gap(
         runner: &mut Runner<'_, '_>,
         feed: &Feed,
@@ -191,7 +195,7 @@ impl Planned {
     }
 }
 
-/// The ends of about `rows` drafted proposals, and of at most `most`.
+/// Chooses about `rows` drafted proposals, and at most `most`. Returns where they end in each piece.
 fn choose_ends(queue: &VecDeque<Piece>, rows: usize, most: usize) -> Vec<usize> {
     let (mut ends, mut taken, tolerance) = (Vec::new(), 0, rows / TOLERANCE_SHARE);
     for piece in queue {
@@ -212,13 +216,13 @@ fn choose_ends(queue: &VecDeque<Piece>, rows: usize, most: usize) -> Vec<usize> 
     ends
 }
 
-/// The edits before `ends` whose proposals have no verdict.
+/// Selects the edits before `ends`, apart from those whose proposals have a verdict.
 pub(super) fn select(queue: &VecDeque<Piece>, ends: &[usize]) -> Vec<Selection> {
     let select = |(piece, end): (&Piece, &usize)| {
         let (edits, numbers) = (Arc::clone(piece.edits.as_ref()?), piece.next..*end);
         let judged =
             piece.verdicts.keys().filter_map(|key| edits.find(encoded(key, &mut Vec::new())));
-        let mut omitted: Vec<usize> = judged.filter(|at| numbers.contains(at)).collect();
+        let mut omitted: Vec<usize> = judged.filter(|number| numbers.contains(number)).collect();
         omitted.sort_unstable();
         Some(Selection { edits, numbers, omitted })
     };

@@ -80,7 +80,7 @@ impl Tally {
         let reason = if edited.leaves > 0 { Some(&Obstacle::LargeRows) } else { obstacle };
         let (reason, rows) =
             (reason.cloned().unwrap_or(SMALL_BATCHES), rows.saturating_sub(edited.rows));
-        match self.unedited.iter_mut().find(|(other, _)| *other == reason) {
+        match self.unedited.iter_mut().find(|(listed_reason, _)| *listed_reason == reason) {
             Some((_, count)) => *count += rows,
             None => self.unedited.push((reason, rows)),
         }
@@ -123,7 +123,7 @@ impl Tally {
         }
         runner.transact(|_, ledger| {
             let methods = &mut ledger.fill_methods;
-            methods.retain(|(other, _)| *other != position);
+            methods.retain(|(statement, _)| *statement != position);
             methods.push((position, method.clone()));
             methods.drain(..methods.len().saturating_sub(KEPT_MAX));
             Ok(())

@@ -114,18 +114,18 @@ impl Index {
         let near = of_file.next().unwrap_or_default().iter().take(STATEMENTS_MAX);
         let mut passed = near.take_while(|step| self.is_unused_by(step)).count();
         // The inserts before a DELETE may run in the batches of that DELETE.
-        let has_verb = |at: usize, verb| {
-            later.get(at).and_then(Step::batched).is_some_and(|batched| batched.verb == verb)
+        let has_verb = |position: usize, verb| {
+            later.get(position).and_then(Step::batched).is_some_and(|batched| batched.verb == verb)
         };
         if has_verb(passed, Verb::Delete) {
             while passed > 0 && has_verb(passed - 1, Verb::Insert) {
                 passed -= 1;
             }
         }
-        let is_write = |at: &usize| {
-            later[*at]
+        let is_write = |position: &usize| {
+            later[*position]
                 .batched()
-                .is_some_and(|batched| self.is_written_by(batched) && counts(*at, batched))
+                .is_some_and(|batched| self.is_written_by(batched) && counts(*position, batched))
         };
         let Some(last) = (0..passed).rfind(is_write) else { return 0 };
         // A later run would check the rest of the migration without the index, so no later statement may name it.
@@ -144,11 +144,11 @@ fn ends_wait(position: usize, (at, done): (usize, &Statement)) -> bool {
 
 /// The names of the indexes that earlier `steps` create, and that do not exist yet while `steps[at]` writes many rows.
 pub(crate) fn list_waiting(steps: &[Step], at: usize) -> Vec<String> {
-    let waiting = (at.saturating_sub(STATEMENTS_MAX)..at).filter_map(|own| {
-        let index = Index::created_by(&steps[own])?;
-        let mut done = steps[..=own].iter().map(|step| &step.statement).enumerate();
-        let waits = own + index.delay(&steps[own + 1..], &|_, _| true) >= at;
-        (waits && !done.any(|done| ends_wait(own, done))).then_some(index.name)
+    let waiting = (at.saturating_sub(STATEMENTS_MAX)..at).filter_map(|position| {
+        let index = Index::created_by(&steps[position])?;
+        let mut done = steps[..=position].iter().map(|step| &step.statement).enumerate();
+        let waits = position + index.delay(&steps[position + 1..], &|_, _| true) >= at;
+        (waits && !done.any(|done| ends_wait(position, done))).then_some(index.name)
     });
     waiting.collect()
 }
@@ -162,19 +162,23 @@ fn should_wait(runner: &Runner<'_, '_>, step: &Step, later: &[Step]) -> Result<b
         let table = Table::read_to_index(conn, name);
         table.and_then(|table| table.count_rows_up_to(conn, rows)).is_ok_and(|count| count >= rows)
     };
-    let is_new =
-        runner.ledger.undo.created.iter().any(|new| new.until.is_none() && index.is_on(&new.table));
+    let is_new = runner
+        .ledger
+        .undo
+        .created
+        .iter()
+        .any(|created| created.until.is_none() && index.is_on(&created.table));
     let options = runner.job.options;
     let fills_its_table = |batched: &Batched| {
         batched.verb == Verb::Insert
             && index.is_on(&batched.clauses.table)
             && batched.sources.iter().any(|name| is_large(name))
     };
-    let counts = |at: usize, batched: &Batched| {
+    let counts = |position: usize, batched: &Batched| {
         // The table may be empty now, and be filled by an earlier statement.
         let follows_fill = is_new
             && batched.verb == Verb::Update
-            && later[..at].iter().any(|step| step.batched().is_some_and(fills_its_table));
+            && later[..position].iter().any(|step| step.batched().is_some_and(fills_its_table));
         // Without the index, each parent that the application deletes would scan the table, for as long as the batches
         // take.
         let may_take_long =
@@ -210,9 +214,10 @@ fn is_named_in_schema(conn: &Connection, index: &Index) -> Result<bool, DbError>
 /// virtual tables may show an index. The `earlier` steps have yet to run.
 fn reads_only_rows(conn: &Connection, step: &Step, earlier: &[Step]) -> Result<bool, DbError> {
     for name in step.reads().keys() {
-        let is_it = |other: &str| other.eq_ignore_ascii_case(name);
-        let creator =
-            earlier.iter().find(|other| other.given_name().is_some_and(|given| is_it(&given)));
+        let is_it = |other_name: &str| other_name.eq_ignore_ascii_case(name);
+        let creator = earlier
+            .iter()
+            .find(|earlier_step| earlier_step.given_name().is_some_and(|given| is_it(&given)));
         let is_ordinary = match (db::relation(conn, name)?, creator) {
             (Some([kind, ..]), _) => kind == "table" || kind == "view",
             (None, Some(creator)) => !creator.sql.creates_virtual_table(),

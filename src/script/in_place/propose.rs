@@ -1,4 +1,5 @@
-//! Evaluates the query of a statement: the one place where the author's expressions run.
+//! Evaluates the query of a statement, which gives a *proposal* of new values for each row. This is the only place
+//! where the author's expressions run.
 
 use std::cell::RefCell;
 use std::collections::HashSet;
@@ -16,23 +17,24 @@ use crate::db::{self, Affinity, Datum, DbError, Doing, Pick, Range, ScannedRow};
 use crate::function;
 use crate::statement::key::{Key, take};
 
-/// The rows of the largest range, unless the statement changes few of them.
+/// The most rows in a range, unless the statement changes few of them.
 pub(super) const GRAIN_MAX: u64 = 6000;
 
-/// The size at which a range is cut short, in bytes. One row may have more.
+/// The size of a range's proposals, in bytes, at which the range is cut short. A single row may be larger.
 pub(crate) const PIECE_BYTES: usize = 1 << 20;
 
-/// The same for a statement that calls functions, whose rest would be computed a second time.
+/// Replaces [`PIECE_BYTES`] for a statement that calls the user's functions. It is larger because the rest of a cut
+/// range would be computed a second time.
 const PIECE_BYTES_WITH_CALLS: usize = 8 << 20;
 
 thread_local! {
-    /// The rows that the query of this thread leaves out.
+    /// The keys of the rows that the query on this thread skips.
     static SKIPPED: RefCell<HashSet<Key>> = RefCell::default();
 }
 
 fn register(conn: &Connection) -> rusqlite::Result<()> {
     conn.create_scalar_function("_dotfill_skips", -1, FunctionFlags::SQLITE_UTF8, |call| {
-        let key = Key::of((0..call.len()).map(|at| call.get_raw(at)));
+        let key = Key::of((0..call.len()).map(|index| call.get_raw(index)));
         Ok(SKIPPED.with_borrow(|skipped| skipped.contains(&key)))
     })
 }
@@ -44,11 +46,12 @@ pub(crate) struct Evaluation<'e> {
     pub skipped: &'e HashSet<Key>,
 }
 
-/// Is called with the proposals so far before those of another row are added; false ends the evaluation.
+/// A callback that gets the proposals so far, before those of the next row are added. Returning false ends the
+/// evaluation.
 type Between<'b> = &'b mut dyn FnMut(&mut Proposals) -> Result<bool, DbError>;
 
 impl Evaluation<'_> {
-    /// Adds the proposals for `rows` to `into`. Returns false if `between` has ended it early.
+    /// Adds the proposals for `rows` to `into`. Returns false if `between` has ended the evaluation early.
     pub fn run(
         self,
         conn: &Connection,
@@ -109,7 +112,8 @@ impl Evaluation<'_> {
         if self.query.calls.is_empty() { PIECE_BYTES } else { PIECE_BYTES_WITH_CALLS }
     }
 
-    /// The proposals for a range. A row that fails gets a verdict; unless `skips_errors`, the piece ends with it.
+    /// Computes the proposals for a range. A row that fails gets a verdict with its error, and the piece ends at that
+    /// row unless `skips_errors` is set.
     pub fn range(
         self,
         conn: &Connection,
@@ -139,7 +143,7 @@ impl Evaluation<'_> {
             piece.proposals.truncate(before);
             let half = part.rows / 2;
             let (first, rest) = part.cut(conn, table, half)?;
-            // What follows its only row is empty, and cannot fail.
+            // If the part has only one row, the rest after that row is empty and cannot fail.
             let rest = rest.filter(|rest| rest.after.as_ref() != Some(&rest.through));
             if rest.is_some() || first.rows > 1 {
                 function::discard_query();
@@ -157,7 +161,7 @@ impl Evaluation<'_> {
         Ok(Piece { range: Some(range), ..piece })
     }
 
-    /// The proposals for the rows at some keys, as many as fit into a piece; also how many keys these are.
+    /// Computes the proposals for as many of `keys` as fit into one piece. Also returns how many keys that were.
     pub fn keys(self, conn: &Connection, keys: &[Key]) -> Result<(Piece, usize), DbError> {
         let (mut piece, mut done) = (Piece::default(), 0);
         for key in keys {
@@ -182,8 +186,8 @@ impl Piece {
         self.verdicts.insert(key, Verdict::Failed(error));
     }
 
-    /// Puts one of `answers` in the place of each proposal's new value number `column`, which is a placeholder. `None`
-    /// unless there is exactly one for each, and `SQLite` would return it unchanged.
+    /// Replaces a placeholder in each proposal, its new value number `column`, by one of `answers`. Returns `None`
+    /// unless there is exactly one answer for each proposal, and `SQLite` would return each answer unchanged.
     pub fn with_answers(self, query: &Query, column: usize, answers: &[&Datum]) -> Option<Self> {
         let Proposals { mut rows, bytes: old, mut is_inexact, had_parents, .. } = self.proposals;
         let is_nan = |answer: &&Datum| matches!(answer, Datum::Real(real) if real.is_nan());
@@ -206,7 +210,7 @@ impl Piece {
     }
 }
 
-/// A piece that covers `range` up to its last proposal.
+/// Shortens a piece so that it covers `range` only up to its last proposal.
 fn cut_short(piece: Piece, range: Range) -> Piece {
     let rows = &piece.proposals.rows;
     let through = rows.last().map_or_else(|| range.through.clone(), |last| last.key.position());
@@ -247,7 +251,7 @@ fn push(
     Ok(())
 }
 
-/// As [`encode_as_stored`], but asks `SQLite` where only that can tell.
+/// Like [`encode_as_stored`], but asks `SQLite` for the conversions that only `SQLite` can do exactly.
 #[inline]
 fn encode_converted(
     conn: &Connection,
@@ -259,7 +263,7 @@ fn encode_converted(
     if encode_as_stored(value, affinity, out) {
         return true;
     }
-    // After a failure, the statement that stores the value converts it.
+    // If the conversion fails, the value stays as it is, and the statement that stores it converts it.
     let Ok(stored) = affinity.convert(conn, value) else { return false };
     if let Some(stored) = stored {
         out.truncate(start);
@@ -268,8 +272,8 @@ fn encode_converted(
     true
 }
 
-/// Encodes the value that a column of this affinity stores for `value`. Where only `SQLite` can tell, encodes `value`
-/// itself and returns false.
+/// Encodes the value that a column of this affinity would store for `value`. If only `SQLite` can tell what that is,
+/// encodes `value` itself and returns false.
 #[expect(
     clippy::cast_precision_loss,
     clippy::cast_possible_truncation,
@@ -309,7 +313,8 @@ pub(super) fn encode_as_stored(value: ValueRef<'_>, affinity: Affinity, out: &mu
     is_exact
 }
 
-/// The number that `text` spells with nothing but a sign and so few digits that a `REAL` holds it exactly.
+/// Parses `text` as an integer, if it has only a sign and digits, and is so short that a `REAL` holds the number
+/// exactly.
 fn short_integer(text: &[u8]) -> Option<i64> {
     str::from_utf8(Some(text).filter(|text| text.len() <= 14)?).ok()?.parse().ok()
 }

@@ -1,5 +1,5 @@
-//! One transaction of the writer: judges proposals by the application's latest writes, stores those that hold, and
-//! records what it has done.
+//! One transaction of the writer. It checks the proposals against the application's latest writes, stores those that
+//! are still valid, and records what it has done.
 
 mod advance;
 mod pages;
@@ -42,24 +42,25 @@ pub(super) const OVERWRITES: &str =
 /// What a transaction has done, or had done when it was rolled back.
 #[derive(Debug, Default)]
 pub(crate) struct Stored {
-    /// For each piece from the first on, the end of the proposals that are dealt with.
+    /// For each piece in the queue, from the first on: the end of the proposals that have been processed.
     pub ends: Vec<usize>,
-    /// Proposals that it has tried to store, and the rows that they come from.
+    /// The number of proposals that the transaction has tried to store, and the number of source rows that they come
+    /// from.
     pub attempted: u64,
     pub rows_of_driver: u64,
-    /// Those of them that were edits of pages.
+    /// How many of those proposals were stored as edits of pages.
     pub edited: Edited,
-    /// The numbers of its blocks in the undo log.
+    /// The ids of the transaction's blocks in the undo log.
     pub records: Vec<i64>,
-    /// The piece and the row that it tried last.
+    /// The number of the piece and the key of the row that the transaction tried last.
     pub last: Option<(usize, Key)>,
-    /// Why that row cannot be stored.
+    /// Why the row in `last` cannot be stored.
     pub refusal: Option<Verdict>,
     /// The row that has failed, at which the statement stops.
     pub failure: Option<(Key, RowError)>,
 }
 
-/// One transaction.
+/// The state of one transaction of the writer.
 pub(crate) struct Batch<'b> {
     pub step: &'b Step,
     pub batched: &'b Batched,
@@ -73,23 +74,24 @@ pub(crate) struct Batch<'b> {
     pub concurrent: ConcurrentUpdates<'b>,
     pub drain: &'b mut Drain,
     pub feed: Option<&'b Feed>,
-    /// `None` if the feed stores the rows.
+    /// Captures the rows that the statement changes. It is `None` if the feed stores the rows.
     pub capture: Option<&'b mut Capture>,
     /// The pages that store the next proposals, if they were planned.
     pub planned: Option<Planned>,
     pub skips_errors: bool,
     pub evaluates_in_lock: bool,
     pub gives_up: bool,
-    /// The connection's `data_version` before the first proposal was made, if this process has made all.
+    /// The connection's `data_version` before the first proposal was made. It is `None` if another process has made
+    /// some of the proposals.
     pub data_version: Option<i64>,
-    /// After its time, no further rows are begun.
+    /// Once the time of this budget has passed, the transaction begins no further row.
     pub budget: TransactionBudget,
     pub stored: Stored,
 }
 
 impl Batch<'_> {
-    /// Stores at most `rows` proposals, and moves the checkpoint in `change`. Fails with [`RunError::TooMuch`] to have
-    /// the transaction rolled back; `self.stored` then says why.
+    /// Stores at most `rows` proposals, and moves the checkpoint in `change`. Fails with [`RunError::TooMuch`] if the
+    /// caller must roll the transaction back; `self.stored` then says why.
     pub fn store(
         &mut self,
         conn: &Connection,
@@ -114,7 +116,7 @@ impl Batch<'_> {
         }
         let (mut room, mut events) = (usize::try_from(rows).unwrap_or(usize::MAX), Vec::new());
         for (number, piece) in queue.iter_mut().enumerate() {
-            // Cutting a piece is only cheap if the block for that part is made already.
+            // Splitting a piece is cheap only if the undo block for that part has already been made.
             let is_cut = piece.block.as_ref().is_some_and(|(rows, _)| rows.len() == room);
             let is_full = piece.waiting() > room && !is_cut;
             let fits = self.capture.is_some()
@@ -140,7 +142,8 @@ impl Batch<'_> {
             }
         }
         if let Some(capture) = self.capture.as_mut().filter(|_| !events.is_empty()) {
-            // These blocks may cover whole rows, and only a mark excuses a difference.
+            // These blocks may cover whole rows, and the verification accepts a changed row only if it has a mark. So
+            // writes to any column must be marked.
             self.drain.mark_all_columns();
             for block in capture.blocks(conn, events, self.ledger.keeps_old_values())? {
                 self.record(conn, &block)?;
@@ -159,8 +162,8 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Gives a verdict to the proposals before `end` that the application's writes have overtaken. Returns where to
-    /// stop: at `end`, or at a row that has failed.
+    /// Gives a verdict to each proposal before `end` that the application's writes have outdated. Returns where storing
+    /// must stop: at `end`, or at a row that has failed.
     fn screen(&mut self, conn: &Connection, piece: &mut Piece, mut end: usize) -> Result<usize> {
         if let Some(marks) = self.driver() {
             let last = marks.write_log.last_notes(conn)?.0;
@@ -185,8 +188,11 @@ impl Batch<'_> {
         }
         self.pins.leave_uncopied(conn, self.marks, piece, end)?;
         self.leave_orphaned(conn, piece, end)?;
-        let has_failed = |at: &usize| {
-            matches!(piece.verdicts.get(&piece.proposals.rows[*at].key), Some(Verdict::Failed(_)))
+        let has_failed = |number: &usize| {
+            matches!(
+                piece.verdicts.get(&piece.proposals.rows[*number].key),
+                Some(Verdict::Failed(_))
+            )
         };
         let failed = (piece.next..end)
             .filter(|_| !self.skips_errors && !piece.verdicts.is_empty())
@@ -194,8 +200,8 @@ impl Batch<'_> {
         Ok(failed.unwrap_or(end))
     }
 
-    /// Leaves the proposals whose parent the application has deleted. With foreign keys on, they
-    /// have failed; otherwise each one before `end` must be looked up.
+    /// Leaves a row alone if the application has deleted the parent that its proposal refers to. With foreign keys on,
+    /// such proposals have already failed. Otherwise the parent of each proposal before `end` must be looked up.
     fn leave_orphaned(
         &self,
         conn: &Connection,
@@ -222,7 +228,7 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Looks up the mark of each proposal before `end`.
+    /// Looks up the mark of each proposal before `end`, and gives the proposal a verdict if its mark calls for one.
     fn judge_each(
         &self,
         conn: &Connection,
@@ -271,7 +277,8 @@ impl Batch<'_> {
         Ok(stopped_at.unwrap_or(end))
     }
 
-    /// Stores proposals one by one, until `end` or the deadline; returns where it has stopped.
+    /// Stores proposals one by one, until `end` or the deadline. Returns the number of the first proposal that it has
+    /// not stored.
     fn store_rows(
         &mut self,
         conn: &Connection,
@@ -282,17 +289,22 @@ impl Batch<'_> {
     ) -> Result<usize> {
         let what = "store a row";
         let sql = self.batched.query.store_sql(&self.batched.clauses);
-        // A function that only the application has fails for the rows whose triggers call it.
+        // If a trigger calls a function that only the application has, the rows that fire it fail, and the error names
+        // that function.
         let mut statement =
             crate::db::absent::naming_functions(conn, || conn.prepare_cached(&sql)).doing(what)?;
         let marked: Vec<_> =
             self.marks.iter().filter(|marks| marks.any(conn, "1").unwrap_or(true)).collect();
-        // Pages are written before the commit only once they overflow the connection's cache.
+        // `SQLite` writes pages before the commit only if they overflow the connection's cache. The transaction ends
+        // once that happens.
         let pages = crate::db::PagesWritten::of(conn);
         let pages_before = pages.now();
         let is_spent = || Instant::now() > deadline || pages.now() > pages_before;
         let mut parameters = piece.parameters(self.batched.verb, end);
-        let ahead = self.capture.as_ref().map(|it| it.store_ahead(conn, &mut parameters, deadline));
+        let ahead = self
+            .capture
+            .as_ref()
+            .map(|capture| capture.store_ahead(conn, &mut parameters, deadline));
         let mut ahead = ahead.transpose()?.unwrap_or_default();
         for at in piece.next..end {
             let (rows, row) = (&piece.proposals.rows, &piece.proposals.rows[at]);
@@ -336,14 +348,14 @@ impl Batch<'_> {
         Ok(end)
     }
 
-    /// The marks of the table that an event is about, if there are any.
+    /// The marks of the table that `event` has changed, if that table has any.
     fn marks_for<'m>(&self, marked: &[&'m RowStates], event: &Event) -> Option<&'m RowStates> {
         let shape = &self.capture.as_ref()?.shapes[event.shape];
         marked.iter().copied().find(|marks| marks.table.name == shape.table)
     }
 
-    /// The verdict if storing the row at `key` has changed another row that belongs to the application: by a conflict clause, a
-    /// foreign key action or a trigger.
+    /// Returns a verdict if storing the row at `key` has changed another row that the application has written. A
+    /// conflict clause, a foreign key action or a trigger can do that.
     fn find_overwrite(
         &self,
         conn: &Connection,
@@ -369,7 +381,7 @@ impl Batch<'_> {
         Ok(None)
     }
 
-    /// Has marks follow the rows whose keys we change, and go with those that we delete.
+    /// Moves the marks of rows whose keys the statement has changed.
     fn move_marks(
         &self,
         conn: &Connection,
@@ -380,8 +392,10 @@ impl Batch<'_> {
         let mut moves: Vec<&Event> =
             events.iter().filter(|event| event.key != event.former_key).collect();
         let table = |event: &Event| self.marks_for(marked, event).map(|marks| &marks.table.name);
-        moves.dedup_by(|a, b| {
-            a.key == b.key && a.former_key == b.former_key && table(a) == table(b)
+        moves.dedup_by(|later, earlier| {
+            later.key == earlier.key
+                && later.former_key == earlier.former_key
+                && table(later) == table(earlier)
         });
         for event in moves {
             let Some(marks) = self.marks_for(marked, event) else { continue };
@@ -395,8 +409,8 @@ impl Batch<'_> {
     }
 }
 
-/// Passes over the rows of a range that the statement leaves alone, or that have changed since they were read. Those are
-/// evaluated again when the walk has ended.
+/// Skips the rows of a range that the statement leaves alone, and those that have changed since they were read. The
+/// changed ones are evaluated again after the walk.
 fn defer_changed(
     conn: &Connection,
     marks: &RowStates,
@@ -416,7 +430,8 @@ fn defer_changed(
     Ok(())
 }
 
-/// Whether `event` has changed a row that belongs to the application, other than the row at `key` that was stored.
+/// Whether `event` has changed a row that the application has written, other than the row at `key` that was just
+/// stored.
 pub(super) fn touches_marked(
     conn: &Connection,
     (batched, capture): (&Batched, &Capture),

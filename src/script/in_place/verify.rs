@@ -1,9 +1,10 @@
-//! Reads back what was stored, and compares it with the blocks that record it. Evaluates nothing of the statement.
+//! Reads the stored rows back, and compares them with their blocks in the undo log. It evaluates none of the
+//! statement's expressions.
 //!
 //! A run compares each block after its commit, on other threads. A row may differ only if the application has written
-//! it since, or if a later record is about the same key: each key is compared with its last record. An own fill computes
-//! any other row that differs again. After the run, the triggers are gone and any row may have changed: `verify` then checks
-//! that the record is whole, and counts the rows that no longer hold what was written.
+//! it since, or if a later record has the same key, since each key is compared with its last record. If any other row
+//! differs, an own fill computes it again. After the run, the triggers are gone and any row may have changed. `dotfill
+//! verify` then checks that the undo log is intact, and counts the rows that no longer hold what was written.
 
 mod changed;
 
@@ -40,27 +41,28 @@ use crate::statement::key::{Key, values};
 use crate::statement::ledger::phase::not_finished;
 use crate::statement::ledger::{Ledger, Record};
 
-/// How many rows that differ a thread collects before it looks for their later records.
+/// How many differing rows a thread collects before it looks for later records of them.
 const SUSPECTS_MAX: usize = 1 << 16;
-/// How many of them one transaction marks.
+/// How many differing rows one transaction marks to be computed again.
 const MARKS_MAX: usize = 512;
 
-/// The entries of a block whose rows do not hold what it says, and whether each of these rows is missing.
+/// The entries of `block` whose rows differ from what it records. Each comes with whether its row is missing.
 fn differing<'b>(
     conn: &Connection,
     block: &'b Block,
     tables: &mut Tables,
 ) -> Result<Vec<(&'b Entry, bool)>, DbError> {
     let found = block.entries.iter().zip(block.read_back(conn, tables)?);
-    let differs = |(entry, found): &(&Entry, Option<_>)| match block.shapes[entry.shape].verb {
-        Verb::Delete => found.is_some(),
+    let differs = |(entry, fingerprint): &(&Entry, Option<_>)| match block.shapes[entry.shape].verb
+    {
+        Verb::Delete => fingerprint.is_some(),
         // A row that a trigger has deleted in the same transaction has the default fingerprint.
-        Verb::Insert | Verb::Update => found.unwrap_or_default() != entry.fingerprint,
+        Verb::Insert | Verb::Update => fingerprint.unwrap_or_default() != entry.fingerprint,
     };
-    Ok(found.filter(differs).map(|(entry, found)| (entry, found.is_none())).collect())
+    Ok(found.filter(differs).map(|(entry, fingerprint)| (entry, fingerprint.is_none())).collect())
 }
 
-/// The block of a record; `None` if it is missing or damaged.
+/// Decodes the block of a record. Returns `None` if the record is missing or damaged.
 fn block_of(record: Option<Record>) -> Option<Block> {
     let record = record?;
     if record.is_rows {
@@ -79,7 +81,7 @@ pub(super) fn read_block(
     Ok(block_of(ledger.record(conn, record)?).unwrap_or_default())
 }
 
-/// The same block, with only the entries whose rows exist and hold something else.
+/// Like [`read_block`], but keeps only the entries whose rows still exist and hold other values.
 pub(super) fn list_changed_rows(
     conn: &Connection,
     ledger: &Ledger,
@@ -102,7 +104,7 @@ fn uniform_block_of(record: Option<&Record>) -> Option<UniformReader> {
     UniformReader::decode(record.filter(|record| record.is_rows)?.data.as_deref()?)
 }
 
-/// A row that does not hold what a record says, although the application has not written it.
+/// A row that differs from its record in the undo log, although the application has not written it.
 struct Suspect {
     record: i64,
     is_deleted: bool,
@@ -112,7 +114,7 @@ struct Suspect {
 /// Suspects by their table and their [`folded`] key.
 type Suspects = HashMap<(String, Key), Suspect>;
 
-/// The same for all keys that a built-in collation can make equal.
+/// Normalises `key`, so that all keys that a built-in collation can treat as equal give the same result.
 fn folded(key: &Key) -> Key {
     let Key::Encoded(bytes) = key else { return key.clone() };
     let mut folded = Vec::new();
@@ -130,13 +132,13 @@ fn folded(key: &Key) -> Key {
     Key::Encoded(folded.as_slice().into())
 }
 
-/// What verifiers know of the statement.
+/// What the verifying threads know about the statements.
 struct Verifier<'v> {
     id: &'v str,
     statements: &'v [&'v Batched],
     ledger: Ledger,
     marks: Vec<RowStates>,
-    /// The foreign keys of the tables that it writes, if the undo log needs them.
+    /// The foreign keys of the tables that the statements write, if the undo log needs them.
     foreign_keys: Vec<ForeignKey>,
     has_orphan: AtomicBool,
 }
@@ -152,7 +154,8 @@ impl Verifier<'_> {
         }
     }
 
-    /// Whether a record is that of a plain `UPDATE` of no foreign key, and all of its rows hold what it says.
+    /// Whether a quick scan confirms a record. That is possible for a plain `UPDATE` that sets no foreign key, if all
+    /// of its rows hold what the record says.
     fn is_confirmed_by_scan(
         &self,
         conn: &Connection,
@@ -174,7 +177,7 @@ impl Verifier<'_> {
         })
     }
 
-    /// Adds the rows of a record that differ from it to `suspects`.
+    /// Compares a record with its rows, and adds those that differ to `suspects`.
     fn compare(
         &self,
         conn: &Connection,
@@ -195,11 +198,11 @@ impl Verifier<'_> {
         for (entry, is_missing) in differing(conn, &block, tables)? {
             let shape = &block.shapes[entry.shape];
             let Some(marks) = RowStates::of(&self.marks, &shape.table) else { continue };
-            // `REPLACE` in a trigger removes a row without firing anything.
+            // A `REPLACE` in a trigger deletes a row without firing a trigger for it.
             let mut by_triggers = self
                 .statements
                 .iter()
-                .flat_map(|one| one.effects.triggers.values())
+                .flat_map(|statement| statement.effects.triggers.values())
                 .filter_map(|writes| writes.get(&shape.table));
             let may_be_replaced = is_missing && by_triggers.any(|writes| writes.inserts);
             if !may_be_replaced && !marks.was_written(conn, &entry.key, is_missing)? {
@@ -214,7 +217,8 @@ impl Verifier<'_> {
         Ok(())
     }
 
-    /// Fails unless the statement itself has written each of the `suspects` again. That later record is compared in turn.
+    /// Fails unless the statement itself has written each of the `suspects` again. The later record of such a row gets
+    /// its own comparison.
     fn clear(&self, conn: &Connection, suspects: &mut Suspects) -> Result<()> {
         let Some(first) = suspects.values().map(|suspect| suspect.record).min() else {
             return Ok(());
@@ -223,7 +227,8 @@ impl Verifier<'_> {
             let block = self.block(record, self.ledger.record(conn, record)?)?;
             for entry in &block.entries {
                 let shape = &block.shapes[entry.shape];
-                // Fingerprints are taken at the end of a transaction, so only a deletion can be outdated within its record.
+                // Fingerprints are taken at the end of a transaction. So within one record, only the entry of a deleted
+                // row can be outdated.
                 let is_outdated = |suspect: &Suspect| {
                     suspect.record < record
                         || suspect.record == record
@@ -254,8 +259,8 @@ impl Verifier<'_> {
     }
 }
 
-/// Does `work` while other threads verify the blocks that it commits, and those that an earlier run has left unverified.
-/// Also returns whether their old values have foreign keys, and a parent for each.
+/// Runs `work` while other threads verify the blocks that it commits, and any that an earlier run has left unverified.
+/// Also returns whether the old values in those blocks have foreign keys, and all of their parents exist.
 pub(crate) fn verifying<T>(
     runner: &mut Runner<'_, '_>,
     writer: &mut Writer<'_>,
@@ -270,7 +275,8 @@ pub(crate) fn verifying<T>(
     })
 }
 
-/// As [`verifying`], for `statements` that share their transactions. `work` sends the number of each block.
+/// Like [`verifying`], for several `statements` that share their transactions. `work` must send the id of each block
+/// that it commits.
 pub(super) fn verifying_all<T>(
     runner: &mut Runner<'_, '_>,
     statements: &[&Batched],
@@ -278,14 +284,18 @@ pub(super) fn verifying_all<T>(
 ) -> Result<(T, bool)> {
     let (ledger, reading) = (runner.ledger.clone(), Reading::new(runner));
     let unverified = ledger.verified + 1..=ledger.last_record(runner.job.conn())?;
-    // Only another connection can have written a row without triggers, also before this run.
+    // A row can have been written without triggers only if another connection commits, or if an earlier run has left
+    // blocks unverified.
     let quiet_version =
         unverified.is_empty().then(|| runner.job.session.data_version()).transpose()?;
     let (id, marks) = (runner.job.id(), runner.marks.clone());
     let mut foreign_keys = ForeignKey::all(runner.job.conn())?;
     foreign_keys.retain(|key| {
         ledger.keeps_old_values()
-            && statements.iter().flat_map(|one| one.writes()).any(|(table, _)| *table == key.child)
+            && statements
+                .iter()
+                .flat_map(|statement| statement.writes())
+                .any(|(table, _)| *table == key.child)
     });
     let verifier = Verifier {
         id,
@@ -322,7 +332,7 @@ pub(super) fn verifying_all<T>(
     Ok((value, !verifier.foreign_keys.is_empty() && !verifier.has_orphan.load(Ordering::Relaxed)))
 }
 
-/// Has an own fill compute the rows of `suspects` again.
+/// Marks the rows of `suspects`, so that an own fill computes them again.
 fn make_due(runner: &mut Runner<'_, '_>, all: &[RowStates], suspects: Suspects) -> Result<()> {
     for batch in Vec::from_iter(suspects).chunks(MARKS_MAX) {
         runner.commit(None, |conn, _| {
@@ -336,18 +346,18 @@ fn make_due(runner: &mut Runner<'_, '_>, all: &[RowStates], suspects: Suspects) 
     Ok(())
 }
 
-/// What checking the record of a finished file has found.
+/// The result of checking the undo log of a finished file.
 #[derive(Clone, Debug, Default)]
 pub struct Checked {
     pub proof: Proof,
-    /// Rows that were read back, and how many of them have changed since they were written.
+    /// The number of rows that were read back, and how many of them have changed since they were written.
     pub rows: u64,
     pub rows_changed: u64,
-    /// What is wrong with the record.
+    /// What is wrong with the undo log, if anything.
     pub damage: Option<String>,
 }
 
-/// Checks the record of a finished file.
+/// Checks that the undo log of a finished file is intact, and counts the rows that have changed since.
 pub fn verify_record(db: &Path, migration: &Migration, options: &LookOptions) -> Result<Checked> {
     let (id, readers) = (migration.id.as_str(), Readers::new(db));
     let (mut checked, log) = readers.read(|conn| {
@@ -360,7 +370,7 @@ pub fn verify_record(db: &Path, migration: &Migration, options: &LookOptions) ->
         }
         let mut checked = Checked { proof: Proof::read(&conn, id)?, ..Checked::default() };
         let ledger = Ledger::read(&conn, id)?;
-        // Without an undo log, the proof of the run is all that is kept.
+        // Without an undo log, only the stored proof of the run is left to report.
         if row.phase == Phase::Closed
             || ledger.as_ref().is_some_and(|ledger| !ledger.settings.keeps_undo)
         {
@@ -393,24 +403,24 @@ pub fn verify_record(db: &Path, migration: &Migration, options: &LookOptions) ->
         Ok(())
     })?;
     let mut records = records.into_inner();
-    records.sort_by_key(|one| one.record);
-    checked.rows = records.iter().map(|one| one.entries).sum();
+    records.sort_by_key(|block| block.record);
+    checked.rows = records.iter().map(|block| block.entries).sum();
     checked.damage = records
         .iter()
-        .find(|one| one.position.is_none())
-        .map(|one| format!("block {} of its undo log is missing or damaged", one.record));
-    // The statements of a purge take turns.
-    records.sort_by_key(|one| one.position);
-    for statement in records.chunk_by(|a, b| a.position == b.position) {
-        let differing = statement.iter().map(|one| one.differing).sum();
-        if !statement.iter().any(|one| one.may_repeat_keys) {
+        .find(|block| block.position.is_none())
+        .map(|block| format!("block {} of its undo log is missing or damaged", block.record));
+    // The statements of a purge take turns, so the records must be sorted to group them by statement.
+    records.sort_by_key(|block| block.position);
+    for statement in records.chunk_by(|block, next_block| block.position == next_block.position) {
+        let differing = statement.iter().map(|block| block.differing).sum();
+        if !statement.iter().any(|block| block.may_repeat_keys) {
             checked.rows_changed += differing;
             continue;
         }
         for mut changed in Changed::shares(differing) {
-            for one in statement.iter().skip_while(|one| one.differing == 0) {
+            for compared in statement.iter().skip_while(|block| block.differing == 0) {
                 check_cancel()?;
-                readers.read(|conn| Ok(changed.add(conn, &ledger, one.record)?))?;
+                readers.read(|conn| Ok(changed.add(conn, &ledger, compared.record)?))?;
             }
             checked.rows_changed += changed.count();
         }

@@ -1,4 +1,4 @@
-//! Goes through the driver of a statement range by range: the threads, and the channels between them.
+//! Goes through the table of a statement range by range. This file has the threads, and the channels between them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -23,51 +23,52 @@ use crate::runner::Runner;
 use crate::runner::conflicts::rules::{Pass, RowStates};
 use crate::runner::reading::Reading;
 
-/// The rows of the first ranges.
+/// The number of rows in the first ranges.
 const GRAIN_FIRST: u64 = 16;
-/// [`GRAIN_MAX`] for a statement that calls functions, whose answers for the ranges in flight are lost at a kill.
+/// Replaces [`GRAIN_MAX`] for a statement that calls the user's functions. It is smaller because a kill loses their
+/// answers for all ranges in progress.
 const GRAIN_MAX_WITH_CALLS: u64 = 2000;
 /// How long a reader should take for one range.
 const RANGE_TIME: Duration = Duration::from_millis(20);
-/// Ranges that may wait for the writer, whatever the number of threads: bounds the memory.
+/// The most ranges that may wait for the writer, whatever the number of threads. This bounds the memory.
 const AHEAD_MAX: usize = 48;
-/// How long the writer waits for the user's functions before it attends to other things.
+/// How long the writer waits for the user's functions before it stores what it has, and checks for pauses and stops.
 const PATIENCE: Duration = Duration::from_millis(50);
 
-/// What the readers of a walk share.
+/// The state that the reader threads of a walk share.
 struct Walk<'w> {
     batched: &'w Batched,
     pass: Pass,
     cost: &'w RangeCost,
-    /// The parents that the statement looks up, and that no foreign key will check.
+    /// The parent rows that the statement looks up, if no foreign key will check that they still exist.
     parents: Option<Parents>,
     marks: Vec<RowStates>,
     feed: Option<Feed>,
-    /// The table, if the readers draft its new leaves.
+    /// The table's b-tree, if the readers draft its new leaves.
     tree: Option<Arc<Tree>>,
-    /// Whether each row of that table gets one edit. Its ranges are then whole leaves.
+    /// Whether every row of the table gets one edit. The ranges then consist of whole leaves.
     edits_every_row: bool,
-    /// The same table, if the rows of its ranges are estimates. A reader then counts them while it has their pages, which
-    /// spares a further pass over the table.
+    /// The table, if the row counts of its ranges are only estimates. A reader then counts the rows while it has their
+    /// pages, which saves a further pass over the table.
     recounted: Option<&'w Table>,
     skips_errors: bool,
     keeps_undo: bool,
-    /// If the statement calls the user's functions.
+    /// How to keep the user's functions supplied with rows, if the statement calls any.
     supply: Option<Supply>,
-    /// See [`Query::called_value`](crate::analyse::query::Query::called_value).
+    /// The result of [`Query::called_value`](crate::analyse::query::Query::called_value), if the database is in UTF-8.
     called_value: Option<usize>,
-    /// The rows of the next range, and their limit.
+    /// The number of rows in the next range, and the limit for that number.
     grain: AtomicU64,
     grain_max: u64,
-    /// The rows of a transaction.
+    /// The number of rows in one transaction of the writer.
     batch_rows: AtomicU64,
-    /// The limit after a range without proposals: the size of a batch then says nothing about the next one.
+    /// The limit for a range that follows one without proposals. The size of a batch says nothing about such ranges.
     grain_max_empty: u64,
     was_empty: AtomicBool,
 }
 
 impl Walk<'_> {
-    /// Proposes the changes of a range, and learns how large the next one should be.
+    /// Computes the proposed changes of a range, and adjusts the size of the next range to what this one has cost.
     fn propose(&self, reading: &Reading, range: &Range) -> Result<Piece> {
         let (mut took, rows) = (Duration::ZERO, range.rows.max(1));
         let query = &self.batched.query;
@@ -110,7 +111,8 @@ impl Walk<'_> {
         }?;
         let read = piece.range.as_ref().map_or(rows, |range| range.rows.max(1));
         let by_time = u128::from(read) * RANGE_TIME.as_nanos() / took.as_nanos().max(1);
-        let size = piece.proposals.size().max(piece.edits.as_ref().map_or(0, |it| it.size() / 2));
+        let size =
+            piece.proposals.size().max(piece.edits.as_ref().map_or(0, |edits| edits.size() / 2));
         let by_size = read * (PIECE_BYTES / 2) as u64 / (size as u64).max(1);
         let by_calls = self.supply.map_or(u64::MAX, |supply| supply.rows(rows, answers.work()));
         if recheck::needs_answers(self.batched, &self.marks) {
@@ -143,14 +145,15 @@ impl Walk<'_> {
         let max = self.batch_rows.load(Ordering::Relaxed);
         let max = if was_empty { max.max(self.grain_max_empty) } else { max };
         let grain = self.grain.load(Ordering::Relaxed).min(self.grain_max);
-        // Whole ranges fill a transaction of edits, so the writer need not cut one.
+        // A transaction of edits is filled by a whole number of ranges, so that the writer need not split one.
         let grain = if self.tree.is_some() { max / max.div_ceil(grain) } else { grain.min(max) };
         let batch_rows = self.batched.query.calls.batch_rows();
         (grain - grain % batch_rows).max(batch_rows)
     }
 }
 
-/// Goes through the driver range by range, from the checkpoint to the row that is the last now.
+/// Goes through the statement's table range by range, from the checkpoint to the row that is the last one at this
+/// moment.
 pub(super) fn walk(
     runner: &mut Runner<'_, '_>,
     writer: &mut Writer<'_>,
@@ -217,7 +220,7 @@ pub(super) fn walk(
         cold_pages.read(reading, &piece.proposals).map(|()| piece)
     };
     let threads = runner.job.threads();
-    // A piece with drafts takes several times the memory.
+    // Fewer pieces may wait if they carry drafted leaves, because those take several times the memory.
     let ahead = if walk.tree.is_some() { 2 * threads + 4 } else { 8 * threads };
     let (threads, ahead) =
         supply.map_or((threads, ahead), |supply| (supply.readers, 2 * supply.readers));
@@ -226,9 +229,11 @@ pub(super) fn walk(
             ordered(scope, (threads.min(AHEAD_MAX), ahead.min(AHEAD_MAX)), cut, &propose)?;
         let (mut rest, mut must_write) = (None, false);
         let done = writer.write_all(runner, &mut |rows| {
-            // A range that fits into one transaction keeps the block that its reader has made.
+            // Ranges are sized to fit into one transaction, so that the writer can use the undo block that the reader
+            // has made.
             walk.batch_rows.store(rows.max(1), Ordering::Relaxed);
-            // Answers are costly: the writer stores those that it has before anything is waited for or computed again.
+            // The answers of the user's functions are costly. So the writer stores those that it has before it waits,
+            // and before anything is computed again.
             if std::mem::take(&mut must_write)
                 || has_calls && rest.is_none() && !pieces.is_ready_within(PATIENCE)
             {

@@ -1,4 +1,4 @@
-//! A private database with the application's schema and some of its rows, on which `plan` really runs a file.
+//! A private database with the application's schema and some of its rows, on which `plan` actually runs a file.
 
 mod large_rows;
 mod lookups;
@@ -26,19 +26,19 @@ use crate::migration::script::ParsedSql;
 use crate::statement::key::Key;
 use crate::statement::ledger::AddedColumn;
 
-/// The rows that are copied of a table, in so many runs of neighbours.
+/// How many rows of a table are copied, and in how many runs of neighbouring rows.
 const ROWS: u64 = 4000;
 const RUNS: u64 = 100;
-/// A table in which rows are looked up is copied whole up to this size.
+/// A table in which rows are looked up is copied whole if it has at most this many rows.
 const LOOKUP_ROWS: u64 = 50_000;
-/// The most that is copied of one table, in bytes.
+/// The most bytes that are copied from one table.
 const BYTES_MAX: usize = 16 << 20;
-/// How long all tables are searched for large rows.
+/// The total time of the search for large rows, over all tables.
 const SEARCH_TIME: Duration = Duration::from_secs(2);
-/// The most rows that a second of that search reads, and a second of any scan.
+/// Upper bounds for the rows per second that the search for large rows reads, and that any scan reads.
 const SEARCH_ROWS_PER_SECOND: u64 = 10_000_000;
 const SCAN_ROWS_PER_SECOND: u64 = 30_000_000;
-/// The time of a query that can only end by way of an index.
+/// The time limit for a query whose table is too large to scan in time, so that it can only finish by using an index.
 const INDEXED_TIME: Duration = Duration::from_millis(500);
 
 const WHAT: &str = "copy a sample of rows";
@@ -46,9 +46,9 @@ const WHAT: &str = "copy a sample of rows";
 /// Which rows a sample has.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Extent {
-    /// Runs of neighbours.
+    /// Runs of neighbouring rows.
     Quick,
-    /// Those, corrected by a search for large rows.
+    /// Runs of neighbouring rows, corrected by a search for large rows.
     Balanced,
     Whole,
 }
@@ -61,7 +61,8 @@ impl TimeLimit {
         ratio(rows, rows_per_second) <= self.0.as_secs_f64()
     }
 
-    /// As [`Self::run`], for a query on a table with so many `rows`. It is given up early if no scan would end in time.
+    /// Like [`Self::run`], for a query on a table with this many `rows`. The query is abandoned early if a scan of that
+    /// table could not finish in time.
     pub fn run_on_table<T>(
         &mut self,
         (conn, rows): (&Connection, u64),
@@ -75,14 +76,14 @@ impl TimeLimit {
         found
     }
 
-    /// `None` if `query` fails, or takes too long.
+    /// Runs `query`, and subtracts its time. Returns `None` if it fails or takes too long.
     pub fn run<T>(
         &mut self,
         conn: &Connection,
         query: impl FnOnce(&Connection) -> Result<T, DbError>,
     ) -> Option<T> {
         let (began, left) = (Instant::now(), Some(self.0).filter(|left| !left.is_zero())?);
-        // The connections of a plan already listen for its cancellation.
+        // No cancel flag is needed here, because a plan's connections already check for cancellation.
         let (found, _) =
             deadline::within(conn, Some(left), &AtomicBool::new(false), || query(conn));
         self.0 = left.saturating_sub(began.elapsed());
@@ -92,22 +93,22 @@ impl TimeLimit {
 
 pub(crate) struct Sample {
     pub conn: Connection,
-    /// Whether it has all rows of the tables that are used.
+    /// Whether the sample has all rows of the tables that the statements use.
     pub is_whole: bool,
-    /// Whether its rows hold what they would hold in a run, after the statements so far.
+    /// Whether the sampled rows hold the values that they would hold in a real run, after the statements so far.
     pub is_faithful: bool,
-    /// Whether a change of the schema has failed on it, so that later statements may not compile.
+    /// Whether a change of the schema has failed on the sample, so that later statements may not compile.
     pub lacks_a_change: bool,
     pub added_columns: Vec<AddedColumn>,
-    /// The size of a page of the real database.
+    /// The page size of the real database.
     pub page_bytes: f64,
     pub(super) unseen: Unseen,
-    /// By the name of a table in lower case: how many real rows one of its rows stands for.
+    /// How many real rows one sampled row represents, by the table's name in lower case.
     scales: HashMap<String, f64>,
 }
 
 impl Sample {
-    /// Copies what `steps` read and write.
+    /// Takes a sample of the tables that `steps` read and write.
     pub fn take(
         source: &Connection,
         db: &Path,
@@ -156,7 +157,7 @@ impl Sample {
             }
         }
         let has = |names: &[String], name: &str| {
-            names.iter().any(|other| other.eq_ignore_ascii_case(name))
+            names.iter().any(|listed_name| listed_name.eq_ignore_ascii_case(name))
         };
         let mut is_attached = false;
         for name in changed.iter().chain(&looked_up).filter(|name| !name.starts_with("sqlite_")) {
@@ -174,7 +175,7 @@ impl Sample {
                     && lookups::needs_no_copy(source, &table.name, steps)?;
                 is_attached = is_attached || is_possible && sample.attach(db);
                 if is_possible && is_attached {
-                    // Its name then means the real table.
+                    // Once the empty copy is dropped, the name refers to the real table in the attached database.
                     let drop = format!("DROP TABLE main.{}", table.sql());
                     sample.conn.execute_batch(&drop).doing(WHAT)?;
                 }
@@ -191,7 +192,7 @@ impl Sample {
                 vec![Range::beyond(None)]
             };
             let copied = sample.copy(source, &table, (&runs, wanted), bytes_max)?;
-            // Its rows are few, but too large.
+            // The table has few rows, but they are too large to copy.
             if copied < rows && wanted == rows && !is_exact && read_in_place(&sample)? {
                 sample.set_scale(name, 1.0);
                 continue;
@@ -210,11 +211,11 @@ impl Sample {
         Ok(sample)
     }
 
-    /// Indexes the sampled rows in the full-text tables that take their content from another table.
+    /// Adds the sampled rows to the full-text indexes that take their content from another table.
     fn fill_search_indexes(&self) -> Result<(), DbError> {
         let indexes = Objects::virtual_tables(&self.conn).mentioning("using fts");
         for name in indexes.mentioning("content").names()? {
-            // A table without content cannot be rebuilt, and stays empty.
+            // A contentless index cannot be rebuilt, and stays empty.
             let _ = self
                 .conn
                 .execute(&format!("INSERT INTO {0} ({0}) VALUES ('rebuild')", ident(&name)), []);
@@ -222,12 +223,12 @@ impl Sample {
         Ok(())
     }
 
-    /// Makes the real tables readable, and nothing more.
+    /// Attaches the real database read-only. Returns whether that has succeeded.
     fn attach(&self, db: &Path) -> bool {
         self.conn.execute("ATTACH ?1 AS _dotfill_source", [db::file_uri(db, "mode=ro")]).is_ok()
     }
 
-    /// Copies about `wanted` rows of a table, from the beginnings of `runs`; returns how many.
+    /// Copies about `wanted` rows of a table, from the beginning of each of `runs`. Returns how many it has copied.
     fn copy(
         &self,
         source: &Connection,
@@ -251,7 +252,8 @@ impl Sample {
         copying.commit().doing(WHAT).map(|()| copied)
     }
 
-    /// Copies the rows that `clauses` select until they have used up `room` bytes; returns how many were new.
+    /// Copies the rows that `clauses` select, until they have used up `room` bytes. Returns how many of them were new
+    /// to the sample.
     fn copy_selected(
         &self,
         source: &Connection,
@@ -278,7 +280,7 @@ impl Sample {
         Ok(copied)
     }
 
-    /// Copies rows by their keys; returns the keys that were new.
+    /// Copies the rows with these `keys`. Returns the keys that were new to the sample.
     fn add<'k>(
         &self,
         source: &Connection,
@@ -308,7 +310,8 @@ impl Sample {
         })
     }
 
-    /// Does `work` while the sample also has these rows of a table. They do not stay, since each would stand for many.
+    /// Runs `work` while the sample also has the rows of table `name` with these `keys`. They are removed afterwards,
+    /// because each would count for many real rows.
     pub fn with_rows<T>(
         &mut self,
         source: &Connection,
@@ -331,7 +334,7 @@ impl Sample {
         Ok(done)
     }
 
-    /// How many real rows one row of a table stands for.
+    /// How many real rows one sampled row of `table` represents.
     pub fn scale(&self, table: &str) -> f64 {
         self.scales.get(&table.to_ascii_lowercase()).copied().unwrap_or(1.0)
     }

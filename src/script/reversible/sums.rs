@@ -1,8 +1,9 @@
-//! Finds the writes that have fired no trigger since the switch, whatever the file has done to their table.
+//! Finds out whether any write since the switch has fired no trigger, whatever the file has done to the written table.
 //!
-//! Each column has the sum of a hash of its cells. A logged write changes that sum by an amount that its entry tells, in
-//! whichever order the entries are. So any snapshot, less its logs, gives the sums that the switch has left, unless a write
-//! is missing from the logs. The run stores these sums just after its switch, and a rollback computes them again.
+//! Each column has a checksum, which adds up the hashes of its cells. A log entry tells by how much its write has
+//! changed that sum, and the order of the entries does not matter. So subtracting the logs from any snapshot gives the
+//! sums as they were at the switch, unless a write is missing from the logs. The run stores these sums just after its
+//! switch, and a rollback computes them again.
 
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
@@ -22,11 +23,12 @@ use crate::statement::ledger::way_back::{ColumnSums, Sums};
 
 const WHAT: &str = "look for writes without triggers";
 
-/// Stores the sums of a reversible file that has switched, unless it has them or is going back.
+/// Stores the sums of a reversible file that has switched, unless they are already stored or the file is being rolled
+/// back.
 pub(crate) fn record_sums(runner: &mut Runner<'_, '_>) -> Result<()> {
     let is_due = |kept: &Kept| kept.sums.is_none() && kept.rollback.is_none();
     let Some(kept) = runner.ledger.undo.way_back.clone().filter(is_due) else { return Ok(()) };
-    // A file whose tables the application has altered cannot go back anyway.
+    // If the application has altered the file's tables, the file cannot be rolled back anyway.
     let logs = match super::down::intact_logs(runner.job.conn(), runner.job.id(), &runner.ledger) {
         Err(error) if error.is_blocked() => return Ok(()),
         logs => logs?,
@@ -40,12 +42,14 @@ pub(crate) fn record_sums(runner: &mut Runner<'_, '_>) -> Result<()> {
     Ok(())
 }
 
-/// Those of `logs` whose tables the file has created, written or extended. The others keep their present rows anyway.
+/// The `logs` whose tables the file has created, written or extended. A rollback keeps the present rows of the other
+/// tables anyway.
 pub(super) fn list_changed<'l>(kept: &Kept, logs: impl Iterator<Item = &'l Log>) -> Vec<&'l Log> {
-    let unwritten = kept.tables.iter().filter(|old| old.rows.is_none());
+    let unwritten = kept.tables.iter().filter(|table| table.rows.is_none());
     let is_unchanged = |log: &Log| {
-        unwritten.clone().flat_map(|old| &old.successor).any(|successor| {
-            let is_old = |name: &str| successor.columns.values().any(|old| is_same(old, name));
+        unwritten.clone().flat_map(|table| &table.successor).any(|successor| {
+            let is_old =
+                |name: &str| successor.columns.values().any(|old_name| is_same(old_name, name));
             is_same(&successor.table, &log.table.name)
                 && log.table.stored_columns().all(|column| is_old(&column.name))
         })
@@ -53,7 +57,7 @@ pub(super) fn list_changed<'l>(kept: &Kept, logs: impl Iterator<Item = &'l Log>)
     logs.filter(|log| !is_unchanged(log)).collect()
 }
 
-/// Computes the sums that the switch has left in the tables of `logs`, from a present snapshot.
+/// Computes, from a present snapshot, the sums that the tables of `logs` had at the switch.
 pub(super) fn read(runner: &mut Runner<'_, '_>, names: Names, logs: &[&Log]) -> Result<Sums> {
     Reading::new(runner).long_snapshot(runner, |conn| {
         let has_rowids = !was_renumbered(conn, names)?;
@@ -76,9 +80,10 @@ fn read_table(conn: &Connection, log: &Log, has_rowids: bool) -> Result<ColumnSu
         Ok(true)
     })?;
 
-    // An update has NULL on both sides of an unchanged cell, so the sums by key cannot follow a row to another key.
+    // The entry of an update has NULL on both sides of an unchanged cell. So the sums by key become unusable once a row
+    // gets another key.
     let mut keeps_keys = has_rowids || !log.table.is_keyless();
-    let side = |side: Side| list((0..width).map(|at| side.column(at)));
+    let side = |side: Side| list((0..width).map(|column| side.column(column)));
     let entries =
         format!("SELECT {}, {}, op FROM main.{}", side(Side::Old), side(Side::New), log.name);
     let mut hashes = vec![0; 2 * width];
@@ -94,7 +99,7 @@ fn read_table(conn: &Connection, log: &Log, has_rowids: bool) -> Result<ColumnSu
         if !is(DELETE) {
             sums.count(new, &log.key, u64::wrapping_sub);
         }
-        keeps_keys &= !is(UPDATE) || log.key.iter().all(|at| old[*at] == new[*at]);
+        keeps_keys &= !is(UPDATE) || log.key.iter().all(|column| old[*column] == new[*column]);
         Ok(true)
     })?;
     if !keeps_keys {
@@ -103,7 +108,8 @@ fn read_table(conn: &Connection, log: &Log, has_rowids: bool) -> Result<ColumnSu
     Ok(sums)
 }
 
-/// Equal numbers have one hash, because a log need not record a change of the type alone.
+/// Hashes a cell. An integer and an equal real get the same hash, because a log need not record a change of the type
+/// alone.
 fn hash_cell(value: ValueRef<'_>) -> u64 {
     match value {
         ValueRef::Null => xxh3_64_with_seed(&[], 0),
@@ -124,9 +130,9 @@ fn as_integer(number: f64) -> Option<i64> {
 }
 
 impl ColumnSums {
-    /// Adds or subtracts a row whose cells have these `hashes`. `key` has the numbers of its key's columns.
+    /// Adds or subtracts a row whose cells have these `hashes`. `key` has the positions of the key's columns.
     fn count(&mut self, hashes: &[u64], key: &[usize], apply: impl Fn(u64, u64) -> u64) {
-        let row = key.iter().fold(0_u64, |row, at| row.rotate_left(21) ^ hashes[*at]);
+        let row = key.iter().fold(0_u64, |row, column| row.rotate_left(21) ^ hashes[*column]);
         for ((cells, keyed), hash) in self.cells.iter_mut().zip(&mut self.keyed).zip(hashes) {
             *cells = apply(*cells, *hash);
             *keyed = apply(*keyed, hash.wrapping_mul(row | 1));
@@ -135,28 +141,37 @@ impl ColumnSums {
 
     fn differs_in(&self, other: &Self, at: usize) -> bool {
         let keyed = self.keyed.get(at).zip(other.keyed.get(at));
-        self.cells.get(at) != other.cells.get(at) || keyed.is_some_and(|(own, other)| own != other)
+        self.cells.get(at) != other.cells.get(at)
+            || keyed.is_some_and(|(own_sum, other_sum)| own_sum != other_sum)
     }
 }
 
-/// The numbers of the columns of `log` in which the rollback could lose a write that the log lacks, or leave it unconverted.
-/// It keeps such a write in a cell that the file has left alone, and from which the down file computes nothing.
+/// The positions of the columns of `log` in which the rollback could lose an unlogged write, or leave it unconverted.
+/// Such a write is safe only in a column that the file has not changed, and from which the down migration computes
+/// nothing.
 pub(super) fn list_exposed(down: &Down<'_>, log: &Log) -> Vec<usize> {
     let number = down.logged(&log.table.name);
     let read = number.and_then(|number| down.new[number].read.as_ref());
-    let is_kept = |at: usize| {
+    let is_kept = |column: usize| {
         let mut former = down.old.iter().filter(|pairing| pairing.heir == number);
         former.any(|pairing| {
-            pairing.untouched.columns.iter().any(|old| pairing.heir_columns[*old] == Some(at))
+            pairing
+                .untouched
+                .columns
+                .iter()
+                .any(|old_column| pairing.heir_columns[*old_column] == Some(column))
         })
     };
-    let is_exposed = |at: &usize| {
-        log.key.contains(at) || read.is_some_and(|read| read.contains(at)) || !is_kept(*at)
+    let is_exposed = |column: &usize| {
+        log.key.contains(column)
+            || read.is_some_and(|read| read.contains(column))
+            || !is_kept(*column)
     };
     (0..log.table.stored_columns().count()).filter(is_exposed).collect()
 }
 
-/// A clause that says what was written in these `columns` of `log` between two computations of the sums, if anything was.
+/// Describes, as a clause, what was written in these `columns` of `log` between two computations of the sums. Returns
+/// `None` if nothing was.
 pub(super) fn describe_write(
     log: &Log,
     columns: &[usize],
@@ -164,22 +179,23 @@ pub(super) fn describe_write(
 ) -> Option<String> {
     let (earlier, later) = earlier.get(&log.table.name).zip(later.get(&log.table.name))?;
     let written: Vec<usize> =
-        columns.iter().copied().filter(|at| earlier.differs_in(later, *at)).collect();
+        columns.iter().copied().filter(|column| earlier.differs_in(later, *column)).collect();
     let (first, table) = (*written.first()?, log.table.sql());
-    Some(if written.iter().any(|at| log.key.contains(at)) {
+    Some(if written.iter().any(|column| log.key.contains(column)) {
         format!("rows of table {table} were inserted, deleted or given other keys")
     } else {
         format!("column {} of table {table} was written", ident(&log.columns[first]))
     })
 }
 
-/// Returns the sums of the present snapshot. Unless the rollback `accepts_loss`, it stops that for a write which it would lose.
+/// Returns the sums from the present snapshot. Refuses the rollback if it would lose a write without triggers, unless
+/// it `accepts_loss`.
 pub(super) fn check(
     runner: &mut Runner<'_, '_>,
     down: &Down<'_>,
     accepts_loss: bool,
 ) -> Result<Sums> {
-    let logs = list_changed(down.kept, down.new.iter().map(|new| &new.log));
+    let logs = list_changed(down.kept, down.new.iter().map(|new_table| &new_table.log));
     let present = read(runner, down.names, &logs)?;
     let Some(switched) = down.kept.sums.as_ref().filter(|_| !accepts_loss) else {
         return Ok(present);

@@ -1,6 +1,8 @@
-//! Gives up an [own fill](crate::in_place::own_fill) that has not switched, by dropping its reserved columns and indexes.
+//! Abandons an [own fill](crate::in_place::own_fill) that has not switched, by dropping its reserved columns and
+//! indexes.
 //!
-//! The application has no value in them, so no row is restored or examined. The file then is as it was before the fill.
+//! The application has stored no value in those columns, so no row has to be restored or examined. Afterwards, the file
+//! is in the state that it had before the fill.
 
 use rusqlite::Connection;
 
@@ -55,12 +57,16 @@ impl LockedStep for Columns {
     }
 }
 
-/// What [`discard`] needs of the tables.
+/// What [`discard`] does to each table, so that the caller can check for conflicts with other migrations.
 pub(crate) fn list_needs(conn: &Connection, ledger: &Ledger) -> Result<Needs, DbError> {
-    Ok(Columns::all(conn, ledger)?.into_iter().map(|it| (Need::Remove, it.table)).collect())
+    Ok(Columns::all(conn, ledger)?
+        .into_iter()
+        .map(|columns| (Need::Remove, columns.table))
+        .collect())
 }
 
-/// Drops what the fill has, at the job's pace. If that is interrupted, the next run or rollback completes it.
+/// Drops the fill's columns, indexes and logs, at the job's pace. If that is interrupted, the next run or rollback
+/// completes it.
 pub(crate) fn discard(runner: &mut Runner<'_, '_>) -> Result<()> {
     let Some(first) = runner.ledger.own_fill().map(|fill| fill.first) else { return Ok(()) };
     runner.route(false)?;
@@ -117,7 +123,8 @@ fn drop_columns(runner: &mut Runner<'_, '_>, columns: &Columns) -> Result<()> {
     runner.commit(None, |conn, _| Ok(columns.drop_now(conn)?))
 }
 
-/// `SQLite` refuses the drop while any view or trigger does not compile, or an object uses the column.
+/// Adds a remedy to the error of a failed drop. `SQLite` refuses to drop a column while an object uses it, or while any
+/// view or trigger does not compile.
 fn explain(id: &str, columns: &Columns, error: RunError) -> RunError {
     match &error {
         RunError::Db(DbError::Sql { source, .. }) if db::is_statement_error(source) => {
@@ -132,7 +139,7 @@ fn explain(id: &str, columns: &Columns, error: RunError) -> RunError {
     }
 }
 
-/// Drops what the fill has inside the caller's transaction, which has removed its write logs.
+/// Drops the fill's columns and indexes inside the caller's transaction. The caller has already removed the write logs.
 pub(crate) fn forget(conn: &Connection, ledger: &Ledger) -> Result<(), DbError> {
     if !ledger.has_reserved_columns() {
         return Ok(());

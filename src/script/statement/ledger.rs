@@ -1,26 +1,29 @@
-//! What a database keeps of a SQL file.
+//! The state that a database stores for a SQL file.
 //!
-//! A [`Ledger`] has the file's [`Settings`], its [`Stage`], and the [`UndoFacts`]. [`stage`] shows the life of a file, and
-//! [`stored`] has the JSON with its versions.
+//! A [`Ledger`] has the file's [`Settings`], its [`Stage`], and its [`UndoFacts`]. [`stage`] shows the stages of a
+//! file, and [`stored`] defines the JSON and its versions.
 //!
 //! # Tables
 //! - `_dotfill_scripts(n, migration, state)`: one row for each file; `state` is a [`Ledger`] as JSON, and `n` names the
 //!   tables below. A statement that runs in batches also has a row in `_dotfill_changes`, with its checkpoint.
-//! - `_dotfill_undo_<n>(id, position, kind, foreign_keys, undone, hash, data)`: what each transaction did, numbered from 1
-//!   without gaps. `data` is a [`crate::runner::log::block`] if `kind` is `rows`, else a [`crate::runner::log::schema_undo::Inverse`] as JSON.
-//!   `hash` is the BLAKE3 hash of `data`. A rollback has dealt with the last `undone` entries, and keeps
-//!   what it does not restore under negative ids ([`crate::runner::log::kept`]).
-//! - `_dotfill_pins_<n>`, while it is needed: the rows that a `DELETE` may take ([`crate::in_place::pins`]).
-//! - `_dotfill_staged_<n>(first, data)`: the proposals of the current statement, if it is evaluated whole; the keys of a purge;
-//!   or the hashes of the inputs of an own fill.
-//! - `_dotfill_answers_<n>(position, data)`: until then, what the user's functions have answered for it: zstd frames of
-//!   the blocks of a [`crate::function::Journal`].
+//! - `_dotfill_undo_<n>(id, position, kind, foreign_keys, undone, hash, data)`: the undo log. It records what each
+//!   transaction did, numbered from 1 without gaps. `data` is a [`crate::runner::log::block`] if `kind` is `rows`, and
+//!   otherwise a [`crate::runner::log::schema_undo::Inverse`] as JSON. `hash` is the BLAKE3 hash of `data`. `undone`
+//!   counts the entries at the end of a record that a rollback has processed. The rollback stores the entries that it
+//!   does not restore under negative ids ([`crate::runner::log::kept`]).
+//! - `_dotfill_pins_<n>`: the rows that a `DELETE` may delete ([`crate::in_place::pins`]). It exists only while it is
+//!   needed.
+//! - `_dotfill_staged_<n>(first, data)`: the new values of the current statement, if that is evaluated whole; or the
+//!   keys of a purge; or the hashes of the inputs of an own fill.
+//! - `_dotfill_answers_<n>(position, data)`: what the user's functions have returned while a statement is being
+//!   evaluated whole, as zstd frames of the blocks of a [`crate::function::Journal`].
 //! - `_dotfill_left_<n>`: the rows that were left alone ([`crate::runner::conflicts::left`]).
-//! - `_dotfill_rollback_notes_<n>`, if it has any: each [`note::Note`].
+//! - `_dotfill_rollback_notes_<n>`: one row for each [`note::Note`]. It exists only if the file has a note.
 //! - `_dotfill_notes_<n>_<w>`, `_dotfill_marks_<n>_<w>`: the application's writes ([`crate::runner::conflicts::write_log`]).
-//! - `_dotfill_rowids_<n>` and `_dotfill_indexed_rowids_<n>`: notice a `VACUUM` ([`crate::db::witness`]). [`anchors`] make it harmless.
+//! - `_dotfill_rowids_<n>` and `_dotfill_indexed_rowids_<n>`: they show whether a `VACUUM` has renumbered rowids
+//!   ([`crate::db::witness`]). [`anchors`] prevent that for the file's tables.
 //!
-//! A file that is closed, or finished as part of a history, gives these tables up ([`super::ledger::packed`]).
+//! These tables are dropped once the file is closed, or has finished as part of a history ([`super::ledger::packed`]).
 
 pub(crate) mod anchors;
 pub(crate) mod bare;
@@ -58,129 +61,138 @@ use crate::job::triggers;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl};
 
-/// The tables that every file has, without their number.
+/// The tables that every file has, by the part of the name between `_dotfill_` and the file's number.
 const TABLES: [&str; 6] = ["undo", "staged", "answers", "left", "rowids", "indexed_rowids"];
 
 const UNDO_COLUMNS: &str = "id INTEGER PRIMARY KEY, position INTEGER, kind TEXT, \
     foreign_keys INTEGER, undone INTEGER DEFAULT 0, hash BLOB, data BLOB";
 
-/// What a database keeps of one SQL file.
+/// The state that a database stores for one SQL file.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Ledger {
     pub n: i64,
     pub settings: Settings,
-    /// How it runs, and why.
+    /// The way in which the file runs, and the reason for it.
     pub way: Option<Recorded>,
-    /// What it has under way. Only the methods in [`stage`] change this and `switched`.
+    /// The work that the file has under way. Only the methods in [`stage`] change this field and `switched`.
     stage: Stage,
-    /// Its last cut-over, from the switch until another one begins.
+    /// The file's last cut-over, from its switch until another cut-over begins.
     switched: Option<cutover::State>,
     /// The digests of the statements that are done and verified.
     pub done: Digests,
-    /// The last block whose rows were read back.
+    /// The id of the last block in the undo log whose rows were read back and verified.
     pub verified: i64,
     pub owed: Owed,
     pub undo: UndoFacts,
-    /// The tables whose writes it records.
+    /// The write logs, one for each table in which the file records the application's writes.
     pub write_logs: Vec<WriteLog>,
-    /// Whether it is a purge that spares and lists no row for a write of the application.
+    /// Whether the file is an exact purge. Such a purge does not spare or list a row because the application has
+    /// written it.
     pub is_exact_purge: bool,
-    /// See [`crate::runner::conflicts::virtual_tables`].
+    /// The digests of virtual tables, by which [`crate::runner::conflicts::virtual_tables`] notices writes to them.
     pub virtual_digests: BTreeMap<String, String>,
     /// The position of the last `'optimize'` that has begun to merge its search index.
     pub merging: Option<usize>,
-    /// How the last statements that update large tables store their rows, by their positions. It is only shown.
+    /// How the most recent statements that update large tables store their rows, by the statements' positions. Only
+    /// reports use this.
     pub fill_methods: Vec<(usize, FillMethod)>,
     pub remains: bare::Remains,
 }
 
-/// What the options have chosen for a file. Later commands keep it.
+/// The choices that the options of a run have made for a file. Later commands keep them.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[expect(clippy::struct_excessive_bools, reason = "independent choices")]
 pub(crate) struct Settings {
-    /// The one instant that `'now'` is.
+    /// The instant that `'now'` means in all of the file's statements.
     pub now: String,
-    /// Whether it keeps an undo log.
+    /// Whether the file keeps an undo log.
     pub keeps_undo: bool,
-    /// Whether it closes when it finishes.
+    /// Whether the file closes when it finishes.
     pub closes: bool,
-    /// Whether its updates are applied again to rows that the application writes.
+    /// Whether the file's updates are applied again to rows that the application writes.
     pub follows: bool,
-    /// Whether this run of the file is one of many.
+    /// Whether the file repeats, so that this run is one of many.
     pub repeats: bool,
-    /// Whether the run before this one has ended in its cut-over, and lost its copies.
+    /// Whether the previous run of this repeating file ended during its cut-over, and so lost its copies.
     pub follows_lost_copy: bool,
-    /// Whether its switch keeps a way back.
+    /// Whether the file's switch keeps the former tables for a rollback.
     pub is_reversible: bool,
     /// The `--foreign-keys` and `--double-quoted-text` that a run was given; later runs keep them.
     pub foreign_keys: Option<bool>,
     pub double_quoted_text: bool,
-    /// The version of `SQLite` whose results its statements give, if that is not our own.
+    /// The version of `SQLite` whose results the statements must give, if it differs from dotfill's own.
     sqlite: Option<SqliteVersion>,
     /// Whether the application's triggers are kept from firing, unless the options say otherwise.
     skips_triggers: bool,
-    /// The group as part of which it has run. That group has its undo log.
+    /// The id of the group in which the file has run. That group has the file's undo log.
     pub group: Option<String>,
-    /// A digest of the files of the command that began it. No later one of those depends on it.
+    /// A digest of all files of the command that began this one. No later file of that command depends on this one.
     pub deploy: Option<String>,
 }
 
-/// What statements that are done have left for later.
+/// The work that finished statements have left for later.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Owed {
     /// The positions of the statements in `done` whose indexes are not built yet: see [`crate::in_place::postponed`].
     pub postponed: Vec<usize>,
-    /// The tables that it has made replicated, while some of their clock rows are no change records.
+    /// The tables that the file has made replicated, for as long as some of their clock rows are not yet change
+    /// records.
     pub unpublished: Vec<String>,
-    /// For `status`: how many records the first of `unpublished` has got, and how many it needs.
+    /// For `status`: how many change records the first table in `unpublished` has so far, and how many it needs.
     pub records_made: Option<(u64, u64)>,
-    /// The derived columns that its switch keeps followed, until their stale rows are marked.
+    /// The derived columns that stay followed across the file's switch. They are listed until their stale rows are
+    /// marked.
     pub carried: Vec<forms::Carried>,
 }
 
-/// What a rollback needs to know beside the undo log.
+/// What a rollback needs to know in addition to the undo log.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct UndoFacts {
     /// The line of the first statement that has dropped a column, or a table that the file has not created.
     pub dropped_at: Option<usize>,
-    /// A table whose former rows, kept by an earlier release's switch, could not be matched when more statements ran.
+    /// A table whose former rows an earlier release's switch had kept, and which could not be matched with its present
+    /// rows when further statements ran.
     pub doubtful_table: Option<String>,
     /// The tables that the file has created, by their latest names.
     pub created: Vec<Created>,
-    /// Empty in a cut-over, whose switch treats new columns like any other, as its copies do.
+    /// The columns that the file has added. The list is empty in a cut-over, whose copies and switch treat new columns
+    /// like any other.
     pub added_columns: Vec<AddedColumn>,
     /// The positions of the statements that are known to have changed no orphans ([`crate::runner::log::orphans`]).
     pub had_parents: Vec<i64>,
     pub missing_parents: forms::MissingParents,
-    /// The positions of the statements that have written rows in an alter which made no change record.
+    /// The positions of the statements that have written rows during an alter of a replicated table, without making
+    /// change records.
     pub unrecorded: Vec<usize>,
-    /// If it repeats, the positions of the finished statements that have shared their batches with a `DELETE`.
+    /// For a file that repeats: the positions of the finished statements that have shared their batches with a
+    /// `DELETE`.
     pub purged: Vec<usize>,
-    /// The positions of the finished statements that have shared their batches with the next one.
+    /// The positions of the finished statements that have shared their batches with the next statement.
     pub joined: Vec<usize>,
-    /// Once an exact purge has no write logs, the digests of its [relatives](crate::rollback::relatives) by table.
+    /// The digests of an exact purge's [relatives](crate::rollback::relatives), by table. They are stored when its
+    /// write logs end.
     pub relatives: Option<BTreeMap<String, u64>>,
-    /// What its statements have done beyond their text; `None` if that was not recorded.
+    /// The effects of the file's statements that their text does not show. It is `None` if they were not recorded.
     pub footprint: Option<bare::Footprint>,
     /// What the switch of a reversible file has kept.
     pub way_back: Option<way_back::Kept>,
-    /// Whether its last rollback has ended at an obstacle. It may then be forgotten.
+    /// Whether the file's last rollback has stopped at an obstacle. The user may then forget the file.
     pub is_blocked: bool,
-    /// The rows in its undo log that the rollback of an earlier run has not restored.
+    /// The number of rows in the undo log that come from an earlier run, whose rollback did not restore them.
     pub inherited_rows: u64,
 }
 
-/// A table that the file has created. Dropping it destroys nothing that a rollback would restore.
-/// A rollback adds one for the records whose table or columns it has dropped whole.
+/// A table that the file has created, so that dropping it destroys nothing that a rollback would restore. A rollback
+/// also adds such an entry when it drops a whole table or its new columns, so that it can skip their records.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Created {
     pub table: String,
-    /// The last record of the undo log before it got that name, and before it was dropped.
+    /// The ids of the last record in the undo log before the table got its name, and before it was dropped.
     pub since: i64,
     pub until: Option<i64>,
 }
 
-/// A column that the file has added, by its latest names.
+/// A column that the file has added, by the latest names of the table and the column.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct AddedColumn {
     table: String,
@@ -192,18 +204,18 @@ impl AddedColumn {
         self.table.eq_ignore_ascii_case(table) && self.column.eq_ignore_ascii_case(column)
     }
 
-    /// Has `all` follow a change of the schema.
+    /// Updates the list `all` for `ddl`, which may add a column, or rename a column or its table.
     pub fn follow(all: &mut Vec<Self>, ddl: &Ddl) {
         if let Ddl::AddColumn { table, column } = ddl {
             all.push(Self { table: table.clone(), column: column.clone() });
         }
-        for one in all {
+        for added in all {
             match ddl {
-                Ddl::RenameTable { from, to } if one.table.eq_ignore_ascii_case(from) => {
-                    one.table.clone_from(to);
+                Ddl::RenameTable { from, to } if added.table.eq_ignore_ascii_case(from) => {
+                    added.table.clone_from(to);
                 }
-                Ddl::RenameColumn { table, from, to } if one.is(table, from) => {
-                    one.column.clone_from(to);
+                Ddl::RenameColumn { table, from, to } if added.is(table, from) => {
+                    added.column.clone_from(to);
                 }
                 _ => {}
             }
@@ -215,37 +227,38 @@ impl AddedColumn {
 #[derive(Debug)]
 pub(crate) struct Record {
     pub id: i64,
-    /// The position of its statement.
+    /// The position of the statement that has written the record.
     pub position: i64,
     pub is_rows: bool,
     pub foreign_keys: bool,
     pub undone: usize,
-    /// `None` if it does not match its hash.
+    /// The record's content, or `None` if that does not match its hash.
     pub data: Option<Vec<u8>>,
 }
 
 impl Ledger {
-    /// How the statement at `position` stores its rows; empty unless it has begun to update a large table.
+    /// How the statement at `position` stores its rows. The result is empty unless that statement has begun to update a
+    /// large table.
     pub fn fill_method(&self, position: usize) -> FillMethod {
-        let found = self.fill_methods.iter().find(|(own, _)| *own == position);
+        let found = self.fill_methods.iter().find(|(statement, _)| *statement == position);
         found.map_or_default(|(_, method)| method.clone())
     }
 
-    /// The ledger of a file that has not begun, with the present time.
+    /// The ledger of a file that has not begun. Its `'now'` is the present time.
     pub fn new(conn: &Connection) -> Result<Self, DbError> {
         let now = conn.value("read the time", "SELECT strftime('%Y-%m-%d %H:%M:%f')", [])?;
         let settings = Settings { now, keeps_undo: true, ..Settings::default() };
         Ok(Self { settings, ..Self::default() })
     }
 
-    /// Creates its row and its tables. The caller holds a write transaction.
+    /// Creates the ledger's row and the file's tables. The caller holds a write transaction.
     pub fn create(&mut self, conn: &Connection, id: &str) -> Result<(), DbError> {
         self.create_row(conn, id)?;
         self.create_tables(conn)?;
         self.save(conn)
     }
 
-    /// Creates its row, which [`Self::save`] fills.
+    /// Creates the ledger's row, which [`Self::save`] fills.
     pub fn create_row(&mut self, conn: &Connection, id: &str) -> Result<(), DbError> {
         let what = "create dotfill's tables";
         let scripts = "CREATE TABLE IF NOT EXISTS _dotfill_scripts \
@@ -281,7 +294,7 @@ impl Ledger {
             .doing("drop dotfill's tables")
     }
 
-    /// Drops its row and its tables, whatever is left of them.
+    /// Deletes the ledger's row, and drops whichever of the file's tables still exist.
     pub fn remove(&self, conn: &Connection) -> Result<(), DbError> {
         self.drop_records(conn)?;
         self.drop_notes(conn)?;
@@ -290,7 +303,7 @@ impl Ledger {
         conn.run("drop dotfill's tables", sql, [self.n]).map(drop)
     }
 
-    /// Removes its tables, or its rows in the shared ones.
+    /// Drops the file's own tables, or deletes its rows in the shared tables if it is packed.
     fn drop_records(&self, conn: &Connection) -> Result<(), DbError> {
         match self.stage {
             Stage::Finished(Records::Bare(_)) => Ok(()),
@@ -305,7 +318,7 @@ impl Ledger {
         conn.execute_batch(&drops.concat()).doing("drop dotfill's tables")
     }
 
-    /// Records that `step` has taken effect: the next statement, or one that was postponed.
+    /// Records that `step` has taken effect. It is either the next statement, or one that was postponed.
     pub fn note_done(&mut self, step: &Step) {
         match self.owed.postponed.iter().position(|position| *position == step.position) {
             Some(at) => _ = self.owed.postponed.remove(at),
@@ -313,19 +326,20 @@ impl Ledger {
         }
     }
 
-    /// Records the next statement by its `digest`. Under reserved names, a statement has no effect before the switch.
+    /// Records the next statement as done, by its `digest`. While the file has reserved columns, it records nothing,
+    /// because no statement takes effect before the switch.
     pub fn push_done(&mut self, digest: String) {
         if !self.has_reserved_columns() {
             self.done.push(digest);
         }
     }
 
-    /// Whether a file with so many `statements` has taken its whole effect.
+    /// Whether the file, which has this number of `statements`, has taken effect completely.
     pub fn has_done_all(&self, statements: usize) -> bool {
         self.done.len() == statements && self.owed.postponed.is_empty() && self.own_fill().is_none()
     }
 
-    /// See [`Current::picks`].
+    /// The [`Current::picks`] of the statement that is running.
     pub fn picks(&self) -> Option<&forms::Picks> {
         self.current()?.picks.as_ref()
     }
@@ -340,7 +354,7 @@ impl Ledger {
         }
     }
 
-    /// See [`Current::virtual_rowids`].
+    /// The [`Current::virtual_rowids`] of the statement that is running.
     pub fn virtual_rowids(&self) -> Option<(i64, i64)> {
         self.current()?.virtual_rowids
     }
@@ -350,22 +364,22 @@ impl Ledger {
         self.settings.keeps_undo && self.undo.dropped_at.is_none()
     }
 
-    /// Whether it closes when it finishes, and has taken effect without keeping anything for a rollback.
+    /// Whether the file closes when it finishes, and has taken effect without keeping anything for a rollback.
     pub(crate) fn is_past_undo(&self) -> bool {
         self.settings.closes && !self.settings.keeps_undo && !self.done.is_empty()
     }
 
-    /// Whether a run with these `options` closes it.
+    /// Whether a run with these `options` closes the file.
     pub(crate) fn will_close(&self, options: &RunOptions) -> bool {
         self.settings.closes || options.close
     }
 
-    /// Whether a switch or a locked transaction would be its whole effect, after which it closes.
+    /// Whether the file would take effect entirely in one switch or one locked transaction, and then close.
     pub(crate) fn closes_in_one_step(&self) -> bool {
         self.settings.closes && self.done.is_empty() && self.current().is_none()
     }
 
-    /// Whether the statements of `file` that are left only check or maintain the database.
+    /// Whether the remaining statements of `file` only check or maintain the database.
     pub(crate) fn has_only_maintenance(&self, file: &Migration) -> bool {
         let mut rest = statements(file).iter().skip(self.done.len());
         rest.all(|statement| matches!(statement.action, Action::Afterwards(_)))
@@ -373,12 +387,12 @@ impl Ledger {
             && self.own_fill().is_none()
     }
 
-    /// Whether a message may advise the rollback of the unfinished file.
+    /// Whether the unfinished file can be rolled back, so that a message may advise that.
     pub(crate) fn accepts_rollback(&self) -> bool {
         self.can_roll_back() || self.has_only_copies() || self.has_only_reserved_columns()
     }
 
-    /// The step of a remedy that undoes the file `id`.
+    /// The words with which a remedy tells the user how to undo the file `id`.
     pub(crate) fn advise_undo(&self, id: &str) -> String {
         if self.accepts_rollback() {
             format!("`dotfill rollback {id} --db FILE`")
@@ -387,35 +401,36 @@ impl Ledger {
         }
     }
 
-    /// Whether its run has triggers on the application's tables.
+    /// Whether the file has triggers on the application's tables.
     pub(crate) fn holds_tables(&self) -> bool {
         !self.write_logs.is_empty() || matches!(self.stage, Stage::CuttingOver(_))
     }
 
-    /// Whether its next switch must keep a way back.
+    /// Whether the file's next switch must keep the former tables for a rollback.
     pub fn needs_way_back(&self) -> bool {
         self.settings.is_reversible && self.done.is_empty()
     }
 
-    /// The entry of an existing table that the file has created.
+    /// The entry for `table`, if the file has created that table and has not dropped it.
     pub fn created_mut(&mut self, table: &str) -> Option<&mut Created> {
         self.undo
             .created
             .iter_mut()
-            .find(|one| one.until.is_none() && one.table.eq_ignore_ascii_case(table))
+            .find(|created| created.until.is_none() && created.table.eq_ignore_ascii_case(table))
     }
 
     /// Whether record `id` of the undo log is about a `table` that the file has created and dropped.
     pub fn is_discarded(&self, table: &str, id: i64) -> bool {
-        self.undo.created.iter().any(|one| {
-            one.table.eq_ignore_ascii_case(table)
-                && one.since < id
-                && one.until.is_some_and(|until| id <= until)
+        self.undo.created.iter().any(|created| {
+            created.table.eq_ignore_ascii_case(table)
+                && created.since < id
+                && created.until.is_some_and(|until| id <= until)
         })
     }
 
-    /// Keeps track of the tables that the file has created, and of its point of no return. `ddl`, in this `line`, is about to
-    /// change the schema; `record` is the last one of the undo log. Returns whether it drops a table that the file has created.
+    /// Updates the list of tables that the file has created, and its point of no return, just before `ddl` changes the
+    /// schema. `line` is the line of that statement, and `record` is the last id in the undo log. Returns whether `ddl`
+    /// drops a table that the file has created.
     pub fn note_schema_change(&mut self, ddl: &Ddl, line: usize, record: i64) -> bool {
         if self.way() != Some(Way::CutOver) {
             AddedColumn::follow(&mut self.undo.added_columns, ddl);
@@ -440,7 +455,7 @@ impl Ledger {
         false
     }
 
-    /// The name of one of its tables; of a packed file, a subquery that can be read in its place.
+    /// The name of one of the file's own tables. For a packed file, returns a subquery that can be read in its place.
     pub fn table(&self, what: &str) -> String {
         match self.stage {
             Stage::Finished(Records::Bare(_)) => bare::source(what, self.n),
@@ -449,7 +464,7 @@ impl Ledger {
         }
     }
 
-    /// The first of its tables that somebody has dropped.
+    /// The first of the file's own tables that no longer exists.
     pub fn missing_table(&self, conn: &Connection) -> Result<Option<String>, DbError> {
         if self.is_bare() {
             return Ok(None);
@@ -465,8 +480,8 @@ impl Ledger {
         Ok(None)
     }
 
-    /// Takes over the choices that later commands must keep. The version of `SQLite` is fixed when the
-    /// ledger is created, so that all rows get the same results.
+    /// Stores the choices in `options` that later commands must keep. The version of `SQLite` is fixed when the ledger
+    /// is created, so that all rows get the same results.
     pub fn adopt(
         &mut self,
         conn: &Connection,
@@ -484,7 +499,7 @@ impl Ledger {
             self.settings.closes = true;
             self.undo.footprint.get_or_insert_default();
         }
-        // Once the undo data is given up, no option keeps the file open.
+        // Once the undo data is gone, no option keeps the file open.
         self.settings.closes &= !options.keep_file_open() || self.is_past_undo();
         self.settings.is_reversible |= options.sql.reversible && self.done.is_empty();
         self.settings.foreign_keys = options.sql.foreign_keys.or(self.settings.foreign_keys);
@@ -504,7 +519,7 @@ impl Ledger {
         }
     }
 
-    /// Where the rehearsal of the remaining statements begins.
+    /// The position and the settings with which the rehearsal of the remaining statements begins.
     pub fn start(&self) -> Start {
         Start {
             position: self.done.len(),
@@ -529,7 +544,7 @@ impl Ledger {
         self.were_rowids_renumbered(conn, has_index)
     }
 
-    /// The same of any table with a hidden rowid that has an index, or that has none.
+    /// Whether hidden rowids may have changed since the file began, in tables with an index or in those without one.
     pub fn were_rowids_renumbered(
         &self,
         conn: &Connection,
@@ -541,7 +556,8 @@ impl Ledger {
         )
     }
 
-    /// Forgets that rowids were renumbered, unless the file has recorded something that may name the former ones.
+    /// Forgets that rowids were renumbered, unless the file has a write log or undo records, which may name the former
+    /// rowids.
     pub fn renew_witnesses(&self, conn: &Connection) -> Result<(), DbError> {
         if self.write_logs.is_empty() && self.last_record(conn)? == 0 {
             witness::renew(conn, &self.table("rowids"))?;
@@ -550,7 +566,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Appends to the undo log; returns the number of the record.
+    /// Appends a record to the undo log, and returns its id.
     pub fn append(
         &self,
         conn: &Connection,
@@ -569,7 +585,7 @@ impl Ledger {
         Ok(conn.last_insert_rowid())
     }
 
-    /// The number of the last record; 0 if there is none.
+    /// The id of the last record in the undo log, or 0 if there is none.
     pub fn last_record(&self, conn: &Connection) -> Result<i64, DbError> {
         let sql = format!("SELECT coalesce(max(id), 0) FROM {}", self.table("undo"));
         conn.value("read the undo log", &sql, [])

@@ -1,4 +1,4 @@
-//! Runs a file so that it takes effect at one moment: by a cut-over and its fallback, or locked.
+//! Runs a file so that it takes effect at one moment: by a cut-over, or under the write lock if that is not possible.
 
 use std::time::Duration;
 
@@ -18,16 +18,16 @@ use crate::runner::Runner;
 /// Why a file needs the lock.
 #[derive(Clone, Copy)]
 enum NoCopy {
-    /// It has no online way.
+    /// The file has no online way.
     Impossible,
-    /// Its copies cannot catch up with the application. Filling them has taken this time.
+    /// The file's copies cannot catch up with the application. The duration is the time that filling them has taken.
     Overtaken(Duration),
 }
 
-/// A refused file with a longer estimate is not timed, since that would delay the refusal.
+/// The longest estimate for which a refused file is timed on a snapshot. A longer trial would delay the refusal.
 const TIMED_ESTIMATE_MAX: Duration = Duration::from_secs(2);
 
-/// Runs `steps`, which have no online way, under the lock. `warning` is given before that.
+/// Runs `steps`, which have no online way, under the lock. Prints `warning` first.
 pub(crate) fn run_locked(
     runner: &mut Runner<'_, '_>,
     steps: &[Step],
@@ -70,7 +70,8 @@ pub(crate) fn cut_over_or_lock(
             }
             done => return done,
         };
-        // Slices can name the row, and skip it.
+        // The statement has failed for some row. A cut-over with copies can name that row, and skip it if the user
+        // wants that.
         survey = Survey::copying_all(runner.job.conn(), &runner.ledger, steps, options)?;
         if survey.plan.obstacle.is_some()
             || survey.plan.is_trivial()
@@ -110,7 +111,7 @@ pub(crate) fn cut_over_or_lock(
     }
 }
 
-/// Names `--in-place` if `error` says that the copies do not fit on the disk.
+/// Adds the advice to use `--in-place` if `error` says that the copies do not fit on the disk.
 fn offer_batches(runner: &Runner<'_, '_>, steps: &[Step], mut error: RunError) -> RunError {
     if let RunError::Db(db::DbError::LowDisk { problem, .. }) = &mut error
         && runner.ledger.has_only_copies()
@@ -138,7 +139,8 @@ fn run_trivial(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<()> {
     })
 }
 
-/// Runs `steps` under the lock if that is short enough, or for as long as nobody notices.
+/// Runs `steps` under the write lock if they are fast enough, or if no other program would notice the lock. Otherwise
+/// refuses them, and lists the remedies.
 fn try_lock(
     runner: &mut Runner<'_, '_>,
     steps: &[Step],
@@ -182,8 +184,8 @@ fn try_lock(
     Err(blocked.of_kind(Kind::Lock).with_effect(Effect::Unchanged).into())
 }
 
-/// The ways in which the same command succeeds after `steps` have needed the lock. `max_lock` suffices for that lock, if
-/// the file can run under it.
+/// Lists what the user can do so that the command succeeds, after `steps` were refused for their lock. `max_lock` is a
+/// limit that would suffice, or `None` if the file cannot run under the lock.
 fn list_remedies(
     runner: &Runner<'_, '_>,
     steps: &[Step],
@@ -193,7 +195,8 @@ fn list_remedies(
     let options = &runner.job.options.sql;
     let allow = |time| format!("allow a pause of the application's writes with --max-lock {time}");
     let mut remedies = Vec::from_iter(max_lock.map(allow));
-    // Without a copy, the lock counts while any other program has the database open, and always against a given limit.
+    // For a file without a copy, the lock is limited while any other program has the database open. A limit that the
+    // user has given always applies.
     let needs_lock = max_lock.is_some() && matches!(no_copy, NoCopy::Impossible);
     let idle = match (needs_lock, options.max_lock) {
         (false, _) => "run the file while the application writes nothing",

@@ -9,14 +9,13 @@ use crate::statement::ledger::way::{Cause, Recorded, Way};
 
 /// The way of a file, with its plan and the reason for it.
 pub(crate) enum Decision {
-    /// The statements run one after another, in batches. `cascades` are the large ones, if they
-    /// were counted.
+    /// The statements run one after another, in batches. `cascades` lists their large cascades, if those were counted.
     InPlace { reason: Reason, cascades: Vec<Cascade> },
     /// The statements only maintain the database, each under a lock of its own.
     Maintenance { reason: Reason },
     /// The statements take effect at one moment, as `survey` plans it.
     CutOver { reason: Reason, survey: Box<Survey>, fallback: Fallback },
-    /// A cut-over without copies, whose one transaction is so long that it counts as locked.
+    /// A cut-over without copies. Its only transaction takes so long that the file counts as locked.
     LongSwitch { reason: Reason, survey: Box<Survey> },
     /// The file has no online way.
     Locked { reason: Reason },
@@ -27,19 +26,19 @@ pub(crate) enum Decision {
 /// How a file runs if its copies cannot catch up.
 #[derive(Clone, Copy)]
 pub(crate) enum Fallback {
-    /// Its statements must take effect together.
+    /// The file runs under the lock, because its statements must take effect together.
     Locked,
-    /// The cut-over only saves a purge writes. That runs in batches after any setback, and once the copies
-    /// have written as much as its batches would.
+    /// The file is a purge, and cuts over only to save writes. It returns to batches after any failure, or once the
+    /// copies have written `bytes`, which is what the batches would write.
     Batches { bytes: u64 },
 }
 
 /// What has decided the way of a file.
 pub(crate) struct Reason {
     pub cause: Cause,
-    /// The line of the deciding statement, unless an option or an earlier run has decided.
+    /// The line of the deciding statement. It is `None` if an option or an earlier run has decided.
     pub line: Option<usize>,
-    /// A clause that follows "because".
+    /// The reason as a clause that can follow "because".
     pub text: String,
 }
 
@@ -49,18 +48,18 @@ impl Reason {
         Self { cause: Cause::File, line: None, text: text.to_owned() }
     }
 
-    /// `predicate` says what `step` does, as in "drops a column".
+    /// A reason that names `step`. `predicate` says what that statement does, as in "drops a column".
     pub(crate) fn of_step(step: &Step, predicate: &str) -> Self {
         let line = step.statement.line;
         Self { cause: Cause::Statement, line: Some(line), text: format!("line {line} {predicate}") }
     }
 
-    /// `step` has no online way, because of `why`.
+    /// The reason that `step` has no online way, which `why` explains.
     pub(super) fn not_online(step: &Step, why: &str) -> Self {
         Self::of_step(step, &format!("has no online way: {why}"))
     }
 
-    /// The position of the deciding statement among `steps`; otherwise that of the first.
+    /// The position of the deciding statement among `steps`, or 0 if no statement has decided.
     pub fn position_in(&self, steps: &[Step]) -> usize {
         steps.iter().position(|step| Some(step.statement.line) == self.line).unwrap_or_default()
     }
@@ -75,7 +74,8 @@ impl Decision {
         Self::InPlace { reason, cascades: Vec::new() }
     }
 
-    /// Whether the file runs in place because nothing needs another way, and not for an option or an earlier run.
+    /// Whether the file runs in place because nothing needs another way, and not because of an option or an earlier
+    /// run.
     pub(super) fn is_ordinary(&self) -> bool {
         matches!(self, Self::InPlace { reason, .. } if reason.text == super::ORDINARY_REASON)
     }
@@ -91,7 +91,7 @@ impl Decision {
         }
     }
 
-    /// The estimated lock of the longest cascade in its batches.
+    /// The estimated time for which the file's longest cascade holds the lock in a batch.
     pub fn cascade_lock(&self) -> Duration {
         let Self::InPlace { cascades, .. } = self else { return Duration::ZERO };
         cascades.iter().map(|cascade| cascade.lock).max().unwrap_or_default()
@@ -108,7 +108,7 @@ impl Decision {
         }
     }
 
-    /// The plan of its switch, if it has one.
+    /// The survey that plans the file's switch, if the file has a switch.
     pub fn survey(&self) -> Option<&Survey> {
         match self {
             Self::CutOver { survey, .. } | Self::LongSwitch { survey, .. } => Some(survey),

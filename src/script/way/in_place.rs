@@ -1,4 +1,4 @@
-//! Which statements are known to be safe in place.
+//! Decides which statements are known to be safe in place.
 
 use super::{Pending, Reason};
 use crate::analyse::doubts::Doubt;
@@ -8,25 +8,26 @@ use crate::db::quote::ident;
 use crate::migration::script::{Action, Ddl, Temporary};
 
 impl Pending<'_> {
-    /// The first statement that is not known to be safe in place, by its text and the schema.
+    /// Names the first statement that is not known to be safe in place, judging by its text and the schema.
     pub(super) fn first_not_in_place(&self) -> Option<Reason> {
-        self.steps.iter().enumerate().find_map(|(at, step)| {
-            Some(Reason::of_step(step, &why_not_in_place(step, &self.steps[..at])?))
+        self.steps.iter().enumerate().find_map(|(position, step)| {
+            Some(Reason::of_step(step, &why_not_in_place(step, &self.steps[..position])?))
         })
     }
 
-    /// The first statement whose foreign keys may only hold at its end. This may read whole tables.
+    /// Names the first statement whose foreign keys may hold only once all of its rows are written. This may read whole
+    /// tables.
     pub(crate) fn first_with_related_rows(&self) -> Option<Reason> {
-        // That flag asks to judge each row by itself.
+        // `--skip-errors` asks dotfill to judge each row by itself.
         if self.options.sql.skip_errors {
             return None;
         }
-        self.steps.iter().enumerate().find_map(|(at, step)| {
+        self.steps.iter().enumerate().find_map(|(position, step)| {
             let key = step.doubts.iter().find_map(|doubt| match doubt {
                 Doubt::Refills(_) => None,
                 Doubt::AddsParents(key) => Some(key),
                 Doubt::RemovesParents(key) => {
-                    let has_children = has_affected_children(self.conn, self.steps, at, key);
+                    let has_children = has_affected_children(self.conn, self.steps, position, key);
                     (has_children != Some(false)).then_some(key)
                 }
             })?;

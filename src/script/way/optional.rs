@@ -1,4 +1,4 @@
-//! Runs the cut-over of a purge that could also run in batches, and gives it up if it cannot finish.
+//! Runs the cut-over of a purge that could also run in batches, and abandons the cut-over if it cannot finish.
 
 use rusqlite::Connection;
 
@@ -14,7 +14,8 @@ use crate::runner::Runner;
 use crate::statement::ledger::Ledger;
 use crate::statement::ledger::way::Cause;
 
-/// Returns false if the purge must run in batches after all, as when the copies have written `bytes_max`.
+/// Tries the cut-over. Returns false if the purge must run in batches after all, for example once the copies have
+/// written `bytes_max`.
 pub(crate) fn try_cut_over(
     runner: &mut Runner<'_, '_>,
     steps: &[Step],
@@ -26,7 +27,7 @@ pub(crate) fn try_cut_over(
     runner.has_fallback = true;
     let outcome = cutover::run(runner, steps, survey, None);
     runner.job.pace.allowance = None;
-    // As with batches, a run counts the rows that have gone from the application's tables.
+    // Like a run in batches, this one reports the rows that were deleted from the application's tables.
     let has_switched = !runner.ledger.done.is_empty();
     let rows = has_switched.then(|| ChangeRow::rows_written(runner.job.conn(), runner.job.id()));
     (runner.rows_written, runner.rows_in_copies) = (rows.transpose()?.unwrap_or(0), 0);
@@ -41,7 +42,7 @@ pub(crate) fn try_cut_over(
         Err(error) if has_switched => return Err(error),
         Err(error) => {
             let why = why_given_up(&error).ok_or(error)?;
-            // This fails if the run itself must stop.
+            // If the whole run has to stop, and not only the copy, this call returns that error.
             runner.job.wait_while_paused()?;
             cutover::discard(runner)?;
             why
@@ -68,7 +69,7 @@ fn why_given_up(error: &RunError) -> Option<&'static str> {
         RunError::Db(DbError::LowDisk { .. }) => Some("its copy did not fit on the disk"),
         RunError::Unproven { .. } => Some("the proof of its copy has failed"),
         RunError::Db(error) if error.is_interrupted_statement() => None,
-        // The batches report a failure that is not the copy's own.
+        // If the copy did not cause this failure, the batches will meet it too, and report it.
         RunError::Db(DbError::Sql { .. } | DbError::Io { .. })
         | RunError::Index { .. }
         | RunError::Unverified { .. } => Some("its copy has failed"),
@@ -76,7 +77,7 @@ fn why_given_up(error: &RunError) -> Option<&'static str> {
     }
 }
 
-/// After the statements of a purge that has chosen a copy to save writes: lets its next run choose again.
+/// Ends a purge that has chosen a copy to save writes, so that its next run can choose its way again.
 pub(crate) fn finish_cheaper_copy(runner: &mut Runner<'_, '_>) -> Result<()> {
     if runner.ledger.cause() != Some(Cause::Writes) {
         return Ok(());
@@ -88,8 +89,8 @@ pub(crate) fn finish_cheaper_copy(runner: &mut Runner<'_, '_>) -> Result<()> {
     Ok(())
 }
 
-/// The way with which the next run of the repeating file `id` begins. After a copy that has not
-/// finished, runs stay in place until one is complete, so that each deletes rows.
+/// The way with which the next run of the repeating file `id` begins. After an unfinished copy, runs stay in place
+/// until one of them completes, so that every run deletes some rows.
 pub(crate) fn inherited_way(conn: &Connection, id: &str) -> Result<Option<Recorded>, DbError> {
     let has_given_up = |last: &Ledger| match last.choice() {
         Some((way, Cause::Writes)) => way == Way::InPlace || last.done.is_empty(),

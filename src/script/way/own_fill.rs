@@ -1,4 +1,5 @@
-//! Which files are known to end as the plain SQL does if they run as an [own fill](crate::in_place::own_fill).
+//! Decides which files may run as an [own fill](crate::in_place::own_fill), because that is known to give the result of
+//! the plain SQL.
 
 use super::{Pending, why_not_in_place};
 use crate::analyse::queries::is_only_output;
@@ -24,21 +25,22 @@ impl Pending<'_> {
         let is_admitted = |step: &Step| match &step.statement.action {
             _ if why_not_in_place(step, &[]).is_some() => false,
             Action::Rows => self.sets_only_new_columns(step) && self.can_catch_up(step),
-            // SQLite would check all rows in the switch.
+            // `SQLite` would check all rows against such a column's constraint, and would do so inside the switch.
             Action::Schema(Ddl::AddColumn { .. }) => {
                 !(step.sql.checks_rows() && step.sql.has_phrase("not null"))
             }
-            // A query that can fail is a check, which must see the rows of the switch.
+            // A query that can fail serves as a check, so it must see the rows as they are at the switch.
             Action::Other => is_only_output(step),
             Action::Schema(_) | Action::Header(_) | Action::Afterwards(_) => true,
             Action::RolledBack(_) | Action::Attach(_) | Action::Detach(_) => false,
         };
-        // In UTF-16, a text that is not valid would change on its way through a batch.
+        // In a UTF-16 database, an invalid text would change on its way through a batch.
         self.conn.setting::<String>("encoding").is_ok_and(|encoding| encoding == "UTF-8")
             && self.steps.iter().all(is_admitted)
     }
 
-    /// Tries the reserved columns on a copy of the schema. An error is that of a statement which does not work with them.
+    /// Whether the columns can have reserved names, which is tried on a copy of the schema. An error means that a
+    /// statement does not work with those names.
     fn can_reserve_columns(&self) -> Result<bool, Refusal> {
         // No ledger has the number 0, so these names differ from those of a fill that has begun.
         let reservation = Reservation::new(self.steps, 0);
@@ -55,8 +57,8 @@ impl Pending<'_> {
             && !onlookers::exist(&mut scratch, &reservation)?)
     }
 
-    /// Whether statements that are about to run in place begin or continue an own fill. An option, or an earlier run, may
-    /// have asked for plain batches.
+    /// Whether these statements, which are about to run in place, begin or continue an own fill. They do not if an
+    /// option or an earlier run has asked for plain batches.
     pub(crate) fn runs_as_own_fill(&self) -> Result<bool> {
         Ok(self.ledger.has_reserved_columns()
             || self.writing_steps().next().is_some()
@@ -85,13 +87,14 @@ impl Pending<'_> {
 
     /// Whether `step` is an `UPDATE` of columns that the file adds.
     pub(super) fn sets_only_new_columns(&self, step: &Step) -> bool {
-        step.batched().filter(|one| one.verb == Verb::Update).is_some_and(|batched| {
+        step.batched().filter(|batched| batched.verb == Verb::Update).is_some_and(|batched| {
             let mut sets = batched.query.sets.iter();
             sets.all(|name| self.find_addition(&batched.clauses.table, name).is_some())
         })
     }
 
-    /// The statement that adds a column, unless the file had taken effect with it before this fill.
+    /// The statement that adds `column` to `table`. Statements that had already taken effect before this fill do not
+    /// count.
     fn find_addition(&self, table: &str, column: &str) -> Option<&Statement> {
         let first = self.ledger.own_fill().map_or(self.ledger.done.len(), |state| state.first);
         statements(self.migration).iter().skip(first).find(|statement| {
@@ -100,7 +103,7 @@ impl Pending<'_> {
         })
     }
 
-    /// Whether an `UPDATE` of new columns gives each row a result that depends on nothing else, and has no other effect.
+    /// Whether an `UPDATE` of new columns computes each row from that row alone, and has no other effect.
     fn can_catch_up(&self, step: &Step) -> bool {
         let Some(batched @ Batched { target: Some(table), query, clauses, .. }) = step.batched()
         else {
@@ -108,7 +111,8 @@ impl Pending<'_> {
         };
         let is_row_function = |name: &String| {
             ROW_FUNCTIONS.iter().any(|function| function.eq_ignore_ascii_case(name))
-                && db::relation(self.schema.unwrap_or(self.conn), name).is_ok_and(|it| it.is_none())
+                && db::relation(self.schema.unwrap_or(self.conn), name)
+                    .is_ok_and(|relation| relation.is_none())
         };
         // SQLite evaluates a subquery without a reference to the row once, for all rows.
         let may_share_chance =
@@ -125,7 +129,8 @@ impl Pending<'_> {
             && read.all(|column| self.is_tracked(table, column, &step.sql))
     }
 
-    /// Whether the file gives `table` an index whose late values [`crate::job::late_values`] could not check during a fill.
+    /// Whether the file creates an index on `table` for which [`crate::job::late_values`] cannot check the values that
+    /// the application writes during a fill.
     fn computes_unguarded_index(&self, table: &Table) -> bool {
         let mut indexes =
             self.steps.iter().filter_map(|step| CreateIndex::parse(&step.statement.text));
@@ -137,9 +142,9 @@ impl Pending<'_> {
             })
     }
 
-    /// Whether the triggers notice each change of what `sql` reads of `column`.
+    /// Whether the tracking triggers notice every change to `column` that can affect the result of `sql`.
     fn is_tracked(&self, table: &Table, column: &Column, sql: &ParsedSql) -> bool {
-        // A write through a BLOB handle fires no trigger, and keeps the length.
+        // A write through a BLOB handle fires no trigger. It cannot change the value's length, though.
         !column.is_declared_blob()
             || table.key_kind == KeyKind::WithoutRowid
             || column.key_position > 0
@@ -151,17 +156,18 @@ impl Pending<'_> {
 /// Whether `sql` names `column`, and only asks for its length or whether it is NULL.
 fn is_only_measured(sql: &ParsedSql, column: &str) -> bool {
     let tokens = sql.tokens();
-    let is_column =
-        |at: &usize| !tokens.is_literal(*at) && tokens.name(*at).eq_ignore_ascii_case(column);
-    let is_measured = |at: usize| {
-        let is_argument = tokens.is(at + 1, ")")
-            && at
+    let is_column = |position: &usize| {
+        !tokens.is_literal(*position) && tokens.name(*position).eq_ignore_ascii_case(column)
+    };
+    let is_measured = |position: usize| {
+        let is_argument = tokens.is(position + 1, ")")
+            && position
                 .checked_sub(2)
                 .is_some_and(|call| tokens.calls_any(call, "length octet_length typeof"));
-        let is_tested = tokens.is_any(at.wrapping_sub(1), "where and or when")
-            && (tokens.is_any(at + 1, "isnull notnull")
-                || tokens.is_any(at + 1, "is not")
-                    && tokens.is(tokens.skip(at + 2, "not"), "null"));
+        let is_tested = tokens.is_any(position.wrapping_sub(1), "where and or when")
+            && (tokens.is_any(position + 1, "isnull notnull")
+                || tokens.is_any(position + 1, "is not")
+                    && tokens.is(tokens.skip(position + 2, "not"), "null"));
         is_argument || is_tested
     };
     sql.mentions(&[column]) && tokens.all().filter(is_column).all(is_measured)

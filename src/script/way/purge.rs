@@ -1,4 +1,5 @@
-//! Which files only purge rows. Those run in batches, each of which is the plain file for its keys.
+//! Decides which files only purge rows. A purge runs in batches, and each batch has the effect of the whole file on its
+//! own keys.
 
 use super::{Decision, Fallback, Pending, Reason};
 use crate::analyse::Verb;
@@ -11,11 +12,12 @@ use crate::statement::ledger::way::Way;
 impl Pending<'_> {
     /// Whether the file deletes rows and updates none. Only such a file can be a purge.
     pub(super) fn deletes_without_updates(&self) -> bool {
-        let has = |verb| self.steps.iter().filter_map(Step::batched).any(|one| one.verb == verb);
+        let has =
+            |verb| self.steps.iter().filter_map(Step::batched).any(|batched| batched.verb == verb);
         has(Verb::Delete) && !has(Verb::Update)
     }
 
-    /// Why batches cannot run such a file. This may read whole tables.
+    /// Why a file that only deletes rows cannot run in batches. This may read whole tables.
     pub(super) fn why_no_purge(&self) -> Option<Reason> {
         let (schema, repeats) = (self.schema.unwrap_or(self.conn), self.repeats());
         let (step, predicate) = match Purges::of(schema, self.steps, repeats) {
@@ -25,7 +27,7 @@ impl Pending<'_> {
                 None => (step, why),
             },
         };
-        // A night without a match needs no copy.
+        // If a repeating file matches no row this time, it needs no copy.
         let is_idle =
             repeats && no_match::matches_nothing(self.conn, self.steps, &self.options.cancel);
         (!is_idle).then(|| Reason::of_step(step, &predicate))
@@ -35,15 +37,16 @@ impl Pending<'_> {
         self.options.sql.repeats(self.migration)
     }
 
-    /// Whether the file, which runs by `decision`, is a purge whose batches treat the application's rows as the plain
-    /// file would. Otherwise the application wins, as with `--in-place`. A job that has begun keeps its rules.
+    /// Whether the file, which runs by `decision`, is a purge whose batches treat rows that the application writes as
+    /// the plain file would. If not, the application's writes win, as with `--in-place`. A job that has begun keeps its
+    /// rules.
     pub(crate) fn purges_exactly(&self, decision: &Decision) -> bool {
         let (ledger, options) = (self.ledger, self.options);
         let asks_for_in_place =
             options.sql.in_place || options.sql.drop_anyway || options.follows_rows();
         let has_begun =
             !ledger.done.is_empty() || ledger.current().is_some() || !ledger.write_logs.is_empty();
-        // A statement that writes a replicated table keeps its file in place, however many rows must go together.
+        // A file that writes a replicated table stays in place, however many rows must be deleted together.
         let fits = |purges: Purges<'_>| {
             has_begun
                 || decision.reason().line.is_none()
@@ -55,7 +58,7 @@ impl Pending<'_> {
             && Purges::of(self.conn, self.steps, self.repeats()).is_ok_and(fits)
     }
 
-    /// For a file that is no such purge: whether it has only stayed in place because it matched no row.
+    /// Whether a repeating file that is not an exact purge stays in place only because it has matched no row.
     pub(crate) fn must_match_nothing(&self, decision: &Decision) -> bool {
         decision.is_ordinary()
             && self.repeats()
@@ -63,8 +66,9 @@ impl Pending<'_> {
             && self.deletes_without_updates()
     }
 
-    /// The cut-over that divides one of these `cascades`, which would exceed `--max-lock` in a batch, or that gives all
-    /// twins one moment. `None` unless its copies can catch up. A file that repeats takes it only for an explicit limit.
+    /// Returns a cut-over if that suits the purge better than batches. It does if one of `cascades` would exceed
+    /// `--max-lock` in a batch, or if the purge compares duplicates, which a cut-over judges at one moment. The copies
+    /// must be able to catch up. A file that repeats cuts over only to keep a `--max-lock` that the user has given.
     pub(super) fn prefer_cut_over(&self, cascades: &[Cascade]) -> Option<Decision> {
         let (sql, repeats) = (&self.options.sql, self.repeats());
         if !self.deletes_without_updates() || !self.may_prefer_cut_over().ok()? {
@@ -82,7 +86,7 @@ impl Pending<'_> {
                 Reason::of_step(step, &predicate)
             }
         };
-        // Batches give each row its moment too, so whatever prevents a cut-over leaves them.
+        // Batches are correct too, so the purge keeps them if anything prevents the cut-over.
         let decision = self.cut_over_if_possible(reason, Fallback::Locked, None).ok()?;
         let Decision::CutOver { survey, .. } = &decision else { return None };
         let copies = &survey.plan.copies;

@@ -1,4 +1,4 @@
-//! Why the rows that a file writes need a cut-over. Only a fill of its own columns and a purge do without.
+//! Explains why the rows that a file writes need a cut-over. Only an own fill and a purge need none.
 
 use super::{Pending, Reason};
 use crate::analyse::Verb;
@@ -13,7 +13,7 @@ impl Pending<'_> {
         self.steps.iter().filter(|step| step.statement.action == Action::Rows)
     }
 
-    /// The statement whose batches would not end as the plain file does beside an application.
+    /// Names the statement that, run in batches beside an application, would not give the result of the plain file.
     pub(super) fn first_needing_switch(&self) -> Option<Reason> {
         let first = self.writing_steps().next()?;
         if self.deletes_without_updates() {
@@ -44,20 +44,24 @@ impl Pending<'_> {
         }
     }
 
-    /// The statement that writes so many rows of a virtual table that `--in-place` would divide it.
-    /// Such a table has no triggers, so no copy of it can catch up.
+    /// The first statement that writes so many rows of a virtual table that `--in-place` would split it into batches. A
+    /// virtual table cannot have triggers, so a copy of it could not catch up.
     pub(super) fn first_long_on_virtual_table(&self) -> Result<Option<&Step>, DbError> {
         if !self.steps.iter().any(virtual_rows::has_simple_form) {
             return Ok(None);
         }
         let mut marked = self.steps.to_vec();
         virtual_rows::mark(self.conn, self.ledger, &mut marked, self.options)?;
-        Ok(marked.iter().position(|step| step.walks_virtual_table).map(|at| &self.steps[at]))
+        Ok(marked
+            .iter()
+            .position(|step| step.walks_virtual_table)
+            .map(|position| &self.steps[position]))
     }
 }
 
 /// Whether `step` reads other rows, or fires a trigger.
 fn leaves_its_row(step: &Step) -> bool {
-    step.batched()
-        .is_some_and(|one| !one.other_reads.is_empty() || !one.effects.triggers.is_empty())
+    step.batched().is_some_and(|batched| {
+        !batched.other_reads.is_empty() || !batched.effects.triggers.is_empty()
+    })
 }

@@ -1,5 +1,5 @@
-//! Asks `SQLite`'s authorizer what a statement accesses. The proof has its own collector, so that it
-//! shares no mistake with this one.
+//! Asks `SQLite`'s authorizer what a statement accesses. The proof has separate code for this, so that the two cannot
+//! share a mistake.
 
 use std::sync::mpsc;
 
@@ -29,10 +29,10 @@ pub struct Access {
     pub through: Option<String>,
 }
 
-/// Compiles `sql`, and lists its accesses. The columns that `USING` and `NATURAL` compare are missing.
+/// Compiles `sql`, and lists its accesses. The list lacks the columns that `USING` and `NATURAL` compare.
 ///
-/// A virtual table compiles statements of its own when it is first used. A caller that does not want
-/// their accesses compiles `sql` once beforehand.
+/// A virtual table compiles statements of its own when it is first used. To leave their accesses out, compile `sql`
+/// once beforehand.
 pub fn list_accesses(conn: &mut Connection, sql: &str) -> rusqlite::Result<Vec<Access>> {
     let (sender, accesses) = mpsc::channel();
     conn.authorizer(Some(move |context: AuthContext<'_>| {

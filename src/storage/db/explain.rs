@@ -1,6 +1,6 @@
-//! Reads the query plan and the bytecode of a statement. The proof has its own readers.
+//! Reads the query plan and the bytecode of a statement. The proof has separate code for this.
 //!
-//! Neither statement is cached, because a cached `EXPLAIN` does not notice a new index.
+//! The `EXPLAIN` statements are not cached, because a cached one does not notice a new index.
 
 use rusqlite::{Connection, Params};
 
@@ -34,11 +34,11 @@ pub fn query_plan(
     lines.collect()
 }
 
-/// Whether a result column of `select`, which ends before any `GROUP BY`, is an aggregate or a window over its rows.
-/// `None` if it does not compile.
+/// Whether any result column of `select` is an aggregate or a window function over its rows. `select` must end before
+/// any `GROUP BY`. Returns `None` if it does not compile.
 ///
-/// `SQLite` generates no code for a `GROUP BY` of such a column, however it is spelled, and even if the call is in a
-/// subquery. The opcodes would not tell to which query an aggregate belongs.
+/// The test is whether `SQLite` refuses to group by that column. It does so however the column is spelled, and even if
+/// the call is in a subquery. The opcodes would not tell which query an aggregate belongs to.
 pub fn combines_rows(conn: &Connection, select: &str) -> Option<bool> {
     let columns = conn.prepare(select).ok()?.column_count();
     let numbers = super::quote::list((1..=columns).map(|number| number.to_string()));
@@ -52,7 +52,7 @@ pub struct Instruction {
     pub p1: i64,
     pub p2: i64,
     pub p3: i64,
-    /// Empty if the operand is missing, or is not UTF-8.
+    /// The operand as text. It is empty if the operand is missing, or is not UTF-8.
     pub p4: String,
 }
 

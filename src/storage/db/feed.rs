@@ -79,7 +79,10 @@ impl PackedRows {
 
     /// The rows with these numbers.
     pub fn pick(&self, numbers: impl Iterator<Item = usize>) -> Self {
-        Self { bytes: Arc::clone(&self.bytes), spans: numbers.map(|at| self.spans[at]).collect() }
+        Self {
+            bytes: Arc::clone(&self.bytes),
+            spans: numbers.map(|number| self.spans[number]).collect(),
+        }
     }
 
     /// Returns a function that finds the number of the row with an encoded key. It is fastest if keys are asked for in
@@ -92,7 +95,8 @@ impl PackedRows {
     /// Finds a row next to the `last` one that was found. Otherwise it uses the map `by_key`, which it builds at the
     /// first need.
     fn find(&self, key: &[u8], last: &mut usize, by_key: &mut Option<ByKey>) -> Option<usize> {
-        let is_at = |at: &usize| self.spans.get(*at).is_some_and(|span| self.key(span) == key);
+        let is_at =
+            |number: &usize| self.spans.get(*number).is_some_and(|span| self.key(span) == key);
         *last = [*last + 1, *last, 0].into_iter().find(is_at).or_else(|| {
             let index = || self.iter().map(|row| row.key.into()).zip(0..).collect();
             by_key.get_or_insert_with(index).get(key).copied()
@@ -158,8 +162,8 @@ impl Feed {
     fn find(&mut self, cursor: usize, arguments: &Context<'_>) -> Option<Span> {
         let Self { rows, cursors, by_key, key } = self;
         key.clear();
-        (0..arguments.len()).for_each(|i| encode(arguments.get_raw(i), key));
-        rows.find(key, &mut cursors[cursor], by_key).map(|found| rows.spans[found])
+        (0..arguments.len()).for_each(|index| encode(arguments.get_raw(index), key));
+        rows.find(key, &mut cursors[cursor], by_key).map(|number| rows.spans[number])
     }
 }
 

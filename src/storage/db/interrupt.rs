@@ -1,5 +1,5 @@
-//! Ends running statements through the progress handler. A connection has only one, so each call
-//! replaces the condition before it.
+//! Interrupts running statements through `SQLite`'s progress handler. A connection has only one handler, so each call
+//! replaces the previous condition.
 
 use rusqlite::Connection;
 
@@ -7,7 +7,8 @@ use super::{DbError, Doing};
 
 const WHAT: &str = "watch a statement";
 
-/// Interrupts the statements of `conn` whenever `must_end`, which is asked after every so many `instructions`.
+/// Interrupts the statements of `conn` whenever `must_end` returns true. `SQLite` calls it each time it has run that
+/// many `instructions`.
 pub fn when(
     conn: &mut Connection,
     instructions: i32,

@@ -40,7 +40,7 @@ impl RecordReader {
         let table = Table::read_to_index(conn, table)?;
         let stored = stored_columns(conn, &table)?;
         let place = |name: &&str| {
-            let is_named = |own: &str| own.eq_ignore_ascii_case(name);
+            let is_named = |column_name: &str| column_name.eq_ignore_ascii_case(name);
             let Some(column) = table.columns.iter().find(|column| is_named(&column.name)) else {
                 return ROWID.into_iter().any(is_named).then_some(Place::Rowid);
             };
@@ -48,7 +48,7 @@ impl RecordReader {
                 return Some(Place::Rowid);
             }
             Some(Place::Field {
-                number: stored.iter().position(|own| is_named(own))?,
+                number: stored.iter().position(|column_name| is_named(column_name))?,
                 is_real: Affinity::of(&column.type_name, table.strict) == Affinity::Real,
                 has_default: column.default.is_some(),
             })

@@ -205,7 +205,10 @@ impl Range {
     #[doc(hidden, alias = "internal")]
     pub fn bytes(&self, conn: &Connection, table: &Table) -> Result<u64, DbError> {
         let stored = table.stored_columns();
-        let sum = chain(stored.map(|c| format!("total(octet_length({}))", ident(&c.name))), " + ");
+        let sum = chain(
+            stored.map(|column| format!("total(octet_length({}))", ident(&column.name))),
+            " + ",
+        );
         let sql = format!("SELECT CAST({sum} AS INTEGER) FROM {}", table.rows(self));
         conn.value("weigh a range of rows", &sql, params_from_iter(self.parameters()))
     }
@@ -430,7 +433,7 @@ impl<'a> Splitter<'a> {
     fn first_of(&mut self, conn: &Connection, rest: Range) -> Result<Range, DbError> {
         let ((left, next), rows) = (self.strides, self.rows.min(self.light_rows));
         if let Some((after, last)) = rest.integers().filter(|_| left > 0)
-            && let Some(through) = after.checked_add_unsigned(rows).filter(|at| *at < last)
+            && let Some(through) = after.checked_add_unsigned(rows).filter(|rowid| *rowid < last)
         {
             self.strides.0 -= 1;
             return Ok(rest.split_at(Position(vec![Datum::Integer(through)]), rows).0);
@@ -443,7 +446,8 @@ impl<'a> Splitter<'a> {
         // If at least 9 of 10 numbers were taken, the next ranges need no walk.
         let numbers = range.integers().map(|(after, through)| through.abs_diff(after));
         let is_dense = self.may_stride
-            && numbers.is_some_and(|all| range.rows.saturating_mul(10) >= all.saturating_mul(9));
+            && numbers
+                .is_some_and(|rowids| range.rows.saturating_mul(10) >= rowids.saturating_mul(9));
         self.strides = if is_dense { (next, (2 * next).min(STRIDES_MAX)) } else { (0, STRIDES) };
         Ok(range)
     }

@@ -79,7 +79,8 @@ fn is_word(c: char) -> bool {
 /// Normalises a quoted name. The result has quotes only if the name needs them.
 fn name(text: &str) -> String {
     let inner = lexer::unquoted(text).to_ascii_lowercase();
-    let is_plain = inner.starts_with(|c: char| is_word(c) && !c.is_ascii_digit())
+    let is_plain = inner
+        .starts_with(|character: char| is_word(character) && !character.is_ascii_digit())
         && inner.chars().all(is_word)
         && !WORDS.contains(&format!(" {inner} "));
     if is_plain { inner } else { ident(&inner) }

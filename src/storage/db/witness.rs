@@ -1,7 +1,8 @@
 //! Notices that rowids may have been renumbered, by a `VACUUM` or by restoring a dump.
 //!
-//! A witness is a table with one row, whose rowid is 2. Whatever renumbers the rows of a table gives that row the rowid
-//! 1. `VACUUM` keeps the rowids of a table that has an index, so such a table needs a witness that has one too.
+//! A *witness* is a table with one row, whose rowid is 2. Anything that renumbers the rows of tables changes that rowid
+//! to 1. `VACUUM` keeps the rowids of a table that has an index, so such a table needs a witness that has an index
+//! too.
 
 use rusqlite::Connection;
 

@@ -102,9 +102,10 @@ pub fn shared_cause(message: &str, path: &Path) -> (String, Option<String>) {
     let says = message.rsplit_once(&path).map_or(message, |(_, says)| says);
     let says = says.split_once(FAILED).map_or(says, |(_, why)| why);
     let says = says.strip_prefix(TABLE).unwrap_or(says);
-    let is_outside_parentheses =
-        |at: &usize| says[..*at].matches('(').count() <= says[..*at].matches(')').count();
-    let mut ends = says.match_indices("; ").map(|(at, _)| at);
+    let is_outside_parentheses = |offset: &usize| {
+        says[..*offset].matches('(').count() <= says[..*offset].matches(')').count()
+    };
+    let mut ends = says.match_indices("; ").map(|(offset, _)| offset);
     let says = &says[..ends.find(is_outside_parentheses).unwrap_or(says.len())];
     let Some((table, rest)) = says.split_once(ROW) else { return (says.to_owned(), None) };
     match rest.split_once("): ") {

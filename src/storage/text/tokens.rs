@@ -122,7 +122,7 @@ impl<'t> Tokens<'t> {
 
     /// Skips these `words` if they stand at `at`, and returns the number of the next token. Otherwise it returns `at`.
     pub fn skip(&self, at: usize, words: &str) -> usize {
-        let matches = words.split(' ').zip(at..).all(|(word, at)| self.is(at, word));
+        let matches = words.split(' ').zip(at..).all(|(word, position)| self.is(position, word));
         if matches { at + words.split(' ').count() } else { at }
     }
 
@@ -144,7 +144,8 @@ impl<'t> Tokens<'t> {
         let is_name = match span.len() {
             1 => self.is_identifier(last),
             3 | 5 => {
-                (span.start + 1..last).step_by(2).all(|at| self.is(at, ".")) && !self.is(last, "*")
+                (span.start + 1..last).step_by(2).all(|position| self.is(position, "."))
+                    && !self.is(last, "*")
             }
             _ => false,
         };
@@ -180,7 +181,7 @@ impl<'t> Tokens<'t> {
 
     /// The number of the token after the statement, not counting trailing semicolons.
     pub(super) fn statement_end(&self) -> usize {
-        self.all().rfind(|at| !self.is(*at, ";")).map_or(0, |last| last + 1)
+        self.all().rfind(|position| !self.is(*position, ";")).map_or(0, |last| last + 1)
     }
 
     /// The range of bytes that `span` covers, including the comments within it.
@@ -208,17 +209,20 @@ impl<'t> Tokens<'t> {
     /// Iterates over the tokens of `span` that are outside parentheses. Of a parenthesised part, it yields only the
     /// opening parenthesis.
     pub fn outer(&self, span: Span) -> impl Iterator<Item = usize> {
-        std::iter::successors(Some(span.start), |at| Some(self.close(*at) + 1))
-            .take_while(move |at| *at < span.end)
+        std::iter::successors(Some(span.start), |position| Some(self.close(*position) + 1))
+            .take_while(move |position| *position < span.end)
     }
 
     /// Finds the first token in `span` that is one of these keywords and begins a clause.
     pub fn find(&self, span: Span, words: &str) -> Option<usize> {
-        self.outer(span).find(|&at| {
-            let is_operator = || self.is(at, "from") && self.is(at.wrapping_sub(1), "distinct");
-            let is_name =
-                || self.is(at, "window") && !self.is(at + 2, "as") || self.is_beside_dot(at);
-            self.is_any(at, words) && !is_operator() && !is_name()
+        self.outer(span).find(|&position| {
+            let is_operator =
+                || self.is(position, "from") && self.is(position.wrapping_sub(1), "distinct");
+            let is_name = || {
+                self.is(position, "window") && !self.is(position + 2, "as")
+                    || self.is_beside_dot(position)
+            };
+            self.is_any(position, words) && !is_operator() && !is_name()
         })
     }
 
@@ -246,7 +250,7 @@ impl<'t> Tokens<'t> {
     }
 
     pub(super) fn separated(&self, span: Span, sign: &str) -> Vec<Span> {
-        let signs = self.outer(span.clone()).filter(|at| self.is(*at, sign));
+        let signs = self.outer(span.clone()).filter(|position| self.is(*position, sign));
         let mut start = span.start;
         let items = signs.chain([span.end]).map(|end| std::mem::replace(&mut start, end + 1)..end);
         items.filter(|item| !item.is_empty()).collect()

@@ -98,7 +98,7 @@ pub(super) fn fill_all(
         }
     }
     // Rows that were renumbered meanwhile may have slipped past the verifiers.
-    let is_same = |found: &Findings| found.schema == job.session.schema_version();
+    let is_same = |findings: &Findings| findings.schema == job.session.schema_version();
     let is_sound = subjects[0].table().scan.stable
         || findings.iter().all(is_same) && !job.session.schema_changed()?;
     Ok(if is_sound { findings } else { Vec::new() })
@@ -147,7 +147,10 @@ fn fill_with_restarts(
         }
         let (seen, schema) = (job.session.data_version()?, job.session.schema_version());
         let findings = run(job, (subjects, &mut after_pass), changes, start.as_ref(), ahead)?;
-        Ok((start, findings.into_iter().map(|found| Findings { seen, schema, ..found }).collect()))
+        Ok((
+            start,
+            findings.into_iter().map(|finding| Findings { seen, schema, ..finding }).collect(),
+        ))
     })
 }
 

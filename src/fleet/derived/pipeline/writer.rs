@@ -345,7 +345,7 @@ impl<'w> Writer<'w> {
         while let Some((epoch, _)) =
             self.drains.pop_front_if(|(_, batch)| *batch + queued < self.batches)
         {
-            self.drained.retain(|_, at| *at > epoch);
+            self.drained.retain(|_, drained_epoch| *drained_epoch > epoch);
         }
         Ok(())
     }

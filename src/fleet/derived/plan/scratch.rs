@@ -1,5 +1,5 @@
-//! Scratch databases, on which costs are measured: with the page size and encoding of the original,
-//! and rows from several places of a table. They hold the user's rows, so nobody else may read them.
+//! The scratch databases on which `plan` measures costs. Each has the page size and the encoding of the original, and
+//! rows from several places of a table. Those are the user's rows, so no other user may read the files.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -24,20 +24,20 @@ use crate::job::error::Result;
 
 /// How many stretches of rows are sampled.
 const STRETCHES: u64 = 8;
-/// Bytes of values that one stretch may have; rows wider than that are sampled one by one.
+/// The bounds for the bytes of values in one stretch. A stretch of rows that are wider than that has a single row.
 const STRETCH_BYTES_MAX: u64 = 2 << 20;
 const STRETCH_BYTES_MIN: u64 = 4 << 10;
-/// The multiple of its size that a sample may take, with its copies and their WALs.
+/// How many times its own size a sample may take on disk, together with its copies and their WALs.
 const DISK_FACTOR: u64 = 16;
 
-/// A database in a temporary folder, which goes with the last copy.
+/// A database in a temporary folder. The folder is deleted when the last copy of the database is dropped.
 pub(super) struct Scratch {
     pub conn: Connection,
     path: PathBuf,
     folder: Rc<TempDir>,
 }
 
-/// What was done to a scratch database.
+/// The cost of some work on a scratch database.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Measured {
     /// Bytes by which the file grew.
@@ -48,7 +48,7 @@ pub(super) struct Measured {
 }
 
 impl Scratch {
-    /// An empty one, with the page size, vacuuming and encoding of `original`.
+    /// Creates an empty scratch database with the page size, the `auto_vacuum` setting and the encoding of `original`.
     pub fn like(original: &Connection) -> Result<Self, DbError> {
         let (what, folder) = ("make the plan's sample", create_folder()?);
         let encoding: String =
@@ -66,7 +66,7 @@ impl Scratch {
         Ok(Self { conn, path, folder: Rc::new(folder) })
     }
 
-    /// A copy of it.
+    /// Copies the database to the file `name` in the same folder.
     pub fn copy(&self, name: &str) -> Result<Self, DbError> {
         let path = self.folder.path().join(name);
         let copied = std::fs::copy(&self.path, &path);
@@ -78,7 +78,7 @@ impl Scratch {
         Ok(Self { conn: connect(&path)?, path, folder: Rc::clone(&self.folder) })
     }
 
-    /// Measures some work on it.
+    /// Runs `work` on the database, and measures its cost.
     pub fn measure<T>(
         &mut self,
         work: impl FnOnce(&mut Connection) -> Result<T>,
@@ -95,7 +95,7 @@ impl Scratch {
         Ok((done, Measured { grown, wal, seconds }))
     }
 
-    /// Makes tables like those of `original`, with their indexes.
+    /// Creates these `tables` as they are defined in `original`, with their indexes.
     pub fn imitate(&self, original: &Connection, tables: &[String]) -> Result<(), DbError> {
         let what = "copy the table's schema into the plan's sample";
         for name in tables {
@@ -114,14 +114,14 @@ impl Scratch {
         Ok(())
     }
 
-    /// What one stretch may have, so that the sample fits on a disk that is nearly full.
+    /// The most bytes that one stretch may have, so that the sample fits even on a nearly full disk.
     fn stretch_bytes(&self) -> u64 {
         let room = FreeSpace::at(self.folder.path()).map_or(u64::MAX, FreeSpace::room);
         (room / (STRETCHES * DISK_FACTOR)).clamp(STRETCH_BYTES_MIN, STRETCH_BYTES_MAX)
     }
 
-    /// Copies about `most` of the `rows` of a table of `original`, with what cr-sqlite keeps of them;
-    /// how many were copied.
+    /// Copies about `most` of the `rows` of a table in `original`, with cr-sqlite's keys and clock rows for them.
+    /// Returns how many rows it has copied.
     pub fn sample(
         &self,
         original: &Connection,
@@ -145,8 +145,8 @@ impl Scratch {
             copied += copy(&select, &parameters, &into, self.stretch_bytes())?;
             let Some(CrTable { clock, pks, .. }) = cr else { continue };
             let (keys, rows) = (list(table.keys()), table.rows(&stretch));
-            // The plus keeps the row's affinity from the pks table's columns, which have none, so that
-            // their index can be used.
+            // The unary plus keeps `SQLite` from applying the row's affinity to the columns of the pks table, which
+            // have none. Otherwise it could not use their index.
             let same = same(&table.keys_of("p"), &table.keys_of("+r"));
             let numbered =
                 format!("FROM (SELECT {keys} FROM {rows}) AS r CROSS JOIN {pks} AS p ON {same}");
@@ -159,10 +159,11 @@ impl Scratch {
     }
 }
 
-/// A sample needs names, for its WAL. So a kill leaves its folder behind, and a later plan removes that.
+/// Creates a private folder for a sample. A database with a WAL cannot be an anonymous file, so a kill leaves the
+/// folder behind. This function therefore also removes old folders.
 fn create_folder() -> Result<TempDir, DbError> {
     const PREFIX: &str = ".dotfill-plan-";
-    /// Far longer than a sample is in use.
+    /// The age at which a folder counts as abandoned. No sample is in use for nearly that long.
     const ABANDONED_AFTER: Duration = Duration::from_hours(1);
     let (parent, created) = scratch::create_with(|parent| {
         let private = Permissions::from_mode(0o700);
@@ -172,7 +173,7 @@ fn create_folder() -> Result<TempDir, DbError> {
         let age = || entry.metadata().ok()?.modified().ok()?.elapsed().ok();
         let is_sample = entry.file_name().as_encoded_bytes().starts_with(PREFIX.as_bytes());
         if is_sample && age() > Some(ABANDONED_AFTER) {
-            // It may be another user's.
+            // An error is ignored, because the folder may be another user's.
             let _ = std::fs::remove_dir_all(entry.path());
         }
     }
@@ -191,12 +192,12 @@ fn connect(path: &Path) -> Result<Connection, DbError> {
          PRAGMA ignore_check_constraints = ON;",
     )
     .doing(what)?;
-    // What is tried here calls the function that numbers change records.
+    // The statements that are tried here call the function that numbers change records.
     crsqlite::register(&conn)?;
     Ok(conn)
 }
 
-/// Copies what `select` finds, until that has `most` bytes; how many rows.
+/// Copies the rows that `select` finds, until they amount to `most` bytes. Returns how many it has copied.
 pub(super) fn copy_rows(
     from: &Connection,
     select: &str,
@@ -207,8 +208,8 @@ pub(super) fn copy_rows(
 ) -> rusqlite::Result<u64> {
     let mut statement = from.prepare_cached(select)?;
     let columns = statement.column_count();
-    let values = list((1..=columns).map(|i| format!("?{i}")));
-    // Somebody may have changed rows between two of our statements.
+    let values = list((1..=columns).map(|number| format!("?{number}")));
+    // Duplicates are ignored, because the application may have changed rows between two of these queries.
     let mut insert =
         to.prepare_cached(&format!("INSERT OR IGNORE INTO {into} VALUES ({values})"))?;
     let mut rows = statement.query(parameters)?;
@@ -217,7 +218,7 @@ pub(super) fn copy_rows(
         && let Some(row) = rows.next()?
     {
         let values: Vec<ToSqlOutput<'_>> = (0..columns)
-            .map(|i| row.get_ref(i).map(ToSqlOutput::Borrowed))
+            .map(|column| row.get_ref(column).map(ToSqlOutput::Borrowed))
             .collect::<Result<_, _>>()?;
         bytes += values.iter().map(weight).sum::<u64>();
         insert.execute(params_from_iter(values))?;
@@ -233,7 +234,7 @@ fn weight(value: &ToSqlOutput<'_>) -> u64 {
     }
 }
 
-/// A few stretches of a table, in order and disjoint, with at most `most` of its `rows` together.
+/// Chooses a few disjoint stretches of a table, in order. Together they have at most `most` of its `rows`.
 pub(super) fn stretches(
     conn: &Connection,
     table: &Table,

@@ -207,6 +207,6 @@ mod tests {
             deriver.fresh_dot(&key, ValueRef::Text(b"a"), ValueRef::Text(b"op2")),
             deriver.fresh_dot(&key, ValueRef::Text(b"a"), ValueRef::Null),
         ];
-        assert!(others.iter().all(|other| *other != dot));
+        assert!(others.iter().all(|other_dot| *other_dot != dot));
     }
 }

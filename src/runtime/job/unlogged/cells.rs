@@ -151,7 +151,9 @@ pub(super) fn note(
         let key = encode_key(&key.0);
         let (own_key, hash) = read_row(conn, logged, &key)?;
         // A collation may have found the row under another spelling of its key.
-        for key in [Some(&key), own_key.as_ref().filter(|own| **own != key)].iter().flatten() {
+        for key in
+            [Some(&key), own_key.as_ref().filter(|other_key| **other_key != key)].iter().flatten()
+        {
             if logged.log == super::Log::OldCells {
                 let sql = "INSERT OR IGNORE INTO former SELECT tbl, hash, key FROM rows \
                                WHERE tbl = ?1 AND key = ?2 AND hash <> 0 AND hash <> ?3";
@@ -224,7 +226,7 @@ pub(super) fn read_row(
 /// The encoded key with which the image in `row` begins.
 pub(super) fn key_in_image(logged: &LoggedTable, row: &Row<'_>) -> rusqlite::Result<Vec<u8>> {
     let terms = 0..logged.table.scan.terms.len();
-    let values = terms.map(|at| row.get_ref(at).map(db::Datum::from));
+    let values = terms.map(|column| row.get_ref(column).map(db::Datum::from));
     Ok(encode_key(&values.collect::<Result<Vec<_>, _>>()?))
 }
 

@@ -194,8 +194,8 @@ impl UnloggedWrites {
         let missing = baseline.advance(&self.shared.tables, &notes, leave)?;
         let logged =
             self.shared.tables.iter().enumerate().filter(|(_, table)| table.log_name().is_some());
-        logged.map(|(at, _)| at).try_for_each(|at| notes.clear(at))?;
-        let is_complete = missing.as_ref().is_some_and(|all| all.iter().all(Vec::is_empty));
+        logged.map(|(number, _)| number).try_for_each(|number| notes.clear(number))?;
+        let is_complete = missing.as_ref().is_some_and(|tables| tables.iter().all(Vec::is_empty));
         self.was_complete.store(is_complete, Relaxed);
         self.data_version.store(data_version, Relaxed);
         Ok(missing)

@@ -1,4 +1,4 @@
-//! The variants in which a file can be planned, and the search for one that catches up.
+//! The variants in which a file can be planned, and the search for a variant that can catch up.
 
 use super::plan::{CopyPlan, Plan, PlanInput};
 use crate::analyse::rehearse::Step;
@@ -22,13 +22,14 @@ pub(super) struct Variant {
 }
 
 impl Variant {
-    /// Only a copy can keep assigned ids. They may also differ from those of the proof, as seeded values then would.
+    /// A variant that does not keep the ids that `SQLite` assigns. Only a copy can keep them. Kept ids may also differ
+    /// from those of the proof, and seeded random values would then differ too.
     pub fn without_kept_ids() -> Self {
         Self { ids: IdPolicy::ComputeWhole, ..Self::default() }
     }
 }
 
-/// What a plan computes whole, from best to worst.
+/// The largest tables that a plan computes whole, from the best case to the worst.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Whole {
     Nothing,
@@ -37,7 +38,7 @@ enum Whole {
 }
 
 impl Plan {
-    /// A plan for the same file that computes less whole than this one.
+    /// Looks for another plan of the same file that has to compute less whole than this one.
     pub(super) fn find_online_variant(
         &self,
         input: &PlanInput<'_>,
@@ -59,8 +60,8 @@ impl Plan {
         Ok(None)
     }
 
-    /// This plan, or one with a seed if that makes a large copy repeatable. Only such a copy is written as pages, and
-    /// proven in parts.
+    /// Returns a plan with seeded random values if that makes a large copy repeatable, and otherwise this plan. Only a
+    /// repeatable copy is written as pages, and proven in parts.
     pub(super) fn or_repeatable(
         self,
         input: &PlanInput<'_>,
@@ -72,7 +73,7 @@ impl Plan {
             && self.obstacle.is_none()
             && self.numberings.is_empty()
             && !self.takes_shortcut()
-            && self.operations.iter().all(|one| one.seeding().is_none());
+            && self.operations.iter().all(|operation| operation.seeding().is_none());
         let mut own_facts = facts.clone();
         let varying = if is_usual { self.count_varying(input, &mut own_facts) } else { 0 };
         if varying > 0
@@ -88,12 +89,13 @@ impl Plan {
         Ok(self)
     }
 
-    /// The copies that are computed range by range.
+    /// The number of copies that are computed range by range.
     fn count_ranged(&self) -> usize {
         self.copies.iter().filter(|copy| copy.flow.keeps_keys).count()
     }
 
-    /// Those of them that have varying values, and are large enough for pages.
+    /// The number of copies that are computed range by range, have varying values, and are large enough to be written
+    /// as pages.
     fn count_varying(&self, input: &PlanInput<'_>, facts: &mut Facts) -> usize {
         let copies = self.copies.iter();
         let varying = copies.filter(|copy| copy.flow.keeps_keys && self.has_varying_values(copy));
@@ -117,7 +119,8 @@ impl Plan {
         flows.flat_map(|flow| &flow.nodes).map(size).max().unwrap_or(Whole::Nothing)
     }
 
-    /// Small tables need none: the last round can compute them whole.
+    /// Whether to look for a shortcut. Small tables need none, because the last round of catching up can compute them
+    /// whole.
     fn wants_shortcut(&self, input: &PlanInput<'_>) -> bool {
         input.shortcuts != Shortcuts::Forbidden && self.whole() == Whole::LargeTables
     }
@@ -143,7 +146,7 @@ impl Plan {
             facts,
             Variant::without_kept_ids(),
         )?;
-        // Each plan numbers its own sources.
+        // The queries are searched again, because each plan numbers its sources in its own way.
         plan.counted = row_counts::find_queries(&plan, input.steps);
         Ok((plan.computed.is_empty() && plan.counted.len() == queries.len()).then_some(plan))
     }
@@ -163,15 +166,16 @@ impl Plan {
             facts,
             Variant { indexed, ..Variant::without_kept_ids() },
         )?;
-        // Any other index that is built beforehand could change the query plans.
+        // This variant allows no other index that is built beforehand, because that could change the query plans.
         let is_alone = plan.prebuilt.is_empty() && plan.references.is_empty();
         Ok((plan.computed.is_empty() && is_alone).then_some(plan))
     }
 
-    /// `steps` with the random values and the answers of functions that the copies have, so that the proof can compare those too.
+    /// Rewrites `steps` to give the same random values and answers of functions that the copies have, so that the proof
+    /// can compare those too.
     pub(crate) fn seeded_steps(&self, steps: &[Step]) -> Vec<Step> {
         let mut steps = steps.to_vec();
-        for operation in self.operations.iter().filter(|one| self.is_computed(one)) {
+        for operation in self.operations.iter().filter(|operation| self.is_computed(operation)) {
             let Role::Rows(rows) = &operation.role else { continue };
             let step = &mut steps[operation.step.index()];
             if let Some(seeding) = &rows.seeding {

@@ -1,6 +1,7 @@
-//! Adds the writes that no trigger saw to the logs, so that they catch up like any other.
+//! Adds the writes that no trigger saw to the logs, so that the copies catch up with them as with any other write.
 //!
-//! The watch begins with the last check that reads all rows, which finds the earlier ones, and ends with the switch.
+//! The watch for such writes begins with the last check that reads all rows, and ends with the switch. That check finds
+//! any earlier ones.
 
 use parking_lot::RwLock;
 use rusqlite::{Connection, params_from_iter};
@@ -15,10 +16,10 @@ use crate::job::Job;
 use crate::job::error::Result;
 use crate::runner::unlogged::{LoggedTable, Missing, Start, UnloggedWrites};
 
-/// The images that one transaction adds.
+/// The number of row images that one transaction adds to a log.
 const BATCH_IMAGES: usize = 1024;
 
-/// Its methods do nothing while it does not watch.
+/// A cut-over's watch for writes without triggers. Until [`Self::begin`] is called, the other methods do nothing.
 pub(crate) struct Unlogged {
     watch: RwLock<Option<Watch>>,
     indexes: Vec<WatchedIndex>,
@@ -27,7 +28,7 @@ pub(crate) struct Unlogged {
 
 struct Watch {
     writes: UnloggedWrites,
-    /// For each inner table of a search index, its number among the watched tables and that of its index.
+    /// For each inner table of a search index: its number among the watched tables, and the number of its search index.
     inner_tables: Vec<(usize, usize)>,
 }
 
@@ -35,9 +36,9 @@ struct Watch {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Found {
     Nothing,
-    /// It has added images, which only the caller's transaction sees yet.
+    /// The check has added images to the logs. So far, only the caller's transaction sees them.
     Writes,
-    /// [`Unlogged::sweep`] must come first.
+    /// The check cannot decide until [`Unlogged::sweep`] has run.
     Undecided,
 }
 
@@ -47,7 +48,8 @@ impl Unlogged {
         Self { watch: RwLock::default(), indexes, structures }
     }
 
-    /// Begins to watch the sources of `logs` and the refilled search indexes, unless it does. `conn` is the job's connection.
+    /// Begins to watch the source tables of `logs` and the refilled search indexes, unless the watch has already begun.
+    /// `conn` is the job's connection.
     pub fn begin(&self, conn: &Connection, start: &Start, logs: &[SourceLog<'_>]) -> Result<()> {
         let mut watch = self.watch.write();
         if watch.is_some() {
@@ -70,24 +72,28 @@ impl Unlogged {
         self.watch.write().take();
     }
 
-    /// Announces that these `images` are dealt with next.
+    /// Tells the watch that the copies are about to catch up with these `images`.
     pub fn note(&self, conn: &Connection, images: Images<'_>) -> Result<(), DbError> {
         let Some(Watch { writes, inner_tables }) = &*self.watch.read() else { return Ok(()) };
         self.structures.remember(conn)?;
-        for (at, index) in inner_tables.iter().map(|(at, number)| (*at, &self.indexes[*number])) {
+        for (at, index) in
+            inner_tables.iter().map(|(watched, number)| (*watched, &self.indexes[*number]))
+        {
             if index.log == images.log.name {
                 writes.note(conn, at, &images.select(&index.rowid))?;
             }
         }
         let tables = writes.tables().iter().enumerate();
         let mut own = tables.filter(|(_, logged)| logged.log_name() == Some(&images.log.name));
-        own.try_for_each(|(at, logged)| writes.note(conn, at, &images.select(&logged.image_sql())))
+        own.try_for_each(|(watched, logged)| {
+            writes.note(conn, watched, &images.select(&logged.image_sql()))
+        })
     }
 
-    /// Adds what the logs lack, without a long lock.
+    /// Adds the writes that the logs lack, without a long lock.
     ///
     /// # Errors
-    /// [`Setback::NeedsProof`] if the former values of such a row are needed, and unknown; or if a search index was
+    /// [`Setback::NeedsProof`] if the former values of a written row are needed but unknown, or if a search index was
     /// written directly.
     pub fn sweep(&self, job: &mut Job<'_>) -> Result<()> {
         let Some(watch) = &*self.watch.read() else { return Ok(()) };
@@ -106,13 +112,13 @@ impl Unlogged {
         Ok(())
     }
 
-    /// Adds what the logs have lacked since the last sweep, if that is at most `images_max` for each. `conn` holds the
-    /// write lock.
+    /// Adds the writes that the logs have missed since the last sweep, if those are at most `images_max` for each log.
+    /// `conn` holds the write lock.
     pub fn check(&self, conn: &Connection, images_max: u64) -> Result<Found> {
         let Some(watch) = &*self.watch.read() else { return Ok(Found::Nothing) };
         let missing = self.without_indexes(conn, watch, watch.writes.check(conn)?)?;
         let Some(missing) =
-            missing.filter(|all| all.iter().all(|one| one.len() as u64 <= images_max))
+            missing.filter(|logs| logs.iter().all(|images| images.len() as u64 <= images_max))
         else {
             return Ok(Found::Undecided);
         };
@@ -122,7 +128,8 @@ impl Unlogged {
         Ok(if missing.iter().all(Vec::is_empty) { Found::Nothing } else { Found::Writes })
     }
 
-    /// The images of `missing` that belong into a log. `None` also if a search index was written directly.
+    /// Returns the images of `missing` that belong in a log, without those of search indexes. Returns `None` if
+    /// `missing` is `None`, or if a search index was written directly.
     fn without_indexes(
         &self,
         conn: &Connection,

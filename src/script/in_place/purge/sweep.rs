@@ -1,4 +1,5 @@
-//! Goes through the keys of one sweep at the job's pace, and learns from each transaction that is rolled back.
+//! Goes through the keys of one sweep of a purge, at the job's pace. Whenever a transaction is rolled back, the next
+//! one is adapted to the cause.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
@@ -46,18 +47,19 @@ use crate::runner::replicated::{Route, records_per_row};
 use crate::statement::ledger::forms::Picks;
 use crate::warning::OF_RESULT;
 
-/// How often one group must exceed the limit, since the machine may only have been busy.
+/// How often a single group may exceed the lock's limit before the run gives up. The machine may only have been busy.
 const OVERRUNS_MAX: u32 = 3;
-/// The rows with other keys that are looked for at once.
+/// How many rows whose keys the application has changed are fetched at once.
 const MOVED_KEYS: usize = 256;
 
-/// The batches that may evaluate a costly condition for interleaved keys. Each reads a whole group for a few rows.
+/// How many batches may evaluate a costly condition for keys of interleaved groups. Each such batch reads a whole group
+/// to delete a few rows.
 const COSTLY_BATCHES_MAX: u32 = 16;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ending {
     Complete,
-    /// The remaining rows are to be picked again, group by group.
+    /// The remaining rows must be picked again, group by group.
     NeedsWholeGroups,
 }
 
@@ -65,11 +67,12 @@ pub(super) struct Sweeper<'s> {
     work: Work<'s>,
     queue: Queue,
     finds_collisions: bool,
-    /// The most keys of a transaction: while a row that fails is looked for, and since one was too long.
+    /// Two limits for the keys of a transaction. `suspects` applies during the search for a failing row, and `ceiling`
+    /// after a transaction has taken too long.
     suspects: usize,
     ceiling: usize,
     overruns: u32,
-    /// How many of the [`COSTLY_BATCHES_MAX`] are left, if the sweep can be regrouped.
+    /// How many of the [`COSTLY_BATCHES_MAX`] are left. It is `None` if the sweep cannot be regrouped.
     costly_batches_left: Option<u32>,
     has_warned: bool,
     missing_index: Option<String>,
@@ -93,7 +96,8 @@ impl<'s> Sweeper<'s> {
             || !purge.statements[sweep.selecting].query.calls.is_empty();
         let mut placed_by = placing_labels(purge.catalog(conn, sweep.selecting), sweep);
         placed_by.extend(read.iter().filter(|_| is_whole).map(|name| label(name)));
-        // A row that the first sweep has copied may have passed its key on to a row that no statement has copied.
+        // After the first sweep has copied a row, its key may have passed to another row, which no statement has
+        // copied.
         let follows_copy = sweep.copied.is_none() && purge.sweeps[0].copied.is_some();
         let written = match () {
             () if !runner.ledger.is_exact_purge => Written::Spared,
@@ -108,9 +112,10 @@ impl<'s> Sweeper<'s> {
         let latecomers = RowStates::of(&runner.marks, &table.name)
             .filter(|_| written == Written::Judged)
             .map(|marks| Latecomers::create(purge.catalog(conn, sweep.selecting), sweep, marks));
-        // The blocks of children must have the shape of their parents, or these would pass for missing.
+        // If children are deleted too, their undo blocks must have the same shape as those of their parents. Otherwise
+        // the parents would seem to be missing.
         let has_children =
-            sweep.tied.iter().any(|one| purge.statements[one.at].verb == Verb::Delete);
+            sweep.tied.iter().any(|tied| purge.statements[tied.at].verb == Verb::Delete);
         let mut work = Work {
             purge,
             sweep,
@@ -142,7 +147,7 @@ impl<'s> Sweeper<'s> {
             has_missed_row: false,
         };
         work.verdicts.data_version = progress.data_version;
-        let tied = sweep.tied.iter().map(|one| one.sql.clone());
+        let tied = sweep.tied.iter().map(|tied| tied.sql.clone());
         let queries: Vec<String> =
             tied.chain(work.copied_sql.clone()).chain([work.verdicts.check_sql()]).collect();
         let may_regroup = may_be_interleaved
@@ -161,7 +166,7 @@ impl<'s> Sweeper<'s> {
         })
     }
 
-    /// Deals with all keys after the checkpoint, and passes each new record of the undo log to `verify`.
+    /// Processes all keys after the checkpoint, and passes the id of each new undo record to `verify`.
     pub fn run(
         mut self,
         runner: &mut Runner<'_, '_>,
@@ -192,7 +197,7 @@ impl<'s> Sweeper<'s> {
         self.follow_moves(runner, progress, verify).map(|()| Ending::Complete)
     }
 
-    /// Deals with the rows to which the application has given other keys.
+    /// Processes the rows whose keys the application has changed.
     fn follow_moves(
         &mut self,
         runner: &mut Runner<'_, '_>,
@@ -204,7 +209,7 @@ impl<'s> Sweeper<'s> {
             return Ok(());
         };
         let has_moved = format!("todo = {}", self.work.pass.position);
-        // Any row that moves later has had its moment, unless it was among the last of these.
+        // A row whose key changes after the last batch has already been judged, unless that batch has missed it.
         let mut is_last = false;
         loop {
             if self.queue.rows.is_empty() {
@@ -222,8 +227,8 @@ impl<'s> Sweeper<'s> {
         }
     }
 
-    /// Without `await_pages`, it returns as soon as an application uses the database. It also returns once the sweep
-    /// must be regrouped.
+    /// Runs batches until all keys are done, or the sweep must be regrouped. Without `await_pages`, it also returns as
+    /// soon as an application uses the database.
     fn run_batches(
         &mut self,
         runner: &mut Runner<'_, '_>,
@@ -231,7 +236,8 @@ impl<'s> Sweeper<'s> {
         verify: &dyn Fn(i64),
         mut await_pages: Option<&mut dyn FnMut(u64)>,
     ) -> Result<()> {
-        let records: u64 = self.work.purge.statements.iter().map(|one| records_per_row(one)).sum();
+        let records: u64 =
+            self.work.purge.statements.iter().map(|statement| records_per_row(statement)).sum();
         let pages = runner.job.conn().setting("page_count")?;
         while self.queue.done < self.queue.total
             && self.costly_batches_left != Some(0)
@@ -260,15 +266,16 @@ impl<'s> Sweeper<'s> {
     fn install_capture(&mut self, runner: &Runner<'_, '_>) -> Result<()> {
         let (conn, Work { purge, sweep, feed, .. }) = (runner.job.conn(), &self.work);
         let captured =
-            sweep.tied.iter().map(|one| one.at).chain(feed.is_none().then_some(sweep.deleting));
+            sweep.tied.iter().map(|tied| tied.at).chain(feed.is_none().then_some(sweep.deleting));
         let (mut effects, mut colliding) = (Effects::default(), Vec::new());
-        for one in captured.map(|at| purge.statements[at]) {
-            for (table, writes) in &one.effects.direct {
+        for statement in captured.map(|position| purge.statements[position]) {
+            for (table, writes) in &statement.effects.direct {
                 effects.direct.entry(table.clone()).or_default().add(writes);
             }
-            effects.triggers.extend(one.effects.triggers.clone());
-            let collides = one.may_replace() || self.finds_collisions && one.verb == Verb::Insert;
-            colliding.extend(collides.then_some(one.clauses.table.as_str()));
+            effects.triggers.extend(statement.effects.triggers.clone());
+            let collides =
+                statement.may_replace() || self.finds_collisions && statement.verb == Verb::Insert;
+            colliding.extend(collides.then_some(statement.clauses.table.as_str()));
         }
         let fires = !effects.direct.is_empty()
             || has_foreign_triggers(runner, &sweep.selection.table.name)?;
@@ -283,13 +290,14 @@ impl<'s> Sweeper<'s> {
         Ok(())
     }
 
-    /// Whether an outdated snapshot is to be replaced before the lock is taken again.
+    /// Whether the condition's snapshot is outdated, and must be replaced before the lock is taken again.
     fn must_refresh(&self) -> bool {
         let verdicts = &self.work.verdicts;
         verdicts.is_outdated() && verdicts.is_costly == Some(true) && verdicts.debt.is_zero()
     }
 
-    /// Measures the condition for one group, and takes a new snapshot if it is costly.
+    /// Measures the cost of the condition for one group. If the condition is costly and its snapshot is outdated, takes
+    /// a new snapshot.
     fn prepare_verdicts(&mut self, runner: &mut Runner<'_, '_>) -> Result<()> {
         self.work.verdicts.sweep_watch(runner)?;
         let verdicts = &self.work.verdicts;
@@ -297,7 +305,7 @@ impl<'s> Sweeper<'s> {
             let (count, conn, mut steps) = (self.queue.fill(runner, 1)?, runner.job.conn(), 0);
             let keys: Vec<_> = self.queue.rows[..count].iter().map(|row| &row.key).collect();
             until_cancelled(conn, &runner.job.options.cancel, "evaluating a condition", || {
-                // The batch reports a row that fails.
+                // If a row fails here, its batch will report that.
                 let failure = self.work.verdicts.rejected(conn, (&keys, &[]), &mut steps).err();
                 Ok(failure.map(row_error).transpose()?)
             })?;
@@ -310,13 +318,13 @@ impl<'s> Sweeper<'s> {
         Ok(())
     }
 
-    /// Whether a batch may do more than to delete single rows.
+    /// Whether a batch may have to do more than delete single rows.
     fn has_statements_to_run(&self) -> bool {
         let Work { sweep, verdicts, .. } = &self.work;
         verdicts.is_outdated() || !sweep.tied.is_empty() || sweep.groups.is_some()
     }
 
-    /// Deals with at most `count` keys in one transaction. Returns its records of the undo log.
+    /// Processes at most `count` keys in one transaction. Returns the ids of the undo records that it has written.
     fn transact(
         &mut self,
         runner: &mut Runner<'_, '_>,
@@ -353,7 +361,7 @@ impl<'s> Sweeper<'s> {
             if self.work.verdicts.checks_all() && !checked_all {
                 return Ok((0, Vec::new()));
             }
-            if self.work.purge.statements.iter().any(|one| one.defers_foreign_keys) {
+            if self.work.purge.statements.iter().any(|statement| statement.defers_foreign_keys) {
                 conn.pragma_update(None, "defer_foreign_keys", true).doing("defer foreign keys")?;
             }
             let batch = Batch {
@@ -444,7 +452,8 @@ impl<'s> Sweeper<'s> {
         self.overruns = 0;
     }
 
-    /// After a transaction of so many `keys` has exceeded its limit.
+    /// Reacts to a transaction of this many `keys` that has exceeded its time limit: makes the next one smaller, or
+    /// gives up.
     fn note_overrun(&mut self, runner: &mut Runner<'_, '_>, keys: usize) -> Result<()> {
         let step = &self.work.purge.steps[self.work.sweep.deleting];
         if !self.has_statements_to_run() {
@@ -467,7 +476,8 @@ impl<'s> Sweeper<'s> {
         Err(RunError::Blocked { at: place(runner.job.migration, &step.statement), problem })
     }
 
-    /// Narrows a failure down to a row or a group, which is then left alone or ends the run.
+    /// Narrows a failure down to a row or a group. That row or group is then left alone, or the run ends with its
+    /// error.
     fn note_failure(
         &mut self,
         runner: &mut Runner<'_, '_>,
@@ -482,7 +492,8 @@ impl<'s> Sweeper<'s> {
             RunError::Db(error) if !attempt.rows.is_empty() => RowError::of(error)?,
             other => return Err(other),
         };
-        // The row may collide with one of the application's, which then wins.
+        // The row may collide with one that the application has written, which then wins. The batch is repeated with a
+        // capture that can tell.
         if error.is_duplicate() && !std::mem::replace(&mut self.finds_collisions, true) {
             return self.install_capture(runner);
         }
@@ -537,7 +548,7 @@ impl<'s> Sweeper<'s> {
 }
 
 impl Work<'_> {
-    /// As [`Drain::run`]. An exact sweep also learns which rows have moved, and which have joined a group.
+    /// Like [`Drain::run`]. An exact purge also learns which rows have got another key, and which have joined a group.
     fn drain(
         &self,
         conn: &Connection,
@@ -555,7 +566,7 @@ impl Work<'_> {
     }
 }
 
-/// The labels of the columns that decide the group of a row, and its place under a `LIMIT`.
+/// The labels of the columns that decide a row's group, and its position under a `LIMIT`.
 fn placing_labels(catalog: Catalog<'_>, sweep: &Sweep) -> BTreeSet<String> {
     let table = &sweep.selection.table;
     let limit = sweep.selection.inner(catalog).map(|inner| inner.limit);
@@ -566,8 +577,8 @@ fn placing_labels(catalog: Catalog<'_>, sweep: &Sweep) -> BTreeSet<String> {
     table.with_bases(&named).iter().map(|name| label(name)).collect()
 }
 
-/// Whether deleting a row writes only that row and virtual tables. Other effects can be of any size,
-/// so a batch reads the clock after each row that has some.
+/// Whether deleting a row writes nothing but that row and virtual tables. Any other effect can be arbitrarily large, so
+/// a batch must then read the clock after each row.
 fn only_updates_search_indexes(conn: &Connection, delete: &Batched) -> Result<bool> {
     let mut tables = Tables::default();
     for (name, _) in delete.effects.triggers.values().flatten() {

@@ -1,6 +1,8 @@
-//! Finds out whether a write without triggers has outdated the snapshot of a condition that is costly to evaluate.
+//! Watches a purge whose condition is costly to evaluate, and so is evaluated once, on a snapshot. It finds out whether
+//! a write without triggers has outdated that snapshot.
 //!
-//! A cheap condition needs no watch: once another connection has committed, each batch evaluates it for its keys.
+//! A cheap condition needs no watch: once another connection has committed, each batch evaluates the condition again
+//! for its own keys.
 
 use std::collections::HashSet;
 
@@ -15,32 +17,32 @@ use crate::runner::Runner;
 use crate::runner::conflicts::rules::RowStates;
 use crate::statement::key::Key;
 
-/// The most rows that are remembered because their own cells have changed.
+/// The most rows with changed cells that the watch remembers. With more, the snapshot counts as outdated.
 const REWRITTEN_MAX: usize = 1 << 16;
-/// How often in a row a check may ask for a sweep.
+/// How many consecutive checks may ask for a sweep before the snapshot counts as outdated.
 const UNDECIDED_MAX: u32 = 3;
-/// The number of the watched table that stands for the cells that the condition reads in the row itself.
+/// The position, among the watched tables, of the cells that the condition reads in the purged row itself.
 const OWN_CELLS: usize = 0;
 
-/// What a watch says about the snapshot that began after it.
+/// What the watch has found out about a snapshot that was taken after the watch began.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Finding {
     Holds,
-    /// Also if the watch cannot tell.
+    /// The snapshot is outdated, or the watch cannot tell.
     Outdated,
-    /// [`ConditionWatch::sweep`] must come first.
+    /// The watch cannot decide until [`ConditionWatch::sweep`] has run.
     Undecided,
 }
 
 pub(super) struct ConditionWatch {
     cells: CellWatch,
-    /// The rows whose own cells have changed. Their batches evaluate the condition for them.
+    /// The rows whose own cells have changed. The batch of such a row evaluates the condition for it again.
     pub rewritten: HashSet<Key>,
     undecided: u32,
 }
 
 impl ConditionWatch {
-    /// Watches what the condition of `statement` reads for `sweep`.
+    /// Begins to watch the cells that the condition of `statement` reads during `sweep`.
     pub fn begin(
         runner: &Runner<'_, '_>,
         statement: &Batched,
@@ -58,7 +60,8 @@ impl ConditionWatch {
         Ok(cells.map(|cells| Self { cells, rewritten: HashSet::new(), undecided: 0 }))
     }
 
-    /// Reads the latest writes without the lock, so that the next check is short. Rows beyond `last_rowid` save no row.
+    /// Reads the latest writes without the lock, so that the next check is short. A row that was appended after
+    /// `last_rowid` cannot save another row from the purge, so it does not outdate the snapshot.
     pub fn sweep(
         &mut self,
         runner: &mut Runner<'_, '_>,
@@ -68,7 +71,7 @@ impl ConditionWatch {
         Ok(self.judge(runner.job.conn(), changed, last_rowid)?)
     }
 
-    /// Reads the rest under the lock, before the batch writes.
+    /// Reads the writes since the last sweep. The batch calls this under the lock, before it writes.
     pub fn check(&mut self, conn: &Connection, last_rowid: Option<i64>) -> Result<Finding> {
         let Some(changed) = self.cells.check(conn)? else {
             self.undecided += 1;
@@ -101,7 +104,7 @@ impl ConditionWatch {
         Ok(if self.rewritten.len() > REWRITTEN_MAX { Finding::Outdated } else { Finding::Holds })
     }
 
-    /// Notes the rows that a batch has `written` itself, each with the name of its table.
+    /// Tells the watch which rows a batch has `written` itself. Each row comes with the name of its table.
     pub fn note_own(&self, conn: &Connection, written: &[(&str, &Key)]) -> Result<(), DbError> {
         for (at, logged) in self.cells.tables().iter().enumerate() {
             let own = written.iter().filter(|(table, _)| *table == logged.table.name);

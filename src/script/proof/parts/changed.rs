@@ -1,10 +1,10 @@
-//! The proof of copies that parts have made: it runs the file again only where that may give
-//! another result than the one which the [`Memory`] has.
+//! The proof of copies that were computed in parts. It runs the file again only on the rows for which it may give
+//! another result than the one in the [`Memory`].
 //!
-//! Every stored byte of the source and of the copy is read. A chunk counts as proven if both are
-//! what its part has seen and made, and no page that the part has looked up has changed. The file
-//! runs, as it is written, on all other chunks and on a sample of the proven ones, and `SQLite`
-//! reads both results. So bytes that differ cost time, and only values that differ fail.
+//! The proof reads every stored byte of the source and of the copy. A chunk counts as proven if its source rows are
+//! those that its part read, its copied rows are those that the part made, and no page that the part looked up has
+//! changed. The unchanged file runs on all other chunks and on a sample of the proven ones, and `SQLite` reads both
+//! results. So differing bytes only cost time, and the proof fails only if values differ.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -25,14 +25,14 @@ use crate::proof::copies::{CopyReader, Digests};
 use crate::proof::usage::TableId;
 use crate::proof::{Halt, Proof, WHAT};
 
-/// The file runs again on the first chunk of one of so many spans, whether it has changed or not.
+/// The sample: in one span out of this many, the file runs again on the first chunk even if that has not changed.
 const SAMPLED_SPAN_EVERY: usize = 8;
-/// About so many ranges go into one part.
+/// The approximate number of ranges in one part.
 const RANGES_PER_TASK: usize = 128;
 
-/// A copy that has a memory.
+/// A copy for which the [`Memory`] knows what its parts have read and made.
 pub(in crate::proof) struct Remembered<'r> {
-    /// Its place among the subjects.
+    /// The copy's position among the subjects of the proof.
     subject: usize,
     source: TableId,
     split: &'r SplitTable,
@@ -40,7 +40,7 @@ pub(in crate::proof) struct Remembered<'r> {
     memory: &'r CopyMemory,
 }
 
-/// What the threads share.
+/// The state that the threads of this proof share.
 pub(in crate::proof) struct Recall<'r> {
     pub runner: &'r PartRunner<'r>,
     pub copies: Vec<Remembered<'r>>,
@@ -52,15 +52,15 @@ pub(in crate::proof) struct Recall<'r> {
 /// The results of the parts that ran again.
 pub(in crate::proof) struct Repeated {
     pub digests: Digests,
-    /// For each subject that has a memory, the ranges that those parts had.
+    /// For each remembered subject, the ranges on which the file ran again.
     pub ranges: BTreeMap<usize, Vec<Range>>,
     pub rows: u64,
-    /// For each copy, all source rows that were read, whether they ran again or not.
+    /// For each copy, the number of source rows that were read, whether or not the file ran on them again.
     pub source_rows: Vec<u64>,
 }
 
 impl Proof<'_> {
-    /// The copies in `memory`; `None` unless they account for every table that is split.
+    /// The copies that `memory` has. Returns `None` unless they cover every table that the proof splits into parts.
     pub(in crate::proof) fn remembered<'r>(
         &self,
         runner: &PartRunner<'r>,
@@ -68,19 +68,22 @@ impl Proof<'_> {
     ) -> Result<Option<Vec<Remembered<'r>>>, DbError> {
         let (division, trees) = (runner.division, self.shared_trees()?);
         let is_split = |(_, id): &(usize, TableId)| division.split.contains(id);
-        let tables =
-            runner.subjects.iter().enumerate().filter_map(|(at, one)| Some((at, one.table?)));
+        let tables = runner
+            .subjects
+            .iter()
+            .enumerate()
+            .filter_map(|(number, subject)| Some((number, subject.table?)));
         let copies = tables.filter(is_split).map(|(subject, id)| {
             let name = &runner.subjects[subject].name;
             let (_, memory) =
-                memory.copies.iter().find(|(own, _)| own.eq_ignore_ascii_case(name))?;
+                memory.copies.iter().find(|(copy_name, _)| copy_name.eq_ignore_ascii_case(name))?;
             let source = division.origins.get(&id)?.source;
             let is_same = self.sources.get(&source)?.name.eq_ignore_ascii_case(&memory.source);
             let stored_in = runner.candidate.copy_of(name)?;
             let split = &division.template.tables[&source];
             is_same.then_some(Remembered { subject, source, split, stored_in, memory })
         });
-        // The file may fail for a row of any source, so each must have passed through it.
+        // The file may fail for a row of any source table, so it must have run on each of them.
         let has_all_sources = |copies: &Vec<Remembered<'_>>| {
             let mut sources = division.split.iter().filter(|id| self.sources.contains_key(id));
             sources.all(|id| copies.iter().any(|copy| copy.source == *id))
@@ -92,13 +95,14 @@ impl Proof<'_> {
 }
 
 impl Recall<'_> {
-    /// Has `SQLite` count the rows of each source in the snapshot of `reader`.
+    /// Counts the rows of each source table with `SQLite`, in the snapshot of `reader`.
     pub fn count_sources(&self, reader: &Connection) -> Result<Vec<u64>, DbError> {
         let names = self.copies.iter().map(|copy| format!("live.{}", ident(&copy.memory.source)));
         names.map(|name| db::count_rows(reader, &name)).collect()
     }
 
-    /// Runs the file where it must. All sources together count as `progress` rows.
+    /// Runs the file again on the rows that need it. For the progress display, all sources together count as `progress`
+    /// rows.
     pub fn repeat(&self, progress: u64) -> Result<Repeated, Halt> {
         let runner = self.runner;
         let totals = Totals::new(runner.subjects);
@@ -128,21 +132,23 @@ impl Recall<'_> {
         }
 
         let spans = self.copies.iter().flat_map(|copy| copy.memory.spans.values());
-        if !spans.flat_map(|span| &span.counters).all(|(name, own)| totals.has_reached(name, *own))
+        if !spans
+            .flat_map(|span| &span.counters)
+            .all(|(name, counter)| totals.has_reached(name, *counter))
         {
             return Err(Halt::NotInParts("the rows with the highest ids have changed".to_owned()));
         }
         Ok(Repeated { digests: totals.into_digests(runner.subjects), ranges, rows, source_rows })
     }
 
-    /// The ranges on which the file must run again, and how many other rows the source has.
+    /// The ranges on which the file must run again, and the number of source rows outside them.
     fn find_due(&self, copy: &Remembered<'_>, progress: u64) -> Result<(Vec<Range>, u64), Halt> {
         let changed_pages = self.find_changed_pages(copy.memory);
         let spans: Vec<_> = copy.memory.spans.values().enumerate().collect();
-        // Rowids ascend, so the last span that has raised a counter decides it.
+        // Rowids ascend, so a counter's final value comes from the last span that has raised it.
         let deciding: BTreeMap<&[u8], usize> = spans
             .iter()
-            .flat_map(|(at, span)| span.counters.iter().map(|(name, _)| (&name[..], *at)))
+            .flat_map(|(number, span)| span.counters.iter().map(|(name, _)| (&name[..], *number)))
             .collect();
 
         let found = Mutex::new((Vec::new(), 0));
@@ -150,7 +156,7 @@ impl Recall<'_> {
             let (at, span) = *task;
             let is_due = span.is_unproven
                 || span.looked_up.iter().any(|page| changed_pages.contains(page))
-                || deciding.values().any(|own| *own == at);
+                || deciding.values().any(|span_number| *span_number == at);
             let (due, unchanged) = if is_due {
                 (vec![span.range()], 0)
             } else {
@@ -180,7 +186,7 @@ impl Recall<'_> {
         changed.map(|(page, _)| *page).collect()
     }
 
-    /// The chunks of a span that are due, and how many source rows the others have.
+    /// The chunks of a span on which the file must run again, and the number of source rows in its other chunks.
     fn compare_span(
         &self,
         copy: &Remembered<'_>,
@@ -221,8 +227,7 @@ impl Recall<'_> {
         Ok((due, unchanged))
     }
 
-    /// Runs the file on the source rows in `ranges`, in as many parts as they need. Returns how
-    /// many rows those were.
+    /// Runs the file on the source rows in `ranges`, in as many parts as they need. Returns the number of those rows.
     fn run_again(
         &self,
         copy: &Remembered<'_>,
@@ -258,7 +263,7 @@ impl Recall<'_> {
         run(packer).map(|()| rows)
     }
 
-    /// The digests of the copies that correspond to those of `repeated`.
+    /// The digests of the copies' rows in the ranges of `repeated`, to be compared with its own digests.
     pub fn read_copies(&self, repeated: &Repeated) -> Result<Digests, Halt> {
         let PartRunner { file, candidate, watch, subjects, readers, .. } = *self.runner;
         let reader = CopyReader { file, candidate, readers, watch };

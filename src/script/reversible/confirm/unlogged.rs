@@ -1,7 +1,9 @@
-//! Keeps a way back from switching after a write that has fired no trigger since the rollback was prepared.
+//! Keeps the rollback of a reversible file from switching if a write has fired no trigger since that rollback was
+//! prepared.
 //!
-//! The [`sums`] show whether there was one up to a snapshot. A [`CellWatch`] begins before that snapshot, and lasts until
-//! the switch. Each row that it finds must have an entry in its log; otherwise the sums decide again.
+//! The [`sums`] show whether there was such a write before a snapshot. A [`CellWatch`] begins before that snapshot, and
+//! lasts until the switch. Each changed row that it finds must have an entry in its table's log. Otherwise the sums are
+//! computed again, and decide.
 
 use std::collections::HashSet;
 
@@ -26,7 +28,7 @@ pub(super) struct Watch<'w> {
     /// The logs of the watched tables, each with the numbers of the columns that matter.
     tables: Vec<(&'w Log, Vec<usize>)>,
     cells: Option<CellWatch>,
-    /// The last entry of each log before the baseline of `cells`.
+    /// For each log, the rowid of its last entry before `cells` took its baseline.
     ends: Vec<i64>,
     beginnings: u32,
     refusals: u32,
@@ -37,14 +39,15 @@ impl<'w> Watch<'w> {
         let Subject { down, rollback, .. } = subject;
         let is_patched = |log: &Log| {
             let mut former =
-                down.old.iter().filter(|old| old.carrier == down.logged(&log.table.name));
-            former.any(|old| {
-                rollback.patched.iter().any(|patch| is_same(&patch.table, &old.table.name))
+                down.old.iter().filter(|pairing| pairing.carrier == down.logged(&log.table.name));
+            former.any(|pairing| {
+                rollback.patched.iter().any(|patch| is_same(&patch.table, &pairing.table.name))
             })
         };
         let mut tables = Vec::new();
-        for log in sums::list_changed(down.kept, down.new.iter().map(|new| &new.log)) {
-            // Patched rows would lack any such write, while the indexes that they take over would have it.
+        for log in sums::list_changed(down.kept, down.new.iter().map(|new_table| &new_table.log)) {
+            // In a patched table, every column matters: the rows would lack a write without triggers, while the indexes
+            // that they take over would have it.
             if is_patched(log) {
                 tables.push((log, (0..log.table.stored_columns().count()).collect()));
             } else if !rollback.accepts_loss {
@@ -60,7 +63,8 @@ impl<'w> Watch<'w> {
         let Subject { down, rollback, .. } = self.subject;
         (self.cells, self.ends) = (None, self.read_ends(runner.job.conn())?);
         let watched = self.tables.iter().map(|(log, columns)| {
-            let names: Vec<String> = columns.iter().map(|at| log.columns[*at].clone()).collect();
+            let names: Vec<String> =
+                columns.iter().map(|column| log.columns[*column].clone()).collect();
             LoggedTable::of_cells(&log.table, &names)
         });
         self.cells = CellWatch::begin(runner.job, &down.equipment, watched.collect())?;
@@ -97,7 +101,8 @@ impl<'w> Watch<'w> {
         }
     }
 
-    /// Under the write lock: whether the logs have all rows that were written since. If not, it must catch up first.
+    /// Whether the logs have all rows that were written since the last [`Self::catch_up`]. If not, the caller must call
+    /// that again. The caller holds the write lock.
     pub fn admits(&mut self, conn: &Connection) -> Result<bool> {
         let Some(cells) = &self.cells else { return Ok(true) };
         if cells.check(conn)?.map_or(Ok(false), |changed| self.are_logged(conn, &changed))? {
@@ -119,7 +124,7 @@ impl<'w> Watch<'w> {
             }
             let columns = log.scan_columns();
             let [old, new] = [Side::Old, Side::New].map(|side| {
-                let position = list(columns.iter().map(|at| side.column(*at)));
+                let position = list(columns.iter().map(|column| side.column(*column)));
                 format!("SELECT {position} FROM main.{} WHERE rowid > ?1", log.name)
             });
             let logged = conn.all(WHAT, &format!("{old} UNION ALL {new}"), [end], |row| {

@@ -1,25 +1,27 @@
 //! Ends an own fill that cannot keep up with the application.
 //!
-//! Transactions are judged in *periods*. A period is in vain if a quarter of them have left writes of the application behind,
-//! and the remaining work has hardly shrunk. A single burst of writes costs one period, because the next ones work it off.
+//! The fill's transactions are judged in *periods*. A period is *in vain* if a quarter of its transactions have left
+//! some of the application's writes unprocessed, and the remaining work has hardly shrunk. A single burst of writes
+//! costs only one period, because the following periods reduce its backlog.
 
 use std::time::{Duration, Instant};
 
 use crate::job::error::{Result, RunError};
 use crate::runner::Runner;
 
-/// The length of a period. It has the shorter one if the application has written a quarter of the table meanwhile.
+/// The length of a period. A period ends after [`PERIOD_MIN`] already if the application has written a quarter of the
+/// table in it.
 const PERIOD: Duration = Duration::from_secs(10);
 const PERIOD_MIN: Duration = Duration::from_secs(4);
-/// So many periods in vain, one after another, end the run.
+/// The run ends after this many consecutive periods in vain.
 const VAIN_PERIODS_MAX: u32 = 3;
-/// The work must shrink by one row for so many writes of the application.
+/// To count as progress, the remaining work must shrink by one row for every this many writes of the application.
 const WRITES_PER_GAIN: u64 = 10;
 
 pub(crate) struct Lag {
     table_rows: u64,
     rows_left: u64,
-    /// When the last transaction ended, and for how long the job had paused until then.
+    /// When the last transaction ended, and how long the job had paused in all until then.
     last_transaction: Instant,
     paused: Duration,
     period: Period,
@@ -28,18 +30,19 @@ pub(crate) struct Lag {
 
 #[derive(Default)]
 struct Period {
-    /// The work that was left after its first transaction.
+    /// The work that was left after the period's first transaction.
     work: Option<u64>,
     time: Duration,
     writes: u64,
     transactions: u64,
-    /// Those that have left writes behind. Beside a steady bulk writer, only every second drain does.
+    /// The number of transactions that have left writes unprocessed. Beside a steady bulk writer, only every second one
+    /// does.
     behind: u64,
 }
 
 impl Runner<'_, '_> {
-    /// Follows a transaction that has drained notes, and fails if it is one of a fill that cannot keep up. `is_behind` says
-    /// that it has not dealt with all writes of the application.
+    /// Counts a transaction that has just read notes, and fails if it belongs to a fill that cannot keep up.
+    /// `is_behind` says that the transaction has not processed all of the application's writes.
     pub fn check_lag(&mut self, is_behind: bool) -> Result<()> {
         let Some(lag) = self.lag.as_mut().filter(|_| self.ledger.own_fill().is_some()) else {
             return Ok(());
@@ -63,7 +66,7 @@ impl Runner<'_, '_> {
         Ok(())
     }
 
-    /// The same for a transaction after which the present stage of the file has so many `rows_left`.
+    /// Like [`Self::check_lag`], for a transaction after which the file's present stage has this many `rows_left`.
     pub fn check_lag_with(&mut self, rows_left: u64, is_behind: bool) -> Result<()> {
         self.lag.iter_mut().for_each(|lag| lag.rows_left = rows_left);
         self.check_lag(is_behind)

@@ -1,19 +1,21 @@
-//! The rules by which the application wins: what its writes since the start of a file mean for each row.
+//! The rules by which the application's writes win over a file that runs in place. They say what each write since the
+//! start of the file means for its row.
 //!
-//! The writer turns notes into marks at the beginning of each of its transactions, before the checkpoint moves. So
-//! every note is judged by the checkpoint that was in force when it was made. Rows without a mark are untouched.
+//! The writer turns *notes* of single writes into one *mark* for each row. It does so at the beginning of each of its
+//! transactions, before the checkpoint moves, so every note is judged by the checkpoint at the time of its write. The
+//! application has not written a row that has no mark.
 //!
 //! A statement leaves a row alone if the application
 //! - has inserted it, or has changed a cell that the statement sets;
 //! - has changed a cell after an earlier statement read that cell; for a `DELETE`, any cell of a row that was read;
 //! - has changed a cell that the statement reads, if the statement compares with `'now'`;
 //! - has made an earlier statement leave it alone;
-//! - has changed or moved it so that it could only be stored late, if rows compete for a unique key.
+//! - has changed or moved it so that it could only be stored out of order, if rows compete for a unique key.
 //!
-//! In the second and the fourth case, a statement that uses none of the cells concerned still visits
-//! the row: it then gives the same values as if the write had come after the file.
+//! In the second and the fourth case, a statement still visits the row if it uses none of the cells concerned. It then
+//! gives the same values as if the write had come after the file.
 //!
-//! An [own fill](crate::in_place::own_fill) lists none of these rows, and catches up with them at its end.
+//! An [own fill](crate::in_place::own_fill) does not list these rows as left alone. It catches up with them at its end.
 
 mod drain;
 
@@ -30,7 +32,7 @@ use crate::db::{self, Datum, DbError, Position, Range, ScanKey, Sql, Table};
 use crate::statement::key::Key;
 use crate::statement::ledger::Ledger;
 
-/// What the application has done to one row.
+/// The mark of one row: what the application has done to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
@@ -40,49 +42,50 @@ pub(crate) struct RowState {
     /// No row has this key any more.
     #[serde(skip_serializing_if = "is_default")]
     pub is_gone: bool,
-    /// The row that had this key has another one now.
+    /// The row that had this key has another key now.
     #[serde(skip_serializing_if = "is_default")]
     pub has_moved: bool,
-    /// The declared key of a row that is gone, as SQL literals, if its table is walked by a hidden rowid.
+    /// The declared key of a deleted row, as SQL literals. It is set only if the table is walked by a hidden rowid.
     #[serde(skip_serializing_if = "is_default")]
     pub deleted_key: Option<String>,
-    /// The columns that it has changed.
+    /// The columns that the application has changed.
     #[serde(skip_serializing_if = "is_default")]
     pub changed: BTreeSet<String>,
-    /// The columns whose present value a statement should have read, and has not.
+    /// The columns whose present value a statement should have read, but has not.
     #[serde(skip_serializing_if = "is_default")]
     pub unread: BTreeSet<String>,
-    /// It has written the row after a statement read it, or made one leave the row alone.
+    /// The application has written the row after a statement read it, or has made a statement leave the row alone.
     #[serde(skip_serializing_if = "is_default")]
     pub is_behind: bool,
     /// Later statements leave the row alone.
     #[serde(skip_serializing_if = "is_default")]
     pub is_held: bool,
-    /// If this is known, only the statements that use these cells do so. The key needs no version:
-    /// a mark without it, and a release that ignores it, keep all later statements from the row.
+    /// If this is set, only the later statements that use these cells leave the row alone. The JSON key needs no new
+    /// version, because it is safe to ignore: a mark without it, or an earlier release, keeps all later statements away
+    /// from the row.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hold: Option<Hold>,
-    /// The statement that is done with the row, wherever the row is now.
+    /// The position of the statement that has finished with the row, even if the row's key has changed since.
     #[serde(skip_serializing_if = "is_default")]
     pub done_by: Option<usize>,
-    /// The statement that has yet to visit the row, although its checkpoint may have passed it.
+    /// The position of the statement that has yet to visit the row, although its checkpoint may have passed the row.
     #[serde(skip_serializing_if = "is_default")]
     pub todo_by: Option<usize>,
-    /// The last note that makes a proposal for the row obsolete.
+    /// The number of the last note that outdates a proposal for the row.
     #[serde(skip_serializing_if = "is_default")]
     pub note: i64,
-    /// The first statement that is to be applied again, if the file is followed. In an own fill of an earlier release,
-    /// 1 once a row with values of the application has caught up.
+    /// If the file is followed: the position of the first statement that must be applied to the row again. An own fill
+    /// of an earlier release stores 1 here once a row with values of the application has caught up.
     #[serde(skip_serializing_if = "is_default")]
     pub follow_from: usize,
 }
 
-/// A mark leaves such values out, so that more marks share a page.
+/// Whether `value` is its type's default. A stored mark omits such values, so that more marks fit on a page.
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// The cells of the updates that have left a row alone.
+/// The columns that are set and read by the updates that have left a row alone.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hold {
     sets: BTreeSet<String>,
@@ -90,8 +93,8 @@ pub(crate) struct Hold {
 }
 
 impl RowState {
-    /// Records that a followed statement has written these columns. Their values are no longer the application's, and later
-    /// statements have not read them.
+    /// Records that a followed statement has written these columns. Their values no longer come from the application,
+    /// and later statements have not read them yet.
     pub fn note_followed(&mut self, columns: &[String]) {
         for column in columns.iter().map(|name| label(name)) {
             self.changed.remove(&column);
@@ -99,7 +102,7 @@ impl RowState {
         }
     }
 
-    /// Has later statements leave the row alone: all of them, or those that use the cells of `hold`.
+    /// Makes later statements leave the row alone: those that use the cells of `hold`, or all of them if it is `None`.
     pub fn add_hold(&mut self, hold: Option<Hold>) {
         let earlier = if self.is_held { self.hold.take() } else { Some(Hold::default()) };
         self.hold = earlier.zip(hold).map(|(earlier, hold)| Hold {
@@ -110,16 +113,16 @@ impl RowState {
     }
 }
 
-/// How far a statement has read its driver.
+/// How far a statement has read its *driver*, which is the table whose rows it goes through.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Frontier {
-    /// Up to this row; none yet for `None`.
+    /// The statement has read up to this row, or no row yet if this is `None`.
     Through(Option<Position>),
-    /// All rows, in a snapshot whose last note was this.
+    /// The statement has read all rows in one snapshot. This is the number of the last note in that snapshot.
     Snapshot(i64),
 }
 
-/// The current statement, as the rules need it.
+/// What the rules need to know about the current statement.
 #[derive(Clone, Debug)]
 pub(crate) struct Pass {
     pub position: usize,
@@ -129,13 +132,13 @@ pub(crate) struct Pass {
     sets: BTreeSet<String>,
     compares_now: bool,
     rows_compete: bool,
-    /// Whether it only sets cells or inserts rows, and causes no other write.
+    /// Whether the statement only sets cells or inserts rows, and causes no other write.
     is_plain: bool,
     pub frontier: Frontier,
 }
 
 impl Pass {
-    /// `None` for a statement without a driver.
+    /// Returns `None` for a statement that does not go through the rows of a table.
     pub fn new(step: &Step, batched: &Batched, frontier: Frontier) -> Option<Self> {
         let driver = batched.driver()?.name.clone();
         let reads = batched
@@ -165,7 +168,7 @@ impl Pass {
         })
     }
 
-    /// Why the statement leaves a row alone, if it does.
+    /// Why the statement leaves the row with this `mark` alone. Returns `None` if it does not.
     pub fn why_left(&self, mark: &RowState) -> Option<&'static str> {
         if mark.is_gone {
             None
@@ -184,8 +187,8 @@ impl Pass {
         }
     }
 
-    /// Whether the row is held, and the statement may depend on the cause: it reads a value that
-    /// earlier statements have not seen or not written, or replaces one that they still need.
+    /// Whether earlier statements have left the row alone, and this one must do so too. It must if it reads a value
+    /// that they have not seen or not written, or replaces a value that they still need.
     fn is_kept_from(&self, mark: &RowState) -> bool {
         let is_unaffected = |hold: &Hold| {
             self.reads.is_disjoint(&(&mark.unread & &mark.changed))
@@ -196,7 +199,7 @@ impl Pass {
         mark.is_held && !(self.is_plain && mark.hold.as_ref().is_some_and(is_unaffected))
     }
 
-    /// Whether the walk through the driver passes over a row.
+    /// Whether the statement's walk through its table skips the row with this `mark`.
     pub fn skips(&self, mark: &RowState) -> bool {
         self.why_left(mark).is_some() || [mark.done_by, mark.todo_by].contains(&Some(self.position))
     }
@@ -223,7 +226,7 @@ pub(crate) struct RowStates {
     pub table: Table,
     /// In an own fill, the labels of the columns that the file has added.
     added: Option<BTreeSet<String>>,
-    /// See [`OwnFill::reads_clock`](crate::statement::ledger::forms::OwnFill::reads_clock).
+    /// A copy of [`OwnFill::reads_clock`](crate::statement::ledger::forms::OwnFill::reads_clock).
     reads_clock: bool,
     scan: ScanKey,
     get_sql: String,
@@ -243,7 +246,7 @@ impl RowStates {
             let added = ledger.own_fill().map(|_| {
                 let names = table.columns.iter().map(|column| column.name.as_str());
                 let is_added = |name: &&str| {
-                    ledger.undo.added_columns.iter().any(|one| one.is(&table.name, name))
+                    ledger.undo.added_columns.iter().any(|added| added.is(&table.name, name))
                 };
                 names.filter(is_added).map(label).collect()
             });
@@ -267,17 +270,17 @@ impl RowStates {
         Ok(all)
     }
 
-    /// Those of one table among `all`.
+    /// Finds the marks of `table` among `all`.
     pub fn of<'m>(all: &'m [Self], table: &str) -> Option<&'m Self> {
         all.iter().find(|marks| marks.table.name.eq_ignore_ascii_case(table))
     }
 
-    /// Those of the table whose rows a statement goes through.
+    /// Finds the marks of the table whose rows a statement goes through.
     pub fn of_driver<'m>(all: &'m [Self], batched: &Batched) -> Option<&'m Self> {
         Self::of(all, &batched.driver()?.name)
     }
 
-    /// The marks for which `condition` holds, in the table's order, at most `limit`.
+    /// At most `limit` marks for which `condition` holds, in the order of the table's keys.
     pub fn select(
         &self,
         conn: &Connection,
@@ -326,7 +329,7 @@ impl RowStates {
         conn.has("read the application's writes", &sql, [])
     }
 
-    /// The keys in a range that `pass` does not evaluate.
+    /// The keys in `range` of the rows that `pass` does not evaluate.
     pub fn skipped(
         &self,
         conn: &Connection,
@@ -341,13 +344,13 @@ impl RowStates {
             .collect())
     }
 
-    /// Whether the walk of `pass` passes over a row.
+    /// Whether the walk of `pass` skips the row with this `mark`.
     pub fn skips(&self, pass: &Pass, mark: &RowState) -> bool {
         pass.skips(mark) || self.is_due(mark)
     }
 
-    /// Whether an own fill has to catch up with a row. The batches still get it right if the application has only
-    /// changed old cells, before any statement read them.
+    /// Whether an own fill has to catch up with a row. It need not if the application has only changed existing columns
+    /// before any statement read them, because the batches then compute the row correctly.
     pub fn is_due(&self, mark: &RowState) -> bool {
         self.added.as_ref().is_some_and(|added| {
             let is_missed = mark.is_inserted || mark.is_behind || mark.todo_by.is_some();
@@ -357,14 +360,15 @@ impl RowStates {
         })
     }
 
-    /// Makes an own fill catch up with the row at `key`. Its mark then differs from any that the fill has seen.
+    /// Makes an own fill catch up with the row at `key`. The new mark differs from every mark that the fill has seen
+    /// for that row.
     pub fn make_due(&self, conn: &Connection, key: &Key) -> Result<(), DbError> {
         let note = self.get(conn, key)?.map_or(0, |mark| mark.note) + 1;
         self.put(conn, key, &RowState { is_behind: true, note, ..RowState::default() })
     }
 
     pub fn put(&self, conn: &Connection, key: &Key, mark: &RowState) -> Result<(), DbError> {
-        let number = |n: usize| Datum::Integer(i64::try_from(n).unwrap_or(i64::MAX));
+        let number = |position: usize| Datum::Integer(i64::try_from(position).unwrap_or(i64::MAX));
         let mut values = key.position().0;
         values.extend([
             Datum::Text(serde_json::to_vec(mark).unwrap_or_default()),
@@ -382,8 +386,8 @@ impl RowStates {
             .map(drop)
     }
 
-    /// Whether the application may have written the row at `key`. A row that is missing may have been replaced by any
-    /// other, without a note of its own.
+    /// Whether the application may have written the row at `key`. If the row is missing, any write counts, because a
+    /// `REPLACE` of another row can delete it without leaving a note for it.
     pub fn was_written(
         &self,
         conn: &Connection,
@@ -404,7 +408,7 @@ impl RowStates {
             )?)
     }
 
-    /// Whether a note that has not been read gives a row another key.
+    /// Whether an unread note gives a row another key.
     pub fn has_unread_move(&self, conn: &Connection) -> Result<bool, DbError> {
         let (key, former) = (self.scan.columns(), self.table.scan.over('o').columns());
         let sql = format!(
@@ -414,7 +418,8 @@ impl RowStates {
         conn.has("read the application's writes", &sql, [])
     }
 
-    /// The query for the keys of the rows that the walk of `pass` has yet to visit, if there are any.
+    /// The query for the keys of the rows that the walk of `pass` has yet to visit. Returns `None` if there are no such
+    /// rows.
     pub fn stragglers_sql(
         &self,
         conn: &Connection,
@@ -425,7 +430,7 @@ impl RowStates {
         Ok(self.any(conn, &is_due)?.then(|| format!("SELECT {key} FROM {marks} WHERE {is_due}")))
     }
 
-    /// Whether the row at `key` has a note that has not been read.
+    /// Whether the row at `key` has an unread note.
     pub fn has_note(&self, conn: &Connection, key: &Key) -> Result<bool, DbError> {
         let sql = format!(
             "SELECT 1 FROM {} WHERE verb IS NOT NULL AND {}",
@@ -435,7 +440,7 @@ impl RowStates {
         conn.has("read the application's writes", &sql, params_from_iter(key.position().0))
     }
 
-    /// Has the marks follow a column that the file renames.
+    /// Updates the marks for a column that the file renames.
     pub fn rename_column(
         conn: &Connection,
         write_log: &mut WriteLog,

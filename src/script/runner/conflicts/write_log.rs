@@ -1,16 +1,19 @@
-//! The triggers that record which rows the application writes while a file runs, and the tables that they record in.
+//! The triggers that record which rows the application writes while a file runs, and the tables in which they record
+//! that.
 //!
-//! - `_dotfill_notes_<n>_<w>(id, verb, changed, k.., o..)`: one row for each write, with the row's key after and before
-//!   it. `changed` names the columns that hold another value, in hexadecimal, each followed by a comma. For a deleted
-//!   row it has the declared key as SQL literals, if `k` is a hidden rowid. A note that has been read is deleted; the last
-//!   one stays without its verb, so that the numbers of notes only grow.
+//! - `_dotfill_notes_<n>_<w>(id, verb, changed, k.., o..)`: one *note* for each write, with the row's key after the
+//!   write (`k`) and before it (`o`). `changed` lists the columns whose values have changed; each name is in
+//!   hexadecimal, and followed by a comma. For a deleted row whose `k` is a hidden rowid, `changed` has the declared
+//!   key as SQL literals instead. A note is deleted once it has been read. The last one stays, without its verb, so
+//!   that the numbers of notes only grow.
 //! - `_dotfill_marks_<n>_<w>`: what those notes mean for each row ([`super::rules`]).
 //!
 //! The table of notes has no primary key, so that `SQLite`'s session extension ignores it: a session fails once a table
-//! that it has recorded is dropped. `VACUUM` may therefore renumber the notes. Only the one without a verb has its number
-//! in `id`, and the others count on from there. Release 30d5802 made `id` the primary key, which gives the same numbers.
+//! that it has recorded is dropped. `VACUUM` may therefore renumber the notes. So the note without a verb stores its
+//! number in `id`, and the later notes are counted from there. Release 30d5802 made `id` the primary key, which gives
+//! the same numbers.
 //!
-//! The triggers compare values and evaluate nothing, so they cannot make a write fail.
+//! The triggers only compare values, and evaluate none of the file's expressions, so they cannot make a write fail.
 
 use rusqlite::Connection;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
@@ -29,12 +32,13 @@ pub(crate) use crate::statement::ledger::forms::WriteLog;
 
 const EVENTS: [&str; 3] = ["insert", "update", "delete"];
 
-/// How notes and marks name a column.
+/// The name of a column as notes and marks store it: in lower case, and in hexadecimal.
 pub(crate) fn label(column: &str) -> String {
     db::hex(column.to_ascii_lowercase().as_bytes())
 }
 
-/// Keeps the triggers of this file from recording what `conn` itself writes. Those of other migrations still do.
+/// Keeps this file's triggers from recording the writes of `conn` itself. The triggers of other migrations still record
+/// them.
 pub(crate) fn hide_own_writes(conn: &mut Connection, ledger: &Ledger) -> Result<(), DbError> {
     let notes = format!("_dotfill_notes_{}_", ledger.n);
     conn.authorizer(Some(move |context: AuthContext<'_>| match context.action {
@@ -51,22 +55,23 @@ pub(crate) fn hide_own_writes(conn: &mut Connection, ledger: &Ledger) -> Result<
 /// Why a table is tracked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// Values come from its rows, as by a join. Its marks decide nothing, and are only listed.
+    /// The file takes values from the table's rows, as a join does. The table's marks decide nothing, and are only
+    /// listed.
     LookedUp,
     Read,
     Written,
 }
 
-/// The tables that must be tracked from the first of `steps` on, by the names that they have then.
+/// The tables that must be tracked from the first of `steps` on, by the names that they have at that point.
 pub(crate) fn wanted(steps: &[Step]) -> Vec<(String, Role)> {
     let (mut wanted, mut dropped): (Vec<(String, Role)>, Vec<String>) = (Vec::new(), Vec::new());
     for step in steps.iter().rev() {
         if let Some(part) = &step.rebuild {
-            // A rebuild notes the application's writes itself, and gives the table its name back.
+            // A rebuild records the application's writes itself, and leaves the table under its former name.
             let looked_up =
                 step.batched().into_iter().flat_map(|batched| batched.other_reads.keys());
             let is_dropped =
-                |name: &&String| dropped.iter().any(|other| other.eq_ignore_ascii_case(name));
+                |name: &&String| dropped.iter().any(|table| table.eq_ignore_ascii_case(name));
             wanted.extend(looked_up.filter(is_dropped).map(|name| (name.clone(), Role::Written)));
             dropped.push(part.table.clone());
             continue;
@@ -82,7 +87,7 @@ pub(crate) fn wanted(steps: &[Step]) -> Vec<(String, Role)> {
             _ => dropped.extend(step.dropped_table().map(str::to_owned)),
         }
         let is_dropped =
-            |name: &&String| dropped.iter().any(|other| other.eq_ignore_ascii_case(name));
+            |name: &&String| dropped.iter().any(|table| table.eq_ignore_ascii_case(name));
         if let crate::analyse::rehearse::How::Plain { reads, .. } = &step.how {
             wanted
                 .extend(reads.keys().filter(is_dropped).map(|name| (name.clone(), Role::Written)));
@@ -105,7 +110,8 @@ pub(crate) fn wanted(steps: &[Step]) -> Vec<(String, Role)> {
     wanted
 }
 
-/// The tables to which the rows refer that `steps` delete. A rollback must not return such a row to a new parent.
+/// The parent tables of the rows that `steps` delete. They are tracked because a rollback must not restore a row under
+/// a new parent that has the old one's key.
 pub(crate) fn list_parents(conn: &Connection, steps: &[Step]) -> Result<Vec<String>, DbError> {
     let writes = steps.iter().filter(|step| step.rebuild.is_none()).filter_map(Step::batched);
     let writes = writes.flat_map(Batched::writes).filter(|(_, writes)| writes.deletes);
@@ -140,7 +146,8 @@ impl Ledger {
                 self.begin_write_log(conn, name, *role)?;
             }
             let mut write_logs = self.write_logs.iter_mut();
-            let Some(write_log) = write_logs.find(|one| one.table.eq_ignore_ascii_case(name))
+            let Some(write_log) =
+                write_logs.find(|write_log| write_log.table.eq_ignore_ascii_case(name))
             else {
                 continue;
             };
@@ -168,7 +175,7 @@ impl Ledger {
             return Ok(());
         }
         let table = match Table::read_to_index(conn, &name) {
-            // No trigger could name its rows.
+            // The table has no key by which a trigger could name its rows.
             Err(DbError::Unusable { .. }) if is_only_looked_up => return Ok(()),
             table => table?,
         };
@@ -176,9 +183,9 @@ impl Ledger {
             let sql = format!("SELECT max({}) FROM main.{}", table.scan.columns(), table.sql());
             conn.value("read the last id", &sql, [])
         });
-        let suffixes = (1..).map(|w| format!("{}_{w}", self.n));
-        let mut free =
-            suffixes.filter(|suffix| self.write_logs.iter().all(|one| one.suffix != *suffix));
+        let suffixes = (1..).map(|number| format!("{}_{number}", self.n));
+        let mut free = suffixes
+            .filter(|suffix| self.write_logs.iter().all(|write_log| write_log.suffix != *suffix));
         let write_log = WriteLog {
             suffix: free.next().unwrap_or_default(),
             table: name,
@@ -196,7 +203,7 @@ impl Ledger {
     /// Removes the write logs of looked-up tables that the application has rebuilt, and returns their names.
     pub fn forget_broken_lookups(&mut self, conn: &Connection) -> Result<Vec<String>, DbError> {
         let mut broken = Vec::new();
-        for write_log in self.write_logs.iter().filter(|one| one.is_only_looked_up) {
+        for write_log in self.write_logs.iter().filter(|write_log| write_log.is_only_looked_up) {
             if !write_log.is_intact(conn)? {
                 write_log.remove(conn)?;
                 broken.push(write_log.table.clone());
@@ -206,7 +213,8 @@ impl Ledger {
         Ok(broken)
     }
 
-    /// While the file tracks any table, keeps a `VACUUM` from renumbering those that `steps` write.
+    /// Keeps a `VACUUM` from renumbering the rows of the tables that `steps` write, for as long as the file tracks any
+    /// table.
     pub fn anchor_written(&self, conn: &Connection, steps: &[Step]) -> Result<(), DbError> {
         let steps = steps.iter().filter(|_| !self.write_logs.is_empty());
         self.anchor_keyless(conn, steps.clone().flat_map(Step::written_tables))?;
@@ -223,7 +231,7 @@ impl Ledger {
         self.write_logs.drain(..).try_for_each(|write_log| write_log.remove(conn))
     }
 
-    /// Records that `reads` are read from now on.
+    /// Records that the file reads the columns in `reads` from now on.
     pub fn note_reads(&mut self, reads: &Reads) {
         for write_log in &mut self.write_logs {
             if let Some(columns) = reads.get(&write_log.table) {
@@ -290,10 +298,10 @@ impl WriteLog {
                 )
             })
             .collect();
-        // In groups, because SQLite limits the depth of an expression.
+        // The terms are joined in groups, because `SQLite` limits the depth of an expression.
         let changed = labels
             .chunks(32)
-            .map(|some| format!("({})", some.join(" || ")))
+            .map(|group| format!("({})", group.join(" || ")))
             .collect::<Vec<_>>()
             .join(" || ");
         let key =
@@ -325,7 +333,7 @@ impl WriteLog {
         track::drop_named(conn, EVENTS.map(|event| self.trigger(event)))
     }
 
-    /// Drops its triggers and its tables.
+    /// Drops the write log's triggers and tables.
     pub fn remove(&self, conn: &Connection) -> Result<(), DbError> {
         self.drop_triggers(conn)?;
         let drops =
@@ -333,7 +341,7 @@ impl WriteLog {
         conn.execute_batch(&drops).doing("drop dotfill's tables")
     }
 
-    /// Whether its triggers and tables are all there, so that no write has gone unnoticed.
+    /// Whether all of the write log's triggers and tables still exist, so that no write has gone unnoticed.
     pub fn is_intact(&self, conn: &Connection) -> Result<bool, DbError> {
         let triggers = Objects::triggers(conn).on_table(&self.table).names()?;
         let exists = |name: &str| Objects::of(conn).named(name).exists();
@@ -342,7 +350,7 @@ impl WriteLog {
             && exists(&self.marks())?)
     }
 
-    /// The last note, and the last one that has been read.
+    /// The numbers of the last note, and of the last note that has been read.
     pub fn last_notes(&self, conn: &Connection) -> Result<(i64, i64), DbError> {
         let (notes, number) = (self.notes(), self.note_number());
         let sql = format!(

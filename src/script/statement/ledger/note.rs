@@ -1,11 +1,11 @@
-//! What a file stores for and about its rollback.
+//! The notes that a file stores to prepare its rollback, and to report on it.
 //!
 //! # Table (version 12 of the ledger)
-//! `_dotfill_rollback_notes_<n>(kind, table_name, key, value, matches)`: `kind` names a [`Note`]. Only the two kinds that users
-//! see have `matches`, as the other rows that are left alone do.
+//! `_dotfill_rollback_notes_<n>(kind, table_name, key, value, matches)`: `kind` names a [`Note`]. Only the two kinds
+//! that users see fill `matches`, which means the same as in the list of rows that were left alone.
 //!
-//! Most files never have a note, so the first one creates the table. A packed file keeps it, because the rollback of a later
-//! file writes it too. A closed file has none.
+//! Most files never have a note, so the first note creates the table. A packed file keeps the table, because the
+//! rollback of a later file writes to it too. A closed file has no such table.
 
 pub(crate) mod earlier;
 
@@ -20,39 +20,42 @@ use crate::db::{self, DbError, Doing, Sql};
 const READ: &str = "read the notes of a rollback";
 const WRITE: &str = "write the notes of a rollback";
 
-/// The kinds of notes. Users see the first two among the rows that were left alone. The others have their table in lower case.
+/// The kinds of notes. Users see the first two in the list of rows that were left alone. The other kinds store their
+/// table's name in lower case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Note {
     /// A row or an object that the rollback has left as it was.
     Stays,
     /// A row that the application has inserted since the switch.
     Inserted,
-    /// A parent that the rollback has not restored.
+    /// A parent row that the rollback has not restored.
     LostParent,
     /// A key that may belong to another row now.
     DoubtfulKey,
-    /// A row that the application has inserted under a key which an entry or its reference names.
+    /// A row that the application has inserted, under a key that an entry of the undo log has or refers to.
     NewRow,
-    /// For a rowid in the file's log, the one under which a rollback has returned that row.
+    /// Maps a rowid in the file's undo log to the rowid under which a rollback has restored that row.
     NewRowid,
-    /// The same the other way round.
+    /// The inverse of [`Self::NewRowid`]: it maps the restored row's rowid to the one in the undo log.
     FormerRowid,
-    /// A JSON array with hashes of parents that were missing before the file, and are too many for its ledger. It has no table.
+    /// A JSON array with the hashes of parent rows that were already missing before the file ran, if they are too many
+    /// for its ledger. This note names no table.
     MissingParents,
-    /// A table that was rebuilt, for when its place in the schema no longer shows that.
+    /// A table that was rebuilt. The note is needed once the table's position in the schema no longer shows that.
     Rebuilt,
 }
 
 impl Note {
-    /// Those that follow a row to another rowid.
+    /// The kinds that record a row's move to another rowid.
     pub const MOVES: [Self; 2] = [Self::NewRowid, Self::FormerRowid];
-    /// Those that an attempt to roll back makes, and the next one forgets.
+    /// The kinds that one attempt to roll back writes, and the next attempt deletes.
     pub const OF_ATTEMPT: [Self; 3] = [Self::Stays, Self::LostParent, Self::DoubtfulKey];
-    /// Those that follow a table when the rollback renames it.
+    /// The kinds that move to a table's new name when the rollback renames it.
     pub const RENAMED: [Self; 5] =
         [Self::Inserted, Self::DoubtfulKey, Self::NewRowid, Self::FormerRowid, Self::Rebuilt];
 
-    /// The condition for `notes`; with `has_table`, for those of the table `?1`.
+    /// The SQL condition that selects these kinds of `notes`. With `has_table`, it selects only those about the table
+    /// `?1`.
     fn condition(notes: &[Self], has_table: bool) -> String {
         let table = match notes {
             _ if !has_table => "",
@@ -63,7 +66,7 @@ impl Note {
     }
 }
 
-/// The stored name, as a SQL literal.
+/// Writes the stored name of the kind, as a SQL literal.
 impl fmt::Display for Note {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -84,7 +87,7 @@ fn table_name(n: i64) -> String {
     format!("_dotfill_rollback_notes_{n}")
 }
 
-/// Creates the table of file `n` unless it exists, and returns its name.
+/// Creates the notes table of file `n` unless it exists, and returns its name.
 fn create_table(conn: &Connection, n: i64) -> Result<String, DbError> {
     let notes = table_name(n);
     if !db::has_table(conn, &notes)? {
@@ -98,9 +101,9 @@ fn create_table(conn: &Connection, n: i64) -> Result<String, DbError> {
     Ok(notes)
 }
 
-/// Reading. The notes may still be where an [`earlier`] release has put them.
+/// The methods that read notes. They also look where an [`earlier`] release has stored them.
 impl Ledger {
-    /// A subquery with `table_name`, `key`, `value` and `matches` of its notes of one kind.
+    /// A subquery with the columns `table_name`, `key`, `value` and `matches`, for the file's notes of one kind.
     pub fn notes_sql(&self, conn: &Connection, note: Note) -> Result<String, DbError> {
         let earlier = earlier::select_sql(self, note);
         Ok(match self.find_notes_table(conn)? {
@@ -123,7 +126,7 @@ impl Ledger {
         conn.first(READ, &sql, (table, key), |row| row.get(0))
     }
 
-    /// The keys and the values of at most `limit` notes about `table`, or of all if that is negative.
+    /// The keys and the values of at most `limit` notes about `table`. A negative `limit` returns all of them.
     pub fn list_notes<T>(
         &self,
         conn: &Connection,
@@ -140,7 +143,7 @@ impl Ledger {
         conn.all(READ, &sql, (table, limit), read)
     }
 
-    /// How many of its notes of one kind are about a row, and not about an object of the schema.
+    /// How many of the file's notes of one kind are about a row, and not about an object of the schema.
     pub fn count_noted_rows(&self, conn: &Connection, note: Note) -> Result<u64, DbError> {
         conn.value(READ, &format!("SELECT count(matches) FROM {}", self.notes_sql(conn, note)?), [])
     }
@@ -151,9 +154,9 @@ impl Ledger {
     }
 }
 
-/// What only a job does, which has [moved](earlier::upgrade) the notes of earlier releases.
+/// The methods that only a job calls. A job has already [moved](earlier::upgrade) the notes of earlier releases.
 impl Ledger {
-    /// Creates the table of its notes unless it exists, and returns its name.
+    /// Creates the file's notes table unless it exists, and returns its name.
     pub fn create_notes_table(&self, conn: &Connection) -> Result<String, DbError> {
         create_table(conn, self.n)
     }
@@ -171,10 +174,10 @@ impl Ledger {
         conn.run(WRITE, &sql, (table, key, value)).map(drop)
     }
 
-    /// Whether it has a note of any kind but [`Note::Stays`].
+    /// Whether the file has a note of any kind but [`Note::Stays`].
     pub fn has_notes(&self, conn: &Connection) -> Result<bool, DbError> {
         let Some(notes) = self.find_notes_table(conn)? else { return Ok(false) };
-        // Unlike `<>`, two ranges pass over the rows that stay without reading them.
+        // Unlike `<>`, two ranges let `SQLite` skip the notes of that kind without reading them.
         let sql = format!("SELECT 1 FROM {notes} WHERE kind < {0} OR kind > {0}", Note::Stays);
         conn.has(READ, &sql, [])
     }
@@ -218,7 +221,7 @@ impl Ledger {
         conn.run(WRITE, &sql, [i64::try_from(rows).unwrap_or(i64::MAX)])
     }
 
-    /// Has the notes of these `kinds` about the table `from` be about `to`.
+    /// Moves the notes of these `kinds` from the table named `from` to the one named `to`.
     pub fn move_notes(
         &self,
         conn: &Connection,
@@ -231,7 +234,7 @@ impl Ledger {
         conn.run(WRITE, &sql, (from, to)).map(drop)
     }
 
-    /// Takes over the notes of one kind from an `earlier` run of the file.
+    /// Copies the notes of one kind from an `earlier` run of the file.
     pub fn inherit_notes(
         &self,
         conn: &Connection,
@@ -250,7 +253,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Drops the table of its notes if that is empty.
+    /// Drops the file's notes table if it is empty.
     pub(super) fn drop_empty_notes(&self, conn: &Connection) -> Result<(), DbError> {
         match self.find_notes_table(conn)? {
             Some(notes) if !conn.has(READ, &format!("SELECT 1 FROM {notes}"), [])? => {

@@ -11,11 +11,12 @@
 //! Idle         finish               Finished      reopen               Idle
 //! ```
 //!
-//! "In place" is `InPlace`, or `Idle` if no batches are under way. The locked way is one transaction, from `Idle` to `Idle`.
-//! Whether an idle file is new, verified or rolled back is its [`Phase`](crate::job::state::Phase), which both engines share.
+//! "In place" means `InPlace`, or `Idle` if no batches are under way. The locked way is one transaction, from `Idle` to
+//! `Idle`. The stage does not say whether an idle file is new, verified or rolled back. Its
+//! [`Phase`](crate::job::state::Phase) does, which both engines share.
 //!
-//! The caller of a transition holds a write transaction, and saves the ledger. A transition that ends something does nothing
-//! if that has not begun. One that begins something fails in a stage that does not allow it.
+//! The caller of a transition holds a write transaction, and saves the ledger. A transition that ends some work does
+//! nothing if that work has not begun. A transition that begins some work fails if the stage does not allow it.
 
 use super::bare::Left;
 use super::cutover::{self, Scope, State};
@@ -23,46 +24,50 @@ use super::forms::{Current, OwnFill};
 use super::{Ledger, reserved};
 use crate::db::DbError;
 
-/// What a file has under way.
+/// The work that a file has under way.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) enum Stage {
-    /// Nothing: the file is before, between or after its statements.
+    /// No work is under way: the file is before, between or after its statements.
     #[default]
     Idle,
-    /// It writes the application's tables in batches.
+    /// The file writes the application's tables in batches.
     InPlace(Batches),
-    /// It runs in place, and copies a table for one rebuild, or removes such a copy.
+    /// The file runs in place. It is copying a table for one rebuild, or removing such a copy.
     Rebuilding(Batches, Box<State>),
-    /// It, or its rollback, alters a replicated table online. That lasts from before the copies until after their clean-up.
+    /// The file, or its rollback, alters a replicated table online. This stage begins before the copies are made, and
+    /// ends after their clean-up.
     Altering(Batches, Option<Box<State>>),
     /// The whole file has copies that wait for its switch.
     CuttingOver(Box<State>),
-    /// Those copies are given up, and are being removed.
+    /// The file's copies were abandoned, and are being removed.
     Discarding(Box<State>),
-    /// It tracks nothing, and has no tables of its own.
+    /// The file tracks no writes, and no longer has tables of its own.
     Finished(Records),
 }
 
-/// The unfinished work in place. It outlasts a rebuild or an alter: an edit of the file may replace a statement that has
-/// written no row, and a rollback does not finish one.
+/// A file's unfinished work in place. It is kept during a rebuild or an alter for two reasons: an edit of the file may
+/// replace a statement that has written no row, and a rollback does not finish a statement.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Batches {
     /// The statement after those that are done, if it has begun.
     pub(super) current: Option<Current>,
-    /// The digests of that statement and the following ones, if they run in [one pass](crate::in_place::own_fill::one_pass).
+    /// The digests of the current statement and the following ones, if they run in [one
+    /// pass](crate::in_place::own_fill::one_pass).
     pub(super) sharing: Vec<String>,
-    /// If an earlier release was filling its table [aside](crate::runner::aside): the last record of the undo log before that.
+    /// Set if an earlier release was filling the statement's table [aside](crate::runner::aside). It is the id of the
+    /// last record in the undo log before that began.
     pub(super) void_after: Option<i64>,
-    /// Set while the write logs serve to catch up with the application, and not to list its rows.
+    /// Set during an own fill, whose write logs serve to catch up with the application instead of listing the rows that
+    /// it wrote.
     pub(super) own_fill: Option<OwnFill>,
 }
 
-/// Where a finished file has its records.
+/// Where a finished file keeps its records.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Records {
     /// In the tables that all files share: see [`super::packed`].
     Packed,
-    /// In its own row, which lists the rows that it has left alone: see [`super::bare`].
+    /// In the ledger's own row, which lists the rows that the file has left alone: see [`super::bare`].
     Bare(Vec<Left>),
 }
 
@@ -71,7 +76,8 @@ impl Stage {
         if batches == Batches::default() { Self::Idle } else { Self::InPlace(batches) }
     }
 
-    /// The stage after a cut-over with this `state` has begun, if one can.
+    /// The stage after a cut-over with this `state` has begun. Returns `None` if no such cut-over can begin in this
+    /// stage.
     pub(super) fn with_copies(self, state: State) -> Option<Self> {
         let state = Box::new(state);
         Some(match (self, state.scope) {
@@ -85,7 +91,7 @@ impl Stage {
         })
     }
 
-    /// The stage after its copies have switched or are gone, and their last state.
+    /// Returns the stage after the copies have switched or are gone, and the last state of their cut-over.
     fn without_copies(self) -> (Self, Option<Box<State>>) {
         match self {
             Self::Rebuilding(batches, state) => (Self::in_place(batches), Some(state)),
@@ -95,8 +101,8 @@ impl Stage {
         }
     }
 
-    /// Whether it has nothing in the database to complete or to remove. A statement that an edit has replaced, or that is
-    /// rolled back, may still be its current one; finishing forgets that.
+    /// Whether the file has nothing in the database that must be completed or removed. It may still have a current
+    /// statement, which an edit has replaced or a rollback has undone. Finishing the file forgets that statement.
     pub(super) fn can_finish(&self) -> bool {
         matches!(self, Self::Idle | Self::InPlace(Batches { void_after: None, own_fill: None, .. }))
     }
@@ -137,7 +143,7 @@ impl Stage {
     }
 }
 
-/// The transitions.
+/// The transitions between stages.
 impl Ledger {
     /// Makes `current` the statement that runs in batches, in place of any other.
     pub fn begin_statement(&mut self, current: Current) -> Result<(), DbError> {
@@ -148,28 +154,28 @@ impl Ledger {
         self.change_batches(|batches| batches.current = None);
     }
 
-    /// Begins to fill reserved columns with the text that has this `digest`.
+    /// Begins an own fill. `digest` identifies the text of the file that fills the reserved columns.
     pub fn begin_own_fill(&mut self, digest: String, reads_clock: bool) -> Result<(), DbError> {
         let (first, digest) = (self.done.len(), Some(digest));
         let own_fill = OwnFill { first, has_switched: false, digest, reads_clock };
         self.begin_in_place(|batches| batches.own_fill = Some(own_fill))
     }
 
-    /// No text may continue with the reserved columns, which are about to be dropped.
+    /// Marks the reserved columns as about to be dropped, so that no text of the file can continue with them.
     pub fn give_up_own_fill(&mut self) {
         self.change_batches(|batches| {
             batches.own_fill.iter_mut().for_each(|fill| fill.digest = Some(String::new()));
         });
     }
 
-    /// Returns to the state before the fill, whose reserved columns and write logs are gone.
+    /// Returns to the state before the own fill, after its reserved columns and write logs have been dropped.
     pub fn forget_own_fill(&mut self) {
         let first = self.done.len();
         self.change_batches(|batches| *batches = Batches::default());
         self.write_logs.clear();
         self.fill_methods.retain(|(position, _)| *position < first);
         self.undo.added_columns.retain(|added| !reserved::is_reserved(&added.column));
-        // The online alter that has dropped the columns is no cut-over of the file.
+        // If an online alter has dropped the columns, its switch must not count as a cut-over of the file.
         self.switched.take_if(|_| first == 0);
         self.way = None;
     }
@@ -183,7 +189,7 @@ impl Ledger {
         self.begin_in_place(|batches| batches.sharing = digests)
     }
 
-    /// Returns the digests of the statements that have shared the pass.
+    /// Ends the shared pass, and returns the digests of its statements.
     pub fn end_sharing(&mut self) -> Vec<String> {
         self.change_batches(|batches| std::mem::take(&mut batches.sharing)).unwrap_or_default()
     }
@@ -192,7 +198,7 @@ impl Ledger {
         self.change_batches(|batches| batches.void_after = None);
     }
 
-    /// Begins the copies of the whole file, of a rebuild or of an alter. They replace the record of an earlier switch.
+    /// Begins a cut-over of the whole file, of a rebuild or of an alter. It replaces the record of an earlier switch.
     pub fn begin_cut_over(&mut self, state: State) -> Result<(), DbError> {
         let next = self.stage.clone().with_copies(state);
         self.stage = next.ok_or_else(|| self.stage.refuse("begin a cut-over"))?;
@@ -200,7 +206,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// The copies take effect.
+    /// Records that the copies have taken effect.
     pub fn switch(&mut self) {
         if let Some(state) = self.take_copies() {
             let stage = cutover::Stage::Switched;
@@ -208,7 +214,7 @@ impl Ledger {
         }
     }
 
-    /// Gives up the copies, or the former rows that an earlier release's switch has kept.
+    /// Abandons the copies, or the former rows that an earlier release's switch has kept.
     pub fn discard_copies(&mut self) {
         let Some(state) = self.cutover_mut() else { return };
         state.undo = None;
@@ -222,7 +228,7 @@ impl Ledger {
         };
     }
 
-    /// The tables of the discarded copies are gone.
+    /// Records that the tables of the discarded copies are gone.
     pub fn forget_copies(&mut self) {
         self.take_copies();
     }
@@ -231,7 +237,8 @@ impl Ledger {
         self.stage = match self.stage.clone() {
             Stage::Idle => Stage::Altering(Batches::default(), None),
             Stage::InPlace(batches) => Stage::Altering(batches, None),
-            // An edit has replaced the rebuild. The alter finds that those copies are not its own, and discards them.
+            // An edit of the file has replaced the rebuild. The alter will find that those copies are not its own, and
+            // discard them.
             Stage::Rebuilding(batches, state) => Stage::Altering(batches, Some(state)),
             other => return Err(other.refuse("begin an online alter")),
         };
@@ -246,7 +253,7 @@ impl Ledger {
         };
     }
 
-    /// The caller has moved its `records` out of its own tables, or out of the shared ones.
+    /// Records that the file is finished. The caller has already moved its data to where `records` says.
     pub fn finish(&mut self, records: Records) -> Result<(), DbError> {
         if !self.stage.can_finish() && !self.is_packed() {
             return Err(self.stage.refuse("give up its tables"));
@@ -255,7 +262,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// A finished file gets its own tables again.
+    /// Records that a finished file has its own tables again.
     pub(super) fn reopen(&mut self) {
         if self.is_packed() {
             self.stage = Stage::Idle;
@@ -266,7 +273,7 @@ impl Ledger {
         self.change_batches(change).ok_or_else(|| self.stage.refuse("write rows in place"))
     }
 
-    /// Returns `None` in a stage without batches.
+    /// Applies `change` to the file's batches. Returns `None` if the stage cannot have batches.
     fn change_batches<T>(&mut self, change: impl FnOnce(&mut Batches) -> T) -> Option<T> {
         if matches!(self.stage, Stage::Idle) {
             self.stage = Stage::InPlace(Batches::default());
@@ -285,7 +292,7 @@ impl Ledger {
     }
 }
 
-/// The data of the stages.
+/// Access to the data that the stages carry.
 impl Ledger {
     pub fn stage(&self) -> &Stage {
         &self.stage
@@ -311,7 +318,7 @@ impl Ledger {
         self.stage.batches()?.own_fill.as_ref()
     }
 
-    /// Its last cut-over of any scope: the one that is under way, or else the one that has switched.
+    /// The file's last cut-over, of any scope: the one that is under way, or else the one that has switched.
     pub fn cutover(&self) -> Option<&State> {
         match &self.stage {
             Stage::Rebuilding(_, state)
@@ -322,7 +329,7 @@ impl Ledger {
         }
     }
 
-    /// The same, to record its progress. Only the transitions switch or discard it.
+    /// Like [`Self::cutover`], for recording the cut-over's progress. Only the transitions may switch or discard it.
     pub fn cutover_mut(&mut self) -> Option<&mut State> {
         match &mut self.stage {
             Stage::Rebuilding(_, state)
@@ -337,12 +344,12 @@ impl Ledger {
         matches!(self.stage, Stage::Altering(..))
     }
 
-    /// Whether it has no tables of its own.
+    /// Whether the file is finished, and no longer has tables of its own.
     pub fn is_packed(&self) -> bool {
         matches!(self.stage, Stage::Finished(_))
     }
 
-    /// Whether it has no rows in the shared tables either.
+    /// Whether the file has neither tables of its own nor rows in the shared tables.
     pub fn is_bare(&self) -> bool {
         matches!(self.stage, Stage::Finished(Records::Bare(_)))
     }

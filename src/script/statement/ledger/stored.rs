@@ -2,7 +2,7 @@
 //! writes the present one.
 //!
 //! # Format (version 13)
-//! [`Stored`] has the keys, and [`super::forms`], [`cutover`] and [`way_back`] have the objects within.
+//! [`Stored`] defines the keys. [`super::forms`], [`cutover`] and [`way_back`] define the nested objects.
 //!
 //! | version | what it adds |
 //! |---|---|
@@ -17,11 +17,12 @@
 //! | 12 | the table of its [notes](super::note) |
 //! | 13 | `own_fill.digest` and `own_fill.reads_clock`: the [reserved](super::reserved) columns of a fill, and the hashes of its inputs |
 //!
-//! The other optional keys need no version: without one, a ledger is treated as the releases before it did.
-//! `table_ends`, `fill_attempts` and the `differences` of a patched table are no longer read.
+//! The other optional keys need no new version: a ledger that lacks such a key is treated as the releases before that
+//! key treated it. `table_ends`, `fill_attempts` and the `differences` of a patched table are no longer read.
 //!
-//! The crates below this one cannot call it, and query a few keys in SQL: see `job/sharing.rs` and `job/state/tidy.rs`.
-//! `db/application` borrows the key `application` between two jobs; it is no part of a ledger.
+//! The crates below this one cannot call this module, so they query a few keys in SQL: see `job/sharing.rs` and
+//! `job/state/tidy.rs`. Between two jobs, `db/application` stores a key `application` in the same JSON; that key is not
+//! part of the ledger.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +40,7 @@ use crate::job::report::FillMethod;
 
 const VERSION: u32 = 13;
 
-/// The keys in their stored order. The fields of [`Ledger`] and of its parts say what they mean.
+/// The keys of the JSON, in their stored order. The fields of [`Ledger`] and of its parts document their meaning.
 #[derive(Serialize, Deserialize)]
 #[expect(clippy::struct_excessive_bools, reason = "the stored form")]
 struct Stored {
@@ -140,7 +141,7 @@ fn is_zero(count: &u64) -> bool {
     *count == 0
 }
 
-/// Release 2026-12.6 and the earlier ones wrote no `cause`.
+/// The stored form of a [`Recorded`] way. Releases up to 2026-12.6 wrote no `cause`.
 #[derive(Serialize, Deserialize)]
 struct StoredWay {
     way: Way,
@@ -169,7 +170,7 @@ impl From<StoredWay> for Recorded {
     fn from(StoredWay { way, line, reason, cause }: StoredWay) -> Self {
         let cause = cause.unwrap_or_else(|| match line {
             None => Cause::File,
-            // These are the words of release 2026-12.6.
+            // Release 2026-12.6 recorded this cause only in the words of its reason.
             Some(_) if reason.ends_with("which the file converts") => Cause::MixedValues,
             Some(_) => Cause::Statement,
         });
@@ -184,7 +185,8 @@ impl From<Recorded> for StoredWay {
 }
 
 impl Stored {
-    /// Takes the stage out of its keys, and leaves a cut-over that has switched. The error says which keys contradict each other.
+    /// Builds the stage from the keys that describe it, and removes their values. A cut-over that has switched stays in
+    /// `cutover`. An error says which keys contradict each other.
     fn take_stage(&mut self) -> Result<Stage, &'static str> {
         let batches = Batches {
             current: self.current.take(),
@@ -345,7 +347,7 @@ impl Ledger {
         Self::select(conn, "?1 IS NULL", None)
     }
 
-    /// As [`Self::all`], without those that are packed: these are finished, and track no writes.
+    /// Like [`Self::all`], but without packed files, which are finished and track no writes.
     pub fn unpacked(conn: &Connection) -> Result<Vec<(String, Self)>, DbError> {
         Self::select(conn, "NOT instr(state, ?1)", Some(r#""is_packed":true"#))
     }
@@ -377,7 +379,8 @@ impl Ledger {
         let rows: Vec<(i64, String, Stored)> = conn.all(what, &sql, [value], |row| {
             Ok((row.get(0)?, row.get(1)?, db::json_column(row, 2)?))
         })?;
-        let convert = |(n, id, stored): (i64, String, Stored)| match stored.into_ledger(n) {
+        let convert = |(number, id, stored): (i64, String, Stored)| match stored.into_ledger(number)
+        {
             Ok(ledger) => Ok((id, ledger)),
             Err(why) => Err(DbError::unusable(
                 path,
@@ -408,7 +411,7 @@ pub(super) fn raise_version(conn: &Connection, n: i64) -> Result<(), DbError> {
     conn.run("upgrade the state of a SQL file", sql, (n, VERSION)).map(drop)
 }
 
-/// A table-valued function with one JSON array for each row that the bare file `n` has left alone.
+/// The SQL of a table-valued function that gives one JSON array for each row that the bare file `n` has left alone.
 pub(super) fn left_rows_sql(n: i64) -> String {
     format!("json_each((SELECT state FROM _dotfill_scripts WHERE n = {n}), '$.remains.left')")
 }

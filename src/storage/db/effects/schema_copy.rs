@@ -1,9 +1,9 @@
 //! Tries a schema change on an in-memory copy of the definitions, to learn what it would break.
 //!
-//! `SQLite` accepts `ADD COLUMN` even if a view or trigger no longer compiles afterwards; the
-//! application finds out at its next statement. The copy has the table, the application's views and
-//! triggers that depend on it, and what those refer to. It has no rows, and stand-ins for functions
-//! and collations that only the application has.
+//! `SQLite` accepts `ADD COLUMN` even if a view or trigger no longer compiles afterwards, and the application only
+//! finds out at its next statement. The copy has the table, the application's views and triggers that depend on it, and
+//! whatever those refer to. It has no rows. Stand-ins replace the functions and collations that only the application
+//! has.
 
 use std::collections::BTreeMap;
 
@@ -30,12 +30,12 @@ struct SchemaRow {
 }
 
 impl SchemaRow {
-    /// Whether it is a view or a trigger: `SQLite` compiles these when a statement uses them.
+    /// Whether the object is a view or a trigger. `SQLite` compiles these only when a statement uses them.
     fn is_code(&self) -> bool {
         self.kind == "view" || self.kind == "trigger"
     }
 
-    /// Whether its text may refer to `name`. A false positive only makes the copy larger.
+    /// Whether the object's text may refer to `name`. A false positive only makes the copy larger.
     fn mentions(&self, name: &str) -> bool {
         let name = name.to_ascii_lowercase();
         name.split(['"', '\'', '`']).all(|part| self.text.contains(part))
@@ -45,7 +45,7 @@ impl SchemaRow {
 /// How often a statement reads each column of each table, or why it does not compile.
 type Compiled = Result<BTreeMap<(String, String), usize>, String>;
 
-/// The definitions around one table.
+/// A copy of one table's definition, with the objects that depend on it.
 pub struct SchemaCopy {
     conn: Connection,
     table: String,
@@ -54,7 +54,7 @@ pub struct SchemaCopy {
 }
 
 impl SchemaCopy {
-    /// Copies them; `None` if no view or trigger of the application mentions `table`.
+    /// Copies the definitions around `table`. Returns `None` if no view or trigger of the application mentions it.
     pub fn around(conn: &Connection, table: &str) -> Result<Option<Self>, DbError> {
         let objects = relevant(conn, table)?;
         if objects.is_empty() {
@@ -64,8 +64,8 @@ impl SchemaCopy {
         copy.execute_batch("PRAGMA foreign_keys = OFF").doing(WHAT)?;
         for object in objects.iter().filter(|object| object.kind != "trigger") {
             let created = absent::imitate(&copy, &object.sql);
-            // A virtual table may need a module of the application. Whatever uses it then fails
-            // before the change too, and is not judged.
+            // Other objects may fail to be created, as a virtual table does if it needs a module of the application.
+            // Whatever uses such an object then fails before the change too, and is not judged.
             if object.name == table {
                 created.doing(WHAT)?;
             }
@@ -88,15 +88,16 @@ impl SchemaCopy {
     pub fn broken_by(mut self, ddl: &str) -> Result<Vec<String>, DbError> {
         let code = std::mem::take(&mut self.code);
         let is_view = |name: &str| {
-            code.iter().any(|one| one.kind == "view" && one.name.eq_ignore_ascii_case(name))
+            code.iter()
+                .any(|object| object.kind == "view" && object.name.eq_ignore_ascii_case(name))
         };
-        // Other triggers may write through these.
-        let is_instead_of = |one: &SchemaRow| one.kind == "trigger" && is_view(&one.table);
-        for trigger in code.iter().filter(|one| is_instead_of(one)) {
+        // `INSTEAD OF` triggers stay installed, because other triggers may write to their views.
+        let is_instead_of = |object: &SchemaRow| object.kind == "trigger" && is_view(&object.table);
+        for trigger in code.iter().filter(|object| is_instead_of(object)) {
             self.conn.execute_batch(&trigger.sql).doing(WHAT)?;
         }
         let compile_all = |copy: &mut Self| -> Result<Vec<_>, DbError> {
-            code.iter().map(|one| copy.compile(one, is_instead_of(one))).collect()
+            code.iter().map(|object| copy.compile(object, is_instead_of(object))).collect()
         };
         let (columns, before) = (self.columns(&self.table), compile_all(&mut self)?);
         self.conn.execute_batch(ddl).doing(WHAT)?;
@@ -113,8 +114,8 @@ impl SchemaCopy {
         Ok(broken)
     }
 
-    /// Compiles the statements that use `object`. A trigger of a table is installed alone, so that
-    /// a failure is its own.
+    /// Compiles the statements that use `object`. A table's trigger is installed alone, so that any failure comes from
+    /// that trigger.
     fn compile(
         &mut self,
         object: &SchemaRow,
@@ -161,7 +162,7 @@ impl SchemaCopy {
         Ok(Ok(reads))
     }
 
-    /// The columns that can be written; none of a view that does not compile.
+    /// The writable columns of `table`. The list is empty for a view that does not compile.
     fn columns(&self, table: &str) -> Vec<String> {
         let sql = "SELECT name FROM pragma_table_info(?1)";
         self.conn.all(WHAT, sql, [table], |row| row.get(0)).unwrap_or_default()
@@ -169,20 +170,24 @@ impl SchemaCopy {
 
     /// Explains how a NATURAL JOIN in `object` would begin to compare one of the `added` columns.
     fn joins_naturally(&self, object: &SchemaRow, added: &[String]) -> Option<String> {
-        if !object.mentions(&self.table) || !tokens(&object.sql).iter().any(|(t, _)| t == "natural")
+        if !object.mentions(&self.table)
+            || !tokens(&object.sql).iter().any(|(token, _)| token == "natural")
         {
             return None;
         }
         let sql = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name <> ?1";
         let others: Vec<String> = self.conn.all(WHAT, sql, [&self.table], |row| row.get(0)).ok()?;
-        let mut theirs =
-            others.iter().filter(|name| object.mentions(name)).flat_map(|t| self.columns(t));
-        let shared = theirs.find(|name| added.iter().any(|new| new.eq_ignore_ascii_case(name)))?;
+        let mut theirs = others
+            .iter()
+            .filter(|name| object.mentions(name))
+            .flat_map(|table| self.columns(table));
+        let shared =
+            theirs.find(|name| added.iter().any(|column| column.eq_ignore_ascii_case(name)))?;
         Some(format!("its NATURAL JOIN would also compare {shared}"))
     }
 }
 
-/// Explains how a statement that compiled `before` is damaged `after`, if it is.
+/// If a statement compiled `before` the change, and fails or reads another column `after` it, explains how.
 fn damage(before: &Compiled, after: &Compiled) -> Option<String> {
     let before = before.as_ref().ok()?;
     let after = match after {
@@ -204,7 +209,7 @@ fn relevant(conn: &Connection, table: &str) -> Result<Vec<SchemaRow>, DbError> {
     })?;
     all.retain(|object| object.kind != "trigger" || is_application_trigger(&object.name));
     let mut chosen = vec![false; all.len()];
-    // First the code that depends on the table, directly or through views.
+    // First choose the views and triggers that depend on the table, directly or through views.
     let mut names = vec![table];
     while let Some(name) = names.pop() {
         for (at, object) in all.iter().enumerate() {
@@ -214,8 +219,8 @@ fn relevant(conn: &Connection, table: &str) -> Result<Vec<SchemaRow>, DbError> {
             }
         }
     }
-    // Then every table and view that chosen code mentions, with its indexes and triggers.
-    let mut pending: Vec<usize> = (0..all.len()).filter(|at| chosen[*at]).collect();
+    // Then choose every table and view that those mention, with its indexes and triggers.
+    let mut pending: Vec<usize> = (0..all.len()).filter(|position| chosen[*position]).collect();
     while let Some(user) = pending.pop() {
         for (at, object) in all.iter().enumerate() {
             if !chosen[at] && all[user].mentions(&object.table) {
@@ -224,7 +229,11 @@ fn relevant(conn: &Connection, table: &str) -> Result<Vec<SchemaRow>, DbError> {
             }
         }
     }
-    Ok(all.into_iter().zip(chosen).filter_map(|(object, is)| is.then_some(object)).collect())
+    Ok(all
+        .into_iter()
+        .zip(chosen)
+        .filter_map(|(object, is_chosen)| is_chosen.then_some(object))
+        .collect())
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
 //! Keeps the process below the processor quota of its service, container or virtual machine.
 //!
-//! A low priority is not enough for the application: whatever has used up its quota is stopped as a whole, even while
-//! the job holds the write lock. A host may also charge its own work for each write to the disk. That cannot be measured
-//! from inside, so the headroom grows when the system reports throttling. A system that never throttles gets none.
+//! A low priority does not protect the application enough. A group or machine that has used up its quota is stopped as
+//! a whole, even while the job holds the write lock. A host may also charge its own work for each disk write to that
+//! quota. That cannot be measured from inside, so the *headroom*, the share of a core that dotfill leaves idle, grows
+//! when the system reports throttling. On a system that never throttles, it stays at zero.
 
 use std::path::Path;
 use std::sync::OnceLock;
@@ -13,28 +14,32 @@ use parking_lot::Mutex;
 use super::groups::{Groups, read_number};
 use super::process_time;
 
-/// Percent of a core to leave idle on a system that is known to throttle. Its first stop can last a whole period.
+/// The percentage of a core to leave idle on a system that is known to throttle. It applies from the start, because
+/// even the first stop can last a whole period.
 const IDLE_MIN: u64 = 20;
-/// Throttling adds `IDLE_STEP` for each tick to at least this percentage. A period without any subtracts one.
+/// Throttling raises the idle percentage to at least `IDLE_THROTTLED`, and adds `IDLE_STEP` for each throttled tick.
+/// Each period without throttling subtracts one.
 const IDLE_THROTTLED: u64 = 40;
 const IDLE_STEP: u64 = 8;
-/// Stolen time may have other causes, so it must not slow a job further than this.
+/// The highest idle percentage. Stolen time may have other causes, so it must not slow a job further than this.
 const IDLE_MAX: u64 = 70;
 /// The usual period of a quota.
 const PERIOD: Duration = Duration::from_millis(100);
-/// A stop comes at the end of a period. The job must notice it early in the next one, or that ends with a stop too.
+/// How often the job looks for throttling. A stop comes at the end of a period, and the job must notice it early in the
+/// next one. Otherwise that period ends with a stop too.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// `/proc/stat` counts in these. A single one may be the sum of many harmless delays.
+/// The unit in which `/proc/stat` counts time. A single stolen tick may be the sum of many harmless delays.
 const TICK: Duration = Duration::from_millis(10);
 const REST_MAX: Duration = Duration::from_millis(10);
 
 static HEADROOM: OnceLock<(Groups, Mutex<Headroom>)> = OnceLock::new();
 
-/// Has [`leave_headroom`] act from now on, because this process has seen an application.
+/// Turns [`leave_headroom`] on. It is called once this process has seen an application.
 pub fn expect_application() {
     HEADROOM.get_or_init(|| {
         let (groups, cores) = (Groups::of_process("cpu"), 100 * super::cores() as u64);
-        // The cores are rounded from the quota, unless the affinity is narrower.
+        // The number of cores is the rounded quota, unless the affinity allows fewer. In that case, the quota is no
+        // limit.
         let quota = groups.quota().filter(|quota| *quota < cores + 100);
         let throttles = quota.is_some() || machine_ticks(STOLEN) > machine_ticks(USER) / 1000;
         let headroom = Headroom::new(quota.unwrap_or(cores), throttles, throttled_time(&groups));
@@ -42,8 +47,8 @@ pub fn expect_application() {
     });
 }
 
-/// Rests for a moment if the system throttles, and this process has lately used nearly all that it may. A worker calls
-/// that between two pieces of work.
+/// Sleeps for a moment if the system throttles, and this process has lately used nearly all of its quota. A worker
+/// calls this between two pieces of work.
 pub fn leave_headroom() {
     let Some((groups, headroom)) = HEADROOM.get() else { return };
     let (mut headroom, now) = (headroom.lock(), Instant::now());
@@ -53,12 +58,13 @@ pub fn leave_headroom() {
     std::thread::sleep(time);
 }
 
-/// How long at least one thread of this process has rested in [`leave_headroom`].
+/// The total time during which at least one thread of this process has rested in [`leave_headroom`].
 pub fn headroom_time() -> Duration {
     HEADROOM.get().map_or(Duration::ZERO, |(_, headroom)| headroom.lock().rested)
 }
 
-/// Words of `/proc/stat`: the time of all cores in programs, and the time that the host has taken from them.
+/// The positions of two fields in `/proc/stat`: the time that all cores have spent in programs, and the time that the
+/// host has taken from them.
 const USER: usize = 1;
 const STOLEN: usize = 8;
 
@@ -66,17 +72,17 @@ fn machine_ticks(word: usize) -> u64 {
     read_number(Path::new("/proc"), "stat", word).unwrap_or(0)
 }
 
-/// How long the cores were taken from this machine and from `groups` so far.
+/// The total time for which this machine and `groups` have been throttled so far.
 fn throttled_time(groups: &Groups) -> Duration {
     Duration::from_millis(10 * machine_ticks(STOLEN)) + groups.throttled_time()
 }
 
-/// Decides the rests.
+/// Decides when the workers rest, and for how long.
 struct Headroom {
-    /// The percent of a core that the process may use, and that it leaves idle of those.
+    /// The processor time that the process may use, and the part of it to leave idle, both in percent of one core.
     capacity: u64,
     idle: u64,
-    /// The processor time at the last call, and the moment at which the process may have used that.
+    /// The process's processor time at the last call, and the moment by which it was allowed to have used that much.
     used: Duration,
     due: Instant,
     /// When the throttled time was last counted, and its value then.
@@ -111,13 +117,13 @@ impl Headroom {
         (self.counted_at, self.throttled) = (now, throttled);
     }
 
-    /// Takes the processor time that the process has `used`, and returns how long the caller should rest.
+    /// Given the processor time that the process has `used` so far, returns how long the caller should rest.
     fn take_rest(&mut self, now: Instant, used: Duration) -> Duration {
         let spent = used.saturating_sub(std::mem::replace(&mut self.used, used));
         if self.idle == 0 {
             return Duration::ZERO;
         }
-        // Less than two cores give up the same share as two would.
+        // A process with less than two cores leaves the same fraction idle as one with two.
         let allowed = self.capacity - self.idle * self.capacity.min(200) / 200;
         let due = self.due + spent * 100 / u32::try_from(allowed.max(1)).unwrap_or(u32::MAX);
         let due = due.clamp(now.checked_sub(REST_MAX).unwrap_or(now), now + REST_MAX);

@@ -1,4 +1,4 @@
-//! Reading objects: their old form, and the adds that they have.
+//! Reads the objects of a set: their old form, and their adds.
 
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Row, params_from_iter};
@@ -21,7 +21,7 @@ use crate::job::error::{Result, RunError};
 use crate::job::state::Phase;
 use crate::migration::SetFormat;
 
-/// What the adds that one thread derives at once may weigh, unless they are those of one object.
+/// The most bytes of adds that one thread derives at once. The adds of a single object may be larger.
 pub(crate) const DERIVED_BYTES_MAX: u64 = 8 << 20;
 
 impl SetTarget {
@@ -35,8 +35,8 @@ impl SetTarget {
         }
     }
 
-    /// Derives the adds of the objects of a range; those without elements are left out. Ends with
-    /// [`RunError::TooMuch`] once they weigh more than `bytes_max`.
+    /// Derives the adds of the objects in `range`, and leaves out objects without elements. Fails with
+    /// [`RunError::TooMuch`] once the adds exceed `bytes_max`.
     pub(crate) fn derive_adds(
         &self,
         conn: &Connection,
@@ -71,7 +71,8 @@ impl SetTarget {
         Ok(derived)
     }
 
-    /// Appends the adds that the object of `dots` derives in `life`: each element, encoded, and its dot.
+    /// Appends to `out` the adds that the current object of `dots` derives in this `life`. Each is an encoded element,
+    /// followed by its dot.
     pub(super) fn encode_adds(
         &self,
         conn: &Connection,
@@ -91,14 +92,14 @@ impl SetTarget {
 
 /// The old form of one object.
 pub(crate) enum OldValue<'s> {
-    /// A text.
+    /// The text of a list column, and its format.
     Text(ValueRef<'s>, SetFormat),
-    /// What the rows of a child table hold.
+    /// The values in the object's rows of a child table.
     Rows(&'s [Datum]),
 }
 
 impl OldValue<'_> {
-    /// The set that it is.
+    /// The elements that the old form holds.
     pub fn elements(&self) -> Elements<'_> {
         match self {
             Self::Text(text, format) => Elements::of_text(*text, *format),
@@ -106,20 +107,23 @@ impl OldValue<'_> {
         }
     }
 
-    /// Appends its encoding: a text as it is, of rows the sound elements in order.
+    /// Appends the encoded old form to `out`. A text is encoded as it is, and rows as their well-formed elements in
+    /// order.
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Text(text, _) => encode(*text, out),
-            Self::Rows(_) => self.elements().sound.iter().for_each(|e| encode(e.as_ref(), out)),
+            Self::Rows(_) => {
+                self.elements().sound.iter().for_each(|element| encode(element.as_ref(), out))
+            }
         }
     }
 }
 
-/// Takes an object: its key and its old form.
+/// A callback that gets the key and the old form of an object.
 pub(crate) type Visit<'v, E> = dyn FnMut(&[Datum], &OldValue<'_>) -> Result<(), E> + 'v;
 
 impl SetStore<'_> {
-    /// Visits objects with their old form, in order.
+    /// Calls `visit` for each object that `pick` selects, in key order.
     pub fn each_object<E: From<DbError>>(
         &self,
         conn: &Connection,
@@ -134,7 +138,7 @@ impl SetStore<'_> {
         self.each_selected(conn, sql, pick, visit)
     }
 
-    /// As [`Self::each_object`], for a statement with the columns of [`SetTarget::sources_sql`].
+    /// Like [`Self::each_object`], for a statement that returns the columns of [`SetTarget::sources_sql`].
     pub(super) fn each_selected<E: From<DbError>>(
         &self,
         conn: &Connection,
@@ -146,7 +150,7 @@ impl SetStore<'_> {
         let mut statement = conn.prepare_cached(sql).doing(what)?;
         let mut rows = statement.query(params_from_iter(pick.parameters())).doing(what)?;
         let keys = self.target.table.key.len();
-        // The rows of one object of a child table.
+        // If the old form is a child table, this collects the rows of the current object.
         let mut group: Option<(Vec<Datum>, Vec<Datum>)> = None;
         let mut key = vec![Datum::Null; keys];
         while let Some(row) = rows.next().doing(what)? {
@@ -173,7 +177,7 @@ impl SetStore<'_> {
         group.map_or(Ok(()), |(key, values)| visit(&key, &OldValue::Rows(&values)))
     }
 
-    /// What `read` makes of the old form of the object with this key; `None` if there is none.
+    /// Calls `read` with the old form of the object that has this `key`. Returns `None` if there is no such object.
     pub fn one_object<T, E: From<DbError>>(
         &self,
         conn: &Connection,
@@ -190,13 +194,14 @@ impl SetStore<'_> {
         Ok(found)
     }
 
-    /// The adds of one object, whosever they are: each element with what stands for its dot.
+    /// All adds of one object, whoever has made them. Each is an element, with the stored value of its dot.
     pub fn adds(&self, conn: &Connection, key: &[Datum]) -> Result<Vec<(Datum, Datum)>, DbError> {
         let add = |row: &Row<'_>| Ok((row.get(key.len())?, row.get(key.len() + 1)?));
         conn.all("read the adds", &self.sql().adds, params_from_iter(key), add)
     }
 
-    /// Whether cr-sqlite has a clock row for an add: it is a user's, was published, or was deleted.
+    /// Whether cr-sqlite has a clock row for an add. It has one if a user has made the add, or if the add was published
+    /// or deleted.
     pub fn is_clocked(
         &self,
         conn: &Connection,
@@ -209,7 +214,8 @@ impl SetStore<'_> {
         conn.has("look at the clock row of an add", sql, add)
     }
 
-    /// Of elements without a derived add, returns those that nothing has added or removed, with their migration dots.
+    /// Given `elements` that have no derived add, returns those that nothing else has added or removed. Each comes with
+    /// the dot that the migration gives it.
     pub(crate) fn find_unaccounted(
         &self,
         conn: &Connection,
@@ -228,7 +234,8 @@ impl SetStore<'_> {
         Ok(found)
     }
 
-    /// The adds of ours, object by object: those with the dot of their fact and without a clock row.
+    /// The adds that the migration has made, object by object. They are those that have their element's derived dot,
+    /// and no clock row.
     pub fn own_adds(
         &self,
         conn: &Connection,
@@ -252,7 +259,8 @@ impl SetStore<'_> {
         Ok(objects)
     }
 
-    /// The adds of ours of the object with this key, to which `dots` turns.
+    /// The adds that the migration has made for the object with this `key`. That object becomes the current one of
+    /// `dots`.
     pub fn ours_of(
         &self,
         conn: &Connection,
@@ -268,19 +276,19 @@ impl SetStore<'_> {
 /// An element and its dot.
 pub(crate) type Add<'a> = (ValueRef<'a>, Dot);
 
-/// A key with the adds of ours that its object has.
+/// The key of an object, with the adds that the migration has made for it.
 pub(crate) type OwnAdds = (Vec<Datum>, Vec<(Datum, Dot)>);
 
-/// The adds that may be migrated ones, by the length of their dots. All are in one buffer.
+/// The stored adds that the migration may have made, judging by the length of their dots. All are in one buffer.
 #[derive(Default)]
 pub(crate) struct StoredAdds {
     pub bytes: Vec<u8>,
-    /// Of each object, where its key begins, where its adds begin, and where they end.
+    /// For each object, three offsets in `bytes`: where its key begins, where its adds begin, and where they end.
     objects: Vec<[usize; 3]>,
 }
 
 impl StoredAdds {
-    /// Reads those of some objects; leaves off once they weigh more than `bytes_max`.
+    /// Reads the adds of the objects that `pick` selects. Stops once they exceed `bytes_max`.
     pub fn read(
         conn: &Connection,
         store: &SetStore<'_>,
@@ -331,7 +339,7 @@ pub(crate) fn encoded_adds(mut bytes: &[u8]) -> impl Iterator<Item = Add<'_>> {
     })
 }
 
-/// Adds of one object that are shown.
+/// The most adds of one object that a report shows.
 const ADDS_SHOWN: usize = 32;
 
 impl Read for SetTarget {
@@ -357,7 +365,7 @@ impl Read for SetTarget {
         format!("SELECT (SELECT count(*) FROM {rows}), (SELECT count(*) FROM {adds})")
     }
 
-    /// Its old form, if that is a column, and its adds, whosever they are.
+    /// The object's old form, if that is a column, and all of its adds, whoever has made them.
     fn contents(&self, conn: &Connection, key: &[Datum]) -> Result<Option<Held>, DbError> {
         let sources = match &self.old {
             OldForm::Column { column, .. } if self.compares => std::slice::from_ref(column),
