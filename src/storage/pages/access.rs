@@ -101,7 +101,8 @@ impl<'c> Pages<'c> {
         assert!(!conn.is_autocommit(), "pages are consistent only within a transaction");
         let sql = RawPages::grant(conn)?;
         let first: Vec<u8> = conn.value("read the file's header", &sql.read, [1])?;
-        let word = |at| format::read_u32(&first, at).expect("a page is longer than the header");
+        let word =
+            |offset| format::read_u32(&first, offset).expect("a page is longer than the header");
         let page_bytes = u32::try_from(first.len()).expect("a page has at most 64 KiB");
         // `shrink` writes the header's page count itself, and its audit compares that with SQLite's count.
         let has_count = matches!(purpose, Purpose::Migrating)
@@ -138,7 +139,7 @@ impl<'c> Pages<'c> {
     /// The same pages, with the freelist that the header has now.
     pub(super) fn reopen(&self) -> Result<Self, DbError> {
         let [free_count, first_trunk] = self.inspect(1, |first| {
-            [FREE_COUNT, FIRST_TRUNK].map(|at| format::read_u32(first, at).unwrap_or(0))
+            [FREE_COUNT, FIRST_TRUNK].map(|offset| format::read_u32(first, offset).unwrap_or(0))
         })?;
         let header = Header { free_count, first_trunk, ..self.header };
         Ok(Self { header, patch: Rc::clone(&self.patch), ..*self })

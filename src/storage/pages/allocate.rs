@@ -1,6 +1,7 @@
 //! Finds unused pages for a [patch](super::patch): first those of the freelist, and then those after the end of the file.
 //!
-//! A page needs only its number, so none of them is read. `SQLite` itself enforces `max_page_count` when they are written.
+//! Only the numbers of the pages are needed, so none of them is read. `SQLite` itself enforces `max_page_count` when
+//! they are written.
 
 use super::access::{FIRST_TRUNK, FREE_COUNT, PAGE_COUNT, Pages, write_u32};
 use super::custody::Allocation;
@@ -11,8 +12,8 @@ use crate::db::DbError;
 /// The highest number that the file format allows a page.
 const PAGE_MAX: u32 = u32::MAX - 1;
 
-/// Takes `count` pages, which the caller must write. Returns them in ascending order, with the pages as they are afterwards.
-/// With `auto_vacuum`, their pointer maps call them free.
+/// Takes `count` pages, which the caller must write. Returns the database's pages as they are afterwards, and the taken
+/// numbers in ascending order. With `auto_vacuum`, the pointer maps list the taken pages as free.
 pub(super) fn allocate<'c>(
     before: &Pages<'c>,
     count: usize,
@@ -52,8 +53,8 @@ pub(super) fn allocate<'c>(
         for map in maps {
             after.write(map, &[]);
         }
-        // The last map may still have entries for pages that were once removed from the file.
-        let is_unused = |_, old: Entry| old.is_free() || old.page > header.page_count;
+        // The last pointer map may still have entries for pages that were once removed from the file.
+        let is_unused = |_, entry: Entry| entry.is_free() || entry.page > header.page_count;
         pointer_map::store(&after, taken.iter().copied().map(Entry::free), &is_unused)?;
     }
     audit.finish(&after, &taken)?;
@@ -64,7 +65,8 @@ pub(super) fn is_map(pages: &Pages<'_>, page: u32) -> bool {
     pages.header.has_auto_vacuum && pointer_map::locate(&pages.header, page).is_none()
 }
 
-/// Moves pages from the top of the freelist to `taken`, until that has `count` of them. Returns the first trunk that stays.
+/// Moves pages from the top of the freelist to `taken`, until that has `count` of them. Returns the first trunk page
+/// that stays in the freelist.
 fn take_free_pages(pages: &Pages<'_>, count: usize, taken: &mut Vec<u32>) -> Result<u32, DbError> {
     let mut trunk = pages.header.first_trunk;
     while trunk != 0 && taken.len() < count {
@@ -75,7 +77,8 @@ fn take_free_pages(pages: &Pages<'_>, count: usize, taken: &mut Vec<u32>) -> Res
             trunk = next;
             continue;
         }
-        // Consecutive pages are checkpointed together, and low ones leave the end of the file free.
+        // The lowest pages are taken first. Consecutive pages are checkpointed together, and low ones leave the end of
+        // the file free.
         leaves.sort_unstable();
         taken.extend(leaves.drain(..wanted));
         pages.write(trunk, &encode_trunk(next, &leaves));

@@ -158,7 +158,7 @@ fn sorted(parts: &[&[u32]]) -> Vec<u32> {
 /// Whether both sides have the same pages, each of them once.
 pub(crate) fn is_same_set(left: &[&[u32]], right: &[&[u32]]) -> bool {
     let left = sorted(left);
-    left.is_sorted_by(|a, b| a < b) && left == sorted(right)
+    left.is_sorted_by(|page, next_page| page < next_page) && left == sorted(right)
 }
 
 /// Replaces each pointer to a moved page, and returns those pages.

@@ -97,8 +97,8 @@ const FREE_ENTRY: [u8; 5] = [2, 0, 0, 0, 0];
 /// The entries that the pointer maps need for the `references` of page `parent`, which is of this `kind`.
 fn links(parent: u32, kind: Kind, references: &[(u32, Kind)]) -> impl Iterator<Item = Link> {
     let [a, b, c, d] = parent.to_be_bytes();
-    references.iter().map(move |(page, own)| {
-        let role = match (kind, own) {
+    references.iter().map(move |(page, child_kind)| {
+        let role = match (kind, child_kind) {
             (Kind::Node, Kind::Overflow) => 3,
             (Kind::Overflow, _) => 4,
             (Kind::Node, Kind::Node) => 5,
@@ -284,7 +284,7 @@ impl Release {
         if is_freed(self.root)
             || !self.parents.keys().all(is_reached)
             || !written.iter().all(|page| self.parents.contains_key(page))
-            || !freed.iter().all(|page| later.any(|own| own == page))
+            || !freed.iter().all(|page| later.any(|later_page| later_page == page))
         {
             return Err(pages.failed_audit("a page does not belong to the b-tree"));
         }

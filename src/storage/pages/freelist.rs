@@ -110,7 +110,9 @@ impl Trunk {
         let count = match (self.has_up_to(page), self.has_after(page)) {
             (_, false) => 0,
             (false, true) => self.members.len(),
-            (true, true) => self.members.len() - self.members.partition_point(|at| *at <= page),
+            (true, true) => {
+                self.members.len() - self.members.partition_point(|member| *member <= page)
+            }
         };
         u32::try_from(count).expect("a trunk fits its page")
     }
@@ -132,7 +134,7 @@ impl Freelist {
             written.sort_unstable();
         }
         let may_differ = |trunk: &&Trunk| {
-            written.as_ref().is_none_or(|all| all.binary_search(&trunk.page).is_ok())
+            written.as_ref().is_none_or(|pages| pages.binary_search(&trunk.page).is_ok())
         };
         self.refresh(pages)?;
         let mut is_exact = true;

@@ -115,10 +115,14 @@ impl Links {
     fn store(mut self, pages: &Pages<'_>, allocated: &[u32]) -> Result<Vec<u32>, DbError> {
         self.former.sort_unstable();
         let is_former = |entry: &Entry| self.former.binary_search(entry).is_ok();
-        let may_replace = |_, old: Entry| {
-            is_former(&old) || old.is_free() && allocated.binary_search(&old.page).is_ok()
+        let may_replace = |_, entry: Entry| {
+            is_former(&entry) || entry.is_free() && allocated.binary_search(&entry.page).is_ok()
         };
-        pointer_map::store(pages, self.new.into_iter().filter(|new| !is_former(new)), &may_replace)
+        pointer_map::store(
+            pages,
+            self.new.into_iter().filter(|entry| !is_former(entry)),
+            &may_replace,
+        )
     }
 }
 

@@ -204,8 +204,8 @@ impl Pruning {
         let maps = release.finish(&after, &self.freed, &self.chained, &rewritten)?;
         if after.header.has_auto_vacuum {
             let entries = self.freed.iter().copied().map(Entry::free);
-            let was_in_tree = |_, old: Entry| {
-                (old.role == CHILD || old.is_overflow()) && self.has_read(old.parent)
+            let was_in_tree = |_, entry: Entry| {
+                (entry.role == CHILD || entry.is_overflow()) && self.has_read(entry.parent)
             };
             maps.confirm(&after, &pointer_map::store(&after, entries, &was_in_tree)?)?;
         }

@@ -1,9 +1,9 @@
 //! Makes pages for a new table whose rowids `SQLite` assigns, such as one with several rows
 //! for each source row.
 //!
-//! Parts compute its records range by range, and the job numbers them in that order, as the file in
-//! one go does. Such a copy still counts as computed whole: if a part fails, or the run is
-//! interrupted, [`super::whole`] completes it. It does the same if no proof confirms the copy.
+//! Parts compute the table's records range by range. The job numbers the records in that order, as the plain file
+//! would. Such a copy still counts as computed whole: [`super::whole`] completes it if a part fails or the run is
+//! interrupted, and also if no proof confirms the copy.
 
 use super::pack::{Batch, Batcher, Covered};
 use crate::cutover::analyse::file::PlannedFile;
@@ -16,8 +16,8 @@ use crate::db::{KeyKind, Position};
 use crate::lineage::{Anchor, Node, Reach};
 use crate::pages::Format;
 
-/// Whether the lineage says that each row of such a table, or of a [sorted](super::sorted) one, derives from one row of
-/// one source, and from no other row there. The bytecode must say so too.
+/// Whether this module or [`super::sorted`] can make `copy`. The lineage must say that each of its rows derives from
+/// one row of one source table, and from no other row of that table. The bytecode must confirm that later.
 pub(super) fn applies_to(file: PlannedFile<'_>, copy: &CopyPlan) -> bool {
     let [root, links @ ..] = &copy.flow.nodes[..] else { return false };
     let is_lookup = |link: &Node| {
@@ -35,7 +35,7 @@ pub(super) fn applies_to(file: PlannedFile<'_>, copy: &CopyPlan) -> bool {
         && file.is_repeatable(copy)
 }
 
-/// The records that one range of the source has given, in their order.
+/// The new records that one range of the source table has given, in their order.
 pub(super) struct NewRecords {
     pub records: RowBuffer,
     pub through: Position,
@@ -43,7 +43,7 @@ pub(super) struct NewRecords {
     pub counts: Counts,
 }
 
-/// Gives the records of consecutive ranges their rowids.
+/// Assigns rowids to the records of consecutive ranges.
 pub(super) struct Numberer<'n> {
     copy_table: &'n CopyTable<'n>,
     format: Format,

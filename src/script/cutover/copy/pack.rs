@@ -1,7 +1,7 @@
-//! Turns the result of a range into batches of finished pages. Any thread may do that.
+//! Turns the result of a range into batches of finished pages. This can run on any thread.
 //!
-//! `SQLite` has encoded every record of the copy: in the part that ran the file, or in a private twin
-//! into which the rows of a slice are inserted. This module only packs records into leaves.
+//! `SQLite` has encoded every record of the copy, either in the part that ran the file, or in a private twin of the
+//! table into which the rows of a slice are inserted. This module only packs those records into leaves.
 
 use rusqlite::Connection;
 
@@ -14,14 +14,14 @@ use crate::db::{Datum, DbError, Doing, KeyKind, Position};
 use crate::job::btree::schema::Object;
 use crate::pages::{self, Format, Keys, Leaves, Packer, PageReader};
 
-/// About the size of one batch. Beside an application, a transaction has a few of them.
+/// The approximate size of one batch. Beside an application, a transaction places a few batches.
 const BATCH_BYTES: usize = 60 << 10;
 
 /// Consecutive rows of a copy, which one transaction places together with their checkpoint.
 pub(super) struct Batch {
     pub rows: Leaves,
     pub through: Position,
-    /// The source rows that it stands for, and what the statements have done with those.
+    /// The number of source rows that the batch covers, and the counts of what the statements have done with them.
     pub passed: u64,
     pub counts: Counts,
 }
@@ -32,7 +32,7 @@ impl Batch {
     }
 }
 
-/// The range of the source that has given some rows.
+/// The range of the source table from which some rows of the copy come.
 pub(super) struct Covered<'c> {
     pub through: &'c Position,
     pub passed: u64,
@@ -46,7 +46,7 @@ pub(super) struct Batcher<'b> {
     keys: Keys,
     packer: Packer,
     last_rowid: i64,
-    /// The leaves of each earlier batch, with its last rowid.
+    /// The leaves of each earlier batch, with that batch's last rowid.
     packed: Vec<(Leaves, i64)>,
 }
 
@@ -73,7 +73,7 @@ impl<'b> Batcher<'b> {
         self.packed.push((full.finish(), self.last_rowid));
     }
 
-    /// Has `SQLite` encode `rows`, which are in the order of their keys, and packs the records.
+    /// Lets `SQLite` encode `rows`, which are in the order of their keys, and packs the records.
     pub fn encode(&mut self, slices: &SliceRunner<'_>, rows: &RowBuffer) -> Result<(), DbError> {
         let copy_table = self.copy_table;
         let storage = copy_table.copy.storage().expect("only a table is written as pages");
@@ -86,7 +86,8 @@ impl<'b> Batcher<'b> {
         })
     }
 
-    /// Returns at least one batch. For each record, `rows` has one that begins with its key, unless that is a rowid.
+    /// Returns the batches, of which there is at least one. Unless the key is a rowid, `rows` must have one row for
+    /// each record, which begins with that record's key.
     pub fn finish(mut self, rows: &RowBuffer, covered: &Covered<'_>) -> Vec<Batch> {
         let last = std::mem::replace(&mut self.packer, Packer::new(self.format, self.keys));
         self.packed.push((last.finish(), self.last_rowid));
@@ -117,7 +118,7 @@ impl<'b> Batcher<'b> {
     }
 }
 
-/// Shows the records of `table`, which `fill` creates and fills in a private database.
+/// Lets `fill` create and fill `table` in a private database, and calls `visit` for each of the table's records.
 fn encode(
     slices: &SliceRunner<'_>,
     format: Format,

@@ -1,9 +1,9 @@
-//! Computes the ranges of a copy by the parts of its [proof](crate::proof), so that each
-//! row is computed once.
+//! Computes the ranges of a copy with the parts of its [proof](crate::proof), so that the copy and the proof compute
+//! each row only once.
 //!
-//! That needs two independent findings: the lineage says that each row of the copy has the key of
-//! its one source row, and so does the bytecode of the statements. Where a part fails, for
-//! whatever reason, slices compute its range. A [new table](super::numbered) may have other rowids.
+//! That needs two independent analyses to agree. Both the lineage and the bytecode of the statements must say that each
+//! row of the copy has the key of its one source row. If a part fails for any reason, slices compute its range. A [new
+//! table](super::numbered) may have other rowids than its source.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
@@ -30,10 +30,10 @@ use crate::lineage::index_types::ObjectId;
 use crate::pages::Format;
 use crate::proof::{Candidate, CopyMaker, File, Memory, PartMaker, Proof, Rewrites, Watch};
 
-/// After so many failed parts, slices compute all further ranges.
+/// After this many failed parts, slices compute all further ranges.
 const FAILURES_MAX: u32 = 4;
 
-/// Returns `None` if the file cannot run in parts. Its proof will say why.
+/// Prepares the file to run in parts. Returns `None` if it cannot; the proof will then report why.
 pub(super) fn prepare<'p>(
     job: &mut Job<'_>,
     slices: &SliceRunner<'_>,
@@ -50,38 +50,38 @@ pub(super) fn prepare<'p>(
     run_cancellable(job, &watch.leave, &mut |_| Ok(()), |_| Ok(proof.into_maker(&rewrites).ok()))
 }
 
-/// The statements by which a new table gets the hidden rowids of its source, as in the slices.
-/// The proof runs the author's own text on a sample.
+/// The rewritten statements that give a new table the hidden rowids of its source, as the slices do. The proof still
+/// runs the author's own text on a sample.
 fn keep_hidden_rowids(plan: &Plan) -> Rewrites {
     let has_hidden_rowids = |object: ObjectId| {
         let shape = plan.objects[object].shape.as_ref();
         shape.is_some_and(|shape| shape.table.key_kind == KeyKind::Rowid)
     };
-    let fills = plan.operations.iter().filter(|one| match &one.role {
+    let fills = plan.operations.iter().filter(|operation| match &operation.role {
         Role::Rows(rows) => {
-            plan.is_computed(one)
+            plan.is_computed(operation)
                 && !rows.is_refill
                 && rows.inserted.iter().any(|table| has_hidden_rowids(table.object))
         }
         _ => false,
     });
-    fills.map(|one| (one.step.index(), one.sql.clone())).collect()
+    fills.map(|operation| (operation.step.index(), operation.sql.clone())).collect()
 }
 
-/// The parts of one copy.
+/// Computes the ranges of one copy in parts.
 pub(super) struct CopyParts<'c> {
     maker: CopyMaker<'c>,
     copy_table: &'c CopyTable<'c>,
     format: Format,
     /// How many values of each row [`Batcher::finish`] needs.
     needed_values: usize,
-    /// Reads those, where that needs no query.
+    /// Reads those values from a record, if that is possible without a query.
     values: Option<RecordReader>,
     failures: AtomicU32,
 }
 
 impl<'c> CopyParts<'c> {
-    /// `None` unless the bytecode agrees with the lineage.
+    /// Returns `None` unless the bytecode agrees with the lineage.
     pub fn new(
         conn: &Connection,
         slices: &SliceRunner<'_>,
@@ -104,7 +104,7 @@ impl<'c> CopyParts<'c> {
         if needed_values > 0 && slices.encoding == "UTF-8" {
             let names = copy.columns[..needed_values]
                 .iter()
-                .map(|at| copy.shape.columns[*at].name.as_str());
+                .map(|column| copy.shape.columns[*column].name.as_str());
             values = RecordReader::new(conn, &copy_table.name, &names.collect::<Vec<_>>())?;
         }
         let format = Format::of(conn)?;
@@ -118,7 +118,7 @@ impl<'c> CopyParts<'c> {
         }))
     }
 
-    /// The order of the copy, if its records must be sorted.
+    /// The order of the copy's rows, if its records must be sorted into it.
     pub fn order_to_sort(&self) -> Option<&RowOrder> {
         let order = self.maker.order();
         (!self.copy_table.copy.flow.keeps_keys && !order.has_rowids()).then_some(order)
@@ -128,7 +128,7 @@ impl<'c> CopyParts<'c> {
         self.maker.part_rows()
     }
 
-    /// The batches of a range; `None` if slices must compute it.
+    /// Computes the batches of a range. Returns `None` if slices must compute that range.
     pub fn compute(&self, slices: &SliceRunner<'_>, range: &Range) -> Option<Vec<Batch>> {
         if self.failures.load(Relaxed) >= FAILURES_MAX {
             return None;
@@ -138,7 +138,7 @@ impl<'c> CopyParts<'c> {
         batches
     }
 
-    /// An error needs no report here: slices meet it again, and name its row.
+    /// Returns `None` for any error. The slices will meet that error again, and name its row.
     fn try_compute(&self, slices: &SliceRunner<'_>, range: &Range) -> Option<Vec<Batch>> {
         let (copy_table, file) = (self.copy_table, slices.file());
         let mut batcher = Batcher::new(copy_table, self.format);
@@ -178,17 +178,18 @@ impl<'c> CopyParts<'c> {
         Some(batches)
     }
 
-    /// The records of a range of a copy that does not keep its keys; `None` if the part has failed.
+    /// Computes the records of a range, for a copy that does not keep its source's keys. Returns `None` if the part has
+    /// failed.
     pub fn compute_records(&self, slices: &SliceRunner<'_>, range: &Range) -> Option<NewRecords> {
         let mut records = RowBuffer::default();
         let part =
-            self.maker.make_new_rows(&slices.readers, range, |one| records.push(one)).ok()?;
+            self.maker.make_new_rows(&slices.readers, range, |record| records.push(record)).ok()?;
         utf16::check_texts(slices.file(), &part.conn, self.copy_table.copy).ok()?;
         let (through, counts) = (range.through.clone(), Counts::exactly(part.written));
         Some(NewRecords { records, through, passed: part.source_rows, counts })
     }
 
-    /// Hands what its parts remember to the proof.
+    /// Hands the record of what the parts have read and made to the proof's `memory`.
     pub fn finish(self, memory: &mut Memory) {
         memory.keep(&self.copy_table.copy.name, self.maker.into_memory());
     }

@@ -1,8 +1,8 @@
-//! Checks the b-trees that have got finished pages, before any statement changes them.
+//! Checks the b-trees into which finished pages were placed, before any statement changes them.
 //!
-//! `SQLite` reads every record, and counts the rows. A walk of the pages also checks the order of the
-//! keys and the dividers above them. Where only `SQLite` can compare the keys, it must find each row
-//! again by its key.
+//! `SQLite` reads every record, and counts the rows. A walk of the pages also checks the order of the keys, and the
+//! dividers in the interior pages. If only `SQLite` can compare the keys, it must instead find each row again by its
+//! key.
 
 use std::sync::Arc;
 
@@ -19,16 +19,17 @@ use crate::job::ordered::{HandOut, ordered};
 use crate::pages;
 
 const WHAT: &str = "check the pages of a copy";
-/// The walk finds so many bytes in the reader's cache, after the query has read them. Smaller ranges would leave cores idle.
+/// The size of a range. It is small enough that the walk still finds its pages in the reader's cache after the query
+/// has read them. Smaller ranges would leave cores idle.
 const RANGE_BYTES: u64 = 768 << 10;
 const RANGE_ROWS: (u64, u64) = (256, 32_768);
-/// So many ranges may be checked before the job's own thread gets a core to take their results.
+/// How many ranges may be checked before the job's own thread gets a core to collect their results.
 const RANGES_AHEAD: usize = 32;
 
-/// Reads all of dotfill's table `name`, which has about so many `rows`, on several threads.
+/// Reads all of dotfill's table `name` on several threads. `rows` is its approximate number of rows.
 ///
 /// # Errors
-/// [`RunError::Unverified`] if it is damaged.
+/// [`RunError::Unverified`] if the table is damaged.
 pub(crate) fn check(job: &mut Job<'_>, name: &str, rows: u64) -> Result<()> {
     let id = job.id().to_owned();
     let damaged = |problem: String| RunError::Unverified {
@@ -50,13 +51,13 @@ pub(crate) fn check(job: &mut Job<'_>, name: &str, rows: u64) -> Result<()> {
     }
 }
 
-/// Whether the ranges, which together have all keys, pass their checks.
+/// Whether all ranges of the table pass their checks. Together, the ranges cover all keys.
 fn read_all(job: &mut Job<'_>, name: &str, rows: u64) -> Result<bool> {
     let readers = &*Arc::clone(&job.pace.readers);
     let table = Table::read_to_index(job.conn(), name)?;
     let has_rowids = table.key_kind != KeyKind::WithoutRowid;
     let check = RangeCheck { table: &table, order: RowOrder::of(job.conn(), &table)? };
-    // Without rowids, only the count shows that the ranges have all rows.
+    // In a table without rowids, only the total count shows that the ranges have covered all rows.
     let total = if has_rowids { None } else { Some(table.count_rows(job.conn())?) };
     let row_bytes = (size::guessed(job.conn(), name)? / rows.max(1)).max(1);
     let range_rows = (RANGE_BYTES / row_bytes).clamp(RANGE_ROWS.0, RANGE_ROWS.1);
@@ -78,7 +79,7 @@ fn read_all(job: &mut Job<'_>, name: &str, rows: u64) -> Result<bool> {
             pace::await_next(job, &mut results)?;
             match results.next().transpose()? {
                 None => return Ok(total.is_none_or(|total| total == read)),
-                // Keys that are out of order could make the splitter go round in a circle.
+                // The count is bounded, because keys that are out of order could make the splitter loop forever.
                 Some(Some(rows)) if total.is_none_or(|total| read + rows <= total) => read += rows,
                 Some(_) => return Ok(false),
             }
@@ -92,7 +93,7 @@ struct RangeCheck<'r> {
 }
 
 impl RangeCheck<'_> {
-    /// How many rows `range` has; `None` if they are out of order.
+    /// Counts the rows in `range`. Returns `None` if they are out of order.
     fn run(&self, conn: &Connection, range: &Range) -> Result<Option<u64>, DbError> {
         let snapshot = conn.unchecked_transaction().doing(WHAT)?;
         let bounds = params_from_iter(range.parameters());
@@ -113,7 +114,8 @@ impl RangeCheck<'_> {
         Ok((walked == read).then_some(read))
     }
 
-    /// To reach the last column, `SQLite` reads the whole header of a record and its overflow pages.
+    /// The query that reads the rows of `range`. It asks for the last column, because `SQLite` must then read the whole
+    /// header of each record, and its overflow pages.
     fn query(&self, range: &Range) -> String {
         let table = self.table;
         let is_field = |column: &&crate::db::Column| {

@@ -1,4 +1,5 @@
-//! Copies range by range: threads compute the ranges, and the job stores them in key order, each with its checkpoint.
+//! Fills a copy range by range. Worker threads compute the ranges, and the job stores them in key order, each with its
+//! checkpoint.
 
 use std::collections::VecDeque;
 use std::sync::atomic::AtomicBool;
@@ -33,38 +34,38 @@ use crate::lineage::index_types::CopyId;
 use crate::pages::{Format, Leaves, Placing};
 use crate::runner::Runner;
 
-/// Larger results stay rows, because pages would hold them in memory twice more.
+/// A larger result is not packed into pages, because that would hold two more copies of it in memory.
 const PACKED_BYTES_MAX: usize = 4 << 20;
-/// The finished ranges that may wait for the writer. Those of parts are small, and so many keep the
-/// threads busy while the WAL restarts.
+/// How many finished ranges may wait for the writer. The ranges of parts are small, so more of them may wait. That
+/// keeps the threads busy while the WAL restarts.
 const SLICES_AHEAD: usize = 4;
 const PARTS_AHEAD: usize = 18;
 const PARTS_AHEAD_PER_THREAD: usize = 7;
-/// After so long, it is known whether the writer mostly waits for the threads.
+/// The time after which it is clear whether the writer mostly waits for the threads.
 const TRIAL: Duration = Duration::from_millis(60);
 
 /// How the ranges of one copy are computed and written.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Means<'m> {
-    /// Set if the threads make pages.
+    /// The format of the pages, if the threads make pages.
     pub format: Option<Format>,
     pub parts: Option<&'m CopyParts<'m>>,
-    /// Ends the parts that are running.
+    /// A flag that ends the parts that are running.
     pub leave: Option<&'m AtomicBool>,
 }
 
-/// All that a thread can prepare for the writer.
+/// A result that a thread has prepared for the writer.
 pub(super) enum Computed {
     Rows(Box<RangeResult>),
     Pages(Batch),
-    /// Records that are still to be numbered or sorted; `None` if their part has failed.
+    /// Records that must still be numbered or sorted. It is `None` if their part has failed.
     Records(Option<NewRecords>),
 }
 
-/// What the writer has got from the threads, and not yet stored.
+/// The results that the writer has received from the threads, and has not stored yet.
 struct Waiting<'w> {
     computed: VecDeque<Computed>,
-    /// Set if the copy does not keep its keys, until a part of it fails.
+    /// Numbers the records if the copy does not keep its source's keys. It becomes `None` once a part fails.
     numberer: Option<Numberer<'w>>,
 }
 
@@ -81,7 +82,7 @@ impl Waiting<'_> {
     }
 }
 
-/// A range of a copy that is committed, and the rows that it must have.
+/// A committed range of a copy, and the rows that it must have.
 type Stored = (Range, rows::RowBuffer);
 
 pub(super) fn copy_ranges(
@@ -138,7 +139,7 @@ pub(super) fn copy_ranges(
     let numberer = numberer.map(|format| Numberer::new(copy_table, format));
     let mut sorted_rows = None;
     let mut waiting = Waiting { computed: VecDeque::new(), numberer };
-    // Batches that are committed are also read back if the writer stops.
+    // The verifiers read the committed batches back even if the writer stops early.
     let (stored, _) = verifiers.run(&verify, |to_verify| {
         std::thread::scope(|scope| {
             let ahead = if means.parts.is_some() && format.is_none() {
@@ -165,7 +166,7 @@ pub(super) fn copy_ranges(
         placed::check(runner.job, &copy_table.name, rows)?;
     }
     if !copy.flow.keeps_keys {
-        // After a failure it is computed whole, which also names the row.
+        // If a part has failed, the copy is computed whole later, which also names the failing row.
         let rows = sorted_rows.or(waiting.numberer.as_ref().map(Numberer::rows));
         let Some(rows) = rows else { return Ok(()) };
         return writer.counters.update_progress(runner, at, |progress| {
@@ -214,7 +215,8 @@ fn compute(
             Covered { through: &range.through, passed: result.passed, counts: &result.counts };
         match batcher.encode(slices, &result.rows).map(|()| batcher.finish(&result.rows, &covered))
         {
-            // A private database may lack a function or a collation that the job's own has.
+            // The result stays rows, because the private database may lack a function or a collation that the job's own
+            // connection has.
             Err(error) if error.is_statement_error() => {}
             batches => return as_pages(batches?),
         }
@@ -265,7 +267,8 @@ fn store_ranges(
                 }
             }
             Some(Computed::Pages(first)) => {
-                // A thread on the last core delays some writes, so it starts only if the copy gains much.
+                // A thread on the last free core delays some of the application's writes. So it starts only if the
+                // writer has mostly been waiting.
                 if 2 * idle > began.elapsed().max(TRIAL) && runner.job.workers_yield() {
                     results.allow_threads(runner.job.threads());
                 }
@@ -279,7 +282,7 @@ fn store_ranges(
     }
 }
 
-/// `first` and the batches after it that are ready, and about fit into `room`.
+/// Returns `first` and the following batches that are ready, as many as roughly fit into `room`.
 fn take_batches(
     first: Batch,
     room: Placed,
@@ -319,7 +322,7 @@ pub(super) fn place(
     let passed: u64 = batches.iter().map(|batch| batch.passed).sum();
     let placing = Placing::prepare(runner.job.conn(), &trees)?;
     let kind = BatchKind::Placed { bytes: batches.iter().map(Batch::bytes).sum() };
-    let paced = PacedBatch::new(kind, leaves.iter().map(|own| own.rows()).sum());
+    let paced = PacedBatch::new(kind, leaves.iter().map(|batch_leaves| batch_leaves.rows()).sum());
     writer.counters.commit(runner, (at, Some(paced)), |conn, _, tally| {
         placing.apply(conn)?;
         for batch in batches {
@@ -334,7 +337,7 @@ pub(super) fn place(
     Ok(())
 }
 
-/// Stores the result of a range in as many transactions as the pace asks for, each with its checkpoint.
+/// Stores the result of a range row by row, in as many transactions as the pace asks for. Each has its own checkpoint.
 fn store_range(
     runner: &mut Runner<'_, '_>,
     file: PlannedFile<'_>,
@@ -377,7 +380,7 @@ fn store_range(
         super::count_passed(runner, passed);
         if !file.is_repeatable(copy_table.copy) {
             let range = Range { after, through: checkpoint, rows: 0 };
-            // The verifiers listen until the sender is dropped.
+            // The result of `send` can be ignored, because the verifiers listen until the sender is dropped.
             let _ = to_verify.send((range, rows.collect()));
         }
         (first, credited) = (end, credited + passed);

@@ -1,4 +1,4 @@
-//! Decides from a sample whether a copy is computed by ranges, and how large they are.
+//! Decides from a sample whether a copy is computed range by range, and how large the ranges are.
 
 use rusqlite::{Connection, params_from_iter};
 
@@ -17,10 +17,10 @@ use crate::job::thresholds::thresholds;
 use crate::lineage::index_types::SourceId;
 use crate::lineage::{Anchor, Reach};
 
-/// A sample has so many neighbouring rows, from each of so many places.
+/// A sample takes `SAMPLE_ROWS` neighbouring rows from each of `PLACES` places in the table.
 const SAMPLE_ROWS: u64 = 256;
 const PLACES: u64 = 3;
-/// The neighbouring rows on which the file is tried, to see how large they become.
+/// The number of neighbouring rows on which the file is tried, to see how large its results are.
 const TRIED_ROWS: u64 = 8;
 
 /// Counts the rows of a copy, and decides whether ranges are the cheaper way to compute it.
@@ -45,7 +45,8 @@ pub(crate) fn initial_progress(
     Ok(CopyProgress { by_ranges, rows_total, ..CopyProgress::default() })
 }
 
-/// Whether ranges would load the same rows again and again: those of groups that are spread over the table, or of long chains.
+/// Whether ranges would load the same rows again and again. That happens if groups are spread over the table, or if
+/// rows form long chains.
 fn loads_rows_often(
     conn: &Connection,
     plan: &Plan,
@@ -54,7 +55,8 @@ fn loads_rows_often(
 ) -> Result<bool> {
     let is_wasteful = |Sample { roots, reached }: &Sample| -> Result<bool> {
         for (source, loaded) in reached {
-            // The file runs for each row of its own table, and only looks the others up. Only ranges can skip a row.
+            // The limit is lower for the copy's own table, because the file runs for each of its rows, and only looks
+            // up the others. It is not lower with `--skip-errors`, because only ranges can skip a row.
             let is_own = *source == copy.flow.nodes[0].source && plan.sources[*source].is_large();
             let (per_root, passes) = if is_own && !plan.skips_errors { (2, 2) } else { (16, 8) };
             if *loaded > per_root * roots
@@ -67,7 +69,8 @@ fn loads_rows_often(
         Ok(false)
     };
     let small = sample(conn, plan, copy, SAMPLE_ROWS)?;
-    // A group of neighbours may be larger than the sample, and still small beside a slice.
+    // A group of neighbouring rows may be larger than the first sample, and still much smaller than a slice. So a
+    // second sample has a slice's size.
     Ok(is_wasteful(&small)?
         && (small.root_rows() <= SAMPLE_ROWS
             || is_wasteful(&sample(conn, plan, copy, small.root_rows())?)?))
@@ -77,21 +80,21 @@ pub(super) fn slice_rows(job: &Job<'_>) -> u64 {
     job.pace.tuning().batch_rows_max.clamp(16, thresholds().slice_rows)
 }
 
-/// The root rows of a slice of `copy`. With the rows that they reach they make a slice of the usual size, so it
-/// stays in memory and its snapshot is short.
+/// How many rows of the root table a slice of `copy` has. Together with the rows that they reach, they make a slice of
+/// the usual size, which stays in memory and needs only a short snapshot.
 pub(crate) fn root_rows(job: &Job<'_>, slices: &SliceRunner<'_>, copy: &CopyPlan) -> Result<u64> {
     Ok(sample(job.conn(), slices.plan, copy, SAMPLE_ROWS)?.root_rows().clamp(16, slice_rows(job)))
 }
 
-/// Lowers the `rows` of a range, if the file makes them so large that they would not fit into a piece. Rows that are
-/// large only in some places of the table change nothing: their results are read in several pieces.
+/// Lowers the number of `rows` in a range, if the file's results for that many would not fit into one piece. Rows that
+/// are large only in some places of the table do not lower it: their results are read in several pieces.
 pub(super) fn fit_to_result(
     job: &mut Job<'_>,
     slices: &SliceRunner<'_>,
     copy: &CopyPlan,
     rows: u64,
 ) -> Result<u64> {
-    // The user's functions must not be asked twice.
+    // There is no trial if it would call the user's functions, which must not be asked twice.
     if !copy.flow.keeps_keys || slices.awaited.is_some() || slices.file().calls_functions(copy) {
         return Ok(rows);
     }
@@ -109,7 +112,7 @@ pub(super) fn fit_to_result(
     })
 }
 
-/// How many rows give half a piece, if they are like the first ones of `place`.
+/// How many rows would fill half a piece, if they are like the first rows of `place`.
 fn count_fitting_rows(
     slices: &SliceRunner<'_>,
     copy: &CopyPlan,
@@ -121,29 +124,30 @@ fn count_fitting_rows(
         return Ok(u64::MAX);
     };
     let none = RowBuffer::default();
-    // The copy meets any failure again, and names its row.
+    // A failure is ignored here, because the copy will meet it again, and name its row.
     let slice = slices.compute(SliceInput::Part(copy, Selection::Range(0, &range), &none), limit);
     let bytes = slice.ok().and_then(|slice| range.bytes(&slice.conn, &copy.shape.table).ok());
     let wanted = thresholds().piece_bytes as u64 / 2;
     Ok(bytes.and_then(|bytes| (wanted * range.rows).checked_div(bytes)).unwrap_or(u64::MAX))
 }
 
-/// What some slices of a copy would load together.
+/// The rows that a few slices of a copy would load together.
 struct Sample {
-    /// The rows of the root table; at least 1.
+    /// The number of rows from the root table; at least 1.
     roots: u64,
-    /// The rows that those reach by each link, with their source.
+    /// For each link: its source table, and how many rows the root rows reach in it.
     reached: Vec<(SourceId, u64)>,
 }
 
 impl Sample {
     fn root_rows(&self) -> u64 {
-        let all = self.reached.iter().fold(self.roots, |all, (_, rows)| all.saturating_add(*rows));
+        let all = self.reached.iter().fold(self.roots, |sum, (_, rows)| sum.saturating_add(*rows));
         thresholds().slice_rows * self.roots / all
     }
 }
 
-/// Samples slices of so many `rows`. The first rows alone would not do: they have no ancestors yet.
+/// Samples slices of this many `rows` from several places. The table's first rows alone would mislead, because they
+/// have no ancestors.
 fn sample(conn: &Connection, plan: &Plan, copy: &CopyPlan, rows: u64) -> Result<Sample> {
     let (flow, table) = (&copy.flow, plan.root_table(copy));
     let links =
@@ -162,7 +166,8 @@ fn sample(conn: &Connection, plan: &Plan, copy: &CopyPlan, rows: u64) -> Result<
             else {
                 continue;
             };
-            // The connection of `plan` has no extensions, whose functions a key may call.
+            // A link is skipped if its query does not compile. Its key may call a function of an extension, and the
+            // connection of `plan` has none.
             let Ok(mut counting) = conn.prepare(&format!("SELECT count(*) FROM {rows}")) else {
                 continue;
             };

@@ -1,7 +1,8 @@
-//! Makes pages for a new table without rowids, whose key has another order than its source.
+//! Makes pages for a new table without rowids, whose key is in another order than the rows of its source.
 //!
-//! Parts compute its records range by range, and the job sorts them as it does the entries of an index. Such a copy
-//! counts as computed whole, like one of [`super::numbered`]: a failed part or a duplicate key leaves it to [`super::whole`].
+//! Parts compute the table's records range by range, and the job sorts them as it sorts the entries of an index. Like a
+//! copy of [`super::numbered`], such a copy counts as computed whole: after a failed part or a duplicate key,
+//! [`super::whole`] makes it instead.
 
 use super::pack::Batch;
 use super::ranges::{Computed, place};
@@ -17,7 +18,7 @@ use crate::lineage::index_types::CopyId;
 use crate::pages::Leaves;
 use crate::runner::Runner;
 
-/// Sorts the records of all `results`, and places them. Returns how many there are, or `None` if the copy is incomplete.
+/// Sorts the records of all `results`, and places them. Returns their number, or `None` if the copy is incomplete.
 pub(super) fn store(
     runner: &mut Runner<'_, '_>,
     writer: &mut CopyWriter<'_>,
@@ -46,7 +47,7 @@ pub(super) fn store(
 
     let (mut packer, mut room) = (order.new_packer(), runner.job.pace.placing_room());
     let mut store = |leaves: Leaves, passed: u64, counts: Counts| -> Result<Placed> {
-        // No run continues such a copy, so it needs no checkpoint.
+        // The checkpoint is empty, because no later run continues such a copy.
         let through = Position(Vec::new());
         let batch = Batch { rows: leaves, through, passed, counts };
         writer.prepare(runner.job)?;

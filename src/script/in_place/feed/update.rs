@@ -1,5 +1,6 @@
-//! Stores the proposals of a plain `UPDATE` with one statement over a range of keys, whose values come from a
-//! function. That takes half the time of one statement for each row, and the block is known before the write.
+//! Stores the proposals of a plain `UPDATE` with one statement over a range of keys. That statement gets its values
+//! from a SQL function. This takes half the time of one statement for each row, and the undo block is known before the
+//! write.
 
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
@@ -26,19 +27,20 @@ use crate::statement::ledger::AddedColumn;
 
 const WHAT: &str = "store rows";
 
-/// The proposals that the statement of this thread stores.
+/// The proposals that this thread's statement is storing.
 #[derive(Default)]
 struct FedProposals {
-    /// See [`Proposals::bytes`].
+    /// The buffer of [`Proposals::bytes`].
     bytes: Arc<Vec<u8>>,
     rows: Vec<Proposal>,
-    /// The numbers of the rows to store, in the order of their table if one statement stores them all.
+    /// The numbers of the rows to store. If one statement stores them all, they are in the order of their table.
     wanted: Vec<usize>,
     key_width: usize,
     has_rowids: bool,
-    /// The element of `wanted` that was found last.
+    /// The position in `wanted` of the row that was found last.
     at: usize,
-    /// The places in `wanted`. Only `SQLite` can order other keys than rowids.
+    /// The position in `wanted` of each key. Keys other than rowids need this map, because only `SQLite` can order them
+    /// for a search.
     by_key: Option<HashMap<Key, usize>>,
 }
 
@@ -47,20 +49,20 @@ thread_local! {
 }
 
 impl FedProposals {
-    /// The [bounds](Proposal::bounds) of the proposal whose key the first arguments are.
+    /// The [bounds](Proposal::bounds) of the proposal whose key is in the first arguments of `call`.
     #[inline]
     fn find(&mut self, call: &Context<'_>) -> Option<[usize; 4]> {
         if call.len() <= self.key_width {
             return None;
         }
-        let arguments = || (0..self.key_width).map(|at| call.get_raw(at));
+        let arguments = || (0..self.key_width).map(|index| call.get_raw(index));
         let Self { rows, wanted, .. } = &*self;
-        let is_at = |at: &usize| match wanted.get(*at).map(|row| &rows[*row].key) {
+        let is_at = |position: &usize| match wanted.get(*position).map(|row| &rows[*row].key) {
             Some(Key::Integer(key)) => call.get_raw(0) == ValueRef::Integer(*key),
             Some(Key::Encoded(key)) => values(key).eq(arguments()),
             None => false,
         };
-        // With triggers, SQLite tests all rows before it sets the first.
+        // The search may restart at the first row: with triggers, `SQLite` tests all rows before it updates any.
         self.at = match [self.at, self.at + 1, 0].into_iter().find(is_at) {
             Some(at) => at,
             None => self.search(&Key::of(arguments()))?,
@@ -77,16 +79,17 @@ impl FedProposals {
         by_key.get_or_insert_with(index).get(key).copied()
     }
 
-    /// Whether the row has a proposal, whose old values are the arguments after the key.
+    /// Whether the row has a proposal, and that proposal's old values equal the arguments after the key.
     #[inline]
     fn is_proposed(&mut self, call: &Context<'_>) -> bool {
         let Some([start, end, ..]) = self.find(call) else { return false };
         let mut old = &self.bytes[start..end];
-        (self.key_width..call.len()).all(|at| take(&mut old) == Some(call.get_raw(at)))
+        (self.key_width..call.len()).all(|index| take(&mut old) == Some(call.get_raw(index)))
             && old.is_empty()
     }
 
-    /// The new value of a row's column. The argument after the key is its number among those that are set.
+    /// The new value of one column of a row. The argument after the key is that column's position among the columns
+    /// that are set.
     #[inline]
     fn proposed(&mut self, call: &Context<'_>) -> Option<Fed> {
         let [_, _, start, end] = self.find(call)?;
@@ -109,7 +112,8 @@ fn register(conn: &Connection) -> rusqlite::Result<()> {
 
 #[derive(Clone, Debug)]
 pub(crate) struct Update {
-    /// The statement for the rows between two keys, if one search finds those, and the one for a single key.
+    /// `range_sql` stores the rows between two keys, if one search can find those. `row_sql` stores the row with a
+    /// single key.
     range_sql: Option<String>,
     row_sql: String,
     key_width: usize,
@@ -126,8 +130,8 @@ impl Update {
         let (key, key_width) = (table.scan.columns(), table.scan.terms.len());
         let is_plain = query.widths.iter().all(|width| *width == 1)
             && query.sets.len() + key_width - 1 <= COLUMNS_MAX;
-        let assign = |(at, name): (usize, &String)| {
-            format!("{} = _dotfill_proposed({key}, {at})", ident(name))
+        let assign = |(number, name): (usize, &String)| {
+            format!("{} = _dotfill_proposed({key}, {number})", ident(name))
         };
         let sql = |rows: String| {
             format!(
@@ -156,12 +160,12 @@ impl Update {
         self.has_rowids
     }
 
-    /// Whether one statement can store an accepted piece, which `is_range` of the table or not.
+    /// Whether one statement can store an accepted piece. `is_range` says whether that piece is a range of the table.
     pub(super) fn can_scan(&self, is_range: bool) -> bool {
         self.range_sql.is_some() && (is_range || self.has_rowids)
     }
 
-    /// Has its blocks get [likenesses](crate::runner::log::likeness), if they need any.
+    /// Makes this feed add [likenesses](crate::runner::log::likeness) to its undo blocks, if they need any.
     pub fn add_likenesses(
         &mut self,
         conn: &Connection,
@@ -178,13 +182,14 @@ impl Update {
         self.describer.is_some()
     }
 
-    /// Lets [`Self::seal`] find the fingerprints that an undo log needs.
+    /// Prepares [`Self::seal`] to compute the fingerprints that an undo log needs.
     pub fn add_sealer(&mut self, conn: &Connection, table: &Table) -> Result<(), DbError> {
         self.sealer = Sealer::new(conn, table, &self.shape)?.map(Arc::new);
         Ok(())
     }
 
-    /// Reads [`Proposals::whole_rows`] for the proposals with these ascending `numbers`. Returns whether any has changed.
+    /// Reads [`Proposals::whole_rows`] for the proposals with these ascending `numbers`. Returns whether any of those
+    /// values has changed.
     pub fn seal(
         &self,
         conn: &Connection,
@@ -192,12 +197,13 @@ impl Update {
         numbers: impl Iterator<Item = usize>,
     ) -> Result<bool, DbError> {
         let Some(sealer) = &self.sealer else { return Ok(false) };
-        let numbers: Vec<usize> =
-            numbers.filter(|at| self.empties_cell(proposals, &proposals.rows[*at])).collect();
+        let numbers: Vec<usize> = numbers
+            .filter(|number| self.empties_cell(proposals, &proposals.rows[*number]))
+            .collect();
         if numbers.is_empty() {
             return Ok(false);
         }
-        let rows = numbers.iter().map(|at| &proposals.rows[*at]);
+        let rows = numbers.iter().map(|number| &proposals.rows[*number]);
         let rows: Vec<_> = rows.map(|row| (&row.key, proposals.new_values(row))).collect();
         let (found, mut has_changed) = (sealer.fingerprint_rows(conn, &rows)?, false);
         proposals.whole_rows.resize(proposals.rows.len(), None);
@@ -211,7 +217,7 @@ impl Update {
         Block { shapes: vec![self.shape.clone()], ..Block::default() }
     }
 
-    /// The block that records storing these proposals. Only likenesses need `conn`.
+    /// The undo block that records the storing of these proposals. `conn` is needed only for likenesses.
     pub fn block(
         &self,
         conn: Option<&Connection>,
@@ -222,7 +228,7 @@ impl Update {
         let sealer = self.sealer.as_ref().filter(|_| !proposals.whole_rows.is_empty());
         if sealer.is_none() && self.describer.is_none() {
             let mut block = UniformWriter::new(&self.shape, self.declared_key.as_ref(), keeps_undo);
-            for row in rows.map(|at| &proposals.rows[at]) {
+            for row in rows.map(|number| &proposals.rows[number]) {
                 block.push(&row.key, proposals.old(row), proposals.written(row));
             }
             return block.encode();
@@ -247,7 +253,8 @@ impl Update {
         block.encode(keeps_undo)
     }
 
-    /// Stores the proposals `wanted`, which are in the order of their table, and whose `block` may be known.
+    /// Stores the proposals `wanted`, which are in the order of their table. `block` is their undo block, if that is
+    /// already made.
     pub(super) fn store(
         &self,
         conn: &Connection,
@@ -260,7 +267,7 @@ impl Update {
         else {
             return Ok(None);
         };
-        let bounds = [first, last].map(|at| proposals.rows[*at].key.position().0).concat();
+        let bounds = [first, last].map(|number| proposals.rows[*number].key.position().0).concat();
         let block = self.block_of(conn, proposals, wanted, block, keeps_undo)?;
         let run = &mut || conn.run(WHAT, sql, params_from_iter(&bounds));
         if self.feed(conn, proposals, wanted, run)? != wanted.len() as u64 {
@@ -269,7 +276,8 @@ impl Update {
         self.record(conn, proposals, wanted, block, keeps_undo).map(Some)
     }
 
-    /// As [`Self::store`] for keys in any order, with one search for each. Those may need a page each, so it stops at the deadline.
+    /// Like [`Self::store`], for keys in any order. Each key needs its own search, and perhaps its own page, so this
+    /// stops at the deadline.
     pub(super) fn store_by_keys(
         &self,
         conn: &Connection,
@@ -293,8 +301,8 @@ impl Update {
             Ok(stored)
         })?;
         let (done, rest) = wanted.split_at(tried);
-        // A block has one fingerprint for a row.
-        let keys: HashSet<&Key> = done.iter().map(|at| &proposals.rows[*at].key).collect();
+        // The keys must be distinct, because a block has only one fingerprint for each row.
+        let keys: HashSet<&Key> = done.iter().map(|number| &proposals.rows[*number].key).collect();
         if stored != tried as u64 || keys.len() != tried {
             return Ok(None);
         }
@@ -304,7 +312,7 @@ impl Update {
         Ok(Some(Written { stopped_at: rest.first().copied(), ..written }))
     }
 
-    /// Does `run` with the proposals `wanted` behind the functions of the statements.
+    /// Calls `run` while the SQL functions of this module return the values of the proposals `wanted`.
     fn feed(
         &self,
         conn: &Connection,
@@ -341,7 +349,7 @@ impl Update {
         )
     }
 
-    /// As [`Self::store`], for proposals that the caller records. Returns whether it has stored them.
+    /// Like [`Self::store`], for proposals that the caller records in the undo log. Returns whether it has stored them.
     pub fn store_unrecorded(
         &self,
         conn: &Connection,
@@ -359,7 +367,7 @@ impl Update {
         self.defaults.is_emptied(proposals.old(row), values(proposals.new_values(row)))
     }
 
-    /// Completes the `block` of the proposals that are `stored`.
+    /// Completes the undo `block` of the proposals that were `stored`.
     fn record(
         &self,
         conn: &Connection,
@@ -368,7 +376,7 @@ impl Update {
         block: Vec<u8>,
         keeps_undo: bool,
     ) -> Result<Written, DbError> {
-        let is_emptied = |at: &usize| self.empties_cell(proposals, &proposals.rows[*at]);
+        let is_emptied = |number: &usize| self.empties_cell(proposals, &proposals.rows[*number]);
         let has_emptied = keeps_undo && stored.iter().any(is_emptied);
         let block = match has_emptied.then(|| Block::decode(&block)).flatten() {
             Some(mut block) => {

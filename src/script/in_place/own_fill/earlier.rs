@@ -53,7 +53,8 @@ fn analyse_updates(runner: &Runner<'_, '_>, first: usize) -> Result<Vec<Step>> {
         done.skip(first).filter(|(_, statement)| statement.action == Action::Rows)
     {
         let step = analyse_again(runner, &mut schema, position)?;
-        let step = step.filter(|step| step.effects().is_some_and(|all| all.triggers.is_empty()));
+        let step =
+            step.filter(|step| step.effects().is_some_and(|effects| effects.triggers.is_empty()));
         steps.push(step.ok_or_else(|| {
             let problem = format!(
                 "this statement now fires a trigger, so it cannot catch up with the application's writes; {}, then \

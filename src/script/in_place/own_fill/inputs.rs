@@ -171,13 +171,13 @@ impl Inputs {
     /// Records that the rows of `table` at `keys` are computed from the cells that they have now.
     pub fn note(&self, conn: &Connection, table: &str, keys: Vec<Position>) -> Result<(), DbError> {
         let at = self.sources.iter().position(|source| source.is_of(table));
-        self.watch.as_ref().zip(at).map_or(Ok(()), |(watch, at)| watch.note(conn, at, keys))
+        self.watch.as_ref().zip(at).map_or(Ok(()), |(watch, number)| watch.note(conn, number, keys))
     }
 }
 
 fn hash_inputs(cells: &[u8]) -> Hash {
     let bytes = xxh3_64(cells).to_le_bytes();
-    std::array::from_fn(|at| bytes[at])
+    std::array::from_fn(|offset| bytes[offset])
 }
 
 fn is_too_much(changed: &Changed) -> bool {

@@ -103,7 +103,8 @@ fn join(updates: &[Update<'_>]) -> ParsedSql {
         }));
     let conditions: Option<Vec<String>> =
         updates.iter().map(|update| Some(format!("({})", update.condition?))).collect();
-    let filter = conditions.map_or_default(|all| format!("WHERE {}", chain(all, " OR ")));
+    let filter =
+        conditions.map_or_default(|conditions| format!("WHERE {}", chain(conditions, " OR ")));
     let clauses = &updates[0].batched.clauses;
     let alias = clauses.alias.as_ref().map_or_default(|name| format!("AS {}", ident(name)));
     ParsedSql::new(format!("UPDATE {} {alias} SET {sets} {filter}", ident(&clauses.table)))
@@ -122,7 +123,12 @@ pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<Option<
         Some(_) => runner.ledger.sharing().len(),
         None if runner.job.options.sql.skip_errors => 0,
         None if change.rows_total < thresholds().paged_rows => 0,
-        None => (1..updates.len()).take_while(|at| !may_hide_failure(&updates[..=*at])).count() + 1,
+        None => {
+            (1..updates.len())
+                .take_while(|position| !may_hide_failure(&updates[..=*position]))
+                .count()
+                + 1
+        }
     };
     updates.truncate(count);
     if updates.len() < 2 {

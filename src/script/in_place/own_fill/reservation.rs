@@ -71,7 +71,7 @@ impl<'s> Reservation<'s> {
     /// Whether this column must exist before the switch, because a statement after `position` uses it. A later reserved
     /// column counts as a use, since the order of the columns must stay.
     fn needs_column(&self, position: usize, table: &str, name: &str) -> bool {
-        let is_on_table = |other: &&Reserved<'_>| other.table.eq_ignore_ascii_case(table);
+        let is_on_table = |reserved: &&Reserved<'_>| reserved.table.eq_ignore_ascii_case(table);
         let updates = self.updates.iter().filter(|step| step.changes(table)).copied();
         let mut users =
             updates.chain(self.indexes.iter().filter(is_on_table).map(|index| index.step));
@@ -121,19 +121,19 @@ impl<'s> Reservation<'s> {
     /// The text of `step`, in which the columns of `table` have their reserved names from the first token `start` on.
     fn rename_columns(&self, step: &Step, table: &str, start: &str) -> ParsedSql {
         let tokens = step.sql.tokens();
-        let rename = |at: usize| {
-            let is_other_name = tokens.is_literal(at)
-                || tokens.is_any(at + 1, "( .")
-                || tokens.is_any(at - 1, "as collate");
-            let name = (!is_other_name).then_some(tokens.name(at))?;
+        let rename = |position: usize| {
+            let is_other_name = tokens.is_literal(position)
+                || tokens.is_any(position + 1, "( .")
+                || tokens.is_any(position - 1, "as collate");
+            let name = (!is_other_name).then_some(tokens.name(position))?;
             let column = self.columns.iter().find(|column| {
                 column.step.position < step.position
                     && column.table.eq_ignore_ascii_case(table)
                     && column.name.eq_ignore_ascii_case(&name)
             })?;
-            Some((tokens.bytes(&(at..at + 1)), ident(&column.working_name)))
+            Some((tokens.bytes(&(position..position + 1)), ident(&column.working_name)))
         };
-        let first = tokens.find(tokens.all(), start).map_or(usize::MAX, |at| at + 1);
+        let first = tokens.find(tokens.all(), start).map_or(usize::MAX, |position| position + 1);
         step.sql.edited((first..tokens.all().end).filter_map(rename).collect())
     }
 
@@ -198,14 +198,14 @@ impl<'s> Reservation<'s> {
     fn restore_names(&self, object: &Object) -> Option<String> {
         let sql = ParsedSql::new(object.definition());
         let tokens = sql.tokens();
-        let restore = |at: usize| {
-            let name = tokens.name(at);
+        let restore = |position: usize| {
+            let name = tokens.name(position);
             let column = self.columns.iter().find(|column| column.working_name == name)?;
             let spelling = match object.kind.as_str() {
                 "table" => column.step.sql[column.find_name()].to_owned(),
                 _ => ident(column.name),
             };
-            Some((tokens.bytes(&(at..at + 1)), spelling))
+            Some((tokens.bytes(&(position..position + 1)), spelling))
         };
         let edits: Vec<_> = tokens.all().filter_map(restore).collect();
         (!edits.is_empty()).then(|| tokens.replaced(edits))

@@ -1,6 +1,8 @@
-//! Finds the rows that have lost their new cells, although their inputs are the same. A `REPLACE` without triggers does that.
+//! Finds the rows that have lost the values of their new columns, although their inputs are unchanged. A `REPLACE`
+//! without triggers does that.
 //!
-//! Such a row is *empty*: all its new cells have their defaults. The blocks of the batches show whether it should be.
+//! Such a row is *empty*: all of its new cells hold their defaults. The undo blocks of the batches show whether it
+//! should be empty.
 
 use std::collections::HashMap;
 
@@ -16,10 +18,11 @@ use crate::runner::reading::Reading;
 use crate::statement::key::Key;
 use crate::statement::ledger::Ledger;
 
-/// The most rows that wait for a later statement to explain why they are empty. Further ones just catch up.
+/// The most rows that are kept in memory in case a later statement explains why they are empty. Beyond that, the rows
+/// are simply marked to catch up.
 const SUSPECTS_MAX: usize = 1 << 18;
 
-/// Empty rows, each with the columns in which a statement has stored other values than the defaults.
+/// The keys of empty rows, each with the columns in which a statement has stored other values than the defaults.
 type Suspects = HashMap<Key, Vec<String>>;
 
 /// Marks the rows of `source` that are empty, although the batches have left values in them.
@@ -54,7 +57,7 @@ pub(super) fn mark_emptied_rows(runner: &mut Runner<'_, '_>, source: &Source) ->
     })
 }
 
-/// The empty rows that differ from the block with the number `record`, and that would not catch up anyway.
+/// The empty rows that differ from the undo block with the id `record`, apart from those that will catch up anyway.
 fn find_emptied(
     conn: &Connection,
     ledger: &Ledger,
@@ -74,7 +77,7 @@ fn find_emptied(
     Ok(emptied)
 }
 
-/// Forgets the columns of `suspects` that the block with the number `record` has written again.
+/// Removes from `suspects` the columns that the undo block with the id `record` has written again.
 fn excuse(
     conn: &Connection,
     ledger: &Ledger,

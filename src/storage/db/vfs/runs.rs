@@ -1,14 +1,14 @@
-//! Lets a checkpoint copy a *run* of consecutive pages with one write, and usually with one read. Knows the WAL's format,
-//! and nothing of `SQLite`'s C interface.
+//! Lets a checkpoint copy a *run* of consecutive pages with one write, and usually with one read. This module knows the
+//! WAL's format, and nothing of `SQLite`'s C interface.
 //!
-//! A checkpoint's writes cannot wait, because `SQLite` would ignore an error of the last one. So they happen early: the
-//! first page of a run takes the others along.
+//! A checkpoint's writes cannot be delayed, because `SQLite` would ignore an error of the last one. So they are made
+//! early instead: when `SQLite` writes the first page of a run, the others are written with it.
 //!
 //! # Invariants
 //! - A page is written early only from its newest frame, and only if this checkpoint may copy that frame. Every snapshot
 //!   then reads the page from the WAL, and `SQLite` is about to copy it too.
-//! - `SQLite`'s own write of a page is left out only if the file has got the same bytes.
-//! - After a write of several pages has failed, all are written singly. `LiteFS` accepts no others.
+//! - `SQLite`'s own write of a page is skipped only if the file has already received the same bytes.
+//! - Once a write of several pages has failed, all pages are written singly. `LiteFS` accepts only such writes.
 
 use std::cell::Cell;
 use std::ffi::c_int;
@@ -16,7 +16,7 @@ use std::ffi::c_int;
 use super::gather::{FRAME_HEADER_BYTES, Sink};
 use super::wal::{Copyable, frame_offset};
 
-/// A write ends at a multiple of this, so that the system can cache it in one piece.
+/// A write ends at a multiple of this size, so that the operating system can cache it in one piece.
 const BLOCK_BYTES: usize = 64 << 10;
 
 /// Fills a buffer from an offset of the WAL.
@@ -33,9 +33,9 @@ struct Source {
 pub(super) struct Runs {
     /// The pages that may be written early, in the order in which `SQLite` copies them.
     sources: Vec<Source>,
-    /// The position among those of the next page that `SQLite` will read.
+    /// The position in `sources` of the next page that `SQLite` will read.
     next: usize,
-    /// The positions of the pages in `content`.
+    /// The positions in `sources` of the pages that `content` holds.
     held: std::ops::Range<usize>,
     content: Vec<u8>,
     is_written: bool,
@@ -57,7 +57,7 @@ impl Runs {
         Self { sources, next: 0, held: 0..0, content: Vec::new(), is_written: false }
     }
 
-    /// Takes the read of one page from the WAL. Returns false if the caller must fill `to`.
+    /// Handles `SQLite`'s read of one page from the WAL. Returns false if the caller must fill `to` itself.
     pub fn read(&mut self, to: &mut [u8], offset: i64, wal: ReadWal<'_>) -> bool {
         let (at, page_bytes) = (self.next, to.len());
         let offset_of = |source: &Source| frame_offset(source.frame, page_bytes);
@@ -67,7 +67,7 @@ impl Runs {
             return false;
         }
         self.next += 1;
-        // After an error, SQLite's own read reports it.
+        // If loading fails, `SQLite`'s own read will report the error.
         if !self.held.contains(&at) && self.load(at, page_bytes, wal) != Ok(true) {
             return false;
         }
@@ -75,7 +75,8 @@ impl Runs {
         true
     }
 
-    /// Reads the run that begins at position `first`. Returns false if it has one page, or a frame has another page.
+    /// Reads the run that begins at position `first`. Returns false if the run has only one page, or if a frame holds
+    /// another page than expected.
     fn load(&mut self, first: usize, page_bytes: usize, wal: ReadWal<'_>) -> Result<bool, c_int> {
         (self.held, self.is_written) = (0..0, false);
         let block_pages = (BLOCK_BYTES / page_bytes).max(1);
@@ -106,7 +107,7 @@ impl Runs {
         Ok(true)
     }
 
-    /// Takes the write of one `page` to the database file. Sets `is_refused` if a run cannot be written.
+    /// Handles `SQLite`'s write of one `page` to the database file. Sets `is_refused` if a run cannot be written.
     pub fn write(
         &mut self,
         page: &[u8],
@@ -114,7 +115,8 @@ impl Runs {
         file: Sink<'_>,
         is_refused: &Cell<bool>,
     ) -> Result<(), c_int> {
-        let Some(at) = self.next.checked_sub(1).filter(|at| self.held.contains(at)) else {
+        let Some(at) = self.next.checked_sub(1).filter(|position| self.held.contains(position))
+        else {
             return file(page, offset);
         };
         let rest = &self.content[..self.held.len() * page.len()];

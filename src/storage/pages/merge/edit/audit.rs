@@ -33,8 +33,9 @@ pub(super) fn check_draft(
     for (former, page) in draft.former.iter().zip(originals) {
         before.read_branch(&former.divider, page, false).ok_or("a leaf is malformed")?;
     }
-    let applied = draft.edits.clone().filter(|at| draft.declined.binary_search(at).is_err());
-    let applied = applied.map(|at| &edits[at]);
+    let applied =
+        draft.edits.clone().filter(|number| draft.declined.binary_search(number).is_err());
+    let applied = applied.map(|number| &edits[number]);
     if draft.leaves.is_empty() {
         let is_right = !tree.adds && has_set(tree, &before.all, &before.all, applied);
         return if is_right { Ok(()) } else { Err("leaves that stay lack their edits") };
@@ -69,11 +70,12 @@ fn has_set<'e>(
     edits: impl Iterator<Item = &'e Edit<'e>>,
 ) -> bool {
     let mut edits = edits.peekable();
-    let is_right =
-        |(old, new): (&Row<'_>, &Row<'_>)| match edits.next_if(|edit| old.has_key(edit.key)) {
-            Some(edit) => new.is_edited(old, &tree.fields, edit),
-            None => new.cell == old.cell,
-        };
+    let is_right = |(old_row, new_row): (&Row<'_>, &Row<'_>)| match edits
+        .next_if(|edit| old_row.has_key(edit.key))
+    {
+        Some(edit) => new_row.is_edited(old_row, &tree.fields, edit),
+        None => new_row.cell == old_row.cell,
+    };
     before.len() == after.len() && before.iter().zip(after).all(is_right) && edits.next().is_none()
 }
 
@@ -86,7 +88,7 @@ fn has_added<'e>(
     let (mut before, mut follows_added) = (before.iter().peekable(), false);
     let mut previous: Option<&Row<'_>> = None;
     for row in after {
-        let is_added = before.next_if(|old| old.cell == row.cell).is_none();
+        let is_added = before.next_if(|old_row| old_row.cell == row.cell).is_none();
         let is_in_order = || previous.is_none_or(|last| last.precedes(row, tree.key_fields));
         if is_added && !edits.next().is_some_and(|edit| row.is_added(&tree.fields, edit))
             || (is_added || follows_added) && !is_in_order()
@@ -146,7 +148,7 @@ fn for_each_cell<'p>(
     mut visit: impl FnMut(&'p [u8]) -> Option<usize>,
 ) -> Option<()> {
     let (page, reserved) = whole.split_at_checked(usable)?;
-    let word = |at: usize| usize::from(u16::from_be_bytes([page[at], page[at + 1]]));
+    let word = |offset: usize| usize::from(u16::from_be_bytes([page[offset], page[offset + 1]]));
     let header = if kind & 8 == 0 { 12 } else { 8 };
     let offsets = page[header..].as_chunks().0.get(..word(3))?;
     let (mut lowest, mut is_tight) = (usable, true);
@@ -159,8 +161,9 @@ fn for_each_cell<'p>(
         let gap = page.get(header + 2 * offsets.len()..lowest);
         is_tight
             && (word(1), word(5), page[7]) == (0, lowest, 0)
-            && gap
-                .is_some_and(|gap| gap.iter().chain(reserved).fold(0, |all, byte| all | byte) == 0)
+            && gap.is_some_and(|gap| {
+                gap.iter().chain(reserved).fold(0, |bits, byte| bits | byte) == 0
+            })
     };
     (page[0] == kind && !offsets.is_empty() && (!is_new || is_tidy())).then_some(())
 }
@@ -236,7 +239,7 @@ pub(super) fn check_layout(
     let before = Top::read(former, None).ok_or("an interior page is malformed")?;
     let after = Top::read(former, Some(layout)).ok_or(MALFORMED)?;
     let growth = after.subtrees[0].depth.checked_sub(before.subtrees[0].depth).ok_or(MALFORMED)?;
-    let first_leaf = |(at, draft): (usize, &Arc<Draft>)| (draft.former[0].page, at);
+    let first_leaf = |(number, draft): (usize, &Arc<Draft>)| (draft.former[0].page, number);
     let mut first_leaves: Vec<_> = drafts.iter().enumerate().map(first_leaf).collect();
     first_leaves.sort_unstable();
 

@@ -216,7 +216,7 @@ impl Edits {
         let Some(pages) = self.tree.open(conn)? else {
             return Ok(Err(Obstacle::Other("the schema has changed")));
         };
-        let edits: Vec<Edit<'_>> = (0..self.len()).map(|at| self.get(at)).collect();
+        let edits: Vec<Edit<'_>> = (0..self.len()).map(|number| self.get(number)).collect();
         let Some(mut drafter) = Drafter::between_ends(&pages, &self.tree, &edits)? else {
             return Ok(Err(Obstacle::Unordered));
         };
@@ -245,7 +245,8 @@ impl Edits {
     }
 
     fn is_ascending(&self) -> bool {
-        (1..self.len()).all(|at| compare_keys(self.get(at - 1).key, self.get(at).key).is_lt())
+        (1..self.len())
+            .all(|number| compare_keys(self.get(number - 1).key, self.get(number).key).is_lt())
     }
 
     #[inline]
@@ -258,5 +259,8 @@ impl Edits {
 /// The order of two encoded keys of one tree.
 fn compare_keys(left: &[u8], right: &[u8]) -> Ordering {
     let pairs = db::decode_all(left).zip(db::decode_all(right));
-    pairs.map(|(a, b)| db::order(a, b)).find(|order| order.is_ne()).unwrap_or(Ordering::Equal)
+    pairs
+        .map(|(left_value, right_value)| db::order(left_value, right_value))
+        .find(|order| order.is_ne())
+        .unwrap_or(Ordering::Equal)
 }

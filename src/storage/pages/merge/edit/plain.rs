@@ -162,5 +162,5 @@ fn accepts_any_value(conn: &Connection, table: &Table, column: &Column) -> Resul
 }
 
 fn is_among(words: &str, word: &str) -> bool {
-    words.split_whitespace().any(|own| own == word)
+    words.split_whitespace().any(|listed_word| listed_word == word)
 }

@@ -104,8 +104,9 @@ impl Sample {
         let added = [&self.key[..], &self.new].concat();
         let (mut expected, mut found) =
             (db::decode_all(former.unwrap_or(&added)), db::decode_all(&found));
-        let differs = |(at, _): &(usize, &String)| {
-            let given = tree.fields.get(*at).and_then(|field| field.given).filter(|_| !tree.adds);
+        let differs = |(position, _): &(usize, &String)| {
+            let given =
+                tree.fields.get(*position).and_then(|field| field.given).filter(|_| !tree.adds);
             let kept = expected.next();
             found.next() != given.map_or(kept, |given| db::decode_all(&self.new).nth(given))
         };

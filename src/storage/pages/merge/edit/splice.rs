@@ -37,7 +37,7 @@ impl PartialEq for Selection {
 impl Selection {
     /// The numbers of the selected edits among `numbers`.
     fn among(&self, numbers: Range<usize>) -> impl Iterator<Item = usize> {
-        numbers.filter(|at| self.omitted.binary_search(at).is_err())
+        numbers.filter(|edit| self.omitted.binary_search(edit).is_err())
     }
 
     /// The drafts that have only selected edits.
@@ -45,7 +45,7 @@ impl Selection {
         self.edits.drafts.iter().filter(|draft| {
             self.numbers.start <= draft.edits.start
                 && draft.edits.end <= self.numbers.end
-                && !self.omitted.iter().any(|at| draft.edits.contains(at))
+                && !self.omitted.iter().any(|edit| draft.edits.contains(edit))
         })
     }
 
@@ -122,8 +122,8 @@ impl Splice {
             let mut entries = Vec::new();
             for (selection, declined) in selections.iter().zip(&declined) {
                 let added = selection.among(selection.numbers.clone());
-                let added = added.filter(|at| declined.binary_search(at).is_err());
-                entries.extend(added.map(|at| selection.edits.entries[place].get(at)));
+                let added = added.filter(|edit| declined.binary_search(edit).is_err());
+                entries.extend(added.map(|edit| selection.edits.entries[place].get(edit)));
             }
             let Some(mut planner) = Planner::new(&pages, &index.tree, pages_max)? else {
                 return Ok(None);
@@ -159,7 +159,10 @@ impl Splice {
 
     /// How many rows and leaves the splice stores.
     pub fn edited(&self) -> Edited {
-        let selected = self.selections.iter().map(|own| own.numbers.len() - own.omitted.len());
+        let selected = self
+            .selections
+            .iter()
+            .map(|selection| selection.numbers.len() - selection.omitted.len());
         let rows = selected.sum::<usize>() - self.declined.iter().map(Vec::len).sum::<usize>();
         let leaves: usize = self.grafts[0].all_drafts().map(Draft::count_leaves).sum();
         Edited { rows: rows as u64, leaves: leaves as u64 }
@@ -232,7 +235,7 @@ impl Graft {
     fn choose_samples(&self) -> Vec<&Sample> {
         let mut chosen: Vec<&Sample> = Vec::new();
         for sample in self.drafts.iter().flat_map(|draft| &draft.samples) {
-            if chosen.iter().all(|other| other.kind != sample.kind) {
+            if chosen.iter().all(|other_sample| other_sample.kind != sample.kind) {
                 chosen.push(sample);
             }
         }
@@ -320,24 +323,26 @@ impl<'p> Planner<'p> {
             let suspects = selection.find_suspects(self.cursor.pages.conn);
             for draft in selection.drafts() {
                 if self.take(draft, &suspects)? {
-                    undrafted
-                        .extend(selection.among(next..draft.edits.start).map(|at| (number, at)));
-                    declined.extend(draft.declined.iter().map(|at| (number, *at)));
+                    undrafted.extend(
+                        selection.among(next..draft.edits.start).map(|edit| (number, edit)),
+                    );
+                    declined.extend(draft.declined.iter().map(|edit| (number, *edit)));
                     next = draft.edits.end;
                 }
             }
-            undrafted.extend(selection.among(next..selection.numbers.end).map(|at| (number, at)));
+            undrafted
+                .extend(selection.among(next..selection.numbers.end).map(|edit| (number, edit)));
         }
 
-        let edit = |(number, at): &Number| selections[*number].edits.get(*at);
+        let edit = |(number, index): &Number| selections[*number].edits.get(*index);
         let Some(own) = self.draft(&undrafted.iter().map(edit).collect::<Vec<_>>())? else {
             return Ok(None);
         };
-        declined.extend(own.into_iter().map(|at| undrafted[at]));
+        declined.extend(own.into_iter().map(|index| undrafted[index]));
         declined.sort_unstable();
-        Ok(Some([declined, undrafted].map(|all| {
+        Ok(Some([declined, undrafted].map(|numbers| {
             let of = |selection| {
-                all.iter().filter(|edit| edit.0 == selection).map(|edit| edit.1).collect()
+                numbers.iter().filter(|edit| edit.0 == selection).map(|edit| edit.1).collect()
             };
             (0..selections.len()).map(of).collect()
         })))
