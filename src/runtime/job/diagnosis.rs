@@ -5,7 +5,7 @@
 //! follow:
 //!
 //! - Code that handles the errors of a SQL file asks for [`RunError::class`], not for the variant.
-//! - A public function that can meet one returns [`RunError::released`].
+//! - A public function that can receive a diagnosed error returns it through [`RunError::released`].
 
 use std::fmt;
 

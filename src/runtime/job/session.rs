@@ -46,7 +46,7 @@ const SAMPLE_SHARE: u32 = 100;
 /// noticeable part of a short transaction.
 const BEAT_EVERY: Duration = Duration::from_millis(20);
 
-/// Pages in the WAL after the last commit that this thread made.
+/// The number of pages in the WAL after this thread's last commit.
 pub(crate) fn wal_pages() -> u64 {
     WAL_PAGES.get()
 }
@@ -79,7 +79,7 @@ pub struct Session<'a> {
     /// The number of the column change that the next transaction writes, if it writes only that.
     writes_only: Option<i64>,
     throttle: Option<String>,
-    /// When a transaction last stored a heartbeat and that `throttle`.
+    /// When a transaction last stored a heartbeat, together with the reason in `throttle`.
     beaten: Option<Instant>,
     /// Whether the connection had cr-sqlite's timestamps at the last heartbeat.
     has_timestamps: bool,

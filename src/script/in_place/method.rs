@@ -1,5 +1,5 @@
-//! Decides how a statement in place stores its rows, for `plan` and for `run`. Finds out whether a running `UPDATE`
-//! really stores most of them as [edits], and keeps that for `run` and `status`.
+//! Decides how a statement in place stores its rows, for `plan` and for `run`. Also finds out whether a running
+//! `UPDATE` really stores most rows as [edits], and records that for `run` and `status`.
 
 use super::advice::Advice;
 use super::edits;
@@ -19,7 +19,8 @@ const KEPT_MAX: usize = 64;
 /// The reason to report if leaves were drafted for the rows, but their transaction has used a statement.
 const SMALL_BATCHES: Obstacle = Obstacle::Other("each batch changes only a few pages");
 
-/// What the statement and the flags allow. The table's schema, its rows and the application can still force batches.
+/// The method that the statement and the flags allow. The table's schema, its rows and the application can still force
+/// batches of SQL.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Method {
     /// The rows are stored by statements in batches, and no other method applies.

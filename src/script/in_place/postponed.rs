@@ -1,8 +1,9 @@
-//! Postpones an index that the file creates until after its last write to that index's columns. Each row of a batch
-//! would otherwise dirty a leaf of its own.
+//! Postpones an index that the file creates until after the file's last write to the indexed columns. Otherwise each
+//! row of a batch would dirty a different leaf of that index.
 //!
-//! The `CREATE INDEX` counts as done, and [`Owed::postponed`](crate::statement::ledger::Owed::postponed) has its position until the index exists. Its undo record is
-//! written then. An index waits only for statements that are known to run the same without it.
+//! The `CREATE INDEX` counts as done, and [`Owed::postponed`](crate::statement::ledger::Owed::postponed) has its
+//! position until the index exists. Its undo record is written only when the index is built. An index waits only for
+//! statements that are known to run in the same way without it.
 
 use rusqlite::Connection;
 

@@ -1,5 +1,5 @@
-//! The single writer of a statement: stores proposals at the job's pace, each batch in one transaction with its block
-//! and the checkpoint.
+//! The single writer of a statement. It stores proposals at the job's pace. Each batch is one transaction, which also
+//! writes its undo block and the checkpoint.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ use crate::statement::ledger::Current;
 use crate::statement::ledger::reserved::with_file_names;
 use crate::text::message::table_row;
 
-/// How long the writer waits for further proposals while it has some.
+/// How long the writer waits for further proposals when it already has some to store.
 const GATHER_TIME: Duration = Duration::from_millis(100);
 /// The most memory for the proposals of one transaction.
 const GATHER_BYTES: usize = 8 << 20;
@@ -59,7 +59,7 @@ const UNLIMITED: Duration = Duration::from_hours(1);
 pub(crate) enum Source {
     /// Ranges of the driver; the checkpoint is a position in it.
     Ranges,
-    /// Stored proposals; the checkpoint is their number.
+    /// Proposals that were stored on disk; the checkpoint is the number of those that are done.
     Staged,
     /// Rows that the walk has passed over; the checkpoint is in their marks.
     Stragglers,

@@ -1,6 +1,6 @@
-//! Cheap balanced ranges of a table, in the order of its own b-tree: one seek and a short walk per
-//! range, no values loaded, no snapshot held between ranges. Works for every key that the table's
-//! b-tree may have, whatever its distribution.
+//! Splits a table cheaply into balanced ranges, in the order of its own b-tree. Each range costs one seek and a short
+//! walk. No values are loaded, and no snapshot is held between ranges. That works for every key that the b-tree may
+//! have, whatever its distribution.
 
 mod examples;
 
@@ -297,12 +297,12 @@ const ORDINARY_ROWS: u64 = 1024;
 /// least this many rows, so that ranges soon have their usual length again after a single large row.
 const HEAVY_ROWS_MIN: u64 = 64;
 
-/// Gets the rest of a table and the wanted number of rows. It may return the next range, and otherwise a query cuts
-/// that.
+/// A callback that gets the rest of a table and the wanted number of rows. It may return the next range; otherwise a
+/// query finds that range.
 type CutFirst<'c> = &'c mut dyn FnMut(&Range, u64) -> Result<Option<Range>, DbError>;
 
-/// Cuts one table into ranges, up to the row that is the last when it cuts the first: so there is an end however
-/// fast others append.
+/// Cuts one table into ranges, up to the row that was the last one when the first range was cut. So the ranges end,
+/// however fast others append rows.
 ///
 /// A range is found by walking the b-tree, which touches its pages. Where the key is an integer
 /// and nearly every number is taken, most ranges are cut by arithmetic instead: a range of `n`
@@ -313,7 +313,7 @@ pub struct Splitter<'a> {
     rows: u64,
     /// The part of the table that has not been cut yet. It has no upper bound before the first cut.
     rest: Option<Range>,
-    /// How many ranges may still be cut without a walk, and how many after the next dense one.
+    /// How many ranges may still be cut without a walk, and how many will be allowed after the next dense range.
     strides: (u32, u32),
     /// Whether the positions are integers that may be cut by arithmetic.
     may_stride: bool,

@@ -1,10 +1,9 @@
-//! SQL text as tokens in one spelling, so that two texts can be compared for what they say. Knows
-//! nothing of the grammar.
+//! Turns SQL text into tokens with a normalised spelling, so that two texts can be compared by their meaning. This
+//! module knows nothing of the grammar.
 //!
-//! White space, comments, the case of words, the quotes of names that need none, `==` for `=` and
-//! `<>` for `!=` make no difference; everything else does. Texts that differ in another way, such
-//! as by parentheses that are not needed inside an expression, are told apart although they mean
-//! the same: whoever compares errs on that side.
+//! The comparison ignores white space, comments, the case of words, needless quotes around names, and the choice
+//! between `==` and `=` or between `<>` and `!=`. Any other difference counts. So two texts can compare as different
+//! although they mean the same, for example if one has needless parentheses.
 
 use std::ops::Range;
 
@@ -86,8 +85,7 @@ fn name(text: &str) -> String {
     if is_plain { inner } else { ident(&inner) }
 }
 
-/// The statement that creates a table, with the definition of one more column behind those that it
-/// has.
+/// Adds the definition of one more column to a `CREATE TABLE` statement, after its existing columns.
 pub fn with_column(create: &str, definition: &str) -> String {
     let end = CreateTable::parse(create).map_or(create.len(), |table| table.columns_end);
     let (columns, rest) = create.split_at(end);

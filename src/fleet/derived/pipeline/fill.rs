@@ -37,7 +37,7 @@ use crate::job::verifiers::Verifiers;
 
 /// The rows in one range if the writer derives the values itself. It joins several ranges into a batch.
 const GRAIN_ROWS: u64 = 250;
-/// How many such ranges the splitter may be ahead of the writer.
+/// By how many ranges of [`GRAIN_ROWS`] the splitter may be ahead of the writer.
 const GRAINS_AHEAD: usize = 256;
 
 /// If the expression costs at least this much per row, the readers evaluate it. A cheaper one is evaluated by the
@@ -165,7 +165,8 @@ fn start(job: &Job<'_>, subject: &Subject, change: &ChangeRow) -> Option<Positio
 
 /// Fills and verifies the rows after `start`. Every thread has ended on return.
 ///
-/// The pass over the clock table runs while the readers derive the first ranges. It is skipped once it has set `after_pass`.
+/// The pass over the clock table runs while the readers derive the first ranges. That pass sets `after_pass`, and is
+/// skipped if that is already set.
 fn run(
     job: &mut DerivedJob<'_>,
     (subjects, after_pass): (&[Subject], &mut Option<Vec<Subject>>),

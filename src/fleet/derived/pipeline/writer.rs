@@ -30,10 +30,10 @@ use crate::pages::Edited;
 /// If the pace allows fewer rows than this, the rows must be large, so a batch gets no extra rows.
 const FEW: u64 = 16;
 
-/// If a batch would fall short of its size by more than one part in this many, it takes a part of the next range.
+/// If a batch would fall short of its size by more than `1 / UNUSED_SHARE`, it takes a part of the next range.
 const UNUSED_SHARE: u64 = 20;
 
-/// While others use the database, a batch of derived rows may exceed its size by one part in this many.
+/// While others use the database, a batch of derived rows may exceed its size by `1 / EXCESS_SHARE`.
 const EXCESS_SHARE: u64 = 10;
 
 /// What the writer shares with the threads beside it.

@@ -29,7 +29,8 @@ use crate::db::{Datum, encode};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Dot(pub [u8; 16]);
 
-/// The causal length of an object in cr-sqlite: 1, and 2 more whenever it is deleted and created again.
+/// The causal length of an object in cr-sqlite. It begins at 1, and grows by 2 each time the object is deleted and
+/// created again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Life(pub u32);
 

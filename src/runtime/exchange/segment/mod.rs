@@ -18,19 +18,18 @@
 //!   table and column of the shape, the key and the element ([`crate::exchange::digest::dot`]).
 //! - Any changed byte, any truncation, and any missing, foreign or misplaced file is an error that
 //!   names the file and the offset. Nothing of a file is handed out before all of it is verified.
-//! - A reader holds at most one file ([`FILE_BYTES_MAX`]) and what its caller has decoded: at most
-//!   [`ROWS_BYTES_MAX`] a block, and some times that while it is being decoded.
-//! - The work that a file can make is bounded too, whatever it claims: a segment has at most
-//!   [`SEGMENT_BLOCKS_MAX`] blocks and [`SEGMENT_ROWS_MAX`] rows, and all of its blocks together
-//!   expand to at most [`SEGMENT_EXPANDED_MAX`] bytes: a second or two of one core.
-//! - Nothing is ever rewritten: a chain grows at its end, past a manifest too.
-//! - The last one wins: what a row holds is what the last segment says that has its key. A key comes
-//!   a second time only if its last time is `again`, so a reader that knows the keys of those segments can
-//!   look at any other row by itself.
+//! - A reader holds at most one file ([`FILE_BYTES_MAX`]), and the blocks that its caller has decoded. A block takes at
+//!   most [`ROWS_BYTES_MAX`], and a few times that while it is being decoded.
+//! - The work that a file can cause is bounded too, whatever the file claims. A segment has at most
+//!   [`SEGMENT_BLOCKS_MAX`] blocks and [`SEGMENT_ROWS_MAX`] rows, and all of its blocks together expand to at most
+//!   [`SEGMENT_EXPANDED_MAX`] bytes. That takes one core a second or two.
+//! - Nothing is ever rewritten. A chain only grows at its end, and may also grow after a manifest.
+//! - The last segment that has a row's key decides that row's value. A key is repeated only if its last occurrence is
+//!   in an `again` segment. So a reader that knows the keys of those segments can process every other row by itself.
 //!
 //! # Operations
-//! [`encode_block`] on any thread, [`ChainWriter::push`] in order, [`ChainWriter::finish`];
-//! [`ChainReader::next_item`] in order, [`Segment::decode`] on any thread.
+//! To write, call [`encode_block`] on any thread, [`ChainWriter::push`] in order, and then [`ChainWriter::finish`]. To
+//! read, call [`ChainReader::next_item`] in order, and [`Segment::decode`] on any thread.
 //!
 //! Test vectors for other implementations are in `tests/vectors/deltas.json`, and chains of every
 //! version that this release reads in `tests/deltas/fixtures/`.

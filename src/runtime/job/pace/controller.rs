@@ -7,16 +7,17 @@
 //! # Rules
 //! - `SQLite`'s busy handler tries again 1, 3, 8 and 18 ms after it has met a lock. A hold ends
 //!   just before one of those moments, and the gap outlasts the sleep of any waiter.
-//! - An application that seldom has the lock seldom waits for it, and gets the shortest hold.
-//! - With cores to spare, the lock is what limits a job. Its batches of an even cost then get the
-//!   second hold, of which a larger share is work, and only the gap that a waiter needs.
-//! - Writers also meet each other, and each failed try lengthens their sleep. A job that has met
-//!   the lock therefore stands back, and works in the application's pauses.
+//! - An application that seldom has the lock also seldom waits for it. Beside such an application, the job uses the
+//!   shortest hold.
+//! - With cores to spare, the lock is what limits a job. If its batches have an even cost, it then uses the
+//!   second-shortest hold, of which a larger share is useful work. It leaves only the gap that a waiting writer needs.
+//! - The application's writers also block each other, and each failed try lengthens their sleep. A job that has found
+//!   the lock taken therefore lets them go first, and works in the application's pauses.
 //! - A busy application has few pauses. The job takes just under a quarter of the time, in fewer
 //!   and longer holds. Each waiter then has two tries within one gap.
 //! - Long waits for the lock shorten the gaps and lengthen the holds, so that the job keeps about a
 //!   fifth of the time.
-//! - Holds and share grow while the job's backlog does not shrink, up to half of the time.
+//! - While the job's backlog does not shrink, its holds grow, and so does its share of the time, up to one half.
 //! - If that is not enough, holds grow towards the length of the application's own transactions,
 //!   because the job gets only one hold for each of those. Only then is `--hold-ms` exceeded.
 

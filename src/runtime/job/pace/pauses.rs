@@ -44,7 +44,7 @@ impl Contact {
 }
 
 impl Pace<'_> {
-    /// Waits for as long as a limit, a signal or the operator asks for.
+    /// Waits for as long as a limit, a signal or the operator asks for a pause.
     pub(crate) fn wait_while_paused(
         &mut self,
         session: &mut Session<'_>,

@@ -50,9 +50,9 @@ pub(crate) struct Work {
 pub(crate) enum Verdict {
     /// Write the next batch.
     Go,
-    /// Wait, show the reason and ask again; nothing is lost.
+    /// Wait, show the reason, and ask again. Nothing is lost.
     Pause(Pause),
-    /// End the job, resumable (exit code 4), and say why.
+    /// End the job with this reason and exit code 4. It can be continued later.
     Stop(String),
 }
 
@@ -81,7 +81,7 @@ impl Signal {
     }
 }
 
-/// Why a job pauses: `<signal> <seen>`.
+/// Why a job pauses. It is shown as `<signal> <seen>`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Pause {
     pub signal: Signal,
@@ -111,7 +111,7 @@ pub fn describe_pause(reason: &str) -> String {
 /// Runs the queries of the signals, on a read-only connection. An error holds `SQLite`'s message, and makes the job
 /// pause.
 pub(crate) trait Ask {
-    /// The first value of a query, if `SQLite` takes it as true: a number that is not zero.
+    /// Whether the first value of a query is true as `SQLite` sees it, that is, a number other than zero.
     fn truth(&mut self, sql: &str) -> Result<Option<String>, String>;
 
     /// Reads the backlog of the database's Corrosion agent.
@@ -238,7 +238,8 @@ impl Throttles {
         })
     }
 
-    /// How many bytes may follow the `total` so far within [`BURST`]; `None` without a limit.
+    /// How many more bytes the limit allows within [`BURST`], after the `total` that was written so far. Returns `None`
+    /// without a limit.
     pub fn bytes_allowed(&mut self, now: Duration, total: u64) -> Option<u64> {
         let (limit, [_, rate]) = (self.tuning.bytes_per_second?, &mut self.rates);
         rate.wait(limit, now, total);

@@ -28,8 +28,8 @@ pub struct Tuning {
     /// `--rows-per-second`: the most rows written per second. The default, `None`, only limits change records, to 5000
     /// per second.
     pub rows_per_second: Option<u64>,
-    /// `--bytes-per-second`: bytes written per second at most, to the database, its WAL and temporary files.
-    /// Default `None`: no limit.
+    /// `--bytes-per-second`: the most bytes written per second, to the database, its WAL and temporary files. The
+    /// default, `None`, sets no limit.
     pub bytes_per_second: Option<u64>,
     /// `--wal-bytes-max`: the largest size of the write-ahead log, in bytes. It must be at least 4 MiB, the size at
     /// which `SQLite` checkpoints by itself. The default of 64 MiB fits any disk, and keeps checkpoints rare. With the
@@ -37,8 +37,8 @@ pub struct Tuning {
     pub wal_bytes_max: u64,
     /// Who has paused the job by `dotfill pause`, and when. Default `None`.
     pub paused: Option<String>,
-    /// `--pause-when`: a query that gives one value; the job pauses while it is true. Default
-    /// `None`. Asked at most every 250 ms, on a connection that cannot write.
+    /// `--pause-when`: a query that returns one value. The job pauses while that value is true. The query runs at most
+    /// every 250 ms, on a connection that cannot write. The default is `None`.
     pub pause_when: Option<String>,
     /// `--window`: the times of day at which the job may write. At other times it stops, and can be continued later.
     /// The default, `None`, allows any time.

@@ -7,9 +7,10 @@
 //!
 //! # Operations
 //! 1. [`UnloggedWrites::begin`] takes the baseline. The caller must then confirm its results by other means.
-//! 2. [`UnloggedWrites::note`] precedes the work for some images, and their removal from the log.
+//! 2. The caller calls [`UnloggedWrites::note`] before it processes some images, and removes them from the log.
 //! 3. [`UnloggedWrites::sweep`] returns the images that the log lacks, and takes a new baseline. It holds no lock.
-//! 4. [`UnloggedWrites::check`] returns those that it has lacked since, under the write lock.
+//! 4. [`UnloggedWrites::check`] returns the images that the log has missed since that sweep. It runs under the write
+//!    lock.
 //!
 //! The work is proportional to the written pages, apart from one scan of each table. Nothing is read unless another
 //! connection commits, or the [`baseline`] has to give up its snapshot.
