@@ -166,8 +166,8 @@ impl Runner<'_, '_> {
         if matches!(self.ledger.choice(), Some((Way::CutOver, Cause::Writes)))
             && self.ledger.done.is_empty()
         {
-            // A signal also ends the estimate. Stop here in that case, so that the copies of an earlier run are not
-            // discarded.
+            // The chooser also returns no copy if a signal has interrupted its estimate. This call ends the run in that
+            // case, before the copies of an earlier run are discarded below.
             self.job.wait_while_paused()?;
             if decision.way() != Way::CutOver {
                 cutover::discard(self)?;

@@ -60,7 +60,7 @@ pub(crate) struct Writer<'w> {
     waiting: Vec<Input>,
     trailing: Trailing,
     drained: DrainedKeys,
-    /// The epoch of each recent drain, with the number of the batch that it followed.
+    /// For each recent drain: its number ([`Shared::epoch`]), and how many batches had been written before it.
     drains: VecDeque<(u64, u64)>,
     batches: u64,
     /// Whether no other connection had committed since the first range was read, as of the last check.

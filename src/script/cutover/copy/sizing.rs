@@ -69,8 +69,8 @@ fn loads_rows_often(
         Ok(false)
     };
     let small = sample(conn, plan, copy, SAMPLE_ROWS)?;
-    // A group of neighbouring rows may be larger than the first sample, and still much smaller than a slice. So a
-    // second sample has a slice's size.
+    // The small sample also looks wasteful if a group of neighbouring rows is larger than that sample, although whole
+    // slices would not be. So a second sample, of the size of a slice, must confirm the result.
     Ok(is_wasteful(&small)?
         && (small.root_rows() <= SAMPLE_ROWS
             || is_wasteful(&sample(conn, plan, copy, small.root_rows())?)?))

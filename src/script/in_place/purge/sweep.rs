@@ -96,8 +96,8 @@ impl<'s> Sweeper<'s> {
             || !purge.statements[sweep.selecting].query.calls.is_empty();
         let mut placed_by = placing_labels(purge.catalog(conn, sweep.selecting), sweep);
         placed_by.extend(read.iter().filter(|_| is_whole).map(|name| label(name)));
-        // After the first sweep has copied a row, its key may have passed to another row, which no statement has
-        // copied.
+        // The purge's first sweep may have copied the rows that this one deletes. If the application has since given a
+        // copied row's key to another row, that other row has no copy, and must be judged again.
         let follows_copy = sweep.copied.is_none() && purge.sweeps[0].copied.is_some();
         let written = match () {
             () if !runner.ledger.is_exact_purge => Written::Spared,

@@ -41,7 +41,8 @@ pub(crate) enum Note {
     /// A JSON array with the hashes of parent rows that were already missing before the file ran, if they are too many
     /// for its ledger. This note names no table.
     MissingParents,
-    /// A table that was rebuilt. The note is needed once the table's position in the schema no longer shows that.
+    /// A table that was rebuilt since the file ran. Usually the table's position in `sqlite_schema` shows that, but the
+    /// rollback of a reversible file can change that position.
     Rebuilt,
 }
 

@@ -113,7 +113,7 @@ impl OldValue<'_> {
         match self {
             Self::Text(text, _) => encode(*text, out),
             Self::Rows(_) => {
-                self.elements().sound.iter().for_each(|element| encode(element.as_ref(), out))
+                self.elements().sound.iter().for_each(|element| encode(element.as_ref(), out));
             }
         }
     }
