@@ -1,5 +1,5 @@
-//! Decides how a statement in place stores its rows, for `plan` and for `run`. Finds out whether a running `UPDATE`
-//! really stores most of them as [edits], and keeps that for `run` and `status`.
+//! Decides how a statement in place stores its rows, for `plan` and for `run`. Also finds out whether a running
+//! `UPDATE` really stores most rows as [edits], and records that for `run` and `status`.
 
 use super::advice::Advice;
 use super::edits;
@@ -19,7 +19,8 @@ const KEPT_MAX: usize = 64;
 /// The reason to report if leaves were drafted for the rows, but their transaction has used a statement.
 const SMALL_BATCHES: Obstacle = Obstacle::Other("each batch changes only a few pages");
 
-/// What the statement and the flags allow. The table's schema, its rows and the application can still force batches.
+/// The method that the statement and the flags allow. The table's schema, its rows and the application can still force
+/// batches of SQL.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Method {
     /// The rows are stored by statements in batches, and no other method applies.
@@ -80,7 +81,7 @@ impl Tally {
         let reason = if edited.leaves > 0 { Some(&Obstacle::LargeRows) } else { obstacle };
         let (reason, rows) =
             (reason.cloned().unwrap_or(SMALL_BATCHES), rows.saturating_sub(edited.rows));
-        match self.unedited.iter_mut().find(|(other, _)| *other == reason) {
+        match self.unedited.iter_mut().find(|(listed_reason, _)| *listed_reason == reason) {
             Some((_, count)) => *count += rows,
             None => self.unedited.push((reason, rows)),
         }
@@ -123,7 +124,7 @@ impl Tally {
         }
         runner.transact(|_, ledger| {
             let methods = &mut ledger.fill_methods;
-            methods.retain(|(other, _)| *other != position);
+            methods.retain(|(statement, _)| *statement != position);
             methods.push((position, method.clone()));
             methods.drain(..methods.len().saturating_sub(KEPT_MAX));
             Ok(())

@@ -37,7 +37,7 @@ use crate::job::verifiers::Verifiers;
 
 /// The rows in one range if the writer derives the values itself. It joins several ranges into a batch.
 const GRAIN_ROWS: u64 = 250;
-/// How many such ranges the splitter may be ahead of the writer.
+/// By how many ranges of [`GRAIN_ROWS`] the splitter may be ahead of the writer.
 const GRAINS_AHEAD: usize = 256;
 
 /// If the expression costs at least this much per row, the readers evaluate it. A cheaper one is evaluated by the
@@ -98,7 +98,7 @@ pub(super) fn fill_all(
         }
     }
     // Rows that were renumbered meanwhile may have slipped past the verifiers.
-    let is_same = |found: &Findings| found.schema == job.session.schema_version();
+    let is_same = |findings: &Findings| findings.schema == job.session.schema_version();
     let is_sound = subjects[0].table().scan.stable
         || findings.iter().all(is_same) && !job.session.schema_changed()?;
     Ok(if is_sound { findings } else { Vec::new() })
@@ -147,7 +147,10 @@ fn fill_with_restarts(
         }
         let (seen, schema) = (job.session.data_version()?, job.session.schema_version());
         let findings = run(job, (subjects, &mut after_pass), changes, start.as_ref(), ahead)?;
-        Ok((start, findings.into_iter().map(|found| Findings { seen, schema, ..found }).collect()))
+        Ok((
+            start,
+            findings.into_iter().map(|finding| Findings { seen, schema, ..finding }).collect(),
+        ))
     })
 }
 
@@ -162,7 +165,8 @@ fn start(job: &Job<'_>, subject: &Subject, change: &ChangeRow) -> Option<Positio
 
 /// Fills and verifies the rows after `start`. Every thread has ended on return.
 ///
-/// The pass over the clock table runs while the readers derive the first ranges. It is skipped once it has set `after_pass`.
+/// The pass over the clock table runs while the readers derive the first ranges. That pass sets `after_pass`, and is
+/// skipped if that is already set.
 fn run(
     job: &mut DerivedJob<'_>,
     (subjects, after_pass): (&[Subject], &mut Option<Vec<Subject>>),

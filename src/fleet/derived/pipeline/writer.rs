@@ -30,10 +30,10 @@ use crate::pages::Edited;
 /// If the pace allows fewer rows than this, the rows must be large, so a batch gets no extra rows.
 const FEW: u64 = 16;
 
-/// If a batch would fall short of its size by more than one part in this many, it takes a part of the next range.
+/// If a batch would fall short of its size by more than `1 / UNUSED_SHARE`, it takes a part of the next range.
 const UNUSED_SHARE: u64 = 20;
 
-/// While others use the database, a batch of derived rows may exceed its size by one part in this many.
+/// While others use the database, a batch of derived rows may exceed its size by `1 / EXCESS_SHARE`.
 const EXCESS_SHARE: u64 = 10;
 
 /// What the writer shares with the threads beside it.
@@ -60,7 +60,7 @@ pub(crate) struct Writer<'w> {
     waiting: Vec<Input>,
     trailing: Trailing,
     drained: DrainedKeys,
-    /// The epoch of each recent drain, with the number of the batch that it followed.
+    /// For each recent drain: its number ([`Shared::epoch`]), and how many batches had been written before it.
     drains: VecDeque<(u64, u64)>,
     batches: u64,
     /// Whether no other connection had committed since the first range was read, as of the last check.
@@ -345,7 +345,7 @@ impl<'w> Writer<'w> {
         while let Some((epoch, _)) =
             self.drains.pop_front_if(|(_, batch)| *batch + queued < self.batches)
         {
-            self.drained.retain(|_, at| *at > epoch);
+            self.drained.retain(|_, drained_epoch| *drained_epoch > epoch);
         }
         Ok(())
     }

@@ -7,9 +7,10 @@
 //!
 //! # Operations
 //! 1. [`UnloggedWrites::begin`] takes the baseline. The caller must then confirm its results by other means.
-//! 2. [`UnloggedWrites::note`] precedes the work for some images, and their removal from the log.
+//! 2. The caller calls [`UnloggedWrites::note`] before it processes some images, and removes them from the log.
 //! 3. [`UnloggedWrites::sweep`] returns the images that the log lacks, and takes a new baseline. It holds no lock.
-//! 4. [`UnloggedWrites::check`] returns those that it has lacked since, under the write lock.
+//! 4. [`UnloggedWrites::check`] returns the images that the log has missed since that sweep. It runs under the write
+//!    lock.
 //!
 //! The work is proportional to the written pages, apart from one scan of each table. Nothing is read unless another
 //! connection commits, or the [`baseline`] has to give up its snapshot.
@@ -197,8 +198,8 @@ impl UnloggedWrites {
         let missing = baseline.advance(&self.shared.tables, &notes, leave)?;
         let logged =
             self.shared.tables.iter().enumerate().filter(|(_, table)| table.log_name().is_some());
-        logged.map(|(at, _)| at).try_for_each(|at| notes.clear(at))?;
-        let is_complete = missing.as_ref().is_some_and(|all| all.iter().all(Vec::is_empty));
+        logged.map(|(number, _)| number).try_for_each(|number| notes.clear(number))?;
+        let is_complete = missing.as_ref().is_some_and(|tables| tables.iter().all(Vec::is_empty));
         self.was_complete.store(is_complete, Relaxed);
         self.data_version.store(data_version, Relaxed);
         Ok(missing)
