@@ -132,7 +132,7 @@ impl<'l> WriteLog<'l> {
             Equipment { functions: job.options.functions.clone(), ..Equipment::default() };
         self.watch = None;
         let tables = vec![LoggedTable { log: Log::OldCells, ..cells }];
-        self.watch = CellWatch::begin(job, &equipment, tables)?;
+        self.watch = CellWatch::begin_before_scan(job, &equipment, tables)?;
         Ok(())
     }
 

@@ -26,6 +26,9 @@ const SNAPSHOT_TIME: Duration = Duration::from_secs(2);
 const SCANNED_BYTES_PER_MS: u64 = 200_000;
 /// After a sweep it is kept so many times as long as that took, so that the caller can catch up with it.
 const SWEEPS_KEPT: u32 = 4;
+/// It is also kept this many times as long as mapping the tables took. That follows their size and the machine's speed,
+/// and writing digests would keep the snapshot for about as long.
+const MAPS_KEPT: u32 = 16;
 /// The most frames that are looked up under the write lock.
 const LOCKED_FRAMES_MAX: usize = 1 << 14;
 /// The header of the WAL cannot be read while somebody commits.
@@ -37,6 +40,8 @@ pub(super) struct Baseline {
     mapper: Mapper,
     /// From this size on, the job may wait for the WAL to restart.
     large_wal_pages: u64,
+    /// How many pages the WAL may gain before the first sweep.
+    added_pages_max: u64,
     patience: Duration,
     kept: Kept,
     /// A connection without a snapshot.
@@ -67,6 +72,9 @@ impl Baseline {
             equipment: start.equipment.clone(),
             mapper: Mapper { db: start.db.clone(), format, threads: start.threads },
             large_wal_pages: start.wal_bytes_max / 2 / format.page_bytes as u64,
+            added_pages_max: start.scan_wal_bytes.unwrap_or(start.wal_bytes_max)
+                / 4
+                / format.page_bytes as u64,
             patience: SNAPSHOT_TIME
                 + Duration::from_millis(start.table_bytes / SCANNED_BYTES_PER_MS),
             kept: Kept::Nothing,
@@ -92,7 +100,10 @@ impl Baseline {
         let Kept::Snapshot(snapshot) = &mut self.kept else { return };
         let read = |logged| self.mapper.map((&snapshot.conn, snapshot.mark), logged, leave).ok();
         if snapshot.maps.is_empty() && thresholds().shares_snapshot {
+            let began = Instant::now();
             snapshot.early_maps = tables.iter().map_while(read).collect();
+            self.patience = self.patience.max(began.elapsed() * MAPS_KEPT);
+            snapshot.ends = snapshot.ends.max(began + self.patience);
         }
     }
 
@@ -107,7 +118,7 @@ impl Baseline {
         let pages = WalMark::take(&snapshot.conn).pages().unwrap_or(0);
         let added = pages.saturating_sub(snapshot.mark.pages().unwrap_or(0));
         let is_first = snapshot.maps.is_empty();
-        if is_first && (added > self.large_wal_pages / 2 || !thresholds().shares_snapshot)
+        if is_first && (added > self.added_pages_max || !thresholds().shares_snapshot)
             || Instant::now() > snapshot.ends
                 && (pages > self.large_wal_pages || locks.neighbour().is_some())
         {

@@ -18,9 +18,9 @@
 use std::sync::Arc;
 
 use rusqlite::{Connection, Row, params_from_iter};
-use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh3::xxh3_64;
 
-use super::notes::{Notes, Numbered, decode, encode_key, select_row};
+use super::notes::{Notes, Numbered, decode, encode_key, push_key_value, select_row};
 use super::{LoggedTable, Missing, Start, UnloggedWrites, WHAT};
 use crate::connection::Equipment;
 use crate::db::quote::ident;
@@ -31,6 +31,8 @@ use crate::job::error::Result;
 
 /// The most rows that a check reads under the write lock.
 const LOCKED_ROWS_MAX: u64 = 1 << 14;
+/// Most keys and images fit into a buffer of this size.
+const ROW_BYTES_USUAL: usize = 64;
 /// The hash of a row that does not exist.
 pub(super) const ABSENT: i64 = 0;
 
@@ -64,13 +66,13 @@ impl CellWatch {
         Ok(UnloggedWrites::begin(job.conn(), &start, tables)?.map(Self))
     }
 
-    /// As [`Self::begin`], for a route that has only few rows left to write. Its first sweep is then prepared at once.
-    pub fn begin_after_writes(
+    /// As [`Self::begin`], for a route that now scans the tables, and writes little. See [`Start::before_scan`].
+    pub fn begin_before_scan(
         job: &Job<'_>,
         equipment: &Equipment,
         tables: Vec<LoggedTable>,
     ) -> Result<Option<Self>> {
-        let start = Start { has_written: true, ..Start::new(job, equipment, 0)? };
+        let start = Start::new(job, equipment, 0)?.before_scan(job);
         Ok(UnloggedWrites::begin(job.conn(), &start, tables)?.map(Self))
     }
 
@@ -225,18 +227,18 @@ pub(super) fn read_row(
 
 /// The encoded key with which the image in `row` begins.
 pub(super) fn key_in_image(logged: &LoggedTable, row: &Row<'_>) -> rusqlite::Result<Vec<u8>> {
-    let terms = 0..logged.table.scan.terms.len();
-    let values = terms.map(|column| row.get_ref(column).map(db::Datum::from));
-    Ok(encode_key(&values.collect::<Result<Vec<_>, _>>()?))
+    let mut key = Vec::with_capacity(ROW_BYTES_USUAL);
+    for column in 0..logged.table.scan.terms.len() {
+        push_key_value(row.get_ref(column)?, &mut key);
+    }
+    Ok(key)
 }
 
 /// The hash of all values in `row`.
 pub(super) fn hash_image(row: &Row<'_>) -> rusqlite::Result<i64> {
-    let (mut hash, mut bytes) = (Xxh3::new(), Vec::new());
+    let mut bytes = Vec::with_capacity(ROW_BYTES_USUAL);
     for at in 0..row.as_ref().column_count() {
-        bytes.clear();
         db::encode(row.get_ref(at)?, &mut bytes);
-        hash.update(&bytes);
     }
-    Ok(hash.digest().cast_signed())
+    Ok(xxh3_64(&bytes).cast_signed())
 }

@@ -111,8 +111,8 @@ pub struct Start {
     wal_bytes_max: u64,
     table_bytes: u64,
     threads: usize,
-    /// Whether a job that writes the tables itself has written most of their rows.
-    has_written: bool,
+    /// For a job that only scans until its first sweep: the size that the WAL may reach during a long read.
+    scan_wal_bytes: Option<u64>,
     /// A connection that is opened in advance, because reading a large schema would make that transaction long.
     reader: Cell<Option<Connection>>,
 }
@@ -128,9 +128,16 @@ impl Start {
             wal_bytes_max,
             table_bytes,
             threads: job.threads_in_snapshot(),
-            has_written: false,
+            scan_wal_bytes: None,
             reader,
         })
+    }
+
+    /// Says that the job scans the tables until its first sweep, and writes little. Only the application fills the WAL then,
+    /// so the baseline may keep its snapshot as any long read does. Digests would cost several times as much as that scan.
+    #[must_use]
+    pub fn before_scan(self, job: &Job<'_>) -> Self {
+        Self { scan_wal_bytes: Some(job.pace.wal.limit_bytes()), ..self }
     }
 }
 
@@ -150,15 +157,20 @@ impl UnloggedWrites {
         let baseline = Mutex::new(Baseline::take(conn, start)?);
         let shared = Arc::new(Shared { tables, baseline, has_ended: AtomicBool::new(false) });
         let (notes, (end, ended)) = (Mutex::new(Notes::new()?), mpsc::channel());
-        let (own, db, has_written) = (Arc::clone(&shared), start.db.clone(), start.has_written);
+        let (own, db) = (Arc::clone(&shared), start.db.clone());
+        // A job that has yet to write the tables soon gives up its first snapshot, and the maps with it.
+        let mut needs_maps = start.scan_wal_bytes.is_some()
+            || own.tables.iter().all(|table| table.log_name().is_some());
         let thread = threads::detached(move || {
             let locks = LockWatch::new(&db);
-            // A job that has yet to write the tables soon gives up its first snapshot, and the maps with it.
-            let only_reads = own.tables.iter().all(|table| table.log_name().is_some());
-            if (only_reads || has_written) && locks.neighbour().is_some() {
-                own.baseline.lock().read_maps_early(&own.tables, &own.has_ended);
-            }
-            while ended.recv_timeout(LOOK_EVERY) == Err(mpsc::RecvTimeoutError::Timeout) {
+            loop {
+                if needs_maps && locks.neighbour().is_some() {
+                    needs_maps = false;
+                    own.baseline.lock().read_maps_early(&own.tables, &own.has_ended);
+                }
+                if ended.recv_timeout(LOOK_EVERY) != Err(mpsc::RecvTimeoutError::Timeout) {
+                    break;
+                }
                 own.baseline.lock().release_if_due(&own.tables, &locks, &own.has_ended);
             }
         })?;

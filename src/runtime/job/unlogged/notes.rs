@@ -230,20 +230,24 @@ pub(super) fn key_of(table: &Table, record: &[u8]) -> Vec<u8> {
     key
 }
 
-/// A record may have an integer in place of a whole real, so both get one encoding.
-#[expect(clippy::cast_possible_truncation, reason = "the real is whole, and small enough")]
 pub(super) fn encode_key(values: &[Datum]) -> Vec<u8> {
     let mut key = Vec::new();
     for value in values {
-        let value = match value.as_ref() {
-            ValueRef::Real(real) if real.fract() == 0.0 && real.abs() < 9e18 => {
-                ValueRef::Integer(real as i64)
-            }
-            other => other,
-        };
-        db::encode(value, &mut key);
+        push_key_value(value.as_ref(), &mut key);
     }
     key
+}
+
+/// Appends one value of a key. A record may have an integer in place of a whole real, so both get one encoding.
+#[expect(clippy::cast_possible_truncation, reason = "the real is whole, and small enough")]
+pub(super) fn push_key_value(value: ValueRef<'_>, key: &mut Vec<u8>) {
+    let value = match value {
+        ValueRef::Real(real) if real.fract() == 0.0 && real.abs() < 9e18 => {
+            ValueRef::Integer(real as i64)
+        }
+        other => other,
+    };
+    db::encode(value, key);
 }
 
 pub(super) fn decode(values: &[u8]) -> Vec<Datum> {

@@ -340,7 +340,8 @@ fn begin(
 ) -> Result<bool> {
     let (tables, equipment) = (catch_up.tables, catch_up.slices.equipment);
     if tables.candidates.is_unused() {
-        let start = Start::new(runner.job, equipment, proof.cost.snapshot_bytes)?;
+        let start =
+            Start::new(runner.job, equipment, proof.cost.snapshot_bytes)?.before_scan(runner.job);
         proof.rewritten = catch_up.slices.plan.counted.iter().map(|one| one.step.index()).collect();
         let rehearsed = switch::rehearse(runner, catch_up, &mut |switched| {
             record.rows_before = tables.activity.caught_up(switched)?;

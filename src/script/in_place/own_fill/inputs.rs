@@ -21,6 +21,7 @@ use crate::analyse::Verb;
 use crate::analyse::rehearse::Step;
 use crate::db::{self, DbError, Doing, Position, Range, Splitter, Sql};
 use crate::job::error::{Result, RunError};
+use crate::job::monitor::Stage;
 use crate::job::ordered::{Cut, ordered};
 use crate::job::pace::Batch;
 use crate::job::unlogged::{CellWatch, Changed, LoggedTable};
@@ -69,6 +70,8 @@ struct Stored {
 /// How the rows of a range compare with its hashes.
 #[derive(Default)]
 struct Compared {
+    /// The rows that the range had when it was hashed.
+    rows: u64,
     /// The rows that have none of the hashes, unless their marks make them catch up anyway.
     changed: Vec<Key>,
     /// Whether a row with unchanged inputs has the defaults in all its new cells.
@@ -117,10 +120,14 @@ impl Inputs {
         }
         let tables = self.sources.iter().map(Source::watched).collect();
         let equipment = runner.ledger.equipment(runner.job.options);
-        self.watch = CellWatch::begin_after_writes(runner.job, &equipment, tables)?;
+        self.watch = CellWatch::begin_before_scan(runner.job, &equipment, tables)?;
         if self.data_version == Some(runner.job.session.data_version()?) {
             return Ok(());
         }
+        let staged = runner.ledger.table("staged");
+        let hashes = format!("SELECT coalesce(sum(length(data) / {HASH_BYTES}), 0) FROM {staged}");
+        let rows = runner.job.conn().value(WHAT, &hashes, [])?;
+        runner.job.pace.stage(Stage::Verifying, 0, rows);
         self.sources.iter().try_for_each(|source| source.confirm(runner))
     }
 
@@ -307,6 +314,7 @@ impl Source {
                 let compared = compared?;
                 has_empty_row |= compared.has_empty_row;
                 changed.extend(compared.changed);
+                runner.job.pace.passed(compared.rows);
                 runner.job.wait_while_paused()?;
                 if changed.len() >= BATCH_MARKS {
                     self.mark_in_batches(runner, &std::mem::take(&mut changed))?;
@@ -326,7 +334,8 @@ impl Source {
         hashes: &[Hash],
     ) -> Result<Compared, DbError> {
         let width = self.marks.table.scan.terms.len();
-        let (mut next, mut keys, mut compared) = (0, Vec::new(), Compared::default());
+        let (mut next, mut keys, mut compared) =
+            (0, Vec::new(), Compared { rows: hashes.len() as u64, ..Compared::default() });
         // A deleted row shifts the later ones by one place, so the search continues where it has found a row.
         let mut places = None::<HashMap<&Hash, usize>>;
         watched.scan(conn, range, &mut |cells| {
