@@ -26,6 +26,9 @@
 //! POSIX locks belong to the process, so [`Locks`] also takes the marks of our own connections.
 //! Every connection of the process to such a database must therefore use our VFS, which only the
 //! program can promise. The library is a [`guest`].
+//!
+//! `SQLite` locks a mark exclusively to store its value, and the readers of all processes then wait for that mark. The sentinel
+//! must not weaken that lock. So the connection keeps the mutex of [`Locks`] meanwhile, and no other thread can delay the release.
 
 mod brief;
 mod guest;
@@ -46,6 +49,7 @@ use std::sync::{Arc, OnceLock};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use parking_lot::lock_api::GuardNoSend;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use rusqlite::ffi;
 
@@ -175,6 +179,15 @@ struct Database {
     waits: Mutex<Waits>,
 }
 
+impl Database {
+    fn new(shm: PathBuf) -> Self {
+        let (locks, has_writer, lacks_mark, has_yielded) = Default::default();
+        let (credit, earned_until) = (Credit::default(), Instant::now());
+        let waits = Mutex::new(Waits { credit, earned_until, lacked_mark: false });
+        Self { shm, locks, has_writer, lacks_mark, has_yielded, waits }
+    }
+}
+
 impl Drop for Database {
     fn drop(&mut self) {
         if let Some(long_reads) = self.locks.get_mut().as_ref().and_then(Locks::long_reads) {
@@ -196,6 +209,8 @@ pub(super) struct ReadMarks {
     database: Arc<Database>,
     held: [Cell<Level>; MARKS],
     is_writer: Cell<bool>,
+    /// Whether it has left the mutex of the locks locked, because `SQLite` is storing the value of a mark.
+    has_mutex: Cell<bool>,
 }
 
 impl ReadMarks {
@@ -218,15 +233,15 @@ impl ReadMarks {
             return Ok(None);
         }
         let file = std::fs::metadata(OsStr::from_bytes(db))?;
-        let new = || {
-            let (locks, has_writer, lacks_mark, has_yielded) = Default::default();
-            let (credit, earned_until) = (Credit::default(), Instant::now());
-            let waits = Mutex::new(Waits { credit, earned_until, lacked_mark: false });
-            Arc::new(Database { shm, locks, has_writer, lacks_mark, has_yielded, waits })
-        };
+        let new = || Arc::new(Database::new(shm));
         let database = Arc::clone(OPEN.lock().entry((file.dev(), file.ino())).or_insert_with(new));
         watch::wake();
-        Ok(Some(Self { database, held: Default::default(), is_writer: Cell::new(false) }))
+        Ok(Some(Self::new(database)))
+    }
+
+    fn new(database: Arc<Database>) -> Self {
+        let (held, is_writer, has_mutex) = Default::default();
+        Self { database, held, is_writer, has_mutex }
     }
 
     /// Follows the closing of the WAL, before which `SQLite` has released its locks.
@@ -254,7 +269,12 @@ impl ReadMarks {
     }
 
     fn locks(&self) -> io::Result<MappedMutexGuard<'_, Locks>> {
-        let mut locks = self.database.locks.lock();
+        let mut locks = if self.has_mutex.take() {
+            // SAFETY: `set_marks` has forgotten the guard, on this thread and within the same call of SQLite.
+            unsafe { self.database.locks.make_guard_unchecked(GuardNoSend::new()) }
+        } else {
+            self.database.locks.lock()
+        };
         if locks.is_none() {
             let shm = &self.database.shm;
             let locks = locks.insert(if is_guest() {
@@ -279,6 +299,11 @@ impl ReadMarks {
             }
         }
         self.held[first..first + count].iter().for_each(|held| held.set(level));
+        // A checkpoint and a restart hold their marks for longer, and readers do not wait for the first mark.
+        if level == Level::Exclusive && first > 0 && count == 1 {
+            std::mem::forget(locks);
+            self.has_mutex.set(true);
+        }
         Ok(ffi::SQLITE_OK)
     }
 
@@ -476,5 +501,28 @@ impl ReadMarks {
             // A stall of this thread says nothing about the readers.
             waited += began.elapsed().min(DRAIN / 5);
         }
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_thread_that_stalls_cannot_keep_another_from_releasing_a_mark_that_it_updates() {
+        let shm = tempfile::NamedTempFile::new().expect("a file");
+        let database = Arc::new(Database::new(shm.path().to_owned()));
+        let marks = ReadMarks::new(Arc::clone(&database));
+        let request = |flags| marks.lock(FIRST_MARK + 1, 1, flags, &|_| ffi::SQLITE_ERROR);
+        assert_eq!(request(LOCK), ffi::SQLITE_OK);
+        std::thread::scope(|scope| {
+            let other = scope.spawn(|| {
+                let mut locks = database.locks.lock();
+                locks.as_mut().expect("open").change_holder(1, Level::Free, Level::Shared)
+            });
+            sleep(PATIENCE);
+            assert_eq!(request(UNLOCK), ffi::SQLITE_OK);
+            assert!(other.join().expect("no panic"), "the mark is free when it gets the mutex");
+        });
     }
 }

@@ -117,6 +117,9 @@ fn suspend() {
     wait_while(&|| OPEN.lock().values().any(|database| database.has_writer.load(Ordering::SeqCst)));
     end_pauses(Locks::resume);
     if must_suspend() {
+        // No connection can be updating a mark while these are locked.
+        let open = OPEN.lock();
+        let _locks: Vec<_> = open.values().map(|database| database.locks.lock()).collect();
         // SAFETY: the call takes only a number. It returns when the process continues.
         unsafe { libc::raise(libc::SIGSTOP) };
         MUST_SUSPEND.store(false, Ordering::SeqCst);
