@@ -197,7 +197,7 @@ fn store_late_time(table_options: &str, sql: &str, set_up: fn(&mut RunOptions)) 
         let mut application = Older::open(&scene.db);
         application.ask(&format!(
             "CREATE TABLE t (id INTEGER PRIMARY KEY, at, padding, old) {table_options};
-             INSERT INTO t SELECT value, '2025-01-01 10:00:00+02:00', printf('%900s', ''), 1 FROM generate_series(1, 200); SELECT 1"
+             INSERT INTO t SELECT value, '2025-01-01 10:00:00+02:00', printf('%900s', ''), NULL FROM generate_series(1, 200); SELECT 1"
         ));
         let mut commits = 0;
         let monitor = AfterCommit(Mutex::new(|| {
@@ -227,6 +227,14 @@ fn a_time_that_arrives_during_a_build_gets_no_entry() {
         options.sql.in_place = true;
     });
     store_late_time("", &format!("UPDATE t SET old = 2; {index}"), |_| {});
+}
+
+#[test]
+fn a_time_that_arrives_during_an_update_in_place_gets_no_entry() {
+    for table_options in ["", "WITHOUT ROWID"] {
+        let indexed = format!("{table_options}; CREATE INDEX i ON t (datetime(old))");
+        store_late_time(&indexed, "UPDATE t SET old = at", |options| options.sql.in_place = true);
+    }
 }
 
 #[test]

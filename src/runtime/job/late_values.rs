@@ -3,10 +3,12 @@
 //! A command searches all rows when it starts ([`super::application`]). This module repeats that same search on the rows that an index
 //! gets later: [`ValueCheck`] for those that a build names, and [`WriteGuard`] for those that the job's statements write.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rusqlite::Connection;
+use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::hooks::Action;
 
 use super::application::Mismatch;
@@ -16,17 +18,21 @@ use crate::db::application::entries::{Written, differing, is_computed};
 use crate::db::application::letters::Folding;
 use crate::db::application::values::Values;
 use crate::db::application::{Definition, VersionRange};
-use crate::db::quote::list;
+use crate::db::quote::{ident, list, text};
 use crate::db::schema::{Object, Objects};
 use crate::db::sql_tokens::tokens;
-use crate::db::{self, DbError, Doing, SqliteVersion, Table};
+use crate::db::{self, DbError, Doing, KeyKind, SqliteVersion, Table};
 
+const WHAT: &str = "watch the written rows";
 /// The condition for all rows of a table.
 pub(super) const ALL_ROWS: &str = "1";
 /// How the names of dotfill's own objects begin.
 const OWN: &str = "_dotfill_";
-/// Of a transaction that writes more rows of one table, all rows between the first and the last are searched.
-const ROWIDS_MAX: usize = 50_000;
+/// The function that the temporary triggers call for a written row, and how the names of those triggers begin.
+const WROTE: &str = "_dotfill_wrote";
+/// Of a transaction that writes more rows of one table, all rows between the first and the last rowid are searched. A table
+/// without rowids is then searched whole.
+const KEYS_MAX: usize = 50_000;
 
 /// How a job writes its rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,40 +119,108 @@ impl ValueCheck {
 }
 
 /// The rows of one table that a transaction has inserted or updated.
+#[derive(Default)]
 struct WrittenRows {
-    table: String,
-    /// At most [`ROWIDS_MAX`] of them.
+    /// At most [`KEYS_MAX`] of them.
     rowids: Vec<i64>,
     bounds: Option<(i64, i64)>,
+    /// The same for a table without rowids. Each key is a row value in SQL.
+    keys: Vec<String>,
 }
 
 impl WrittenRows {
-    fn add(&mut self, rowid: i64) {
+    fn add_rowid(&mut self, rowid: i64) {
         let (first, last) = self.bounds.unwrap_or((rowid, rowid));
         self.bounds = Some((first.min(rowid), last.max(rowid)));
-        if self.rowids.len() < ROWIDS_MAX {
+        if self.rowids.len() < KEYS_MAX {
             self.rowids.push(rowid);
         }
     }
 
-    /// What follows the rowid in a condition for these rows; `None` if there are none.
-    fn test_sql(&self) -> Option<String> {
-        let (first, last) = self.bounds?;
-        Some(if self.rowids.len() < ROWIDS_MAX {
-            format!("IN ({})", list(self.rowids.iter().map(i64::to_string)))
-        } else {
-            format!("BETWEEN {first} AND {last}")
-        })
+    fn add_key(&mut self, key: String) {
+        if self.keys.len() < KEYS_MAX {
+            self.keys.push(key);
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.bounds.is_none() && self.keys.is_empty()
+    }
+
+    /// A condition that at least these rows of `table` meet.
+    fn condition(&self, table: &Table) -> String {
+        let key = table.scan.columns();
+        match self.bounds {
+            Some((first, last)) if self.rowids.len() == KEYS_MAX => {
+                format!("{key} BETWEEN {first} AND {last}")
+            }
+            Some(_) => format!("{key} IN ({})", list(self.rowids.iter().map(i64::to_string))),
+            None if self.keys.len() == KEYS_MAX => ALL_ROWS.to_owned(),
+            None => format!("({key}) IN (VALUES {})", self.keys.join(", ")),
+        }
     }
 }
 
-/// Checks each transaction of the job's connection before its commit. `SQLite` reports no write of a table `WITHOUT ROWID`, so
-/// there it only sees the indexes that a statement builds.
+/// The written rows of each guarded table, with its name.
+#[derive(Clone, Default)]
+struct Writes(Arc<Mutex<Vec<(String, WrittenRows)>>>);
+
+impl Writes {
+    fn note(&self, table: &str, add: impl FnOnce(&mut WrittenRows)) {
+        let mut all = self.0.lock();
+        if let Some((_, rows)) = all.iter_mut().find(|(name, _)| name.eq_ignore_ascii_case(table)) {
+            add(rows);
+        }
+    }
+
+    /// Has temporary triggers report the writes of those `tables` that have no rowids, which the update hook leaves out.
+    fn replace_triggers(&self, conn: &Connection, tables: &[&str]) -> Result<(), DbError> {
+        for name in Objects::temporary(conn).prefixed(WROTE).names()? {
+            conn.execute_batch(&format!("DROP TRIGGER IF EXISTS temp.{}", ident(&name)))
+                .doing(WHAT)?;
+        }
+        for name in tables {
+            let table = Table::read_to_index(conn, name)?;
+            if table.key_kind != KeyKind::WithoutRowid {
+                continue;
+            }
+            let writes = self.clone();
+            let note = move |call: &mut Context<'_>| {
+                let key = format!("({})", call.get::<String>(1)?);
+                writes.note(&call.get::<String>(0)?, |rows| rows.add_key(key));
+                Ok(0)
+            };
+            conn.create_scalar_function(WROTE, 2, FunctionFlags::SQLITE_UTF8, note).doing(WHAT)?;
+            let cells =
+                table.scan.terms.iter().map(|term| literal_sql(&format!("NEW.{}", term.sql)));
+            let key = cells.collect::<Vec<_>>().join(" || ', ' || ");
+            for event in ["INSERT", "UPDATE"] {
+                let sql = format!(
+                    "CREATE TEMP TRIGGER {} AFTER {event} ON main.{} BEGIN SELECT {WROTE}({}, {key}); END",
+                    ident(&format!("{WROTE}_{event}_{name}")),
+                    table.sql(),
+                    text(name)
+                );
+                conn.execute_batch(&sql).doing(WHAT)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// SQL that spells `value` as an expression without affinity. `quote()` would end a text at a zero byte.
+fn literal_sql(value: &str) -> String {
+    format!(
+        "iif(typeof({value}) = 'text', '+CAST(' || quote(CAST({value} AS BLOB)) || ' AS TEXT)', quote({value}))"
+    )
+}
+
+/// Checks each transaction of the job's connection before its commit.
 pub(super) struct WriteGuard {
     pub check: ValueCheck,
     written: Vec<Written>,
     way: Writing,
-    rows: Arc<Mutex<Vec<WrittenRows>>>,
+    rows: Writes,
     /// The tables and indexes of the schema with this version, and the computed indexes of the written tables.
     schema_version: Option<i64>,
     trees: Vec<Object>,
@@ -188,24 +262,28 @@ impl WriteGuard {
     pub fn prepare(&mut self, conn: &mut Connection, schema_version: i64) -> Result<(), DbError> {
         if self.schema_version != Some(schema_version) {
             self.read_schema(conn, schema_version)?;
+            self.rows.replace_triggers(conn, &self.list_tables())?;
         }
-        let empty = |(index, _): &(Object, _)| WrittenRows {
-            table: index.table.clone(),
-            rowids: Vec::new(),
-            bounds: None,
-        };
-        *self.rows.lock() = self.indexes.iter().map(empty).collect();
-        let rows = Arc::clone(&self.rows);
+        let empty = |table: &str| (table.to_owned(), WrittenRows::default());
+        *self.rows.0.lock() = self.list_tables().into_iter().map(empty).collect();
+        let writes = self.rows.clone();
         let note = move |action: Action, database: &str, table: &str, rowid: i64| {
             if action != Action::SQLITE_DELETE && database == "main" {
-                let mut rows = rows.lock();
-                let found = rows.iter_mut().find(|rows| rows.table.eq_ignore_ascii_case(table));
-                if let Some(rows) = found {
-                    rows.add(rowid);
-                }
+                writes.note(table, |rows| rows.add_rowid(rowid));
             }
         };
-        conn.update_hook((!self.indexes.is_empty()).then_some(note)).doing("watch the written rows")
+        conn.update_hook((!self.indexes.is_empty()).then_some(note)).doing(WHAT)
+    }
+
+    /// The same guard for another connection, which lacks its triggers.
+    pub fn for_new_connection(self) -> Self {
+        Self { schema_version: None, ..self }
+    }
+
+    /// The tables of the guarded indexes.
+    fn list_tables(&self) -> Vec<&str> {
+        let tables: BTreeSet<&str> = self.indexes.iter().map(|(index, _)| &*index.table).collect();
+        tables.into_iter().collect()
     }
 
     fn read_schema(&mut self, conn: &Connection, schema_version: i64) -> Result<(), DbError> {
@@ -235,7 +313,7 @@ impl WriteGuard {
             self.schema_version = None;
             read?;
         }
-        let rows = std::mem::take(&mut *self.rows.lock());
+        let rows = std::mem::take(&mut *self.rows.0.lock());
         for (object, index) in &self.indexes {
             // An index under a reserved name reads columns that have such names too.
             let is_reserved = object.name.starts_with(OWN);
@@ -246,10 +324,9 @@ impl WriteGuard {
                 self.check.check(conn, index, ALL_ROWS)?;
                 continue;
             }
-            let found = rows.iter().find(|rows| rows.table.eq_ignore_ascii_case(&object.table));
-            let Some(test) = found.and_then(WrittenRows::test_sql) else { continue };
-            let condition =
-                format!("{} {test}", Table::read_to_index(conn, &object.table)?.scan.columns());
+            let found = rows.iter().find(|(table, _)| table.eq_ignore_ascii_case(&object.table));
+            let Some((_, found)) = found.filter(|(_, rows)| !rows.is_empty()) else { continue };
+            let condition = found.condition(&Table::read_to_index(conn, &object.table)?);
             let mut write =
                 if is_reserved { index.built() } else { Written { index: None, ..index.built() } };
             let writes =

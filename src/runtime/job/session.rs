@@ -239,7 +239,7 @@ impl<'a> Session<'a> {
         let new = Self::without_lease(conn, self.monitor, &self.cancel)?;
         *self = Self {
             lease: self.lease.take(),
-            value_guard: self.value_guard.take(),
+            value_guard: self.value_guard.take().map(WriteGuard::for_new_connection),
             paced_gap: self.paced_gap.take(),
             editing: std::mem::take(&mut self.editing),
             agent_start: self.agent_start.clone(),
