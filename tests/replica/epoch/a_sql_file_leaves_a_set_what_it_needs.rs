@@ -47,6 +47,18 @@ fn an_open_set_keeps_its_names() {
 }
 
 #[test]
+fn a_set_that_is_closed_without_compaction_keeps_a_list_with_data() {
+    let db = plain_db(&format!("{PROJECTS}; {ROWS}"));
+    Plain::new(db.db(), &tags("reject")).run();
+    dotfill(&["close", "tags-or-set", "--db", db.db()]).expect(0);
+    db.execute_batch(r#"UPDATE projects SET tags = '["late"]' WHERE id = 'P3'"#).unwrap();
+    run_file(db.db(), DROP, &[]).expect(2).expect_words(&["holds data in 200", "--drop-anyway"]);
+    let late = db.texts("SELECT tags FROM projects WHERE id = 'P3'");
+    assert_eq!(late, [Some(r#"["late"]"#.to_owned())]);
+    run_file(db.db(), DROP, &["--drop-anyway"]).expect(0);
+}
+
+#[test]
 fn the_refusals_of_a_finished_set_go_with_its_list() {
     for (is_forgotten, flags) in [(false, &[][..]), (true, &["--max-lock", "1ms"])] {
         let replica = projects();
