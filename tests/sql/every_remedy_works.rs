@@ -172,3 +172,15 @@ fn only_large_groups_are_announced() {
         with_rows(12_000, &sql).ends(code, "plan m.sql --deny costly-write");
     }
 }
+
+#[test]
+fn groups_that_cannot_be_counted_are_announced() {
+    let sql = "CREATE TABLE sums AS SELECT note ->> 'kind', sum(id) FROM t WHERE id IN (SELECT id FROM valid) GROUP BY 1";
+    let program = with_rows(12_000, sql);
+    // Only the query for the size of the groups reads the malformed note.
+    program.ask(
+        "UPDATE t SET note = iif(id = 7001, 'malformed', json_object('kind', n));
+         CREATE TABLE valid (id INTEGER PRIMARY KEY); INSERT INTO valid SELECT id FROM t WHERE id <> 7001",
+    );
+    program.ends(6, "plan m.sql --json --deny costly-write").says(&["may not catch up"]);
+}

@@ -2,6 +2,7 @@
 //!
 //! The answer comes from the flows by which catching up finds its rows, and not from the form of a statement.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -11,8 +12,8 @@ use rusqlite::Connection;
 use super::flow::Flow;
 use super::matching::{Direction, KeySearch, filter};
 use super::plan::{CopyPlan, Plan};
-use crate::db::Sql;
 use crate::db::quote::{ident, list};
+use crate::db::{DbError, Sql};
 use crate::lineage::index_types::{SourceId, StepId};
 use crate::lineage::{Anchor, Node, Reach};
 use crate::locked::deadline;
@@ -22,7 +23,7 @@ use crate::warning::Concern;
 const GROUP_ROWS_MAX: u64 = 10_000;
 /// The first rows of a table, among which the most frequent key is looked for.
 const SAMPLED_ROWS: u64 = 10_000;
-/// How long one question about the rows may take. A question without an answer gives no warning.
+/// How long one question about the rows may take.
 const QUESTION_TIME: Duration = Duration::from_millis(500);
 
 /// Why steady writes keep a file from switching.
@@ -33,19 +34,46 @@ pub(crate) struct Fragility {
     pub message: String,
 }
 
+/// Asks questions about the rows, and remembers whether one has failed or has taken too long.
+struct Inquiry<'c> {
+    conn: &'c Connection,
+    is_undecided: Cell<bool>,
+}
+
+impl<'c> Inquiry<'c> {
+    fn new(conn: &'c Connection) -> Self {
+        Self { conn, is_undecided: Cell::new(false) }
+    }
+
+    /// Returns false for a question without an answer.
+    fn ask(&self, question: impl FnOnce(&Connection) -> Result<bool, DbError>) -> bool {
+        let (conn, cancel) = (self.conn, AtomicBool::new(false));
+        let (answer, _) = deadline::within(conn, Some(QUESTION_TIME), &cancel, || question(conn));
+        self.is_undecided.update(|is_undecided| is_undecided || answer.is_err());
+        answer.unwrap_or_default()
+    }
+}
+
 impl Plan {
-    /// The sources of `copy` of which one write can have all of its rows computed again.
+    /// The sources of `copy` of which one write is known to be able to have all of its rows computed again.
     pub(crate) fn list_invalidating_sources(
         &self,
         conn: &Connection,
+        copy: &CopyPlan,
+    ) -> BTreeSet<SourceId> {
+        self.find_invalidating_sources(&Inquiry::new(conn), copy)
+    }
+
+    fn find_invalidating_sources(
+        &self,
+        inquiry: &Inquiry<'_>,
         copy: &CopyPlan,
     ) -> BTreeSet<SourceId> {
         let flow = &copy.flow;
         if copy.kept.is_some() || !self.reads_large_source(flow) {
             return BTreeSet::new();
         }
-        let is_whole = flow.is_whole()
-            || ask(conn, || flow.is_vetoed(conn, &self.sources).unwrap_or_default());
+        let is_whole = flow.is_whole() || inquiry.ask(|conn| flow.is_vetoed(conn, &self.sources));
         let reaches_all = |node: &&Node| {
             !matches!(node.reach, Reach::Any | Reach::Veto) && hangs_from_all_rows(flow, node)
         };
@@ -77,26 +105,35 @@ impl Plan {
             );
             return Some(Fragility { step, concern: Concern::ConcurrentWrite, message });
         }
-        let mut sources = self.list_invalidating_sources(conn, copy);
+        let inquiry = Inquiry::new(conn);
+        let mut sources = self.find_invalidating_sources(&inquiry, copy);
         let rows = if sources.is_empty() {
-            sources = self.list_sources_of_large_groups(conn, copy);
+            sources = self.list_sources_of_large_groups(&inquiry, copy);
             format!("over {GROUP_ROWS_MAX}")
         } else {
             "all".to_owned()
         };
         let names = sources.iter().map(|source| ident(&self.sources[*source].table.name));
-        let message = format!(
-            "this cannot catch up with steady writes to table {}, because one write can have {rows} rows computed again",
-            list(names)
-        );
-        let (step, concern) = (self.last_step(copy), Concern::CostlyWrite);
-        (!sources.is_empty()).then_some(Fragility { step, concern, message })
+        let message = if !sources.is_empty() {
+            format!(
+                "this cannot catch up with steady writes to table {}, because one write can have {rows} rows computed again",
+                list(names)
+            )
+        } else if inquiry.is_undecided.get() {
+            format!(
+                "this may not catch up with steady writes: the query for whether one write can have {rows} rows computed \
+                 again has failed, or has taken too long"
+            )
+        } else {
+            return None;
+        };
+        Some(Fragility { step: self.last_step(copy), concern: Concern::CostlyWrite, message })
     }
 
     /// The sources of `copy` of which one write can affect a group that is too large for the last round.
     fn list_sources_of_large_groups(
         &self,
-        conn: &Connection,
+        inquiry: &Inquiry<'_>,
         copy: &CopyPlan,
     ) -> BTreeSet<SourceId> {
         let (flow, mut sources) = (&copy.flow, BTreeSet::new());
@@ -105,14 +142,14 @@ impl Plan {
         }
         for (at, search) in flow.forward_searches() {
             let node = &flow.nodes[at];
-            if node.reach == Reach::Rows && self.finds_large_group(conn, node, search) {
+            if node.reach == Reach::Rows && self.finds_large_group(inquiry, node, search) {
                 sources.insert(node.source);
             }
         }
         // Only the insert or the delete of a parent concerns the rows that merely refer to it.
         for (at, node) in flow.nodes.iter().enumerate() {
             let is_large = |(anchor, search): (usize, KeySearch<'_>)| {
-                self.finds_large_group(conn, &flow.nodes[anchor], search)
+                self.finds_large_group(inquiry, &flow.nodes[anchor], search)
             };
             if node.reach == Reach::Rows && flow.backward_searches(at).any(is_large) {
                 sources.insert(node.source);
@@ -122,7 +159,7 @@ impl Plan {
     }
 
     /// Whether `search` finds too many rows of `node` for the key that is most frequent in its first rows.
-    fn finds_large_group(&self, conn: &Connection, node: &Node, search: KeySearch<'_>) -> bool {
+    fn finds_large_group(&self, inquiry: &Inquiry<'_>, node: &Node, search: KeySearch<'_>) -> bool {
         let source = &self.sources[search.source];
         if source.rows <= GROUP_ROWS_MAX || search.keys.is_empty() {
             return false;
@@ -142,8 +179,9 @@ impl Plan {
             "SELECT 1 FROM {rows} AND ({terms}) {equals} (SELECT * FROM (SELECT {terms} FROM {rows} LIMIT {SAMPLED_ROWS}) \
              GROUP BY {numbers} HAVING count(*) > 1 ORDER BY count(*) DESC LIMIT 1) LIMIT 1 OFFSET {GROUP_ROWS_MAX}"
         );
-        // The table may not exist before earlier files have run, and an expression may fail for a row.
-        ask(conn, || conn.has("count the rows of a group", &sql, []).unwrap_or_default())
+        // A table or a column that earlier files have yet to create has no rows to judge.
+        inquiry.conn.prepare(&sql).is_ok()
+            && inquiry.ask(|conn| conn.has("count the rows of a group", &sql, []))
     }
 
     fn reads_large_source(&self, flow: &Flow) -> bool {
@@ -158,8 +196,4 @@ fn hangs_from_all_rows(flow: &Flow, node: &Node) -> bool {
         Anchor::Everywhere => true,
         Anchor::Node(anchor) => hangs_from_all_rows(flow, &flow.nodes[anchor]),
     }
-}
-
-fn ask(conn: &Connection, question: impl FnOnce() -> bool) -> bool {
-    deadline::within(conn, Some(QUESTION_TIME), &AtomicBool::new(false), question).0
 }
