@@ -369,6 +369,12 @@ NOTE_DATABASES = {
         "rollback archive.sql",
     ],
 }
+# Since 2027-01.6, a way back has the sums of its columns, and a stopped repeating purge has the digests of its rows' parents.
+CHECKSUM_DATABASES = {
+    "summed-kept": WAY_BACK_DATABASES["back-kept"],
+    "summed-prepared": WAY_BACK_DATABASES["back-prepared"],
+    "relatives-stopped": [PETS, "run rehome.sql --repeat --stage 50 --batch-rows-max 1"],
+}
 # In that release, the files of a history are packed and stay open.
 PACKED_NOTE_DATABASES = {"notes-packed": [SCORES, "run negate.sql zone.sql", *MOVE]}
 
@@ -461,6 +467,8 @@ def record_databases(program: Path, out: Path, sql_only: bool) -> None:
         databases["notes-unrestored"][-1] += " --anyway"
         for name in IN_PLACE:
             databases[name] = [f"{step} --in-place" if step.startswith("run ") else step for step in databases[name]]
+    if out.name >= "2027-01.6":
+        databases |= CHECKSUM_DATABASES
     for name, steps in databases.items():
         with scene(program) as here:
             if name in SHORTCUT_DATABASES:

@@ -42,6 +42,7 @@ impl Fixture {
             "retire.sql",
             "demote.sql",
             "drain.sql",
+            "rehome.sql",
             "replace.sql",
             "index.sql",
             "shout.sql",

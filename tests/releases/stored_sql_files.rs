@@ -1,5 +1,7 @@
 //! Databases in which a release has run SQL files, or has left them half done.
 
+use rusqlite::config::DbConfig;
+
 use crate::fixture::Fixture;
 use crate::with_sql_files;
 
@@ -25,6 +27,7 @@ fn each(name: &str, id: &str, test: impl Fn(&Fixture)) {
         "copy-half" => &all[11..12],
         "fill-half" | "exact-half" => &all[12..],
         _ if name.starts_with("closed-") => &all[12..],
+        "summed-kept" | "summed-prepared" | "relatives-stopped" => &all[13..],
         "bulk-half" => &all[10..13],
         "rowids-declared" | "rowids-prepared" | "lookup-half" => &all[11..],
         "replaced-done" => &all[7..],
@@ -43,7 +46,11 @@ fn each(name: &str, id: &str, test: impl Fn(&Fixture)) {
     for release in releases {
         let scene = Fixture::stored(release, name);
         scene.ends(
-            if name.ends_with("half") || name.ends_with("prepared") { 4 } else { 0 },
+            if ["half", "prepared", "stopped"].iter().any(|end| name.ends_with(end)) {
+                4
+            } else {
+                0
+            },
             "status",
         );
         test(&scene);
@@ -518,6 +525,35 @@ fn a_reversible_file_goes_back_or_is_closed() {
             assert_eq!(scene.rows(PEOPLE), "1:Al:3 2:BOB:3 3:CY:2 6:FLO:3 7:Gus:-", "{name}");
         });
     }
+}
+
+#[test]
+fn the_sums_of_a_way_back_still_tell_whether_a_write_has_fired_no_trigger() {
+    for name in ["summed-kept", "summed-prepared"] {
+        each(name, "shout", |scene| {
+            let rename = |name: &str| {
+                let conn = scene.conn();
+                conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false).unwrap();
+                conn.execute("UPDATE people SET name = ?1 WHERE id = 2", [name]).unwrap();
+            };
+            rename("ROB");
+            scene.ends(6, "rollback shout.sql --down shout.down.sql");
+            rename("BOB");
+            scene.done("rollback shout.sql --down shout.down.sql");
+            assert_eq!(scene.rows(PEOPLE), UNMIGRATED, "{name}");
+        });
+    }
+}
+
+#[test]
+fn the_digests_of_a_stopped_purge_still_tell_whether_a_parent_was_replaced() {
+    each("relatives-stopped", "rehome", |scene| {
+        scene.sql("UPDATE people SET name = 'New' WHERE id = 2");
+        scene.ends(6, "rollback rehome.sql");
+        scene.sql("UPDATE people SET name = 'Bob' WHERE id = 2");
+        scene.done("rollback rehome.sql");
+        assert_eq!(scene.rows("SELECT * FROM pets"), scene.rows("SELECT id, id FROM people"));
+    });
 }
 
 #[test]
