@@ -47,6 +47,11 @@ impl Session<'_> {
         interruption
     }
 
+    /// Whether the migration `name`, a held or the current one, is not declared repeatable.
+    pub(super) fn runs_once(&self, name: &str) -> bool {
+        self.list_unrepeatable().any(|other| other == name)
+    }
+
     /// Whether the open loop can end, and the held migrations can run, in the current migration's transaction.
     pub(super) fn can_replay_after_loop(&self) -> bool {
         let has_transaction = self.current.as_ref().is_some_and(|current| !current.autocommits);
@@ -73,9 +78,13 @@ impl Session<'_> {
 
     /// The first migration, among the held ones and the current one, whose code has begun and must not run again.
     pub(super) fn find_unrepeatable(&self) -> Option<&str> {
+        self.list_unrepeatable().next()
+    }
+
+    fn list_unrepeatable(&self) -> impl Iterator<Item = &str> {
         let held = self.held.iter().filter(|one| one.runs_once).map(|one| &one.name);
         let current = self.current.iter().map(|one| &one.rehearsal).filter(|one| one.runs_once);
-        held.chain(current.map(|one| &one.migration)).next().map(String::as_str)
+        held.chain(current.map(|one| &one.migration)).map(String::as_str)
     }
 
     /// Leaves the held migrations and the current one to the framework, without repeating any of their code.

@@ -270,6 +270,8 @@ class Loops:
 
         self.write_both("UPDATE item SET price = 3 WHERE id = 2")
         self.rows(f"DELETE FROM {table}")
+        self.assertIn("its code would have to run again", self.python(*self.UP, code=self.BLOCKED))
+        self.assertEqual(self.rows("SELECT * FROM item"), self.rows("SELECT * FROM item", "alone.db"))
         self.both(*self.UP)
 
     def test_an_undo_leaves_what_triggers_have_written_as_after_one_visit(self: Any) -> None:

@@ -2,7 +2,8 @@
 //!
 //! All loops of its migration are undone, and the migration's code runs again from its first line:
 //! the first time in batches, and the second time under the write lock. The command stops instead if
-//! the undo would not be exact, or if the options forbid that lock.
+//! the undo would not be exact, or if the options forbid that lock. It stops after the undo if neither
+//! the migration nor all of its loops are declared repeatable.
 //! Of several open loops, the later ones are undone first, and do not join the first again.
 //!
 //! An undo is not exact if the function has written a virtual table, changed a key or replaced
@@ -155,7 +156,16 @@ impl Session<'_> {
             ));
         }
 
-        self.undo(undos, "the application has changed rows from which `each` has computed values")?;
+        let runs_once = self.runs_once(name) && undos.loops.iter().any(|(_, undo)| undo.is_once);
+        let why = "the application has changed rows from which `each` has computed values";
+        self.undo(undos, why)?;
+        if runs_once {
+            return Err(blocked(format!(
+                "{name} is not applied: its code would have to run again, because {why}, and the loop \
+                 is not declared repeatable. The loop is undone. If the code may run a second time, \
+                 also for the rows that it has visited, repeat the command"
+            )));
+        }
         if !is_first {
             self.locked_loops.insert(name.clone(), cause());
         }
