@@ -137,6 +137,20 @@ fn a_value_that_the_newest_version_reads_differently_gets_no_index() {
 }
 
 #[test]
+fn a_column_that_is_only_compared_is_not_read_as_a_number() {
+    let is_indexed = |filter: &str| {
+        let sql = format!("CREATE INDEX i ON t (id) WHERE {filter}");
+        is_sound_or_refused("UPDATE t SET a = 'inf' WHERE id = 1", &sql)
+    };
+    for filter in ["a = 'x'", "a > n", "n AND (a NOT IN (0, 1) OR a IS NULL)"] {
+        assert!(is_indexed(filter), "{filter}");
+    }
+    for filter in ["a IS TRUE", "n + a > 1", "a = 'x' OR a"] {
+        assert!(!is_indexed(filter), "{filter}");
+    }
+}
+
+#[test]
 fn random_indexes_are_sound_in_the_newest_version_or_refused() {
     let values = [
         "'inf'",

@@ -19,6 +19,9 @@ pub(super) const JSON5: &str = "rare JSON5, such as {null:1} or a hexadecimal nu
 
 /// Words after which a text is read as a number, apart from calculations.
 const CONDITIONS: &str = "where when not and or if iif";
+/// Words after which an operand begins that no other operator claims, and the operators that read no text as a number.
+const OPENING: &str = "where when not and or ( ,";
+const COMPARING: &str = "= != < <= > >= is isnull notnull not in between like glob";
 /// Functions whose result may be a part of their text.
 const CUTTING: &str = "concat format json_extract ltrim printf replace rtrim substr substring trim";
 
@@ -72,6 +75,7 @@ pub(super) fn infinity_sql<'c>(
             let whole = *whole.first()?;
             Some(&whole[..whole.iter().rposition(|(token, _)| token == "as")?])
         });
+    let columns = columns.filter(|name| !is_only_compared(expression, name));
     let values = columns.map(quoted).chain(parts.chain(converted).map(spelling));
     let is_infinite = |value: String| {
         format!(
@@ -80,6 +84,19 @@ pub(super) fn infinity_sql<'c>(
         )
     };
     if reads_numbers { values.map(is_infinite).collect() } else { Vec::new() }
+}
+
+/// Whether `expression` has the column `name` only on the left of comparisons. No affinity makes a number of `Inf`, but
+/// `IS TRUE` does.
+fn is_only_compared(expression: &[Token], name: &str) -> bool {
+    let is_compared = |at: usize| {
+        (at == 0 || is_in(OPENING, word(expression, at - 1)))
+            && is_in(COMPARING, word(expression, at + 1))
+    };
+    let mut places = (0..expression.len()).filter(|at| word(expression, *at) == name).peekable();
+    places.peek().is_some()
+        && places.all(is_compared)
+        && !expression.iter().any(|(token, _)| is_in("true false", token))
 }
 
 /// The conditions that a JSON function in `expression` gets such JSON5. Ours fails for a key such as `null`, so that only
