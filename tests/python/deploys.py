@@ -21,7 +21,8 @@ def options(**flags):
 class Deploys(Instances, Loops):
     """Mixed into a scene of `Promise`, which also defines:
 
-    - `numbered(number, *operations)`, which writes a migration, and `sql(text)`, an operation;
+    - `numbered(number, *operations)`, which writes a migration, and `declare_repeatable(number)`;
+    - `sql(text)`, an operation;
     - `LOOP`, `EACH`, `REPEATABLE`: loops that copy `old` to `name` in upper case. The first two also add 1 to `price`;
     - `ORDERED`, which numbers the rows from the last to the first with `each`; `COMMITS`, whose function commits;
     - `CLEAN`, which reads the highest id, and deletes the rows above it and row 1;
@@ -238,5 +239,6 @@ class Deploys(Instances, Loops):
         self.assertNotIn(WARNING, self.both(*self.UP))
 
         self.deploy(self.EACH)
-        self.assertIn(UNDONE, self.python(*self.UP, DB="half.db"))
+        self.assertIn(UNDONE, self.python(*self.UP, code=self.BLOCKED, DB="half.db"))
+        self.python(*self.UP, DB="half.db")
         self.assertEqual(self.rows("SELECT name, price FROM item WHERE id = 2", "half.db"), [("EDITED", 3)])

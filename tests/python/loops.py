@@ -236,6 +236,7 @@ class Loops:
         self.write_both(*TABLES, "CREATE TABLE gate AS SELECT 1 AS is_closed")
         loops = Loop([NAME.format("'$old'")]), Loop([COPY], is_repeatable=False)
         self.deploy(*map(self.each, loops), self.REMOVE)
+        self.declare_repeatable(3)
         limits = {"max_lock": "0s", "pause_when": "SELECT count(*) FROM gate, copy"}
         process = self.start(*self.UP, OPTIONS=json.dumps({**SLOW, **limits}))
         self.wait_until("SELECT 1 FROM copy", process)

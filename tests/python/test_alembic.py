@@ -77,6 +77,10 @@ class Alembic(Deploys, Promise, Scene):
                     run(string.Template(sql).substitute(id=row.id, old=row.old, value=value))
             each(sa.select(item).where(sa.text({loop.where!r})), visit, repeatable={loop.is_repeatable})"""), ""
 
+    def declare_repeatable(self, number):
+        path = self.folder / f"versions/r{number}.py"
+        path.write_text(path.read_text().replace("def upgrade", "repeatable = True\ndef upgrade"))
+
     def numbered(self, number, *operations):
         self.revision(number, "\n".join(textwrap.dedent(one[0]) for one in operations))
 

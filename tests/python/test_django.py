@@ -110,6 +110,10 @@ class Django(Deploys, Promise, Scene):
     def each(self, loop: Loop) -> str:
         return f"each_sql{tuple(loop)!r}"
 
+    def declare_repeatable(self, number):
+        path = self.folder / f"shop/migrations/m{number}.py"
+        path.write_text(path.read_text().replace(" dependencies =", " repeatable = True\n dependencies ="))
+
     def numbered(self, number, *operations):
         self.migration(number, ", ".join(operations))
 

@@ -96,6 +96,10 @@ class Knex(Deploys, Promise, Scene):
           }}, {{ repeatable: {is_repeatable} }});
         }}""", ""
 
+    def declare_repeatable(self, number):
+        path = self.folder / f"steps/{number}.js"
+        path.write_text(path.read_text().replace("exports.up", "exports.config = { repeatable: true };\nexports.up"))
+
     def numbered(self, number, *operations):
         self.change(*operations, file=f"steps/{number}.js")
 

@@ -71,6 +71,10 @@ class Rails(Deploys, Promise, Scene):
           {statements}.each {{ |sql| connection.execute(sql.gsub(/[$][a-z]+/, values)) }}
         end"""
 
+    def declare_repeatable(self, number):
+        path = self.folder / f"db/migrate/{number}_step{number}.rb"
+        path.write_text(path.read_text().replace("def change", "REPEATABLE = true\ndef change"))
+
     def numbered(self, number, *operations):
         self.change(*operations, file=f"db/migrate/{number}_step{number}.rb")
 
@@ -138,8 +142,7 @@ class Rails(Deploys, Promise, Scene):
             self.CHANGE,
             self.REMOVE,
         )
-        path = self.folder / "db/migrate/3_step3.rb"
-        path.write_text(path.read_text().replace("def change", "REPEATABLE = true\ndef change"))
+        self.declare_repeatable(3)
         self.assertEqual(self.both(*self.UP).count(WARNING), 1)
 
     def test_the_callbacks_of_each_batch_follow_its_commit(self) -> None:
