@@ -369,7 +369,7 @@ NOTE_DATABASES = {
         "rollback archive.sql",
     ],
 }
-# Since 2027-01.6, a way back has the sums of its columns, and a stopped repeating purge has the digests of its rows' parents.
+# Since 2027-01.6, a way back has the sums of its columns, and a stopped repeating purge has digests of parents.
 CHECKSUM_DATABASES = {
     "summed-kept": WAY_BACK_DATABASES["back-kept"],
     "summed-prepared": WAY_BACK_DATABASES["back-prepared"],
