@@ -236,6 +236,7 @@ class Loops:
         self.write_both(*TABLES, "CREATE TABLE gate AS SELECT 1 AS is_closed")
         loops = Loop([NAME.format("'$old'")]), Loop([COPY], is_repeatable=False)
         self.deploy(*map(self.each, loops), self.REMOVE)
+        self.declare_repeatable(3)
         limits = {"max_lock": "0s", "pause_when": "SELECT count(*) FROM gate, copy"}
         process = self.start(*self.UP, OPTIONS=json.dumps({**SLOW, **limits}))
         self.wait_until("SELECT 1 FROM copy", process)
@@ -270,6 +271,8 @@ class Loops:
 
         self.write_both("UPDATE item SET price = 3 WHERE id = 2")
         self.rows(f"DELETE FROM {table}")
+        self.assertIn("its code would have to run again", self.python(*self.UP, code=self.BLOCKED))
+        self.assertEqual(self.rows("SELECT * FROM item"), self.rows("SELECT * FROM item", "alone.db"))
         self.both(*self.UP)
 
     def test_an_undo_leaves_what_triggers_have_written_as_after_one_visit(self: Any) -> None:
