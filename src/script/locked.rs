@@ -5,7 +5,6 @@
 //! job. An application in the same process is seen only by its commits.
 
 pub(crate) mod afterwards;
-pub(crate) mod deadline;
 pub mod estimate;
 mod failed_index;
 pub(crate) mod long;
@@ -27,10 +26,12 @@ use crate::analyse::schema_edits::SchemaEdits;
 use crate::analyse::{attached, settings};
 use crate::connection;
 use crate::db::{self, DbError};
+pub(crate) use crate::job::deadline;
 use crate::job::error::Result;
 use crate::job::lasting::LastingTriggers;
 use crate::job::monitor::Stage;
 use crate::job::state::{self, ChangeRow, Counters, Phase};
+pub(crate) use crate::job::trial::with_margin as sufficient;
 use crate::reversible::{Gate, SwitchBack};
 use crate::runner::conflicts::virtual_tables;
 use crate::runner::derived::CarriedTriggers;
@@ -261,12 +262,4 @@ pub(crate) fn is_worth_trying(steps: &[Step], needed: Duration, limit: Duration)
     // It ignores conditions, and a check or an import often has one that leaves few rows.
     let may_be_few = |step: &Step| step.trial.is_some() || step.reads_attached;
     !limit.is_zero() && (needed < limit.saturating_mul(2) || steps.iter().any(may_be_few))
-}
-
-/// A round value of `--max-lock` that leaves a margin over the estimate `needed`.
-pub(crate) fn sufficient(needed: Duration) -> String {
-    match (needed * 2).as_millis().div_ceil(100).max(1) {
-        tenths @ ..10 => format!("{}ms", tenths * 100),
-        tenths => format!("{}s", tenths.div_ceil(10)),
-    }
 }

@@ -184,6 +184,25 @@ fn without_the_flag_an_endless_batch_is_rolled_back() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn an_index_that_its_statement_builds_is_rolled_back_at_the_limit() {
+    // The table of the index has so few pages that it gets no online build.
+    let program = Program::new(
+        "CREATE TABLE t AS SELECT value AS n FROM generate_series(1, 5000);
+         CREATE TABLE s AS SELECT 100000000 AS size FROM generate_series(1, 2000)",
+    );
+    let index = "CREATE INDEX slow ON s (length(printf('%.*c', size, 'x')))";
+    program.write("m.sql", &format!("UPDATE t SET n = n + 1; {index}"));
+    let ended = program.ends(6, "run m.sql --max-lock 250ms --ignore-sqlite-version");
+    ended.says(&["building an index", "with --max-lock 1h"]);
+    let state = "SELECT min(n), (SELECT count(*) FROM pragma_index_list('s')) FROM t";
+    assert_eq!(program.ask(state), "1|0");
+    program.ask("UPDATE s SET size = 1");
+    program.ends(0, "run m.sql --max-lock 1h --ignore-sqlite-version");
+    assert_eq!(program.ask(state), "2|1");
+}
+
+#[test]
 fn a_locked_update_with_an_undo_log_keeps_its_plan_and_is_rolled_back() {
     let schema = "CREATE TABLE e (id TEXT PRIMARY KEY, n); CREATE TABLE counted (n);
         WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 2000)

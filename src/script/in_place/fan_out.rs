@@ -64,7 +64,7 @@ pub(super) fn limit_of_batch(runner: &Runner<'_, '_>) -> Limit {
     if options.binds_every_lock() {
         Limit::Total(options.statement_lock())
     } else {
-        long::limit_of_announced(runner, runner.cascade_lock)
+        Limit::announced(runner.job, runner.cascade_lock)
     }
 }
 

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
+use super::deadline::announce;
 use super::{Limit, Locked, deadline, estimate, sufficient, trial};
 use crate::analyse::Verb;
 use crate::analyse::rehearse::{Step, place};
@@ -28,12 +29,6 @@ use crate::migration::script::{Action, Ddl, Temporary, Upkeep};
 use crate::runner::Runner;
 use crate::text::clauses::Body;
 use crate::warning::Concern;
-
-/// The least time that is announced, and the limit of a transaction that is expected to be short. A busy machine is no
-/// reason to refuse one.
-const TOLERATED_MIN: Duration = Duration::from_secs(1);
-/// The same for a short transaction if the user has given `--max-lock`.
-const GIVEN_MIN: Duration = Duration::from_millis(250);
 
 /// A statement that is expected to exceed the limit.
 pub(crate) struct LongLock {
@@ -225,7 +220,7 @@ pub(crate) fn run_short<'r, 'a>(
     let mut limit = limit_of_short(runner);
     let builds_index = steps.iter().any(|step| step.indexed_table().is_some());
     if builds_index && !runner.job.options.sql.binds_every_lock() {
-        limit = limit_of_announced(runner, estimate(runner.job.conn(), steps)?);
+        limit = Limit::announced(runner.job, estimate(runner.job.conn(), steps)?);
     }
     match attempt(runner, limit)? {
         Locked::Done => Ok(()),
@@ -277,7 +272,7 @@ pub(crate) fn run_slow<'r, 'a>(
     runner.job.monitor.warn(&format!("{at}: {}", warning(step, estimate)));
     runner.job.turn()?;
     let drops = step.dropped_table().is_some() && !steps.iter().any(computes_rows);
-    let limit = if drops { Limit::None } else { limit_of_announced(runner, estimate) };
+    let limit = if drops { Limit::None } else { Limit::announced(runner.job, estimate) };
     match attempt(runner, limit)? {
         Locked::Done => Ok(()),
         Locked::TooLong => Err(refuse_overrun(runner, (steps, step), limit, state)),
@@ -295,21 +290,7 @@ pub(crate) fn limit_of_file(runner: &Runner<'_, '_>) -> Limit {
 
 /// The limit for a transaction that is expected to be short.
 pub(crate) fn limit_of_short(runner: &Runner<'_, '_>) -> Limit {
-    match runner.job.options.sql.max_lock.filter(|given| !given.is_zero()) {
-        Some(given) => Limit::Tolerated { time: given.max(GIVEN_MIN), counts_always: true },
-        None => limit_of_announced(runner, Duration::ZERO),
-    }
-}
-
-/// The limit for a transaction that was announced by its `estimate`, unless `--max-lock` allows more.
-pub(crate) fn limit_of_announced(runner: &Runner<'_, '_>, estimate: Duration) -> Limit {
-    let time = announce(estimate).max(runner.job.options.sql.effective_max_lock());
-    Limit::Tolerated { time, counts_always: runner.job.pace.has_company() }
-}
-
-/// The longest lock that is promised for an `estimate`.
-fn announce(estimate: Duration) -> Duration {
-    estimate.saturating_mul(2).max(TOLERATED_MIN)
+    Limit::given_or_announced(runner.job, Duration::ZERO)
 }
 
 fn warning(step: &Step, estimate: Duration) -> Warning {

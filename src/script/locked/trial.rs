@@ -1,75 +1,47 @@
-//! Finds a `--max-lock` that suffices. A transaction that was rolled back does not show how long it needs, and the
-//! estimate does not know the cost of expressions. So the statements are timed on a private view of a snapshot, which
-//! blocks no writer.
+//! The [trials](crate::job::trial) of a file's statements and of a rollback's.
 
-use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rusqlite::Connection;
 
-use super::deadline;
 use crate::analyse::rehearse::{Step, copy_schema_to, run_to_end};
 use crate::analyse::{attached, settings};
-use crate::db::schema::Objects;
-use crate::db::{self, DbError, Doing, Overlay, Snapshot};
-use crate::job::error::Result;
+use crate::db::{DbError, Doing};
+use crate::job::trial::{self, Trial};
 use crate::migration::script::Action;
 use crate::runner::Runner;
 
 const WHAT: &str = "time the statements on a snapshot";
 
-/// The advice if the trial does not end.
-const UNMEASURED: Duration = Duration::from_hours(1);
+type Run<'r> = &'r dyn Fn(&Connection) -> Result<(), DbError>;
 
 /// The value of `--max-lock` for `steps`, which have exceeded the time `known`, or are estimated to take it.
 pub(crate) fn sufficient(runner: &mut Runner<'_, '_>, steps: &[Step], known: Duration) -> String {
-    let bound = known.saturating_mul(20).min(known.saturating_mul(3) + Duration::from_secs(5));
     let can_run = !steps.iter().any(|step| step.calls_functions);
-    match can_run.then(|| time(runner, steps, bound)) {
-        // The real transaction also writes the WAL, and perhaps an undo log.
-        Some(Ok(Some(took))) => super::sufficient(known.max(took * 2)),
-        // The trial only improves the advice, so its failure must not replace the refusal. It cannot attach a database.
-        Some(Err(_)) => super::sufficient(known),
-        _ if bound < UNMEASURED => "1h".to_owned(),
-        _ => super::sufficient(bound * 2),
-    }
+    let run: Run<'_> = &|conn| run_plainly(conn, steps);
+    with_whole_schema(runner, can_run.then_some(run), known)
 }
 
-/// How long `steps` run; `None` if that is longer than `bound`.
-fn time(runner: &mut Runner<'_, '_>, steps: &[Step], bound: Duration) -> Result<Option<Duration>> {
-    let (live, options) = (runner.job.conn(), runner.job.options);
-    let (overlay, conn) = Overlay::open(live)?;
-    conn.execute_batch("PRAGMA journal_mode = OFF; PRAGMA cache_size = -32768; BEGIN")
-        .doing(WHAT)?;
-    copy_schema_to(live, &conn, &runner.ledger.equipment(options))?;
-    conn.execute_batch("COMMIT").doing(WHAT)?;
-    db::fire_triggers(&conn, true)?;
-    overlay.limit(db::scratch::free_bytes(&db::scratch::folder()).unwrap_or(u64::MAX) / 2);
-
-    let mut trees = list_trees(&conn)?;
-    let stored = list_trees(live)?;
-    trees.retain(|tree| stored.contains(tree));
-    let reader = db::crdt::reader(Path::new(live.path().unwrap_or_default()))?;
-    let snapshot = runner.job.session.transact(|_| Ok(Snapshot::begin(reader)?))?;
-    overlay.attach(&conn, runner.job.pace.after_commit(snapshot, None), trees)?;
-
-    let began = Instant::now();
-    let (done, is_late) =
-        deadline::within(&conn, Some(bound), &options.cancel, || run_plainly(&conn, steps));
-    overlay.abandon();
-    Ok(if is_late { None } else { done.map(|()| Some(began.elapsed()))? })
+/// The same for `statements` that the file does not have.
+pub(crate) fn sufficient_for_sql(
+    runner: &mut Runner<'_, '_>,
+    statements: &[String],
+    known: Duration,
+) -> String {
+    let run: Run<'_> =
+        &|conn| statements.iter().try_for_each(|sql| conn.execute_batch(sql)).doing(WHAT);
+    with_whole_schema(runner, Some(run), known)
 }
 
-fn list_trees(conn: &Connection) -> Result<Vec<String>, DbError> {
-    let objects = Objects::of(conn).all()?.into_iter();
-    Ok(objects.filter(|object| object.root_page != 0).map(|object| object.name).collect())
+fn with_whole_schema(runner: &mut Runner<'_, '_>, run: Option<Run<'_>>, known: Duration) -> String {
+    let equipment = runner.ledger.equipment(runner.job.options);
+    let define = &|live: &Connection, empty: &Connection| copy_schema_to(live, empty, &equipment);
+    trial::sufficient(runner.job, run.map(|run| Trial { define, run }), known)
 }
 
-/// Runs `steps` in a transaction that stays open. Maintenance counts only if it is all there is, because it has a lock
-/// of its own.
+/// Maintenance counts only if it is all there is, because it has a lock of its own.
 fn run_plainly(conn: &Connection, steps: &[Step]) -> Result<(), DbError> {
     let only_maintains = steps.iter().all(|step| step.upkeep().is_some());
-    conn.execute_batch("BEGIN").doing(WHAT)?;
     for step in steps.iter().map(Step::as_run) {
         match &step.statement.action {
             Action::Attach(attachment) => attached::attach(conn, attachment)?,

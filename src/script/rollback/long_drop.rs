@@ -1,12 +1,17 @@
-//! Drops columns by an online alter, where `DROP COLUMN` would hold the write lock for long.
+//! Drops columns by an online alter, where `DROP COLUMN` would hold the write lock for long. Limits that lock otherwise.
 
 use std::time::Duration;
+
+use rusqlite::Connection;
 
 use crate::alter::{self, Altered, Change, ChangeKind, LockedStep};
 use crate::analyse::rehearse::statements;
 use crate::cutover::blob_handles;
 use crate::db::{self, DbError, Table};
-use crate::job::error::Result;
+use crate::job::diagnosis::{Class, Kind};
+use crate::job::error::{Result, RunError};
+use crate::locked::deadline::Timer;
+use crate::locked::{Limit, long, trial};
 use crate::migration::script::Ddl;
 use crate::runner::Runner;
 
@@ -14,6 +19,16 @@ use crate::runner::Runner;
 const NANOSECONDS_PER_BYTE: u64 = 7;
 /// The longest such drop beside an application, unless `--max-lock` is given.
 const BRIEF_LOCK: Duration = Duration::from_millis(10);
+
+/// How long dropping so many `columns` of `table` holds the lock, roughly.
+pub(super) fn estimate_drop(
+    conn: &Connection,
+    table: &str,
+    columns: usize,
+) -> Result<Duration, DbError> {
+    let bytes = db::size::guessed(conn, table)? * columns as u64;
+    Ok(Duration::from_nanos(bytes * NANOSECONDS_PER_BYTE))
+}
 
 /// How long dropping `columns` of `table` would hold the lock, if that is too long. Without others
 /// an online alter still pays for several columns, because it writes the table once.
@@ -26,8 +41,7 @@ pub(super) fn find_long_lock(
     if columns < 2 && !has_company {
         return Ok(None);
     }
-    let bytes = db::size::guessed(runner.job.conn(), table)? * columns as u64;
-    let needed = Duration::from_nanos(bytes * NANOSECONDS_PER_BYTE);
+    let needed = estimate_drop(runner.job.conn(), table, columns)?;
     let disturbs = has_company && options.sql.max_lock.is_none() && needed > BRIEF_LOCK;
     Ok((disturbs || alter::is_long(needed, options)).then_some(needed))
 }
@@ -70,4 +84,34 @@ pub(super) fn warn_of_lock(runner: &Runner<'_, '_>, table: &Table, needed: Durat
             needed.as_millis()
         ));
     }
+}
+
+/// Has `transact` make the `drops` under the lock, with the timer that it gets. They are estimated to take `needed`.
+pub(super) fn drop_within_limit<'r, 'a>(
+    runner: &mut Runner<'r, 'a>,
+    drops: Vec<(Ddl, String)>,
+    needed: Duration,
+    transact: &mut dyn FnMut(&mut Runner<'r, 'a>, &Timer) -> Result<()>,
+) -> Result<()> {
+    let timer = Timer::new(Limit::given_or_announced(runner.job, needed), &runner.job.db);
+    match transact(runner, &timer) {
+        Err(_) if timer.has_run_out() => Err(refuse_overrun(runner, drops, timer.limit())),
+        done => done,
+    }
+}
+
+fn refuse_overrun(
+    runner: &mut Runner<'_, '_>,
+    drops: Vec<(Ddl, String)>,
+    limit: Limit,
+) -> RunError {
+    let statements: Vec<String> = drops.into_iter().map(|(_, sql)| sql).collect();
+    let max_lock = trial::sufficient_for_sql(runner, &statements, limit.time());
+    let excess = long::describe_excess(runner.job.options);
+    let cause = format!(
+        "the rollback is not finished, because dropping a column blocks other writers {excess}"
+    );
+    let remedy = format!("allow the pause with --max-lock {max_lock}");
+    let at = format!("migration {}", runner.job.id());
+    Class::Blocked.diagnose(at, cause, remedy).of_kind(Kind::Lock).into()
 }

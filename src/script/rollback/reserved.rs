@@ -4,7 +4,9 @@
 
 use rusqlite::Connection;
 
-use super::long_drop::{drop_online, find_long_lock, warn_of_lock};
+use super::long_drop::{
+    drop_online, drop_within_limit, estimate_drop, find_long_lock, warn_of_lock,
+};
 use crate::alter::{self, LockedStep};
 use crate::connection::{read_clock, set_instant};
 use crate::cutover::Prepared;
@@ -114,7 +116,10 @@ fn drop_columns(runner: &mut Runner<'_, '_>, columns: &Columns) -> Result<()> {
     }
     alter::clean_up(runner)?;
     db::fire_triggers(runner.job.conn(), true)?;
-    runner.commit(None, |conn, _| Ok(columns.drop_now(conn)?))
+    let needed = estimate_drop(runner.job.conn(), &columns.table, columns.names.len())?;
+    drop_within_limit(runner, columns.list_statements(), needed, &mut |runner, timer| {
+        runner.commit(None, |conn, _| timer.run_uncancelled(conn, || Ok(columns.drop_now(conn)?)))
+    })
 }
 
 /// `SQLite` refuses the drop while any view or trigger does not compile, or an object uses the column.

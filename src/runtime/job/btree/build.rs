@@ -20,6 +20,7 @@ use super::feed::Feed;
 use super::holder::{Holder, Stage, is_building};
 use super::layout::{Layout, close_imposters};
 use super::load::{Inserter, last_key, load, load_at_once};
+use super::locked::{estimate_statement, limit_statement};
 use super::merge::{Chunk, MERGERS_MAX};
 use super::schema::{self, Object};
 use super::sort::{Sorted, Sorter, Task, Turn};
@@ -143,12 +144,9 @@ fn build_until_equal(
                 let asked = indexes.iter().find(|one| one.name.eq_ignore_ascii_case(&index.name));
                 let asked = asked.expect("each definition comes from one of the indexes");
                 remove::discard(job, &|holder| holder.name == index.name)?;
-                announce_lock(
-                    job,
-                    asked,
-                    if flaw == Flaw::Rounded { HAS_ROUNDED } else { MISSES_ROWS },
-                )?;
-                run_statement(job, asked, record)?;
+                let cause = if flaw == Flaw::Rounded { HAS_ROUNDED } else { MISSES_ROWS };
+                let estimate = announce_lock(job, asked, cause)?;
+                run_statement(job, asked, estimate, record)?;
                 continue;
             }
             Flaw::Emptied if reindexes < REINDEXES_MAX => reindexes += 1,
@@ -195,18 +193,17 @@ fn begin(
     }
     let is_small = is_small(job.conn(), &index.table)?;
     if is_small || writers == Writers::Application && is_short_with_nulls(job, index)? {
-        match run_statement(job, index, record) {
+        match run_statement(job, index, Duration::ZERO, record) {
             // The build in batches names the rows.
             Err(RunError::Db(error)) if error.is_row_error() => {}
             done => return done.and_then(|()| remove::discard(job, &is_its)).map(|()| None),
         }
     }
     let Some(mut definition) = define(job, index)? else {
-        if !is_small {
-            announce_lock(job, index, NEEDS_APPLICATION)?;
-        }
+        let estimate =
+            if is_small { Duration::ZERO } else { announce_lock(job, index, NEEDS_APPLICATION)? };
         remove::discard(job, &is_its)?;
-        return run_statement(job, index, record).map(|()| None);
+        return run_statement(job, index, estimate, record).map(|()| None);
     };
     definition.guard = ValueGuard::read(job, index)?;
     let former = digest(job.conn(), &definition, writers, KEYED_LOG)?;
@@ -256,7 +253,8 @@ fn is_short_with_nulls(job: &Job<'_>, index: &NewIndex) -> Result<bool> {
 }
 
 /// Warns that `index` will be built by its statement, or refuses that if it cannot keep to the user's `--max-lock`.
-fn announce_lock(job: &Job<'_>, index: &NewIndex, cause: &str) -> Result<()> {
+/// Returns the estimate of its lock.
+fn announce_lock(job: &Job<'_>, index: &NewIndex, cause: &str) -> Result<Duration> {
     let (at, options) = (format!("index {}", ident(&index.name)), &job.options.sql);
     let why = format!("cannot be built online, because {cause}");
     if options.binds_every_lock() {
@@ -272,7 +270,7 @@ fn announce_lock(job: &Job<'_>, index: &NewIndex, cause: &str) -> Result<()> {
         }
     }
     job.monitor.warn(&format!("{at} {why}: other connections cannot write until it is built"));
-    Ok(())
+    Ok(estimate_statement(job.conn(), index)?)
 }
 
 /// Whether an index whose statement would hold the write lock for `lock` is to be built online.
@@ -303,14 +301,22 @@ pub fn takes_online_way(
     Ok(can_be_built)
 }
 
-fn run_statement(job: &mut Job<'_>, index: &NewIndex, record: Record<'_>) -> Result<()> {
+fn run_statement(
+    job: &mut Job<'_>,
+    index: &NewIndex,
+    estimate: Duration,
+    record: Record<'_>,
+) -> Result<()> {
     let what = format!("build index {}", ident(&index.name));
     let guard = ValueGuard::read(job, index)?;
-    batch::transact(job, |conn, _| {
-        if let Some(guard) = &guard {
-            guard.check(conn, None)?;
-        }
-        record(conn, &mut || Ok(conn.execute_batch(&index.sql).doing(&what)?))
+    limit_statement(job, index, estimate, |job, timer| {
+        batch::transact(job, |conn, _| {
+            if let Some(guard) = &guard {
+                guard.check(conn, None)?;
+            }
+            let create = || Ok(conn.execute_batch(&index.sql).doing(&what)?);
+            record(conn, &mut || timer.run_uncancelled(conn, create))
+        })
     })
 }
 

@@ -30,6 +30,7 @@ pub mod keyed;
 mod late_nulls;
 mod layout;
 mod load;
+mod locked;
 mod merge;
 pub mod order;
 mod records;
@@ -49,6 +50,7 @@ pub(crate) use build::prefers_online;
 pub use build::{build, build_recorded, takes_online_way};
 pub use existing::{ExistingIndex, Judgement, are_sound, judge_existing};
 pub use holder::{forget, is_building, is_recording_writes};
+pub use locked::{estimate_statement, limit_statement};
 pub use remove::{
     LargeIndexes, abandon, drop_index, drop_table, drop_table_after, drop_tables, finish_drops,
 };

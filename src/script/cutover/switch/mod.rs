@@ -6,7 +6,6 @@ mod hiding;
 pub(super) mod substitute;
 mod transaction;
 
-use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
@@ -32,9 +31,6 @@ use crate::runner::log::capture;
 use crate::statement::ledger::Ledger;
 
 const WHAT: &str = "switch to the copies";
-
-/// A signal does not end a switch that has begun.
-static UNCANCELLED: AtomicBool = AtomicBool::new(false);
 
 /// What a file that runs in place does around the switch of one of its rebuilds. It gets whether rows keep their keys, and
 /// the switch; it returns false, and does not switch, if it must catch up first.
@@ -104,7 +100,7 @@ fn within_limit<T>(
     estimate: Option<Duration>,
     attempt: impl FnOnce(&mut Runner<'_, '_>, &Timer) -> Result<T>,
 ) -> Result<T> {
-    let limit = estimate.map_or(Limit::None, |time| long::limit_of_announced(runner, time));
+    let limit = estimate.map_or(Limit::None, |time| Limit::announced(runner.job, time));
     let timer = Timer::new(limit, &runner.job.db);
     let done = attempt(runner, &timer);
     if done.is_ok() || !timer.has_run_out() {
@@ -151,7 +147,7 @@ fn try_switch(
         let mut switch = |ledger: &mut Ledger| {
             let mut switch = Switch::new(conn, tables, file, catch_up.substitute, &mut running);
             switch.now = instant::is_compared(file.steps).then(|| read_clock(0));
-            let back = timer.run(conn, &UNCANCELLED, || switch.run(ledger))?;
+            let back = timer.run_uncancelled(conn, || switch.run(ledger))?;
             back.map_or(Ok(()), |back| back.finish(conn, gate))?;
             switch.record(ledger, options)?;
             counters.complete(conn, &switch.written)?;
@@ -192,7 +188,7 @@ fn try_rehearsal(
         conn.execute_batch("SAVEPOINT rehearsal").doing(WHAT)?;
         options.sql.awaited.iter().try_for_each(|rows| rows.end(conn))?;
         let mut switch = Switch::new(conn, tables, file, catch_up.substitute, &mut running);
-        timer.run(conn, &UNCANCELLED, || switch.run(&mut ledger))?;
+        timer.run_uncancelled(conn, || switch.run(&mut ledger))?;
         let looking = Instant::now();
         look(conn)?;
         let began = began + looking.elapsed();

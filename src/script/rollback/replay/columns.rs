@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
+use super::whole::is_large;
 use super::{Replay, last_record};
 use crate::alter::{self, Altered, Assumption, Change, ChangeKind, LockedStep};
 use crate::analyse::rehearse::statements;
@@ -20,6 +21,7 @@ use crate::job::error::Result;
 use crate::locked;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl, ParsedSql};
+use crate::rollback::long_drop::{drop_within_limit, estimate_drop};
 use crate::runner::log::schema_undo::Inverse;
 use crate::runner::{Runner, replicated};
 use crate::statement::ledger::Ledger;
@@ -110,6 +112,25 @@ fn list_statements(conn: &Connection, inverse: &Inverse) -> Option<Vec<(Ddl, Str
     Some(all)
 }
 
+/// Some statements, and how long they hold the lock.
+type Drops = (Vec<(Ddl, String)>, Duration);
+
+/// The statements of `undos` that drop a column of a large table which is not replicated; `None` if there is none.
+fn list_plain_drops(conn: &Connection, undos: &[Undo]) -> Result<Option<Drops>, DbError> {
+    let (mut drops, mut needed) = (Vec::new(), estimate(conn, undos)?);
+    for (_, inverse) in undos {
+        if let Inverse::DropColumn { table, column } = inverse
+            && is_large(conn, table)?
+            && !CrTable::exists(conn, table)?
+        {
+            needed += estimate_drop(conn, table, 1)?;
+            let sql = format!("ALTER TABLE {} DROP COLUMN {}", ident(table), ident(column));
+            drops.push((Ddl::DropColumn { table: table.clone(), column: column.clone() }, sql));
+        }
+    }
+    Ok((!drops.is_empty()).then_some((drops, needed)))
+}
+
 /// The changes of the schema at the end of the log, the latest first.
 pub(super) fn list_last_undos(conn: &Connection, ledger: &Ledger) -> Result<Vec<Undo>, DbError> {
     let last = last_record(conn, ledger)?.map_or(0, |record| record.id);
@@ -167,7 +188,16 @@ impl Replay<'_> {
             }
         }
         alter::clean_up(runner)?;
-        runner.commit(None, |conn, ledger| self.undo_schema(conn, ledger, first_id, None))?;
+        let undo =
+            |conn: &Connection, ledger: &Ledger| self.undo_schema(conn, ledger, first_id, None);
+        if let Some((drops, needed)) = list_plain_drops(runner.job.conn(), &undos)? {
+            drop_within_limit(runner, drops, needed, &mut |runner, timer| {
+                runner
+                    .commit(None, |conn, ledger| timer.run_uncancelled(conn, || undo(conn, ledger)))
+            })?;
+        } else {
+            runner.commit(None, |conn, ledger| undo(conn, ledger))?;
+        }
         Ok(self.restorer.read_schema_again(runner.job.conn())?)
     }
 

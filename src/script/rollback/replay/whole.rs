@@ -32,7 +32,9 @@ use crate::job::btree;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
 use crate::job::thresholds::thresholds;
-use crate::rollback::long_drop::{drop_online, find_long_lock, warn_of_lock};
+use crate::rollback::long_drop::{
+    drop_online, drop_within_limit, estimate_drop, find_long_lock, warn_of_lock,
+};
 use crate::runner::Runner;
 use crate::runner::log::block::Tables;
 use crate::runner::log::schema_undo::Inverse;
@@ -286,9 +288,9 @@ impl Attempt<'_, '_> {
             warn_of_lock(runner, table, needed, &why);
         }
 
-        let mut ledger = runner.ledger.clone();
+        let (before, mut ledger) = (runner.ledger.clone(), runner.ledger.clone());
         let mut finish = |conn: &Connection| {
-            ledger.clone_from(&runner.ledger);
+            ledger.clone_from(&before);
             self.check(conn, &ledger)?;
             Watch::remove(conn, &ledger)?;
             if !self.removal.is_of_table() {
@@ -302,7 +304,11 @@ impl Attempt<'_, '_> {
         if self.removal.is_of_table() {
             btree::drop_table_after(runner.job, &table.name, &mut finish)?;
         } else {
-            btree::transact(runner.job, |conn, _| finish(conn))?;
+            let needed = estimate_drop(runner.job.conn(), &table.name, columns.len())?;
+            let drops = self.removal.list_statements();
+            drop_within_limit(runner, drops, needed, &mut |runner, timer| {
+                btree::transact(runner.job, |conn, _| timer.run_uncancelled(conn, || finish(conn)))
+            })?;
         }
         runner.ledger = ledger;
         Ok(())

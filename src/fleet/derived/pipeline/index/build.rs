@@ -13,6 +13,7 @@ use crate::derived::plan::rough_build_cost;
 use crate::job::Job;
 use crate::job::agent_indexes::{owned, record_build};
 use crate::job::btree::{self, NewIndex, Writers};
+use crate::job::deadline::Timer;
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor::Stage;
 use crate::job::pace::Batch;
@@ -68,12 +69,18 @@ pub(crate) fn fill(job: &mut Job<'_>, ready: &mut PreparedIndex) -> Result<Optio
         // Alone on the database, a build that fails delays nobody: the rows are examined only after it has.
         let examine = last.is_some() || job.pace.has_neighbour();
         ready.change.rows_total = look(job, &ready.target, examine)?;
-        announce(job, ready)?;
+        let estimate = match announce(job, ready)? {
+            Some(estimate) => estimate,
+            None => btree::estimate_statement(job.conn(), &index)?,
+        };
         job.turn()?;
         let rows = ready.change.rows_total;
         job.pace.stage(Stage::Building, 0, rows);
         let began = Instant::now();
-        match syncing(&job.db, || build_index(&mut job.session, ready)) {
+        let built = btree::limit_statement(job, &index, estimate, |job, timer| {
+            syncing(&job.db, || build_index(&mut job.session, ready, timer))
+        });
+        match built {
             Ok(done) => {
                 // What others need after it is a turn, and no gap as long as the build.
                 let done = Committed { hold: done.hold.min(GAP_MAX), ..done };
@@ -156,8 +163,9 @@ fn taken(job: &Job<'_>, ready: &PreparedIndex, differences: &str) -> RunError {
     )
 }
 
-/// Says how long nobody else will be able to write, and records it for whoever asks for the status.
-fn announce(job: &mut Job<'_>, ready: &PreparedIndex) -> Result<()> {
+/// Says how long nobody else will be able to write, and records it for whoever asks for the status. Returns that time,
+/// if it is known.
+fn announce(job: &mut Job<'_>, ready: &PreparedIndex) -> Result<Option<Duration>> {
     let rows = ready.change.rows_total;
     let (name, table) = (ident(&ready.target.name), ready.target.table.sql());
     let building = format!("building index {name} of {table} is one transaction");
@@ -166,7 +174,7 @@ fn announce(job: &mut Job<'_>, ready: &PreparedIndex) -> Result<()> {
         // The temporary folder is full: the build is as safe without the estimate.
         Err(error) => {
             job.monitor.warn(&format!("{building}, of an unknown length: {error}"));
-            return Ok(());
+            return Ok(None);
         }
     };
     let tuning = job.pace.tuning();
@@ -186,7 +194,7 @@ fn announce(job: &mut Job<'_>, ready: &PreparedIndex) -> Result<()> {
     job.monitor.warn(&says);
     let id = job.id();
     job.session.transact_again(|conn| Ok(state::event(conn, id, "building", &says)?))?;
-    Ok(())
+    Ok(Some(Duration::from_secs_f64(cost.lock_seconds)))
 }
 
 fn seconds(seconds: f64) -> String {
@@ -212,9 +220,10 @@ fn as_f64(n: u64) -> f64 {
 
 /// Builds the index. Its build and the record that it is ours are one transaction: a kill at any
 /// moment leaves both or neither. A signal ends the build, and leaves neither.
-pub(crate) fn build_index(
+fn build_index(
     session: &mut Session<'_>,
     ready: &PreparedIndex,
+    timer: &Timer,
 ) -> Result<Committed<PreparedIndex>> {
     let mut after = ready.clone();
     after.change.filled = true;
@@ -224,8 +233,10 @@ pub(crate) fn build_index(
     let done = session.transact_interruptible(|conn| {
         let usual: i64 = conn.setting("cache_size")?;
         conn.pragma_update(None, "cache_size", -SORTER_KIB).doing(&what)?;
-        let built = conn.execute_batch(&create);
-        built.and(conn.pragma_update(None, "cache_size", usual)).doing(&what)?;
+        let built = timer.run_uncancelled(conn, || Ok(conn.execute_batch(&create).doing(&what)?));
+        let restored = conn.pragma_update(None, "cache_size", usual).doing(&what);
+        built?;
+        restored?;
         after.made.save(conn)?;
         Ok(after.change.save(conn)?)
     })?;

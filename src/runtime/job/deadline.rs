@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rusqlite::{Connection, InterruptHandle};
 
+use super::Job;
 use crate::db::locks::LockWatch;
 use crate::job::error::{Result, RunError};
 
@@ -15,13 +16,24 @@ use crate::job::error::{Result, RunError};
 /// between two statements.
 const PERIOD: Duration = Duration::from_millis(2);
 
-pub(crate) fn is_cancelled(cancel: &AtomicBool) -> bool {
+/// The least time that is announced, and the limit of a transaction that is expected to be short. A busy machine is no
+/// reason to refuse one.
+const TOLERATED_MIN: Duration = Duration::from_secs(1);
+/// The same if the user has given `--max-lock`.
+const GIVEN_MIN: Duration = Duration::from_millis(250);
+
+/// The longest lock that is promised for an `estimate`.
+pub fn announce(estimate: Duration) -> Duration {
+    estimate.saturating_mul(2).max(TOLERATED_MIN)
+}
+
+pub fn is_cancelled(cancel: &AtomicBool) -> bool {
     cancel.load(Ordering::Relaxed)
 }
 
 /// How long a transaction may hold the write lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Limit {
+pub enum Limit {
     None,
     Total(Duration),
     /// Only the time counts during which another process has the database open. An application that connects for each
@@ -36,6 +48,20 @@ pub(crate) enum Limit {
 }
 
 impl Limit {
+    /// The limit for a transaction that was announced by its `estimate`, unless `--max-lock` allows more.
+    pub fn announced(job: &Job<'_>, estimate: Duration) -> Self {
+        let time = announce(estimate).max(job.options.sql.effective_max_lock());
+        Self::Tolerated { time, counts_always: job.pace.has_company() }
+    }
+
+    /// The same, unless `--max-lock` is given. The estimate of a transaction that is expected to be short is zero.
+    pub fn given_or_announced(job: &Job<'_>, estimate: Duration) -> Self {
+        match job.options.sql.max_lock.filter(|given| !given.is_zero()) {
+            Some(given) => Self::Tolerated { time: given.max(GIVEN_MIN), counts_always: true },
+            None => Self::announced(job, estimate),
+        }
+    }
+
     /// Whether a transaction within this limit may still have exceeded `--max-lock`.
     pub fn is_lenient(self) -> bool {
         matches!(self, Self::None | Self::Tolerated { .. })
@@ -51,7 +77,7 @@ impl Limit {
 }
 
 /// Measures a transaction against its [`Limit`].
-pub(crate) struct Timer {
+pub struct Timer {
     limit: Limit,
     locks: LockWatch,
     /// When it has last looked, and the time that has counted until then.
@@ -73,6 +99,15 @@ impl Timer {
         work: impl FnOnce() -> Result<T>,
     ) -> Result<T> {
         self.run_on(conn.get_interrupt_handle(), cancel, work)
+    }
+
+    /// The same for `work` that a signal must not end, or that its session ends then.
+    pub fn run_uncancelled<T>(
+        &self,
+        conn: &Connection,
+        work: impl FnOnce() -> Result<T>,
+    ) -> Result<T> {
+        self.run(conn, &AtomicBool::new(false), work)
     }
 
     /// The same for `work` that needs the connection of this `handle` for itself.
@@ -116,7 +151,7 @@ impl Timer {
 
 /// Does `work`, whose statements fail after `limit` or once `cancel` is set. Also returns whether the time ran out.
 /// Without a limit, nothing is interrupted.
-pub(crate) fn within<T>(
+pub fn within<T>(
     conn: &Connection,
     limit: Option<Duration>,
     cancel: &AtomicBool,
@@ -166,7 +201,7 @@ fn run_and_interrupt(
 
 /// Does `work`, which only reads. Once `cancel` is set, its statements fail and the result is [`RunError::Interrupted`].
 /// A progress handler would not do: `count(*)` is a single instruction.
-pub(crate) fn until_cancelled<T>(
+pub fn until_cancelled<T>(
     conn: &Connection,
     cancel: &AtomicBool,
     doing: &'static str,
