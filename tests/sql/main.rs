@@ -111,6 +111,7 @@ mod random_stacks_are_rolled_back;
 mod random_writes_reach_a_rebuilt_table;
 mod random_writes_survive_the_way_back;
 mod real_files_catch_up;
+mod repeats_of_a_key_cost_nothing;
 mod results_say_what_happened;
 mod rows_that_share_values_catch_up;
 #[path = "../faults/shim.rs"]

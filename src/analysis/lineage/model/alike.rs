@@ -1,7 +1,8 @@
 //! Rows that any one of many source rows gives, as those of `SELECT DISTINCT city` do.
 //!
 //! A slice needs only one witness of such a row, and a write matters only if it adds the first or removes the last. So a
-//! city with a million people costs no more than a city with one.
+//! city with a million people costs no more than a city with one. The same holds if only the first witness gives the row, as
+//! under `INSERT OR IGNORE`.
 
 use super::expression::SAFE_TEXT;
 use super::part::{Anchor, Key, Node, Part, Reach};
@@ -44,6 +45,15 @@ impl Part {
             keys.iter().any(|key| key.to == *sql && key.collation == "BINARY" && key.is_safe)
         };
         !self.alike.is_empty() && self.alike.iter().all(is_fixed)
+    }
+
+    /// Whether only the first of the witnesses that `keys` find can give a row.
+    pub fn needs_first_witness(&self, keys: &[Key]) -> bool {
+        let is_fixed = |(sql, collation): &(String, String)| {
+            keys.iter()
+                .any(|key| key.to == *sql && ["BINARY", collation].contains(&&*key.collation))
+        };
+        !self.first_of.is_empty() && self.first_of.iter().all(is_fixed)
     }
 
     /// The anchor of `node`, if its own row is the one witness that the node needs, or else there is none.

@@ -79,6 +79,8 @@ pub struct Node {
     pub filter: Vec<String>,
     pub reach: Reach,
     pub leading: Option<Leading>,
+    /// Whether a row does not matter if an earlier one of its table has the same keys, none of them NULL: see [`Part::first_of`].
+    pub only_first: bool,
     /// The number of a [`super::Probe`]. While that has no row, this node and those below it do not matter.
     pub probe: Option<usize>,
 }
@@ -87,7 +89,16 @@ impl Node {
     /// All rows of `source`, from `anchor` and without any key.
     pub fn new(source: SourceId, anchor: Anchor) -> Self {
         let (keys, filter) = (Vec::new(), Vec::new());
-        Self { source, anchor, keys, filter, reach: Reach::Rows, leading: None, probe: None }
+        Self {
+            source,
+            anchor,
+            keys,
+            filter,
+            reach: Reach::Rows,
+            leading: None,
+            only_first: false,
+            probe: None,
+        }
     }
 }
 
@@ -210,6 +221,9 @@ pub struct Part {
     /// Expressions over the root row. If there are any, all witnesses with the same values give the same rows, and one is
     /// enough for that.
     pub alike: Vec<String>,
+    /// Expressions over the root row, each with a collation. If there are any, a witness gives no row if one with a lower rowid
+    /// has the same values, none of them NULL.
+    pub first_of: Vec<(String, String)>,
     /// What the last `ORDER BY` has sorted its rows by.
     pub sorted_by: Vec<SortKey>,
 }
@@ -285,11 +299,10 @@ impl Part {
                     (node.anchor, node.keys) = indirect.unwrap_or_else(|| link.anchored());
                     node.probe = link.probe;
                     node.filter = [other.filter.as_slice(), &link.filter].concat();
-                    let is_one = link.reach == Reach::Rows
-                        && link.has_keys()
-                        && !link.converts
-                        && other.needs_one_witness(&node.keys);
+                    let is_exact = link.reach == Reach::Rows && link.has_keys() && !link.converts;
+                    let is_one = is_exact && other.needs_one_witness(&node.keys);
                     node.reach = if is_one { Reach::One } else { link.reach };
+                    node.only_first = is_exact && !is_one && other.needs_first_witness(&node.keys);
                     node.leading = link.leading.clone().filter(|_| {
                         other.is_plain()
                             && other.alike.is_empty()
@@ -360,7 +373,8 @@ impl Part {
             let is_same_group = node.keys.iter().all(|key| key.from == key.to)
                 && (&anchor.keys, &anchor.filter, anchor.reach)
                     == (&node.keys, &node.filter, node.reach)
-                && (anchor.leading.is_none() || anchor.leading == node.leading);
+                && (anchor.leading.is_none() || anchor.leading == node.leading)
+                && (!anchor.only_first || node.only_first);
             if is_same_group || sources[node.source].is_same_row(&node.keys) {
                 return Ok(at);
             }

@@ -139,9 +139,9 @@ fn new_risk(
     all: &[Part],
 ) -> Risk {
     let mut parts = Vec::new();
-    for Part { nodes, filter, alike, .. } in all.iter().filter(|part| !part.nodes.is_empty()) {
-        let (nodes, filter, alike) = (nodes.clone(), filter.clone(), alike.clone());
-        let part = Part { nodes, filter, alike, ..Part::default() };
+    for part in all.iter().filter(|part| !part.nodes.is_empty()) {
+        let Part { nodes, filter, alike, first_of, .. } = part.clone();
+        let part = Part { nodes, filter, alike, first_of, ..Part::default() };
         parts.extend((!parts.contains(&part)).then_some(part));
     }
     let uses = catalog.objects[object].uses.clone();

@@ -59,7 +59,7 @@ impl<'a> WriteTracer<'_, 'a> {
                 &mut parts,
             )?;
         }
-        self.add_rows(target, &columns, parts, upsert)
+        self.add_rows(target, &columns, parts, Some(select), upsert)
     }
 
     /// Inserts rows whose values are those of `columns`.
@@ -68,6 +68,7 @@ impl<'a> WriteTracer<'_, 'a> {
         target: &Target<'_>,
         columns: &[usize],
         mut added: Vec<Part>,
+        select: Option<&Select<'_>>,
         upsert: Option<&'a Upsert<'a>>,
     ) -> Result<(), TraceError> {
         let (object, shape, width) = (target.object, &target.shape, target.shape.columns.len());
@@ -110,6 +111,10 @@ impl<'a> WriteTracer<'_, 'a> {
         self.volatility.share_repeated(&added, &parts);
         if resolves {
             check_id_conflicts(self.catalog, target, &parts, older, upsert)?;
+            if let Some(select) = select {
+                let (older, added) = parts.split_at_mut(older);
+                self.note_first_rows(target, (select, upsert), columns, (older, added))?;
+            }
             self.link_insert_conflicts(target, &mut parts, older, columns, upsert)?;
             for (added, part) in added.iter_mut().rev().zip(parts.iter().rev()) {
                 added.nodes.clone_from(&part.nodes);

@@ -9,6 +9,7 @@ mod conflicts;
 mod foreign_keys;
 mod insert;
 mod parents;
+mod repeats;
 mod triggers;
 mod view;
 
@@ -61,7 +62,7 @@ impl<'a> WriteTracer<'_, 'a> {
                 let target = find_target(self.catalog, tbl_name, None, *or_conflict)?;
                 let InsertBody::Select(select, upsert) = body else {
                     self.statement.writes_few_rows = true;
-                    return self.add_rows(&target, &[], vec![Part::default()], None);
+                    return self.add_rows(&target, &[], vec![Part::default()], None, None);
                 };
                 self.nested(with.as_ref(), |this| {
                     this.trace_insert(&target, columns.as_ref(), select, *upsert)

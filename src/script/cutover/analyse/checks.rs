@@ -33,6 +33,7 @@ fn extends(outer: &Part, inner: &Part) -> bool {
     outer.nodes.starts_with(&inner.nodes)
         && outer.filter.iter().all(|condition| inner.filter.contains(condition))
         && (outer.alike.is_empty() || outer.alike == inner.alike)
+        && (outer.first_of.is_empty() || outer.first_of == inner.first_of)
 }
 
 /// Whether every slice of `flow` has all rows of `node`.

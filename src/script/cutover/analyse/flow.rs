@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rusqlite::Connection;
 
-use super::matching::{Direction, KeySearch, filter, matching, reached, transitive};
+use super::matching::{
+    Direction, KeySearch, filter, matching, narrow_to_first, reached, transitive,
+};
 use crate::cutover::tables::block_index::ENTRIES_MAX;
 use crate::cutover::tables::rows::RowBuffer;
 use crate::db::quote::{ident, list};
@@ -218,6 +220,8 @@ impl Flow {
                     node.filter.clone_from(&part.filter);
                     if part.needs_one_witness(&node.keys) {
                         node.reach = Reach::One;
+                    } else {
+                        node.only_first = part.needs_first_witness(&node.keys);
                     }
                 }
                 Anchor::Everywhere => {}
@@ -247,7 +251,7 @@ impl Flow {
     pub fn with_all_witnesses(&self) -> Self {
         let mut flow = self.clone();
         for node in &mut flow.nodes {
-            node.leading = None;
+            (node.leading, node.only_first) = (None, false);
             if node.reach == Reach::One {
                 node.reach = Reach::Rows;
             }
@@ -261,7 +265,7 @@ impl Flow {
         for node in flow.nodes.iter_mut().filter(|node| node.keys.iter().any(|key| !key.is_safe)) {
             has_changed = true;
             node.keys.retain(|key| key.is_safe);
-            (node.reach, node.leading) = (Reach::Rows, None);
+            (node.reach, node.leading, node.only_first) = (Reach::Rows, None, false);
             if node.keys.is_empty() {
                 node.anchor = Anchor::Everywhere;
             }
@@ -315,7 +319,7 @@ impl Flow {
                 return (root == at)
                     .then(|| format!("{table} WHERE {}", source.table.scan.within(range)));
             }
-            _ if let Some(rows) = found.get(&at) => rows.clone(),
+            _ if let Some(rows) = found.get(&at) => narrow_to_first(&table, source, node, rows),
             (Anchor::Root, Selection::Values) => reached(&table, source, node, VALUES),
             (Anchor::Everywhere, _) => return Some(format!("{table} WHERE {}", filter(node, ""))),
             (Anchor::Node(anchor), _) => {
@@ -425,6 +429,7 @@ impl Flow {
             && (root.source, root.reach, node.reach) == (node.source, Reach::Rows, Reach::Rows)
             && root.keys.iter().any(|key| !key.is_safe)
             && root.keys.iter().all(is_grouped_by)
+            && (!root.only_first || node.only_first && root.filter == node.filter)
             && root.filter.iter().all(|condition| node.filter.contains(condition)))
         .then_some(anchor)
     }
@@ -617,6 +622,14 @@ fn partition_key(
             .collect()
     };
     let is_required = |key: &Vec<usize>| key.iter().all(|at| shape.columns[*at].is_not_null);
+    let is_kept_once = |key: &Vec<usize>| {
+        rooted.iter().all(|(_, part)| {
+            let is_term = |(term, _): &(String, String)| {
+                key.iter().any(|at| sql(part, *at).as_ref() == Some(term))
+            };
+            !part.first_of.is_empty() && part.first_of.iter().all(is_term)
+        }) && key.iter().all(is_common)
+    };
     let (mut choices, mut keys) = (Vec::new(), vec![shape.key()]);
     let are_found = |key: &Vec<usize>| key.iter().all(is_found);
     choices.extend(Some(shape.key()).filter(are_found));
@@ -632,7 +645,7 @@ fn partition_key(
         let common = || candidates.iter().copied().filter(is_common);
         let naming = common().filter(names_root).chain(common().filter(names_displaced));
         choices.extend(naming.map(|at| vec![at]));
-        keys.extend(shape.plain_unique_keys().filter(is_required));
+        keys.extend(shape.plain_unique_keys().filter(|key| is_required(key) || is_kept_once(key)));
         choices.extend(keys.iter().filter(|key| are_found(key)).cloned());
     }
     let cuts = |choice: &Vec<usize>| {

@@ -146,15 +146,41 @@ pub(super) fn reached(table: &str, source: &Source, node: &Node, rows: &str) -> 
     if let Some(leading) = &node.leading {
         return leading_rows(table, source, (node, leading), rows);
     }
-    if node.reach != Reach::One
+    if node.reach != Reach::One && !is_first_indexed(node)
         || !source.is_large() && is_searched_by_expressions(source, &node.keys, Direction::Forward)
     {
-        return matching(table, source, &node.keys, Direction::Forward, rows);
+        let all = matching(table, source, &node.keys, Direction::Forward, rows);
+        return narrow_to_first(table, source, node, &all);
     }
     let ((values, on), key) =
         (compared(&node.keys, Direction::Forward), source.table.scan.columns());
-    let first = format!("SELECT {key} FROM {table} WHERE {on} AND {} LIMIT 1", filter(node, "+"));
+    let order = if node.only_first { format!("ORDER BY {key} ") } else { String::new() };
+    let first =
+        format!("SELECT {key} FROM {table} WHERE {on} AND {} {order}LIMIT 1", filter(node, "+"));
     format!("(SELECT DISTINCT {values} FROM {rows}) CROSS JOIN {table} WHERE ({key}) = ({first})")
+}
+
+/// Whether `node` needs [only the first](Node::only_first) row of each key, and one search of an index finds that.
+fn is_first_indexed(node: &Node) -> bool {
+    node.only_first && node.keys.iter().all(|key| key.is_safe && !key.is_null_equal)
+}
+
+/// Those `rows` of `node` that it needs, if that is [only the first](Node::only_first) of each key. Both texts are as that of
+/// [`matching`].
+pub(super) fn narrow_to_first(table: &str, source: &Source, node: &Node, rows: &str) -> String {
+    if !node.only_first {
+        return rows.to_owned();
+    }
+    let (rowid, keys) = (source.table.scan.columns(), || node.keys.iter());
+    // A bare constant would be the number of a result column.
+    let terms =
+        list(keys().map(|key| format!("coalesce({}, NULL) COLLATE {}", key.to, key.collation)));
+    let are_known = all(keys().map(|key| format!("{} IS NOT NULL", key.to)));
+    format!(
+        "{table} WHERE {rowid} IN (SELECT min({rowid}) FROM {rows} AND {} \
+         GROUP BY {terms}, CASE WHEN {are_known} THEN 0 ELSE {rowid} END)",
+        filter(node, "+")
+    )
 }
 
 /// As [`reached`], for a node that needs only its [`Leading`] rows. Which of two equal rows a statement takes depends on its

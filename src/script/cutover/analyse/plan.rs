@@ -463,6 +463,10 @@ impl Plan {
         let losses = self.copies.iter().filter(|copy| {
             !matches!(copy.layout, CopyLayout::Search(_)) && self.objects[copy.object].has_losses()
         });
+        // Such a copy has another partition key than in earlier releases, and a stored value of that would select other rows.
+        let first_rows = self.copies.iter().filter(|copy| {
+            self.objects[copy.object].parts.iter().any(|part| !part.first_of.is_empty())
+        });
         let texts: Vec<String> = operations
             .chain(definitions.map(|one| one.sql.to_string()))
             .chain([shape])
@@ -481,6 +485,7 @@ impl Plan {
                     .map(|copy| format!("{} stored", copy.name)),
             )
             .chain(losses.map(|copy| format!("{} losses", copy.name)))
+            .chain(first_rows.map(|copy| format!("{} first rows", copy.name)))
             .collect();
         blake3::hash(texts.join("\0").as_bytes()).to_hex().to_string()
     }

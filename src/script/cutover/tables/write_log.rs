@@ -14,7 +14,7 @@ use rusqlite::Connection;
 
 use super::rows::RowBuffer;
 use crate::cutover::analyse::flow::{Dependents, Finder, Flow};
-use crate::cutover::analyse::matching::{Direction, compared, filter};
+use crate::cutover::analyse::matching::{Direction, KeySearch, compared, filter, matching};
 use crate::cutover::analyse::plan::CopyPlan;
 use crate::cutover::special::utf16;
 use crate::cutover::state;
@@ -59,6 +59,46 @@ impl Images<'_> {
     pub fn select(self, columns: &str) -> String {
         let SourceLog { name, id, .. } = self.log;
         format!("SELECT {columns} FROM main.{name} WHERE {id} <= {}", self.last)
+    }
+
+    /// What follows `FROM` in a query for those that matter to a `node` of `flow`. More conditions may follow it with `AND`.
+    fn concerning(
+        self,
+        conn: &Connection,
+        flow: &Flow,
+        node: &Node,
+        find: Finder<'_>,
+    ) -> Result<String, DbError> {
+        let Self { log, last } = self;
+        // Without an index on a key, as on the day of a roll-up, a partition is costly. A row that is never read affects none.
+        let lacks_index = flow.nodes.iter().flat_map(|node| &node.keys).any(|key| !key.is_safe);
+        let matters = match node.reach {
+            Reach::Existence => "NOT _dotfill_same".to_owned(),
+            Reach::One if node.anchor != Anchor::Root => log.lacks_witness(node, last),
+            Reach::Rows if node.only_first => {
+                // Each search from these images would otherwise repeat the query.
+                let sql = log.select_possibly_first(node, last, find)?;
+                let first = conn.all(WHAT, &sql, [], |row| row.get::<_, i64>(0))?;
+                let first = list(first.iter().map(i64::to_string));
+                all([log.passes_filter(node), format!("{} IN ({first})", log.id)])
+            }
+            Reach::Rows | Reach::One if lacks_index => log.passes_filter(node),
+            _ => "1".to_owned(),
+        };
+        let carries = node.anchor == Anchor::Root && flow.carried.contains(&node.source);
+        let is_read = if carries { "1".to_owned() } else { format!("_dotfill_same <> {UNREAD}") };
+        Ok(format!("main.{} WHERE {} <= {last} AND {is_read} AND {matters}", log.name, log.id))
+    }
+
+    /// The same for the last of them alone.
+    pub fn last_concerning(
+        self,
+        conn: &Connection,
+        flow: &Flow,
+        node: &Node,
+    ) -> Result<String, DbError> {
+        let all = self.concerning(conn, flow, node, &|_, _| Ok(None))?;
+        Ok(format!("{all} AND {} = {}", self.log.id, self.last))
     }
 }
 
@@ -222,6 +262,51 @@ impl<'p> SourceLog<'p> {
         )
     }
 
+    /// The query for the numbers of the images that may be of the first row of their key: no unwritten row with that key
+    /// precedes it.
+    fn select_possibly_first(
+        &self,
+        node: &Node,
+        last: i64,
+        find: Finder<'_>,
+    ) -> Result<String, DbError> {
+        let (name, id, table) = (&self.name, self.id, format!("main.{}", self.source.table.sql()));
+        let own = |key: &Key| Key { from: key.to.clone(), is_null_equal: false, ..key.clone() };
+        let keys: Vec<Key> = node.keys.iter().map(own).collect();
+        let ((values, on), rowid) =
+            (compared(&keys, Direction::Forward), self.source.table.scan.columns());
+        let written = format!("main.{name} WHERE {id} <= {last}");
+        let images = format!(
+            "SELECT _dotfill_image FROM (SELECT {id} AS _dotfill_image, {rowid} AS _dotfill_row, {values} FROM {written})"
+        );
+        let is_unwritten = format!(
+            "{} AND CASE WHEN {rowid} IN (SELECT {rowid} FROM main.{name}) THEN 0 ELSE 1 END",
+            filter(node, "+")
+        );
+        if keys.iter().all(|key| key.is_safe) {
+            return Ok(format!(
+                "{images} WHERE NOT EXISTS (SELECT 1 FROM {table} WHERE {on} AND {rowid} < _dotfill_row AND {is_unwritten})"
+            ));
+        }
+
+        // Without an index, a search for each image could go through the whole table.
+        let search = KeySearch { source: self.number, keys: &keys, direction: Direction::Forward };
+        let rows = find(search, &written)?
+            .unwrap_or_else(|| matching(&table, self.source, &keys, Direction::Forward, &written));
+        let terms = || keys.iter().zip(1..);
+        let named = terms()
+            .map(|(key, n)| format!("{} COLLATE {} AS _dotfill_f{n}", key.to, key.collation));
+        let is_same = terms()
+            .map(|(key, n)| format!("_dotfill_f{n} COLLATE {} = _dotfill_v{n}", key.collation));
+        Ok(format!(
+            "{images} LEFT JOIN (SELECT {}, min({rowid}) AS _dotfill_first FROM {rows} AND {is_unwritten} GROUP BY {}) \
+             ON {} AND _dotfill_first < _dotfill_row WHERE _dotfill_first IS NULL",
+            list(named),
+            list(terms().map(|(_, n)| n.to_string())),
+            all(is_same)
+        ))
+    }
+
     /// Whether the table may have had no row for `node` since the last images were removed.
     fn may_have_been_empty(&self, conn: &Connection, node: &Node) -> Result<bool, DbError> {
         let (table, key) = (self.source.table.sql(), self.source.table.scan.columns());
@@ -320,23 +405,14 @@ fn find_dirty(
     if !no_veto.0.swap(true, Relaxed) && flow.is_vetoed(conn, sources)? {
         return Ok(Dirty::All);
     }
-    // Without an index on a key, as on the day of a roll-up, a partition is costly. A row that is never read affects none.
-    let lacks_index = flow.nodes.iter().flat_map(|node| &node.keys).any(|key| !key.is_safe);
-    for (at, node, Images { log, last }) in concerned {
+    for (at, node, images @ Images { log, .. }) in concerned {
         if flow.is_whole() || node.reach == Reach::Any && log.may_have_been_empty(conn, node)? {
             return Ok(Dirty::All);
         }
-        let matters = match node.reach {
-            Reach::Existence => "NOT _dotfill_same".to_owned(),
-            Reach::One if node.anchor != Anchor::Root => log.lacks_witness(node, *last),
-            Reach::Rows | Reach::One if lacks_index => log.passes_filter(node),
-            _ => "1".to_owned(),
-        };
-        let carries = node.anchor == Anchor::Root && flow.carried.contains(&node.source);
-        let is_read = if carries { "1".to_owned() } else { format!("_dotfill_same <> {UNREAD}") };
-        let images =
-            format!("main.{} WHERE {} <= {last} AND {is_read} AND {matters}", log.name, log.id);
-        let is_all = match flow.find_dependents(sources, (at, &images), find) {
+        let dependents = images
+            .concerning(conn, flow, node, find)
+            .and_then(|images| flow.find_dependents(sources, (at, &images), find));
+        let is_all = match dependents {
             _ if node.reach == Reach::Any => Ok(false),
             Err(error) => Err(error),
             Ok(Dependents::All(sql)) => conn.has(WHAT, &sql, []),
