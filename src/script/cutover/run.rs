@@ -231,7 +231,9 @@ fn run_stages<'c>(
     if let Some(obstacle) = foresight::find_overtaken(runner, slices, tables)? {
         return Ok(Outcome::Overtaken(obstacle, Duration::ZERO));
     }
-    assigned_ids::keep(runner.job, slices)?;
+    let is_whole = !slices.plan.keeps_records()
+        && state::of(runner).copies.iter().all(|copy| !copy.by_ranges && !copy.is_copied);
+    let computed = assigned_ids::keep(runner.job, slices, is_whole)?;
     let mut writer = CopyWriter::new(tables, begun.counters);
     let (mut memory, began, paused) = (Memory::default(), Instant::now(), runner.job.pace.paused());
     if slices.plan.keeps_records() {
@@ -239,7 +241,7 @@ fn run_stages<'c>(
         tables.unlogged.begin(runner.job.conn(), &start, &tables.logs)?;
         kept_records::check_all(runner, slices, &mut writer)?;
     } else {
-        memory = copy::fill(runner, slices, &mut writer, begun.measured)?;
+        memory = copy::fill(runner, slices, &mut writer, begun.measured, computed)?;
     }
     let filling_time = (began.elapsed() + paused).saturating_sub(runner.job.pace.paused());
     let checker = Checker::start(runner, slices)?;

@@ -32,7 +32,7 @@ use self::parts::CopyParts;
 use self::ranges::Means;
 pub(super) use self::sizing::{initial_progress, root_rows};
 pub(super) use self::whole::copy_whole;
-use super::slice::SliceRunner;
+use super::slice::{Slice, SliceRunner};
 use super::state;
 use super::tables::writer::{CopyWriter, Purpose};
 use super::verify::prove;
@@ -45,12 +45,14 @@ use crate::pages::Format;
 use crate::proof::{Candidate, File, Measured, Memory, PartMaker, Watch};
 use crate::runner::Runner;
 
-/// Fills every copy, from its checkpoint on. Returns what the proof need not compute again.
+/// Fills every copy, from its checkpoint on. `computed` has all of them, if the file has run on all rows already. Returns
+/// what the proof need not compute again.
 pub(super) fn fill(
     runner: &mut Runner<'_, '_>,
     slices: &SliceRunner<'_>,
     writer: &mut CopyWriter<'_>,
     measured: Measured,
+    computed: Option<Slice>,
 ) -> Result<Memory> {
     show_progress(runner);
     let memory = fill_by_ranges(runner, slices, writer, measured)?;
@@ -58,7 +60,10 @@ pub(super) fn fill(
     let is_left = |at: &CopyId| !state::of(runner).copies[*at].is_copied;
     let left: Vec<CopyId> = slices.plan.copies.keys().filter(is_left).collect();
     if !left.is_empty() {
-        copy_whole(runner, slices, writer, &left, Purpose::FirstCopy)?;
+        match computed {
+            Some(slice) => whole::store_whole(runner, writer, &left, &slice, Purpose::FirstCopy),
+            None => copy_whole(runner, slices, writer, &left, Purpose::FirstCopy),
+        }?;
         state::update(runner, |state| {
             for at in left {
                 state.copies[at].is_copied = true;

@@ -21,7 +21,18 @@ pub(crate) fn copy_whole(
 ) -> Result<()> {
     let plans: Vec<&CopyPlan> = copies.iter().map(|at| &slices.plan.copies[*at]).collect();
     let slice = pace::read_long(runner.job, |limit| compute_whole(slices, &plans, limit))?;
-    copies.iter().try_for_each(|at| synchronise(runner, writer, *at, &slice, purpose))
+    store_whole(runner, writer, copies, &slice, purpose)
+}
+
+/// Makes `copies` equal to their tables in `slice`, which has all rows.
+pub(super) fn store_whole(
+    runner: &mut Runner<'_, '_>,
+    writer: &mut CopyWriter<'_>,
+    copies: &[CopyId],
+    slice: &Slice,
+    purpose: Purpose,
+) -> Result<()> {
+    copies.iter().try_for_each(|at| synchronise(runner, writer, *at, slice, purpose))
 }
 
 /// Makes a copy equal to its table in `slice`.

@@ -71,6 +71,8 @@ pub(crate) struct SliceRunner<'w> {
     adds_values: &'w str,
     /// Whether slices also load the columns that seem to be unused.
     loads_all: bool,
+    /// Whether a slice ends once it has listed the ids that are to be kept.
+    pub only_lists_ids: bool,
     index_check: SliceCheck,
     /// The source rows of all slices so far.
     loaded: Arc<AtomicU64>,
@@ -135,6 +137,7 @@ impl<'w> SliceRunner<'w> {
             awaited: job.options.sql.awaited.clone(),
             adds_values: "",
             loads_all: false,
+            only_lists_ids: false,
             loaded: Arc::default(),
             index_check: tables.inherited.slice_check(),
         })
@@ -159,6 +162,11 @@ impl<'w> SliceRunner<'w> {
     /// A runner whose slices also load the columns that seem to be unused.
     pub fn loading_all_columns(&self) -> Self {
         Self { loads_all: true, ..self.clone() }
+    }
+
+    /// A runner whose slices end once they have listed the ids that are to be kept.
+    pub fn only_listing_ids(&self) -> Self {
+        Self { only_lists_ids: true, ..self.clone() }
     }
 
     /// A runner whose slices have another instant.

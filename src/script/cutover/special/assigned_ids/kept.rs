@@ -1,7 +1,8 @@
 //! Keeps the ids that `SQLite` has assigned, so that every slice gives a row the same one.
 //!
-//! Before the first copy, the file runs on all rows up to the statement that reads the ids, and these are stored. A slice
-//! changes its own ids to those just before that statement. A row that the application has caused since gets the next id.
+//! Before the first copy, the file runs once on all rows, and the ids are stored as the statements that read them find them.
+//! A slice changes its own ids to those just before such a statement. A row that the application has caused since gets the
+//! next id.
 //!
 //! # Invariant
 //! An id is stored no later than the first row of a copy that has it, and it is never given to another row.
@@ -12,10 +13,10 @@ use parking_lot::Mutex;
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
-use crate::cutover::analyse::plan::Plan;
+use crate::cutover::analyse::plan::{CopyPlan, Plan};
 use crate::cutover::pace;
-use crate::cutover::slice::SliceRunner;
 use crate::cutover::slice::blame::compute_whole;
+use crate::cutover::slice::{Slice, SliceRunner};
 use crate::cutover::special::autoincrement::counter;
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Doing, Sql};
@@ -211,7 +212,7 @@ fn move_rows(slice: &Connection, numbering: &Numbering, highest: i64) -> Result<
 }
 
 /// Does what a slice must do for its ids before operation number `at`. `floors` is what earlier calls have found.
-/// Returns false if the ids are not stored yet: the slice then ends here, and has them in [`FOUND`].
+/// Ids that are not stored yet are listed in [`FOUND`]. Returns false if the slice was only to list those, and has.
 pub(super) fn apply_in_slice(
     slices: &SliceRunner<'_>,
     slice: &Connection,
@@ -219,7 +220,7 @@ pub(super) fn apply_in_slice(
     at: usize,
     floors: &mut BTreeMap<usize, i64>,
 ) -> Result<bool> {
-    let all = slices.plan.numberings.iter().enumerate();
+    let (all, mut has_listed) = (slices.plan.numberings.iter().enumerate(), false);
     for (n, numbering) in all.filter(|(n, _)| uses.contains(&Use::Numbering(*n))) {
         if numbering.first == at {
             let floor: Option<i64> = slice.value(WHAT, &numbering.floor, [])?;
@@ -243,11 +244,14 @@ pub(super) fn apply_in_slice(
             return Err(RunError::TakenBack { message });
         }
         if slices.kept_ids.known.lock().highest.len() <= n {
-            return list_ids(slice, n, numbering, floor).map(|()| false);
+            list_ids(slice, n, numbering, floor)?;
+            has_listed = true;
+        } else {
+            renumber(slices, slice, n, numbering, floor, highest)?;
         }
-        renumber(slices, slice, n, numbering, floor, highest)?;
     }
-    Ok(true)
+    let is_last = slices.plan.numberings.iter().all(|one| one.reader <= at);
+    Ok(!(has_listed && is_last && slices.only_lists_ids))
 }
 
 fn renumber(
@@ -275,52 +279,70 @@ fn renumber(
     Ok(move_rows(slice, numbering, highest)?)
 }
 
+/// The empty `row` gets the counter of `AUTOINCREMENT`.
 fn list_ids(slice: &Connection, n: usize, numbering: &Numbering, floor: i64) -> Result<()> {
-    slice.execute_batch(&format!("CREATE TABLE {FOUND} (row BLOB, id INTEGER)")).doing(WHAT)?;
-    let insert = format!("INSERT INTO {FOUND} VALUES (?1, ?2)");
+    let create =
+        format!("CREATE TABLE IF NOT EXISTS {FOUND} (numbering INTEGER, row BLOB, id INTEGER)");
+    slice.execute_batch(&create).doing(WHAT)?;
+    let sql = format!("INSERT INTO {FOUND} VALUES (?1, ?2, ?3)");
+    let insert = |row: &[u8], id: i64| slice.run(WHAT, &sql, (n, row, id)).map(drop);
+    insert(&[], counter(slice, &numbering.table)?)?;
     each_batch(slice, n, numbering, floor, &mut |rows| {
-        Ok(rows
-            .iter()
-            .try_for_each(|row| slice.run(WHAT, &insert, (&row.name.1[..], row.own)).map(drop))?)
+        Ok(rows.iter().try_for_each(|row| insert(&row.name.1, row.own))?)
     })
 }
 
 /// Stores the ids that `SQLite` assigns to the rows as they are now, unless an earlier run has.
-pub(crate) fn keep(job: &mut Job<'_>, slices: &SliceRunner<'_>) -> Result<()> {
+///
+/// If every copy `is_whole`, the file runs to its end for that. The result is then the slice from which to fill the copies.
+pub(crate) fn keep(
+    job: &mut Job<'_>,
+    slices: &SliceRunner<'_>,
+    is_whole: bool,
+) -> Result<Option<Slice>> {
     let (kept_ids, plan) = (slices.kept_ids, slices.plan);
-    for n in 0..plan.numberings.len() {
-        if let Some(highest) = kept_ids.read(job.conn(), n, &[])? {
-            kept_ids.known.lock().highest.push(highest);
-            continue;
-        }
-        let sql = format!(
-            "DELETE FROM {0} WHERE numbering = ?1 AND row IN (SELECT row FROM {0} WHERE numbering = ?1 LIMIT {BATCH_IDS})",
-            kept_ids.name()
-        );
-        while job.commit(None, |conn| Ok(conn.run(WHAT, &sql, [n])?))? > 0 {}
-        let copies: Vec<_> =
-            plan.copies.iter().filter(|copy| copy.object == plan.numberings[n].object).collect();
-        // The file runs on all rows, and stops before the first statement that reads these ids.
-        let slice = pace::read_long(job, |limit| compute_whole(slices, &copies, limit))?.conn;
-        let counter = counter(&slice, &plan.numberings[n].table)?;
-        let highest = store_ids(job, kept_ids, n, &slice)?.max(counter);
+    let mut stored = 0;
+    while stored < plan.numberings.len()
+        && let Some(highest) = kept_ids.read(job.conn(), stored, &[])?
+    {
+        kept_ids.known.lock().highest.push(highest);
+        stored += 1;
+    }
+    if stored == plan.numberings.len() {
+        return Ok(None);
+    }
+    let sql = format!(
+        "DELETE FROM {0} WHERE (numbering, row) IN (SELECT numbering, row FROM {0} WHERE numbering >= ?1 LIMIT {BATCH_IDS})",
+        kept_ids.name()
+    );
+    while job.commit(None, |conn| Ok(conn.run(WHAT, &sql, [stored])?))? > 0 {}
+
+    let is_numbered =
+        |copy: &&CopyPlan| plan.numberings[stored..].iter().any(|one| one.object == copy.object);
+    let copies: Vec<_> = plan.copies.iter().filter(|copy| is_whole || is_numbered(copy)).collect();
+    let slices = if is_whole { slices.clone() } else { slices.only_listing_ids() };
+    let slice = pace::read_long(job, |limit| compute_whole(&slices, &copies, limit))?;
+    for n in stored..plan.numberings.len() {
+        let highest = store_ids(job, kept_ids, n, &slice.conn)?;
         kept_ids.known.lock().highest.push(highest);
         job.commit(None, |conn| Ok(kept_ids.write(conn, &[])?))?;
     }
-    Ok(())
+    Ok(is_whole.then_some(slice))
 }
 
-/// Stores the ids of [`FOUND`] in key order. Returns the highest.
+/// Stores the ids of [`FOUND`] in key order. Returns the highest, or the counter if that is higher.
 fn store_ids(job: &mut Job<'_>, kept_ids: &KeptIds, n: usize, slice: &Connection) -> Result<i64> {
-    let mut highest = 0;
-    let mut select =
-        slice.prepare(&format!("SELECT row, id FROM {FOUND} ORDER BY row")).doing(WHAT)?;
+    let found = format!("{FOUND} WHERE numbering = {n}");
+    let highest = slice.value(WHAT, &format!("SELECT max(max(id), 0) FROM {found}"), [])?;
+    let sql = format!("SELECT row, id FROM {found} AND row <> x'' ORDER BY row");
+    let mut select = slice.prepare(&sql).doing(WHAT)?;
     let mut ids = select.query_map([], |row| Ok(((n, row.get(0)?), row.get(1)?))).doing(WHAT)?;
     loop {
         let batch: Vec<Named> =
             ids.by_ref().take(BATCH_IDS / 2).collect::<rusqlite::Result<_>>().doing(WHAT)?;
-        let Some(last) = batch.iter().map(|(_, id)| *id).max() else { return Ok(highest) };
-        highest = highest.max(last);
+        if batch.is_empty() {
+            return Ok(highest);
+        }
         job.commit(None, |conn| Ok(kept_ids.write(conn, &batch)?))?;
     }
 }
