@@ -167,8 +167,30 @@ fn a_run_that_cannot_catch_up_is_announced_and_stops_before_its_copy() {
 
 #[test]
 fn only_large_groups_are_announced() {
-    for (key, code) in [("note", 6), ("n", 0)] {
-        let sql = format!("CREATE TABLE sums AS SELECT {key}, sum(id) FROM t GROUP BY {key}");
+    // The last two groups lie behind the first rows, and are spread over a table that is only sampled.
+    for (rows, key, code) in [
+        (12_000, "note", 6),
+        (12_000, "n", 0),
+        (24_000, "min(id, 12000)", 6),
+        (200_000, "id % 16", 6),
+        (200_000, "id / 5000", 0),
+    ] {
+        let sql = format!("CREATE TABLE sums AS SELECT {key} AS k, sum(id) FROM t GROUP BY 1");
+        with_rows(rows, &sql).ends(code, "plan m.sql --deny costly-write");
+    }
+}
+
+#[test]
+fn only_guards_over_many_rows_are_announced() {
+    for (query, code) in [
+        ("count(*) > 10 FROM t WHERE n > 0", 6),
+        ("count(*) < 1e6 FROM t GROUP BY note", 6),
+        ("count(*) = 0 FROM t WHERE n < 0", 0),
+        ("count(*) < 1e6 FROM t GROUP BY n", 0),
+    ] {
+        let sql = format!(
+            "CREATE TEMP TABLE guard (ok CHECK (ok)); INSERT INTO guard SELECT {query}; UPDATE t SET n = n + 1"
+        );
         with_rows(12_000, &sql).ends(code, "plan m.sql --deny costly-write");
     }
 }

@@ -228,12 +228,17 @@ fn run_stages<'c>(
     state::announce(runner, ProgressOf::Stage)?;
     runner.job.pace.store_progress_by(Some(tables.activity.progress_sql()));
 
-    if let Some(obstacle) = foresight::find_overtaken(runner, slices, tables)? {
-        return Ok(Outcome::Overtaken(obstacle, Duration::ZERO));
-    }
     let is_whole = !slices.plan.keeps_records()
         && state::of(runner).copies.iter().all(|copy| !copy.by_ranges && !copy.is_copied);
     let computed = assigned_ids::keep(runner.job, slices, is_whole)?;
+    // Beside an application, the time of the checks decides whether the copy is worth beginning.
+    let checker = foresight::applies(runner, slices.plan).then(|| Checker::start(runner, slices));
+    let checker = checker.transpose()?;
+    if let Some(checker) = &checker
+        && let Some(obstacle) = foresight::find_overtaken(runner, slices, tables, checker)?
+    {
+        return Ok(Outcome::Overtaken(obstacle, Duration::ZERO));
+    }
     let mut writer = CopyWriter::new(tables, begun.counters);
     let (mut memory, began, paused) = (Memory::default(), Instant::now(), runner.job.pace.paused());
     if slices.plan.keeps_records() {
@@ -244,7 +249,7 @@ fn run_stages<'c>(
         memory = copy::fill(runner, slices, &mut writer, begun.measured, computed)?;
     }
     let filling_time = (began.elapsed() + paused).saturating_sub(runner.job.pace.paused());
-    let checker = Checker::start(runner, slices)?;
+    let checker = checker.map_or_else(|| Checker::start(runner, slices), Ok)?;
     copy::build_indexes(runner, slices.plan, tables)?;
     search_index::build_all(runner, slices, &tables.copies)?;
     dangling::build_indexes(runner.job, slices.plan, tables)?;

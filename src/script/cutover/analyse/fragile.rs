@@ -1,29 +1,38 @@
-//! Finds the writes with which the copies cannot catch up. `plan` warns of them, and a run looks for them before it copies.
+//! Finds the writes with which the copies and the checks cannot catch up. `plan` warns of them, and a run looks for them
+//! before it copies.
 //!
 //! The answer comes from the flows by which catching up finds its rows, and not from the form of a statement.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use rusqlite::Connection;
+use rusqlite::{Connection, params_from_iter};
 
+use super::checks::Check;
 use super::flow::Flow;
-use super::matching::{Direction, KeySearch, filter};
+use super::matching::{KeySearch, filter};
 use super::plan::{CopyPlan, Plan};
-use crate::db::Sql;
-use crate::db::quote::{ident, list};
+use crate::db::quote::{all, ident, list};
+use crate::db::{self, DbError, Range, Splitter, Sql, Table};
 use crate::lineage::index_types::{SourceId, StepId};
 use crate::lineage::{Anchor, Node, Reach};
 use crate::locked::deadline;
 use crate::warning::Concern;
 
 /// The last round cannot compute so many rows again within its time.
-const GROUP_ROWS_MAX: u64 = 10_000;
-/// The first rows of a table, among which the most frequent key is looked for.
-const SAMPLED_ROWS: u64 = 10_000;
+pub(crate) const GROUP_ROWS_MAX: u64 = 10_000;
+/// The groups of a larger table are counted in so many runs of neighbouring rows. One run can hold a group that is too large.
+const RUNS: u64 = 16;
+const RUN_ROWS: u64 = 12_000;
+/// The most frequent keys that are kept of each run.
+const KEYS_OF_RUN: u64 = 8;
+/// So many sampled rows of one group may be chance.
+const CHANCE_ROWS: u64 = 8;
 /// How long one question about the rows may take. A question without an answer gives no warning.
-const QUESTION_TIME: Duration = Duration::from_millis(500);
+const SEARCH_TIME: Duration = Duration::from_millis(500);
+/// The same for counting groups, which reads a bounded number of rows.
+const COUNT_TIME: Duration = Duration::from_secs(5);
 
 /// Why steady writes keep a file from switching.
 pub(crate) struct Fragility {
@@ -44,8 +53,8 @@ impl Plan {
         if copy.kept.is_some() || !self.reads_large_source(flow) {
             return BTreeSet::new();
         }
-        let is_whole = flow.is_whole()
-            || ask(conn, || flow.is_vetoed(conn, &self.sources).unwrap_or_default());
+        let is_whole =
+            flow.is_whole() || ask(conn, SEARCH_TIME, || flow.is_vetoed(conn, &self.sources));
         let reaches_all = |node: &&Node| {
             !matches!(node.reach, Reach::Any | Reach::Veto) && hangs_from_all_rows(flow, node)
         };
@@ -53,15 +62,41 @@ impl Plan {
         nodes.map(|node| node.source).collect()
     }
 
+    /// The sources of `check` of which one write can have it run with all rows, or with a large group.
+    pub(crate) fn list_costly_sources(
+        &self,
+        conn: &Connection,
+        check: &Check,
+    ) -> BTreeSet<SourceId> {
+        let mut sources = BTreeSet::new();
+        for flow in check.flows.iter().filter(|flow| self.reads_large_source(flow)) {
+            // The usual guard looks for rows that do not exist, and that the application does not write.
+            let has_rows = |node: &&Node| {
+                let (source, filter) = (&self.sources[node.source], filter(node, ""));
+                let sql = format!("SELECT 1 FROM main.{} WHERE {filter}", source.table.sql());
+                (node.anchor, node.reach) == (Anchor::Everywhere, Reach::Rows)
+                    && source.is_large()
+                    && ask(conn, SEARCH_TIME, || conn.has("look for rows", &sql, []))
+            };
+            let nodes = flow.nodes.iter().filter(|node| flow.is_whole() || has_rows(node));
+            sources.extend(nodes.map(|node| node.source));
+            if !flow.is_whole() {
+                sources.extend(self.list_sources_of_large_groups(conn, flow));
+            }
+        }
+        sources
+    }
+
     /// What `plan` says about catching up: at most one fragility for each copy, and one for each check.
     pub(crate) fn list_fragilities(&self, conn: &Connection) -> Vec<Fragility> {
         let of_copies = self.copies.iter().filter_map(|copy| self.find_fragility(conn, copy));
-        let is_whole = |flow: &Flow| flow.is_whole() && self.reads_large_source(flow);
-        let checks = self.checks().filter(|check| check.flows.iter().any(is_whole));
         let mut all: Vec<Fragility> = of_copies.collect();
-        for step in checks.map(|check| self.operations[check.operation].step) {
-            if all.iter().all(|known| known.step != step) {
-                let message = "only all rows together show whether this fails, so its check cannot catch up, and \
+        for check in self.checks() {
+            let step = self.operations[check.operation].step;
+            if all.iter().all(|known| known.step != step)
+                && !self.list_costly_sources(conn, check).is_empty()
+            {
+                let message = "only many rows together show whether this fails, so its check cannot catch up, and \
                                runs in the switch if the application keeps writing them";
                 let (concern, message) = (Concern::CostlyWrite, message.to_owned());
                 all.push(Fragility { step, concern, message });
@@ -78,8 +113,8 @@ impl Plan {
             return Some(Fragility { step, concern: Concern::ConcurrentWrite, message });
         }
         let mut sources = self.list_invalidating_sources(conn, copy);
-        let rows = if sources.is_empty() {
-            sources = self.list_sources_of_large_groups(conn, copy);
+        let rows = if sources.is_empty() && copy.kept.is_none() {
+            sources = self.list_sources_of_large_groups(conn, &copy.flow);
             format!("over {GROUP_ROWS_MAX}")
         } else {
             "all".to_owned()
@@ -93,61 +128,109 @@ impl Plan {
         (!sources.is_empty()).then_some(Fragility { step, concern, message })
     }
 
-    /// The sources of `copy` of which one write can affect a group that is too large for the last round.
-    fn list_sources_of_large_groups(
+    /// The sources of `flow` of which one write can affect a group that is too large for the last round.
+    pub(crate) fn list_sources_of_large_groups(
         &self,
         conn: &Connection,
-        copy: &CopyPlan,
+        flow: &Flow,
     ) -> BTreeSet<SourceId> {
-        let (flow, mut sources) = (&copy.flow, BTreeSet::new());
-        if copy.kept.is_some() {
-            return sources;
-        }
+        let (mut sources, mut answers) = (BTreeSet::new(), HashMap::new());
+        let mut is_large = |node: &Node, search: KeySearch<'_>| {
+            let Some(groups) = Groups::of(self, node, search) else { return false };
+            let count = || ask(conn, COUNT_TIME, || groups.have_large_one(conn));
+            *answers.entry((search.source, groups.sql("1"))).or_insert_with(count)
+        };
         for (at, search) in flow.forward_searches() {
             let node = &flow.nodes[at];
-            if node.reach == Reach::Rows && self.finds_large_group(conn, node, search) {
+            if node.reach == Reach::Rows
+                && !sources.contains(&node.source)
+                && is_large(node, search)
+            {
                 sources.insert(node.source);
             }
         }
         // Only the insert or the delete of a parent concerns the rows that merely refer to it.
         for (at, node) in flow.nodes.iter().enumerate() {
-            let is_large = |(anchor, search): (usize, KeySearch<'_>)| {
-                self.finds_large_group(conn, &flow.nodes[anchor], search)
-            };
-            if node.reach == Reach::Rows && flow.backward_searches(at).any(is_large) {
+            let mut searches = flow.backward_searches(at);
+            if node.reach == Reach::Rows
+                && !sources.contains(&node.source)
+                && searches.any(|(anchor, search)| is_large(&flow.nodes[anchor], search))
+            {
                 sources.insert(node.source);
             }
         }
         sources
     }
 
-    /// Whether `search` finds too many rows of `node` for the key that is most frequent in its first rows.
-    fn finds_large_group(&self, conn: &Connection, node: &Node, search: KeySearch<'_>) -> bool {
-        let source = &self.sources[search.source];
-        if source.rows <= GROUP_ROWS_MAX || search.keys.is_empty() {
-            return false;
-        }
-        let terms = search.keys.iter().map(|key| {
-            let side = match search.direction {
-                Direction::Forward => &key.to,
-                Direction::Backward => &key.from,
-            };
-            format!("({side}) COLLATE {}", key.collation)
-        });
-        let terms = list(terms);
-        let rows = format!("main.{} WHERE {}", source.table.sql(), filter(node, ""));
-        let numbers = list((1..=search.keys.len()).map(|number| number.to_string()));
-        let equals = if search.keys.iter().all(|key| key.is_null_equal) { "IS" } else { "=" };
-        let sql = format!(
-            "SELECT 1 FROM {rows} AND ({terms}) {equals} (SELECT * FROM (SELECT {terms} FROM {rows} LIMIT {SAMPLED_ROWS}) \
-             GROUP BY {numbers} HAVING count(*) > 1 ORDER BY count(*) DESC LIMIT 1) LIMIT 1 OFFSET {GROUP_ROWS_MAX}"
-        );
-        // The table may not exist before earlier files have run, and an expression may fail for a row.
-        ask(conn, || conn.has("count the rows of a group", &sql, []).unwrap_or_default())
-    }
-
     fn reads_large_source(&self, flow: &Flow) -> bool {
         flow.nodes.iter().any(|node| self.sources[node.source].is_large())
+    }
+}
+
+/// The rows that one search finds for each value of its keys.
+struct Groups<'p> {
+    table: &'p Table,
+    terms: Vec<String>,
+    condition: String,
+}
+
+impl<'p> Groups<'p> {
+    /// Those of `search` among the rows of `node`; `None` if none of them can be large.
+    fn of(plan: &'p Plan, node: &Node, search: KeySearch<'_>) -> Option<Self> {
+        let source = &plan.sources[search.source];
+        let keys = || search.keys.iter().map(|key| (search.direction.sides(key).0, key));
+        let known: Vec<String> =
+            keys().filter(|(_, key)| !key.is_null_equal).map(|(sql, _)| sql.clone()).collect();
+        if source.rows <= GROUP_ROWS_MAX || search.keys.is_empty() || source.is_named_by(&known) {
+            return None;
+        }
+        let terms = keys().map(|(sql, key)| format!("({sql}) COLLATE {}", key.collation)).collect();
+        let are_known = known.iter().map(|sql| format!("+({sql}) IS NOT NULL"));
+        let condition = all(std::iter::once(filter(node, "+")).chain(are_known));
+        Some(Self { table: &source.table, terms, condition })
+    }
+
+    /// The query for the largest groups among the rows `within` a range: the keys of each, and then its size.
+    fn sql(&self, within: &str) -> String {
+        let (terms, table, condition) = (self.terms.join(", "), self.table.sql(), &self.condition);
+        let numbers = list((1..=self.terms.len()).map(|number| number.to_string()));
+        format!(
+            "SELECT {terms}, count(*) FROM main.{table} NOT INDEXED WHERE {within} AND {condition} \
+             GROUP BY {numbers} ORDER BY count(*) DESC LIMIT {KEYS_OF_RUN}"
+        )
+    }
+
+    /// Whether one has more than [`GROUP_ROWS_MAX`] rows, as far as a sample of a large table shows.
+    fn have_large_one(&self, conn: &Connection) -> Result<bool, DbError> {
+        let (table, width) = (self.table, self.terms.len());
+        let (rows, mut runs) = (table.count_rows(conn)?, Vec::new());
+        if rows <= RUNS * RUN_ROWS {
+            runs.push(Range { rows, ..Range::beyond(None) });
+        } else {
+            for place in Range::dividing(conn, table, RUN_ROWS, RUNS)? {
+                runs.extend(Splitter::new(table, RUN_ROWS, place.after).next_range(conn)?);
+            }
+        }
+
+        // Each key has its rows in all runs, and the most in one of them.
+        let mut sizes = HashMap::<Vec<u8>, (u64, u64)>::new();
+        for run in &runs {
+            let sql = self.sql(&table.scan.within(run));
+            let bounds = params_from_iter(run.parameters());
+            db::each_row(conn, ("count the rows of a group", &sql), bounds, &mut |row| {
+                let (mut key, size) = (Vec::new(), row.get::<_, u64>(width)?);
+                db::encode_row(row, width, &mut key)?;
+                let (sum, most) = sizes.entry(key).or_default();
+                (*sum, *most) = (*sum + size, size.max(*most));
+                Ok(true)
+            })?;
+        }
+        // The rows of one run may be all that a group has, so only the others count for the rest of the table.
+        let sampled = runs.iter().map(|run| run.rows).sum::<u64>().max(1);
+        Ok(sizes.into_values().any(|(sum, most)| {
+            let spread = (sum - most).saturating_sub(CHANCE_ROWS).saturating_mul(rows) / sampled;
+            sum.max(spread) > GROUP_ROWS_MAX
+        }))
     }
 }
 
@@ -160,6 +243,11 @@ fn hangs_from_all_rows(flow: &Flow, node: &Node) -> bool {
     }
 }
 
-fn ask(conn: &Connection, question: impl FnOnce() -> bool) -> bool {
-    deadline::within(conn, Some(QUESTION_TIME), &AtomicBool::new(false), question).0
+/// False without an answer: the table may not exist before earlier files have run, and an expression may fail for a row.
+fn ask(
+    conn: &Connection,
+    time: Duration,
+    question: impl FnOnce() -> Result<bool, DbError>,
+) -> bool {
+    deadline::within(conn, Some(time), &AtomicBool::new(false), question).0.unwrap_or_default()
 }

@@ -24,7 +24,7 @@ pub(super) mod disk;
 mod drivers;
 pub(super) mod file;
 pub(super) mod flow;
-mod fragile;
+pub(super) mod fragile;
 pub(super) mod groups;
 pub(super) mod guards;
 pub(super) mod layout;

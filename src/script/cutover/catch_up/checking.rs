@@ -54,7 +54,6 @@ pub(crate) struct Checker<'c> {
     /// The operations of the checks for which a probe has had a row. Slices cannot decide those.
     with_probed_rows: BTreeSet<usize>,
     returns: u32,
-    /// How long all checks have last taken with all rows.
     whole_time: Duration,
     repeats: u32,
     /// Whether the last round has ended with a repeat.
@@ -103,6 +102,20 @@ impl<'c> Checker<'c> {
         state::update(runner, |state| state.checks = checks)
     }
 
+    /// How long all checks have last taken with all rows.
+    pub(super) fn whole_time(&self) -> Duration {
+        self.whole_time
+    }
+
+    pub(super) fn fits_into_switch(&self, max_lock: Duration) -> bool {
+        self.whole_time <= max_lock.max(LAST_TIME)
+    }
+
+    /// Whether a probe of `check` has had a row, so that slices cannot decide it.
+    pub(super) fn has_probed_rows(&self, check: &Check) -> bool {
+        self.with_probed_rows.contains(&check.operation)
+    }
+
     /// The checks that are neither due nor left to the switch.
     fn followed(&self) -> Vec<(usize, &'c Check)> {
         let all = self.slices.plan.checks().enumerate();
@@ -112,7 +125,7 @@ impl<'c> Checker<'c> {
     /// As [`judge`], unless the images concern a check that slices cannot decide.
     fn judge(&self, check: &Check, logs: &[Images<'_>], limit: &SliceLimit) -> Result<Verdict> {
         let is_read = |images: &Images<'_>| check.sources.contains(&images.log.number);
-        if self.with_probed_rows.contains(&check.operation) && logs.iter().any(is_read) {
+        if self.has_probed_rows(check) && logs.iter().any(is_read) {
             return Ok(Verdict::Undecided);
         }
         judge(self.slices, check, logs, limit)
@@ -171,7 +184,7 @@ impl<'c> Checker<'c> {
             return Ok(true);
         };
         let time = max_lock.max(LAST_TIME);
-        if self.whole_time <= time {
+        if self.fits_into_switch(max_lock) {
             let limit = SliceLimit::within(time, Arc::new(SystemClock::new()));
             match self.slices.compute(SliceInput::AllChecks, &limit) {
                 Ok(_) => return Ok(true),
