@@ -15,7 +15,7 @@ use crate::migration::script::ParsedSql;
 /// The words of a table's definition with which a row can fail, be left out or spend an id, whatever its key is.
 const JUDGING: [&str; 4] = ["check", "strict", "as", "autoincrement"];
 
-impl<'a> WriteTracer<'_, 'a> {
+impl WriteTracer<'_, '_> {
     /// Marks the one part that `select` adds to the `older` parts of the target, if its repeats have no effect at all. No
     /// slice needs such a row, so the statement must not be able to fail for one.
     pub(super) fn note_first_rows(
