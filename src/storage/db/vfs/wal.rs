@@ -217,17 +217,19 @@ pub(super) fn uncopied_frames(conn: &Connection) -> Result<Range<u32>, c_int> {
 pub(super) fn may_have_frame(conn: &Connection, page: u32) -> Result<bool, c_int> {
     let committed = map_region(conn, 0)?.pages[COMMITTED_WORD].load(Ordering::Relaxed);
     fence(Ordering::Acquire);
-    let places = committed.checked_add(WORDS_BEFORE_FRAMES).ok_or(ffi::SQLITE_CORRUPT)?;
-    for number in 0..places.div_ceil(REGION_FRAMES) {
+    let end = committed.checked_add(WORDS_BEFORE_FRAMES).ok_or(ffi::SQLITE_CORRUPT)?;
+    for number in 0..end.div_ceil(REGION_FRAMES) {
         let Region { pages, slots } = map_region(conn, number)?;
-        let pages = &pages[if number == 0 { WORDS_BEFORE_FRAMES as usize } else { 0 }..];
+        // The later places may still have frames of a transaction that was rolled back, or of a former generation.
+        let used = (end - number * REGION_FRAMES).min(REGION_FRAMES) as usize;
+        let pages = &pages[if number == 0 { WORDS_BEFORE_FRAMES as usize } else { 0 }..used];
         let first = page.wrapping_mul(HASH_FACTOR) as usize;
         // A slot has the place of a frame, counted from 1. An empty slot ends the search.
-        let mut places = (0..HASH_SLOTS).map_while(|step| {
+        let places = (0..HASH_SLOTS).map_while(|step| {
             let slot = &slots[first.wrapping_add(step) % HASH_SLOTS];
             usize::from(slot.load(Ordering::Relaxed)).checked_sub(1)
         });
-        if places.any(|at| pages.get(at).is_none_or(|own| own.load(Ordering::Relaxed) == page)) {
+        if places.filter_map(|at| pages.get(at)).any(|own| own.load(Ordering::Relaxed) == page) {
             return Ok(true);
         }
     }
