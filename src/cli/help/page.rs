@@ -1,5 +1,5 @@
 //! A page of the guide as plain text: its Markdown without what only a browser needs, wrapped for
-//! the terminal. Its lists have only text.
+//! the terminal. An item of a list has only text, which a nested list may follow.
 
 use std::ops::Range;
 
@@ -19,14 +19,7 @@ pub(super) fn plain(markdown: &str) -> String {
 pub(super) fn wrapped(markdown: &str, width: usize) -> String {
     render(markdown, |block, source| match block {
         Tag::Table(_) => table(&rows(source), width),
-        Tag::List(_) => {
-            let items = parts(source).filter(|(part, _)| *part == Tag::Item);
-            let item = |(_, at): (_, Range<usize>)| {
-                let (marker, words) = source[at].split_once(' ').unwrap_or_default();
-                paragraph(&format!("{marker} "), words, width)
-            };
-            items.map(item).collect()
-        }
+        Tag::List(_) => list(source, width),
         _ => paragraph("", source, width),
     })
 }
@@ -98,6 +91,22 @@ fn paragraph(marker: &str, source: &str, width: usize) -> String {
     fill(&words, marker, &" ".repeat(marker.len()), width)
 }
 
+/// Wraps each item of a list by itself. An item ends where the next one begins, at any depth.
+fn list(source: &str, width: usize) -> String {
+    let line_start = |offset: usize| source[..offset].rfind('\n').map_or(0, |newline| newline + 1);
+    let items = parts(source).filter(|(part, _)| *part == Tag::Item);
+    let marker_of = |span: Range<usize>| span.end - source[span].trim_start().len();
+    let starts: Vec<usize> = items.map(|(_, span)| line_start(marker_of(span))).collect();
+    let ends = starts.iter().copied().skip(1).chain([source.len()]);
+    let wrap_item = |(&start, end): (&usize, usize)| {
+        let item = &source[start..end];
+        let (marker, words) = item.trim_start().split_once(' ').unwrap_or_default();
+        let indent = &item[..item.len() - item.trim_start().len()];
+        paragraph(&format!("{indent}{marker} "), words, width)
+    };
+    starts.iter().zip(ends).map(wrap_item).collect()
+}
+
 /// The cells of a table, the header first. `\|` is a bar within one.
 fn rows(table: &str) -> Vec<Vec<String>> {
     let mut rows: Vec<Vec<String>> = Vec::new();
@@ -126,4 +135,18 @@ fn table(rows: &[Vec<String>], width: usize) -> String {
         named.filter(|(_, (_, cell))| !cell.is_empty()).map(cell).collect::<String>()
     };
     body.iter().map(row).collect::<Vec<_>>().join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_nested_item_is_shown_once_and_keeps_its_indent() {
+        let page = "- one two three:\n  - four\n    five six\n  - seven\n- eight\n";
+        assert_eq!(
+            wrapped(page, 14),
+            "- one two\n  three:\n  - four five\n    six\n  - seven\n- eight\n"
+        );
+    }
 }
