@@ -45,7 +45,7 @@ fn all_leaves(trees: Trees<'_>) -> impl Iterator<Item = &Leaves> {
     trees.iter().flat_map(|(_, leaves)| leaves.iter().copied())
 }
 
-fn make_patch(conn: &Connection, trees: Trees<'_>) -> Result<Patch, DbError> {
+pub(super) fn make_patch(conn: &Connection, trees: Trees<'_>) -> Result<Patch, DbError> {
     let _snapshot = crate::db::ensure_snapshot(conn)?;
     let before = Pages::open_for_patch(conn)?;
     if all_leaves(trees).any(|leaves| leaves.format != before.header.format()) {

@@ -1,12 +1,13 @@
 //! `SQLite` is the oracle: it encodes the records, reads the placed trees, and checks the file.
 
+mod sabotage;
+
 use std::collections::BTreeMap;
 
 use rusqlite::Connection;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::access::{Pages, Purpose};
-use super::custody::{Allocation, Placement, Release};
 use super::*;
 use crate::db::schema::Object;
 use crate::db::{self, Access, Datum};
@@ -234,41 +235,6 @@ fn pointer_maps_stay_right_beside_an_application_that_vacuums() {
 }
 
 #[test]
-fn the_audit_finds_a_wrong_or_missing_entry_of_a_pointer_map() {
-    let scene = Scene::large(0).with_auto_vacuum(2);
-    scene.insert(0..300);
-    scene.sql("BEGIN IMMEDIATE");
-    let root = root(&scene.conn);
-    let pages = Pages::open(&scene.conn, Purpose::Migrating).expect("pages");
-    let mut top = builder::Builder::rebuild(scene.format, root, &pages.read(root).expect("a root"));
-    let top = top.as_mut().expect("an interior page");
-    let kept = pages.read_node(root).expect("a root").0.pointers;
-    top.pop_child();
-    let left =
-        format::Node::parse(root, &top.bytes()[..scene.format.usable_bytes]).expect("a page");
-    let mut freed: Vec<u32> = kept[left.pointers.len()..].iter().map(|one| one.page).collect();
-    freed.sort_unstable();
-
-    let audit = |sabotage: &dyn Fn(&mut Vec<pointer_map::Entry>)| {
-        let release = Release::begin(&pages, root, [root].into_iter()).expect("a root");
-        pages.write(root, top.bytes());
-        prune::push_trunks(&pages, &pages.header, &freed).expect("a freelist");
-        let after = pages.reopen().expect("pages");
-        let maps = release.finish(&after, &freed, &[], &[root]).expect("a sound tree");
-        let mut entries = freed.iter().copied().map(pointer_map::Entry::free).collect();
-        sabotage(&mut entries);
-        let written = pointer_map::store(&after, entries, &|_, _| true).expect("written");
-        let verdict = maps.confirm(&after, &written).map_err(|error| error.to_string());
-        drop(pages.take_patch());
-        verdict.err().is_some_and(|error| error.contains("a pointer map is wrong"))
-    };
-    assert!(!audit(&|_| ()));
-    assert!(audit(&|entries| entries.clear()));
-    assert!(audit(&|entries| entries[0].parent = root));
-    assert!(audit(&|entries| entries.push(pointer_map::Entry::free(kept[0].page))));
-}
-
-#[test]
 fn a_damaged_pointer_map_is_refused() {
     let scene = Scene::large(0).with_auto_vacuum(2);
     scene.insert(0..300);
@@ -475,63 +441,11 @@ fn a_tree_of_the_application_is_never_written() {
     let _ = place(&scene.conn, &[("other", &[&scene.pack(0..1)])]);
 }
 
-#[test]
-fn the_audits_find_foreign_and_lost_pages() {
-    let scene = Scene::large(0);
-    scene.insert(0..300);
-    scene.sql("BEGIN IMMEDIATE");
-    let pages = Pages::open(&scene.conn, Purpose::Migrating).expect("pages");
-    let root = root(&scene.conn);
-    let begin = || Placement::begin(&pages, &[root]).expect("an edge");
-    let problem = |audit: Result<_, DbError>| audit.expect_err("a defect").to_string();
-    let maps = begin().finish(&pages, &[], &[root]).expect("nothing has changed");
-    maps.confirm(&pages, &[]).expect("the file has no maps");
-    assert!(problem(begin().finish(&pages, &[], &[1])).contains("without a reason"));
-    assert!(problem(begin().finish(&pages, &[1], &[1])).contains("exactly once"));
-
-    let release = || Release::begin(&pages, root, [root].into_iter()).expect("a root");
-    let (node, mut bytes) = pages.read_node(root).expect("a root");
-    assert!(
-        problem(release().finish(&pages, &[node.pointers[0].page], &[], &[])).contains("both in")
-    );
-    assert!(problem(release().finish(&pages, &[], &[], &[1])).contains("does not belong"));
-
-    let placement = begin();
-    access::write_u32(&mut bytes, 8, node.pointers[0].page);
-    pages.write(root, &bytes);
-    assert!(problem(placement.finish(&pages, &[], &[root])).contains("exactly once"));
-}
-
 /// A scene whose file has about 300 free pages, in three trunks.
 fn with_free_pages(auto_vacuum: u64) -> Scene {
     let scene = Scene::large(0).with_auto_vacuum(auto_vacuum);
     scene.sql("INSERT INTO other VALUES (zeroblob(150000)); DELETE FROM other");
     scene
-}
-
-#[test]
-fn the_audit_of_an_allocation_finds_each_wrong_page_and_count() {
-    use access::{FIRST_TRUNK, FREE_COUNT, PAGE_COUNT};
-    let scene = with_free_pages(2);
-    scene.sql("BEGIN");
-    for count in [1, 150, 900] {
-        let passes = |field: Option<usize>, sabotage: &dyn Fn(&mut Vec<u32>)| {
-            let before = Pages::open_for_patch(&scene.conn).expect("pages");
-            let audit = Allocation::begin(&before, count).expect("a freelist");
-            let (after, mut taken) = allocate::allocate(&before, count).expect("pages");
-            sabotage(&mut taken);
-            let mut first = after.read(1).expect("the header");
-            field.inspect(|at| first[at + 3] ^= 1);
-            after.write(1, &first);
-            audit.finish(&after.reopen().expect("pages"), &taken).is_ok()
-        };
-        assert!(passes(None, &|_| ()));
-        assert!(!passes(None, &|taken| _ = taken.pop()));
-        assert!(!passes(None, &|taken| taken.push(taken[0])));
-        assert!(!passes(None, &|taken| taken[0] = root(&scene.conn)));
-        assert!(!passes(None, &|taken| taken[0] = 2), "a pointer map");
-        assert!([FIRST_TRUNK, FREE_COUNT, PAGE_COUNT].iter().all(|at| !passes(Some(*at), &|_| ())));
-    }
 }
 
 #[test]

@@ -68,7 +68,7 @@ fn write_trunk(pages: &Pages<'_>, members: &[u32], next: u32) -> u32 {
 }
 
 /// Fails unless the trunks between `link` and `end` have exactly the `expected` pages.
-fn check_trunks(
+pub(super) fn check_trunks(
     pages: &Pages<'_>,
     link: (u32, usize),
     expected: &[u32],

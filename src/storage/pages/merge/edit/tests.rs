@@ -358,6 +358,21 @@ fn a_write_of_the_planning_transaction_stays() {
     assert_eq!(kept.expect("an edited row"), "ROW 1501");
 }
 
+#[test]
+fn a_splice_is_refused_after_the_schema_has_changed() {
+    let (scene, edits) = update_scene("");
+    let edits = edits
+        .try_drafted(&scene.conn, db::WalMark::before_snapshot(&scene.conn))
+        .expect("drafts")
+        .expect("dense edits");
+    let all = Selection { numbers: 0..edits.len(), edits, omitted: Vec::new() };
+    let splice = Splice::plan(&scene.conn, vec![all], usize::MAX).expect("a plan").expect("pages");
+    scene.write("CREATE INDEX by_c ON t (c)");
+    scene.conn.execute_batch("BEGIN IMMEDIATE").expect("a transaction");
+    let error = splice.apply(&scene.conn).expect_err("the index would lack the new values");
+    assert!(error.to_string().contains("the schema has changed"), "{error}");
+}
+
 /// Inverts one bit of a page, and returns its offset and former word.
 fn sabotage(dice: &mut Dice, page: &mut Builder) -> (usize, u32) {
     let at = dice.below(page.bytes().len() - 3);
