@@ -14,7 +14,7 @@ use crate::db::{self, Access, DbError, Sql};
 use crate::script::at_once::Judgements;
 
 pub(super) struct Visit {
-    /// What all databases of the command share.
+    /// The cached results of checking the files, which all databases of the command share.
     pub judgements: Arc<Judgements>,
     state: Mutex<State>,
 }

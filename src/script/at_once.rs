@@ -1,19 +1,21 @@
 //! The *short way* for SQL files on a small database, such as a new one. All files share one connection and one copy of
-//! the schema, and each file runs in one transaction. This takes no lease, and leaves the same records as the locked
-//! way leaves for a packed file.
+//! the schema, and each file runs in one transaction. The short way takes no lease. It leaves the same records as a
+//! file that has run locked and was then *packed*, which moves its undo log into a table that all files share. The
+//! *usual way*, by contrast, is a job with a lease.
 //!
 //! The files of a folder always try the short way. A single file tries it only in a command over many databases, and
 //! still reports the way that it would have taken alone. The same holds for its [`rollback`] and its down migration.
-//! The databases of one command also share their [`judgements`].
+//! The databases of one command also share their [`judgements`]: the results of checking a file and choosing its way.
 //!
 //! Files that depend on each other share one transaction, and still get a record each.
 //!
 //! If a file does not qualify, fails or takes too long, its transaction is rolled back. The file then runs in the usual
 //! way, which reports any error.
 //!
-//! Another process may have the database open only in a command over many databases. In that case, and outside WAL
-//! mode, the files hold the lock of a database that has tables for half of `--max-lock` at a time, and then leave a
-//! gap. A commit cannot be interrupted, so a slow disk can still make a writer wait longer.
+//! Another process may have the database open only in a command over many databases. Beside such a process, the files
+//! hold the write lock for at most half of `--max-lock` at a time, and then leave a gap. They do the same on a database
+//! that has tables and is not in WAL mode, where other processes cannot be seen. A commit cannot be interrupted, so a
+//! slow disk can still make a writer wait longer.
 
 mod basis;
 mod cores;
@@ -63,8 +65,8 @@ use crate::statement::history;
 use crate::statement::ledger::{Ledger, Records};
 use crate::warning::{self, RunWarning};
 
-/// How long a worker waits for the application's transaction. The usual way waits longer, but its wait can be
-/// interrupted.
+/// How long a worker waits for the application's transaction to end. The usual way waits longer, because a signal can
+/// interrupt its wait, but not this one.
 const WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// A file with its options.
@@ -73,19 +75,19 @@ type File<'m> = (&'m Migration, RunOptions);
 /// The ledger of a new file, and its steps.
 type Judged = (Ledger, Vec<Step>);
 
-/// What a command over many databases lends to the short way.
+/// The resources that a command over many databases provides to the short way.
 pub struct Among<'a> {
     pub judgements: &'a Judgements,
     /// A write connection. Afterwards this holds the connection that has run the files, or `None` if a file needs the
     /// usual way.
     pub conn: &'a mut Option<Connection>,
-    /// Whether the files share a transaction only to save work. That is allowed only with a judgement that all
-    /// databases share.
+    /// Whether the files share a transaction only to save work, and not because they depend on each other. That is
+    /// allowed only if their judgement follows from the schema alone (`Findings::OfSchema`).
     pub joins_all: bool,
 }
 
-/// Runs a single file. Returns `None` if it needs the usual way. With `trusts_record`, a file that the short way has
-/// already finished is only reported.
+/// Runs a single file by the short way. Returns `None` if it needs the usual way. With `trusts_record`, a file that the
+/// short way has already finished is reported from its record, without further checks.
 pub fn run_single(
     db: &Path,
     (migration, options): File<'_>,
@@ -205,9 +207,10 @@ fn has_no_requests(conn: &Connection, id: &str) -> Result<bool, DbError> {
     Ok(Settings::read(conn, id)?.in_force().0.is_empty())
 }
 
-/// The time limit for a transaction in a command over many databases, whose workers may also wait for a core. As in the
-/// locked way, it applies only beside another process. It always applies if the user has set it, or outside WAL mode,
-/// where other processes cannot be seen.
+/// Decides when the time `limit` applies to a transaction in a command over many databases, whose workers may be slow
+/// only because they wait for a core. Normally it applies only while another process has the database open, as in the
+/// locked way. It always applies if the user has set `--max-lock`, or outside WAL mode, where other processes cannot be
+/// seen.
 fn lock_limit(conn: &Connection, options: &RunOptions, limit: Duration) -> Result<Limit, DbError> {
     let sees_others = conn.setting::<String>("journal_mode")? == "wal";
     Ok(if sees_others && options.sql.max_lock.is_none() {
@@ -259,8 +262,8 @@ struct Shared<'s> {
     /// A copy of the schema without rows, and the `schema_version` of the database that it matches.
     scratch: Option<Connection>,
     schema_version: Option<i64>,
-    /// Paces the transactions if an application has the database open. It is also set if one could have it open
-    /// unnoticed, which is the case for a database with tables outside WAL mode.
+    /// Leaves gaps between the transactions. It is set if an application has the database open, or could have it open
+    /// unnoticed. The latter is the case for a database that has tables and is not in WAL mode.
     gaps: Option<Stretch>,
     /// Whether another process was seen to have the database open.
     is_live: bool,
@@ -276,7 +279,7 @@ impl<'s> Shared<'s> {
             session::equip(lent.map_or_else(|| session::open(db), session::adopt)?, None)?;
         db::checkpoint_automatically(&mut conn)?;
         conn.busy_timeout(Duration::ZERO).doing("configure the connection")?;
-        // A ledger that has no row yet has the number 0. Its tables are temporary ones, which each file uses in turn.
+        // The default ledger has the number 0. Its tables are created in `temp`, and each file uses them in turn.
         Ledger::default().create_tables_in(&conn, "temp")?;
         let may_be_open =
             conn.setting::<String>("journal_mode")? != "wal" && Objects::of(&conn).exists()?;
@@ -426,8 +429,8 @@ fn is_new(conn: &Connection, (migration, options): &File<'_>) -> Result<bool> {
     Ok(has_no_requests(conn, id)?)
 }
 
-/// Whether judging the file includes looking for what a rebuild loses. The files of a folder skip that for empty
-/// tables: a new database has nothing to lose, and its history may rebuild hundreds of tables.
+/// Whether judging the file should include the warnings about what a table rebuild would lose. The files of a folder
+/// skip them for empty tables: a new database has nothing to lose, and its migrations may rebuild hundreds of tables.
 fn weighs_losses(conn: &Connection, migration: &Migration, options: &RunOptions) -> bool {
     let has_rows = |table: &String| {
         let sql = format!("SELECT 1 FROM main.{}", db::quote::ident(table));
@@ -436,7 +439,8 @@ fn weighs_losses(conn: &Connection, migration: &Migration, options: &RunOptions)
     options.sql.engine.folder.is_none() || review::replaced_tables(migration).any(has_rows)
 }
 
-/// Judges a new file, which has this `position` in its transaction. Returns `None` if the file needs the usual way.
+/// Checks a new file and chooses its way. `position` is the file's index among the files of its transaction. Returns
+/// `None` if the file needs the usual way.
 fn judge_new(
     conn: &Connection,
     scratch: &mut Option<Connection>,
@@ -531,8 +535,8 @@ fn apply(
     Ok(Some(locked::record(conn, (id, steps), &mut changes, &written?)?))
 }
 
-/// Ends a file that only undoes another one. Runs the statement that records this in the tool's history, and deletes
-/// dotfill's records of the file itself.
+/// Finishes a down migration, which keeps no record of its own. Runs the statement that updates the tool's history
+/// table, and deletes dotfill's records of the down migration.
 fn leave_no_record(conn: &Connection, id: &str, options: &RunOptions) -> Result<RunReport> {
     const WHAT: &str = "record the rollback";
     state::tidy::clearing(conn, || {

@@ -68,7 +68,7 @@ pub fn check(
     monitor: &dyn Monitor,
 ) -> Result<Checked> {
     let conn = reader(db)?;
-    // These tables are read before the snapshot begins, because the WAL would grow for as long as that is open.
+    // Read these tables before the snapshot begins, because the WAL would grow for as long as the snapshot is open.
     let surveyed = list_surveyed(&conn, migration)?;
     let surveys = Surveys::read_ahead(db, migration.id.as_str(), &surveyed, options, monitor)?;
     until_cancelled(&conn, &options.cancel, "checking the file", || {
@@ -176,8 +176,11 @@ pub(super) fn judge_with_losses(
     Ok((ledger, steps, decision))
 }
 
-/// Returns the file's ledger, its remaining statements, and their way. If earlier files are still to run, `schema` is
-/// an empty database with the schema that they will leave. Afterwards it has the schema that this file leaves.
+/// *Judges* a file: checks that it can run, and chooses its way. Returns the file's ledger, its remaining statements,
+/// and the decision.
+///
+/// If earlier files are still to run, `schema` is an empty database with the schema that they will leave. Afterwards it
+/// has the schema that this file leaves.
 pub(super) fn judge(
     conn: &Connection,
     schema: &mut Option<Connection>,
@@ -194,8 +197,8 @@ pub(super) fn judge_knowing(
     options: &RunOptions,
     surveys: Surveys,
 ) -> Result<(Ledger, Vec<Step>, Decision)> {
-    // Judging a file changes `schema`. So the file can be judged a second time only if it starts from the database's
-    // own schema.
+    // After a refusal, the file is judged again with other options, to see whether `--in-place` would help. Judging
+    // changes `schema`, so that is possible only if the file starts from the database's own schema.
     let can_repeat = schema.is_none();
     judge_once(conn, (schema, turn), migration, options, surveys).map_err(|refusal| {
         let again = |changed_options: &RunOptions| {
@@ -281,7 +284,8 @@ fn judge_once(
     Ok((ledger, steps, decision))
 }
 
-/// The derived columns whose dirty rows can still be derived after the file's cut-over, if it has one.
+/// The change numbers of the derived columns whose dirty rows can still be derived after the file's cut-over. Returns
+/// `None` if the file has no cut-over.
 fn list_carried(pending: &Pending<'_>) -> Option<Vec<i64>> {
     let Pending { conn, migration, steps, .. } = *pending;
     let decision = pending.decide(Occasion::Check).ok()?;
@@ -329,8 +333,8 @@ pub(super) fn check_statements(
 ) -> Result<()> {
     for (at, step) in steps.iter().enumerate() {
         let is_untouched = |table: &str| !steps[..at].iter().any(|earlier| earlier.changes(table));
-        // If the file renames a child table, that table is only checked when the drop runs, because scripts expect exit
-        // code 6 in that case.
+        // If the file renames a child table, that table is checked only when the `DROP` runs. Users' scripts expect
+        // exit code 6 in that case, which a refusal here would not give.
         let keeps_name = |table: &str| step.dangling.iter().any(|key| key.child == table);
         let refusal = check_dangling(conn, step, |table| is_untouched(table) && keeps_name(table))?;
         let refusal = refusal.or_else(|| check_is_other(conn, &step.statement));
@@ -342,9 +346,9 @@ pub(super) fn check_statements(
     super::locked::afterwards::check(conn, migration, steps, options)
 }
 
-/// Checks a file whose result depends on whether foreign keys are on. Refuses it if its own tool may well have them on,
-/// and warns if dotfill assumes that they are off. `later_keys` returns the foreign keys of the schema that the file
-/// leaves.
+/// Checks a file whose result depends on whether foreign keys are on. Refuses the file if its own migration tool may
+/// have them on, and warns if dotfill only assumes that they are off. `later_keys` returns the foreign keys of the
+/// schema after the file.
 pub(super) fn check_assumed_keys(
     conn: &Connection,
     later_keys: &dyn Fn() -> Result<Vec<ForeignKey>>,
@@ -390,7 +394,7 @@ pub(super) fn check_assumed_keys(
     Ok(())
 }
 
-/// Refuses a file that repeats, if the command also needs it to run only once.
+/// Refuses a repeatable file if another option of the command requires it to run only once.
 pub(super) fn check_may_repeat(migration: &Migration, options: &RunOptions) -> Result<()> {
     let sql = &options.sql;
     let (problem, remedy) = match () {
@@ -478,12 +482,12 @@ fn check_is_new(conn: &Connection, migration: &Migration, options: &RunOptions) 
     if let members @ [_, ..] = migration.recorded_members() {
         return members.iter().try_for_each(|member| check_is_new(conn, &member.file, options));
     }
-    // If a single file has a history row, the caller's history decides whether it is new.
+    // If the caller gives a single file a history row, the caller's history table decides whether the file is new.
     let is_recorded = options.sql.history.is_some() && options.sql.engine.folder.is_none();
     if options.sql.run_again || is_recorded || statements(migration).is_empty() {
         return Ok(());
     }
-    // A file that is still in the folder was not renamed.
+    // If the other migration's file is still in the folder, this file is not a renamed version of it.
     let is_gone = |other_id: &String| {
         other_id != id
             && options.sql.engine.folder.as_ref().is_none_or(|ids| !ids.contains(other_id))

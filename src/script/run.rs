@@ -69,8 +69,8 @@ impl Runner<'_, '_> {
         }
         let (conn, ledger, options) = (self.job.conn(), &self.ledger, self.job.options);
         let pending = Pending { conn, schema: None, migration, ledger, steps: &steps, options };
-        // The fill cannot continue if the application has added a view or a trigger that rules it out, or if the file
-        // is followed, which needs plain batches.
+        // Start the own fill again if it cannot continue. That is so if the application has added a view or a trigger
+        // that rules it out, or if the run has `--follow`, which needs plain batches.
         if ledger.has_reserved_columns() && (ledger.settings.follows || !pending.is_own_fill()) {
             return self.start_again();
         }
@@ -88,12 +88,13 @@ impl Runner<'_, '_> {
                 self.job.monitor.warn(&warning);
             }
         }
-        // A purge that has finished stays exact, so that it still lists no row as left alone.
+        // Once all batches of a purge are done, keep the flag as it is. An exact purge must still list no row as left
+        // alone.
         if steps.iter().any(|step| step.batched().is_some()) {
             self.ledger.is_exact_purge = is_exact_purge;
         }
         if must_match_nothing {
-            // If a row matches by now, the next pass chooses another way for the file.
+            // Start over afterwards: if a row matches by now, the next decision chooses another way for the file.
             self.note_way(&steps, &decision);
             super::in_place::no_match::skip_statements(self, &steps)?;
             return self.run_statements(None);
@@ -166,8 +167,8 @@ impl Runner<'_, '_> {
         if matches!(self.ledger.choice(), Some((Way::CutOver, Cause::Writes)))
             && self.ledger.done.is_empty()
         {
-            // The chooser also returns no copy if a signal has interrupted its estimate. This call ends the run in that
-            // case, before the copies of an earlier run are discarded below.
+            // `choose` also returns no copy if a signal has interrupted its estimate. In that case this call ends the
+            // run, before the copies of an earlier run are discarded below.
             self.job.wait_while_paused()?;
             if decision.way() != Way::CutOver {
                 cutover::discard(self)?;
@@ -212,11 +213,11 @@ impl Runner<'_, '_> {
 
     /// Stores the way of `steps` in the ledger. If the ledger already has that way, it keeps its earlier reason.
     fn note_way(&mut self, steps: &[Step], decision: &Decision) {
-        // Maintenance at the end of a file says nothing about the way that the file has taken.
+        // If only maintenance statements are left, their way says nothing about the way that the file has taken.
         let is_only_rest =
             !self.ledger.done.is_empty() && steps.iter().all(|step| step.upkeep().is_some());
-        // The lock may still be refused. So the locked way replaces a requested cut-over in the ledger only when its
-        // transaction commits.
+        // The locked way may still be refused. So if the ledger records a requested cut-over, the locked way replaces
+        // that record only when its transaction commits.
         let keeps_request = self.ledger.awaits_requested_cut_over()
             && matches!(decision, Decision::Locked { .. } | Decision::Unplanned { .. });
         if !steps.is_empty() && !is_only_rest && !keeps_request {
@@ -345,7 +346,8 @@ impl Runner<'_, '_> {
             changes.extend(step.counters(conn, id)?);
         }
         let mut wanted = write_log::wanted(steps);
-        // A file that repeats drops its triggers after each run. Only an exact purge keeps what they have recorded.
+        // Track the parent tables for a rollback. A file that repeats drops its triggers after each run, so it tracks
+        // them only if it is an exact purge, which keeps what the triggers have recorded.
         if self.ledger.can_roll_back()
             && (!self.ledger.settings.repeats || self.ledger.is_exact_purge)
         {
@@ -358,8 +360,8 @@ impl Runner<'_, '_> {
         }
         self.job.turn()?;
         let broken = self.transact(|conn, ledger| {
-            // Two conflicting files may both have passed their first check. The one that has no triggers yet is refused
-            // here.
+            // Check again under the lock: two conflicting files may both have passed the check before their runs.
+            // Whichever has no triggers yet is refused here.
             if ledger.write_logs.is_empty() {
                 check_is_free(conn, id, (ledger, steps), &|_| false)?;
             }
@@ -465,7 +467,7 @@ pub fn run(job: &mut Job<'_>, mut checked: Checked, tally: &mut Tally) -> Result
         if repeating::end_own_run(job)?
             || matches!(job.phase()?, Some(Phase::Following | Phase::Closed))
         {
-            // Outside its window, or while it is paused, this run must not close the previous one.
+            // Wait first: outside its `--window`, or while it is paused, this run must not close the previous run.
             job.wait_while_paused()
                 .inspect_err(|_| tally.still_matching = repeating::count_before_run(job))?;
             end::close_last_run(job)?;
@@ -479,7 +481,7 @@ pub fn run(job: &mut Job<'_>, mut checked: Checked, tally: &mut Tally) -> Result
 
 /// Begins or continues one run of the file, and adds its rows to `tally`.
 fn run_once(job: &mut Job<'_>, mut checked: Checked, tally: &mut Tally) -> Result<()> {
-    // The file is already closed, but the command that closed it may have been killed before it had cleaned up.
+    // If the file is already closed, only clean up: the command that closed it may have been killed before it did so.
     let Some(ledger) = start(job)? else { return end::close(job).map(drop) };
     let mut runner = Runner::new(job, ledger)?;
     runner.cascade_lock = checked.decision.as_ref().map_or_default(Decision::cascade_lock);
@@ -526,7 +528,8 @@ pub fn take_over(db: &Path, migration: &Migration, options: &RunOptions) -> Resu
     if preparing.is_some() && is_held()? {
         let sql = "UPDATE _dotfill_lease SET stop = 1 WHERE migration = ?1 AND token = ?2";
         db::open(db, db::Access::Write)?.run("take over from --prepare", sql, (id, preparing))?;
-        // If that run does not answer, its lease expires like that of any other silent holder.
+        // If the preparing run does not react, stop waiting after one lease period, by which time a dead holder's lease
+        // has expired.
         while is_held()?
             && began.elapsed() < options.lease
             && !options.cancel.load(Ordering::Relaxed)
@@ -670,7 +673,7 @@ fn start(job: &mut Job<'_>) -> Result<Option<Ledger>> {
             ledger
         };
         let is_finished = ledger.has_done_all(statements(migration).len());
-        // A file that is finished keeps its undo log.
+        // `--no-undo` does not remove the undo log of a file that is already finished, or of a reversible file.
         ledger.settings.keeps_undo &=
             !options.sql.no_undo || is_finished || ledger.settings.is_reversible;
         ledger.adopt(conn, id, options)?;

@@ -73,15 +73,16 @@ pub(crate) struct Pending<'p> {
 pub(crate) enum Occasion {
     /// `plan`, or the check before a run.
     Check,
-    /// A run. It carries the decision of its check, unless the schema has changed since the run began.
+    /// A run. It carries the decision that the check before the run has made, unless the schema has changed since the
+    /// run began.
     Run(Option<Decision>),
 }
 
 impl Pending<'_> {
     /// Decides the way of the file. Refuses the file if that way cannot be taken now.
     pub fn decide(&self, occasion: Occasion) -> Result<Decision> {
-        // Counting the rows of cascades takes time. So a run repeats it only if its check has chosen a cut-over, which
-        // the count may have caused.
+        // Counting the rows that foreign keys' cascades would reach takes time. So a run counts them again only if its
+        // check has chosen a cut-over, because the count may have been the reason for that choice.
         let (counts_cascades, checked) = match occasion {
             Occasion::Check => (self.schema.is_none(), None),
             Occasion::Run(checked) => (matches!(checked, Some(Decision::CutOver { .. })), checked),
@@ -104,7 +105,8 @@ impl Pending<'_> {
             return Ok(Decision::in_place(Reason::of_file("nothing is left to run")));
         }
         self.check_own_fill_continues()?;
-        // A copy that was only chosen to save writes does not bind this run, which makes that choice again.
+        // A cut-over that an earlier run chose only to save writes does not count as begun, because this run makes that
+        // choice again.
         let has_begun = matches!(ledger.stage(), Stage::CuttingOver(_))
             && ledger.cause() != Some(Cause::Writes);
         if !has_begun {
@@ -144,8 +146,9 @@ impl Pending<'_> {
         self.first_needing_switch().or_else(|| self.first_with_related_rows())
     }
 
-    /// Whether a purge may choose a cut-over that nobody has asked for. A flag or an earlier run can rule that out. So
-    /// does `--stage`, which is meant to change some of the rows.
+    /// Whether a purge may choose a cut-over although the user has not asked for one. A flag or an earlier run can rule
+    /// that out. So does `--stage`, because it is meant to change some of the rows, and a cut-over changes none before
+    /// its switch.
     pub(crate) fn may_prefer_cut_over(&self) -> Result<bool> {
         Ok(self.options.tuning.stage_percent.is_none()
             && self.ledger.done.is_empty()
@@ -170,9 +173,9 @@ impl Pending<'_> {
         if let Some(reason) = why_replicated(conn, steps)? {
             return Ok(Some(reason));
         }
-        // Up to release 2027-01.4, the copy of a purge had write logs, to spare the rows that the application wrote.
-        // Today only batches spare those rows, so such a purge continues in batches unless an option asks for the
-        // cut-over.
+        // Up to release 2027-01.4, a purge that ran as a copy had write logs, to spare the rows that the application
+        // wrote. Today only batches spare those rows. So a purge that has such logs continues in batches, unless an
+        // option asks for the cut-over.
         let keeps_copy = matches!(ledger.choice(), Some((Way::CutOver, Cause::Writes)))
             && self.request_for_cut_over().is_some();
         let has_begun = match ledger.stage() {
@@ -290,7 +293,7 @@ impl Pending<'_> {
         })
     }
 
-    /// The statement that prevents the copies of `survey` from being made, and the reason.
+    /// If something prevents the cut-over that `survey` plans, returns the statement that causes it, and the reason.
     fn obstacle(&self, survey: &Survey) -> Result<Option<(&Step, String)>> {
         if let Some(table) = survey.plan.too_wide() {
             let why = format!(
@@ -321,8 +324,8 @@ impl Pending<'_> {
         Ok(None)
     }
 
-    /// Returns the reason for running locked, which `step` needs because of `why`. Refuses the file if the locked way
-    /// cannot do what the options ask for.
+    /// Checks that the file may run locked, and returns the reason to report: `step` needs the lock because of `why`.
+    /// Refuses the file if the locked way cannot do what the options ask for.
     fn allow_lock(&self, step: &Step, why: &str) -> Result<Reason> {
         let reason = Reason::not_online(step, why);
         let text = &reason.text;
@@ -370,8 +373,9 @@ fn is_in_switch(survey: &Survey, steps: &[Step], at: usize) -> bool {
     steps[at].statement.action == Action::Rows && !survey.plan.computes_step(at.into())
 }
 
-/// Refuses a statement that has no online way and would exceed the user's `--max-lock`. Adds a warning to a statement
-/// that lengthens the switch. Other long statements are announced just before they take the lock.
+/// Checks the statements that would hold the write lock for long. Refuses one that has no online way and would exceed
+/// the user's `--max-lock`, and adds a warning to one that lengthens the switch. Other long statements are announced
+/// just before they take the lock.
 pub(super) fn check_long_locks(
     conn: &Connection,
     migration: &Migration,

@@ -21,21 +21,21 @@ const RETURN_JSON: &str = "json json_array json_array_insert json_group_array js
     json_object json_patch json_quote json_remove json_replace json_set";
 /// Functions that return one of their arguments, with its subtype.
 const PASS_ON: &str = "coalesce ifnull if iif nullif";
-/// The tokens after which a parenthesis only groups an expression.
+/// The tokens after which an opening parenthesis groups an expression, rather than beginning a function's arguments.
 const BEFORE_GROUP: &str = "( , then else distinct";
 /// Words that end the result columns of a `SELECT`, or the rows of `VALUES`.
 const AFTER_RESULTS: &str = "from where group having window order limit union except intersect";
 
 type Edits = Vec<(Range<usize>, String)>;
 
-/// Whether `version` nests such JSON, while dotfill's own `SQLite` does not.
+/// Whether `SQLite` `version` nests the JSON of a scalar subquery, while dotfill's own `SQLite` quotes it as a string.
 pub fn differs_in(version: SqliteVersion) -> bool {
     let first = SqliteVersion::minor(54);
     version < first && SqliteVersion::own() >= first
 }
 
-/// Returns `sql` with `json()` around each such subquery, so that every version nests its value. Returns `None` if
-/// there is no such subquery.
+/// Returns `sql` with `json()` around each subquery that passes JSON to a JSON function, so that every version nests
+/// its value. Returns `None` if there is no such subquery.
 pub fn with_json_calls(sql: &ParsedSql) -> Option<ParsedSql> {
     let (edits, _) = nest(&sql.tokens());
     (!edits.is_empty()).then(|| sql.edited(edits))
@@ -60,7 +60,8 @@ fn nest(tokens: &Tokens<'_>) -> (Edits, bool) {
             let has_json = others.len() < results.len();
             if (has_json && others.is_empty() || can_quote) && !depends_on_plan(tokens, open) {
                 for result in others {
-                    // `json_quote` does inside the subquery what the outer function would do to this value.
+                    // This result may not be JSON. `json_quote` converts it inside the subquery, as the outer function
+                    // would.
                     wrap(tokens, result, "json_quote", &mut edits);
                 }
                 wrap(tokens, &subquery, "json", &mut edits);
@@ -91,7 +92,7 @@ fn values_of(tokens: &Tokens<'_>, at: usize) -> Vec<Span> {
     tokens.items(arguments).into_iter().skip(first).step_by(step).collect()
 }
 
-/// The opening parentheses of the subqueries whose value may become that of the expression `value`.
+/// Returns the positions of the opening parentheses of those subqueries whose result the expression `value` may return.
 fn subqueries(tokens: &Tokens<'_>, value: Span) -> Vec<usize> {
     let (mut found, mut waiting) = (Vec::new(), vec![value]);
     while let Some(span) = waiting.pop() {
@@ -124,8 +125,8 @@ fn results_of(tokens: &Tokens<'_>, open: usize) -> Vec<Span> {
     results
 }
 
-/// Whether the subquery at `open` compares or collects its results. The results then keep their subtype only with some
-/// versions and query plans.
+/// Whether the subquery at `open` sorts, deduplicates or buffers its results. The results then keep their JSON subtype
+/// only with some versions and query plans.
 fn depends_on_plan(tokens: &Tokens<'_>, open: usize) -> bool {
     let inside = tokens.inside(open);
     let has = |word| tokens.find(inside.clone(), word).is_some();

@@ -29,7 +29,7 @@ use crate::migration::script::{Action, ParsedSql, Statement, Temporary, Upkeep};
 use crate::migration::{Migration, MigrationError};
 use crate::text::clauses::Body;
 
-/// The statements of a SQL file. Any other migration has none.
+/// Returns the statements of a SQL migration. For any other kind of migration, the slice is empty.
 pub fn statements(migration: &Migration) -> &[Statement] {
     migration.script().map_or(&[], |script| &script.statements)
 }
@@ -138,7 +138,7 @@ fn copy_statistics(conn: &Connection, scratch: &Connection) -> Result<(), DbErro
     load()
 }
 
-/// Where a rehearsal begins, and what earlier runs of the file have chosen.
+/// Where a rehearsal begins, and the settings that earlier runs of the file have fixed.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Start {
     /// The position of the first statement that is not done.
@@ -317,7 +317,8 @@ fn rehearse_definition(scratch: &Connection, statement: &Statement) -> Result<()
     Ok(done?)
 }
 
-/// Refuses a statement that uses a table for which `scratch` has only a stand-in.
+/// Refuses a statement that uses one of the `missing` virtual tables. Only the application has their modules, so the
+/// schema copy has a placeholder for each.
 fn check_has_modules(step: Step, missing: &[String]) -> Result<Step, Refusal> {
     let is_used = |table: &&String| step.changes(table) || step.reads().contains_key(*table);
     match missing.iter().filter(|_| step.statement.action == Action::Rows).find(is_used) {
@@ -326,7 +327,8 @@ fn check_has_modules(step: Step, missing: &[String]) -> Result<Step, Refusal> {
     }
 }
 
-/// Why `step`, which is one of `all`, needs the whole file to be one transaction. Returns `None` if it does not.
+/// Returns the reason why `step` can run only if the whole file is one transaction, or `None` if it can run in place.
+/// `all` holds the file's statements.
 fn why_not_in_place(step: &Step, all: &[Statement]) -> Option<Refusal> {
     let statement = &step.statement;
     let is_upkeep = |later: &Statement| matches!(later.action, Action::Afterwards(_));

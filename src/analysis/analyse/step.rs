@@ -26,15 +26,16 @@ pub struct Step {
     pub position: usize,
     /// The statement, with the settings of this run.
     pub statement: Statement,
-    /// The statement's text, rewritten to read the file's fixed instant instead of the clock.
+    /// The statement's text, rewritten so that every call for the current time gives one instant, fixed for the whole
+    /// file.
     pub sql: ParsedSql,
     pub how: How,
     /// False for a change of the schema that does nothing because of `IF EXISTS` or `IF NOT EXISTS`.
     pub is_effective: bool,
     /// Why the statement can run only if the whole file is one transaction.
     pub not_in_place: Option<Refusal>,
-    /// Whether the statement may repair a deferred foreign key that an earlier one violates. In place, that earlier
-    /// statement would fail.
+    /// Whether the statement may repair a deferred foreign key that an earlier statement violates. In place, each
+    /// statement commits separately, so the earlier one would fail.
     pub prefers_one_transaction: bool,
     /// The reasons why batches may not give the result of the whole statement.
     pub doubts: Vec<Doubt>,
@@ -42,17 +43,19 @@ pub struct Step {
     pub calls_functions: bool,
     /// Whether the statement compares values with the present time: see [`super::present`].
     pub compares_now: bool,
-    /// Whether the statement reads an attached database. For its tables, [`Self::reads`] has only the names.
+    /// Whether the statement reads an attached database. [`Self::reads`] lists that database's tables without their
+    /// columns.
     pub reads_attached: bool,
     /// Whether [`crate::in_place::virtual_rows`] splits the statement into batches, although it is [`How::Plain`].
     pub walks_virtual_table: bool,
-    /// If the file's own `ROLLBACK` undoes the statement: what it does until then.
+    /// Set if the file's own `ROLLBACK` undoes the statement. It describes what the statement does before that
+    /// `ROLLBACK`.
     pub trial: Option<Box<Trial>>,
     /// If the statement drops a table: the foreign keys that still refer to that table when the file ends.
     pub dangling: Vec<Dangling>,
     /// The names that belong to both a temporary and an ordinary object after the statement.
     pub hides: Vec<String>,
-    /// The statement's part in the rebuild of a table, if the file runs in place.
+    /// The statement's role in rebuilding a table (create, copy, drop, rename). It applies if the file runs in place.
     pub rebuild: Option<Part>,
     /// Set if the statement is part of an online alter. The first step of that alter carries all of its cost.
     pub online_alter: Option<AlterCost>,
@@ -75,7 +78,8 @@ pub struct AlterCost {
 /// How a statement runs in place.
 #[derive(Clone, Debug)]
 pub enum How {
-    /// The statement runs in batches. If it makes a new table, `create` does that first.
+    /// The statement runs in batches. For a `CREATE TABLE .. AS`, `create` is the SQL that first creates the empty
+    /// table.
     Batched { batched: Box<Batched>, create: Option<String> },
     /// The statement runs as written, in one transaction.
     Plain { effects: Effects, reads: Reads },
@@ -126,7 +130,8 @@ impl Step {
         })
     }
 
-    /// The step that actually runs. That is this one, or its trial if the file rolls the statement back.
+    /// Returns the step that actually runs: `self`, or the step inside `self.trial` if the file rolls the statement
+    /// back.
     pub fn as_run(&self) -> &Self {
         self.trial.as_ref().map_or(self, |trial| &trial.step)
     }
@@ -204,8 +209,8 @@ impl Step {
         is_index.then(|| self.sql.owning_table())?
     }
 
-    /// The row of counters for a statement that runs in batches. Its total is the number of rows that the table has
-    /// now.
+    /// Returns the initial progress counters of a statement that runs in batches, or `None` for any other statement.
+    /// The total is the current number of rows in the table that the batches scan.
     pub fn counters(&self, conn: &Connection, id: &str) -> Result<Option<ChangeRow>, DbError> {
         let Some(batched) = self.batched() else { return Ok(None) };
         let (table, verb, driver) = match &self.rebuild {

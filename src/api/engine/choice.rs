@@ -34,7 +34,7 @@ pub(super) struct Findings(pub crate::script::Checked);
 
 /// The operations that an engine provides for the commands.
 pub(super) trait Engine {
-    /// Refuses an option that this engine lacks.
+    /// Refuses any option that this engine does not support.
     fn check_options(&self, _: &Migration, _: &RunOptions) -> Result<()> {
         Ok(())
     }
@@ -45,8 +45,8 @@ pub(super) trait Engine {
     /// Estimates the cost of a run. Writes nothing.
     fn plan(&self, call: Call<'_>, options: &PlanOptions) -> Result<Plan>;
 
-    /// Before a run, brings dotfill's record of the migration in line with that of the application's own migration
-    /// tool.
+    /// Before a run, updates dotfill's record of the migration to agree with the history table of the application's own
+    /// migration tool.
     fn reconcile(&self, _: Call<'_>) -> Result<()> {
         Ok(())
     }
@@ -112,7 +112,7 @@ pub(super) trait Engine {
         Ok(())
     }
 
-    /// Whether the recorded verification can be trusted without reading the rows again.
+    /// Whether the migration's recorded verification can still be trusted, without reading the rows again.
     fn proof_holds(
         &self,
         conn: &Connection,
@@ -133,7 +133,7 @@ pub(super) fn engine_of(migration: &Migration) -> &'static dyn Engine {
     if migration.script().is_some() { &ScriptEngine } else { &DerivedEngine }
 }
 
-/// Refuses an option that this kind of migration lacks.
+/// Refuses any option that this kind of migration does not support.
 pub(crate) fn check_options(migration: &Migration, options: &RunOptions) -> Result<()> {
     engine_of(migration).check_options(migration, options)
 }

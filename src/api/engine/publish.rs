@@ -65,8 +65,8 @@ pub struct PublishReport {
     pub seconds: f64,
 }
 
-/// Gives every derived value of a closed migration one change record. Call it on one replica, after
-/// all have closed; see the guide's page on [publishing](crate::guide::publishing).
+/// Gives every derived value of a closed migration one change record. Call it on one replica, after all replicas have
+/// closed the migration; see the guide's page on [publishing](crate::guide::publishing).
 ///
 /// # Errors
 /// [`RunError`]. What was published stays, and the same call continues on any replica.
@@ -79,7 +79,8 @@ pub fn publish(
     run_job(db, migration, options, monitor, false)
 }
 
-/// Like [`publish`], for a node whose fleet has agreed that it has received all of their writes.
+/// Like [`publish`], but does not check the other replicas. The fleet has already agreed that this node has received
+/// all of their writes.
 pub(crate) fn publish_as_agreed(
     db: &Path,
     migration: &Migration,
@@ -172,8 +173,8 @@ impl Publisher<'_, '_> {
                 }
                 Ok(())
             })?;
-            // Unless another connection has written meanwhile, the last scan still holds for the cells that were not
-            // sent.
+            // If no other connection has written since the last scan and every pending cell was sent, no further scan
+            // is needed.
             let is_unchanged = Versions::now(self.job.conn())? == surveyed;
             if is_unchanged && self.sent.count == self.total && self.survey.weak == 0 {
                 self.survey.pending = Records::default();
@@ -229,8 +230,8 @@ impl Publisher<'_, '_> {
     fn finish(&mut self) -> Result<()> {
         self.check_rows()?;
         let (id, survey) = (self.job.id(), &self.survey);
-        // If this replica has neither sent nor received a value, the publication may still be to come. So its end is
-        // not recorded.
+        // Record the end only if the publication has begun. If this replica has neither sent nor received a value, the
+        // publication may still be to come.
         if survey.published > 0 || publication::has_begun(self.job.conn(), id)? {
             self.job
                 .session

@@ -162,9 +162,10 @@ fn check_and_claim(
     result
 }
 
-/// Runs the derived migration `id` once, unless another process is following it. The SQL file of `call` was
-/// interrupted after its switch. A run of `id` in that time could not see the outdated cells, so it may have reported
-/// them as up to date.
+/// Runs the derived migration `id` once more, unless another process is following it.
+///
+/// This is needed if the SQL file of `call` was interrupted after its switch, before it had marked the derived cells
+/// that it made stale. A run of `id` in that interval may have reported those cells as up to date.
 fn derive_again(call: &Call<'_>, id: &str) -> Result<()> {
     let conn = db::open(call.db, Access::Read)?;
     let row = MigrationRow::read(&conn, id)?.filter(|row| row.phase == Phase::Following);
@@ -181,10 +182,11 @@ fn is_refusal(error: &RunError) -> bool {
     matches!(error.class(), Some(Class::Blocked | Class::Refused | Class::Migration))
 }
 
-/// How the run first tries to take the lease. A file that repeats takes it only if nobody has held it since this call
-/// began. Otherwise it gets the other process's result, so that two simultaneous runs do the work once.
+/// Decides how the run first tries to take the lease. A repeatable file takes the lease only if no other process has
+/// held it since this call began. Otherwise the run reports that process's result, so two simultaneous runs do the work
+/// once.
 fn first_claim(db: &Path, migration: &Migration, options: &RunOptions) -> Result<Claiming> {
-    /// No lease has this token.
+    /// A token and a heartbeat that match no lease.
     const NO_HOLDER: (i64, i64) = (0, 0);
     if !options.sql.repeats(migration) {
         return Ok(Claiming::Now(None));
@@ -243,8 +245,9 @@ fn claim_or_wait(
     }
 }
 
-/// Calls `run`, after forgetting the migration if it was rolled back completely. So a migration can run again, also
-/// from an edited file. The new run keeps the earlier choice about triggers, and the application's version of `SQLite`.
+/// Calls `run`. If the migration was rolled back completely, first deletes its record, so that it can run again, even
+/// from an edited file. The new run keeps the earlier run's choice whether to skip triggers, and its record of the
+/// application's `SQLite` version.
 pub(super) fn begin_again_after_rollback(
     Call { db, migration, options, monitor }: Call<'_>,
     run: impl FnOnce(&RunOptions) -> Result<FullReport>,
@@ -290,8 +293,8 @@ pub(super) fn begin_again_after_rollback(
     result
 }
 
-/// Returns the result of a migration that needs no more work, and thus no lease. It has either failed permanently, or
-/// is already closed as the caller wants it to be.
+/// Returns the result of a migration that needs no more work, and thus no lease: it has failed permanently, or it is
+/// closed and the options ask for nothing more. Returns `None` for any other migration.
 fn settled(
     conn: &Connection,
     db: &Path,

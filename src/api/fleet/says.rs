@@ -7,7 +7,7 @@ use crate::job::agent_indexes::Pending;
 
 const WAITING: &str = "waiting";
 const FOR_WRITES: &str = "for writes that";
-/// What a node waits for while the epoch of a set is being closed.
+/// The condition in the text of a node that waits while a set's epoch is being closed.
 pub(super) const UNTIL_ARRIVED: &str =
     "until every node refuses old writes and the accepted ones have arrived";
 const INDEX: &str = "its index needs: ";
@@ -36,7 +36,7 @@ pub(super) fn progress(status: &MigrationStatus) -> String {
     format!("{} of {} rows{}", status.rows_passed, status.rows_total, rate.unwrap_or_default())
 }
 
-/// The text of a node on which `share` percent of the objects refuse old writes.
+/// The text of a node on which `share` percent of a set's objects refuse writes to the set's old form.
 pub(super) fn refusing(share: u8) -> String {
     format!("{share} % refuse old writes")
 }

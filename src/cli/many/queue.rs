@@ -31,7 +31,8 @@ pub(super) enum Turn {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Ticket {
     pub turn: Turn,
-    /// How many workers' worth of resources the database gets, by its share of the bytes in unfinished databases.
+    /// The number of workers whose resources this database may use. It is proportional to the database's share of the
+    /// bytes in all unfinished databases.
     pub share: usize,
 }
 
@@ -83,8 +84,9 @@ impl<'f> Queue<'f> {
         }
     }
 
-    /// Makes the workers poll locked databases for as long as those outnumber them. Otherwise databases that stay
-    /// locked could occupy all workers, while another one has become free.
+    /// Makes the workers poll locked databases, for up to `LOCKED_PATIENCE`, while there are more unfinished databases
+    /// than workers. Otherwise every worker could block on a database that stays locked, while another database has
+    /// become free.
     pub fn watching_locks(self) -> Self {
         Self { patience: LOCKED_PATIENCE, ..self }
     }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-/// A transaction with fewer rows is not worth its fixed cost, so it gets extra time to reach this many.
+/// A transaction with fewer rows than this is not worth its fixed cost, so it gets extra time to reach this number.
 const FEW: u64 = 16;
 
 /// The limits of one transaction.
@@ -44,8 +44,8 @@ impl TransactionBudget {
     }
 }
 
-/// Counts how many rows with these `sizes` fit into a transaction of `bytes_max`, from the first on. The last counted
-/// row may exceed the limit.
+/// Counts how many of the leading rows, whose `sizes` are in bytes, fit into a transaction of `bytes_max`. The count
+/// includes the first row that takes the total over the limit.
 pub fn rows_within(bytes_max: u64, sizes: impl Iterator<Item = usize>) -> usize {
     let mut bytes = 0;
     sizes

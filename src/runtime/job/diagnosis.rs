@@ -4,7 +4,7 @@
 //! The public variants of [`RunError`] cannot gain a field, so a hidden variant carries the [`Diagnosis`]. Two rules
 //! follow:
 //!
-//! - Code that handles the errors of a SQL file asks for [`RunError::class`], not for the variant.
+//! - Code that handles the errors of a SQL file must call [`RunError::class`], instead of matching on the variant.
 //! - A public function that can receive a diagnosed error returns it through [`RunError::released`].
 
 use std::fmt;
@@ -13,7 +13,7 @@ use super::error::RunError;
 use crate::db::violation::Violation;
 use crate::migration::MigrationError;
 
-/// The variant of [`RunError`] that applications get.
+/// The public variant of [`RunError`] that a diagnosed error becomes when it is returned to an application.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
     Statement,
@@ -25,9 +25,9 @@ pub enum Class {
 /// The causes that other code tells apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// A statement fails for a slice of the rows.
+    /// A statement has failed on a slice, which is a subset of the rows that a cut-over converts together.
     Slice,
-    /// The file needs a longer lock than it may take.
+    /// The file needs the write lock for longer than it is allowed to hold it.
     Lock,
     /// The undo log cannot roll the file back.
     NoRollback,
@@ -106,7 +106,7 @@ pub struct Diagnosis {
     pub explains_foreign_keys: bool,
     pub effect: Effect,
     pub remedy: Remedy,
-    /// Clauses that follow the remedy.
+    /// Further clauses that the message prints after the remedy.
     pub facts: Vec<&'static str>,
 }
 
@@ -146,8 +146,8 @@ impl Diagnosis {
         Self { effect, ..self }
     }
 
-    /// If `SQLite`'s `message` is about a foreign key, adds the hint that dotfill enforces those. Users may not expect
-    /// that, because the `sqlite3` shell does not.
+    /// If `SQLite`'s `message` is about a foreign key, adds the hint that dotfill enforces foreign keys. Users may not
+    /// expect that, because the `sqlite3` shell does not enforce them.
     pub fn with_hint_for(self, message: &str) -> Self {
         let is_of_key = Violation::named_in(message) == Some(Violation::ForeignKey)
             || message.contains("REFERENCES column");
@@ -171,7 +171,7 @@ impl Diagnosis {
             .then(|| self.render().1.len())
     }
 
-    /// Renders the message without its place, in two parts. The first ends with the effect.
+    /// Renders the message without its `FILE:LINE` prefix. The result is split in two, just after the effect.
     fn render(&self) -> (String, String) {
         let (cause, remedy) = (self.explained_cause(), self.remedy_and_facts());
         let then = if remedy.is_empty() { String::new() } else { format!("; {remedy}") };
@@ -201,7 +201,7 @@ impl Diagnosis {
             Class::Statement => RunError::Statement { at, problem },
             Class::Blocked => RunError::Blocked { at, problem },
             Class::Migration => MigrationError { at, problem }.into(),
-            // This variant itself promises that nothing was written, so it states no effect.
+            // `RunError::Refused` already means that nothing was written, so its message omits the effect.
             Class::Refused => {
                 RunError::refused(&at, self.explained_cause(), self.remedy_and_facts())
             }

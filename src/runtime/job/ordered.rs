@@ -18,9 +18,9 @@ type Numbered<T> = (usize, Result<T>);
 /// Calls `work` for each item that `cut` produces, and returns the results in order. `cut` must end when its callback
 /// returns false.
 ///
-/// Up to `threads` workers start as the items arrive. If that is 0, or the system allows no thread, the thread that
-/// runs `cut` does the work too. At most `ahead` items are in progress or waiting for an earlier one, however slow that
-/// one is.
+/// Up to `threads` workers start as the items arrive. If `threads` is 0, or no thread can be spawned, the thread that
+/// runs `cut` does the work too. At most `ahead` items are in progress or waiting for an earlier item, however slow
+/// that item is.
 pub fn ordered<'scope, I: Send + 'scope, T: Send + 'scope>(
     scope: &'scope Scope<'scope, '_>,
     (threads, ahead): (usize, usize),

@@ -11,7 +11,7 @@ use super::panics::caught_or;
 use crate::db::threads;
 
 /// Calls `work` for each task, using one thread for each of the `states`. Tasks begin in their order, and no task
-/// begins after an error. If the system allows no more threads, the caller's thread does the work.
+/// begins after an error. If no thread can be spawned, the caller's thread does the work.
 pub fn share<State: Send, Task: Sync, E: From<RunError> + Send>(
     states: Vec<State>,
     tasks: &[Task],

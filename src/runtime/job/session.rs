@@ -39,7 +39,7 @@ thread_local! {
 
 /// The shortest interval between two stored samples of the job's progress.
 const SAMPLE_EVERY: Duration = Duration::from_millis(200);
-/// In a long job, that interval grows to the job's running time divided by this number.
+/// In a long job, the interval between samples grows to the job's running time divided by this number.
 const SAMPLE_SHARE: u32 = 100;
 
 /// While others write, the job stores at most one heartbeat in this time. A heartbeat dirties an extra page, which is a
@@ -62,26 +62,26 @@ pub struct Session<'a> {
     /// How often [`super::restart`] has accepted a change of the schema.
     pub(super) restarts: u64,
     data_version: i64,
-    /// The gap after the last transaction of any kind. The pace only leaves gaps after batches, so this one covers
-    /// bookkeeping.
+    /// The gap (the time for which the lock stays free) after the last transaction of any kind. The pace only leaves
+    /// gaps after batches, so this gap is for the job's bookkeeping transactions.
     gap: Gap,
-    /// The gap that the pace has begun. Every transaction waits for its end.
+    /// The gap that the pace has started after the last batch. Every transaction waits for its end.
     pub(super) paced_gap: Option<Gap>,
     /// Whether this session lets other writers go first when both are waiting for the lock. The pace decides that.
     pub(super) stands_back: bool,
-    /// When a transaction has last found that somebody else had written.
+    /// The last time that a transaction noticed a commit by another connection.
     writer_seen: Option<Instant>,
     /// The WAL's count of commits when the last transaction began.
     commits: Option<u32>,
     firing: Firing,
     matching: Option<MatchGuard>,
     pub(super) value_guard: Option<WriteGuard>,
-    /// The number of the column change that the next transaction writes, if it writes only that.
+    /// If the next transaction writes only one derived column: the number of that column's change.
     writes_only: Option<i64>,
     throttle: Option<String>,
     /// When a transaction last stored a heartbeat, together with the reason in `throttle`.
     beaten: Option<Instant>,
-    /// Whether the connection had cr-sqlite's timestamps at the last heartbeat.
+    /// Whether cr-sqlite's timestamps were in use on the connection, as checked at the last heartbeat.
     has_timestamps: bool,
     began: Instant,
     /// When the job's progress was last sampled, and whether the job was paused then.
@@ -90,7 +90,7 @@ pub struct Session<'a> {
     pub(super) editing: Editing,
     cancel: Arc<AtomicBool>,
     agent_start: AgentStart,
-    /// Set while one transaction encloses all others.
+    /// Set while all of the session's transactions run inside one enclosing transaction (module `enclosed`).
     enclosure: Option<Enclosure>,
 }
 
@@ -103,8 +103,8 @@ pub struct Committed<T> {
     pub hold: Duration,
     /// How long the transaction has waited for another connection's lock.
     pub waited: Duration,
-    /// How often others have committed since the session's last transaction. It is 1 if they have, but the count is
-    /// unknown.
+    /// The number of commits by other connections since the session's last transaction. If there were some but their
+    /// number is unknown, this is 1.
     pub foreign_commits: u32,
     /// The number of pages that the transaction has written.
     pub pages: u64,
@@ -117,8 +117,8 @@ pub fn connect(path: &Path) -> Result<Connection, DbError> {
     equip(open(path)?, None)
 }
 
-/// Opens a write connection on which no trigger fires; [`equip`] completes it. It writes only to repair state tables
-/// that a schema tool has dropped.
+/// Opens a write connection on which no trigger fires. Call [`equip`] to finish its setup. Opening writes nothing,
+/// except to repair dotfill's state tables if a schema tool has dropped some.
 pub fn open(path: &Path) -> Result<Connection, DbError> {
     adopt(db::open(path, Access::Write)?)
 }
@@ -131,8 +131,8 @@ pub fn adopt(conn: Connection) -> Result<Connection, DbError> {
     Ok(conn)
 }
 
-/// Completes a connection from [`open`]. It gets the functions of cr-sqlite, from the `extension` or as stand-ins, and
-/// reports the size of the WAL.
+/// Finishes the setup of a connection from [`open`]. Registers the functions of cr-sqlite, from the `extension` or as
+/// stand-ins, and replaces automatic checkpoints with a hook that records the size of the WAL.
 pub fn equip(mut conn: Connection, extension: Option<&Path>) -> Result<Connection, DbError> {
     match extension {
         Some(library) => crsqlite::load_extension(&conn, library)?,
@@ -167,8 +167,8 @@ impl<T> Committed<T> {
     }
 }
 
-/// Explains why `SQLite` has rolled a transaction back by itself. An error that already names its row is returned
-/// unchanged.
+/// Returns the error for a transaction that `SQLite` has rolled back by itself. `error` is what the transaction's body
+/// returned; if it already names the failing row, it is returned unchanged.
 fn taken_back(error: Option<RunError>) -> RunError {
     match error {
         // No row is to blame for a full disk.
@@ -234,7 +234,7 @@ impl<'a> Session<'a> {
         Ok(session)
     }
 
-    /// Continues on `conn`, with the same lease.
+    /// Replaces the session's connection with `conn`, and keeps the lease.
     pub(super) fn replace_connection(&mut self, conn: Connection) -> Result<(), DbError> {
         let new = Self::without_lease(conn, self.monitor, &self.cancel)?;
         *self = Self {
@@ -248,7 +248,7 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// Holds back this session's transactions while the database's agent starts.
+    /// Makes this session's transactions wait while the database's Corrosion agent is starting.
     pub(crate) fn yield_to(&mut self, agent_start: AgentStart) {
         self.agent_start = agent_start;
     }
@@ -262,14 +262,14 @@ impl<'a> Session<'a> {
         self.lease.is_some()
     }
 
-    /// Chooses which triggers fire for the job's writes: dotfill's own if they are `needed`, and the application's
-    /// unless they are `skipped`.
+    /// Chooses which triggers fire for the job's writes. Unless triggers are `needed`, none fire. Otherwise dotfill's
+    /// own triggers fire, and so do the application's unless they are `skipped`.
     pub fn set_fire_triggers(&mut self, needed: bool, skipped: bool) -> Result<(), DbError> {
         self.firing.set(&self.conn, needed, skipped)
     }
 
-    /// Lets a connection that skips triggers fire those of other migrations. The triggers of SQL file number `file`
-    /// stay off.
+    /// Makes the connection fire the triggers of other migrations, although it otherwise skips triggers. The triggers
+    /// of SQL file number `file` stay off.
     pub fn fire_only_other_migrations(&mut self, file: i64) {
         self.firing.fire_only_other_migrations(file);
     }
@@ -312,7 +312,7 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// Accepts the application's triggers as they are now.
+    /// Takes the application's current triggers as the expected ones, so that they no longer count as changed.
     #[doc(hidden, alias = "internal")]
     pub fn accept_triggers(&mut self) -> Result<(), DbError> {
         self.firing.accept(&self.conn)
@@ -372,7 +372,7 @@ impl<'a> Session<'a> {
         self.writer_seen.is_some_and(|moment| moment.elapsed().as_secs() < 1)
     }
 
-    /// Ends the next transaction with [`RunError::TooMuch`] once it writes more than `budget` allows.
+    /// Limits the next transaction to `budget`. If it exceeds that budget, it fails with [`RunError::TooMuch`].
     pub fn within(&mut self, budget: TransactionBudget) {
         self.within = Some(budget);
     }

@@ -34,7 +34,7 @@ pub struct Unclaimed<'a> {
 /// What an engine decides about the start of its job.
 #[derive(Clone, Copy, Debug)]
 pub struct Start {
-    /// The phase of a migration that the database does not know yet.
+    /// The phase to record if the migration is new to this database.
     pub phase: Phase,
     /// Whether dotfill's own triggers must fire for the job's writes.
     pub fires_own_triggers: bool,
@@ -116,7 +116,8 @@ impl<'a> Unclaimed<'a> {
         monitor: &'a dyn Monitor,
     ) -> Result<Job<'a>> {
         let Self { mut conn, db, migration, options, started } = self;
-        // Changing the journal mode is a write, which replaces the version in the header.
+        // Read the application's `SQLite` version first. Changing the journal mode is a write, which replaces that
+        // version in the file's header with dotfill's own.
         let sqlite = application::sqlite_version(&conn, options)?;
         let mut pace = Pace::new((db, &conn), options, monitor, &migration.id)?;
         let journal = Journal::use_wal(&conn, db, Some(migration), &options.cancel)?;

@@ -43,7 +43,7 @@ impl Verifiers<'_> {
         std::thread::scope(|scope| {
             let start = |_| threads::spawn(scope, || verify_all(&tasks)).ok();
             let running: Vec<_> = (0..self.threads.max(1)).map_while(start).collect();
-            // If the system allows no thread, nothing would make room in a full queue.
+            // If no verifier thread could be spawned, use an unbounded queue, because nothing would drain a full one.
             let (send, rest) = if running.is_empty() { unbounded() } else { (send, tasks.clone()) };
             let done = caught("writing rows", || write(send))
                 .and_then(|value| Ok((value, vec![verify_all(&rest)?])));

@@ -32,7 +32,7 @@ use crate::job::readers::Readers;
 use crate::job::throttle::{Pause, Signal};
 
 /// A job does not wait for a reader while the WAL has fewer pages than this. Litestream keeps a read transaction open
-/// until the WAL has this many, so each would wait for the other.
+/// until the WAL has this many pages, so the job and Litestream would wait for each other.
 const LITESTREAM_PAGES: u64 = 1000;
 /// Bytes of the header of each page in the WAL.
 const FRAME_HEADER_BYTES: u64 = 24;
@@ -41,7 +41,7 @@ const FRAME_HEADER_BYTES: u64 = 24;
 const CHECKPOINT_BYTES: u64 = 600 << 10;
 /// How long a job that is short of disk space waits for a reader that keeps the WAL from restarting.
 const READER_WAIT_MAX: Duration = Duration::from_secs(2);
-/// The size to which transactions shrink before a restart.
+/// The size to which transactions shrink before a restart of the WAL.
 const LAST_BATCH_BYTES: u64 = 1 << 20;
 /// The size from which a transaction counts as filling the WAL quickly; see [`Wal::fills_quickly`].
 const QUICK_BYTES: u64 = 256 << 10;
@@ -66,12 +66,12 @@ pub struct Wal {
     max_bytes: u64,
     /// Whether `max_bytes` also applies during a long read.
     is_fixed: bool,
-    /// The lowest limit at which a job can work beside Litestream; 0 without Litestream.
+    /// The lowest limit on the WAL's size at which a job can work beside Litestream; 0 without Litestream.
     floor_bytes: u64,
     /// What is known about Litestream; `None` if the database does not have its tables.
     litestream: Option<Litestream>,
-    /// Whether a reader has kept the last checkpoint from completing. Near the limit, it also counts if a reader has
-    /// prevented a restart.
+    /// Whether a reader has kept the last checkpoint from completing. When the WAL is near its limit, this is also set
+    /// if a reader has prevented the WAL from restarting.
     is_held: bool,
     /// The free disk space, if it is scarce.
     space: Option<FreeSpace>,
@@ -123,7 +123,7 @@ impl Wal {
         self.fit_into(self.space);
     }
 
-    /// Keeps the WAL and its transactions small enough for `space`.
+    /// Records the free disk `space`, so that the WAL and the job's transactions stay small enough to fit into it.
     pub(crate) fn fit_into(&mut self, space: Option<FreeSpace>) {
         self.space = space;
         self.checkpointer
@@ -143,7 +143,7 @@ impl Wal {
         limit_bytes(self.max_bytes, space, db::file_bytes(&self.path))
     }
 
-    /// The size of the WAL, if a reader keeps it above the limit.
+    /// Returns the size of the WAL if a reader keeps it above `max_bytes`, and otherwise `None`.
     pub(crate) fn held_bytes(&self) -> Option<u64> {
         Some(self.used_bytes()).filter(|used| self.is_held && *used > self.max_bytes)
     }
@@ -204,7 +204,7 @@ impl Wal {
         bytes.min(self.bytes(UNGUARDED_PAGES_MAX - wal_pages()))
     }
 
-    /// Whether so much of the WAL is not copied that the job's snapshots should end soon.
+    /// Whether so much of the WAL still awaits a checkpoint that the job should soon end its read snapshots.
     pub(crate) fn is_filling_up(&self, conn: &Connection) -> bool {
         let (pages, copied) = count_pages(conn);
         self.bytes(pages.saturating_sub(copied)) > (self.max_bytes / 8).max(LAST_BATCH_BYTES)
@@ -220,9 +220,9 @@ impl Wal {
         Arc::clone(&self.checkpointer)
     }
 
-    /// Tells the checkpointer that the job pauses for `time`, so that it can rest too. It does not rest during a pause
-    /// for a full WAL, because the application's first commit after the long read would then copy the whole WAL. The
-    /// exception is beside Litestream, which needs the checkpoint lock itself.
+    /// Tells the checkpointer that the job pauses for `time`, so that it can sleep too. During a pause for a full WAL,
+    /// the checkpointer must keep working: otherwise the application's first commit after the long read would copy the
+    /// whole WAL. That exception does not apply beside Litestream, which needs the checkpoint lock itself.
     pub(super) fn expect_pause(&self, signal: Signal, time: Duration) {
         if signal != Signal::WalBytesMax || self.has_litestream() {
             self.checkpointer.expect_wait(time);
@@ -370,7 +370,8 @@ impl Wal {
             && locks.readers().is_empty()
     }
 
-    /// Fails if a reader of another process makes the WAL grow into the application's reserve.
+    /// Fails if a long read by another process makes the WAL grow into the disk space that is reserved for the
+    /// application.
     fn check_may_grow(&self, locks: &LockWatch) -> Result<(), DbError> {
         let is_at_end = || {
             self.path
@@ -384,7 +385,7 @@ impl Wal {
             return Ok(());
         };
 
-        // The readers of an application are usually brief.
+        // Wait a little before failing, because an application's reads are usually brief.
         let began = Instant::now();
         while !locks.readers().is_empty() {
             if began.elapsed() > READER_WAIT_MAX {
@@ -425,7 +426,7 @@ fn restart_bytes(max_bytes: u64, space: Option<FreeSpace>) -> u64 {
     (max_bytes / 8 * 5).min(affordable_bytes(space))
 }
 
-/// The size up to which a job that began now would fill the WAL of this database.
+/// The size at which a job that began now would restart this database's WAL.
 pub fn expected_restart_bytes(conn: &Connection, max_bytes: u64) -> u64 {
     restart_bytes(max_bytes, FreeSpace::at(Path::new(conn.path().unwrap_or_default())))
 }

@@ -20,7 +20,7 @@ pub(super) struct Edit<'e> {
     /// The free pages that are in no trunk at present. In `low`, the lowest page comes last.
     low: Vec<u32>,
     high: Vec<u32>,
-    /// A page number that divides the high pages. No new trunk lists pages from both sides of it.
+    /// A page number that divides the high pages into two groups. No new trunk lists pages of both groups.
     boundary: u32,
     last_page: u32,
     writes: Vec<(u32, Vec<u8>)>,
@@ -64,7 +64,7 @@ impl<'e> Edit<'e> {
         Ok(())
     }
 
-    /// Dissolves the trunks that `find` names, up to the limits for one transaction.
+    /// Takes the trunks that `find` selects out of the freelist, up to the limits for one transaction.
     fn dissolve_some(&mut self, find: impl Fn(&Freelist) -> Option<usize>) -> Result<(), DbError> {
         while self.claims.old_trunks.len() < TRUNKS_MAX
             && self.low.len() + self.high.len() < TRUNKS_MAX * MEMBERS_MAX
@@ -115,7 +115,7 @@ impl<'e> Edit<'e> {
     }
 
     /// Moves up to `limit` high root pages, and returns how many it has moved. The transaction must move no other page,
-    /// because `SQLite` has yet to write the schema.
+    /// because `SQLite` must still store the new page numbers in `sqlite_schema`.
     pub fn move_roots(&mut self, limit: u32) -> Result<usize, DbError> {
         for (rowid, from) in self.pages.roots_after(self.target, i64::MIN, limit)? {
             let (to, (_, bytes)) = (self.relocate(from)?, self.pages.read_node(from)?);
@@ -193,7 +193,7 @@ impl<'e> Edit<'e> {
         Ok(())
     }
 
-    /// Stores the trunks that are new, or have a new successor.
+    /// Writes each trunk page that is new, or whose pointer to the next trunk has changed.
     fn link_trunks(&mut self) -> Result<(), DbError> {
         let mut next = 0;
         for trunk in self.freelist.trunks.iter_mut().rev() {

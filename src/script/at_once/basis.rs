@@ -1,4 +1,5 @@
-//! Everything that the judgement of a new file reads from a database, apart from its rows.
+//! Hashes everything that the check of a new file reads from a database, apart from its rows. That digest is the
+//! *basis* of the judgement: databases with the same basis can share one.
 
 use rusqlite::Connection;
 
@@ -58,8 +59,8 @@ fn is_of_a_tool(name: &[u8]) -> bool {
         || name.ends_with(b"__crsql_clock")
 }
 
-/// Whether the database has an unfinished migration or a derived change. Records that this release cannot query count
-/// as such.
+/// Whether the database has an unfinished migration or a derived change. Also returns true if this release cannot query
+/// the records.
 fn has_open_migration(conn: &Connection) -> bool {
     let sql = "SELECT 1 FROM _dotfill_changes WHERE kind <> 'statement' \
                UNION ALL SELECT 1 FROM _dotfill_migrations WHERE phase NOT IN (?1, ?2, ?3)";

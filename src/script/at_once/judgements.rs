@@ -1,4 +1,5 @@
-//! Judges each schema once for a command over many databases.
+//! Caches *judgements*, the results of checking a file and choosing its way, so that a command over many databases
+//! judges each schema only once.
 //!
 //! The first database with a given [`basis`](super::basis) is judged in full. Whatever follows from the files, the
 //! options and the schema alone is remembered. Every database, including that first one, then gets the checks that read
@@ -33,12 +34,13 @@ use crate::way::{Decision, Fallback, Pending, Recorded, Way};
 
 /// The approximate limit for the memory of all judgements. Once they exceed it, all of them are forgotten.
 const BYTES_MAX: usize = 24 << 20;
-/// Estimates of memory: for one slot, for each byte of a definition, and for each byte of a migration.
+/// Estimates of the memory that the cache needs: per slot, per byte of the schema's SQL, and per byte of a migration.
 const SLOT_BYTES: usize = 512;
 const BYTES_PER_DEFINITION_BYTE: usize = 10;
 const BYTES_PER_FILE_BYTE: usize = 64;
 
-/// The warnings that are never remembered. Each database gets them afresh, or not at all.
+/// The warnings that are never cached, because they depend on more than the schema. Each database gets them from its
+/// own checks, or not at all.
 const OF_ROWS: [Concern; 4] = [
     Concern::AssumedForeignKeys,
     Concern::ApplicationSqlite,
@@ -57,10 +59,10 @@ pub struct Judgements {
 /// The judgements for one schema and the files of one transaction.
 #[derive(Default)]
 struct Slot {
-    /// The verdicts for those files. There are several sets if the rows decide which way a file takes.
+    /// The verdicts, one per file. There are several such lists if the rows decide which way a file takes.
     known: Mutex<Vec<Arc<[Verdict]>>>,
-    /// The worker that is judging holds this lock, so that the others wait for its result. The value becomes true once
-    /// a result could not be shared, and nobody waits after that.
+    /// The worker that is judging holds this lock, so that the other workers wait for its result. The value becomes
+    /// true once a result could not be shared; after that, no worker waits.
     turn: Mutex<bool>,
 }
 
@@ -69,14 +71,16 @@ pub(super) struct Verdict {
     steps: Vec<Step>,
     way: Recorded,
     schemas: Schemas,
-    /// The foreign keys of the schema that the file leaves. They are needed if the setting of its tool is in doubt.
+    /// The foreign keys of the schema after the file. They are needed if it is unknown whether the file's own migration
+    /// tool enforces foreign keys.
     keys: Vec<ForeignKey>,
-    /// Queries about the rows. The way holds for any database that gives the same `answers`.
+    /// Queries about the rows. `way` is valid for any database that gives the same `answers` to them.
     questions: Vec<String>,
     answers: Answers,
 }
 
-/// The line of the statement whose related rows call for a cut-over, and whether each question finds a row.
+/// What a database's rows say about the way. The first part is the line of the first statement whose related rows
+/// require a cut-over. The second says for each of `Verdict::questions` whether it finds a row.
 type Answers = (Option<usize>, Vec<bool>);
 
 /// The judgement of the files of one transaction.
@@ -110,7 +114,7 @@ impl Judgements {
         scratch: &mut Option<Connection>,
         files: &[File<'_>],
     ) -> Result<Option<Findings>> {
-        // Beside another process, a file may prefer another way.
+        // While another process has the database open, a file may take another way, so that is part of the key.
         let is_idle = is_small_and_idle(conn);
         let slot = self.slot(conn, (basis, is_idle), files);
         let find = || {
@@ -196,7 +200,8 @@ fn add_file(key: &mut blake3::Hasher, file: &Migration, options: &RunOptions) {
 }
 
 impl Verdict {
-    /// Judges a file in full. Also returns its verdict, if that is known to hold for databases with other rows too.
+    /// Judges a file in full. Also returns a cacheable verdict, if the judgement is known to hold for databases with
+    /// the same schema and other rows.
     fn reach(
         conn: &Connection,
         scratch: &mut Option<Connection>,
@@ -256,7 +261,7 @@ impl Verdict {
         (related, self.questions.iter().map(has_row).collect())
     }
 
-    /// The part of [`judge_new`] that reads the rows, or dotfill's records.
+    /// Repeats, for this database, those checks of [`judge_new`] that read the rows or dotfill's records.
     fn check_rows(
         &self,
         conn: &Connection,
@@ -280,8 +285,8 @@ impl Verdict {
     }
 }
 
-/// Queries that find a row if a table of `steps` is too large for a switch. Only a statement that
-/// needs such a table can prevent a cut-over.
+/// Returns one query for each table that `steps` use. It finds a row if that table is too large to be computed during
+/// the switch. Only a statement that needs such a table can prevent a cut-over.
 fn ask_for_sizes(steps: &[Step]) -> Vec<String> {
     let mut tables = BTreeSet::new();
     for step in steps {

@@ -26,7 +26,8 @@ use crate::proof::Measured;
 use crate::runner::Runner;
 use crate::runner::conflicts::needs::check_is_free;
 
-/// A run always catches up with a backlog of fewer logged row images than this, however small the tables are.
+/// If the logs hold fewer row images than this, a run always catches up instead of copying again, however small the
+/// tables are.
 const SHORT_BACKLOG: u64 = 20_000;
 
 /// A cut-over whose tables exist, and whose triggers record the application's writes.
@@ -107,7 +108,8 @@ pub(super) fn begin_or_continue<'c>(
     Ok(Begun { counters, origin: Origin::ThisRun, measured })
 }
 
-/// Whether the application has written over a third of the source rows. Catching up with a row costs several times as much as copying it.
+/// Whether copying again is cheaper than catching up. That is so if the application has written over a third of the
+/// source rows, because catching up with a row costs several times as much as copying it.
 fn is_new_copy_cheaper(
     conn: &Connection,
     file: PlannedFile<'_>,
@@ -151,8 +153,8 @@ fn continue_stored(
         tables.logs.iter().try_for_each(|log| log.triggers(conn)?.create(conn))?;
         Ok(tables.logs.iter().try_for_each(|log| log.create_rowid_trigger(conn))?)
     })?;
-    // This update also stores the schema's new version, so that the next run does not take the change above for one of
-    // the application.
+    // This update also stores the schema's new version, so that the next run does not mistake the schema change above
+    // for the application's.
     state::update(runner, |stored| stored.version = initial.version)
 }
 

@@ -23,8 +23,8 @@ fn helper_indexes(conn: &Connection, prefix: &str) -> Result<Vec<String>, DbErro
         .collect())
 }
 
-/// Removes all that a cut-over has in the database. If it has not switched, it leaves no trace. If it has, it can no
-/// longer be rolled back.
+/// Removes everything that a cut-over has created in the database. Before the switch, that leaves no trace of it. After
+/// the switch, it means that the cut-over can no longer be rolled back.
 pub(crate) fn discard(runner: &mut Runner<'_, '_>) -> Result<()> {
     let Some(state) = runner.ledger.cutover() else { return Ok(()) };
     if state.is_open() || state.undo.is_some() {

@@ -34,8 +34,8 @@ use crate::runner::Runner;
 use crate::runner::unlogged::Start;
 use crate::statement::ledger::proof::{self, Record};
 
-/// How often the stages may run for each of three reasons: to take a later `'now'`, after a failure that a snapshot
-/// does not confirm, and after writes without triggers.
+/// The limit on repeating the stages. It is counted separately for three reasons: the file needs a later `'now'`, a
+/// slice has failed although the whole file succeeds on a snapshot, or the application has written without triggers.
 const ATTEMPTS_MAX: usize = 3;
 
 /// How a cut-over has ended.
@@ -92,8 +92,8 @@ pub(crate) fn run_with(
                     instants += 1;
                     discard_outdated(runner, &steps[step])?;
                 }
-                // The application may have corrected the row since the slice failed. If the same error comes again, it
-                // has not.
+                // Try again, because the application may have corrected the row since the slice failed. If the same
+                // error comes twice, that was not the cause, and the cut-over is given up.
                 Attempt::Unconfirmed(error) if failures.contains(&error.to_string()) => {
                     let obstacle = confirm::describe_obstacle(runner.job.migration, steps, &error);
                     return end(runner, Outcome::Impossible(obstacle));
@@ -179,7 +179,7 @@ fn attempt(
     let tables = CutoverTables::new(file.plan, &runner.ledger, &initial);
     let outcome =
         begin::begin_or_continue(runner, file, survey, &tables, initial).and_then(|begun| {
-            // If the copies have begun again, they may have a new `'now'`, so the equipment is read again.
+            // Read the equipment again: if the copies have begun again, it may have a new value for `'now'`.
             let equipment = runner.ledger.equipment(runner.job.options);
             let slices =
                 SliceRunner::new(runner.job, file, &equipment, &survey.functions, &tables)?;
@@ -233,7 +233,8 @@ fn run_stages<'c>(
     let is_whole = !slices.plan.keeps_records()
         && state::of(runner).copies.iter().all(|copy| !copy.by_ranges && !copy.is_copied);
     let computed = assigned_ids::keep(runner.job, slices, is_whole)?;
-    // Beside an application, the time of the checks decides whether the copy is worth beginning.
+    // While an application is writing, the duration of the checks decides whether the cut-over could ever catch up, and
+    // so whether the copy is worth beginning.
     let checker = foresight::applies(runner, slices.plan).then(|| Checker::start(runner, slices));
     let checker = checker.transpose()?;
     if let Some(checker) = &checker
@@ -311,7 +312,7 @@ fn finish(
         state::enter(runner, Stage::CatchingUp)?;
     }
     if prepares {
-        // The watch can end, because the run that switches compares all rows again.
+        // The watch for writes without triggers can end, because the later run that switches compares all rows again.
         catch_up.tables.unlogged.end();
         answers.save(runner)?;
         stay_prepared(runner, &mut catch_up)?;

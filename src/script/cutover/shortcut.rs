@@ -50,8 +50,8 @@ pub(crate) fn switch_rows_max(options: &RunOptions) -> u64 {
     if options.sql.prepare { 0 } else { transaction_rows_max(options) }
 }
 
-/// Like [`switch_rows_max`], for a file whose copies would have to be computed again at the deploy anyway. `--stage`
-/// and rate limits allow no rows, because a single transaction cannot obey them.
+/// Like [`switch_rows_max`], but ignores `--prepare`. It is for a file whose copies would have to be computed again at
+/// the deploy anyway. With `--stage` or a rate limit it returns 0, because a single transaction cannot obey those.
 pub(crate) fn transaction_rows_max(options: &RunOptions) -> u64 {
     let tuning = &options.tuning;
     let is_gradual = tuning.stage_percent.is_some()

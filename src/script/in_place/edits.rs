@@ -1,5 +1,6 @@
-//! Stores a plain `UPDATE` as [edits of pages](crate::pages::Edits). The readers draft the new leaves for their ranges
-//! or for stored proposals. The writer confirms those drafts in the gap between two transactions.
+//! Stores a plain `UPDATE` as [edits of pages](crate::pages::Edits). A *proposal* is one row's key with its old and new
+//! values, and a *piece* is a list of proposals that a reader thread has prepared. The readers draft the new leaves for
+//! their ranges, or for stored proposals. The writer confirms those drafts in the gap between two transactions.
 //!
 //! The undo log, the marks and the verification work as they do for the [feed](super::feed). The feed also stores the
 //! rows that cannot be edited.
@@ -25,11 +26,13 @@ use crate::runner::Runner;
 use crate::runner::conflicts::rules::{RowState, RowStates};
 use crate::statement::key::Key;
 
-/// A transaction may exceed its rows by the fraction `1 / TOLERANCE_SHARE` to take a whole piece, and it splits no
-/// piece once it is half full. That saves work, because a whole piece can use the undo block that its reader has made.
+/// To store a piece whole, a transaction may exceed its number of rows by the fraction `1 / TOLERANCE_SHARE`. It also
+/// splits no piece once it is half full. That saves work, because a whole piece can use the undo block that its reader
+/// has made.
 const TOLERANCE_SHARE: usize = 4;
 
-/// What keeps an `UPDATE` from editing pages, apart from its table's schema and its rows.
+/// Returns the reason why this `UPDATE` cannot edit pages, as far as the statement shows. Obstacles in the table's
+/// schema or rows are found later.
 pub(super) fn find_obstacle(batched: &Batched, is_replicated: bool) -> Option<Obstacle> {
     let clause = if !batched.effects.triggers.is_empty() {
         return Some(Obstacle::Trigger);
@@ -67,8 +70,8 @@ pub(super) fn find_tree(
         if let Some(obstacle) = &obstacle {
             return Ok(Err(obstacle.clone()));
         }
-        // The statement fires none of the application's triggers, and this file's own triggers ignore its writes. Only
-        // those of other migrations matter.
+        // The statement fires none of the application's triggers, and this file's own triggers ignore its writes. So
+        // only the triggers of other migrations can prevent edits.
         let others = Objects::triggers(conn).on_table(&table.name).not_prefixed(&own);
         if !others.names()?.iter().all(|name| is_application_trigger(name)) {
             return Ok(Err(Obstacle::Other("another migration tracks the writes to its table")));
@@ -125,8 +128,8 @@ pub(crate) fn collect_edits(tree: &Arc<Tree>, proposals: &Proposals) -> Edits {
     edits
 }
 
-/// The waiting proposals before `end` whose rows have a mark, each with its number. Drafted proposals are in key order,
-/// so one search finds all of their marks.
+/// Finds the unstored proposals before index `end` whose rows have a mark, because the application has written them.
+/// Returns the index and the mark of each. Drafted proposals are in key order, so one range search finds their marks.
 pub(super) fn find_marked(
     conn: &Connection,
     marks: &RowStates,
@@ -161,7 +164,7 @@ fn encoded<'k>(key: &'k Key, buffer: &'k mut Vec<u8>) -> &'k [u8] {
 
 /// The pages of the next transaction, as far as they can be known before it begins.
 pub(crate) struct Planned {
-    /// For each piece in the queue, from the first on: the end of the proposals that the transaction stores.
+    /// For each piece at the front of the queue: the index after the last proposal that the transaction stores.
     pub ends: Vec<usize>,
     pub edits: PlannedEdits,
 }
@@ -195,7 +198,8 @@ impl Planned {
     }
 }
 
-/// Chooses about `rows` drafted proposals, and at most `most`. Returns where they end in each piece.
+/// Chooses about `rows` drafted proposals, and at most `most`. Returns, for each piece that they come from, the index
+/// after the last chosen proposal.
 fn choose_ends(queue: &VecDeque<Piece>, rows: usize, most: usize) -> Vec<usize> {
     let (mut ends, mut taken, tolerance) = (Vec::new(), 0, rows / TOLERANCE_SHARE);
     for piece in queue {
@@ -216,7 +220,7 @@ fn choose_ends(queue: &VecDeque<Piece>, rows: usize, most: usize) -> Vec<usize> 
     ends
 }
 
-/// Selects the edits before `ends`, apart from those whose proposals have a verdict.
+/// Selects the edits of each piece up to its index in `ends`. Omits rows that have a verdict, such as a failed row.
 pub(super) fn select(queue: &VecDeque<Piece>, ends: &[usize]) -> Vec<Selection> {
     let select = |(piece, end): (&Piece, &usize)| {
         let (edits, numbers) = (Arc::clone(piece.edits.as_ref()?), piece.next..*end);

@@ -16,7 +16,7 @@ use crate::runner::replicated::Route;
 /// The most statements whose methods the ledger keeps. The whole ledger is saved with each statement, so it must stay
 /// small.
 const KEPT_MAX: usize = 64;
-/// The reason to report if leaves were drafted for the rows, but their transaction has used a statement.
+/// The reason to report if leaves were drafted for the rows, but the transaction has stored the rows with SQL.
 const SMALL_BATCHES: Obstacle = Obstacle::Other("each batch changes only a few pages");
 
 /// The method that the statement and the flags allow. The table's schema, its rows and the application can still force
@@ -26,12 +26,12 @@ pub(crate) enum Method {
     /// The rows are stored by statements in batches, and no other method applies.
     #[default]
     Batches,
-    /// An `UPDATE` edits pages, unless it has this obstacle.
+    /// The statement is an `UPDATE`. It edits pages if the value is `None`; otherwise the value says why it cannot.
     Edits(Option<Obstacle>),
 }
 
 impl Method {
-    /// Decides the method of `step`, which runs as `batched`.
+    /// Decides how `step` stores its rows. `batched` is the step's form for running in batches.
     pub fn decide(
         (step, batched): (&Step, &Batched),
         is_replicated: bool,
@@ -61,7 +61,7 @@ pub(super) struct Tally {
 }
 
 impl Tally {
-    /// Decides the method of `step`, which is about to run as `batched`.
+    /// Starts the count for `step`, and decides its method. `batched` is the step's form for running in batches.
     pub fn new(runner: &Runner<'_, '_>, (step, batched): (&Step, &Batched)) -> Self {
         let is_replicated = !matches!(runner.route, Route::Local);
         let decided = Method::decide((step, batched), is_replicated, runner.job.options);
@@ -74,10 +74,11 @@ impl Tally {
             (obstacle != Some(&Obstacle::SmallTable), obstacle.cloned());
     }
 
-    /// Counts a transaction that has stored this number of `rows`. `obstacle` is that of its first piece.
+    /// Counts a transaction that has stored `rows` rows, some of which may be `edited`. `obstacle` says why the
+    /// transaction's first piece could not be stored as edits.
     pub fn count(&mut self, rows: u64, edited: Edited, obstacle: Option<&Obstacle>) {
         self.edited += edited.rows;
-        // A transaction of edits leaves only the declined rows to a statement.
+        // If the transaction has edited leaves, SQL has stored only the rows that the edits declined as too large.
         let reason = if edited.leaves > 0 { Some(&Obstacle::LargeRows) } else { obstacle };
         let (reason, rows) =
             (reason.cloned().unwrap_or(SMALL_BATCHES), rows.saturating_sub(edited.rows));
@@ -98,8 +99,8 @@ impl Tally {
         method
     }
 
-    /// Stores the method of statement number `position` if it has changed. The first batches are small, so a few rows
-    /// decide nothing unless the statement `has_ended`.
+    /// Stores the method of statement number `position` in the ledger, if it has changed. The first batches are small
+    /// and untypical, so the counts are used only after enough rows, or once the statement `has_ended`.
     pub fn record(
         &self,
         runner: &mut Runner<'_, '_>,

@@ -1,9 +1,9 @@
 //! Postpones an index that the file creates until after the file's last write to the indexed columns. Otherwise each
 //! row of a batch would dirty a different leaf of that index.
 //!
-//! The `CREATE INDEX` counts as done, and [`Owed::postponed`](crate::statement::ledger::Owed::postponed) has its
-//! position until the index exists. Its undo record is written only when the index is built. An index waits only for
-//! statements that are known to run in the same way without it.
+//! The postponed `CREATE INDEX` counts as done, and [`Owed::postponed`](crate::statement::ledger::Owed::postponed)
+//! holds that statement's position until the index exists. Its undo record is written only when the index is built. An
+//! index waits only for statements that are known to run in the same way without it.
 
 use rusqlite::Connection;
 
@@ -93,8 +93,8 @@ impl Index {
             }
             _ => return false,
         };
-        // A walk through ranges uses no index of its table. Any other read may get its rows in the index's order, even
-        // if it reads only the key.
+        // A statement that scans its table in ranges of keys uses no index of that table. Any other read may get its
+        // rows in the index's order, even if it reads only the key.
         let is_walk = !batched.query.is_ordered()
             && !batched.query.follows_plan
             && !batched.moves_rows()
@@ -114,7 +114,8 @@ impl Index {
         let mut of_file = later.split_inclusive(|step| step.statement.settings.ends_member);
         let near = of_file.next().unwrap_or_default().iter().take(STATEMENTS_MAX);
         let mut passed = near.take_while(|step| self.is_unused_by(step)).count();
-        // The inserts before a DELETE may run in the batches of that DELETE.
+        // The `INSERT`s just before a `DELETE` may run in that `DELETE`'s batches, so the index cannot wait for them
+        // either.
         let has_verb = |position: usize, verb| {
             later.get(position).and_then(Step::batched).is_some_and(|batched| batched.verb == verb)
         };
@@ -129,13 +130,15 @@ impl Index {
                 .is_some_and(|batched| self.is_written_by(batched) && counts(*position, batched))
         };
         let Some(last) = (0..passed).rfind(is_write) else { return 0 };
-        // A later run would check the rest of the migration without the index, so no later statement may name it.
+        // Do not postpone the index if a later statement names it. A run that continues the migration would check that
+        // statement against a schema without the index.
         if later.iter().any(|step| step.sql.mentions(&[&self.name])) { 0 } else { last + 1 }
     }
 }
 
-/// Whether the index at `position` must be built after the statement `done`, which has the position `at`. The
-/// application may need the replacement of a dropped index, and a group records each migration as soon as that is done.
+/// Whether the finished statement `done`, at position `at`, forbids further postponing of the index at `position`. An
+/// earlier `DROP INDEX` does, because the application may need the new index as a replacement. So does the last
+/// statement of a group's member, because a group records each migration as soon as it is done.
 fn ends_wait(position: usize, (at, done): (usize, &Statement)) -> bool {
     if at < position {
         return matches!(&done.action, Action::Schema(Ddl::Drop { kind, .. }) if kind == "index");
@@ -180,8 +183,8 @@ fn should_wait(runner: &Runner<'_, '_>, step: &Step, later: &[Step]) -> Result<b
         let follows_fill = is_new
             && batched.verb == Verb::Update
             && later[..position].iter().any(|step| step.batched().is_some_and(fills_its_table));
-        // Without the index, each parent that the application deletes would scan the table, for as long as the batches
-        // take.
+        // Without an index on a foreign key, `SQLite` scans the whole table whenever the application deletes a parent
+        // row. So such an index does not wait for batches that may take long.
         let may_take_long =
             batched.verb == Verb::Insert || follows_fill || needs_small_batches(&options.tuning);
         (follows_fill || batched.sources.iter().any(|name| is_large(name)))
@@ -205,14 +208,15 @@ fn should_wait(runner: &Runner<'_, '_>, step: &Step, later: &[Step]) -> Result<b
     Ok(!done.take(later[0].position).any(|done| ends_wait(step.position, done)))
 }
 
-/// Whether a view or a trigger may need `index`, by `INDEXED BY`.
+/// Whether a view or a trigger may name `index` in an `INDEXED BY` clause.
 fn is_named_in_schema(conn: &Connection, index: &Index) -> Result<bool, DbError> {
     let users = Objects::of(conn).kinds(&["trigger", "view"]).mentioning("indexed");
     Ok(users.definitions()?.into_iter().any(|sql| ParsedSql::new(sql).mentions(&[&index.name])))
 }
 
-/// Whether `step` reads only ordinary tables, views and [`ROW_FUNCTIONS`]. The schema, the functions of pragmas and other
-/// virtual tables may show an index. The `earlier` steps have yet to run.
+/// Whether `step` reads only ordinary tables, views and [`ROW_FUNCTIONS`]. `sqlite_schema`, pragma functions and other
+/// virtual tables could reveal that an index is missing. The `earlier` steps have not run yet, and may create tables
+/// that `step` reads.
 fn reads_only_rows(conn: &Connection, step: &Step, earlier: &[Step]) -> Result<bool, DbError> {
     for name in step.reads().keys() {
         let is_it = |other_name: &str| other_name.eq_ignore_ascii_case(name);
@@ -247,7 +251,8 @@ fn changes_parent_key(conn: &Connection, index: &Index, step: &Step) -> Result<b
         && references_to(conn, &table.name)?.iter().any(|key| index.is_on(&key.child)))
 }
 
-/// Whether a trigger that `step` fires may use `index`: it has a query, or names one of its columns.
+/// Whether a trigger that `step` fires may use `index`, because the trigger has a query or names one of the indexed
+/// columns.
 fn is_searched_by_trigger(conn: &Connection, index: &Index, step: &Step) -> Result<bool, DbError> {
     let Some(effects) = step.effects().filter(|effects| !effects.triggers.is_empty()) else {
         return Ok(false);
@@ -266,7 +271,7 @@ fn is_searched_by_trigger(conn: &Connection, index: &Index, step: &Step) -> Resu
     Ok(false)
 }
 
-/// Postpones the first of `steps` if it creates an index that should wait. Returns whether it has.
+/// Postpones the first of `steps` if it creates an index that should wait. Returns true if it was postponed.
 pub(crate) fn postpone(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<bool> {
     let step = &steps[0];
     let Some(Ddl::Create { name, .. }) = step.ddl() else { return Ok(false) };
@@ -295,7 +300,7 @@ fn list_steps(
         let statement = settings::resolve(statement, ledger.start(), options);
         let sql = statement.text.clone();
         let mut step = Step::new(position, statement, sql, How::default());
-        // The application may have created it meanwhile.
+        // The application may have created the index meanwhile.
         step.is_effective = Object::named(conn, &step.given_name().unwrap_or_default())?.is_none();
         steps.push(step);
     }

@@ -17,14 +17,14 @@ use crate::db::{self, Affinity, Datum, DbError, Doing, Pick, Range, ScannedRow};
 use crate::function;
 use crate::statement::key::{Key, take};
 
-/// The most rows in a range, unless the statement changes few of them.
+/// The maximum number of rows in a range, unless the statement changes only a few of them.
 pub(super) const GRAIN_MAX: u64 = 6000;
 
 /// The size of a range's proposals, in bytes, at which the range is cut short. A single row may be larger.
 pub(crate) const PIECE_BYTES: usize = 1 << 20;
 
-/// Replaces [`PIECE_BYTES`] for a statement that calls the user's functions. It is larger because the rest of a cut
-/// range would be computed a second time.
+/// Replaces [`PIECE_BYTES`] for a statement that calls the user's functions. It is larger because the rows after the
+/// cut would have to be computed a second time.
 const PIECE_BYTES_WITH_CALLS: usize = 8 << 20;
 
 thread_local! {
@@ -46,8 +46,7 @@ pub(crate) struct Evaluation<'e> {
     pub skipped: &'e HashSet<Key>,
 }
 
-/// A callback that gets the proposals so far, before those of the next row are added. Returning false ends the
-/// evaluation.
+/// A callback that is called between two rows, with the proposals so far. Returning false ends the evaluation.
 type Between<'b> = &'b mut dyn FnMut(&mut Proposals) -> Result<bool, DbError>;
 
 impl Evaluation<'_> {
@@ -112,8 +111,8 @@ impl Evaluation<'_> {
         if self.query.calls.is_empty() { PIECE_BYTES } else { PIECE_BYTES_WITH_CALLS }
     }
 
-    /// Computes the proposals for a range. A row that fails gets a verdict with its error, and the piece ends at that
-    /// row unless `skips_errors` is set.
+    /// Computes the proposals for a range, and returns them as one *piece*. A row that fails gets a verdict with its
+    /// error, and the piece ends at that row unless `skips_errors` is set.
     pub fn range(
         self,
         conn: &Connection,
@@ -143,7 +142,8 @@ impl Evaluation<'_> {
             piece.proposals.truncate(before);
             let half = part.rows / 2;
             let (first, rest) = part.cut(conn, table, half)?;
-            // If the part has only one row, the rest after that row is empty and cannot fail.
+            // Discard an empty second half, which remains if `part` has only one row. It cannot contain the failing
+            // row.
             let rest = rest.filter(|rest| rest.after.as_ref() != Some(&rest.through));
             if rest.is_some() || first.rows > 1 {
                 function::discard_query();
@@ -161,7 +161,8 @@ impl Evaluation<'_> {
         Ok(Piece { range: Some(range), ..piece })
     }
 
-    /// Computes the proposals for as many of `keys` as fit into one piece. Also returns how many keys that were.
+    /// Computes the proposals for as many of `keys` as fit into one piece. Also returns the number of keys that it has
+    /// processed.
     pub fn keys(self, conn: &Connection, keys: &[Key]) -> Result<(Piece, usize), DbError> {
         let (mut piece, mut done) = (Piece::default(), 0);
         for key in keys {
@@ -186,8 +187,9 @@ impl Piece {
         self.verdicts.insert(key, Verdict::Failed(error));
     }
 
-    /// Replaces a placeholder in each proposal, its new value number `column`, by one of `answers`. Returns `None`
-    /// unless there is exactly one answer for each proposal, and `SQLite` would return each answer unchanged.
+    /// Puts the results of a user's function into the proposals: the new value at index `column` of each proposal is a
+    /// placeholder, and is replaced by the corresponding entry of `answers`. Returns `None` unless there is exactly one
+    /// answer for each proposal, and `SQLite` would return each answer unchanged.
     pub fn with_answers(self, query: &Query, column: usize, answers: &[&Datum]) -> Option<Self> {
         let Proposals { mut rows, bytes: old, mut is_inexact, had_parents, .. } = self.proposals;
         let is_nan = |answer: &&Datum| matches!(answer, Datum::Real(real) if real.is_nan());
@@ -263,7 +265,7 @@ fn encode_converted(
     if encode_as_stored(value, affinity, out) {
         return true;
     }
-    // If the conversion fails, the value stays as it is, and the statement that stores it converts it.
+    // If the conversion fails here, keep the original value. The statement that stores it will convert it.
     let Ok(stored) = affinity.convert(conn, value) else { return false };
     if let Some(stored) = stored {
         out.truncate(start);

@@ -1,5 +1,5 @@
-//! One transaction of the writer. It checks the proposals against the application's latest writes, stores those that
-//! are still valid, and records what it has done.
+//! One transaction of the writer. It checks the *proposals* (the new values that were computed for each row) against
+//! the application's latest writes, stores those that are still valid, and records what it has done.
 
 mod advance;
 mod pages;
@@ -42,7 +42,7 @@ pub(super) const OVERWRITES: &str =
 /// What a transaction has done, or had done when it was rolled back.
 #[derive(Debug, Default)]
 pub(crate) struct Stored {
-    /// For each piece in the queue, from the first on: the end of the proposals that have been processed.
+    /// For each piece at the front of the queue: the index after the last proposal that the transaction has processed.
     pub ends: Vec<usize>,
     /// The number of proposals that the transaction has tried to store, and the number of source rows that they come
     /// from.
@@ -52,7 +52,7 @@ pub(crate) struct Stored {
     pub edited: Edited,
     /// The ids of the transaction's blocks in the undo log.
     pub records: Vec<i64>,
-    /// The number of the piece and the key of the row that the transaction tried last.
+    /// The row that the transaction tried last: the index of its piece in the queue, and its key.
     pub last: Option<(usize, Key)>,
     /// Why the row in `last` cannot be stored.
     pub refusal: Option<Verdict>,
@@ -74,7 +74,8 @@ pub(crate) struct Batch<'b> {
     pub concurrent: ConcurrentUpdates<'b>,
     pub drain: &'b mut Drain,
     pub feed: Option<&'b Feed>,
-    /// Captures the rows that the statement changes. It is `None` if the feed stores the rows.
+    /// Captures the rows that the statement changes, for the undo log. It is `None` if the feed stores the rows,
+    /// because the feed makes its own undo blocks.
     pub capture: Option<&'b mut Capture>,
     /// The pages that store the next proposals, if they were planned.
     pub planned: Option<Planned>,
@@ -116,7 +117,7 @@ impl Batch<'_> {
         }
         let (mut room, mut events) = (usize::try_from(rows).unwrap_or(usize::MAX), Vec::new());
         for (number, piece) in queue.iter_mut().enumerate() {
-            // Splitting a piece is cheap only if the undo block for that part has already been made.
+            // Avoid splitting a piece, unless its prepared undo block covers exactly the rows that still fit.
             let is_cut = piece.block.as_ref().is_some_and(|(rows, _)| rows.len() == room);
             let is_full = piece.waiting() > room && !is_cut;
             let fits = self.capture.is_some()
@@ -142,8 +143,8 @@ impl Batch<'_> {
             }
         }
         if let Some(capture) = self.capture.as_mut().filter(|_| !events.is_empty()) {
-            // These blocks may cover whole rows, and the verification accepts a changed row only if it has a mark. So
-            // writes to any column must be marked.
+            // These undo blocks may cover whole rows, and the verification accepts a changed row only if it has a mark.
+            // So from now on, the application's writes to any column must mark the row.
             self.drain.mark_all_columns();
             for block in capture.blocks(conn, events, self.ledger.keeps_old_values())? {
                 self.record(conn, &block)?;
@@ -162,8 +163,8 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Gives a verdict to each proposal before `end` that the application's writes have outdated. Returns where storing
-    /// must stop: at `end`, or at a row that has failed.
+    /// Gives a *verdict* (a reason not to store it) to each proposal before index `end` that the application's writes
+    /// have outdated. Returns the index at which storing must stop: `end`, or the first row that has failed.
     fn screen(&mut self, conn: &Connection, piece: &mut Piece, mut end: usize) -> Result<usize> {
         if let Some(marks) = self.driver() {
             let last = marks.write_log.last_notes(conn)?.0;
@@ -200,8 +201,9 @@ impl Batch<'_> {
         Ok(failed.unwrap_or(end))
     }
 
-    /// Leaves a row alone if the application has deleted the parent that its proposal refers to. With foreign keys on,
-    /// such proposals have already failed. Otherwise the parent of each proposal before `end` must be looked up.
+    /// Skips a row if the application has deleted the parent row that its proposal refers to. With foreign keys on,
+    /// only proposals that have already failed on a foreign key are candidates. With them off, the parent of each
+    /// proposal before `end` must be looked up.
     fn leave_orphaned(
         &self,
         conn: &Connection,
@@ -228,7 +230,8 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Looks up the mark of each proposal before `end`, and gives the proposal a verdict if its mark calls for one.
+    /// Looks up the mark of each proposal before `end`, to find the rows that the application has written. Gives a
+    /// verdict to each such proposal that must not be stored.
     fn judge_each(
         &self,
         conn: &Connection,
@@ -409,8 +412,8 @@ impl Batch<'_> {
     }
 }
 
-/// Skips the rows of a range that the statement leaves alone, and those that have changed since they were read. The
-/// changed ones are evaluated again after the walk.
+/// Marks as skipped those rows of the piece's range that the statement must not touch, and those that the application
+/// has changed since they were read. The changed rows are evaluated again after the walk through the table.
 fn defer_changed(
     conn: &Connection,
     marks: &RowStates,

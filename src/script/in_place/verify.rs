@@ -1,10 +1,12 @@
 //! Reads the stored rows back, and compares them with their blocks in the undo log. It evaluates none of the
 //! statement's expressions.
 //!
-//! A run compares each block after its commit, on other threads. A row may differ only if the application has written
-//! it since, or if a later record has the same key, since each key is compared with its last record. If any other row
-//! differs, an own fill computes it again. After the run, the triggers are gone and any row may have changed. `dotfill
-//! verify` then checks that the undo log is intact, and counts the rows that no longer hold what was written.
+//! A run compares each block after its commit, on other threads. A row may differ from its block for only two reasons:
+//! the application has written it since, or a later record of the log has the same key and is compared instead. If any
+//! other row differs, an own fill computes it again, and any other statement fails.
+//!
+//! After the run, the triggers are gone and any row may have changed. `dotfill verify` then checks that the undo log is
+//! intact, and counts the rows that no longer hold what was written.
 
 mod changed;
 
@@ -41,12 +43,12 @@ use crate::statement::key::{Key, values};
 use crate::statement::ledger::phase::not_finished;
 use crate::statement::ledger::{Ledger, Record};
 
-/// How many differing rows a thread collects before it looks for later records of them.
+/// How many differing rows a thread collects before it searches the undo log for later records of those rows.
 const SUSPECTS_MAX: usize = 1 << 16;
-/// How many differing rows one transaction marks to be computed again.
+/// The most differing rows that one transaction marks for recomputation.
 const MARKS_MAX: usize = 512;
 
-/// The entries of `block` whose rows differ from what it records. Each comes with whether its row is missing.
+/// Returns the entries of `block` whose rows no longer match them. The flag is true if the row is missing.
 fn differing<'b>(
     conn: &Connection,
     block: &'b Block,
@@ -123,7 +125,7 @@ struct Suspect {
     key: Key,
 }
 
-/// Suspects by their table and their [`folded`] key.
+/// The suspect rows, indexed by their table and their [`folded`] key.
 type Suspects = HashMap<(String, Key), Suspect>;
 
 /// Normalises `key`, so that all keys that a built-in collation can treat as equal give the same result.
@@ -156,8 +158,8 @@ struct Verifier<'v> {
 }
 
 impl Verifier<'_> {
-    /// Whether a quick scan confirms a record. That is possible for a plain `UPDATE` that sets no foreign key, if all
-    /// of its rows hold what the record says.
+    /// Whether a quick scan shows that all rows of a record hold what the record says. The scan applies only to a plain
+    /// `UPDATE` that sets no foreign key; any other record gives false.
     fn is_confirmed_by_scan(
         &self,
         conn: &Connection,
@@ -214,8 +216,8 @@ impl Verifier<'_> {
         Ok(())
     }
 
-    /// Fails unless the statement itself has written each of the `suspects` again. The later record of such a row gets
-    /// its own comparison.
+    /// Removes each of the `suspects` that the statement itself has written again later, and fails if any suspect
+    /// remains. The later record of such a row gets its own comparison.
     fn clear(&self, conn: &Connection, suspects: &mut Suspects) -> Result<()> {
         let Some(first) = suspects.values().map(|suspect| suspect.record).min() else {
             return Ok(());
@@ -257,8 +259,9 @@ impl Verifier<'_> {
     }
 }
 
-/// Runs `work` while other threads verify the blocks that it commits, and any that an earlier run has left unverified.
-/// Also returns whether the old values in those blocks have foreign keys, and all of their parents exist.
+/// Runs `work` while other threads verify the undo blocks that it commits, and any that an earlier run has left
+/// unverified. The returned flag is true if the old values in those blocks include foreign keys, and all the parent
+/// rows that they refer to exist.
 pub(crate) fn verifying<T>(
     runner: &mut Runner<'_, '_>,
     writer: &mut Writer<'_>,
@@ -266,7 +269,7 @@ pub(crate) fn verifying<T>(
 ) -> Result<(T, bool)> {
     verifying_all(runner, &[writer.batched], |runner, to_verify| {
         writer.to_verify = Some(to_verify);
-        // The verifiers end only once the sender is gone.
+        // Drop the sender even after a panic, because the verifiers end only once it is gone.
         let done = caught("writing rows", || work(runner, writer));
         writer.to_verify = None;
         done
@@ -407,7 +410,7 @@ pub fn verify_record(db: &Path, migration: &Migration, options: &LookOptions) ->
         .iter()
         .find(|block| block.position.is_none())
         .map(|block| format!("block {} of its undo log is missing or damaged", block.record));
-    // The statements of a purge take turns, so the records must be sorted to group them by statement.
+    // The records of a purge's statements are interleaved, so they must be sorted to group them by statement.
     records.sort_by_key(|block| block.position);
     for statement in records.chunk_by(|block, next_block| block.position == next_block.position) {
         let differing = statement.iter().map(|block| block.differing).sum();

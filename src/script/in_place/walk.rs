@@ -1,4 +1,5 @@
-//! Goes through the table of a statement range by range. This file has the threads, and the channels between them.
+//! The *walk* of a statement through its table, range by range. This file starts the splitter and the reader threads,
+//! and connects them to the writer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -25,8 +26,8 @@ use crate::runner::reading::Reading;
 
 /// The number of rows in the first ranges.
 const GRAIN_FIRST: u64 = 16;
-/// Replaces [`GRAIN_MAX`] for a statement that calls the user's functions. It is smaller because a kill loses their
-/// answers for all ranges in progress.
+/// Replaces [`GRAIN_MAX`] for a statement that calls the user's functions. It is smaller because a killed process loses
+/// the functions' results for all ranges in progress.
 const GRAIN_MAX_WITH_CALLS: u64 = 2000;
 /// How long a reader should take for one range.
 const RANGE_TIME: Duration = Duration::from_millis(20);
@@ -62,7 +63,8 @@ struct Walk<'w> {
     grain_max: u64,
     /// The number of rows in one transaction of the writer.
     batch_rows: AtomicU64,
-    /// The limit for a range that follows one without proposals. The size of a batch says nothing about such ranges.
+    /// The limit on the rows of a range that follows a range without proposals. It can exceed the size of a batch,
+    /// because such a range probably has little to write.
     grain_max_empty: u64,
     was_empty: AtomicBool,
 }
@@ -145,15 +147,14 @@ impl Walk<'_> {
         let max = self.batch_rows.load(Ordering::Relaxed);
         let max = if was_empty { max.max(self.grain_max_empty) } else { max };
         let grain = self.grain.load(Ordering::Relaxed).min(self.grain_max);
-        // A transaction of edits is filled by a whole number of ranges, so that the writer need not split one.
+        // For edits, choose a size that divides the transaction evenly, so that the writer need not split a range.
         let grain = if self.tree.is_some() { max / max.div_ceil(grain) } else { grain.min(max) };
         let batch_rows = self.batched.query.calls.batch_rows();
         (grain - grain % batch_rows).max(batch_rows)
     }
 }
 
-/// Goes through the statement's table range by range, from the checkpoint to the row that is the last one at this
-/// moment.
+/// Runs the statement on its table range by range, from the checkpoint to the table's current last row.
 pub(super) fn walk(
     runner: &mut Runner<'_, '_>,
     writer: &mut Writer<'_>,
@@ -232,8 +233,8 @@ pub(super) fn walk(
             // Ranges are sized to fit into one transaction, so that the writer can use the undo block that the reader
             // has made.
             walk.batch_rows.store(rows.max(1), Ordering::Relaxed);
-            // The answers of the user's functions are costly. So the writer stores those that it has before it waits,
-            // and before anything is computed again.
+            // The results of the user's functions are costly to compute. So the writer stores those that it has before
+            // it waits, and before anything is computed again. A blank piece makes it do that.
             if std::mem::take(&mut must_write)
                 || has_calls && rest.is_none() && !pieces.is_ready_within(PATIENCE)
             {

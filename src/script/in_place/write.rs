@@ -1,5 +1,5 @@
-//! The single writer of a statement. It stores proposals at the job's pace. Each batch is one transaction, which also
-//! writes its undo block and the checkpoint.
+//! The single writer of a statement. It stores *proposals* (the new values that were computed for each row) at the
+//! job's pace. Each batch is one transaction, which also writes its undo block and the checkpoint.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -57,13 +57,14 @@ const UNLIMITED: Duration = Duration::from_hours(1);
 /// Where proposals come from, which decides what the checkpoint is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Source {
-    /// Ranges of the driver; the checkpoint is a position in it.
+    /// Ranges of the *driver*, the table whose rows the statement scans. The checkpoint is a position in that table.
     Ranges,
-    /// Proposals that were stored on disk; the checkpoint is the number of those that are done.
+    /// Proposals that were computed in advance and stored on disk. The checkpoint is the number of those that are done.
     Staged,
-    /// Rows that the walk has passed over; the checkpoint is in their marks.
+    /// Rows that the walk through the table has skipped because the application changed them. Their marks are the
+    /// checkpoint.
     Stragglers,
-    /// Rows that the application has written after the statement; the checkpoint is in their marks.
+    /// Rows that the application has written since the statement finished (`--follow`). Their marks are the checkpoint.
     Followed,
 }
 
@@ -88,17 +89,18 @@ pub(crate) struct Writer<'w> {
     pub evaluates_in_lock: bool,
     /// Whether a row that has changed since its evaluation is left alone, because it keeps changing.
     pub gives_up: bool,
-    /// See [`Batch::data_version`].
+    /// The connection's `data_version` before the first proposal was made, as in [`Batch::data_version`].
     data_version: Option<i64>,
-    /// The rows that the migration's other statements have passed, and the total of their rows.
+    /// The progress of the migration's other statements: the rows that they have processed, and their total number of
+    /// rows.
     others: (u64, u64),
     queue: VecDeque<Piece>,
     capture: Option<Capture>,
-    /// A version of the schema, and the result of [`has_foreign_triggers`] for it.
+    /// A cache of [`has_foreign_triggers`]: the schema version at which it was computed, and its result.
     has_triggers: Option<(i64, bool)>,
     finds_collisions: bool,
     replaceable: Option<Replaceable<'w>>,
-    /// The most rows of the next transaction. It is lowered to find the row that makes a transaction fail.
+    /// The maximum number of rows in the next transaction. It is lowered to find the row that makes a transaction fail.
     suspects: u64,
     rewrite_warning: rewrites::Pending,
     fan_out: fan_out::Watch,
@@ -152,7 +154,8 @@ impl<'w> Writer<'w> {
         })
     }
 
-    /// The rules for a statement whose checkpoint is in `change`, or whose proposals are `staged`.
+    /// Builds the rules for rows that the application writes while this statement runs. They depend on how far the
+    /// statement has come: its checkpoint in `change`, or the snapshot of its `staged` proposals.
     pub fn pass(
         step: &Step,
         batched: &Batched,
@@ -167,7 +170,7 @@ impl<'w> Writer<'w> {
         )
     }
 
-    /// The rows that the whole migration has passed, and the total of its rows.
+    /// The progress of the whole migration: the rows that it has processed, and its total number of rows.
     fn progress(&self) -> (u64, u64) {
         (self.others.0 + self.change.counters.rows_passed, self.others.1 + self.change.rows_total)
     }
@@ -250,7 +253,7 @@ impl<'w> Writer<'w> {
         }
     }
 
-    /// The rows of the next transaction, if it can edit pages.
+    /// The number of rows for the next transaction if it can edit pages, and otherwise `None`.
     fn edit_rows(&self, runner: &Runner<'_, '_>) -> Option<u64> {
         let rows = runner.job.pace.edit_rows(self.queue.front()?.edits.as_ref()?);
         Some(rows.min(self.suspects).min(self.range_rows_max(runner, u64::MAX)))
@@ -263,7 +266,7 @@ impl<'w> Writer<'w> {
             && sum(|piece| piece.proposals.size() as u64) < GATHER_BYTES as u64
     }
 
-    /// Lowers `rows` if the next proposals are larger than `bytes_max` together.
+    /// Returns `rows`, lowered so that the next proposals together have about `bytes_max` bytes at most.
     fn rows_that_fit(&self, rows: u64, bytes_max: u64) -> u64 {
         if self.queue.iter().map(|piece| piece.proposals.bytes.len() as u64).sum::<u64>()
             <= bytes_max
@@ -326,8 +329,8 @@ impl<'w> Writer<'w> {
             && !runner.ledger.settings.follows
     }
 
-    /// Uses the application's turn to make the blocks of the next `rows` proposals, and to read the pages that they
-    /// update.
+    /// Uses the gap between two transactions to prepare the undo blocks of the next `rows` proposals, and to read the
+    /// pages that they update into the cache.
     fn use_gap(&mut self, runner: &Runner<'_, '_>, rows: u64) -> Result<()> {
         let Some(feed) = &self.feed else { return Ok(()) };
         let updated = self.batched.driver().filter(|_| matches!(feed, Feed::Update(_)));
@@ -480,7 +483,7 @@ impl<'w> Writer<'w> {
             pass.frontier = Frontier::Through(self.change.checkpoint_position());
         }
         self.unsent.extend(stored.records);
-        // During the gap, the verifiers would take the core on which a waiting application wakes up.
+        // Do not wake the verifiers during the gap: they would take the core that a waiting application needs.
         if runner.job.pace.gap.left().is_zero() {
             self.send_to_verifiers();
         }
@@ -497,7 +500,7 @@ impl<'w> Writer<'w> {
         }
     }
 
-    /// Learns from a transaction that was rolled back, so that the next one gets further.
+    /// Adjusts the writer's state after a transaction was rolled back, so that the next transaction gets further.
     fn rolled_back(&mut self, stored: Stored, message: Option<String>) {
         let Some((at, key)) = stored.last else { return };
         let is_fed = self.capture.is_none();
@@ -509,7 +512,8 @@ impl<'w> Writer<'w> {
                 .iter_mut()
                 .take(at + 1)
                 .for_each(|piece| piece.proposals.is_inexact = true),
-            // The row may collide with one of the application's, which then wins.
+            // The duplicate key may belong to a row that the application has written, and then the application's row
+            // wins. Try again with a capture that reports such collisions.
             (Some(Verdict::Failed(error)), _) if !self.finds_collisions && error.is_duplicate() => {
                 (self.finds_collisions, self.capture) = (true, None);
             }

@@ -29,16 +29,17 @@ use crate::statement::ledger::AddedColumn;
 /// How many rows of a table are copied, and in how many runs of neighbouring rows.
 const ROWS: u64 = 4000;
 const RUNS: u64 = 100;
-/// A table in which rows are looked up is copied whole if it has at most this many rows.
+/// A table that a statement uses for lookups is copied whole if it has at most this many rows.
 const LOOKUP_ROWS: u64 = 50_000;
 /// The most bytes that are copied from one table.
 const BYTES_MAX: usize = 16 << 20;
 /// The total time of the search for large rows, over all tables.
 const SEARCH_TIME: Duration = Duration::from_secs(2);
-/// Upper bounds for the rows per second that the search for large rows reads, and that any scan reads.
+/// Upper bounds on speed, in rows per second: of the search for large rows, and of any scan.
 const SEARCH_ROWS_PER_SECOND: u64 = 10_000_000;
 const SCAN_ROWS_PER_SECOND: u64 = 30_000_000;
-/// The time limit for a query whose table is too large to scan in time, so that it can only finish by using an index.
+/// The time limit for a query whose table is too large to scan in the remaining time. Such a query can only finish if
+/// it uses an index.
 const INDEXED_TIME: Duration = Duration::from_millis(500);
 
 const WHAT: &str = "copy a sample of rows";
@@ -76,7 +77,7 @@ impl TimeLimit {
         found
     }
 
-    /// Runs `query`, and subtracts its time. Returns `None` if it fails or takes too long.
+    /// Runs `query`, and subtracts its duration from the remaining time. Returns `None` if it fails or takes too long.
     pub fn run<T>(
         &mut self,
         conn: &Connection,
@@ -228,7 +229,8 @@ impl Sample {
         self.conn.execute("ATTACH ?1 AS _dotfill_source", [db::file_uri(db, "mode=ro")]).is_ok()
     }
 
-    /// Copies about `wanted` rows of a table, from the beginning of each of `runs`. Returns how many it has copied.
+    /// Copies about `wanted` rows of a table, an equal share from the beginning of each range in `runs`. Returns the
+    /// number of rows copied.
     fn copy(
         &self,
         source: &Connection,

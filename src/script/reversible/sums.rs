@@ -1,4 +1,5 @@
-//! Finds out whether any write since the switch has fired no trigger, whatever the file has done to the written table.
+//! Finds out whether the application has written without firing triggers since the switch of a reversible file. This
+//! works however the file has changed the written table.
 //!
 //! Each column has a checksum, which adds up the hashes of its cells. A log entry tells by how much its write has
 //! changed that sum, and the order of the entries does not matter. So subtracting the logs from any snapshot gives the
@@ -42,8 +43,8 @@ pub(crate) fn record_sums(runner: &mut Runner<'_, '_>) -> Result<()> {
     Ok(())
 }
 
-/// The `logs` whose tables the file has created, written or extended. A rollback keeps the present rows of the other
-/// tables anyway.
+/// Returns those of `logs` whose tables the file has created, written or given new columns. The other tables need no
+/// checksums, because a rollback keeps their present rows anyway.
 pub(super) fn list_changed<'l>(kept: &Kept, logs: impl Iterator<Item = &'l Log>) -> Vec<&'l Log> {
     let unwritten = kept.tables.iter().filter(|table| table.rows.is_none());
     let is_unchanged = |log: &Log| {
@@ -57,7 +58,7 @@ pub(super) fn list_changed<'l>(kept: &Kept, logs: impl Iterator<Item = &'l Log>)
     logs.filter(|log| !is_unchanged(log)).collect()
 }
 
-/// Computes, from a present snapshot, the sums that the tables of `logs` had at the switch.
+/// Computes the sums that the tables of `logs` had at the switch, by subtracting the logs from a current snapshot.
 pub(super) fn read(runner: &mut Runner<'_, '_>, names: Names, logs: &[&Log]) -> Result<Sums> {
     Reading::new(runner).long_snapshot(runner, |conn| {
         let has_rowids = !was_renumbered(conn, names)?;
@@ -80,8 +81,8 @@ fn read_table(conn: &Connection, log: &Log, has_rowids: bool) -> Result<ColumnSu
         Ok(true)
     })?;
 
-    // The entry of an update has NULL on both sides of an unchanged cell. So the sums by key become unusable once a row
-    // gets another key.
+    // The log entry of an update has NULL as both the old and the new value of an unchanged cell. So the sums that
+    // include each row's key (`keyed`) become unusable once a row's key changes.
     let mut keeps_keys = has_rowids || !log.table.is_keyless();
     let side = |side: Side| list((0..width).map(|column| side.column(column)));
     let entries =
@@ -188,8 +189,8 @@ pub(super) fn describe_write(
     })
 }
 
-/// Returns the sums from the present snapshot. Refuses the rollback if it would lose a write without triggers, unless
-/// it `accepts_loss`.
+/// Returns the sums, computed from a current snapshot. Refuses the rollback if it would lose a write without triggers,
+/// unless `accepts_loss` is set.
 pub(super) fn check(
     runner: &mut Runner<'_, '_>,
     down: &Down<'_>,

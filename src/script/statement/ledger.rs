@@ -23,7 +23,8 @@
 //! - `_dotfill_rowids_<n>` and `_dotfill_indexed_rowids_<n>`: they show whether a `VACUUM` has renumbered rowids
 //!   ([`crate::db::witness`]). [`anchors`] prevent that for the file's tables.
 //!
-//! These tables are dropped once the file is closed, or has finished as part of a history ([`super::ledger::packed`]).
+//! These tables are dropped once the file is closed, or once it has finished as part of a history of migrations. In the
+//! second case the file is *packed*: its records move into tables that all files share ([`super::ledger::packed`]).
 
 pub(crate) mod anchors;
 pub(crate) mod bare;
@@ -61,7 +62,7 @@ use crate::job::triggers;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl};
 
-/// The tables that every file has, by the part of the name between `_dotfill_` and the file's number.
+/// The tables that every file has. Each is named `_dotfill_<name>_<n>`, where `n` is the file's number.
 const TABLES: [&str; 6] = ["undo", "staged", "answers", "left", "rowids", "indexed_rowids"];
 
 const UNDO_COLUMNS: &str = "id INTEGER PRIMARY KEY, position INTEGER, kind TEXT, \
@@ -86,15 +87,15 @@ pub(crate) struct Ledger {
     pub undo: UndoFacts,
     /// The write logs, one for each table in which the file records the application's writes.
     pub write_logs: Vec<WriteLog>,
-    /// Whether the file is an exact purge. Such a purge does not spare or list a row because the application has
-    /// written it.
+    /// Whether the file is an *exact purge*: one that treats the rows that the application writes as the plain file
+    /// would. It neither spares nor lists a row merely because the application has written it.
     pub is_exact_purge: bool,
     /// The digests of virtual tables, by which [`crate::runner::conflicts::virtual_tables`] notices writes to them.
     pub virtual_digests: BTreeMap<String, String>,
     /// The position of the last `'optimize'` that has begun to merge its search index.
     pub merging: Option<usize>,
-    /// How the most recent statements that update large tables store their rows, by the statements' positions. Only
-    /// reports use this.
+    /// For the most recent statements that update large tables: the statement's position, and how it stores its rows.
+    /// Only reports use this.
     pub fill_methods: Vec<(usize, FillMethod)>,
     pub remains: bare::Remains,
 }
@@ -109,7 +110,7 @@ pub(crate) struct Settings {
     pub keeps_undo: bool,
     /// Whether the file closes when it finishes.
     pub closes: bool,
-    /// Whether the file's updates are applied again to rows that the application writes.
+    /// Whether the file's updates are applied again to rows that the application writes (`--follow`).
     pub follows: bool,
     /// Whether the file repeats, so that this run is one of many.
     pub repeats: bool,
@@ -124,9 +125,9 @@ pub(crate) struct Settings {
     sqlite: Option<SqliteVersion>,
     /// Whether the application's triggers are kept from firing, unless the options say otherwise.
     skips_triggers: bool,
-    /// The id of the group in which the file has run. That group has the file's undo log.
+    /// If the file has run as part of a group: that group's id. The group holds the file's undo log.
     pub group: Option<String>,
-    /// A digest of all files of the command that began this one. No later file of that command depends on this one.
+    /// A digest of all files of the command that began this file. No later file of that command depends on this file.
     pub deploy: Option<String>,
 }
 
@@ -135,13 +136,13 @@ pub(crate) struct Settings {
 pub(crate) struct Owed {
     /// The positions of the statements in `done` whose indexes are not built yet: see [`crate::in_place::postponed`].
     pub postponed: Vec<usize>,
-    /// The tables that the file has made replicated, for as long as some of their clock rows are not yet change
+    /// The tables that the file has made replicated, and in which some clock rows have not yet been turned into change
     /// records.
     pub unpublished: Vec<String>,
     /// For `status`: how many change records the first table in `unpublished` has so far, and how many it needs.
     pub records_made: Option<(u64, u64)>,
-    /// The derived columns that stay followed across the file's switch. They are listed until their stale rows are
-    /// marked.
+    /// The derived columns that dotfill keeps up to date across the file's switch. Each is listed until the rows that
+    /// the switch has made stale are marked.
     pub carried: Vec<forms::Carried>,
 }
 
@@ -150,15 +151,16 @@ pub(crate) struct Owed {
 pub(crate) struct UndoFacts {
     /// The line of the first statement that has dropped a column, or a table that the file has not created.
     pub dropped_at: Option<usize>,
-    /// A table whose former rows an earlier release's switch had kept, and which could not be matched with its present
-    /// rows when further statements ran.
+    /// Set if an earlier release's switch had kept the former rows of a table, and those could not be matched with the
+    /// table's current rows when further statements ran. It is the name of that table.
     pub doubtful_table: Option<String>,
     /// The tables that the file has created, by their latest names.
     pub created: Vec<Created>,
     /// The columns that the file has added. The list is empty in a cut-over, whose copies and switch treat new columns
     /// like any other.
     pub added_columns: Vec<AddedColumn>,
-    /// The positions of the statements that are known to have changed no orphans ([`crate::runner::log::orphans`]).
+    /// The positions of the statements that are known to have changed no orphans, which are rows whose parent row is
+    /// missing ([`crate::runner::log::orphans`]).
     pub had_parents: Vec<i64>,
     pub missing_parents: forms::MissingParents,
     /// The positions of the statements that have written rows during an alter of a replicated table, without making
@@ -182,12 +184,14 @@ pub(crate) struct UndoFacts {
     pub inherited_rows: u64,
 }
 
-/// A table that the file has created, so that dropping it destroys nothing that a rollback would restore. A rollback
-/// also adds such an entry when it drops a whole table or its new columns, so that it can skip their records.
+/// A table that the file has created. Dropping such a table destroys nothing that a rollback would have to restore. A
+/// rollback also adds such an entry when it drops a whole table or that table's new columns, so that it can skip their
+/// records in the undo log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Created {
     pub table: String,
-    /// The ids of the last record in the undo log before the table got its name, and before it was dropped.
+    /// Two positions in the undo log: `since` is the id of the last record before the table got its name, and `until`
+    /// is that of the last record before the table was dropped.
     pub since: i64,
     pub until: Option<i64>,
 }
@@ -359,7 +363,8 @@ impl Ledger {
         self.current()?.virtual_rowids
     }
 
-    /// Whether the file keeps an undo log, and has not passed its point of no return.
+    /// Whether the file keeps an undo log, and has not passed its point of no return by dropping a column or a table
+    /// that it did not create.
     pub fn can_roll_back(&self) -> bool {
         self.settings.keeps_undo && self.undo.dropped_at.is_none()
     }
@@ -499,7 +504,7 @@ impl Ledger {
             self.settings.closes = true;
             self.undo.footprint.get_or_insert_default();
         }
-        // Once the undo data is gone, no option keeps the file open.
+        // An option can keep the file open only as long as the file still has its undo data.
         self.settings.closes &= !options.keep_file_open() || self.is_past_undo();
         self.settings.is_reversible |= options.sql.reversible && self.done.is_empty();
         self.settings.foreign_keys = options.sql.foreign_keys.or(self.settings.foreign_keys);
@@ -556,8 +561,8 @@ impl Ledger {
         )
     }
 
-    /// Forgets that rowids were renumbered, unless the file has a write log or undo records, which may name the former
-    /// rowids.
+    /// Resets the witness tables that show whether a `VACUUM` has renumbered rowids. Does nothing if the file has a
+    /// write log or undo records, because those may name the former rowids.
     pub fn renew_witnesses(&self, conn: &Connection) -> Result<(), DbError> {
         if self.write_logs.is_empty() && self.last_record(conn)? == 0 {
             witness::renew(conn, &self.table("rowids"))?;

@@ -24,7 +24,8 @@ enum NoCopy {
     Overtaken(Duration),
 }
 
-/// The longest estimate for which a refused file is timed on a snapshot. A longer trial would delay the refusal.
+/// If a refused file's estimated lock is at most this long, the file is timed on a snapshot, to recommend a value for
+/// `--max-lock`. A longer trial would delay the refusal.
 const TIMED_ESTIMATE_MAX: Duration = Duration::from_secs(2);
 
 /// Runs `steps`, which have no online way, under the lock. Prints `warning` first.
@@ -127,7 +128,8 @@ fn offer_batches(runner: &Runner<'_, '_>, steps: &[Step], mut error: RunError) -
 /// Runs a cut-over that needs no copy in one transaction.
 fn run_trivial(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<()> {
     let inside = steps.iter().rposition(|step| step.upkeep().is_none()).map_or(0, |last| last + 1);
-    // The survey has measured ordinary tables, but cannot tell the size of a virtual one.
+    // The survey has measured the ordinary tables, but cannot tell the size of a virtual table. So a write to one may
+    // be long.
     let mut writes_virtual_table = false;
     for step in steps.iter().filter(|step| step.statement.action == Action::Rows) {
         let target = db::relation(runner.job.conn(), &step.sql.clauses().table)?;
@@ -147,7 +149,7 @@ fn try_lock(
     reason: &Reason,
     no_copy: NoCopy,
 ) -> Result<()> {
-    // Until its first turn, a job assumes that others write.
+    // Take a turn first: until its first turn, a job assumes that other processes are writing.
     runner.job.turn()?;
     let (options, conn) = (&runner.job.options.sql, runner.job.conn());
     let (most, mut needed) = (options.effective_max_lock(), locked::estimate(conn, steps)?);
@@ -170,7 +172,8 @@ fn try_lock(
         }
         needed = needed.max(most * 2);
     }
-    // The estimate knows the sizes of the tables, but not the cost of the file's expressions.
+    // Find a `--max-lock` that would suffice. If possible, time the file, because the estimate considers the sizes of
+    // the tables but not the cost of the file's expressions.
     let max_lock = can_run.then(|| match no_copy {
         _ if is_tried || needed <= TIMED_ESTIMATE_MAX => {
             trial::sufficient(runner, steps, needed.max(Duration::from_millis(50)))
@@ -195,8 +198,8 @@ fn list_remedies(
     let options = &runner.job.options.sql;
     let allow = |time| format!("allow a pause of the application's writes with --max-lock {time}");
     let mut remedies = Vec::from_iter(max_lock.map(allow));
-    // For a file without a copy, the lock is limited while any other program has the database open. A limit that the
-    // user has given always applies.
+    // If the file has no online way, the default limit on the lock applies while any other program has the database
+    // open, so the application must be stopped. A `--max-lock` that the user has given always applies.
     let needs_lock = max_lock.is_some() && matches!(no_copy, NoCopy::Impossible);
     let idle = match (needs_lock, options.max_lock) {
         (false, _) => "run the file while the application writes nothing",

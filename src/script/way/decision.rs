@@ -9,7 +9,8 @@ use crate::statement::ledger::way::{Cause, Recorded, Way};
 
 /// The way of a file, with its plan and the reason for it.
 pub(crate) enum Decision {
-    /// The statements run one after another, in batches. `cascades` lists their large cascades, if those were counted.
+    /// The statements run one after another, in batches. `cascades` lists the large cascades of foreign keys that they
+    /// cause, if those were counted.
     InPlace { reason: Reason, cascades: Vec<Cascade> },
     /// The statements only maintain the database, each under a lock of its own.
     Maintenance { reason: Reason },

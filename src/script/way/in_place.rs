@@ -15,10 +15,11 @@ impl Pending<'_> {
         })
     }
 
-    /// Names the first statement whose foreign keys may hold only once all of its rows are written. This may read whole
-    /// tables.
+    /// Returns a reason that names the first statement whose foreign keys may be satisfied only once all of its rows
+    /// are written. Finding it may read whole tables.
     pub(crate) fn first_with_related_rows(&self) -> Option<Reason> {
-        // `--skip-errors` asks dotfill to judge each row by itself.
+        // With `--skip-errors`, the user has asked dotfill to accept or skip each row by itself, so related rows need
+        // no cut-over.
         if self.options.sql.skip_errors {
             return None;
         }
@@ -40,7 +41,8 @@ impl Pending<'_> {
     }
 }
 
-/// Why a statement is not known to be safe in place, beside an application. `earlier` are the statements before it.
+/// Returns the reason why `step` is not known to be safe in place while an application runs, or `None` if it is safe.
+/// `earlier` are the statements before it.
 pub(crate) fn why_not_in_place(step: &Step, earlier: &[Step]) -> Option<String> {
     let has = |words: &str| step.sql.has_any(words);
     let is_new = |table: &str| {

@@ -27,7 +27,8 @@ pub(crate) fn try_cut_over(
     runner.has_fallback = true;
     let outcome = cutover::run(runner, steps, survey, None);
     runner.job.pace.allowance = None;
-    // Like a run in batches, this one reports the rows that were deleted from the application's tables.
+    // Report the rows that were deleted from the application's tables, as a run in batches would, and not the rows that
+    // were copied.
     let has_switched = !runner.ledger.done.is_empty();
     let rows = has_switched.then(|| ChangeRow::rows_written(runner.job.conn(), runner.job.id()));
     (runner.rows_written, runner.rows_in_copies) = (rows.transpose()?.unwrap_or(0), 0);
@@ -61,7 +62,8 @@ pub(crate) fn try_cut_over(
         .map(|done| done.value)
 }
 
-/// The reason to continue in place after `error`, unless that must end the run.
+/// Returns the reason for continuing in place after the cut-over has failed with `error`. Returns `None` if the error
+/// must end the run.
 fn why_given_up(error: &RunError) -> Option<&'static str> {
     match error {
         RunError::Stopped(Stop::Budget(_)) => Some("its copy needed too many writes"),
@@ -77,7 +79,8 @@ fn why_given_up(error: &RunError) -> Option<&'static str> {
     }
 }
 
-/// Ends a purge that has chosen a copy to save writes, so that its next run can choose its way again.
+/// Called at the end of a purge that has chosen its way to save writes. Removes that cause from the ledger, so that the
+/// purge's next run chooses its way afresh.
 pub(crate) fn finish_cheaper_copy(runner: &mut Runner<'_, '_>) -> Result<()> {
     if runner.ledger.cause() != Some(Cause::Writes) {
         return Ok(());
@@ -89,8 +92,8 @@ pub(crate) fn finish_cheaper_copy(runner: &mut Runner<'_, '_>) -> Result<()> {
     Ok(())
 }
 
-/// The way with which the next run of the repeating file `id` begins. After an unfinished copy, runs stay in place
-/// until one of them completes, so that every run deletes some rows.
+/// Returns the way that the next run of the repeating file `id` inherits from its last run, if any. After an unfinished
+/// copy, runs stay in place until one of them completes, so that every run deletes some rows.
 pub(crate) fn inherited_way(conn: &Connection, id: &str) -> Result<Option<Recorded>, DbError> {
     let has_given_up = |last: &Ledger| match last.choice() {
         Some((way, Cause::Writes)) => way == Way::InPlace || last.done.is_empty(),

@@ -29,7 +29,8 @@ impl Pending<'_> {
             Action::Schema(Ddl::AddColumn { .. }) => {
                 !(step.sql.checks_rows() && step.sql.has_phrase("not null"))
             }
-            // A query that can fail serves as a check, so it must see the rows as they are at the switch.
+            // A query that can fail serves as a check in the file, and would have to see the rows as they are at the
+            // switch. So only a query that merely prints output is admitted.
             Action::Other => is_only_output(step),
             Action::Schema(_) | Action::Header(_) | Action::Afterwards(_) => true,
             Action::RolledBack(_) | Action::Attach(_) | Action::Detach(_) => false,
@@ -66,7 +67,8 @@ impl Pending<'_> {
                 && self.is_own_fill())
     }
 
-    /// Refuses an own fill that an [earlier](crate::in_place::own_fill::earlier) release has begun, if an edit of the file or of the schema keeps it from catching up.
+    /// Refuses to continue an own fill that an [earlier](crate::in_place::own_fill::earlier) release has begun, if an
+    /// edit of the file or of the schema keeps it from catching up.
     pub(super) fn check_own_fill_continues(&self) -> Result<()> {
         let Some((state, first)) = self.ledger.own_fill().zip(self.steps.first()) else {
             return Ok(());
@@ -114,7 +116,8 @@ impl Pending<'_> {
                 && db::relation(self.schema.unwrap_or(self.conn), name)
                     .is_ok_and(|relation| relation.is_none())
         };
-        // SQLite evaluates a subquery without a reference to the row once, for all rows.
+        // `SQLite` evaluates an uncorrelated subquery only once, so all rows would share its random value or function
+        // result. Batches cannot reproduce that.
         let may_share_chance =
             step.sql.has_subquery() && (step.calls_functions || !batched.is_repeatable);
         let mut read = batched.own_reads.iter().filter_map(|name| table.column(name));

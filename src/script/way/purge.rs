@@ -37,16 +37,17 @@ impl Pending<'_> {
         self.options.sql.repeats(self.migration)
     }
 
-    /// Whether the file, which runs by `decision`, is a purge whose batches treat rows that the application writes as
-    /// the plain file would. If not, the application's writes win, as with `--in-place`. A job that has begun keeps its
-    /// rules.
+    /// Whether the file, which runs by `decision`, is an *exact purge*: its batches treat rows that the application
+    /// writes as the plain file would. In any other purge, the application's writes win, as with `--in-place`. A job
+    /// that has begun keeps the rules with which it began.
     pub(crate) fn purges_exactly(&self, decision: &Decision) -> bool {
         let (ledger, options) = (self.ledger, self.options);
         let asks_for_in_place =
             options.sql.in_place || options.sql.drop_anyway || options.follows_rows();
         let has_begun =
             !ledger.done.is_empty() || ledger.current().is_some() || !ledger.write_logs.is_empty();
-        // A file that writes a replicated table stays in place, however many rows must be deleted together.
+        // Check the size of the groups here. A file that writes a replicated table stays in place however many rows
+        // must be deleted together, so running in place does not prove that they are small enough.
         let fits = |purges: Purges<'_>| {
             has_begun
                 || decision.reason().line.is_none()
@@ -66,9 +67,10 @@ impl Pending<'_> {
             && self.deletes_without_updates()
     }
 
-    /// Returns a cut-over if that suits the purge better than batches. It does if one of `cascades` would exceed
-    /// `--max-lock` in a batch, or if the purge compares duplicates, which a cut-over judges at one moment. The copies
-    /// must be able to catch up. A file that repeats cuts over only to keep a `--max-lock` that the user has given.
+    /// Returns a cut-over if that suits the purge better than batches. That is so if one of `cascades` would exceed
+    /// `--max-lock` in a batch, or if the purge's condition compares duplicate rows, which a cut-over compares at one
+    /// moment. The copies must be able to catch up. A file that repeats cuts over only to stay within a `--max-lock`
+    /// that the user has given.
     pub(super) fn prefer_cut_over(&self, cascades: &[Cascade]) -> Option<Decision> {
         let (sql, repeats) = (&self.options.sql, self.repeats());
         if !self.deletes_without_updates() || !self.may_prefer_cut_over().ok()? {

@@ -13,7 +13,8 @@ impl Pending<'_> {
         self.steps.iter().filter(|step| step.statement.action == Action::Rows)
     }
 
-    /// Names the statement that, run in batches beside an application, would not give the result of the plain file.
+    /// Returns a reason that names the statement which would not give the result of the plain file if it ran in batches
+    /// while an application writes. Returns `None` if there is no such statement.
     pub(super) fn first_needing_switch(&self) -> Option<Reason> {
         let first = self.writing_steps().next()?;
         if self.deletes_without_updates() {

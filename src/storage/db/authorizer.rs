@@ -1,5 +1,5 @@
-//! Asks `SQLite`'s authorizer what a statement accesses. The proof has separate code for this, so that the two cannot
-//! share a mistake.
+//! Asks `SQLite`'s authorizer what a statement accesses. The proof has separate code for this, so that it cannot repeat
+//! a mistake of this module.
 
 use std::sync::mpsc;
 
@@ -8,7 +8,7 @@ use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 
 /// What a statement does to a table, or which function it calls.
 pub enum Action {
-    /// `column` is empty if the table is read without any of its columns.
+    /// A read of a column. `column` is empty if the table is read without any of its columns.
     Read {
         table: String,
         column: String,

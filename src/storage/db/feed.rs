@@ -1,9 +1,9 @@
-//! Feeds values that were computed elsewhere to one statement over a range of rows. That takes about half the time
-//! of one statement for each row.
+//! Feeds values that were computed elsewhere to a single statement that runs over a range of rows. That takes about
+//! half the time of one statement for each row.
 //!
-//! While [`PackedRows::feed`] runs, `dotfill_has(key..)` says whether there is a value for a key, and
-//! `dotfill_value(key..)` returns it. The statement may visit keys in any order; the order of the rows is fastest.
-//! `dotfill_count(i)` counts its calls for [`count_calls`], and returns NULL.
+//! While [`PackedRows::feed`] runs, the SQL function `dotfill_has(key..)` says whether there is a value for a key, and
+//! `dotfill_value(key..)` returns it. The statement may visit keys in any order, but is fastest in the order of the
+//! packed rows. `dotfill_count(i)` counts its calls for [`count_calls`], and returns NULL.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -15,7 +15,8 @@ use rusqlite::types::{ToSql, ToSqlOutput, ValueRef};
 
 use super::{DbError, Doing, decode, encode};
 
-/// Keys with one value each. Their bytes are in one allocation, which clones and selections of these rows share.
+/// A list of rows, each of which is a key and one value. Their bytes are in one allocation, which clones and selections
+/// of the list share.
 #[derive(Clone, Debug, Default)]
 pub struct PackedRows {
     bytes: Arc<Vec<u8>>,
@@ -40,7 +41,7 @@ pub struct PackedRow<'r> {
 }
 
 impl PackedRows {
-    /// Appends a row with an encoded key. Storing its value writes `writes` rows of the database.
+    /// Appends a row with an encoded key. `writes` is the number of database rows that storing its value will write.
     pub fn push(&mut self, key: &[u8], value: ValueRef<'_>, writes: u64) {
         let bytes = Arc::make_mut(&mut self.bytes);
         self.spans.push(Span { key: bytes.len(), value: bytes.len() + key.len(), writes });
@@ -53,12 +54,12 @@ impl PackedRows {
         self.spans.len()
     }
 
-    /// The memory that the rows take.
+    /// The memory that the rows take, in bytes.
     pub fn bytes(&self) -> u64 {
         (self.bytes.len() + self.spans.len() * size_of::<Span>()) as u64
     }
 
-    /// For each row, how many rows of the database are written for it.
+    /// For each packed row, the number of database rows that storing it writes.
     pub fn writes(&self) -> impl Iterator<Item = u64> {
         self.spans.iter().map(|span| span.writes)
     }
@@ -70,14 +71,14 @@ impl PackedRows {
         self.spans.iter().map(row)
     }
 
-    /// Row number `at`.
+    /// Returns the row at index `at`.
     #[inline]
     pub fn get(&self, at: usize) -> PackedRow<'_> {
         let span = &self.spans[at];
         PackedRow { key: self.key(span), value: value_at(&self.bytes, span.value) }
     }
 
-    /// The rows with these numbers.
+    /// Returns the rows with the indexes `numbers`. They share their bytes with `self`.
     pub fn pick(&self, numbers: impl Iterator<Item = usize>) -> Self {
         Self {
             bytes: Arc::clone(&self.bytes),
@@ -85,15 +86,15 @@ impl PackedRows {
         }
     }
 
-    /// Returns a function that finds the number of the row with an encoded key. It is fastest if keys are asked for in
-    /// their order.
+    /// Returns a closure that finds a row's index by its encoded key. It is fastest if the keys are looked up in the
+    /// order of the rows.
     pub fn finder(&self) -> impl FnMut(&[u8]) -> Option<usize> {
         let (mut last, mut by_key) = (0, None);
         move |key| self.find(key, &mut last, &mut by_key)
     }
 
-    /// Finds a row next to the `last` one that was found. Otherwise it uses the map `by_key`, which it builds at the
-    /// first need.
+    /// Finds the index of the row with `key`. It first tries the neighbourhood of the `last` row found. Otherwise it
+    /// uses the map `by_key`, which it builds on first use.
     fn find(&self, key: &[u8], last: &mut usize, by_key: &mut Option<ByKey>) -> Option<usize> {
         let is_at =
             |number: &usize| self.spans.get(*number).is_some_and(|span| self.key(span) == key);
@@ -115,7 +116,7 @@ impl PackedRows {
         self.spans.extend(rest.spans);
     }
 
-    /// The rows whose encoded key is to be kept.
+    /// Returns the rows for whose encoded key `keep` returns true.
     pub fn filter(&self, keep: impl Fn(&[u8]) -> bool) -> Self {
         let spans = self.spans.iter().filter(|span| keep(self.key(span))).copied().collect();
         Self { bytes: Arc::clone(&self.bytes), spans }
@@ -151,7 +152,8 @@ thread_local! {
 #[derive(Default)]
 struct Feed {
     rows: PackedRows,
-    /// The row that each of the two functions found last. `SQLite` may test all rows before it sets the first.
+    /// The index of the row that `dotfill_has` and `dotfill_value` each found last. They need separate cursors, because
+    /// `SQLite` may test all rows before it updates the first.
     cursors: [usize; 2],
     /// Row numbers by key, built when a key is first asked for out of order.
     by_key: Option<ByKey>,
@@ -183,7 +185,7 @@ pub fn count_calls<T>(counters: usize, statement: impl FnOnce() -> T) -> (T, Vec
     (statement(), COUNTS.take())
 }
 
-/// Registers the functions. Triggers and views cannot call them.
+/// Registers the SQL functions of this module on `conn`. Triggers and views cannot call them.
 pub fn register(conn: &Connection) -> Result<(), DbError> {
     let what = "register dotfill's functions";
     let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DIRECTONLY;

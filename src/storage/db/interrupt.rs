@@ -7,8 +7,8 @@ use super::{DbError, Doing};
 
 const WHAT: &str = "watch a statement";
 
-/// Interrupts the statements of `conn` whenever `must_end` returns true. `SQLite` calls it each time it has run that
-/// many `instructions`.
+/// Interrupts the statements of `conn` whenever `must_end` returns true. `SQLite` calls `must_end` after every
+/// `instructions` bytecode instructions.
 pub fn when(
     conn: &mut Connection,
     instructions: i32,
@@ -17,7 +17,7 @@ pub fn when(
     set(conn, instructions, Some(Box::new(must_end)))
 }
 
-/// Lets the statements of `conn` run to their end again.
+/// Removes the interrupt condition, so that the statements of `conn` run to their end again.
 pub fn never(conn: &mut Connection) -> Result<(), DbError> {
     set(conn, 0, None)
 }

@@ -1,7 +1,7 @@
 //! Reads values from the stored records of a table, as `SQLite` would return them.
 //!
-//! It never writes a record. Where a value would need more than the record, it gives up, and the
-//! caller asks `SQLite`. Texts keep the encoding of their database.
+//! This module never writes a record. If a value cannot be read from the record alone, as with a column's default, it
+//! gives up, and the caller asks `SQLite`. Texts keep the encoding of their database.
 
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
@@ -16,10 +16,11 @@ enum Place {
     Rowid,
     Field {
         number: usize,
-        /// A `REAL` column stores a whole number as an integer.
+        /// Whether the column has `REAL` affinity. Such a column stores a whole number as an integer, which must be
+        /// converted back.
         is_real: bool,
-        /// Whether the column has a default. A record that is older than the column has no field for it, and shows that
-        /// default.
+        /// Whether the column has a default. A record that was written before the column was added has no field for it,
+        /// and `SQLite` returns the default instead.
         has_default: bool,
     },
 }
@@ -35,7 +36,7 @@ pub struct RecordReader {
 }
 
 impl RecordReader {
-    /// Returns `None` unless the table stores each of `columns`.
+    /// Prepares to read `columns` of `table`. Returns `None` unless the table stores each of them.
     pub fn new(conn: &Connection, table: &str, columns: &[&str]) -> Result<Option<Self>, DbError> {
         let table = Table::read_to_index(conn, table)?;
         let stored = stored_columns(conn, &table)?;
@@ -63,8 +64,8 @@ impl RecordReader {
         }))
     }
 
-    /// Appends the values of a row to `out`, in the form of [`encode`]. Returns `None` if one of
-    /// them is a default, or if the record is damaged.
+    /// Appends the wanted values of a row to `out`, in the form of [`encode`]. Returns `None` if the record lacks the
+    /// field of a column that has a default, or if the record is damaged.
     pub fn read(&mut self, rowid: i64, record: &[u8], out: &mut Vec<u8>) -> Option<()> {
         self.find_fields(record)?;
         for place in &self.places {
@@ -105,7 +106,7 @@ pub(crate) fn stored_columns(conn: &Connection, table: &Table) -> Result<Vec<Str
     conn.all(WHAT, sql, [&table.name], |row| row.get(0))
 }
 
-/// The serial type of each value of a record. They end early if it is damaged.
+/// Iterates over the serial types of a record's values. The iterator ends early if the record is damaged.
 #[inline]
 pub fn serial_types(record: &[u8]) -> impl Iterator<Item = u64> {
     let mut at = 0;
@@ -114,7 +115,7 @@ pub fn serial_types(record: &[u8]) -> impl Iterator<Item = u64> {
     std::iter::from_fn(move || read_varint(header?, &mut at))
 }
 
-/// The size in bytes of a value with that serial type.
+/// The size in bytes of a value whose serial type is `kind`.
 #[inline]
 pub(crate) fn size_of_value(kind: u64) -> Option<usize> {
     const SIZES: [usize; 10] = [0, 1, 2, 3, 4, 6, 8, 8, 0, 0];
@@ -129,7 +130,7 @@ pub(crate) fn read_value(kind: u64, rest: &[u8], is_real: bool) -> Option<ValueR
     let bytes = rest.get(..size_of_value(kind)?)?;
     let integer = match kind {
         0 => return Some(ValueRef::Null),
-        // Most integers are followed by enough bytes to be read as one word.
+        // Fast path: if at least eight bytes follow, read them as one word, and shift the extra bytes out.
         1..=6 if let Some(word) = rest.first_chunk() => {
             i64::from_be_bytes(*word) >> (64 - 8 * bytes.len())
         }
@@ -162,7 +163,7 @@ fn read_varint(bytes: &[u8], at: &mut usize) -> Option<u64> {
     Some(first.into())
 }
 
-/// Returns the integer and its length.
+/// Reads a variable-length integer of several bytes. Returns its value and its length in bytes.
 #[inline(never)]
 fn read_long_varint(bytes: &[u8]) -> Option<(u64, usize)> {
     let mut value = 0;
@@ -176,7 +177,7 @@ fn read_long_varint(bytes: &[u8]) -> Option<(u64, usize)> {
     Some((value << 8 | u64::from(*bytes.get(8)?), 9))
 }
 
-/// The values of any record, as they are stored. They end early if it is damaged.
+/// Iterates over the values of any record, as they are stored. The iterator ends early if the record is damaged.
 #[inline]
 pub fn values(record: &[u8]) -> impl Iterator<Item = ValueRef<'_>> {
     let mut at = 0;
@@ -186,7 +187,7 @@ pub fn values(record: &[u8]) -> impl Iterator<Item = ValueRef<'_>> {
 }
 
 struct Values<'r> {
-    /// The header, and the place of the next serial type in it.
+    /// The record's header. `at` is the offset of the next serial type in it.
     kinds: &'r [u8],
     at: usize,
     rest: &'r [u8],

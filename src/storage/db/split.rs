@@ -14,7 +14,7 @@ use rusqlite::{Connection, Row, params_from_iter};
 use super::quote::{chain, ident, list};
 use super::{Affinity, Column, Datum, DbError, KeyKind, Sql, Table, encoded, hex};
 
-/// A place in the order of a table: the values of its scan key.
+/// A position in a table: one row's values of the *scan key*, the key by which the table's b-tree is ordered.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Position(pub Vec<Datum>);
 
@@ -59,12 +59,12 @@ impl Position {
         Self::decode(bytes).unwrap_or(Self(Vec::new()))
     }
 
-    /// The form kept in a checkpoint: the encoded values, as hexadecimal digits.
+    /// Formats the position for a checkpoint: the encoded values, as hexadecimal digits.
     pub fn to_text(&self) -> String {
         hex(&encoded(&self.0))
     }
 
-    /// Reads what [`Self::to_text`] wrote; `None` if it is something else.
+    /// Parses the result of [`Self::to_text`]. Returns `None` for any other text.
     pub fn from_text(text: &str) -> Option<Self> {
         Self::decode(&unhex(text)?).filter(|position| !position.0.is_empty())
     }
@@ -83,14 +83,14 @@ impl std::fmt::Display for Position {
 pub struct Range {
     /// The position before the first row; `None` at the table's beginning.
     pub after: Option<Position>,
-    /// The position of the last row; one without values if the range has no end.
+    /// The position of the last row. If the range has no upper bound, this position has no values.
     pub through: Position,
     /// The number of rows when the range was cut. The application may have inserted or deleted some since.
     pub rows: u64,
 }
 
 impl Range {
-    /// Everything after a position.
+    /// The range of all rows after the position `after`, or the whole table if that is `None`.
     pub fn beyond(after: Option<Position>) -> Self {
         Self { after, through: Position(Vec::new()), rows: 0 }
     }
@@ -112,13 +112,13 @@ impl Range {
         self.parameters().count() + 1
     }
 
-    /// All rows of `table`, of which there are `rows`; `None` if it is empty.
+    /// Returns the range of all rows of `table`, which has `rows` rows. Returns `None` if the table is empty.
     #[doc(hidden, alias = "internal")]
     pub fn all_of(conn: &Connection, table: &Table, rows: u64) -> Result<Option<Self>, DbError> {
         Self { rows, ..Self::beyond(None) }.closed(conn, table)
     }
 
-    /// Ends an open range at its last row; `None` if it has none.
+    /// Gives an open range its current last row as the upper bound. Returns `None` if the range has no rows.
     fn closed(self, conn: &Connection, table: &Table) -> Result<Option<Self>, DbError> {
         let (sql, after) = (last_sql(table, &self), params_from_iter(self.parameters()));
         let last = conn.first("look for the last row", &sql, after, cells)?;
@@ -136,8 +136,8 @@ impl Range {
         })
     }
 
-    /// Divides the range after its first `rows` rows, or after one row at least. The second result is the rest, unless
-    /// that is known to be empty.
+    /// Divides the range after its first `rows` rows; the first part has at least one row. The second result is the
+    /// rest, or `None` if the rest is known to be empty.
     pub fn cut(
         self,
         conn: &Connection,
@@ -149,8 +149,8 @@ impl Range {
         let parameters = self.parameters().chain(std::iter::once(&rows as &dyn ToSql));
         let found = conn.first("cut a range of rows", &sql, params_from_iter(parameters), cells)?;
         let Some(through) = found else {
-            // The range has fewer rows than it had when it was cut. A caller that divides it until it is small needs
-            // the lower number.
+            // The range now has fewer than `rows` rows. Lower its count, because a caller that keeps dividing a range
+            // until it is small would otherwise never finish.
             return Ok((Self { rows: rows.min(self.rows), ..self }, None));
         };
         let (first, rest) = self.split_at(Position(through), rows);
@@ -165,7 +165,7 @@ impl Range {
         (Self { after: self.after, through, rows: rows.min(self.rows) }, rest)
     }
 
-    /// The rows between two positions, whose number is not known.
+    /// The range of the rows between two positions. Their number is unknown, so `rows` is 0.
     #[doc(hidden, alias = "internal")]
     pub fn between(after: Option<&Position>, through: &Position) -> Self {
         Self { after: after.cloned(), through: through.clone(), rows: 0 }
@@ -201,13 +201,15 @@ impl Range {
         conn.value("count rows", &count_sql(table, self), params_from_iter(self.parameters()))
     }
 
-    /// About the total size of the values in the range. `SQLite` finds it without reading texts and BLOBs.
+    /// Estimates the total size of the values in the range, in bytes. `SQLite` finds it without reading texts and
+    /// BLOBs.
     #[doc(hidden, alias = "internal")]
     pub fn bytes(&self, conn: &Connection, table: &Table) -> Result<u64, DbError> {
         let weigh = |column: &Column| {
             let name = ident(&column.name);
             match Affinity::of(&column.type_name, table.strict) {
-                // `octet_length` would print each number. Numbers sort before all texts.
+                // Count 8 bytes for a number, because `octet_length` would convert it to text. Numbers sort before all
+                // texts, so `< ''` detects them.
                 Affinity::Integer | Affinity::Real => format!(
                     "total(CASE WHEN +{name} < '' COLLATE BINARY THEN 8 ELSE octet_length({name}) END)"
                 ),
@@ -219,7 +221,7 @@ impl Range {
         conn.value("weigh a range of rows", &sql, params_from_iter(self.parameters()))
     }
 
-    /// Extends this range by the one that follows it.
+    /// Extends this range by `next`, which must directly follow it.
     pub fn join(&mut self, next: Self) {
         self.through = next.through;
         self.rows += next.rows;
@@ -253,13 +255,13 @@ impl<'p> Pick<'p> {
     }
 }
 
-/// The position of the n-th row of a range: parameters are its bounds, then n.
+/// The query for the position of the n-th row of a range. Its parameters are the range's bounds, and then n.
 pub fn cut_sql(table: &Table, range: &Range) -> String {
     let positions = table.select(&table.scan.columns(), Pick::Range(range));
     format!("{positions} LIMIT 1 OFFSET ?{} - 1", range.next_parameter())
 }
 
-/// The position of the last row of a range.
+/// The query for the position of the last row of a range.
 pub fn last_sql(table: &Table, range: &Range) -> String {
     let (columns, backwards) = (table.scan.columns(), table.scan.sorted("", true));
     format!("SELECT {columns} FROM {} ORDER BY {backwards} LIMIT 1", table.rows(range))
@@ -290,8 +292,8 @@ pub fn count_sql(table: &Table, range: &Range) -> String {
     format!("SELECT count(*) FROM {}", table.rows(range))
 }
 
-/// After a walk has found a range of an integer key to be dense, this many ranges are cut by arithmetic. The number
-/// doubles with each further dense range, up to a limit.
+/// Once a query has found that a range of an integer key is dense, this many further ranges are cut by arithmetic
+/// alone. The number doubles with each further dense range, up to `STRIDES_MAX`.
 const STRIDES: u32 = 15;
 const STRIDES_MAX: u32 = 240;
 
@@ -299,16 +301,17 @@ const STRIDES_MAX: u32 = 240;
 const LIGHT_BYTES: u64 = 1 << 20;
 /// If a range with this many rows is light, its rows are of ordinary size, and the next ranges can have as many.
 const ORDINARY_ROWS: u64 = 1024;
-/// After a light range with fewer rows than [`ORDINARY_ROWS`], the size of every range is measured. Each begins with at
-/// least this many rows, so that ranges soon have their usual length again after a single large row.
+/// If a range had to shrink below [`ORDINARY_ROWS`] rows to become light, the size of every following range is
+/// measured. Each of them starts with at least this many rows, so that ranges soon regain their usual length after a
+/// single large row.
 const HEAVY_ROWS_MIN: u64 = 64;
 
 /// A callback that gets the rest of a table and the wanted number of rows. It may return the next range; otherwise a
 /// query finds that range.
 type CutFirst<'c> = &'c mut dyn FnMut(&Range, u64) -> Result<Option<Range>, DbError>;
 
-/// Cuts one table into ranges, up to the row that was the last one when the first range was cut. So the ranges end,
-/// however fast others append rows.
+/// Cuts one table into ranges, up to the row that was the last one when the first range was cut. So the splitting
+/// always ends, however fast other connections append rows.
 ///
 /// A range is found by walking the b-tree, which touches its pages. Where the key is an integer
 /// and nearly every number is taken, most ranges are cut by arithmetic instead: a range of `n`
@@ -323,11 +326,11 @@ pub struct Splitter<'a> {
     strides: (u32, u32),
     /// Whether the positions are integers that may be cut by arithmetic.
     may_stride: bool,
-    /// While ranges are light, the size of every n-th one is measured. With 0, none is measured.
+    /// While ranges are light, only one in every `weighs` ranges has its size measured. With 0, no range is measured.
     weighs: u32,
     /// The number of light ranges since the last heavy one.
     light: u32,
-    /// How many rows a light range has, once a larger one was too heavy.
+    /// The limit on a range's rows that keeps it light. It is `u64::MAX` until a range has been too heavy.
     light_rows: u64,
 }
 
@@ -363,7 +366,7 @@ impl<'a> Splitter<'a> {
         Self { weighs: every, ..self }
     }
 
-    /// Ends at `position`, and not at the last row.
+    /// Makes the ranges end at `position`, instead of at the table's last row.
     #[doc(hidden, alias = "internal")]
     pub fn through(self, position: Position) -> Self {
         Self { rest: self.rest.map(|rest| Range { through: position, ..rest }), ..self }
@@ -385,7 +388,7 @@ impl<'a> Splitter<'a> {
         self.next_range_by(conn, &mut |_, _| Ok(None))
     }
 
-    /// As [`Self::next_range`], but `cut` is asked for the range first.
+    /// Like [`Self::next_range`], but first lets the callback `cut` supply the range.
     #[doc(hidden, alias = "internal")]
     pub fn next_range_by(
         &mut self,
@@ -446,10 +449,10 @@ impl<'a> Splitter<'a> {
         }
         let (mut range, more) = rest.cut(conn, self.table, rows)?;
         if more.is_none() {
-            // A rate limit is charged by this number, so it must be exact.
+            // Count the rows of the last range, because a rate limit is charged by this number, so it must be exact.
             range.rows = range.count(conn, self.table)?;
         }
-        // If at least 9 of 10 numbers were taken, the next ranges need no walk.
+        // If at least 9 of 10 integers in the range are used as keys, the next ranges are cut by arithmetic.
         let numbers = range.integers().map(|(after, through)| through.abs_diff(after));
         let is_dense = self.may_stride
             && numbers

@@ -11,7 +11,8 @@ use super::quote::ident;
 use crate::text::lexer;
 use crate::text::table::CreateTable;
 
-/// Words that mean something else in an expression when they stand without quotes.
+/// Keywords that keep their quotes when used as names, because they mean something else in an expression without
+/// quotes.
 const WORDS: &str = " and as between case cast collate current_date current_time current_timestamp \
                      distinct else end escape exists false filter from glob in is isnull like match \
                      not notnull null or over raise regexp select then true when ";
@@ -34,12 +35,12 @@ pub fn spelling(tokens: &[Token]) -> String {
     tokens.iter().map(|(token, _)| token.as_str()).collect::<Vec<_>>().join(" ")
 }
 
-/// The token that any spelling of this name gives.
+/// Returns the normalised token for the identifier `name`. Every spelling of that name gives the same token.
 pub fn as_token(name: &str) -> String {
     spelling(&tokens(&ident(name)))
 }
 
-/// The items of the first list in parentheses among `tokens`, and what follows it.
+/// Splits the first parenthesised list in `tokens` at its commas. Returns the items, and the tokens after the list.
 pub fn items(tokens: &[Token]) -> (Vec<&[Token]>, &[Token]) {
     let open = tokens.iter().position(|(token, _)| token == "(").unwrap_or(tokens.len());
     let (mut found, mut depth, mut start) = (Vec::new(), 0_u32, open + 1);

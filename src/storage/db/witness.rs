@@ -20,7 +20,7 @@ pub fn was_renumbered(conn: &Connection, name: &str) -> Result<bool, DbError> {
     Ok(!conn.has("look for a VACUUM", &format!("SELECT 1 FROM {name} WHERE rowid = 2"), [])?)
 }
 
-/// Makes the witness forget that rows were renumbered. The caller holds a write transaction.
+/// Resets the witness, so that it no longer reports an earlier renumbering. The caller holds a write transaction.
 pub fn renew(conn: &Connection, name: &str) -> Result<(), DbError> {
     conn.run("forget a VACUUM", &format!("UPDATE {name} SET rowid = 2 WHERE rowid = 1"), [])
         .map(drop)

@@ -1,4 +1,5 @@
-//! The pages of a database within one transaction. What is written stays in a [`Patch`], where later reads find it.
+//! Reads and writes the pages of a database within one transaction. Written pages stay in a [`Patch`] in memory, where
+//! later reads find them.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -25,12 +26,12 @@ pub(super) const SCHEMA_FORMAT: usize = 44;
 const LARGEST_ROOT: usize = 52;
 const EXPANSION: std::ops::Range<usize> = 72..92;
 
-/// `SQLite` locks bytes at this offset, and never uses the page that has them.
+/// `SQLite` takes its file locks on the bytes at this offset, and never uses the page that contains them.
 const LOCK_BYTE: u32 = 1 << 30;
 /// The greatest depth of a b-tree that `SQLite` can read.
 pub const DEPTH_MAX: usize = 20;
 
-/// What the file's header says.
+/// The fields of the database file's header that this module uses.
 #[derive(Clone, Copy, Debug)]
 pub struct Header {
     pub page_bytes: u32,
@@ -62,14 +63,14 @@ impl Header {
         self.pages_after(0).saturating_sub(self.free_count)
     }
 
-    /// The number of the last page if the file had only its used pages, and `spare` free ones.
+    /// The number of the last page if the file had only its used pages, and `spare` free pages.
     pub fn last_page_with(&self, spare: u32) -> u32 {
         let pages = self.used_count().saturating_add(spare);
         pages.saturating_add(u32::from(pages >= self.lock_page()))
     }
 }
 
-/// Whether the first page has only versions and fields that this module knows.
+/// Whether the file header in the `first` page has only format versions and fields that this module knows.
 pub(super) fn has_known_header(first: &[u8]) -> bool {
     matches!(first[18..20], [1 | 2, 1 | 2])
         && format::read_u32(first, SCHEMA_FORMAT) <= Some(4)
@@ -89,9 +90,10 @@ pub struct Pages<'c> {
     pub header: Header,
     sql: &'static RawPages,
     purpose: Purpose,
-    /// The written pages. The results of [`Self::reopen`] share them.
+    /// The written pages. Each `Pages` that [`Self::reopen`] returns shares this patch.
     patch: Rc<RefCell<Patch>>,
-    /// Whether each page that is read is added to the assumptions of the patch.
+    /// Whether each page that is read is added to the patch's assumed pages, which must be unchanged when the patch is
+    /// written.
     assumes_reads: bool,
 }
 
@@ -104,14 +106,15 @@ impl<'c> Pages<'c> {
         let word =
             |offset| format::read_u32(&first, offset).expect("a page is longer than the header");
         let page_bytes = u32::try_from(first.len()).expect("a page has at most 64 KiB");
-        // `shrink` writes the header's page count itself, and its audit compares that with SQLite's count.
+        // Only a migration takes the page count from the header. `shrink` writes that field itself, and its audit
+        // compares it with `SQLite`'s count.
         let has_count = matches!(purpose, Purpose::Migrating)
             && word(PAGE_COUNT) > 0
             && word(CHANGE_COUNTER) == word(COUNT_VALID_FOR);
         let header = Header {
             page_bytes,
             usable_bytes: page_bytes - u32::from(first[RESERVED_BYTES]),
-            // The header is preferred, because SQLite compiles a pragma anew for each call.
+            // Prefer the header's count, because `SQLite` compiles a pragma anew for each call.
             page_count: if has_count { word(PAGE_COUNT) } else { conn.setting("page_count")? },
             schema_version: word(SCHEMA_VERSION),
             free_count: word(FREE_COUNT),
@@ -128,15 +131,15 @@ impl<'c> Pages<'c> {
         Ok(pages)
     }
 
-    /// As [`Self::open`], for a patch that a later transaction writes. It assumes the first page, which has the version of
-    /// the schema, and each page that is read.
+    /// Like [`Self::open`], for a patch that a later transaction writes. The patch will be valid only while each page
+    /// that is read is unchanged. That includes the first page, which has the schema's version.
     pub(super) fn open_for_patch(conn: &'c Connection) -> Result<Self, DbError> {
         let pages = Self { assumes_reads: true, ..Self::open(conn, Purpose::Migrating)? };
         pages.inspect(1, |_| ())?;
         Ok(pages)
     }
 
-    /// The same pages, with the freelist that the header has now.
+    /// Returns a new view of the same pages and patch, whose header has the current state of the freelist.
     pub(super) fn reopen(&self) -> Result<Self, DbError> {
         let [free_count, first_trunk] = self.inspect(1, |first| {
             [FREE_COUNT, FIRST_TRUNK].map(|offset| format::read_u32(first, offset).unwrap_or(0))
@@ -165,7 +168,7 @@ impl<'c> Pages<'c> {
         self.inspect(page, <[u8]>::to_vec)
     }
 
-    /// As [`Self::read`], without a copy.
+    /// Like [`Self::read`], but passes the page's bytes to `look` instead of copying them.
     pub fn inspect<T>(&self, page: u32, look: impl FnOnce(&[u8]) -> T) -> Result<T, DbError> {
         if !self.exists(page) {
             return Err(self.damaged(page, "is referred to, but does not exist"));
@@ -205,7 +208,7 @@ impl<'c> Pages<'c> {
         Ok((node.ok_or_else(|| self.damaged(page, "is not a valid b-tree page"))?, bytes))
     }
 
-    /// Returns the successor of an overflow page, and the page.
+    /// Reads an overflow page. Returns the number of the next page in its chain, and the page's content.
     pub fn read_overflow(&self, page: u32, pages_after: u32) -> Result<(u32, Vec<u8>), DbError> {
         let bytes = self.read(page)?;
         let next = format::parse_overflow(&bytes, pages_after);
@@ -248,7 +251,8 @@ impl<'c> Pages<'c> {
     /// As [`Self::flush`], for a patch whose header ends the file at the `last` page. The commit removes the later pages,
     /// unless the transaction writes another patch or uses a savepoint.
     pub fn flush_and_truncate(&self, last: u32) -> Result<(), DbError> {
-        // SQLite truncates only below the size that it knows, and writing a patch makes it read that from the header.
+        // Write the patch with the old page count first. `SQLite` truncates only to less than the size that it knows,
+        // and writing a patch makes it read that size from the header.
         let mut first = self.read(1)?;
         first.resize(self.header.page_bytes as usize, 0);
         write_u32(&mut first, PAGE_COUNT, self.header.page_count);

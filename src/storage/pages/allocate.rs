@@ -1,7 +1,7 @@
 //! Finds unused pages for a [patch](super::patch): first those of the freelist, and then those after the end of the file.
 //!
-//! Only the numbers of the pages are needed, so none of them is read. `SQLite` itself enforces `max_page_count` when
-//! they are written.
+//! Only the numbers of the pages are needed, so the allocated pages are not read. `SQLite` itself enforces
+//! `max_page_count` when they are written.
 
 use super::access::{FIRST_TRUNK, FREE_COUNT, PAGE_COUNT, Pages, write_u32};
 use super::custody::Allocation;
@@ -9,11 +9,11 @@ use super::freelist::{encode_trunk, read_trunk};
 use super::pointer_map::{self, Entry};
 use crate::db::DbError;
 
-/// The highest number that the file format allows a page.
+/// The highest page number that the file format allows.
 const PAGE_MAX: u32 = u32::MAX - 1;
 
-/// Takes `count` pages, which the caller must write. Returns the database's pages as they are afterwards, and the taken
-/// numbers in ascending order. With `auto_vacuum`, the pointer maps list the taken pages as free.
+/// Allocates `count` pages, which the caller must write. Returns a view of the database after the allocation, and the
+/// allocated page numbers in ascending order. With `auto_vacuum`, the pointer maps list the allocated pages as free.
 pub(super) fn allocate<'c>(
     before: &Pages<'c>,
     count: usize,

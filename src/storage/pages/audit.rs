@@ -1,9 +1,9 @@
-//! Confirms a transaction that moves pages before it writes them, from the pages as the database has
-//! them before, and as the patch has them afterwards.
+//! Audits a transaction that moves pages, before the pages are written. It compares the pages as the database has them
+//! with the pages as the patch has them.
 //!
-//! The census has shown that each page is referred to once or is free. The audit shows that the
-//! transaction preserves this, and changes nothing but pointers. It decodes pages by itself, so
-//! that it does not repeat a mistake of the code that moves them.
+//! `shrink`'s census of the file has shown that each page is either referred to once or free. The audit shows that the
+//! transaction preserves this, and changes nothing but pointers. It has its own decoder of pages, so that it does not
+//! repeat a mistake of the code that moves them.
 
 use std::collections::BTreeMap;
 
@@ -26,14 +26,15 @@ pub struct Move {
 pub struct Claims {
     /// The written pages, which always include page 1.
     pub moves: Vec<Move>,
-    /// The moved pages to which the schema refers.
+    /// The moved pages that are roots of b-trees, so that `sqlite_schema` refers to them.
     pub roots: Vec<u32>,
-    /// The trunks of the freelist that it removes, and those that it adds. A changed one is in both.
+    /// The trunks of the freelist that the transaction removes, and those that it adds. A changed trunk is in both
+    /// lists.
     pub old_trunks: Vec<u32>,
     pub new_trunks: Vec<u32>,
 }
 
-/// Returns a page without its reserved bytes.
+/// A callback that reads a page, without its reserved bytes.
 type Read<'r, E> = &'r dyn Fn(u32) -> Result<Vec<u8>, E>;
 
 pub struct Audit<'c> {
@@ -136,7 +137,7 @@ impl FreeSpace {
             let page = read(*trunk)?;
             let start = words(&page[..8]);
             links.push(start[0]);
-            // No page has the number 0, so an impossible count fails the audit.
+            // If the trunk's count does not fit its page, add the impossible page number 0, which makes the audit fail.
             free.extend(page[8..].get(..4 * start[1] as usize).map_or(vec![0], words));
             free.push(*trunk);
         }
@@ -155,13 +156,15 @@ fn sorted(parts: &[&[u32]]) -> Vec<u32> {
     all
 }
 
-/// Whether both sides have the same pages, each of them once.
+/// Whether `left` and `right` list the same pages, and list no page twice. Each side is the concatenation of its
+/// slices.
 pub(crate) fn is_same_set(left: &[&[u32]], right: &[&[u32]]) -> bool {
     let left = sorted(left);
     left.is_sorted_by(|page, next_page| page < next_page) && left == sorted(right)
 }
 
-/// Replaces each pointer to a moved page, and returns those pages.
+/// Rewrites each pointer in `page` that refers to a moved page, so that it refers to the new place. Returns the former
+/// numbers of those moved pages.
 fn redirect(page: &mut [u8], moved: Move, place_of: &BTreeMap<u32, u32>) -> Option<Vec<u32>> {
     let offsets = match moved.kind {
         Kind::Node => pointer_offsets(moved.from, page)?,
@@ -179,7 +182,7 @@ fn redirect(page: &mut [u8], moved: Move, place_of: &BTreeMap<u32, u32>) -> Opti
     Some(redirected)
 }
 
-/// Where b-tree page `number` has pointers, in the order of their keys.
+/// The byte offsets of the pointers to other pages in b-tree page `number`, in key order.
 pub(crate) fn pointer_offsets(number: u32, page: &[u8]) -> Option<Vec<usize>> {
     Some(pointers(number, page)?.into_iter().map(|(offset, _)| offset).collect())
 }

@@ -1,8 +1,11 @@
-//! Confirms, before a patch is written, that placing or freeing writes only pages that are dotfill's
-//! to write, that each page is still referred to once or is free, and that the pointer maps say so.
+//! Audits a patch that allocates, places or frees pages, before it is written. It confirms three things:
 //!
-//! It reads the pages as the database has them before, and as the patch has them afterwards,
-//! with the decoder of [`super::audit`]. So it shares no mistake with the code that has written them.
+//! - The patch writes only pages that dotfill may write.
+//! - Each page is still either referred to once or free.
+//! - The pointer maps agree with that.
+//!
+//! The audit reads the pages both as the database has them and as the patch has them, with the decoder of
+//! [`super::audit`]. So it shares no mistake with the code that has written them.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -31,7 +34,8 @@ fn node_references(page: u32, bytes: &[u8]) -> Option<Vec<(u32, Kind)>> {
 /// The audit of an allocation. It remembers the freelist and the header as they were before.
 pub(super) struct Allocation {
     header: Header,
-    /// The pages of enough trunks for the allocation, or of the whole freelist if that is too short.
+    /// The first trunks of the freelist, and the free pages that they list. Enough trunks are read to cover the
+    /// allocation, or all of them if the freelist is shorter.
     free: Vec<u32>,
     next_trunk: u32,
 }
@@ -120,7 +124,7 @@ fn map_at(header: &Header, page: u32) -> u32 {
 pub(super) struct ExpectedMaps(BTreeMap<u32, Vec<u8>>);
 
 impl ExpectedMaps {
-    /// Reads the maps before any of them is written, and enters the `changed` links.
+    /// Reads the pointer maps before any of them is written, and applies the `changed` links to those copies.
     fn read(pages: &Pages<'_>, changed: impl Iterator<Item = Link>) -> Result<Self, DbError> {
         let mut maps = BTreeMap::new();
         for (page, entry) in changed.take_while(|_| pages.header.has_auto_vacuum) {
@@ -137,7 +141,8 @@ impl ExpectedMaps {
         Ok(Self(maps))
     }
 
-    /// Reads the maps before any of them is written. The `new` b-tree pages replace `former` ones.
+    /// Computes the expected pointer maps for a patch in which the b-tree pages `new` replace the pages `former`. Call
+    /// it before any map is written.
     pub fn after_replacing(
         pages: &Pages<'_>,
         former: &[(u32, &[u8])],
@@ -173,9 +178,9 @@ impl ExpectedMaps {
 /// The audit of placing leaves. It remembers the right edges of the trees as they were before.
 pub(super) struct Placement {
     roots: Vec<u32>,
-    /// The right edges of the trees.
+    /// The pages on the right edge of each tree: the path from its root to its last leaf.
     edges: Vec<u32>,
-    /// The pages to which the edges refer, in ascending order.
+    /// The pages to which the pages in `edges` refer, in ascending order, each with its pointer-map entry.
     referred: Vec<Link>,
 }
 
@@ -197,8 +202,8 @@ impl Placement {
         Ok(Self { roots: roots.to_vec(), edges, referred })
     }
 
-    /// Checks the written pages, and returns what the pointer maps must get next. `new` are the allocated pages, in
-    /// ascending order.
+    /// Checks the written pages, and returns the content that the pointer maps must have once the caller has updated
+    /// them. `new` are the allocated pages, in ascending order.
     pub fn finish(
         self,
         pages: &Pages<'_>,
@@ -230,7 +235,8 @@ impl Placement {
     }
 }
 
-/// The offsets at which a leaf points to overflow pages. A plan that frees the leaf must have found the same ones.
+/// The offsets at which a leaf points to overflow pages, by the audit's own decoder. A plan that frees the leaf must
+/// have found the same offsets.
 pub(super) fn chain_offsets(page: u32, leaf: &[u8]) -> Option<Vec<usize>> {
     Some(audit::pointers(page, leaf)?.into_iter().map(|(offset, _)| offset).collect())
 }
@@ -244,7 +250,7 @@ pub(super) struct Release {
 }
 
 impl Release {
-    /// Reads the `parents`, which must include each interior page that is freed, and each ancestor of one.
+    /// Reads the `parents`, which must include each interior page that is freed, and each ancestor of a freed page.
     pub fn begin(
         pages: &Pages<'_>,
         root: u32,
@@ -254,10 +260,10 @@ impl Release {
         Ok(Self { header: pages.header, root, parents: parents.collect::<Result<_, DbError>>()? })
     }
 
-    /// Checks that exactly the `freed` pages have left the tree, and returns what the pointer maps must get next.
-    /// `freed` is in ascending order, and `chained` are the overflow pages that the plan has found. The audit does not
-    /// read leaves or overflow pages again, which would take as long as the plan did; [`chain_offsets`] has checked the
-    /// leaves.
+    /// Checks that exactly the `freed` pages have left the tree, and returns the content that the pointer maps must
+    /// have once the caller has updated them. `freed` is in ascending order, and `chained` are the overflow pages that
+    /// the plan has found. The audit does not read leaves or overflow pages again, which would take as long as the plan
+    /// did; [`chain_offsets`] has checked the leaves.
     pub fn finish(
         self,
         pages: &Pages<'_>,
@@ -293,7 +299,8 @@ impl Release {
     }
 }
 
-/// Confirms that the freelist is that of `below`, with exactly the `freed` pages on top.
+/// Confirms that the freelist consists of exactly the `freed` pages, on top of the former freelist that the header
+/// `below` describes.
 pub(super) fn check_freelist(
     pages: &Pages<'_>,
     below: &Header,

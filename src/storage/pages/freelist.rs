@@ -1,10 +1,10 @@
 //! A copy of the file's freelist, which a transaction brings up to date by reading a few pages.
 //!
-//! The freelist is a chain of *trunks*: free pages that list other free pages. Without
-//! `auto_vacuum`, `SQLite` uses it as a stack, and empties a trunk before it touches the next one.
-//! So a snapshot takes the copy for valid below the first trunk that is unchanged, if the header's count
-//! of free pages agrees. A trunk can be emptied and filled again, so a write transaction also reads each
-//! trunk that the WAL shows to be written since the previous one.
+//! The freelist is a chain of *trunks*: free pages that list other free pages. Without `auto_vacuum`, `SQLite` uses it
+//! as a stack, and empties a trunk before it touches the next one. So a read transaction assumes that the copy is valid
+//! from the first unchanged trunk on, provided that the header's count of free pages agrees. That can be wrong, because
+//! a trunk can be emptied and filled again. A write transaction therefore also reads each trunk that, according to the
+//! WAL, has been written since the previous write transaction.
 
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -13,8 +13,8 @@ use super::allocate::is_map;
 use super::format;
 use crate::db::{DbError, WalMark};
 
-/// The fewest pages of a trunk that proves the freelist below it to be unchanged. A shorter trunk could be emptied, and
-/// by chance be filled with the same pages again.
+/// An unchanged trunk shows that the rest of the freelist is unchanged only if it has at least this many pages. A
+/// shorter trunk could be emptied, and by chance be filled with the same pages again.
 const WITNESS_PAGES_MIN: usize = 32;
 /// The most pages that a new trunk lists, however large a page is.
 pub const MEMBERS_MAX: usize = 1000;
@@ -31,7 +31,7 @@ fn decode_trunk(pages: &Pages<'_>, page: u32, bytes: &[u8]) -> Result<(u32, Vec<
         .ok_or_else(|| pages.damaged(page, "is not a valid page of the freelist"))
 }
 
-/// The beginning of a trunk that lists `leaves`, and has the successor `next`.
+/// Encodes a trunk that lists `leaves`, and has the successor `next`. The result is not padded to a whole page.
 pub(super) fn encode_trunk(next: u32, leaves: &[u32]) -> Vec<u8> {
     let count = u32::try_from(leaves.len()).expect("a trunk fits its page");
     [next, count].iter().chain(leaves).flat_map(|word| word.to_be_bytes()).collect()
@@ -43,7 +43,7 @@ pub struct Trunk {
     pub next: u32,
     /// The trunk itself and the pages that it lists, in ascending order.
     pub members: Vec<u32>,
-    /// The hash of the trunk's page, or `None` until that is written.
+    /// The hash of the trunk's page, or `None` if that page has not been written yet.
     digest: Option<u128>,
 }
 
@@ -54,8 +54,8 @@ impl Trunk {
         Self { page: members[members.len() - 1], next: 0, members: members.to_vec(), digest: None }
     }
 
-    /// How many members a new trunk may have. `SQLite` leaves the last six entries of a trunk
-    /// empty, for its earliest versions.
+    /// How many members a new trunk may have. `SQLite` leaves the last six entries of a trunk empty, to stay compatible
+    /// with its earliest versions.
     pub fn capacity(header: &Header) -> usize {
         (header.usable_bytes as usize / 4 - 8).min(MEMBERS_MAX)
     }
@@ -127,7 +127,8 @@ pub struct Freelist {
 }
 
 impl Freelist {
-    /// Makes the copy exact, whatever others have done. The caller holds the write lock.
+    /// Brings the copy fully up to date, whatever other connections have done to the freelist. The caller holds the
+    /// write lock.
     pub fn refresh_exactly(&mut self, pages: &Pages<'_>) -> Result<(), DbError> {
         let mut written = self.exact_at.take().and_then(|mark| mark.pages_written(pages.conn));
         if let Some(written) = &mut written {
@@ -174,7 +175,8 @@ impl Freelist {
         if unread == 0 { Ok(()) } else { Err(wrong_count()) }
     }
 
-    /// The position of the trunk at `page`, if the copy is still valid from that trunk on, and has `count` pages there.
+    /// Returns the position in `trunks` of the trunk at `page`, if the copy is still valid from that trunk on. The
+    /// trunk must still have the content `bytes`, and the copy must have `count` free pages from there on.
     fn find_unchanged(&self, page: u32, bytes: &[u8], count: u32) -> Option<usize> {
         let at = self.trunks.iter().position(|trunk| trunk.page == page)?;
         let rest = &self.trunks[at..];
@@ -203,8 +205,8 @@ impl Freelist {
         self.trunks.iter().map(|trunk| trunk.count_after(page)).sum()
     }
 
-    /// The first trunk from which `SQLite` could take a page after `target` while a lower one is
-    /// still free.
+    /// The position of the first trunk from which `SQLite` could take a page after `target`, while a page at or before
+    /// `target` is still free.
     pub fn first_misplaced(&self, target: u32) -> Option<usize> {
         let last_low = self.trunks.iter().rposition(|trunk| trunk.has_up_to(target))?;
         self.trunks[..=last_low].iter().position(|trunk| trunk.has_after(target))

@@ -1,8 +1,8 @@
-//! The one writer of raw pages.
+//! The only module that writes raw pages to the database.
 //!
 //! A *patch* has finished pages with their numbers, and the hashes of the pages that it assumes to be unchanged.
-//! [`Pages`] collects one in memory, where the audits read it, so neither needs the write lock. Under the lock, a patch is
-//! only confirmed and handed to `SQLite`.
+//! [`Pages`] collects a patch in memory, and the audits read it there, so neither step needs the write lock. Under the
+//! lock, dotfill only checks the hashes, and hands the pages to `SQLite`.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ pub struct Patch {
     /// The pages that were read to make the patch, each with its hash. The patch is valid only while they are
     /// unchanged.
     pub(super) assumed: BTreeMap<u32, u128>,
-    /// The size of the database afterwards, if it grows.
+    /// The number of pages in the database after the patch, if the patch makes it grow.
     pub(super) grows_to: Option<u32>,
 }
 
@@ -90,11 +90,11 @@ impl Patch {
     }
 }
 
-/// Has `SQLite` parse the `cached` pages again, and read the size of the database from the first page.
+/// Makes `SQLite` parse the `cached` pages again, and read the size of the database from the first page.
 ///
-/// The connection keeps what it has parsed from each cached page, and `sqlite_dbpage` does not update that. A rollback does,
-/// so the pages are written once more and rolled back. In a transaction that has changed the schema, that also closes the
-/// connection's imposters.
+/// The connection keeps what it has parsed from each cached page, and a write through `sqlite_dbpage` does not update
+/// that. A rollback does, so the pages are written once more inside a savepoint, which is then rolled back. In a
+/// transaction that has changed the schema, that rollback also closes the connection's imposter tables.
 fn reload(conn: &Connection, cached: &[(u32, &[u8])]) -> Result<(), DbError> {
     const WHAT: &str = "reload written pages";
     if cached.is_empty() {

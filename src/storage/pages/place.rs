@@ -11,7 +11,7 @@ use super::pointer_map::{self, Entry};
 use super::{Leaves, PageSource, PageStore, append};
 use crate::db::DbError;
 
-/// The names of some of dotfill's own b-trees, each named once, with the leaves that they get.
+/// A list of b-trees that belong to dotfill: each tree's name, and the leaves to append to it. No name may occur twice.
 type Trees<'t> = &'t [(&'t str, &'t [&'t Leaves])];
 
 /// Appends leaves to their trees, within the caller's write transaction. See [`Patch::write`] for what may follow.
@@ -19,8 +19,9 @@ pub fn place(conn: &Connection, trees: Trees<'_>) -> Result<(), DbError> {
     Placing::prepare(conn, trees)?.apply(conn)
 }
 
-/// Places leaves in two steps, of which only the second needs the write lock. That step repeats the first if a page
-/// that was read has changed, because the application may have allocated pages, or have run `REINDEX`.
+/// Places leaves in two steps, `prepare` and `apply`, of which only `apply` needs the write lock. `apply` repeats the
+/// first step if a page that it read has changed since, as happens if the application allocates pages or runs
+/// `REINDEX`.
 pub struct Placing<'p> {
     trees: Trees<'p>,
     /// The pages to write, or `None` if there are no leaves to place.
@@ -101,8 +102,8 @@ impl PageStore for Counter<'_> {
     }
 }
 
-/// The entries that the pointer maps have for the pages below the edges, and those that the written
-/// pages need. Both stay empty without `auto_vacuum`.
+/// Entries of the pointer maps. `former` are the current entries for the children of the pages on the trees' right
+/// edges, and `new` are the entries that the written pages need. Both stay empty without `auto_vacuum`.
 #[derive(Default)]
 struct Links {
     former: Vec<Entry>,
@@ -110,8 +111,8 @@ struct Links {
 }
 
 impl Links {
-    /// Stores only the entries that have changed, because the children of one page may lie all over
-    /// the file. Returns the written maps.
+    /// Stores the entries that have changed, and returns the numbers of the pointer maps that it has written. Storing
+    /// all entries would write many more maps, because the children of one page may lie all over the file.
     fn store(mut self, pages: &Pages<'_>, allocated: &[u32]) -> Result<Vec<u32>, DbError> {
         self.former.sort_unstable();
         let is_former = |entry: &Entry| self.former.binary_search(entry).is_ok();
@@ -126,7 +127,8 @@ impl Links {
     }
 }
 
-/// Adds the entries of the pages to which b-tree page `number` refers, if the file has pointer maps.
+/// Appends to `entries` the pointer-map entry of each page to which b-tree page `number` refers. Does nothing if the
+/// file has no pointer maps.
 fn note_links(
     pages: &Pages<'_>,
     number: u32,

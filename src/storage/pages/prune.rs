@@ -1,13 +1,15 @@
-//! Moves the pages of a former b-tree to the freelist. It writes them only to clear them, under `secure_delete`.
+//! Moves the pages of a b-tree that is no longer needed to the freelist. It does not overwrite the freed pages, except
+//! to clear them under `secure_delete`.
 //!
-//! Each step cuts subtrees off the right of the tree, which stays valid. It writes the interior
-//! pages that lose children, and new trunks. What remains in the end has two children in each
-//! interior page, and is left to `DROP TABLE`.
+//! Each step cuts subtrees off the right side of the tree, which stays valid. A step writes the interior pages that
+//! lose children, and new trunks of the freelist. In the end, each interior page has only two children, and
+//! `DROP TABLE` frees that small rest.
 //!
-//! Only a leaf tells where its overflow pages are, so a step is planned in a snapshot, outside the
-//! write lock. The application's `REINDEX` rewrites a tree without changing the schema, and may leave its
-//! interior pages as they were. So a plan holds only if the WAL shows that none of its pages was written since.
-//! That also covers a page that `auto_vacuum` has moved, because `SQLite` then writes its parent.
+//! Only a leaf tells where its overflow pages are, so a step must read many leaves. It is therefore planned in a
+//! snapshot, outside the write lock. Meanwhile the application's `REINDEX` could rewrite the tree without changing the
+//! schema, and might even leave its interior pages as they were. So a plan is valid only if the WAL shows that none of
+//! its pages has been written since. That also covers a page that `auto_vacuum` has moved, because `SQLite` then writes
+//! the page's parent.
 
 use std::collections::BTreeSet;
 
@@ -32,7 +34,7 @@ pub struct Pruning {
     root: u32,
     /// The pages that the step frees. They are in ascending order once the plan is complete.
     freed: Vec<u32>,
-    /// The interior pages that lose children, and stay.
+    /// The interior pages that lose children but stay in the tree, each with its new content.
     rewritten: Vec<(u32, Builder)>,
     /// The hash of each interior page that was read, in ascending order of the pages.
     witnesses: Vec<(u32, u128)>,
@@ -56,15 +58,15 @@ struct Remains {
 }
 
 impl Pruning {
-    /// Plans to free about `pages_max` pages of dotfill's own b-tree of that name, within the open
-    /// transaction of `conn`. Returns `None` if the tree cannot become smaller.
+    /// Plans to free about `pages_max` pages of the b-tree named `tree`, which must belong to dotfill. `conn` must have
+    /// an open transaction. Returns `None` if the tree cannot become smaller.
     pub fn plan(conn: &Connection, tree: &str, pages_max: usize) -> Result<Option<Self>, DbError> {
         Self::plan_without(conn, tree, pages_max, &mut |_| false)
     }
 
-    /// As [`Self::plan`], but other threads read the leaves. `find_plain` gets page numbers in ascending order, and
-    /// returns the result of [`find_plain`](super::find_plain) for them. The caller must treat every write since the earliest of
-    /// those threads' snapshots as a write since the plan.
+    /// Like [`Self::plan`], but other threads read the leaves. The callback `find_plain` gets page numbers in ascending
+    /// order, and returns those that are leaves without overflow pages, as [`find_plain`](super::find_plain) does. The
+    /// caller must treat every write since the earliest of those threads' snapshots as a write since the plan.
     pub fn plan_with_helpers<E: From<DbError>>(
         conn: &Connection,
         tree: &str,
@@ -144,7 +146,7 @@ impl Pruning {
             || self.witnesses.binary_search_by_key(&page, |(number, _)| *number).is_ok()
     }
 
-    /// Whether the step frees one of the `written` pages, or a page below one.
+    /// Whether any of the `written` pages outdates the plan, because the step frees that page or a page below it.
     pub fn is_outdated_by(&self, written: &[u32]) -> bool {
         written.iter().any(|page| self.has_read(*page))
     }
@@ -168,7 +170,7 @@ impl Pruning {
         Ok(true)
     }
 
-    /// Makes the pages that [`Self::apply`] writes, in the snapshot of the plan. Returns their size.
+    /// Makes the pages that [`Self::apply`] writes, in the snapshot of the plan. Returns their total size in bytes.
     pub fn prepare(&mut self, conn: &Connection) -> Result<u64, DbError> {
         Ok(self.patch.insert(self.make_patch(conn)?).bytes())
     }
@@ -177,7 +179,7 @@ impl Pruning {
         let pages = Pages::open_for_patch(conn)?;
         let parents = self.witnesses.iter().map(|(page, _)| *page);
         let release = Release::begin(&pages, self.root, parents)?;
-        // `secure_delete = FAST` has the value 2, and clears no free page.
+        // Clear the freed pages only under `secure_delete = ON`. `FAST`, which has the value 2, clears no free page.
         if conn.setting::<i64>("secure_delete")? == 1 {
             pages.expect_writes(self.freed.len() + self.rewritten.len());
             self.freed.iter().for_each(|page| pages.write(*page, &[]));
@@ -234,8 +236,8 @@ struct Planner<'p> {
     pages: &'p Pages<'p>,
     pages_max: usize,
     is_plain: &'p mut dyn FnMut(u32) -> bool,
-    /// The depth of the leaves, once a leaf without overflow pages was read. Until then, other threads are not asked to
-    /// read leaves, because they could not spare the plan any.
+    /// The depth of the leaves, once a leaf without overflow pages has been read. Until then, the planner reads each
+    /// leaf itself: if all leaves have overflow pages, other threads could save it no reads.
     leaf_depth: Option<usize>,
     freed: Vec<u32>,
     witnesses: Vec<(u32, u128)>,
@@ -277,7 +279,8 @@ impl Planner<'_> {
         }
     }
 
-    /// Returns `None` if the page is damaged.
+    /// Decodes page `number` for the plan, and records the hash of an interior page. Returns `None` if the page is
+    /// damaged.
     fn decode(&mut self, number: u32, bytes: &[u8]) -> Option<Content> {
         if !Shape::of(bytes[0])?.is_leaf {
             self.witnesses.push((number, xxh3_128(bytes)));

@@ -1,7 +1,7 @@
 //! Arranges the freelist of a file with `auto_vacuum`, so that `incremental_vacuum` keeps pages in order.
 //!
-//! `SQLite` moves the last page of the file first. Its place is the first trunk that will stay in
-//! the file, whose first leaf then becomes the trunk. So a table keeps its direction only if that
+//! `SQLite` moves the last page of the file first. It moves that page into the first trunk page that will stay in the
+//! file, and that trunk's first leaf then becomes the trunk. So a table's pages stay in ascending order only if that
 //! trunk lists its pages in descending order.
 
 use super::access::{FIRST_TRUNK, Header, Pages, write_u32};
@@ -10,11 +10,12 @@ use super::format::read_u32;
 use super::freelist::{encode_trunk, read_trunk};
 use crate::db::DbError;
 
-/// Sorts the first trunk that has places for moved pages, and returns the number of those places. Returns `None` if no
-/// page has to move. After an error, the caller must roll back.
+/// Finds the first trunk that has *places*, which are free pages that will stay in the file and so can receive moved
+/// pages. Sorts those places, and returns their number. Returns `None` if no page has to move. After an error, the
+/// caller must roll back.
 pub fn sort_next_places(pages: &Pages<'_>) -> Result<Option<usize>, DbError> {
     let last_page = last_page_after_vacuum(&pages.header);
-    // The page and the offset that refer to the trunk.
+    // `link` is the page and the byte offset of the pointer to `trunk`.
     let (mut link, mut trunk) = ((1, FIRST_TRUNK), pages.header.first_trunk);
     for _ in 0..pages.header.free_count {
         if trunk == 0 {
@@ -53,7 +54,8 @@ fn last_page_after_vacuum(header: &Header) -> u32 {
     last.saturating_sub(loses_lock_page.into())
 }
 
-/// The successor of `trunk`, and the trunk itself followed by its leaves.
+/// Reads `trunk`. Returns the number of the next trunk, and a list of `trunk` itself followed by the free pages that it
+/// lists.
 fn read_members(pages: &Pages<'_>, trunk: u32) -> Result<(u32, Vec<u32>), DbError> {
     let (next, mut members) = read_trunk(pages, trunk)?;
     members.insert(0, trunk);

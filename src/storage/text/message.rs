@@ -1,6 +1,6 @@
-//! Parses messages that exist only as text: those that a database has stored, those that pass through `SQLite`, and
-//! those in a `String` of a public type. They follow the notation below, and the words around it are free to change.
-//! This file also writes the last three forms.
+//! Parses error messages that exist only as text: those that a database has stored, those that pass through `SQLite`,
+//! and those in a `String` of a public type. Only the notation below is parsed, so the words around it are free to
+//! change. This module also formats the last three forms.
 //!
 //! | notation | meaning |
 //! |---|---|
@@ -20,10 +20,10 @@ const TABLE: &str = "table ";
 const ROW: &str = ", row (";
 const FUNCTION: &str = "function ";
 
-/// A command whose database is a placeholder.
+/// A `dotfill` command that a message recommends, and whose database is the placeholder `FILE`.
 pub struct Command<'m> {
     pub verb: &'m str,
-    /// An id, or [`MIGRATION`].
+    /// The migration's id, or the placeholder [`MIGRATION`].
     pub name: &'m str,
     /// The flags that follow `--db FILE`.
     pub flags: &'m str,
@@ -34,7 +34,7 @@ pub fn stored_failure(id: &str, message: &str) -> String {
     format!("migration {id}{FAILED}{message}")
 }
 
-/// Names the row that an error is about.
+/// Formats the words that name the row of an error: `table NAME, row (KEY)`.
 pub fn table_row(table: &str, key: &str) -> String {
     format!("{TABLE}{table}{ROW}{key})")
 }
@@ -95,8 +95,8 @@ fn is_plain_name(name: &str) -> bool {
     !name.starts_with("--") && !name.contains(['\'', '"', '`'])
 }
 
-/// Splits a failure into its cause, without what is specific to one database, and the row that it names. Equal causes
-/// of many databases can then be counted together.
+/// Splits a failure's message into its cause and the row that it names, if any. The cause omits what is specific to one
+/// database, such as its `path`, so that equal causes in many databases can be counted together.
 pub fn shared_cause(message: &str, path: &Path) -> (String, Option<String>) {
     let path = format!("{}: ", path.display());
     let says = message.rsplit_once(&path).map_or(message, |(_, says)| says);

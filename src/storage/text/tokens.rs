@@ -7,14 +7,15 @@ use std::ops::Range;
 use crate::text::edit::replace_ranges;
 use crate::text::lexer::{self, Malformed};
 
-/// Consecutive tokens, by their numbers.
+/// A range of consecutive tokens, by their indexes.
 pub type Span = Range<usize>;
 
 /// The operators and reserved words after which an operand or a name must follow.
 const BEFORE_OPERAND: &str = "( , . = == != <> < <= > >= + - * / % || -> ->> & | ~ << >> all and as between case \
     collate distinct else escape from having in is join limit not on or select set then when where";
 
-/// More words after which an operand follows, except that these words can also be names themselves.
+/// Further words after which an operand follows. Unlike those of `BEFORE_OPERAND`, these words can also be names
+/// themselves.
 const BEFORE_OPERAND_OR_NAME: &str = "by glob like match over regexp";
 
 /// The keywords after which a string is a name.
@@ -24,7 +25,7 @@ const BEFORE_NAME: &str = "abort as exists fail ignore index into join reference
 #[derive(Clone, Debug)]
 pub(crate) struct Place {
     bytes: Range<usize>,
-    /// For an opening parenthesis, the number of the closing one; for any other token, its own number.
+    /// For an opening parenthesis, the index of the closing one; for any other token, its own index.
     close: usize,
 }
 
@@ -56,12 +57,13 @@ pub struct Tokens<'t> {
 }
 
 impl<'t> Tokens<'t> {
-    /// Scans a text that is read only once. A statement of a file keeps its tokens: see `migration::script::ParsedSql`.
+    /// Splits `sql` into tokens. Use this for a text that is read only once; `migration::script::ParsedSql` caches the
+    /// tokens of a file's statement.
     pub fn new(sql: &'t str) -> Result<Self, Malformed> {
         Ok(Self { sql, places: Place::find_all(sql)?.into() })
     }
 
-    /// Scans a definition that `SQLite` has accepted. It may end in an open comment.
+    /// Splits a definition that `SQLite` has accepted into tokens. The definition may end in an unterminated comment.
     pub(super) fn of_definition(sql: &'t str) -> Self {
         Self { sql, places: Place::pair(sql, lexer::lenient_places(sql)).into() }
     }
@@ -80,12 +82,12 @@ impl<'t> Tokens<'t> {
         self.places.get(at).map_or("", |place| &self.sql[place.bytes.clone()])
     }
 
-    /// Whether a token is this keyword or sign.
+    /// Whether the token at `at` is the keyword or punctuation `word`, ignoring case.
     pub fn is(&self, at: usize, word: &str) -> bool {
         self.word(at).eq_ignore_ascii_case(word)
     }
 
-    /// Whether a token is one of these keywords or signs, which are separated by spaces.
+    /// Whether the token at `at` is one of `words`, a space-separated list of keywords or punctuation.
     pub fn is_any(&self, at: usize, words: &str) -> bool {
         words.split(' ').any(|word| self.is(at, word))
     }
@@ -108,7 +110,8 @@ impl<'t> Tokens<'t> {
         self.is(at.wrapping_sub(1), ".") || self.is(at + 1, ".")
     }
 
-    /// Whether an operand must begin at `at`. There, a word such as `end`, `desc` or `left` is a name.
+    /// Whether an operand must begin at `at`. In such a position, a word such as `end`, `desc` or `left` is a name and
+    /// not a keyword.
     pub(super) fn expects_operand(&self, at: usize) -> bool {
         let Some(before) = at.checked_sub(1) else { return true };
         let is_name = || {
@@ -120,13 +123,14 @@ impl<'t> Tokens<'t> {
             || self.is_any(before, BEFORE_OPERAND_OR_NAME) && !is_name()
     }
 
-    /// Skips these `words` if they stand at `at`, and returns the number of the next token. Otherwise it returns `at`.
+    /// If the space-separated sequence `words` begins at `at`, returns the index of the token after it. Otherwise
+    /// returns `at`.
     pub fn skip(&self, at: usize, words: &str) -> usize {
         let matches = words.split(' ').zip(at..).all(|(word, position)| self.is(position, word));
         if matches { at + words.split(' ').count() } else { at }
     }
 
-    /// A token as a name, without its quotes.
+    /// Returns the token at `at` as a name, without its quotes.
     pub fn name(&self, at: usize) -> String {
         lexer::unquoted(self.word(at))
     }
@@ -161,7 +165,7 @@ impl<'t> Tokens<'t> {
             && !word.ends_with('\'')
     }
 
-    /// An expression without the parentheses around all of it. A subquery keeps its own.
+    /// Returns `span` without any parentheses that enclose all of it. The parentheses of a subquery are kept.
     pub fn unwrapped(&self, mut span: Span) -> Span {
         while self.is(span.start, "(")
             && self.close(span.start) + 1 == span.end
@@ -191,7 +195,7 @@ impl<'t> Tokens<'t> {
         last.map_or(0..0, |last| self.places[span.start].bytes.start..self.places[last].bytes.end)
     }
 
-    /// The text of some tokens.
+    /// The source text that `span` covers.
     pub fn text(&self, span: Span) -> &'t str {
         &self.sql[self.bytes(&span)]
     }
@@ -206,14 +210,15 @@ impl<'t> Tokens<'t> {
         open + 1..self.close(open).max(open + 1)
     }
 
-    /// Iterates over the tokens of `span` that are outside parentheses. Of a parenthesised part, it yields only the
-    /// opening parenthesis.
+    /// Iterates over the indexes of the tokens in `span` that are outside parentheses. For a parenthesised part, it
+    /// yields only the opening parenthesis.
     pub fn outer(&self, span: Span) -> impl Iterator<Item = usize> {
         std::iter::successors(Some(span.start), |position| Some(self.close(*position) + 1))
             .take_while(move |position| *position < span.end)
     }
 
-    /// Finds the first token in `span` that is one of these keywords and begins a clause.
+    /// Finds the first token in `span` that is outside parentheses and is one of the space-separated `words`. It skips
+    /// a word that serves as a name, and the `FROM` of `IS DISTINCT FROM`.
     pub fn find(&self, span: Span, words: &str) -> Option<usize> {
         self.outer(span).find(|&position| {
             let is_operator =
@@ -244,7 +249,8 @@ impl<'t> Tokens<'t> {
         (self.is(0, "create") && end > start).then(|| self.skip(end, "if not exists"))
     }
 
-    /// Splits the text into statements. It must not create a trigger, whose body has semicolons of its own.
+    /// Splits the text into statements at its semicolons. The text must not contain a `CREATE TRIGGER`, whose body has
+    /// semicolons of its own.
     pub(crate) fn statements(&self) -> Vec<Span> {
         self.separated(self.all(), ";")
     }
@@ -266,7 +272,8 @@ impl<'t> Tokens<'t> {
         (self.is(at + 1, "(") && !self.names_table(at)).then(|| self.name(at).to_ascii_lowercase())
     }
 
-    /// Whether one of these functions, which are separated by spaces, is called at `at`. Its name may have quotes.
+    /// Whether the token at `at` calls one of the functions in the space-separated list `names`. The function's name
+    /// may be quoted.
     pub fn calls_any(&self, at: usize, names: &str) -> bool {
         self.call(at).is_some_and(|called| names.split(' ').any(|name| name == called))
     }

@@ -37,17 +37,18 @@ use crate::job::verifiers::Verifiers;
 
 /// The rows in one range if the writer derives the values itself. It joins several ranges into a batch.
 const GRAIN_ROWS: u64 = 250;
-/// By how many ranges of [`GRAIN_ROWS`] the splitter may be ahead of the writer.
+/// The most ranges of [`GRAIN_ROWS`] that the splitter may queue for the writer.
 const GRAINS_AHEAD: usize = 256;
 
-/// If the expression costs at least this much per row, the readers evaluate it. A cheaper one is evaluated by the
-/// writer and again by a verifier, which costs less than passing its values between threads.
+/// If the expression costs at least this much per row, the reader threads evaluate it. A cheaper expression is
+/// evaluated by the writer and again by a verifier, which costs less than passing its values between threads.
 const READERS_FROM: Duration = Duration::from_nanos(500);
-/// The most verifier threads. A single one keeps up with the writer, unless it has to evaluate the expression.
+/// The maximum number of verifier threads. One verifier keeps up with the writer, unless it must evaluate the
+/// expression.
 const VERIFIERS_MAX: usize = 16;
 
-/// Fills a change from its checkpoint, and records how far it came. Returns the findings if the whole table was
-/// verified on the way.
+/// Fills a change from its checkpoint, and saves its progress. Returns the verifiers' findings if they cover the whole
+/// table, and `None` if the table must be verified again.
 pub(crate) fn fill(
     job: &mut DerivedJob<'_>,
     ready: &mut Prepared,
@@ -97,7 +98,8 @@ pub(super) fn fill_all(
             *found = with_earlier_rows(job, subject, earlier, std::mem::take(found))?;
         }
     }
-    // Rows that were renumbered meanwhile may have slipped past the verifiers.
+    // If a `VACUUM` has renumbered the rowids meanwhile, the verifiers may have missed rows. So without stable keys,
+    // the findings count only if the schema's version is unchanged.
     let is_same = |findings: &Findings| findings.schema == job.session.schema_version();
     let is_sound = subjects[0].table().scan.stable
         || findings.iter().all(is_same) && !job.session.schema_changed()?;
@@ -120,7 +122,8 @@ fn save(job: &mut Job<'_>, group: &mut [Prepared], filled: bool) -> Result<()> {
     Ok(())
 }
 
-/// Returns the position after which the last attempt began, and the findings from there on.
+/// Runs the fill, and restarts it after each change of the schema. Returns the position at which the last attempt
+/// started, and the findings for the rows after that position.
 fn fill_with_restarts(
     job: &mut DerivedJob<'_>,
     subjects: &[Subject],
@@ -132,8 +135,8 @@ fn fill_with_restarts(
         if is_retry {
             for (subject, change) in subjects.iter().zip(&mut *changes) {
                 if job.reload_schema(subject)? {
-                    // The fill starts again from the first row, because it has removed the clock rows of cells that are
-                    // still empty.
+                    // Start again from the first row, because the fill has already removed the clock rows of cells that
+                    // it has not filled yet.
                     (change.checkpoint, after_pass) = (None, None);
                 }
             }
@@ -165,8 +168,8 @@ fn start(job: &Job<'_>, subject: &Subject, change: &ChangeRow) -> Option<Positio
 
 /// Fills and verifies the rows after `start`. Every thread has ended on return.
 ///
-/// The pass over the clock table runs while the readers derive the first ranges. That pass sets `after_pass`, and is
-/// skipped if that is already set.
+/// The preliminary pass over cr-sqlite's clock table runs while the readers derive the first ranges. It stores the
+/// resulting subjects in `after_pass`, and is skipped if `after_pass` is already set.
 fn run(
     job: &mut DerivedJob<'_>,
     (subjects, after_pass): (&[Subject], &mut Option<Vec<Subject>>),
@@ -231,14 +234,15 @@ fn run(
     found
 }
 
-/// How many readers and verifiers may work at once. Beside an application, the workers of a set leave one core to the
-/// writer. Even at a low priority they would otherwise delay it under the lock, and so delay the application.
+/// The most readers and verifiers that may work at once. While an application has the database open, the workers of a
+/// set leave one core to the writer. Otherwise, even at a low priority, they would delay the writer while it holds the
+/// write lock, and so delay the application.
 fn workers_max(job: &Job<'_>, subject: &Subject) -> usize {
     let leaves_core = subject.store().is_some() && job.pace.has_neighbour();
     if leaves_core { job.threads_while_writing() } else { usize::MAX }
 }
 
-/// Hands out the ranges after `start`, each with as many rows as `rows` says at that moment.
+/// Passes the ranges after `start` to `hand_out`. It calls `rows` before each range, to get that range's size.
 fn split(
     readers: &Readers,
     subject: &Subject,
@@ -246,8 +250,8 @@ fn split(
     rows: &dyn Fn() -> u64,
     hand_out: HandOut<'_, Range>,
 ) -> Result<()> {
-    // In a set, one row may have any number of values. So the splitter weighs the rows, because readers leave an
-    // oversized range to the writer.
+    // In a set, one row may have any number of values. So the splitter also samples the rows' sizes, to avoid oversized
+    // ranges, which the readers would leave to the writer.
     let every = subject.store().map_or(0, |_| 16);
     let mut splitter = Splitter::new(subject.table(), rows(), start.cloned()).weighing(every);
     // Another thread counts the rows meanwhile. If the count shows that the rowids have no gaps, the splitter no longer

@@ -27,23 +27,23 @@ use crate::job::session::{Committed, Session};
 use crate::job::state::{ChangeRow, Counters, Strategy, any_dirty};
 use crate::pages::Edited;
 
-/// If the pace allows fewer rows than this, the rows must be large, so a batch gets no extra rows.
+/// If the pace allows fewer rows than this, the rows must be large, so a batch never exceeds the allowed number.
 const FEW: u64 = 16;
 
 /// If a batch would fall short of its size by more than `1 / UNUSED_SHARE`, it takes a part of the next range.
 const UNUSED_SHARE: u64 = 20;
 
-/// While others use the database, a batch of derived rows may exceed its size by `1 / EXCESS_SHARE`.
+/// While other processes use the database, a batch of derived rows may exceed its allowed size by `1 / EXCESS_SHARE`.
 const EXCESS_SHARE: u64 = 10;
 
-/// What the writer shares with the threads beside it.
+/// The state that the writer shares with the splitter and the reader threads.
 #[derive(Default)]
 pub(crate) struct Shared {
     pub by_readers: bool,
     /// The number of drains that have been committed.
     pub epoch: AtomicU64,
     pub rows_total: AtomicU64,
-    /// The writer's data version from before the first range was read.
+    /// `PRAGMA data_version` on the writer's connection, from before the first range was read.
     pub data_version: i64,
 }
 
@@ -154,7 +154,7 @@ impl<'w> Writer<'w> {
         Ok(Some(Input::Range(joined)))
     }
 
-    /// Writes as much of `input` as one transaction may have, and puts the rest back for the next.
+    /// Writes as much of `input` as fits into one transaction, and queues the rest for the next transaction.
     fn write(&mut self, job: &mut DerivedJob<'_>, input: Input, rows: u64) -> Result<()> {
         let limit = if self.subject.strategy() == Strategy::Replicate {
             rows
@@ -177,7 +177,8 @@ impl<'w> Writer<'w> {
             (input, None)
         };
         if !job.pace.gap.left().is_zero() && self.subject.store().is_none() {
-            // Pages that are read now need not be read under the lock. The transaction reports any error.
+            // Reading the range during the gap loads its pages into the cache, which shortens the time under the lock.
+            // An error is ignored here, because the transaction will report it.
             job.read_in_gap(|conn| _ = input.range().count(conn, self.subject.table()))?;
         }
         job.pace.gap.finish();
@@ -207,8 +208,9 @@ impl<'w> Writer<'w> {
         Ok(())
     }
 
-    /// Reports a transaction to the pace. It has `passed` this many rows, and was sized for this many `writes`. The
-    /// value of `done` is the number of written rows, and the edits among them.
+    /// Reports a committed transaction to the pace. The transaction has scanned `passed` rows, and was sized for
+    /// `writes` writes. `done.value` holds the number of rows written, and how much of that work was done by editing
+    /// pages.
     fn report_batch(
         &self,
         job: &mut Job<'_>,
@@ -227,7 +229,8 @@ impl<'w> Writer<'w> {
             .after_commit(done, Batch { rows_written: written.min(rows), passed, bytes, ..batch });
     }
 
-    /// Sends the range that ends with `batch` to the verifiers.
+    /// Sends the verifiers the whole range whose last part is `batch`, with what the reader has recorded about its
+    /// rows.
     fn verify_as_read(&mut self, job: &Job<'_>, batch: ChangeBatch) -> Result<()> {
         let (range, mut checked) = *batch.whole;
         job.pace.readers.drop_later(batch.edits);
@@ -351,7 +354,8 @@ impl<'w> Writer<'w> {
     }
 }
 
-/// The most rows for one transaction if each row makes a change record; otherwise there is no limit.
+/// The most rows that one transaction may write. Only the `replicate` strategy, which makes a change record for each
+/// row, has such a limit; otherwise this returns `u64::MAX`.
 pub(crate) fn records_max(job: &Job<'_>, subject: &Subject) -> u64 {
     let most = job.pace.tuning().records_per_transaction.max(1);
     if subject.strategy() == Strategy::Replicate { most } else { u64::MAX }

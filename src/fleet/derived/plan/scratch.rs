@@ -22,12 +22,12 @@ use crate::db::{
 };
 use crate::job::error::Result;
 
-/// How many stretches of rows are sampled.
+/// The number of stretches (runs of consecutive rows) in a sample.
 const STRETCHES: u64 = 8;
-/// The bounds for the bytes of values in one stretch. A stretch of rows that are wider than that has a single row.
+/// The upper and lower limit for the bytes of values in one stretch. A stretch has at least one row, however wide.
 const STRETCH_BYTES_MAX: u64 = 2 << 20;
 const STRETCH_BYTES_MIN: u64 = 4 << 10;
-/// How many times its own size a sample may take on disk, together with its copies and their WALs.
+/// The disk space that a sample, its copies and their WALs may take, as a multiple of the sample's own size.
 const DISK_FACTOR: u64 = 16;
 
 /// A database in a temporary folder. The folder is deleted when the last copy of the database is dropped.
@@ -120,8 +120,8 @@ impl Scratch {
         (room / (STRETCHES * DISK_FACTOR)).clamp(STRETCH_BYTES_MIN, STRETCH_BYTES_MAX)
     }
 
-    /// Copies about `most` of the `rows` of a table in `original`, with cr-sqlite's keys and clock rows for them.
-    /// Returns how many rows it has copied.
+    /// Copies about `most` rows from `table` in `original`, which has `rows` rows in all. For a replicated table, it
+    /// also copies cr-sqlite's keys and clock rows for them. Returns the number of rows copied.
     pub fn sample(
         &self,
         original: &Connection,
@@ -159,8 +159,8 @@ impl Scratch {
     }
 }
 
-/// Creates a private folder for a sample. A database with a WAL cannot be an anonymous file, so a kill leaves the
-/// folder behind. This function therefore also removes old folders.
+/// Creates a private folder for a sample. A database with a WAL cannot be an anonymous file, so a killed process leaves
+/// its folder behind. This function therefore also removes old folders.
 fn create_folder() -> Result<TempDir, DbError> {
     const PREFIX: &str = ".dotfill-plan-";
     /// The age at which a folder counts as abandoned. No sample is in use for nearly that long.
@@ -234,7 +234,7 @@ fn weight(value: &ToSqlOutput<'_>) -> u64 {
     }
 }
 
-/// Chooses a few disjoint stretches of a table, in order. Together they have at most `most` of its `rows`.
+/// Chooses a few disjoint ranges of a table that has `rows` rows, in key order. Together they have at most `most` rows.
 pub(super) fn stretches(
     conn: &Connection,
     table: &Table,

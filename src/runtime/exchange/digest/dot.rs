@@ -1,5 +1,5 @@
-//! Derives the dots of migrated elements. A *fact* is that one row's set holds one element, and its *dot* is a hash of
-//! that fact, so every replica derives the same.
+//! Derives the dots of migrated elements. A *fact* is the statement that one row's set holds one element. Its *dot* is
+//! a hash of the fact, so every replica derives the same dot.
 //!
 //! # Definitions
 //! `K = BLAKE3.derive_key("dotfill 2026-11 migration dot v1", field(migration id), field(table),
@@ -12,8 +12,8 @@
 //! same way, with one more value after the element. This value names the cause: the TEXT `op_id` of a replayed
 //! operation.
 //!
-//! These are the dots in an object's first life. In a later life, the last six bytes are replaced by `D0 7F` and the
-//! life, as u32 BE.
+//! An object's *life* lasts from its insert to its delete. The definitions above give the dots of its first life. In a
+//! later life, the last six bytes are replaced by `D0 7F` and the life, as u32 BE.
 //!
 //! # Invariants
 //! Deriving a dot twice, on any machine, gives the same dot. Two facts that differ in migration,
@@ -29,8 +29,8 @@ use crate::db::{Datum, encode};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Dot(pub [u8; 16]);
 
-/// The causal length of an object in cr-sqlite. It begins at 1, and grows by 2 each time the object is deleted and
-/// created again.
+/// Identifies one life of an object, from its insert to its delete. The number is cr-sqlite's causal length: it begins
+/// at 1, and grows by 2 each time the object is deleted and created again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Life(pub u32);
 
@@ -39,7 +39,7 @@ impl Life {
 }
 
 impl Dot {
-    /// Converts this dot of the first life into the dot of the same fact in `life`.
+    /// Given `self` as a fact's dot in the object's first life, returns the same fact's dot in `life`.
     #[doc(hidden, alias = "internal")]
     pub fn in_life(mut self, life: Life) -> Self {
         if life != Life::FIRST {
@@ -49,15 +49,17 @@ impl Dot {
         self
     }
 
-    /// Returns this dot with its first byte inverted. A removed add with that dot supersedes the derived add with this
-    /// one. Unlike a remove of this dot itself, it does not hide an add that has a change record.
+    /// Returns this dot's *blocker*: the same bytes, with the first inverted. A removed add with the blocker as its dot
+    /// supersedes the derived add with this dot. Unlike a remove of this dot itself, it does not hide an add that has a
+    /// change record.
     #[doc(hidden, alias = "internal")]
     pub fn blocker(mut self) -> Self {
         self.0[0] = !self.0[0];
         self
     }
 
-    /// Returns the life in which this dot of the first life becomes `stored`, if there is such a life.
+    /// Given `self` as a fact's dot in the first life, returns the life in which that fact has the dot `stored`.
+    /// Returns `None` if `stored` belongs to another fact.
     #[doc(hidden, alias = "internal")]
     pub fn life_of(self, stored: Self) -> Option<Life> {
         let named = Life(u32::from_be_bytes(*stored.0.last_chunk()?));

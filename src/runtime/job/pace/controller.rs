@@ -5,21 +5,22 @@
 //! *pressure* rises while the job fails to catch up with the application.
 //!
 //! # Rules
-//! - `SQLite`'s busy handler tries again 1, 3, 8 and 18 ms after it has met a lock. A hold ends
-//!   just before one of those moments, and the gap outlasts the sleep of any waiter.
+//! - `SQLite`'s busy handler tries again 1, 3, 8 and 18 ms after it has met a lock. A hold ends just before one of
+//!   those moments, and the gap outlasts the sleep of any waiting writer.
 //! - An application that seldom has the lock also seldom waits for it. Beside such an application, the job uses the
 //!   shortest hold.
-//! - With cores to spare, the lock is what limits a job. If its batches have an even cost, it then uses the
-//!   second-shortest hold, of which a larger share is useful work. It leaves only the gap that a waiting writer needs.
+//! - With cores to spare, the lock is what limits a job. If its batches have an even cost, the job then uses the
+//!   second-shortest hold, because a larger share of that hold is useful work. It leaves only the gap that a waiting
+//!   writer needs.
 //! - The application's writers also block each other, and each failed try lengthens their sleep. A job that has found
-//!   the lock taken therefore lets them go first, and works in the application's pauses.
-//! - A busy application has few pauses. The job takes just under a quarter of the time, in fewer
-//!   and longer holds. Each waiter then has two tries within one gap.
-//! - Long waits for the lock shorten the gaps and lengthen the holds, so that the job keeps about a
-//!   fifth of the time.
+//!   the lock taken therefore lets them go first, and works while the application is idle.
+//! - A busy application is seldom idle. Beside it, the job holds the lock for just under a quarter of the time, in
+//!   fewer and longer holds. Each waiting writer then has two tries within one gap.
+//! - If the job has to wait long for the lock, its gaps get shorter and its holds longer, so that it still has the lock
+//!   for about a fifth of the time.
 //! - While the job's backlog does not shrink, its holds grow, and so does its share of the time, up to one half.
-//! - If that is not enough, holds grow towards the length of the application's own transactions,
-//!   because the job gets only one hold for each of those. Only then is `--hold-ms` exceeded.
+//! - If the backlog still does not shrink, the holds grow towards the length of the application's own transactions,
+//!   because the job gets only one hold per such transaction. Only then is `--hold-ms` exceeded.
 
 mod load;
 #[cfg(test)]
@@ -46,16 +47,16 @@ const LOCK_FACTOR: u32 = 10;
 const LOCK_MAX: Duration = Duration::from_secs(1);
 /// The upper limit for an entry of [`CYCLES`] if the user has set `--hold-ms`.
 const FIXED_CYCLE_MAX: f64 = 2.7;
-/// A gap and the wait for the lock together take at most this multiple of the hold.
+/// The gap and the job's wait for the lock together take at most this many times as long as the hold.
 const GAP_FACTOR_MAX: u32 = 4;
-/// The wait for the lock should take at most this multiple of the hold. If the lock is slow to get, the job keeps it
-/// longer.
+/// The job's wait for the lock should be at most this many times as long as the hold. So if the lock is slow to get,
+/// the job keeps it longer.
 const WAIT_FACTOR: u32 = 3;
 
 /// The hold for batches of a predictable cost, on a machine with spare cores. It stays a little below the writer's
 /// retry at 3 ms, in case a batch takes longer.
 const HOLD_ON_SPARE_CORES: Duration = Duration::from_micros(2700);
-/// The hold while no other process has the database open. A longer one would gain no speed, and would delay a process
+/// The hold while no other process has the database open. A longer hold would gain no speed, and would delay a process
 /// that connects.
 const HOLD_ALONE: Duration = Duration::from_millis(25);
 const HOLD_BESIDE_READERS: Duration = Duration::from_millis(8);
@@ -73,7 +74,7 @@ const BACKLOG_SMALL: u64 = 256;
 const BACKLOG_PERIOD: Duration = Duration::from_millis(50);
 const PRESSURE_LASTS: Duration = Duration::from_secs(30);
 
-/// Who else uses the database.
+/// Whether other processes use the database, and whether they write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Company {
     /// No other process has the database open.
@@ -97,7 +98,8 @@ pub struct Backlog {
 }
 
 impl Backlog {
-    /// Adjusts the round for a log that must become empty: any remainder then counts as more than [`BACKLOG_SMALL`].
+    /// Adjusts the counts for a log that must become completely empty. If any entries are left, it adds
+    /// [`BACKLOG_SMALL`] to the backlog, so that even a small remainder can raise the pressure.
     pub(crate) fn until_empty(self) -> Self {
         let raised = |entries| if self.left == 0 { entries } else { entries + BACKLOG_SMALL };
         Self { before: raised(self.before), left: raised(self.left), ..self }
@@ -122,7 +124,7 @@ pub(super) struct Controller {
     load: Load,
     /// How hard the job competes for the lock. Up to [`FULL_SHARE`], it is an index into [`HOLDS_MS`] and [`CYCLES`].
     pressure: usize,
-    /// The sums of the rounds since the backlog was last judged, and when that was.
+    /// The summed counts of the catch-up rounds since `judged_at`, the time at which the backlog was last judged.
     rounds: Backlog,
     judged_at: Duration,
 }
@@ -157,8 +159,8 @@ impl Controller {
         }
     }
 
-    /// Adjusts the pressure after a round. It rises if the application adds at least two entries for every three that
-    /// the job processes, and falls if it adds less than one.
+    /// Adjusts the pressure after a round of catching up. The pressure rises if the application adds at least two
+    /// entries for every three that the job processes, and falls if it adds fewer than one for every three.
     pub fn observe_backlog(&mut self, round: Backlog) {
         self.rounds.before += round.before;
         self.rounds.taken += round.taken;
@@ -187,7 +189,7 @@ impl Controller {
         self.rounds = Backlog::default();
     }
 
-    /// Whether the backlog has driven the job to its largest share of the lock.
+    /// Whether the backlog has raised the pressure so far that the job takes its largest share of the lock's time.
     pub fn is_behind(&self) -> bool {
         self.pressure >= FULL_SHARE
     }
@@ -225,7 +227,7 @@ impl Controller {
         self.is_recent(self.queued_at, QUEUING_FOR) && self.pressure == 0 && !self.load.is_busy()
     }
 
-    /// The hold that the next transaction aims at.
+    /// The target duration of the next transaction's hold.
     pub fn hold(&self, margin: Margin) -> Duration {
         let least = self.fixed_hold.unwrap_or_default();
         match self.company() {
@@ -240,7 +242,7 @@ impl Controller {
         }
     }
 
-    /// How long the job must leave the lock free after it has `held` it.
+    /// How long the job must leave the lock free after holding it for the time `held`.
     pub fn gap(&self, held: Duration, margin: Margin) -> Duration {
         match self.company() {
             Company::Alone => Duration::ZERO,
@@ -291,7 +293,7 @@ impl Controller {
     }
 }
 
-/// The holds that a plan expects: alone, and beside an application that seldom has the lock.
+/// The holds that `plan` assumes: first with no other process, then beside an application that seldom has the lock.
 pub fn planned_holds(hold_ms: u64) -> [Duration; 2] {
     let hold = Duration::from_millis(hold_ms);
     [hold.max(HOLD_ALONE), Margin::Wide.aim(hold)]

@@ -23,7 +23,7 @@ const NEWS: Duration = Duration::from_secs(1);
 /// The longest time for which a finished job waits for a reader that blocks the last checkpoint.
 const SETTLE_MAX: Duration = Duration::from_mins(1);
 
-/// The state of a waiting job's contact with the database: when it reads its lease, and what it has yet to store.
+/// Tracks the database accesses of a waiting job: when it next reads its lease, and what it has yet to store.
 #[derive(Default)]
 pub(super) struct Contact {
     /// The interval at which a job that writes nothing reads its lease. `listened` is the time of the last such read.
@@ -44,7 +44,7 @@ impl Contact {
 }
 
 impl Pace<'_> {
-    /// Waits for as long as a limit, a signal or the operator asks for a pause.
+    /// Waits for as long as a limit, a `Signal` or the operator asks for a pause.
     pub(crate) fn wait_while_paused(
         &mut self,
         session: &mut Session<'_>,
@@ -69,7 +69,7 @@ impl Pace<'_> {
         Ok(())
     }
 
-    /// Whether work that only reads must pause or stop now. A rate limit does not count.
+    /// Whether a read-only stage of the job must pause or stop now. Rate limits do not apply to such a stage.
     pub fn must_pause(&mut self, session: &mut Session<'_>) -> Result<bool> {
         Ok(match self.verdict(session, Next::Reading)? {
             Verdict::Go => false,
@@ -116,7 +116,7 @@ impl Pace<'_> {
     }
 
     fn pause(&mut self, session: &mut Session<'_>, pause: &Pause) -> Result<()> {
-        // A job that keeps to a rate is running, not paused.
+        // A job that only waits for a rate limit counts as running, so it gets no reason for a pause.
         let reason = (!pause.signal.is_rate()).then(|| pause.to_string());
         if reason.is_some() {
             self.wal.expect_pause(pause.signal, SLICE);
@@ -165,8 +165,8 @@ impl Pace<'_> {
         }
     }
 
-    /// Stores something about the job in a transaction of its own. Returns false if the schema has
-    /// changed, which the next batch deals with.
+    /// Runs `write`, which stores some of the job's state, in a transaction of its own. Returns false, with nothing
+    /// stored, if the schema has changed; the next batch handles that change.
     pub(super) fn record(
         &mut self,
         session: &mut Session<'_>,
@@ -182,7 +182,8 @@ impl Pace<'_> {
     }
 
     /// At the end of a job, checkpoints the pages that a long read has kept in the WAL. Otherwise the application's
-    /// next commit would have to. It waits for that read for up to three quarters of the time that the job has worked.
+    /// next commit would have to copy them. The job waits for that read for up to three quarters of the time that it
+    /// has worked.
     pub(crate) fn settle_wal(&mut self, session: &Session<'_>) -> Result<()> {
         let conn = session.conn();
         let is_pending = self.wal.uncopied_bytes(conn) > 0 || self.wal.is_oversized();

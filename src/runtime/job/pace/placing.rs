@@ -8,12 +8,12 @@ use crate::job::gap::Margin;
 use crate::job::throttle::Tuning;
 use crate::pages::Edits;
 
-/// The bytes of the first transaction, whose speed is not known yet.
+/// The size in bytes of the first transaction, when the speed is not known yet.
 const BYTES_FIRST: u64 = 96 << 10;
 /// The smallest transaction. A smaller one would consist mostly of its fixed cost, so a slow machine exceeds
 /// `--hold-ms` instead.
 const BYTES_MIN: u64 = 256 << 10;
-/// Up to this size, transactions grow quickly.
+/// Below this size, a transaction that ends early lets the next one grow to up to three times its size.
 const BYTES_SMALL: u64 = 512 << 10;
 /// The largest transaction on an otherwise idle database. A larger one would keep the checkpointer waiting, since there
 /// are no gaps in which it could catch up.
@@ -27,17 +27,17 @@ const EDITED_LEAVES_MIN: u64 = 8;
 #[derive(Clone, Copy, Default)]
 pub struct Placed {
     pub bytes: u64,
-    /// The rows that count for the job's limits.
+    /// The number of rows, which counts towards the job's limits on rows per batch and per second.
     pub rows: u64,
 }
 
-/// Estimates the size of the next transaction from the last ones.
+/// Estimates the size of the next transaction from the sizes and durations of recent transactions.
 pub(super) struct PageSizer {
     /// The bytes that are expected to fit into one hold.
     bytes: u64,
     /// A decaying sum of the leaves that the last transactions have edited.
     edited_leaves: u64,
-    /// A decaying sum of all pages that those transactions have written.
+    /// A decaying sum of all pages that the last transactions have written.
     written_pages: u64,
 }
 
@@ -47,8 +47,8 @@ impl PageSizer {
     }
 
     /// Records how many `leaves` a transaction has edited, and how many `pages` it has written in all. The ratio is
-    /// smoothed, because the number of pointer maps and interior pages varies. If each transaction followed that noise,
-    /// it would often have to split a range, and record both parts again.
+    /// smoothed, because the number of pointer maps and interior pages varies. If the size of each transaction followed
+    /// that noise, the writer would often have to split a range, and record both parts again.
     pub fn edited(&mut self, leaves: u64, pages: u64) {
         self.edited_leaves = self.edited_leaves - self.edited_leaves / 4 + leaves;
         self.written_pages = self.written_pages - self.written_pages / 4 + pages.max(leaves);
@@ -75,7 +75,8 @@ impl Pace<'_> {
     /// The approximate limit for the next transaction that writes whole pages.
     pub fn placing_room(&self) -> Placed {
         let bytes = self.pages.bytes.min(self.next_batch_bytes()).min(self.budget_batch_bytes());
-        // The default limit bounds the memory of rows. Finished pages need far less, and so many would fill half a hold.
+        // The default of `--batch-rows-max` exists to bound memory, and finished pages need far less memory than rows.
+        // That many rows would also fill only half a hold. So only a limit that the user has set applies here.
         let has_own_limit = self.tuning().batch_rows_max != Tuning::default().batch_rows_max;
         let of_rates = self.throttles.batch_rows_max(&self.last_batch);
         Placed { bytes, rows: if has_own_limit { self.batch_rows_max().max(1) } else { of_rates } }

@@ -1,4 +1,4 @@
-//! Estimates how many rows fit into a hold, from the speed and the weight of the last batches.
+//! Estimates how many rows fit into a hold, from the speed of the last batches and the bytes that they wrote.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use std::time::Duration;
 const ROWS_MIN: u64 = 16;
 /// The most bytes in a batch of the minimum size. With large rows, that batch has fewer than [`ROWS_MIN`] rows.
 const BYTES_MIN: u64 = 1 << 20;
-/// The rows of the first batch, whose speed is not known yet.
+/// The number of rows in the first batch, when the speed is not known yet.
 const ROWS_FIRST: u64 = 128;
 /// The assumed bytes per row, until a batch has been measured.
 pub(super) const ROW_BYTES_FIRST: u64 = 64 << 10;
@@ -24,7 +24,7 @@ pub fn least_deletion(page_bytes: u64) -> Option<(u64, u64)> {
     (page_bytes > 8192).then(|| (page_bytes / 128, (128 * page_bytes).min(4 * BYTES_MIN)))
 }
 
-/// The time that a batch of [`least_deletion`] may spend on its rows.
+/// The time that a `DELETE` batch of the minimum size ([`least_deletion`]) may spend on its rows.
 pub(super) const LEAST_DELETION_TIME: Duration = Duration::from_millis(6);
 
 /// Returns the part of a `hold` that counts towards the speed of its rows. A fixed `overhead` counts only up to half of
@@ -41,11 +41,11 @@ pub(super) struct BatchSizer {
     pub floor: Option<(u64, u64)>,
     /// The rows written per second under the lock; `None` until a batch has been measured.
     rate: Option<f64>,
-    /// The rate and the ceiling before the last batch, if that has overrun.
+    /// The values of `rate` and `ceiling` before the last batch, if that batch has overrun its hold.
     before_overrun: Option<(f64, u64)>,
     /// The most rows for the next batch. It keeps a batch from growing by more than half at a time.
     ceiling: u64,
-    /// The rows of the smallest batch.
+    /// The minimum number of rows in a batch, at the current estimate of a row's size.
     least: u64,
     row_bytes: u64,
 }
@@ -63,7 +63,7 @@ impl BatchSizer {
         }
     }
 
-    /// The rows of a batch that should take `aim`.
+    /// Returns the number of rows for a batch that should take the time `aim`.
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
@@ -86,7 +86,7 @@ impl BatchSizer {
     /// Records how many `bytes` a batch has written, to learn the size of a row.
     pub fn weighed(&mut self, rows: u64, bytes: u64) {
         let Some(row_bytes) = bytes.checked_div(rows) else { return };
-        // The estimate falls by half at most, so that one light batch among heavy ones does not mislead it.
+        // The estimate falls by half at most, so that one batch of small rows among large ones does not distort it.
         self.row_bytes = row_bytes.max(self.row_bytes / 2);
         let (rows_min, bytes_min) = self.floor.unwrap_or((ROWS_MIN, BYTES_MIN));
         self.least = self.rows_within(bytes_min).clamp(1, rows_min).min(self.least * 2);

@@ -13,11 +13,12 @@ pub(super) enum Enclosure {
     Broken,
 }
 
-/// The error after a failed inner transaction. It is a stop, because callers never retry after one.
+/// The error after a failed inner transaction. It is a `Stopped` error, because callers never retry those.
 const GIVEN_UP: RunError = RunError::Stopped(Stop::Interrupted);
 
 impl Session<'_> {
-    /// Takes the write lock, unless another process has it. Dropping the session rolls everything back.
+    /// Begins the enclosing transaction, or fails at once if another process has the write lock. Dropping the session
+    /// without a commit rolls everything back.
     pub(crate) fn begin_enclosure(&mut self) -> Result<()> {
         self.conn.busy_timeout(Duration::ZERO).doing("configure the connection")?;
         self.conn.execute_batch("BEGIN IMMEDIATE").doing("begin a transaction")?;

@@ -27,15 +27,15 @@ pub use window::Window;
 
 /// The shortest interval between two queries for a signal, since such a query may cost more than a batch.
 pub const ASK_EVERY: Duration = Duration::from_millis(250);
-/// A rate limit saves up unused rows or bytes for at most this time, so that no burst follows a pause.
+/// A rate limit saves up its unused allowance for at most this time, so that no burst follows a pause.
 const BURST: Duration = Duration::from_millis(50);
 /// The bytes that a batch may always write, whatever the limit on bytes. Smaller batches would spend most of the limit
 /// on the pages that every transaction writes.
 const BATCH_BYTES_MIN: u64 = 512 << 10;
 
-/// The change records that a job sends in a second, unless `--rows-per-second` is given. Every
-/// other replica must merge them before the writes that follow, which costs an unoptimised
-/// Corrosion agent about 140 microseconds each: less than one core at this pace.
+/// The most change records that a job sends per second, unless `--rows-per-second` is given. Every other replica must
+/// merge these records before any later writes. An unoptimised Corrosion agent needs about 140 microseconds for each,
+/// so this rate costs it less than one core.
 const RECORDS_PER_SECOND: u64 = 5000;
 
 /// What the job has written, in one batch or in this process so far.
@@ -57,9 +57,9 @@ pub(crate) enum Verdict {
 }
 
 words! {
-    /// What asks for a pause. A signal that comes from a flag has that flag's name.
+    /// The cause of a pause (not a Unix signal). A signal that comes from a flag has that flag's name.
     pub enum Signal {
-        /// `dotfill pause`.
+        /// An operator has run `dotfill pause`.
         Requested = "paused",
         /// The limits that an operator has stored are invalid.
         Limits = "limits",
@@ -73,7 +73,7 @@ words! {
 }
 
 impl Signal {
-    /// A job that waits for one of these counts as running, not as paused.
+    /// The rate limits. A job that waits for one of them counts as running, not as paused.
     pub(crate) const RATES: [Self; 2] = [Self::RowsPerSecond, Self::BytesPerSecond];
 
     pub(crate) fn is_rate(self) -> bool {
@@ -97,12 +97,14 @@ impl fmt::Display for Pause {
     }
 }
 
-/// Parses a stored [`Pause`]. For one that an operator has requested, it returns who did, as in `by ada`.
+/// Parses the stored text of a [`Pause`]. If an operator requested the pause, returns the part that names them, such as
+/// `by ada`. Returns `None` for any other pause.
 pub fn read_requested_pause(stored: &str) -> Option<&str> {
     stored.strip_prefix(Signal::Requested.as_str())?.strip_prefix(' ')
 }
 
-/// `paused by ada`, or `paused: REASON` for the text of any other [`Pause`].
+/// Formats the stored text of a [`Pause`] for display: `paused by ada` if an operator requested it, and otherwise
+/// `paused: REASON`.
 pub fn describe_pause(reason: &str) -> String {
     read_requested_pause(reason)
         .map_or_else(|| format!("paused: {reason}"), |by| format!("paused {by}"))
@@ -111,7 +113,8 @@ pub fn describe_pause(reason: &str) -> String {
 /// Runs the queries of the signals, on a read-only connection. An error holds `SQLite`'s message, and makes the job
 /// pause.
 pub(crate) trait Ask {
-    /// Whether the first value of a query is true as `SQLite` sees it, that is, a number other than zero.
+    /// Runs `sql`, and returns its first value as text if `SQLite` treats that value as true (a number other than
+    /// zero). Returns `None` if the value is false.
     fn truth(&mut self, sql: &str) -> Result<Option<String>, String>;
 
     /// Reads the backlog of the database's Corrosion agent.
@@ -127,7 +130,7 @@ pub(crate) struct Throttles {
     asked: Option<(Duration, Option<Pause>)>,
     /// The state of the limit on rows, and of the limit on bytes.
     rates: [Rate; 2],
-    /// The change records that were sent, and their rate.
+    /// The number of change records sent so far, and the state of the default limit on their rate.
     records: (u64, Rate),
 }
 
@@ -139,7 +142,7 @@ impl Throttles {
         Self { tuning: tuning.clone(), corrosion: None, asked: None, rates, records }
     }
 
-    /// Counts change records for [`RECORDS_PER_SECOND`], unless another limit is in force.
+    /// Counts `records` towards [`RECORDS_PER_SECOND`], unless `--rows-per-second` replaces that limit.
     pub fn count_records(&mut self, records: u64) {
         if self.tuning.rows_per_second.is_none() {
             self.records.0 += records;
@@ -169,7 +172,7 @@ impl Throttles {
         self.tuning = tuning.clone();
     }
 
-    /// Whether the job may go on.
+    /// Decides whether the job may write its next batch, must pause, or must stop.
     ///
     /// The window is checked first, because it ends the job. The rates are checked last, because their pauses end by
     /// themselves.
@@ -247,20 +250,20 @@ impl Throttles {
         u64::try_from((time.as_millis() * u128::from(limit)).div_ceil(1000)).ok()
     }
 
-    /// The bytes that the next batch may write, so that their rate stays even.
+    /// The most bytes that the next batch may write, so that the job approaches `--bytes-per-second` without bursts.
     pub fn batch_bytes_max(&self) -> u64 {
         burst(self.tuning.bytes_per_second).max(BATCH_BYTES_MIN)
     }
 
-    /// The most rows for the next batch that keep both rates even, assuming rows as large as those of `sample`. It is
-    /// at least 1.
+    /// The most rows that the next batch may have without a burst above the limits on rows and bytes per second. It
+    /// assumes rows as large as those of `sample`, and is at least 1.
     pub fn batch_rows_max(&self, sample: &Work) -> u64 {
         let row_bytes = sample.bytes.checked_div(sample.rows).unwrap_or(0).max(1);
         burst(self.tuning.rows_per_second).min(self.batch_bytes_max() / row_bytes).max(1)
     }
 }
 
-/// What a limit allows within [`BURST`].
+/// Returns how many rows or bytes a limit of `per_second` allows within [`BURST`].
 fn burst(per_second: Option<u64>) -> u64 {
     per_second.map_or(u64::MAX, |limit| limit / 20)
 }

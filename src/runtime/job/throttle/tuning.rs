@@ -1,4 +1,4 @@
-//! The tuning flags of a job, their bounds, and those that change while it runs.
+//! The tuning flags of a job, their valid ranges, and the overrides that an operator can store while the job runs.
 
 use std::fmt;
 
@@ -36,7 +36,7 @@ pub struct Tuning {
     /// which `SQLite` checkpoints by itself. The default of 64 MiB fits any disk, and keeps checkpoints rare. With the
     /// default, the log may grow further during a long read.
     pub wal_bytes_max: u64,
-    /// Who has paused the job by `dotfill pause`, and when. Default `None`.
+    /// Who has paused the job with `dotfill pause`, and when. The default is `None`.
     pub paused: Option<String>,
     /// `--pause-when`: a query that returns one value. The job pauses while that value is true. The query runs at most
     /// every 250 ms, on a connection that cannot write. The default is `None`.
@@ -69,7 +69,7 @@ impl Default for Tuning {
 }
 
 impl Tuning {
-    /// Checks every bound.
+    /// Checks that every setting is within its valid range.
     pub fn validate(&self) -> Result<(), TuningError> {
         let refuse = |flag, problem| Err(TuningError::Flag { flag, problem });
         let least = |value: Option<u64>| value.unwrap_or(1);

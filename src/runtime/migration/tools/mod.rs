@@ -1,12 +1,17 @@
 //! Other migration tools: their folders, their order and their history tables.
 //!
-//! Each tool is one file with one [`Tool`]. `folder` lists files, `order` sorts those of no known tool, and `down` has
-//! the one rule for what is a way down. `history` reads a tool's table for all commands, and `undo` says how a tool runs a
-//! way down. Nothing here writes to a database.
+//! Each tool has one file, which defines one [`Tool`]. The other modules are shared, and none writes to a database:
 //!
-//! A folder never runs what its tool would not. What dotfill does not understand stops it, at one of three levels:
-//! [`Tool::check_settings`] for the whole folder, a [`Stop`] while a migration is pending, and [`Entry::obstacle`] once
-//! the migrations before that one have run.
+//! - `folder` lists the files of a folder, and `order` sorts files that belong to no known tool.
+//! - `down` decides what counts as a down migration, and `undo` says how a tool runs one.
+//! - `history` reads a tool's history table.
+//!
+//! dotfill never runs a file that the folder's own tool would not run. If it meets something that it does not
+//! understand, it stops at one of three levels:
+//!
+//! - [`Tool::check_settings`] refuses the whole folder.
+//! - A [`Stop`] refuses the run while its migration is pending.
+//! - An [`Entry::obstacle`] ends the run after the earlier migrations have run.
 //!
 //! A file with a tool's marker, such as `-- migrate:up`, is a migration whatever its name, unless a
 //! migration beside it has the same version.
@@ -40,7 +45,7 @@ use crate::db::quote::ident;
 use crate::db::schema::Objects;
 use crate::db::{self, DbError, Sql};
 
-/// Every tool. Of two that claim a folder equally, the first one gets it.
+/// All supported tools. If a folder matches two tools equally well, the earlier one in this list is chosen.
 pub const TOOLS: [&Tool; 8] = [
     &drizzle::TOOL,
     &prisma::TOOL,
@@ -66,12 +71,12 @@ pub struct HistoryRow {
 }
 
 impl HistoryRow {
-    /// A row that `insert` writes.
+    /// Creates a history row that the SQL `insert` writes, with no `delete` or `exists` statement.
     pub fn new(insert: impl Into<String>) -> Self {
         Self { insert: insert.into(), ..Self::default() }
     }
 
-    /// Whether the tool's table has the row; `None` if there is no query for that.
+    /// Whether the tool's history table has this row. Returns `None` if the row has no `exists` query.
     #[doc(hidden, alias = "internal")]
     pub fn is_present(&self, conn: &Connection) -> Result<Option<bool>, DbError> {
         let Some(query) = &self.exists else { return Ok(None) };
@@ -85,28 +90,30 @@ impl HistoryRow {
 /// What dotfill knows of one migration tool.
 #[derive(Debug)]
 pub struct Tool {
-    /// As `--tool` takes it.
+    /// The tool's name, as `--tool` takes it.
     pub name: &'static str,
-    /// Its history table, and the columns that tell it from another tool's table of that name.
+    /// The name of the tool's history table. `columns` tells it apart from another tool's table of the same name.
     pub table: &'static str,
     columns: &'static [&'static str],
-    /// Statements that create the table as the tool does, unless it exists.
+    /// Statements that create the history table as the tool does, unless it exists.
     pub create: &'static str,
     pub foreign_keys: fn(&Folder) -> ForeignKeys,
-    /// Whether its `SQLite` reads an unknown name in double quotes as text.
+    /// Whether the tool's build of `SQLite` reads an unknown name in double quotes as a string.
     pub double_quoted_text: bool,
-    /// Whether its history has checksums.
+    /// Whether the tool's history table stores a checksum of each migration.
     pub has_checksums: bool,
     claim: fn(&Folder) -> Claim,
-    /// Fails for a setting of the project that dotfill does not follow.
+    /// Fails if the project configures the tool with a setting that dotfill does not support.
     settings: fn(&Folder) -> Result<(), String>,
-    /// The migrations of a folder, in the tool's order.
+    /// Lists the migrations of a folder, in the tool's order.
     list: fn(&Folder) -> Result<Vec<Entry>, MigrationError>,
-    /// The versions that its history has as applied; in the order of their application, if the tool keeps that.
+    /// Reads the versions that the history table records as applied. They are in the order in which they were applied,
+    /// if the tool stores that order.
     recorded: fn(&Connection) -> Result<Vec<String>, DbError>,
-    /// Changes the states that the rows' queries have given, by the tool's further rules.
+    /// Applies the tool's own rules, such as on checksums or order, to the states that the entries' `exists` queries
+    /// gave.
     review: Review,
-    /// A query for a migration that the tool has begun and not finished, and the remedy.
+    /// A query that finds a migration which the tool has begun and not finished, and the remedy to show for it.
     failed: Option<(&'static str, &'static str)>,
 }
 
@@ -115,15 +122,15 @@ pub struct Tool {
 pub enum ForeignKeys {
     On,
     Off,
-    /// They may well be on, for this reason. Only a file for which that makes no difference runs.
+    /// Foreign keys may be on, for the given reason. dotfill runs a file only if they make no difference to it.
     Unknown(&'static str),
-    /// Nothing in the project is known to turn them on. A file for which they matter gets this reason in a warning.
+    /// Nothing in the project is known to turn foreign keys on. If they matter to a file, a warning gives this reason.
     AssumedOff(&'static str),
 }
 
 impl ForeignKeys {
-    /// Those of a tool that has them off, unless one of its `settings` for the connection names them.
-    /// Each driver takes other words there, and ignores the rest.
+    /// Returns `Off`, the tool's default, unless one of its connection `settings` mentions foreign keys. Then the
+    /// result is `Unknown`, because each driver accepts different spellings and ignores the others.
     fn unless_named(settings: impl IntoIterator<Item = String>) -> Self {
         let names_them = |text: String| {
             let text = text.to_ascii_lowercase();
@@ -136,7 +143,7 @@ impl ForeignKeys {
         }
     }
 
-    /// Why they are unknown, if they are.
+    /// Returns the reason why the setting is uncertain, or `None` if foreign keys are known to be on or off.
     pub fn doubt(self) -> Option<&'static str> {
         if let Self::Unknown(why) | Self::AssumedOff(why) = self { Some(why) } else { None }
     }
@@ -144,19 +151,19 @@ impl ForeignKeys {
 
 type Review = fn(&Connection, &[Entry], &mut [State]) -> Result<(), DbError>;
 
-/// How much a folder looks like one of a tool's.
+/// How strongly a folder's files suggest that it belongs to a given tool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Claim {
     No,
-    /// Only together with the tool's history table.
+    /// The folder counts as the tool's only if the database also has the tool's history table.
     Possible,
-    /// Most of its numbered files are the tool's, but the tool would ignore or refuse others.
+    /// Most of the folder's numbered files are the tool's, but the tool would ignore or refuse the others.
     Partial,
     Likely,
 }
 
 impl Claim {
-    /// The claim of a tool whose files pass `is_own`.
+    /// Rates `folder` by how many of its files pass `is_own`, which recognises the files of one tool.
     fn by_files(folder: &Folder, is_own: impl Fn(&Path) -> bool) -> Self {
         let (own, others): (Vec<_>, Vec<_>) = folder.scripts().partition(|path| is_own(path));
         let numbered = others.iter().filter(|path| folder::is_numbered(path)).count();
@@ -173,10 +180,10 @@ impl Claim {
 #[derive(Clone, Debug)]
 pub struct Entry {
     pub path: PathBuf,
-    /// What the tool calls it; empty for a repeatable migration.
+    /// The version by which the tool identifies the migration; empty for a repeatable migration.
     pub version: String,
     pub row: HistoryRow,
-    /// Why only the tool itself can run it.
+    /// If dotfill cannot run this migration, and only the tool itself can: the reason.
     pub obstacle: Option<String>,
     /// The checksums that a history row may have for this file.
     checksums: Vec<String>,
@@ -186,7 +193,7 @@ pub struct Entry {
 /// Why a pending migration stops the whole run.
 #[derive(Clone, Debug)]
 struct Stop {
-    /// It applies only if this query returns a row. A missing history table reads as an empty one.
+    /// If set, the stop applies only while this query returns a row. A missing history table counts as empty.
     query: Option<String>,
     /// The problem and its remedy.
     problem: String,
@@ -197,11 +204,11 @@ struct Stop {
 pub enum State {
     Pending,
     Applied,
-    /// It is applied, but its checksum has changed since; the problem and its remedy.
+    /// The migration is applied, but its checksum has changed since. The text gives the problem and its remedy.
     Edited(String),
-    /// It has no row, but the tool will never run it.
+    /// The migration has no history row, but the tool will never run it.
     Passed,
-    /// It is pending, and the tool would stop; the problem and its remedy.
+    /// The migration is pending, and the tool would refuse to run it. The text gives the problem and its remedy.
     Conflict(String),
 }
 
@@ -219,19 +226,19 @@ impl Entry {
         Self { path, version: version.to_owned(), row, obstacle: None, checksums, stops }
     }
 
-    /// Stops the run while this migration is pending, if there is a problem.
+    /// Adds a stop for `problem`, if there is one. The run then fails while this migration is pending.
     fn stopped_by(mut self, problem: Option<String>) -> Self {
         self.stops.extend(problem.map(|problem| Stop { query: None, problem }));
         self
     }
 
-    /// Stops the run while this migration is pending and `query` returns a row.
+    /// Adds a stop that makes the run fail while this migration is pending and `query` returns a row.
     fn stopped_if(mut self, query: String, problem: String) -> Self {
         self.stops.push(Stop { query: Some(query), problem });
         self
     }
 
-    /// Stops the run unless the file's name ends in exactly these letters, as the tool requires.
+    /// Adds a stop unless the file's name ends in `end`, in the same case, as the tool requires.
     fn ending_in(self, end: &str) -> Self {
         let is_spelled = folder::file_name(&self.path).ends_with(end);
         self.stopped_by((!is_spelled).then(|| {
@@ -252,17 +259,18 @@ impl Entry {
 }
 
 impl Tool {
-    /// Whether it applies all pending migrations in one transaction.
+    /// Whether the tool applies all pending migrations in one transaction.
     pub fn has_one_transaction(&self) -> bool {
         self.name == drizzle::TOOL.name
     }
 
-    /// Whether comments divide its files into a way up and a way down.
+    /// Whether the tool keeps the up and the down migration in one file, divided by marker comments.
     fn has_markers(&self) -> bool {
         [dbmate::TOOL.name, goose::TOOL.name].contains(&self.name)
     }
 
-    /// The tool that a folder belongs to. `conn` is a database that the folder is for.
+    /// Detects the tool that `folder` belongs to. `conn` is one of the databases that the folder migrates, if
+    /// available.
     pub fn of(folder: &Folder, conn: Option<&Connection>) -> Option<&'static Self> {
         let claims = TOOLS.map(|tool| (tool, (tool.claim)(folder)));
         let is_marked =
@@ -270,26 +278,28 @@ impl Tool {
         let rank = |(tool, claim): (&'static Self, Claim)| {
             let conn =
                 conn.filter(|conn| claim > Claim::No && tool.has_table(conn).unwrap_or(false));
-            // Another tool's markers outweigh a history that belongs to some other folder.
+            // If the files have another tool's markers, this tool's history table may belong to some other folder. For
+            // a weak claim, the table then counts only if it records a migration of this folder.
             let has_history = conn.is_some_and(|conn| {
                 !is_marked || claim > Claim::Possible || tool.records_any(conn, folder)
             });
             (has_history || claim == Claim::Likely).then_some(((has_history, claim), tool))
         };
         let ranked = claims.into_iter().rev().filter_map(rank);
-        // Without its journal, only the checksums in the history show a folder of Drizzle.
+        // If Drizzle's journal file is missing, only the checksums in its history table identify the folder as
+        // Drizzle's.
         let by_checksum = || conn.filter(|conn| drizzle::has_applied_any(conn, folder));
         let best = ranked.max_by_key(|(rank, _)| *rank).map(|(_, tool)| tool);
         best.or_else(|| by_checksum().map(|_| &drizzle::TOOL))
     }
 
-    /// Whether its history has, or may have, a migration of the folder.
+    /// Whether the tool's history table records a migration of `folder`. Returns true if that cannot be decided.
     fn records_any(&self, conn: &Connection, folder: &Folder) -> bool {
         let is_recorded = |entry: &Entry| !matches!(entry.row.is_present(conn), Ok(Some(false)));
         self.entries(folder).map_or(true, |entries| entries.iter().any(is_recorded))
     }
 
-    /// The tool that a folder would belong to without its other files.
+    /// Finds a tool that most of the folder's numbered files belong to, although the folder has other files too.
     pub fn of_most_files(folder: &Folder) -> Option<&'static Self> {
         TOOLS.into_iter().find(|tool| (tool.claim)(folder) == Claim::Partial)
     }
@@ -302,7 +312,7 @@ impl Tool {
         })
     }
 
-    /// Whether its history can tell apart two migrations of one version.
+    /// Whether the tool's history table can tell apart two migrations with the same version.
     fn allows_equal_versions(&self) -> bool {
         self.name == drizzle::TOOL.name
     }
@@ -346,14 +356,14 @@ impl Tool {
             && (self.columns.contains(&"dirty") || !names.iter().any(|name| name == "dirty")))
     }
 
-    /// A table of another name that has the columns of this tool's history, and records one of `entries`.
+    /// Finds this tool's history table under another name: a table that has its columns, and records one of `entries`.
     pub fn renamed_table(
         &self,
         conn: &Connection,
         entries: &[Entry],
     ) -> Result<Option<String>, DbError> {
         let tables = Objects::tables(conn).stored().subquery();
-        // One column says little, so then there must be no other.
+        // A single matching column is weak evidence, so in that case the table must have no other column.
         let sql = format!(
             "SELECT t.name FROM {tables} AS t WHERE t.name <> ?1 \
              AND (SELECT sum(c.name IN (SELECT value FROM json_each(?2))) = ?3 \
@@ -371,7 +381,7 @@ impl Tool {
 
 const READ: &str = "read the history of migrations";
 
-/// The result of a query for versions.
+/// Runs `sql`, and returns its first column as a list of versions.
 fn versions(conn: &Connection, sql: &str) -> Result<Vec<String>, DbError> {
     conn.all(READ, sql, [], |row| row.get(0))
 }
@@ -380,7 +390,8 @@ fn refused(path: &Path, problem: String) -> MigrationError {
     MigrationError { at: place(path, None), problem }
 }
 
-/// Marks the pending migrations that come before an applied one, for a tool that refuses them without `flag`.
+/// Marks as a `Conflict` each pending migration that comes before an applied one. This is for tools that run migrations
+/// out of order only with `flag`.
 fn refuse_out_of_order(entries: &[Entry], states: &mut [State], flag: &str) {
     let is_applied = |at: &usize| states[*at].is_recorded() && !entries[*at].version.is_empty();
     let Some(last) = (0..states.len()).rfind(is_applied) else { return };
@@ -393,7 +404,8 @@ fn refuse_out_of_order(entries: &[Entry], states: &mut [State], flag: &str) {
     }
 }
 
-/// Stops the next migration of a tool that refuses a history with a `version` that no file has.
+/// Marks the first pending migration as a `Conflict` if `version` is set. That is a version which the history records
+/// and no file has, and which makes the tool refuse to run.
 fn refuse_missing(states: &mut [State], version: Option<&String>, remedy: &str) {
     if let Some(version) = version
         && let Some(next) = states.iter_mut().find(|state| **state == State::Pending)
@@ -405,14 +417,14 @@ fn refuse_missing(states: &mut [State], version: Option<&String>, remedy: &str) 
     }
 }
 
-/// The digests of a file as it is, with LF and with CRLF: git changes line ends between systems.
+/// Returns three digests of a file: unchanged, with LF, and with CRLF. Git may have converted its line ends.
 fn checksums<D: sha2::Digest>(bytes: &[u8]) -> Vec<String> {
     let unix = String::from_utf8_lossy(bytes).replace("\r\n", "\n");
     let windows = unix.replace('\n', "\r\n");
     [bytes, unix.as_bytes(), windows.as_bytes()].map(|text| db::hex(&D::digest(text))).into()
 }
 
-/// The number before the first underscore of a name, and what follows that underscore.
+/// Splits a name such as `12_add_users` at its first underscore, into the number and the rest.
 fn numbered(name: &str) -> Option<(i64, &str)> {
     let (digits, rest) = name.split_once('_')?;
     Some((digits.parse().ok().filter(|_| digits.bytes().all(|c| c.is_ascii_digit()))?, rest))

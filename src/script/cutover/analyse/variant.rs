@@ -1,4 +1,4 @@
-//! The variants in which a file can be planned, and the search for a variant that can catch up.
+//! The variants in which a cut-over can be planned, and the search for a variant that can catch up.
 
 use super::plan::{CopyPlan, Plan, PlanInput};
 use crate::analyse::rehearse::Step;
@@ -22,14 +22,16 @@ pub(super) struct Variant {
 }
 
 impl Variant {
-    /// A variant that does not keep the ids that `SQLite` assigns. Only a copy can keep them. Kept ids may also differ
-    /// from those of the proof, and seeded random values would then differ too.
+    /// A variant that does not preserve the ids that `SQLite` assigns to new rows. The search for a variant starts from
+    /// it for two reasons. Only a copy can preserve such ids. And preserved ids may differ from the ids in the proof,
+    /// which would make the seeded random values differ too.
     pub fn without_kept_ids() -> Self {
         Self { ids: IdPolicy::ComputeWhole, ..Self::default() }
     }
 }
 
-/// The largest tables that a plan computes whole, from the best case to the worst.
+/// The size of the largest tables that a plan must *compute whole*, that is, all rows at once. The variants are ordered
+/// from best to worst.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Whole {
     Nothing,
@@ -38,7 +40,7 @@ enum Whole {
 }
 
 impl Plan {
-    /// Looks for another plan of the same file that has to compute less whole than this one.
+    /// Looks for another plan of the same file that computes only smaller tables whole, or none at all.
     pub(super) fn find_online_variant(
         &self,
         input: &PlanInput<'_>,
@@ -68,7 +70,7 @@ impl Plan {
         is_begun: bool,
         facts: &mut Facts,
     ) -> Result<Self> {
-        // Copies that have begun without a seed continue without one.
+        // If an earlier run has begun the copies without a seed for random values, they must continue without one.
         let is_usual = (!is_begun || facts.seed.is_some())
             && self.obstacle.is_none()
             && self.numberings.is_empty()
@@ -94,8 +96,8 @@ impl Plan {
         self.copies.iter().filter(|copy| copy.flow.keeps_keys).count()
     }
 
-    /// The number of copies that are computed range by range, have varying values, and are large enough to be written
-    /// as pages.
+    /// The number of copies that are computed range by range, have values that differ from run to run, and are large
+    /// enough to be written as pages.
     fn count_varying(&self, input: &PlanInput<'_>, facts: &mut Facts) -> usize {
         let copies = self.copies.iter();
         let varying = copies.filter(|copy| copy.flow.keeps_keys && self.has_varying_values(copy));
@@ -146,7 +148,7 @@ impl Plan {
             facts,
             Variant::without_kept_ids(),
         )?;
-        // The queries are searched again, because each plan numbers its sources in its own way.
+        // Find the queries again in the new plan, because each plan numbers its source tables differently.
         plan.counted = row_counts::find_queries(&plan, input.steps);
         Ok((plan.computed.is_empty() && plan.counted.len() == queries.len()).then_some(plan))
     }
@@ -166,13 +168,14 @@ impl Plan {
             facts,
             Variant { indexed, ..Variant::without_kept_ids() },
         )?;
-        // This variant allows no other index that is built beforehand, because that could change the query plans.
+        // This variant is usable only if the plan builds no other index in advance, because such an index could change
+        // `SQLite`'s query plans.
         let is_alone = plan.prebuilt.is_empty() && plan.references.is_empty();
         Ok((plan.computed.is_empty() && is_alone).then_some(plan))
     }
 
-    /// Rewrites `steps` to give the same random values and answers of functions that the copies have, so that the proof
-    /// can compare those too.
+    /// Rewrites `steps` so that their random values, and the results of the user's functions, are the same as in the
+    /// copies. The proof can then compare those values too.
     pub(crate) fn seeded_steps(&self, steps: &[Step]) -> Vec<Step> {
         let mut steps = steps.to_vec();
         for operation in self.operations.iter().filter(|operation| self.is_computed(operation)) {

@@ -1,9 +1,9 @@
 //! Makes pages for a new table whose rowids `SQLite` assigns, such as one with several rows
 //! for each source row.
 //!
-//! Parts compute the table's records range by range. The job numbers the records in that order, as the plain file
-//! would. Such a copy still counts as computed whole: [`super::whole`] completes it if a part fails or the run is
-//! interrupted, and also if no proof confirms the copy.
+//! Parts (runs of the file on one range of rows) compute the table's records. The job gives the records consecutive
+//! rowids in that order, as the plain file would. Such a copy still counts as computed whole: [`super::whole`]
+//! completes it if a part fails or the run is interrupted, and also if no proof confirms the copy.
 
 use super::pack::{Batch, Batcher, Covered};
 use crate::cutover::analyse::file::PlannedFile;
@@ -35,7 +35,7 @@ pub(super) fn applies_to(file: PlannedFile<'_>, copy: &CopyPlan) -> bool {
         && file.is_repeatable(copy)
 }
 
-/// The new records that one range of the source table has given, in their order.
+/// The new records that were computed from one range of the source table, in order.
 pub(super) struct NewRecords {
     pub records: RowBuffer,
     pub through: Position,

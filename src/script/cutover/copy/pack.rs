@@ -1,7 +1,8 @@
 //! Turns the result of a range into batches of finished pages. This can run on any thread.
 //!
-//! `SQLite` has encoded every record of the copy, either in the part that ran the file, or in a private twin of the
-//! table into which the rows of a slice are inserted. This module only packs those records into leaves.
+//! `SQLite` has already encoded every record of the copy. It did so either in the part that ran the file, or when the
+//! rows of a slice were inserted into a private table with the same definition. This module only packs those records
+//! into leaves.
 
 use rusqlite::Connection;
 
@@ -14,10 +15,10 @@ use crate::db::{Datum, DbError, Doing, KeyKind, Position};
 use crate::job::btree::schema::Object;
 use crate::pages::{self, Format, Keys, Leaves, Packer, PageReader};
 
-/// The approximate size of one batch. Beside an application, a transaction places a few batches.
+/// The approximate size of one batch. While an application is writing, one transaction stores a few such batches.
 const BATCH_BYTES: usize = 60 << 10;
 
-/// Consecutive rows of a copy, which one transaction places together with their checkpoint.
+/// Consecutive rows of a copy, as leaf pages. One transaction appends them to the copy, and stores their checkpoint.
 pub(super) struct Batch {
     pub rows: Leaves,
     pub through: Position,
@@ -32,7 +33,7 @@ impl Batch {
     }
 }
 
-/// The range of the source table from which some rows of the copy come.
+/// Describes the source range of some packed rows: its last key, its number of rows, and the statements' counts.
 pub(super) struct Covered<'c> {
     pub through: &'c Position,
     pub passed: u64,
@@ -86,8 +87,8 @@ impl<'b> Batcher<'b> {
         })
     }
 
-    /// Returns the batches, of which there is at least one. Unless the key is a rowid, `rows` must have one row for
-    /// each record, which begins with that record's key.
+    /// Returns the batches, of which there is at least one. For a `WITHOUT ROWID` table, `rows` must have one row for
+    /// each record, and each row must begin with its record's key.
     pub fn finish(mut self, rows: &RowBuffer, covered: &Covered<'_>) -> Vec<Batch> {
         let last = std::mem::replace(&mut self.packer, Packer::new(self.format, self.keys));
         self.packed.push((last.finish(), self.last_rowid));

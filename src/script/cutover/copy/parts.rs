@@ -1,9 +1,10 @@
 //! Computes the ranges of a copy with the parts of its [proof](crate::proof), so that the copy and the proof compute
 //! each row only once.
 //!
-//! That needs two independent analyses to agree. Both the lineage and the bytecode of the statements must say that each
-//! row of the copy has the key of its one source row. If a part fails for any reason, slices compute its range. A [new
-//! table](super::numbered) may have other rowids than its source.
+//! A *part* is one run of the file on a range of rows. Using its result needs two independent analyses to agree: both
+//! the lineage and the bytecode of the statements must say that each row of the copy has the key of its one source row.
+//! If a part fails for any reason, slices compute its range. A [new table](super::numbered) may have other rowids than
+//! its source.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
@@ -75,13 +76,13 @@ pub(super) struct CopyParts<'c> {
     format: Format,
     /// How many values of each row [`Batcher::finish`] needs.
     needed_values: usize,
-    /// Reads those values from a record, if that is possible without a query.
+    /// Decodes the `needed_values` from a record. It is `None` if a query must read them instead.
     values: Option<RecordReader>,
     failures: AtomicU32,
 }
 
 impl<'c> CopyParts<'c> {
-    /// Returns `None` unless the bytecode agrees with the lineage.
+    /// Prepares to compute the copy in parts. Returns `None` unless the bytecode agrees with the lineage.
     pub fn new(
         conn: &Connection,
         slices: &SliceRunner<'_>,
@@ -118,7 +119,7 @@ impl<'c> CopyParts<'c> {
         }))
     }
 
-    /// The order of the copy's rows, if its records must be sorted into it.
+    /// Returns the key order of the copy if its records come in another order and must be sorted; otherwise `None`.
     pub fn order_to_sort(&self) -> Option<&RowOrder> {
         let order = self.maker.order();
         (!self.copy_table.copy.flow.keeps_keys && !order.has_rowids()).then_some(order)
@@ -138,7 +139,8 @@ impl<'c> CopyParts<'c> {
         batches
     }
 
-    /// Returns `None` for any error. The slices will meet that error again, and name its row.
+    /// Computes the batches of a range in one part. Any error gives `None`: the slices will meet that error again, and
+    /// name its row.
     fn try_compute(&self, slices: &SliceRunner<'_>, range: &Range) -> Option<Vec<Batch>> {
         let (copy_table, file) = (self.copy_table, slices.file());
         let mut batcher = Batcher::new(copy_table, self.format);

@@ -19,14 +19,15 @@ use crate::job::ordered::{HandOut, ordered};
 use crate::pages;
 
 const WHAT: &str = "check the pages of a copy";
-/// The size of a range. It is small enough that the walk still finds its pages in the reader's cache after the query
-/// has read them. Smaller ranges would leave cores idle.
+/// The size of a range. It is small enough that the walk of the pages still finds them in the reader's cache after the
+/// query has read them. Smaller ranges would leave cores idle.
 const RANGE_BYTES: u64 = 768 << 10;
 const RANGE_ROWS: (u64, u64) = (256, 32_768);
-/// How many ranges may be checked before the job's own thread gets a core to collect their results.
+/// How many checked ranges may queue up while the job's own thread waits for a core to collect their results.
 const RANGES_AHEAD: usize = 32;
 
-/// Reads all of dotfill's table `name` on several threads. `rows` is its approximate number of rows.
+/// Checks the b-tree of dotfill's table `name`, by reading all of it on several threads. `rows` is its approximate
+/// number of rows.
 ///
 /// # Errors
 /// [`RunError::Unverified`] if the table is damaged.
@@ -79,7 +80,8 @@ fn read_all(job: &mut Job<'_>, name: &str, rows: u64) -> Result<bool> {
             pace::await_next(job, &mut results)?;
             match results.next().transpose()? {
                 None => return Ok(total.is_none_or(|total| total == read)),
-                // The count is bounded, because keys that are out of order could make the splitter loop forever.
+                // Stop once the count exceeds the total, because keys that are out of order could make the splitter
+                // loop forever.
                 Some(Some(rows)) if total.is_none_or(|total| read + rows <= total) => read += rows,
                 Some(_) => return Ok(false),
             }

@@ -34,14 +34,15 @@ use crate::lineage::index_types::CopyId;
 use crate::pages::{Format, Leaves, Placing};
 use crate::runner::Runner;
 
-/// A larger result is not packed into pages, because that would hold two more copies of it in memory.
+/// A range's result that is larger than this is not packed into pages, because packing would hold two more copies of it
+/// in memory.
 const PACKED_BYTES_MAX: usize = 4 << 20;
-/// How many finished ranges may wait for the writer. The ranges of parts are small, so more of them may wait. That
-/// keeps the threads busy while the WAL restarts.
+/// How many finished ranges may wait for the writer. Ranges that the proof's parts compute are small, so more of those
+/// may wait. That keeps the threads busy while the WAL restarts.
 const SLICES_AHEAD: usize = 4;
 const PARTS_AHEAD: usize = 18;
 const PARTS_AHEAD_PER_THREAD: usize = 7;
-/// The time after which it is clear whether the writer mostly waits for the threads.
+/// The shortest period over which the writer judges whether it mostly waits for the worker threads.
 const TRIAL: Duration = Duration::from_millis(60);
 
 /// How the ranges of one copy are computed and written.
@@ -50,7 +51,7 @@ pub(super) struct Means<'m> {
     /// The format of the pages, if the threads make pages.
     pub format: Option<Format>,
     pub parts: Option<&'m CopyParts<'m>>,
-    /// A flag that ends the parts that are running.
+    /// Setting this flag interrupts the parts that are running.
     pub leave: Option<&'m AtomicBool>,
 }
 
@@ -58,7 +59,7 @@ pub(super) struct Means<'m> {
 pub(super) enum Computed {
     Rows(Box<RangeResult>),
     Pages(Batch),
-    /// Records that must still be numbered or sorted. It is `None` if their part has failed.
+    /// Records that must still be numbered or sorted. The value is `None` if the part that computes them has failed.
     Records(Option<NewRecords>),
 }
 
@@ -215,8 +216,8 @@ fn compute(
             Covered { through: &range.through, passed: result.passed, counts: &result.counts };
         match batcher.encode(slices, &result.rows).map(|()| batcher.finish(&result.rows, &covered))
         {
-            // The result stays rows, because the private database may lack a function or a collation that the job's own
-            // connection has.
+            // Fall back to storing rows instead of pages. The private database that encodes the records may lack a
+            // function or a collation that the job's own connection has.
             Err(error) if error.is_statement_error() => {}
             batches => return as_pages(batches?),
         }
@@ -267,8 +268,8 @@ fn store_ranges(
                 }
             }
             Some(Computed::Pages(first)) => {
-                // A thread on the last free core delays some of the application's writes. So it starts only if the
-                // writer has mostly been waiting.
+                // A worker on the last free core delays some of the application's writes. So that worker starts only if
+                // the writer has mostly been waiting for results.
                 if 2 * idle > began.elapsed().max(TRIAL) && runner.job.workers_yield() {
                     results.allow_threads(runner.job.threads());
                 }
@@ -309,7 +310,7 @@ fn take_batches(
     }
 }
 
-/// Places `batches` in one transaction, with their checkpoint.
+/// Appends the pages of `batches` to the copy in one transaction, and stores their checkpoint.
 pub(super) fn place(
     runner: &mut Runner<'_, '_>,
     writer: &mut CopyWriter<'_>,

@@ -55,8 +55,9 @@ fn loads_rows_often(
 ) -> Result<bool> {
     let is_wasteful = |Sample { roots, reached }: &Sample| -> Result<bool> {
         for (source, loaded) in reached {
-            // The limit is lower for the copy's own table, because the file runs for each of its rows, and only looks
-            // up the others. It is not lower with `--skip-errors`, because only ranges can skip a row.
+            // The limit is lower for the copy's own table, because the file runs for each loaded row of that table, and
+            // only looks up rows in the other tables. With `--skip-errors` the higher limit applies, because only a
+            // copy by ranges can skip a row.
             let is_own = *source == copy.flow.nodes[0].source && plan.sources[*source].is_large();
             let (per_root, passes) = if is_own && !plan.skips_errors { (2, 2) } else { (16, 8) };
             if *loaded > per_root * roots
@@ -80,21 +81,22 @@ pub(super) fn slice_rows(job: &Job<'_>) -> u64 {
     job.pace.tuning().batch_rows_max.clamp(16, thresholds().slice_rows)
 }
 
-/// How many rows of the root table a slice of `copy` has. Together with the rows that they reach, they make a slice of
-/// the usual size, which stays in memory and needs only a short snapshot.
+/// How many rows of the root table (the table that the ranges divide) a slice of `copy` gets. Together with the related
+/// rows that they need, they make a slice of the usual size, which stays in memory and needs only a short snapshot.
 pub(crate) fn root_rows(job: &Job<'_>, slices: &SliceRunner<'_>, copy: &CopyPlan) -> Result<u64> {
     Ok(sample(job.conn(), slices.plan, copy, SAMPLE_ROWS)?.root_rows().clamp(16, slice_rows(job)))
 }
 
-/// Lowers the number of `rows` in a range, if the file's results for that many would not fit into one piece. Rows that
-/// are large only in some places of the table do not lower it: their results are read in several pieces.
+/// Returns `rows`, the size of a range, lowered so that the file's result for one range fits into one *piece*: the few
+/// MiB that are read at once. Rows that are large only in some places of the table do not lower it; their results are
+/// read in several pieces.
 pub(super) fn fit_to_result(
     job: &mut Job<'_>,
     slices: &SliceRunner<'_>,
     copy: &CopyPlan,
     rows: u64,
 ) -> Result<u64> {
-    // There is no trial if it would call the user's functions, which must not be asked twice.
+    // Skip the trial run if it would call the user's functions, which must not be called twice for the same row.
     if !copy.flow.keeps_keys || slices.awaited.is_some() || slices.file().calls_functions(copy) {
         return Ok(rows);
     }
@@ -112,7 +114,7 @@ pub(super) fn fit_to_result(
     })
 }
 
-/// How many rows would fill half a piece, if they are like the first rows of `place`.
+/// Estimates how many source rows give a result of half a piece, by running the file on the first rows of `place`.
 fn count_fitting_rows(
     slices: &SliceRunner<'_>,
     copy: &CopyPlan,
@@ -135,7 +137,7 @@ fn count_fitting_rows(
 struct Sample {
     /// The number of rows from the root table; at least 1.
     roots: u64,
-    /// For each link: its source table, and how many rows the root rows reach in it.
+    /// For each link of the lineage: the linked table, and how many of its rows the sampled root rows need.
     reached: Vec<(SourceId, u64)>,
 }
 
@@ -146,8 +148,8 @@ impl Sample {
     }
 }
 
-/// Samples slices of this many `rows` from several places. The table's first rows alone would mislead, because they
-/// have no ancestors.
+/// Samples slices of this many `rows` from several places. The table's first rows alone would mislead: if rows refer to
+/// earlier rows, the first ones need no others.
 fn sample(conn: &Connection, plan: &Plan, copy: &CopyPlan, rows: u64) -> Result<Sample> {
     let (flow, table) = (&copy.flow, plan.root_table(copy));
     let links =

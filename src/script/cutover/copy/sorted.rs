@@ -1,4 +1,4 @@
-//! Makes pages for a new table without rowids, whose key is in another order than the rows of its source.
+//! Makes pages for a new `WITHOUT ROWID` table whose key order differs from the order of its source rows.
 //!
 //! Parts compute the table's records range by range, and the job sorts them as it sorts the entries of an index. Like a
 //! copy of [`super::numbered`], such a copy counts as computed whole: after a failed part or a duplicate key,
@@ -18,7 +18,8 @@ use crate::lineage::index_types::CopyId;
 use crate::pages::Leaves;
 use crate::runner::Runner;
 
-/// Sorts the records of all `results`, and places them. Returns their number, or `None` if the copy is incomplete.
+/// Sorts the records of all `results`, and appends them to the copy as pages. Returns their number, or `None` if a
+/// failed part or a duplicate key has left the copy incomplete.
 pub(super) fn store(
     runner: &mut Runner<'_, '_>,
     writer: &mut CopyWriter<'_>,

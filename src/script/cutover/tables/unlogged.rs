@@ -1,7 +1,8 @@
-//! Adds the writes that no trigger saw to the logs, so that the copies catch up with them as with any other write.
+//! Finds writes that fired no trigger, and adds them to the cut-over's logs, so that the copies catch up with them as
+//! with any other write. The logs hold *row images*: the logged columns of each written row.
 //!
 //! The watch for such writes begins with the last check that reads all rows, and ends with the switch. That check finds
-//! any earlier ones.
+//! any such writes from before the watch.
 
 use parking_lot::RwLock;
 use rusqlite::{Connection, params_from_iter};
@@ -90,7 +91,7 @@ impl Unlogged {
         })
     }
 
-    /// Adds the writes that the logs lack, without a long lock.
+    /// Finds the writes that the logs lack, and adds them in short transactions.
     ///
     /// # Errors
     /// [`Setback::NeedsProof`] if the former values of a written row are needed but unknown, or if a search index was
@@ -112,8 +113,8 @@ impl Unlogged {
         Ok(())
     }
 
-    /// Adds the writes that the logs have missed since the last sweep, if those are at most `images_max` for each log.
-    /// `conn` holds the write lock.
+    /// Adds the writes that the logs have missed since the last sweep. If any log lacks more than `images_max` row
+    /// images, it adds none and returns `Undecided`. `conn` holds the write lock.
     pub fn check(&self, conn: &Connection, images_max: u64) -> Result<Found> {
         let Some(watch) = &*self.watch.read() else { return Ok(Found::Nothing) };
         let missing = self.without_indexes(conn, watch, watch.writes.check(conn)?)?;

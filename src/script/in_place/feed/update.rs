@@ -1,6 +1,6 @@
-//! Stores the proposals of a plain `UPDATE` with one statement over a range of keys. That statement gets its values
-//! from a SQL function. This takes half the time of one statement for each row, and the undo block is known before the
-//! write.
+//! Stores the proposals (each row's key, old values and new values) of a plain `UPDATE` with one statement over a range
+//! of keys. That statement gets its values from a SQL function. This takes half the time of one statement for each row,
+//! and the undo block is known before the write.
 
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
@@ -33,14 +33,15 @@ struct FedProposals {
     /// The buffer of [`Proposals::bytes`].
     bytes: Arc<Vec<u8>>,
     rows: Vec<Proposal>,
-    /// The numbers of the rows to store. If one statement stores them all, they are in the order of their table.
+    /// The indexes in `rows` of the proposals to store. If one statement stores them all, they are in the table's key
+    /// order.
     wanted: Vec<usize>,
     key_width: usize,
     has_rowids: bool,
     /// The position in `wanted` of the row that was found last.
     at: usize,
-    /// The position in `wanted` of each key. Keys other than rowids need this map, because only `SQLite` can order them
-    /// for a search.
+    /// The position in `wanted` of each key. Rowids are found by binary search, but other keys need this map, because
+    /// only `SQLite` knows their order.
     by_key: Option<HashMap<Key, usize>>,
 }
 
@@ -160,7 +161,8 @@ impl Update {
         self.has_rowids
     }
 
-    /// Whether one statement can store an accepted piece. `is_range` says whether that piece is a range of the table.
+    /// Whether one statement can store a piece that the feed has accepted. `is_range` says whether the piece holds a
+    /// contiguous range of the table.
     pub(super) fn can_scan(&self, is_range: bool) -> bool {
         self.range_sql.is_some() && (is_range || self.has_rowids)
     }
@@ -188,8 +190,8 @@ impl Update {
         Ok(())
     }
 
-    /// Reads [`Proposals::whole_rows`] for the proposals with these ascending `numbers`. Returns whether any of those
-    /// values has changed.
+    /// Computes [`Proposals::whole_rows`], the fingerprints of whole rows, for those of the proposals `numbers` that
+    /// empty a cell. `numbers` must be ascending. Returns whether any fingerprint has changed.
     pub fn seal(
         &self,
         conn: &Connection,
@@ -217,7 +219,8 @@ impl Update {
         Block { shapes: vec![self.shape.clone()], ..Block::default() }
     }
 
-    /// The undo block that records the storing of these proposals. `conn` is needed only for likenesses.
+    /// Encodes the undo block (one record of the undo log) for the proposals with the indexes `rows`. `conn` is needed
+    /// only to add likenesses.
     pub fn block(
         &self,
         conn: Option<&Connection>,
@@ -253,8 +256,8 @@ impl Update {
         block.encode(keeps_undo)
     }
 
-    /// Stores the proposals `wanted`, which are in the order of their table. `block` is their undo block, if that is
-    /// already made.
+    /// Stores the proposals with the indexes `wanted`, which are in the table's key order. `block` is their undo block,
+    /// if it is already encoded. Returns `None` if the statement cannot be used, or has not updated every row.
     pub(super) fn store(
         &self,
         conn: &Connection,
@@ -277,7 +280,7 @@ impl Update {
     }
 
     /// Like [`Self::store`], for keys in any order. Each key needs its own search, and perhaps its own page, so this
-    /// stops at the deadline.
+    /// function stops at the `deadline`.
     pub(super) fn store_by_keys(
         &self,
         conn: &Connection,
@@ -349,7 +352,8 @@ impl Update {
         )
     }
 
-    /// Like [`Self::store`], for proposals that the caller records in the undo log. Returns whether it has stored them.
+    /// Like [`Self::store`], but makes no undo block, because the caller writes the undo log itself. Returns whether
+    /// all the proposals were stored.
     pub fn store_unrecorded(
         &self,
         conn: &Connection,

@@ -1,4 +1,5 @@
-//! Finds the rows of one table that have marks, in bounded memory. A restart finds them again by their marks.
+//! Lists the rows of one table that have *marks*, which record that the application has written them. The list needs
+//! bounded memory, and is not stored: after a restart, the marks are searched again.
 
 use std::collections::{HashSet, VecDeque};
 
@@ -10,7 +11,7 @@ use crate::statement::key::Key;
 
 /// The most keys that are kept in memory. If more arrive, the marks are searched again later.
 const KEYS_MAX: usize = 1 << 16;
-/// The marks that one step of a search reads.
+/// The number of marks that one step of a search reads.
 const STEP_ROWS: usize = 1024;
 
 pub(super) struct Backlog<'m> {
@@ -28,7 +29,7 @@ impl<'m> Backlog<'m> {
         Ok(Self { marks, queue: VecDeque::new(), queued: HashSet::new(), unsearched })
     }
 
-    /// An estimate of the rows that are left. It is 0 only if none is left.
+    /// Estimates the number of rows that are left. The result is 0 only if no row is left.
     pub fn waiting(&self) -> u64 {
         self.queue.len() as u64 + self.unsearched.as_ref().map_or(0, |range| range.rows.max(1))
     }

@@ -1,4 +1,5 @@
-//! Fills the rows that the application has written, in transactions that grow until one leaves no row.
+//! Recomputes the rows that the application has written during an own fill. The transactions grow until one of them
+//! leaves no row to do, and that transaction switches.
 
 use std::time::Instant;
 
@@ -17,7 +18,8 @@ use crate::runner::conflicts::drain::Drain;
 use crate::runner::conflicts::rules::RowStates;
 use crate::statement::ledger::Ledger;
 
-/// If at most this many rows are left, the next transaction prepares to be the last.
+/// If at most this many rows are left, the next transaction also checks for writes without triggers, so that it can
+/// switch.
 const LAST_ROWS: u64 = 256;
 
 /// Ends the fill, inside the transaction that has found every row filled.
@@ -35,7 +37,8 @@ pub(super) struct Round<'s> {
     is_last: bool,
 }
 
-/// Applies `updates`, whose batches are done, to every row that is due, and then calls `switch`.
+/// Applies `updates`, whose batches are done, to every row that is *due* (marked as needing to be computed again), and
+/// then calls `switch`.
 pub(super) fn run(
     runner: &mut Runner<'_, '_>,
     updates: &[Step],
@@ -89,8 +92,8 @@ pub(super) fn run(
     }
 }
 
-/// The watch of the inputs, and whether this transaction checks it for writes without triggers. Only a transaction that
-/// checks it can switch.
+/// The watch on the cells that the fill reads, and whether this transaction must check it for writes without triggers.
+/// Only a transaction that checks it can switch.
 #[derive(Clone, Copy)]
 struct Watch<'w> {
     inputs: &'w Inputs,

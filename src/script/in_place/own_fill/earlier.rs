@@ -1,7 +1,7 @@
 //! Continues an own fill that release 2027-01.5 has begun.
 //!
-//! Its columns have their final names, and its statements count as done one by one. The application may have stored values in
-//! those columns, and they stay.
+//! In such a fill, the new columns already have their final names, and the statements count as done one by one. The
+//! application may have stored values in those columns, and those values are kept.
 
 use rusqlite::{Connection, params_from_iter};
 
@@ -20,9 +20,9 @@ use crate::runner::conflicts::rules::{RowState, RowStates};
 use crate::runner::conflicts::write_log::label;
 use crate::statement::key::Key;
 
-/// Catches up and ends the fill, unless the first of the `later` statements should run before that. An index is built
-/// before the switch, so that the rows which arrive during its build are filled. A new version number and a check run
-/// after the switch.
+/// Catches up and ends the fill, unless the first of the `later` statements should run before the switch. An index is
+/// built before the switch, so that rows which arrive during its build are filled too. A pragma that sets a version
+/// number, and a check, run after the switch.
 pub(crate) fn switch_before(runner: &mut Runner<'_, '_>, later: &[Step]) -> Result<()> {
     let Some(state) = runner.ledger.own_fill().cloned() else { return Ok(()) };
     let follows_switch =
@@ -43,7 +43,7 @@ pub(crate) fn switch_before(runner: &mut Runner<'_, '_>, later: &[Step]) -> Resu
     })
 }
 
-/// The finished `UPDATE`s from position `first` on, for the schema as it is now.
+/// Analyses the finished `UPDATE`s from position `first` on again, against the current schema.
 fn analyse_updates(runner: &Runner<'_, '_>, first: usize) -> Result<Vec<Step>> {
     let migration = runner.job.migration;
     let mut schema = copy_schema(runner.job.conn(), &runner.ledger.equipment(runner.job.options))?;
@@ -73,7 +73,8 @@ fn analyse_updates(runner: &Runner<'_, '_>, first: usize) -> Result<Vec<Step>> {
 pub(super) struct OwnCells(Vec<(String, Datum)>);
 
 impl OwnCells {
-    /// Reads the row at `key`, which has this `mark`. An inserted default counts as omitted.
+    /// Reads the application's values from the row at `key`, which has this `mark`. If an inserted row holds a column's
+    /// default, the application is taken to have omitted that column.
     pub fn read(
         conn: &Connection,
         marks: &RowStates,
@@ -110,8 +111,8 @@ impl OwnCells {
         Ok(())
     }
 
-    /// The mark that remembers the application's columns after the row has caught up. Returns `None` if there are no
-    /// such columns.
+    /// Returns the mark that the row keeps after it has caught up, which lists the columns that the application has
+    /// set. Returns `None` if there are no such columns.
     pub fn to_mark(&self) -> Option<RowState> {
         let changed = self.0.iter().map(|(column, _)| label(column)).collect();
         (!self.0.is_empty()).then(|| RowState { changed, follow_from: 1, ..RowState::default() })

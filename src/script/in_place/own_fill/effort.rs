@@ -1,14 +1,16 @@
 //! Decides how much one transaction of catching up may do.
 //!
-//! The switch must take all rows that the application has written since the transaction before it. So the limits of
-//! the pace hold while the backlog shrinks. Otherwise the time doubles, up to the longest lock that the pace allows.
+//! The switch must process all rows that the application has written since the previous transaction. While the backlog
+//! shrinks, the usual limits of the pace apply. Once it stalls, each transaction gets twice the time, up to the longest
+//! lock that the pace allows.
 
 use std::time::Duration;
 
 use crate::job::budget::TransactionBudget;
 use crate::job::pace::Backlog;
 
-/// After this many rounds without a clear gain, the backlog cannot come from a single burst of writes.
+/// A *stall* is a round that hardly shrinks the backlog. After this many stalls, the backlog cannot come from a single
+/// burst of writes.
 const STALLS_MIN: u32 = 2;
 /// Each further stall doubles the hold. This many are enough to get from the shortest hold to the longest lock.
 const STALLS_MAX: u32 = STALLS_MIN + 10;
@@ -17,7 +19,7 @@ const STALLS_MAX: u32 = STALLS_MIN + 10;
 #[derive(Clone, Copy)]
 pub(super) struct Allowance {
     pub budget: TransactionBudget,
-    /// The transaction stops working after this time, however much of it was spent on reading notes.
+    /// The transaction stops working after this time, including the time that it has spent reading the write log.
     pub time_max: Duration,
     /// Whether the transaction may call the user's functions under the lock. That is allowed once ordinary rounds fail
     /// to finish.
@@ -41,7 +43,8 @@ impl Effort {
         // A third of the longest lock is reserved for the commit.
         let time_max = usual.time.max(lock_max * 2 / 3);
         let Some(doublings) = self.stalls.checked_sub(STALLS_MIN) else {
-            // Each row may be on another page, so the commit takes the other half of the time.
+            // Use only half of the time for the rows. Each may be on a different page, so the commit needs the other
+            // half.
             let (rows, time) = (usual.rows.min(usual.pages), usual.time / 2);
             let budget = TransactionBudget { rows, time, ..usual };
             return Allowance { budget, time_max, may_call: false };

@@ -1,8 +1,10 @@
 //! Catches up with the application's writes to one table.
 //!
-//! Rows go through the file in *parts*: their new cells get the defaults, and then each statement is evaluated and stored, on the
-//! table itself. One transaction does all that, unless a statement calls the user's functions. That one is evaluated between two
-//! transactions, and the second drops the rows that were written meanwhile. A row keeps its mark until its last statement.
+//! The written rows are recomputed in *parts*, which are groups of up to `PART_ROWS` rows. First their new cells are
+//! reset to the defaults. Then each statement is evaluated and its values are stored, on the table itself. One
+//! transaction does all of that, unless a statement calls the user's functions. Such a statement is evaluated between
+//! two transactions, and the second transaction removes from the part any rows that were written meanwhile. A row keeps
+//! its *mark*, which records that the application has written it, until the last statement has run.
 
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
@@ -34,7 +36,7 @@ use crate::statement::key::{Key, bind};
 use crate::statement::ledger::{Ledger, reserved};
 
 const WHAT: &str = "fill a row that the application has written";
-/// The most rows of a part, and the time that a part should take under the lock.
+/// The maximum number of rows in a part, and the time that a part should take under the lock.
 const PART_ROWS: usize = 256;
 const PART_TIME: Duration = Duration::from_millis(2);
 
@@ -45,17 +47,19 @@ pub(super) struct Failure<'s> {
     pub error: RowError,
 }
 
-/// A row that is being computed. Its fields refer to statements by their places in [`Fill::statements`].
+/// A row that is being computed. Its fields refer to statements by their index in [`Fill::statements`].
 struct Row {
     key: Key,
     /// The row's key as the application has spelled it. A collation may allow several spellings.
     written: Key,
-    /// The row's mark when its part began. Every later write with triggers changes the mark.
+    /// The row's mark when its part began. Any later write that fires triggers changes the mark, and is detected by
+    /// that.
     mark: RowState,
     /// Whether the row's new cells had only their defaults when its part began.
     was_empty: bool,
     own_cells: OwnCells,
-    /// The row's watched cells at the end of the last transaction, if its part spans several.
+    /// The row's watched cells at the end of the last transaction, if its part spans several transactions. Comparing
+    /// them detects a write that fired no trigger.
     cells: Vec<u8>,
     /// The last statement whose condition has matched the row.
     matched: Option<usize>,
@@ -66,10 +70,11 @@ struct Row {
 #[derive(Default)]
 struct Part {
     rows: Vec<Row>,
-    /// The next statement, and its proposals if it was evaluated outside the lock.
+    /// The index of the next statement to run, and that statement's proposals if it was evaluated outside the lock.
     next: usize,
     proposed: Option<Piece>,
-    /// The value of `'now'` for these rows, if the migration reads the clock. It is not earlier than any write to them.
+    /// The value of `'now'` for these rows, if the migration reads the clock. It is no earlier than the application's
+    /// last write to any of them.
     instant: Option<String>,
 }
 
@@ -84,9 +89,9 @@ pub(super) struct Fill<'s> {
     is_visible: bool,
     ask: AskOptions,
     backlog: Backlog<'s>,
-    /// The part that waits for the user's functions.
+    /// An unfinished part whose next statement calls the user's functions, and so is evaluated outside the lock.
     part: Option<Part>,
-    /// The most rows of the next part.
+    /// The maximum number of rows in the next part.
     part_rows: usize,
     /// The number of rows for which functions were last called, and how long those calls took.
     last_calls: (usize, Duration),
@@ -96,7 +101,7 @@ pub(super) struct Fill<'s> {
 }
 
 impl<'s> Fill<'s> {
-    /// Prepares to catch up with the table of `marks`, by those of `updates` that write it.
+    /// Prepares to catch up with the table of `marks`. It will apply those of `updates` that write that table.
     pub fn new(runner: &Runner<'_, '_>, marks: &'s RowStates, updates: &'s [Step]) -> Result<Self> {
         let table = &marks.table;
         let own = updates.iter().filter(|step| step.changes(&table.name));
@@ -139,18 +144,19 @@ impl<'s> Fill<'s> {
         self.backlog.add(key);
     }
 
-    /// Rebuilds the backlog from the marks. The caller has added marks without reporting their keys.
+    /// Rebuilds the backlog from the marks. Call this after adding marks whose keys were not passed to `add`.
     pub fn search_again(&mut self, conn: &Connection) -> Result<(), DbError> {
         self.backlog = Backlog::new(conn, self.marks)?;
         Ok(())
     }
 
-    /// An estimate of the rows that are left. It is 0 only if none is left.
+    /// Estimates the number of rows that are left. The result is 0 only if no row is left.
     pub fn waiting(&self) -> u64 {
         self.backlog.waiting() + self.part.as_ref().map_or(0, |part| part.rows.len() as u64)
     }
 
-    /// Evaluates the statement for which a part waits. `conn` is outside of a transaction.
+    /// Evaluates the next statement of the unfinished part, if there is one. That calls the user's functions, so `conn`
+    /// must be outside a transaction.
     pub fn call_functions(&mut self, conn: &Connection) -> Result<()> {
         let Some(mut part) = self.part.take() else { return Ok(()) };
         if part.proposed.is_none() {
@@ -160,7 +166,8 @@ impl<'s> Fill<'s> {
         Ok(())
     }
 
-    /// Fills rows in the caller's transaction, which has drained all notes. Returns whether none is left.
+    /// Fills rows in the caller's transaction, which must already have turned all notes of the write log into marks.
+    /// Returns true if no row is left.
     pub fn store(
         &mut self,
         conn: &Connection,
@@ -170,8 +177,8 @@ impl<'s> Fill<'s> {
         deadline: Instant,
         round: &mut Round<'s>,
     ) -> Result<bool> {
-        // The admission has shown that the statements fire none of the application's triggers. It has not examined a
-        // table without statements, so triggers stay off for that one.
+        // The check that admitted this own fill has shown that its statements fire none of the application's triggers.
+        // That check has not examined a table that no statement updates, so triggers stay off for such a table.
         db::fire_triggers(conn, !self.statements.is_empty())?;
         while self.waiting() > 0
             && round.failure.is_none()
@@ -207,8 +214,8 @@ impl<'s> Fill<'s> {
         Ok(round.failure.is_none() && self.waiting() == 0)
     }
 
-    /// Takes the next keys from the backlog. Rows that are due get their defaults again and form the part. The other
-    /// rows lose their marks.
+    /// Takes the next keys from the backlog. The rows that must be computed again (those that are *due*) are reset to
+    /// their defaults, and form the part. The marks of the other rows are removed.
     fn begin_part(
         &mut self,
         conn: &Connection,
@@ -263,8 +270,8 @@ impl<'s> Fill<'s> {
         Ok(Part { instant: reads_clock.then(|| read_clock(0)), ..part })
     }
 
-    /// Removes the rows from `part` that the application has written since the last transaction. They are in the
-    /// backlog again.
+    /// Removes the rows from `part` that the application has written since the last transaction. Those rows are back in
+    /// the backlog, and will be computed in a later part.
     fn drop_written_rows(
         &mut self,
         conn: &Connection,
@@ -278,14 +285,15 @@ impl<'s> Fill<'s> {
             if inputs.read_cells(conn, &self.marks.table.name, &row.key)? == row.cells {
                 part.rows.push(row);
             } else {
-                // That write has fired no trigger.
+                // The cells have changed but the mark has not, so the write has fired no trigger.
                 self.backlog.add(row.key);
             }
         }
         Ok(part)
     }
 
-    /// Applies the remaining statements to `part` under the lock. Returns false if the next one must be evaluated outside.
+    /// Applies the remaining statements to `part` under the lock. Returns false if it has stopped at a statement that
+    /// must be evaluated outside the lock.
     fn run_statements(
         &mut self,
         conn: &Connection,
@@ -307,8 +315,8 @@ impl<'s> Fill<'s> {
         Ok(true)
     }
 
-    /// Whether the user's functions may be called under the lock. Their last calls must have been fast enough for all
-    /// rows that are left.
+    /// Whether the user's functions may be called under the lock. At the speed of their last calls, all remaining rows
+    /// must fit into the transaction's time.
     fn may_call(&self, part: &Part, allowance: Allowance) -> bool {
         let (measured, took) = self.last_calls;
         let parts = (part.rows.len() as u64 + self.waiting()).div_ceil(measured.max(1) as u64);
@@ -336,8 +344,8 @@ impl<'s> Fill<'s> {
         Ok(piece)
     }
 
-    /// Updates or removes the mark of a row that has passed all statements. A row whose failure stops the migration
-    /// stays due.
+    /// Updates or removes the mark of a row on which all statements have run. If the row has failed and that stops the
+    /// migration, it keeps its mark, so the next run computes it again.
     fn end_row(
         &mut self,
         conn: &Connection,
@@ -364,7 +372,8 @@ impl<'s> Fill<'s> {
         }
     }
 
-    /// Updates the list of skipped rows, so that it has only the present `failure` of the row at `key`.
+    /// Updates the list of skipped rows for the row at `key`: removes its earlier entries, and adds `failure` if there
+    /// is one.
     fn list_failure(
         &mut self,
         conn: &Connection,
@@ -392,7 +401,7 @@ impl<'s> Fill<'s> {
     /// Adds what the present transaction has done to the counters of migration `id`.
     pub fn record(&mut self, conn: &Connection, ledger: &Ledger, id: &str) -> Result<(), DbError> {
         let has_listed = std::mem::take(&mut self.has_listed);
-        // The first statement of a shared pass holds the counters for all statements of that pass.
+        // If several statements share one pass over the table, the first of them holds the counters for all.
         let mut filled = 0;
         for ((step, _), own) in self.statements.iter().zip(&mut self.filled).rev() {
             filled += std::mem::take(own);

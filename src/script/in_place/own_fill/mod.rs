@@ -1,14 +1,15 @@
 //! Runs an *own fill*: a file whose `UPDATE`s only compute the columns that it adds, each from its own row.
 //!
 //! 1. One transaction adds the columns under [reserved names](reservation), and begins to track the application's writes.
-//! 2. The `UPDATE`s run in ordinary batches, which pass over the rows that the application has written.
+//! 2. The `UPDATE`s run in ordinary batches, which skip the rows that the application has written.
 //! 3. The indexes are built, under reserved names too.
-//! 4. The written rows [catch up](catch_up), also those that were written [without triggers](inputs).
-//!    The transaction that finds none left is the *switch*: it gives the columns and
-//!    the indexes the file's definitions, and runs the other statements.
+//! 4. The written rows [catch up](catch_up), including those that were written [without triggers](inputs). The
+//!    transaction that finds no such row left is the *switch*: it gives the columns and the indexes the names and
+//!    definitions that the file specifies, and runs the file's other statements.
 //!
-//! No statement counts as done before the switch, so each run judges the whole file. The checkpoints are the counters of the
-//! `UPDATE`s, the indexes that exist, and the marks. A fill whose file was edited is [dropped](crate::rollback::reserved).
+//! No statement counts as done before the switch, so each run checks the whole file again. A restart continues from the
+//! counters of the `UPDATE`s, the indexes that exist, and the marks of the written rows. If the file was edited, its
+//! fill is [dropped](crate::rollback::reserved).
 
 mod backlog;
 mod catch_up;
@@ -85,8 +86,8 @@ pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<()> {
     locked::afterwards::run(runner, steps)
 }
 
-/// Whether the reserved columns must be dropped first: an earlier text of the migration has filled them, or a rollback
-/// has begun.
+/// Whether the existing reserved columns must be dropped before the run. That is so if they were filled for an earlier
+/// text of the migration, or if a rollback has begun.
 pub(crate) fn is_outdated(ledger: &Ledger, migration: &Migration) -> bool {
     let stored = ledger.own_fill().and_then(|fill| fill.digest.as_ref());
     stored.is_some_and(|digest| *digest != digest_file(migration))
@@ -122,14 +123,14 @@ fn begin(runner: &mut Runner<'_, '_>, steps: &[Step], reservation: &Reservation<
     db::fire_triggers(runner.job.conn(), true)?;
     let mut running = &steps[0];
     let begun = runner.transact(|conn, ledger| {
-        // Two migrations of one table may both have passed their first check. The one that has not created its triggers
-        // yet is refused.
+        // Check again under the lock: two migrations of one table may both have passed the check before their runs.
+        // Whichever has not created its triggers yet is refused.
         check_is_free(conn, id, (ledger, steps), &|_| false)?;
         rowids::renew_witness(conn, ledger)?;
         ledger.renew_date(conn)?;
         ledger.begin_own_fill(digest_file(migration), reads_clock)?;
         if reads_clock {
-            // Every write after this instant is tracked.
+            // Read the clock under the lock, so that every write after this instant is tracked.
             ledger.settings.now = read_clock(0);
         }
         locked::apply(conn, ledger, &additions, &mut |step, _| {
@@ -155,14 +156,15 @@ fn begin(runner: &mut Runner<'_, '_>, steps: &[Step], reservation: &Reservation<
     Ok(())
 }
 
-/// Runs those of `updates` that have not yet passed their whole table, as their counters in `changes` show.
+/// Runs the batches of each of `updates` that has not yet reached the end of its table, according to its counters in
+/// `changes`.
 fn run_batches(runner: &mut Runner<'_, '_>, updates: &[Step], changes: &[ChangeRow]) -> Result<()> {
     let reads_clock = runner.ledger.own_fill().is_some_and(|fill| fill.reads_clock);
     if reads_clock {
         set_instant(runner.job.conn(), &runner.ledger.settings.now)?;
         runner.job.pace.readers.close_idle();
     }
-    // A statement that has shared the pass of an earlier one has no counters any more.
+    // A statement without counters is done: it has shared the pass of an earlier statement, which removed them.
     let is_done =
         |step: &&Step| changes.iter().all(|row| row.position != step.position || row.filled);
     let mut rest = &updates[updates.iter().take_while(is_done).count()..];
@@ -179,8 +181,8 @@ fn run_batches(runner: &mut Runner<'_, '_>, updates: &[Step], changes: &[ChangeR
     Ok(())
 }
 
-/// Applies `steps` inside the caller's transaction, which has found every row filled. The migration gives up its undo
-/// log.
+/// Performs the switch inside the caller's transaction, which has found every row filled. Gives the reserved objects
+/// their final names, and runs those of `steps` that have not run yet. The migration gives up its undo log.
 fn switch(
     conn: &Connection,
     ledger: &mut Ledger,

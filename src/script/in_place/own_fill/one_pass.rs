@@ -1,7 +1,14 @@
-//! Runs neighbouring `UPDATE`s of a large table as one, so that its pages are written once.
+//! Runs consecutive `UPDATE`s of a large table as one statement, in one *pass* over the table, so that its pages are
+//! written once.
 //!
-//! That is only known to give the same result if no expression can fail or reads a column that one of them sets, and no
-//! value that a column may refuse is overwritten. The first has the counters of all, and [`Ledger::sharing`] has their digests until they are done.
+//! The result is known to be the same only under these conditions:
+//!
+//! - No expression can fail.
+//! - No expression reads a column that one of the statements sets.
+//! - No statement overwrites a value that its column might have refused.
+//!
+//! The first statement holds the counters for all of them, and [`Ledger::sharing`] holds their digests until they are
+//! done.
 
 use rusqlite::Connection;
 
@@ -19,7 +26,7 @@ use crate::runner::Runner;
 use crate::statement::ledger::Ledger;
 use crate::text::clauses::{Assignment, Body};
 
-/// The most statements of one pass.
+/// The maximum number of statements in one pass.
 const STATEMENTS_MAX: usize = 32;
 
 /// An `UPDATE` that may share a pass.
@@ -48,8 +55,8 @@ impl<'s> Update<'s> {
             && !other.batched.query.sets.iter().any(|name| self.reads(name))
     }
 
-    /// Whether an expression mentions `column`. That suffices, because no own fill reads a new column through a
-    /// generated one.
+    /// Whether any expression of this `UPDATE` mentions `column`. Checking the names is enough, because no own fill
+    /// reads a new column indirectly through a generated column.
     fn reads(&self, column: &str) -> bool {
         let mut expressions = self.sets.iter().map(|set| set.value.as_str()).chain(self.condition);
         expressions.any(|sql| ParsedSql::new(sql).mentions(&[column]))
@@ -69,7 +76,8 @@ fn list_updates(steps: &[Step]) -> Vec<Update<'_>> {
     updates
 }
 
-/// Whether the last of `updates` could overwrite a value that its column refuses. The plain file would fail for that value.
+/// Whether the last of `updates` overwrites a value of an earlier one that the column might refuse. The plain file
+/// would fail on that value, but a shared pass would never store it.
 fn may_hide_failure(updates: &[Update<'_>]) -> bool {
     let Some((last, earlier)) = updates.split_last() else { return false };
     let Some(table) = &last.batched.target else { return true };
@@ -85,7 +93,7 @@ fn may_hide_failure(updates: &[Update<'_>]) -> bool {
     earlier.iter().flat_map(|update| update.sets).filter(is_overwritten).any(may_be_refused)
 }
 
-/// One statement that gives each cell the value of the last of `updates` that sets it.
+/// Combines `updates` into one statement, which gives each cell the value of the last update that sets it.
 fn join(updates: &[Update<'_>]) -> ParsedSql {
     let mut cases: Vec<(&String, Vec<String>)> = Vec::new();
     for update in updates.iter().rev() {
@@ -110,7 +118,8 @@ fn join(updates: &[Update<'_>]) -> ParsedSql {
     ParsedSql::new(format!("UPDATE {} {alias} SET {sets} {filter}", ident(&clauses.table)))
 }
 
-/// Runs the first of `steps` together with its neighbours, if they should share a pass. Returns how many it has run.
+/// Runs the first of `steps` in one pass with the `UPDATE`s that follow it. Returns the number of statements that it
+/// has run, or `None` if the first statement should run alone.
 pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<Option<usize>> {
     let first = &steps[0];
     let Some(rehearsed) = first.batched().filter(|_| runner.ledger.own_fill().is_some()) else {
@@ -145,7 +154,7 @@ pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<Option<
     Ok(Some(shared.len()))
 }
 
-/// Records that `shared` run as one statement, whose counters are `change`.
+/// Records in the ledger that the steps `shared` run as one statement, whose counters are `change`.
 fn note_sharing(runner: &mut Runner<'_, '_>, shared: &[Step], change: &ChangeRow) -> Result<()> {
     let digests: Vec<String> = shared.iter().map(|step| step.statement.digest.clone()).collect();
     if digests == runner.ledger.sharing() {

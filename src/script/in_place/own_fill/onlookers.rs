@@ -22,7 +22,8 @@ pub(crate) fn exist(
     db::fire_triggers(scratch, true)?;
     for object in Objects::of(scratch).kinds(&["view", "trigger"]).all()? {
         let sql = ParsedSql::new(object.definition());
-        // An object that reads the table only through a view sees no more than that view, which is examined too.
+        // Skip an object that does not name the table. If it reads the table through a view, it sees no more than that
+        // view, and this loop examines the view too.
         if !sql.mentions(&tables) {
             continue;
         }
@@ -36,8 +37,8 @@ pub(crate) fn exist(
                 |access| matches!(&access.action, Action::Read { column, .. } if is_reserved(column)),
             )
         } else {
-            // The object does not compile: either its number of columns is wrong now, or it needs something that only
-            // the application has.
+            // The object does not compile: either the new columns have changed the number of columns that it gets, or
+            // it needs something that only the application has. So decide from its text.
             let inserts = |trigger: &CreateTrigger| {
                 tables.iter().any(|table| trigger.writes_to(table).any(ParsedSql::is_insert))
             };
@@ -66,7 +67,8 @@ fn write_firing_statement(
             };
             match scratch.all("list the columns", sql, [&trigger.table], assign) {
                 Ok(sets) => format!("UPDATE {table} SET {}", list(sets)),
-                // The trigger is on a view that does not compile, and so this statement does not either.
+                // The trigger is on a view that does not compile. Any statement will do, because it will not compile
+                // either.
                 Err(error) if error.is_statement_error() => format!("DELETE FROM {table}"),
                 Err(error) => return Err(error),
             }

@@ -1,7 +1,8 @@
 //! Decides which statements of a file run before its switch, and gives them the [reserved] names.
 //!
-//! Those are the `UPDATE`s, the indexes of existing tables, and the columns that either needs. All others run in the switch.
-//! Names are replaced token by token, and `SQLite` confirms that this changes no program.
+//! The statements that run before the switch are the `UPDATE`s, each `CREATE INDEX` on an existing table, and each
+//! `ADD COLUMN` that one of those needs. All other statements run in the switch. Names are replaced token by token, and
+//! `SQLite` must compile the same bytecode for the new text as for the original.
 
 use std::ops::Range;
 
@@ -68,8 +69,9 @@ impl<'s> Reservation<'s> {
         reservation
     }
 
-    /// Whether this column must exist before the switch, because a statement after `position` uses it. A later reserved
-    /// column counts as a use, since the order of the columns must stay.
+    /// Whether the column `name` of `table` must exist before the switch, because an `UPDATE` or an index after
+    /// `position` uses it. It must also exist if a later column of the table is reserved, so that the columns keep
+    /// their order.
     fn needs_column(&self, position: usize, table: &str, name: &str) -> bool {
         let is_on_table = |reserved: &&Reserved<'_>| reserved.table.eq_ignore_ascii_case(table);
         let updates = self.updates.iter().filter(|step| step.changes(table)).copied();
@@ -85,7 +87,7 @@ impl<'s> Reservation<'s> {
         step.batched().is_some() || objects.any(|object| object.step.position == step.position)
     }
 
-    /// The statements that add the columns.
+    /// The `ADD COLUMN` statements of the reserved columns, rewritten with the reserved names.
     pub fn list_additions(&self) -> Vec<Step> {
         let rename = |column: &Reserved<'_>| {
             let edit = (column.find_name(), ident(&column.working_name));
@@ -96,7 +98,7 @@ impl<'s> Reservation<'s> {
         self.columns.iter().map(rename).collect()
     }
 
-    /// The statement that creates `index`.
+    /// The statement that creates `index`, rewritten with the reserved names of the index and of its columns.
     pub fn rename_index(&self, index: &Reserved<'_>) -> Step {
         let sql = self.rename_columns(index.step, &index.table, "(");
         let name = index.working_name.clone();
@@ -118,7 +120,8 @@ impl<'s> Reservation<'s> {
         self.updates.iter().map(rename).collect()
     }
 
-    /// The text of `step`, in which the columns of `table` have their reserved names from the first token `start` on.
+    /// Returns the text of `step` with the reserved names for the new columns of `table`. Only names after the first
+    /// occurrence of the token `start` are replaced.
     fn rename_columns(&self, step: &Step, table: &str, start: &str) -> ParsedSql {
         let tokens = step.sql.tokens();
         let rename = |position: usize| {
@@ -174,9 +177,11 @@ impl<'s> Reservation<'s> {
         Ok(as_written == compile(scratch, renamed.iter())?)
     }
 
-    /// Gives the columns and the indexes the definitions of the file, inside the caller's transaction. It reads no row.
+    /// Gives the reserved columns and indexes the names and definitions that the file specifies, inside the caller's
+    /// transaction. It reads no row.
     ///
-    /// `RENAME COLUMN` would change the quotes of a name, and fail for any broken view. So the schema's text is edited.
+    /// This edits the text in `sqlite_schema`, because `RENAME COLUMN` would change the quotes of a name, and would
+    /// fail if any view is broken.
     pub fn publish(&self, conn: &Connection) -> Result<(), DbError> {
         let mut edited = Vec::new();
         // The trigger of another migration may name a reserved column too.
@@ -194,7 +199,8 @@ impl<'s> Reservation<'s> {
         schema::write(conn, &edited)
     }
 
-    /// The definition of `object` with the migration's names. Returns `None` if it mentions no reserved name.
+    /// The definition of `object`, with each reserved column name replaced by the name in the file. Returns `None` if
+    /// it mentions no reserved name.
     fn restore_names(&self, object: &Object) -> Option<String> {
         let sql = ParsedSql::new(object.definition());
         let tokens = sql.tokens();
@@ -213,7 +219,7 @@ impl<'s> Reservation<'s> {
 }
 
 impl Reserved<'_> {
-    /// The place of the column's name in the text of the statement that adds it.
+    /// The byte range of the column's name in its `ADD COLUMN` statement.
     fn find_name(&self) -> Range<usize> {
         let tokens = self.step.sql.tokens();
         let at = tokens.skip(tokens.skip(tokens.qualified_name(2).1, "add"), "column");
@@ -254,7 +260,7 @@ fn analyse_update(
     Ok(Step { sql, how, ..step.clone() })
 }
 
-/// An instruction with its operands.
+/// An instruction of `SQLite`'s bytecode: its opcode, its operands P1 to P3, and its operand P4.
 type Instruction = (String, [i64; 3], String);
 
 /// The instructions that compute the values of `steps`, each of which is an `UPDATE` or creates an index.
@@ -273,8 +279,8 @@ fn compile<'s>(
             }),
         };
         for instruction in bytecode(scratch, &select)? {
-            // The operands of these instructions have the schema's version, names or an address, and so differ without
-            // a reason.
+            // Leave these instructions out. Their operands contain the schema's version, names or an address, which
+            // differ even if the programs mean the same.
             let is_described = ["Transaction", "Explain", "VOpen"].contains(&&*instruction.opcode);
             let operands = [instruction.p1, instruction.p2, instruction.p3];
             instructions.extend((!is_described).then_some((

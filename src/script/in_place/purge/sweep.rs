@@ -1,5 +1,6 @@
-//! Goes through the keys of one sweep of a purge, at the job's pace. Whenever a transaction is rolled back, the next
-//! one is adapted to the cause.
+//! Runs one *sweep* of a purge: a list of keys that a `DELETE` has selected, and the statements that run for them. It
+//! processes the keys in batches, at the job's pace. If a transaction is rolled back, the next one is adapted to the
+//! cause.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
@@ -47,13 +48,14 @@ use crate::runner::replicated::{Route, records_per_row};
 use crate::statement::ledger::forms::Picks;
 use crate::warning::OF_RESULT;
 
-/// How often a single group may exceed the lock's limit before the run gives up. The machine may only have been busy.
+/// How often a single group of rows may exceed the limit on the lock before the run gives up. It is retried because the
+/// machine may only have been busy.
 const OVERRUNS_MAX: u32 = 3;
-/// How many rows whose keys the application has changed are fetched at once.
+/// How many keys `follow_moves` fetches at once. These are rows whose keys the application has changed.
 const MOVED_KEYS: usize = 256;
 
-/// How many batches may evaluate a costly condition for keys of interleaved groups. Each such batch reads a whole group
-/// to delete a few rows.
+/// How many batches may evaluate a costly condition while the rows of different groups are interleaved in key order.
+/// Each such batch reads a whole group to delete only a few rows, so the remaining rows are then picked again by group.
 const COSTLY_BATCHES_MAX: u32 = 16;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -67,8 +69,8 @@ pub(super) struct Sweeper<'s> {
     work: Work<'s>,
     queue: Queue,
     finds_collisions: bool,
-    /// Two limits for the keys of a transaction. `suspects` applies during the search for a failing row, and `ceiling`
-    /// after a transaction has taken too long.
+    /// Two limits on the number of keys in a transaction. `suspects` is lowered during the search for a failing row,
+    /// and `ceiling` after a transaction has taken too long.
     suspects: usize,
     ceiling: usize,
     overruns: u32,
@@ -96,8 +98,9 @@ impl<'s> Sweeper<'s> {
             || !purge.statements[sweep.selecting].query.calls.is_empty();
         let mut placed_by = placing_labels(purge.catalog(conn, sweep.selecting), sweep);
         placed_by.extend(read.iter().filter(|_| is_whole).map(|name| label(name)));
-        // The purge's first sweep may have copied the rows that this one deletes. If the application has since given a
-        // copied row's key to another row, that other row has no copy, and must be judged again.
+        // The purge's first sweep may have copied the rows that this sweep deletes. If the application has since given
+        // a copied row's key to another row, that other row has no copy, so the condition must be evaluated for it
+        // again.
         let follows_copy = sweep.copied.is_none() && purge.sweeps[0].copied.is_some();
         let written = match () {
             () if !runner.ledger.is_exact_purge => Written::Spared,
@@ -209,7 +212,8 @@ impl<'s> Sweeper<'s> {
             return Ok(());
         };
         let has_moved = format!("todo = {}", self.work.pass.position);
-        // A row whose key changes after the last batch has already been judged, unless that batch has missed it.
+        // One last batch is enough. If a row's key changes after that batch, the condition has already been evaluated
+        // for the row, unless the batch has missed it.
         let mut is_last = false;
         loop {
             if self.queue.rows.is_empty() {
@@ -290,7 +294,8 @@ impl<'s> Sweeper<'s> {
         Ok(())
     }
 
-    /// Whether the condition's snapshot is outdated, and must be replaced before the lock is taken again.
+    /// Whether the snapshot on which the condition was evaluated is outdated, and must be replaced before the lock is
+    /// taken again.
     fn must_refresh(&self) -> bool {
         let verdicts = &self.work.verdicts;
         verdicts.is_outdated() && verdicts.is_costly == Some(true) && verdicts.debt.is_zero()
@@ -305,7 +310,7 @@ impl<'s> Sweeper<'s> {
             let (count, conn, mut steps) = (self.queue.fill(runner, 1)?, runner.job.conn(), 0);
             let keys: Vec<_> = self.queue.rows[..count].iter().map(|row| &row.key).collect();
             until_cancelled(conn, &runner.job.options.cancel, "evaluating a condition", || {
-                // If a row fails here, its batch will report that.
+                // An error of a row is ignored here, because that row's batch will report it.
                 let failure = self.work.verdicts.rejected(conn, (&keys, &[]), &mut steps).err();
                 Ok(failure.map(row_error).transpose()?)
             })?;
@@ -452,7 +457,7 @@ impl<'s> Sweeper<'s> {
         self.overruns = 0;
     }
 
-    /// Reacts to a transaction of this many `keys` that has exceeded its time limit: makes the next one smaller, or
+    /// Handles a transaction of `keys` keys that has exceeded its time limit: makes the next transaction smaller, or
     /// gives up.
     fn note_overrun(&mut self, runner: &mut Runner<'_, '_>, keys: usize) -> Result<()> {
         let step = &self.work.purge.steps[self.work.sweep.deleting];
@@ -476,8 +481,8 @@ impl<'s> Sweeper<'s> {
         Err(RunError::Blocked { at: place(runner.job.migration, &step.statement), problem })
     }
 
-    /// Narrows a failure down to a row or a group. That row or group is then left alone, or the run ends with its
-    /// error.
+    /// Handles a failed transaction by narrowing the failure down to one row or one group. That row or group is then
+    /// skipped, or the run ends with its error.
     fn note_failure(
         &mut self,
         runner: &mut Runner<'_, '_>,
@@ -492,8 +497,8 @@ impl<'s> Sweeper<'s> {
             RunError::Db(error) if !attempt.rows.is_empty() => RowError::of(error)?,
             other => return Err(other),
         };
-        // The row may collide with one that the application has written, which then wins. The batch is repeated with a
-        // capture that can tell.
+        // The duplicate key may belong to a row that the application has written, and then the application's row wins.
+        // Repeat the batch with capturing triggers that report such collisions.
         if error.is_duplicate() && !std::mem::replace(&mut self.finds_collisions, true) {
             return self.install_capture(runner);
         }
@@ -548,7 +553,8 @@ impl<'s> Sweeper<'s> {
 }
 
 impl Work<'_> {
-    /// Like [`Drain::run`]. An exact purge also learns which rows have got another key, and which have joined a group.
+    /// Like [`Drain::run`], which turns the write log into marks. For an exact purge, it also records which rows have
+    /// got another key, and which have joined a group.
     fn drain(
         &self,
         conn: &Connection,

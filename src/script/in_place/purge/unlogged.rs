@@ -1,5 +1,5 @@
-//! Watches a purge whose condition is costly to evaluate, and so is evaluated once, on a snapshot. It finds out whether
-//! a write without triggers has outdated that snapshot.
+//! Detects writes without triggers during a purge whose condition is costly. Such a condition is evaluated only once,
+//! on a snapshot, and this module finds out whether such a write has outdated that snapshot.
 //!
 //! A cheap condition needs no watch: once another connection has committed, each batch evaluates the condition again
 //! for its own keys.
@@ -21,10 +21,11 @@ use crate::statement::key::Key;
 const REWRITTEN_MAX: usize = 1 << 16;
 /// How many consecutive checks may ask for a sweep before the snapshot counts as outdated.
 const UNDECIDED_MAX: u32 = 3;
-/// The position, among the watched tables, of the cells that the condition reads in the purged row itself.
+/// The index, among the watched tables, of the entry for the cells that the condition reads in the row to be deleted.
 const OWN_CELLS: usize = 0;
 
-/// What the watch has found out about a snapshot that was taken after the watch began.
+/// Whether the condition's snapshot is still valid, as far as the watch can tell. The snapshot must have been taken
+/// after the watch began.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Finding {
     Holds,
@@ -36,7 +37,8 @@ pub(super) enum Finding {
 
 pub(super) struct ConditionWatch {
     cells: CellWatch,
-    /// The rows whose own cells have changed. The batch of such a row evaluates the condition for it again.
+    /// The rows in which a cell that the condition reads has changed. The batch of such a row evaluates the condition
+    /// for it again.
     pub rewritten: HashSet<Key>,
     undecided: u32,
 }
@@ -61,7 +63,7 @@ impl ConditionWatch {
     }
 
     /// Reads the latest writes without the lock, so that the next check is short. A row that was appended after
-    /// `last_rowid` cannot save another row from the purge, so it does not outdate the snapshot.
+    /// `last_rowid` cannot make the condition false for another row, so it does not outdate the snapshot.
     pub fn sweep(
         &mut self,
         runner: &mut Runner<'_, '_>,

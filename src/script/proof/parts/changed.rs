@@ -1,10 +1,15 @@
-//! The proof of copies that were computed in parts. It runs the file again only on the rows for which it may give
-//! another result than the one in the [`Memory`].
+//! The proof of copies that were computed in *parts*, which are runs of the file on ranges of rows. The [`Memory`]
+//! holds hashes of what each part has read and made, for each *chunk* of rows; a *span* is a sequence of chunks. This
+//! proof runs the file again only on the rows for which it may now give a different result.
 //!
-//! The proof reads every stored byte of the source and of the copy. A chunk counts as proven if its source rows are
-//! those that its part read, its copied rows are those that the part made, and no page that the part looked up has
-//! changed. The unchanged file runs on all other chunks and on a sample of the proven ones, and `SQLite` reads both
-//! results. So differing bytes only cost time, and the proof fails only if values differ.
+//! The proof reads every stored byte of the source and of the copy. A chunk counts as proven if three things hold:
+//!
+//! - Its source rows are those that its part read.
+//! - Its rows in the copy are those that the part made.
+//! - No page that the part looked up has changed.
+//!
+//! The unchanged file runs on all other chunks and on a sample of the proven ones, and `SQLite` reads both results. So
+//! differing bytes only cost time, and the proof fails only if values differ.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -25,7 +30,8 @@ use crate::proof::copies::{CopyReader, Digests};
 use crate::proof::usage::TableId;
 use crate::proof::{Halt, Proof, WHAT};
 
-/// The sample: in one span out of this many, the file runs again on the first chunk even if that has not changed.
+/// Sets the size of the sample: in one out of this many spans, the file runs again on the first chunk even if that
+/// chunk has not changed.
 const SAMPLED_SPAN_EVERY: usize = 8;
 /// The approximate number of ranges in one part.
 const RANGES_PER_TASK: usize = 128;
@@ -52,7 +58,7 @@ pub(in crate::proof) struct Recall<'r> {
 /// The results of the parts that ran again.
 pub(in crate::proof) struct Repeated {
     pub digests: Digests,
-    /// For each remembered subject, the ranges on which the file ran again.
+    /// The ranges on which the file ran again, by the index of the copy among the proof's subjects.
     pub ranges: BTreeMap<usize, Vec<Range>>,
     pub rows: u64,
     /// For each copy, the number of source rows that were read, whether or not the file ran on them again.
@@ -60,7 +66,8 @@ pub(in crate::proof) struct Repeated {
 }
 
 impl Proof<'_> {
-    /// The copies that `memory` has. Returns `None` unless they cover every table that the proof splits into parts.
+    /// Looks up in `memory` each copy that the proof splits into parts. Returns `None` if any is missing, or if what
+    /// `memory` holds is no longer valid.
     pub(in crate::proof) fn remembered<'r>(
         &self,
         runner: &PartRunner<'r>,
@@ -145,7 +152,7 @@ impl Recall<'_> {
     fn find_due(&self, copy: &Remembered<'_>, progress: u64) -> Result<(Vec<Range>, u64), Halt> {
         let changed_pages = self.find_changed_pages(copy.memory);
         let spans: Vec<_> = copy.memory.spans.values().enumerate().collect();
-        // Rowids ascend, so a counter's final value comes from the last span that has raised it.
+        // Rowids ascend, so the final value of an `AUTOINCREMENT` counter comes from the last span that has raised it.
         let deciding: BTreeMap<&[u8], usize> = spans
             .iter()
             .flat_map(|(number, span)| span.counters.iter().map(|(name, _)| (&name[..], *number)))
@@ -263,7 +270,7 @@ impl Recall<'_> {
         run(packer).map(|()| rows)
     }
 
-    /// The digests of the copies' rows in the ranges of `repeated`, to be compared with its own digests.
+    /// Computes the digests of the copies' rows in `repeated.ranges`. The caller compares them with `repeated.digests`.
     pub fn read_copies(&self, repeated: &Repeated) -> Result<Digests, Halt> {
         let PartRunner { file, candidate, watch, subjects, readers, .. } = *self.runner;
         let reader = CopyReader { file, candidate, readers, watch };

@@ -1,9 +1,9 @@
-//! Keeps the rollback of a reversible file from switching if a write has fired no trigger since that rollback was
-//! prepared.
+//! Keeps the rollback of a reversible file from switching if the application has written without firing triggers since
+//! that rollback was prepared.
 //!
-//! The [`sums`] show whether there was such a write before a snapshot. A [`CellWatch`] begins before that snapshot, and
-//! lasts until the switch. Each changed row that it finds must have an entry in its table's log. Otherwise the sums are
-//! computed again, and decide.
+//! The checksums in [`sums`] show whether there was such a write before a snapshot. A [`CellWatch`] begins before that
+//! snapshot, and lasts until the switch. Each changed row that the watch finds must have an entry in its table's log.
+//! If one has none, the checksums are computed again, and they decide whether the rollback may continue.
 
 use std::collections::HashSet;
 
@@ -25,7 +25,7 @@ const REFUSALS_MAX: u32 = 100;
 
 pub(super) struct Watch<'w> {
     subject: &'w Subject<'w>,
-    /// The logs of the watched tables, each with the numbers of the columns that matter.
+    /// The logs of the watched tables, each with the indexes of the columns to watch.
     tables: Vec<(&'w Log, Vec<usize>)>,
     cells: Option<CellWatch>,
     /// For each log, the rowid of its last entry before `cells` took its baseline.
@@ -46,8 +46,8 @@ impl<'w> Watch<'w> {
         };
         let mut tables = Vec::new();
         for log in sums::list_changed(down.kept, down.new.iter().map(|new_table| &new_table.log)) {
-            // In a patched table, every column matters: the rows would lack a write without triggers, while the indexes
-            // that they take over would have it.
+            // If the rollback patches a former table instead of copying it, watch every column. The patched rows would
+            // lack a write without triggers, while the indexes that the table takes over would include it.
             if is_patched(log) {
                 tables.push((log, (0..log.table.stored_columns().count()).collect()));
             } else if !rollback.accepts_loss {
@@ -101,8 +101,8 @@ impl<'w> Watch<'w> {
         }
     }
 
-    /// Whether the logs have all rows that were written since the last [`Self::catch_up`]. If not, the caller must call
-    /// that again. The caller holds the write lock.
+    /// Whether the logs have all rows that were written since the last [`Self::catch_up`], so that the rollback may
+    /// switch. If not, the caller must call `catch_up` again. The caller holds the write lock.
     pub fn admits(&mut self, conn: &Connection) -> Result<bool> {
         let Some(cells) = &self.cells else { return Ok(true) };
         if cells.check(conn)?.map_or(Ok(false), |changed| self.are_logged(conn, &changed))? {

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use crate::job::error::{Result, RunError};
 use crate::runner::Runner;
 
-/// The length of a period. A period ends after [`PERIOD_MIN`] already if the application has written a quarter of the
-/// table in it.
+/// The usual length of a period. If the application writes as many rows as a quarter of the table within a period, the
+/// period ends as early as [`PERIOD_MIN`].
 const PERIOD: Duration = Duration::from_secs(10);
 const PERIOD_MIN: Duration = Duration::from_secs(4);
 /// The run ends after this many consecutive periods in vain.
@@ -21,7 +21,7 @@ const WRITES_PER_GAIN: u64 = 10;
 pub(crate) struct Lag {
     table_rows: u64,
     rows_left: u64,
-    /// When the last transaction ended, and how long the job had paused in all until then.
+    /// When the last transaction ended, and the total time for which the job had been paused by then.
     last_transaction: Instant,
     paused: Duration,
     period: Period,
@@ -35,14 +35,14 @@ struct Period {
     time: Duration,
     writes: u64,
     transactions: u64,
-    /// The number of transactions that have left writes unprocessed. Beside a steady bulk writer, only every second one
-    /// does.
+    /// The number of transactions that have left some of the application's writes unprocessed. Beside a steady bulk
+    /// writer, only every second transaction does.
     behind: u64,
 }
 
 impl Runner<'_, '_> {
-    /// Counts a transaction that has just read notes, and fails if it belongs to a fill that cannot keep up.
-    /// `is_behind` says that the transaction has not processed all of the application's writes.
+    /// Counts a transaction that has just read the write log, and fails if it belongs to an own fill that cannot keep
+    /// up. `is_behind` says that the transaction has not processed all of the application's writes.
     pub fn check_lag(&mut self, is_behind: bool) -> Result<()> {
         let Some(lag) = self.lag.as_mut().filter(|_| self.ledger.own_fill().is_some()) else {
             return Ok(());
@@ -66,7 +66,7 @@ impl Runner<'_, '_> {
         Ok(())
     }
 
-    /// Like [`Self::check_lag`], for a transaction after which the file's present stage has this many `rows_left`.
+    /// Like [`Self::check_lag`], but first records that `rows_left` rows remain in the fill's current stage.
     pub fn check_lag_with(&mut self, rows_left: u64, is_behind: bool) -> Result<()> {
         self.lag.iter_mut().for_each(|lag| lag.rows_left = rows_left);
         self.check_lag(is_behind)
@@ -106,7 +106,8 @@ impl Lag {
 mod tests {
     use super::*;
 
-    /// The second in which the fill of a large table gives up, if each takes 1,000 writes, and leaves this `work`.
+    /// Simulates the fill of a large table, with one transaction and 1,000 writes per second. `work` gives the
+    /// remaining work for each second. Returns the second in which the fill gives up, if it does.
     fn find_end(is_behind: impl Fn(u64) -> bool, work: impl Fn(u64) -> u64) -> Option<u64> {
         let mut lag = Lag::new(1_000_000);
         (1..100).find(|second| {

@@ -1,9 +1,9 @@
 //! The rules by which the application's writes win over a file that runs in place. They say what each write since the
 //! start of the file means for its row.
 //!
-//! The writer turns *notes* of single writes into one *mark* for each row. It does so at the beginning of each of its
-//! transactions, before the checkpoint moves, so every note is judged by the checkpoint at the time of its write. The
-//! application has not written a row that has no mark.
+//! Triggers record each single write as a *note*. The writer turns the notes into one *mark* for each row. It does so
+//! at the beginning of each of its transactions, before the checkpoint moves, so every note is compared with the
+//! checkpoint as it was at the time of the write. A row without a mark has not been written by the application.
 //!
 //! A statement leaves a row alone if the application
 //! - has inserted it, or has changed a cell that the statement sets;
@@ -51,7 +51,8 @@ pub(crate) struct RowState {
     /// The columns that the application has changed.
     #[serde(skip_serializing_if = "is_default")]
     pub changed: BTreeSet<String>,
-    /// The columns whose present value a statement should have read, but has not.
+    /// The columns that a statement reads, but whose current value it has not seen, because it has read them before the
+    /// application's write or has left the row alone.
     #[serde(skip_serializing_if = "is_default")]
     pub unread: BTreeSet<String>,
     /// The application has written the row after a statement read it, or has made a statement leave the row alone.
@@ -60,9 +61,9 @@ pub(crate) struct RowState {
     /// Later statements leave the row alone.
     #[serde(skip_serializing_if = "is_default")]
     pub is_held: bool,
-    /// If this is set, only the later statements that use these cells leave the row alone. The JSON key needs no new
-    /// version, because it is safe to ignore: a mark without it, or an earlier release, keeps all later statements away
-    /// from the row.
+    /// If this is set, `is_held` applies only to the later statements that use these cells. The JSON key needs no new
+    /// format version, because ignoring it is safe: without it, or in an earlier release, all later statements leave
+    /// the row alone.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hold: Option<Hold>,
     /// The position of the statement that has finished with the row, even if the row's key has changed since.
@@ -71,11 +72,11 @@ pub(crate) struct RowState {
     /// The position of the statement that has yet to visit the row, although its checkpoint may have passed the row.
     #[serde(skip_serializing_if = "is_default")]
     pub todo_by: Option<usize>,
-    /// The number of the last note that outdates a proposal for the row.
+    /// The number of the latest note about this row that makes an earlier proposal for the row outdated.
     #[serde(skip_serializing_if = "is_default")]
     pub note: i64,
-    /// If the file is followed: the position of the first statement that must be applied to the row again. An own fill
-    /// of an earlier release stores 1 here once a row with values of the application has caught up.
+    /// With `--follow`: the position of the first statement that must be applied to the row again. An own fill of an
+    /// earlier release stores 1 here once a row in which the application has set new columns has caught up.
     #[serde(skip_serializing_if = "is_default")]
     pub follow_from: usize,
 }
@@ -93,8 +94,8 @@ pub(crate) struct Hold {
 }
 
 impl RowState {
-    /// Records that a followed statement has written these columns. Their values no longer come from the application,
-    /// and later statements have not read them yet.
+    /// Records that a statement that was applied again (`--follow`) has written these columns. Their values no longer
+    /// come from the application, and later statements have not read them yet.
     pub fn note_followed(&mut self, columns: &[String]) {
         for column in columns.iter().map(|name| label(name)) {
             self.changed.remove(&column);
@@ -122,7 +123,7 @@ pub(crate) enum Frontier {
     Snapshot(i64),
 }
 
-/// What the rules need to know about the current statement.
+/// One statement's pass through its table: what the rules need to know about that statement and its progress.
 #[derive(Clone, Debug)]
 pub(crate) struct Pass {
     pub position: usize,
@@ -138,7 +139,7 @@ pub(crate) struct Pass {
 }
 
 impl Pass {
-    /// Returns `None` for a statement that does not go through the rows of a table.
+    /// Describes `step` for the rules. Returns `None` for a statement that does not go through the rows of a table.
     pub fn new(step: &Step, batched: &Batched, frontier: Frontier) -> Option<Self> {
         let driver = batched.driver()?.name.clone();
         let reads = batched
@@ -187,8 +188,8 @@ impl Pass {
         }
     }
 
-    /// Whether earlier statements have left the row alone, and this one must do so too. It must if it reads a value
-    /// that they have not seen or not written, or replaces a value that they still need.
+    /// Whether this statement must leave the row alone because earlier statements have done so. That is the case if it
+    /// reads a value that they have not seen or not written, or overwrites a value that they still need.
     fn is_kept_from(&self, mark: &RowState) -> bool {
         let is_unaffected = |hold: &Hold| {
             self.reads.is_disjoint(&(&mark.unread & &mark.changed))
@@ -226,7 +227,8 @@ pub(crate) struct RowStates {
     pub table: Table,
     /// In an own fill, the labels of the columns that the file has added.
     added: Option<BTreeSet<String>>,
-    /// A copy of [`OwnFill::reads_clock`](crate::statement::ledger::forms::OwnFill::reads_clock).
+    /// Whether the own fill reads the clock, copied from
+    /// [`OwnFill::reads_clock`](crate::statement::ledger::forms::OwnFill::reads_clock).
     reads_clock: bool,
     scan: ScanKey,
     get_sql: String,
@@ -349,8 +351,9 @@ impl RowStates {
         pass.skips(mark) || self.is_due(mark)
     }
 
-    /// Whether an own fill has to catch up with a row. It need not if the application has only changed existing columns
-    /// before any statement read them, because the batches then compute the row correctly.
+    /// Whether the row with this `mark` is *due*: an own fill must compute it again when it catches up. It is not due
+    /// if the application has only changed existing columns before any statement read them, because the batches then
+    /// compute the row correctly.
     pub fn is_due(&self, mark: &RowState) -> bool {
         self.added.as_ref().is_some_and(|added| {
             let is_missed = mark.is_inserted || mark.is_behind || mark.todo_by.is_some();
@@ -408,7 +411,7 @@ impl RowStates {
             )?)
     }
 
-    /// Whether an unread note gives a row another key.
+    /// Whether a note that has not yet been turned into a mark records a change of a row's key.
     pub fn has_unread_move(&self, conn: &Connection) -> Result<bool, DbError> {
         let (key, former) = (self.scan.columns(), self.table.scan.over('o').columns());
         let sql = format!(
@@ -418,8 +421,8 @@ impl RowStates {
         conn.has("read the application's writes", &sql, [])
     }
 
-    /// The query for the keys of the rows that the walk of `pass` has yet to visit. Returns `None` if there are no such
-    /// rows.
+    /// Returns the query for the keys of the *stragglers*: the rows that `pass` must still visit, although its
+    /// checkpoint may have passed them. Returns `None` if there are no such rows.
     pub fn stragglers_sql(
         &self,
         conn: &Connection,
@@ -430,7 +433,7 @@ impl RowStates {
         Ok(self.any(conn, &is_due)?.then(|| format!("SELECT {key} FROM {marks} WHERE {is_due}")))
     }
 
-    /// Whether the row at `key` has an unread note.
+    /// Whether the row at `key` has a note that has not yet been turned into a mark.
     pub fn has_note(&self, conn: &Connection, key: &Key) -> Result<bool, DbError> {
         let sql = format!(
             "SELECT 1 FROM {} WHERE verb IS NOT NULL AND {}",

@@ -55,8 +55,8 @@ pub(crate) fn hide_own_writes(conn: &mut Connection, ledger: &Ledger) -> Result<
 /// Why a table is tracked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// The file takes values from the table's rows, as a join does. The table's marks decide nothing, and are only
-    /// listed.
+    /// The file only takes values from the table's rows, as a join does. The table's marks never make a statement skip
+    /// a row; they are only reported.
     LookedUp,
     Read,
     Written,
@@ -67,7 +67,7 @@ pub(crate) fn wanted(steps: &[Step]) -> Vec<(String, Role)> {
     let (mut wanted, mut dropped): (Vec<(String, Role)>, Vec<String>) = (Vec::new(), Vec::new());
     for step in steps.iter().rev() {
         if let Some(part) = &step.rebuild {
-            // A rebuild records the application's writes itself, and leaves the table under its former name.
+            // A rebuild records the application's writes itself, and the rebuilt table ends up with its original name.
             let looked_up =
                 step.batched().into_iter().flat_map(|batched| batched.other_reads.keys());
             let is_dropped =
@@ -175,7 +175,7 @@ impl Ledger {
             return Ok(());
         }
         let table = match Table::read_to_index(conn, &name) {
-            // The table has no key by which a trigger could name its rows.
+            // Do not track the table, because it has no key by which a trigger could name its rows.
             Err(DbError::Unusable { .. }) if is_only_looked_up => return Ok(()),
             table => table?,
         };
@@ -350,7 +350,7 @@ impl WriteLog {
             && exists(&self.marks())?)
     }
 
-    /// The numbers of the last note, and of the last note that has been read.
+    /// Returns the number of the last note, and the number of the last note that has been turned into a mark.
     pub fn last_notes(&self, conn: &Connection) -> Result<(i64, i64), DbError> {
         let (notes, number) = (self.notes(), self.note_number());
         let sql = format!(

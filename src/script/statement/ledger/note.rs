@@ -2,7 +2,8 @@
 //!
 //! # Table (version 12 of the ledger)
 //! `_dotfill_rollback_notes_<n>(kind, table_name, key, value, matches)`: `kind` names a [`Note`]. Only the two kinds
-//! that users see fill `matches`, which means the same as in the list of rows that were left alone.
+//! that users see (`Stays` and `Inserted`) set `matches`, which has the same meaning as in `_dotfill_left_<n>`, the
+//! list of rows that were left alone.
 //!
 //! Most files never have a note, so the first note creates the table. A packed file keeps the table, because the
 //! rollback of a later file writes to it too. A closed file has no such table.
@@ -32,14 +33,14 @@ pub(crate) enum Note {
     LostParent,
     /// A key that may belong to another row now.
     DoubtfulKey,
-    /// A row that the application has inserted, under a key that an entry of the undo log has or refers to.
+    /// A row that the application has inserted, under a key that an entry of the undo log also has, or refers to.
     NewRow,
     /// Maps a rowid in the file's undo log to the rowid under which a rollback has restored that row.
     NewRowid,
     /// The inverse of [`Self::NewRowid`]: it maps the restored row's rowid to the one in the undo log.
     FormerRowid,
-    /// A JSON array with the hashes of parent rows that were already missing before the file ran, if they are too many
-    /// for its ledger. This note names no table.
+    /// A JSON array with the hashes of parent rows that were already missing before the file ran. It is used if there
+    /// are too many of them to store in the ledger. This note names no table.
     MissingParents,
     /// A table that was rebuilt since the file ran. Usually the table's position in `sqlite_schema` shows that, but the
     /// rollback of a reversible file can change that position.
@@ -55,8 +56,8 @@ impl Note {
     pub const RENAMED: [Self; 5] =
         [Self::Inserted, Self::DoubtfulKey, Self::NewRowid, Self::FormerRowid, Self::Rebuilt];
 
-    /// The SQL condition that selects these kinds of `notes`. With `has_table`, it selects only those about the table
-    /// `?1`.
+    /// The SQL condition that selects the notes of the kinds in `notes`. With `has_table`, it selects only notes about
+    /// the table whose name is bound to `?1`.
     fn condition(notes: &[Self], has_table: bool) -> String {
         let table = match notes {
             _ if !has_table => "",
@@ -155,7 +156,8 @@ impl Ledger {
     }
 }
 
-/// The methods that only a job calls. A job has already [moved](earlier::upgrade) the notes of earlier releases.
+/// The methods that only a job calls. They ignore the formats of earlier releases, because a job has already
+/// [moved](earlier::upgrade) those notes.
 impl Ledger {
     /// Creates the file's notes table unless it exists, and returns its name.
     pub fn create_notes_table(&self, conn: &Connection) -> Result<String, DbError> {
@@ -178,7 +180,7 @@ impl Ledger {
     /// Whether the file has a note of any kind but [`Note::Stays`].
     pub fn has_notes(&self, conn: &Connection) -> Result<bool, DbError> {
         let Some(notes) = self.find_notes_table(conn)? else { return Ok(false) };
-        // Unlike `<>`, two ranges let `SQLite` skip the notes of that kind without reading them.
+        // Unlike `<>`, two ranges let `SQLite` skip the `Stays` notes without reading them.
         let sql = format!("SELECT 1 FROM {notes} WHERE kind < {0} OR kind > {0}", Note::Stays);
         conn.has(READ, &sql, [])
     }

@@ -11,9 +11,10 @@
 //! Idle         finish               Finished      reopen               Idle
 //! ```
 //!
-//! "In place" means `InPlace`, or `Idle` if no batches are under way. The locked way is one transaction, from `Idle` to
-//! `Idle`. The stage does not say whether an idle file is new, verified or rolled back. Its
-//! [`Phase`](crate::job::state::Phase) does, which both engines share.
+//! Each line gives a stage, the method that leaves it, and the resulting stage; the last two columns give the next
+//! method and stage. "In place" means `InPlace`, or `Idle` if no batches are under way. The locked way is one
+//! transaction, from `Idle` to `Idle`. The stage does not say whether an idle file is new, verified or rolled back. The
+//! file's [`Phase`](crate::job::state::Phase), which both engines share, says that.
 //!
 //! The caller of a transition holds a write transaction, and saves the ledger. A transition that ends some work does
 //! nothing if that work has not begun. A transition that begins some work fails if the stage does not allow it.
@@ -49,7 +50,7 @@ pub(crate) enum Stage {
 /// replace a statement that has written no row, and a rollback does not finish a statement.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Batches {
-    /// The statement after those that are done, if it has begun.
+    /// The first statement that is not done, if it has begun.
     pub(super) current: Option<Current>,
     /// The digests of the current statement and the following ones, if they run in [one
     /// pass](crate::in_place::own_fill::one_pass).
@@ -57,8 +58,8 @@ pub(crate) struct Batches {
     /// Set if an earlier release was filling the statement's table [aside](crate::runner::aside). It is the id of the
     /// last record in the undo log before that began.
     pub(super) void_after: Option<i64>,
-    /// Set during an own fill, whose write logs serve to catch up with the application instead of listing the rows that
-    /// it wrote.
+    /// Set during an own fill. The write logs then serve to catch up with the application's writes, and not to list the
+    /// written rows as left alone.
     pub(super) own_fill: Option<OwnFill>,
 }
 
@@ -145,7 +146,7 @@ impl Stage {
 
 /// The transitions between stages.
 impl Ledger {
-    /// Makes `current` the statement that runs in batches, in place of any other.
+    /// Makes `current` the statement that runs in batches, replacing any other.
     pub fn begin_statement(&mut self, current: Current) -> Result<(), DbError> {
         self.begin_in_place(|batches| batches.current = Some(current))
     }
@@ -161,7 +162,8 @@ impl Ledger {
         self.begin_in_place(|batches| batches.own_fill = Some(own_fill))
     }
 
-    /// Marks the reserved columns as about to be dropped, so that no text of the file can continue with them.
+    /// Marks the reserved columns as about to be dropped. It clears the fill's digest, so that no version of the file
+    /// can continue the fill.
     pub fn give_up_own_fill(&mut self) {
         self.change_batches(|batches| {
             batches.own_fill.iter_mut().for_each(|fill| fill.digest = Some(String::new()));
@@ -184,7 +186,7 @@ impl Ledger {
         self.change_batches(|batches| batches.own_fill = None);
     }
 
-    /// Lets the statements with these `digests` run in one pass.
+    /// Records that the statements with these `digests` run together, in one pass over their table.
     pub fn begin_sharing(&mut self, digests: Vec<String>) -> Result<(), DbError> {
         self.begin_in_place(|batches| batches.sharing = digests)
     }
@@ -237,8 +239,8 @@ impl Ledger {
         self.stage = match self.stage.clone() {
             Stage::Idle => Stage::Altering(Batches::default(), None),
             Stage::InPlace(batches) => Stage::Altering(batches, None),
-            // An edit of the file has replaced the rebuild. The alter will find that those copies are not its own, and
-            // discard them.
+            // The file was edited, and now has an alter where it had the rebuild. The alter will find that the
+            // rebuild's copies are not its own, and discard them.
             Stage::Rebuilding(batches, state) => Stage::Altering(batches, Some(state)),
             other => return Err(other.refuse("begin an online alter")),
         };

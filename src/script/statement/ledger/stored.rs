@@ -1,5 +1,5 @@
-//! The JSON of a [`Ledger`], in the column `state` of `_dotfill_scripts`. This file converts every version when it reads, and
-//! writes the present one.
+//! The JSON of a [`Ledger`], in the column `state` of `_dotfill_scripts`. This module reads every version of the
+//! format, and writes the current version.
 //!
 //! # Format (version 13)
 //! [`Stored`] defines the keys. [`super::forms`], [`cutover`] and [`way_back`] define the nested objects.
@@ -17,8 +17,8 @@
 //! | 12 | the table of its [notes](super::note) |
 //! | 13 | `own_fill.digest` and `own_fill.reads_clock`: the [reserved](super::reserved) columns of a fill, and the hashes of its inputs |
 //!
-//! The other optional keys need no new version: a ledger that lacks such a key is treated as the releases before that
-//! key treated it. `table_ends`, `fill_attempts` and the `differences` of a patched table are no longer read.
+//! The other optional keys need no new version: a ledger that lacks such a key behaves as it did in the releases before
+//! that key existed. `table_ends`, `fill_attempts` and the `differences` of a patched table are no longer read.
 //!
 //! The crates below this one cannot call this module, so they query a few keys in SQL: see `job/sharing.rs` and
 //! `job/state/tidy.rs`. Between two jobs, `db/application` stores a key `application` in the same JSON; that key is not
@@ -404,14 +404,16 @@ pub fn rewrite_ledgers(conn: &Connection) -> Result<(), DbError> {
     Ledger::all(conn)?.iter().try_for_each(|(_, ledger)| ledger.save(conn))
 }
 
-/// Makes earlier releases refuse the file `n`, which is about to get a table that they do not know.
+/// Raises the stored version of file `n`'s ledger, so that earlier releases refuse it. The file is about to get a table
+/// that those releases do not know.
 pub(super) fn raise_version(conn: &Connection, n: i64) -> Result<(), DbError> {
     let sql = "UPDATE _dotfill_scripts SET state = json_set(state, '$.version', ?2) \
                WHERE n = ?1 AND state ->> 'version' < ?2";
     conn.run("upgrade the state of a SQL file", sql, (n, VERSION)).map(drop)
 }
 
-/// The SQL of a table-valued function that gives one JSON array for each row that the bare file `n` has left alone.
+/// The SQL of a table-valued function that gives one JSON array for each row that file `n` has left alone. The file
+/// must be *bare*, which means that it keeps that list in its ledger's own row.
 pub(super) fn left_rows_sql(n: i64) -> String {
     format!("json_each((SELECT state FROM _dotfill_scripts WHERE n = {n}), '$.remains.left')")
 }

@@ -49,12 +49,13 @@ type Compiled = Result<BTreeMap<(String, String), usize>, String>;
 pub struct SchemaCopy {
     conn: Connection,
     table: String,
-    /// The views and triggers.
+    /// The copied views and triggers.
     code: Vec<SchemaRow>,
 }
 
 impl SchemaCopy {
-    /// Copies the definitions around `table`. Returns `None` if no view or trigger of the application mentions it.
+    /// Copies the definition of `table`, with the objects that depend on it. Returns `None` if no view or trigger of
+    /// the application mentions the table.
     pub fn around(conn: &Connection, table: &str) -> Result<Option<Self>, DbError> {
         let objects = relevant(conn, table)?;
         if objects.is_empty() {
@@ -64,8 +65,9 @@ impl SchemaCopy {
         copy.execute_batch("PRAGMA foreign_keys = OFF").doing(WHAT)?;
         for object in objects.iter().filter(|object| object.kind != "trigger") {
             let created = absent::imitate(&copy, &object.sql);
-            // Other objects may fail to be created, as a virtual table does if it needs a module of the application.
-            // Whatever uses such an object then fails before the change too, and is not judged.
+            // Only `table` itself must be created. Another object may fail, as a virtual table does if it needs a
+            // module of the application. Whatever uses that object then fails before the change too, and so is not
+            // reported.
             if object.name == table {
                 created.doing(WHAT)?;
             }
@@ -145,7 +147,8 @@ impl SchemaCopy {
     }
 
     fn reads(&mut self, sql: &str) -> Result<Compiled, DbError> {
-        // The first pass registers stand-ins and connects virtual tables.
+        // Compile the statement once beforehand, which registers stand-ins for missing functions and connects virtual
+        // tables.
         if let Err(error) =
             absent::naming_functions(&self.conn, || self.conn.prepare(sql).map(drop))
         {
@@ -219,7 +222,7 @@ fn relevant(conn: &Connection, table: &str) -> Result<Vec<SchemaRow>, DbError> {
             }
         }
     }
-    // Then choose every table and view that those mention, with its indexes and triggers.
+    // Then choose every table and view that the chosen objects mention, with its indexes and triggers.
     let mut pending: Vec<usize> = (0..all.len()).filter(|position| chosen[*position]).collect();
     while let Some(user) = pending.pop() {
         for (at, object) in all.iter().enumerate() {

@@ -1,9 +1,9 @@
 //! Keeps the process below the processor quota of its service, container or virtual machine.
 //!
-//! A low priority does not protect the application enough. A group or machine that has used up its quota is stopped as
-//! a whole, even while the job holds the write lock. A host may also charge its own work for each disk write to that
-//! quota. That cannot be measured from inside, so the *headroom*, the share of a core that dotfill leaves idle, grows
-//! when the system reports throttling. On a system that never throttles, it stays at zero.
+//! A low priority does not protect the application enough. A control group or virtual machine that has used up its
+//! quota is stopped as a whole, even while the job holds the write lock. The host may also charge its own work for each
+//! disk write to that quota, which cannot be measured from inside. So the *headroom*, the share of a core that dotfill
+//! leaves idle, grows when the system reports throttling. On a system that never throttles, it stays at zero.
 
 use std::path::Path;
 use std::sync::OnceLock;
@@ -15,18 +15,19 @@ use super::groups::{Groups, read_number};
 use super::process_time;
 
 /// The percentage of a core to leave idle on a system that is known to throttle. It applies from the start, because
-/// even the first stop can last a whole period.
+/// even the first throttling can stop the process for a whole period of the quota.
 const IDLE_MIN: u64 = 20;
 /// Throttling raises the idle percentage to at least `IDLE_THROTTLED`, and adds `IDLE_STEP` for each throttled tick.
 /// Each period without throttling subtracts one.
 const IDLE_THROTTLED: u64 = 40;
 const IDLE_STEP: u64 = 8;
-/// The highest idle percentage. Stolen time may have other causes, so it must not slow a job further than this.
+/// The highest idle percentage. Steal time (time that the host takes from this machine) may have other causes than
+/// throttling, so it must not slow a job further than this.
 const IDLE_MAX: u64 = 70;
 /// The usual period of a quota.
 const PERIOD: Duration = Duration::from_millis(100);
-/// How often the job looks for throttling. A stop comes at the end of a period, and the job must notice it early in the
-/// next one. Otherwise that period ends with a stop too.
+/// How often the job checks for throttling. The system stops a process at the end of a quota's period, and the job must
+/// notice that early in the next period. Otherwise the next period ends with a stop too.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// The unit in which `/proc/stat` counts time. A single stolen tick may be the sum of many harmless delays.
 const TICK: Duration = Duration::from_millis(10);
@@ -38,8 +39,8 @@ static HEADROOM: OnceLock<(Groups, Mutex<Headroom>)> = OnceLock::new();
 pub fn expect_application() {
     HEADROOM.get_or_init(|| {
         let (groups, cores) = (Groups::of_process("cpu"), 100 * super::cores() as u64);
-        // The number of cores is the rounded quota, unless the affinity allows fewer. In that case, the quota is no
-        // limit.
+        // Ignore a quota that exceeds the number of cores by a whole core or more. That number is normally the rounded
+        // quota, so such a difference means that the CPU affinity is the real limit.
         let quota = groups.quota().filter(|quota| *quota < cores + 100);
         let throttles = quota.is_some() || machine_ticks(STOLEN) > machine_ticks(USER) / 1000;
         let headroom = Headroom::new(quota.unwrap_or(cores), throttles, throttled_time(&groups));
@@ -82,7 +83,8 @@ struct Headroom {
     /// The processor time that the process may use, and the part of it to leave idle, both in percent of one core.
     capacity: u64,
     idle: u64,
-    /// The process's processor time at the last call, and the moment by which it was allowed to have used that much.
+    /// The process's processor time at the last call. `due` is the moment by which it was allowed to have used that
+    /// much.
     used: Duration,
     due: Instant,
     /// When the throttled time was last counted, and its value then.
@@ -137,7 +139,8 @@ impl Headroom {
 mod tests {
     use super::*;
 
-    /// Works on two cores for a second, in pieces of 1 ms. Returns the percent of a core that this has used.
+    /// Simulates work on two cores for a second, in pieces of 1 ms. Returns the processor time used, in percent of one
+    /// core.
     fn work(headroom: &mut Headroom, ticks_per_period: u32) -> u128 {
         let (began, before) = (headroom.due.max(headroom.looked_at), headroom.used);
         let (mut now, throttled) = (began, headroom.throttled);

@@ -1,11 +1,12 @@
-//! Reads the pages of a snapshot from the database file. That saves the statement and the two copies of `sqlite_dbpage`.
+//! Reads the pages of a snapshot directly from the database file. That avoids running a statement on `sqlite_dbpage`,
+//! which also copies each page twice.
 //!
 //! # Invariants
 //! - A page is read here only if no frame of the WAL has it. Every open snapshot then sees the page as the file has it, and no
 //!   checkpoint can replace it before that snapshot has ended.
-//! - A snapshot that uses the WAL prevents its restart, so the index keeps all frames of that snapshot. One that does not use
-//!   the WAL prevents every checkpoint, so either answer of the index is right for it.
-//! - A transaction that writes may have newer pages in its cache, and reads none here.
+//! - A snapshot that uses the WAL prevents the WAL's restart, so the WAL's index keeps all frames of that snapshot. A
+//!   snapshot that does not use the WAL prevents every checkpoint, so it reads the right page whatever the index says.
+//! - A write transaction may have newer pages in its cache, so it reads no page through this module.
 
 use rusqlite::ffi::{self, sqlite3_file};
 use rusqlite::{Connection, TransactionState};
@@ -20,13 +21,14 @@ pub(crate) struct FilePages<'c> {
 }
 
 impl<'c> FilePages<'c> {
-    /// Returns `None` under another VFS than ours, which may encode the pages.
+    /// Opens the main database file of `conn`. Returns `None` if the connection uses a VFS other than dotfill's,
+    /// because that VFS may encode the pages.
     pub fn of(conn: &'c Connection) -> Option<Self> {
         main_file(conn).map(|file| Self { conn, file })
     }
 
-    /// Fills `to`, which has the size of a page. Returns false if `SQLite` must read that page. After an error, its own read
-    /// reports the cause.
+    /// Reads `page` into `to`, which has the size of a page. Returns false if `SQLite` must read the page instead. That
+    /// includes any error, whose cause `SQLite`'s own read will then report.
     pub fn read(&self, page: u32, to: &mut [u8]) -> bool {
         let Some(before) = page.checked_sub(1) else { return false };
         let offset = u64::from(before) * to.len() as u64;
@@ -47,7 +49,8 @@ mod tests {
     use crate::db::raw_pages::RawPages;
     use crate::db::{self, Access, Sql};
 
-    /// Returns how many pages the file has given, after comparing each with the one that `SQLite` reads.
+    /// Reads each page that the file can supply, and compares it with the page that `SQLite` reads. Returns the number
+    /// of those pages.
     fn count_equal_pages(conn: &Connection) -> u32 {
         let (file, sql) = (FilePages::of(conn).expect("ours"), RawPages::grant(conn).expect("SQL"));
         let (mut page, mut count) = (vec![0; 512], 0);

@@ -1,14 +1,16 @@
 //! Lets a checkpoint copy a *run* of consecutive pages with one write, and usually with one read. This module knows the
 //! WAL's format, and nothing of `SQLite`'s C interface.
 //!
-//! A checkpoint's writes cannot be delayed, because `SQLite` would ignore an error of the last one. So they are made
-//! early instead: when `SQLite` writes the first page of a run, the others are written with it.
+//! A checkpoint's writes cannot be buffered and made later, because `SQLite` would ignore an error of the last buffered
+//! write. So they are made early instead: when `SQLite` writes the first page of a run, the other pages are written
+//! with it.
 //!
 //! # Invariants
 //! - A page is written early only from its newest frame, and only if this checkpoint may copy that frame. Every snapshot
 //!   then reads the page from the WAL, and `SQLite` is about to copy it too.
 //! - `SQLite`'s own write of a page is skipped only if the file has already received the same bytes.
-//! - Once a write of several pages has failed, all pages are written singly. `LiteFS` accepts only such writes.
+//! - Once a write of several pages has failed, all pages are written singly. `LiteFS` accepts only writes of single
+//!   pages.
 
 use std::cell::Cell;
 use std::ffi::c_int;
@@ -19,13 +21,13 @@ use super::wal::{Copyable, frame_offset};
 /// A write ends at a multiple of this size, so that the operating system can cache it in one piece.
 const BLOCK_BYTES: usize = 64 << 10;
 
-/// Fills a buffer from an offset of the WAL.
+/// A callback that reads from the WAL: it fills a buffer from the given offset.
 pub(super) type ReadWal<'r> = &'r mut dyn FnMut(&mut [u8], i64) -> Result<(), c_int>;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Source {
     page: u32,
-    /// Frames are numbered from 0.
+    /// The WAL frame that holds the page. Frames are numbered from 0.
     frame: u32,
 }
 
@@ -158,7 +160,7 @@ mod tests {
     }
 
     impl Checkpoint<'_> {
-        /// The frame of each page that `SQLite` copies.
+        /// For each page that `SQLite` copies, the frame that it takes the page from.
         fn copied(&self) -> BTreeMap<u32, u32> {
             let mut newest: BTreeMap<_, _> = self.pages.iter().copied().zip(0..).collect();
             newest.retain(|page, frame| *frame < self.safe && *page <= self.page_count);

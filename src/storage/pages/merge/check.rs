@@ -1,6 +1,6 @@
 //! Reads what some pages of a b-tree contain, in a form that merging must not change.
 //!
-//! It reads the pages as the database has them before, and as the patch has them afterwards, with the decoder of
+//! The check reads the pages both as the database has them and as the patch has them, with the decoder of
 //! [`crate::pages::audit`]. So it shares no mistake with the code that has written them.
 
 use crate::db::DbError;
@@ -11,8 +11,8 @@ use crate::pages::format::{read_u16, read_u32};
 /// The content of a b-tree: the records of the pages that were read, and the unread subtrees between them.
 #[derive(Default, PartialEq, Eq)]
 pub(super) struct Content {
-    /// Whole cells in the order of their keys, with the dividers next to a subtree. A cell of an
-    /// interior page lacks its child.
+    /// The bytes of all cells in key order, including the dividers that are next to an unread subtree. A cell of an
+    /// interior page is stored without its child pointer.
     cells: Vec<u8>,
     subtrees: Vec<Subtree>,
     has_rowids: bool,
@@ -111,7 +111,7 @@ impl Reader<'_> {
         self.visit(read_u32(&page, 8).ok_or_else(invalid)?, depth + 1)
     }
 
-    /// Returns `None` if the cell at `at` is malformed or out of order.
+    /// Adds the divider in the cell at offset `at`. Returns `None` if the cell is malformed or out of order.
     fn add_divider(&mut self, page: &[u8], at: usize) -> Option<()> {
         let (key, rest) = split_key(page.get(at..)?)?;
         let to = if self.follows_row { &mut self.divider } else { &mut self.content.cells };
@@ -119,7 +119,7 @@ impl Reader<'_> {
         (self.last_key.replace(key) <= Some(key)).then_some(())
     }
 
-    /// Adds the record in the cell at `at`. Returns `None` if that is malformed or out of order.
+    /// Adds the record in the cell at offset `at`. Returns `None` if the cell is malformed or out of order.
     fn add_record(&mut self, page: &[u8], at: usize) -> Option<()> {
         let has_rowids = self.content.has_rowids;
         let (payload, mut rest) = split_varint(page.get(at..)?)?;

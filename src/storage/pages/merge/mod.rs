@@ -1,13 +1,13 @@
-//! Merges a run of neighbouring leaves of any b-tree into full ones, within one transaction.
+//! Repacks a *run* of neighbouring leaves of any b-tree into fewer, full leaves, within one transaction.
 //!
 //! The cells keep their bytes and their order, so no key is compared, and overflow pages stay
 //! where they are. The interior pages above the run are merged in the same way, up to the root,
 //! which keeps its number. The new pages take the numbers of the former ones, and the rest become
 //! free. So the schema does not change, and the file does not grow.
 //!
-//! The next run begins with the last leaf of this one, which is usually not full yet.
+//! Each run begins with the last leaf of the previous run, because that leaf is usually not full yet.
 //!
-//! [`Edits`] are merged into leaves in a similar way, but those are prepared outside the transaction.
+//! [`Edits`] are merged into leaves in a similar way, but their leaves are prepared outside the transaction.
 
 mod check;
 mod edit;
@@ -30,26 +30,26 @@ pub use edit::{
 };
 use run::{Branch, Run};
 
-/// The fewest leaves of a run. Shorter runs would seldom free a page.
+/// The minimum number of leaves in a run. Shorter runs would seldom free a page.
 pub(super) const RUN_LEAVES: usize = 16;
-/// A run is rewritten if that frees at least one of this many leaves. The estimate of the gain demands more, so that a
-/// long run is still rewritten if only some of its parts gain.
+/// A run is rewritten if that frees at least one page for every this many leaves. The estimate of the gain uses a
+/// stricter threshold, so that a long run is still rewritten if only some of its parts gain.
 const LEAVES_PER_FREED: usize = 128;
 
-/// The way to a leaf: the index of a child for each level. It is only a hint, since the
-/// application may change the tree between transactions. The empty path leads to the first leaf.
+/// The path from the root to a leaf: the index of a child for each level. It is only a hint, since the application may
+/// change the tree between transactions. The empty path leads to the first leaf.
 pub type LeafPath = Vec<usize>;
 
 /// The plan for one run of leaves. It is valid only in the transaction that has made it.
 pub struct Merge {
-    /// The leaves of the run.
+    /// The number of leaves in the run.
     pub leaves: usize,
     /// Where the next run begins once this one is applied; `None` at the end of the tree.
     pub next: Option<LeafPath>,
     root: u32,
     /// The pages that are replaced, in ascending order.
     former: Vec<u32>,
-    /// The new pages with their numbers. There are none if the run is full enough.
+    /// The new pages with their numbers. The list is empty if the run's leaves are already full enough.
     built: Vec<(u32, Builder)>,
 }
 
@@ -183,7 +183,8 @@ impl Merge {
     }
 }
 
-/// Adds `freed` to the freelist. Its first trunk is filled up, because short trunks make it slow.
+/// Adds `freed` to the freelist. The freelist's first trunk is filled up first, because many short trunks make the
+/// freelist slow to use.
 fn release(pages: &Pages<'_>, mut freed: Vec<u32>) -> Result<(), DbError> {
     let mut below = pages.header;
     if below.first_trunk != 0
@@ -240,7 +241,8 @@ impl LeafLevel {
 
     fn finish(self) -> Vec<Packed> {
         let Self { mut full, mut last, .. } = self;
-        // A divider needs a leaf after it. A full page of an index has several cells.
+        // If the last leaf is empty, its divider becomes its only cell, and the previous leaf's last cell becomes the
+        // divider. The previous leaf can spare it, because a full page of an index has several cells.
         if let Some(previous) = full.last_mut().filter(|_| last.page.count() == 0) {
             last.page.push(&last.divider);
             last.divider = previous.page.pop();
@@ -265,7 +267,7 @@ fn pack_interior(format: Format, shape: Shape, branches: Vec<Branch>) -> Vec<Pac
             }
         }
     }
-    // An interior page needs two children, so the last one may take one of its neighbour's.
+    // An interior page needs two children. If the last page has only one, it takes the last child of the previous page.
     if let [.., previous, last] = &mut packed[..]
         && last.page.count() == 0
     {

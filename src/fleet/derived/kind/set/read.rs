@@ -1,4 +1,6 @@
-//! Reads the objects of a set: their old form, and their adds.
+//! Reads the objects of a set, which are the rows that the set belongs to. For each object it reads the *old form* (the
+//! list column or child table that held the elements before the migration) and the *adds* (the rows that add an
+//! element, each with a unique id, its *dot*).
 
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Row, params_from_iter};
@@ -71,8 +73,9 @@ impl SetTarget {
         Ok(derived)
     }
 
-    /// Appends to `out` the adds that the current object of `dots` derives in this `life`. Each is an encoded element,
-    /// followed by its dot.
+    /// Appends to `out` the adds that are derived for the current object of `dots`. Their dots depend on `life`, which
+    /// distinguishes an object that was deleted and inserted again. Each add is an encoded element, followed by its
+    /// dot.
     pub(super) fn encode_adds(
         &self,
         conn: &Connection,
@@ -90,7 +93,7 @@ impl SetTarget {
     }
 }
 
-/// The old form of one object.
+/// The old form of one object: its elements as they were stored before the migration.
 pub(crate) enum OldValue<'s> {
     /// The text of a list column, and its format.
     Text(ValueRef<'s>, SetFormat),
@@ -177,7 +180,8 @@ impl SetStore<'_> {
         group.map_or(Ok(()), |(key, values)| visit(&key, &OldValue::Rows(&values)))
     }
 
-    /// Calls `read` with the old form of the object that has this `key`. Returns `None` if there is no such object.
+    /// Calls `read` with the elements in the old form of the object with this `key`. Returns `None` if there is no such
+    /// object.
     pub fn one_object<T, E: From<DbError>>(
         &self,
         conn: &Connection,
@@ -194,7 +198,8 @@ impl SetStore<'_> {
         Ok(found)
     }
 
-    /// All adds of one object, whoever has made them. Each is an element, with the stored value of its dot.
+    /// Returns all adds of one object, whether the migration or a client made them. Each is an element and its stored
+    /// dot.
     pub fn adds(&self, conn: &Connection, key: &[Datum]) -> Result<Vec<(Datum, Datum)>, DbError> {
         let add = |row: &Row<'_>| Ok((row.get(key.len())?, row.get(key.len() + 1)?));
         conn.all("read the adds", &self.sql().adds, params_from_iter(key), add)
@@ -234,8 +239,8 @@ impl SetStore<'_> {
         Ok(found)
     }
 
-    /// The adds that the migration has made, object by object. They are those that have their element's derived dot,
-    /// and no clock row.
+    /// Returns the adds that the migration has made, grouped by object. An add counts as the migration's if its dot is
+    /// the one derived from its element, and it has no clock row.
     pub fn own_adds(
         &self,
         conn: &Connection,
@@ -259,8 +264,8 @@ impl SetStore<'_> {
         Ok(objects)
     }
 
-    /// The adds that the migration has made for the object with this `key`. That object becomes the current one of
-    /// `dots`.
+    /// Returns the adds that the migration has made for the object with this `key`. Also makes that object the current
+    /// object of `dots`.
     pub fn ours_of(
         &self,
         conn: &Connection,
@@ -365,7 +370,8 @@ impl Read for SetTarget {
         format!("SELECT (SELECT count(*) FROM {rows}), (SELECT count(*) FROM {adds})")
     }
 
-    /// The object's old form, if that is a column, and all of its adds, whoever has made them.
+    /// Returns what a report shows of one object: its old form if that is a column, and its first `ADDS_SHOWN` adds,
+    /// whoever made them.
     fn contents(&self, conn: &Connection, key: &[Datum]) -> Result<Option<Held>, DbError> {
         let sources = match &self.old {
             OldForm::Column { column, .. } if self.compares => std::slice::from_ref(column),

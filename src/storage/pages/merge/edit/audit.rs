@@ -1,8 +1,8 @@
-//! Checks every page that edits write, before it is written.
+//! Audits every page that edits produce, before it is written.
 //!
-//! It decodes pages and records by itself, and compares them with the former pages and with the
-//! values that the caller has given. It shares only the description of the table with the code that
-//! has built them, and [`super::read_back`] checks that.
+//! The audit has its own decoder of pages and records. It compares the new pages with the former pages, and with the
+//! values that the caller has given. It shares only the description of the table with the code that has built the
+//! pages, and [`super::read_back`] checks that description.
 
 mod records;
 
@@ -19,8 +19,8 @@ use crate::pages::audit::{is_same_set, split_varint};
 
 const MALFORMED: &str = "an edited page is malformed";
 
-/// Checks that the leaves of `draft` have the rows of the `originals` in their order, with exactly
-/// those of its `edits` that it has not declined.
+/// Checks that the leaves of `draft` have the same rows as the leaves `originals`, in the same order, except for the
+/// `edits`. Every edit that the draft has not declined must be applied, and nothing else may differ.
 pub(super) fn check_draft(
     tree: &Tree,
     edits: &[Edit<'_>],
@@ -103,7 +103,7 @@ fn has_added<'e>(
         && last.is_none_or(|(last, fence)| last.precedes(fence, tree.key_fields))
 }
 
-/// The rows of neighbouring branches.
+/// The rows of consecutive *branches*. A branch is a leaf together with the divider before it.
 struct Rows<'r> {
     has_rowids: bool,
     usable: usize,
@@ -139,8 +139,9 @@ impl<'r> Rows<'r> {
     }
 }
 
-/// Calls `visit` with the bytes from the start of each cell, and `visit` returns the cell's length. A page that
-/// `is_new` must have its cells side by side at its end, and no other content.
+/// Calls `visit` for each cell of a page, with the bytes from the start of that cell; `visit` returns the cell's
+/// length. If the page `is_new`, its cells must be contiguous at its end, and its unused bytes must be zero. Returns
+/// `None` if the page is malformed.
 fn for_each_cell<'p>(
     whole: &'p [u8],
     usable: usize,
@@ -187,7 +188,8 @@ struct Top<'t> {
 }
 
 impl<'t> Top<'t> {
-    /// Reads the `former` pages from their root on, or those of `layout` in their place.
+    /// Reads the top of the tree from the root of the `former` pages. With a `layout`, its new interior pages replace
+    /// the former pages with the same numbers.
     fn read(former: &'t [Interior], layout: Option<&'t Layout>) -> Option<Self> {
         let new = layout.iter().flat_map(|layout| &layout.interiors);
         let new = new.map(|(number, page)| (*number, page.bytes(), true));
@@ -228,8 +230,9 @@ impl<'t> Top<'t> {
     }
 }
 
-/// Checks that the tree leads to the same pages as before, with the leaves of each draft in the place of its former
-/// ones. Also checks that the tree uses each of its former pages, and each newly `lent` one, exactly once.
+/// Checks that the tree leads to the same pages as before, except that each draft's new leaves replace its former
+/// leaves. Also checks that the tree uses each of its former pages, and each newly allocated page in `lent`, exactly
+/// once.
 pub(super) fn check_layout(
     former: &[Interior],
     drafts: &[Arc<Draft>],

@@ -1,7 +1,8 @@
-//! Has `SQLite` read a sample of the edited rows, before and after their pages are replaced.
+//! Checks edits by letting `SQLite` read a sample of the edited rows, before and after their pages are replaced.
 //!
-//! The audit takes defaults, affinities and the order of fields from the same [`Tree`] as the drafter. This check takes
-//! the former row, the new one and the columns' affinities from `SQLite`.
+//! The audit takes defaults, affinities and the order of fields from the same [`Tree`] as the code that drafts the
+//! leaves, so it cannot notice a mistake in that description. This check takes the former row, the new row and the
+//! columns' affinities from `SQLite` instead.
 
 use rusqlite::types::{ToSqlOutput, Type};
 use rusqlite::{Connection, params_from_iter};
@@ -13,7 +14,7 @@ use crate::pages::is_damage;
 
 const WHAT: &str = "read edited rows back";
 
-/// A class of edited rows. Each transaction has `SQLite` read back one row of each class.
+/// A class of edited rows. In each transaction, `SQLite` reads back one row of each class.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) struct RowKind {
     /// The number of fields in the row's former record, or 0 if the row is new.
@@ -22,7 +23,7 @@ pub(super) struct RowKind {
     pub value: Option<Type>,
 }
 
-/// An edit that has changed its row.
+/// A sampled edit that has changed its row: the row's class, its encoded key and its encoded new values.
 pub(super) struct Sample {
     pub kind: RowKind,
     pub key: Vec<u8>,
@@ -46,7 +47,9 @@ impl Queries {
         let from = format!("FROM main.{} NOT INDEXED WHERE", table.sql());
         let names = list(stored.iter().map(|name| ident(name)));
         let former_row = format!("SELECT {names} {from} {}", table.scan.is_at());
-        // Numbers sort before all texts. A comparison applies the column's affinity, unless the column has a unary `+`.
+        // Detect a value that the column's affinity would convert, by comparing it with `''` twice: once with the
+        // affinity applied, and once with a unary `+`, which suppresses it. Numbers sort before all texts, so the
+        // results differ for such a value.
         let fit = given.iter().map(|name| {
             format!("({0} < '' COLLATE BINARY) IS (+{0} < '' COLLATE BINARY)", ident(name))
         });
@@ -62,7 +65,8 @@ impl Queries {
         }
     }
 
-    /// A virtual column that `SQLite` cannot compute for some row between two encoded keys. An `UPDATE` of that row fails.
+    /// Finds a generated column that `SQLite` cannot compute for some row between the two encoded keys in `bounds`. An
+    /// `UPDATE` of that row would fail.
     pub fn find_failing_column(
         &self,
         conn: &Connection,
@@ -116,7 +120,7 @@ impl Sample {
     }
 }
 
-/// The encoded values of the first row. The query stops there, so it reads no further page.
+/// Runs `sql`, and returns the encoded values of its first row. The query stops there, so it reads no further page.
 fn read_row(conn: &Connection, sql: &str, parameters: &[u8]) -> Result<Option<Vec<u8>>, DbError> {
     let parameters = params_from_iter(db::decode_all(parameters).map(ToSqlOutput::Borrowed));
     let mut values = None;
