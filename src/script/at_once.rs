@@ -16,6 +16,11 @@
 //! hold the write lock for at most half of `--max-lock` at a time, and then leave a gap. They do the same on a database
 //! that has tables and is not in WAL mode, where other processes cannot be seen. A commit cannot be interrupted, so a
 //! slow disk can still make a writer wait longer.
+//!
+//! Terms in this file:
+//!
+//! - A *step* is one statement of the file, with what its analysis has found out.
+//! - The *ledger* is the state that the database stores for the file.
 
 mod basis;
 mod cores;
@@ -75,7 +80,7 @@ type File<'m> = (&'m Migration, RunOptions);
 /// The ledger of a new file, and its steps.
 type Judged = (Ledger, Vec<Step>);
 
-/// The resources that a command over many databases provides to the short way.
+/// The resources that a command over many databases provides to the short way for one of them.
 pub struct Among<'a> {
     pub judgements: &'a Judgements,
     /// A write connection. Afterwards this holds the connection that has run the files, or `None` if a file needs the
@@ -176,7 +181,8 @@ pub fn run(
         done.last_mut().into_iter().for_each(&mut count_bytes);
         reports.extend(done);
     }
-    // An interrupted statement leaves its captured rows behind, so they are discarded here.
+    // An interrupted statement leaves behind the rows that temporary triggers have captured for its undo log, so they
+    // are discarded here.
     capture::take_events();
     let kept = among.zip(shared.map(|shared| shared.conn));
     if let Some(last) = reports.last_mut() {
@@ -220,7 +226,7 @@ fn lock_limit(conn: &Connection, options: &RunOptions, limit: Duration) -> Resul
     })
 }
 
-/// Whether the database is small and idle, and the options ask for nothing that needs a job.
+/// Whether the database is small and idle, and the options ask for nothing that needs the usual way.
 fn fits(db: &Path, options: &RunOptions) -> bool {
     !needs_job(options) && is_small_and_idle(db)
 }
@@ -401,8 +407,8 @@ impl<'s> Shared<'s> {
     }
 }
 
-/// Whether all `files` are new, and no other migration blocks them. If a reversible file or a repeating purge is open,
-/// the usual way must end it first.
+/// Whether all `files` are new, and no other migration blocks them. A `--reversible` file that has not been closed
+/// blocks them, and so does a repeating `DELETE` that still has its triggers; the usual way must end those first.
 fn can_begin(conn: &Connection, files: &[File<'_>]) -> Result<bool> {
     let is_in_the_way = |ledger: &Ledger| {
         ledger.undo.way_back.is_some() || ledger.settings.repeats && ledger.holds_tables()
@@ -429,8 +435,9 @@ fn is_new(conn: &Connection, (migration, options): &File<'_>) -> Result<bool> {
     Ok(has_no_requests(conn, id)?)
 }
 
-/// Whether judging the file should include the warnings about what a table rebuild would lose. The files of a folder
-/// skip them for empty tables: a new database has nothing to lose, and its migrations may rebuild hundreds of tables.
+/// Whether judging the file should include the warnings about what a table would lose if the file replaces it with a
+/// new definition. The files of a folder skip them for empty tables: a new database has nothing to lose, and its
+/// migrations may rebuild hundreds of tables.
 fn weighs_losses(conn: &Connection, migration: &Migration, options: &RunOptions) -> bool {
     let has_rows = |table: &String| {
         let sql = format!("SELECT 1 FROM main.{}", db::quote::ident(table));
@@ -548,7 +555,8 @@ fn leave_no_record(conn: &Connection, id: &str, options: &RunOptions) -> Result<
     Ok(RunReport::new(id))
 }
 
-/// Records the file as verified and packed, writes its history row, and closes it if the options say so.
+/// Records the file as verified and packed, writes its row in the migration tool's history table, and closes it if the
+/// options say so.
 fn complete(
     conn: &Connection,
     (migration, options): (&Migration, &RunOptions),

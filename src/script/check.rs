@@ -1,4 +1,13 @@
 //! Checks a SQL file before anything is written: whether it must be refused, and whether it begins or continues.
+//!
+//! Terms in this file:
+//!
+//! - A *step* is one statement of the file, with what its analysis has found out.
+//! - The *ledger* is the state that the database stores for the file.
+//! - To *judge* a file is to check that it can run, and to choose its way: in place, by a cut-over, or locked.
+//! - To *rehearse* a file is to run it on an empty copy of the schema.
+//! - A *group* is several migration files, its *members*, that run as one file.
+//! - A file *repeats* if each command runs it anew, as with a nightly deletion of old rows.
 
 mod offer;
 mod purge_edits;
@@ -135,7 +144,8 @@ pub(super) fn intermediate_states(steps: &[Step]) -> Vec<Warning> {
     if steps.iter().filter(|step| step.upkeep().is_none()).count() < 2 {
         return Vec::new();
     }
-    // The steps of a rebuild take effect together in any case.
+    // The statements that rebuild a table (create a new one, fill it, and replace the old one) take effect together in
+    // any case.
     let single =
         steps.iter().enumerate().filter(|(_, step)| step.rebuild.is_none() && step.trial.is_none());
     let warning = |(position, step): (usize, &Step)| {
@@ -149,7 +159,8 @@ pub(super) fn intermediate_states(steps: &[Step]) -> Vec<Warning> {
     single.filter_map(warning).collect()
 }
 
-/// Like [`judge`], but also adds to the steps the warnings that `plan` gives about what a rebuild may lose.
+/// Like [`judge`], but also adds to the steps the warnings that `plan` gives if the file replaces a table with a new
+/// definition that lacks something of the old one.
 pub(super) fn judge_with_losses(
     conn: &Connection,
     (schema, turn): (&mut Option<Connection>, Turn),
@@ -229,7 +240,8 @@ fn judge_once(
     let equipment = ledger.equipment(options);
     let is_current = turn == Turn::Next && !own_fill::is_outdated(&ledger, migration);
     if own_fill::is_outdated(&ledger, migration) {
-        // The run will drop the reserved columns first, so they are dropped from the copy too.
+        // The file has an unfinished own fill that cannot continue. The run will first drop that fill's columns, so
+        // they are dropped from the copy of the schema too.
         let copy = match schema.take() {
             Some(schema) => schema,
             None => copy_schema_exactly(conn, &equipment)?,
@@ -284,8 +296,9 @@ fn judge_once(
     Ok((ledger, steps, decision))
 }
 
-/// The change numbers of the derived columns whose dirty rows can still be derived after the file's cut-over. Returns
-/// `None` if the file has no cut-over.
+/// Lists the derived columns of other migrations that are on tables which this file's cut-over replaces, and whose
+/// outdated rows can still be computed afterwards. Each is given by its number in `_dotfill_changes`. Returns `None` if
+/// the file has no cut-over.
 fn list_carried(pending: &Pending<'_>) -> Option<Vec<i64>> {
     let Pending { conn, migration, steps, .. } = *pending;
     let decision = pending.decide(Occasion::Check).ok()?;
@@ -305,8 +318,8 @@ fn ids_of_folder<'o>(conn: &Connection, options: &'o RunOptions) -> Result<Cow<'
     Ok(ids)
 }
 
-/// Copies the schema without stand-ins for the application's functions and collations. A statement that needs one then
-/// fails to compile, as it would in the run.
+/// Copies the schema into an empty database. An ordinary copy has dummies for the functions and collations that only
+/// the application has; this one has none. A statement that needs one then fails to compile, as it would in the run.
 fn copy_schema_exactly(conn: &Connection, equipment: &Equipment) -> Result<Connection> {
     let copy = copy_schema(conn, equipment)?;
     equipment.functions.load_collations(conn)?;
@@ -333,8 +346,9 @@ pub(super) fn check_statements(
 ) -> Result<()> {
     for (at, step) in steps.iter().enumerate() {
         let is_untouched = |table: &str| !steps[..at].iter().any(|earlier| earlier.changes(table));
-        // If the file renames a child table, that table is checked only when the `DROP` runs. Users' scripts expect
-        // exit code 6 in that case, which a refusal here would not give.
+        // The step drops a table that a foreign key refers to. If the file renames the referring table, that table is
+        // checked only when the `DROP` runs. Users' scripts expect exit code 6 in that case, which a refusal here would
+        // not give.
         let keeps_name = |table: &str| step.dangling.iter().any(|key| key.child == table);
         let refusal = check_dangling(conn, step, |table| is_untouched(table) && keeps_name(table))?;
         let refusal = refusal.or_else(|| check_is_other(conn, &step.statement));
@@ -482,7 +496,8 @@ fn check_is_new(conn: &Connection, migration: &Migration, options: &RunOptions) 
     if let members @ [_, ..] = migration.recorded_members() {
         return members.iter().try_for_each(|member| check_is_new(conn, &member.file, options));
     }
-    // If the caller gives a single file a history row, the caller's history table decides whether the file is new.
+    // If the caller has asked to record this single file in its migration tool's history table, that table decides
+    // whether the file is new.
     let is_recorded = options.sql.history.is_some() && options.sql.engine.folder.is_none();
     if options.sql.run_again || is_recorded || statements(migration).is_empty() {
         return Ok(());

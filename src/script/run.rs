@@ -1,4 +1,21 @@
 //! Runs the statements of a file in order, verifies each before the next begins, and records the result.
+//!
+//! Terms in this file:
+//!
+//! - A *step* is one statement of the file, with what its analysis has found out.
+//! - The *ledger* is the state that the database stores for the file.
+//! - A *purge* is a file that deletes rows, and perhaps archives them first.
+//! - In an *exact* purge, a row that the application writes is deleted if it matches the condition, as in plain SQL.
+//!   Any other purge spares such a row.
+//! - A row is *left alone* if a statement does not change it because the application has written it. Such rows are
+//!   listed for the user.
+//! - A *write log* is the triggers and tables that record the application's writes to one table. Such a table is
+//!   *tracked*.
+//! - The *switch* is the one transaction in which the file takes effect.
+//! - A *group* is several migration files, its *members*, that run as one file.
+//! - *Maintenance* statements only look after the database or check it, as `VACUUM` and `ANALYZE` do.
+//! - A statement's *counters* are its row in `_dotfill_changes`: how many rows it has visited and written, and its
+//!   checkpoint.
 
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -88,13 +105,14 @@ impl Runner<'_, '_> {
                 self.job.monitor.warn(&warning);
             }
         }
-        // Once all batches of a purge are done, keep the flag as it is. An exact purge must still list no row as left
-        // alone.
+        // Once all batches of a purge are done, keep `is_exact_purge` as it is. Clearing it would make an exact purge
+        // list the rows that the application has written as left alone.
         if steps.iter().any(|step| step.batched().is_some()) {
             self.ledger.is_exact_purge = is_exact_purge;
         }
         if must_match_nothing {
-            // Start over afterwards: if a row matches by now, the next decision chooses another way for the file.
+            // The file may stay in place only while it matches no row. So skip its statements, and then decide again:
+            // if a row matches by now, that decision chooses another way for the file.
             self.note_way(&steps, &decision);
             super::in_place::no_match::skip_statements(self, &steps)?;
             return self.run_statements(None);
@@ -110,7 +128,8 @@ impl Runner<'_, '_> {
             crate::reversible::record_sums(self)?;
             cutover::tidy(self)?;
         } else {
-            // The undo records of these statements come after those of an earlier switch.
+            // An earlier release's switch may have kept a table's former rows for a rollback. Preserve those first,
+            // because the undo records of these statements must come after them.
             cutover::earlier::preserve_former_rows(self)?;
             cutover::discard(self)?;
         }
@@ -126,7 +145,8 @@ impl Runner<'_, '_> {
         self.record_proof()
     }
 
-    /// Drops the reserved columns of an own fill that cannot continue, and runs its statements as if they had not begun.
+    /// Drops the new columns of an own fill that cannot continue, which still have their temporary names. Then runs the
+    /// file's statements as if they had not begun.
     fn start_again(&mut self) -> Result<()> {
         let (conn, id) = (self.job.conn(), self.job.id());
         let needs = reserved::list_needs(conn, &self.ledger)?;
@@ -136,7 +156,7 @@ impl Runner<'_, '_> {
         self.run_statements(None)
     }
 
-    /// Replaces a `decision` to run in place with a cut-over, if that writes far less and is allowed.
+    /// Replaces a `decision` to run in place with a cut-over, if that writes far fewer bytes to disk and is allowed.
     fn prefer_fewer_writes(&mut self, steps: &[Step], decision: Decision) -> Result<Decision> {
         let pending = &Pending {
             conn: self.job.conn(),
@@ -167,8 +187,8 @@ impl Runner<'_, '_> {
         if matches!(self.ledger.choice(), Some((Way::CutOver, Cause::Writes)))
             && self.ledger.done.is_empty()
         {
-            // `choose` also returns no copy if a signal has interrupted its estimate. In that case this call ends the
-            // run, before the copies of an earlier run are discarded below.
+            // `choose` also proposes no cut-over if a signal has interrupted its estimate. In that case this call ends
+            // the run, before the copies of an earlier run are discarded below.
             self.job.wait_while_paused()?;
             if decision.way() != Way::CutOver {
                 cutover::discard(self)?;
@@ -184,7 +204,8 @@ impl Runner<'_, '_> {
         Ok(decision)
     }
 
-    /// Calls [`repeating::make_way`] for the tables that `steps` use or replace.
+    /// Ends or waits for the repeating purges of other files that conflict with the tables that `steps` use or replace
+    /// ([`repeating::make_way`]). Returns whether the schema may have changed.
     fn make_way(&mut self, steps: &[Step], decision: &Decision) -> Result<bool> {
         let mut needs = needs::of_steps(steps);
         let replaced = decision.survey().into_iter().flat_map(cutover::Survey::replaced_tables);
@@ -192,8 +213,8 @@ impl Runner<'_, '_> {
         repeating::make_way(self.job, &needs)
     }
 
-    /// Before `steps` take effect, stores in the ledger which derived columns their switch carries over, and which
-    /// parent rows are already missing.
+    /// Before `steps` take effect, stores two facts in the ledger: which derived columns of other migrations are on
+    /// tables that the switch replaces, and which rows that foreign keys refer to are already missing.
     fn note_related_rows(&mut self, steps: &[Step], decision: &Decision) -> Result<()> {
         let is_in_place =
             matches!(decision, Decision::InPlace { .. } | Decision::Maintenance { .. });
@@ -303,7 +324,8 @@ impl Runner<'_, '_> {
         Ok(())
     }
 
-    /// Stores the digests of the virtual tables that the next statements of `steps` copy.
+    /// Stores a hash of the rows of each virtual table that the next statements of `steps` copy and later ones remove.
+    /// Such a table cannot have triggers, so only the hash can show that the application has written it in between.
     fn guard_virtual_tables(&mut self, steps: &[Step]) -> Result<()> {
         let next = &steps[..plain::neighbours(steps).max(1)];
         let digests = virtual_tables::missing_digests(
@@ -324,7 +346,8 @@ impl Runner<'_, '_> {
     fn track_and_count(&mut self, steps: &[Step]) -> Result<()> {
         let (id, conn) = (self.job.id(), self.job.conn());
         let begun = self.ledger.done.len() + self.ledger.running().len();
-        // A rebuild that has begun keeps its counters.
+        // If a table is already being rebuilt (copied into a new table that replaces it), those statements keep their
+        // counters.
         let copying = self
             .ledger
             .cutover()
@@ -346,8 +369,9 @@ impl Runner<'_, '_> {
             changes.extend(step.counters(conn, id)?);
         }
         let mut wanted = write_log::wanted(steps);
-        // Track the parent tables for a rollback. A file that repeats drops its triggers after each run, so it tracks
-        // them only if it is an exact purge, which keeps what the triggers have recorded.
+        // Track the tables that deleted rows refer to by foreign keys, because a rollback must know whether those
+        // parent rows have changed. A file that each command runs anew drops its triggers after each run, so it tracks
+        // those tables only if it is an exact purge, which keeps what the triggers have recorded.
         if self.ledger.can_roll_back()
             && (!self.ledger.settings.repeats || self.ledger.is_exact_purge)
         {
@@ -449,7 +473,8 @@ pub struct Tally {
     pub still_matching: Option<RowsMatching>,
 }
 
-/// Runs a SQL file under its lease. Then follows or closes the file, if the options ask for that.
+/// Runs a SQL file while the job holds its lease. If the options ask for that, it then keeps applying the file to rows
+/// that the application writes (`--follow`), or closes the file, which drops its undo log.
 pub fn run(job: &mut Job<'_>, mut checked: Checked, tally: &mut Tally) -> Result<()> {
     if statements(job.migration).is_empty() {
         job.monitor.warn(&format!("{} has no statement to run", job.migration.path.display()));
@@ -512,7 +537,8 @@ fn run_once(job: &mut Job<'_>, mut checked: Checked, tally: &mut Tally) -> Resul
     done
 }
 
-/// If another run is only preparing this file, asks it to stop, and waits until it has released its lease.
+/// If another process is running this file with `--prepare`, asks it to stop, and waits until it has released its
+/// lease.
 pub fn take_over(db: &Path, migration: &Migration, options: &RunOptions) -> Result<()> {
     let (id, conn, began) =
         (migration.id.as_str(), db::open(db, db::Access::Read)?, Instant::now());

@@ -3,6 +3,17 @@
 //! A file must give the same result as the plain SQL in one transaction. So it cuts over, unless it only adds to the
 //! schema, fills its own columns ([`own_fill`]) or purges rows ([`purge`]). Any other file runs in batches only if an
 //! option asks for that, and never as a fallback.
+//!
+//! Terms in this file:
+//!
+//! - A *step* is one statement of the file, with what its analysis has found out.
+//! - The *ledger* is the state that the database stores for the file.
+//! - A *survey* is the plan of a cut-over, together with the facts about the database on which that plan rests.
+//! - A *purge* is a file that deletes rows, and perhaps archives them first.
+//! - A file has an *online way* if it can run without blocking the application's writes for long. Otherwise it runs
+//!   *locked*: in one transaction, which holds the write lock throughout.
+//! - The *switch* is the one transaction in which the file takes effect.
+//! - *Maintenance* statements only look after the database or check it, as `VACUUM` and `ANALYZE` do.
 
 mod advice;
 mod at_one_moment;
@@ -68,8 +79,9 @@ pub(crate) struct Pending<'p> {
     pub options: &'p RunOptions,
 }
 
-/// The point at which a way is decided. A run decides again under its lease, because the schema and the ledger may have
-/// changed since its check. It does not repeat the check's slow work.
+/// The point at which a way is decided. A command first checks the file without writing. Once it holds the lease it
+/// decides again, because the schema and the ledger may have changed meanwhile, but it does not repeat the check's slow
+/// work.
 pub(crate) enum Occasion {
     /// `plan`, or the check before a run.
     Check,
@@ -79,7 +91,8 @@ pub(crate) enum Occasion {
 }
 
 impl Pending<'_> {
-    /// Decides the way of the file. Refuses the file if that way cannot be taken now.
+    /// Decides the way of the file. Refuses the file if that way cannot be taken now, for example for lack of disk
+    /// space.
     pub fn decide(&self, occasion: Occasion) -> Result<Decision> {
         // Counting the rows that foreign keys' cascades would reach takes time. So a run counts them again only if its
         // check has chosen a cut-over, because the count may have been the reason for that choice.
@@ -98,15 +111,16 @@ impl Pending<'_> {
         }
     }
 
-    /// Decides the way without counting cascades. `checked` is the decision of this run's check.
+    /// Decides the way without counting the rows that foreign keys' cascades would reach. `checked` is the decision
+    /// that the check before this run has made.
     fn decide_by_statements(&self, checked: Option<Decision>) -> Result<Decision> {
         let Self { ledger, steps, options, .. } = *self;
         if steps.is_empty() {
             return Ok(Decision::in_place(Reason::of_file("nothing is left to run")));
         }
         self.check_own_fill_continues()?;
-        // A cut-over that an earlier run chose only to save writes does not count as begun, because this run makes that
-        // choice again.
+        // A cut-over that an earlier run chose only because it writes fewer bytes to disk than batches would does not
+        // count as begun, because this run makes that choice again.
         let has_begun = matches!(ledger.stage(), Stage::CuttingOver(_))
             && ledger.cause() != Some(Cause::Writes);
         if !has_begun {
@@ -155,7 +169,8 @@ impl Pending<'_> {
             && self.why_forced_in_place()?.is_none())
     }
 
-    /// Why the file must cut over regardless of its statements. Returns `None` if no option or group requires that.
+    /// Why the file must cut over regardless of its statements. Returns `None` if no option requires that, and the file
+    /// is not a group of migrations that must take effect together.
     fn request_for_cut_over(&self) -> Option<&'static str> {
         let sql = &self.options.sql;
         match () {
@@ -173,9 +188,9 @@ impl Pending<'_> {
         if let Some(reason) = why_replicated(conn, steps)? {
             return Ok(Some(reason));
         }
-        // Up to release 2027-01.4, a purge that ran as a copy had write logs, to spare the rows that the application
-        // wrote. Today only batches spare those rows. So a purge that has such logs continues in batches, unless an
-        // option asks for the cut-over.
+        // Up to release 2027-01.4, a purge that ran as a cut-over also had write logs: triggers that record which rows
+        // the application writes, so that the purge can spare them. Today only batches spare those rows. So a purge
+        // that has such logs continues in batches, unless an option asks for the cut-over.
         let keeps_copy = matches!(ledger.choice(), Some((Way::CutOver, Cause::Writes)))
             && self.request_for_cut_over().is_some();
         let has_begun = match ledger.stage() {
@@ -219,8 +234,9 @@ impl Pending<'_> {
         }
     }
 
-    /// Decides on a cut-over for `reason`, or on the locked way if the statements have no online way. `earlier` is a
-    /// survey that this run has already made.
+    /// Decides on a cut-over for `reason`, or on the locked way if the statements have no online way. If this run has
+    /// already planned a cut-over of the file, `earlier` is that plan, with the facts that were read from the database
+    /// for it.
     pub(crate) fn cut_over_if_possible(
         &self,
         reason: Reason,
@@ -368,7 +384,8 @@ impl Pending<'_> {
     }
 }
 
-/// Whether step number `at` writes rows, and runs unchanged inside the switch instead of being computed in a copy.
+/// Whether the statement `steps[at]` writes rows, and runs unchanged inside the switch instead of being computed in
+/// advance in a copy of its table.
 fn is_in_switch(survey: &Survey, steps: &[Step], at: usize) -> bool {
     steps[at].statement.action == Action::Rows && !survey.plan.computes_step(at.into())
 }

@@ -1,5 +1,5 @@
 //! Hashes everything that the check of a new file reads from a database, apart from its rows. That digest is the
-//! *basis* of the judgement: databases with the same basis can share one.
+//! *basis* of the check's result, which is called a *judgement*: databases with the same basis can share one.
 
 use rusqlite::Connection;
 
@@ -59,8 +59,8 @@ fn is_of_a_tool(name: &[u8]) -> bool {
         || name.ends_with(b"__crsql_clock")
 }
 
-/// Whether the database has an unfinished migration or a derived change. Also returns true if this release cannot query
-/// the records.
+/// Whether the database has an unfinished migration or a change that keeps a derived value up to date. Also returns
+/// true if this release cannot query the records.
 fn has_open_migration(conn: &Connection) -> bool {
     let sql = "SELECT 1 FROM _dotfill_changes WHERE kind <> 'statement' \
                UNION ALL SELECT 1 FROM _dotfill_migrations WHERE phase NOT IN (?1, ?2, ?3)";

@@ -1,10 +1,11 @@
 //! Caches *judgements*, the results of checking a file and choosing its way, so that a command over many databases
 //! judges each schema only once.
 //!
-//! The first database with a given [`basis`](super::basis) is judged in full. Whatever follows from the files, the
-//! options and the schema alone is remembered. Every database, including that first one, then gets the checks that read
-//! rows. Estimates of how long an online way would hold the lock are discarded, because the short way measures its own
-//! lock.
+//! The first database with a given [`basis`](super::basis) (a hash of its schema and settings) is judged in full.
+//! Whatever follows from the files, the options and the schema alone is remembered. Every database, including that
+//! first one, then gets the checks that read rows. Estimates of how long a cut-over or batches would hold the lock are
+//! discarded, because these databases take the *short way*, which runs each file in one transaction and times that. The
+//! *usual way* is a job with a lease.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -34,7 +35,8 @@ use crate::way::{Decision, Fallback, Pending, Recorded, Way};
 
 /// The approximate limit for the memory of all judgements. Once they exceed it, all of them are forgotten.
 const BYTES_MAX: usize = 24 << 20;
-/// Estimates of the memory that the cache needs: per slot, per byte of the schema's SQL, and per byte of a migration.
+/// Estimates of the memory that the cache needs: per entry (`Slot`), per byte of the schema's SQL, and per byte of a
+/// migration.
 const SLOT_BYTES: usize = 512;
 const BYTES_PER_DEFINITION_BYTE: usize = 10;
 const BYTES_PER_FILE_BYTE: usize = 64;
@@ -59,7 +61,8 @@ pub struct Judgements {
 /// The judgements for one schema and the files of one transaction.
 #[derive(Default)]
 struct Slot {
-    /// The verdicts, one per file. There are several such lists if the rows decide which way a file takes.
+    /// The cached judgements, as a list with one entry for each file. There are several such lists if the rows decide
+    /// which way a file takes.
     known: Mutex<Vec<Arc<[Verdict]>>>,
     /// The worker that is judging holds this lock, so that the other workers wait for its result. The value becomes
     /// true once a result could not be shared; after that, no worker waits.
@@ -79,8 +82,9 @@ pub(super) struct Verdict {
     answers: Answers,
 }
 
-/// What a database's rows say about the way. The first part is the line of the first statement whose related rows
-/// require a cut-over. The second says for each of `Verdict::questions` whether it finds a row.
+/// What a database's rows say about the way. The first part is the line of the first statement that needs a cut-over
+/// because its rows depend on each other by a foreign key. The second says for each of `Verdict::questions` whether it
+/// finds a row.
 type Answers = (Option<usize>, Vec<bool>);
 
 /// The judgement of the files of one transaction.
@@ -106,15 +110,16 @@ impl Findings {
 }
 
 impl Judgements {
-    /// Does what [`judge_new`] does for each of the `files` of one transaction, on a plain database with this `basis`.
-    /// It reuses an earlier result if it can.
+    /// Checks each of the `files` of one transaction and chooses its way, as [`judge_new`] does, but reuses an earlier
+    /// result if it can. `basis` is the hash of the database's schema and settings. The database must not be
+    /// replicated, and must have no unfinished migration.
     pub(super) fn judge(
         &self,
         (conn, basis): (&Connection, &[u8; 32]),
         scratch: &mut Option<Connection>,
         files: &[File<'_>],
     ) -> Result<Option<Findings>> {
-        // While another process has the database open, a file may take another way, so that is part of the key.
+        // While another process has the database open, a file may take another way, so that is part of the cache's key.
         let is_idle = is_small_and_idle(conn);
         let slot = self.slot(conn, (basis, is_idle), files);
         let find = || {
@@ -285,8 +290,8 @@ impl Verdict {
     }
 }
 
-/// Returns one query for each table that `steps` use. It finds a row if that table is too large to be computed during
-/// the switch. Only a statement that needs such a table can prevent a cut-over.
+/// Returns one query for each table that `steps` use. It finds a row if that table is too large for a cut-over to
+/// compute it within its final transaction. Only a statement that needs such a table can prevent a cut-over.
 fn ask_for_sizes(steps: &[Step]) -> Vec<String> {
     let mut tables = BTreeSet::new();
     for step in steps {

@@ -1,7 +1,8 @@
 //! Creates the tables and triggers of a cut-over, or continues with those of an earlier run.
 //!
-//! If the backlog of writes is long and covers over a third of the source rows, a run begins the copies again instead
-//! of catching up. A file that calls the user's functions always catches up.
+//! The triggers log the application's writes, so that the table copies can *catch up* with them. If many logged writes
+//! are waiting, and they cover over a third of the source rows, a run begins the copies again instead. A file that
+//! calls the user's functions always catches up.
 
 use std::collections::BTreeSet;
 
@@ -26,8 +27,8 @@ use crate::proof::Measured;
 use crate::runner::Runner;
 use crate::runner::conflicts::needs::check_is_free;
 
-/// If the logs hold fewer row images than this, a run always catches up instead of copying again, however small the
-/// tables are.
+/// If the logs hold fewer entries than this (each is one row before or after a write), a run always catches up instead
+/// of copying again, however small the tables are.
 const SHORT_BACKLOG: u64 = 20_000;
 
 /// A cut-over whose tables exist, and whose triggers record the application's writes.
@@ -86,8 +87,8 @@ pub(super) fn begin_or_continue<'c>(
             && !drift::has_drifted(tables, conn, &stored.filled)?;
         if is_usable && !is_new_copy_cheaper(conn, file, tables)? {
             let counters = Counters::read(conn, file, stored)?;
-            // If this run is repeating its stages, it still has the same survey, which remembers the answers of the
-            // user's functions.
+            // If this run is repeating its stages, it still has the same `survey` (the cut-over's plan), which
+            // remembers the answers of the user's functions.
             let origin = if survey.has_begun.get() { Origin::ThisRun } else { Origin::EarlierRun };
             continue_stored(runner, tables, &initial)?;
             return Ok(Begun { counters, origin, measured: Measured::default() });

@@ -14,7 +14,7 @@ use crate::statement::ledger::Ledger;
 
 const WHAT: &str = "remove the copies";
 
-/// The names of the cut-over's indexes on the application's tables.
+/// The names of the indexes that the cut-over has created on the application's tables for its own lookups.
 fn helper_indexes(conn: &Connection, prefix: &str) -> Result<Vec<String>, DbError> {
     let indexes = Objects::indexes(conn).prefixed(prefix).all()?.into_iter();
     Ok(indexes

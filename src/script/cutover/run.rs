@@ -1,4 +1,15 @@
 //! Joins the stages of a cut-over, from its plan to the removal of the former rows.
+//!
+//! Terms in this file:
+//!
+//! - A *copy* is a hidden table that receives a table's rows as they will be after the file, and then replaces that
+//!   table.
+//! - The *switch* is the one transaction in which the file takes effect.
+//! - A *slice* is a private database with some source rows and the rows that they read. The file runs on it to compute
+//!   those rows of the copy.
+//! - The *proof* runs the file again independently, and compares that result with the copies.
+//! - A *write without triggers* is one that dotfill's triggers miss, because the application has turned triggers off or
+//!   has used a BLOB handle.
 
 use std::time::{Duration, Instant};
 
@@ -34,7 +45,7 @@ use crate::runner::Runner;
 use crate::runner::unlogged::Start;
 use crate::statement::ledger::proof::{self, Record};
 
-/// The limit on repeating the stages. It is counted separately for three reasons: the file needs a later `'now'`, a
+/// How often the stages may begin again. It is counted separately for three reasons: the file needs a later `'now'`, a
 /// slice has failed although the whole file succeeds on a snapshot, or the application has written without triggers.
 const ATTEMPTS_MAX: usize = 3;
 
@@ -57,7 +68,7 @@ enum Attempt {
     Unconfirmed(RunError),
 }
 
-/// Runs `steps`, which are the ledger's next statements, as one cut-over.
+/// Runs `steps`, which are the file's next statements, as one cut-over.
 ///
 /// # Errors
 /// [`RunError::Stopped`] before the switch for `--prepare` and `--stage`.
@@ -70,7 +81,8 @@ pub(crate) fn run(
     run_with(runner, steps, survey, around, None)
 }
 
-/// Like [`run`]. With a `substitute`, `steps` are not the file's own statements, and only compute the copies.
+/// Like [`run`]. With a `substitute`, `steps` only compute the copies, and are not the statements that take effect at
+/// the switch; the substitute does that work instead.
 pub(crate) fn run_with(
     runner: &mut Runner<'_, '_>,
     steps: &[Step],
@@ -145,7 +157,8 @@ fn discard_outdated(runner: &mut Runner<'_, '_>, step: &Step) -> Result<()> {
     clean_up::discard(runner)
 }
 
-/// Discards a shortcut that has turned out not to apply, and plans `steps` without one.
+/// Discards a cut-over that has tried to avoid copying a table (a *shortcut*), because the rows have shown that this
+/// does not work. Then plans `steps` with copies.
 fn plan_copies(runner: &mut Runner<'_, '_>, steps: &[Step], why: &str) -> Result<Survey> {
     let needed = format!("a table must be copied after all, because {why}");
     clean_up::discard(runner)?;
@@ -179,7 +192,8 @@ fn attempt(
     let tables = CutoverTables::new(file.plan, &runner.ledger, &initial);
     let outcome =
         begin::begin_or_continue(runner, file, survey, &tables, initial).and_then(|begun| {
-            // Read the equipment again: if the copies have begun again, it may have a new value for `'now'`.
+            // Read the file's functions and settings (`equipment`) again: if the copies have begun again, `'now'` may
+            // have a new value.
             let equipment = runner.ledger.equipment(runner.job.options);
             let slices =
                 SliceRunner::new(runner.job, file, &equipment, &survey.functions, &tables)?;
@@ -204,7 +218,7 @@ fn attempt(
     }
 }
 
-/// How the plan must change after `error`. Returns `None` if another pass would not help.
+/// How the cut-over's plan must change after `error`. Returns `None` if beginning the stages again would not help.
 fn setback_of(file: PlannedFile<'_>, error: &RunError) -> Option<Setback> {
     match Setback::carried_by(error) {
         Some(Setback::NeedsIndexes) if file.plan.keeps_records() => {
@@ -233,8 +247,8 @@ fn run_stages<'c>(
     let is_whole = !slices.plan.keeps_records()
         && state::of(runner).copies.iter().all(|copy| !copy.by_ranges && !copy.is_copied);
     let computed = assigned_ids::keep(runner.job, slices, is_whole)?;
-    // While an application is writing, the duration of the checks decides whether the cut-over could ever catch up, and
-    // so whether the copy is worth beginning.
+    // While an application is writing, the time that it takes to check the copies against its writes decides whether
+    // the cut-over could ever catch up, and so whether the copy is worth beginning.
     let checker = foresight::applies(runner, slices.plan).then(|| Checker::start(runner, slices));
     let checker = checker.transpose()?;
     if let Some(checker) = &checker
@@ -312,7 +326,8 @@ fn finish(
         state::enter(runner, Stage::CatchingUp)?;
     }
     if prepares {
-        // The watch for writes without triggers can end, because the later run that switches compares all rows again.
+        // The search of the WAL for writes without triggers can end, because the later run that switches compares all
+        // rows again.
         catch_up.tables.unlogged.end();
         answers.save(runner)?;
         stay_prepared(runner, &mut catch_up)?;
@@ -325,7 +340,8 @@ fn finish(
     Ok(Outcome::Overtaken(catch_up.why_overtaken(), catch_up.filling_time))
 }
 
-/// Records that only the switch is left. With `--follow`, keeps catching up afterwards.
+/// Records that the copies are ready, and only the switch is left. With `--follow`, keeps applying the application's
+/// writes to the copies afterwards.
 fn stay_prepared(runner: &mut Runner<'_, '_>, catch_up: &mut CatchUp<'_>) -> Result<()> {
     // A file that cannot catch up still counts as prepared, because the operator may stop the application before the
     // switch.

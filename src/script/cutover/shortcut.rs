@@ -1,7 +1,7 @@
 //! What the shortcuts share. A *shortcut* lets a cut-over read a table where it would otherwise copy it.
 //!
-//! The plan proposes a shortcut, but only the rows show whether it applies. If it does not, the cut-over begins again
-//! with copies.
+//! The cut-over's plan proposes a shortcut, but only the rows show whether it applies. If it does not, the cut-over
+//! begins again with copies.
 
 use crate::job::options::RunOptions;
 use crate::job::thresholds::thresholds;
@@ -44,14 +44,15 @@ impl Shortcuts {
     }
 }
 
-/// The most rows of large tables that the options allow the switch to change. `--prepare` allows none, because the rows
-/// could become too many just before the deploy.
+/// The most rows of large tables that the options allow a shortcut to change in the *switch*, the cut-over's final
+/// transaction. `--prepare` allows none, because the rows could become too many before the later run that switches.
 pub(crate) fn switch_rows_max(options: &RunOptions) -> u64 {
     if options.sql.prepare { 0 } else { transaction_rows_max(options) }
 }
 
-/// Like [`switch_rows_max`], but ignores `--prepare`. It is for a file whose copies would have to be computed again at
-/// the deploy anyway. With `--stage` or a rate limit it returns 0, because a single transaction cannot obey those.
+/// Like [`switch_rows_max`], but ignores `--prepare`. It is for a file whose copies would have to be computed again
+/// anyway by the run that switches. With `--stage` or a rate limit it returns 0, because a single transaction cannot
+/// obey those.
 pub(crate) fn transaction_rows_max(options: &RunOptions) -> u64 {
     let tuning = &options.tuning;
     let is_gradual = tuning.stage_percent.is_some()

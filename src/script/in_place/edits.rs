@@ -1,9 +1,12 @@
 //! Stores a plain `UPDATE` as [edits of pages](crate::pages::Edits). A *proposal* is one row's key with its old and new
 //! values, and a *piece* is a list of proposals that a reader thread has prepared. The readers draft the new leaves for
-//! their ranges, or for stored proposals. The writer confirms those drafts in the gap between two transactions.
+//! their ranges, or for stored proposals. The writer confirms those drafts in the gap between two transactions. The
+//! pieces wait in the writer's *queue* until they are stored. To *draft* a leaf is to compute its new bytes in advance,
+//! without the write lock.
 //!
-//! The undo log, the marks and the verification work as they do for the [feed](super::feed). The feed also stores the
-//! rows that cannot be edited.
+//! Edits replace only the SQL statement that would store many proposals at once (the [feed](super::feed)). The undo
+//! log, the records of the application's writes and the verification work in the same way for both. The feed also
+//! stores the rows that cannot be edited.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -27,8 +30,8 @@ use crate::runner::conflicts::rules::{RowState, RowStates};
 use crate::statement::key::Key;
 
 /// To store a piece whole, a transaction may exceed its number of rows by the fraction `1 / TOLERANCE_SHARE`. It also
-/// splits no piece once it is half full. That saves work, because a whole piece can use the undo block that its reader
-/// has made.
+/// splits no piece once it is half full. That saves work, because a whole piece can use the undo log's record that its
+/// reader has prepared.
 const TOLERANCE_SHARE: usize = 4;
 
 /// Returns the reason why this `UPDATE` cannot edit pages, as far as the statement shows. Obstacles in the table's
@@ -128,8 +131,9 @@ pub(crate) fn collect_edits(tree: &Arc<Tree>, proposals: &Proposals) -> Edits {
     edits
 }
 
-/// Finds the unstored proposals before index `end` whose rows have a mark, because the application has written them.
-/// Returns the index and the mark of each. Drafted proposals are in key order, so one range search finds their marks.
+/// Finds the unstored proposals before index `end` whose rows the application has written. Returns the index of each,
+/// and its *mark*, which records what the application did. Drafted proposals are in key order, so one range search
+/// finds their marks.
 pub(super) fn find_marked(
     conn: &Connection,
     marks: &RowStates,
@@ -164,14 +168,15 @@ fn encoded<'k>(key: &'k Key, buffer: &'k mut Vec<u8>) -> &'k [u8] {
 
 /// The pages of the next transaction, as far as they can be known before it begins.
 pub(crate) struct Planned {
-    /// For each piece at the front of the queue: the index after the last proposal that the transaction stores.
+    /// How far the transaction goes in each of the first pieces that wait to be stored: the index after the last
+    /// proposal that it stores from that piece.
     pub ends: Vec<usize>,
     pub edits: PlannedEdits,
 }
 
 impl Planned {
-    /// Plans the edits for about `rows` proposals, and waits for the end of the gap. Returns `None` if SQL must store
-    /// them instead.
+    /// Plans the edits for about `rows` proposals, and waits until the pace allows the next transaction. Returns `None`
+    /// if SQL must store them instead.
     pub fn in_gap(
         runner: &mut Runner<'_, '_>,
         feed: &Feed,
@@ -220,7 +225,7 @@ fn choose_ends(queue: &VecDeque<Piece>, rows: usize, most: usize) -> Vec<usize> 
     ends
 }
 
-/// Selects the edits of each piece up to its index in `ends`. Omits rows that have a verdict, such as a failed row.
+/// Selects the edits of each piece up to its index in `ends`. Omits rows that must not be stored, such as a failed row.
 pub(super) fn select(queue: &VecDeque<Piece>, ends: &[usize]) -> Vec<Selection> {
     let select = |(piece, end): (&Piece, &usize)| {
         let (edits, numbers) = (Arc::clone(piece.edits.as_ref()?), piece.next..*end);

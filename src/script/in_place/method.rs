@@ -1,5 +1,6 @@
-//! Decides how a statement in place stores its rows, for `plan` and for `run`. Also finds out whether a running
-//! `UPDATE` really stores most rows as [edits], and records that for `run` and `status`.
+//! Decides, for `plan` and for `run`, how a statement in place stores its rows: by SQL, or by changing the table's leaf
+//! pages directly ([edits]). Also finds out whether a running `UPDATE` really stores most rows as edits, and records
+//! that for `run` and `status`.
 
 use super::advice::Advice;
 use super::edits;
@@ -13,10 +14,10 @@ use crate::pages::{Edited, Obstacle};
 use crate::runner::Runner;
 use crate::runner::replicated::Route;
 
-/// The most statements whose methods the ledger keeps. The whole ledger is saved with each statement, so it must stay
-/// small.
+/// The most statements whose methods the file's stored state (its ledger) keeps. The whole ledger is saved with each
+/// statement, so it must stay small.
 const KEPT_MAX: usize = 64;
-/// The reason to report if leaves were drafted for the rows, but the transaction has stored the rows with SQL.
+/// The reason to report if new leaf pages were prepared for the rows, but the transaction has stored the rows with SQL.
 const SMALL_BATCHES: Obstacle = Obstacle::Other("each batch changes only a few pages");
 
 /// The method that the statement and the flags allow. The table's schema, its rows and the application can still force
@@ -68,14 +69,15 @@ impl Tally {
         Self { decided, ..Self::default() }
     }
 
-    /// Records the `obstacle` that is known before the first row is stored, if there is one.
+    /// Records the reason why no row can be stored as an edit (`obstacle`), if one is known before the first row is
+    /// stored.
     pub fn expect(&mut self, obstacle: Option<&Obstacle>) {
         (self.applies, self.obstacle) =
             (obstacle != Some(&Obstacle::SmallTable), obstacle.cloned());
     }
 
     /// Counts a transaction that has stored `rows` rows, some of which may be `edited`. `obstacle` says why the
-    /// transaction's first piece could not be stored as edits.
+    /// transaction's first rows could not be stored as edits.
     pub fn count(&mut self, rows: u64, edited: Edited, obstacle: Option<&Obstacle>) {
         self.edited += edited.rows;
         // If the transaction has edited leaves, SQL has stored only the rows that the edits declined as too large.

@@ -138,7 +138,7 @@ impl Index {
 
 /// Whether the finished statement `done`, at position `at`, forbids further postponing of the index at `position`. An
 /// earlier `DROP INDEX` does, because the application may need the new index as a replacement. So does the last
-/// statement of a group's member, because a group records each migration as soon as it is done.
+/// statement of one of several migrations that run together, because each of those is recorded as soon as it is done.
 fn ends_wait(position: usize, (at, done): (usize, &Statement)) -> bool {
     if at < position {
         return matches!(&done.action, Action::Schema(Ddl::Drop { kind, .. }) if kind == "index");
@@ -157,7 +157,7 @@ pub(crate) fn list_waiting(steps: &[Step], at: usize) -> Vec<String> {
     waiting.collect()
 }
 
-/// Whether the index of `step` should wait for the first of the `later` statements.
+/// Whether the index that `step` creates should wait at least until the first of the `later` statements has run.
 fn should_wait(runner: &Runner<'_, '_>, step: &Step, later: &[Step]) -> Result<bool> {
     let (conn, migration) = (runner.job.conn(), runner.job.migration);
     let Some(index) = Index::created_by(step) else { return Ok(false) };
@@ -288,7 +288,7 @@ pub(crate) fn postpone(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<bo
     Ok(true)
 }
 
-/// The statements of the postponed indexes, as steps for the database of `conn`.
+/// Analyses the `CREATE INDEX` statements that are still postponed, against the database of `conn`.
 fn list_steps(
     conn: &Connection,
     (migration, options): (&Migration, &RunOptions),
@@ -307,7 +307,8 @@ fn list_steps(
     Ok(steps)
 }
 
-/// Creates the postponed indexes in `scratch`, so that the rest of the migration is planned as in its first run.
+/// Creates the postponed indexes in `scratch`, an empty copy of the schema, so that the rest of the migration is
+/// planned as in its first run.
 pub(crate) fn rehearse(runner: &Runner<'_, '_>, scratch: &Connection) -> Result<(), DbError> {
     let file = (runner.job.migration, runner.job.options);
     for step in list_steps(scratch, file, &runner.ledger)?.iter().filter(|step| step.is_effective) {

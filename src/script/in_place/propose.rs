@@ -1,5 +1,10 @@
-//! Evaluates the query of a statement, which gives a *proposal* of new values for each row. This is the only place
-//! where the author's expressions run.
+//! Evaluates the query of a statement, which gives a *proposal* for each row: its key, its old values and its new
+//! values. This is the only place where the expressions of the file's author run.
+//!
+//! Terms in this file:
+//!
+//! - A *piece* is a list of proposals that were computed in one snapshot, usually for one range of keys.
+//! - The *user's functions* are SQL functions that the user has supplied to dotfill. They may be slow or costly.
 
 use std::cell::RefCell;
 use std::collections::HashSet;
@@ -111,7 +116,7 @@ impl Evaluation<'_> {
         if self.query.calls.is_empty() { PIECE_BYTES } else { PIECE_BYTES_WITH_CALLS }
     }
 
-    /// Computes the proposals for a range, and returns them as one *piece*. A row that fails gets a verdict with its
+    /// Computes the proposals for a range, and returns them as one *piece*. A row that fails is recorded with its
     /// error, and the piece ends at that row unless `skips_errors` is set.
     pub fn range(
         self,

@@ -1,5 +1,13 @@
 //! One transaction of the writer. It checks the *proposals* (the new values that were computed for each row) against
 //! the application's latest writes, stores those that are still valid, and records what it has done.
+//!
+//! Terms in this file:
+//!
+//! - A *piece* is a list of proposals from one snapshot. The pieces wait in the writer's *queue*.
+//! - A *block* is one record of the undo log. It lists the rows that a transaction has written, with their old values.
+//! - A *mark* is a stored record that the application has written a certain row during the run, and how.
+//! - A *feed* stores many proposals with one SQL statement, instead of one statement for each row.
+//! - A *verdict* is the reason why a proposal is not stored: its row is skipped, is left alone, or has failed.
 
 mod advance;
 mod pages;
@@ -42,13 +50,14 @@ pub(super) const OVERWRITES: &str =
 /// What a transaction has done, or had done when it was rolled back.
 #[derive(Debug, Default)]
 pub(crate) struct Stored {
-    /// For each piece at the front of the queue: the index after the last proposal that the transaction has processed.
+    /// How far the transaction has come in each of the queue's first pieces: the index after the last proposal that it
+    /// has processed from that piece.
     pub ends: Vec<usize>,
     /// The number of proposals that the transaction has tried to store, and the number of source rows that they come
     /// from.
     pub attempted: u64,
     pub rows_of_driver: u64,
-    /// How many of those proposals were stored as edits of pages.
+    /// How many of those proposals were stored by changing the table's pages directly, without SQL.
     pub edited: Edited,
     /// The ids of the transaction's blocks in the undo log.
     pub records: Vec<i64>,
@@ -77,13 +86,13 @@ pub(crate) struct Batch<'b> {
     /// Captures the rows that the statement changes, for the undo log. It is `None` if the feed stores the rows,
     /// because the feed makes its own undo blocks.
     pub capture: Option<&'b mut Capture>,
-    /// The pages that store the next proposals, if they were planned.
+    /// The changed pages that store the next proposals without SQL, if they were prepared before the transaction.
     pub planned: Option<Planned>,
     pub skips_errors: bool,
     pub evaluates_in_lock: bool,
     pub gives_up: bool,
-    /// The connection's `data_version` before the first proposal was made. It is `None` if another process has made
-    /// some of the proposals.
+    /// The connection's `PRAGMA data_version` before the first proposal was made, which shows whether another
+    /// connection has committed since. It is `None` if an earlier process has made some of the proposals.
     pub data_version: Option<i64>,
     /// Once the time of this budget has passed, the transaction begins no further row.
     pub budget: TransactionBudget,
@@ -351,7 +360,7 @@ impl Batch<'_> {
         Ok(end)
     }
 
-    /// The marks of the table that `event` has changed, if that table has any.
+    /// The marks of the table that the captured write `event` has changed, if that table is among `marked`.
     fn marks_for<'m>(&self, marked: &[&'m RowStates], event: &Event) -> Option<&'m RowStates> {
         let shape = &self.capture.as_ref()?.shapes[event.shape];
         marked.iter().copied().find(|marks| marks.table.name == shape.table)
@@ -412,8 +421,8 @@ impl Batch<'_> {
     }
 }
 
-/// Marks as skipped those rows of the piece's range that the statement must not touch, and those that the application
-/// has changed since they were read. The changed rows are evaluated again after the walk through the table.
+/// Gives the verdict `Skipped` to those rows of the piece's range that the statement must not touch, and those that the
+/// application has changed since they were read. The changed rows are evaluated again after the walk through the table.
 fn defer_changed(
     conn: &Connection,
     marks: &RowStates,
@@ -433,8 +442,8 @@ fn defer_changed(
     Ok(())
 }
 
-/// Whether `event` has changed a row that the application has written, other than the row at `key` that was just
-/// stored.
+/// Whether `event`, a write that the statement has caused, has changed a row that the application has written, other
+/// than the row at `key` that was just stored.
 pub(super) fn touches_marked(
     conn: &Connection,
     (batched, capture): (&Batched, &Capture),

@@ -1,5 +1,6 @@
-//! Reads the stored rows back, and compares them with their blocks in the undo log. It evaluates none of the
-//! statement's expressions.
+//! Reads the stored rows back, and compares them with their *blocks*: the records of the undo log, which have one
+//! *entry* for each written row. An entry has the row's key, and a *fingerprint*, which is a hash of the written
+//! values. This module evaluates none of the statement's expressions.
 //!
 //! A run compares each block after its commit, on other threads. A row may differ from its block for only two reasons:
 //! the application has written it since, or a later record of the log has the same key and is compared instead. If any
@@ -45,7 +46,7 @@ use crate::statement::ledger::{Ledger, Record};
 
 /// How many differing rows a thread collects before it searches the undo log for later records of those rows.
 const SUSPECTS_MAX: usize = 1 << 16;
-/// The most differing rows that one transaction marks for recomputation.
+/// The most differing rows that one transaction flags, so that an own fill computes them again.
 const MARKS_MAX: usize = 512;
 
 /// Returns the entries of `block` whose rows no longer match them. The flag is true if the row is missing.
@@ -146,13 +147,14 @@ fn folded(key: &Key) -> Key {
     Key::Encoded(folded.as_slice().into())
 }
 
-/// What the verifying threads know about the statements.
+/// What the verifying threads know about the statements whose rows they read back.
 struct Verifier<'v> {
     id: &'v str,
     statements: &'v [&'v Batched],
     ledger: Ledger,
     marks: Vec<RowStates>,
-    /// The foreign keys of the tables that the statements write, if the undo log needs them.
+    /// The foreign keys of the tables that the statements write. The list is empty unless the undo log keeps old
+    /// values, whose parent rows a rollback needs.
     foreign_keys: Vec<ForeignKey>,
     has_orphan: AtomicBool,
 }
@@ -216,8 +218,8 @@ impl Verifier<'_> {
         Ok(())
     }
 
-    /// Removes each of the `suspects` that the statement itself has written again later, and fails if any suspect
-    /// remains. The later record of such a row gets its own comparison.
+    /// Removes each of the `suspects` (rows that differ from their record) that the statement itself has written again
+    /// later, and fails if any suspect remains. The later record of such a row gets its own comparison.
     fn clear(&self, conn: &Connection, suspects: &mut Suspects) -> Result<()> {
         let Some(first) = suspects.values().map(|suspect| suspect.record).min() else {
             return Ok(());
@@ -333,7 +335,7 @@ pub(super) fn verifying_all<T>(
     Ok((value, !verifier.foreign_keys.is_empty() && !verifier.has_orphan.load(Ordering::Relaxed)))
 }
 
-/// Marks the rows of `suspects`, so that an own fill computes them again.
+/// Flags the rows that differ from the undo log (`suspects`), so that an own fill computes them again.
 fn make_due(runner: &mut Runner<'_, '_>, all: &[RowStates], suspects: Suspects) -> Result<()> {
     for batch in Vec::from_iter(suspects).chunks(MARKS_MAX) {
         runner.commit(None, |conn, _| {
@@ -371,7 +373,7 @@ pub fn verify_record(db: &Path, migration: &Migration, options: &LookOptions) ->
         }
         let mut checked = Checked { proof: Proof::read(&conn, id)?, ..Checked::default() };
         let ledger = Ledger::read(&conn, id)?;
-        // Without an undo log, only the stored proof of the run is left to report.
+        // Without an undo log, only the stored summary of the run's own verification is left to report.
         if row.phase == Phase::Closed
             || ledger.as_ref().is_some_and(|ledger| !ledger.settings.keeps_undo)
         {
@@ -410,7 +412,8 @@ pub fn verify_record(db: &Path, migration: &Migration, options: &LookOptions) ->
         .iter()
         .find(|block| block.position.is_none())
         .map(|block| format!("block {} of its undo log is missing or damaged", block.record));
-    // The records of a purge's statements are interleaved, so they must be sorted to group them by statement.
+    // The statements of a purge share their batches, so their records are interleaved, and must be sorted to group them
+    // by statement.
     records.sort_by_key(|block| block.position);
     for statement in records.chunk_by(|block, next_block| block.position == next_block.position) {
         let differing = statement.iter().map(|block| block.differing).sum();

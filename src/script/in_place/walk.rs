@@ -1,5 +1,14 @@
-//! The *walk* of a statement through its table, range by range. This file starts the splitter and the reader threads,
-//! and connects them to the writer.
+//! The *walk* of a statement through its table, range by range. One thread splits the table into ranges of keys,
+//! *reader* threads compute each range's new values, and the single *writer* stores them. This file starts those
+//! threads, and connects them.
+//!
+//! Terms in this file:
+//!
+//! - A *proposal* is one row's key, with its old values and the new values that the statement has computed.
+//! - A *piece* is a list of proposals that were computed in one snapshot, usually for one range of keys.
+//! - An *edit* changes a row directly in its leaf page, without SQL. To *draft* a leaf is to compute its new bytes in
+//!   advance, without the write lock.
+//! - The *user's functions* are SQL functions that the user has supplied to dotfill. They may be slow or costly.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -26,8 +35,8 @@ use crate::runner::reading::Reading;
 
 /// The number of rows in the first ranges.
 const GRAIN_FIRST: u64 = 16;
-/// Replaces [`GRAIN_MAX`] for a statement that calls the user's functions. It is smaller because a killed process loses
-/// the functions' results for all ranges in progress.
+/// The maximum number of rows in a range, instead of [`GRAIN_MAX`], if the statement calls the user's functions. It is
+/// smaller because a killed process loses the functions' results for all ranges in progress.
 const GRAIN_MAX_WITH_CALLS: u64 = 2000;
 /// How long a reader should take for one range.
 const RANGE_TIME: Duration = Duration::from_millis(20);
@@ -41,7 +50,8 @@ struct Walk<'w> {
     batched: &'w Batched,
     pass: Pass,
     cost: &'w RangeCost,
-    /// The parent rows that the statement looks up, if no foreign key will check that they still exist.
+    /// Checks that the rows which the new values refer to still exist. It is set if the statement looks those rows up,
+    /// and foreign keys are off, so that `SQLite` will not check that.
     parents: Option<Parents>,
     marks: Vec<RowStates>,
     feed: Option<Feed>,
@@ -54,9 +64,12 @@ struct Walk<'w> {
     recounted: Option<&'w Table>,
     skips_errors: bool,
     keeps_undo: bool,
-    /// How to keep the user's functions supplied with rows, if the statement calls any.
+    /// How many reader threads to use, and how large their ranges must be, to keep the user's functions busy. It is
+    /// `None` if the statement calls none.
     supply: Option<Supply>,
-    /// The result of [`Query::called_value`](crate::analyse::query::Query::called_value), if the database is in UTF-8.
+    /// The index of the new value that is simply the result of one call to a user's function
+    /// ([`Query::called_value`](crate::analyse::query::Query::called_value)). It is `None` unless the database is in
+    /// UTF-8.
     called_value: Option<usize>,
     /// The number of rows in the next range, and the limit for that number.
     grain: AtomicU64,
@@ -230,8 +243,8 @@ pub(super) fn walk(
             ordered(scope, (threads.min(AHEAD_MAX), ahead.min(AHEAD_MAX)), cut, &propose)?;
         let (mut rest, mut must_write) = (None, false);
         let done = writer.write_all(runner, &mut |rows| {
-            // Ranges are sized to fit into one transaction, so that the writer can use the undo block that the reader
-            // has made.
+            // Ranges are sized to fit into one transaction, so that the writer can use the undo log's record that the
+            // reader has prepared for the whole range.
             walk.batch_rows.store(rows.max(1), Ordering::Relaxed);
             // The results of the user's functions are costly to compute. So the writer stores those that it has before
             // it waits, and before anything is computed again. A blank piece makes it do that.

@@ -1,5 +1,14 @@
 //! The single writer of a statement. It stores *proposals* (the new values that were computed for each row) at the
-//! job's pace. Each batch is one transaction, which also writes its undo block and the checkpoint.
+//! job's pace. Each batch is one transaction, which also writes the checkpoint, and adds the rows' old values to the
+//! undo log.
+//!
+//! Terms in this file:
+//!
+//! - A *piece* is a list of proposals that were computed in one snapshot, usually for one range of keys.
+//! - A *block* is one record of the undo log. It lists the rows that a transaction has written, with their old values.
+//! - A *mark* is a stored record that the application has written a certain row during the run, and how.
+//! - A *feed* stores many proposals with one SQL statement, instead of one statement for each row.
+//! - The *verifiers* are threads that read the stored rows back, and compare them with their blocks.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -61,10 +70,11 @@ pub(crate) enum Source {
     Ranges,
     /// Proposals that were computed in advance and stored on disk. The checkpoint is the number of those that are done.
     Staged,
-    /// Rows that the walk through the table has skipped because the application changed them. Their marks are the
-    /// checkpoint.
+    /// Rows that the scan of the table has skipped because the application changed them. No position is stored: each
+    /// such row's mark says that it is still to be done, and is updated in the transaction that stores the row.
     Stragglers,
-    /// Rows that the application has written since the statement finished (`--follow`). Their marks are the checkpoint.
+    /// Rows that the application has written since the statement finished (`--follow`). No position is stored: each
+    /// row's mark says which statement must still be applied to it.
     Followed,
 }
 
@@ -73,11 +83,12 @@ pub(crate) struct Writer<'w> {
     pub batched: &'w Batched,
     pub source: Source,
     pub pass: Option<Pass>,
-    /// The statement's counters and checkpoint, as they were last committed.
+    /// The statement's checkpoint and its counts of visited and written rows, as they were last committed.
     pub change: ChangeRow,
     pub feed: Option<Feed>,
     pub(super) method: Tally,
-    /// How the statement is tied to an earlier copy or a later `DELETE`.
+    /// Restricts a `DELETE` to the rows that an earlier `INSERT .. SELECT` has copied. It is used by both of those
+    /// statements.
     pub pins: Pins,
     pub parents: Parents,
     pub cold_pages: Arc<ColdPages>,
@@ -85,18 +96,22 @@ pub(crate) struct Writer<'w> {
     pub to_verify: Option<Sender<i64>>,
     /// The committed blocks that have not been sent to the verifiers yet.
     unsent: Vec<i64>,
-    /// Whether the picked rows are evaluated again under the lock, because they keep changing.
+    /// Whether the rows are evaluated again while the write lock is held, because the application keeps changing them
+    /// between their evaluation and their transaction.
     pub evaluates_in_lock: bool,
-    /// Whether a row that has changed since its evaluation is left alone, because it keeps changing.
+    /// Whether a row that has changed since its evaluation is skipped for good and reported, because the application
+    /// keeps changing it.
     pub gives_up: bool,
-    /// The connection's `data_version` before the first proposal was made, as in [`Batch::data_version`].
+    /// The connection's `PRAGMA data_version` before the first proposal was made, as in [`Batch::data_version`]. It
+    /// changes once another connection commits.
     data_version: Option<i64>,
     /// The progress of the migration's other statements: the rows that they have processed, and their total number of
     /// rows.
     others: (u64, u64),
     queue: VecDeque<Piece>,
     capture: Option<Capture>,
-    /// A cache of [`has_foreign_triggers`]: the schema version at which it was computed, and its result.
+    /// Caches whether the table has triggers other than this migration's own ([`has_foreign_triggers`]): the schema
+    /// version at which that was checked, and the result.
     has_triggers: Option<(i64, bool)>,
     finds_collisions: bool,
     replaceable: Option<Replaceable<'w>>,
@@ -155,7 +170,8 @@ impl<'w> Writer<'w> {
     }
 
     /// Builds the rules for rows that the application writes while this statement runs. They depend on how far the
-    /// statement has come: its checkpoint in `change`, or the snapshot of its `staged` proposals.
+    /// statement has come: its checkpoint in `change`, or, if all proposals were computed in advance (`staged`), the
+    /// snapshot from which they come.
     pub fn pass(
         step: &Step,
         batched: &Batched,
@@ -253,7 +269,8 @@ impl<'w> Writer<'w> {
         }
     }
 
-    /// The number of rows for the next transaction if it can edit pages, and otherwise `None`.
+    /// The number of rows for the next transaction if it can change the table's pages directly instead of using SQL,
+    /// and otherwise `None`.
     fn edit_rows(&self, runner: &Runner<'_, '_>) -> Option<u64> {
         let rows = runner.job.pace.edit_rows(self.queue.front()?.edits.as_ref()?);
         Some(rows.min(self.suspects).min(self.range_rows_max(runner, u64::MAX)))
@@ -293,7 +310,8 @@ impl<'w> Writer<'w> {
         (limit != Limit::None && self.capture.is_some()).then(|| Timer::new(limit, &job.db))
     }
 
-    /// Installs or removes the temporary triggers of the undo log, depending on how the first piece is stored.
+    /// Chooses how the next piece is stored. If it is stored row by row, this installs temporary triggers that capture
+    /// the old values for the undo log. If a feed stores it, this removes them, because a feed makes its own blocks.
     fn choose_method(&mut self, runner: &Runner<'_, '_>) -> Result<()> {
         let conn = runner.job.conn();
         let next = self.feed.as_ref().zip(self.queue.front());
@@ -513,7 +531,7 @@ impl<'w> Writer<'w> {
                 .take(at + 1)
                 .for_each(|piece| piece.proposals.is_inexact = true),
             // The duplicate key may belong to a row that the application has written, and then the application's row
-            // wins. Try again with a capture that reports such collisions.
+            // wins. Try again with temporary triggers that report which row has that key.
             (Some(Verdict::Failed(error)), _) if !self.finds_collisions && error.is_duplicate() => {
                 (self.finds_collisions, self.capture) = (true, None);
             }
@@ -546,7 +564,8 @@ pub(super) fn has_foreign_triggers(runner: &Runner<'_, '_>, table: &str) -> Resu
     Ok(Objects::triggers(runner.job.conn()).on_table(table).not_prefixed(&own).exists()?)
 }
 
-/// Remembers the row of `driver` for which `step` has failed, and returns the error that names it.
+/// Remembers the row for which the statement `step` has failed, and returns the error that names it. `driver` is the
+/// table whose rows the statement scans.
 pub(super) fn row_failure(
     runner: &mut Runner<'_, '_>,
     step: &Step,

@@ -26,14 +26,14 @@ use crate::migration::script::ParsedSql;
 use crate::statement::key::Key;
 use crate::statement::ledger::AddedColumn;
 
-/// How many rows of a table are copied, and in how many runs of neighbouring rows.
+/// How many rows of a table are copied (`ROWS`), and in how many runs of neighbouring rows (`RUNS`).
 const ROWS: u64 = 4000;
 const RUNS: u64 = 100;
 /// A table that a statement uses for lookups is copied whole if it has at most this many rows.
 const LOOKUP_ROWS: u64 = 50_000;
 /// The most bytes that are copied from one table.
 const BYTES_MAX: usize = 16 << 20;
-/// The total time of the search for large rows, over all tables.
+/// The total time, over all tables, for finding unusually large rows, which a sample would otherwise miss.
 const SEARCH_TIME: Duration = Duration::from_secs(2);
 /// Upper bounds on speed, in rows per second: of the search for large rows, and of any scan.
 const SEARCH_ROWS_PER_SECOND: u64 = 10_000_000;
@@ -49,7 +49,8 @@ const WHAT: &str = "copy a sample of rows";
 pub(crate) enum Extent {
     /// Runs of neighbouring rows.
     Quick,
-    /// Runs of neighbouring rows, corrected by a search for large rows.
+    /// Runs of neighbouring rows, corrected by a search for unusually large rows, so that the sample's size is
+    /// representative.
     Balanced,
     Whole,
 }

@@ -1,5 +1,6 @@
-//! Finds out whether the application has written without firing triggers since the switch of a reversible file. This
-//! works however the file has changed the written table.
+//! Finds out whether the application has written without firing triggers since the *switch* of a `--reversible` file,
+//! when it took effect. From then on, triggers record the old and new values of all other writes in a *log* for each
+//! table. The method works however the file has changed the written table.
 //!
 //! Each column has a checksum, which adds up the hashes of its cells. A log entry tells by how much its write has
 //! changed that sum, and the order of the entries does not matter. So subtracting the logs from any snapshot gives the
@@ -148,8 +149,8 @@ impl ColumnSums {
 }
 
 /// The positions of the columns of `log` in which the rollback could lose an unlogged write, or leave it unconverted.
-/// Such a write is safe only in a column that the file has not changed, and from which the down migration computes
-/// nothing.
+/// Such a write is safe only in a column that the file has not changed, and from which the down migration (the SQL that
+/// reverses the file) computes nothing.
 pub(super) fn list_exposed(down: &Down<'_>, log: &Log) -> Vec<usize> {
     let number = down.logged(&log.table.name);
     let read = number.and_then(|number| down.new[number].read.as_ref());

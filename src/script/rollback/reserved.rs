@@ -1,5 +1,5 @@
-//! Abandons an [own fill](crate::in_place::own_fill) that has not switched, by dropping its reserved columns and
-//! indexes.
+//! Abandons an [own fill](crate::in_place::own_fill) that has not taken effect yet, by dropping its *reserved* columns
+//! and indexes: the new ones, which still have temporary names.
 //!
 //! The application has stored no value in those columns, so no row has to be restored or examined. Afterwards, the file
 //! is in the state that it had before the fill.
@@ -59,7 +59,8 @@ impl LockedStep for Columns {
     }
 }
 
-/// What [`discard`] does to each table, so that the caller can check for conflicts with other migrations.
+/// Lists the tables from which [`discard`] drops columns, so that the caller can check for conflicts with other
+/// migrations.
 pub(crate) fn list_needs(conn: &Connection, ledger: &Ledger) -> Result<Needs, DbError> {
     Ok(Columns::all(conn, ledger)?
         .into_iter()
@@ -67,8 +68,8 @@ pub(crate) fn list_needs(conn: &Connection, ledger: &Ledger) -> Result<Needs, Db
         .collect())
 }
 
-/// Drops the fill's columns, indexes and logs, at the job's pace. If that is interrupted, the next run or rollback
-/// completes it.
+/// Drops the fill's columns, indexes, triggers and logs of writes, at the job's pace. If that is interrupted, the next
+/// run or rollback completes it.
 pub(crate) fn discard(runner: &mut Runner<'_, '_>) -> Result<()> {
     let Some(first) = runner.ledger.own_fill().map(|fill| fill.first) else { return Ok(()) };
     runner.route(false)?;
@@ -144,7 +145,8 @@ fn explain(id: &str, columns: &Columns, error: RunError) -> RunError {
     }
 }
 
-/// Drops the fill's columns and indexes inside the caller's transaction. The caller has already removed the write logs.
+/// Drops the fill's columns and indexes inside the caller's transaction. The caller has already removed the triggers
+/// and tables that record the application's writes.
 pub(crate) fn forget(conn: &Connection, ledger: &Ledger) -> Result<(), DbError> {
     if !ledger.has_reserved_columns() {
         return Ok(());

@@ -1,7 +1,8 @@
 //! The state that a database stores for a SQL file.
 //!
 //! A [`Ledger`] has the file's [`Settings`], its [`Stage`], and its [`UndoFacts`]. [`stage`] shows the stages of a
-//! file, and [`stored`] defines the JSON and its versions.
+//! file, and [`stored`] defines the JSON and its versions. A *position* is a statement's index in the file, from 0. A
+//! *digest* is a hash.
 //!
 //! # Tables
 //! - `_dotfill_scripts(n, migration, state)`: one row for each file; `state` is a [`Ledger`] as JSON, and `n` names the
@@ -23,7 +24,7 @@
 //! - `_dotfill_rowids_<n>` and `_dotfill_indexed_rowids_<n>`: they show whether a `VACUUM` has renumbered rowids
 //!   ([`crate::db::witness`]). [`anchors`] prevent that for the file's tables.
 //!
-//! These tables are dropped once the file is closed, or once it has finished as part of a history of migrations. In the
+//! These tables are dropped once the file is closed, or once it has finished as one of a folder's migrations. In the
 //! second case the file is *packed*: its records move into tables that all files share ([`super::ledger::packed`]).
 
 pub(crate) mod anchors;
@@ -77,25 +78,28 @@ pub(crate) struct Ledger {
     pub way: Option<Recorded>,
     /// The work that the file has under way. Only the methods in [`stage`] change this field and `switched`.
     stage: Stage,
-    /// The file's last cut-over, from its switch until another cut-over begins.
+    /// The state of the file's last completed cut-over. It is kept from that cut-over's switch until another one
+    /// begins.
     switched: Option<cutover::State>,
-    /// The digests of the statements that are done and verified.
+    /// The hashes of the text of the statements that are done and verified, in order.
     pub done: Digests,
-    /// The id of the last block in the undo log whose rows were read back and verified.
+    /// The id of the last record in the undo log whose rows were read back from their table and found correct.
     pub verified: i64,
     pub owed: Owed,
     pub undo: UndoFacts,
-    /// The write logs, one for each table in which the file records the application's writes.
+    /// One entry for each table on which the file has triggers that record the application's writes.
     pub write_logs: Vec<WriteLog>,
-    /// Whether the file is an *exact purge*: one that treats the rows that the application writes as the plain file
-    /// would. It neither spares nor lists a row merely because the application has written it.
+    /// Whether the file is an *exact purge*: one that deletes rows in batches, and treats the rows that the application
+    /// writes meanwhile as plain SQL would. It neither spares nor reports a row merely because the application has
+    /// written it.
     pub is_exact_purge: bool,
-    /// The digests of virtual tables, by which [`crate::runner::conflicts::virtual_tables`] notices writes to them.
+    /// A hash of the rows of each virtual table that the file copies, by table name. Such a table cannot have triggers,
+    /// so [`crate::runner::conflicts::virtual_tables`] notices writes to it by that hash.
     pub virtual_digests: BTreeMap<String, String>,
-    /// The position of the last `'optimize'` that has begun to merge its search index.
+    /// The position of the last statement that has begun to run the command `'optimize'` on a full-text index.
     pub merging: Option<usize>,
-    /// For the most recent statements that update large tables: the statement's position, and how it stores its rows.
-    /// Only reports use this.
+    /// For the most recent statements that update large tables: the statement's position, and whether it stores its
+    /// rows by SQL or by editing pages. Only reports use this.
     pub fill_methods: Vec<(usize, FillMethod)>,
     pub remains: bare::Remains,
 }
@@ -108,15 +112,17 @@ pub(crate) struct Settings {
     pub now: String,
     /// Whether the file keeps an undo log.
     pub keeps_undo: bool,
-    /// Whether the file closes when it finishes.
+    /// Whether the file *closes* when it finishes, which drops its undo log and its triggers.
     pub closes: bool,
     /// Whether the file's updates are applied again to rows that the application writes (`--follow`).
     pub follows: bool,
-    /// Whether the file repeats, so that this run is one of many.
+    /// Whether each command runs the file anew, as with a nightly deletion of old rows, so that this run is one of
+    /// many.
     pub repeats: bool,
-    /// Whether the previous run of this repeating file ended during its cut-over, and so lost its copies.
+    /// For a file that each command runs anew: whether its previous run ended during a cut-over, so that the rows
+    /// copied by then were discarded.
     pub follows_lost_copy: bool,
-    /// Whether the file's switch keeps the former tables for a rollback.
+    /// Whether the file runs with `--reversible`, so that its cut-over keeps the replaced tables for a rollback.
     pub is_reversible: bool,
     /// The `--foreign-keys` and `--double-quoted-text` that a run was given; later runs keep them.
     pub foreign_keys: Option<bool>,
@@ -125,9 +131,11 @@ pub(crate) struct Settings {
     sqlite: Option<SqliteVersion>,
     /// Whether the application's triggers are kept from firing, unless the options say otherwise.
     skips_triggers: bool,
-    /// If the file has run as part of a group: that group's id. The group holds the file's undo log.
+    /// If the file has run together with other migrations as one *group*: that group's id. The group holds the file's
+    /// undo log.
     pub group: Option<String>,
-    /// A digest of all files of the command that began this file. No later file of that command depends on this file.
+    /// A hash of all files of the command that began this file. That command has run files that depend on each other as
+    /// one group, so none of its later files depends on this one.
     pub deploy: Option<String>,
 }
 
@@ -136,13 +144,13 @@ pub(crate) struct Settings {
 pub(crate) struct Owed {
     /// The positions of the statements in `done` whose indexes are not built yet: see [`crate::in_place::postponed`].
     pub postponed: Vec<usize>,
-    /// The tables that the file has made replicated, and in which some clock rows have not yet been turned into change
-    /// records.
+    /// The tables that the file has made replicated with cr-sqlite, and in which some existing rows do not yet have the
+    /// change records that send them to other nodes.
     pub unpublished: Vec<String>,
     /// For `status`: how many change records the first table in `unpublished` has so far, and how many it needs.
     pub records_made: Option<(u64, u64)>,
-    /// The derived columns that dotfill keeps up to date across the file's switch. Each is listed until the rows that
-    /// the switch has made stale are marked.
+    /// The derived columns of other migrations that are on tables which this file's cut-over replaces. Each is listed
+    /// until the rows whose values the cut-over has outdated are flagged for recomputation.
     pub carried: Vec<forms::Carried>,
 }
 
@@ -163,22 +171,26 @@ pub(crate) struct UndoFacts {
     /// missing ([`crate::runner::log::orphans`]).
     pub had_parents: Vec<i64>,
     pub missing_parents: forms::MissingParents,
-    /// The positions of the statements that have written rows during an alter of a replicated table, without making
-    /// change records.
+    /// The positions of the statements that have written rows while the schema of a cr-sqlite table was being changed,
+    /// so that cr-sqlite has not recorded those writes for other nodes.
     pub unrecorded: Vec<usize>,
-    /// For a file that repeats: the positions of the finished statements that have shared their batches with a
-    /// `DELETE`.
+    /// For a file that each command runs anew: the positions of the finished statements that have run in the same
+    /// transactions as a `DELETE`, batch by batch.
     pub purged: Vec<usize>,
-    /// The positions of the finished statements that have shared their batches with the next statement.
+    /// The positions of the finished statements that have run in the same transactions as the next statement, batch by
+    /// batch.
     pub joined: Vec<usize>,
-    /// The digests of an exact purge's [relatives](crate::rollback::relatives), by table. They are stored when its
-    /// write logs end.
+    /// For a file that deletes rows: a hash, by table, of the rows that its rollback relies on
+    /// ([relatives](crate::rollback::relatives)), such as the parents of the deleted rows. The hashes are stored when
+    /// the file drops its triggers, so that a rollback can tell whether those rows have changed since.
     pub relatives: Option<BTreeMap<String, u64>>,
     /// The effects of the file's statements that their text does not show. It is `None` if they were not recorded.
     pub footprint: Option<bare::Footprint>,
-    /// What the switch of a reversible file has kept.
+    /// What the cut-over of a `--reversible` file has kept for its rollback: the replaced tables, and the logs of later
+    /// writes.
     pub way_back: Option<way_back::Kept>,
-    /// Whether the file's last rollback has stopped at an obstacle. The user may then forget the file.
+    /// Whether the file's last rollback has stopped because something in the database prevents it. The user may then
+    /// end the file with `dotfill forget`.
     pub is_blocked: bool,
     /// The number of rows in the undo log that come from an earlier run, whose rollback did not restore them.
     pub inherited_rows: u64,
@@ -307,7 +319,7 @@ impl Ledger {
         conn.run("drop dotfill's tables", sql, [self.n]).map(drop)
     }
 
-    /// Drops the file's own tables, or deletes its rows in the shared tables if it is packed.
+    /// Drops the file's own tables. If the file is packed, deletes its rows in the tables that all files share instead.
     fn drop_records(&self, conn: &Connection) -> Result<(), DbError> {
         match self.stage {
             Stage::Finished(Records::Bare(_)) => Ok(()),
@@ -330,8 +342,8 @@ impl Ledger {
         }
     }
 
-    /// Records the next statement as done, by its `digest`. While the file has reserved columns, it records nothing,
-    /// because no statement takes effect before the switch.
+    /// Records the next statement as done, by its `digest`. During an own fill it records nothing, because the new
+    /// columns still have temporary names, and no statement takes effect until they get their final ones.
     pub fn push_done(&mut self, digest: String) {
         if !self.has_reserved_columns() {
             self.done.push(digest);
@@ -343,7 +355,8 @@ impl Ledger {
         self.done.len() == statements && self.owed.postponed.is_empty() && self.own_fill().is_none()
     }
 
-    /// The [`Current::picks`] of the statement that is running.
+    /// If the running statement begins a purge: the state of the list of keys that the purge has selected for deletion
+    /// ([`Current::picks`]).
     pub fn picks(&self) -> Option<&forms::Picks> {
         self.current()?.picks.as_ref()
     }
@@ -358,7 +371,8 @@ impl Ledger {
         }
     }
 
-    /// The [`Current::virtual_rowids`] of the statement that is running.
+    /// If the running statement goes through a virtual table: the first and the last rowid that it has yet to visit
+    /// ([`Current::virtual_rowids`]).
     pub fn virtual_rowids(&self) -> Option<(i64, i64)> {
         self.current()?.virtual_rowids
     }
@@ -379,7 +393,8 @@ impl Ledger {
         self.settings.closes || options.close
     }
 
-    /// Whether the file would take effect entirely in one switch or one locked transaction, and then close.
+    /// Whether the file would take effect entirely in one transaction, and then drop its undo data. That transaction is
+    /// a cut-over's switch, or the whole file under the lock.
     pub(crate) fn closes_in_one_step(&self) -> bool {
         self.settings.closes && self.done.is_empty() && self.current().is_none()
     }
@@ -397,7 +412,7 @@ impl Ledger {
         self.can_roll_back() || self.has_only_copies() || self.has_only_reserved_columns()
     }
 
-    /// The words with which a remedy tells the user how to undo the file `id`.
+    /// The part of an error message that tells the user how to undo the file `id`: by a rollback, or from a backup.
     pub(crate) fn advise_undo(&self, id: &str) -> String {
         if self.accepts_rollback() {
             format!("`dotfill rollback {id} --db FILE`")
@@ -411,7 +426,8 @@ impl Ledger {
         !self.write_logs.is_empty() || matches!(self.stage, Stage::CuttingOver(_))
     }
 
-    /// Whether the file's next switch must keep the former tables for a rollback.
+    /// Whether the file runs with `--reversible` and has not taken effect yet, so that its cut-over must keep the
+    /// replaced tables for a rollback.
     pub fn needs_way_back(&self) -> bool {
         self.settings.is_reversible && self.done.is_empty()
     }
@@ -433,9 +449,9 @@ impl Ledger {
         })
     }
 
-    /// Updates the list of tables that the file has created, and its point of no return, just before `ddl` changes the
-    /// schema. `line` is the line of that statement, and `record` is the last id in the undo log. Returns whether `ddl`
-    /// drops a table that the file has created.
+    /// Updates the list of tables that the file has created, and the line from which it can no longer be rolled back,
+    /// just before `ddl` changes the schema. `line` is the line of that statement, and `record` is the last id in the
+    /// undo log. Returns whether `ddl` drops a table that the file has created.
     pub fn note_schema_change(&mut self, ddl: &Ddl, line: usize, record: i64) -> bool {
         if self.way() != Some(Way::CutOver) {
             AddedColumn::follow(&mut self.undo.added_columns, ddl);
@@ -524,7 +540,8 @@ impl Ledger {
         }
     }
 
-    /// The position and the settings with which the rehearsal of the remaining statements begins.
+    /// Where the analysis of the file's remaining statements begins: the first one's position, and the connection
+    /// settings that the run has chosen.
     pub fn start(&self) -> Start {
         Start {
             position: self.done.len(),
@@ -535,7 +552,7 @@ impl Ledger {
         }
     }
 
-    /// The write log of a table.
+    /// The record of the triggers and tables that log the application's writes to `table`, if the file has any.
     pub fn write_log(&self, table: &str) -> Option<&WriteLog> {
         self.write_logs.iter().find(|write_log| write_log.table.eq_ignore_ascii_case(table))
     }
@@ -561,8 +578,9 @@ impl Ledger {
         )
     }
 
-    /// Resets the witness tables that show whether a `VACUUM` has renumbered rowids. Does nothing if the file has a
-    /// write log or undo records, because those may name the former rowids.
+    /// Resets the *witness* tables: small tables of dotfill whose own rowids show whether a `VACUUM` has renumbered
+    /// rowids. Does nothing if the file logs the application's writes or has undo records, because those may name the
+    /// former rowids.
     pub fn renew_witnesses(&self, conn: &Connection) -> Result<(), DbError> {
         if self.write_logs.is_empty() && self.last_record(conn)? == 0 {
             witness::renew(conn, &self.table("rowids"))?;

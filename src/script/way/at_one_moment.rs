@@ -1,4 +1,11 @@
 //! Runs a file so that it takes effect at one moment: by a cut-over, or under the write lock if that is not possible.
+//!
+//! Terms in this file:
+//!
+//! - A file has an *online way* if it can run without blocking the application's writes for long. Otherwise it runs
+//!   *locked*: in one transaction, which holds the write lock throughout.
+//! - A *copy* is a hidden table that receives a table's rows as they will be after the file, and then replaces that
+//!   table.
 
 use std::time::Duration;
 
@@ -24,8 +31,8 @@ enum NoCopy {
     Overtaken(Duration),
 }
 
-/// If a refused file's estimated lock is at most this long, the file is timed on a snapshot, to recommend a value for
-/// `--max-lock`. A longer trial would delay the refusal.
+/// If a file is refused for its lock, and that lock is estimated to last at most this long, the file is timed on a
+/// snapshot, to recommend a value for `--max-lock`. A longer trial would delay the refusal.
 const TIMED_ESTIMATE_MAX: Duration = Duration::from_secs(2);
 
 /// Runs `steps`, which have no online way, under the lock. Prints `warning` first.
@@ -43,14 +50,16 @@ pub(crate) fn run_locked(
     if let Some(warning) = warning {
         runner.job.monitor.warn(warning);
     }
-    // An earlier run with other options may have begun a shortcut.
+    // An earlier run with other options may have begun a cut-over that takes a shortcut instead of copying its table.
+    // Its tables and triggers must go first.
     if runner.ledger.cutover().is_some_and(|state| state.is_open() && state.takes_shortcut) {
         cutover::discard(runner)?;
     }
     try_lock(runner, steps, reason, NoCopy::Impossible)
 }
 
-/// Runs `steps` as `survey` plans them, or under the lock if the copies cannot catch up.
+/// Runs the statements `steps` by the cut-over that `survey` describes, or under the lock if the copies cannot catch up
+/// with the application's writes.
 pub(crate) fn cut_over_or_lock(
     runner: &mut Runner<'_, '_>,
     steps: &[Step],
@@ -128,8 +137,8 @@ fn offer_batches(runner: &Runner<'_, '_>, steps: &[Step], mut error: RunError) -
 /// Runs a cut-over that needs no copy in one transaction.
 fn run_trivial(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<()> {
     let inside = steps.iter().rposition(|step| step.upkeep().is_none()).map_or(0, |last| last + 1);
-    // The survey has measured the ordinary tables, but cannot tell the size of a virtual table. So a write to one may
-    // be long.
+    // The planning of the cut-over has measured the ordinary tables, but cannot tell the size of a virtual table. So a
+    // write to one may be long.
     let mut writes_virtual_table = false;
     for step in steps.iter().filter(|step| step.statement.action == Action::Rows) {
         let target = db::relation(runner.job.conn(), &step.sql.clauses().table)?;
@@ -149,7 +158,8 @@ fn try_lock(
     reason: &Reason,
     no_copy: NoCopy,
 ) -> Result<()> {
-    // Take a turn first: until its first turn, a job assumes that other processes are writing.
+    // Ask the job for a turn to write first. Until its first turn, a job assumes that other processes are writing,
+    // which would limit the lock.
     runner.job.turn()?;
     let (options, conn) = (&runner.job.options.sql, runner.job.conn());
     let (most, mut needed) = (options.effective_max_lock(), locked::estimate(conn, steps)?);

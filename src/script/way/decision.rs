@@ -1,4 +1,12 @@
 //! How a file runs, as one value: `plan` describes it, and `run` carries it out.
+//!
+//! Terms in this file:
+//!
+//! - A *survey* is the plan of a cut-over, together with the facts about the database on which that plan rests.
+//! - A file has an *online way* if it can run without blocking the application's writes for long. Otherwise it runs
+//!   *locked*: in one transaction, which holds the write lock throughout.
+//! - The *switch* is the one transaction in which the file takes effect.
+//! - A *purge* is a file that deletes rows, and perhaps archives them first.
 
 use std::time::Duration;
 
@@ -16,21 +24,22 @@ pub(crate) enum Decision {
     Maintenance { reason: Reason },
     /// The statements take effect at one moment, as `survey` plans it.
     CutOver { reason: Reason, survey: Box<Survey>, fallback: Fallback },
-    /// A cut-over without copies. Its only transaction takes so long that the file counts as locked.
+    /// A cut-over that copies no table, so that all statements run in its switch. That transaction takes so long that
+    /// the file is reported as locked.
     LongSwitch { reason: Reason, survey: Box<Survey> },
     /// The file has no online way.
     Locked { reason: Reason },
-    /// The file needs the lock only because planning its copies has failed.
+    /// The file runs locked only because an error has kept dotfill from planning its cut-over.
     Unplanned { reason: Reason },
 }
 
-/// How a file runs if its copies cannot catch up.
+/// How a file runs if the table copies of its cut-over cannot catch up with the application's writes.
 #[derive(Clone, Copy)]
 pub(crate) enum Fallback {
     /// The file runs under the lock, because its statements must take effect together.
     Locked,
-    /// The file is a purge, and cuts over only to save writes. It returns to batches after any failure, or once the
-    /// copies have written `bytes`, which is what the batches would write.
+    /// The file is a purge, and cuts over only because that writes less to disk. It returns to deleting in batches
+    /// after any failure, or once the cut-over has written `bytes`, which is what the batches would write.
     Batches { bytes: u64 },
 }
 
@@ -92,7 +101,7 @@ impl Decision {
         }
     }
 
-    /// The estimated time for which the file's longest cascade holds the lock in a batch.
+    /// An estimate of the longest time for which one batch holds the write lock because of a foreign key's cascade.
     pub fn cascade_lock(&self) -> Duration {
         let Self::InPlace { cascades, .. } = self else { return Duration::ZERO };
         cascades.iter().map(|cascade| cascade.lock).max().unwrap_or_default()

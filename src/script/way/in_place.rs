@@ -1,4 +1,5 @@
-//! Decides which statements are known to be safe in place.
+//! Decides which statements are known to be safe *in place*: run one after another on the application's own tables,
+//! while the application uses them.
 
 use super::{Pending, Reason};
 use crate::analyse::doubts::Doubt;

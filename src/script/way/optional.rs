@@ -1,4 +1,10 @@
 //! Runs the cut-over of a purge that could also run in batches, and abandons the cut-over if it cannot finish.
+//!
+//! Terms in this file:
+//!
+//! - A *purge* is a file that deletes rows, and perhaps archives them first.
+//! - A file *repeats* if each command runs it anew, as with a nightly deletion of old rows.
+//! - The *ledger* is the state that the database stores for the file.
 
 use rusqlite::Connection;
 
@@ -14,8 +20,8 @@ use crate::runner::Runner;
 use crate::statement::ledger::Ledger;
 use crate::statement::ledger::way::Cause;
 
-/// Tries the cut-over. Returns false if the purge must run in batches after all, for example once the copies have
-/// written `bytes_max`.
+/// Tries the cut-over. Returns false if the purge must run in batches after all, for example once the cut-over has
+/// written `bytes_max` bytes to disk.
 pub(crate) fn try_cut_over(
     runner: &mut Runner<'_, '_>,
     steps: &[Step],
@@ -79,8 +85,8 @@ fn why_given_up(error: &RunError) -> Option<&'static str> {
     }
 }
 
-/// Called at the end of a purge that has chosen its way to save writes. Removes that cause from the ledger, so that the
-/// purge's next run chooses its way afresh.
+/// Called at the end of a purge. If the ledger says that its way was chosen to write less to disk, this clears that
+/// cause, so that the purge's next run chooses its way afresh.
 pub(crate) fn finish_cheaper_copy(runner: &mut Runner<'_, '_>) -> Result<()> {
     if runner.ledger.cause() != Some(Cause::Writes) {
         return Ok(());
@@ -93,7 +99,7 @@ pub(crate) fn finish_cheaper_copy(runner: &mut Runner<'_, '_>) -> Result<()> {
 }
 
 /// Returns the way that the next run of the repeating file `id` inherits from its last run, if any. After an unfinished
-/// copy, runs stay in place until one of them completes, so that every run deletes some rows.
+/// cut-over, runs stay in place until one of them completes, so that every run deletes some rows.
 pub(crate) fn inherited_way(conn: &Connection, id: &str) -> Result<Option<Recorded>, DbError> {
     let has_given_up = |last: &Ledger| match last.choice() {
         Some((way, Cause::Writes)) => way == Way::InPlace || last.done.is_empty(),

@@ -1,5 +1,13 @@
 //! Decides which files may run as an [own fill](crate::in_place::own_fill), because that is known to give the result of
 //! the plain SQL.
+//!
+//! Terms in this file:
+//!
+//! - An *own fill* computes the columns that the file adds, each from its own row, in batches on the table itself.
+//! - Until the fill is complete, those columns have *reserved names*: temporary ones that hide them from the
+//!   application.
+//! - The *switch* is the one transaction in which the file takes effect.
+//! - To *catch up* is to recompute the rows that the application has written during the fill.
 
 use super::{Pending, why_not_in_place};
 use crate::analyse::queries::is_only_output;
@@ -43,7 +51,8 @@ impl Pending<'_> {
     /// Whether the columns can have reserved names, which is tried on a copy of the schema. An error means that a
     /// statement does not work with those names.
     fn can_reserve_columns(&self) -> Result<bool, Refusal> {
-        // No ledger has the number 0, so these names differ from those of a fill that has begun.
+        // A reserved name includes the number under which the database stores the file. No file has the number 0, so
+        // these names differ from those of a fill that has begun.
         let reservation = Reservation::new(self.steps, 0);
         let is_reserved = |step: &Step| {
             let table = &step.sql.clauses().table;
@@ -145,7 +154,8 @@ impl Pending<'_> {
             })
     }
 
-    /// Whether the tracking triggers notice every change to `column` that can affect the result of `sql`.
+    /// Whether the triggers that record the application's writes notice every change to `column` that can affect the
+    /// result of `sql`.
     fn is_tracked(&self, table: &Table, column: &Column, sql: &ParsedSql) -> bool {
         // A write through a BLOB handle fires no trigger. It cannot change the value's length, though.
         !column.is_declared_blob()

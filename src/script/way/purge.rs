@@ -1,5 +1,9 @@
-//! Decides which files only purge rows. A purge runs in batches, and each batch has the effect of the whole file on its
-//! own keys.
+//! Decides which files are *purges*: files that delete rows, and perhaps archive them first. A purge runs in batches,
+//! and each batch has the effect of the whole file on its own keys.
+//!
+//! Terms in this file:
+//!
+//! - A file *repeats* if each command runs it anew, as with a nightly deletion of old rows.
 
 use super::{Decision, Fallback, Pending, Reason};
 use crate::analyse::Verb;
@@ -46,8 +50,8 @@ impl Pending<'_> {
             options.sql.in_place || options.sql.drop_anyway || options.follows_rows();
         let has_begun =
             !ledger.done.is_empty() || ledger.current().is_some() || !ledger.write_logs.is_empty();
-        // Check the size of the groups here. A file that writes a replicated table stays in place however many rows
-        // must be deleted together, so running in place does not prove that they are small enough.
+        // Check here that the rows which must be deleted in one transaction are few enough. A file that writes a
+        // replicated table stays in place however many those are, so running in place does not prove it.
         let fits = |purges: Purges<'_>| {
             has_begun
                 || decision.reason().line.is_none()
@@ -69,8 +73,8 @@ impl Pending<'_> {
 
     /// Returns a cut-over if that suits the purge better than batches. That is so if one of `cascades` would exceed
     /// `--max-lock` in a batch, or if the purge's condition compares duplicate rows, which a cut-over compares at one
-    /// moment. The copies must be able to catch up. A file that repeats cuts over only to stay within a `--max-lock`
-    /// that the user has given.
+    /// moment. The cut-over's table copies must be able to catch up with the application's writes. A file that repeats
+    /// cuts over only to stay within a `--max-lock` that the user has given.
     pub(super) fn prefer_cut_over(&self, cascades: &[Cascade]) -> Option<Decision> {
         let (sql, repeats) = (&self.options.sql, self.repeats());
         if !self.deletes_without_updates() || !self.may_prefer_cut_over().ok()? {

@@ -1,4 +1,5 @@
-//! Explains why the rows that a file writes need a cut-over. Only an own fill and a purge need none.
+//! Explains why the rows that a file writes need a cut-over. Only two kinds of file need none: an *own fill*, which
+//! computes its new columns from their own row, and a *purge*, which deletes rows.
 
 use super::{Pending, Reason};
 use crate::analyse::Verb;

@@ -1,4 +1,11 @@
-//! The variants in which a cut-over can be planned, and the search for a variant that can catch up.
+//! The variants in which a cut-over can be planned, and the search for a variant whose table copies can *catch up*:
+//! follow the application's writes by computing only the affected rows again.
+//!
+//! Terms in this file:
+//!
+//! - *Seeded* random values are derived from a stored secret, so that computing a row again gives the same values. A
+//!   copy is *repeatable* if all of its values are the same each time.
+//! - The *proof* runs the file again independently, and compares that result with the copies.
 
 use super::plan::{CopyPlan, Plan, PlanInput};
 use crate::analyse::rehearse::Step;
@@ -23,8 +30,8 @@ pub(super) struct Variant {
 
 impl Variant {
     /// A variant that does not preserve the ids that `SQLite` assigns to new rows. The search for a variant starts from
-    /// it for two reasons. Only a copy can preserve such ids. And preserved ids may differ from the ids in the proof,
-    /// which would make the seeded random values differ too.
+    /// it for two reasons. Only a plan that copies the table can preserve such ids. And preserved ids may differ from
+    /// the ids in the proof, which would make the seeded random values differ too.
     pub fn without_kept_ids() -> Self {
         Self { ids: IdPolicy::ComputeWhole, ..Self::default() }
     }
@@ -63,7 +70,7 @@ impl Plan {
     }
 
     /// Returns a plan with seeded random values if that makes a large copy repeatable, and otherwise this plan. Only a
-    /// repeatable copy is written as pages, and proven in parts.
+    /// repeatable copy is written as finished pages instead of by SQL, and proven range by range.
     pub(super) fn or_repeatable(
         self,
         input: &PlanInput<'_>,
@@ -121,8 +128,8 @@ impl Plan {
         flows.flat_map(|flow| &flow.nodes).map(size).max().unwrap_or(Whole::Nothing)
     }
 
-    /// Whether to look for a shortcut. Small tables need none, because the last round of catching up can compute them
-    /// whole.
+    /// Whether to look for a *shortcut*, which reads a table instead of copying it. Small tables need none, because the
+    /// last transaction of catching up can compute all of their rows again.
     fn wants_shortcut(&self, input: &PlanInput<'_>) -> bool {
         input.shortcuts != Shortcuts::Forbidden && self.whole() == Whole::LargeTables
     }
@@ -148,7 +155,8 @@ impl Plan {
             facts,
             Variant::without_kept_ids(),
         )?;
-        // Find the queries again in the new plan, because each plan numbers its source tables differently.
+        // Find the queries that count rows again in the new plan, because each plan numbers its source tables
+        // differently.
         plan.counted = row_counts::find_queries(&plan, input.steps);
         Ok((plan.computed.is_empty() && plan.counted.len() == queries.len()).then_some(plan))
     }

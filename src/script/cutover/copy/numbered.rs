@@ -2,8 +2,9 @@
 //! for each source row.
 //!
 //! Parts (runs of the file on one range of rows) compute the table's records. The job gives the records consecutive
-//! rowids in that order, as the plain file would. Such a copy still counts as computed whole: [`super::whole`]
-//! completes it if a part fails or the run is interrupted, and also if no proof confirms the copy.
+//! rowids in that order, as the plain file would. Such a copy of a cut-over cannot continue from a checkpoint:
+//! [`super::whole`] completes it from all source rows at once if a part fails or the run is interrupted, and also if no
+//! independent run of the file (the proof) confirms the copy.
 
 use super::pack::{Batch, Batcher, Covered};
 use crate::cutover::analyse::file::PlannedFile;
@@ -16,8 +17,9 @@ use crate::db::{KeyKind, Position};
 use crate::lineage::{Anchor, Node, Reach};
 use crate::pages::Format;
 
-/// Whether this module or [`super::sorted`] can make `copy`. The lineage must say that each of its rows derives from
-/// one row of one source table, and from no other row of that table. The bytecode must confirm that later.
+/// Whether this module or [`super::sorted`] can make `copy`. The analysis of the SQL text (the lineage) must say that
+/// each of its rows derives from one row of one source table, and from no other row of that table. The statements'
+/// bytecode must confirm that later.
 pub(super) fn applies_to(file: PlannedFile<'_>, copy: &CopyPlan) -> bool {
     let [root, links @ ..] = &copy.flow.nodes[..] else { return false };
     let is_lookup = |link: &Node| {

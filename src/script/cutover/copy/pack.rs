@@ -1,8 +1,9 @@
-//! Turns the result of a range into batches of finished pages. This can run on any thread.
+//! Turns the rows that the file has computed for one range of source rows into batches of finished leaf pages, for a
+//! cut-over's copy of a table. This can run on any thread.
 //!
-//! `SQLite` has already encoded every record of the copy. It did so either in the part that ran the file, or when the
-//! rows of a slice were inserted into a private table with the same definition. This module only packs those records
-//! into leaves.
+//! `SQLite` has already encoded every record of the copy. It did so either in the private database in which it ran the
+//! file, or when the computed rows were inserted into a private table with the same definition. This module only packs
+//! those records into leaves.
 
 use rusqlite::Connection;
 
@@ -22,7 +23,8 @@ const BATCH_BYTES: usize = 60 << 10;
 pub(super) struct Batch {
     pub rows: Leaves,
     pub through: Position,
-    /// The number of source rows that the batch covers, and the counts of what the statements have done with them.
+    /// `passed` is the number of source rows that the batch covers. `counts` says how many rows each of the file's
+    /// statements has written for them.
     pub passed: u64,
     pub counts: Counts,
 }
@@ -33,7 +35,8 @@ impl Batch {
     }
 }
 
-/// Describes the source range of some packed rows: its last key, its number of rows, and the statements' counts.
+/// Describes the range of source rows from which some packed rows were computed: its last key, its number of rows, and
+/// how many rows each of the file's statements has written for it.
 pub(super) struct Covered<'c> {
     pub through: &'c Position,
     pub passed: u64,

@@ -5,6 +5,16 @@
 //! the lineage and the bytecode of the statements must say that each row of the copy has the key of its one source row.
 //! If a part fails for any reason, slices compute its range. A [new table](super::numbered) may have other rowids than
 //! its source.
+//!
+//! Terms in this file:
+//!
+//! - A *copy* is a hidden table that receives a table's rows as they will be after the file, and then replaces that
+//!   table.
+//! - A *slice* is a private database with some source rows and the rows that they read. The file runs on it to compute
+//!   those rows of the copy.
+//! - The *proof* runs the file again independently, and compares that result with the copies.
+//! - The *lineage* is dotfill's own analysis of the SQL text, which says from which source rows each row of a copy
+//!   comes.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
@@ -74,7 +84,8 @@ pub(super) struct CopyParts<'c> {
     maker: CopyMaker<'c>,
     copy_table: &'c CopyTable<'c>,
     format: Format,
-    /// How many values of each row [`Batcher::finish`] needs.
+    /// How many leading values of each row [`Batcher::finish`] needs to form checkpoints: the key's columns in a
+    /// `WITHOUT ROWID` table, and otherwise none.
     needed_values: usize,
     /// Decodes the `needed_values` from a record. It is `None` if a query must read them instead.
     values: Option<RecordReader>,
@@ -82,7 +93,8 @@ pub(super) struct CopyParts<'c> {
 }
 
 impl<'c> CopyParts<'c> {
-    /// Prepares to compute the copy in parts. Returns `None` unless the bytecode agrees with the lineage.
+    /// Prepares to compute the copy in parts. Returns `None` unless the statements' bytecode confirms what the lineage
+    /// says about the copy's rows.
     pub fn new(
         conn: &Connection,
         slices: &SliceRunner<'_>,
@@ -129,7 +141,8 @@ impl<'c> CopyParts<'c> {
         self.maker.part_rows()
     }
 
-    /// Computes the batches of a range. Returns `None` if slices must compute that range.
+    /// Computes the copy's rows for a range, as batches of leaf pages. Returns `None` if slices must compute that
+    /// range.
     pub fn compute(&self, slices: &SliceRunner<'_>, range: &Range) -> Option<Vec<Batch>> {
         if self.failures.load(Relaxed) >= FAILURES_MAX {
             return None;
@@ -191,7 +204,8 @@ impl<'c> CopyParts<'c> {
         Some(NewRecords { records, through, passed: part.source_rows, counts })
     }
 
-    /// Hands the record of what the parts have read and made to the proof's `memory`.
+    /// Stores hashes of what the parts have read and made in `memory`, so that the proof need not run unchanged parts
+    /// again.
     pub fn finish(self, memory: &mut Memory) {
         memory.keep(&self.copy_table.copy.name, self.maker.into_memory());
     }

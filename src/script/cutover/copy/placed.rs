@@ -1,8 +1,9 @@
-//! Checks the b-trees into which finished pages were placed, before any statement changes them.
+//! Checks the b-trees of a cut-over's table copies after dotfill has appended leaf pages to them directly, without SQL.
+//! The check runs before any statement changes them.
 //!
 //! `SQLite` reads every record, and counts the rows. A walk of the pages also checks the order of the keys, and the
-//! dividers in the interior pages. If only `SQLite` can compare the keys, it must instead find each row again by its
-//! key.
+//! dividing keys in the interior pages. If only `SQLite` can compare the keys, it must instead find each row again by
+//! its key.
 
 use std::sync::Arc;
 
@@ -19,8 +20,8 @@ use crate::job::ordered::{HandOut, ordered};
 use crate::pages;
 
 const WHAT: &str = "check the pages of a copy";
-/// The size of a range. It is small enough that the walk of the pages still finds them in the reader's cache after the
-/// query has read them. Smaller ranges would leave cores idle.
+/// The size of a range of keys that one thread checks at a time. It is small enough that the walk of the pages still
+/// finds them in the reader's cache after the query has read them. Smaller ranges would leave cores idle.
 const RANGE_BYTES: u64 = 768 << 10;
 const RANGE_ROWS: (u64, u64) = (256, 32_768);
 /// How many checked ranges may queue up while the job's own thread waits for a core to collect their results.
@@ -80,8 +81,8 @@ fn read_all(job: &mut Job<'_>, name: &str, rows: u64) -> Result<bool> {
             pace::await_next(job, &mut results)?;
             match results.next().transpose()? {
                 None => return Ok(total.is_none_or(|total| total == read)),
-                // Stop once the count exceeds the total, because keys that are out of order could make the splitter
-                // loop forever.
+                // Stop once the count exceeds the total, because keys that are out of order could make the code that
+                // splits the table into ranges loop forever.
                 Some(Some(rows)) if total.is_none_or(|total| read + rows <= total) => read += rows,
                 Some(_) => return Ok(false),
             }

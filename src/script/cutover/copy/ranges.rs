@@ -1,5 +1,14 @@
 //! Fills a copy range by range. Worker threads compute the ranges, and the job stores them in key order, each with its
 //! checkpoint.
+//!
+//! Terms in this file:
+//!
+//! - A *copy* is a hidden table that receives a table's rows as they will be after the file, and then replaces that
+//!   table.
+//! - A *slice* is a private database with some source rows and the rows that they read. The file runs on it to compute
+//!   those rows of the copy.
+//! - A *part* is one run of the file on a range of source rows, by the code that also proves the copies.
+//! - A *batch* is some consecutive rows of the copy, already packed into leaf pages.
 
 use std::collections::VecDeque;
 use std::sync::atomic::AtomicBool;
@@ -45,10 +54,10 @@ const PARTS_AHEAD_PER_THREAD: usize = 7;
 /// The shortest period over which the writer judges whether it mostly waits for the worker threads.
 const TRIAL: Duration = Duration::from_millis(60);
 
-/// How the ranges of one copy are computed and written.
+/// How the ranges of one copy are computed (by parts or by slices) and written (as pages or as rows).
 #[derive(Clone, Copy, Default)]
 pub(super) struct Means<'m> {
-    /// The format of the pages, if the threads make pages.
+    /// The database's page format, if the worker threads pack the rows into pages.
     pub format: Option<Format>,
     pub parts: Option<&'m CopyParts<'m>>,
     /// Setting this flag interrupts the parts that are running.
@@ -59,14 +68,15 @@ pub(super) struct Means<'m> {
 pub(super) enum Computed {
     Rows(Box<RangeResult>),
     Pages(Batch),
-    /// Records that must still be numbered or sorted. The value is `None` if the part that computes them has failed.
+    /// Encoded rows that must still get their rowids, or be sorted. The value is `None` if the part that computes them
+    /// has failed.
     Records(Option<NewRecords>),
 }
 
 /// The results that the writer has received from the threads, and has not stored yet.
 struct Waiting<'w> {
     computed: VecDeque<Computed>,
-    /// Numbers the records if the copy does not keep its source's keys. It becomes `None` once a part fails.
+    /// Assigns rowids to the records, if the copy does not keep its source's keys. It becomes `None` once a part fails.
     numberer: Option<Numberer<'w>>,
 }
 
@@ -140,7 +150,7 @@ pub(super) fn copy_ranges(
     let numberer = numberer.map(|format| Numberer::new(copy_table, format));
     let mut sorted_rows = None;
     let mut waiting = Waiting { computed: VecDeque::new(), numberer };
-    // The verifiers read the committed batches back even if the writer stops early.
+    // The verifying threads read the committed rows back even if the writer stops early.
     let (stored, _) = verifiers.run(&verify, |to_verify| {
         std::thread::scope(|scope| {
             let ahead = if means.parts.is_some() && format.is_none() {
@@ -167,7 +177,8 @@ pub(super) fn copy_ranges(
         placed::check(runner.job, &copy_table.name, rows)?;
     }
     if !copy.flow.keeps_keys {
-        // If a part has failed, the copy is computed whole later, which also names the failing row.
+        // If a part has failed, the copy is later computed from all source rows at once, which also names the failing
+        // row.
         let rows = sorted_rows.or(waiting.numberer.as_ref().map(Numberer::rows));
         let Some(rows) = rows else { return Ok(()) };
         return writer.counters.update_progress(runner, at, |progress| {
@@ -283,7 +294,8 @@ fn store_ranges(
     }
 }
 
-/// Returns `first` and the following batches that are ready, as many as roughly fit into `room`.
+/// Returns `first` and the following batches that are ready, as many as roughly fit into `room`, the rows and bytes
+/// that the pace allows for one transaction.
 fn take_batches(
     first: Batch,
     room: Placed,

@@ -1,4 +1,13 @@
-//! Decides from a sample whether a copy is computed range by range, and how large the ranges are.
+//! Decides from a sample whether a copy is computed range by range, and how large the ranges are. The alternative is to
+//! compute it from all source rows at once.
+//!
+//! Terms in this file:
+//!
+//! - A *copy* is a hidden table that receives a table's rows as they will be after the file, and then replaces that
+//!   table.
+//! - A *slice* is a private database with some source rows and the rows that they read. The file runs on it to compute
+//!   those rows of the copy.
+//! - The *root table* is the source table that is divided into ranges.
 
 use rusqlite::{Connection, params_from_iter};
 
@@ -23,7 +32,7 @@ const PLACES: u64 = 3;
 /// The number of neighbouring rows on which the file is tried, to see how large its results are.
 const TRIED_ROWS: u64 = 8;
 
-/// Counts the rows of a copy, and decides whether ranges are the cheaper way to compute it.
+/// Counts the source rows of a copy, and decides whether ranges are the cheaper way to compute it.
 pub(crate) fn initial_progress(
     conn: &Connection,
     plan: &Plan,
@@ -45,8 +54,8 @@ pub(crate) fn initial_progress(
     Ok(CopyProgress { by_ranges, rows_total, ..CopyProgress::default() })
 }
 
-/// Whether ranges would load the same rows again and again. That happens if groups are spread over the table, or if
-/// rows form long chains.
+/// Whether ranges would load the same rows again and again. That happens if the rows that the file combines, as by
+/// `GROUP BY`, are spread over the table, or if rows refer to each other in long chains.
 fn loads_rows_often(
     conn: &Connection,
     plan: &Plan,
@@ -55,9 +64,9 @@ fn loads_rows_often(
 ) -> Result<bool> {
     let is_wasteful = |Sample { roots, reached }: &Sample| -> Result<bool> {
         for (source, loaded) in reached {
-            // The limit is lower for the copy's own table, because the file runs for each loaded row of that table, and
-            // only looks up rows in the other tables. With `--skip-errors` the higher limit applies, because only a
-            // copy by ranges can skip a row.
+            // The limit is lower for the root table, because the file runs for each loaded row of that table, and only
+            // looks up rows in the other tables. With `--skip-errors` the higher limit applies, because only a copy by
+            // ranges can skip a row.
             let is_own = *source == copy.flow.nodes[0].source && plan.sources[*source].is_large();
             let (per_root, passes) = if is_own && !plan.skips_errors { (2, 2) } else { (16, 8) };
             if *loaded > per_root * roots
@@ -114,7 +123,8 @@ pub(super) fn fit_to_result(
     })
 }
 
-/// Estimates how many source rows give a result of half a piece, by running the file on the first rows of `place`.
+/// Estimates how many source rows give a result of half the size that is read at once (`piece_bytes`), by running the
+/// file on the first rows of `place`.
 fn count_fitting_rows(
     slices: &SliceRunner<'_>,
     copy: &CopyPlan,
@@ -137,7 +147,8 @@ fn count_fitting_rows(
 struct Sample {
     /// The number of rows from the root table; at least 1.
     roots: u64,
-    /// For each link of the lineage: the linked table, and how many of its rows the sampled root rows need.
+    /// For each lookup that the file makes from a row into a table: that table, and how many of its rows the sampled
+    /// root rows need.
     reached: Vec<(SourceId, u64)>,
 }
 
@@ -168,8 +179,8 @@ fn sample(conn: &Connection, plan: &Plan, copy: &CopyPlan, rows: u64) -> Result<
             else {
                 continue;
             };
-            // A link is skipped if its query does not compile. Its key may call a function of an extension, and the
-            // connection of `plan` has none.
+            // A lookup is skipped if its query does not compile. Its key may call a function of an extension, and the
+            // connection of `dotfill plan` loads none.
             let Ok(mut counting) = conn.prepare(&format!("SELECT count(*) FROM {rows}")) else {
                 continue;
             };

@@ -1,8 +1,8 @@
 //! Makes pages for a new `WITHOUT ROWID` table whose key order differs from the order of its source rows.
 //!
-//! Parts compute the table's records range by range, and the job sorts them as it sorts the entries of an index. Like a
-//! copy of [`super::numbered`], such a copy counts as computed whole: after a failed part or a duplicate key,
-//! [`super::whole`] makes it instead.
+//! Parts (runs of the file on one range of source rows) compute the table's records, and the job sorts them as it sorts
+//! the entries of an index. As in [`super::numbered`], this table copy cannot continue from a checkpoint: after a
+//! failed part or a duplicate key, [`super::whole`] makes it from all source rows at once.
 
 use super::pack::Batch;
 use super::ranges::{Computed, place};

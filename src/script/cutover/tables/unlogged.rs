@@ -3,6 +3,13 @@
 //!
 //! The watch for such writes begins with the last check that reads all rows, and ends with the switch. That check finds
 //! any such writes from before the watch.
+//!
+//! Terms in this file:
+//!
+//! - The *watch* finds such writes by comparing the pages that the WAL names. A *sweep* does that without the write
+//!   lock.
+//! - A *search index* is a full-text table that the file fills again. Its *inner table* is an ordinary table in which
+//!   FTS5 keeps one row for each entry.
 
 use parking_lot::RwLock;
 use rusqlite::{Connection, params_from_iter};
@@ -29,7 +36,8 @@ pub(crate) struct Unlogged {
 
 struct Watch {
     writes: UnloggedWrites,
-    /// For each inner table of a search index: its number among the watched tables, and the number of its search index.
+    /// For each inner table of a search index: its position in the list of watched tables, and the position of its
+    /// search index in `Unlogged::indexes`.
     inner_tables: Vec<(usize, usize)>,
 }
 
@@ -73,7 +81,8 @@ impl Unlogged {
         self.watch.write().take();
     }
 
-    /// Tells the watch that the copies are about to catch up with these `images`.
+    /// Tells the watch that the logs have these row `images` and the copies are about to catch up with them, so that it
+    /// does not report those rows as missing from the logs.
     pub fn note(&self, conn: &Connection, images: Images<'_>) -> Result<(), DbError> {
         let Some(Watch { writes, inner_tables }) = &*self.watch.read() else { return Ok(()) };
         self.structures.remember(conn)?;
@@ -129,8 +138,8 @@ impl Unlogged {
         Ok(if missing.iter().all(Vec::is_empty) { Found::Nothing } else { Found::Writes })
     }
 
-    /// Returns the images of `missing` that belong in a log, without those of search indexes. Returns `None` if
-    /// `missing` is `None`, or if a search index was written directly.
+    /// Filters `missing`, the row images that the watch has found: keeps those that belong in a log, and removes those
+    /// of search indexes. Returns `None` if `missing` is `None`, or if a search index was written directly.
     fn without_indexes(
         &self,
         conn: &Connection,

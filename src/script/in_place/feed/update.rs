@@ -1,6 +1,6 @@
 //! Stores the proposals (each row's key, old values and new values) of a plain `UPDATE` with one statement over a range
 //! of keys. That statement gets its values from a SQL function. This takes half the time of one statement for each row,
-//! and the undo block is known before the write.
+//! and the *undo block* (the undo log's record of these rows) is known before the write.
 
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
@@ -30,7 +30,7 @@ const WHAT: &str = "store rows";
 /// The proposals that this thread's statement is storing.
 #[derive(Default)]
 struct FedProposals {
-    /// The buffer of [`Proposals::bytes`].
+    /// The encoded values of all proposals, taken from [`Proposals::bytes`].
     bytes: Arc<Vec<u8>>,
     rows: Vec<Proposal>,
     /// The indexes in `rows` of the proposals to store. If one statement stores them all, they are in the table's key
@@ -50,7 +50,8 @@ thread_local! {
 }
 
 impl FedProposals {
-    /// The [bounds](Proposal::bounds) of the proposal whose key is in the first arguments of `call`.
+    /// Finds the proposal whose key is in the first arguments of the SQL function's `call`. Returns the offsets of its
+    /// values in `bytes` (its [bounds](Proposal::bounds)).
     #[inline]
     fn find(&mut self, call: &Context<'_>) -> Option<[usize; 4]> {
         if call.len() <= self.key_width {
@@ -161,13 +162,14 @@ impl Update {
         self.has_rowids
     }
 
-    /// Whether one statement can store a piece that the feed has accepted. `is_range` says whether the piece holds a
-    /// contiguous range of the table.
+    /// Whether one statement over a range of keys can store a list of proposals. `is_range` says whether they come from
+    /// a contiguous range of the table.
     pub(super) fn can_scan(&self, is_range: bool) -> bool {
         self.range_sql.is_some() && (is_range || self.has_rowids)
     }
 
-    /// Makes this feed add [likenesses](crate::runner::log::likeness) to its undo blocks, if they need any.
+    /// Makes the undo blocks include hashes of each row's other cells ([likenesses](crate::runner::log::likeness)), if
+    /// they need any. A rollback uses those to tell an updated row from a new row that has got its key.
     pub fn add_likenesses(
         &mut self,
         conn: &Connection,
@@ -184,14 +186,15 @@ impl Update {
         self.describer.is_some()
     }
 
-    /// Prepares [`Self::seal`] to compute the fingerprints that an undo log needs.
+    /// Prepares [`Self::seal`] to compute the hashes of whole rows that the undo log needs.
     pub fn add_sealer(&mut self, conn: &Connection, table: &Table) -> Result<(), DbError> {
         self.sealer = Sealer::new(conn, table, &self.shape)?.map(Arc::new);
         Ok(())
     }
 
-    /// Computes [`Proposals::whole_rows`], the fingerprints of whole rows, for those of the proposals `numbers` that
-    /// empty a cell. `numbers` must be ascending. Returns whether any fingerprint has changed.
+    /// Computes [`Proposals::whole_rows`]: a hash of the whole row, for those of the proposals `numbers` that empty a
+    /// cell. A rollback needs it, because an empty cell does not tell the row from a new one with the same key.
+    /// `numbers` must be ascending. Returns whether any hash has changed.
     pub fn seal(
         &self,
         conn: &Connection,
@@ -220,7 +223,7 @@ impl Update {
     }
 
     /// Encodes the undo block (one record of the undo log) for the proposals with the indexes `rows`. `conn` is needed
-    /// only to add likenesses.
+    /// only to add hashes of the rows' other cells.
     pub fn block(
         &self,
         conn: Option<&Connection>,
@@ -304,7 +307,7 @@ impl Update {
             Ok(stored)
         })?;
         let (done, rest) = wanted.split_at(tried);
-        // The keys must be distinct, because a block has only one fingerprint for each row.
+        // The keys must be distinct, because a block has only one hash of the written values for each row.
         let keys: HashSet<&Key> = done.iter().map(|number| &proposals.rows[*number].key).collect();
         if stored != tried as u64 || keys.len() != tried {
             return Ok(None);
@@ -371,7 +374,8 @@ impl Update {
         self.defaults.is_emptied(proposals.old(row), values(proposals.new_values(row)))
     }
 
-    /// Completes the undo `block` of the proposals that were `stored`.
+    /// Completes the undo `block` of the proposals that were `stored`: if one of them has emptied a cell, the block
+    /// gets hashes of whole rows.
     fn record(
         &self,
         conn: &Connection,

@@ -11,7 +11,7 @@ use crate::statement::key::Key;
 
 /// The most keys that are kept in memory. If more arrive, the marks are searched again later.
 const KEYS_MAX: usize = 1 << 16;
-/// The number of marks that one step of a search reads.
+/// The number of marks that are read at once when the table of marks is searched.
 const STEP_ROWS: usize = 1024;
 
 pub(super) struct Backlog<'m> {

@@ -1,5 +1,12 @@
 //! Recomputes the rows that the application has written during an own fill. The transactions grow until one of them
-//! leaves no row to do, and that transaction switches.
+//! leaves no row to do, and that transaction *switches*: it gives the new columns their final names, so that the file
+//! takes effect.
+//!
+//! Terms in this file:
+//!
+//! - A *mark* is a stored record that the application has written a certain row during the run, and how.
+//! - A *write without triggers* is one that dotfill's triggers miss, because the application has turned triggers off or
+//!   has used a BLOB handle.
 
 use std::time::Instant;
 
@@ -92,8 +99,8 @@ pub(super) fn run(
     }
 }
 
-/// The watch on the cells that the fill reads, and whether this transaction must check it for writes without triggers.
-/// Only a transaction that checks it can switch.
+/// `inputs` detects changes to the cells that the fill reads. `must_check` says whether this transaction must ask it
+/// for writes without triggers. Only a transaction that does so can switch.
 #[derive(Clone, Copy)]
 struct Watch<'w> {
     inputs: &'w Inputs,

@@ -20,9 +20,9 @@ use crate::runner::conflicts::rules::{RowState, RowStates};
 use crate::runner::conflicts::write_log::label;
 use crate::statement::key::Key;
 
-/// Catches up and ends the fill, unless the first of the `later` statements should run before the switch. An index is
-/// built before the switch, so that rows which arrive during its build are filled too. A pragma that sets a version
-/// number, and a check, run after the switch.
+/// Recomputes the rows that the application has written, and ends the fill, unless the first of the `later` statements
+/// should run before that. An index is built first, so that rows which arrive during its build are filled too. A pragma
+/// that sets a version number, and a check, run after the fill has ended.
 pub(crate) fn switch_before(runner: &mut Runner<'_, '_>, later: &[Step]) -> Result<()> {
     let Some(state) = runner.ledger.own_fill().cloned() else { return Ok(()) };
     let follows_switch =
@@ -73,8 +73,8 @@ fn analyse_updates(runner: &Runner<'_, '_>, first: usize) -> Result<Vec<Step>> {
 pub(super) struct OwnCells(Vec<(String, Datum)>);
 
 impl OwnCells {
-    /// Reads the application's values from the row at `key`, which has this `mark`. If an inserted row holds a column's
-    /// default, the application is taken to have omitted that column.
+    /// Reads the application's values from the row at `key`, whose `mark` records what the application has written. If
+    /// an inserted row holds a column's default, the application is taken to have omitted that column.
     pub fn read(
         conn: &Connection,
         marks: &RowStates,
@@ -111,8 +111,8 @@ impl OwnCells {
         Ok(())
     }
 
-    /// Returns the mark that the row keeps after it has caught up, which lists the columns that the application has
-    /// set. Returns `None` if there are no such columns.
+    /// Returns the record of the application's writes (the mark) that the row keeps after it was computed again. It
+    /// lists the columns that the application has set. Returns `None` if there are no such columns.
     pub fn to_mark(&self) -> Option<RowState> {
         let changed = self.0.iter().map(|(column, _)| label(column)).collect();
         (!self.0.is_empty()).then(|| RowState { changed, follow_from: 1, ..RowState::default() })

@@ -1,8 +1,9 @@
-//! Decides how much one transaction of catching up may do.
+//! Decides how much one transaction may do while an own fill recomputes the rows that the application has written. Such
+//! a transaction is a *round*, and the rows that wait for one are the *backlog*.
 //!
-//! The switch must process all rows that the application has written since the previous transaction. While the backlog
-//! shrinks, the usual limits of the pace apply. Once it stalls, each transaction gets twice the time, up to the longest
-//! lock that the pace allows.
+//! The last round, in which the file takes effect, must process all rows that the application has written since the
+//! previous transaction. While the backlog shrinks, the usual limits of the pace apply. Once it stalls, each
+//! transaction gets twice the time, up to the longest lock that the pace allows.
 
 use std::time::Duration;
 
@@ -12,14 +13,16 @@ use crate::job::pace::Backlog;
 /// A *stall* is a round that hardly shrinks the backlog. After this many stalls, the backlog cannot come from a single
 /// burst of writes.
 const STALLS_MIN: u32 = 2;
-/// Each further stall doubles the hold. This many are enough to get from the shortest hold to the longest lock.
+/// Each further stall doubles the time for which a round may hold the write lock. This many are enough to get from the
+/// shortest such time to the longest that the pace allows.
 const STALLS_MAX: u32 = STALLS_MIN + 10;
 
 /// The limits of one transaction.
 #[derive(Clone, Copy)]
 pub(super) struct Allowance {
     pub budget: TransactionBudget,
-    /// The transaction stops working after this time, including the time that it has spent reading the write log.
+    /// The transaction stops working after this time, including the time that it has spent reading the triggers'
+    /// records of the application's writes.
     pub time_max: Duration,
     /// Whether the transaction may call the user's functions under the lock. That is allowed once ordinary rounds fail
     /// to finish.
@@ -40,7 +43,7 @@ impl Effort {
 
     /// The limits of the next transaction. `usual` is the budget that the pace grants.
     pub fn allowance(&self, usual: TransactionBudget, lock_max: Duration) -> Allowance {
-        // A third of the longest lock is reserved for the commit.
+        // A third of `lock_max`, the longest time for which the write lock may be held, is reserved for the commit.
         let time_max = usual.time.max(lock_max * 2 / 3);
         let Some(doublings) = self.stalls.checked_sub(STALLS_MIN) else {
             // Use only half of the time for the rows. Each may be on a different page, so the commit needs the other

@@ -1,10 +1,16 @@
-//! Catches up with the application's writes to one table.
+//! Recomputes an own fill's new columns for the rows of one table that the application has written during the fill.
 //!
 //! The written rows are recomputed in *parts*, which are groups of up to `PART_ROWS` rows. First their new cells are
 //! reset to the defaults. Then each statement is evaluated and its values are stored, on the table itself. One
 //! transaction does all of that, unless a statement calls the user's functions. Such a statement is evaluated between
 //! two transactions, and the second transaction removes from the part any rows that were written meanwhile. A row keeps
 //! its *mark*, which records that the application has written it, until the last statement has run.
+//!
+//! Terms in this file:
+//!
+//! - The *backlog* is the list of written rows that still wait to be computed again.
+//! - A *proposal* is one row's key, with its old values and the new values that the statement has computed.
+//! - The *user's functions* are SQL functions that the user has supplied to dotfill. They may be slow or costly.
 
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
@@ -58,8 +64,8 @@ struct Row {
     /// Whether the row's new cells had only their defaults when its part began.
     was_empty: bool,
     own_cells: OwnCells,
-    /// The row's watched cells at the end of the last transaction, if its part spans several transactions. Comparing
-    /// them detects a write that fired no trigger.
+    /// The values of the cells that the row is computed from, as they were at the end of the last transaction, if its
+    /// part spans several transactions. Comparing them detects a write that fired no trigger.
     cells: Vec<u8>,
     /// The last statement whose condition has matched the row.
     matched: Option<usize>,
@@ -95,7 +101,8 @@ pub(super) struct Fill<'s> {
     part_rows: usize,
     /// The number of rows for which functions were last called, and how long those calls took.
     last_calls: (usize, Duration),
-    /// For each statement, the number of rows that the present transaction has filled for the first time.
+    /// For each statement, the number of rows that the present transaction has filled for the first time, and must add
+    /// to that statement's count of written rows.
     filled: Vec<u64>,
     has_listed: bool,
 }
@@ -166,8 +173,8 @@ impl<'s> Fill<'s> {
         Ok(())
     }
 
-    /// Fills rows in the caller's transaction, which must already have turned all notes of the write log into marks.
-    /// Returns true if no row is left.
+    /// Fills rows in the caller's transaction, which must already have turned all writes that the triggers have
+    /// recorded into marks. Returns true if no row is left.
     pub fn store(
         &mut self,
         conn: &Connection,
@@ -324,8 +331,8 @@ impl<'s> Fill<'s> {
         self.is_visible || allowance.may_call && measured > 0 && needed <= allowance.time_max
     }
 
-    /// Evaluates the next statement for the rows of `part`. If the results exceed one piece, the remaining rows return
-    /// to the backlog.
+    /// Evaluates the next statement for the rows of `part`. If the proposals grow too large to hold at once, the
+    /// remaining rows return to the backlog.
     fn evaluate(&mut self, conn: &Connection, part: &mut Part) -> Result<Piece> {
         let (query, began) = (&self.statements[part.next].1.query, Instant::now());
         part.instant.iter().try_for_each(|instant| set_instant(conn, instant))?;
@@ -398,10 +405,10 @@ impl<'s> Fill<'s> {
         ledger.leave(conn, step.position, &row)
     }
 
-    /// Adds what the present transaction has done to the counters of migration `id`.
+    /// Adds what the present transaction has done to the stored counts of written and skipped rows of migration `id`.
     pub fn record(&mut self, conn: &Connection, ledger: &Ledger, id: &str) -> Result<(), DbError> {
         let has_listed = std::mem::take(&mut self.has_listed);
-        // If several statements share one pass over the table, the first of them holds the counters for all.
+        // If several statements share one pass over the table, the first of them holds the counts for all.
         let mut filled = 0;
         for ((step, _), own) in self.statements.iter().zip(&mut self.filled).rev() {
             filled += std::mem::take(own);

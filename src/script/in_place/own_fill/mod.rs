@@ -8,8 +8,14 @@
 //!    definitions that the file specifies, and runs the file's other statements.
 //!
 //! No statement counts as done before the switch, so each run checks the whole file again. A restart continues from the
-//! counters of the `UPDATE`s, the indexes that exist, and the marks of the written rows. If the file was edited, its
-//! fill is [dropped](crate::rollback::reserved).
+//! counters of the `UPDATE`s, the indexes that exist, and the stored *marks* that say which rows the application has
+//! written. If the file was edited, its fill is [dropped](crate::rollback::reserved).
+//!
+//! Terms in this file:
+//!
+//! - A *reserved* column or index is a new one that still has a temporary name, which hides it from the application.
+//! - A statement's *counters* are its row in `_dotfill_changes`: how many rows it has visited and written, and its
+//!   checkpoint.
 
 mod backlog;
 mod catch_up;
@@ -106,7 +112,8 @@ fn digest_file(migration: &Migration) -> String {
     hasher.finalize().to_hex()[..32].to_owned()
 }
 
-/// Adds the reserved columns, tracks their tables, and gives each `UPDATE` its counters.
+/// Adds the reserved columns, creates the triggers that record the application's writes to their tables, and gives each
+/// `UPDATE` its counters.
 fn begin(runner: &mut Runner<'_, '_>, steps: &[Step], reservation: &Reservation<'_>) -> Result<()> {
     let (id, migration) = (runner.job.id(), runner.job.migration);
     let mut changes = Vec::new();
@@ -164,7 +171,8 @@ fn run_batches(runner: &mut Runner<'_, '_>, updates: &[Step], changes: &[ChangeR
         set_instant(runner.job.conn(), &runner.ledger.settings.now)?;
         runner.job.pace.readers.close_idle();
     }
-    // A statement without counters is done: it has shared the pass of an earlier statement, which removed them.
+    // A statement without counters is done: it has run together with an earlier statement in one pass over the table,
+    // and the end of that pass has removed them.
     let is_done =
         |step: &&Step| changes.iter().all(|row| row.position != step.position || row.filled);
     let mut rest = &updates[updates.iter().take_while(is_done).count()..];

@@ -7,8 +7,8 @@
 //! - No expression reads a column that one of the statements sets.
 //! - No statement overwrites a value that its column might have refused.
 //!
-//! The first statement holds the counters for all of them, and [`Ledger::sharing`] holds their digests until they are
-//! done.
+//! The first statement holds the checkpoint and the row counts (the *counters*) for all of them, and
+//! [`Ledger::sharing`] holds the hashes of their texts until they are done.
 
 use rusqlite::Connection;
 
@@ -154,7 +154,7 @@ pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<Option<
     Ok(Some(shared.len()))
 }
 
-/// Records in the ledger that the steps `shared` run as one statement, whose counters are `change`.
+/// Records in the file's stored state that the statements `shared` run as one statement, whose counters are `change`.
 fn note_sharing(runner: &mut Runner<'_, '_>, shared: &[Step], change: &ChangeRow) -> Result<()> {
     let digests: Vec<String> = shared.iter().map(|step| step.statement.digest.clone()).collect();
     if digests == runner.ledger.sharing() {
@@ -173,7 +173,8 @@ fn note_sharing(runner: &mut Runner<'_, '_>, shared: &[Step], change: &ChangeRow
     })
 }
 
-/// Records the other statements of a shared pass as done. `first` has the counters of the pass's first statement.
+/// Records the other statements of a shared pass as done, once its first statement is. `first` has that statement's
+/// counters.
 pub(crate) fn record_shared(
     conn: &Connection,
     ledger: &mut Ledger,

@@ -1,4 +1,5 @@
-//! Asks `SQLite` whether a view or a trigger of the application would see a reserved column, as through `*`.
+//! Asks `SQLite` whether a view or a trigger of the application would see a reserved column, as through `*`. A
+//! *reserved* column is a new one that has a temporary name while it is being filled, and must stay hidden until then.
 
 use rusqlite::Connection;
 

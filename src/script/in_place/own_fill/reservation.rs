@@ -1,4 +1,5 @@
-//! Decides which statements of a file run before its switch, and gives them the [reserved] names.
+//! Decides which statements of an own fill run before its *switch*, the transaction in which the file takes effect. It
+//! gives the new columns and indexes [reserved] names: temporary ones that hide them from the application until then.
 //!
 //! The statements that run before the switch are the `UPDATE`s, each `CREATE INDEX` on an existing table, and each
 //! `ADD COLUMN` that one of those needs. All other statements run in the switch. Names are replaced token by token, and
@@ -39,8 +40,8 @@ pub(crate) struct Reservation<'s> {
 }
 
 impl<'s> Reservation<'s> {
-    /// Reserves the columns and the indexes of `steps`. `n` is the number of the fill's ledger, which is part of each
-    /// reserved name.
+    /// Reserves the columns and the indexes of `steps`. `n` is the number under which the database stores the file,
+    /// which is part of each reserved name.
     pub fn new(steps: &'s [Step], n: i64) -> Self {
         let effective = || steps.iter().filter(|step| step.is_effective);
         let is_new = |table: &str| {
@@ -226,7 +227,8 @@ impl Reserved<'_> {
         tokens.bytes(&(at..at + 1))
     }
 
-    /// A copy of the object's step, with the text `sql` and the schema change `ddl`.
+    /// A copy of the analysed statement that creates this column or index, with the text `sql` and the schema change
+    /// `ddl`.
     fn restate(&self, sql: ParsedSql, ddl: Ddl) -> Step {
         let mut step = self.step.clone();
         (step.statement.text, step.statement.action) = (sql.clone(), Action::Schema(ddl));

@@ -1,6 +1,17 @@
 //! Runs one *sweep* of a purge: a list of keys that a `DELETE` has selected, and the statements that run for them. It
 //! processes the keys in batches, at the job's pace. If a transaction is rolled back, the next one is adapted to the
 //! cause.
+//!
+//! Terms in this file:
+//!
+//! - A *purge* is a file that deletes rows, and perhaps archives them first.
+//! - In an *exact* purge, a row that the application writes is deleted if it matches the condition, as in plain SQL.
+//!   Any other purge spares such a row.
+//! - The keys are *picked* in advance, by evaluating the `DELETE`'s *condition* on a snapshot. A batch evaluates it
+//!   again if the application's writes may have changed the result.
+//! - A *group* is a set of rows that must share a batch, for example because the condition compares them with each
+//!   other.
+//! - A *mark* is a stored record that the application has written a certain row during the run, and how.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
@@ -74,7 +85,8 @@ pub(super) struct Sweeper<'s> {
     suspects: usize,
     ceiling: usize,
     overruns: u32,
-    /// How many of the [`COSTLY_BATCHES_MAX`] are left. It is `None` if the sweep cannot be regrouped.
+    /// How many more batches may evaluate a costly condition before the keys are picked again by group; it starts at
+    /// [`COSTLY_BATCHES_MAX`]. It is `None` if they cannot be picked again.
     costly_batches_left: Option<u32>,
     has_warned: bool,
     missing_index: Option<String>,
@@ -98,9 +110,9 @@ impl<'s> Sweeper<'s> {
             || !purge.statements[sweep.selecting].query.calls.is_empty();
         let mut placed_by = placing_labels(purge.catalog(conn, sweep.selecting), sweep);
         placed_by.extend(read.iter().filter(|_| is_whole).map(|name| label(name)));
-        // The purge's first sweep may have copied the rows that this sweep deletes. If the application has since given
-        // a copied row's key to another row, that other row has no copy, so the condition must be evaluated for it
-        // again.
+        // The purge's first sweep may have copied into an archive table the rows that this sweep deletes. If the
+        // application has since given a copied row's key to another row, that other row has no copy, so the condition
+        // must be evaluated for it again.
         let follows_copy = sweep.copied.is_none() && purge.sweeps[0].copied.is_some();
         let written = match () {
             () if !runner.ledger.is_exact_purge => Written::Spared,
@@ -115,8 +127,8 @@ impl<'s> Sweeper<'s> {
         let latecomers = RowStates::of(&runner.marks, &table.name)
             .filter(|_| written == Written::Judged)
             .map(|marks| Latecomers::create(purge.catalog(conn, sweep.selecting), sweep, marks));
-        // If children are deleted too, their undo blocks must have the same shape as those of their parents. Otherwise
-        // the parents would seem to be missing.
+        // If rows that refer to these by a foreign key are deleted too, the undo log must record both kinds in the same
+        // form. Otherwise the rows that they refer to would seem to be missing.
         let has_children =
             sweep.tied.iter().any(|tied| purge.statements[tied.at].verb == Verb::Delete);
         let mut work = Work {
@@ -231,8 +243,9 @@ impl<'s> Sweeper<'s> {
         }
     }
 
-    /// Runs batches until all keys are done, or the sweep must be regrouped. Without `await_pages`, it also returns as
-    /// soon as an application uses the database.
+    /// Runs batches until all keys are done, or the remaining keys must be picked again by group. `await_pages` waits
+    /// until other threads have read a batch's pages into the cache. Without it, this also returns as soon as an
+    /// application uses the database.
     fn run_batches(
         &mut self,
         runner: &mut Runner<'_, '_>,
@@ -266,7 +279,7 @@ impl<'s> Sweeper<'s> {
         Ok(())
     }
 
-    /// Creates the temporary triggers that record the writes of all statements.
+    /// Creates the temporary triggers that record the writes of all statements for the undo log.
     fn install_capture(&mut self, runner: &Runner<'_, '_>) -> Result<()> {
         let (conn, Work { purge, sweep, feed, .. }) = (runner.job.conn(), &self.work);
         let captured =
@@ -553,8 +566,8 @@ impl<'s> Sweeper<'s> {
 }
 
 impl Work<'_> {
-    /// Like [`Drain::run`], which turns the write log into marks. For an exact purge, it also records which rows have
-    /// got another key, and which have joined a group.
+    /// Like [`Drain::run`], which turns the writes that the triggers have recorded into marks. For an exact purge, it
+    /// also records which rows have got another key, and which have joined a group.
     fn drain(
         &self,
         conn: &Connection,
@@ -572,7 +585,8 @@ impl Work<'_> {
     }
 }
 
-/// The labels of the columns that decide a row's group, and its position under a `LIMIT`.
+/// The names of the columns that decide a row's group, and its position under a `LIMIT`, in the hexadecimal form that
+/// marks use.
 fn placing_labels(catalog: Catalog<'_>, sweep: &Sweep) -> BTreeSet<String> {
     let table = &sweep.selection.table;
     let limit = sweep.selection.inner(catalog).map(|inner| inner.limit);

@@ -3,6 +3,13 @@
 //!
 //! A cheap condition needs no watch: once another connection has committed, each batch evaluates the condition again
 //! for its own keys.
+//!
+//! Terms in this file:
+//!
+//! - A *write without triggers* is one that dotfill's triggers miss, because the application has turned triggers off or
+//!   has used a BLOB handle.
+//! - The *watch* finds such writes by comparing the pages that the WAL names. A *sweep* of the watch does that without
+//!   the write lock, and a *check* does the rest under the lock.
 
 use std::collections::HashSet;
 
@@ -21,7 +28,8 @@ use crate::statement::key::Key;
 const REWRITTEN_MAX: usize = 1 << 16;
 /// How many consecutive checks may ask for a sweep before the snapshot counts as outdated.
 const UNDECIDED_MAX: u32 = 3;
-/// The index, among the watched tables, of the entry for the cells that the condition reads in the row to be deleted.
+/// The watch has a list of tables, each with the columns to watch. This is the position of the entry for the columns
+/// that the condition reads in the row to be deleted.
 const OWN_CELLS: usize = 0;
 
 /// Whether the condition's snapshot is still valid, as far as the watch can tell. The snapshot must have been taken
@@ -44,7 +52,8 @@ pub(super) struct ConditionWatch {
 }
 
 impl ConditionWatch {
-    /// Begins to watch the cells that the condition of `statement` reads during `sweep`.
+    /// Begins to watch the cells that the condition of `statement` reads, while the purge deletes the list of keys that
+    /// `sweep` describes.
     pub fn begin(
         runner: &Runner<'_, '_>,
         statement: &Batched,

@@ -1,6 +1,7 @@
-//! The proof of copies that were computed in *parts*, which are runs of the file on ranges of rows. The [`Memory`]
-//! holds hashes of what each part has read and made, for each *chunk* of rows; a *span* is a sequence of chunks. This
-//! proof runs the file again only on the rows for which it may now give a different result.
+//! The *proof* checks a cut-over's table copies against a run of the file. This is the proof of copies that were
+//! computed in *parts*, which are runs of the file on ranges of rows. The [`Memory`] holds hashes of what each part has
+//! read and made, for each *chunk* of a few rows; a *span* is the chunks of one part. This proof runs the file again
+//! only on the rows for which it may now give a different result.
 //!
 //! The proof reads every stored byte of the source and of the copy. A chunk counts as proven if three things hold:
 //!
@@ -33,12 +34,12 @@ use crate::proof::{Halt, Proof, WHAT};
 /// Sets the size of the sample: in one out of this many spans, the file runs again on the first chunk even if that
 /// chunk has not changed.
 const SAMPLED_SPAN_EVERY: usize = 8;
-/// The approximate number of ranges in one part.
+/// The approximate number of changed ranges on which the file runs again at once, in one part.
 const RANGES_PER_TASK: usize = 128;
 
 /// A copy for which the [`Memory`] knows what its parts have read and made.
 pub(in crate::proof) struct Remembered<'r> {
-    /// The copy's position among the subjects of the proof.
+    /// The copy's position in the list of tables that the proof compares (`PartRunner::subjects`).
     subject: usize,
     source: TableId,
     split: &'r SplitTable,
@@ -58,7 +59,8 @@ pub(in crate::proof) struct Recall<'r> {
 /// The results of the parts that ran again.
 pub(in crate::proof) struct Repeated {
     pub digests: Digests,
-    /// The ranges on which the file ran again, by the index of the copy among the proof's subjects.
+    /// For each copy, the ranges of source rows on which the file ran again. The map's key is the copy's position in
+    /// the list of tables that the proof compares.
     pub ranges: BTreeMap<usize, Vec<Range>>,
     pub rows: u64,
     /// For each copy, the number of source rows that were read, whether or not the file ran on them again.
@@ -270,7 +272,8 @@ impl Recall<'_> {
         run(packer).map(|()| rows)
     }
 
-    /// Computes the digests of the copies' rows in `repeated.ranges`. The caller compares them with `repeated.digests`.
+    /// Hashes the rows that the copies hold in `repeated.ranges`. The caller compares the result with
+    /// `repeated.digests`, the hashes of what the file has produced for those ranges.
     pub fn read_copies(&self, repeated: &Repeated) -> Result<Digests, Halt> {
         let PartRunner { file, candidate, watch, subjects, readers, .. } = *self.runner;
         let reader = CopyReader { file, candidate, readers, watch };

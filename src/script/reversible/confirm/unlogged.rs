@@ -1,9 +1,11 @@
-//! Keeps the rollback of a reversible file from switching if the application has written without firing triggers since
-//! that rollback was prepared.
+//! Keeps the rollback of a `--reversible` file from taking effect (its *switch*) if the application has written without
+//! firing triggers since that rollback was prepared. Triggers record all other writes in a *log* for each table, from
+//! which the rollback replays them.
 //!
-//! The checksums in [`sums`] show whether there was such a write before a snapshot. A [`CellWatch`] begins before that
-//! snapshot, and lasts until the switch. Each changed row that the watch finds must have an entry in its table's log.
-//! If one has none, the checksums are computed again, and they decide whether the rollback may continue.
+//! The checksums in [`sums`] show whether there was such a write before a snapshot. A [`CellWatch`], which finds
+//! changed rows by comparing the pages that the WAL names, begins before that snapshot, and lasts until the switch.
+//! Each changed row that the watch finds must have an entry in its table's log. If one has none, the checksums are
+//! computed again, and they decide whether the rollback may continue.
 
 use std::collections::HashSet;
 
@@ -19,16 +21,18 @@ use crate::runner::Runner;
 use crate::runner::unlogged::{CellWatch, Changed, LoggedTable};
 use crate::statement::key::Key;
 
-/// How often the watch may begin, and how many switches it may refuse, before the rollback stops.
+/// How often the watch may begin (`BEGINNINGS_MAX`), and how often it may refuse the switch (`REFUSALS_MAX`), before
+/// the rollback stops.
 const BEGINNINGS_MAX: u32 = 4;
 const REFUSALS_MAX: u32 = 100;
 
 pub(super) struct Watch<'w> {
     subject: &'w Subject<'w>,
-    /// The logs of the watched tables, each with the indexes of the columns to watch.
+    /// The logs of the watched tables, each with the positions of the columns to watch.
     tables: Vec<(&'w Log, Vec<usize>)>,
     cells: Option<CellWatch>,
-    /// For each log, the rowid of its last entry before `cells` took its baseline.
+    /// For each log, the rowid of its last entry before `cells` last read the tables' state. Later entries must explain
+    /// the changes that it finds.
     ends: Vec<i64>,
     beginnings: u32,
     refusals: u32,
@@ -46,8 +50,9 @@ impl<'w> Watch<'w> {
         };
         let mut tables = Vec::new();
         for log in sums::list_changed(down.kept, down.new.iter().map(|new_table| &new_table.log)) {
-            // If the rollback patches a former table instead of copying it, watch every column. The patched rows would
-            // lack a write without triggers, while the indexes that the table takes over would include it.
+            // The rollback may *patch* a table from before the file, by applying the logged writes to it, instead of
+            // computing a copy. Watch every column then: the patched rows would lack a write without triggers, while
+            // the indexes that the table takes over would include it.
             if is_patched(log) {
                 tables.push((log, (0..log.table.stored_columns().count()).collect()));
             } else if !rollback.accepts_loss {

@@ -1,4 +1,5 @@
-//! Ends an own fill that cannot keep up with the application.
+//! Ends an own fill (a file that computes its new columns in place) if the application writes rows faster than the fill
+//! can compute them again.
 //!
 //! The fill's transactions are judged in *periods*. A period is *in vain* if a quarter of its transactions have left
 //! some of the application's writes unprocessed, and the remaining work has hardly shrunk. A single burst of writes
@@ -30,7 +31,7 @@ pub(crate) struct Lag {
 
 #[derive(Default)]
 struct Period {
-    /// The work that was left after the period's first transaction.
+    /// The number of rows and recorded writes that were left to process after the period's first transaction.
     work: Option<u64>,
     time: Duration,
     writes: u64,
@@ -41,8 +42,9 @@ struct Period {
 }
 
 impl Runner<'_, '_> {
-    /// Counts a transaction that has just read the write log, and fails if it belongs to an own fill that cannot keep
-    /// up. `is_behind` says that the transaction has not processed all of the application's writes.
+    /// Counts a transaction that has just read the triggers' records of the application's writes, and fails if it
+    /// belongs to an own fill that cannot keep up. `is_behind` says that the transaction has not processed all of the
+    /// application's writes.
     pub fn check_lag(&mut self, is_behind: bool) -> Result<()> {
         let Some(lag) = self.lag.as_mut().filter(|_| self.ledger.own_fill().is_some()) else {
             return Ok(());

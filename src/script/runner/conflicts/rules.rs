@@ -5,7 +5,7 @@
 //! at the beginning of each of its transactions, before the checkpoint moves, so every note is compared with the
 //! checkpoint as it was at the time of the write. A row without a mark has not been written by the application.
 //!
-//! A statement leaves a row alone if the application
+//! A statement *leaves a row alone*, which means that it skips the row and lists it for the user, if the application
 //! - has inserted it, or has changed a cell that the statement sets;
 //! - has changed a cell after an earlier statement read that cell; for a `DELETE`, any cell of a row that was read;
 //! - has changed a cell that the statement reads, if the statement compares with `'now'`;
@@ -61,9 +61,9 @@ pub(crate) struct RowState {
     /// Later statements leave the row alone.
     #[serde(skip_serializing_if = "is_default")]
     pub is_held: bool,
-    /// If this is set, `is_held` applies only to the later statements that use these cells. The JSON key needs no new
-    /// format version, because ignoring it is safe: without it, or in an earlier release, all later statements leave
-    /// the row alone.
+    /// If this is set, `is_held` applies only to the later statements that use the columns in it. The JSON key needs no
+    /// new format version, because ignoring it is safe: without it, or in an earlier release, all later statements
+    /// leave the row alone.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hold: Option<Hold>,
     /// The position of the statement that has finished with the row, even if the row's key has changed since.
@@ -72,11 +72,13 @@ pub(crate) struct RowState {
     /// The position of the statement that has yet to visit the row, although its checkpoint may have passed the row.
     #[serde(skip_serializing_if = "is_default")]
     pub todo_by: Option<usize>,
-    /// The number of the latest note about this row that makes an earlier proposal for the row outdated.
+    /// The number of the latest note about this row that outdates any new values which were computed for the row before
+    /// it.
     #[serde(skip_serializing_if = "is_default")]
     pub note: i64,
-    /// With `--follow`: the position of the first statement that must be applied to the row again. An own fill of an
-    /// earlier release stores 1 here once a row in which the application has set new columns has caught up.
+    /// With `--follow`: the position of the first statement that must be applied to the row again. An own fill that an
+    /// earlier release has begun stores 1 here once it has recomputed a row in which the application has set new
+    /// columns.
     #[serde(skip_serializing_if = "is_default")]
     pub follow_from: usize,
 }
@@ -86,7 +88,8 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// The columns that are set and read by the updates that have left a row alone.
+/// The columns that are set and read by the `UPDATE`s that have left a row alone. A later statement that uses none of
+/// them may still change the row.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hold {
     sets: BTreeSet<String>,
@@ -103,7 +106,8 @@ impl RowState {
         }
     }
 
-    /// Makes later statements leave the row alone: those that use the cells of `hold`, or all of them if it is `None`.
+    /// Makes later statements leave the row alone: those that use the columns in `hold`, or all of them if it is
+    /// `None`.
     pub fn add_hold(&mut self, hold: Option<Hold>) {
         let earlier = if self.is_held { self.hold.take() } else { Some(Hold::default()) };
         self.hold = earlier.zip(hold).map(|(earlier, hold)| Hold {
@@ -225,9 +229,9 @@ impl Pass {
 pub(crate) struct RowStates {
     pub write_log: WriteLog,
     pub table: Table,
-    /// In an own fill, the labels of the columns that the file has added.
+    /// In an own fill, the names of the columns that the file has added, in the hexadecimal form that marks use.
     added: Option<BTreeSet<String>>,
-    /// Whether the own fill reads the clock, copied from
+    /// Whether the own fill uses the current time, copied from
     /// [`OwnFill::reads_clock`](crate::statement::ledger::forms::OwnFill::reads_clock).
     reads_clock: bool,
     scan: ScanKey,
@@ -331,7 +335,7 @@ impl RowStates {
         conn.has("read the application's writes", &sql, [])
     }
 
-    /// The keys in `range` of the rows that `pass` does not evaluate.
+    /// The keys in `range` of the rows that the statement of `pass` skips because of their marks.
     pub fn skipped(
         &self,
         conn: &Connection,
@@ -346,7 +350,7 @@ impl RowStates {
             .collect())
     }
 
-    /// Whether the walk of `pass` skips the row with this `mark`.
+    /// Whether the statement of `pass` skips the row with this `mark` as it goes through its table.
     pub fn skips(&self, pass: &Pass, mark: &RowState) -> bool {
         pass.skips(mark) || self.is_due(mark)
     }
@@ -363,8 +367,8 @@ impl RowStates {
         })
     }
 
-    /// Makes an own fill catch up with the row at `key`. The new mark differs from every mark that the fill has seen
-    /// for that row.
+    /// Marks the row at `key` so that an own fill computes it again. The new mark differs from every mark that the fill
+    /// has seen for that row.
     pub fn make_due(&self, conn: &Connection, key: &Key) -> Result<(), DbError> {
         let note = self.get(conn, key)?.map_or(0, |mark| mark.note) + 1;
         self.put(conn, key, &RowState { is_behind: true, note, ..RowState::default() })

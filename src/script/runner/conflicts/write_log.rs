@@ -1,12 +1,12 @@
 //! The triggers that record which rows the application writes while a file runs, and the tables in which they record
-//! that.
+//! that. Those of one table are its *write log*, and that table is *tracked*.
 //!
 //! - `_dotfill_notes_<n>_<w>(id, verb, changed, k.., o..)`: one *note* for each write, with the row's key after the
 //!   write (`k`) and before it (`o`). `changed` lists the columns whose values have changed; each name is in
 //!   hexadecimal, and followed by a comma. For a deleted row whose `k` is a hidden rowid, `changed` has the declared
 //!   key as SQL literals instead. A note is deleted once it has been read. The last one stays, without its verb, so
 //!   that the numbers of notes only grow.
-//! - `_dotfill_marks_<n>_<w>`: what those notes mean for each row ([`super::rules`]).
+//! - `_dotfill_marks_<n>_<w>`: one *mark* for each written row, which sums up that row's notes ([`super::rules`]).
 //!
 //! The table of notes has no primary key, so that `SQLite`'s session extension ignores it: a session fails once a table
 //! that it has recorded is dropped. `VACUUM` may therefore renumber the notes. So the note without a verb stores its
@@ -55,8 +55,8 @@ pub(crate) fn hide_own_writes(conn: &mut Connection, ledger: &Ledger) -> Result<
 /// Why a table is tracked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// The file only takes values from the table's rows, as a join does. The table's marks never make a statement skip
-    /// a row; they are only reported.
+    /// The file only takes values from the table's rows, as a join does. The application's writes to this table never
+    /// make a statement skip a row; they are only reported.
     LookedUp,
     Read,
     Written,
@@ -67,7 +67,8 @@ pub(crate) fn wanted(steps: &[Step]) -> Vec<(String, Role)> {
     let (mut wanted, mut dropped): (Vec<(String, Role)>, Vec<String>) = (Vec::new(), Vec::new());
     for step in steps.iter().rev() {
         if let Some(part) = &step.rebuild {
-            // A rebuild records the application's writes itself, and the rebuilt table ends up with its original name.
+            // A rebuild (statements that copy a table into a new one, which replaces it) records the application's
+            // writes itself, and the new table ends up with the original name.
             let looked_up =
                 step.batched().into_iter().flat_map(|batched| batched.other_reads.keys());
             let is_dropped =
@@ -200,7 +201,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Removes the write logs of looked-up tables that the application has rebuilt, and returns their names.
+    /// Removes the write logs of the tables that the file only looks values up in, if the application has dropped,
+    /// renamed or replaced such a table. Returns the names of those tables.
     pub fn forget_broken_lookups(&mut self, conn: &Connection) -> Result<Vec<String>, DbError> {
         let mut broken = Vec::new();
         for write_log in self.write_logs.iter().filter(|write_log| write_log.is_only_looked_up) {

@@ -1,12 +1,14 @@
-//! The notes that a file stores to prepare its rollback, and to report on it.
+//! The *notes* that a file stores to prepare its rollback, and to report on it. Each is a fact about one row or table,
+//! such as "this row now has another rowid".
 //!
 //! # Table (version 12 of the ledger)
 //! `_dotfill_rollback_notes_<n>(kind, table_name, key, value, matches)`: `kind` names a [`Note`]. Only the two kinds
 //! that users see (`Stays` and `Inserted`) set `matches`, which has the same meaning as in `_dotfill_left_<n>`, the
-//! list of rows that were left alone.
+//! list of rows that a run has skipped.
 //!
-//! Most files never have a note, so the first note creates the table. A packed file keeps the table, because the
-//! rollback of a later file writes to it too. A closed file has no such table.
+//! Most files never have a note, so the first note creates the table. A finished file whose undo log has moved into the
+//! tables that all files share keeps its notes table, because the rollback of a later file writes to it too. A closed
+//! file has no such table.
 
 pub(crate) mod earlier;
 
@@ -27,11 +29,11 @@ const WRITE: &str = "write the notes of a rollback";
 pub(crate) enum Note {
     /// A row or an object that the rollback has left as it was.
     Stays,
-    /// A row that the application has inserted since the switch.
+    /// A row that the application has inserted since the file's cut-over took effect.
     Inserted,
-    /// A parent row that the rollback has not restored.
+    /// A row that a foreign key refers to, and that the rollback has not restored.
     LostParent,
-    /// A key that may belong to another row now.
+    /// A key that may now belong to another row than the one that the undo log recorded under it.
     DoubtfulKey,
     /// A row that the application has inserted, under a key that an entry of the undo log also has, or refers to.
     NewRow,
@@ -42,8 +44,8 @@ pub(crate) enum Note {
     /// A JSON array with the hashes of parent rows that were already missing before the file ran. It is used if there
     /// are too many of them to store in the ledger. This note names no table.
     MissingParents,
-    /// A table that was rebuilt since the file ran. Usually the table's position in `sqlite_schema` shows that, but the
-    /// rollback of a reversible file can change that position.
+    /// A table that was replaced by a new one of the same name since the file ran. Usually the table's position in
+    /// `sqlite_schema` shows that, but the rollback of a reversible file can change that position.
     Rebuilt,
 }
 
@@ -156,8 +158,8 @@ impl Ledger {
     }
 }
 
-/// The methods that only a job calls. They ignore the formats of earlier releases, because a job has already
-/// [moved](earlier::upgrade) those notes.
+/// The methods that are called only while a job holds the file's lease. They ignore the formats of earlier releases,
+/// because a job has already [moved](earlier::upgrade) those notes.
 impl Ledger {
     /// Creates the file's notes table unless it exists, and returns its name.
     pub fn create_notes_table(&self, conn: &Connection) -> Result<String, DbError> {

@@ -18,6 +18,15 @@
 //!
 //! The caller of a transition holds a write transaction, and saves the ledger. A transition that ends some work does
 //! nothing if that work has not begun. A transition that begins some work fails if the stage does not allow it.
+//!
+//! Terms in this file:
+//!
+//! - A *copy* is a hidden table that a cut-over fills, and that replaces one of the application's tables at the
+//!   *switch*.
+//! - A *rebuild* is a sequence of statements that creates a new table, fills it from an old one, and replaces the old
+//!   one with it.
+//! - An *alter* is a change to the schema of a table that cr-sqlite replicates.
+//! - A *reserved* column or index is a new one that still has a temporary name, which hides it from the application.
 
 use super::bare::Left;
 use super::cutover::{self, Scope, State};
@@ -55,20 +64,22 @@ pub(crate) struct Batches {
     /// The digests of the current statement and the following ones, if they run in [one
     /// pass](crate::in_place::own_fill::one_pass).
     pub(super) sharing: Vec<String>,
-    /// Set if an earlier release was filling the statement's table [aside](crate::runner::aside). It is the id of the
-    /// last record in the undo log before that began.
+    /// Set if an earlier release was storing the statement's rows in a hidden twin of its table
+    /// ([aside](crate::runner::aside)). It is the id of the last record in the undo log before that began; later
+    /// records describe the twin.
     pub(super) void_after: Option<i64>,
-    /// Set during an own fill. The write logs then serve to catch up with the application's writes, and not to list the
-    /// written rows as left alone.
+    /// Set during an own fill. The triggers' records of the application's writes then say which rows to compute again,
+    /// and not which rows to skip and report.
     pub(super) own_fill: Option<OwnFill>,
 }
 
-/// Where a finished file keeps its records.
+/// Where a finished file keeps its undo log and its list of skipped rows.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Records {
     /// In the tables that all files share: see [`super::packed`].
     Packed,
-    /// In the ledger's own row, which lists the rows that the file has left alone: see [`super::bare`].
+    /// In the file's row of `_dotfill_scripts`. The file has no undo log, and only lists the rows that it has skipped:
+    /// see [`super::bare`].
     Bare(Vec<Left>),
 }
 
@@ -155,29 +166,31 @@ impl Ledger {
         self.change_batches(|batches| batches.current = None);
     }
 
-    /// Begins an own fill. `digest` identifies the text of the file that fills the reserved columns.
+    /// Begins an own fill. `digest` is a hash of the file's text, by which a later run notices that the file was
+    /// edited.
     pub fn begin_own_fill(&mut self, digest: String, reads_clock: bool) -> Result<(), DbError> {
         let (first, digest) = (self.done.len(), Some(digest));
         let own_fill = OwnFill { first, has_switched: false, digest, reads_clock };
         self.begin_in_place(|batches| batches.own_fill = Some(own_fill))
     }
 
-    /// Marks the reserved columns as about to be dropped. It clears the fill's digest, so that no version of the file
-    /// can continue the fill.
+    /// Marks the reserved columns as about to be dropped. It clears the stored hash of the file's text, so that no
+    /// version of the file can continue the fill.
     pub fn give_up_own_fill(&mut self) {
         self.change_batches(|batches| {
             batches.own_fill.iter_mut().for_each(|fill| fill.digest = Some(String::new()));
         });
     }
 
-    /// Returns to the state before the own fill, after its reserved columns and write logs have been dropped.
+    /// Returns to the state before the own fill, after its reserved columns and its triggers have been dropped.
     pub fn forget_own_fill(&mut self) {
         let first = self.done.len();
         self.change_batches(|batches| *batches = Batches::default());
         self.write_logs.clear();
         self.fill_methods.retain(|(position, _)| *position < first);
         self.undo.added_columns.retain(|added| !reserved::is_reserved(&added.column));
-        // If an online alter has dropped the columns, its switch must not count as a cut-over of the file.
+        // If the columns were dropped online, that took a cut-over of its own, which must not count as a cut-over of
+        // the file.
         self.switched.take_if(|_| first == 0);
         self.way = None;
     }
@@ -191,7 +204,8 @@ impl Ledger {
         self.begin_in_place(|batches| batches.sharing = digests)
     }
 
-    /// Ends the shared pass, and returns the digests of its statements.
+    /// Ends the pass in which several statements have run together over one table, and returns the hashes of their
+    /// texts.
     pub fn end_sharing(&mut self) -> Vec<String> {
         self.change_batches(|batches| std::mem::take(&mut batches.sharing)).unwrap_or_default()
     }
@@ -320,7 +334,8 @@ impl Ledger {
         self.stage.batches()?.own_fill.as_ref()
     }
 
-    /// The file's last cut-over, of any scope: the one that is under way, or else the one that has switched.
+    /// The state of the file's last cut-over, whether of the whole file or of a single rebuild or alter: the one that
+    /// is under way, or else the one that has switched.
     pub fn cutover(&self) -> Option<&State> {
         match &self.stage {
             Stage::Rebuilding(_, state)
@@ -351,7 +366,8 @@ impl Ledger {
         matches!(self.stage, Stage::Finished(_))
     }
 
-    /// Whether the file has neither tables of its own nor rows in the shared tables.
+    /// Whether the file is finished, and keeps nothing but its row in `_dotfill_scripts`: no tables of its own, and no
+    /// undo log in the tables that all files share.
     pub fn is_bare(&self) -> bool {
         matches!(self.stage, Stage::Finished(Records::Bare(_)))
     }

@@ -185,8 +185,8 @@ impl From<Recorded> for StoredWay {
 }
 
 impl Stored {
-    /// Builds the stage from the keys that describe it, and removes their values. A cut-over that has switched stays in
-    /// `cutover`. An error says which keys contradict each other.
+    /// Builds the ledger's stage from the JSON keys that describe it, and removes their values. A cut-over that has
+    /// already taken effect stays in `cutover`. An error says which keys contradict each other.
     fn take_stage(&mut self) -> Result<Stage, &'static str> {
         let batches = Batches {
             current: self.current.take(),
@@ -347,7 +347,8 @@ impl Ledger {
         Self::select(conn, "?1 IS NULL", None)
     }
 
-    /// Like [`Self::all`], but without packed files, which are finished and track no writes.
+    /// Like [`Self::all`], but without the finished files that no longer have tables or triggers of their own (*packed*
+    /// files).
     pub fn unpacked(conn: &Connection) -> Result<Vec<(String, Self)>, DbError> {
         Self::select(conn, "NOT instr(state, ?1)", Some(r#""is_packed":true"#))
     }
@@ -399,7 +400,8 @@ impl Ledger {
     }
 }
 
-/// Reads every ledger, and writes it in the present form. Tests check that this changes no fact.
+/// Reads every file's ledger, and writes it back in the current version of the format. Tests check that this changes no
+/// fact.
 pub fn rewrite_ledgers(conn: &Connection) -> Result<(), DbError> {
     Ledger::all(conn)?.iter().try_for_each(|(_, ledger)| ledger.save(conn))
 }
@@ -412,13 +414,14 @@ pub(super) fn raise_version(conn: &Connection, n: i64) -> Result<(), DbError> {
     conn.run("upgrade the state of a SQL file", sql, (n, VERSION)).map(drop)
 }
 
-/// The SQL of a table-valued function that gives one JSON array for each row that file `n` has left alone. The file
-/// must be *bare*, which means that it keeps that list in its ledger's own row.
+/// The SQL of a table-valued function that gives one JSON array for each row that file number `n` has skipped and
+/// reported. The file must be *bare*, which means that it keeps that list in its row of `_dotfill_scripts`.
 pub(super) fn left_rows_sql(n: i64) -> String {
     format!("json_each((SELECT state FROM _dotfill_scripts WHERE n = {n}), '$.remains.left')")
 }
 
-/// The statement that removes [`Remains::history`] of the file `id`.
+/// The statement that makes the ledger of file `id` forget the row that the file has written to a migration tool's
+/// history table ([`Remains::history`]).
 pub(crate) fn forget_history_sql(id: &str) -> String {
     format!(
         "UPDATE _dotfill_scripts SET state = json_remove(state, '$.remains.history') WHERE migration = {}",
