@@ -1,5 +1,8 @@
 //! The single connection that a command uses for a small database among many, until that database needs a job.
 //!
+//! A *visit* is the time for which the command keeps that connection open. The *files* are the command's migration
+//! files.
+//!
 //! Opening a database parses its whole schema, and closing it deletes its WAL. For a small database, that costs as much
 //! as the migration.
 
@@ -14,7 +17,8 @@ use crate::db::{self, Access, DbError, Sql};
 use crate::script::at_once::Judgements;
 
 pub(super) struct Visit {
-    /// The cached results of checking the files, which all databases of the command share.
+    /// A cache that all databases of the command share. It holds the results of checking the migration files, so that
+    /// databases with the same schema are checked only once.
     pub judgements: Arc<Judgements>,
     state: Mutex<State>,
 }
@@ -65,7 +69,8 @@ impl Visit {
         *self.state.lock() = State::Over;
     }
 
-    /// Ends the visit. Returns the database's file if no other connection has written it since the visit began.
+    /// Closes the connection. Returns the description of the database's file, such as its size, if no other connection
+    /// has written it since the visit began. Otherwise returns `None`.
     pub fn end_undisturbed(&self, db: &Path) -> Option<File> {
         let state = std::mem::replace(&mut *self.state.lock(), State::Over);
         let (State::Open(conn, version) | State::Written(conn, version)) = state else {

@@ -1,5 +1,7 @@
 //! Handles JSON that a scalar subquery passes to a JSON function. Before 3.54, `SQLite` nests that JSON in the result.
-//! Since 3.54, the value loses its subtype at the end of the subquery, and is stored as a quoted string.
+//! Since 3.54, the value loses its subtype at the end of the subquery, and is stored as a quoted string. The *subtype*
+//! is the flag by which `SQLite` tells JSON from ordinary text. To *nest* JSON means to embed it as a value, as in
+//! `[[1]]`, and not as a string, as in `["[1]"]`.
 //!
 //! For an application with an earlier version, this module nests a subquery's JSON in two cases. In the first, the
 //! subquery's column is one call such as `json_group_array(..)`. In the second, the subquery is the whole argument, and
@@ -46,7 +48,8 @@ pub fn has_unnested(sql: &ParsedSql) -> bool {
     nest(&sql.tokens()).1
 }
 
-/// The edits that nest the JSON of subqueries, and whether any subquery with JSON had to be left as it is.
+/// Returns the text replacements that put `json()` around subqueries, and whether any subquery with JSON had to be left
+/// as it is.
 fn nest(tokens: &Tokens<'_>) -> (Edits, bool) {
     let (mut edits, mut leaves_out) = (Edits::new(), false);
     for value in tokens.all().flat_map(|position| values_of(tokens, position)) {
@@ -78,7 +81,8 @@ fn wrap(tokens: &Tokens<'_>, span: &Span, function: &str, edits: &mut Edits) {
     edits.extend([(start..start, format!(" {function}(")), (end..end, ")".to_owned())]);
 }
 
-/// The arguments that the JSON function at `at` stores as values, and not as labels, paths or documents.
+/// If the token at `at` calls a JSON function, returns the arguments that the function stores as values in its result.
+/// Object keys, paths and the document that it edits are left out.
 fn values_of(tokens: &Tokens<'_>, at: usize) -> Vec<Span> {
     let name = tokens.call(at).unwrap_or_default();
     let (first, step) = match name.strip_prefix("json_").or_else(|| name.strip_prefix("jsonb_")) {
@@ -108,7 +112,8 @@ fn subqueries(tokens: &Tokens<'_>, value: Span) -> Vec<usize> {
     found
 }
 
-/// The result column of each `SELECT`, and of each row of `VALUES`, in the subquery at `open`.
+/// Returns the expressions that the subquery can return: the result column of each `SELECT`, and each row of `VALUES`.
+/// `open` is the index of the subquery's opening parenthesis.
 fn results_of(tokens: &Tokens<'_>, open: usize) -> Vec<Span> {
     let (inside, mut results) = (tokens.inside(open), Vec::new());
     for at in tokens.outer(inside.clone()) {

@@ -1,5 +1,6 @@
 //! Runs the statements of a file on an empty copy of the schema. So `SQLite` checks each statement before anything is
-//! written, against the tables as the earlier statements leave them.
+//! written, against the tables as the earlier statements leave them. This trial run is the *rehearsal*, and `scratch`
+//! is the connection to the copy.
 
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
@@ -34,7 +35,7 @@ pub fn statements(migration: &Migration) -> &[Statement] {
     migration.script().map_or(&[], |script| &script.statements)
 }
 
-/// `FILE:LINE` of a statement.
+/// Returns the location of a statement for messages, as `FILE:LINE`.
 pub fn place(migration: &Migration, statement: &Statement) -> String {
     let (file, line) = migration.locate(statement.line);
     format!("{}:{line}", file.path.display())
@@ -89,7 +90,8 @@ fn copy_objects(
     });
     let mut objects: Vec<_> =
         all.into_iter().filter_map(|object| Some((object.name, object.sql?))).collect();
-    // The side tables that the view of a set reads must be copied too, because `ALTER TABLE` checks every view.
+    // A set migration stores its elements in tables of dotfill's own, and offers a view on them. Those tables must be
+    // copied too, because `ALTER TABLE` checks that every view still compiles.
     let views = set_views(conn).definitions()?.concat();
     objects.retain(|(name, sql)| {
         let is_of_clocks = name.contains("__crsql_") && !sql.starts_with("CREATE TRIGGER");
@@ -104,8 +106,8 @@ fn copy_objects(
         }
         Ok::<_, DbError>(())
     };
-    // Virtual tables come first. Each creates its own inner tables, unless it needs a module that only the application
-    // has.
+    // Virtual tables come first. Each creates the ordinary tables that hold its data, unless it needs a module that
+    // only the application has.
     let virtual_tables =
         objects.iter().take_while(|(_, sql)| sql.starts_with("CREATE VIRTUAL")).count();
     let mut others = objects.split_off(virtual_tables);
@@ -138,7 +140,7 @@ fn copy_statistics(conn: &Connection, scratch: &Connection) -> Result<(), DbErro
     load()
 }
 
-/// Where a rehearsal begins, and the settings that earlier runs of the file have fixed.
+/// The statement at which a rehearsal begins, and the settings that an earlier, unfinished run of the file has stored.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Start {
     /// The position of the first statement that is not done.
@@ -149,7 +151,8 @@ pub struct Start {
     pub sqlite: Option<db::SqliteVersion>,
 }
 
-/// Rehearses the remaining statements on `scratch`. Afterwards, `scratch` has the schema that they leave.
+/// Rehearses the statements from `start.position` on, and returns what each will do. Afterwards, `scratch` has the
+/// schema that they leave.
 pub fn rehearse(
     scratch: &mut Connection,
     migration: &Migration,
@@ -226,7 +229,8 @@ pub fn rehearse(
     Ok(steps)
 }
 
-/// Returns the statement at `position` of `all` with the settings of this run, and applies those settings to `scratch`.
+/// Returns the statement at `position` of `all` with the settings under which it will run (such as whether foreign keys
+/// are enforced), and applies those settings to `scratch`.
 pub fn prepared(
     scratch: &Connection,
     (all, position): (&[Statement], usize),
@@ -253,8 +257,11 @@ pub fn prepared(
     Ok(statement)
 }
 
-/// Turns the `'optimize'` command of an FTS5 table into maintenance, unless a `later` statement would notice the
-/// difference.
+/// If `statement` is the `'optimize'` command of an FTS5 table, reclassifies it from a write of rows to maintenance:
+/// work that changes no row, and can run in short transactions of its own.
+///
+/// It stays an ordinary write if a `later` statement drops or renames the table or a part of it, or calls `changes()`,
+/// `total_changes()` or `last_insert_rowid()`, whose results the command affects.
 fn mark_search_merge(
     scratch: &Connection,
     statement: &mut Statement,
@@ -415,8 +422,9 @@ fn rehearse_rows(
     Ok(())
 }
 
-/// Creates the table of a `CREATE TABLE .. AS` again, so that its columns are named after the calls as the author wrote
-/// them. Returns the new `CREATE TABLE` statement, which calls no function.
+/// Drops and recreates the empty `table` that a `CREATE TABLE .. AS` has made. dotfill rewrites calls of the user's
+/// functions, and `SQLite` has named the columns after the rewritten calls; this restores the author's names. Returns
+/// the new `CREATE TABLE` statement, which calls no function.
 fn without_calls(scratch: &Connection, table: &str) -> Result<String, Refusal> {
     let create = restore_names(Objects::tables(scratch).named(table).one()?.definition());
     scratch.execute_batch(&format!("DROP TABLE {}; {create}", ident(table)))?;
@@ -431,8 +439,8 @@ fn check_compiles(scratch: &mut Connection, written: &ParsedSql) -> Result<(), R
     if message.ends_with("because it is a view") {
         return Ok(Effects::of(scratch, written).map(drop)?);
     }
-    // This build of `SQLite` has no `ORDER BY` and `LIMIT` on `UPDATE` and `DELETE`. The query that replaces such a
-    // statement has them, so only the rest is compiled here.
+    // This build of `SQLite` has no `ORDER BY` and `LIMIT` on `UPDATE` and `DELETE`. dotfill moves those clauses into a
+    // `SELECT` that chooses the rows, so the statement is compiled here without them.
     let order = match &written.clauses().body {
         Body::Update { filter, .. } | Body::Delete(filter) => filter.order.as_str(),
         Body::Insert { .. } | Body::Values => "",

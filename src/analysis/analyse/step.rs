@@ -1,4 +1,9 @@
 //! A statement that `SQLite` has checked, with what it reads and writes, and the ways in which it can run.
+//!
+//! Such a statement is a *step*. A step runs *in place* if it writes the application's table directly, and not a copy.
+//!
+//! An *online alter* is a schema change of a table that cr-sqlite replicates. It runs as a cut-over, so that the write
+//! lock is not held while cr-sqlite rewrites its bookkeeping tables.
 
 use std::time::Duration;
 
@@ -18,13 +23,13 @@ use crate::job::state::ChangeRow;
 use crate::migration::script::{Action, Ddl, ParsedSql, Statement, Temporary, Upkeep};
 use crate::text::clauses::Body;
 
-/// One statement, as it will run.
+/// One statement of a SQL file, with everything that the analysis has found out about it.
 #[derive(Clone, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct Step {
     /// The statement's position in the file, from 0.
     pub position: usize,
-    /// The statement, with the settings of this run.
+    /// The parsed statement, with the settings under which it runs, such as whether foreign keys are enforced.
     pub statement: Statement,
     /// The statement's text, rewritten so that every call for the current time gives one instant, fixed for the whole
     /// file.
@@ -32,21 +37,23 @@ pub struct Step {
     pub how: How,
     /// False for a change of the schema that does nothing because of `IF EXISTS` or `IF NOT EXISTS`.
     pub is_effective: bool,
-    /// Why the statement can run only if the whole file is one transaction.
+    /// If the statement cannot run in place: the reason. It can then run only if the whole file is one transaction.
     pub not_in_place: Option<Refusal>,
     /// Whether the statement may repair a deferred foreign key that an earlier statement violates. In place, each
     /// statement commits separately, so the earlier one would fail.
     pub prefers_one_transaction: bool,
-    /// The reasons why batches may not give the result of the whole statement.
+    /// The reasons why running the statement in batches may differ from running it at once. For example, the
+    /// application could see a half-filled table.
     pub doubts: Vec<Doubt>,
-    /// Whether the statement calls the user's functions.
+    /// Whether the statement calls an SQL function that the user has supplied to dotfill.
     pub calls_functions: bool,
     /// Whether the statement compares values with the present time: see [`super::present`].
     pub compares_now: bool,
     /// Whether the statement reads an attached database. [`Self::reads`] lists that database's tables without their
     /// columns.
     pub reads_attached: bool,
-    /// Whether [`crate::in_place::virtual_rows`] splits the statement into batches, although it is [`How::Plain`].
+    /// Whether the statement is an `UPDATE` or `DELETE` of a virtual table that [`crate::in_place::virtual_rows`] runs
+    /// in batches of rowids. Its `how` is still [`How::Plain`].
     pub walks_virtual_table: bool,
     /// Set if the file's own `ROLLBACK` undoes the statement. It describes what the statement does before that
     /// `ROLLBACK`.
@@ -55,11 +62,14 @@ pub struct Step {
     pub dangling: Vec<Dangling>,
     /// The names that belong to both a temporary and an ordinary object after the statement.
     pub hides: Vec<String>,
-    /// The statement's role in rebuilding a table (create, copy, drop, rename). It applies if the file runs in place.
+    /// Set if the statement is one of those that rebuild a table: create a new table, copy the rows, drop the old
+    /// table, and rename the new one. It says which of them this is, and is used only if the file runs in place.
     pub rebuild: Option<Part>,
-    /// Set if the statement is part of an online alter. The first step of that alter carries all of its cost.
+    /// Set if the statement is part of an online alter. An alter may span several statements; the first one has the
+    /// estimated cost of all.
     pub online_alter: Option<AlterCost>,
-    /// If the statement begins an alter that needs the write lock: how long it holds that lock.
+    /// If the statement begins a schema change of a replicated table that runs under the write lock: the estimated time
+    /// for which it holds that lock.
     pub alter_lock: Duration,
     /// The warnings that the user should see before the statement runs.
     pub warnings: Vec<crate::job::report::planned::Warning>,
@@ -68,7 +78,7 @@ pub struct Step {
 /// The estimated cost of an online alter.
 #[derive(Clone, Debug, Default)]
 pub struct AlterCost {
-    /// The tables that the alter copies, including cr-sqlite's.
+    /// The names of the tables of which the online alter makes a copy. They may include cr-sqlite's bookkeeping tables.
     pub copies: Vec<String>,
     pub time: Duration,
     pub copy_bytes: u64,
@@ -83,7 +93,8 @@ pub enum How {
     Batched { batched: Box<Batched>, create: Option<String> },
     /// The statement runs as written, in one transaction.
     Plain { effects: Effects, reads: Reads },
-    /// The statement is a check or maintenance, which [`crate::locked::afterwards`] runs.
+    /// The statement changes no row: it checks or maintains the database, as `PRAGMA integrity_check` and `ANALYZE` do.
+    /// [`crate::locked::afterwards`] runs it outside the file's transaction.
     Afterwards,
 }
 
@@ -173,12 +184,14 @@ impl Step {
         if let Action::Afterwards(upkeep) = &self.statement.action { Some(upkeep) } else { None }
     }
 
-    /// The FTS5 table that the statement optimizes in steps.
+    /// If the statement is the `'optimize'` command of an FTS5 table, and dotfill runs it in several short
+    /// transactions, returns the name of that table.
     pub fn merged_search_index(&self) -> Option<&str> {
         if let Upkeep::MergeSearchIndex(table) = self.upkeep()? { Some(table) } else { None }
     }
 
-    /// Completes `SQLite`'s `message` about a row. If a newly added constraint fails, `SQLite` does not say which one.
+    /// Adds detail to `SQLite`'s error `message` if an existing row violates a constraint that this `ALTER TABLE` adds.
+    /// `SQLite` only says "constraint failed", so this names the `CHECK` or the `NOT NULL` column.
     pub fn explain_failure(&self, message: String) -> String {
         if message != "constraint failed" || !matches!(self.ddl(), Some(Ddl::Alter { .. })) {
             return message;
@@ -266,7 +279,8 @@ impl Step {
                 .is_some_and(|name| name.eq_ignore_ascii_case(table))
     }
 
-    /// Whether the statement writes `sqlite_schema`, which is only possible in the locked way.
+    /// Whether the statement writes `sqlite_schema` directly. That is only possible if the whole file runs as one
+    /// transaction under the write lock.
     pub fn is_locked_only(&self) -> bool {
         self.statement.settings.writable_schema
             && self.statement.action == Action::Rows
@@ -274,8 +288,8 @@ impl Step {
                 .contains(&self.sql.clauses().table.to_ascii_lowercase().as_str())
     }
 
-    /// The statement's text in a form that this build of `SQLite` can run in one go. That build has no `ORDER BY` and
-    /// `LIMIT` on `UPDATE` and `DELETE`.
+    /// Returns SQL that runs the whole statement at once, without batches. dotfill's build of `SQLite` has no
+    /// `ORDER BY` and `LIMIT` on `UPDATE` and `DELETE`, so those clauses move into a subquery that selects the rows.
     pub fn whole_sql(&self) -> ParsedSql {
         self.without_limit().map_or_else(|| self.sql.clone(), ParsedSql::new)
     }

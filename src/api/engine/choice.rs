@@ -1,4 +1,7 @@
 //! Chooses the engine of a migration. The rest of the library calls that engine through [`Engine`].
+//!
+//! A migration is *open* from its first run until it is *closed*. While it is open, it keeps its undo data and its
+//! triggers, and can be rolled back. Closing makes it permanent.
 
 use std::borrow::Cow;
 use std::path::Path;
@@ -28,7 +31,8 @@ pub(super) struct Call<'a, Options = RunOptions> {
     pub monitor: &'a dyn Monitor,
 }
 
-/// What [`Engine::run_without_lease`] has found out, so that [`Engine::run`] need not repeat that work.
+/// What [`Engine::run_without_lease`] has found out about a SQL file (its warnings, and the way in which it will run),
+/// so that [`Engine::run`] need not repeat that work.
 #[derive(Default)]
 pub(super) struct Findings(pub crate::script::Checked);
 
@@ -51,13 +55,15 @@ pub(super) trait Engine {
         Ok(())
     }
 
-    /// Returns the part of the migration that this replica has to run itself.
+    /// Returns the migration without the statements that this replica must skip, because another replica or the
+    /// Corrosion agent has already made their change.
     fn local_share<'a>(&self, call: Call<'a>) -> Result<Cow<'a, Migration>> {
         Ok(Cow::Borrowed(call.migration))
     }
 
-    /// The first step of a run. It refuses the migration, or completes it if that needs no lease. If it returns `None`,
-    /// the caller continues with [`Self::run`], and passes `findings` on.
+    /// The first step of a run, before the lease is taken. It may refuse the migration, or complete it and return the
+    /// report. If it returns `None`, the caller continues with [`Self::run`], and passes it the results of the checks
+    /// in `findings`.
     fn run_without_lease(
         &self,
         call: Call<'_>,
@@ -69,7 +75,7 @@ pub(super) trait Engine {
         Ok(None)
     }
 
-    /// Claims the lease, and runs the migration until it is verified.
+    /// Takes the lease, writes the migration's changes, and verifies them.
     fn run<'a>(
         &self,
         job: Unclaimed<'a>,
@@ -88,7 +94,8 @@ pub(super) trait Engine {
         Ok(None)
     }
 
-    /// Whether a migration that was rolled back still has values that its next run must not discard.
+    /// Whether a rollback of the migration has left undo records that the next run must take over. If so, that run must
+    /// not begin by deleting what dotfill has stored about the migration.
     fn keeps_values_after_rollback(&self, _: &Connection, _: &str) -> Result<bool> {
         Ok(false)
     }
@@ -148,7 +155,8 @@ pub(crate) fn check_runnable(
     engine_of(migration).check(db, migration, options)
 }
 
-/// Runs a migration in one transaction. Returns `None`, and has written nothing, if the migration needs a job.
+/// Runs a migration in one transaction. Returns `None`, and has written nothing, if that is not possible, so that the
+/// caller must run it as an ordinary job.
 pub(crate) fn run_at_once(
     db: &Path,
     migration: &Migration,

@@ -1,5 +1,9 @@
 //! `publish`: turns the values of closed derived columns and sets into ordinary replicated data.
 //!
+//! Until then, each replica has computed those values for itself, and cr-sqlite does not send them. A *change record*
+//! (or just *record*) is the entry in cr-sqlite's *clock table* that makes it send one cell to the other replicas. A
+//! cell is *pending* while it still needs a record.
+//!
 //! [`crate::db::crdt::crsqlite::publication`] has the statement that writes the change records. This job reads the rows
 //! once, and then runs that statement in batches, in the order of the clock table. It stores no checkpoint, because the
 //! clock table of any replica shows what is left.
@@ -55,9 +59,11 @@ pub struct PublishReport {
     pub wire_bytes: u64,
     /// The number of values that still lack a change record.
     pub rows_left: u64,
-    /// The number of rows that arrived after `close` and lack their derived value. They are not published.
+    /// The number of rows that arrived after the migration was closed, and so have no derived value. Nothing is
+    /// published for them.
     pub rows_late: u64,
-    /// Whether dotfill's triggers on this replica are gone, because users' writes now win without them.
+    /// Whether dotfill has removed its triggers from this replica. They made the application's writes win over derived
+    /// values in a replication conflict, and are not needed once the publication is complete.
     pub triggers_removed: bool,
     /// The number of transactions that wrote the records.
     pub batches: u64,
@@ -79,8 +85,8 @@ pub fn publish(
     run_job(db, migration, options, monitor, false)
 }
 
-/// Like [`publish`], but does not check the other replicas. The fleet has already agreed that this node has received
-/// all of their writes.
+/// Like [`publish`], but does not check whether the other replicas have closed the migration. The cluster's service
+/// calls this once the nodes have agreed that this node has received all of their writes.
 pub(crate) fn publish_as_agreed(
     db: &Path,
     migration: &Migration,
@@ -144,9 +150,11 @@ struct Publisher<'p, 'a> {
     route: Route,
     is_agreed: bool,
     sent: Records,
-    /// The number of records that were sent before the last scan, plus those that this scan found pending.
+    /// The expected number of records in all: those sent before the last scan of the tables, plus the pending cells
+    /// that the scan found.
     total: u64,
-    /// What the last scan found in all columns.
+    /// The counts of cells from the last scan of the tables, summed over all columns: how many are pending, already
+    /// published, without a derived value, and so on.
     survey: Survey,
     warned: Vec<String>,
 }
@@ -201,7 +209,8 @@ impl Publisher<'_, '_> {
         Ok(pending)
     }
 
-    /// Checks the other replicas and the rows, and records that the publication has begun.
+    /// Checks that the other replicas have closed the migration, and that no rows lack their derived value. Then
+    /// records that the publication has begun.
     fn begin(&mut self, columns: &[Publication]) -> Result<()> {
         if !self.is_agreed {
             let is_raised = self.survey.raised > 0;
@@ -223,7 +232,8 @@ impl Publisher<'_, '_> {
         self.job
             .session
             .transact_again(|conn| Ok(publication::record_start(conn, id, &detail)?))?;
-        // The end of an earlier publication may have removed the triggers.
+        // An earlier publication may have removed the triggers that let the application's writes win over derived
+        // values, so they are created again.
         rule::restore_for(self.job)
     }
 
@@ -251,8 +261,8 @@ impl Publisher<'_, '_> {
         Ok(())
     }
 
-    /// Publishes the pending cells of one column. A row that cr-sqlite has not numbered yet gets its number here, and
-    /// is published by the next pass.
+    /// Publishes the pending cells of one column. The clock table refers to a row by a number from cr-sqlite's table of
+    /// keys. A row without such a number gets one here, and is published by the next pass.
     fn send(&mut self, column: &Publication, pending: Pending, surveyed: Versions) -> Result<()> {
         for range in &pending.unnumbered {
             let sql = column.cr.create_keys(&column.table, range);
@@ -268,7 +278,8 @@ impl Publisher<'_, '_> {
             let batch = cells.take_first(allowed);
             let rows = batch.len() as u64;
             let done = self.route.publish(self.job, column, &batch, surveyed)?;
-            // A cell that a user has just written gets no record.
+            // Fewer records than cells may have been written, because a cell that the application has just written is
+            // skipped.
             let count = done.value.min(left.count);
             let bytes = left.bytes.saturating_mul(count) / left.count.max(1);
             left = Records { count: left.count - count, bytes: left.bytes - bytes };

@@ -1,4 +1,7 @@
 //! `run`: gives the migration to its engine, or waits for the process that already runs it.
+//!
+//! A migration's *record* is what dotfill's own tables store about it, and to *forget* the migration is to delete that
+//! record. A migration is *open* while it can be rolled back, and *closed* once it has been made permanent.
 
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -107,7 +110,8 @@ fn run_or_wait(
     })
 }
 
-/// Returns the migration's result if that needs no lease. Otherwise takes the lease, and runs the migration.
+/// Returns the migration's result if that needs no lease, for example because an earlier run has closed it. Otherwise
+/// takes the lease, and runs the migration.
 fn check_and_claim(
     Call { db, migration, options, monitor }: Call<'_>,
     claiming: Claiming,
@@ -162,7 +166,8 @@ fn check_and_claim(
     result
 }
 
-/// Runs the derived migration `id` once more, unless another process is following it.
+/// Runs the migration `id`, which maintains a derived column, once more to bring its values up to date. Does nothing if
+/// another process holds its lease.
 ///
 /// This is needed if the SQL file of `call` was interrupted after its switch, before it had marked the derived cells
 /// that it made stale. A run of `id` in that interval may have reported those cells as up to date.
@@ -182,11 +187,11 @@ fn is_refusal(error: &RunError) -> bool {
     matches!(error.class(), Some(Class::Blocked | Class::Refused | Class::Migration))
 }
 
-/// Decides how the run first tries to take the lease. A repeatable file takes the lease only if no other process has
-/// held it since this call began. Otherwise the run reports that process's result, so two simultaneous runs do the work
-/// once.
+/// Decides how the run first tries to take the lease. A file that may run repeatedly takes the lease only if no other
+/// process has held it since this call began. Otherwise the run reports that process's result, so two simultaneous runs
+/// do the work once.
 fn first_claim(db: &Path, migration: &Migration, options: &RunOptions) -> Result<Claiming> {
-    /// A token and a heartbeat that match no lease.
+    /// Placeholder values for a lease's fencing token and heartbeat time, which no real lease has.
     const NO_HOLDER: (i64, i64) = (0, 0);
     if !options.sql.repeats(migration) {
         return Ok(Claiming::Now(None));
@@ -210,7 +215,8 @@ fn claim_or_wait(
     loop {
         let opened = conn.take().map_or_else(|| session::open(db), Ok).map_err(RunError::from);
         let job = opened.and_then(|conn| Unclaimed::with_connection(conn, db, migration, options));
-        // After a wait or a change of the schema, the findings are out of date.
+        // Only the first attempt gets the results of the earlier checks, because a wait or a change of the schema
+        // outdates them.
         let findings = std::mem::take(&mut findings);
         match job.and_then(|job| engine.run(job, claiming, findings, monitor)) {
             // The next attempt reads the table's definition again, and restores any triggers that were dropped with a

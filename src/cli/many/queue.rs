@@ -1,4 +1,5 @@
-//! The queue of a command's databases, and the threads that process them.
+//! The queue of a command's databases, and the threads that process them. One command can migrate many databases, such
+//! as one for each tenant.
 //!
 //! Workers take the databases in the given order, which is largest first. A database that another program has locked
 //! goes to the end of the queue, so no worker waits while there is other work.
@@ -23,7 +24,8 @@ pub(super) enum Turn {
     Impatient,
     /// The worker waits for the database's locks.
     Patient,
-    /// The job keeps following the database until the run ends.
+    /// The worker stays with the database until the command ends, and keeps applying the migration to new writes
+    /// (`--follow`).
     Following,
 }
 
@@ -31,13 +33,13 @@ pub(super) enum Turn {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Ticket {
     pub turn: Turn,
-    /// The number of workers whose resources this database may use. It is proportional to the database's share of the
-    /// bytes in all unfinished databases.
+    /// The most threads that the job on this database may use. It is the number of workers, times the database's share
+    /// of the bytes in all unfinished databases.
     pub share: usize,
 }
 
 impl Ticket {
-    /// The ticket of a database that is processed outside any queue.
+    /// Returns the instructions for a database that is processed on its own, without a queue. Its `share` is 1.
     pub fn single(turn: Turn) -> Self {
         Self { turn, share: 1 }
     }
@@ -56,7 +58,8 @@ struct State<'f> {
     /// The number and the total size of the databases that are waiting or in progress.
     unfinished: usize,
     unfinished_bytes: u64,
-    /// When a postponed database was first tried again.
+    /// When a worker first took a postponed database from the queue again. The time limit for polling locks counts from
+    /// then.
     retrying_since: Option<Instant>,
 }
 

@@ -1,6 +1,9 @@
 //! Errors that other code must recognise, or whose remedy it may change. Such an error keeps its cause, effect and
 //! remedy as separate fields until it is shown.
 //!
+//! The *effect* says what the failed command has left in the database, and the *remedy* what the user can do. An error
+//! that carries these fields is called *diagnosed*.
+//!
 //! The public variants of [`RunError`] cannot gain a field, so a hidden variant carries the [`Diagnosis`]. Two rules
 //! follow:
 //!
@@ -22,14 +25,14 @@ pub enum Class {
     Migration,
 }
 
-/// The causes that other code tells apart.
+/// The causes of an error that other code must be able to tell apart, without parsing its message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// A statement has failed on a slice, which is a subset of the rows that a cut-over converts together.
     Slice,
-    /// The file needs the write lock for longer than it is allowed to hold it.
+    /// The SQL file would hold the write lock for longer than is allowed.
     Lock,
-    /// The undo log cannot roll the file back.
+    /// The SQL file cannot be rolled back from its undo log, which holds the former values of the rows.
     NoRollback,
     Other,
 }
@@ -52,8 +55,9 @@ pub enum Remedy {
     /// Correct the row for which a cut-over has failed. With `keeps_copies`, the same command then continues where it
     /// stopped. If a user's function has failed, its `traceback` follows on separate lines.
     CorrectRow { may_be_random: bool, keeps_copies: bool, traceback: Option<String> },
-    /// Pass a down migration, because the application has written values that a rollback cannot convert back. `offer`
-    /// recommends a down migration that the caller has found.
+    /// The user should pass a down migration (SQL that reverses the file), because the application has written values
+    /// that a rollback cannot convert back by itself. If dotfill has found a suitable down migration, `offer` is the
+    /// text that recommends it.
     DownFile { offer: Option<String> },
 }
 
@@ -102,7 +106,7 @@ pub struct Diagnosis {
     pub at: String,
     pub kind: Kind,
     pub cause: String,
-    /// Whether the message says why foreign keys are enforced.
+    /// Whether the message adds a hint that dotfill enforces foreign keys, and how to turn them off.
     pub explains_foreign_keys: bool,
     pub effect: Effect,
     pub remedy: Remedy,

@@ -1,4 +1,8 @@
-//! The write connection and its transactions.
+//! A *session* is the one connection through which a job writes, with the checks around each of its transactions.
+//!
+//! The *lease* is a row that says which process may run a migration. Its *fencing token* changes when another process
+//! takes over, and its *heartbeat* is a time that the holder keeps updating to show that it is alive. A transaction's
+//! *body* is the closure that does its work.
 
 mod enclosed;
 
@@ -37,9 +41,10 @@ thread_local! {
     static WAL_PAGES: Cell<u64> = const { Cell::new(0) };
 }
 
-/// The shortest interval between two stored samples of the job's progress.
+/// The shortest interval at which a transaction stores the job's progress so far, from which `status` computes its
+/// speed.
 const SAMPLE_EVERY: Duration = Duration::from_millis(200);
-/// In a long job, the interval between samples grows to the job's running time divided by this number.
+/// In a long job, progress is stored less often: the interval grows to the job's running time divided by this number.
 const SAMPLE_SHARE: u32 = 100;
 
 /// While others write, the job stores at most one heartbeat in this time. A heartbeat dirties an extra page, which is a
@@ -59,11 +64,11 @@ pub struct Session<'a> {
     lease: Option<Lease>,
     monitor: &'a dyn Monitor,
     schema_version: i64,
-    /// How often [`super::restart`] has accepted a change of the schema.
+    /// How often [`super::restart`] has started a step again because the schema had changed.
     pub(super) restarts: u64,
     data_version: i64,
-    /// The gap (the time for which the lock stays free) after the last transaction of any kind. The pace only leaves
-    /// gaps after batches, so this gap is for the job's bookkeeping transactions.
+    /// The time for which the lock must stay free after the last transaction of any kind. The pace only leaves such
+    /// gaps after batches, so this one also spaces out the transactions that only write dotfill's own tables.
     gap: Gap,
     /// The gap that the pace has started after the last batch. Every transaction waits for its end.
     pub(super) paced_gap: Option<Gap>,
@@ -76,12 +81,15 @@ pub struct Session<'a> {
     firing: Firing,
     matching: Option<MatchGuard>,
     pub(super) value_guard: Option<WriteGuard>,
-    /// If the next transaction writes only one derived column: the number of that column's change.
+    /// Set if the next transaction writes only one derived column. It is the number under which dotfill's tables record
+    /// that column.
     writes_only: Option<i64>,
     throttle: Option<String>,
-    /// When a transaction last stored a heartbeat, together with the reason in `throttle`.
+    /// When a transaction last updated the lease's heartbeat. That also stores `throttle`, the reason for which the job
+    /// is paused.
     beaten: Option<Instant>,
-    /// Whether cr-sqlite's timestamps were in use on the connection, as checked at the last heartbeat.
+    /// Whether cr-sqlite records a timestamp with each write on this connection. This is checked again at each
+    /// heartbeat.
     has_timestamps: bool,
     began: Instant,
     /// When the job's progress was last sampled, and whether the job was paused then.
@@ -131,8 +139,9 @@ pub fn adopt(conn: Connection) -> Result<Connection, DbError> {
     Ok(conn)
 }
 
-/// Finishes the setup of a connection from [`open`]. Registers the functions of cr-sqlite, from the `extension` or as
-/// stand-ins, and replaces automatic checkpoints with a hook that records the size of the WAL.
+/// Finishes the setup of a connection from [`open`]. Loads cr-sqlite from the path `extension`, or else registers
+/// dotfill's own substitutes for its SQL functions. Also replaces automatic checkpoints with a hook that records the
+/// size of the WAL.
 pub fn equip(mut conn: Connection, extension: Option<&Path>) -> Result<Connection, DbError> {
     match extension {
         Some(library) => crsqlite::load_extension(&conn, library)?,
@@ -171,7 +180,8 @@ impl<T> Committed<T> {
 /// returned; if it already names the failing row, it is returned unchanged.
 fn taken_back(error: Option<RunError>) -> RunError {
     match error {
-        // No row is to blame for a full disk.
+        // An error of the file, such as a full disk, is passed on, so that the caller does not search for a failing
+        // row.
         Some(RunError::Db(error)) if error.is_of_file() => error.into(),
         // An interrupt is passed on unchanged, because the code that caused it knows the reason.
         Some(RunError::Db(DbError::Sql { source, .. }))
@@ -268,13 +278,15 @@ impl<'a> Session<'a> {
         self.firing.set(&self.conn, needed, skipped)
     }
 
-    /// Makes the connection fire the triggers of other migrations, although it otherwise skips triggers. The triggers
-    /// of SQL file number `file` stay off.
+    /// Lets the triggers that track writes for other migrations fire on this connection, even while it skips all other
+    /// triggers. The tracking triggers of the SQL migration with the number `file` stay off.
     pub fn fire_only_other_migrations(&mut self, file: i64) {
         self.firing.fire_only_other_migrations(file);
     }
 
-    /// Guards the indexes with `LIKE` or `GLOB` from the next transaction on, until the connection is replaced.
+    /// From the next transaction on, fails any write that passes a BLOB to a `LIKE` or `GLOB` in an index, because the
+    /// application's `SQLite` may compute another index entry for it. `expected` adds the definitions of indexes that
+    /// do not exist yet. The check lasts until the connection is replaced.
     #[doc(hidden, alias = "internal")]
     pub(crate) fn guard_matching(&mut self, expected: &[Definition]) {
         self.matching.get_or_insert_default().expect(expected);
@@ -339,7 +351,8 @@ impl<'a> Session<'a> {
         Err(RunError::SchemaChanged)
     }
 
-    /// Runs `body` in a write transaction that also saves `change`, as `body` leaves it.
+    /// Runs `body` in a write transaction that also saves `change`, the stored progress of one statement or derived
+    /// value. `body` may update `change`; the caller sees those updates only if the transaction commits.
     pub fn transact_change<T>(
         &mut self,
         change: &mut ChangeRow,
@@ -372,7 +385,8 @@ impl<'a> Session<'a> {
         self.writer_seen.is_some_and(|moment| moment.elapsed().as_secs() < 1)
     }
 
-    /// Limits the next transaction to `budget`. If it exceeds that budget, it fails with [`RunError::TooMuch`].
+    /// Limits the next transaction to the time and the pages in `budget`. If it exceeds that budget, it fails with
+    /// [`RunError::TooMuch`].
     pub fn within(&mut self, budget: TransactionBudget) {
         self.within = Some(budget);
     }
@@ -500,8 +514,8 @@ impl<'a> Session<'a> {
         })
     }
 
-    /// Like [`Self::transact`], for a `body` with one long statement. A signal interrupts that statement at once, and
-    /// nothing is written.
+    /// Like [`Self::transact`], for a `body` with one long statement. Cancelling the job, as with Ctrl-C, interrupts
+    /// that statement at once, and nothing is written.
     pub fn transact_interruptible<T>(
         &mut self,
         body: impl FnOnce(&Connection) -> Result<T>,

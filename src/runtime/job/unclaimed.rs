@@ -1,4 +1,5 @@
-//! The start of a job: opens the database, and claims the lease.
+//! The start of a job: opens the database, and claims the lease. The lease is the stored right of one process to run a
+//! migration.
 
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -31,10 +32,10 @@ pub struct Unclaimed<'a> {
     started: Instant,
 }
 
-/// What an engine decides about the start of its job.
+/// The settings with which an engine starts its job.
 #[derive(Clone, Copy, Debug)]
 pub struct Start {
-    /// The phase to record if the migration is new to this database.
+    /// The migration's initial state, such as "filling". It is stored only if the migration is new to this database.
     pub phase: Phase,
     /// Whether dotfill's own triggers must fire for the job's writes.
     pub fires_own_triggers: bool,

@@ -14,7 +14,7 @@ pub struct Verifiers<'v> {
     pub threads: usize,
     /// How many tasks may queue before the writer has to wait; `None` for no limit.
     pub queue: Option<usize>,
-    /// A flag that is set when the run has failed. The verifiers then skip the remaining tasks.
+    /// A flag that is set when the writer has failed. The verifiers then skip the remaining tasks.
     pub leave: &'v AtomicBool,
 }
 

@@ -1,6 +1,10 @@
 //! Keeps the WAL small. It limits the size of the writer's batches, and occasionally makes the writer wait so that the
 //! WAL can restart from its beginning. The [`Checkpointer`] copies the WAL's pages into the database.
 //!
+//! To *restart* the WAL is to write it from its beginning again, which `SQLite` can do once all its pages have been
+//! checkpointed and no reader uses it. The *writer* is the job's writing thread, and the *checkpointer* is a background
+//! thread. Litestream is a backup tool that reads the WAL, and makes checkpoints of its own.
+//!
 //! A long read keeps the WAL from restarting, and the job pauses when the WAL reaches its limit. Unless the user has
 //! set that limit, it depends on the free disk space: see [`limit_bytes`].
 
@@ -36,8 +40,8 @@ use crate::job::throttle::{Pause, Signal};
 const LITESTREAM_PAGES: u64 = 1000;
 /// Bytes of the header of each page in the WAL.
 const FRAME_HEADER_BYTES: u64 = 24;
-/// The job wakes the checkpointer each time it has written this many bytes. That is about a fifth of 700 pages of 4
-/// KiB, so little is left to copy when the writer waits for a restart.
+/// The job wakes the checkpointer each time it has written this many bytes. That is about 150 pages of 4 KiB, so little
+/// is left to copy when the writer waits for a restart.
 const CHECKPOINT_BYTES: u64 = 600 << 10;
 /// How long a job that is short of disk space waits for a reader that keeps the WAL from restarting.
 const READER_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -46,8 +50,8 @@ const LAST_BATCH_BYTES: u64 = 1 << 20;
 /// The size from which a transaction counts as filling the WAL quickly; see [`Wal::fills_quickly`].
 const QUICK_BYTES: u64 = 256 << 10;
 
-/// The most pages that the WAL may have before the checkpointer must take the checkpoint lock. From 1000 pages on, the
-/// application would start a checkpoint of its own.
+/// The most pages that the WAL may have before the checkpointer must take `SQLite`'s checkpoint lock, which keeps other
+/// processes from checkpointing. From 1000 pages on, the application would start a checkpoint of its own.
 const UNGUARDED_PAGES_MAX: u64 = 970;
 
 /// During a long read, the WAL may grow to the free disk space divided by this number, up to [`HELD_BYTES_MAX`]. That
@@ -73,7 +77,7 @@ pub struct Wal {
     /// Whether a reader has kept the last checkpoint from completing. When the WAL is near its limit, this is also set
     /// if a reader has prevented the WAL from restarting.
     is_held: bool,
-    /// The free disk space, if it is scarce.
+    /// The free disk space if the disk is nearly full, and otherwise `None`.
     space: Option<FreeSpace>,
     peak_bytes: u64,
     /// All pages that the job has written. `added_pages` counts only those since the WAL's last restart.
@@ -148,7 +152,8 @@ impl Wal {
         Some(self.used_bytes()).filter(|used| self.is_held && *used > self.max_bytes)
     }
 
-    /// Explains why the limit in force is higher than the one that was `asked` for, if it is.
+    /// If the limit on the WAL's size had to be raised above the `asked` value of `--wal-bytes-max`, returns a message
+    /// that says why.
     pub(crate) fn raised_from(&self, asked: u64) -> Option<String> {
         (self.max_bytes > asked).then(|| {
             format!(
@@ -360,7 +365,8 @@ impl Wal {
         Ok(is_ready)
     }
 
-    /// Whether Litestream is not running, and somebody else has restarted the WAL without truncating it.
+    /// Whether the WAL is in a state that Litestream could misread when it starts again: Litestream is not running, and
+    /// another process has restarted the WAL without truncating it, so old pages remain at the end of the file.
     fn misleads_litestream(&self, mark: WalMark, locks: &LockWatch) -> bool {
         let has_old_frames = |pages| {
             db::file_bytes(&self.path) > (pages + 1) * (self.page_bytes + FRAME_HEADER_BYTES)
@@ -413,8 +419,9 @@ fn limit_bytes(max_bytes: u64, space: Option<FreeSpace>, file_bytes: u64) -> u64
     share.min(HELD_BYTES_MAX).max(max_bytes)
 }
 
-/// The largest WAL that the free disk space allows. Most of that space is left for the database itself. If the job is
-/// already working within the disk reserve, the WAL gets a small part of the reserve.
+/// The largest WAL that the free disk space allows. Most of that space is left for the database itself. dotfill
+/// normally leaves a reserve of free space to the application; if only that reserve is left, the WAL gets a small part
+/// of it.
 pub(crate) fn affordable_bytes(space: Option<FreeSpace>) -> u64 {
     space.map_or(u64::MAX, |space| {
         let share = if space.room() > 0 { space.room() / 8 } else { space.free / 16 };

@@ -1,4 +1,9 @@
 //! The page changes of one transaction of `shrink`. They stay in memory until [`Edit::finish`] writes and audits them.
+//! `shrink` makes a database file smaller: it moves used pages from the end of the file into free pages, and then
+//! truncates the file.
+//!
+//! The freelist is a chain of *trunks*, which are free pages that list other free pages. Its *top* is the first trunk,
+//! and its *bottom* the last.
 //!
 //! A page is *low* if it lies at or before the target size of the file, and *high* otherwise. Free low pages go to the
 //! top of the freelist, from which the application takes pages. Free high pages go to its bottom.
@@ -17,7 +22,8 @@ pub(super) struct Edit<'e> {
     pub pages: &'e Pages<'e>,
     pub target: u32,
     freelist: &'e mut Freelist,
-    /// The free pages that are in no trunk at present. In `low`, the lowest page comes last.
+    /// The low and the high free pages that this edit has taken out of their trunks, and has not yet used or listed in
+    /// a new trunk. In `low`, the lowest page comes last.
     low: Vec<u32>,
     high: Vec<u32>,
     /// A page number that divides the high pages into two groups. No new trunk lists pages of both groups.
@@ -81,7 +87,8 @@ impl<'e> Edit<'e> {
         self.dissolve_some(|freelist| freelist.first_misplaced(target))
     }
 
-    /// Divides some trunks that have pages on both sides of `boundary`.
+    /// Takes some trunks out of the freelist that list pages both before and after the page `boundary`. When the edit
+    /// finishes, it lists the two groups in separate trunks.
     pub fn split_trunks(&mut self, boundary: u32) -> Result<(), DbError> {
         self.boundary = boundary;
         self.dissolve_some(|freelist| freelist.first_straddling(boundary))
@@ -100,7 +107,8 @@ impl<'e> Edit<'e> {
         self.low.pop().ok_or_else(|| self.pages.damaged(page, "is both in use and free"))
     }
 
-    /// Stores a page that has moved, or whose pointers have changed.
+    /// Queues `bytes` as the content of the page `moved.to`. The page has either moved there, or stayed and had its
+    /// pointers changed.
     pub fn store(&mut self, moved: Move, bytes: Vec<u8>) {
         self.writes.push((moved.to, bytes));
         self.claims.moves.push(moved);

@@ -1,5 +1,5 @@
-//! Asks `SQLite`'s authorizer what a statement accesses. The proof has separate code for this, so that it cannot repeat
-//! a mistake of this module.
+//! Asks `SQLite`'s authorizer what a statement accesses. The proof, which verifies the copies of a cut-over, has
+//! separate code for this, so that it cannot repeat a mistake of this module.
 
 use std::sync::mpsc;
 

@@ -23,7 +23,7 @@ pub struct PackedRows {
     spans: Vec<Span>,
 }
 
-/// The offsets of a row's key and of its value, which follows the key.
+/// Where one row lies in the shared bytes: the offsets of its key, and of its value, which follows the key.
 #[derive(Clone, Copy, Debug)]
 struct Span {
     key: usize,
@@ -152,8 +152,8 @@ thread_local! {
 #[derive(Default)]
 struct Feed {
     rows: PackedRows,
-    /// The index of the row that `dotfill_has` and `dotfill_value` each found last. They need separate cursors, because
-    /// `SQLite` may test all rows before it updates the first.
+    /// The index of the row that `dotfill_has` and `dotfill_value` each found last. Each function needs its own
+    /// position, because `SQLite` may test all rows before it updates the first.
     cursors: [usize; 2],
     /// Row numbers by key, built when a key is first asked for out of order.
     by_key: Option<ByKey>,

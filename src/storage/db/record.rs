@@ -1,4 +1,6 @@
-//! Reads values from the stored records of a table, as `SQLite` would return them.
+//! Reads values from the stored records of a table, as `SQLite` would return them. A *record* is a row in `SQLite`'s
+//! file format: a header with one *serial type* (a code for the type and size) for each *field*, followed by the
+//! fields' values.
 //!
 //! This module never writes a record. If a value cannot be read from the record alone, as with a column's default, it
 //! gives up, and the caller asks `SQLite`. Texts keep the encoding of their database.

@@ -1,6 +1,11 @@
 //! Splits a table cheaply into balanced ranges, in the order of its own b-tree. Each range costs one seek and a short
 //! walk. No values are loaded, and no snapshot is held between ranges. That works for every key that the b-tree may
 //! have, whatever its distribution.
+//!
+//! A *position* is a row's key in that b-tree. A range is found by a *walk*, a query that steps over its rows. If the
+//! key is an integer and the rows are *dense*, so that nearly every number is taken, a range can be *cut by arithmetic*
+//! instead: by adding to the previous bound. A range is *light* if its values have at most 1 MiB or it has only one
+//! row, and *heavy* otherwise.
 
 mod examples;
 
@@ -43,7 +48,7 @@ impl Position {
         Ok(found.unwrap_or_else(|| self.clone()))
     }
 
-    /// Decodes the result of `encoded`. Returns `None` for any other bytes.
+    /// Decodes a position from the concatenated binary encodings of its values. Returns `None` for any other bytes.
     pub fn decode(mut bytes: &[u8]) -> Option<Self> {
         let mut values = Vec::new();
         while !bytes.is_empty() {
@@ -118,7 +123,8 @@ impl Range {
         Self { rows, ..Self::beyond(None) }.closed(conn, table)
     }
 
-    /// Gives an open range its current last row as the upper bound. Returns `None` if the range has no rows.
+    /// Gives a range without an upper bound its current last row as that bound. Returns `None` if the range has no
+    /// rows.
     fn closed(self, conn: &Connection, table: &Table) -> Result<Option<Self>, DbError> {
         let (sql, after) = (last_sql(table, &self), params_from_iter(self.parameters()));
         let last = conn.first("look for the last row", &sql, after, cells)?;
@@ -234,7 +240,7 @@ impl Range {
     }
 }
 
-/// The rows that a statement is about.
+/// Selects the rows that an SQL statement works on: a range, or a single row.
 #[derive(Clone, Copy, Debug)]
 pub enum Pick<'p> {
     /// The rows of a range.
@@ -306,8 +312,8 @@ const ORDINARY_ROWS: u64 = 1024;
 /// single large row.
 const HEAVY_ROWS_MIN: u64 = 64;
 
-/// A callback that gets the rest of a table and the wanted number of rows. It may return the next range; otherwise a
-/// query finds that range.
+/// A callback that gets the range of all rows not cut yet, and the wanted number of rows. It may return the next range;
+/// if it returns `None`, the splitter finds that range itself.
 type CutFirst<'c> = &'c mut dyn FnMut(&Range, u64) -> Result<Option<Range>, DbError>;
 
 /// Cuts one table into ranges, up to the row that was the last one when the first range was cut. So the splitting
@@ -343,8 +349,8 @@ impl<'a> Splitter<'a> {
         Self { table, rows, rest, strides, may_stride, weighs: 0, light: 0, light_rows }
     }
 
-    /// Allows cutting by arithmetic for a table with hidden rowids too, if its number of `rows` shows that the rowids
-    /// have no gaps.
+    /// Allows cutting by arithmetic for a table whose primary key is not its rowid too, if its number of `rows` shows
+    /// that the rowids have no gaps.
     #[doc(hidden, alias = "internal")]
     pub fn knowing_rows(self, conn: &Connection, rows: u64) -> Result<Self, DbError> {
         if self.table.key_kind != KeyKind::Rowid {
@@ -449,7 +455,8 @@ impl<'a> Splitter<'a> {
         }
         let (mut range, more) = rest.cut(conn, self.table, rows)?;
         if more.is_none() {
-            // Count the rows of the last range, because a rate limit is charged by this number, so it must be exact.
+            // The last range may have fewer rows than were asked for. Count them, because `--rows-per-second` relies on
+            // that number.
             range.rows = range.count(conn, self.table)?;
         }
         // If at least 9 of 10 integers in the range are used as keys, the next ranges are cut by arithmetic.

@@ -26,7 +26,8 @@ pub(super) const SCHEMA_FORMAT: usize = 44;
 const LARGEST_ROOT: usize = 52;
 const EXPANSION: std::ops::Range<usize> = 72..92;
 
-/// `SQLite` takes its file locks on the bytes at this offset, and never uses the page that contains them.
+/// `SQLite` takes its file locks on the bytes at this offset of the database file, and never uses the page that
+/// contains them.
 const LOCK_BYTE: u32 = 1 << 30;
 /// The greatest depth of a b-tree that `SQLite` can read.
 pub const DEPTH_MAX: usize = 20;
@@ -53,7 +54,7 @@ impl Header {
         LOCK_BYTE / self.page_bytes + 1
     }
 
-    /// How many of the pages after `page` are in use or free.
+    /// How many pages the file has after `page`, not counting the page that `SQLite` reserves for its locks.
     pub fn pages_after(&self, page: u32) -> u32 {
         let has_lock_page = page < self.lock_page() && self.lock_page() <= self.page_count;
         self.page_count.saturating_sub(page) - u32::from(has_lock_page)
@@ -92,8 +93,8 @@ pub struct Pages<'c> {
     purpose: Purpose,
     /// The written pages. Each `Pages` that [`Self::reopen`] returns shares this patch.
     patch: Rc<RefCell<Patch>>,
-    /// Whether each page that is read is added to the patch's assumed pages, which must be unchanged when the patch is
-    /// written.
+    /// Whether the patch records the hash of each page that is read. A later transaction may then write the patch only
+    /// if those pages are unchanged.
     assumes_reads: bool,
 }
 
@@ -106,8 +107,8 @@ impl<'c> Pages<'c> {
         let word =
             |offset| format::read_u32(&first, offset).expect("a page is longer than the header");
         let page_bytes = u32::try_from(first.len()).expect("a page has at most 64 KiB");
-        // Only a migration takes the page count from the header. `shrink` writes that field itself, and its audit
-        // compares it with `SQLite`'s count.
+        // A migration takes the page count from the header, if it is valid there. `shrink` asks `SQLite` instead,
+        // because it writes that header field itself, and its check must compare the field with an independent count.
         let has_count = matches!(purpose, Purpose::Migrating)
             && word(PAGE_COUNT) > 0
             && word(CHANGE_COUNTER) == word(COUNT_VALID_FOR);
@@ -163,7 +164,8 @@ impl<'c> Pages<'c> {
         (1..=self.header.page_count).contains(&page) && page != self.header.lock_page()
     }
 
-    /// Returns a page without its reserved bytes, which must be zero.
+    /// Returns the content of a page, without the bytes that the file format reserves for extensions at its end. Fails
+    /// unless those are zero.
     pub fn read(&self, page: u32) -> Result<Vec<u8>, DbError> {
         self.inspect(page, <[u8]>::to_vec)
     }
@@ -237,7 +239,8 @@ impl<'c> Pages<'c> {
         self.take_patch().write(self)
     }
 
-    /// The root page of one of dotfill's own b-trees. A migration may append raw pages only to those.
+    /// Returns the root page of the table or index `name`, which must be one that dotfill has created for itself. A
+    /// migration may append raw pages only to those.
     pub(super) fn own_root(&self, name: &str) -> Result<u32, DbError> {
         if !self.header.is_in_wal_mode {
             return Err(self.unsupported("it is not in WAL mode"));

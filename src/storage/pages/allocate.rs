@@ -1,5 +1,7 @@
 //! Finds unused pages for a [patch](super::patch): first those of the freelist, and then those after the end of the file.
 //!
+//! The freelist is a chain of *trunks*, which are free pages that list other free pages.
+//!
 //! Only the numbers of the pages are needed, so the allocated pages are not read. `SQLite` itself enforces
 //! `max_page_count` when they are written.
 

@@ -1,9 +1,12 @@
 //! Audits a transaction that moves pages, before the pages are written. It compares the pages as the database has them
 //! with the pages as the patch has them.
 //!
-//! `shrink`'s census of the file has shown that each page is either referred to once or free. The audit shows that the
-//! transaction preserves this, and changes nothing but pointers. It has its own decoder of pages, so that it does not
-//! repeat a mistake of the code that moves them.
+//! `shrink` has checked beforehand that each page of the file is either referred to exactly once or free. The audit
+//! shows that the transaction preserves this, and changes nothing but pointers. It has its own decoder of pages, so
+//! that it does not repeat a mistake of the code that moves them.
+//!
+//! The *claims* are the transaction's own list of what it changes. A *trunk* is a page of the freelist that lists other
+//! free pages.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +43,7 @@ type Read<'r, E> = &'r dyn Fn(u32) -> Result<Vec<u8>, E>;
 pub struct Audit<'c> {
     claims: &'c Claims,
     lock_page: u32,
-    /// The content that the page of each move had before the transaction.
+    /// For each entry of `claims.moves`, the content that its page had before the transaction.
     originals: Vec<Vec<u8>>,
     before: FreeSpace,
 }
@@ -75,7 +78,8 @@ impl<'c> Audit<'c> {
         for (moved, mut expected) in moves.iter().zip(std::mem::take(&mut self.originals)) {
             let actual = read(moved.to)?;
             if moved.from == 1 {
-                // The size of the file and of its freelist are checked below.
+                // These bytes of the file's header hold the page count and the freelist's start and size. They may
+                // change, and are checked separately below.
                 expected[28..40].copy_from_slice(&actual[28..40]);
             }
             match redirect(&mut expected, *moved, &place_of) {

@@ -1,4 +1,5 @@
-//! Audits a patch that allocates, places or frees pages, before it is written. It confirms three things:
+//! Audits a patch that allocates pages, appends finished leaves to a b-tree (*places* them) or frees pages, before it
+//! is written. It confirms three things:
 //!
 //! - The patch writes only pages that dotfill may write.
 //! - Each page is still either referred to once or free.
@@ -6,6 +7,10 @@
 //!
 //! The audit reads the pages both as the database has them and as the patch has them, with the decoder of
 //! [`super::audit`]. So it shares no mistake with the code that has written them.
+//!
+//! A *trunk* is a page of the freelist that lists other free pages. A *pointer map* (or just *map*) is a page of an
+//! `auto_vacuum` database that records the parent of each of the following pages. A *link* is one such entry. A *plan*
+//! is the list of pages that `prune` has chosen to free.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -175,7 +180,8 @@ impl ExpectedMaps {
     }
 }
 
-/// The audit of placing leaves. It remembers the right edges of the trees as they were before.
+/// The audit of appending leaves to b-trees. It remembers each tree's right edge (the path from its root to its last
+/// leaf) as it was before.
 pub(super) struct Placement {
     roots: Vec<u32>,
     /// The pages on the right edge of each tree: the path from its root to its last leaf.
@@ -235,8 +241,8 @@ impl Placement {
     }
 }
 
-/// The offsets at which a leaf points to overflow pages, by the audit's own decoder. A plan that frees the leaf must
-/// have found the same offsets.
+/// The byte offsets at which a leaf points to overflow pages, according to the audit's own decoder. The code that plans
+/// to free the leaf must have found the same offsets with its decoder.
 pub(super) fn chain_offsets(page: u32, leaf: &[u8]) -> Option<Vec<usize>> {
     Some(audit::pointers(page, leaf)?.into_iter().map(|(offset, _)| offset).collect())
 }

@@ -1,4 +1,4 @@
-//! A copy of the file's freelist, which a transaction brings up to date by reading a few pages.
+//! An in-memory copy of the database file's freelist, which a transaction brings up to date by reading a few pages.
 //!
 //! The freelist is a chain of *trunks*: free pages that list other free pages. Without `auto_vacuum`, `SQLite` uses it
 //! as a stack, and empties a trunk before it touches the next one. So a read transaction assumes that the copy is valid
@@ -16,7 +16,7 @@ use crate::db::{DbError, WalMark};
 /// An unchanged trunk shows that the rest of the freelist is unchanged only if it has at least this many pages. A
 /// shorter trunk could be emptied, and by chance be filled with the same pages again.
 const WITNESS_PAGES_MIN: usize = 32;
-/// The most pages that a new trunk lists, however large a page is.
+/// The most free pages that a newly written trunk lists, even if the database's page size would allow more.
 pub const MEMBERS_MAX: usize = 1000;
 
 /// Returns the successor of the trunk at `page`, and the free pages that it lists.
@@ -48,14 +48,14 @@ pub struct Trunk {
 }
 
 impl Trunk {
-    /// Creates a trunk for the sorted `members`. The highest one becomes the trunk's page, because low pages are used
-    /// first.
+    /// Creates a trunk from the free pages `members`, which are in ascending order. The highest one holds the list of
+    /// the others, because low pages are reused first.
     pub fn new(members: &[u32]) -> Self {
         Self { page: members[members.len() - 1], next: 0, members: members.to_vec(), digest: None }
     }
 
-    /// How many members a new trunk may have. `SQLite` leaves the last six entries of a trunk empty, to stay compatible
-    /// with its earliest versions.
+    /// How many free pages a new trunk may comprise, including itself. `SQLite` leaves the last six entries of a trunk
+    /// empty, to stay compatible with its earliest versions.
     pub fn capacity(header: &Header) -> usize {
         (header.usable_bytes as usize / 4 - 8).min(MEMBERS_MAX)
     }
@@ -75,7 +75,7 @@ impl Trunk {
         Ok(pages.exists(self.page) && self.digest == Some(xxh3_128(&pages.read(self.page)?)))
     }
 
-    /// Fails unless the file still has this trunk.
+    /// Fails unless the trunk's page in the database file still has the content that this copy remembers.
     pub fn confirm(&self, pages: &Pages<'_>) -> Result<(), DbError> {
         if self.is_current(pages)? {
             return Ok(());
@@ -122,7 +122,7 @@ impl Trunk {
 pub struct Freelist {
     /// The trunks in the order of their chain. `SQLite` takes pages from the first one.
     pub trunks: Vec<Trunk>,
-    /// When the copy was last known to be exact.
+    /// The position of the WAL at which this copy was last known to equal the file's freelist.
     exact_at: Option<WalMark>,
 }
 

@@ -94,7 +94,8 @@ impl Patch {
 ///
 /// The connection keeps what it has parsed from each cached page, and a write through `sqlite_dbpage` does not update
 /// that. A rollback does, so the pages are written once more inside a savepoint, which is then rolled back. In a
-/// transaction that has changed the schema, that rollback also closes the connection's imposter tables.
+/// transaction that has changed the schema, that rollback also closes the connection's imposter tables (temporary
+/// definitions through which `SQLite` accesses another object's b-tree as a table).
 fn reload(conn: &Connection, cached: &[(u32, &[u8])]) -> Result<(), DbError> {
     const WHAT: &str = "reload written pages";
     if cached.is_empty() {

@@ -1,4 +1,8 @@
-//! Places finished leaves in dotfill's own b-trees: numbers them, and extends the right edge of each tree.
+//! Appends finished leaves to dotfill's own b-trees, such as the copy of a table. This is called *placing* them. It
+//! gives the leaves page numbers, and links them into the *right edge* of each tree: the path from its root to its last
+//! leaf.
+//!
+//! A *pointer map* is a page of an `auto_vacuum` database that records the parent of each of the following pages.
 
 use rusqlite::Connection;
 
@@ -29,7 +33,7 @@ pub struct Placing<'p> {
 }
 
 impl<'p> Placing<'p> {
-    /// Makes and audits all pages.
+    /// Builds and audits the patch that appends the leaves, without writing to the database.
     pub fn prepare(conn: &Connection, trees: Trees<'p>) -> Result<Self, DbError> {
         let has_rows = all_leaves(trees).any(|leaves| !leaves.is_empty());
         Ok(Self { trees, patch: has_rows.then(|| make_patch(conn, trees)).transpose()? })
@@ -77,7 +81,7 @@ fn read(pages: &Pages<'_>, page: u32, to: &mut [u8]) -> Result<(), DbError> {
     pages.inspect(page, |bytes| to[..bytes.len()].copy_from_slice(bytes))
 }
 
-/// Counts the pages that appending needs, and writes none.
+/// A dry run of appending the leaves. It counts the pages that would be allocated and written, and writes none.
 struct Counter<'p> {
     pages: &'p Pages<'p>,
     allocated: usize,

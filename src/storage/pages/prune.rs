@@ -1,6 +1,11 @@
 //! Moves the pages of a b-tree that is no longer needed to the freelist. It does not overwrite the freed pages, except
 //! to clear them under `secure_delete`.
 //!
+//! The work is divided into *steps* of one transaction each, and a step's *plan* lists the pages that it frees. A
+//! subtree is *thin* if none of its interior pages can lose a further child. A *trunk* is a page of the freelist that
+//! lists other free pages. A *pointer map* is a page of an `auto_vacuum` database that records the parents of other
+//! pages.
+//!
 //! Each step cuts subtrees off the right side of the tree, which stays valid. A step writes the interior pages that
 //! lose children, and new trunks of the freelist. In the end, each interior page has only two children, and
 //! `DROP TABLE` frees that small rest.
@@ -47,7 +52,7 @@ pub struct Pruning {
     patch: Option<Patch>,
 }
 
-/// What is left of a subtree.
+/// What is left of a subtree after the step has cut children off it.
 #[derive(Default)]
 struct Remains {
     /// All pages of the subtree, if it is thin.
@@ -200,7 +205,8 @@ impl Pruning {
     }
 }
 
-/// Puts the `freed` pages on top of the freelist that `below` describes, the lowest ones first.
+/// Adds the `freed` pages to the start of the freelist, so that the lowest ones are reused first. `below` is the file's
+/// header with the freelist as it was before.
 pub(super) fn push_trunks(pages: &Pages<'_>, below: &Header, freed: &[u32]) -> Result<(), DbError> {
     let mut next = below.first_trunk;
     for members in freed.rchunks(Trunk::capacity(below)) {
@@ -246,7 +252,7 @@ struct Planner<'p> {
     maps: BTreeSet<u32>,
 }
 
-/// The part of a page's content that the plan needs.
+/// What the planner needs from a page: a leaf's pointers to overflow pages, or all cells of an interior page.
 enum Content {
     Chains(Vec<Pointer>),
     Interior(Builder),

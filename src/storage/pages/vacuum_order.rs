@@ -1,5 +1,7 @@
 //! Arranges the freelist of a file with `auto_vacuum`, so that `incremental_vacuum` keeps pages in order.
 //!
+//! The freelist is a chain of *trunks*: free pages that list other free pages, which are called the trunk's *leaves*.
+//!
 //! `SQLite` moves the last page of the file first. It moves that page into the first trunk page that will stay in the
 //! file, and that trunk's first leaf then becomes the trunk. So a table's pages stay in ascending order only if that
 //! trunk lists its pages in descending order.
@@ -69,7 +71,8 @@ fn write_trunk(pages: &Pages<'_>, members: &[u32], next: u32) -> u32 {
     *trunk
 }
 
-/// Fails unless the trunks between `link` and `end` have exactly the `expected` pages.
+/// Follows the chain of trunks from the pointer at `link` (a page and a byte offset) to the trunk `end`. Fails unless
+/// the trunks before `end`, with the pages that they list, are exactly the `expected` pages.
 pub(super) fn check_trunks(
     pages: &Pages<'_>,
     link: (u32, usize),

@@ -29,7 +29,8 @@ pub struct Command<'m> {
     pub flags: &'m str,
 }
 
-/// Formats the stored failure of migration `id`.
+/// Formats the message which says that migration `id` has failed, with the error `message` that the database has stored
+/// for it.
 pub fn stored_failure(id: &str, message: &str) -> String {
     format!("migration {id}{FAILED}{message}")
 }
@@ -65,8 +66,8 @@ pub fn with_migration(message: &str, name: &str) -> String {
     message.replace(&format!("{MIGRATION} --"), &format!("{name} --"))
 }
 
-/// Replaces each command in `message` by what `complete` returns for it. If that returns `None`, only the database is
-/// filled in.
+/// Replaces each `dotfill` command that `message` recommends by what `complete` returns for it. If that returns `None`,
+/// only the placeholder `FILE` is replaced, by `db`.
 pub fn with_commands(
     message: &str,
     db: &str,

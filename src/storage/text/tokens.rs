@@ -1,5 +1,8 @@
 //! Splits SQL text into tokens with their positions, so that a statement can be cut into clauses in the author's own
 //! spelling. It does not check the grammar; `SQLite` does that.
+//!
+//! A parameter named `at` or `open` is the index of a token, which is also called its *number*. A *span* is a range of
+//! such indexes.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -18,7 +21,7 @@ const BEFORE_OPERAND: &str = "( , . = == != <> < <= > >= + - * / % || -> ->> & |
 /// themselves.
 const BEFORE_OPERAND_OR_NAME: &str = "by glob like match over regexp";
 
-/// The keywords after which a string is a name.
+/// The keywords after which `SQLite` reads a string in single quotes as a name, as in `UPDATE 'users'`.
 const BEFORE_NAME: &str = "abort as exists fail ignore index into join references replace rollback set table to trigger update view";
 
 /// Where a token is in its text.
@@ -63,7 +66,8 @@ impl<'t> Tokens<'t> {
         Ok(Self { sql, places: Place::find_all(sql)?.into() })
     }
 
-    /// Splits a definition that `SQLite` has accepted into tokens. The definition may end in an unterminated comment.
+    /// Splits a `CREATE` statement that `SQLite` has accepted into tokens. The definition may end in an unterminated
+    /// comment.
     pub(super) fn of_definition(sql: &'t str) -> Self {
         Self { sql, places: Place::pair(sql, lexer::lenient_places(sql)).into() }
     }

@@ -1,5 +1,10 @@
-//! Fills one change, or several columns in one pass, from the checkpoint to the last row. This file starts the threads,
-//! and connects them by channels.
+//! Computes and stores derived values for a table, from the checkpoint to the last row. This file starts the threads of
+//! that *fill*, and connects them by channels.
+//!
+//! A *change* is one derived column or set of a migration, and a *subject* is a change resolved against this database.
+//! Several columns of one table can share a fill. The *splitter* cuts the table into ranges of rows. The *readers*
+//! evaluate the column's expression, unless the *writer* does that while it stores the values. The *verifiers* read the
+//! values back, and their *findings* say which rows are wrong.
 //!
 //! ```text
 //! splitter -> [readers ->] writer -> verifiers
@@ -98,8 +103,8 @@ pub(super) fn fill_all(
             *found = with_earlier_rows(job, subject, earlier, std::mem::take(found))?;
         }
     }
-    // If a `VACUUM` has renumbered the rowids meanwhile, the verifiers may have missed rows. So without stable keys,
-    // the findings count only if the schema's version is unchanged.
+    // If a `VACUUM` has renumbered the rowids meanwhile, the verifiers may have missed rows. So for a table whose
+    // rowids `VACUUM` may change, the findings are used only if the schema's version is unchanged.
     let is_same = |findings: &Findings| findings.schema == job.session.schema_version();
     let is_sound = subjects[0].table().scan.stable
         || findings.iter().all(is_same) && !job.session.schema_changed()?;
@@ -135,8 +140,8 @@ fn fill_with_restarts(
         if is_retry {
             for (subject, change) in subjects.iter().zip(&mut *changes) {
                 if job.reload_schema(subject)? {
-                    // Start again from the first row, because the fill has already removed the clock rows of cells that
-                    // it has not filled yet.
+                    // Start again from the first row. The fill has already removed cr-sqlite's replication records
+                    // (clock rows) for cells that it has not filled yet.
                     (change.checkpoint, after_pass) = (None, None);
                 }
             }
@@ -168,8 +173,9 @@ fn start(job: &Job<'_>, subject: &Subject, change: &ChangeRow) -> Option<Positio
 
 /// Fills and verifies the rows after `start`. Every thread has ended on return.
 ///
-/// The preliminary pass over cr-sqlite's clock table runs while the readers derive the first ranges. It stores the
-/// resulting subjects in `after_pass`, and is skipped if `after_pass` is already set.
+/// Before the first value is stored, a separate pass prepares the cells' replication records in cr-sqlite's clock
+/// table. It runs while the readers derive the first ranges. It stores the updated subjects in `after_pass`, and is
+/// skipped if `after_pass` is already set.
 fn run(
     job: &mut DerivedJob<'_>,
     (subjects, after_pass): (&[Subject], &mut Option<Vec<Subject>>),
@@ -234,9 +240,9 @@ fn run(
     found
 }
 
-/// The most readers and verifiers that may work at once. While an application has the database open, the workers of a
-/// set leave one core to the writer. Otherwise, even at a low priority, they would delay the writer while it holds the
-/// write lock, and so delay the application.
+/// The most readers and verifiers that may work at once. While an application has the database open, the readers and
+/// verifiers of a set migration leave one core to the writer. Otherwise, even at a low priority, they would delay the
+/// writer while it holds the write lock, and so delay the application.
 fn workers_max(job: &Job<'_>, subject: &Subject) -> usize {
     let leaves_core = subject.store().is_some() && job.pace.has_neighbour();
     if leaves_core { job.threads_while_writing() } else { usize::MAX }
@@ -250,12 +256,12 @@ fn split(
     rows: &dyn Fn() -> u64,
     hand_out: HandOut<'_, Range>,
 ) -> Result<()> {
-    // In a set, one row may have any number of values. So the splitter also samples the rows' sizes, to avoid oversized
-    // ranges, which the readers would leave to the writer.
+    // In a set migration, one row may have any number of elements. So the splitter also samples the rows' sizes, to
+    // avoid oversized ranges, which the readers would pass on to the writer without deriving them.
     let every = subject.store().map_or(0, |_| 16);
     let mut splitter = Splitter::new(subject.table(), rows(), start.cloned()).weighing(every);
-    // Another thread counts the rows meanwhile. If the count shows that the rowids have no gaps, the splitter no longer
-    // needs to scan.
+    // Another thread counts the rows meanwhile. If the count shows that the rowids have no gaps, the splitter can
+    // compute the bounds of ranges instead of scanning for them.
     let mut awaits_count = !subject.table().scan.stable;
     while let Some(range) = readers.read(|conn| Ok(splitter.next_range(conn)?))?
         && hand_out(range)
@@ -270,7 +276,8 @@ fn split(
     Ok(())
 }
 
-/// Derives a range on a reader; leaves it to the writer if a row fails or the values are too large.
+/// Computes the values of a range on a reader thread. If a row fails or the values are too large, it returns only the
+/// range, and the writer computes the values itself.
 fn derive(
     readers: &Readers,
     subject: &Subject,

@@ -1,6 +1,10 @@
-//! The loop of the single writer. It takes ranges from the splitter or the readers in order, writes them at the job's
-//! pace, and hands them to the verifiers. Between batches it *drains*: it derives the rows that the application has
-//! made dirty meanwhile.
+//! The loop of the single thread that writes derived values. It takes ranges of rows in order, either from the
+//! *splitter*, which only cuts the table, or from *readers*, which have also computed the values. It writes them at the
+//! job's pace, and hands them to the *verifiers*, which read them back.
+//!
+//! A *change* is one derived column or set of a migration, and a *subject* is a change resolved against this database.
+//! A row is *dirty* if the application has written it, so that its value must be computed again. Between batches, the
+//! writer does that for some dirty rows, which is called a *drain*.
 
 mod pages;
 
@@ -27,7 +31,8 @@ use crate::job::session::{Committed, Session};
 use crate::job::state::{ChangeRow, Counters, Strategy, any_dirty};
 use crate::pages::Edited;
 
-/// If the pace allows fewer rows than this, the rows must be large, so a batch never exceeds the allowed number.
+/// If the pace allows fewer rows than this in a batch, the rows must be large. The writer then keeps strictly to the
+/// allowed number, which it may otherwise exceed a little.
 const FEW: u64 = 16;
 
 /// If a batch would fall short of its size by more than `1 / UNUSED_SHARE`, it takes a part of the next range.
@@ -53,7 +58,7 @@ pub(crate) struct Writer<'w> {
     /// The first of the `subjects`.
     subject: &'w Subject,
     shared: &'w Shared,
-    /// The state of each subject, as it was last committed.
+    /// The progress of each subject (its checkpoint and its row counters), as it was last committed.
     changes: &'w mut [ChangeRow],
     inputs: Ordered<Input>,
     /// A stack of the inputs that were received but not written yet.
@@ -96,8 +101,8 @@ impl<'w> Writer<'w> {
         let mut wire = WireMeter::default();
         loop {
             let rows = job.turn_without_gap()?.min(records_max(job, self.subject));
-            // `--stage` is a percentage, so it needs the number of rows. If it comes from the stored limits, it is
-            // known only after the first turn.
+            // `--stage` stops the job after a percentage of the rows, so it needs their total. An operator may also
+            // have stored that setting in the database, where it is first read when the job takes its turn.
             if job.pace.tuning().stage_percent.is_some() {
                 count_rows(&job.pace.readers, self.subject.table(), &self.shared.rows_total)?;
             }
@@ -121,7 +126,7 @@ impl<'w> Writer<'w> {
         }
         job.pace.wal.copy_now();
         job.pace.gap.finish();
-        // A set's table may hold values for keys beyond the last row, so that range is verified too.
+        // A set's table may hold elements for keys beyond the source table's last row, so that range is verified too.
         let end = self.changes[0].checkpoint_position();
         self.trailing.finish(self.subject.store().map(|_| Range::beyond(end)))
     }
@@ -154,7 +159,8 @@ impl<'w> Writer<'w> {
         Ok(Some(Input::Range(joined)))
     }
 
-    /// Writes as much of `input` as fits into one transaction, and queues the rest for the next transaction.
+    /// Writes as much of `input` as fits into one transaction, and keeps the rest in `self.waiting` for the next
+    /// transaction.
     fn write(&mut self, job: &mut DerivedJob<'_>, input: Input, rows: u64) -> Result<()> {
         let limit = if self.subject.strategy() == Strategy::Replicate {
             rows
@@ -229,8 +235,8 @@ impl<'w> Writer<'w> {
             .after_commit(done, Batch { rows_written: written.min(rows), passed, bytes, ..batch });
     }
 
-    /// Sends the verifiers the whole range whose last part is `batch`, with what the reader has recorded about its
-    /// rows.
+    /// Called once `batch`, the last part of a range that a reader has derived, is written. Sends the verifiers that
+    /// whole range, with the reader's hashes of the source values and of the derived values.
     fn verify_as_read(&mut self, job: &Job<'_>, batch: ChangeBatch) -> Result<()> {
         let (range, mut checked) = *batch.whole;
         job.pace.readers.drop_later(batch.edits);
@@ -342,8 +348,9 @@ impl<'w> Writer<'w> {
             self.drains.push_back((epoch, self.batches));
         }
         self.shared.epoch.store(epoch, Ordering::Release);
-        // Drained keys are kept to recognise batches that were read before the drain. Once the queues have been
-        // emptied, no such batch remains, and the keys are dropped.
+        // The keys of drained rows are kept, so that a batch which was read before the drain does not overwrite their
+        // newer values. Once more batches have been written than the readers can have prepared ahead, no such batch
+        // remains, and the keys are dropped.
         let queued = (RANGES_MAX * 2) as u64;
         while let Some((epoch, _)) =
             self.drains.pop_front_if(|(_, batch)| *batch + queued < self.batches)
@@ -354,8 +361,8 @@ impl<'w> Writer<'w> {
     }
 }
 
-/// The most rows that one transaction may write. Only the `replicate` strategy, which makes a change record for each
-/// row, has such a limit; otherwise this returns `u64::MAX`.
+/// The most rows that one transaction may write. Only the `replicate` strategy, which makes cr-sqlite send each written
+/// row to the other replicas, has such a limit; otherwise this returns `u64::MAX`.
 pub(crate) fn records_max(job: &Job<'_>, subject: &Subject) -> u64 {
     let most = job.pace.tuning().records_per_transaction.max(1);
     if subject.strategy() == Strategy::Replicate { most } else { u64::MAX }
@@ -370,7 +377,8 @@ fn advance(change: &mut ChangeRow, range: &Range, count: Counters, schema: i64) 
     count
 }
 
-/// Describes which limit of the migration's budget has been exceeded, if any.
+/// Checks the migration's own limits on replication traffic: the change records per row, and the bytes sent to other
+/// replicas. Returns a description of the limit that has been exceeded, if any.
 pub(crate) fn over_budget(job: &Job<'_>, counters: &Counters, wire: &WireMeter) -> Option<String> {
     let budget = &job.migration.budget;
     #[expect(clippy::cast_precision_loss, reason = "a ratio")]

@@ -1,5 +1,6 @@
-//! The scratch databases on which `plan` measures costs. Each has the page size and the encoding of the original, and
-//! rows from several places of a table. Those are the user's rows, so no other user may read the files.
+//! The temporary *scratch databases* on which `plan` measures costs. Each has the page size and the encoding of the
+//! original, and holds a *sample* of a table. The sample consists of a few *stretches*: runs of consecutive rows, taken
+//! from different parts of the table. Those are the user's rows, so no other user may read the files.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -22,9 +23,10 @@ use crate::db::{
 };
 use crate::job::error::Result;
 
-/// The number of stretches (runs of consecutive rows) in a sample.
+/// The number of stretches in a sample.
 const STRETCHES: u64 = 8;
-/// The upper and lower limit for the bytes of values in one stretch. A stretch has at least one row, however wide.
+/// The highest and the lowest cap on how many bytes of column values are copied for one stretch. The free disk space
+/// decides the cap between those two. A stretch always gets at least one row, however large.
 const STRETCH_BYTES_MAX: u64 = 2 << 20;
 const STRETCH_BYTES_MIN: u64 = 4 << 10;
 /// The disk space that a sample, its copies and their WALs may take, as a multiple of the sample's own size.
@@ -121,7 +123,8 @@ impl Scratch {
     }
 
     /// Copies about `most` rows from `table` in `original`, which has `rows` rows in all. For a replicated table, it
-    /// also copies cr-sqlite's keys and clock rows for them. Returns the number of rows copied.
+    /// also copies their rows in cr-sqlite's two bookkeeping tables, which hold primary keys and cell versions. Returns
+    /// the number of rows copied.
     pub fn sample(
         &self,
         original: &Connection,
@@ -145,8 +148,8 @@ impl Scratch {
             copied += copy(&select, &parameters, &into, self.stretch_bytes())?;
             let Some(CrTable { clock, pks, .. }) = cr else { continue };
             let (keys, rows) = (list(table.keys()), table.rows(&stretch));
-            // The unary plus keeps `SQLite` from applying the row's affinity to the columns of the pks table, which
-            // have none. Otherwise it could not use their index.
+            // The unary plus keeps `SQLite` from applying the row's affinity to the columns of cr-sqlite's table of
+            // primary keys (`pks`), which have none. Otherwise it could not use their index.
             let same = same(&table.keys_of("p"), &table.keys_of("+r"));
             let numbered =
                 format!("FROM (SELECT {keys} FROM {rows}) AS r CROSS JOIN {pks} AS p ON {same}");
@@ -192,7 +195,7 @@ fn connect(path: &Path) -> Result<Connection, DbError> {
          PRAGMA ignore_check_constraints = ON;",
     )
     .doing(what)?;
-    // The statements that are tried here call the function that numbers change records.
+    // The statements that `plan` tries on the sample call SQL functions of cr-sqlite, so those must exist here too.
     crsqlite::register(&conn)?;
     Ok(conn)
 }

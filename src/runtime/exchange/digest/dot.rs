@@ -1,5 +1,8 @@
-//! Derives the dots of migrated elements. A *fact* is the statement that one row's set holds one element. Its *dot* is
-//! a hash of the fact, so every replica derives the same dot.
+//! Derives the unique ids of the elements that a migration moves into a replicated set.
+//!
+//! An *object* is a row that owns a set, and a *fact* is the statement that one object's set holds one element. The set
+//! stores a fact as an *add*: a row with the element and an id, called its *dot*. The migration uses a hash of the fact
+//! as the dot, so every replica derives the same one. To remove an element, a client removes its dots.
 //!
 //! # Definitions
 //! `K = BLAKE3.derive_key("dotfill 2026-11 migration dot v1", field(migration id), field(table),
@@ -25,7 +28,7 @@ use rusqlite::types::ValueRef;
 
 use crate::db::{Datum, encode};
 
-/// The identity of one migrated fact.
+/// The id under which a set stores one migrated element of one row: 16 bytes of a hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Dot(pub [u8; 16]);
 
@@ -49,9 +52,9 @@ impl Dot {
         self
     }
 
-    /// Returns this dot's *blocker*: the same bytes, with the first inverted. A removed add with the blocker as its dot
-    /// supersedes the derived add with this dot. Unlike a remove of this dot itself, it does not hide an add that has a
-    /// change record.
+    /// Returns this dot's *blocker*: the same bytes, with the first one inverted. Recording the blocker as removed
+    /// cancels the add that the migration has derived with this dot. Unlike removing this dot itself, that does not
+    /// hide an add with this dot that cr-sqlite replicates.
     #[doc(hidden, alias = "internal")]
     pub fn blocker(mut self) -> Self {
         self.0[0] = !self.0[0];
@@ -66,7 +69,8 @@ impl Dot {
         [Life::FIRST, named].into_iter().find(|life| self.in_life(*life) == stored)
     }
 
-    /// Returns an SQL condition that is true if `dot` ends in the marker of the later life `life`.
+    /// Returns an SQL condition that is true if the SQL expression `dot` belongs to the life with the number `life`. It
+    /// tests the last six bytes, so it does not work for the first life.
     #[doc(hidden, alias = "internal")]
     pub fn names_life_sql(dot: &str, life: &str) -> String {
         format!("substr(hex({dot}), 21) = printf('D07F%08X', {life})")
@@ -102,7 +106,7 @@ impl std::fmt::Display for Dot {
     }
 }
 
-/// Derives the dots of one change. Keeps a buffer, so that a dot costs no allocation.
+/// Derives the dots for one set of one migration. Keeps a buffer, so that a dot costs no allocation.
 #[derive(Clone, Debug)]
 pub struct DotDeriver {
     key: [u8; 32],

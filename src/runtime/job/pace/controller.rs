@@ -1,8 +1,11 @@
 //! Decides how long a job holds the write lock, and how long it then leaves it free.
 //!
 //! The controller is a pure function of its observations: it reads no clock and no database. A *hold* is the time for
-//! which one transaction keeps the write lock, and a *gap* is the time for which the job then leaves it free. The
-//! *pressure* rises while the job fails to catch up with the application.
+//! which one transaction keeps the write lock, and a *gap* is the time for which the job then leaves it free.
+//!
+//! The *backlog* is the number of entries in the log of the application's writes that the job has yet to process.
+//! Processing some of them is a *round* of *catching up*. The *pressure* is a level that rises while the backlog does
+//! not shrink, and makes the job take more of the lock's time. An application is *busy* if it often has the lock.
 //!
 //! # Rules
 //! - `SQLite`'s busy handler tries again 1, 3, 8 and 18 ms after it has met a lock. A hold ends just before one of
@@ -32,7 +35,8 @@ use self::load::Load;
 use crate::job::gap::{Margin, until_next_try};
 use crate::job::options::MAX_LOCK;
 
-/// The moments at which a blocked writer of the application tries again, counted from its first try.
+/// The times, in milliseconds after its first try, at which a blocked writer of the application tries for the lock
+/// again. They are also the lengths from which a hold is chosen.
 const HOLDS_MS: [u64; 4] = [1, 3, 8, 18];
 /// For each level of pressure, the time from the start of one hold to the next beside a busy application, as a multiple
 /// of the hold. The busy handler sleeps for 25, 50 or 100 ms. No cycle divides those evenly, because a waiting writer
@@ -41,11 +45,12 @@ const CYCLES: [f64; 4] = [3.75, 2.35, 1.8, 1.6];
 const FULL_SHARE: usize = CYCLES.len() - 1;
 /// Each level of pressure above [`FULL_SHARE`] doubles the hold.
 const PRESSURE_MAX: usize = FULL_SHARE + 5;
-/// Without `--max-lock`, a transaction that catches up may take this many times as long as the job waits for the
-/// application's lock. [`LOCK_MAX`] caps that at a fifth of the usual busy timeout.
+/// Without `--max-lock`, a transaction that catches up may hold the lock this many times as long as the job usually
+/// waits when the application has it. [`LOCK_MAX`] caps that at a fifth of the usual busy timeout of 5 s.
 const LOCK_FACTOR: u32 = 10;
 const LOCK_MAX: Duration = Duration::from_secs(1);
-/// The upper limit for an entry of [`CYCLES`] if the user has set `--hold-ms`.
+/// If the user has set `--hold-ms`, the time from the start of one hold to the next is at most this multiple of the
+/// hold. It caps the entries of [`CYCLES`].
 const FIXED_CYCLE_MAX: f64 = 2.7;
 /// The gap and the job's wait for the lock together take at most this many times as long as the hold.
 const GAP_FACTOR_MAX: u32 = 4;
@@ -60,11 +65,12 @@ const HOLD_ON_SPARE_CORES: Duration = Duration::from_micros(2700);
 /// that connects.
 const HOLD_ALONE: Duration = Duration::from_millis(25);
 const HOLD_BESIDE_READERS: Duration = Duration::from_millis(8);
-/// How long a process counts as writing after it has connected or written.
+/// For how long after another process has connected or written the controller assumes that it is still writing.
 const WRITING_FOR: Duration = Duration::from_secs(1);
 /// For how long after the application's last write the controller expects another.
 const RESTING_FOR: Duration = Duration::from_mins(1);
-/// For how long after writers have queued for the lock the controller expects them to queue again.
+/// Once several of the application's writers have been seen waiting for the lock together, the controller expects that
+/// to recur for this long.
 const QUEUING_FOR: Duration = Duration::from_secs(5);
 
 /// A backlog of up to this many entries does not raise the pressure.
@@ -119,7 +125,8 @@ pub(super) struct Controller {
     has_neighbour: bool,
     connected_at: Option<Duration>,
     written_at: Option<Duration>,
-    /// When the job has last waited behind several commits, which suggests several writers.
+    /// When the job last had to wait for the lock and found that others had committed more than once. That suggests
+    /// several competing writers.
     queued_at: Option<Duration>,
     load: Load,
     /// How hard the job competes for the lock. Up to [`FULL_SHARE`], it is an index into [`HOLDS_MS`] and [`CYCLES`].
@@ -251,7 +258,8 @@ impl Controller {
             Company::Writing => {
                 let needed = until_next_try(held, margin).max(self.gap_for_load(held));
                 let was_brief = held <= Duration::from_millis(HOLDS_MS[1]);
-                // Unless the lock is what limits the job, the application gets at least half of the time.
+                // The gap is at least as long as the hold, so the application gets half of the time. The exception is a
+                // brief hold of a job that has spare cores, and so is slowed down only by its gaps.
                 if was_brief && self.is_limited_by_lock(margin) { needed } else { needed.max(held) }
             }
         }
@@ -293,7 +301,8 @@ impl Controller {
     }
 }
 
-/// The holds that `plan` assumes: first with no other process, then beside an application that seldom has the lock.
+/// The lengths of a hold that the `plan` command assumes for its estimates: first with no other process, then beside an
+/// application that seldom has the lock.
 pub fn planned_holds(hold_ms: u64) -> [Duration; 2] {
     let hold = Duration::from_millis(hold_ms);
     [hold.max(HOLD_ALONE), Margin::Wide.aim(hold)]

@@ -1,4 +1,6 @@
-//! Makes a job wait while a limit, a signal, the WAL or an operator asks for that, and shows why.
+//! Makes a job wait, and shows the reason, while something asks for a pause: a rate limit, a condition such as
+//! `--pause-when`, a full WAL, or an operator. A `Signal` names such a cause. The job stores the reason in the
+//! database, where `dotfill status` reads it.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -15,7 +17,7 @@ use crate::job::state;
 use crate::job::state::lease::Fence;
 use crate::job::throttle::{Clock, Pause, Signal, Verdict};
 
-/// The longest sleep between two checks of the cancel flag.
+/// The longest that a waiting job sleeps before it checks again whether it has been cancelled.
 const SLICE: Duration = Duration::from_millis(50);
 /// If the reason of a pause changes, the job stores the new one after this delay. Each further delay is four times as
 /// long, so that a long pause writes almost nothing.
@@ -23,7 +25,8 @@ const NEWS: Duration = Duration::from_secs(1);
 /// The longest time for which a finished job waits for a reader that blocks the last checkpoint.
 const SETTLE_MAX: Duration = Duration::from_mins(1);
 
-/// Tracks the database accesses of a waiting job: when it next reads its lease, and what it has yet to store.
+/// The state of a waiting job's few database accesses: when it last read its lease, and which pause reason and warnings
+/// it has yet to store.
 #[derive(Default)]
 pub(super) struct Contact {
     /// The interval at which a job that writes nothing reads its lease. `listened` is the time of the last such read.
@@ -33,7 +36,7 @@ pub(super) struct Contact {
     told: (Duration, Duration),
     /// The reason of the pause has changed, and `status` does not show it yet.
     unseen: bool,
-    /// Warnings that have not been stored as events yet.
+    /// Warnings that have not been stored yet in the migration's log of events, which `status` shows.
     warnings: Vec<String>,
 }
 
@@ -131,7 +134,7 @@ impl Pace<'_> {
         if began || (self.contact.unseen && self.clock.elapsed() >= told + patience) {
             self.contact.told = (self.clock.elapsed(), if began { NEWS } else { patience * 4 });
             // The job does not wait for the lock here. A Corrosion agent may keep it for a minute, and the job would
-            // miss a signal meanwhile.
+            // not notice a request to stop meanwhile.
             if self.locks.writer().is_none() {
                 self.contact.unseen = false;
                 self.record(session, |_| Ok(()))?;
@@ -146,8 +149,8 @@ impl Pace<'_> {
         self.listen(session)
     }
 
-    /// Reads the lease, to learn whether the job was asked to stop or was replaced. It writes no heartbeat, because the
-    /// pulse thread does that.
+    /// Reads the lease, to learn whether the job was asked to stop or another process has taken it over. It does not
+    /// renew the lease, because a background thread does that.
     fn listen(&mut self, session: &Session<'_>) -> Result<()> {
         if self.clock.elapsed() < self.contact.listened + self.contact.listens {
             return Ok(());

@@ -10,13 +10,14 @@ use crate::pages::Edits;
 
 /// The size in bytes of the first transaction, when the speed is not known yet.
 const BYTES_FIRST: u64 = 96 << 10;
-/// The smallest transaction. A smaller one would consist mostly of its fixed cost, so a slow machine exceeds
-/// `--hold-ms` instead.
+/// The lower limit for a transaction's size, in bytes. A smaller one would consist mostly of its fixed cost, so a slow
+/// machine exceeds `--hold-ms` instead.
 const BYTES_MIN: u64 = 256 << 10;
-/// Below this size, a transaction that ends early lets the next one grow to up to three times its size.
+/// While transactions are smaller than this, one that takes less than half of its planned time lets the next be up to
+/// three times as large.
 const BYTES_SMALL: u64 = 512 << 10;
-/// The largest transaction on an otherwise idle database. A larger one would keep the checkpointer waiting, since there
-/// are no gaps in which it could catch up.
+/// The most bytes in a transaction while no other process uses the database. The job then leaves no gaps, so the thread
+/// that checkpoints the WAL could not keep up with larger ones.
 const BYTES_MAX_ALONE: u64 = 2 << 20;
 const BYTES_MAX: u64 = 6 << 20;
 /// The fewest leaves that one transaction edits. Rows that grow need new pages, which are filled well only if enough
@@ -35,9 +36,9 @@ pub struct Placed {
 pub(super) struct PageSizer {
     /// The bytes that are expected to fit into one hold.
     bytes: u64,
-    /// A decaying sum of the leaves that the last transactions have edited.
+    /// The number of leaves that recent transactions have edited, as a sum in which older transactions count less.
     edited_leaves: u64,
-    /// A decaying sum of all pages that the last transactions have written.
+    /// The number of all pages that recent transactions have written, as a sum in which older transactions count less.
     written_pages: u64,
 }
 
@@ -72,7 +73,7 @@ impl PageSizer {
 }
 
 impl Pace<'_> {
-    /// The approximate limit for the next transaction that writes whole pages.
+    /// Returns roughly how many bytes and rows the next transaction that writes whole pages may have.
     pub fn placing_room(&self) -> Placed {
         let bytes = self.pages.bytes.min(self.next_batch_bytes()).min(self.budget_batch_bytes());
         // The default of `--batch-rows-max` exists to bound memory, and finished pages need far less memory than rows.
@@ -82,7 +83,7 @@ impl Pace<'_> {
         Placed { bytes, rows: if has_own_limit { self.batch_rows_max().max(1) } else { of_rates } }
     }
 
-    /// How many of these `edits` the next transaction should store.
+    /// How many rows of `edits`, which are prepared changes to a table's leaves, the next transaction should store.
     pub fn edit_rows(&self, edits: &Edits) -> u64 {
         let (room, last) = (self.placing_room(), &self.pages);
         let leaves = room.bytes * last.edited_leaves / self.wal.bytes(last.written_pages);
@@ -90,7 +91,8 @@ impl Pace<'_> {
     }
 
     pub(super) fn learn_from_pages(&mut self, bytes: u64, hold: Duration) {
-        // If the writer shares its core with the workers, its holds vary more, and need a wider margin.
+        // If the writer shares its core with the worker threads, its transactions vary more in length. So it aims
+        // further below the target time.
         let margin = if self.controller.has_spare_cores { Margin::Tight } else { Margin::Wide };
         let bytes_max =
             if self.controller.has_seen_neighbour() { BYTES_MAX } else { BYTES_MAX_ALONE };

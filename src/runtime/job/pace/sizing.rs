@@ -1,10 +1,12 @@
-//! Estimates how many rows fit into a hold, from the speed of the last batches and the bytes that they wrote.
+//! Estimates how many rows fit into a hold, from the speed of the last batches and the bytes that they wrote. A *hold*
+//! is the time for which one batch keeps the write lock, and its *aim* is the time planned for it. A hold that is much
+//! longer than its aim is an *overrun*.
 
 use std::time::Duration;
 
 /// The smallest batch, unless `--batch-rows-max` is smaller: fewer rows cost more than they save.
 const ROWS_MIN: u64 = 16;
-/// The most bytes in a batch of the minimum size. With large rows, that batch has fewer than [`ROWS_MIN`] rows.
+/// The minimum batch is limited to this many bytes. So with large rows, it has fewer than [`ROWS_MIN`] rows.
 const BYTES_MIN: u64 = 1 << 20;
 /// The number of rows in the first batch, when the speed is not known yet.
 const ROWS_FIRST: u64 = 128;
@@ -18,8 +20,9 @@ const ACCIDENT_SHARE: f64 = 0.85;
 /// The weight of a new measurement in the moving average of the speed, unless the hold overran.
 const WEIGHT: f64 = 0.3;
 
-/// Returns the minimum batch of a `DELETE` on large pages, in rows and in bytes. Smaller batches would be wasteful,
-/// because each writes a dozen pages of indexes and of dotfill's own tables, however few rows it has.
+/// Returns the minimum batch of a `DELETE` in rows and in bytes, if the database's pages are larger than 8 KiB. Smaller
+/// batches would be wasteful, because each writes a dozen pages of indexes and of dotfill's own tables, however few
+/// rows it has.
 pub fn least_deletion(page_bytes: u64) -> Option<(u64, u64)> {
     (page_bytes > 8192).then(|| (page_bytes / 128, (128 * page_bytes).min(4 * BYTES_MIN)))
 }
@@ -27,8 +30,8 @@ pub fn least_deletion(page_bytes: u64) -> Option<(u64, u64)> {
 /// The time that a `DELETE` batch of the minimum size ([`least_deletion`]) may spend on its rows.
 pub(super) const LEAST_DELETION_TIME: Duration = Duration::from_millis(6);
 
-/// Returns the part of a `hold` that counts towards the speed of its rows. A fixed `overhead` counts only up to half of
-/// the `aim`, so that rows always get the other half.
+/// Returns the time from which the speed of a batch is computed: its `hold`, less any fixed `overhead` beyond half of
+/// the `aim`. Otherwise a large overhead would shrink batches to nothing; this way, rows always get half of the aim.
 pub(super) fn without_excess(hold: Duration, overhead: Duration, aim: Duration) -> Duration {
     hold.saturating_sub(overhead.saturating_sub(aim / 2))
 }
@@ -92,7 +95,8 @@ impl BatchSizer {
         self.least = self.rows_within(bytes_min).clamp(1, rows_min).min(self.least * 2);
     }
 
-    /// Shrinks the next batch, after a batch of `rows` rows has exceeded its transaction's budget and was rolled back.
+    /// Shrinks the next batch, after a batch of `rows` rows has exceeded its transaction's limit on time or pages and
+    /// was rolled back.
     pub fn was_too_much(&mut self, rows: u64) {
         self.before_overrun = None;
         self.ceiling = (rows / 4).max(1);

@@ -1,5 +1,7 @@
 //! Runs all transactions of a session inside one enclosing transaction. Its write lock takes the place of the lease. An
 //! inner transaction cannot be rolled back alone, so after one has failed, all later ones and the commit fail too.
+//!
+//! A *session* is the connection through which a job writes.
 
 use std::time::{Duration, Instant};
 

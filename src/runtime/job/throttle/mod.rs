@@ -1,5 +1,9 @@
 //! Decides how fast a job may go, from its rate limits and the signals that ask it to pause.
 //!
+//! A *signal* is a cause for a pause, such as `--pause-when` or a Corrosion agent that is behind; it is not a Unix
+//! signal. A *tuning* is the set of flags that control a job's speed. A *change record* is a written cell that
+//! cr-sqlite sends to the other replicas.
+//!
 //! This module reads no database and no clock. The caller answers its queries, and passes in the time.
 //!
 //! # Invariants
@@ -61,7 +65,7 @@ words! {
     pub enum Signal {
         /// An operator has run `dotfill pause`.
         Requested = "paused",
-        /// The limits that an operator has stored are invalid.
+        /// The limits that an operator has stored in the database, to change the running job's flags, are invalid.
         Limits = "limits",
         Corrosion = "corrosion",
         Window = "window",
@@ -81,7 +85,7 @@ impl Signal {
     }
 }
 
-/// Why a job pauses. It is shown as `<signal> <seen>`.
+/// Why a job pauses. It is shown as the name of the `signal`, followed by `seen`, which describes what was observed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Pause {
     pub signal: Signal,
@@ -117,7 +121,7 @@ pub(crate) trait Ask {
     /// zero). Returns `None` if the value is false.
     fn truth(&mut self, sql: &str) -> Result<Option<String>, String>;
 
-    /// Reads the backlog of the database's Corrosion agent.
+    /// Reads how many received changes the database's Corrosion agent has yet to apply.
     fn backlog(&mut self) -> Result<Backlog, String>;
 }
 
@@ -174,8 +178,8 @@ impl Throttles {
 
     /// Decides whether the job may write its next batch, must pause, or must stop.
     ///
-    /// The window is checked first, because it ends the job. The rates are checked last, because their pauses end by
-    /// themselves.
+    /// The permitted time of day (`--window`) is checked first, because the job ends outside it. The rates are checked
+    /// last, because their pauses end by themselves.
     pub fn check(&mut self, now: Moment, work: &Work, ask: &mut dyn Ask) -> Verdict {
         if let Some(window) = &self.tuning.window {
             let verdict = window.check(now.unix_seconds);
@@ -274,7 +278,8 @@ fn burst(per_second: Option<u64>) -> u64 {
 struct Rate {
     /// The total at the last check.
     total: Option<u64>,
-    /// The time at which the limit will have covered everything written so far.
+    /// The moment at which everything written so far would have been written at exactly the limit's rate. The job waits
+    /// until then.
     paid_at: Duration,
 }
 

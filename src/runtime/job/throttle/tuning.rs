@@ -1,4 +1,7 @@
 //! The tuning flags of a job, their valid ranges, and the overrides that an operator can store while the job runs.
+//!
+//! A *change record* is a written cell that cr-sqlite sends to the other replicas, where a Corrosion agent may apply
+//! it.
 
 use std::fmt;
 
@@ -22,9 +25,9 @@ pub struct Tuning {
     /// default is 20 000, because larger batches are no faster, and need more memory and WAL. That default does not
     /// limit the finished pages of a copy or an index.
     pub batch_rows_max: u64,
-    /// `--records-per-transaction`: the most change records in one transaction of the `replicate` strategy. It may be
-    /// from 1 to 1000: Corrosion applies that many in 30 ms, but needs 2.3 s for 10 000. The default is 200, which it
-    /// applies without buffering.
+    /// `--records-per-transaction`: the most change records in one transaction of a derived column with the `replicate`
+    /// strategy, which sends its values to the other replicas. It may be from 1 to 1000: Corrosion applies that many in
+    /// 30 ms, but needs 2.3 s for 10 000. The default is 200, which it applies without buffering.
     pub records_per_transaction: u64,
     /// `--rows-per-second`: the most rows written per second. The default, `None`, only limits change records, to 5000
     /// per second.

@@ -1,5 +1,9 @@
 //! Other migration tools: their folders, their order and their history tables.
 //!
+//! A *history table* is the table in which a tool, such as Flyway or goose, records the migrations that it has applied.
+//! A migration is *pending* until it has a row there. An *entry* is one migration of a tool's folder, and a *stop* is a
+//! reason to refuse the run.
+//!
 //! Each tool has one file, which defines one [`Tool`]. The other modules are shared, and none writes to a database:
 //!
 //! - `folder` lists the files of a folder, and `order` sorts files that belong to no known tool.
@@ -110,14 +114,14 @@ pub struct Tool {
     /// Reads the versions that the history table records as applied. They are in the order in which they were applied,
     /// if the tool stores that order.
     recorded: fn(&Connection) -> Result<Vec<String>, DbError>,
-    /// Applies the tool's own rules, such as on checksums or order, to the states that the entries' `exists` queries
-    /// gave.
+    /// Adjusts the state of each migration (pending, applied and so on) by the tool's own rules, such as on checksums
+    /// or order. The initial states only say whether the history table has a row.
     review: Review,
     /// A query that finds a migration which the tool has begun and not finished, and the remedy to show for it.
     failed: Option<(&'static str, &'static str)>,
 }
 
-/// Whether a tool's connection enforces foreign keys.
+/// Whether the connection on which a tool runs its migrations enforces foreign keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ForeignKeys {
     On,
@@ -185,7 +189,8 @@ pub struct Entry {
     pub row: HistoryRow,
     /// If dotfill cannot run this migration, and only the tool itself can: the reason.
     pub obstacle: Option<String>,
-    /// The checksums that a history row may have for this file.
+    /// The checksums under which the history table may record this file. There can be several, because line ends may
+    /// have been converted.
     checksums: Vec<String>,
     stops: Vec<Stop>,
 }
@@ -278,8 +283,9 @@ impl Tool {
         let rank = |(tool, claim): (&'static Self, Claim)| {
             let conn =
                 conn.filter(|conn| claim > Claim::No && tool.has_table(conn).unwrap_or(false));
-            // If the files have another tool's markers, this tool's history table may belong to some other folder. For
-            // a weak claim, the table then counts only if it records a migration of this folder.
+            // If the files contain another tool's marker comments, this tool's history table may belong to some other
+            // folder. So if the files say little for this tool, its table counts only if it records a migration of this
+            // folder.
             let has_history = conn.is_some_and(|conn| {
                 !is_marked || claim > Claim::Possible || tool.records_any(conn, folder)
             });

@@ -42,7 +42,7 @@ impl SchemaRow {
     }
 }
 
-/// How often a statement reads each column of each table, or why it does not compile.
+/// The result of compiling a statement: how often it reads each `(table, column)`, or else `SQLite`'s error message.
 type Compiled = Result<BTreeMap<(String, String), usize>, String>;
 
 /// A copy of one table's definition, with the objects that depend on it.
@@ -76,7 +76,8 @@ impl SchemaCopy {
         Ok(Some(Self { conn: copy, table: table.to_owned(), code }))
     }
 
-    /// Returns what `statement` would do after the schema change `ddl`.
+    /// Applies the schema change `ddl` to the copy, and returns what `statement` would then write, also through
+    /// triggers.
     pub fn effects(mut self, ddl: &str, statement: &str) -> Result<Effects, DbError> {
         for trigger in self.code.iter().filter(|object| object.kind == "trigger") {
             self.conn.execute_batch(&trigger.sql).doing(WHAT)?;
@@ -116,8 +117,9 @@ impl SchemaCopy {
         Ok(broken)
     }
 
-    /// Compiles the statements that use `object`. A table's trigger is installed alone, so that any failure comes from
-    /// that trigger.
+    /// Compiles statements that use the view or trigger `object`: a `SELECT` from a view, or an `INSERT`, `UPDATE` and
+    /// `DELETE` on a trigger's table. Unless it `is_installed` already, the trigger is created just for this, so that
+    /// any failure comes from that trigger.
     fn compile(
         &mut self,
         object: &SchemaRow,

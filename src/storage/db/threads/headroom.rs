@@ -1,5 +1,8 @@
 //! Keeps the process below the processor quota of its service, container or virtual machine.
 //!
+//! A *quota* is the processor time that the process may use in each *period*, usually 100 ms. To *throttle* is to stop
+//! the process for the rest of a period. A *tick* is 10 ms, the unit in which Linux reports such time.
+//!
 //! A low priority does not protect the application enough. A control group or virtual machine that has used up its
 //! quota is stopped as a whole, even while the job holds the write lock. The host may also charge its own work for each
 //! disk write to that quota, which cannot be measured from inside. So the *headroom*, the share of a core that dotfill
@@ -35,7 +38,7 @@ const REST_MAX: Duration = Duration::from_millis(10);
 
 static HEADROOM: OnceLock<(Groups, Mutex<Headroom>)> = OnceLock::new();
 
-/// Turns [`leave_headroom`] on. It is called once this process has seen an application.
+/// Turns [`leave_headroom`] on. It is called once another process has been seen to use the database.
 pub fn expect_application() {
     HEADROOM.get_or_init(|| {
         let (groups, cores) = (Groups::of_process("cpu"), 100 * super::cores() as u64);
@@ -83,8 +86,8 @@ struct Headroom {
     /// The processor time that the process may use, and the part of it to leave idle, both in percent of one core.
     capacity: u64,
     idle: u64,
-    /// The process's processor time at the last call. `due` is the moment by which it was allowed to have used that
-    /// much.
+    /// The processor time that the process had used at the last call of `take_rest`. `due` is the moment at which it
+    /// would have used that much at its allowed rate; the workers rest until then.
     used: Duration,
     due: Instant,
     /// When the throttled time was last counted, and its value then.

@@ -1,6 +1,8 @@
 //! Lets a checkpoint copy a *run* of consecutive pages with one write, and usually with one read. This module knows the
 //! WAL's format, and nothing of `SQLite`'s C interface.
 //!
+//! A *checkpoint* copies pages from the WAL into the database file. A *frame* is one version of one page in the WAL.
+//!
 //! A checkpoint's writes cannot be buffered and made later, because `SQLite` would ignore an error of the last buffered
 //! write. So they are made early instead: when `SQLite` writes the first page of a run, the other pages are written
 //! with it.

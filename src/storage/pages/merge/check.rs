@@ -1,4 +1,8 @@
-//! Reads what some pages of a b-tree contain, in a form that merging must not change.
+//! Checks a *merge*, which repacks the leaves of a b-tree into fewer pages. It reads the content of the affected pages
+//! in a form that does not depend on how the cells are spread over pages, so the result must be equal before and after.
+//!
+//! A *divider* is the key in an interior page that separates two of its children. An *unread subtree* is a child that
+//! the merge does not touch, and that is represented only by its page number.
 //!
 //! The check reads the pages both as the database has them and as the patch has them, with the decoder of
 //! [`crate::pages::audit`]. So it shares no mistake with the code that has written them.
@@ -28,8 +32,8 @@ struct Subtree {
 }
 
 impl Content {
-    /// Reads the `opened` pages, which are in ascending order. Fails unless they form the top of
-    /// the b-tree at `root`, and have their rowids in order.
+    /// Reads the content of the pages `opened`, whose numbers are in ascending order. Fails unless they are `root` and
+    /// pages connected to it, and have their rowids in order.
     pub fn read(pages: &Pages<'_>, root: u32, opened: &[u32]) -> Result<Self, DbError> {
         let has_rowids = pages.inspect(root, |bytes| bytes[0] & 1 != 0)?;
         let mut reader = Reader {
@@ -60,10 +64,11 @@ struct Reader<'r> {
     content: Content,
     visited: Vec<u32>,
     leaf_depth: Option<usize>,
-    /// The last rowid, or the last divider between rowids.
+    /// The last key that was read: a row's rowid, or a divider. The next one must not be lower.
     last_key: Option<i64>,
     follows_row: bool,
-    /// The last divider that followed a rowid. A merge may change such a divider, unless an unread subtree follows it.
+    /// The last divider that directly followed a row. It is not part of the content yet, because a merge may change
+    /// such a divider. It is added only if an unread subtree follows it.
     divider: Vec<u8>,
 }
 

@@ -1,5 +1,8 @@
 //! Repacks a *run* of neighbouring leaves of any b-tree into fewer, full leaves, within one transaction.
 //!
+//! A *divider* is the key in an interior page that separates two of its children, and a *branch* is a child with the
+//! divider before it. A *trunk* is a page of the freelist that lists other free pages.
+//!
 //! The cells keep their bytes and their order, so no key is compared, and overflow pages stay
 //! where they are. The interior pages above the run are merged in the same way, up to the root,
 //! which keeps its number. The new pages take the numbers of the former ones, and the rest become
@@ -32,15 +35,17 @@ use run::{Branch, Run};
 
 /// The minimum number of leaves in a run. Shorter runs would seldom free a page.
 pub(super) const RUN_LEAVES: usize = 16;
-/// A run is rewritten if that frees at least one page for every this many leaves. The estimate of the gain uses a
-/// stricter threshold, so that a long run is still rewritten if only some of its parts gain.
+/// A run is rewritten only if that frees at least one page for every this many leaves. The separate estimate of whether
+/// a tree is worth repacking is stricter, so that a long run is still rewritten if only some of its parts are loosely
+/// filled.
 const LEAVES_PER_FREED: usize = 128;
 
 /// The path from the root to a leaf: the index of a child for each level. It is only a hint, since the application may
 /// change the tree between transactions. The empty path leads to the first leaf.
 pub type LeafPath = Vec<usize>;
 
-/// The plan for one run of leaves. It is valid only in the transaction that has made it.
+/// The planned repacking of one run of leaves: which pages it replaces, and by what. It is valid only in the
+/// transaction that has made it.
 pub struct Merge {
     /// The number of leaves in the run.
     pub leaves: usize,
@@ -53,7 +58,7 @@ pub struct Merge {
     built: Vec<(u32, Builder)>,
 }
 
-/// A new page without a number, and the divider before it.
+/// A newly packed page that has no page number yet, and the divider before it.
 struct Packed {
     divider: Vec<u8>,
     page: Builder,
@@ -100,8 +105,8 @@ impl Merge {
         !self.built.is_empty()
     }
 
-    /// Numbers the `packed` leaves, and builds the levels above them. Changes nothing unless that
-    /// frees a page: longer dividers may need more interior pages.
+    /// Gives the `packed` leaves page numbers from `former`, and builds the interior pages above them. Changes nothing
+    /// unless that frees a page: longer dividers may need more interior pages.
     fn build(
         &mut self,
         pages: &Pages<'_>,
@@ -109,7 +114,8 @@ impl Merge {
         mut packed: Vec<Packed>,
         mut former: Vec<u32>,
     ) -> Result<(), DbError> {
-        // Low numbers are used first, so that fewer pages have to move afterwards.
+        // Low page numbers are reused first, so that `shrink` later has fewer pages to move away from the end of the
+        // file.
         former.sort_unstable();
         let mut spare: Vec<u32> = former.iter().rev().copied().collect();
         let mut built = Vec::new();
@@ -153,7 +159,8 @@ impl Merge {
         Ok(())
     }
 
-    /// Checks the pages, and writes them. After an error, the caller must roll back.
+    /// Writes the planned pages, after checking that they hold the same cells as those that they replace. After an
+    /// error, the caller must roll back.
     pub fn apply(&self, pages: &Pages<'_>) -> Result<(), DbError> {
         if !self.frees_pages() {
             return Ok(());
@@ -204,7 +211,7 @@ fn release(pages: &Pages<'_>, mut freed: Vec<u32>) -> Result<(), DbError> {
     custody::check_freelist(&pages.reopen()?, &below, &freed)
 }
 
-/// Packs the cells of leaves.
+/// Packs cells, in the order in which they are added, into full leaves.
 struct LeafLevel {
     format: Format,
     full: Vec<Packed>,

@@ -1,6 +1,10 @@
-//! Reads the objects of a set, which are the rows that the set belongs to. For each object it reads the *old form* (the
-//! list column or child table that held the elements before the migration) and the *adds* (the rows that add an
-//! element, each with a unique id, its *dot*).
+//! Reads the source rows of a *set migration*, which turns a list column or a child table into a set that replicas can
+//! merge.
+//!
+//! An *object* is a row that owns a set. Its *old form* is the list column or the child rows that held its elements
+//! before the migration. An *add* is a row of the new set's table: one element, with a unique id called its *dot*. The
+//! migration *derives* an add for each element of the old form, with a hash as its dot. A *clock row* is cr-sqlite's
+//! record that a row must be replicated; derived adds have none at first.
 
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Row, params_from_iter};
@@ -73,9 +77,9 @@ impl SetTarget {
         Ok(derived)
     }
 
-    /// Appends to `out` the adds that are derived for the current object of `dots`. Their dots depend on `life`, which
-    /// distinguishes an object that was deleted and inserted again. Each add is an encoded element, followed by its
-    /// dot.
+    /// Derives an add for each of `elements`, and appends it to `out` as the encoded element followed by its dot. The
+    /// caller has already given `dots` the object's key. The dots also depend on `life`, which changes each time the
+    /// object is deleted and inserted again.
     pub(super) fn encode_adds(
         &self,
         conn: &Connection,
@@ -205,8 +209,8 @@ impl SetStore<'_> {
         conn.all("read the adds", &self.sql().adds, params_from_iter(key), add)
     }
 
-    /// Whether cr-sqlite has a clock row for an add. It has one if a user has made the add, or if the add was published
-    /// or deleted.
+    /// Whether cr-sqlite has a clock row for an add. It has one if the application has made the add, if
+    /// `dotfill publish` has sent it to other replicas, or if it was deleted.
     pub fn is_clocked(
         &self,
         conn: &Connection,
@@ -219,8 +223,9 @@ impl SetStore<'_> {
         conn.has("look at the clock row of an add", sql, add)
     }
 
-    /// Given `elements` that have no derived add, returns those that nothing else has added or removed. Each comes with
-    /// the dot that the migration gives it.
+    /// Takes `elements` of one object's old form whose derived add is missing. Returns those for which there is no
+    /// explanation, such as that the application has removed the element or added it itself. Each comes with the dot
+    /// that the migration would give it.
     pub(crate) fn find_unaccounted(
         &self,
         conn: &Connection,
@@ -264,8 +269,8 @@ impl SetStore<'_> {
         Ok(objects)
     }
 
-    /// Returns the adds that the migration has made for the object with this `key`. Also makes that object the current
-    /// object of `dots`.
+    /// Returns the adds that the migration has made for the object with this `key`. Afterwards, `dots` derives dots for
+    /// that object.
     pub fn ours_of(
         &self,
         conn: &Connection,
@@ -284,7 +289,8 @@ pub(crate) type Add<'a> = (ValueRef<'a>, Dot);
 /// The key of an object, with the adds that the migration has made for it.
 pub(crate) type OwnAdds = (Vec<Datum>, Vec<(Datum, Dot)>);
 
-/// The stored adds that the migration may have made, judging by the length of their dots. All are in one buffer.
+/// Adds that were read from the set's table, packed into one buffer. It has only those whose dot is a BLOB of 16 bytes,
+/// since the migration cannot have made any other.
 #[derive(Default)]
 pub(crate) struct StoredAdds {
     pub bytes: Vec<u8>,

@@ -1,5 +1,10 @@
 //! Audits every page that edits produce, before it is written.
 //!
+//! An *edit* sets values in one row, or adds a row, directly in a leaf of a b-tree. A *draft* holds the new leaves that
+//! replace some neighbouring *former* leaves after their edits. A *layout* gives those leaves their page numbers, and
+//! has the new interior pages above them. A *divider* is the key in an interior page that separates two of its
+//! children.
+//!
 //! The audit has its own decoder of pages and records. It compares the new pages with the former pages, and with the
 //! values that the caller has given. It shares only the description of the table with the code that has built the
 //! pages, and [`super::read_back`] checks that description.
@@ -20,7 +25,7 @@ use crate::pages::audit::{is_same_set, split_varint};
 const MALFORMED: &str = "an edited page is malformed";
 
 /// Checks that the leaves of `draft` have the same rows as the leaves `originals`, in the same order, except for the
-/// `edits`. Every edit that the draft has not declined must be applied, and nothing else may differ.
+/// `edits`. Every edit must be applied unless the draft lists it as declined, and nothing else may differ.
 pub(super) fn check_draft(
     tree: &Tree,
     edits: &[Edit<'_>],
@@ -169,7 +174,7 @@ fn for_each_cell<'p>(
     (page[0] == kind && !offsets.is_empty() && (!is_new || is_tidy())).then_some(())
 }
 
-/// An unread child of a page that was read, with the divider before it.
+/// A child page that the audit does not read, although it has read its parent. It comes with the divider before it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Subtree<'s> {
     divider: &'s [u8],
@@ -177,7 +182,8 @@ struct Subtree<'s> {
     depth: usize,
 }
 
-/// The interior pages that were read, from the root down, and the subtrees below them.
+/// The upper part of a b-tree: the interior pages that the audit reads, from the root down, and the unread children
+/// below them.
 struct Top<'t> {
     /// The interior pages that are read, by their numbers, and whether each is new.
     pages: Vec<(u32, &'t [u8], bool)>,
@@ -188,8 +194,8 @@ struct Top<'t> {
 }
 
 impl<'t> Top<'t> {
-    /// Reads the top of the tree from the root of the `former` pages. With a `layout`, its new interior pages replace
-    /// the former pages with the same numbers.
+    /// Walks the interior pages in `former`, whose first is the root. With a `layout`, that layout's new interior pages
+    /// are read instead of the former pages with the same numbers.
     fn read(former: &'t [Interior], layout: Option<&'t Layout>) -> Option<Self> {
         let new = layout.iter().flat_map(|layout| &layout.interiors);
         let new = new.map(|(number, page)| (*number, page.bytes(), true));

@@ -1,8 +1,9 @@
-//! Checks edits by letting `SQLite` read a sample of the edited rows, before and after their pages are replaced.
+//! Checks edits by letting `SQLite` read a sample of the edited rows, before and after their pages are replaced. An
+//! *edit* sets values in one row, or adds a row, directly in a leaf of the table's b-tree, without SQL.
 //!
-//! The audit takes defaults, affinities and the order of fields from the same [`Tree`] as the code that drafts the
-//! leaves, so it cannot notice a mistake in that description. This check takes the former row, the new row and the
-//! columns' affinities from `SQLite` instead.
+//! The other check of edits, the audit, takes defaults, affinities and the order of fields from the same description of
+//! the table ([`Tree`]) as the code that builds the leaves. So it cannot notice a mistake in that description. This
+//! check takes the former row, the new row and the columns' affinities from `SQLite` instead.
 
 use rusqlite::types::{ToSqlOutput, Type};
 use rusqlite::{Connection, params_from_iter};
@@ -14,7 +15,8 @@ use crate::pages::is_damage;
 
 const WHAT: &str = "read edited rows back";
 
-/// A class of edited rows. In each transaction, `SQLite` reads back one row of each class.
+/// What edited rows are grouped by for sampling. In each transaction, `SQLite` reads back one row for each distinct
+/// value of this type.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) struct RowKind {
     /// The number of fields in the row's former record, or 0 if the row is new.
@@ -23,7 +25,7 @@ pub(super) struct RowKind {
     pub value: Option<Type>,
 }
 
-/// A sampled edit that has changed its row: the row's class, its encoded key and its encoded new values.
+/// An edit that was chosen for reading back: the group of its row, the row's encoded key, and its encoded new values.
 pub(super) struct Sample {
     pub kind: RowKind,
     pub key: Vec<u8>,
@@ -38,7 +40,7 @@ pub(super) struct Queries {
     /// Selects an edited row. It finds nothing if a stored value has a type that the column's affinity would have
     /// converted.
     new_row: String,
-    /// Each virtual column, with the query that computes it for the rows between two keys.
+    /// The name of each generated column, with a query that computes it for the rows between two keys.
     generated: Vec<(String, String)>,
 }
 
